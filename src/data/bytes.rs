@@ -58,3 +58,32 @@ pub fn put_part(out: &mut Vec<u8>, part: &[u8]) {
     out.extend_from_slice(&(part.len() as u32).to_le_bytes());
     out.extend_from_slice(part);
 }
+
+/// The beginning of a key or a name, held without an allocation.
+#[derive(Clone, Copy, Debug)]
+pub struct Excerpt {
+    len: u8,
+    bytes: [u8; 127],
+}
+
+impl Default for Excerpt {
+    fn default() -> Self {
+        Self {
+            len: 0,
+            bytes: [0; _],
+        }
+    }
+}
+
+impl Excerpt {
+    #[inline]
+    pub fn set(&mut self, text: &[u8]) {
+        let len = text.len().min(self.bytes.len());
+        self.bytes[..len].copy_from_slice(&text[..len]);
+        self.len = len as u8;
+    }
+
+    pub fn get(&self) -> &[u8] {
+        &self.bytes[..self.len.into()]
+    }
+}

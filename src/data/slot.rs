@@ -39,7 +39,7 @@ pub fn slot_of_pattern(pattern: &[u8]) -> Option<u16> {
 
 /// What stands between the first `{` and the next `}`, unless that is nothing.
 #[inline]
-fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+pub fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     let rest = &key[memchr::memchr(b'{', key)? + 1..];
     Some(&rest[..memchr::memchr(b'}', rest)?]).filter(|tag| !tag.is_empty())
 }

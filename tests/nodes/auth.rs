@@ -103,6 +103,7 @@ fn every_route_of_the_management_listener_but_health_wants_to_know_who_asks() {
         let target = match path {
             "/dist/owners" => "/dist/owners?key=k",
             "/debug/key" => "/debug/key?key=k",
+            path if path.starts_with("/debug/pprof/") => &format!("{path}?seconds=1"),
             path => path,
         };
         let mut ask = |headers: &str| client.request(method, target, headers, b"");

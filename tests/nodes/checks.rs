@@ -68,8 +68,8 @@ fn every_route_ignores_parameters_that_lose_nothing() {
     let drain = (&peers, hypercache::http::Method::Post, "/dist/drain");
     for (address, method, path) in of_clients.chain(of_management).chain([drain]) {
         let (method, path) = (method.name(), path.replace("{key}", "k"));
-        // The stream of events has no end to wait for.
-        let method = if path == "/cluster/events" {
+        // The stream of events has no end to wait for, and a profile takes long.
+        let method = if path == "/cluster/events" || path.starts_with("/debug/pprof/") {
             "HEAD"
         } else {
             method

@@ -25,6 +25,7 @@ mod http_api;
 mod http_framing;
 mod http_smuggling;
 mod identity;
+mod incidents;
 mod incompatible;
 mod invalidate;
 mod large_items;

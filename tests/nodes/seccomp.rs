@@ -408,3 +408,15 @@ fn no_namespace_can_be_made_and_no_socket_but_of_these_families() {
         "{families:?}"
     );
 }
+
+#[test]
+fn a_confined_node_profiles_itself_on_every_driver() {
+    for (driver, _) in drivers().into_iter().skip(1) {
+        let mut command = node::command(&[
+            crate::redis::client::LISTENS,
+            ("HYPERCACHE_IO_DRIVER", driver),
+        ]);
+        confine(&mut command);
+        crate::incidents::check_profile_under_load(&Node::spawn(command));
+    }
+}

@@ -125,7 +125,15 @@ fn accounts_match_the_items_after_any_mix_of_operations() {
             }
             let shard = &tenants.shard;
             let mut found: BTreeMap<&[u8], (u64, u64)> = BTreeMap::new();
-            for (key, bytes) in PartitionId::all().flat_map(|it| shard.sizes(it)).flatten() {
+            let large = shard
+                .large_sizes(0)
+                .flatten()
+                .map(|(hash, _)| shard.large_item(hash));
+            for (key, bytes) in PartitionId::all()
+                .flat_map(|it| shard.sizes(it))
+                .chain(large)
+                .flatten()
+            {
                 let sums = found.entry(namespace::split(key).0).or_default();
                 *sums = (sums.0 + 1, sums.1 + bytes as u64);
             }

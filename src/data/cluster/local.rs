@@ -12,6 +12,7 @@ use crate::commands::lease::{LeaseAsk, LeaseToken};
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
+use crate::store::Misses;
 use crate::store::{
     Applied, Attributes, Content, HotKeys, ItemView, Mark, Marks, Resident, Shard, TagMarks,
     TooLarge, ValueIn, Write,
@@ -24,6 +25,7 @@ pub struct LocalStore {
     clock: HybridClock,
     origin: Origin,
     hot: HotKeys,
+    pub misses: Misses,
     leases: Leases,
     scripts: StoredScripts,
     records: Records,
@@ -36,6 +38,7 @@ impl LocalStore {
             shard,
             clock: HybridClock::new(origin),
             origin,
+            misses: Misses::default(),
             hot: HotKeys::new(u64::from(origin.0)),
             leases: Leases::default(),
             scripts: StoredScripts::default(),
@@ -234,9 +237,17 @@ impl LocalStore {
     #[inline]
     pub fn get(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) -> Option<ItemView<'_>> {
         if self.hot.touch(hash, key) {
-            self.shard.note_hit(hash);
+            self.sample_read(hash, key, now);
         }
         self.shard.get(hash, key, now)
+    }
+
+    #[cold]
+    fn sample_read(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) {
+        self.shard.note_hit(hash);
+        if self.shard.peek(hash, key, now).is_none() && !is_record(key) {
+            self.misses.add(key);
+        }
     }
 
     /// Sweeps copy permits, adding other cores' reads of their copies to the hot key counts.

@@ -153,6 +153,8 @@ pub struct Batch {
     copies_wanted: Vec<usize>,
     /// The permits granted, by command index.
     permits: Vec<(usize, CopyPermit)>,
+    /// For measuring only: how long another core has worked on it.
+    pub worked_ns: u64,
 }
 
 impl Batch {
@@ -623,6 +625,7 @@ impl Fanout {
                 contexts: Vec::new(),
                 copies_wanted: Vec::new(),
                 permits: Vec::new(),
+                worked_ns: 0,
             }),
         };
         self.batches.push(Some(batch));

@@ -49,6 +49,20 @@ impl HotKeys {
         }
     }
 
+    /// A tracker that allocates nothing for keys of up to 128 bytes, however late they are first sampled.
+    pub fn preallocated() -> Self {
+        let unused = |_| HotKey {
+            key: Vec::with_capacity(128),
+            count: 0,
+            error: 0,
+        };
+        Self {
+            hashes: vec![0; COUNTERS],
+            keys: (0..COUNTERS).map(unused).collect(),
+            ..Self::new(0)
+        }
+    }
+
     /// Records a use of a key. Returns whether the use was sampled.
     #[inline]
     pub fn touch(&mut self, hash: KeyHash, key: &[u8]) -> bool {

@@ -43,6 +43,7 @@ mod kept;
 mod list;
 mod marks;
 mod memory;
+mod misses;
 mod origins;
 mod partition;
 mod patch_log;
@@ -77,6 +78,7 @@ pub use marks::{
     Allotment, Fate, MARKS_MAX, Mark, Marks, NAME_BYTES_MAX, Name, NamespaceId, PREFIX_BYTES_MAX,
     Tag,
 };
+pub use misses::Misses;
 pub use permit::{CopyPermit, PERMITS_MAX};
 pub use pool::SHARD_BYTES_MAX;
 pub use shard::{

@@ -8,6 +8,7 @@ use super::item::ValueView;
 use super::memory::{malloc_charge, shared_charge};
 use super::patch_log::PatchLog;
 use crate::collections::Rope;
+use crate::hash::KeyHash;
 
 /// A value outside its item's block.
 #[derive(Clone)]
@@ -50,15 +51,18 @@ impl Large {
 #[derive(Default)]
 pub(super) struct SharedValues {
     values: Vec<Option<Large>>,
+    /// The hash of the key of each, so that the largest items can be found.
+    hashes: Vec<KeyHash>,
     vacant: Vec<u32>,
     bytes: usize,
 }
 
 impl SharedValues {
-    pub(super) fn insert(&mut self, value: Large) -> u32 {
+    pub(super) fn insert(&mut self, key: &[u8], value: Large) -> u32 {
         let number = self.vacant.pop().unwrap_or_else(|| self.grow());
         self.bytes += value.charge();
         self.values[number as usize] = Some(value);
+        self.hashes[number as usize] = KeyHash::of(key);
         number
     }
 
@@ -85,6 +89,12 @@ impl SharedValues {
         }
     }
 
+    /// The hash and the memory of each value from a number on; `None` for a vacant one.
+    pub(super) fn sizes(&self, from: usize) -> impl Iterator<Item = Option<(KeyHash, usize)>> {
+        (from..self.values.len())
+            .map(|at| Some((self.hashes[at], self.values[at].as_ref()?.charge())))
+    }
+
     /// The memory used by the values and their table.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
@@ -95,6 +105,7 @@ impl SharedValues {
     fn grow(&mut self) -> u32 {
         self.bytes -= self.table_bytes();
         self.values.push(None);
+        self.hashes.push(KeyHash::default());
         // Removing a value must never allocate.
         self.vacant.reserve(self.values.len());
         self.bytes += self.table_bytes();
@@ -103,6 +114,7 @@ impl SharedValues {
 
     fn table_bytes(&self) -> usize {
         malloc_charge(self.values.capacity() * size_of::<Large>())
+            + malloc_charge(self.hashes.capacity() * size_of::<KeyHash>())
             + malloc_charge(self.vacant.capacity() * size_of::<u32>())
     }
 }

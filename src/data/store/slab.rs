@@ -23,7 +23,7 @@ use super::shared::{Large, SharedValues, StoredRope};
 pub(super) struct Slab {
     pub(super) pool: Pool,
     origins: Origins,
-    shared: SharedValues,
+    pub(super) shared: SharedValues,
 }
 
 impl Slab {
@@ -90,7 +90,7 @@ impl Slab {
         let value = match &new.body {
             Body::Tombstone => &[],
             Body::Inline(value) => *value,
-            Body::Shared(value) => &self.shared.insert(value.clone()).to_le_bytes(),
+            Body::Shared(value) => &self.shared.insert(new.key, value.clone()).to_le_bytes(),
         };
         let block = &mut self[id];
         block.fill(new, form, value);

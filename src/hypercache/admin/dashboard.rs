@@ -25,6 +25,7 @@ const FILES: &[(&str, &str)] = files![
     "main.js",
     "model.js",
     "overview.js",
+    "profile.js",
     "style.css",
     "table.js",
     "usage.js",
@@ -57,8 +58,24 @@ pub fn respond_with_file(name: &[u8], writer: &mut ResponseWriter<'_>) -> Result
         true => "text/css; charset=utf-8",
         false => "text/javascript; charset=utf-8",
     };
-    writer.respond(Status::Ok, media_type, body.as_bytes(), HEADERS);
+    writer.respond(
+        Status::Ok,
+        media_type,
+        without_comments(body).as_bytes(),
+        HEADERS,
+    );
     Ok(())
+}
+
+/// Empties the lines that are only a comment or a type annotation. Line numbers stay.
+fn without_comments(file: &str) -> String {
+    let is_comment = |line: &str| {
+        line.starts_with("//") || line.starts_with("/*") && line.find("*/") == Some(line.len() - 2)
+    };
+    let lines = file
+        .lines()
+        .map(|line| if is_comment(line.trim()) { "" } else { line });
+    Vec::from_iter(lines).join("\n")
 }
 
 pub fn respond_with_runbooks(writer: &mut ResponseWriter<'_>) {
@@ -72,8 +89,8 @@ mod tests {
     use super::*;
 
     fn everything() -> String {
-        let files = FILES.iter().map(|(_, text)| *text);
-        files.chain([PAGE]).collect()
+        let files = FILES.iter().map(|(_, text)| without_comments(text));
+        files.chain([PAGE.to_owned()]).collect()
     }
 
     #[test]
@@ -142,6 +159,7 @@ mod tests {
             "Hint queue overflow",
             "Slow requests",
             "Memory",
+            "A hash tag fills a core",
             "Clocks apart",
         ];
         assert_eq!(found, expected);

@@ -9,7 +9,9 @@
 mod cluster;
 mod dashboard;
 mod inspector;
+mod live_settings;
 mod prefixes;
+pub mod profile;
 mod recovery;
 mod reports;
 mod requests;
@@ -52,8 +54,10 @@ use crate::server::{self, ApiError, Calendar, Context, Pipeline, ResponseWriter,
 use crate::telemetry::cluster::{ClusterCounts, SharedCounts};
 use crate::telemetry::prometheus::{self, Format};
 use crate::telemetry::snapshot::{NodeState, Snapshot, Sources};
+use crate::telemetry::usage::StoreUsage;
 use crate::tls::{self, Handshakes};
 use cluster::{DistMetrics, Pace};
+use profile::ProfileRequest;
 use requests::Cores;
 use routes::{ENDPOINTS, Operation, Route};
 use stats::{Config, Stats};
@@ -90,6 +94,7 @@ struct Admin {
     cores: Cores,
     /// Each status request in progress holds a reference.
     status_permit: Rc<()>,
+    profile_permit: Rc<()>,
     reports: reports::Collector,
     started: Instant,
     shared: Rc<Shared<NoFormat>>,
@@ -108,6 +113,7 @@ pub async fn run(
     let admin = Rc::new(Admin {
         cores: Cores::new(Arc::clone(&node)),
         status_permit: Rc::default(),
+        profile_permit: Rc::default(),
         reports: reports::Collector::default(),
         started: Instant::now(),
         shared: Shared::new(limits::clients(&node.settings), Rc::new(buffers)),
@@ -251,6 +257,7 @@ impl Admin {
                     "unready": self.node.readiness.unready(self.is_draining()),
                     "replication": self.node.settings.replication,
                     "settings": self.node.settings.shared_digests(),
+                    "crowded_core": StoreUsage::of(&self.node.counters).crowded_core,
                     "stats": self.core_stats(&snapshot),
                     "metrics": DistMetrics(&snapshot),
                     "rebalance": self.rebalance(),
@@ -349,6 +356,15 @@ impl Admin {
             }
             Operation::HotKeys => return Ok(Some(Job::HotKeys)),
             Operation::Top => return Ok(Some(Job::Top)),
+            Operation::Profile | Operation::Flamegraph => {
+                let request =
+                    ProfileRequest::parse(head.query, endpoint.operation == Operation::Flamegraph)?;
+                if head.method != Method::Head {
+                    return Ok(Some(Job::Profile(request)));
+                }
+                writer.respond(Status::Ok, request.media_type(), b"", NOT_STORED);
+            }
+            Operation::Logging => writer.json(Status::Ok, &live_settings::change(head.query)?),
             Operation::Keys => return Ok(Some(Job::Keys(requests::position(head.query)?))),
             Operation::Digests => return Ok(Some(Job::Digests(requests::cursor(head.query)?))),
             Operation::Events => return Ok(Some(Job::Events)),
@@ -441,6 +457,7 @@ pub enum Job {
     HotKeys,
     /// The largest prefixes, the hottest keys and the busiest clients.
     Top,
+    Profile(ProfileRequest),
     Status,
     Reports(Topic),
     Inspect(inspector::Request),
@@ -482,7 +499,10 @@ impl Service for Admin {
         pipeline: &mut Pipeline<NoFormat>,
     ) {
         let body = match job {
-            Job::Clear(namespace) => self.clear(namespace).await,
+            Job::Clear(namespace) => {
+                state.session.log_flush("management", state.from, namespace);
+                self.clear(namespace).await
+            }
             Job::Status => self.status().await,
             Job::Reports(topic) => self.all_reports(topic, &state.session).await,
             Job::Inspect(request) => self.inspect(&request).await,
@@ -490,6 +510,17 @@ impl Service for Admin {
             Job::Top => self.top().await,
             Job::Keys(from) => self.cores.keys(from).await,
             Job::Digests(from) => self.cores.digests(from).await,
+            Job::Profile(request) => {
+                let profile = request
+                    .run(self.node.settings.node_id.clone(), &self.profile_permit)
+                    .await;
+                self.respond(pipeline, form, |writer| {
+                    profile.map(|body| {
+                        writer.respond(Status::Ok, request.media_type(), &body, NOT_STORED)
+                    })
+                });
+                return;
+            }
             Job::Events => {
                 pipeline.closes = true;
                 pipeline.streams = !form.head_only;

@@ -33,6 +33,9 @@ pub enum Operation {
     Digests,
     HotKeys,
     Top,
+    Profile,
+    Flamegraph,
+    Logging,
     Evict,
     Expire,
     Clear,
@@ -50,7 +53,7 @@ const FILE_PATH: &str = "/dashboard/{file}";
 
 const SELECTS: &[Meaning] = &[Meaning::Filter, Meaning::Namespace, Meaning::Tags];
 
-pub static ENDPOINTS: [Endpoint<Operation>; 30] = {
+pub static ENDPOINTS: [Endpoint<Operation>; 33] = {
     use Method::{Get, Post};
     use Operation::*;
     [
@@ -84,6 +87,10 @@ pub static ENDPOINTS: [Endpoint<Operation>; 30] = {
         Endpoint::new(Get, "/internal/merkle", Digests, READ).taking(&["cursor"]),
         Endpoint::new(Get, "/debug/hotkeys", HotKeys, ADMIN),
         Endpoint::new(Get, "/debug/usage", Top, ADMIN),
+        Endpoint::new(Get, "/debug/pprof/profile", Profile, ADMIN).taking(&["seconds"]),
+        Endpoint::new(Get, "/debug/pprof/flamegraph", Flamegraph, ADMIN).taking(&["seconds"]),
+        Endpoint::new(Post, "/debug/logging", Logging, ADMIN)
+            .taking(&["log_level", "slow_request"]),
         Endpoint::new(Post, "/evict", Evict, ADMIN),
         Endpoint::new(Post, "/trigger-expiration", Expire, ADMIN),
         Endpoint::new(Post, "/clear", Clear, ADMIN)

@@ -6,8 +6,11 @@ use std::sync::Arc;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
+use crate::clients::counted::command_of;
 use crate::cluster::View;
 use crate::hash::{PARTITION_COUNT, PartitionId};
+use crate::namespace;
+use crate::server::response::as_text;
 use crate::settings::Settings;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::histogram::Counts;
@@ -194,6 +197,11 @@ pub fn slow_requests(cores: &[Arc<CoreCounters>]) -> Value {
             "operation": request.operation.name(),
             "via": request.via.name(),
             "partition": request.partition.map(PartitionId::index),
+            "requests": request.requests,
+            "command": command_of(&request),
+            "key": as_text(namespace::split(request.key.get()).1),
+            "client": request.client,
+            "client_name": as_text(request.client_name.get()),
         })
     };
     let latest = latest.into_iter().take(SLOW_REQUESTS_MAX);

@@ -7,15 +7,22 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::{Admin, prefixes};
+use crate::hash::Placement;
 use crate::namespace::{self, Namespace};
+use crate::node::core::costs::CostShares;
+use crate::node::core::sampling::Client;
 use crate::node::core::sampling::{CLIENTS_SAMPLE, Samples};
 use crate::node::usage::Report;
 use crate::server::ApiError;
 use crate::server::response::as_text;
+use crate::slot::hash_tag;
 use crate::store::HOT_KEYS_SAMPLE;
 
 /// How many rows each list has at most.
 const ROWS_MAX: usize = 20;
+
+/// A hash tag is listed from this share of its core's bytes on.
+const HASH_TAG_SHARE_MIN: f64 = 0.05;
 
 impl Admin {
     pub(super) fn usage(&self) -> Value {
@@ -24,11 +31,21 @@ impl Admin {
 
     pub(super) async fn top(&self) -> Result<Value, ApiError> {
         let cores = self.cores.samples().await?;
+        let (clients_by_time, keys_by_time) = costliest(&cores, |it| &it.nanos, "ns_per_second");
+        let (clients_by_bytes, keys_by_bytes) =
+            costliest(&cores, |it| &it.bytes, "bytes_per_second");
         Ok(json!({
             "node": self.node.settings.node_id,
             "prefixes": largest_prefixes(&cores),
             "hot_keys": hottest_keys(&cores),
             "clients": busiest_clients(&cores),
+            "clients_by_time": clients_by_time,
+            "clients_by_bytes": clients_by_bytes,
+            "keys_by_time": keys_by_time,
+            "keys_by_bytes": keys_by_bytes,
+            "largest_keys": largest_keys(&cores),
+            "hash_tags": largest_hash_tags(&cores),
+            "missed_prefixes": missed_prefixes(&cores),
         }))
     }
 }
@@ -56,7 +73,7 @@ fn name_of(stored: &[u8]) -> Value {
 fn largest_prefixes(cores: &[Samples]) -> Vec<Value> {
     let items = cores.iter().flat_map(|core| {
         let items = core.items.iter();
-        items.map(|(key, bytes)| (&**key, prefixes::Size::of(*bytes, core.item_weight)))
+        items.map(|it| (&*it.key, prefixes::Size::of(it.bytes, it.weight)))
     });
     let groups = prefixes::group(&Vec::from_iter(items));
     let total: f64 = groups.values().map(|size| size.bytes).sum();
@@ -81,17 +98,9 @@ fn hottest_keys(cores: &[Samples]) -> Vec<Value> {
         let keys = core.keys.iter();
         keys.map(move |hot| (&hot.key, rate(core, hot.count - hot.error)))
     });
-    let row = |(stored, rate): (&Vec<u8>, f64)| {
-        let (name, key) = namespace::split(stored);
-        json!({
-            "namespace": name_of(name),
-            "key": as_text(key),
-            "key_base64": STANDARD.encode(key),
-            "uses_per_second": rate,
-            "share": rate / total,
-        })
-    };
-    greatest(keys).map(row).collect()
+    greatest(keys)
+        .map(|(key, rate)| rated(key_row(key), "uses_per_second", rate, total))
+        .collect()
 }
 
 fn busiest_clients(cores: &[Samples]) -> Vec<Value> {
@@ -103,14 +112,107 @@ fn busiest_clients(cores: &[Samples]) -> Vec<Value> {
             *clients.entry(client).or_default() += rate(core, *samples);
         }
     }
-    let rows = greatest(clients).map(|(client, rate)| {
-        json!({
-            "address": client.ip,
-            "protocol": client.protocol,
-            "identity": client.identity,
-            "requests_per_second": rate,
-            "share": rate / total,
-        })
+    greatest(clients)
+        .map(|(client, rate)| rated(client_row(client), "requests_per_second", rate, total))
+        .collect()
+}
+
+/// The clients and the keys with the most of one cost.
+fn costliest(
+    cores: &[Samples],
+    cost: fn(&Samples) -> &CostShares,
+    field: &str,
+) -> (Vec<Value>, Vec<Value>) {
+    let total: f64 = cores
+        .iter()
+        .map(|it| per_second(it, cost(it).total, 1))
+        .sum();
+    let mut clients = BTreeMap::new();
+    let mut keys = BTreeMap::new();
+    for core in cores {
+        for (client, amount) in &cost(core).clients {
+            *clients.entry(client).or_default() += per_second(core, *amount, 1);
+        }
+        for (key, amount) in &cost(core).keys {
+            *keys.entry(key).or_default() += per_second(core, *amount, 1);
+        }
+    }
+    let clients =
+        greatest(clients).map(|(client, rate)| rated(client_row(client), field, rate, total));
+    let keys = greatest(keys).map(|(key, rate)| rated(key_row(key), field, rate, total));
+    (clients.collect(), keys.collect())
+}
+
+fn largest_keys(cores: &[Samples]) -> Vec<Value> {
+    let keys = cores.iter().flat_map(|core| &core.largest);
+    let rows = greatest(keys.map(|(key, bytes)| (key, *bytes as f64))).map(|(key, bytes)| {
+        let mut row = key_row(key);
+        row["bytes"] = (bytes as u64).into();
+        row
     });
     rows.collect()
+}
+
+/// Only slot placement keeps a tag's keys on one core.
+fn largest_hash_tags(cores: &[Samples]) -> Vec<Value> {
+    let mut rows = Vec::new();
+    for core in cores
+        .iter()
+        .filter(|_| Placement::chosen() == Placement::Slots)
+    {
+        let mut tags = BTreeMap::<Option<&[u8]>, f64>::new();
+        for item in &core.items {
+            *tags
+                .entry(hash_tag(namespace::split(&item.key).1))
+                .or_default() += item.bytes as f64 * item.weight;
+        }
+        let total: f64 = tags.values().sum();
+        tags.retain(|tag, bytes| tag.is_some() && *bytes >= total * HASH_TAG_SHARE_MIN);
+        rows.extend(tags.into_iter().map(|(tag, bytes)| {
+            (json!({"tag": tag.map(as_text), "bytes": bytes as u64, "share_of_core": bytes / total}), bytes)
+        }));
+    }
+    greatest(rows).map(|(row, _)| row).collect()
+}
+
+fn missed_prefixes(cores: &[Samples]) -> Vec<Value> {
+    let keys = cores.iter().flat_map(|core| {
+        let each =
+            per_second(core, core.misses.samples, HOT_KEYS_SAMPLE) / core.misses.keys.len() as f64;
+        core.misses
+            .keys
+            .iter()
+            .map(move |key| (key.get(), prefixes::Size::of(1, each)))
+    });
+    let groups = prefixes::group(&Vec::from_iter(keys));
+    let total: f64 = groups.values().map(|size| size.items).sum();
+    let rows = greatest(
+        groups
+            .into_iter()
+            .map(|(prefix, size)| (prefix, size.items)),
+    )
+    .map(|((name, prefix), rate)| {
+        rated(
+            json!({"namespace": name_of(name), "prefix": as_text(prefix)}),
+            "misses_per_second",
+            rate,
+            total,
+        )
+    });
+    rows.collect()
+}
+
+fn key_row(stored: &[u8]) -> Value {
+    let (name, key) = namespace::split(stored);
+    json!({"namespace": name_of(name), "key": as_text(key), "key_base64": STANDARD.encode(key)})
+}
+
+fn client_row(client: &Client) -> Value {
+    json!({"address": client.ip, "protocol": client.protocol, "identity": client.identity})
+}
+
+fn rated(mut row: Value, field: &str, rate: f64, total: f64) -> Value {
+    row[field] = rate.into();
+    row["share"] = (rate / total).into();
+    row
 }

@@ -17,7 +17,7 @@ pub enum Health {
     Healthy,
     Rebalancing,
     Draining,
-    /// It serves clients, but with less than its full redundancy.
+    /// It serves clients, but with less than its full redundancy or capacity.
     Degraded,
     /// The node that was asked has no cluster yet.
     Joining,
@@ -49,6 +49,10 @@ pub enum Cause<'s> {
     },
     SettingDiffers {
         setting: &'s str,
+    },
+    /// One hash tag fills a core of this member, which evicts however much memory the others have.
+    CrowdedCore {
+        id: &'s str,
     },
     /// The members hold only what `usable` would. With `even`, each zone would have as many.
     UnevenZones {
@@ -90,12 +94,24 @@ impl<'s> Verdict<'s> {
             Cause::MembersMissing { count },
             Health::Degraded,
         );
+        let crowded = status.members.iter().map(|member| {
+            let is_crowded = member
+                .figures
+                .as_ref()
+                .is_some_and(|it| it.crowded_core.is_some());
+            when(
+                is_crowded,
+                Cause::CrowdedCore { id: &member.id },
+                Health::Degraded,
+            )
+        });
         let advice = disagreements(status).chain(uneven_zones(status));
         let reasons = Vec::from_iter(
             blocking
                 .into_iter()
                 .chain(members)
                 .chain([moving, missing])
+                .chain(crowded)
                 .chain(advice.map(|cause| when(true, cause, Health::Healthy)))
                 .flatten(),
         );

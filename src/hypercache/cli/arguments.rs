@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 
+use crate::admin::profile::SECONDS_MAX;
 use crate::duration::GoDuration;
 use crate::namespace::{NAME_BYTES_MAX, Namespace};
 
@@ -36,6 +37,10 @@ pub enum Command {
     /// Show the health and load of every member of the cluster
     #[command(after_help = EXIT_CODES)]
     Status(Management),
+    /// Show which keys and clients use the cluster most; keeps refreshing on a terminal
+    Top(Top),
+    /// Record a CPU profile of one node
+    Profile(Profile),
     /// Exit with 0 if the node is ready for clients, and with 1 if not
     Health(Management),
     /// Print the value of a key
@@ -101,6 +106,30 @@ impl Management {
     pub fn url(&self) -> Option<&str> {
         self.url_option.as_deref().or(self.url.as_deref())
     }
+}
+
+#[derive(Args)]
+pub struct Top {
+    #[command(flatten)]
+    pub node: Management,
+    /// Rows in each list
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=20))]
+    pub rows: u8,
+}
+
+#[derive(Args)]
+pub struct Profile {
+    #[command(flatten)]
+    pub node: Management,
+    /// How long to record
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
+    pub seconds: u64,
+    /// A flamegraph for a browser, or the input of `go tool pprof`
+    #[arg(long, default_value = "svg", value_parser = ["svg", "pprof"])]
+    pub format: String,
+    /// The file to write [default: standard output]
+    #[arg(short, long, value_name = "FILE")]
+    pub output: Option<PathBuf>,
 }
 
 /// Where keys are.

@@ -1,4 +1,4 @@
-//! The operator's commands: `hypercache copy`, `status`, `health`, `get`, `set`, `del` and `keys`.
+//! The operator's commands: `hypercache copy`, `status`, `top`, `profile`, `health`, `get`, `set`, `del` and `keys`.
 //!
 //! They are ordinary blocking clients of a node's listeners. They live in the node's binary so that
 //! they work in its image, which has no shell.
@@ -10,7 +10,7 @@
 //! | [`access`], [`local`] | credentials and TLS; where the node on this machine listens |
 //! | [`server`], [`retry`] | HTTP requests |
 //! | [`listing`] | finds all keys of a server, whatever its release |
-//! | [`copy`], [`status`], [`health`], [`items`] | the commands |
+//! | [`copy`], [`status`], [`top`], [`profile`], [`health`], [`items`] | the commands |
 //! | [`output`] | text for people and programs |
 
 mod access;
@@ -23,9 +23,11 @@ mod listing;
 mod local;
 mod order;
 mod output;
+mod profile;
 mod retry;
 mod server;
 mod status;
+mod top;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -47,6 +49,8 @@ pub fn run(arguments: Vec<OsString>) -> ExitCode {
     let outcome = match command {
         Command::Copy(options) => copy::run(&options, json),
         Command::Status(options) => status::run(&options, json),
+        Command::Top(options) => top::run(&options, json),
+        Command::Profile(options) => profile::run(&options, json),
         Command::Health(options) => health::run(&options, json),
         Command::Get(options) => items::get(&options, json),
         Command::Set(options) => items::set(&options, json),

@@ -12,6 +12,7 @@ use super::security::Security;
 use super::verifying::{Verifiers, Verifying};
 use crate::auth::{Authenticator, Caller, Decision, Identity, Refusal, Scope};
 use crate::clock::UnixMs;
+use crate::namespace::Namespace;
 use crate::server::ApiError;
 use crate::server::http::AccessDecision;
 use crate::tls::CertificateNames;
@@ -48,6 +49,23 @@ pub struct Session {
 }
 
 impl Session {
+    /// Logs who asks to flush a namespace, or everything.
+    pub fn log_flush(
+        &self,
+        protocol: &str,
+        client: impl std::fmt::Display,
+        namespace: Option<Namespace>,
+    ) {
+        let identity = self.caller().identity();
+        tracing::warn!(
+            protocol,
+            %client,
+            identity = identity.as_ref().map(|it| &*it.id),
+            namespace = namespace.as_ref().map_or("*", Namespace::name),
+            "flush requested"
+        );
+    }
+
     pub fn in_the_clear(listener: ListenerKind) -> Self {
         Self {
             caller: Caller::default(),

@@ -8,6 +8,7 @@ use super::LocalNode;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::histogram::Counts;
 use crate::telemetry::latency::{Operation, Via};
+use crate::telemetry::usage::StoreUsage;
 
 /// The [`PROTOCOL`](crate::cluster::membership::PROTOCOL) from which nodes tell their figures.
 pub const KNOWS_FIGURES: u8 = 8;
@@ -60,10 +61,12 @@ pub struct Figures {
     pub replication: Option<usize>,
     /// See [`Settings::shared_digests`](crate::settings::Settings::shared_digests).
     pub settings: BTreeMap<String, u32>,
+    /// See [`StoreUsage::crowded_core`].
+    pub crowded_core: Option<usize>,
 }
 
 impl Figures {
-    /// Takes no lock, so a data core may call it.
+    /// Never waits, so a data core may call it.
     pub fn of(node: &LocalNode, is_draining: bool) -> Self {
         let sum =
             |read: fn(&CoreCounters) -> u64| node.counters.iter().map(|core| read(core)).sum();
@@ -88,6 +91,7 @@ impl Figures {
             latency_p99_ns: quantile(0.99),
             replication: Some(node.settings.replication as usize),
             settings: node.settings.shared_digests(),
+            crowded_core: StoreUsage::of(&node.counters).crowded_core,
         }
     }
 }

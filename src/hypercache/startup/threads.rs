@@ -40,7 +40,9 @@ pub(super) fn not_started(error: io::Error) -> StartError {
 
 fn start(name: String, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, StartError> {
     let thread = thread::Builder::new().name(name);
-    thread.spawn(work).map_err(not_started)
+    thread
+        .spawn(|| runtime::stack_samples::with_stacks(work))
+        .map_err(not_started)
 }
 
 /// Turns signals into events. From here on these signals do not end the process by themselves.

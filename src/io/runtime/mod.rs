@@ -37,6 +37,7 @@ mod segment;
 #[cfg(all(feature = "monoio", not(feature = "glommio")))]
 mod sleep;
 mod sockets;
+pub mod stack_samples;
 mod transport;
 
 #[cfg(feature = "glommio")]

@@ -50,6 +50,7 @@ pub struct Labels {
     pub name: Box<[u8]>,
     pub library: Box<[u8]>,
     pub library_version: Box<[u8]>,
+    pub began_with_ping: bool,
 }
 
 impl Labels {

@@ -7,6 +7,7 @@ use super::http::router::{ENDPOINTS, Operation};
 use super::memcached::request::{Other, Request, Verb};
 use super::{ClientProtocol, redis};
 use crate::telemetry::commands::{CommandIndex, CommandNames, OTHER};
+use crate::telemetry::slow_log::SlowRequest;
 
 /// Every command that is counted apart.
 pub fn command_names() -> &'static CommandNames {
@@ -21,6 +22,14 @@ pub fn command_names() -> &'static CommandNames {
             .collect()
     });
     &NAMES
+}
+
+/// The command of a slow request, or else its kind of operation.
+pub fn command_of(request: &SlowRequest) -> &'static str {
+    let named = command_names()
+        .iter()
+        .find(|(index, _)| *index == request.command);
+    named.map_or(request.operation.name(), |(_, name)| name)
 }
 
 /// The counters of requests that name no known command.

@@ -117,7 +117,7 @@ pub fn execute<F: Format>(
     context: &Context<'_>,
 ) {
     let (hash, key, consistency) = (command.hash, command.key, command.consistency);
-    pipeline.measured.note_key(hash, key);
+    pipeline.note_key(hash, key);
     let owner = hash.partition().core(cluster.config().cores);
     let is_own = owner == cluster.config().core;
     let now = context.now;
@@ -176,7 +176,7 @@ pub fn read<F: Format>(
     >,
 ) {
     let (hash, key, consistency) = (command.hash, command.key, command.consistency);
-    pipeline.measured.note_key(hash, key);
+    pipeline.note_key(hash, key);
     let owner = hash.partition().core(cluster.config().cores);
     let outcome = match owner == cluster.config().core {
         true if pipeline.fanout.writes(hash) => None,

@@ -38,7 +38,7 @@ pub fn execute<F: Format>(
     context: &Context<'_>,
 ) {
     let command = command(key, Arc::clone(&decides) as Arc<dyn change::Decide>);
-    pipeline.measured.note_key(command.hash, key);
+    pipeline.note_key(command.hash, key);
     let owner = command.hash.partition().core(cluster.config().cores);
     if owner == cluster.config().core
         && let Some(outcome) = cluster.write_here(&command, context.now)

@@ -104,6 +104,9 @@ pub trait Service {
     /// For measuring only. Called when all requests are handled that need no waiting.
     fn handled(&self, _state: &Self::State, _pipeline: &mut Pipeline<Self::Format>) {}
 
+    /// For measuring only. Called before the last responses of those requests are written.
+    fn answered(&self, _state: &Self::State, _pipeline: &Pipeline<Self::Format>) {}
+
     /// How much memory a job takes, besides its response.
     fn weight(&self, _job: &Self::Job) -> usize {
         0
@@ -317,6 +320,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         loop {
             pipeline.begin();
             pipeline.follow(&self.shared.budget);
+            let unread = self.input.unread().len();
             let next = self.protocol.respond(
                 &self.service,
                 &self.state,
@@ -324,6 +328,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                 &self.budget,
                 pipeline,
             );
+            pipeline.measured.bytes = unread.saturating_sub(self.input.unread().len());
             self.service.handled(&self.state, pipeline);
             if !self.input.timed {
                 self.watch.wait_for(Wait::Nothing);
@@ -356,6 +361,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                     continue;
                 }
             };
+            self.service.answered(&self.state, pipeline);
             if !pipeline.responses.is_empty() {
                 // Writing takes over the watch: the clock of a request that is
                 // still arriving starts anew.
@@ -388,6 +394,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
             self.service.complete(&self.state, pipeline).await;
             self.hold(pipeline, 0);
             if pipeline.is_waiting() {
+                pipeline.measured.bytes += pipeline.responses.len();
                 if !self.write(pipeline).await {
                     return false;
                 }

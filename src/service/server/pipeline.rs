@@ -15,6 +15,7 @@ use std::time::Instant;
 
 use super::Context;
 use crate::budget::CoreBudget;
+use crate::bytes::Excerpt;
 use crate::clock::UnixMs;
 use crate::commands::{CommandId, Fanout, Outcome};
 use crate::hash::{CoreId, KeyHash, PartitionId};
@@ -301,22 +302,19 @@ pub struct Measured {
     /// The key of the request, if there was only one.
     pub subject: Option<Subject>,
     pub keyed: u32,
+    /// The stored key and the command of the first request on a key, if there was any.
+    pub first_key: Excerpt,
+    pub first_command: CommandIndex,
+    /// Whether that request is the job that follows.
+    pub is_of_job: bool,
+    /// How long this node's cores have worked on the requests.
+    pub worked_ns: u64,
+    /// The size of the requests, and of the responses that are written already.
+    pub bytes: usize,
     /// The traced request that is being handled.
     pub recording: Option<Recorded>,
     /// Traced requests whose responses have waited and are complete.
     pub answered: Vec<Recorded>,
-}
-
-impl Measured {
-    /// Counts a request on a key.
-    #[inline]
-    pub fn note_key(&mut self, hash: KeyHash, key: &[u8]) {
-        self.keyed += 1;
-        self.subject = (self.keyed == 1).then_some(Subject {
-            partition: hash.partition(),
-            key_bytes: key.len() as u16,
-        });
-    }
 }
 
 /// A traced request.
@@ -417,6 +415,35 @@ impl<F: Format> Pipeline<F> {
         self.has_postponed = false;
         self.began = None;
         self.measured.keyed = 0;
+        self.measured.worked_ns = 0;
+    }
+
+    /// Counts a request on a key.
+    #[inline]
+    pub fn note_key(&mut self, hash: KeyHash, key: &[u8]) {
+        let measured = &mut self.measured;
+        measured.keyed += 1;
+        measured.subject = None;
+        if measured.keyed == 1 {
+            measured.subject = Some(Subject {
+                partition: hash.partition(),
+                key_bytes: key.len() as u16,
+            });
+            measured.first_key.set(key);
+            measured.first_command = self.responses.events.running;
+        }
+    }
+
+    /// Notes the first key of a job, unless other requests on keys come with it.
+    pub fn note_key_of_job(&mut self, key: &[u8]) {
+        self.measured.is_of_job = self.measured.keyed == 0;
+        if self.measured.is_of_job {
+            self.note_key(KeyHash::of(key), key);
+        }
+    }
+
+    pub fn waiting_commands(&self) -> impl ExactSizeIterator<Item = CommandIndex> {
+        self.waiting.iter().map(|it| it.counted_as)
     }
 
     /// Whether to write the responses before more requests are handled.

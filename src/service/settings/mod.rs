@@ -23,7 +23,7 @@ use std::ffi::OsString;
 use std::net::IpAddr;
 use std::time::Duration;
 
-pub use table::{Setting, Settings, TABLE};
+pub use table::{Setting, Settings, TABLE, slow_threshold};
 pub use value::{ByteSize, ListenAddr, MemoryLimit, Pinning, ScriptCpuLimit, Scripts};
 
 use crate::cluster::hints::HintLimits;

@@ -46,6 +46,10 @@ impl Setting {
     }
 }
 
+pub fn slow_threshold(text: &str) -> Option<Duration> {
+    duration(text, Duration::ZERO..=DAY)
+}
+
 /// Generates [`TABLE`], the struct and its reader from one list. Under each topic, `pub` rows become
 /// fields of the struct; `let` rows go through `checks` and are combined into the `derived` fields.
 macro_rules! settings {
@@ -309,7 +313,7 @@ settings! {
             ])),
             "lowest severity to log";
         pub slow_request: Duration = "HYPERCACHE_SLOW_REQUEST", "100ms",
-            accepts("a duration such as 100ms, at most 24h; 0 for none", |v| duration(v, Duration::ZERO..=DAY)),
+            accepts("a duration such as 100ms, at most 24h; 0 for none", slow_threshold),
             "latency above which a request is counted and logged as slow";
         pub slow_request_logs: u32 = "HYPERCACHE_SLOW_REQUEST_LOGS", "5",
             accepts("a whole number from 0 to 1000", |v| number(v, 0..=1000)),
@@ -529,6 +533,8 @@ pub(super) fn help() -> String {
          Without a command it runs a node. Each command has its own --help.\n\n  \
          copy                import, back up, restore or migrate keys\n  \
          status              show the health and load of the cluster\n  \
+         top                 show which keys and clients use a cluster most\n  \
+         profile             record a CPU profile of a node\n  \
          health              check whether a node is ready\n  \
          get                 print the value of a key\n  \
          set                 store a value\n  \

@@ -20,7 +20,10 @@ use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use tracing::Level;
+use tracing::level_filters::LevelFilter;
 use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::prelude::*;
+use tracing_subscriber::{Registry, reload};
 
 const LINES_WAITING_MAX: usize = 1024;
 
@@ -35,6 +38,7 @@ enum Entry {
 
 /// Where lines go, once logging has started.
 static QUEUE: OnceLock<Sender<Entry>> = OnceLock::new();
+static LEVEL: OnceLock<reload::Handle<LevelFilter, Registry>> = OnceLock::new();
 static LOST: AtomicU64 = AtomicU64::new(0);
 
 fn enqueue(text: String) {
@@ -80,17 +84,25 @@ pub fn init(level: Level) -> io::Result<()> {
         .spawn(move || write_lines(&receiver))?;
     // Started once: a second queue would be dropped, and its thread would end.
     let _ = QUEUE.set(sender);
-    let logs = tracing_subscriber::fmt()
+    let (filter, handle) = reload::Layer::new(LevelFilter::from(level));
+    let _ = LEVEL.set(handle);
+    let filtered = Registry::default().with(filter);
+    let lines = tracing_subscriber::fmt::layer()
         .with_target(false)
-        .with_max_level(level)
         .with_writer(|| Queue);
     match io::stderr().is_terminal() {
-        true => logs
-            .with_timer(time_of_day as fn(&mut Writer<'_>) -> fmt::Result)
+        true => filtered
+            .with(lines.with_timer(time_of_day as fn(&mut Writer<'_>) -> fmt::Result))
             .init(),
-        false => logs.json().flatten_event(true).init(),
+        false => filtered.with(lines.json().flatten_event(true)).init(),
     }
     Ok(())
+}
+
+pub(super) fn set_level(level: Level) {
+    if let Some(handle) = LEVEL.get() {
+        let _ = handle.reload(level);
+    }
 }
 
 /// Writes a time such as `14:03:59Z`.

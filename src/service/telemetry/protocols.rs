@@ -143,7 +143,7 @@ pub struct CommandCounters {
     /// Those that ran and were answered with an error.
     pub failed: LocalCounter,
     pub refused: LocalCounter,
-    /// For Redis, an estimate of the calls' time on the connection's core.
+    /// For Redis, an estimate of the calls' time on this node's cores.
     pub nanos: LocalCounter,
 }
 
@@ -205,6 +205,14 @@ impl Default for ProtocolCounters {
 }
 
 impl ProtocolCounters {
+    /// Adds to a command's time what it has taken after it was handled.
+    #[inline]
+    pub fn add_time(&self, command: CommandIndex, nanos: u64) {
+        if let Some(counters) = self.commands.get(command.get()) {
+            counters.nanos.add(nanos);
+        }
+    }
+
     /// Counts a request that runs now.
     #[inline]
     pub fn begin(&self, command: CommandIndex, events: &mut Events) {

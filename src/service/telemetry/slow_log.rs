@@ -4,10 +4,13 @@
 //! core's entries are left out of one reply, if the two coincide.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::commands::CommandIndex;
 use super::latency::{Operation, Via};
+use crate::bytes::Excerpt;
 use crate::clock::UnixMs;
 use crate::hash::PartitionId;
 
@@ -25,8 +28,14 @@ pub struct SlowRequest {
     pub duration_us: u64,
     pub operation: Operation,
     pub via: Via,
-    /// Stands for the key, which may be secret.
+    /// That of the key, if there was only one.
     pub partition: Option<PartitionId>,
+    pub requests: u64,
+    /// The command and the stored key of the first request.
+    pub command: CommandIndex,
+    pub key: Excerpt,
+    pub client: Option<SocketAddr>,
+    pub client_name: Excerpt,
 }
 
 #[derive(Debug)]

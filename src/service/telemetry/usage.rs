@@ -18,6 +18,8 @@ pub struct StoreUsage {
     /// Of the last minutes.
     pub curve: CurveCounts,
     pub sampled_keys: u64,
+    /// A core that is full, largely of one hash tag.
+    pub crowded_core: Option<usize>,
 }
 
 impl StoreUsage {
@@ -30,6 +32,7 @@ impl StoreUsage {
             core.usage.read(|usage| {
                 total.curve.add(&usage.curve, 1.0);
                 total.sampled_keys += usage.sampled_keys;
+                total.crowded_core = total.crowded_core.or(usage.crowded_core);
                 usage
                     .namespaces
                     .iter()

@@ -2,9 +2,11 @@ import java.time.Duration;
 import java.util.Arrays;
 import java.util.Collection;
 import java.util.Scanner;
+import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.stream.Collectors;
+import java.util.stream.Stream;
 
-/** Drives Lettuce or Jedis. drivers.py describes the arguments and the commands. */
+/** Drives the Java clients. drivers.py describes the arguments and the commands. */
 abstract class Driver {
   static final String PASSWORD = System.getenv("PASSWORD");
   static final String SCRIPT = System.getenv("SCRIPT");
@@ -12,6 +14,12 @@ abstract class Driver {
 
   /** A duration is null for the client's default. */
   record Options(boolean sentinel, String host, int port, Duration timeout, Duration refresh) {}
+
+  final ConcurrentLinkedQueue<String> messages = new ConcurrentLinkedQueue<>();
+
+  final Object takeMessages() {
+    return Stream.generate(messages::poll).takeWhile(message -> message != null).toList();
+  }
 
   abstract Object run(String command, String key, String[] words) throws Exception;
 
@@ -33,7 +41,12 @@ abstract class Driver {
   public static void main(String[] given) {
     var options =
         new Options(given[1].equals("sentinel"), given[2], Integer.parseInt(given[3]), seconds(given[4]), seconds(given[5]));
-    Driver driver = given[0].equals("lettuce") ? new LettuceDriver(options) : new JedisDriver(options);
+    Driver driver = switch (given[0]) {
+      case "jedis" -> new JedisDriver(options);
+      case "redisson" -> new RedissonDriver(options);
+      case "spring" -> new SpringDriver(options);
+      default -> new LettuceDriver(options, given[0].equals("lettuce-replicas"));
+    };
     System.out.println("connected");
     for (Scanner lines = new Scanner(System.in); lines.hasNextLine(); ) {
       String[] line = lines.nextLine().split(" ");

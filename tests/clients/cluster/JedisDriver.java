@@ -1,6 +1,7 @@
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Set;
+import java.util.concurrent.locks.LockSupport;
 import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
 import redis.clients.jedis.JedisPubSub;
@@ -31,6 +32,22 @@ final class JedisDriver extends Driver {
     } else {
       client = cluster =
           RedisClusterClient.builder().nodes(seeds).clientConfig(config).topologyRefreshPeriod(options.refresh()).build();
+    }
+  }
+
+  /** The call returns or fails when the subscription ends. */
+  private void listen(String channel) {
+    while (true) {
+      try {
+        cluster.ssubscribe(new JedisShardedPubSub() {
+          @Override
+          public void onSMessage(String channel, String message) {
+            messages.add(message);
+          }
+        }, channel);
+      } catch (RuntimeException error) {
+        LockSupport.parkNanos(200_000_000);
+      }
     }
   }
 
@@ -88,6 +105,11 @@ final class JedisDriver extends Driver {
         }, key);
         yield heard;
       }
+      case "listen" -> {
+        Arrays.stream(words).forEach(channel -> new Thread(() -> listen(channel)).start());
+        yield null;
+      }
+      case "heard" -> takeMessages();
       case "scan" -> client.scanIteration(10, "*").collect(new ArrayList<>());
       case "dbsize" -> client.dbSize();
       case "flushall" -> client.flushAll();

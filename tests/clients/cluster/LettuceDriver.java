@@ -1,3 +1,4 @@
+import io.lettuce.core.ReadFrom;
 import io.lettuce.core.RedisClient;
 import io.lettuce.core.RedisURI;
 import io.lettuce.core.ScanIterator;
@@ -8,6 +9,8 @@ import io.lettuce.core.cluster.RedisClusterClient;
 import io.lettuce.core.cluster.SlotHash;
 import io.lettuce.core.cluster.api.StatefulRedisClusterConnection;
 import io.lettuce.core.cluster.api.sync.RedisClusterCommands;
+import io.lettuce.core.codec.StringCodec;
+import io.lettuce.core.masterreplica.MasterReplica;
 import io.lettuce.core.pubsub.RedisPubSubAdapter;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -18,14 +21,16 @@ final class LettuceDriver extends Driver {
   private RedisClusterClient cluster;
   private StatefulRedisClusterConnection<String, String> connection;
 
-  LettuceDriver(Options options) {
+  LettuceDriver(Options options, boolean readsReplicas) {
     var seed = RedisURI.Builder.redis(options.host(), options.port()).withSsl(TLS);
     if (PASSWORD != null) {
       seed.withPassword(PASSWORD.toCharArray());
     }
     if (options.sentinel()) {
       var master = RedisURI.builder().withSentinel(seed.build()).withSentinelMasterId("mymaster").withSsl(TLS);
-      client = RedisClient.create(master.withAuthentication(seed.build()).build()).connect().sync();
+      var named = master.withAuthentication(seed.build()).build();
+      var plain = RedisClient.create(named);
+      client = (readsReplicas ? MasterReplica.connect(plain, StringCodec.UTF8, named) : plain.connect()).sync();
       return;
     }
     var uri = seed.build();
@@ -35,6 +40,9 @@ final class LettuceDriver extends Driver {
       cluster.setOptions(ClusterClientOptions.builder().topologyRefreshOptions(refresh.build()).build());
     }
     connection = cluster.connect();
+    if (readsReplicas) {
+      connection.setReadFrom(ReadFrom.REPLICA);
+    }
     // Only now: a cold JVM on a busy machine takes longer than that to connect.
     if (options.timeout() != null) {
       uri.setTimeout(options.timeout());
@@ -95,6 +103,19 @@ final class LettuceDriver extends Driver {
       case "evalsha" -> client.evalsha(client.scriptLoad(SCRIPT), ScriptOutputType.INTEGER, key);
       case "publish" -> hear(key, false);
       case "spublish" -> hear(key, true);
+      case "listen" -> {
+        var subscriber = cluster.connectPubSub();
+        subscriber.setNodeMessagePropagation(true);
+        subscriber.addListener(new RedisPubSubAdapter<>() {
+          @Override
+          public void smessage(String channel, String message) {
+            messages.add(message);
+          }
+        });
+        Arrays.stream(words).forEach(subscriber.sync()::ssubscribe);
+        yield null;
+      }
+      case "heard" -> takeMessages();
       case "scan" -> ScanIterator.scan(client).stream().toList();
       case "dbsize" -> client.dbsize();
       case "flushall" -> client.flushall();

@@ -24,6 +24,16 @@ var (
 	refresh, _       = time.ParseDuration(os.Args[6] + "s")
 )
 
+var messages = make(chan string, 1000)
+
+func takeMessages([]string) (any, error) {
+	var all []string
+	for len(messages) > 0 {
+		all = append(all, <-messages)
+	}
+	return all, nil
+}
+
 func tlsConfig() *tls.Config {
 	if os.Getenv("TLS") == "" {
 		return nil

@@ -1,7 +1,8 @@
-// Drives ioredis or node-redis. drivers.py describes the arguments and the commands.
+// Drives ioredis, node-redis or Socket.IO. drivers.py describes the arguments and the commands.
 
 import process from "node:process";
 import { createInterface } from "node:readline";
+import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
 
 const [name, mode, host] = process.argv.slice(2);
@@ -10,6 +11,7 @@ const [timeout, refresh] = process.argv.slice(6).map((seconds) => seconds * 1000
 const { PASSWORD: password, TLS: tls, SCRIPT: script } = process.env;
 // Both report here what they mend by themselves. What fails a command is thrown.
 const ignore = () => {};
+const messages = [];
 
 async function ioredis() {
   const { Cluster, Redis } = await import("ioredis");
@@ -51,6 +53,12 @@ async function ioredis() {
     evalsha: async (key) => client.evalsha((await onShards((shard) => shard.script("LOAD", script)))[0], 1, key),
     publish: (channel) => hear(channel, ""),
     spublish: (channel) => hear(channel, "s"),
+    listen: async (...channels) => {
+      const subscriber = cluster({ shardedSubscribers: true }).on("smessage", (_, message) => messages.push(message));
+      await subscriber.on("error", ignore).connect();
+      for (const channel of channels) await subscriber.ssubscribe(channel);
+    },
+    heard: () => messages.splice(0),
     scan: () => onShards((shard) => shard.scanStream().toArray()),
     dbsize: async () => (await onShards((shard) => shard.dbsize())).reduce((sum, size) => sum + size),
     flushall: () => onShards((shard) => shard.flushall()),
@@ -100,6 +108,10 @@ async function nodeRedis() {
     evalsha: async (key) => client.evalSha(await client.scriptLoad(script), { keys: [key] }),
     publish: (channel) => hear(channel, "subscribe", "publish"),
     spublish: (channel) => hear(channel, "sSubscribe", "sPublish"),
+    listen: async (...channels) => {
+      for (const channel of channels) await client.sSubscribe(channel, (message) => messages.push(message));
+    },
+    heard: () => messages.splice(0),
     scan: async () => {
       const pages = [];
       for await (const page of client.scanIterator()) pages.push(page);
@@ -111,7 +123,24 @@ async function nodeRedis() {
   };
 }
 
-const commands = await { ioredis, "node-redis": nodeRedis }[name]();
+async function socketIo() {
+  const { Cluster } = await import("ioredis");
+  const { Server } = await import("socket.io");
+  const { createAdapter } = await import("@socket.io/redis-adapter");
+  const connect = () => new Cluster([{ host, port }]).on("error", ignore);
+  const start = () => new Server({ adapter: createAdapter(connect(), connect()) }).on("ping", (answer) => answer());
+  const [server] = [start(), start()];
+  return {
+    servers: async () => {
+      await server.fetchSockets();
+      // The adapter never answers if it fails to count the servers.
+      const late = setTimeout(6000).then(() => Promise.reject(new Error("timeout")));
+      return 1 + (await Promise.race([server.serverSideEmitWithAck("ping"), late])).length;
+    },
+  };
+}
+
+const commands = await { ioredis, "socket.io": socketIo, "node-redis": nodeRedis }[name]();
 console.log("connected");
 for await (const line of createInterface({ input: process.stdin })) {
   const [command, ...words] = line.split(" ");

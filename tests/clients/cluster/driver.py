@@ -36,7 +36,15 @@ async def redis_py():
                 pass
             return message["data"]
 
+    listener = client.pubsub()
+
+    def heard():
+        messages = (listener.get_sharded_message(timeout=0.002) for _ in range(100))
+        return [it["data"] for it in messages if it and it["type"] == "smessage"]
+
     return {
+        "listen": listener.ssubscribe,
+        "heard": heard,
         "get": client.get,
         "set": client.set,
         "incr": client.incr,
@@ -78,6 +86,11 @@ async def valkey_glide():
         await client.publish("hello", channel, sharded)
         return (await client.get_pubsub_message()).message
 
+    async def heard():
+        # The event loop stands still between commands.
+        await asyncio.sleep(0.1)
+        return [it.message for it in iter(client.try_get_pubsub_message, None)]
+
     async def scan():
         cursor, keys = glide.ClusterScanCursor(), []
         while not cursor.is_finished():
@@ -96,6 +109,8 @@ async def valkey_glide():
         "evalsha": lambda key: client.invoke_script(glide.Script(script), [key]),
         "publish": lambda channel: hear(channel, client.subscribe, False),
         "spublish": lambda channel: hear(channel, client.ssubscribe, True),
+        "listen": lambda *channels: client.ssubscribe(set(channels)),
+        "heard": heard,
         "scan": scan,
         "dbsize": client.dbsize,
         "flushall": client.flushall,

@@ -9,6 +9,10 @@ and then one line for each command: the values, or `!` and the error that an app
     multi KEY                                       increments the key twice in a transaction
     evalsha KEY                                     loads SCRIPT and runs it
     publish CHANNEL, spublish CHANNEL               subscribes, publishes `hello`, and prints what arrives
+    listen CHANNEL...                               subscribes to sharded channels, and stays subscribed
+    heard                                           the messages that have arrived there since the last call
+    clear                                           (Spring, Redisson) deletes the keys that begin with the client's name and `::`
+    servers                                         (Socket.IO) how many servers answer a question to all
     scan                                            lists the keys of all shards
     cached KEY                                      (rueidis) the value, and whether the client's cache had it
     refresh                                         reads the topology again
@@ -26,7 +30,11 @@ from pathlib import Path
 from nodes import GUARD_S, dies_with_us
 
 KEPT = os.environ["KEPT"]
-NAMES = os.environ["CLIENTS"].split()
+ALL_NAMES = os.environ["CLIENTS"].split()
+# These have only the commands of check_rollout.py.
+PARTIAL = {"lettuce-replicas", "redisson", "spring", "socket.io", "phpredis", "phpredis-requests"}
+NAMES = [name for name in ALL_NAMES if name not in PARTIAL]
+PHP = ["php", "-d", "redis.clusters.cache_slots=1", "-d", "display_errors=stderr", "driver.php"]
 PYTHON = [sys.executable, "driver.py"]
 NODE_JS = ["node", f"{KEPT}/driver.mjs"]
 GO = [f"{KEPT}/driver"]
@@ -40,6 +48,12 @@ PROGRAMS = {
     "rueidis": GO,
     "lettuce": JAVA,
     "jedis": JAVA,
+    "lettuce-replicas": JAVA,
+    "redisson": JAVA,
+    "spring": JAVA,
+    "socket.io": NODE_JS,
+    "phpredis": PHP,
+    "phpredis-requests": PHP,
 }
 SCRIPT = "return redis.call('INCRBY', KEYS[1], 10)"
 

@@ -71,6 +71,18 @@ func goRedis() (commands, error) {
 		},
 		"publish":  func(w []string) (any, error) { return hear(client.Subscribe(ctx, w[0]), client.Publish, w[0]) },
 		"spublish": func(w []string) (any, error) { return hear(client.SSubscribe(ctx, w[0]), client.SPublish, w[0]) },
+		"listen": func(w []string) (any, error) {
+			for _, channel := range w {
+				subscriber := client.SSubscribe(ctx, channel)
+				go func() {
+					for message := range subscriber.Channel() {
+						messages <- message.Payload
+					}
+				}()
+			}
+			return nil, nil
+		},
+		"heard": takeMessages,
 		"scan": func([]string) (any, error) {
 			var keys []string
 			var lock sync.Mutex

@@ -15,5 +15,15 @@
       <artifactId>lettuce-core</artifactId>
       <version>7.9.0.RELEASE</version>
     </dependency>
+    <dependency>
+      <groupId>org.redisson</groupId>
+      <artifactId>redisson</artifactId>
+      <version>4.8.0</version>
+    </dependency>
+    <dependency>
+      <groupId>org.springframework.data</groupId>
+      <artifactId>spring-data-redis</artifactId>
+      <version>4.2.0</version>
+    </dependency>
   </dependencies>
 </project>

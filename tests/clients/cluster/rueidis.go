@@ -100,6 +100,18 @@ func rueidisCommands() (commands, error) {
 		"spublish": func(w []string) (any, error) {
 			return hear(b.Ssubscribe().Channel(w[0]).Build(), b.Spublish().Channel(w[0]).Message("hello").Build())
 		},
+		"listen": func(w []string) (any, error) {
+			for _, channel := range w {
+				go func() {
+					// Receive returns when the subscription ends.
+					for range time.Tick(100 * time.Millisecond) {
+						_ = client.Receive(ctx, b.Ssubscribe().Channel(channel).Build(), func(m rueidis.PubSubMessage) { messages <- m.Message })
+					}
+				}()
+			}
+			return nil, nil
+		},
+		"heard": takeMessages,
 		"scan": func([]string) (any, error) {
 			var keys []string
 			err := onShards(func(shard rueidis.Client) error {

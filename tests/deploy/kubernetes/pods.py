@@ -136,6 +136,20 @@ def runs_on_io_uring_by_the_profile(site):
     site.start(3, *TRIAL, *set_values(ioUring__enabled="true"))
     driver = site.serving(0)["driver"]
     expect(f"{driver} is io_uring", driver.startswith("io_uring"), True)
+    expect_flamegraph(site)
+
+
+def is_profiled(site):
+    """A pod draws its flamegraph under the runtime's default seccomp profile."""
+    site.start(3, *TRIAL)
+    expect_flamegraph(site)
+
+
+def expect_flamegraph(site):
+    management = Client(site.pod(0)["status"]["podIP"], 8081, site.client_of()[2])
+    with site.load():
+        site.wait("a flamegraph with whole stacks",
+                  lambda: b"Core" in management.insist("GET", "/debug/pprof/flamegraph?seconds=2")[1])
 
 
 def is_replaced_with_cached_dns(site):
@@ -465,4 +479,5 @@ SIDE_BY_SIDE = [
     passes_its_test,
     takes_service_account_tokens,
     runs_on_io_uring_by_the_profile,
+    is_profiled,
 ]

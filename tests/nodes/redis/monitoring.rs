@@ -168,20 +168,25 @@ fn the_first_request_of_a_monitor_sees_its_own_connection_and_bytes() {
 }
 
 #[test]
-fn the_slow_log_names_operations_and_no_keys() {
+fn the_slow_log_names_commands_keys_and_clients() {
     let node = Node::start(&[LISTENS, ("HYPERCACHE_SLOW_REQUEST", "1ns")]);
     let mut client = Client::of(&node);
     assert_eq!(client.ask("SLOWLOG GET"), "[]");
     for _ in 0..300 {
         client.ask("SET secret 1");
     }
+    client.ask("CLIENT SETNAME nightly");
     client.ask("GET secret");
     assert_eq!(client.ask("SLOWLOG LEN"), "128");
     let two = client.ask("SLOWLOG GET 2");
     let operations = two.split('[').filter_map(|part| part.split_once(" via="));
     let operations = Vec::from_iter(operations.map(|(operation, _)| operation));
-    assert_eq!(operations, ["get", "put"], "{two}");
-    assert!(!client.ask("SLOWLOG GET -1").contains("secret"));
+    assert_eq!(operations, ["get secret", "set secret"], "{two}");
+    assert!(
+        two.contains("] 127.0.0.1:") && two.contains(" nightly]"),
+        "{two}"
+    );
+    assert!(node.has_logged_soon("slow request") && !node.has_logged("secret"));
     for wrong in [
         "SLOWLOG GET -2",
         "SLOWLOG GET x",

@@ -23,18 +23,20 @@ export class Failure extends Error {
  * Returns the route's JSON, or a `Failure`.
  * @template T
  * @param {string} path Relative, so that the page also works behind a proxy's prefix.
+ * @param {(response: Response) => Promise<T>} read For a body that is not JSON.
+ * @param {number} takesMs How long the route is meant to take.
  * @returns {Promise<T | Failure>}
  */
-export async function get(path) {
+export async function get(path, read = response => response.json(), takesMs = 0) {
   const bearer = token.get();
   try {
     const response = await fetch(path, {
       headers: bearer ? { Authorization: "Bearer " + bearer } : {},
-      signal: AbortSignal.timeout(TIMEOUT_MS),
+      signal: AbortSignal.timeout(TIMEOUT_MS + takesMs),
       cache: "no-store",
       redirect: "error",
     });
-    if (response.ok) return await response.json();
+    if (response.ok) return await read(response);
     const body = await response.json().catch(() => null);
     return new Failure(response.status, String(body?.error ?? "status " + response.status).slice(0, 300));
   } catch (error) {

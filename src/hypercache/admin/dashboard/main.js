@@ -16,6 +16,7 @@ import { clearInspector } from "./inspector.js";
 import { drawInternals, loadInternals } from "./internals.js";
 import { Model } from "./model.js";
 import { drawOverview, drawVerdict, recordTotals } from "./overview.js";
+import { recordProfile } from "./profile.js";
 import { drawUsage } from "./usage.js";
 import { judge } from "./verdict.js";
 
@@ -191,6 +192,7 @@ $("forget").addEventListener("click", () => {
   start();
   pauseOrResume();
 });
+$("profile").addEventListener("click", recordProfile);
 $("pause").addEventListener("click", () => {
   isPausedByHand = !isPausedByHand;
   pauseOrResume();

@@ -41,6 +41,7 @@ interface Member<R = StatsReport> {
 }
 
 interface StatsReport {
+  crowded_core?: number | null;
   stats: {
     version: string;
     at_ms: number;
@@ -95,16 +96,30 @@ interface Latency {
   buckets: Buckets;
 }
 
+type NamedKey = { namespace: string; key_base64: string };
+type NamedClient = { address: string | null; protocol: string; identity: string | null };
+type Costs = Partial<Record<"requests_per_second" | "ns_per_second" | "bytes_per_second", number>>;
+
 interface DebugReport {
   usage: {
     prefixes: { namespace: string; prefix: string; items: number; bytes: number }[];
     hot_keys: { namespace: string; key_base64: string; uses_per_second: number }[];
-    clients: { address: string | null; protocol: string; identity: string | null; requests_per_second: number }[];
+    clients: (NamedClient & Costs)[];
+    clients_by_time?: (NamedClient & Costs)[];
+    clients_by_bytes?: (NamedClient & Costs)[];
+    keys_by_time?: (NamedKey & Costs)[];
+    keys_by_bytes?: (NamedKey & Costs)[];
+    largest_keys?: (NamedKey & { bytes: number })[];
+    missed_prefixes?: { namespace: string; prefix: string; misses_per_second: number }[];
+    hash_tags?: { tag: string; bytes: number }[];
   };
   slow_requests: {
     id: number;
     at_ms: number;
     duration_us: number;
+    command?: string;
+    key?: string;
+    client?: string | null;
     operation: string;
     via: string;
     partition: number | null;

@@ -108,31 +108,75 @@ const prefixes = new Table("prefixes", "Largest prefixes", [
 
 /** @param {DebugReport[]} reports */
 const hotKeyRows = reports =>
-  merge(reports.flatMap(it => it.usage.hot_keys), row => `${row.namespace} ${row.key_base64}`, row => row.uses_per_second);
+  merge(reports.flatMap(it => it.usage.hot_keys), keyId, row => row.uses_per_second);
 
-/** @type {Table<ReturnType<typeof hotKeyRows>[0]>} */
-const hotKeys = new Table("hot", "Hot keys", [
+/** @type {Column<NamedKey>[]} */
+const KEY_COLUMNS = [
   { head: "Key", style: "name code", text: row => readable(decodeBase64(row.key_base64)).text,
     click: row => inspect(row.namespace, decodeBase64(row.key_base64)) },
   { head: "Namespace", style: "name", text: row => namespaceName(row.namespace) },
+];
+
+/** @type {Column<{all: Costs[], share: number | null}>[]} */
+const COST_COLUMNS = [
+  figures("Bytes /s", bytes, row => sum(row.all, it => it.bytes_per_second) || null),
+  figures("Time /s", nanoseconds, row => sum(row.all, it => it.ns_per_second) || null, { bar: row => row.share }),
+];
+
+/** Sending a byte takes the kernel about a nanosecond. @param {Costs} row */
+const cost = row => (row.ns_per_second ?? 0) + (row.bytes_per_second ?? 0);
+const keyId = (/** @type {NamedKey} */ row) => `${row.namespace} ${row.key_base64}`;
+
+/** @type {Table<ReturnType<typeof hotKeyRows>[0]>} */
+const hotKeys = new Table("hot", "Hot keys", [
+  ...KEY_COLUMNS,
   figures("Uses /s", rate, row => row.size, { bar: row => row.share }),
 ], ROWS_SHOWN);
 
 /** @param {DebugReport[]} reports */
-const clientRows = reports => merge(reports.flatMap(it => it.usage.clients),
-  row => `${row.address} ${row.protocol} ${row.identity}`, row => row.requests_per_second);
+const costlyRows = reports =>
+  merge(reports.flatMap(({ usage }) => [...usage.keys_by_time ?? [], ...usage.keys_by_bytes ?? []]), keyId, cost);
+
+/** @type {Table<ReturnType<typeof costlyRows>[0]>} */
+const costly = new Table("costly", "Costliest keys", [...KEY_COLUMNS, ...COST_COLUMNS], ROWS_SHOWN);
+
+/** @param {DebugReport[]} reports */
+const largestRows = reports => merge(reports.flatMap(it => it.usage.largest_keys ?? []), keyId, row => row.bytes);
+
+/** @type {Table<ReturnType<typeof largestRows>[0]>} */
+const largest = new Table("largest", "Largest keys", [
+  ...KEY_COLUMNS,
+  figures("Memory", bytes, row => row.size, { bar: row => row.share }),
+], ROWS_SHOWN);
+
+/** @param {DebugReport[]} reports */
+const missedRows = reports => merge(reports.flatMap(it => it.usage.missed_prefixes ?? []),
+  row => `${row.namespace} ${row.prefix}`, row => row.misses_per_second);
+
+/** @type {Table<ReturnType<typeof missedRows>[0]>} */
+const missed = new Table("missed", "Misses by prefix", [
+  { head: "Prefix", style: "name code", text: row => untrusted(row.prefix) || "(no prefix)" },
+  { head: "Namespace", style: "name", text: row => namespaceName(row.namespace) },
+  figures("Misses /s", rate, row => row.size, { bar: row => row.share }),
+], ROWS_SHOWN);
+
+/** @param {DebugReport[]} reports */
+const clientRows = reports => merge(
+  reports.flatMap(({ usage }) => [...usage.clients, ...usage.clients_by_time ?? [], ...usage.clients_by_bytes ?? []]),
+  row => `${row.address} ${row.protocol} ${row.identity}`, row => cost(row) + (row.requests_per_second ?? 0));
 
 /** @type {Table<ReturnType<typeof clientRows>[0]>} */
 const clients = new Table("clients", "Busiest clients", [
   { head: "Address", style: "name code", text: row => row.address ?? "unknown" },
   { head: "Identity", style: "name", text: row => untrusted(row.identity ?? UNKNOWN) },
   { head: "Protocol", text: row => row.protocol },
-  figures("Requests /s", rate, row => row.size, { bar: row => row.share }),
+  figures("Requests /s", rate, row => sum(row.all, it => it.requests_per_second) || null),
+  ...COST_COLUMNS,
 ], ROWS_SHOWN);
 
 /** @param {Member<DebugReport>[]} members */
 const slowRows = members => members
-  .flatMap(({ id, report }) => (report?.slow_requests ?? []).map(it => ({ ...it, key: `${id} ${it.id}`, member: id })))
+  .flatMap(({ id, report }) => (report?.slow_requests ?? []).map(it => ({ ...it, item: it.key, key: `${id} ${it.id}`, member: id })))
   .sort((one, other) => other.at_ms - one.at_ms).slice(0, 50);
 
 /** Where a request was served. @type {Record<string, string>} */
@@ -142,9 +186,10 @@ export const ROUTES = { local: "same core", remote: "other core", forwarded: "ot
 const slow = new Table("slow", "Slow requests", [
   { head: "Time", text: row => Date.now() - row.at_ms < 864e5 ? clock(row.at_ms) : new Date(row.at_ms).toLocaleDateString("sv") },
   { head: "Member", style: "name", text: row => row.member },
-  { head: "Operation", style: "code", text: row => row.operation },
+  { head: "Operation", style: "code", text: row => row.command ?? row.operation },
+  { head: "Key", style: "name code", text: row => untrusted(row.item || UNKNOWN) },
+  { head: "Client", style: "name code", text: row => row.client ?? UNKNOWN },
   { head: "Served by", text: row => ROUTES[row.via] ?? row.via },
-  { head: "Partition", style: "number", text: row => String(row.partition ?? UNKNOWN) },
   figures("Duration", nanoseconds, row => 1000 * row.duration_us),
 ], ROWS_SHOWN);
 
@@ -159,12 +204,21 @@ function curvePoints(model) {
   }));
 }
 
+/** Only an admin learns its name. @param {Model} model */
+export function largestHashTag(model) {
+  const tags = (model.debug?.members ?? []).flatMap(member => member.report?.usage.hash_tags ?? []);
+  const [first] = merge(tags, row => row.tag, row => row.bytes);
+  return first ? `the hash tag {${untrusted(first.tag)}}` : "one hash tag";
+}
+
 /** @param {Model} model */
 function drawCurve(model) {
   const points = curvePoints(model);
   const now = points.find(point => point.factor === 1);
   const better = now && points.find(point => point.factor > 1 && point.hitRatio - now.hitRatio >= GAIN_MIN);
-  const answer = !now ? "There are too few reads to tell yet."
+  const isCrowded = model.reports.some(report => isKnown(report.crowded_core));
+  const answer = isCrowded ? `First split ${largestHashTag(model)}: it fills one core, and can use no other.`
+    : !now ? "There are too few reads to tell yet."
     : better ? `Yes. With ${better.factor} times the memory, about ${percent(1 - better.hitRatio)} of reads would miss, ` +
       `instead of ${percent(1 - now.hitRatio)}.`
       : `Hardly. ${percent(1 - now.hitRatio)} of reads miss, and about as many would with more memory.`;
@@ -188,6 +242,9 @@ export function drawUsage(model) {
   const ifEmpty = (/** @type {string} */ text) => !model.debug ? model.debugProblem : reports.length ? text : none;
   prefixes.draw(prefixRows(reports), sampled, ifEmpty("No keys yet."));
   hotKeys.draw(hotKeyRows(reports), "Select a key to inspect it. " + sampled, ifEmpty("No key is in heavy use."));
+  costly.draw(costlyRows(reports), sampled, ifEmpty("No key is costly."));
+  largest.draw(largestRows(reports), "With all replicas." + coverage(members), ifEmpty("No value is large."));
+  missed.draw(missedRows(reports), sampled, ifEmpty("Hardly any read misses."));
   clients.draw(clientRows(reports), sampled, ifEmpty("No client is busy."));
   slow.draw(slowRows(members), "The latest requests that took longer than HYPERCACHE_SLOW_REQUEST." + coverage(members),
     ifEmpty("No request has taken longer than HYPERCACHE_SLOW_REQUEST."));

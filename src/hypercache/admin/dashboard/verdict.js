@@ -5,6 +5,7 @@
 
 import { byName, bytes, count, duration, isKnown, list, plural } from "./format.js";
 import { RATE_SECONDS, TREND_SECONDS, sum } from "./model.js";
+import { largestHashTag } from "./usage.js";
 
 /** @typedef {import("./model.js").Model} Model */
 /** @typedef {(key: string, level: Level, text: string, ...runbooks: string[]) => void} Because */
@@ -25,7 +26,7 @@ export function judge(model, cluster) {
   const because = (key, level, text, ...runbooks) => {
     reasons.push({ key, level, text, runbooks });
   };
-  explain(cluster, because);
+  explain(cluster, because, largestHashTag(model));
   judgeFigures(cluster, because);
   judgeTrends(model, because);
   reasons.sort((one, other) => LEVELS.indexOf(other.level) - LEVELS.indexOf(one.level));
@@ -39,8 +40,8 @@ export function judge(model, cluster) {
   return { level, word, reasons };
 }
 
-/** Puts the node's reasons into words. @param {Cluster<StatsReport>} cluster @param {Because} because */
-function explain({ node, members, verdict, majority_lost, partitions_without_quorum: withoutQuorum }, because) {
+/** Puts the node's reasons into words. @param {Cluster<StatsReport>} cluster @param {Because} because @param {string} tag */
+function explain({ node, members, verdict, majority_lost, partitions_without_quorum: withoutQuorum }, because, tag) {
   /** @param {NodeReason} reason */
   const kindOf = ({ cause, health, id, condition }) => health === "draining" ? health
     : condition === "silent" ? members.find(member => member.id === id)?.reporting : condition ?? cause;
@@ -63,6 +64,7 @@ function explain({ node, members, verdict, majority_lost, partitions_without_quo
   say("incompatible peer", "not ready, because of an incompatible peer");
   say("draining", "draining");
   say("bootstrapping", "bootstrapping, and not ready yet");
+  say("crowded_core", `evicting, because ${tag} fills a core`, "A hash tag fills a core");
   say("members_missing", "Members are gone, and those left cannot outlive another failure.", "Replica loss");
   for (const { cause, setting, count: asking, asked, usable, even } of verdict.reasons) {
     const text = {

@@ -242,7 +242,11 @@ impl Core {
     ) -> impl Future<Output = ()> {
         let mut state = self.connection(session);
         state.is_over_limit = is_over_limit;
-        state.source = Some(Source::new(ClientProtocol::Http, watch.socket()));
+        state.source = Some(Source::new(
+            ClientProtocol::Http,
+            watch.socket(),
+            self.register.profile(&watch),
+        ));
         let shared = Rc::clone(&self.clients);
         let protocol = Http::new(&shared.limits);
         connection::serve(self, state, protocol, shared, stream, watch)

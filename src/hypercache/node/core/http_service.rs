@@ -46,7 +46,12 @@ impl Service for Core {
     #[inline]
     fn handled(&self, state: &ConnectionState, pipeline: &mut Pipeline<HttpFormat>) {
         self.sample_client(state);
-        self.meter.answered_alone(pipeline);
+        self.meter.answered_alone(state, pipeline);
+    }
+
+    #[inline]
+    fn answered(&self, state: &ConnectionState, pipeline: &Pipeline<HttpFormat>) {
+        self.sampler.costs.charge(state, pipeline);
     }
 
     fn weight(&self, job: &Job) -> usize {

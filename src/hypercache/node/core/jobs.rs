@@ -47,7 +47,10 @@ pub(super) async fn run<F: Format + 'static>(
     pipeline: &mut Pipeline<F>,
 ) {
     let core = &state.core;
-    pipeline.measured.subject = None;
+    if !std::mem::take(&mut pipeline.measured.is_of_job) {
+        pipeline.measured.subject = None;
+        pipeline.measured.keyed = 0;
+    }
     if let Some(recording) = &mut pipeline.measured.recording {
         recording.response_at = pipeline.responses.bytes.len();
         pipeline.fanout.context = Some(recording.begun.context);
@@ -63,19 +66,36 @@ pub(super) async fn run<F: Format + 'static>(
         lent: None,
     };
     let (operation, via) = job.run(&mut runner, &core.clients.budget, pipeline).await;
-    core.meter.end(runner.piece);
+    let worked_ns = core.meter.end_timed(runner.piece) + state.worked_ns.take();
+    pipeline.measured.worked_ns += worked_ns;
+    core.counters
+        .protocols
+        .add_time(pipeline.responses.events.running, worked_ns);
     if let Some(operation) = operation {
-        core.meter.done(pipeline, operation, via, runner.started);
+        core.meter
+            .done(state, pipeline, operation, via, runner.started);
     }
     pipeline.fanout.context = None;
     core.end_recording(pipeline, via);
 }
 
 impl Runner<'_> {
+    fn log_flush(&self, namespace: Option<Namespace>) {
+        if let Some(source) = &self.state.source {
+            let client = source
+                .address()
+                .map(|it| it.to_string())
+                .unwrap_or_default();
+            self.state
+                .session
+                .log_flush(source.protocol.name(), client, namespace);
+        }
+    }
+
     /// Waits for a step, which is not the job's own work. `begin` makes the future here, so that it
     /// is not stored twice.
     async fn step<S: Future>(&mut self, begin: impl FnOnce() -> S) -> S::Output {
-        self.core.meter.end(self.piece);
+        self.state.add_work(self.core.meter.end_timed(self.piece));
         let result = begin().await;
         self.steps += 1;
         if self.steps > STEPS_PER_TURN {
@@ -121,6 +141,7 @@ impl JobService for Runner<'_> {
 
     fn clear(&mut self, namespace: Option<Namespace>) -> Boxed<'_, Result<Version, NotCleared>> {
         let core = self.core;
+        self.log_flush(namespace);
         Box::pin(self.step(move || core.clear(namespace)))
     }
 
@@ -130,6 +151,9 @@ impl JobService for Runner<'_> {
         names: Vec<Name>,
     ) -> Boxed<'_, Result<(Version, bool), NotCleared>> {
         let core = self.core;
+        if names.contains(&Name::namespace(&namespace)) {
+            self.log_flush(Some(namespace));
+        }
         Box::pin(self.step(move || async move {
             let cleared = core.forget(namespace, Some(names)).await?;
             Ok((cleared.version, cleared.everywhere))

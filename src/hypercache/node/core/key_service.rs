@@ -66,7 +66,12 @@ impl<F: Format + 'static> Service for KeyClients<F> {
     #[inline]
     fn handled(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
         self.core.sample_client(state);
-        self.core.meter.answered_alone(pipeline);
+        self.core.meter.answered_alone(state, pipeline);
+    }
+
+    #[inline]
+    fn answered(&self, state: &ConnectionState, pipeline: &Pipeline<F>) {
+        self.core.sampler.costs.charge(state, pipeline);
     }
 
     fn weight(&self, job: &Job<F>) -> usize {
@@ -188,7 +193,11 @@ impl Core {
         watch: Watch,
     ) -> impl Future<Output = ()> {
         let mut state = self.connection(session);
-        state.source = Some(Source::new(P::PROTOCOL, watch.socket()));
+        state.source = Some(Source::new(
+            P::PROTOCOL,
+            watch.socket(),
+            self.register.profile(&watch),
+        ));
         watch.read_ahead_within(&shared.budget);
         let protocol = Requests::new(&shared.limits, protocol);
         let service = KeyClients {

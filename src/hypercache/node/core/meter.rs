@@ -13,6 +13,8 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::other_cores::ConnectionState;
+use super::sampling::Source;
 use super::stalls::{Length, SUSPICIOUS, StallWatch};
 use crate::clock::UnixMs;
 use crate::commands::Via;
@@ -23,6 +25,7 @@ use crate::server::pipeline::Format;
 use crate::settings::Settings;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::latency::Operation;
+use crate::telemetry::live;
 use crate::telemetry::slow_log::SlowRequest;
 use crate::telemetry::trace::nanos;
 use crate::telemetry::work::Work;
@@ -47,7 +50,6 @@ pub struct Meter {
     clock: ClusterClock,
     /// One moment, by the steady clock and by the boot clock.
     clocks: Cell<(Instant, u64)>,
-    slow_ns: u64,
     slow_logs: RefCell<LogLimit>,
     watch: StallWatch,
     blocked_logs: RefCell<LogLimit>,
@@ -67,15 +69,12 @@ impl Meter {
         clock: ClusterClock,
     ) -> Self {
         let now = Instant::now();
+        live::set_slow_request(Some(settings.slow_request).filter(|it| !it.is_zero()));
         Self {
             core,
             counters,
             clocks: Cell::new(read_together(runtime::boot_ms)),
             clock,
-            slow_ns: match nanos(settings.slow_request) {
-                0 => u64::MAX,
-                threshold => threshold,
-            },
             slow_logs: RefCell::new(LogLimit::new(settings.slow_request_logs, now)),
             watch: StallWatch::new(now),
             blocked_logs: RefCell::new(LogLimit::new(BLOCKED_LOGS_PER_SECOND, now)),
@@ -179,6 +178,13 @@ impl Meter {
         self.worked(piece, piece.began.elapsed());
     }
 
+    /// Like [`Meter::end`], and returns its nanoseconds.
+    pub fn end_timed(&self, piece: Piece) -> u64 {
+        let wall = piece.began.elapsed();
+        self.worked(piece, wall);
+        nanos(wall)
+    }
+
     #[inline]
     fn worked(&self, piece: Piece, wall: Duration) {
         if self.watch.is_notable(piece.work, wall) {
@@ -221,10 +227,11 @@ impl Meter {
 
     /// Records the requests of a pipeline that this core has answered alone.
     #[inline]
-    pub fn answered_alone<F: Format>(&self, pipeline: &mut Pipeline<F>) {
-        if let Some((began, took)) = self.answered(pipeline, &[Via::Local]) {
+    pub fn answered_alone<F: Format>(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
+        if let Some((began, took)) = self.answered(state, pipeline, &[Via::Local]) {
             let cpu = None;
             let work = Work::Requests;
+            pipeline.measured.worked_ns += nanos(took);
             self.worked(Piece { work, began, cpu }, took);
         }
     }
@@ -240,12 +247,22 @@ impl Meter {
 
     /// Records the requests of a pipeline for which other cores were asked, as far as their
     /// responses are complete. `began` is when they were put together.
-    pub fn completed<F: Format>(&self, pipeline: &mut Pipeline<F>, began: Instant) {
-        if let Some((started, took)) = self.answered(pipeline, &Via::ALL) {
+    pub fn completed<F: Format>(
+        &self,
+        state: &ConnectionState,
+        pipeline: &mut Pipeline<F>,
+        began: Instant,
+    ) {
+        if let Some((started, took)) = self.answered(state, pipeline, &Via::ALL) {
             let waited = began.saturating_duration_since(started);
             let (work, cpu) = (Work::Answers, None);
             let piece = Piece { work, began, cpu };
-            self.worked(piece, took.saturating_sub(waited));
+            let worked = took.saturating_sub(waited);
+            self.worked(piece, worked);
+            pipeline.measured.worked_ns += nanos(worked);
+            self.counters
+                .protocols
+                .add_time(pipeline.measured.first_command, nanos(worked));
         }
         pipeline.measured.paused = pipeline.is_waiting().then(Instant::now);
     }
@@ -255,6 +272,7 @@ impl Meter {
     #[inline]
     fn answered<F: Format>(
         &self,
+        state: &ConnectionState,
         pipeline: &mut Pipeline<F>,
         ways: &[Via],
     ) -> Option<(Instant, Duration)> {
@@ -265,10 +283,10 @@ impl Meter {
         let elapsed = started.elapsed();
         let took = nanos(elapsed);
         for &via in ways {
-            if took > self.slow_ns
+            if live::is_slow(took)
                 && let Some((operation, requests)) = pipeline.measured.tally.summary(via)
             {
-                self.note_slow(pipeline, operation, via, requests, took);
+                self.note_slow(state, pipeline, operation, via, requests, took);
             }
             let tally = &mut pipeline.measured.tally;
             tally.record(&self.counters.latencies, via, took);
@@ -279,6 +297,7 @@ impl Meter {
     /// Records a job.
     pub fn done<F: Format>(
         &self,
+        state: &ConnectionState,
         pipeline: &Pipeline<F>,
         operation: Operation,
         via: Via,
@@ -286,14 +305,15 @@ impl Meter {
     ) {
         let took = nanos(started.elapsed());
         self.counters.latencies.record(operation, via, took, 1);
-        if took > self.slow_ns {
-            self.note_slow(pipeline, operation, via, 1, took);
+        if live::is_slow(took) {
+            self.note_slow(state, pipeline, operation, via, 1, took);
         }
     }
 
     #[cold]
     fn note_slow<F: Format>(
         &self,
+        state: &ConnectionState,
         pipeline: &Pipeline<F>,
         operation: Operation,
         via: Via,
@@ -301,13 +321,23 @@ impl Meter {
         took: u64,
     ) {
         self.counters.slow_requests.add(requests);
-        let subject = pipeline.measured.subject;
+        let measured = &pipeline.measured;
+        let subject = measured.subject;
+        let (command, key) = match measured.keyed {
+            0 => (pipeline.responses.events.running, Default::default()),
+            _ => (measured.first_command, measured.first_key),
+        };
         self.counters.slow_log.record(SlowRequest {
             ended: runtime::wall_time(),
             duration_us: took / 1000,
             operation,
             via,
             partition: subject.map(|subject| subject.partition),
+            requests,
+            command,
+            key,
+            client: state.source.as_ref().and_then(Source::address),
+            client_name: state.source.as_ref().map(Source::name).unwrap_or_default(),
         });
         let Some(left_out) = self.slow_logs.borrow_mut().take(Instant::now()) else {
             return;

@@ -37,6 +37,7 @@ pub mod admin;
 pub mod balance;
 mod busy_poll;
 mod clearing;
+pub mod costs;
 mod http_service;
 mod idle;
 pub mod inspect;

@@ -36,7 +36,9 @@ use crate::runtime;
 use crate::server::Pipeline;
 use crate::server::memory_queue::{MemoryTurn, wait_for_memory};
 use crate::server::pipeline::Format;
+use crate::telemetry::trace::nanos;
 use crate::telemetry::work::Work;
+use std::time::Instant;
 
 /// How many listings for clients one core has in progress at another, and itself; and as many for
 /// peers.
@@ -198,6 +200,8 @@ pub struct ConnectionState {
     pub(super) is_over_limit: bool,
     /// Whether one of its writes has missed its consistency level.
     pub(super) has_failed_write: Cell<bool>,
+    /// The time of its batches and jobs that no command is charged with yet.
+    pub(super) worked_ns: Cell<u64>,
 }
 
 impl Drop for ConnectionState {
@@ -209,6 +213,11 @@ impl Drop for ConnectionState {
 }
 
 impl ConnectionState {
+    #[inline]
+    pub(super) fn add_work(&self, nanos: u64) {
+        self.worked_ns.set(self.worked_ns.get() + nanos);
+    }
+
     fn reply_to(&self, served_by: CoreId) -> ReplyTo {
         ReplyTo {
             core: self.core.id,
@@ -236,6 +245,7 @@ impl Core {
             source: None,
             is_over_limit: false,
             has_failed_write: Cell::new(false),
+            worked_ns: Cell::new(0),
         }
     }
 
@@ -256,11 +266,16 @@ impl Core {
             self.run_all(state, &mut pipeline.fanout).await;
             let mut cluster = self.cluster.borrow_mut();
             cluster.keep_copies(&mut pipeline.fanout);
+            let worked_ns = state.worked_ns.take();
+            pipeline.measured.worked_ns += worked_ns;
+            let commands = pipeline.waiting_commands();
+            let each_ns = worked_ns / commands.len().max(1) as u64;
+            commands.for_each(|it| self.counters.protocols.add_time(it, each_ns));
         }
         pipeline.follow(&self.clients.budget);
         let (began, now) = self.meter.now();
         self.with_context(now, |context| pipeline.complete(self.id, context));
-        self.meter.completed(pipeline, began);
+        self.meter.completed(state, pipeline, began);
         self.end_recorded(pipeline);
         if turn.is_some() {
             pipeline.fanout.drop_repeated();
@@ -307,16 +322,19 @@ impl Core {
                     self.counters.batches_sent.add(1);
                     continue;
                 }
-                let (reply_to, now) = (state.reply_to(target), self.now());
+                let reply_to = state.reply_to(target);
+                let (began, now) = self.meter.now();
                 match self.cluster.borrow_mut().run(batch, reply_to, now) {
                     Some(batch) => fanout.put_back(batch),
                     None => state.answers.expect_one(),
                 }
+                state.add_work(nanos(began.elapsed()));
             }
             self.after_cluster();
             state.answers.all().await;
             for task in state.answers.done.borrow_mut().drain(..) {
-                if let Task::Batch(batch) = task {
+                if let Task::Batch(mut batch) = task {
+                    state.add_work(std::mem::take(&mut batch.worked_ns));
                     fanout.put_back(batch);
                 }
             }
@@ -473,8 +491,12 @@ impl Core {
         let done = match task {
             Task::Batch(batch) => {
                 self.counters.operations_for_others.add(batch.len() as u64);
+                let began = Instant::now();
                 match self.cluster.borrow_mut().run(batch, reply_to, now) {
-                    Some(batch) => Task::Batch(batch),
+                    Some(mut batch) => {
+                        batch.worked_ns = nanos(began.elapsed());
+                        Task::Batch(batch)
+                    }
                     // It waits for other nodes; `after_cluster` will send it back.
                     None => return,
                 }

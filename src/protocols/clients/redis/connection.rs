@@ -17,7 +17,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::cluster::{RequestContext, Routing};
+use super::cluster::{Library, RequestContext, Routing};
 use super::execution::command::{Group, Run};
 use super::execution::transaction::Turn;
 use super::execution::{Call, Command, Session, answer, script};
@@ -321,10 +321,17 @@ fn authorize<S: KeyService<Format = RedisFormat, Job = Job>>(
     // Without `?`, which would copy the large result for every request.
     match admit(command.scope) {
         Ok(None) if command.also_reads(args) => admit(Some(Scope::Read)),
-        Ok(None) if command.is_admin_request(args) => admit(Some(Scope::Admin)),
+        Ok(None) if command.is_admin_request(args) && !asks_for_key_events(command, args) => {
+            admit(Some(Scope::Admin))
+        }
         Ok(None) => Ok(None),
         not_admitted => not_admitted,
     }
+}
+
+/// Applications send this CONFIG SET. It is refused and reported whatever their scopes are.
+fn asks_for_key_events(command: &Command, args: Args<'_>) -> bool {
+    command.name == "config" && args.get(2).eq_ignore_ascii_case(b"notify-keyspace-events")
 }
 
 #[cold]
@@ -357,7 +364,12 @@ fn route<S: KeyService>(
         }
         _ => RequestContext::Transaction,
     };
-    let routed = routing.route(key, context, || service.uptime());
+    let routed = routing.route(
+        key,
+        context,
+        || service.uptime(),
+        || Library::of(&session.profile),
+    );
     if let Some(route) = *routed.as_ref().unwrap_or(&Some(Route::Moved))
         && let Some(core) = service.counters().get(service.core_index())
     {
@@ -475,7 +487,12 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
     }
     let error = match job {
         Ok(None) => return Ok(Handled::Done(length)),
-        Ok(Some(job)) if budget.may_grow(job.weight) => return Ok(Handled::Job(length, job)),
+        Ok(Some(job)) if budget.may_grow(job.weight) => {
+            if let Some(Ok(key)) = command.routing_key(args).map(|key| session.stored(key)) {
+                pipeline.note_key_of_job(&key);
+            }
+            return Ok(Handled::Job(length, job));
+        }
         // Refused here, the connection stays open, and a transaction goes on to its end.
         Ok(Some(_)) => ApiError::over_budget().into(),
         Err(error) => error,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::SlotMap;
 use crate::clients::keyspace::partition_set::PartitionSet;
+use crate::cluster::membership::ProcessId;
 use crate::hash::{CoreCount, CoreId, PartitionId};
 
 /// A member is unresponsive after a heartbeat and a half, and hears of a change within a half.
@@ -25,6 +26,8 @@ pub struct CurrentMap {
     generation: Cell<u64>,
     /// The partitions for which an earlier map named this node. A client may keep a map for ever.
     pub(super) formerly_own: RefCell<PartitionSet>,
+    /// The latest process in the first map that was in use. A client may know this node, but no later one.
+    pub(super) latest_known: Cell<Option<ProcessId>>,
     misrouted: Cell<Option<Misrouted>>,
 }
 
@@ -45,6 +48,7 @@ impl CurrentMap {
             map: RefCell::new(map),
             generation: Cell::new(0),
             formerly_own: RefCell::new(PartitionSet::EMPTY),
+            latest_known: Cell::new(None),
             misrouted: Cell::new(None),
         })
     }
@@ -57,6 +61,10 @@ impl CurrentMap {
         }
         let own = PartitionId::all().filter(|&it| was_in_use && old.entry(it).0.is_own);
         own.for_each(|it| self.formerly_own.borrow_mut().insert(it));
+        if was_in_use && self.latest_known.get().is_none() {
+            self.latest_known
+                .set(old.shards.iter().map(|it| it.process).max());
+        }
         if !old.is_draining {
             self.generation.set(self.generation.get() + 1);
             self.misrouted.set(None);

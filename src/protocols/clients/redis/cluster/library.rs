@@ -9,8 +9,10 @@ pub enum Library {
     Unnamed,
     /// With `ReadFrom.REPLICA`, it fails every read from a primary without replicas.
     Lettuce,
-    /// go-redis, Jedis and redis-py, which do not subscribe again when a slot moves.
+    /// go-redis, Jedis and redis-py, which do not subscribe again when a slot moves, and Redisson, which does so by its own map.
     KeepsSubscriptions,
+    /// It scatters a batch over all shards if one is gone, and relies on redirects to restore the order.
+    Glide,
     Other,
 }
 
@@ -22,8 +24,15 @@ impl Library {
             Self::Lettuce
         } else if ["go-redis", "jedis", "redis-py"].iter().any(is) {
             Self::KeepsSubscriptions
+        } else if is(&"Glide") {
+            Self::Glide
         } else if labels.library.is_empty() {
-            Self::Unnamed
+            // Redisson gives no name either, but pings each new connection.
+            if labels.began_with_ping {
+                Self::KeepsSubscriptions
+            } else {
+                Self::Unnamed
+            }
         } else {
             Self::Other
         }
@@ -31,6 +40,6 @@ impl Library {
 
     /// Whether a sharded subscription should end when its slot moves. Otherwise it keeps working.
     pub fn resubscribes(self) -> bool {
-        matches!(self, Self::Unnamed | Self::Other)
+        matches!(self, Self::Unnamed | Self::Glide | Self::Other)
     }
 }

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::map::Shard;
-use super::{CurrentMap, SlotMap};
+use super::{CurrentMap, Library, SlotMap};
 use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::redis::reply::Error;
 use crate::hash::{PartitionId, Placement};
@@ -136,6 +136,7 @@ impl Routing {
         key: &[u8],
         context: RequestContext,
         now: impl FnOnce() -> Duration,
+        library: impl FnOnce() -> Library,
     ) -> Result<Option<Route>, Error> {
         let CurrentMap {
             core,
@@ -150,7 +151,7 @@ impl Routing {
         let slot = slot_of(key);
         let partition = PartitionId::of_slot(slot);
         let (entry, shard) = map.entry(partition);
-        let is_at_replica = || shard.node == map.me && self.is_read_only && !self.is_of_core;
+        let is_at_replica = || self.is_read_only && !self.is_of_core && map.is_per_core();
         if !shard.has(map.me, core) && entry.may_redirect && !is_at_replica() {
             let waited = self.current.note_misrouted(now());
             let generation = self.current.generation();
@@ -159,10 +160,12 @@ impl Routing {
                 .moved
                 .as_ref()
                 .is_some_and(|it| it.partitions.contains(partition));
+            let library = library();
             let is_due = match context {
+                RequestContext::Transaction => false,
+                _ if library == Library::Glide && (shard.node == map.me || !entry.is_own) => true,
                 RequestContext::Alone => waited >= patience,
                 RequestContext::Pipeline => follows || map.is_draining && waited >= 2 * patience,
-                RequestContext::Transaction => false,
             };
             if is_due {
                 let partitions = PartitionSet::EMPTY;
@@ -173,7 +176,7 @@ impl Routing {
                     })
                 });
                 known.partitions.insert(partition);
-                return Err(moved(slot, shard));
+                return Err(self.redirect(slot, shard, library));
             }
         }
         Ok(Some(match entry.is_stored {
@@ -182,11 +185,24 @@ impl Routing {
             false => Route::OtherNode,
         }))
     }
-}
 
-#[cold]
-fn moved(slot: u16, shard: &Shard) -> Error {
-    Error::coded("MOVED", format!("{slot} {}:{}", shard.host, shard.port))
+    /// phpredis reads the whole map again only if it is sent to a replica. Sent to a shard that it does
+    /// not know, it takes that for one without replicas, and crashes later. Other clients go on from the seed.
+    #[cold]
+    fn redirect(&self, slot: u16, shard: &Shard, library: Library) -> Error {
+        let is_new = self
+            .current
+            .latest_known
+            .get()
+            .is_some_and(|it| shard.process > it);
+        let target = self.with_map(|_, own| match own {
+            Some(own) if is_new && library == Library::Unnamed && self.is_of_core => {
+                format!("{}:{}", own.host, own.replica_port)
+            }
+            _ => format!("{}:{}", shard.host, shard.port),
+        });
+        Error::coded("MOVED", format!("{slot} {target}"))
+    }
 }
 
 #[cfg(test)]
@@ -209,7 +225,9 @@ mod tests {
         (0..10).find(|&second| {
             current.set(map_at(second), true);
             let now = || heartbeat * u32::from(second);
-            routing.route(b"key", RequestContext::Alone, now).is_err()
+            routing
+                .route(b"key", RequestContext::Alone, now, || Library::Other)
+                .is_err()
         })
     }
 
@@ -223,7 +241,9 @@ mod tests {
         let is_redirected = |&second: &u64| {
             let now = || Duration::from_secs(second);
             let mut routing = Routing::new(Rc::clone(&current), true);
-            routing.route(b"key", RequestContext::Alone, now).is_err()
+            routing
+                .route(b"key", RequestContext::Alone, now, || Library::Other)
+                .is_err()
         };
         seconds.iter().copied().filter(is_redirected).collect()
     }

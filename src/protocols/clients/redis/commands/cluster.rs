@@ -1,5 +1,6 @@
 //! CLUSTER: the slot map in the three forms that clients ask for.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use crate::auth::Scope;
@@ -106,17 +107,24 @@ fn keys_in_slot(call: &Call<'_, '_>) -> Called {
     )
 }
 
+/// The replica of a range is at its own node. Where cores are shards, the first range of each has all other
+/// nodes too: phpredis looks only there, and must know any seed that it is sent to.
 fn push_slots(out: &mut Vec<u8>, map: &SlotMap, with_replicas: bool) {
     let ranges = map.ranges();
+    let named = ranges.iter().map(|&(_, shard)| &map.shards[shard]);
+    let nodes = BTreeMap::from_iter(named.map(|shard| (shard.node, shard)));
+    let mut seen = BTreeSet::new();
     push_array(out, ranges.len());
-    for (slots, shard) in ranges {
-        let shard = &map.shards[shard];
-        push_array(out, 3 + usize::from(with_replicas));
+    for (slots, index) in ranges {
+        let shard = &map.shards[index];
+        let has_all = seen.insert(index) && map.is_per_core();
+        let replicas = nodes
+            .values()
+            .filter(|it| with_replicas && (has_all || it.node == shard.node));
+        push_array(out, 3 + replicas.clone().count());
         push_range(out, &slots);
         push_endpoint(out, &shard.host, shard.port, &shard.id);
-        if with_replicas {
-            push_endpoint(out, &shard.host, shard.replica_port, &shard.replica_id());
-        }
+        replicas.for_each(|it| push_endpoint(out, &it.host, it.replica_port, &it.replica_id()));
     }
 }
 

@@ -9,6 +9,9 @@ use crate::clients::redis::reply::{
 };
 use crate::namespace::Namespace;
 
+/// A login, a name, READONLY and PING.
+const HANDSHAKE_COMMANDS_MAX: u64 = 4;
+
 /// AUTH, whose credentials have already been verified.
 pub fn ok(call: Call<'_, '_>) -> Called {
     call.ok()
@@ -68,6 +71,9 @@ pub fn database(text: &[u8]) -> Result<Namespace, Error> {
 pub fn ping(call: Call<'_, '_>) -> Called {
     if !call.context.view.joined() {
         return Err(Error::joining());
+    }
+    if call.session.commands <= HANDSHAKE_COMMANDS_MAX && call.session.messaging.is_none() {
+        call.session.profile.labels.borrow_mut().began_with_ping = true;
     }
     let out = &mut call.pipeline.responses.bytes;
     match call.args.len() {

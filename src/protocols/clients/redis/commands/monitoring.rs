@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use super::server::REDIS_VERSION;
+use crate::clients::counted::command_of;
 use crate::clients::redis::execution::script::hash_of;
 use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::parser::integer;
 use crate::clients::redis::reply::{Error, push_array, push_bulk, push_integer};
+use crate::namespace;
 use crate::store::NamespaceUsage;
 use crate::telemetry::counters::{CoreCounters, LocalCounter};
 use crate::telemetry::protocols::{Event, REDIS_ERROR_CODES};
@@ -211,22 +213,27 @@ fn push_slow_request(out: &mut Vec<u8>, id: u64, request: SlowRequest) {
     for number in [id, request.ended.0 / 1000, request.duration_us] {
         push_integer(out, number as i64);
     }
-    let mut words = vec![
-        request.operation.name().to_owned(),
-        format!("via={}", request.via.name()),
-    ];
-    words.extend(
+    let (_, key) = namespace::split(request.key.get());
+    let words: [Option<Vec<u8>>; 5] = [
+        Some(command_of(&request).into()),
+        (!key.is_empty()).then(|| key.into()),
+        Some(format!("via={}", request.via.name()).into()),
         request
             .partition
-            .map(|partition| format!("partition={}", partition.index())),
+            .map(|it| format!("partition={}", it.index()).into()),
+        (request.requests > 1).then(|| format!("first-of={}", request.requests).into()),
+    ];
+    push_array(out, words.iter().flatten().count());
+    words.iter().flatten().for_each(|word| push_bulk(out, word));
+    push_bulk(
+        out,
+        request
+            .client
+            .map(|it| it.to_string())
+            .unwrap_or_default()
+            .as_bytes(),
     );
-    push_array(out, words.len());
-    words
-        .iter()
-        .for_each(|word| push_bulk(out, word.as_bytes()));
-    // The client's address and name are not recorded.
-    push_bulk(out, b"");
-    push_bulk(out, b"");
+    push_bulk(out, request.client_name.get());
 }
 
 /// What to use in place of an administrative command of Redis that has no counterpart here.

@@ -6,13 +6,16 @@ use crate::clients::keyspace::scan;
 use crate::clients::redis::execution::command::Group;
 use crate::clients::redis::execution::flush::flush;
 use crate::clients::redis::execution::{Call, Called, Command};
+use crate::clients::redis::parser::integer;
 use crate::clients::redis::reply::{
     Error, Resp, push_array, push_bulk, push_integer, push_map, push_null, push_pair, push_word,
 };
 use crate::clients::redis::time::push_time;
 use crate::namespace::Namespace;
+use crate::telemetry::live::{self, LiveChange};
 use crate::telemetry::refusals::Refusal;
 use crate::telemetry::slow_log::SLOW_LOG_MAX;
+use std::time::Duration;
 
 /// The Redis version reported to clients, which use it to choose their commands.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -62,15 +65,45 @@ pub fn acl(call: Call<'_, '_>) -> Called {
 
 /// CONFIG
 pub fn config(call: Call<'_, '_>) -> Called {
-    if !call.args.get(1).eq_ignore_ascii_case(b"GET") || call.args.len() < 3 {
-        let asks_for_events = |word: &[u8]| word.eq_ignore_ascii_case(b"notify-keyspace-events");
-        if call.args.from(2).any(asks_for_events) {
-            Refusal::KeyspaceEvents.report(None);
+    match (&*call.args.get(1).to_ascii_uppercase(), call.args.len()) {
+        (b"GET", 3..) => config_get(call),
+        (b"SET", len @ 4..) if len % 2 == 0 => {
+            let pairs = (2..len)
+                .step_by(2)
+                .map(|at| live_change(call.args.get(at), call.args.get(at + 1)));
+            pairs
+                .collect::<Result<Vec<_>, _>>()?
+                .into_iter()
+                .for_each(LiveChange::apply);
+            call.ok()
         }
-        return Err(Error::new(
-            "only CONFIG GET pattern is supported; configure nodes with flags or environment variables",
-        ));
+        _ => Err(unsupported_config()),
     }
+}
+
+fn unsupported_config() -> Error {
+    Error::new(
+        "only CONFIG GET pattern is supported, and SET of loglevel and slowlog-log-slower-than; configure nodes with flags or environment variables",
+    )
+}
+
+fn live_change(name: &[u8], value: &[u8]) -> Result<LiveChange, Error> {
+    match &*name.to_ascii_lowercase() {
+        b"loglevel" => LiveChange::log_level(value).map_err(Error::new),
+        b"slowlog-log-slower-than" => Ok(LiveChange::SlowRequest(
+            u64::try_from(integer(value)?)
+                .ok()
+                .map(Duration::from_micros),
+        )),
+        b"notify-keyspace-events" => {
+            Refusal::KeyspaceEvents.report(None);
+            Err(unsupported_config())
+        }
+        _ => Err(unsupported_config()),
+    }
+}
+
+fn config_get(call: Call<'_, '_>) -> Called {
     let filters = call.args.from(2).map(|text| {
         scan::check_pattern(text).map(|text| KeyFilter::Redis(text.to_ascii_lowercase()))
     });
@@ -82,13 +115,11 @@ pub fn config(call: Call<'_, '_>) -> Called {
         false => 0,
     };
     // In Redis 0 logs every request, and a negative time none.
-    let slow_us = match settings.slow_request.is_zero() {
-        true => -1,
-        false => settings.slow_request.as_micros() as i64,
-    };
+    let slow_us = live::slow_request().map_or(-1, |it| it.as_micros() as i64);
     let parameters = [
         ("appendonly", "no".to_owned()),
         ("databases", DATABASES.to_string()),
+        ("loglevel", live::log_level()),
         ("maxclients", settings.connections.to_string()),
         ("maxmemory", (call.usage)().memory_limit_bytes.to_string()),
         ("maxmemory-policy", settings.eviction.to_string()),

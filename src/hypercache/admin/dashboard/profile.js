@@ -1,0 +1,20 @@
+// Records a CPU profile of the node that served the page, and saves it as a flamegraph.
+
+import { Failure, get } from "./api.js";
+import { $, setText } from "./dom.js";
+
+const SECONDS = 10;
+let isRecording = false;
+
+export async function recordProfile() {
+  if (isRecording) return;
+  isRecording = true;
+  setText($("profile-result"), `Recording for ${SECONDS} s.`);
+  const picture = await get(`debug/pprof/flamegraph?seconds=${SECONDS}`, response => response.blob(), 1000 * SECONDS);
+  isRecording = false;
+  if (picture instanceof Failure) return setText($("profile-result"), `No profile: ${picture.message}.`);
+  const link = Object.assign(document.createElement("a"), { href: URL.createObjectURL(picture), download: "flamegraph.svg" });
+  link.click();
+  URL.revokeObjectURL(link.href);
+  setText($("profile-result"), "Saved as flamegraph.svg.");
+}

@@ -1,0 +1,192 @@
+//! Samples the stacks of running threads, by CPU time.
+//!
+//! The handler of SIGPROF only copies registers and stack into a spare buffer. It allocates nothing,
+//! waits for no lock and follows no pointer, so it may interrupt any code.
+
+use std::cell::Cell;
+use std::io;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+/// A deeper stack loses its outermost frames.
+const STACK_BYTES_MAX: usize = 512 << 10;
+/// No thread has a larger stack.
+const THREAD_STACK_BYTES: usize = 2 << 20;
+/// How many samples can wait to be taken.
+const BUFFER_COUNT: usize = 64;
+
+static BUFFERS: [Mutex<Sample>; BUFFER_COUNT] = [const { Mutex::new(Sample::UNUSED) }; _];
+static IS_RUNNING: AtomicBool = AtomicBool::new(false);
+static LOST: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    /// The address above the frames that samples copy, or 0.
+    static STACK_TOP: Cell<usize> = const { Cell::new(0) };
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Registers {
+    pub instruction: u64,
+    pub stack: u64,
+    pub frame: u64,
+    /// Only on arm64.
+    pub link: u64,
+}
+
+#[derive(Debug)]
+struct Sample {
+    /// `None` while the buffer is spare.
+    taken: Option<(libc::pid_t, Registers)>,
+    stack: Vec<u8>,
+}
+
+impl Sample {
+    const UNUSED: Self = Self {
+        taken: None,
+        stack: Vec::new(),
+    };
+}
+
+/// Runs a thread's work. Samples of any other code have no stack, only their innermost function.
+pub fn with_stacks(work: impl FnOnce()) {
+    #[inline(never)]
+    fn in_own_frame(work: impl FnOnce()) {
+        work();
+    }
+    let marker = 0_u8;
+    STACK_TOP.set(std::hint::black_box(&raw const marker).expose_provenance());
+    in_own_frame(work);
+    STACK_TOP.set(0);
+}
+
+/// The process is sampled while this exists.
+#[derive(Debug)]
+pub struct Sampler(());
+
+impl Sampler {
+    /// Takes a sample after each `period` of CPU time, which is below a second.
+    ///
+    /// # Errors
+    ///
+    /// [`io::ErrorKind::ResourceBusy`] if there is another sampler, or the kernel's refusal.
+    pub fn start(period: Duration) -> io::Result<Self> {
+        if IS_RUNNING.swap(true, Ordering::Acquire) {
+            return Err(io::ErrorKind::ResourceBusy.into());
+        }
+        let sampler = Self(());
+        LOST.store(0, Ordering::Relaxed);
+        for_each_buffer(|sample| sample.stack.reserve_exact(STACK_BYTES_MAX));
+        // The handler stays afterwards: by default a late signal would end the process.
+        // SAFETY: zeroes are a valid `sigaction`, and the handler has the signature for SA_SIGINFO.
+        let result = unsafe {
+            let mut action: libc::sigaction = std::mem::zeroed();
+            action.sa_sigaction = take_sample as *const () as usize;
+            action.sa_flags = libc::SA_SIGINFO | libc::SA_RESTART;
+            libc::sigaction(libc::SIGPROF, &action, std::ptr::null_mut())
+        };
+        check(result)?;
+        set_timer(period)?;
+        Ok(sampler)
+    }
+
+    /// Takes the waiting samples: each thread's id, its registers, and its stack from the stack pointer up.
+    pub fn drain(&self, mut visit: impl FnMut(libc::pid_t, Registers, &[u8])) {
+        for_each_buffer(|sample| {
+            if let Some((thread, registers)) = sample.taken.take() {
+                visit(thread, registers, &sample.stack);
+            }
+        });
+    }
+
+    /// How many samples have found no spare buffer.
+    pub fn lost(&self) -> u64 {
+        LOST.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for Sampler {
+    fn drop(&mut self) {
+        stop_timer();
+        for_each_buffer(|sample| *sample = Sample::UNUSED);
+        IS_RUNNING.store(false, Ordering::Release);
+    }
+}
+
+/// Call it before `exec`, which keeps the timer but not its handler.
+pub fn stop_timer() {
+    if IS_RUNNING.load(Ordering::Relaxed) {
+        let _ = set_timer(Duration::ZERO);
+    }
+}
+
+fn for_each_buffer(mut visit: impl FnMut(&mut Sample)) {
+    BUFFERS
+        .iter()
+        .flat_map(Mutex::lock)
+        .for_each(|mut sample| visit(&mut sample));
+}
+
+fn set_timer(period: Duration) -> io::Result<()> {
+    let time = libc::timeval {
+        tv_sec: 0,
+        tv_usec: period.subsec_micros().into(),
+    };
+    let timer = libc::itimerval {
+        it_interval: time,
+        it_value: time,
+    };
+    // SAFETY: `timer` is valid, and the old value is not asked for.
+    check(unsafe { libc::setitimer(libc::ITIMER_PROF, &timer, std::ptr::null_mut()) })
+}
+
+fn check(result: libc::c_int) -> io::Result<()> {
+    (result == 0)
+        .then_some(())
+        .ok_or_else(io::Error::last_os_error)
+}
+
+extern "C" fn take_sample(_: libc::c_int, _: *mut libc::siginfo_t, context: *mut libc::c_void) {
+    let mut buffers = BUFFERS.iter().flat_map(Mutex::try_lock);
+    let Some(mut sample) = buffers.find(|it| it.taken.is_none() && it.stack.capacity() > 0) else {
+        LOST.fetch_add(1, Ordering::Relaxed);
+        return;
+    };
+    // SAFETY: with SA_SIGINFO, the kernel passes the context of the interrupted code.
+    let registers = registers_of(unsafe { &(*context.cast::<libc::ucontext_t>()).uc_mcontext });
+    let depth = STACK_TOP.get().checked_sub(registers.stack as usize);
+    let bytes = depth
+        .filter(|&it| it < THREAD_STACK_BYTES)
+        .unwrap_or(0)
+        .min(sample.stack.capacity());
+    // SAFETY: the source is the part of this thread's stack that is in use, and the buffer has room for it.
+    // The kernel has mapped all of it, so the C function gives each byte a value.
+    unsafe {
+        let stack = std::ptr::with_exposed_provenance(registers.stack as usize);
+        libc::memcpy(sample.stack.as_mut_ptr().cast(), stack, bytes);
+        sample.stack.set_len(bytes);
+        sample.taken = Some((libc::gettid(), registers));
+    }
+}
+
+#[cfg(target_arch = "x86_64")]
+fn registers_of(context: &libc::mcontext_t) -> Registers {
+    let [instruction, stack, frame] =
+        [libc::REG_RIP, libc::REG_RSP, libc::REG_RBP].map(|it| context.gregs[it as usize] as u64);
+    Registers {
+        instruction,
+        stack,
+        frame,
+        link: 0,
+    }
+}
+
+#[cfg(target_arch = "aarch64")]
+fn registers_of(context: &libc::mcontext_t) -> Registers {
+    Registers {
+        instruction: context.pc,
+        stack: context.sp,
+        frame: context.regs[29],
+        link: context.regs[30],
+    }
+}
