@@ -95,7 +95,10 @@ fn session(asking: &mut Coordinator, asked: &mut Coordinator, now: UnixMs) -> Tr
         traffic.asked_bytes += frame.len();
         reply.clear();
         let started = Instant::now();
-        if asked.handle_frame(frame, now, &mut reply).is_err() {
+        if asked
+            .handle_frame(&frame.to_vec(), now, &mut reply)
+            .is_err()
+        {
             return traffic;
         }
         traffic.served.push(started.elapsed());

@@ -1,6 +1,8 @@
 //! One, two, three and five copies, and changes between them, under partitions, pauses and crashes.
 
+use hypercache_data::cluster::membership::PartnersWish;
 use hypercache_data::cluster::membership::Stage;
+use hypercache_data::cluster::placement::Partners;
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::Consistency;
 
@@ -213,6 +215,7 @@ fn run(seed: u64, from: usize, to: usize) -> Result<(), Broken> {
     let mut trial = Trial::new(seed, settings, !may_lose && rng.below(2) == 0)?;
     trial.world.keeps_items = rng.below(3) == 0;
     trial.world.set_replication(to);
+    trial.world.partners = [PartnersWish::Spread, PartnersWish::Fixed][seed as usize % 2];
     let result = (0..settings.nodes).try_for_each(|node| {
         trial.replace(node, has_faults && rng.below(2) == 0)?;
         if has_faults {
@@ -366,6 +369,36 @@ fn snapshots_open_whole_under_another_factor() {
         trial.pass(3_000);
         assert_eq!(trial.world.owners(0).len(), to);
         assert_eq!(trial.count_found(0, "old"), 40, "from {from} to {to}");
+    }
+}
+
+#[test]
+fn partners_change_only_on_request() {
+    let mut trial = filled(3, 5, 0);
+    trial.world.keeps_items = true;
+    for (wish, partners) in [
+        (PartnersWish::Fixed, Partners::Fixed),
+        (PartnersWish::Auto, Partners::Fixed),
+        (PartnersWish::Spread, Partners::Spread),
+        (PartnersWish::Auto, Partners::Spread),
+    ] {
+        trial.world.partners = wish;
+        for node in 0..5 {
+            trial.world.restart(node);
+            settle(&mut trial.world, 20_000).unwrap();
+        }
+        let has_rule = |world: &World| {
+            world.nodes[..5]
+                .iter()
+                .all(|it| it.view.partners() == partners)
+        };
+        assert!(has_rule(&trial.world), "{wish:?}");
+        (0..5).for_each(|node| trial.world.kill(node));
+        trial.pass(500);
+        (0..5).for_each(|node| trial.world.restart(node));
+        trial.pass(3_000);
+        assert!(has_rule(&trial.world), "{wish:?}, from snapshots");
+        assert_eq!(trial.count_found(0, "old"), 40);
     }
 }
 

@@ -289,7 +289,8 @@ impl Race {
         }
         for (from, to) in links() {
             if let Some((sequence, frame)) = self.nodes[from].poll(ix(to), Lane::Data) {
-                let mut operations = Frames::new(frame)
+                let frame = frame.to_vec();
+                let mut operations = Frames::new(&frame)
                     .unwrap()
                     .flatten()
                     .flat_map(PeerOp::decode);
@@ -299,7 +300,7 @@ impl Race {
                 let flight = Flight {
                     slowness: if is_slow { 100 } else { 1 },
                     sequence,
-                    bytes: frame.to_vec(),
+                    bytes: frame,
                     is_served: false,
                 };
                 self.flights.insert((from, to), flight);

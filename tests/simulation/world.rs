@@ -362,6 +362,8 @@ pub struct World {
     entered: BTreeMap<usize, (usize, u32, usize)>,
     /// Reads answered from copies of other cores' items.
     pub copies_read: u64,
+    /// What the nodes that start from now on ask for.
+    pub partners: membership::PartnersWish,
     /// Of so many requests, one is a query if it is a read.
     pub query_every: usize,
     /// The first of them that the item's core would have answered otherwise.
@@ -562,6 +564,10 @@ impl World {
             fanouts: BTreeMap::new(),
             entered: BTreeMap::new(),
             copies_read: 0,
+            partners: match Placement::chosen() {
+                Placement::Hash => membership::PartnersWish::Spread,
+                Placement::Slots => membership::PartnersWish::Auto,
+            },
             query_every: 3,
             stale_copy: None,
         };
@@ -614,6 +620,7 @@ impl World {
             join_timeout_ms: 1_000,
             remember_ms: self.settings.remember_ms,
             replication: self.settings.replication,
+            partners: self.partners,
             zone: self.zone(index, life),
             ..crate::configs::MEMBERSHIP
         };

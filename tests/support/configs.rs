@@ -43,6 +43,7 @@ pub const MEMBERSHIP: membership::Config = membership::Config {
     indirect_probes: 2,
     dead_grace_ms: 60_000,
     join_timeout_ms: 5_000,
+    partners: membership::PartnersWish::Spread,
     remember_ms: 300_000,
     replication: 3,
     zone: Zone::NONE,

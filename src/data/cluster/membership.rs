@@ -99,6 +99,7 @@ mod incompatible;
 mod lease;
 mod message;
 mod news;
+mod partners;
 mod placing;
 mod probing;
 mod recovery;
@@ -113,6 +114,7 @@ mod watching;
 pub use copies::CopiesProbe;
 use lease::Grants;
 pub use message::{Kind, Malformed, Message, Update};
+pub use partners::PartnersWish;
 use placing::Placing;
 pub use placing::{PROTOCOL, Places, Stage, Standing, Terms};
 use probing::REACH_ASKED_MAX;
@@ -177,6 +179,7 @@ pub struct Config {
     pub remember_ms: u64,
     /// The replication factor that this node asks for. The roster's may differ ([`copies`]).
     pub replication: usize,
+    pub partners: PartnersWish,
     /// Where this node runs.
     pub zone: Zone,
 }
@@ -527,6 +530,7 @@ impl Membership {
                 protocol: PROTOCOL,
                 copies: config.replication.clamp(1, OWNERS_MAX) as u8,
                 dead_grace_ms: u32::try_from(config.dead_grace_ms).unwrap_or(u32::MAX),
+                partners: config.partners,
                 zone: config.zone,
                 ..Standing::default()
             },

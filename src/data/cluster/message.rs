@@ -63,6 +63,12 @@ impl<'a> Frames<'a> {
         }
         Ok(Self(reader))
     }
+
+    /// The next body, whose last `absent` bytes are kept elsewhere.
+    pub fn next_without(&mut self, absent: usize) -> Option<&'a [u8]> {
+        let length = self.0.length().ok()?;
+        self.0.take(length.checked_sub(absent)?).ok()
+    }
 }
 
 impl<'a> Iterator for Frames<'a> {

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Group commit: one frame is in flight at a time, and operations pushed meanwhile go together in
-//! the next. An idle outbox sends at once, so batching adds no delay.
+//! the next. An idle outbox sends at once, so batching adds no delay. Only a small frame that nobody
+//! waits for may linger.
 //!
 //! Every pushed operation is returned exactly once, answered or failed. A dead or unresponsive peer
 //! costs one timeout: the frame in flight and all queued frames fail together. The outbox then
@@ -20,7 +21,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::message::{FORMAT, Frames, PeerOp};
+use super::message::{FORMAT, Frames, PeerOp, WriteOp};
 use super::rng::Rng;
 use crate::clock::SteadyMs;
 use crate::trace_context::Context;
@@ -39,6 +40,8 @@ const BACKOFF_MS_MAX: u64 = 2_000;
 
 /// Larger buffers are freed instead of reused.
 const BYTES_KEPT: usize = 64 << 10;
+/// A larger frame gains little from more operations.
+const LINGERING_BYTES_MAX: usize = 32 << 10;
 
 /// How much an outbox has yet to send.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,6 +54,36 @@ pub enum Backlog {
     HalfFull,
 }
 
+/// How an operation is sent.
+#[derive(Clone, Copy, Debug)]
+pub struct Delivery<'a> {
+    /// Whether a request waits for the answer.
+    pub is_awaited: bool,
+    /// The value of a [`PeerOp::Write`], if it need not be copied.
+    pub shared_value: Option<&'a Arc<[u8]>>,
+}
+
+impl Delivery<'_> {
+    pub const AWAITED: Self = Self {
+        is_awaited: true,
+        shared_value: None,
+    };
+    pub const UNAWAITED: Self = Self {
+        is_awaited: false,
+        shared_value: None,
+    };
+}
+
+/// A large value that a frame shares with the store.
+#[derive(Debug)]
+pub struct SharedValue {
+    /// The index of its write.
+    operation: usize,
+    /// Where in the frame's bytes it belongs.
+    pub offset: usize,
+    pub bytes: Arc<[u8]>,
+}
+
 /// Operations sent together, each with a caller-defined tag.
 #[derive(Debug)]
 pub struct Frame<C> {
@@ -60,6 +93,10 @@ pub struct Frame<C> {
     /// The encoded operation that each [`PeerOp::Delta`] stands for, in order.
     wholes: Vec<Arc<Vec<u8>>>,
     whole_bytes: usize,
+    values: Vec<SharedValue>,
+    value_bytes: usize,
+    /// Whether a request waits for one of the operations.
+    is_awaited: bool,
 }
 
 impl<C> Default for Frame<C> {
@@ -70,6 +107,9 @@ impl<C> Default for Frame<C> {
             contexts: Vec::new(),
             wholes: Vec::new(),
             whole_bytes: 0,
+            values: Vec::new(),
+            value_bytes: 0,
+            is_awaited: false,
         }
     }
 }
@@ -85,9 +125,23 @@ impl<C> Frame<C> {
         self.calls.is_empty()
     }
 
-    /// The encoded frame.
-    pub fn bytes(&self) -> &[u8] {
-        &self.bytes
+    /// The encoded frame without its shared values, and those.
+    pub fn parts(&self) -> (&[u8], &[SharedValue]) {
+        (&self.bytes, &self.values)
+    }
+
+    /// The length on the wire.
+    pub fn encoded_len(&self) -> usize {
+        self.bytes.len() + self.value_bytes
+    }
+
+    /// A copy of the encoded frame in one piece.
+    pub fn to_vec(&self) -> Vec<u8> {
+        let mut whole = self.bytes.clone();
+        for value in self.values.iter().rev() {
+            whole.splice(value.offset..value.offset, value.bytes.iter().copied());
+        }
+        whole
     }
 
     /// Trace contexts of the frame's first traced requests, in push order.
@@ -97,19 +151,40 @@ impl<C> Frame<C> {
 
     /// Each operation with its tag. A delta appears as the operation that it stands for.
     pub fn operations(&self) -> impl Iterator<Item = (&C, PeerOp<'_>)> {
-        let bodies = Frames::new(&self.bytes).into_iter().flatten();
-        let ops = bodies.filter_map(|body| PeerOp::decode(body.ok()?).ok());
+        let mut bodies = Frames::new(&self.bytes).ok();
+        let mut values = self.values.iter().peekable();
         let mut wholes = self.wholes.iter();
-        let ops = ops.map_while(move |op| match op {
-            PeerOp::Delta(_) => PeerOp::decode(Frames::only(wholes.next()?)?).ok(),
-            op => Some(op),
+        let ops = (0..self.len()).map_while(move |index| {
+            let value = values
+                .next_if(|it| it.operation == index)
+                .map(|it| &*it.bytes);
+            let body = bodies
+                .as_mut()?
+                .next_without(value.map_or(0, <[u8]>::len))?;
+            match PeerOp::decode(body).ok()? {
+                PeerOp::Write(write) if value.is_some() => {
+                    Some(PeerOp::Write(WriteOp { value, ..write }))
+                }
+                PeerOp::Delta(_) => PeerOp::decode(Frames::only(wholes.next()?)?).ok(),
+                op => Some(op),
+            }
         });
         self.calls.iter().zip(ops)
     }
 
     /// What the operations hold here. It also bounds what they cost the receiver.
     fn held_bytes(&self) -> usize {
-        self.bytes.len() + self.whole_bytes
+        self.encoded_len() + self.whole_bytes
+    }
+
+    fn share(&mut self, write: &WriteOp<'_>, value: &Arc<[u8]>) {
+        write.encode_without_value(&mut self.bytes);
+        self.value_bytes += value.len();
+        self.values.push(SharedValue {
+            operation: self.calls.len(),
+            offset: self.bytes.len(),
+            bytes: Arc::clone(value),
+        });
     }
 
     fn is_open(&self) -> bool {
@@ -122,6 +197,9 @@ impl<C> Frame<C> {
         self.contexts.clear();
         self.wholes.clear();
         self.whole_bytes = 0;
+        self.values.clear();
+        self.value_bytes = 0;
+        self.is_awaited = false;
     }
 }
 
@@ -188,6 +266,12 @@ impl<C> Outbox<C> {
     /// Queues an operation. Returns false if the peer is down or the outbox is full.
     #[must_use]
     pub fn push(&mut self, call: C, op: &PeerOp<'_>) -> bool {
+        self.push_as(call, op, Delivery::AWAITED)
+    }
+
+    /// The same, with a choice of delivery.
+    #[must_use]
+    pub fn push_as(&mut self, call: C, op: &PeerOp<'_>, delivery: Delivery<'_>) -> bool {
         if !self.is_up() || self.queued_bytes > QUEUED_BYTES_MAX {
             return false;
         }
@@ -195,12 +279,24 @@ impl<C> Outbox<C> {
             self.queue.push_back(self.spare.take().unwrap_or_default());
         }
         if let Some(frame) = self.queue.back_mut() {
-            let before = frame.bytes.len();
-            op.encode(&mut frame.bytes);
+            let before = frame.encoded_len();
+            match (op, delivery.shared_value) {
+                (PeerOp::Write(write), Some(value)) => frame.share(write, value),
+                _ => op.encode(&mut frame.bytes),
+            }
             frame.calls.push(call);
-            self.queued_bytes += frame.bytes.len() - before;
+            frame.is_awaited |= delivery.is_awaited;
+            self.queued_bytes += frame.encoded_len() - before;
         }
         true
+    }
+
+    /// Whether the next frame could be sent now, but may as well wait for more operations.
+    #[inline]
+    pub fn may_linger(&self) -> bool {
+        self.in_flight.is_none()
+            && self.queued_bytes < LINGERING_BYTES_MAX
+            && self.queue.front().is_some_and(|frame| !frame.is_awaited)
     }
 
     /// Keeps the operation that the delta just pushed stands for.
@@ -228,7 +324,7 @@ impl<C> Outbox<C> {
     }
 
     /// The next frame to send, with its sequence number. `None` while a frame is in flight.
-    pub fn poll(&mut self, now: SteadyMs) -> Option<(u64, &[u8])> {
+    pub fn poll(&mut self, now: SteadyMs) -> Option<(u64, &Frame<C>)> {
         if self.in_flight.is_some() {
             return None;
         }
@@ -245,7 +341,7 @@ impl<C> Outbox<C> {
         };
         self.sequence += 1;
         let frame = self.in_flight.insert(frame);
-        Some((self.sequence, &frame.bytes))
+        Some((self.sequence, frame))
     }
 
     /// When [`Outbox::poll`] will return the next probe, if the peer is down.
@@ -309,6 +405,65 @@ mod tests {
         PeerOp::Read { key, value: true }
     }
 
+    fn write(value: &[u8]) -> PeerOp<'_> {
+        PeerOp::Write(WriteOp {
+            key: b"key",
+            version: Default::default(),
+            origin: crate::clock::Origin(7),
+            value: Some(value),
+            attributes: crate::store::Attributes::NONE,
+            expires_at: None,
+            heat: crate::store::Heat::UNKNOWN,
+        })
+    }
+
+    #[test]
+    fn shared_values_encode_like_copied_ones() {
+        let values = [1, 2].map(|byte| Arc::<[u8]>::from(vec![byte; 20_000]));
+        let ops = [
+            (write(&values[0]), Some(&values[0])),
+            (read(b"a"), None),
+            (write(b""), None),
+            (write(&values[1]), Some(&values[1])),
+        ];
+        let mut outbox = Outbox::default();
+        let mut copied = vec![FORMAT];
+        for (op, shared_value) in ops {
+            assert!(outbox.push_as(
+                (),
+                &op,
+                Delivery {
+                    shared_value,
+                    ..Delivery::AWAITED
+                }
+            ));
+            op.encode(&mut copied);
+        }
+        let (sequence, frame) = outbox.poll(NOW).unwrap();
+        assert!(frame.parts().0.len() < 100);
+        assert_eq!(frame.to_vec(), copied);
+        assert!(frame.operations().map(|it| it.1).eq(ops.map(|it| it.0)));
+        assert_eq!(outbox.bytes(), copied.len());
+        let frame = outbox.answered(sequence).unwrap();
+        outbox.recycle(frame);
+        assert_eq!(Arc::strong_count(&values[0]), 1);
+    }
+
+    #[test]
+    fn only_small_unawaited_frames_linger() {
+        let large = vec![0; LINGERING_BYTES_MAX];
+        for (op, delivery) in [
+            (read(b"a"), Delivery::AWAITED),
+            (write(&large), Delivery::UNAWAITED),
+        ] {
+            let mut outbox = Outbox::default();
+            assert!(outbox.push_as((), &write(b"v"), Delivery::UNAWAITED));
+            assert!(outbox.may_linger());
+            assert!(outbox.push_as((), &op, delivery));
+            assert!(!outbox.may_linger());
+        }
+    }
+
     #[test]
     fn what_comes_while_a_frame_is_in_flight_leaves_together() {
         let mut outbox = Outbox::default();
@@ -349,7 +504,7 @@ mod tests {
 
         let retry_at = outbox.retry_at().unwrap();
         let (probe, bytes) = outbox.poll(retry_at).unwrap();
-        assert_eq!(bytes, [FORMAT]);
+        assert_eq!(bytes.to_vec(), [FORMAT]);
         assert!(outbox.answered(probe).unwrap().is_empty());
         assert!(outbox.push(4, &read(b"d")));
     }

@@ -29,8 +29,14 @@
 //!
 //! *Runs.* What is placed is a [run](crate::hash::Placement::runs) of partitions, and is called a
 //! partition here. By default each partition is a run of its own.
+//!
+//! [Fixed partners](partners) replace the ring for all owners but the primary.
+
+mod partners;
 
 use std::sync::Arc;
+
+pub use partners::Partners;
 
 use super::zone::Zone;
 use crate::hash::{self, PartitionId, SPLITMIX64_STEP, splitmix64};
@@ -128,12 +134,28 @@ impl Table {
     /// index in `members`. There are never more owners than members, nor than
     /// [`OWNERS_MAX`]; and at least one where there are members.
     pub fn new(members: &[Placed], virtual_nodes: u32, replication: usize) -> Self {
+        Self::with_partners(Partners::Spread, members, virtual_nodes, replication)
+    }
+
+    /// The same under a rule for the owners beside the primary.
+    pub fn with_partners(
+        partners: Partners,
+        members: &[Placed],
+        virtual_nodes: u32,
+        replication: usize,
+    ) -> Self {
         let runs = hash::Placement::chosen().runs();
-        Self::of_runs(runs, members, virtual_nodes, replication)
+        Self::of_runs(runs, partners, members, virtual_nodes, replication)
     }
 
     /// `runs` is a power of two.
-    fn of_runs(runs: usize, members: &[Placed], virtual_nodes: u32, replication: usize) -> Self {
+    fn of_runs(
+        runs: usize,
+        partners: Partners,
+        members: &[Placed],
+        virtual_nodes: u32,
+        replication: usize,
+    ) -> Self {
         let ids: Vec<&str> = members.iter().map(|member| &*member.id).collect();
         let ring = Ring::new(&ids, virtual_nodes);
         let replication = replication.clamp(1, OWNERS_MAX).min(ring.member_count());
@@ -145,14 +167,15 @@ impl Table {
             };
         }
         let zones = Zones::new(&ring, members, replication, runs);
-        let mut placement = Placement::new(&ring, zones, replication, runs);
-        placement.place_under_caps();
-        placement.raise_owned_to_floor();
-        placement.raise_primaries_to_floor();
-        let owners = placement
-            .owners
-            .iter()
-            .map(|&rank| ring.index_of[usize::from(rank)]);
+        let has_choice = (2..ring.member_count()).contains(&replication);
+        let candidates = match partners {
+            Partners::Fixed if has_choice => {
+                partners::candidates(&ring, members, &zones, replication, runs)
+            }
+            _ => nearest_members(&ring, &zones.of, &zones.reaches(), runs),
+        };
+        let ranks = Placement::new(candidates, zones, replication, runs).finish();
+        let owners = ranks.iter().map(|&rank| ring.index_of[usize::from(rank)]);
         Self {
             owners: owners.collect(),
             replication,
@@ -304,25 +327,32 @@ struct Placement {
 }
 
 impl Placement {
-    fn new(ring: &Ring, zones: Zones, replication: usize, runs: usize) -> Self {
-        let members = ring.member_count();
+    fn new(nearest: Vec<u16>, zones: Zones, replication: usize, runs: usize) -> Self {
+        let members = zones.of.len();
         let owned = zones.of.iter().map(|&zone| {
             let Share {
                 places, members, ..
             } = zones.shares[usize::from(zone)];
             Bounds::new(places, members)
         });
-        let reaches = zones.reaches();
         Self {
             runs,
             replication,
-            reach: reaches.iter().sum(),
-            nearest: nearest_members(ring, &zones.of, &reaches, runs),
+            reach: nearest.len() / runs,
+            nearest,
             owners: vec![0; runs * replication],
             owned: Load::new(owned.collect()),
             primaries: Load::new(vec![Bounds::new(runs, members); members]),
             zones,
         }
+    }
+
+    /// Returns the owners of each partition in turn.
+    fn finish(mut self) -> Vec<u16> {
+        self.place_under_caps();
+        self.raise_owned_to_floor();
+        self.raise_primaries_to_floor();
+        self.owners
     }
 
     /// Gives each partition its nearest members that are below the caps. If too few candidates are,

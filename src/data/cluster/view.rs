@@ -15,7 +15,7 @@ use super::membership::RedisAddress;
 use super::membership::{
     ClusterPort, Member, Membership, PROTOCOL, ProcessId, Roster, RosterId, Stage, State, Terms,
 };
-use super::placement::{Placed, Ring, Table};
+use super::placement::{Partners, Placed, Ring, Table};
 use super::zone::Zone;
 use crate::clock::{NodeHash, Origin, UnixMs, Version};
 use crate::commands::Consistency;
@@ -200,7 +200,7 @@ impl Views {
             true => self.replication,
             false => roster.copies(),
         };
-        let table = placements.table(roster.members(), self.virtual_nodes, copies);
+        let table = placements.table(roster, self.virtual_nodes, copies);
         Shares::new(roster, &table, &numbers)
     }
 
@@ -321,24 +321,34 @@ impl Shares {
 #[derive(Debug, Default)]
 pub struct Placements(Vec<(PlacementKey, Arc<Table>)>);
 
-type PlacementKey = (Vec<Placed>, u32, usize);
+type PlacementKey = (Vec<Placed>, Partners, u32, usize);
 
 impl Placements {
     /// How many tables are kept.
     const KEPT: usize = 64;
 
-    fn table(&mut self, members: &[Placed], virtual_nodes: u32, replication: usize) -> Arc<Table> {
-        let same = |(known, points, copies): &PlacementKey| {
-            *points == virtual_nodes && *copies == replication && known == members
+    fn table(&mut self, roster: &Roster, virtual_nodes: u32, replication: usize) -> Arc<Table> {
+        let members = roster.members();
+        let partners = roster.partners();
+        let same = |(known, rule, points, copies): &PlacementKey| {
+            *rule == partners
+                && *points == virtual_nodes
+                && *copies == replication
+                && known == members
         };
         if let Some((_, table)) = self.0.iter().find(|(key, _)| same(key)) {
             return Arc::clone(table);
         }
-        let table = Arc::new(Table::new(members, virtual_nodes, replication));
+        let table = Arc::new(Table::with_partners(
+            partners,
+            members,
+            virtual_nodes,
+            replication,
+        ));
         if self.0.len() >= Self::KEPT {
             self.0.remove(0);
         }
-        let key = (members.to_vec(), virtual_nodes, replication);
+        let key = (members.to_vec(), partners, virtual_nodes, replication);
         self.0.push((key, Arc::clone(&table)));
         table
     }
@@ -392,6 +402,11 @@ impl View {
         view.rosters_summand = (view.joined() && terms != Terms::default())
             .then(|| splitmix64(terms.reading.0).wrapping_add(splitmix64(terms.also.0)));
         view
+    }
+
+    /// The rule of the roster that this node reads from.
+    pub fn partners(&self) -> Partners {
+        self.parts.reading.roster.partners()
     }
 
     /// A cluster of one.

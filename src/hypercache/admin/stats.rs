@@ -284,6 +284,7 @@ pub fn partitions(view: &View, missing: u64) -> Value {
     json!({
         "count": PARTITION_COUNT,
         "replication": view.replication(),
+        "partners": view.partners().name(),
         "epoch": view.epoch(),
         "members": Vec::from_iter(nodes.iter().map(|(_, node)| &*node.id)),
         // These two are in the order of `members`.

@@ -11,7 +11,9 @@ use crate::clients::redis::{ANSWER_QUERY, READ_CHANGE};
 use crate::clock::{Origin, UnixMs};
 use crate::cluster::coordinator::{ACK_WINDOW_MS, Config, DELTA_BYTES_MIN};
 use crate::cluster::hints::HintLimits;
-use crate::cluster::membership::{self, ClusterPort, Identity, Membership, ProcessId};
+use crate::cluster::membership::{
+    self, ClusterPort, Identity, Membership, PartnersWish, ProcessId,
+};
 use crate::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use crate::cluster::{Coordinator, LocalStore, View};
 use crate::hash::{CoreCount, CoreId, Placement};
@@ -96,6 +98,10 @@ pub(super) fn membership(
         join_timeout_ms: ms(settings.join_timeout),
         remember_ms: remember_ms(settings),
         replication: settings.replication as usize,
+        partners: match (settings.partners, settings.placement) {
+            (PartnersWish::Auto, Placement::Hash) => PartnersWish::Spread,
+            (wish, _) => wish,
+        },
         zone: settings.zone,
     };
     let me = identity(settings, addresses, cores);

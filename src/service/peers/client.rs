@@ -31,10 +31,12 @@ use super::address::PeerAddress;
 use super::answer::{self, broken};
 use super::token::PeerToken;
 use crate::http::push_number;
-use crate::runtime::{self, Deadlines, Steering, Stream, Transport, Wait, Watch};
+use crate::runtime::{self, Deadlines, Segment, Steering, Stream, Transport, Wait, Watch};
 use crate::tls::{self, TlsStream};
 use crate::trace_context::Context;
 
+/// Room for the usual head of a request.
+pub const HEAD_BYTES: usize = 256;
 const HEAD_BYTES_MAX: usize = 8 << 10;
 /// How large a buffer a connection keeps for the next answer.
 const BUFFER_BYTES_KEPT: usize = 64 << 10;
@@ -107,11 +109,43 @@ impl Channel {
         }
     }
 
-    async fn write_all(&mut self, buf: Vec<u8>) -> (io::Result<()>, Vec<u8>) {
+    async fn write(&mut self, request: &mut Request) -> io::Result<()> {
         match self {
-            Self::Plain(stream) => stream.write_all(buf).await,
-            Self::Tls(stream) => stream.write_all(buf).await,
+            Self::Plain(stream) => request.write_to(stream).await,
+            Self::Tls(stream) => request.write_to(&mut **stream).await,
         }
+    }
+}
+
+/// The head and the body of a request.
+pub enum Request {
+    Whole(Vec<u8>),
+    Parts(Vec<Segment>),
+}
+
+impl From<Vec<u8>> for Request {
+    fn from(bytes: Vec<u8>) -> Self {
+        Self::Whole(bytes)
+    }
+}
+
+impl Request {
+    fn len(&self) -> usize {
+        match self {
+            Self::Whole(bytes) => bytes.len(),
+            Self::Parts(parts) => parts.iter().map(|part| part.as_ref().len()).sum(),
+        }
+    }
+
+    async fn write_to(&mut self, stream: &mut impl Transport) -> io::Result<()> {
+        let written;
+        match self {
+            Self::Whole(bytes) => (written, *bytes) = stream.write_all(std::mem::take(bytes)).await,
+            Self::Parts(parts) => {
+                (written, *parts) = stream.write_vectored_all(std::mem::take(parts)).await
+            }
+        }
+        written
     }
 }
 
@@ -178,25 +212,27 @@ impl Client {
 
     /// The head of a request with a body of `body_len` bytes, and room for that.
     pub fn head(&self, method: &str, target: &str, body_len: usize) -> Vec<u8> {
-        self.head_within(None, method, target, body_len)
+        let mut out = Vec::with_capacity(HEAD_BYTES + body_len);
+        self.put_head(&mut out, None, method, target, body_len);
+        out
     }
 
-    /// The same for a traced request.
-    pub fn head_within(
+    /// Appends the head of a request, which is traced if it has a context.
+    pub fn put_head(
         &self,
+        out: &mut Vec<u8>,
         context: Option<&Context>,
         method: &str,
         target: &str,
         body_len: usize,
-    ) -> Vec<u8> {
-        let mut out = Vec::with_capacity(256 + body_len);
+    ) {
         let address = &*self.address.advertised;
         for part in [method, " ", target, " HTTP/1.1\r\nHost: ", address, "\r\n"] {
             out.extend_from_slice(part.as_bytes());
         }
         out.extend_from_slice(self.dialing.auth.borrow().token.header().as_bytes());
         out.extend_from_slice(b"Content-Length: ");
-        push_number(&mut out, body_len as u64);
+        push_number(out, body_len as u64);
         out.extend_from_slice(b"\r\n");
         if let Some(context) = context {
             out.extend_from_slice(b"traceparent: ");
@@ -204,7 +240,6 @@ impl Client {
             out.extend_from_slice(b"\r\n");
         }
         out.extend_from_slice(b"\r\n");
-        out
     }
 
     /// Whether the last request was sent twice, because an idle connection turned out to be closed:
@@ -215,7 +250,8 @@ impl Client {
 
     /// Sends a request, head and body, and returns the body of the answer. Fails unless that comes
     /// in time and with status 200.
-    pub async fn exchange(&mut self, mut request: Vec<u8>) -> io::Result<Vec<u8>> {
+    pub async fn exchange(&mut self, request: impl Into<Request>) -> io::Result<Vec<u8>> {
+        let mut request = request.into();
         // Closes a connection that was made with other TLS settings.
         self.open
             .take_if(|open| open.tls != self.dialing.auth.borrow().tls);
@@ -245,13 +281,11 @@ impl Client {
     }
 
     /// Leaves `request` as it was, so that it can be sent again.
-    async fn try_exchange(&mut self, request: &mut Vec<u8>) -> io::Result<Vec<u8>> {
+    async fn try_exchange(&mut self, request: &mut Request) -> io::Result<Vec<u8>> {
         self.begin().await?;
         let open = self.open.as_mut().ok_or_else(|| broken("not connected"))?;
         open.watch.allow_transfer(request.len());
-        let (written, returned) = open.channel.write_all(std::mem::take(request)).await;
-        *request = returned;
-        written?;
+        open.channel.write(request).await?;
         let body = self.read_answer().await?;
         if self.timed_out() {
             // The answer was there already when the connection was shut down.

@@ -47,6 +47,8 @@ pub struct Input {
     pub(super) timed: bool,
     /// Whether the next request has waited for memory. It does so once, because it then holds some.
     has_waited: bool,
+    /// How much the last buffer held that was too large to keep; 0 while memory is scarce.
+    proven: usize,
 }
 
 impl Input {
@@ -189,6 +191,11 @@ impl Input {
 
     /// Drops what was handled, and a buffer that is far larger than the rest.
     fn compact(&mut self, is_roomy: bool) {
+        if !is_roomy {
+            self.proven = 0;
+        } else if self.start > INPUT_BYTES_KEPT {
+            self.proven = self.start;
+        }
         self.buffer.drain(..self.start);
         self.start = 0;
         let kept = match is_roomy {
@@ -202,14 +209,17 @@ impl Input {
         }
     }
 
-    /// How much the buffer must grow for the next read. At most as much as was received: memory
-    /// follows bytes that came, not bytes that were announced.
+    /// How much the buffer must grow for the next read. At most as much as was received, for this request
+    /// or an earlier one: memory follows bytes that came, not bytes that were announced.
     #[inline]
     fn growth(&self) -> usize {
         let received = self.buffer.len().max(INPUT_BYTES_IDLE);
         let spare = self.buffer.capacity() - self.buffer.len();
         let missing = self.needed.saturating_sub(self.buffer.len());
-        let wanted = if missing > 1 {
+        let wanted = if missing > spare.max(received) && missing <= self.proven {
+            // Options may follow a value.
+            missing + INPUT_BYTES_IDLE / 2
+        } else if missing > 1 {
             missing.min(received)
         } else if spare < INPUT_BYTES_IDLE / 4 {
             // Where the request ends is not known yet.

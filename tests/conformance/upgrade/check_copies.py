@@ -15,9 +15,10 @@ KEYS = [f"key{number}" for number in range(100)]
 
 
 class Copies(unittest.TestCase):
-    def start(self, binary, nodes, copies):
+    def start(self, binary, nodes, copies, **settings):
         work = self.enterContext(tempfile.TemporaryDirectory())
-        self.cluster = self.enterContext(Cluster(binary, work, [2, 1, 1, 1][:nodes], HYPERCACHE_REPLICATION=str(copies)))
+        settings["HYPERCACHE_REPLICATION"] = str(copies)
+        self.cluster = self.enterContext(Cluster(binary, work, [2, 1, 1, 1][:nodes], **settings))
         self.count = 0
         self.count_everywhere()
 
@@ -59,3 +60,12 @@ class Copies(unittest.TestCase):
         self.start(NODE, 3, 2)
         for number in 3, 2, 1:
             self.replace(number, RELEASE, asks=2, has=2)
+
+    def await_partners(self, rule, numbers):
+        until(f"partners are {rule}", lambda: all(self.ask(it, "cluster/partitions")["partners"] == rule for it in numbers))
+
+    def test_each_count_survives_a_rollback_from_fixed_partners(self):
+        self.start(NODE, 4, 3, HYPERCACHE_PARTNERS="auto" if os.environ["HC_PLACEMENT"] == "slots" else "fixed")
+        self.await_partners("fixed", [1, 2, 3, 4])
+        self.replace(4, RELEASE, asks=3, has=3)
+        self.await_partners("spread", [1, 2, 3])

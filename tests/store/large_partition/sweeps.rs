@@ -100,7 +100,9 @@ impl Pair {
             let [asking, asked] = &mut self.nodes;
             if let Some((sequence, frame)) = asking.poll(NodeIx(1), Lane::Bulk) {
                 let mut reply = Vec::new();
-                asked.handle_frame(frame, self.now, &mut reply).unwrap();
+                asked
+                    .handle_frame(&frame.to_vec(), self.now, &mut reply)
+                    .unwrap();
                 asking.answered(NodeIx(1), Lane::Bulk, sequence, &reply, self.now);
             } else {
                 self.now = UnixMs(self.now.0 + 1_000);

@@ -190,7 +190,7 @@ fn answer(cluster: &mut Coordinator, node: u16, answer: &Answer<'_>) {
 
 fn answer_by(cluster: &mut Coordinator, node: u16, terms: Terms, answer: &Answer<'_>) {
     let (sequence, frame) = cluster.poll(NodeIx(node), Lane::Data).expect("a frame");
-    assert_eq!(Frames::new(frame).unwrap().count(), 1);
+    assert_eq!(Frames::new(frame.parts().0).unwrap().count(), 1);
     let mut reply = Vec::new();
     message::begin_answers(&mut reply, terms);
     answer.encode(&mut reply);
@@ -485,7 +485,11 @@ fn attributes_reach_every_owner() {
     assert_eq!(item.unwrap().attributes, attributes.get());
     for node in [1, 2] {
         let (_, frame) = cluster.poll(NodeIx(node), Lane::Data).unwrap();
-        let body = Frames::new(frame).unwrap().next().unwrap().unwrap();
+        let body = Frames::new(frame.parts().0)
+            .unwrap()
+            .next()
+            .unwrap()
+            .unwrap();
         let PeerOp::Write(write) = PeerOp::decode(body).unwrap() else {
             panic!("another command");
         };
@@ -501,7 +505,11 @@ fn a_write_that_loses_a_tie_is_stamped_again_until_it_is_taken_or_given_up() {
     let _ = start(&mut cluster, put(), Consistency::Quorum);
     let mut stamps = Vec::new();
     while let Some((first, frame)) = cluster.poll(NodeIx(1), Lane::Data) {
-        let body = Frames::new(frame).unwrap().next().unwrap().unwrap();
+        let body = Frames::new(frame.parts().0)
+            .unwrap()
+            .next()
+            .unwrap()
+            .unwrap();
         let PeerOp::Write(WriteOp { version, .. }) = PeerOp::decode(body).unwrap() else {
             panic!("another command");
         };

@@ -6,21 +6,12 @@ use crate::cluster::env::{Call, Lane, PeerAnswer};
 use crate::cluster::message::{self, Answer, PeerOp, Refusal};
 use crate::cluster::outbox::{Backlog, Frame, Outbox};
 use crate::cluster::view::NodeIx;
-use crate::trace_context::Context;
 
 /// At least one write that waits for room is sent in so many frames.
 const FRAMES_PER_WAITING_WRITE: u64 = 4;
 
 /// A frame in flight to a peer.
-#[derive(Clone, Copy, Debug)]
-pub struct Travelling<'a> {
-    /// The encoded frame.
-    pub bytes: &'a [u8],
-    /// How many operations it carries.
-    pub operations: usize,
-    /// Trace contexts of some of its operations.
-    pub contexts: &'a [Context],
-}
+pub type Travelling = Frame<Call>;
 
 impl Coordinator {
     /// Frames and operations sent to peers so far.
@@ -45,7 +36,7 @@ impl Coordinator {
     }
 
     /// The next frame for a peer, with its sequence number.
-    pub fn poll(&mut self, node: NodeIx, lane: Lane) -> Option<(u64, &[u8])> {
+    pub fn poll(&mut self, node: NodeIx, lane: Lane) -> Option<(u64, &Travelling)> {
         if !self.env.view.reachable(node) {
             // `set_view` has already failed everything queued for this peer.
             return None;
@@ -57,21 +48,16 @@ impl Coordinator {
             Lane::Data => link.data.poll(now).inspect(|_| link.latency.sent(now))?,
             Lane::Bulk => link.bulk.poll(now)?,
         };
-        self.env.counters.peer_bytes_sent += polled.1.len() as u64;
+        self.env.counters.peer_bytes_sent += polled.1.encoded_len() as u64;
         if crosses_zones {
-            self.env.counters.peer_bytes_cross_zone += polled.1.len() as u64;
+            self.env.counters.peer_bytes_cross_zone += polled.1.encoded_len() as u64;
         }
         Some(polled)
     }
 
-    /// The frame that [`Coordinator::poll`] returned last and that is not answered yet.
-    pub fn in_flight(&self, node: NodeIx, lane: Lane) -> Option<Travelling<'_>> {
-        let frame = self.outbox(node, lane)?.in_flight()?;
-        Some(Travelling {
-            bytes: frame.bytes(),
-            operations: frame.len(),
-            contexts: frame.contexts(),
-        })
+    /// Whether the transport may wait a little before it polls, because no request waits for the next frame.
+    pub fn may_linger(&self, node: NodeIx, lane: Lane) -> bool {
+        lane == Lane::Data && self.outbox(node, lane).is_some_and(Outbox::may_linger)
     }
 
     /// Whether a failed peer is due a probe, and must be polled although nothing was pushed.

@@ -10,7 +10,7 @@ use crate::cluster::hints::{HintLimits, Hints};
 use crate::cluster::lag::Lag;
 use crate::cluster::latency::Latency;
 use crate::cluster::message::{Answer, PeerOp, WriteOp};
-use crate::cluster::outbox::{Backlog, Outbox};
+use crate::cluster::outbox::{Backlog, Delivery, Outbox};
 use crate::cluster::view::{Configuration, NodeIx};
 
 /// One of the two connections to a peer.
@@ -113,6 +113,18 @@ impl Peers {
 impl Env {
     /// Queues an operation. Returns false if the node is unreachable or its outbox is full.
     pub fn push(&mut self, node: NodeIx, lane: Lane, call: Call, op: &PeerOp<'_>) -> bool {
+        self.push_as(node, lane, call, op, Delivery::AWAITED)
+    }
+
+    /// The same, with a choice of delivery.
+    pub fn push_as(
+        &mut self,
+        node: NodeIx,
+        lane: Lane,
+        call: Call,
+        op: &PeerOp<'_>,
+        delivery: Delivery<'_>,
+    ) -> bool {
         if !self.view.reachable(node) {
             return false;
         }
@@ -123,17 +135,18 @@ impl Env {
         let Some(link) = self.peers.links.get_mut(node.index()) else {
             return false;
         };
-        let idle = link.lane(lane).is_idle();
+        let was_idle = link.lane(lane).is_idle();
+        let was_lingering = link.lane(lane).may_linger();
         if lane == Lane::Data {
             link.touches.send(&mut link.data);
         }
         let outbox = link.lane(lane);
-        let pushed = outbox.push(call, op);
+        let pushed = outbox.push_as(call, op, delivery);
         if pushed && let Some(context) = context {
             outbox.note(context);
         }
         self.peers.has_backlog |= outbox.backlog() > Backlog::Short;
-        if idle && !outbox.is_idle() {
+        if was_idle && !outbox.is_idle() || was_lingering && !outbox.may_linger() {
             self.peers.dirty.push((node, lane));
         }
         pushed

@@ -10,7 +10,7 @@
 use super::Env;
 use super::links::{Call, Lane};
 use crate::cluster::message::{Hashes, PeerOp, put_hash};
-use crate::cluster::outbox::Outbox;
+use crate::cluster::outbox::{Delivery, Outbox};
 use crate::cluster::view::NodeIx;
 
 /// The hits that one peer has not been told of: those of two ticks at most.
@@ -31,7 +31,7 @@ impl Touches {
     pub fn send(&mut self, outbox: &mut Outbox<Call>) {
         if !self.is_empty() {
             let hashes = Hashes(&self.hashes);
-            let _ = outbox.push(Call::Repair, &PeerOp::Touch { hashes });
+            let _ = outbox.push_as(Call::Repair, &PeerOp::Touch { hashes }, Delivery::UNAWAITED);
             self.clear();
         }
     }

@@ -15,6 +15,7 @@ fn lone(id: &str) -> Membership {
         indirect_probes: 0,
         dead_grace_ms: 20_000,
         join_timeout_ms: 1_000,
+        partners: crate::cluster::membership::PartnersWish::Spread,
         remember_ms: REMEMBER_MS,
         replication: 3,
         zone: Default::default(),

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use super::roster::{Absence, Roster};
 use super::{Member, Membership, Message, State};
+use crate::cluster::placement::Partners;
 use crate::mutation::{Mutation, planted};
 
 /// The first [`PROTOCOL`](super::PROTOCOL) whose rosters have a [`Replication`](super::Replication).
@@ -89,10 +90,12 @@ impl Membership {
         let is_plain = base.away.is_empty() && *base == self.target().replication;
         let id = &message.from.id;
         let is_member = |peer: &super::Peer| peer.member.identity == message.from;
-        if is_plain
-            || message.standing.protocol >= REPLICATION
-            || self.others.get(id).is_some_and(is_member)
-        {
+        if message.standing.protocol >= REPLICATION {
+            return false;
+        }
+        if base.partners == Partners::Fixed {
+            self.ask_for_compatible_partners();
+        } else if is_plain || self.others.get(id).is_some_and(is_member) {
             return false;
         }
         let is_gone = self.base().absence(id).is_some() && self.state_of(id) == Some(State::Dead);

@@ -113,6 +113,7 @@ impl Membership {
         // Older releases pass on a standing without the settings, which never change in one process.
         let merged = Standing {
             copies: known.copies.max(update.standing.copies),
+            partners: known.partners.max(update.standing.partners),
             dead_grace_ms: known.dead_grace_ms.max(update.standing.dead_grace_ms),
             ..match update.standing.is_newer_than(&known) {
                 true => update.standing,

@@ -3,7 +3,6 @@
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
-use super::RedisAddress;
 #[cfg(doc)]
 use super::placing::PROTOCOL;
 use super::placing::{MARKS, OLDEST_PROTOCOL, Places, Stage, Standing};
@@ -12,8 +11,10 @@ use super::tag_log_fields::{self, BATCH, POSITIONS, Position, TagBatch};
 use super::{
     ADDRESS_BYTES_MAX, ClusterPort, ID_BYTES_MAX, Identity, ProcessId, State, UPDATES_MAX,
 };
+use super::{PartnersWish, RedisAddress};
 use crate::bytes::Reader;
 use crate::clock::{UnixMs, Version};
+use crate::cluster::placement::Partners;
 use crate::cluster::zone::{ZONE_BYTES_MAX, Zone};
 use crate::hash::{CoreCount, Placement};
 use crate::store::{Mark, NAME_BYTES_MAX, Name, NamespaceId};
@@ -183,8 +184,8 @@ pub enum Kind {
 /// | 12, 13 | positions in the tag log, and one batch ([`tag_log_fields`]); both may repeat |
 /// | 14 | in a snapshot only: how many of the last marks stand in for the tag log, u64 |
 /// | 15 | one member's [`ClusterPort`]: 0 for the sender or 1 + its update's index u16, seed u16, cores u16, host text; the field may repeat |
-/// | 16 | for the sender and each update: the replication factor that it asks for u8, its grace period in milliseconds u32 |
-/// | 17, 18 | of the old and the new roster: the replication factor u8, and for each member that is away an [`Absence`] u8 and its id text |
+/// | 16 | for the sender and each update: the replication factor that it asks for u8, its [`PartnersWish`] u8, its grace period in milliseconds u32 |
+/// | 17, 18 | of the old and the new roster: the replication factor u8, whether partners are fixed u8, and for each member that is away an [`Absence`] u8 and its id text |
 /// | 19 | the milliseconds of a grant, u64 |
 ///
 /// If the rosters have zones, places are sent only in field 6.
@@ -374,6 +375,9 @@ impl Message {
                     let told = updates.iter_mut().map(|update| &mut update.standing);
                     for standing in std::iter::once(&mut message.standing).chain(told) {
                         standing.copies = field.u8()?;
+                        standing.partners = *PartnersWish::ALL
+                            .get(usize::from(field.u8()?))
+                            .ok_or(Malformed)?;
                         standing.dead_grace_ms = field.u32()?;
                     }
                 }
@@ -596,7 +600,7 @@ fn put_field(out: &mut Vec<u8>, tag: u8, payload: &[u8]) {
 fn put_settings(out: &mut Vec<u8>, members: &[(&Standing, &Places)]) {
     let mut payload = Vec::new();
     for (standing, _) in members {
-        payload.push(standing.copies);
+        payload.extend([standing.copies, standing.partners as u8]);
         payload.extend(standing.dead_grace_ms.to_le_bytes());
     }
     if payload.iter().any(|&byte| byte != 0) {
@@ -608,7 +612,7 @@ fn put_replication(out: &mut Vec<u8>, tag: u8, replication: &Replication) {
     if replication.copies == 0 {
         return;
     }
-    let mut payload = vec![replication.copies];
+    let mut payload = vec![replication.copies, replication.partners as u8];
     for (id, absence) in &replication.away {
         payload.push(*absence as u8);
         put_text(&mut payload, id);
@@ -695,6 +699,11 @@ impl<'a> Reader<'a> {
 
     fn replication(&mut self) -> Result<Replication, Malformed> {
         let copies = Some(self.u8()?).filter(|&it| it > 0).ok_or(Malformed)?;
+        let partners = if self.flag()? {
+            Partners::Fixed
+        } else {
+            Partners::Spread
+        };
         let mut away = Vec::new();
         while !self.0.is_empty() {
             let code = self.u8()?;
@@ -704,7 +713,11 @@ impl<'a> Reader<'a> {
                 all.find(|&it| it as u8 == code).ok_or(Malformed)?,
             ));
         }
-        Ok(Replication { copies, away })
+        Ok(Replication {
+            copies,
+            partners,
+            away,
+        })
     }
 
     fn cluster_port(&mut self) -> Result<ClusterPort, Malformed> {
@@ -784,6 +797,7 @@ impl<'a> Reader<'a> {
             // Set later from tagged fields, if present.
             protocol: 0,
             copies: 0,
+            partners: PartnersWish::Unknown,
             dead_grace_ms: 0,
             zone: Zone::NONE,
             sequence,

@@ -57,7 +57,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::copies::Probed;
-use super::{Kind, Member, Membership, Message, Replication, Roster, RosterId, State, Update};
+use super::{
+    Kind, Member, Membership, Message, PartnersWish, Replication, Roster, RosterId, State, Update,
+};
 use crate::cluster::placement::Placed;
 use crate::cluster::rng::Rng;
 use crate::cluster::zone::Zone;
@@ -98,7 +100,7 @@ impl Stage {
 /// | 7 | conditional operations, attributes, marks, leases, zones, versions in key listings |
 /// | 8 | floors, shared recency, room for kept items in promises; key listings name their receiver; scans of all namespaces; figures of members; collections; proposals; notices to owners that are behind; the tag log; deltas |
 /// | 9 | queries; ropes |
-/// | 10 | inquiries; reservations; a slot map that keeps a majority; the replication factor and absences in rosters |
+/// | 10 | inquiries; reservations; a slot map that keeps a majority; the replication factor, partners and absences in rosters |
 pub const PROTOCOL: u8 = 10;
 
 /// The [`PROTOCOL`] of release 0.2.0, the oldest that can be a member.
@@ -113,6 +115,7 @@ pub struct Standing {
     pub protocol: u8,
     /// The replication factor that it asks for; 0 if it is not known.
     pub copies: u8,
+    pub partners: PartnersWish,
     /// Its own grace period, by which it fences itself; 0 if it is not known.
     pub dead_grace_ms: u32,
     /// Its zone; none while it is not known.
@@ -374,6 +377,7 @@ impl Membership {
             roster.replication.copies = asked().fold(own, u8::max);
             roster = roster.after(&Roster::default());
         }
+        let roster = self.with_first_partners(roster);
         for seed in self.seeds.clone() {
             if let Some(id) = seed.id.filter(|id| !self.others.contains_key(id)) {
                 self.admit(Update::of_nobody(id, seed.address, Places::IN_BASE));
@@ -389,8 +393,8 @@ impl Membership {
         // No majority of the old roster is left to end a stall's fence.
         self.placing.stalled = None;
         let replication = Replication {
-            copies: self.reading().replication.copies,
             away: Vec::new(),
+            ..self.reading().replication
         };
         self.settle(epoch, Roster::new(members, replication).after(self.base()));
     }
@@ -611,6 +615,7 @@ impl Membership {
         let (own, said) = (&self.placing, self.me.standing);
         let mut standing = said;
         standing.draining = own.draining;
+        standing.partners = self.config.partners;
         standing.behind = own.is_behind;
         standing.leavers = self.leavers();
         if self.is_followed() {
@@ -822,6 +827,7 @@ impl Membership {
         {
             replication.copies = copies;
         }
+        replication.partners = self.wanted_partners();
         Roster::new(members, replication)
     }
 

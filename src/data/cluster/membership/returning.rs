@@ -57,6 +57,7 @@ impl Membership {
     ) -> Option<Checkpoint> {
         let complete = self.remembered.former.or(complete)?;
         let mut message = self.message(Kind::Away, Vec::new());
+        message.replication[0] = self.reading().replication.clone();
         // A node cut off until shutdown has no evidence that the horizon moved since.
         message.remembered_from = message.remembered_from.min(complete);
         Some(Checkpoint {
@@ -82,6 +83,7 @@ impl Membership {
         let time = UnixMs(message.time.0.saturating_add(away_ms));
         self.set_time(boot_ms, time.min(FOUNDED_AT_MAX.max(message.time)));
         self.remembered.from = message.remembered_from;
+        self.keep_partners_of(checkpoint);
         // A standalone node cannot have missed a delete.
         self.remembered.former = (!self.joined).then_some(checkpoint.complete);
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster::placement::Placed;
+use crate::cluster::placement::{Partners, Placed};
 use crate::cluster::zone::Zone;
 
 /// A hash of a roster's members and its predecessor's id.
@@ -21,6 +21,7 @@ pub enum Absence {
 pub struct Replication {
     /// The replication factor; 0 in a message that does not tell it.
     pub copies: u8,
+    pub partners: Partners,
     /// The members that keep their places but own nothing, sorted by id.
     pub away: Vec<(Arc<str>, Absence)>,
 }
@@ -39,8 +40,13 @@ impl Roster {
     pub fn founded(members: impl IntoIterator<Item = Arc<str>>, copies: u8) -> Self {
         let zone = Zone::NONE;
         let members = members.into_iter().map(|id| Placed { id, zone });
-        let away = Vec::new();
-        let roster = Self::new(members, Replication { copies, away });
+        let roster = Self::new(
+            members,
+            Replication {
+                copies,
+                ..Replication::default()
+            },
+        );
         roster.clone().after(&roster)
     }
 
@@ -62,6 +68,9 @@ impl Roster {
         // Without these the id is the one that older releases compute.
         for (id, absence) in &self.replication.away {
             name(&format!("{} {id}", *absence as u8));
+        }
+        if self.partners() == Partners::Fixed {
+            name(" fixed");
         }
         if self.copies() != previous.copies() {
             named.push(self.replication.copies);
@@ -93,6 +102,10 @@ impl Roster {
     /// The replication factor. A key has fewer copies if there are fewer members, or some are away.
     pub fn copies(&self) -> usize {
         self.replication.copies.into()
+    }
+
+    pub fn partners(&self) -> Partners {
+        self.replication.partners
     }
 
     pub fn has_absences(&self) -> bool {

@@ -26,6 +26,7 @@ const CONFIG: Config = Config {
     indirect_probes: 2,
     dead_grace_ms: GRACE_MS,
     join_timeout_ms: 5 * HEARTBEAT_MS,
+    partners: crate::cluster::membership::PartnersWish::Spread,
     remember_ms: 4 * GRACE_MS,
     replication: 3,
     zone: Zone::NONE,
@@ -1445,6 +1446,7 @@ fn any_standing() -> impl Strategy<Value = Standing> {
     )
         .prop_map(
             |((life, sequence, epoch, target, leavers), stage, holding, draining, zone)| Standing {
+                partners: PartnersWish::ALL[sequence as usize % 5],
                 life,
                 zone,
                 protocol: sequence as u8,

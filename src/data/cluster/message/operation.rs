@@ -678,6 +678,14 @@ impl WriteOp<'_> {
         self.encode_as(APPLY, out);
     }
 
+    /// Appends a [`PeerOp::Write`] up to its value, which must follow on the wire.
+    pub fn encode_without_value(&self, out: &mut Vec<u8>) {
+        put_length(out, self.encoded_len());
+        self.put_kind(WRITE, out);
+        let value = self.value.map(|_| &[][..]);
+        WriteOp { value, ..*self }.encode_body(0, out);
+    }
+
     fn encode_as(&self, kind: u8, out: &mut Vec<u8>) {
         put_length(out, self.encoded_len());
         self.put_kind(kind, out);

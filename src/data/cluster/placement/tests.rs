@@ -536,7 +536,7 @@ fn runs_of_slots_are_spread_evenly() {
     for (count, owned_max, primaries_max) in [(5, 1.1, 1.1), (12, 1.13, 1.22), (32, 1.26, 1.5)] {
         for seed in 0..40 {
             let members = placed(&member_ids(seed, count), |_| Zone::NONE);
-            let table = Table::of_runs(runs, &members, VIRTUAL_NODES, 3);
+            let table = Table::of_runs(runs, Partners::Spread, &members, VIRTUAL_NODES, 3);
             let (mut owned, mut primaries) = (vec![0; count], vec![0; count]);
             for owners in PartitionId::all().map(|partition| table.owners(partition)) {
                 primaries[usize::from(owners[0])] += 1;

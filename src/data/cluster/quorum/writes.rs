@@ -38,13 +38,13 @@ use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::cluster::env::{Call, Env, Lane, PeerAnswer, Targets, is_plain};
 use crate::cluster::inquiry::{Inquiry, SplitWrite, Verdict};
 use crate::cluster::message::{Answer, PeerOp, Refusal, WriteOp};
-use crate::cluster::outbox::Backlog;
+use crate::cluster::outbox::{Backlog, Delivery};
 use crate::cluster::replica::Replica;
 use crate::cluster::replica::promises::reserved;
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::mutation::{Mutation, planted};
-use crate::store::{Attributes, TooLarge, ValueIn, ValueView};
+use crate::store::{Attributes, Content, TooLarge, ValueIn, ValueView};
 
 /// Maximum restamps of one write, unless conditional writes are in its way. Then time is the limit.
 pub const RESTAMPS_MAX: u32 = 8;
@@ -626,10 +626,21 @@ fn send_write(
     } else {
         env.local.shard().accepts(&write)?;
     }
+    let delivery = Delivery {
+        is_awaited: command.consistency != Consistency::One
+            || !targets.suffice(Consistency::One, answers.stored, answers.held),
+        shared_value: match &write.content {
+            Content::Value {
+                value: ValueIn::Shared(value),
+                ..
+            } => Some(value),
+            _ => None,
+        },
+    };
     let write = WriteOp::of(&write);
     let op = PeerOp::Write(write);
     for (bit, owner) in targets.among(!me) {
-        if env.push(owner, Lane::Data, call, &op) {
+        if env.push_as(owner, Lane::Data, call, &op, delivery) {
             answers.open |= bit;
         } else {
             env.note_missed(owner, &write);

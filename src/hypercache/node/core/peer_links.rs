@@ -7,22 +7,27 @@
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use super::Core;
 use crate::clock::NodeHash;
-use crate::cluster::coordinator::{Coordinator, Lane};
+use crate::cluster::coordinator::{Coordinator, Lane, Travelling};
 use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
 use crate::hash::{CoreCount, CoreId};
 use crate::peers::address::PeerAddress;
 use crate::peers::calls::PeerCalls;
-use crate::peers::client::Client;
+use crate::peers::client::{Client, HEAD_BYTES, Request};
 use crate::peers::{OPERATIONS_PATH, RECEIVER, SENDER};
-use crate::runtime::{self, Steering};
+use crate::runtime::{self, Segment, Steering};
 use crate::telemetry::work::Work;
+
+/// How long a frame that no request waits for gathers operations. The timer adds up to a millisecond.
+const LINGER: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
 pub struct PeerLinks(RefCell<Vec<Option<[Rc<PeerLink>; 2]>>>);
@@ -124,22 +129,32 @@ async fn carry(core: Rc<Core>, (node, hash): (NodeIx, NodeHash), lane: Lane, sta
     let address = state.address.borrow().clone();
     let mut client = Client::new(dialing, address, Some(steering(core.id, core.cores)));
     loop {
+        // It begins when it is first polled.
+        let mut linger = pin!(async { runtime::sleep(LINGER).await });
+        let mut has_lingered = false;
         let next = poll_fn(|context| {
             if state.gone.get() {
                 return Poll::Ready(None);
             }
             let mut cluster = core.cluster.borrow_mut();
-            let sequence = cluster.poll(node, lane).map(|(sequence, _)| sequence);
-            let Some((sequence, frame)) = sequence.zip(cluster.in_flight(node, lane)) else {
+            let lingers = cluster.may_linger(node, lane) && !has_lingered && {
+                has_lingered = linger.as_mut().poll(context).is_ready();
+                !has_lingered
+            };
+            let next = if lingers {
+                None
+            } else {
+                cluster.poll(node, lane)
+            };
+            let Some((sequence, frame)) = next else {
                 *state.waker.borrow_mut() = Some(context.waker().clone());
                 return Poll::Pending;
             };
-            let calling = core.begin_call(node, lane, &frame);
+            let calling = core.begin_call(node, lane, frame);
             let within = calling.as_ref().map(|calling| &calling.begun.context);
-            let body = frame.bytes;
-            let mut request = client.head_within(within, "POST", &target, body.len());
-            request.extend_from_slice(body);
-            Poll::Ready(Some((sequence, request, calling)))
+            let mut head = Vec::with_capacity(HEAD_BYTES + frame.parts().0.len());
+            client.put_head(&mut head, within, "POST", &target, frame.encoded_len());
+            Poll::Ready(Some((sequence, request_of(head, frame), calling)))
         });
         let Some((sequence, request, calling)) = next.await else {
             return;
@@ -175,6 +190,25 @@ async fn carry(core: Rc<Core>, (node, hash): (NodeIx, NodeHash), lane: Lane, sta
         core.after_cluster();
         core.meter.end(piece);
     }
+}
+
+/// Appends a frame to its head, without copying its large values.
+fn request_of(mut pending: Vec<u8>, frame: &Travelling) -> Request {
+    let (bytes, values) = frame.parts();
+    let mut parts = Vec::new();
+    let mut taken = 0;
+    for value in values {
+        pending.extend_from_slice(&bytes[taken..value.offset]);
+        taken = value.offset;
+        parts.push(Segment::Owned(std::mem::take(&mut pending)));
+        parts.push(Segment::Shared(Arc::clone(&value.bytes)));
+    }
+    pending.extend_from_slice(&bytes[taken..]);
+    if parts.is_empty() {
+        return Request::Whole(pending);
+    }
+    parts.push(Segment::Owned(pending));
+    Request::Parts(parts)
 }
 
 impl Core {

@@ -76,9 +76,9 @@ impl Core {
         &self,
         node: NodeIx,
         lane: Lane,
-        frame: &Travelling<'_>,
+        frame: &Travelling,
     ) -> Option<Calling> {
-        let (parent, links) = frame.contexts.split_first()?;
+        let (parent, links) = frame.contexts().split_first()?;
         let begun = self.tracer.begin_part_of(parent)?;
         let peer = name_of(&self.view(), node).unwrap_or_default();
         let lane = match lane {
@@ -91,8 +91,8 @@ impl Core {
             call: PeerCall {
                 peer,
                 lane,
-                operations: frame.operations as u64,
-                bytes: frame.bytes.len() as u64,
+                operations: frame.len() as u64,
+                bytes: frame.encoded_len() as u64,
             },
         })
     }

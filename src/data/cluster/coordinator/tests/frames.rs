@@ -39,7 +39,9 @@ fn forwarded(me: u16, count: u16) -> Vec<usize> {
     read_all(&mut cluster, &lacking(&view));
     let reads = |node| {
         let frame = cluster.poll(NodeIx(node), Lane::Data);
-        frame.map_or(0, |(_, frame)| Frames::new(frame).unwrap().count())
+        frame.map_or(0, |(_, frame)| {
+            Frames::new(frame.parts().0).unwrap().count()
+        })
     };
     (0..count).map(reads).collect()
 }
@@ -75,7 +77,7 @@ fn a_key_is_read_from_one_owner_whatever_frames_are_open() {
         read_all(&mut cluster, std::slice::from_ref(key));
         (1..5).find(|&node| {
             let frame = cluster.poll(NodeIx(node), Lane::Data);
-            let bodies = frame.map(|(_, frame)| Frames::new(frame).unwrap());
+            let bodies = frame.map(|(_, frame)| Frames::new(frame.parts().0).unwrap());
             let mut ops = bodies.into_iter().flatten().flatten();
             ops.any(|op| PeerOp::decode(op).unwrap().key() == Some(key.as_bytes()))
         })
@@ -88,7 +90,7 @@ fn a_key_is_read_from_one_owner_whatever_frames_are_open() {
 /// Whether each operation of the next frame is a touch. Empty without a frame.
 fn touches_in(cluster: &mut Coordinator, node: NodeIx, lane: Lane) -> Vec<bool> {
     let frame = cluster.poll(node, lane);
-    let bodies = frame.map(|(_, frame)| Frames::new(frame).unwrap());
+    let bodies = frame.map(|(_, frame)| Frames::new(frame.parts().0).unwrap());
     let ops = bodies.into_iter().flatten().flatten();
     ops.map(|op| matches!(PeerOp::decode(op), Ok(PeerOp::Touch { .. })))
         .collect()

@@ -451,7 +451,7 @@ fn a_node_that_deals_with_nothing_is_not_asked_for_ever() {
         let mut reply = Vec::new();
         message::begin_answers(&mut reply, asked.view().terms());
         let head = reply.len();
-        for body in Frames::new(frame).unwrap().flatten() {
+        for body in Frames::new(frame.parts().0).unwrap().flatten() {
             let op = PeerOp::decode(body).unwrap();
             if matches!(op, PeerOp::Fetch { .. }) {
                 let nothing = Answer::Fetched {
@@ -779,7 +779,7 @@ fn more_members_mean_more_idle_sessions_only_where_tombstones_demand_them() {
             for (ix, peer) in (1..).map(NodeIx).zip(&mut peers) {
                 while let Some((sequence, frame)) = asking.poll(ix, Lane::Bulk) {
                     let mut reply = Vec::new();
-                    peer.handle_frame(frame, now, &mut reply).unwrap();
+                    peer.handle_frame(&frame.to_vec(), now, &mut reply).unwrap();
                     asking.answered(ix, Lane::Bulk, sequence, &reply, now);
                 }
             }

@@ -20,6 +20,7 @@ fn checkpoint() -> Checkpoint {
         indirect_probes: 0,
         dead_grace_ms: 1_000,
         join_timeout_ms: 1_000,
+        partners: crate::cluster::membership::PartnersWish::Spread,
         remember_ms: 1_000,
         replication: 1,
         zone: Default::default(),

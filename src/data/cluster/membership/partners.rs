@@ -1,0 +1,86 @@
+//! Which rule for [`Partners`] the roster has.
+//!
+//! A new cluster gets fixed partners unless a founder objects. The rule then stays until all members ask
+//! for the other one. Older releases know only spread partners: such a process is
+//! [kept out](Membership::keeps_out) until the cluster has gone back to those.
+
+use super::{Checkpoint, Membership, Roster, State};
+use crate::cluster::placement::Partners;
+
+/// What a node asks for. Within one process it only grows, so gossip keeps the greatest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PartnersWish {
+    /// The node is of an older release, or known only through one.
+    #[default]
+    Unknown,
+    /// Fixed partners for a new cluster, and no change for a running one.
+    Auto,
+    Fixed,
+    Spread,
+    /// The node has met an older release, which waits to join.
+    Compatible,
+}
+
+impl PartnersWish {
+    /// By their codes on the wire.
+    pub(super) const ALL: [Self; 5] = [
+        Self::Unknown,
+        Self::Auto,
+        Self::Fixed,
+        Self::Spread,
+        Self::Compatible,
+    ];
+}
+
+impl Membership {
+    fn wishes(&self) -> impl Iterator<Item = PartnersWish> {
+        let members = self.members().filter(|member| member.state != State::Left);
+        members.map(|member| member.standing.partners)
+    }
+
+    /// Gives a first roster its rule. Founders who choose differently found two clusters.
+    pub(super) fn with_first_partners(&self, mut roster: Roster) -> Roster {
+        if !self
+            .wishes()
+            .all(|wish| matches!(wish, PartnersWish::Auto | PartnersWish::Fixed))
+        {
+            return roster;
+        }
+        roster.replication.partners = Partners::Fixed;
+        roster.clone().after(&roster)
+    }
+
+    pub(super) fn wanted_partners(&self) -> Partners {
+        let all_ask = |asked: PartnersWish| self.wishes().all(|wish| wish == asked);
+        let has_older =
+            !self.is_upgraded() || self.wishes().any(|wish| wish == PartnersWish::Compatible);
+        if has_older || all_ask(PartnersWish::Spread) {
+            Partners::Spread
+        } else if all_ask(PartnersWish::Fixed) {
+            Partners::Fixed
+        } else {
+            self.base().partners()
+        }
+    }
+
+    /// Has the cluster go back to the rule that older releases know.
+    pub(super) fn ask_for_compatible_partners(&mut self) {
+        if self.config.partners != PartnersWish::Compatible {
+            self.config.partners = PartnersWish::Compatible;
+            self.mark_changed();
+        }
+    }
+
+    /// A cluster that starts from snapshots is not a new one.
+    pub(super) fn keep_partners_of(&mut self, checkpoint: &Checkpoint) {
+        let saved = checkpoint.message.replication[0].partners;
+        if self.config.partners == PartnersWish::Auto && saved == Partners::Spread {
+            self.config.partners = PartnersWish::Spread;
+            self.me.standing.partners = PartnersWish::Spread;
+            if self.joined {
+                // It has no seeds, and nobody has seen its first roster.
+                self.found(true);
+            }
+        }
+    }
+}
