@@ -70,6 +70,7 @@ const TOMBSTONE_TTL_MIN: Duration = Duration::from_secs(300);
 /// The settings that `status` names if nodes differ in them.
 const SHARED: &[&str] = &[
     "HYPERCACHE_TOMBSTONE_TTL",
+    "HYPERCACHE_PARTNERS",
     "HYPERCACHE_DEAD_GRACE",
     "HYPERCACHE_HEARTBEAT",
     "HYPERCACHE_EVICTION",

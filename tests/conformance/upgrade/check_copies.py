@@ -67,5 +67,6 @@ class Copies(unittest.TestCase):
     def test_each_count_survives_a_rollback_from_fixed_partners(self):
         self.start(NODE, 4, 3, HYPERCACHE_PARTNERS="auto" if os.environ["HC_PLACEMENT"] == "slots" else "fixed")
         self.await_partners("fixed", [1, 2, 3, 4])
+        del self.cluster.settings["HYPERCACHE_PARTNERS"]
         self.replace(4, RELEASE, asks=3, has=3)
         self.await_partners("spread", [1, 2, 3])
