@@ -2,6 +2,9 @@
 
 use crate::report::{Table, figure};
 
+pub const MICROSECONDS: &str = "Microseconds of CPU per request: shorter is better";
+pub const TO_VALKEY: &str = "CPU per request, to Valkey Cluster's: shorter is better";
+
 /// Scenarios side by side in the picture.
 const COLUMNS: usize = 3;
 /// Sizes in pixels.
@@ -11,7 +14,7 @@ const BAR_WIDTH: usize = 180;
 const PANEL_WIDTH: usize = BAR_WIDTH + 60;
 
 /// A panel of bars for each column, each on a scale of its own that begins at zero.
-pub fn svg(table: &Table, caption: &str) -> String {
+pub fn svg(table: &Table, title: &str, caption: &str) -> String {
     let panel_height = (table.rows.len() + 2) * LINE;
     let width = NAME_WIDTH + COLUMNS * PANEL_WIDTH;
     let bottom = 2 * LINE + table.columns.len().div_ceil(COLUMNS) * panel_height;
@@ -23,7 +26,6 @@ pub fn svg(table: &Table, caption: &str) -> String {
         "<svg xmlns='http://www.w3.org/2000/svg' width='{width}' height='{height}' font-family='sans-serif' \
              font-size='11'>\n<rect width='100%' height='100%' fill='white'/>\n"
     );
-    let title = "Microseconds of CPU per request: shorter is better";
     svg += &text(NAME_WIDTH, LINE, "font-size='13'", title);
     for (column, scenario) in table.columns.iter().enumerate() {
         let x = NAME_WIDTH + column % COLUMNS * PANEL_WIDTH;

@@ -11,6 +11,7 @@ use super::deployment::{Blueprint, Deployment, FULL_BYTES, keys_to_fill};
 use super::traces::{TWITTER, Trace};
 use super::{LOAD_CPU, SERVERS_CPU, Server, WARM_UP};
 use crate::cases::name_of;
+use crate::chart;
 use crate::faults::System;
 use crate::report::{CPU_US, Table, Targets};
 
@@ -91,6 +92,9 @@ pub fn run(options: &super::Options, targets: &mut Targets) -> io::Result<()> {
     if options.servers.contains(&Server::Valkey) {
         print!("\n**CPU per request, to Valkey**\n{ratios}");
     }
+    if let Some(path) = &options.picture {
+        std::fs::write(path, picture(&ratios, options))?;
+    }
     for (server, bound) in TARGETS {
         let mean = ratios.get(MEAN, &name_of(&server)).median();
         if !mean.is_nan() && cpu.rows.join(",") == TWITTER {
@@ -98,6 +102,29 @@ pub fn run(options: &super::Options, targets: &mut Targets) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+fn picture(ratios: &Table, options: &super::Options) -> String {
+    let mixes = options.mix.mixes.iter().map(|it| (it.name, it.title()));
+    let mut drawn = Table::default();
+    for (row, title) in std::iter::once((MEAN, MEAN.to_owned())).chain(mixes) {
+        for server in options
+            .servers
+            .iter()
+            .filter(|&&it| it != Server::HypercacheHttp)
+        {
+            drawn.push(
+                server.label(),
+                &title,
+                ratios.get(row, &name_of(server)).median(),
+            );
+        }
+    }
+    let caption = format!(
+        "{} nodes on {}, and as many primaries of Valkey. Both keep three copies, and all processes count. Medians of {} rounds.",
+        options.nodes[0], options.mix.driver, options.rounds
+    );
+    chart::svg(&drawn, chart::TO_VALKEY, &caption)
 }
 
 fn start(options: &super::Options, running: &mut Vec<Deployment>) -> io::Result<Vec<Contender>> {

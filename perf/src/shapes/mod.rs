@@ -94,7 +94,7 @@ pub struct Options {
     /// For how long each time; at a fixed rate, for 2,000 requests at least
     #[arg(long, default_value = "0.1", value_parser = seconds)]
     seconds: Duration,
-    /// Also draw the first shape into this SVG file: its scenarios without -zipf or a rate
+    /// Also draw the first shape into this SVG file: its mixes, or its scenarios without -zipf or a rate
     #[arg(long)]
     picture: Option<PathBuf>,
     #[command(flatten)]
@@ -450,7 +450,9 @@ fn picture(all: &[Measured], shape: Shape, options: &Options) -> String {
             .iter()
             .filter(|&&it| it != Server::HypercacheOne)
         {
-            let median = table.get(&name_of(server), CPU_US).median();
+            let median = table
+                .ratio(&name_of(server), &name_of(&Server::Valkey), CPU_US)
+                .median();
             let figure = drawn.figure(server.label(), &title);
             figure
                 .0
@@ -467,5 +469,5 @@ fn picture(all: &[Measured], shape: Shape, options: &Options) -> String {
          {CONNECTIONS} connections, values of {value_bytes} bytes, all servers on one CPU. Medians of {rounds} rounds.",
         shape.nodes
     );
-    chart::svg(&drawn, &caption)
+    chart::svg(&drawn, chart::TO_VALKEY, &caption)
 }

@@ -63,6 +63,14 @@ impl Trace {
         found.ok_or_else(|| format!("expected one of {}", names()))
     }
 
+    pub fn title(&self) -> String {
+        let writes: usize = self.writes.iter().map(|(_, percent)| percent).sum();
+        format!(
+            "mix {}: {writes} % writes, {} bytes",
+            self.name, self.value_bytes
+        )
+    }
+
     pub fn keys(&self) -> usize {
         ((32 << 20) / self.value_bytes).min(20_000)
     }

@@ -293,37 +293,16 @@ impl Runs {
         )
     }
 
-    /// The run to draw. `healthy` and `slow` are the pair whose ratio is the median. Any other is the
-    /// run with the median p99. Both go by GET.
-    fn median(&self, fault: Fault, system: System) -> Option<&Run> {
-        let clients = match system {
-            System::Hypercache => Clients::PlainOfOthers,
-            System::HypercacheCluster => Clients::Cluster,
-            System::Valkey => Clients::Valkey,
-        };
-        let growth = self.growth(Fault::Slow, clients, Command::Get);
-        let figures = match fault {
-            Fault::Healthy | Fault::Slow if !growth.0.is_empty() => growth,
-            _ => self.ms(fault, clients, Command::Get, 99.0),
-        };
-        let median = figures.median();
-        let place = figures
-            .0
-            .iter()
-            .position(|one| one.total_cmp(&median).is_eq());
-        self.under(fault, system).nth(place?)
+    /// The latencies to draw: those of the run with the median p99, which the table has too.
+    fn median(&self, fault: Fault, clients: Clients, command: Command) -> Option<&Latencies> {
+        let median = self.ms(fault, clients, command, 99.0).median();
+        let mut all = self
+            .under(fault, clients.system())
+            .map(|run| run.of(clients, command));
+        all.find(|it| it.ms(99.0).total_cmp(&median).is_eq())
     }
 
     fn picture(&self, options: &Options) -> String {
-        let mut drawn = Vec::new();
-        for &fault in &options.faults {
-            drawn.extend(
-                options
-                    .systems
-                    .iter()
-                    .filter_map(|&system| self.median(fault, system)),
-            );
-        }
         let mut clients = options.clients();
         // Its two parts are drawn.
         clients.retain(|&clients| clients != Clients::Plain);
@@ -341,7 +320,7 @@ impl Runs {
             "Lines run from p50 to p99.9. The dot and the number are p99. A request fails after 2 s.\n\
              {which}: {rate} requests/s for {seconds:?} from the onset. hypercache has five nodes, Valkey three primaries."
         );
-        plot::svg(&drawn, &clients, &caption)
+        plot::svg(self, &options.faults, &clients, &caption)
     }
 
     /// Prints medians, and the sums of the counts.
@@ -433,7 +412,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_drawn_pair_has_the_median_ratio() {
+    fn the_picture_has_the_medians_of_the_table() {
         let run = |fault, ms| {
             let mut report = Report::default();
             report.latencies[Command::Get as usize].record(Duration::from_millis(ms));
@@ -444,15 +423,16 @@ mod tests {
                 report,
             }
         };
-        // The ratios are 0.5, 10 and 2. Neither figure of the last run is a median itself.
+        // The two medians are of different runs.
         let pairs = [(2, 1), (1, 10), (6, 12)].into_iter();
         let runs = pairs
             .flat_map(|(healthy, slow)| [run(Fault::Healthy, healthy), run(Fault::Slow, slow)]);
         let runs = Runs(runs.collect());
         let drawn = [Fault::Healthy, Fault::Slow].map(|fault| {
-            let run = runs.median(fault, System::Valkey).unwrap();
-            run.of(Clients::Valkey, Command::Get).ms(99.0)
+            runs.median(fault, Clients::Valkey, Command::Get)
+                .unwrap()
+                .ms(99.0)
         });
-        assert_eq!(drawn, [6.0, 12.0]);
+        assert_eq!(drawn, [2.0, 10.0]);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::client::Command;
 use super::latencies::{Latencies, TIMEOUT};
-use super::{Clients, Run};
+use super::{Clients, Runs};
 use crate::faults::Fault;
 
 const COMMANDS: [Command; 3] = [Command::Get, Command::Set, Command::Incr];
@@ -17,10 +17,8 @@ const AXIS: f64 = 170.0;
 const PANEL: f64 = AXIS + 90.0;
 const LINE: f64 = 15.0;
 
-/// Draws one run of each system and fault.
-pub fn svg(runs: &[&Run], clients: &[Clients], caption: &str) -> String {
-    let mut faults = Vec::from_iter(runs.iter().map(|run| run.fault));
-    faults.dedup();
+/// Draws the median run of each line.
+pub fn svg(runs: &Runs, faults: &[Fault], clients: &[Clients], caption: &str) -> String {
     let row_height = LINE * (clients.len() + 1) as f64;
     let bottom = TOP + row_height * faults.len() as f64;
     let width = LEFT + PANEL * COMMANDS.len() as f64;
@@ -57,12 +55,11 @@ pub fn svg(runs: &[&Run], clients: &[Clients], caption: &str) -> String {
         let left = LEFT + PANEL * column as f64;
         svg += &text(left, TOP - 10.0, "font-weight='bold'", command.name());
         svg += &grid(left, bottom);
-        for run in runs {
-            let row = faults.iter().position(|&fault| fault == run.fault);
-            let top = TOP + row_height * row.unwrap_or_default() as f64;
+        for (row, &fault) in faults.iter().enumerate() {
+            let top = TOP + row_height * row as f64;
             for (line, &clients) in (1..).zip(clients) {
-                if clients.system() == run.system {
-                    let (y, latencies) = (top + LINE * f64::from(line), run.of(clients, command));
+                if let Some(latencies) = runs.median(fault, clients, command) {
+                    let y = top + LINE * f64::from(line);
                     svg += &range(left, y, latencies, color(clients));
                 }
             }
