@@ -50,8 +50,9 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update
-          apt-get install --yes --no-install-recommends debhelper file g++ jq libc6-dev
+          apt-get install --yes --no-install-recommends debhelper file g++ jq libc6-dev python3
           rustup toolchain install
+          rustup component add llvm-tools
       - name: Build and package
         run: |
           binary=$(deploy/release/build "$ARCH")
