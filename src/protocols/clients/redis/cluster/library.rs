@@ -9,10 +9,8 @@ pub enum Library {
     Unnamed,
     /// With `ReadFrom.REPLICA`, it fails every read from a primary without replicas.
     Lettuce,
-    /// go-redis, Jedis and redis-py, which do not subscribe again when a slot moves.
+    /// go-redis, Jedis and redis-py, which do not subscribe again when a slot moves, and Redisson, which does so by its own map.
     KeepsSubscriptions,
-    /// It moves subscriptions by its own map, but loses those of a shard that gives up all slots at once.
-    Redisson,
     /// It scatters a batch over all shards if one is gone, and relies on redirects to restore the order.
     Glide,
     Other,
@@ -31,7 +29,7 @@ impl Library {
         } else if labels.library.is_empty() {
             // Redisson gives no name either, but pings each new connection.
             if labels.began_with_ping {
-                Self::Redisson
+                Self::KeepsSubscriptions
             } else {
                 Self::Unnamed
             }

@@ -40,8 +40,6 @@ pub struct Shard {
     pub replica_port: u16,
     /// Whether the map stays in a zone, and the shard is in another.
     pub is_far: bool,
-    /// Whether it could serve requests, even if it drains or is behind.
-    pub is_up: bool,
 }
 
 impl Shard {
@@ -57,7 +55,6 @@ impl Shard {
             process,
             replica_port: at.seed.saturating_add(core.is_none().into()),
             is_far: false,
-            is_up: true,
         }
     }
 
@@ -135,7 +132,6 @@ impl SlotMap {
             firsts.push(shards.len());
             let shard = |core| Shard {
                 is_far: settings.redis_cluster_local_zone && !member.is_near,
-                is_up: member.node.state == State::Alive && member.node.holding,
                 ..Shard::new(member.ix, core, member.port, member.node.process)
             };
             match is_per_core {

@@ -42,12 +42,13 @@ pub fn cluster(call: Call<'_, '_>) -> Called {
     // Only clients that fail without replicas are told of any. Others would read there, across a
     // core, or count their keys again.
     let library = Library::of(&call.session.profile);
+    let is_lettuce = library == Library::Lettuce && routing.redirects();
     let out = &mut call.pipeline.responses.bytes;
     routing.with_map(|map, own| {
         match (&*name, args.len()) {
             (b"SLOTS", 2) => push_slots(out, map, map.routes && library == Library::Unnamed),
             (b"SHARDS", 2) => push_shards(out, map, resp),
-            (b"NODES", 2) => push_bulk(out, nodes(map, own, library, view.epoch()).as_bytes()),
+            (b"NODES", 2) => push_bulk(out, nodes(map, own, is_lettuce, view.epoch()).as_bytes()),
             (b"REPLICAS" | b"SLAVES", 3) => {
                 let shard = map.shards.iter().find(|it| it.id.as_bytes() == args.get(2));
                 let shard = shard.ok_or_else(|| Error::new("Unknown node"))?;
@@ -174,14 +175,9 @@ fn push_shards(out: &mut Vec<u8>, map: &SlotMap, resp: Resp) {
 
 /// A shard without slots appears as a failed replica of nobody. Clients then follow a redirect to it
 /// when it is back, and meanwhile ask it for nothing. One of another zone is left out, or they would adopt its map.
-fn nodes(map: &SlotMap, own: Option<&Shard>, library: Library, epoch: u64) -> String {
-    let with_replicas = library == Library::Lettuce && map.routes;
-    let mut shards = by_shard(map);
-    if library == Library::Redisson {
-        lend_last_slots(&mut shards);
-    }
+fn nodes(map: &SlotMap, own: Option<&Shard>, with_replicas: bool, epoch: u64) -> String {
     let mut lines = String::new();
-    for (shard, ranges) in shards {
+    for (shard, ranges) in by_shard(map) {
         let Shard { id, host, port, .. } = shard;
         let is_own = own == Some(shard);
         let (role, link) = match ranges.is_empty() {
@@ -201,22 +197,6 @@ fn nodes(map: &SlotMap, own: Option<&Shard>, library: Library, epoch: u64) -> St
         }
     }
     lines
-}
-
-/// Lets each shard that has lost its slots keep one for as long as it is up.
-fn lend_last_slots(shards: &mut [(&Shard, Vec<RangeInclusive<u16>>)]) {
-    for borrower in 0..shards.len() {
-        let (shard, own) = &shards[borrower];
-        if !own.is_empty() || !shard.is_up || shard.is_far {
-            continue;
-        }
-        let ranges = shards.iter_mut().flat_map(|(_, ranges)| ranges);
-        let lender = ranges
-            .filter(|it| it.len() > 1)
-            .min_by_key(|it| *it.start());
-        let slot = lender.and_then(Iterator::next);
-        shards[borrower].1.extend(slot.map(|slot| slot..=slot));
-    }
 }
 
 fn replica_line(shard: &Shard, epoch: u64) -> String {
