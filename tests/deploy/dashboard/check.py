@@ -148,7 +148,7 @@ def shows_the_use_of_quotas(page):
 
 
 def inspects_a_hot_key(page):
-    page.get_by_role("button", name=HOT_KEY, exact=True).click()
+    region(page, "Hot keys").get_by_role("button", name=HOT_KEY, exact=True).click()
     expect(region(page, "Value")).to_have_text("p" * 6000)
     expect(page.locator("#item")).to_contain_text(re.compile(r"Owners\s*n\d, n\d, n\d.*Expires\s*in \d+\u202fmin"))
 
@@ -191,6 +191,14 @@ def shows_the_elements_of_collections(page, cluster):
     expect(page.locator("#item")).to_contain_text("Elements150")
 
 
+def saves_a_flamegraph(page):
+    with page.expect_download(timeout=120_000) as download:
+        page.get_by_role("button", name="Record a flamegraph").click()
+    picture = download.value.path().read_text()
+    assert "<svg" in picture and "hypercache" in picture
+    expect(page.locator("#profile-result")).to_have_text("Saved as flamegraph.svg.")
+
+
 def folds_the_internals_away(page):
     for words in ("Incarnation", "Hints queued"):
         expect(page.get_by_text(words, exact=True)).to_be_hidden()
@@ -216,13 +224,14 @@ def is_understood_by_readers(page):
         expect(page.get_by_role(role)).to_have_count(1)
     assert page.get_by_role("heading", level=2).all_inner_texts()[1:] == [
         "Cluster totals", "Refused Redis requests", "Members", "Namespaces", "Largest prefixes", "Hot keys",
-        "Busiest clients", "Slow requests", "Commands", "Would more memory help?", "Key inspector"]
+        "Busiest clients", "Costliest keys", "Largest keys", "Misses by prefix", "CPU profile",
+        "Slow requests", "Commands", "Would more memory help?", "Key inspector"]
     for table in page.get_by_role("table").all():
         assert table.locator("caption").inner_text().strip()
         assert table.locator("thead th:not([scope=col]), tbody tr > :first-child:not(th[scope=row])").count() == 0
     assert page.locator("svg:not([aria-hidden]):not([role=img][aria-label])").count() == 0
     live = page.locator("[aria-live], [role=status], [role=alert], [role=log]")
-    assert [each.get_attribute("id") for each in live.all()] == ["wrong", "inspected", "said"]
+    assert [each.get_attribute("id") for each in live.all()] == ["wrong", "profile-result", "inspected", "said"]
 
 
 def stays_quiet(page):
@@ -241,14 +250,16 @@ def stays_quiet(page):
 
 def works_by_keyboard(page):
     wanted = ["Skip to the state of the cluster", "Pause", HOT_KEY, "key", "Look up", "Internals", "Runbooks"]
-    reached = tab_through(page)
-    assert [name for name in reached if name in wanted] == wanted, reached
     page.get_by_role("link", name="Skip to").focus()
     page.keyboard.press("Enter")
     expect(page.locator("main")).to_be_focused()
     page.get_by_role("button", name="Pause").focus()
     page.keyboard.press("Enter")
     expect(page.locator("#fresh")).to_have_text(re.compile("Paused, data from"))
+    # While the page is live, rows of keys come and go. Several tables can have the same key.
+    reached = list(dict.fromkeys(tab_through(page, count_max=60)))
+    assert [name for name in reached if name in wanted] == wanted, reached
+    page.get_by_role("button", name="Pause").focus()
     page.keyboard.press("Enter")
     expect(page.locator("#fresh")).to_have_text("Live")
     page.set_viewport_size({"width": 320, "height": 900})
@@ -363,6 +374,7 @@ def in_use(work, browser):
                 step(is_legible, page, "healthy")
                 step(folds_the_internals_away, page)
                 step(works_by_keyboard, page)
+                step(saves_a_flamegraph, page)
             step(keeps_keys_and_values_as_text, page, cluster)
             step(shows_the_elements_of_collections, page, cluster)
             step(is_understood_by_readers, page)
@@ -534,7 +546,7 @@ def shows_a_reader_the_cluster_but_no_keys(page, here):
     for name in ("n1", "n2"):
         expect(cell(page, "Members", name, "Memory")).to_contain_text("of 64\u202fMiB")
     expect(page.locator("main")).to_be_focused()
-    for name in ("Hot keys", "Largest prefixes", "Busiest clients", "Slow requests"):
+    for name in ("Hot keys", "Largest prefixes", "Busiest clients", "Costliest keys", "Largest keys", "Slow requests"):
         expect(region(page, name)).to_contain_text("This needs the admin scope.")
     assert not [asked for asked in here.requests if asked.endswith("/cluster/debug")]
     page.reload()

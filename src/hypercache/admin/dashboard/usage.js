@@ -137,8 +137,9 @@ const hotKeys = new Table("hot", "Hot keys", [
 const costlyRows = reports =>
   merge(reports.flatMap(({ usage }) => [...usage.keys_by_time ?? [], ...usage.keys_by_bytes ?? []]), keyId, cost);
 
-/** @type {Table<ReturnType<typeof costlyRows>[0]>} */
-const costly = new Table("costly", "Costliest keys", [...KEY_COLUMNS, ...COST_COLUMNS], ROWS_SHOWN);
+/** @type {Column<ReturnType<typeof costlyRows>[0]>[]} */
+const costlyColumns = [...KEY_COLUMNS, ...COST_COLUMNS];
+const costly = new Table("costly", "Costliest keys", costlyColumns, ROWS_SHOWN);
 
 /** @param {DebugReport[]} reports */
 const largestRows = reports => merge(reports.flatMap(it => it.usage.largest_keys ?? []), keyId, row => row.bytes);
