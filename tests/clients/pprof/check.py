@@ -23,7 +23,7 @@ class Profile(unittest.TestCase):
         with running(command, stdout=subprocess.PIPE, text=True, env=os.environ | {"PPROF_TMPDIR": work}) as pprof:
             while pprof.poll() is None:
                 rounds += 1
-                self.assertEqual(client.pipeline([["EVAL", SCRIPT, 1, key] for key in range(50)]), [rounds] * 50)
+                self.assertEqual(client.pipeline([["EVAL", SCRIPT, 1, key] for key in range(50)]), [b":%d\r\n" % rounds] * 50)
             report = pprof.stdout.read()
         self.assertIn("luau_execute", report)
         whole = float(re.search(r"([\d.]+)%  \S+in_own_frame", report)[1])

@@ -16,7 +16,12 @@ BODIES = {
     "/batch/delete": '{"keys":["k",""]}',
     "/invalidate": '{"tags":["t"]}',
 }
-QUERIES = {"/v1/me/can": "?capability=cache.read", "/dist/owners": "?key=k"}
+QUERIES = {
+    "/debug/pprof/profile": "?seconds=1",
+    "/debug/pprof/flamegraph": "?seconds=1",
+    "/v1/me/can": "?capability=cache.read",
+    "/dist/owners": "?key=k",
+}
 CLUSTER_REQUESTS = ["INFO", "MYID", "MYSHARDID", "NODES", "SHARDS", "SLOTS", "KEYSLOT k"]
 # How the body is framed is the server's choice.
 FRAMING = {"content-length", "transfer-encoding", "connection", "date"}
