@@ -54,7 +54,11 @@ fn bodies_that_together_exceed_the_limit(framing: &str, first: &[u8], part: &[u8
             send_what_goes(client, if round == 0 { first } else { part });
         }
     }
-    let refusals = wait_for_metric(&node, "requests_crowded_total", |refused| refused > 0);
+    // A body that ended sooner would leave its memory to one that still waits.
+    let too_many = CLIENTS - 2 * LIMIT / (3 * MIB);
+    let refusals = wait_for_metric(&node, "requests_crowded_total", |refused| {
+        refused as usize >= too_many
+    });
     println!("{refusals} refused so far");
     let mut stored = 0;
     let mut refused = 0;
@@ -81,7 +85,7 @@ fn bodies_that_together_exceed_the_limit(framing: &str, first: &[u8], part: &[u8
     println!("{stored} stored, {refused} refused");
     show("buffered at most", buffered as usize);
     show("resident, grown by at most", highest.saturating_sub(before));
-    assert!(refused >= CLIENTS - 2 * LIMIT / (3 * MIB), "{refused}");
+    assert!(refused >= too_many, "{refused}");
     assert!(stored > 0, "some find room");
     assert!(buffered as usize <= LIMIT + 4 * MIB, "{buffered}");
     assert!(highest < before + LIMIT + SLACK, "{before} to {highest}");
