@@ -1,7 +1,7 @@
 //! Transactions in orders that are chosen, and without faults.
 
 use hypercache_data::clock::{UnixMs, Version};
-use hypercache_data::cluster::message::{FORMAT, PeerOp};
+use hypercache_data::cluster::message::{FORMAT, Frames, PeerOp};
 use hypercache_data::cluster::promises::{BRIEF_TURN_MS, TURN_MS};
 use hypercache_data::mutation::Mutation;
 
@@ -121,21 +121,44 @@ fn a_patch_outlasts_the_expiry_that_it_removes() -> bool {
         })
 }
 
-/// One owner hears of the clear after it has promised the first key, and before the second is found.
 fn a_clear_hides_all_keys_or_none() -> bool {
+    // With reservations, the first disagreement of owners makes it ask again too.
+    [PROTOCOL, WITHOUT_INQUIRIES].into_iter().all(|protocol| {
+        (0..3).all(|owner| (0..3).all(|step| reads_during_a_clear(protocol, owner, step)))
+    })
+}
+
+/// One owner hears of the clear between two promises, as it can if they come in two frames.
+fn reads_during_a_clear(protocol: u8, owner: usize, step: usize) -> bool {
     let mut lists = Lists::new(1, TURN_MS);
-    let [first, .., reader, _] = lists.nodes();
-    lists.change(first, &[0, 1], &[0, 1], Some(2));
+    lists.race.set_protocol(protocol);
+    let nodes = lists.nodes();
+    lists.change(nodes[0], &[0, 1], &[0, 1], Some(2));
     lists.finish();
     lists.rest(1_000);
-    lists.change(reader, &[0, 1], &[], Some(1));
-    lists.race.move_on(reader, first, Delivery::Arrives);
     let now = lists.race.now;
-    let version = Version::at(now).later(1_500);
-    lists.race.nodes[first].local_mut().clear(version, now);
+    lists.race.pass(5);
+    lists.change(nodes[3], &[0, 1], &[], Some(2));
+    let link = (nodes[3], nodes[owner]);
+    let mut flight = lists.race.flights.remove(&link).unwrap();
+    let mut answers = lists.race.handle_frame(link.1, &[FORMAT]);
+    let head = answers.len();
+    for (index, body) in Frames::new(&flight.bytes).unwrap().flatten().enumerate() {
+        if index == step {
+            lists.race.nodes[link.1]
+                .local_mut()
+                .clear(Version::at(now), now);
+        }
+        let mut frame = vec![FORMAT];
+        PeerOp::decode(body).unwrap().encode(&mut frame);
+        answers.extend(&lists.race.handle_frame(link.1, &frame)[head..]);
+    }
+    flight.bytes = answers;
+    flight.is_served = true;
+    lists.race.flights.insert(link, flight);
     lists.deliver_all(|_, _| false);
     for node in &mut lists.race.nodes {
-        node.local_mut().clear(version, now);
+        node.local_mut().clear(Version::at(now), now);
     }
     lists.finish();
     let saw = &lists.operations[1].saw;

@@ -1446,7 +1446,7 @@ fn any_standing() -> impl Strategy<Value = Standing> {
     )
         .prop_map(
             |((life, sequence, epoch, target, leavers), stage, holding, draining, zone)| Standing {
-                partners: PartnersWish::ALL[sequence as usize % 5],
+                partners: PartnersWish::ALL[1 + sequence as usize % 4],
                 life,
                 zone,
                 protocol: sequence as u8,
@@ -1559,12 +1559,12 @@ proptest! {
         added in any::<[u8; 9]>(),
     ) {
         let mut bytes = encoded(&message);
-        // Where a field begins a message of an earlier release ends: protocols, a digest, cluster
+        // Where a field begins a message of an earlier release ends: protocols, a digest, settings, cluster
         // ports, zones.
         let others = message.updates.iter().map(|update| &update.identity);
         let ports = std::iter::once(&message.from).chain(others);
         let ports = ports.filter_map(|identity| identity.cluster_port.as_ref());
-        let lengths = [1 + message.updates.len(), 8].into_iter();
+        let lengths = [1 + message.updates.len(), 8, 6 * (1 + message.updates.len())].into_iter();
         let lengths = lengths.chain(ports.map(|port| 8 + port.host.len()));
         let mut fields_at = vec![bytes.len() - zones_bytes(&message)];
         for length in lengths.rev() {
