@@ -318,11 +318,6 @@ impl<C> Outbox<C> {
         }
     }
 
-    /// The frame in flight.
-    pub fn in_flight(&self) -> Option<&Frame<C>> {
-        self.in_flight.as_ref()
-    }
-
     /// The next frame to send, with its sequence number. `None` while a frame is in flight.
     pub fn poll(&mut self, now: SteadyMs) -> Option<(u64, &Frame<C>)> {
         if self.in_flight.is_some() {
