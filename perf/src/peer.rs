@@ -29,6 +29,7 @@ pub enum Peer {
     HypercacheEpoll,
     /// A bare server on the node's runtime, which answers the same to every GET
     Floor,
+    /// The same on monoio's epoll driver, which the node does not use
     FloorEpoll,
     Redis,
     Valkey,

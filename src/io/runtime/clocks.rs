@@ -51,15 +51,26 @@ pub fn corrected_wall_micros() -> u64 {
         return wall;
     }
     let ahead_micros = MEDIAN_AHEAD_MS.load(Ordering::Relaxed).saturating_mul(1000);
-    let since = clock_gettime(ClockId::Boottime);
+    let since = boot_time();
     let boot_micros = since.tv_sec as u64 * 1_000_000 + since.tv_nsec as u64 / 1000;
     boot_micros.saturating_add_signed(ahead_micros)
 }
 
 /// Milliseconds since the machine started, suspended ones included. Nobody can set this clock.
 pub fn boot_ms() -> u64 {
-    let since = clock_gettime(ClockId::Boottime);
+    let since = boot_time();
     since.tv_sec as u64 * 1000 + since.tv_nsec as u64 / 1_000_000
+}
+
+/// Through libc: in a static binary rustix does not find the vDSO, and makes a system call.
+fn boot_time() -> libc::timespec {
+    let mut time = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
+    // SAFETY: it writes one `timespec` to `time`. With a valid clock it cannot fail.
+    unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
+    time
 }
 
 /// The CPU time that this thread has used. Unlike the other clocks, this one takes a system call.

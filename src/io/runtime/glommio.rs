@@ -108,21 +108,6 @@ pub(super) async fn yield_to_io() {
     let _ = NopSubmitter::new().run_nop().await;
 }
 
-/// Keeps a core from sleeping. glommio's own `spin_before_park` would also spin after each timer,
-/// cannot be switched off later, and does not tell how long it has spun.
-pub struct Poller(());
-
-impl Poller {
-    pub fn new() -> io::Result<Self> {
-        Ok(Self(()))
-    }
-
-    /// Has the core look for I/O without waiting, and run the tasks that are ready.
-    pub async fn turn(&self) {
-        super::yield_to_io().await;
-    }
-}
-
 /// A listener and its descriptor, which glommio's does not tell.
 pub(super) struct RawListener(TcpListener, RawFd);
 

@@ -1,7 +1,7 @@
 //! One thin module over the async runtime: cores, drivers, sockets, timers, mailboxes.
 //!
-//! Code written against this module runs unchanged on monoio (io_uring, falling back to epoll) and
-//! glommio. The same tests cover both. Nothing here is specific to caching.
+//! Code written against this module runs unchanged on monoio (io_uring), on epoll and on
+//! glommio. The same tests cover all. Nothing here is specific to caching.
 //!
 //! - [`run_core`] gives a thread its own driver, tasks, timers and sockets, and reports which
 //!   driver it chose and why. Only mailboxes cross threads.
@@ -19,6 +19,10 @@ mod clocks;
 mod connection_timeouts;
 mod cores;
 mod driver;
+#[cfg(all(feature = "monoio", not(feature = "glommio")))]
+mod epoll;
+#[cfg(all(feature = "monoio", not(feature = "glommio")))]
+mod fallback;
 #[cfg(feature = "glommio")]
 mod glommio;
 mod mailbox;
@@ -40,13 +44,12 @@ mod sockets;
 pub mod stack_samples;
 mod transport;
 
+#[cfg(all(feature = "monoio", not(feature = "glommio")))]
+use self::fallback as backend;
 #[cfg(feature = "glommio")]
 use self::glommio as backend;
-#[cfg(all(feature = "monoio", not(feature = "glommio")))]
-use self::monoio as backend;
 
 pub use self::alarm::Alarm;
-pub use self::backend::Poller;
 pub use self::clocks::{
     ClusterClock, boot_id, boot_ms, corrected_wall_micros, set_median_wall, thread_cpu_time,
     wall_skew_ms, wall_time,

@@ -1,4 +1,4 @@
-//! Sleeping on monoio.
+//! Sleeping on monoio and on epoll.
 //!
 //! monoio's timers put a timeout on every I/O wait, so the kernel arms and cancels a timer
 //! thousands of times per tick. This module instead uses one timerfd per core, polled like any
@@ -13,19 +13,18 @@ use std::future::Future;
 use std::io;
 use std::mem;
 use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream as StdStream;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use monoio::net::UnixStream;
-use monoio::task::JoinHandle;
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
     timerfd_settime,
 };
 
+use super::backend::RawStream;
+use super::oneshot;
 use super::pending::RunningCore;
 
 thread_local! {
@@ -40,7 +39,7 @@ struct Timer {
     began: Instant,
     timerfd: OwnedFd,
     /// The same descriptor, to wait for.
-    readable: UnixStream,
+    readable: RawStream,
     /// When it fires.
     set_for: Cell<Option<u64>>,
     /// In the order in which they are due.
@@ -52,7 +51,8 @@ struct Timer {
 /// Lets the tasks of this thread sleep until it ends.
 pub(super) struct Sleeping {
     timer: Rc<Timer>,
-    waking: JoinHandle<()>,
+    /// Closed when the task that waits for the timer ends.
+    waking: oneshot::Receiver<()>,
 }
 
 impl Sleeping {
@@ -65,7 +65,7 @@ impl Sleeping {
         let timer = Rc::new(Timer {
             began: Instant::now(),
             // The runtime can poll any descriptor as if it were a socket.
-            readable: UnixStream::from_std(StdStream::from(timerfd.try_clone()?))?,
+            readable: RawStream::from_std(timerfd.try_clone()?.into())?,
             timerfd,
             set_for: Cell::new(None),
             sleepers: RefCell::default(),
@@ -74,7 +74,8 @@ impl Sleeping {
         });
         // If the system refuses timers, the start fails.
         timer.set(None)?;
-        let waking = monoio::spawn(wake(Rc::clone(&timer)));
+        let (running, waking) = oneshot::channel();
+        super::spawn(wake(Rc::clone(&timer), running));
         TIMER.set(Some(Rc::clone(&timer)));
         Ok(Self { timer, waking })
     }
@@ -85,16 +86,16 @@ impl Sleeping {
         TIMER.take();
         self.timer.ended.set(true);
         self.timer.set_again(Some(0));
-        self.waking.await;
+        let _ = self.waking.await;
         let sleepers = self.timer.sleepers.take();
         drop(sleepers);
     }
 }
 
 /// Wakes the tasks that are due, for as long as the core runs.
-async fn wake(timer: Rc<Timer>) {
+async fn wake(timer: Rc<Timer>, _running: oneshot::Sender<()>) {
     while !timer.ended.get() {
-        let readable = timer.readable.readable(false).await;
+        let readable = timer.readable.readable().await;
         timer.go_off();
         if readable.is_err() {
             // It did not wait, and may not do so next time: other tasks must have their turn.

@@ -1,21 +1,22 @@
 //! Busy polling: after its last operation on a key, a pinned core keeps looking at its sockets and
 //! mailbox for a while instead of sleeping. The next request then need not wait for a CPU to wake.
 //!
-//! One task polls, by having the core take turn after turn ([`Poller`]). Requests pay nothing for
-//! it: between turns the task looks at what the core counts anyway.
+//! One task polls, by having the core take turn after turn. Requests pay nothing for
+//! it: between turns the task looks at what the core counts anyway. glommio's own `spin_before_park`
+//! would also spin after each timer, cannot be switched off later, and does not tell how long it has spun.
 //!
 //! - **Idle.** Probes, scrapes, heartbeats and anti-entropy touch no key, so they start no polling.
 //! - **Saturated.** A core that never runs out of work does not sleep either, so the task rests.
-//! - **Other threads** get the CPU after each empty turn. If they keep taking it, the task rests
+//! - **Other threads** get the CPU between empty turns. If they keep taking it, the task rests
 //!   too: the scheduler prefers a core that wakes up over one that has yielded.
-//! - **Accounting.** The CPU time of empty turns is polling time. All the rest is busy time.
+//! - **Accounting.** The time of empty turns is polling time. All other CPU time is busy time.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::Core;
-use crate::runtime::{self, Poller};
+use crate::runtime;
 
 /// A longer turn had work that nothing else tells of: a tick, a handshake, a slice of a long job.
 const EMPTY_TURN_MAX: Duration = Duration::from_micros(25);
@@ -28,6 +29,9 @@ const SATURATED_TURNS: u32 = 256;
 
 /// It then rests so many times as long as these turns took.
 const SATURATED_REST: u32 = 8;
+
+/// How often other threads are offered the CPU. A request that comes meanwhile waits for that system call.
+const YIELD_INTERVAL: Duration = Duration::from_micros(100);
 
 /// A yield is long from here on. A heartbeat takes far less.
 const LONG_YIELD: Duration = Duration::from_micros(500);
@@ -119,35 +123,25 @@ impl Turns {
 impl Core {
     /// Polls whenever there were operations. Ends once this node does not poll.
     pub(super) async fn busy_poll(self: Rc<Self>) {
-        if self.busy_poll_limit().is_zero() {
-            return;
-        }
-        let poller = match Poller::new() {
-            Ok(poller) => poller,
-            Err(error) => {
-                return tracing::warn!(core = self.id.index(), %error, "a core cannot busy poll");
-            }
-        };
         while !self.busy_poll_limit().is_zero() {
             let operations = self.operations();
             while self.operations() == operations {
                 self.idle.next_activity().await;
             }
-            if let Some(rest) = self.poll_turns(&poller).await {
+            if let Some(rest) = self.poll_turns().await {
                 runtime::sleep(rest.min(REST_MAX)).await;
             }
         }
     }
 
     /// Polls until there is no reason to. Returns how long to rest then, if at all.
-    async fn poll_turns(&self, poller: &Poller) -> Option<Duration> {
+    async fn poll_turns(&self) -> Option<Duration> {
         let mut began = Instant::now();
         let mut turns = Turns::new(self.busy_poll_limit(), began);
         let mut operations = self.operations();
-        // The thread's CPU time after the last turn, if that was empty.
-        let mut cpu = None;
+        let mut next_yield = began;
         while !self.busy_poll_limit().is_zero() {
-            poller.turn().await;
+            runtime::yield_to_io().await;
             let before = std::mem::replace(&mut operations, self.operations());
             let has_worked = self.idle.take_activity() | self.has_coordinated.take();
             let turn = match (operations != before, has_worked) {
@@ -159,19 +153,19 @@ impl Core {
             match turns.judge(turn, began, now) {
                 Verdict::Expired => break,
                 Verdict::Saturated { rest } => return Some(rest),
-                Verdict::Working => (began, cpu) = (now, None),
+                Verdict::Working => {}
                 Verdict::Empty => {
-                    let used = runtime::thread_cpu();
-                    if let Some(before) = cpu.replace(used) {
-                        self.meter.polled(used.saturating_sub(before));
+                    self.meter.polled(now - began);
+                    if now >= next_yield {
+                        next_yield = now + YIELD_INTERVAL;
                         std::thread::yield_now();
-                    }
-                    began = Instant::now();
-                    if let Some(rest) = turns.yielded(now, began) {
-                        return Some(rest);
+                        if let Some(rest) = turns.yielded(now, Instant::now()) {
+                            return Some(rest);
+                        }
                     }
                 }
             }
+            began = now;
         }
         None
     }

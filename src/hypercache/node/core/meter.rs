@@ -127,6 +127,8 @@ impl Meter {
         let counters = &self.counters;
         let [busy, polling] =
             [self.busy_cpu(), self.polling.get()].map(|cpu| cpu.as_micros() as u64);
+        // Polling is timed by the steady clock, so it may include a moment in which the thread did not run.
+        let busy = busy.max(counters.busy_us.get());
         counters.busy_us.set(busy);
         counters.polling_us.set(polling);
         counters.cpu_us.set(busy + polling);
