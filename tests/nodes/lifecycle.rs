@@ -365,6 +365,7 @@ fn where_seccomp_refuses_io_uring_the_node_runs_on_epoll() {
     );
     let program: BpfProgram = refused.unwrap().try_into().unwrap();
     let mut command = command(&[]);
+    command.env_remove("HYPERCACHE_IO_DRIVER");
     // SAFETY: between fork and exec only system calls on memory prepared before.
     unsafe {
         command.pre_exec(move || {

@@ -75,6 +75,7 @@ pub fn command_of(program: &str, env: &[(&str, &str)]) -> Command {
         .env("HYPERCACHE_NODE_ID", "test-node")
         .env("HYPERCACHE_CORES", "2")
         .env("HYPERCACHE_MEMORY_LIMIT", "256MiB")
+        .envs(std::env::var("HC_IO_DRIVER").map(|it| ("HYPERCACHE_IO_DRIVER", it)))
         .envs(env.iter().copied())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());

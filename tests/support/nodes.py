@@ -25,6 +25,8 @@ SETTINGS = {
     "HYPERCACHE_PEER_TIMEOUT": "30s",
     "HYPERCACHE_JOIN_TIMEOUT": "1m",
     "HYPERCACHE_MEMORY_LIMIT": "64MiB",
+    # What containers get.
+    "HYPERCACHE_IO_DRIVER": os.environ.get("HC_IO_DRIVER", "epoll"),
 }
 # For suites that run under both placements.
 if "HC_PLACEMENT" in os.environ:
