@@ -268,3 +268,43 @@ fn tables_that_became_sparse_give_memory_back() {
     // tables that never shrank would make it over 150.
     assert!(per_item < 96, "{per_item} bytes per item");
 }
+
+fn page_faults() -> u64 {
+    let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+    stat.rsplit_once(") ")
+        .unwrap()
+        .1
+        .split(' ')
+        .nth(7)
+        .unwrap()
+        .parse()
+        .unwrap()
+}
+
+#[test]
+fn writes_to_a_full_shard_take_no_fresh_pages() {
+    const WRITES: u64 = 20_000;
+    for bytes in [300, 1_000, 10_000] {
+        let mut shard = Shard::new(ShardConfig {
+            bytes_max: 2 << 20,
+            ..roomy()
+        })
+        .unwrap();
+        let [_, faults] = [0, WRITES].map(|first| {
+            let before = page_faults();
+            for n in first..first + WRITES {
+                shard
+                    .apply(
+                        write(&n.to_le_bytes(), n + 1, 1, value(&BLOCK[..bytes])),
+                        NOW,
+                    )
+                    .unwrap();
+            }
+            page_faults() - before
+        });
+        assert!(
+            faults < WRITES / 10,
+            "{faults} faults with values of {bytes} bytes"
+        );
+    }
+}

@@ -20,6 +20,8 @@
 //!
 //! * Address space is held until the pool is dropped, but idle pages use no memory. A few empty
 //!   pages stay resident as spares, so that a fluctuating size class causes no system calls.
+//! * A full shard has no spares: a write opens a page, evicts, and evacuates that page again. So the
+//!   latest idle page of each kind stays resident too, uncounted, or each write would fault it in.
 //! * Memory is counted in whole pages, including free blocks. That matches resident memory:
 //!   regions opt out of huge pages, and where the OS's pages are larger than the pool's, pages are
 //!   kept together ([`packing`]).
@@ -279,6 +281,8 @@ struct Empty {
     idle: u32,
     spare: u32,
     spare_count: usize,
+    /// How many bytes of the first idle page have yet to be released.
+    unreleased_bytes: usize,
 }
 
 /// The blocks of one shard.
@@ -320,6 +324,7 @@ impl Pool {
                 idle: NONE,
                 spare: NONE,
                 spare_count: 0,
+                unreleased_bytes: 0,
             }; 2],
             page_bytes: 0,
         }
@@ -465,7 +470,7 @@ impl Pool {
         at
     }
 
-    /// Releases an unlinked page to the OS.
+    /// Makes an unlinked page idle, and releases the one before it to the OS.
     fn give_back(&mut self, kind: Kind, at: u32) {
         let bytes = match &mut self.packing[kind as usize] {
             None => kind.page_bytes(),
@@ -475,11 +480,12 @@ impl Pool {
                 bytes
             }
         };
-        if bytes > 0 {
-            give_back(self.page(at).start, bytes);
-        }
         self.page_bytes -= kind.page_bytes();
         let idle = self.empty[kind as usize].idle;
+        let due_bytes = std::mem::replace(&mut self.empty[kind as usize].unreleased_bytes, bytes);
+        if due_bytes > 0 {
+            give_back(self.page(idle).start, due_bytes);
+        }
         self.empty[kind as usize].idle = self.chain(idle, at);
     }
 
@@ -555,6 +561,7 @@ impl Pool {
             }
             let at = self.empty[kind as usize].idle;
             self.empty[kind as usize].idle = self.unchain(at, at);
+            self.empty[kind as usize].unreleased_bytes = 0;
             self.page_bytes += kind.page_bytes();
             if let Some(packing) = &mut self.packing[kind as usize] {
                 packing.push(at);
@@ -870,10 +877,11 @@ mod tests {
         let is_kept = |(nth, _): &(usize, Held)| (nth / blocks).is_multiple_of(4);
         let (kept, freed): (Vec<_>, Vec<_>) = held.into_iter().enumerate().partition(is_kept);
         freed.into_iter().for_each(|(_, held)| held.give(&mut pool));
-        assert!(resident(&pool, OS_PAGE_BYTES) < pool.page_bytes() + OS_PAGE_BYTES);
+        // The rest of a page of the OS, or a whole one that begins with the latest idle page.
+        assert!(resident(&pool, OS_PAGE_BYTES) <= pool.page_bytes() + OS_PAGE_BYTES);
         kept.into_iter().for_each(|(_, held)| held.give(&mut pool));
         while pool.give_back_spare() {}
-        assert_eq!(resident(&pool, OS_PAGE_BYTES), 0);
+        assert_eq!(resident(&pool, OS_PAGE_BYTES), OS_PAGE_BYTES);
     }
 
     #[cfg(not(miri))]

@@ -700,7 +700,7 @@ impl Shard {
     }
 
     /// Total memory use, excluding lent values and what has a small fixed bound: permits, noted
-    /// hits, accounts and the curve's sample.
+    /// hits, accounts, the curve's sample and the pool's latest idle pages.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.own_bytes + self.partitions.bytes() + self.slab.bytes()
