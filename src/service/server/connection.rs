@@ -242,6 +242,7 @@ pub fn serve<S: Service, P: Protocol<S>>(
     watch: Watch,
 ) -> impl Future<Output = ()> {
     let mut connection = Connection {
+        input: Input::new(shared.limits.request.body_bytes_max as usize),
         budget: ConnectionBudget::new(Rc::clone(&shared.budget)),
         service,
         state,
@@ -249,7 +250,6 @@ pub fn serve<S: Service, P: Protocol<S>>(
         shared,
         stream,
         watch,
-        input: Input::new(),
         is_gone: false,
     };
     async move { while connection.read_and_respond().await {} }

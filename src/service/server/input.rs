@@ -21,6 +21,9 @@ pub(super) const INPUT_BYTES_IDLE: usize = 4 << 10;
 /// again, the buffer need not grow for each.
 const INPUT_BYTES_KEPT: usize = 256 << 10;
 
+/// A pipeline that fills the buffer doubles it, up to this. Each read of writes costs a round trip to the replicas.
+const INPUT_BYTES_PIPELINED: usize = 32 << 10;
+
 /// How much the buffer grows at once while the length of a request is not known.
 const INPUT_GROWTH_MAX: usize = 256 << 10;
 
@@ -49,11 +52,13 @@ pub struct Input {
     has_waited: bool,
     /// How much the last buffer held that was too large to keep; 0 while memory is scarce.
     proven: usize,
+    pipelined_bytes_max: usize,
 }
 
 impl Input {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(body_bytes_max: usize) -> Self {
         Self {
+            pipelined_bytes_max: INPUT_BYTES_PIPELINED.min(body_bytes_max),
             buffer: Vec::with_capacity(INPUT_BYTES_FIRST),
             ..Self::default()
         }
@@ -123,7 +128,16 @@ impl Input {
             self.buffer
                 .reserve_exact(INPUT_BYTES_IDLE.saturating_sub(received));
         }
-        self.compact(budget.core().is_roomy());
+        let was_filled = self.start > 0 && received == self.buffer.capacity();
+        let is_roomy = budget.core().is_roomy();
+        self.compact(is_roomy);
+        if was_filled && is_roomy && received < self.pipelined_bytes_max {
+            self.grow(
+                received.min(self.pipelined_bytes_max - received),
+                budget,
+                parsed,
+            );
+        }
         budget.hold(self.held() + parsed);
         if self.buffer.is_empty() {
             self.timed = false;
