@@ -9,8 +9,7 @@
 //! ```
 //!
 //! Group commit: one frame is in flight at a time, and operations pushed meanwhile go together in
-//! the next. An idle outbox sends at once, so batching adds no delay. Only a small frame that nobody
-//! waits for may linger.
+//! the next. A small frame also has some [`Leeway`].
 //!
 //! Every pushed operation is returned exactly once, answered or failed. A dead or unresponsive peer
 //! costs one timeout: the frame in flight and all queued frames fail together. The outbox then
@@ -52,6 +51,17 @@ pub enum Backlog {
     Long,
     /// Over half of the outbox is used.
     HalfFull,
+}
+
+/// How long the next frame may wait for more operations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Leeway {
+    /// It is large, or none can be sent now.
+    None,
+    /// A request waits for it, so only while the core has other requests to read.
+    WhileBusy,
+    /// Nobody waits for it.
+    Linger,
 }
 
 /// How an operation is sent.
@@ -291,12 +301,24 @@ impl<C> Outbox<C> {
         true
     }
 
-    /// Whether the next frame could be sent now, but may as well wait for more operations.
+    #[inline]
+    pub fn leeway(&self) -> Leeway {
+        let may_wait = self.in_flight.is_none() && self.queued_bytes < LINGERING_BYTES_MAX;
+        match self.queue.front().filter(|_| may_wait) {
+            Some(frame) if frame.is_awaited => Leeway::WhileBusy,
+            Some(_) => Leeway::Linger,
+            None => Leeway::None,
+        }
+    }
+
     #[inline]
     pub fn may_linger(&self) -> bool {
-        self.in_flight.is_none()
-            && self.queued_bytes < LINGERING_BYTES_MAX
-            && self.queue.front().is_some_and(|frame| !frame.is_awaited)
+        self.leeway() == Leeway::Linger
+    }
+
+    /// Whether a frame is about to leave anyway.
+    pub fn has_awaited_frame(&self) -> bool {
+        self.queue.back().is_some_and(|frame| frame.is_awaited)
     }
 
     /// Keeps the operation that the delta just pushed stands for.

@@ -4,7 +4,7 @@ use super::Coordinator;
 use crate::clock::UnixMs;
 use crate::cluster::env::{Call, Lane, PeerAnswer};
 use crate::cluster::message::{self, Answer, PeerOp, Refusal};
-use crate::cluster::outbox::{Backlog, Frame, Outbox};
+use crate::cluster::outbox::{Backlog, Frame, Leeway, Outbox};
 use crate::cluster::view::NodeIx;
 
 /// At least one write that waits for room is sent in so many frames.
@@ -55,9 +55,11 @@ impl Coordinator {
         Some(polled)
     }
 
-    /// Whether the transport may wait a little before it polls, because no request waits for the next frame.
-    pub fn may_linger(&self, node: NodeIx, lane: Lane) -> bool {
-        lane == Lane::Data && self.outbox(node, lane).is_some_and(Outbox::may_linger)
+    /// How long the transport may wait before it polls.
+    pub fn leeway(&self, node: NodeIx, lane: Lane) -> Leeway {
+        self.outbox(node, lane)
+            .filter(|_| lane == Lane::Data)
+            .map_or(Leeway::None, Outbox::leeway)
     }
 
     /// Whether a failed peer is due a probe, and must be polled although nothing was pushed.

@@ -5,17 +5,15 @@
 //! it. It ends when the node leaves. Other requests borrow a connection from [`PeerCalls`].
 
 use std::cell::{Cell, RefCell};
-use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::Core;
 use crate::clock::NodeHash;
 use crate::cluster::coordinator::{Coordinator, Lane, Travelling};
+use crate::cluster::outbox::Leeway;
 use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
 use crate::hash::{CoreCount, CoreId};
@@ -23,11 +21,14 @@ use crate::peers::address::PeerAddress;
 use crate::peers::calls::PeerCalls;
 use crate::peers::client::{Client, HEAD_BYTES, Request};
 use crate::peers::{OPERATIONS_PATH, RECEIVER, SENDER};
-use crate::runtime::{self, Segment, Steering};
+use crate::runtime::{self, Alarm, Segment, Steering};
 use crate::telemetry::work::Work;
 
 /// How long a frame that no request waits for gathers operations. The timer adds up to a millisecond.
 const LINGER: Duration = Duration::from_millis(2);
+
+/// Any other frame waits while each turn of the core brings requests, but for no turn that begins later than this.
+const GATHER: Duration = Duration::from_micros(200);
 
 #[derive(Default)]
 pub struct PeerLinks(RefCell<Vec<Option<[Rc<PeerLink>; 2]>>>);
@@ -35,15 +36,8 @@ pub struct PeerLinks(RefCell<Vec<Option<[Rc<PeerLink>; 2]>>>);
 struct PeerLink {
     address: RefCell<PeerAddress>,
     gone: Cell<bool>,
-    waker: RefCell<Option<Waker>>,
-}
-
-impl PeerLink {
-    fn wake(&self) {
-        if let Some(waker) = self.waker.borrow_mut().take() {
-            waker.wake();
-        }
-    }
+    /// Rings when there may be something to send.
+    alarm: Alarm,
 }
 
 impl PeerLinks {
@@ -59,7 +53,7 @@ impl PeerLinks {
                     let state = Rc::new(PeerLink {
                         address: RefCell::new(address_of(node)),
                         gone: Cell::new(false),
-                        waker: RefCell::new(None),
+                        alarm: Alarm::default(),
                     });
                     let core = Rc::clone(core);
                     runtime::spawn(carry(core, (ix, node.hash), lane, Rc::clone(&state)));
@@ -76,7 +70,7 @@ impl PeerLinks {
             {
                 for state in states {
                     state.gone.set(true);
-                    state.wake();
+                    state.alarm.ring();
                 }
             }
         }
@@ -85,7 +79,7 @@ impl PeerLinks {
     /// Has a task look for something to send.
     pub fn wake(&self, node: NodeIx, lane: Lane) {
         if let Some(Some(states)) = self.0.borrow().get(node.index()) {
-            states[lane as usize].wake();
+            states[lane as usize].alarm.ring();
         }
     }
 
@@ -95,7 +89,7 @@ impl PeerLinks {
             let Some(states) = link else { continue };
             for lane in Lane::ALL {
                 if cluster.retry_is_due(NodeIx(index as u16), lane) {
-                    states[lane as usize].wake();
+                    states[lane as usize].alarm.ring();
                 }
             }
         }
@@ -117,6 +111,31 @@ pub(super) fn steering(core: CoreId, cores: CoreCount) -> Steering {
     }
 }
 
+/// Lets a small frame take more operations, because it costs as much as several of them.
+async fn gather(core: &Core, node: NodeIx, lane: Lane, alarm: &Alarm) {
+    let leeway = || core.cluster.borrow().leeway(node, lane);
+    if leeway() == Leeway::Linger {
+        let until_urgent = async {
+            while leeway() == Leeway::Linger {
+                alarm.rung().await;
+            }
+        };
+        runtime::timeout(LINGER, until_urgent).await;
+    }
+    if leeway() != Leeway::WhileBusy {
+        return;
+    }
+    let requests = || core.counters.requests.get() + core.counters.operations_for_others.get();
+    let began = Instant::now();
+    loop {
+        let before = requests();
+        runtime::yield_to_io().await;
+        if requests() == before || leeway() != Leeway::WhileBusy || began.elapsed() >= GATHER {
+            return;
+        }
+    }
+}
+
 /// Carries the frames of one lane to one node.
 async fn carry(core: Rc<Core>, (node, hash): (NodeIx, NodeHash), lane: Lane, state: Rc<PeerLink>) {
     let (own, cores) = (core.id.index() as u16, core.cores.get() as u16);
@@ -129,35 +148,24 @@ async fn carry(core: Rc<Core>, (node, hash): (NodeIx, NodeHash), lane: Lane, sta
     let address = state.address.borrow().clone();
     let mut client = Client::new(dialing, address, Some(steering(core.id, core.cores)));
     loop {
-        // It begins when it is first polled.
-        let mut linger = pin!(async { runtime::sleep(LINGER).await });
-        let mut has_lingered = false;
-        let next = poll_fn(|context| {
-            if state.gone.get() {
-                return Poll::Ready(None);
-            }
-            let mut cluster = core.cluster.borrow_mut();
-            let lingers = cluster.may_linger(node, lane) && !has_lingered && {
-                has_lingered = linger.as_mut().poll(context).is_ready();
-                !has_lingered
-            };
-            let next = if lingers {
-                None
-            } else {
-                cluster.poll(node, lane)
-            };
-            let Some((sequence, frame)) = next else {
-                *state.waker.borrow_mut() = Some(context.waker().clone());
-                return Poll::Pending;
-            };
-            let calling = core.begin_call(node, lane, frame);
-            let within = calling.as_ref().map(|calling| &calling.begun.context);
-            let mut head = Vec::with_capacity(HEAD_BYTES + frame.parts().0.len());
-            client.put_head(&mut head, within, "POST", &target, frame.encoded_len());
-            Poll::Ready(Some((sequence, request_of(head, frame), calling)))
-        });
-        let Some((sequence, request, calling)) = next.await else {
+        gather(&core, node, lane, &state.alarm).await;
+        if state.gone.get() {
             return;
+        }
+        let next = core
+            .cluster
+            .borrow_mut()
+            .poll(node, lane)
+            .map(|(sequence, frame)| {
+                let calling = core.begin_call(node, lane, frame);
+                let within = calling.as_ref().map(|calling| &calling.begun.context);
+                let mut head = Vec::with_capacity(HEAD_BYTES + frame.parts().0.len());
+                client.put_head(&mut head, within, "POST", &target, frame.encoded_len());
+                (sequence, request_of(head, frame), calling)
+            });
+        let Some((sequence, request, calling)) = next else {
+            state.alarm.rung().await;
+            continue;
         };
         client.set_address(&state.address.borrow());
         let answered = client.exchange(request).await;
