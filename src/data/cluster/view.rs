@@ -309,7 +309,8 @@ impl Shares {
     #[inline]
     fn owners(&self, partition: PartitionId) -> &[NodeIx] {
         debug_assert_eq!(self.owners.len(), PARTITION_COUNT * self.copies);
-        let start = partition.index() * self.copies;
+        // The table repeats after the first partition of each run, and that part stays in the CPU cache.
+        let start = (partition.index() & (Placement::chosen().runs() - 1)) * self.copies;
         match &self.owners[start..start + self.copies] {
             [left, VACANT] => std::slice::from_ref(left),
             owners => owners,

@@ -58,6 +58,12 @@ impl Partitions {
         self.tables[self.place_for(hash)].get(hash).guess(hash)
     }
 
+    /// The digest of the partition of a hash that this core owns.
+    #[inline]
+    pub(super) fn digest_for(&self, hash: KeyHash) -> Digest {
+        self.digests[self.place_for(hash)]
+    }
+
     /// Adds an item whose key is not present yet.
     pub(super) fn insert(&mut self, slab: &Slab, hash: KeyHash, id: ItemId) {
         let at = self.place_for(hash);

@@ -65,8 +65,11 @@ impl Coordinator {
         loop {
             // The operations before a framing error are executed.
             let has_more = chunk.refill(&mut bodies);
-            if chunk.keys > 1 {
-                self.env.local.shard().prefetch(&chunk.hashes[..chunk.keys]);
+            if chunk.keys > 0 {
+                self.env
+                    .local
+                    .shard()
+                    .prefetch_for_writes(&chunk.hashes[..chunk.keys]);
                 self.replica
                     .promises()
                     .prefetch(&chunk.hashes[..chunk.keys]);

@@ -12,6 +12,8 @@ use super::links::{Call, Lane};
 use crate::cluster::message::{Hashes, PeerOp, put_hash};
 use crate::cluster::outbox::{Delivery, Outbox};
 use crate::cluster::view::NodeIx;
+use crate::hash::KeyHash;
+use crate::store::PREFETCHED_MAX;
 
 /// The hits that one peer has not been told of: those of two ticks at most.
 #[derive(Debug, Default)]
@@ -60,6 +62,15 @@ impl Env {
         }
     }
 
+    /// Tells one owner of a use that the others know of.
+    pub fn share_hit(&mut self, owner: NodeIx, hash: KeyHash) {
+        if let Some(link) = self.peers.links.get_mut(owner.index())
+            && self.view.has_floors()
+        {
+            put_hash(&mut link.touches.hashes, hash);
+        }
+    }
+
     /// Sends the touches that no frame has taken along.
     pub fn tick_touches(&mut self) {
         self.sort_hits();
@@ -84,7 +95,11 @@ impl Env {
 
     /// Counts a co-owner's hits as uses of the local items.
     pub fn handle_touch(&mut self, hashes: Hashes<'_>) {
+        let own = Vec::from_iter(hashes.iter().filter(|hash| self.is_here(hash.partition())));
         let shard = self.local.shard_mut();
-        hashes.iter().for_each(|hash| shard.touch(hash));
+        for chunk in own.chunks(PREFETCHED_MAX) {
+            shard.prefetch_heads(chunk);
+            chunk.iter().for_each(|&hash| shard.touch(hash));
+        }
     }
 }

@@ -61,7 +61,7 @@ impl Retired {
     }
 
     pub fn contains(&self, partition: PartitionId) -> bool {
-        self.partitions[partition.index()].is_some()
+        !self.is_empty() && self.partitions[partition.index()].is_some()
     }
 
     pub(in crate::cluster) fn add(&mut self, partition: PartitionId, since: SteadyMs) {
@@ -114,7 +114,9 @@ impl Retired {
 
     /// Discards a partition's sync progress after a write, which the owners may lack.
     pub(in crate::cluster) fn touch(&mut self, partition: PartitionId) {
-        if let Some(retirement) = &mut self.partitions[partition.index()] {
+        if !self.is_empty()
+            && let Some(retirement) = &mut self.partitions[partition.index()]
+        {
             retirement.in_step.clear();
             self.writes += 1;
             retirement.written = self.writes;

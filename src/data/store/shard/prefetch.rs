@@ -41,11 +41,35 @@ impl Shard {
     ///
     /// Ignores keys beyond the first [`PREFETCHED_MAX`].
     pub fn prefetch(&self, hashes: &[KeyHash]) {
+        self.fetch(self.guesses(hashes));
+    }
+
+    /// The same without the values.
+    pub fn prefetch_heads(&self, hashes: &[KeyHash]) {
+        std::hint::black_box(
+            self.guesses(hashes)
+                .fold(0, |seen, id| seen ^ self.slab[id].state()),
+        );
+    }
+
+    #[inline]
+    fn guesses(&self, hashes: &[KeyHash]) -> impl Iterator<Item = ItemId> {
         let mut ids = [None; PREFETCHED_MAX];
         for (id, hash) in ids.iter_mut().zip(hashes) {
             *id = self.partitions.guess(*hash);
         }
-        self.fetch(ids.into_iter().flatten());
+        ids.into_iter().flatten()
+    }
+
+    /// Like [`Shard::prefetch`], with what a write needs of each key's partition.
+    pub fn prefetch_for_writes(&self, hashes: &[KeyHash]) {
+        for &hash in hashes {
+            std::hint::black_box((
+                self.floors.floor(hash.partition()),
+                self.partitions.digest_for(hash),
+            ));
+        }
+        self.prefetch(hashes);
     }
 
     /// Loads these items into the CPU cache. No load depends on an item's header.
