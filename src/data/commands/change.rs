@@ -75,6 +75,11 @@ pub trait Decide: fmt::Debug + Send + Sync {
         true
     }
 
+    /// Whether it carries data from other keys.
+    fn has_sources(&self) -> bool {
+        false
+    }
+
     /// Whether it carries data from another key that has since been invalidated. It is then unmet:
     /// under a new version, the data would outlive the invalidation. Such a change must
     /// [need the version](Decide::needs_version), so that it leads its group.

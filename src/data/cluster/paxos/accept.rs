@@ -148,7 +148,10 @@ impl ChangeWork {
                 // An owner calls a plain write conditional if it has voted for the one before.
                 self.votes.is_outrun |=
                     is_plain((version, origin)) || is_plain((write.version, write.origin));
-                env.local.observe(version);
+                match self.is_accepting() && self.transaction.is_none() && !self.in_transaction {
+                    true => self.outbid_by = version.max(self.outbid_by),
+                    false => env.local.observe(version),
+                }
             }
             _ => {}
         }

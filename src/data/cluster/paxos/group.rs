@@ -97,6 +97,7 @@ impl ChangeWork {
 
     /// Stamps the versions of the group's changes, and then the ballot.
     pub(super) fn stamp_ballot(&mut self, env: &mut Env, now: UnixMs) {
+        env.local.observe(self.outbid_by);
         let group = &mut self.group;
         group.versions.clear();
         if group.size > 0 {

@@ -6,17 +6,63 @@ use super::group::Request;
 use super::making::{make, renewed};
 use super::protection::{NoRoom, protect};
 use super::rounds::{ChangeWork, Round, Step};
-use crate::clock::UnixMs;
+use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::{Best, BestBody, COLLECTED_BYTES_MAX, Env, Lane, is_plain};
 use crate::cluster::message::{Answer, HeldBody, PeerOp, PrepareOp, Refusal};
 use crate::cluster::replica::Replica;
 use crate::cluster::view::NodeIx;
 use crate::commands::change::Made;
 use crate::commands::change::Unchanged;
-use crate::commands::{Action, Command, Outcome};
+use crate::commands::{Action, Change, Command, Outcome};
 use crate::mutation::{Mutation, planted};
 
 impl ChangeWork {
+    /// The bit of an owner that a change's first Look can do without, or 0. This node and one peer are a
+    /// quorum of three, and nearly always agree. A read asks all, so that no stall delays it.
+    pub(super) fn spare_owner(&self, env: &Env, command: &Command<'_>) -> u32 {
+        let targets = &self.targets;
+        let peers = targets.all() & !targets.bit(env.view.me());
+        let is_first = self.ballot == Version::ZERO && !self.is_contended && !self.values;
+        if !is_first || command.action.reads() || targets.len != 3 || peers.count_ones() != 2 {
+            return 0;
+        }
+        let needs_frame = |owner: NodeIx| {
+            env.peers
+                .links
+                .get(owner.index())
+                .is_none_or(|link| !link.data.has_awaited_frame())
+        };
+        let dearest = targets
+            .among(peers)
+            .max_by_key(|&(_, owner)| needs_frame(owner));
+        dearest.map_or(0, |(bit, _)| bit)
+    }
+
+    /// Asks the spare owner if the other one is slow, has failed or has proven nothing.
+    pub(super) fn hedge_look(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        command: &Command<'_>,
+        now: UnixMs,
+    ) {
+        let is_prompt = |owner| !env.is_slow(owner) && !env.is_stalled(owner);
+        if self.unasked == 0 || self.targets.filter(self.votes.open, is_prompt) != 0 {
+            return;
+        }
+        let spare = std::mem::take(&mut self.unasked);
+        let is_proven = self.suffices(self.votes.done)
+            && self.weigh_denials(env, now)
+            && self.suffices(self.proofs(env, now));
+        if is_proven {
+            self.targets
+                .among(spare)
+                .for_each(|(_, owner)| env.share_hit(owner, self.hash));
+        } else {
+            self.ask_to_promise(env, replica, command, spare, now);
+        }
+    }
+
     /// Asks the owners in `whom` for their items and, in the Prepare round, for a promise.
     pub(super) fn ask_to_promise(
         &mut self,
@@ -273,6 +319,17 @@ impl ChangeWork {
         Ok(self.add_followers(env, request, made, now))
     }
 
+    /// Whether an owner knows of a recent invalidation that this node does not. It may cover the change's sources.
+    fn awaits_invalidation(&self, env: &Env, command: &Command<'_>, now: UnixMs) -> bool {
+        let is_news = |newest: &Best| {
+            newest.origin == Origin::CLEAR
+                && newest.version > Version::at(now)
+                && env.local.shard().keeps(command.key, newest.version)
+        };
+        self.seen.newest.as_ref().is_some_and(is_news)
+            && matches!(&command.action, Action::Change(_, Change::Decided(it)) if it.has_sources())
+    }
+
     pub(super) fn after_promises(
         &mut self,
         env: &mut Env,
@@ -312,6 +369,9 @@ impl ChangeWork {
         }
         if !self.may_write(env, command, now) {
             return Step::Ask(Round::Look);
+        }
+        if self.awaits_invalidation(env, command, now) {
+            return Step::Pause;
         }
         let decided = self.make(env, command, now);
         let newest = self.seen.newest.as_ref();

@@ -18,11 +18,11 @@ use crate::cluster::replica::Replica;
 use crate::cluster::replica::lines::in_line;
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::change::Made;
-use crate::commands::{Action, Command, Consistency, Outcome};
+use crate::commands::{Action, Change, Command, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
-use crate::store::{Tiers, ValueView};
+use crate::store::{Tiers, ValueIn, ValueView};
 
 /// A read reserves its key after plain writes have outrun it so often. It then waits like a change.
 const READ_OUTRUNS_MAX: u8 = 3;
@@ -75,6 +75,9 @@ pub(super) struct ChangeWork {
     pub(super) has_turn: bool,
     /// In how many rounds a plain write has replaced the item, or got ahead of the ballot.
     pub(super) outruns: u8,
+    /// The newest version for which an owner has refused its write. Only a retry goes above it: it may
+    /// be that of an invalidation, which this node's writes must not outrank before it knows.
+    pub(super) outbid_by: Version,
     /// Whether its Prepare reserves the key.
     pub(super) reserves: bool,
     /// Whether an owner has refused it for another write of the key.
@@ -368,6 +371,7 @@ impl ChangeWork {
                 }
             }
             Round::Look => {
+                self.hedge_look(env, replica, command, now);
                 let is_told = self.suffices(self.votes.done);
                 if is_told && !self.weigh_denials(env, now) {
                     return self.await_verdict();
@@ -486,7 +490,10 @@ impl ChangeWork {
         {
             // It will most likely write nothing, and a promise would only hold up other nodes.
             Some(Err(_)) => Step::Ask(Round::Look),
-            Some(Ok(made)) if self.may_propose(env, replica, *condition) => {
+            Some(Ok(made))
+                if self.may_propose(env, replica, *condition)
+                    && !may_outrank_invalidation(env, change, now) =>
+            {
                 self.propose(env, replica, command, made, now)
             }
             _ => Step::Ask(Round::Prepare),
@@ -551,6 +558,9 @@ impl ChangeWork {
         }
         self.begin_asking(env, command);
         let mut first = self.unasked;
+        if round == Round::Look {
+            first &= !self.spare_owner(env, command);
+        }
         if round == Round::Prepare {
             self.stamp_ballot(env, now);
             if !std::mem::take(&mut self.has_turn) {
@@ -657,6 +667,13 @@ impl ChangeWork {
             _ => {}
         }
     }
+}
+
+/// Whether a change has sources, and this node's versions run ahead, as they do after an invalidation. It may not
+/// know of that one yet, and only a Prepare would tell.
+fn may_outrank_invalidation(env: &Env, change: &Change<ValueIn<'_>>, now: UnixMs) -> bool {
+    matches!(change, Change::Decided(it) if it.has_sources())
+        && env.local.newest() > Version::at(now).later(1)
 }
 
 fn send_withdrawal(

@@ -470,8 +470,8 @@ impl Replica {
             held: held.map(|held| Held { made_from, ..held }),
         };
         let Some(ballot) = op.ballot else {
-            // A read, or a change that writes nothing, such as a limiter that refuses. Every owner
-            // is asked, so none need tell the others.
+            // A read, or a change that writes nothing, such as a limiter that refuses. The coordinator
+            // asks or tells every owner, so none need tell the others.
             env.local.shard_mut().touch(hash);
             return told;
         };

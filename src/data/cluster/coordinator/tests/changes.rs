@@ -582,3 +582,133 @@ fn slow_scripts_do_not_share_a_write() {
     trio.carry();
     assert_eq!(trio.nodes[0].sent().1 - before, 4 * 2);
 }
+
+#[test]
+fn an_unmet_condition_asks_one_peer() {
+    let mut trio = Nodes::new();
+    trio.ask(0, create(b"a"), Consistency::Quorum);
+    let (frames, _) = trio.nodes[0].sent();
+    assert!(
+        trio.ask(0, create(b"b"), Consistency::Quorum)
+            .starts_with("Unmet")
+    );
+    assert_eq!(trio.nodes[0].sent().0, frames + 1);
+}
+
+#[test]
+fn an_unmet_condition_passes_a_peer_that_stalls_or_fails() {
+    for fails in [false, true] {
+        let mut trio = Nodes::new();
+        trio.ask(0, create(b"a"), Consistency::Quorum);
+        let node = &mut trio.nodes[0];
+        let started = start_at(node, create(b"b"), Consistency::Quorum, trio.now);
+        let taken = |peer| Some((peer, node.poll(peer, Lane::Data)?.0));
+        let (peer, sequence) = (1..3).map(NodeIx).find_map(taken).unwrap();
+        if fails {
+            node.failed(peer, Lane::Data, sequence, trio.now);
+        }
+        trio.pass(if fails { 0 } else { 20 });
+        assert!(
+            outcome_of(&mut trio.nodes[0], started)
+                .unwrap()
+                .starts_with("Unmet")
+        );
+    }
+}
+
+#[test]
+fn the_owner_that_is_not_asked_hears_of_the_use() {
+    let mut trio = Nodes::new();
+    trio.ask(0, put(), Consistency::Quorum);
+    trio.ask(0, create(b"b"), Consistency::Quorum);
+    (0..2).for_each(|_| trio.pass(20));
+    let heat = |node: &Coordinator| {
+        node.local()
+            .shard()
+            .stored_with_hash(KeyHash::of(b"k"))
+            .next()
+            .unwrap()
+            .heat()
+    };
+    assert_ne!(heat(&trio.nodes[1]), crate::store::Heat::UNKNOWN);
+    assert_eq!(heat(&trio.nodes[1]), heat(&trio.nodes[2]));
+}
+
+/// Stores what it has taken from another key at this version.
+#[derive(Debug)]
+struct Carry(Version);
+
+impl Decide for Carry {
+    fn decide(&self, _: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
+        Ok(Made {
+            value: Some(b"old"[..].into()),
+            ..Made::default()
+        })
+    }
+
+    fn is_outdated(&self, shard: &crate::store::Shard) -> bool {
+        !shard.keeps(b"source", self.0)
+    }
+
+    fn has_sources(&self) -> bool {
+        true
+    }
+}
+
+#[test]
+fn a_move_waits_for_a_clear_that_the_owners_know() {
+    let mut trio = Nodes::new();
+    let cleared = Version::at(trio.now).later(1_500);
+    (1..3).for_each(|node| trio.nodes[node].local_mut().clear(cleared, trio.now));
+    trio.nodes[0].local_mut().observe(cleared.later(1));
+    let carry = Action::Change(
+        Condition::Any,
+        Change::Decided(Arc::new(Carry(Version::at(trio.now)))),
+    );
+    let started = start_at(&mut trio.nodes[0], carry, Consistency::Quorum, trio.now);
+    trio.carry();
+    trio.nodes[0].local_mut().clear(cleared, trio.now);
+    (0..5).for_each(|_| trio.pass(20));
+    assert!(
+        outcome_of(&mut trio.nodes[0], started)
+            .unwrap()
+            .starts_with("Unmet")
+    );
+}
+
+#[test]
+fn a_committed_write_does_not_lift_its_node_above_an_unknown_clear() {
+    let mut nodes = Nodes::with_copies(4, 3);
+    let now = nodes.now;
+    let owners = nodes.nodes[0]
+        .view()
+        .owners(KeyHash::of(b"k").partition())
+        .to_vec();
+    let outsider = (0..4)
+        .map(NodeIx)
+        .find(|it| !owners.contains(it))
+        .unwrap()
+        .index();
+    let cleared = Version::at(now).later(1_500);
+    let started = start_at(&mut nodes.nodes[outsider], add(1), Consistency::Quorum, now);
+    // Two promises, and then the first owner refuses the write.
+    for (step, owner) in [owners[0], owners[1], owners[0]].into_iter().enumerate() {
+        if step == 2 {
+            nodes.nodes[owner.index()].local_mut().clear(cleared, now);
+        }
+        let (sequence, frame) = nodes.nodes[outsider].poll(owner, Lane::Data).unwrap();
+        let frame = frame.to_vec();
+        let mut reply = Vec::new();
+        nodes.nodes[owner.index()]
+            .handle_frame(&frame, now, &mut reply)
+            .unwrap();
+        nodes.nodes[outsider].answered(owner, Lane::Data, sequence, &reply, now);
+    }
+    nodes.carry();
+    assert!(
+        outcome_of(&mut nodes.nodes[outsider], started)
+            .unwrap()
+            .ends_with("number: 1 }")
+    );
+    assert!(nodes.nodes[outsider].local().newest() < cleared);
+}

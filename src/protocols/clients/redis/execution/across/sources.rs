@@ -73,6 +73,10 @@ impl Decide for GuardedChange {
         self.change.decide(present, now)
     }
 
+    fn has_sources(&self) -> bool {
+        !self.sources.is_empty()
+    }
+
     fn is_outdated(&self, shard: &Shard) -> bool {
         let is_outdated = self.sources.iter().any(|it| it.is_invalidated(shard));
         self.was_outdated.store(is_outdated, Relaxed);
@@ -80,7 +84,7 @@ impl Decide for GuardedChange {
     }
 
     fn needs_version(&self) -> bool {
-        !self.sources.is_empty() || self.change.needs_version()
+        self.has_sources() || self.change.needs_version()
     }
 
     fn needs_elements(&self) -> bool {
