@@ -12,6 +12,7 @@ import redis
 from deployments import Hypercache, Valkey
 from drivers import ALL_NAMES, Driver, Failed
 from nodes import GUARD_S, REDIS
+from redis.crc import key_slot
 
 KEYS = [f"key{number}" for number in range(100)]
 STEPS = ("rolling_restart", "scale_out", "scale_in")
@@ -36,12 +37,18 @@ HANG_S = 70
 FAILURES_BY_CHANCE = 5
 
 
+def channels_of(name):
+    """One in each twelfth of the slots, so that every step moves some, on both systems."""
+    names = (f"{name}{number}" for number in range(1000))
+    return sorted({key_slot(it.encode()) * 12 // 16384: it for it in names}.values())
+
+
 class Application:
     """Each activity returns whether its result is right."""
 
     def __init__(self, client, deployment, activities):
         self.client, self.deployment, self.activities = client, deployment, activities
-        self.channels = [f"{client.name}{number}" for number in range(6)]
+        self.channels = channels_of(client.name)
         self.turns, self.failures, self.requests = count(), [], 0
         if "subscribes" in activities:
             self.ask("listen", *self.channels)
@@ -163,6 +170,15 @@ class Rollout(unittest.TestCase):
 
     def test_cluster_clients_in_a_zone_do_no_worse_than_on_valkey(self):
         self.compare(zones=True)
+
+    def test_redisson_keeps_its_topics_in_a_zone_of_whole_nodes(self):
+        stack = self.enterContext(contextlib.ExitStack())
+        deployment = Hypercache(stack, zones=True, HYPERCACHE_REDIS_CLUSTER_SHARDS="1")
+        with fresh_client(deployment) as client:
+            client.mset_nonatomic({key: key for key in KEYS})
+        client = stack.enter_context(Driver("redisson", deployment.seed, timeout_s=0))
+        verdicts, _ = roll_out(deployment, [Application(client, deployment, ACTIVITIES["redisson"])], STEPS[:1])
+        self.assertEqual(set(verdicts.values()), {"ok"})
 
     def test_sentinel_clients_follow_their_primary(self):
         stack = self.enterContext(contextlib.ExitStack())

@@ -51,9 +51,9 @@ def service(address, endpoints):
 class Hypercache(Cluster):
     """Five pods of two cores. With zones, clients are in the zone of pods 1 and 4."""
 
-    def __init__(self, stack, zones=False, port=REDIS_CLUSTER):
+    def __init__(self, stack, zones=False, port=REDIS_CLUSTER, **settings):
         work = stack.enter_context(tempfile.TemporaryDirectory())
-        super().__init__(os.environ["NODE"], work, [2] * 5, redis_cluster=True, HYPERCACHE_PLACEMENT="slots")
+        super().__init__(os.environ["NODE"], work, [2] * 5, redis_cluster=True, HYPERCACHE_PLACEMENT="slots", **settings)
         self.zones, self.port, self.replaced, self.unready = zones, port, set(), {6}
         stack.enter_context(self)
         self.await_maps()

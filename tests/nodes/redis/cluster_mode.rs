@@ -608,3 +608,83 @@ fn replicas_are_announced_to_libraries_that_need_them() {
     assert!(line.contains(&format!(" slave {id} ")), "{line}");
     assert!(client.ask("CLUSTER NODES").contains(&line));
 }
+
+#[test]
+fn redisson_sees_a_restart_as_a_failover() {
+    let cluster = start(3, &[("HYPERCACHE_HEARTBEAT", "1s")]);
+    Map::with_shards(cluster.node(0), 6).expect(100, |key| format!("SET {key} v"), "OK");
+    let ask = |address: &str, request| {
+        let mut client = Client::at(address);
+        assert_eq!(client.ask("PING"), "PONG");
+        client.ask(request)
+    };
+    let primaries = || {
+        let nodes = ask(&cluster.address(0, 17000), "CLUSTER NODES");
+        let lines = nodes
+            .lines()
+            .filter_map(|line| line.split_once(" connected "));
+        BTreeMap::from_iter(lines.map(|(head, slots)| {
+            (
+                head.split([' ', '@']).nth(1).unwrap().to_owned(),
+                slots.to_owned(),
+            )
+        }))
+    };
+    let before = primaries();
+    assert_eq!(before.len(), 6);
+    cluster.node(2).signal(libc::SIGTERM);
+    until("it has left", || {
+        !ask(&cluster.address(0, 17000), "CLUSTER NODES").contains(&cluster.address(2, 17001))
+    });
+    let after = primaries();
+    let changed = after
+        .iter()
+        .filter(|&(address, slots)| before.get(address) != Some(slots));
+    assert_eq!(
+        Vec::from_iter(changed.map(|it| it.0.clone())),
+        [0, 1].map(|node| cluster.address(node, 17000))
+    );
+    assert_eq!(
+        after
+            .keys()
+            .map(|it| ask(it, "DBSIZE").parse::<usize>().unwrap())
+            .sum::<usize>(),
+        100
+    );
+}
+
+#[test]
+fn a_draining_node_sends_glide_to_subscribe_elsewhere() {
+    let cluster = start(3, &[("HYPERCACHE_HEARTBEAT", "1s")]);
+    let shard = cluster.address(0, 17001);
+    let channel = Map::with_shards(cluster.node(0), 6)
+        .keys_at(&shard)
+        .next()
+        .unwrap();
+    let mut client = Client::at(&shard);
+    client.ask("HELLO 3");
+    client.ask("CLIENT SETINFO LIB-NAME GlidePy");
+    client.ask(&format!("SSUBSCRIBE {channel}"));
+    cluster.node(0).signal(libc::SIGTERM);
+    assert!(client.reply().contains("sunsubscribe"));
+    assert!(
+        client
+            .ask(&format!("SSUBSCRIBE {channel}"))
+            .starts_with("-MOVED")
+    );
+}
+
+#[test]
+fn a_pipeline_of_large_writes_shares_its_frames() {
+    let cluster = start(3, &[("HYPERCACHE_CORES", "1")]);
+    let mut client = Client::of(cluster.node(0));
+    let frames = || cluster.node(1).metric("peer_frames_total");
+    let before = frames();
+    let value = "v".repeat(1000);
+    let pipeline = String::from_iter((0..24).map(|key| format!("SET {key} {value}\r\n")));
+    for _ in 0..100 {
+        client.send(&pipeline);
+        (0..24).for_each(|_| assert_eq!(client.reply(), "OK"));
+    }
+    assert!(frames() - before < 400, "{} frames", frames() - before);
+}

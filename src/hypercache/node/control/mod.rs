@@ -63,6 +63,9 @@ const HANDED_OVER_TICKS: u32 = 3;
 /// How long a draining node waits at most for clients of Redis Cluster to refresh their maps.
 const REDIRECT_HEARTBEATS_MAX: u64 = 10;
 
+/// It stays so long for its subscribers. glide comes back within three seconds, and only a redirect sends it on.
+const RESUBSCRIBE_HEARTBEATS: u64 = 4;
+
 /// The shortest and the longest time between two ticks, and the longest while the thread is idle.
 const TICK_MIN: Duration = Duration::from_millis(5);
 const TICK_MAX: Duration = Duration::from_millis(100);
@@ -105,6 +108,8 @@ pub struct Control {
     handing_over: Cell<Option<u32>>,
     /// When the drain began, by the boot clock.
     drain_began_ms: Cell<u64>,
+    /// Whether it had subscribers then.
+    had_subscribers: Cell<bool>,
     /// How many requests the cluster ports have had, and how long into the drain that last changed.
     cluster_requests: Cell<(u64, u64)>,
     wall_is_wrong: Cell<bool>,
@@ -157,6 +162,7 @@ impl Control {
             joined: Cell::new(None),
             handing_over: Cell::new(None),
             drain_began_ms: Cell::new(0),
+            had_subscribers: Cell::new(false),
             cluster_requests: Cell::default(),
             wall_is_wrong: Cell::new(false),
 
@@ -278,6 +284,12 @@ impl Control {
         if !self.membership.borrow().draining() {
             tracing::info!("draining: refusing writes and handing off data");
             self.drain_began_ms.set(boot_ms());
+            self.had_subscribers.set(
+                self.node
+                    .counters
+                    .iter()
+                    .any(|core| core.subscriptions.get() > 0),
+            );
         }
         self.drive(Membership::drain);
         self.handing_over.set(Some(0));
@@ -328,8 +340,10 @@ impl Control {
             self.cluster_requests.set((requests, draining_ms));
         }
         let heartbeat_ms = self.node.settings.heartbeat.as_millis() as u64;
+        let may_resubscribe =
+            self.had_subscribers.get() && draining_ms < RESUBSCRIBE_HEARTBEATS * heartbeat_ms;
         requests > 0
-            && draining_ms < self.cluster_requests.get().1 + heartbeat_ms
+            && (may_resubscribe || draining_ms < self.cluster_requests.get().1 + heartbeat_ms)
             && draining_ms < REDIRECT_HEARTBEATS_MAX * heartbeat_ms
             && self.view().nodes().any(|(_, node)| stays(node))
     }

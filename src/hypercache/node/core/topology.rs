@@ -24,10 +24,12 @@ impl Core {
             || self.started.elapsed() > settings.heartbeat * FOUNDING_HEARTBEATS;
         if current.set(SlotMap::of(view, own, settings), old.joined() && is_founded) {
             let generation = current.generation();
+            broker.notify_sharded();
             runtime::spawn(async move {
                 // The subscribers will ask other nodes for the new map.
                 runtime::sleep(current.patience).await;
                 if current.generation() == generation {
+                    current.has_spread.set(true);
                     broker.notify_sharded();
                 }
             });

@@ -90,7 +90,7 @@ impl Connection {
     /// With `routing`, the connection is one to a cluster port.
     #[must_use]
     pub fn routed_by(mut self, routing: Option<Routing>) -> Self {
-        self.session.routing = routing.map(Box::new);
+        self.session.routing = routing;
         self
     }
 

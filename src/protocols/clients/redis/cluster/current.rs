@@ -23,7 +23,11 @@ pub struct CurrentMap {
     /// After this time, all nodes have followed a change of the map.
     pub patience: Duration,
     pub(super) map: RefCell<SlotMap>,
+    /// The partitions that the map sends to this core, which stores them. Unlike the map, it stays in the CPU cache.
+    pub(super) direct: RefCell<PartitionSet>,
     generation: Cell<u64>,
+    /// Whether this generation has lasted for the patience.
+    pub has_spread: Cell<bool>,
     /// The partitions for which an earlier map named this node. A client may keep a map for ever.
     pub(super) formerly_own: RefCell<PartitionSet>,
     /// The latest process in the first map that was in use. A client may know this node, but no later one.
@@ -45,8 +49,10 @@ impl CurrentMap {
             core,
             cores,
             patience: heartbeat * PATIENCE_HEARTBEATS,
+            direct: RefCell::new(map.direct(core, cores)),
             map: RefCell::new(map),
             generation: Cell::new(0),
+            has_spread: Cell::new(false),
             formerly_own: RefCell::new(PartitionSet::EMPTY),
             latest_known: Cell::new(None),
             misrouted: Cell::new(None),
@@ -55,6 +61,7 @@ impl CurrentMap {
 
     /// Replaces the map, which is remembered if it `was_in_use`. Returns whether a generation has begun.
     pub fn set(&self, new: SlotMap, was_in_use: bool) -> bool {
+        self.direct.replace(new.direct(self.core, self.cores));
         let old = self.map.replace(new);
         if old == *self.map.borrow() {
             return false;
@@ -67,6 +74,7 @@ impl CurrentMap {
         }
         if !old.is_draining {
             self.generation.set(self.generation.get() + 1);
+            self.has_spread.set(false);
             self.misrouted.set(None);
         }
         !old.is_draining

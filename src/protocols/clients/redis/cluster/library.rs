@@ -9,8 +9,10 @@ pub enum Library {
     Unnamed,
     /// With `ReadFrom.REPLICA`, it fails every read from a primary without replicas.
     Lettuce,
-    /// go-redis, Jedis and redis-py, which do not subscribe again when a slot moves, and Redisson, which does so by its own map.
+    /// go-redis, Jedis and redis-py, which do not subscribe again when a slot moves.
     KeepsSubscriptions,
+    /// It moves subscriptions by its own map, and loses those whose slots move to a primary that it knows.
+    Redisson,
     /// It scatters a batch over all shards if one is gone, and relies on redirects to restore the order.
     Glide,
     Other,
@@ -29,7 +31,7 @@ impl Library {
         } else if labels.library.is_empty() {
             // Redisson gives no name either, but pings each new connection.
             if labels.began_with_ping {
-                Self::KeepsSubscriptions
+                Self::Redisson
             } else {
                 Self::Unnamed
             }

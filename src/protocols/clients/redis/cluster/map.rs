@@ -8,14 +8,16 @@
 //! [`super::route`] waits until that node knows. In a rebalance the orders differ, and on a busy cluster
 //! all others may be behind. Nobody redirects to a draining node, so it can always redirect to one that [stays].
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::redis::lua::hash_of;
 use crate::cluster::membership::{ClusterPort, ProcessId, Stage, State};
 use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
-use crate::hash::{CoreId, PartitionId, Placement, SLOTS_PER_PARTITION};
+use crate::hash::{CoreCount, CoreId, PartitionId, Placement, SLOTS_PER_PARTITION};
 use crate::settings::Settings;
 use crate::slot::SLOT_COUNT;
 
@@ -58,6 +60,15 @@ impl Shard {
         }
     }
 
+    fn at_replica_port(&self) -> Self {
+        let port = self.replica_port;
+        Self {
+            id: id_of(&format!("{}:{port}", self.host)),
+            port,
+            ..self.clone()
+        }
+    }
+
     pub fn replica_id(&self) -> String {
         id_of(&self.id)
     }
@@ -77,19 +88,21 @@ fn id_of(name: &str) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// An index into [`SlotMap::shards`].
-    shard: u32,
+    shard: u16,
     /// Whether this node stores the partition.
     pub is_stored: bool,
     /// Whether this node may send a client to the shard.
     pub may_redirect: bool,
     /// Whether the map names this node, or would if all were well.
     pub is_own: bool,
+    /// Whether the shard is named in place of one that is expected back.
+    pub is_stand_in: bool,
     /// Whether an earlier process of this node may have been named in place of another node.
     pub was_stand_in: bool,
 }
 
 /// Which shard each slot is announced at.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotMap {
     /// Those of all members, also of the ones that have no slots now.
     pub shards: Vec<Shard>,
@@ -113,6 +126,7 @@ impl SlotMap {
                 is_stored: true,
                 may_redirect: false,
                 is_own: true,
+                is_stand_in: false,
                 was_stand_in: false,
             };
             return Self {
@@ -126,7 +140,8 @@ impl SlotMap {
         let mut members = Members::of(view, own, settings.redis_cluster_local_zone);
         members.list.sort_by_key(|member| &member.node.id);
         let cores = members.list.iter().map(|member| member.port.cores.get());
-        let is_per_core = cores.sum::<usize>() <= settings.redis_cluster_shards;
+        let is_per_core =
+            cores.sum::<usize>() <= settings.redis_cluster_shards.min(SLOT_COUNT.into());
         let (mut shards, mut firsts) = (Vec::new(), Vec::new());
         for member in &members.list {
             firsts.push(shards.len());
@@ -146,7 +161,7 @@ impl SlotMap {
             let core = Placement::Slots.core(partition, members.list[member].port.cores);
             let shard = firsts[member] + if is_per_core { core.index() } else { 0 };
             Entry {
-                shard: shard as u32,
+                shard: shard as u16,
                 ..entry
             }
         };
@@ -163,6 +178,46 @@ impl SlotMap {
     pub fn entry(&self, partition: PartitionId) -> (Entry, &Shard) {
         let entry = self.entries[partition.index()];
         (entry, &self.shards[entry.shard as usize])
+    }
+
+    /// The partitions that lead to a core of this node, and are stored there.
+    pub fn direct(&self, core: CoreId, cores: CoreCount) -> PartitionSet {
+        let is_direct = |&partition: &PartitionId| {
+            let (entry, shard) = self.entry(partition);
+            entry.is_stored
+                && shard.has(self.me, core)
+                && Placement::Slots.core(partition, cores) == core
+        };
+        PartitionId::all().filter(is_direct).collect()
+    }
+
+    /// The same map with the slots of each absent shard at one replica port. A restart then moves them
+    /// only to addresses that were no primaries, as a failover does.
+    ///
+    /// Each core needs another node's port, and keeps its stand-ins if none is left. Two that return from
+    /// one port would corrupt Redisson's count of its slots, and it would never drop that port.
+    pub fn as_failovers(&self) -> Self {
+        let mut named = Vec::from_iter(BTreeSet::from_iter(
+            self.entries.iter().map(|it| usize::from(it.shard)),
+        ));
+        named.dedup_by_key(|shard| self.shards[*shard].node);
+        let mut map = self.clone();
+        let mut promoted = BTreeMap::new();
+        for entry in map.entries.iter_mut().filter(|it| it.is_stand_in) {
+            let core = self.shards[usize::from(entry.shard)].core;
+            let Some(&shard) = named.get(core.map_or(0, CoreId::index)) else {
+                continue;
+            };
+            entry.shard = *promoted.entry(shard).or_insert_with(|| {
+                map.shards.push(self.shards[shard].at_replica_port());
+                map.shards.len() as u16 - 1
+            });
+        }
+        map
+    }
+
+    pub fn has_stand_ins(&self) -> bool {
+        self.entries.iter().any(|it| it.is_stand_in)
     }
 
     pub fn is_per_core(&self) -> bool {
@@ -241,6 +296,14 @@ impl<'a> Members<'a> {
         near.chain(all)
     }
 
+    /// Whether an owner that has left would come before this member.
+    fn follows_leaver(&self, run: PartitionId, member: &Member<'_>) -> bool {
+        let owners = self.view.owners(run);
+        let mut earlier = owners.iter().take_while(|&&owner| owner != member.ix);
+        !(member.is_near && owners.contains(&member.ix))
+            && earlier.any(|&owner| self.view.node(owner).is_none())
+    }
+
     /// The member that a run names, and the entry of its partitions, which has no shard yet.
     fn entry(&self, run: PartitionId) -> (usize, Entry) {
         let view = self.view;
@@ -263,6 +326,7 @@ impl<'a> Members<'a> {
             is_stored: view.owns(run),
             may_redirect,
             is_own: named == me || first == Some(me),
+            is_stand_in: first != Some(named) || self.follows_leaver(run, &self.list[named]),
             was_stand_in: view.has_predecessor()
                 && self.candidates(run).find(|&it| Some(it) != first) == Some(me),
         };

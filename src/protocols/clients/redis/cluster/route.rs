@@ -92,6 +92,34 @@ impl Routing {
         self.scope(is_of_core, |partition| map.entry(partition).0.is_own)
     }
 
+    /// Whether Redisson takes this port for a further primary. The node's shards count its keys.
+    pub fn is_promoted(&self, library: Library) -> bool {
+        let map = self.current.map.borrow();
+        library == Library::Redisson && self.is_of_core != map.is_per_core() && map.has_stand_ins()
+    }
+
+    /// Whether to end a client's subscriptions that have moved. Most then ask other nodes for the map. glide
+    /// must be told before a redirect has it drop a draining shard, or it stalls in unsubscribing there.
+    pub fn ends_subscriptions(&self, library: Library) -> bool {
+        library.resubscribes() && self.current.has_spread.get()
+            || library == Library::Glide && self.current.map.borrow().is_draining
+    }
+
+    /// A subscription works at any shard.
+    ///
+    /// # Errors
+    ///
+    /// A redirect, if this node drains and has already ended such subscriptions.
+    pub fn admit_subscription(&self, channel: &[u8], library: Library) -> Result<(), Error> {
+        let map = self.current.map.borrow();
+        let slot = slot_of(channel);
+        let (entry, shard) = map.entry(PartitionId::of_slot(slot));
+        match map.is_draining && entry.may_redirect && self.ends_subscriptions(library) {
+            true => Err(self.redirect(slot, shard, library)),
+            false => Ok(()),
+        }
+    }
+
     fn scope(
         &self,
         is_of_core: bool,
@@ -136,7 +164,7 @@ impl Routing {
         key: &[u8],
         context: RequestContext,
         now: impl FnOnce() -> Duration,
-        library: impl FnOnce() -> Library,
+        library: impl Fn() -> Library,
     ) -> Result<Option<Route>, Error> {
         let CurrentMap {
             core,
@@ -150,8 +178,15 @@ impl Routing {
         }
         let slot = slot_of(key);
         let partition = PartitionId::of_slot(slot);
+        if self.current.direct.borrow().contains(partition) {
+            return Ok(Some(Route::Direct));
+        }
         let (entry, shard) = map.entry(partition);
-        let is_at_replica = || self.is_read_only && !self.is_of_core && map.is_per_core();
+        let is_at_replica = || {
+            self.is_of_core != map.is_per_core()
+                && (self.is_read_only && !self.is_of_core
+                    || entry.is_stand_in && library() == Library::Redisson)
+        };
         if !shard.has(map.me, core) && entry.may_redirect && !is_at_replica() {
             let waited = self.current.note_misrouted(now());
             let generation = self.current.generation();

@@ -48,6 +48,7 @@ pub fn cluster(call: Call<'_, '_>) -> Called {
         match (&*name, args.len()) {
             (b"SLOTS", 2) => push_slots(out, map, map.routes && library == Library::Unnamed),
             (b"SHARDS", 2) => push_shards(out, map, resp),
+            (b"NODES", 2) if library == Library::Redisson => push_bulk(out, nodes(&map.as_failovers(), own, false, view.epoch()).as_bytes()),
             (b"NODES", 2) => push_bulk(out, nodes(map, own, is_lettuce, view.epoch()).as_bytes()),
             (b"REPLICAS" | b"SLAVES", 3) => {
                 let shard = map.shards.iter().find(|it| it.id.as_bytes() == args.get(2));

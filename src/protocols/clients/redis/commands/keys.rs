@@ -2,8 +2,9 @@
 
 use super::collection::{asks_for_names, is, quoted};
 use crate::clients::collections::known_type;
+use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::keyspace::scan::position_of;
-use crate::clients::redis::cluster::Routing;
+use crate::clients::redis::cluster::{Library, Routing};
 use crate::clients::redis::execution::effect::read;
 use crate::clients::redis::execution::listing::{
     self, KEYS_AT_ONCE, Listing, ScanOptions, push_page,
@@ -80,9 +81,14 @@ pub fn keys(call: Call<'_, '_>) -> Called {
 
 /// DBSIZE
 pub fn dbsize(call: Call<'_, '_>) -> Called {
+    let is_promoted = |it: &Routing| it.is_promoted(Library::of(&call.session.profile));
+    let scope = match call.session.routing.as_ref().is_some_and(is_promoted) {
+        true => |_: &Routing| Some(PartitionSet::EMPTY),
+        false => Routing::counted,
+    };
     listing::start(
         &call,
-        Routing::counted,
+        scope,
         b"*",
         Position::START,
         KEYS_AT_ONCE,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::sentinel::find_primary;
+use crate::clients::redis::cluster::Library;
 use crate::clients::redis::cluster::sentinels::DEFAULT_NAME;
 use crate::clients::redis::execution::{Call, Called, Job, job};
 use crate::clients::redis::messaging::channels;
@@ -61,6 +62,9 @@ pub fn subscribe(mut call: Call<'_, '_>) -> Called {
     }
     args.from(1)
         .try_for_each(|it| channels::check(it).map(drop))?;
+    if let (Topic::ShardChannel, Some(routing)) = (topic, &call.session.routing) {
+        routing.admit_subscription(args.get(1), Library::of(&call.session.profile))?;
+    }
     if !(call.budget).may_grow(args.size() + args.len() * CONFIRMATION_BYTES) {
         return Err(ApiError::over_budget().into());
     }

@@ -131,7 +131,7 @@ pub fn start(
     let listing = Listing {
         database: call.session.database,
         pattern,
-        scope: routing.and_then(|it| scope(it)).map(Arc::new),
+        scope: routing.and_then(scope).map(Arc::new),
         goal,
         next,
         partitions: (keys * own / here.max(1)).clamp(1, PARTITION_COUNT),

@@ -54,7 +54,7 @@ pub struct Session {
     /// Only for a client of Sentinel.
     pub primary: Option<Box<KnownPrimary>>,
     /// Only on a cluster port.
-    pub routing: Option<Box<Routing>>,
+    pub routing: Option<Routing>,
 }
 
 impl Session {

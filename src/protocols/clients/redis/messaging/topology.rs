@@ -10,7 +10,7 @@ impl Messaging {
     /// Ends the subscriptions whose slots have left the shard, as Redis does. The client subscribes at
     /// the new shard, and would otherwise get each message twice.
     pub fn end_moved_subscriptions(&mut self, routing: &Routing, resp: Resp, out: &mut Vec<u8>) {
-        if !Library::of(&self.profile).resubscribes() {
+        if !routing.ends_subscriptions(Library::of(&self.profile)) {
             return;
         }
         for name in self.names(Topic::ShardChannel) {
