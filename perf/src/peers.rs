@@ -35,6 +35,7 @@ pub struct Options {
 /// What hypercache may cost to another server, by scenario.
 const TARGETS: &[(&str, Peer, Peer, f64)] = &[
     ("get", Peer::Hypercache, Peer::Floor, 1.1),
+    ("get", Peer::HypercacheEpoll, Peer::Valkey, 0.88),
     ("get-p16", Peer::Hypercache, Peer::Floor, 1.6),
     ("get-p16", Peer::Hypercache, Peer::Redis, 1.0),
     ("get", Peer::HypercacheRedis, Peer::Redis, 0.85),

@@ -54,6 +54,9 @@ pub struct Options {
     /// For how many seconds to measure the idle nodes
     #[arg(long, default_value = "10", value_parser = seconds)]
     idle: Duration,
+    /// The nodes' HYPERCACHE_IO_DRIVER
+    #[arg(long, default_value = "epoll")]
+    driver: String,
     #[command(flatten)]
     timing: Timing,
 }
@@ -63,7 +66,8 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     let files = Folder::new();
     let (mut running, mut paced, mut saturated) = (Vec::new(), Vec::new(), Vec::new());
     for (name, peer, settings) in SERVERS {
-        let Some((server, load)) = peer.start(&Load::default(), settings, &files)? else {
+        let settings = [settings, &[("IO_DRIVER", &*options.driver)]].concat();
+        let Some((server, load)) = peer.start(&Load::default(), &settings, &files)? else {
             return fail("valkey-server must be on the PATH");
         };
         let load = load.stored()?;

@@ -25,6 +25,7 @@ const TARGETS: [(Server, f64); 3] = [
     (Server::HypercacheOne, 0.85),
     (Server::HypercacheRedis, 1.35),
 ];
+const LARGE_SET_MAX: f64 = 1.2;
 
 #[derive(clap::Args)]
 pub struct MixOptions {
@@ -94,6 +95,12 @@ pub fn run(options: &super::Options, targets: &mut Targets) -> io::Result<()> {
     }
     if let Some(path) = &options.picture {
         std::fs::write(path, picture(&ratios, options))?;
+    }
+    let large = ratios
+        .get("set-500k", &name_of(&Server::HypercacheCluster))
+        .median();
+    if !large.is_nan() {
+        targets.at_most("set-500k", large, LARGE_SET_MAX);
     }
     for (server, bound) in TARGETS {
         let mean = ratios.get(MEAN, &name_of(&server)).median();

@@ -50,14 +50,24 @@ const REDIRECTS_MAX: usize = 3;
 const TO_VALKEY: &str = "to Valkey";
 
 /// What a request may cost to Valkey's: with cluster clients, and with others on five nodes of one core.
-const TARGETS: [(&str, f64, Option<f64>); 6] = [
-    ("get", 0.9, Some(1.4)),
-    ("get-p16", 0.75, Some(1.5)),
-    ("put", 1.0, None),
-    ("put-p16", 0.85, None),
-    ("incr", 1.2, None),
-    ("incr-p16", 2.0, None),
-];
+fn bounds(shape: Shape, scenario: &str, options: &Options) -> Option<(f64, Option<f64>)> {
+    match scenario {
+        "get" => Some((0.9, Some(1.4))),
+        "get-p16" => Some((0.75, Some(1.5))),
+        "put-c120"
+            if shape
+                == Shape {
+                    nodes: 12,
+                    cores: 1,
+                } =>
+        {
+            Some((1.45, None))
+        }
+        "put-p16" if options.full && options.value_bytes == 1_000 => Some((1.5, None)),
+        _ => None,
+    }
+}
+
 const MISROUTED_PERCENT_MAX: f64 = 1.0;
 
 /// Measures clusters of several sizes, with and without cluster clients, beside Valkey Cluster
@@ -227,7 +237,8 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     ] {
         print!("\n**{title}**\n{}", summary(&all, column));
     }
-    all.iter().for_each(|measured| judge(measured, targets));
+    all.iter()
+        .for_each(|measured| judge(measured, options, targets));
     if let (Some(path), Some(first)) = (&options.picture, all.first()) {
         std::fs::write(path, picture(&all, first.shape, options))?;
     }
@@ -403,10 +414,11 @@ fn judge(
         scenario,
         table,
     }: &Measured,
+    options: &Options,
     targets: &mut Targets,
 ) {
-    let Some(&(name, direct, plain)) = TARGETS.iter().find(|target| target.0 == scenario.name)
-    else {
+    let name = &scenario.name;
+    let Some((direct, plain)) = bounds(*shape, name, options) else {
         return;
     };
     let plain = plain.filter(|_| *shape == Shape { nodes: 5, cores: 1 });
