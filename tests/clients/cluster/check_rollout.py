@@ -158,18 +158,24 @@ def results(system, **options):
 
 
 class Rollout(unittest.TestCase):
-    def compare(self, zones):
+    def compare(self, zones, known_worse):
         verdicts, failures = results(Hypercache, zones=zones)
         their_verdicts, their_failures = results(Valkey)
-        self.assertEqual({case: it for case, it in verdicts.items() if VERDICTS.index(it) > VERDICTS.index(their_verdicts[case])}, {})
+        worse = {case for case, it in verdicts.items() if VERDICTS.index(it) > VERDICTS.index(their_verdicts[case])}
+        self.assertLessEqual(worse, known_worse)
         self.assertEqual([case for case, it in verdicts.items() if it == "wrong" and case[2] in ("lists", "clears")], [])
-        self.assertEqual({name: it for name, it in failures.items() if it > their_failures[name] + FAILURES_BY_CHANCE}, {})
+        excess = {name: it for name, it in failures.items() if it > their_failures[name] + FAILURES_BY_CHANCE}
+        if their_verdicts.get(("socket.io", "rolling_restart", "counts_servers")) == "wrong":
+            # It never recovers on Valkey either, so its count only tells how long a run went on.
+            excess.pop("socket.io", None)
+        self.assertEqual(excess, {})
 
     def test_cluster_clients_do_no_worse_than_on_valkey(self):
-        self.compare(zones=False)
+        self.compare(zones=False, known_worse=set())
 
     def test_cluster_clients_in_a_zone_do_no_worse_than_on_valkey(self):
-        self.compare(zones=True)
+        # A limit in docs/reference/cluster-clients.md: this zone has as many cores to a node as nodes.
+        self.compare(zones=True, known_worse={("redisson", "rolling_restart", "subscribes")})
 
     def test_redisson_keeps_its_topics_in_a_zone_of_whole_nodes(self):
         stack = self.enterContext(contextlib.ExitStack())
