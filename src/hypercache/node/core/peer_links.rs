@@ -30,6 +30,9 @@ const LINGER: Duration = Duration::from_millis(2);
 /// Any other frame waits while each turn of the core brings requests, but for no turn that begins later than this.
 const GATHER: Duration = Duration::from_micros(200);
 
+/// With io_uring a task that has yielded runs before those with input, so one turn would always seem quiet.
+const QUIET_TURNS: u32 = 2;
+
 #[derive(Default)]
 pub struct PeerLinks(RefCell<Vec<Option<[Rc<PeerLink>; 2]>>>);
 
@@ -127,12 +130,15 @@ async fn gather(core: &Core, node: NodeIx, lane: Lane, alarm: &Alarm) {
     }
     let requests = || core.counters.requests.get() + core.counters.operations_for_others.get();
     let began = Instant::now();
-    loop {
+    let mut quiet_turns = 0;
+    while quiet_turns < QUIET_TURNS && leeway() == Leeway::WhileBusy && began.elapsed() < GATHER {
         let before = requests();
         runtime::yield_to_io().await;
-        if requests() == before || leeway() != Leeway::WhileBusy || began.elapsed() >= GATHER {
-            return;
-        }
+        quiet_turns = if requests() == before {
+            quiet_turns + 1
+        } else {
+            0
+        };
     }
 }
 
