@@ -1,4 +1,4 @@
-//! The default runtime: [io_uring](super::monoio) where it is granted, else [epoll](super::epoll).
+//! The default runtime: [io_uring](super::monoio) where it is granted, else [epoll].
 
 use std::io::{self, IoSlice};
 use std::net::{Shutdown, SocketAddr};
