@@ -274,6 +274,11 @@ impl<V> Change<V> {
         matches!(self, Self::Decided(decides) if present.is_some_and(|it| it.is_stub()) && decides.needs_elements())
     }
 
+    /// See [`Decide::has_sources`].
+    pub fn has_sources(&self) -> bool {
+        matches!(self, Self::Decided(decides) if decides.has_sources())
+    }
+
     /// See [`Decide::was_slow`].
     pub fn was_slow(&self) -> bool {
         matches!(self, Self::Decided(decides) if decides.was_slow())

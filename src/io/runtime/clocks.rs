@@ -3,9 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-use rustix::time::{ClockId, clock_gettime};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::clock::UnixMs;
 use crate::hash::KeyHash;
@@ -71,12 +69,6 @@ fn boot_time() -> libc::timespec {
     // SAFETY: it writes one `timespec` to `time`. With a valid clock it cannot fail.
     unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
     time
-}
-
-/// The CPU time that this thread has used. Unlike the other clocks, this one takes a system call.
-pub fn thread_cpu_time() -> Duration {
-    let used = clock_gettime(ClockId::ThreadCPUTime);
-    Duration::new(used.tv_sec as u64, used.tv_nsec as u32)
 }
 
 /// Names the time since the machine started, by which two readings of [`boot_ms`] belong together; 0 if nothing does.

@@ -71,7 +71,7 @@ pub fn random() -> u64 {
     RandomState::new().hash_one(0)
 }
 
-/// How long the calling thread has run.
+/// How long the calling thread has run. Unlike the other clocks, this one takes a system call.
 pub fn thread_cpu() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::try_from(time).unwrap_or_default()

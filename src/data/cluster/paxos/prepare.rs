@@ -13,7 +13,7 @@ use crate::cluster::replica::Replica;
 use crate::cluster::view::NodeIx;
 use crate::commands::change::Made;
 use crate::commands::change::Unchanged;
-use crate::commands::{Action, Change, Command, Outcome};
+use crate::commands::{Action, Command, Outcome};
 use crate::mutation::{Mutation, planted};
 
 impl ChangeWork {
@@ -327,7 +327,7 @@ impl ChangeWork {
                 && env.local.shard().keeps(command.key, newest.version)
         };
         self.seen.newest.as_ref().is_some_and(is_news)
-            && matches!(&command.action, Action::Change(_, Change::Decided(it)) if it.has_sources())
+            && matches!(&command.action, Action::Change(_, change) if change.has_sources())
     }
 
     pub(super) fn after_promises(

@@ -672,8 +672,7 @@ impl ChangeWork {
 /// Whether a change has sources, and this node's versions run ahead, as they do after an invalidation. It may not
 /// know of that one yet, and only a Prepare would tell.
 fn may_outrank_invalidation(env: &Env, change: &Change<ValueIn<'_>>, now: UnixMs) -> bool {
-    matches!(change, Change::Decided(it) if it.has_sources())
-        && env.local.newest() > Version::at(now).later(1)
+    change.has_sources() && env.local.newest() > Version::at(now).later(1)
 }
 
 fn send_withdrawal(

@@ -92,10 +92,15 @@ impl Routing {
         self.scope(is_of_core, |partition| map.entry(partition).0.is_own)
     }
 
+    /// Whether this kind of port is no shard's own: a seed among cores, or a core's among whole nodes.
+    fn is_replica_port(&self, map: &SlotMap) -> bool {
+        self.is_of_core != map.is_per_core()
+    }
+
     /// Whether Redisson takes this port for a further primary. The node's shards count its keys.
     pub fn is_promoted(&self, library: Library) -> bool {
         let map = self.current.map.borrow();
-        library == Library::Redisson && self.is_of_core != map.is_per_core() && map.has_stand_ins()
+        library == Library::Redisson && self.is_replica_port(&map) && map.has_stand_ins()
     }
 
     /// Whether to end a client's subscriptions that have moved. Most then ask other nodes for the map. glide
@@ -183,7 +188,7 @@ impl Routing {
         }
         let (entry, shard) = map.entry(partition);
         let is_at_replica = || {
-            self.is_of_core != map.is_per_core()
+            self.is_replica_port(map)
                 && (self.is_read_only && !self.is_of_core
                     || entry.is_stand_in && library() == Library::Redisson)
         };

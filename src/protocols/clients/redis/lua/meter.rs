@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use crate::clients::redis::reply::Error;
-use crate::runtime::thread_cpu_time;
+use crate::runtime::thread_cpu;
 use crate::settings::ScriptCpuLimit;
 use crate::telemetry::refusals::Refusal;
 
@@ -120,7 +120,7 @@ pub fn step_after(bytes: usize) -> Result<(), &'static str> {
 fn check() -> bool {
     let now = Instant::now();
     if let Some(mut clocks) = CLOCKS.get().filter(|clocks| now >= clocks.next_reading) {
-        let used = thread_cpu_time();
+        let used = thread_cpu();
         // A command that was preempted has taken more wall time than CPU time.
         let since = (clocks.readings).map_or(Duration::ZERO, |(_, last)| used - last);
         let exempt = std::mem::take(&mut clocks.in_commands).min(since);

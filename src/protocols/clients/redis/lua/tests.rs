@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::clients::redis::parser::ArgsBuffer;
 use crate::clients::redis::reply::push_bulk;
-use crate::runtime::thread_cpu_time;
+use crate::runtime::thread_cpu;
 
 const LIMIT: Duration = Duration::from_millis(5);
 
@@ -239,11 +239,11 @@ fn a_runaway_script_is_stopped_whatever_it_catches() {
         "while true do redis.call('x') end",
     ] {
         compile(hash_of(text.as_bytes()), text.as_bytes()).unwrap();
-        let began = thread_cpu_time();
+        let began = thread_cpu();
         let error = reply_to(text, &[]).unwrap_err();
         assert!(error.contains("5ms of CPU time"), "{text}: {error}");
         // Unstopped, each takes seconds at least. Commands have ten times the limit.
-        let took = thread_cpu_time() - began;
+        let took = thread_cpu() - began;
         assert!(took < 50 * LIMIT, "{text}: {took:?}");
         assert_eq!(reply_to("return 1", &[]).unwrap(), ":1");
     }
