@@ -89,6 +89,8 @@ fn id_of(name: &str) -> String {
 pub struct Entry {
     /// An index into [`SlotMap::shards`].
     shard: u16,
+    /// See [`SlotMap::stand_in`].
+    stand_in: Option<u16>,
     /// Whether this node stores the partition.
     pub is_stored: bool,
     /// Whether this node may send a client to the shard.
@@ -123,6 +125,7 @@ impl SlotMap {
         if settings.placement == Placement::Hash {
             let entry = Entry {
                 shard: 0,
+                stand_in: None,
                 is_stored: true,
                 may_redirect: false,
                 is_own: true,
@@ -157,11 +160,15 @@ impl SlotMap {
         let runs = (0..Placement::Slots.runs()).filter_map(PartitionId::new);
         let runs = Vec::from_iter(runs.map(|first| members.entry(first)));
         let entry = |partition: PartitionId| {
-            let (member, entry) = runs[partition.index() % runs.len()];
-            let core = Placement::Slots.core(partition, members.list[member].port.cores);
-            let shard = firsts[member] + if is_per_core { core.index() } else { 0 };
+            let entry = runs[partition.index() % runs.len()];
+            let shard_of = |member: u16| {
+                let member = usize::from(member);
+                let core = Placement::Slots.core(partition, members.list[member].port.cores);
+                (firsts[member] + if is_per_core { core.index() } else { 0 }) as u16
+            };
             Entry {
-                shard: shard as u16,
+                shard: shard_of(entry.shard),
+                stand_in: entry.stand_in.map(shard_of),
                 ..entry
             }
         };
@@ -178,6 +185,11 @@ impl SlotMap {
     pub fn entry(&self, partition: PartitionId) -> (Entry, &Shard) {
         let entry = self.entries[partition.index()];
         (entry, &self.shards[entry.shard as usize])
+    }
+
+    /// The shard that is named while the first owner is away. `None` if it might send a client back here.
+    pub fn stand_in(&self, entry: Entry) -> Option<&Shard> {
+        entry.stand_in.map(|it| &self.shards[usize::from(it)])
     }
 
     /// The partitions that lead to a core of this node, and are stored there.
@@ -304,8 +316,8 @@ impl<'a> Members<'a> {
             && earlier.any(|&owner| self.view.node(owner).is_none())
     }
 
-    /// The member that a run names, and the entry of its partitions, which has no shard yet.
-    fn entry(&self, run: PartitionId) -> (usize, Entry) {
+    /// The entry of a run's partitions, with members in place of shards.
+    fn entry(&self, run: PartitionId) -> Entry {
         let view = self.view;
         let me = self.position(view.me()).unwrap_or(0);
         let takes_clients = |&member: &usize| self.list[member].node.takes_clients;
@@ -321,16 +333,29 @@ impl<'a> Members<'a> {
             false => is_better && takes_clients(&named) && view.stage() == Stage::Settled,
         };
         let first = self.candidates(run).next();
-        let entry = Entry {
-            shard: 0,
+        let is_stand_in = first != Some(named) || self.follows_leaver(run, &self.list[named]);
+        let is_next = |it: &usize| {
+            !is_stand_in
+                && *it != named
+                && takes_clients(it)
+                && self.list[*it].is_near == self.list[named].is_near
+        };
+        let stand_in = self.candidates(run).find(is_next).unwrap_or(named);
+        let is_passed_over = !takes_clients(&me)
+            && self
+                .candidates(run)
+                .take_while(|&it| it != stand_in)
+                .any(|it| it == me);
+        Entry {
+            shard: named as u16,
+            stand_in: (!is_passed_over).then_some(stand_in as u16),
             is_stored: view.owns(run),
             may_redirect,
             is_own: named == me || first == Some(me),
-            is_stand_in: first != Some(named) || self.follows_leaver(run, &self.list[named]),
+            is_stand_in,
             was_stand_in: view.has_predecessor()
                 && self.candidates(run).find(|&it| Some(it) != first) == Some(me),
-        };
-        (named, entry)
+        }
     }
 }
 

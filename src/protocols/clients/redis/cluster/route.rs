@@ -174,7 +174,7 @@ impl Routing {
         let CurrentMap {
             core,
             cores,
-            patience,
+            mut patience,
             ..
         } = *self.current;
         let map = &*self.current.map.borrow();
@@ -193,6 +193,17 @@ impl Routing {
                     || entry.is_stand_in && library() == Library::Redisson)
         };
         if !shard.has(map.me, core) && entry.may_redirect && !is_at_replica() {
+            let library = library();
+            if library == Library::Glide
+                && context != RequestContext::Transaction
+                && let Some(stand_in) = map.stand_in(entry)
+            {
+                // It has probably lost the named shard, and fails if sent there before it connects again, within four seconds.
+                if !stand_in.has(map.me, core) {
+                    return Err(self.redirect(slot, stand_in, library));
+                }
+                patience *= 2;
+            }
             let waited = self.current.note_misrouted(now());
             let generation = self.current.generation();
             self.moved.take_if(|it| it.generation != generation);
@@ -200,10 +211,8 @@ impl Routing {
                 .moved
                 .as_ref()
                 .is_some_and(|it| it.partitions.contains(partition));
-            let library = library();
             let is_due = match context {
                 RequestContext::Transaction => false,
-                _ if library == Library::Glide && (shard.node == map.me || !entry.is_own) => true,
                 RequestContext::Alone => waited >= patience,
                 RequestContext::Pipeline => follows || map.is_draining && waited >= 2 * patience,
             };
@@ -291,6 +300,33 @@ mod tests {
     #[test]
     fn an_old_mistake_does_not_send_a_client_back_to_a_node_that_just_stopped() {
         assert_eq!(redirected(&[0, 1, 2, 60, 61, 62]), [2, 62]);
+    }
+
+    #[test]
+    fn glide_is_sent_to_one_owner_other_than_the_shard_it_lost() {
+        let routed_by = |me| {
+            let map = map_of(me, |_, node| {
+                (node.draining, node.takes_clients) = (false, true)
+            });
+            let named = map.entry(PartitionId::of_slot(slot_of(b"key"))).1.node;
+            let current =
+                CurrentMap::new(CoreId::new(0), CoreCount::ONE, Duration::from_secs(1), map);
+            let routed = Routing::new(current, true).route(
+                b"key",
+                RequestContext::Alone,
+                Duration::default,
+                || Library::Glide,
+            );
+            (named.0 != me).then_some((me, routed))
+        };
+        let (served, redirected): (Vec<_>, Vec<_>) =
+            (0..3).filter_map(routed_by).partition(|(_, it)| it.is_ok());
+        assert_eq!((served.len(), redirected.len()), (1, 1));
+        let moved = Error::coded(
+            "MOVED",
+            format!("{} n{}:7001", slot_of(b"key"), served[0].0),
+        );
+        assert_eq!(format!("{:?}", redirected[0].1), format!("Err({moved:?})"));
     }
 
     #[test]
