@@ -28,7 +28,8 @@ where
     let core = async |report| {
         let sleeping = Sleeping::begin()?;
         let running = RunningCore::enter();
-        let output = main(report).await;
+        // Each frame that passes it on would hold a copy, and make the stack too deep for a profile.
+        let output = Box::pin(main(report)).await;
         drop(running);
         sleeping.end().await;
         Ok(output)
