@@ -28,7 +28,7 @@ where
     let core = async |report| {
         let sleeping = Sleeping::begin()?;
         let running = RunningCore::enter();
-        // Each frame that passes it on would hold a copy, and make the stack too deep for a profile.
+        // Boxed: copies of this large future would make the stack deeper than the profiler reads.
         let output = Box::pin(main(report)).await;
         drop(running);
         sleeping.end().await;

@@ -7,6 +7,7 @@
 //! it, and all nodes order the owners alike. One that takes none redirects to any node that does;
 //! [`super::route`] waits until that node knows. In a rebalance the orders differ, and on a busy cluster
 //! all others may be behind. Nobody redirects to a draining node, so it can always redirect to one that [stays].
+//! glide may be sent to a later owner, the [stand-in](SlotMap::stand_in), which serves it at first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -316,6 +317,14 @@ impl<'a> Members<'a> {
             && earlier.any(|&owner| self.view.node(owner).is_none())
     }
 
+    /// The best member but `named` that takes clients and is as near.
+    fn next_choice(&self, run: PartitionId, named: usize) -> Option<usize> {
+        self.candidates(run).find(|&it| {
+            let member = &self.list[it];
+            it != named && member.node.takes_clients && member.is_near == self.list[named].is_near
+        })
+    }
+
     /// The entry of a run's partitions, with members in place of shards.
     fn entry(&self, run: PartitionId) -> Entry {
         let view = self.view;
@@ -334,13 +343,10 @@ impl<'a> Members<'a> {
         };
         let first = self.candidates(run).next();
         let is_stand_in = first != Some(named) || self.follows_leaver(run, &self.list[named]);
-        let is_next = |it: &usize| {
-            !is_stand_in
-                && *it != named
-                && takes_clients(it)
-                && self.list[*it].is_near == self.list[named].is_near
+        let stand_in = match is_stand_in {
+            true => named,
+            false => self.next_choice(run, named).unwrap_or(named),
         };
-        let stand_in = self.candidates(run).find(is_next).unwrap_or(named);
         let is_passed_over = !takes_clients(&me)
             && self
                 .candidates(run)

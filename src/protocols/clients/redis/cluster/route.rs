@@ -9,6 +9,9 @@
 //! Then a request that comes [alone](RequestContext::Alone) is redirected. Several clients hand a redirect within
 //! a pipeline to the application, as an error, so only a draining node redirects those, after twice the time. But
 //! later requests for the same partition follow a redirect in any case: if they were served, they would overtake it.
+//!
+//! glide is the exception. Without a connection to a shard it sends each command to a random one, and fails if
+//! redirected back. So it is sent to the slot's [stand-in](SlotMap::stand_in) at once.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -198,10 +201,10 @@ impl Routing {
                 && context != RequestContext::Transaction
                 && let Some(stand_in) = map.stand_in(entry)
             {
-                // It has probably lost the named shard, and fails if sent there before it connects again, within four seconds.
                 if !stand_in.has(map.me, core) {
                     return Err(self.redirect(slot, stand_in, library));
                 }
+                // Outlasts glide's reconnect backoff.
                 patience *= 2;
             }
             let waited = self.current.note_misrouted(now());
