@@ -131,6 +131,7 @@ fn node(me: u16) -> Option<Coordinator> {
             client_address: Arc::from("client:1"),
             cluster_port: None,
             redis_address: None,
+            spare_ports: 0,
             takes_clients: false,
             state: State::Alive,
             incarnation: 1,

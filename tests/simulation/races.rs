@@ -126,6 +126,7 @@ impl Race {
             client_address: "".into(),
             cluster_port: None,
             redis_address: None,
+            spare_ports: 0,
             takes_clients: false,
             state: State::Alive,
             incarnation: 1,

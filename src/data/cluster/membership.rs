@@ -388,6 +388,7 @@ pub struct Membership {
     config: Config,
     me: Member,
     redis_address: Option<RedisAddress>,
+    spare_ports: u8,
     others: BTreeMap<Arc<str>, Peer>,
     seeds: Vec<Seed>,
     /// The addresses of incompatible peers, and when each is forgotten.
@@ -474,6 +475,7 @@ struct Said {
     digest: u64,
     watch: Watch,
     redis_address: Option<RedisAddress>,
+    spare_ports: u8,
 }
 
 /// A member probed in this round.
@@ -549,6 +551,7 @@ impl Membership {
             me: Member::new(me, now_ms),
             others: BTreeMap::new(),
             redis_address: None,
+            spare_ports: 0,
             seeds,
             incompatible: BTreeMap::new(),
             now_ms,

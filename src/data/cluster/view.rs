@@ -73,6 +73,8 @@ pub struct Node {
     pub client_address: Arc<str>,
     /// Where clients of Redis Cluster reach it.
     pub cluster_port: Option<Arc<ClusterPort>>,
+    /// See [`Membership::spare_ports`].
+    pub spare_ports: u8,
     /// Where other Redis clients reach it.
     pub redis_address: Option<RedisAddress>,
     /// See [`Membership::takes_clients`].
@@ -103,6 +105,7 @@ impl Node {
             process: member.identity.process,
             client_address: Arc::clone(&member.identity.client_address),
             cluster_port: member.identity.cluster_port.clone(),
+            spare_ports: membership.spare_ports(member),
             redis_address: membership.redis_address(member),
             takes_clients: membership.takes_clients(member),
             state: member.state,
@@ -421,6 +424,7 @@ impl View {
             client_address: Arc::from(""),
             cluster_port: None,
             redis_address: None,
+            spare_ports: 0,
             takes_clients: false,
             state: State::Alive,
             incarnation: 0,

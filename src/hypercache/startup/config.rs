@@ -114,6 +114,7 @@ pub(super) fn membership(
         host: settings.redis_host(listens).into(),
         port: bound.port(),
     }));
+    membership.set_spare_ports(settings.redis_cluster_spare_ports);
     membership.set_wall(boot_ms, runtime::wall_time());
     membership
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::StartError;
 use crate::admin;
+use crate::clients::redis::cluster::Port;
 use crate::cluster::coordinator::Lane;
 use crate::cluster::membership::MEMBERS_MAX;
 use crate::hash::{CoreCount, Placement};
@@ -28,6 +29,7 @@ const PREDECESSOR_PAUSE: Duration = Duration::from_millis(10);
 const LISTEN_BACKLOG: u16 = 4096;
 
 const CLUSTER_ADDR: &str = "HYPERCACHE_REDIS_CLUSTER_ADDR";
+const SPARE_PORTS: &str = "HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS";
 
 /// How often the system may choose a seed port, until the ports after it are free too.
 const SEED_CHOICES_MAX: usize = 64;
@@ -60,9 +62,15 @@ impl Sockets {
         let cluster_addr = settings.redis_cluster_addr.as_ref();
         let cluster_addr = match cluster_addr {
             Some(seed) if settings.placement == Placement::Slots => {
-                let (seed, of_cores) = bind_core_ports(seed, count)?;
-                for (core, listener) in clients.iter_mut().zip(of_cores) {
-                    core.push((ClientPort::OfCore, listener));
+                let spares = settings.redis_cluster_spare_ports.into();
+                let (seed, listeners) = bind_after_seed(seed, count, spares)?;
+                for (index, listener) in listeners.into_iter().enumerate() {
+                    let port = if index < count {
+                        Port::OfCore
+                    } else {
+                        Port::Spare
+                    };
+                    clients[index % count].push((ClientPort::Cluster(port), listener));
                 }
                 Some(seed)
             }
@@ -79,7 +87,8 @@ impl Sockets {
             Ok::<_, StartError>(at)
         };
         let redis_cluster = cluster_addr.as_ref();
-        let redis_cluster = redis_cluster.map(|at| listen(ClientPort::Seed, CLUSTER_ADDR, at));
+        let redis_cluster =
+            redis_cluster.map(|at| listen(ClientPort::Cluster(Port::Seed), CLUSTER_ADDR, at));
         let http = listen(ClientPort::Http, "HYPERCACHE_API_ADDR", &settings.api_addr)?;
         let redis = settings.redis_addr.as_ref();
         let redis = redis.map(|at| listen(ClientPort::Redis, "HYPERCACHE_REDIS_ADDR", at));
@@ -113,11 +122,12 @@ impl Sockets {
     }
 }
 
-/// Binds one listener for each core, on the ports after `seed`. Returns them, and the seed with its
-/// port chosen.
-fn bind_core_ports(
+/// Binds one listener for each core and then the spares, on the ports after `seed`. Returns them, and
+/// the seed with its port chosen.
+fn bind_after_seed(
     seed: &ListenAddr,
     cores: usize,
+    spares: usize,
 ) -> Result<(ListenAddr, Vec<TcpListener>), StartError> {
     let at = |port| ListenAddr {
         host: seed.host.clone(),
@@ -134,7 +144,17 @@ fn bind_core_ports(
             let setting = format!("core {core}'s port after {CLUSTER_ADDR}");
             Ok(bind(&setting, &at(port), 1)?.1.remove(0))
         };
-        let listeners = (0..cores).map(of_core).collect::<Result<_, StartError>>()?;
+        let spare = |index: usize| {
+            let port =
+                u16::try_from(usize::from(free.port()) + 1 + cores + index).map_err(|_| {
+                    format!("{SPARE_PORTS}={spares}: only {index} ports follow those of the cores")
+                })?;
+            Ok(bind(&format!("one of {SPARE_PORTS}"), &at(port), 1)?
+                .1
+                .remove(0))
+        };
+        let listeners = (0..cores).map(of_core).chain((0..spares).map(spare));
+        let listeners = listeners.collect::<Result<_, StartError>>()?;
         Ok((at(free.port()), listeners))
     };
     let retries = if seed.port == 0 { SEED_CHOICES_MAX } else { 0 };

@@ -124,6 +124,9 @@ settings! {
             "host that cluster and Sentinel clients are told to reach this node at; defaults to the host of their listener, or else the advertised client host";
         pub redis_cluster_shards: usize = "HYPERCACHE_REDIS_CLUSTER_SHARDS", "40", COUNT,
             "maximum cores in the cluster for which each core is a shard in the slot map; above it each node is one";
+        pub redis_cluster_spare_ports: u8 = "HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS", "0",
+            accepts("a whole number from 0 to 64", |v| number(v, 0..=64)),
+            "ports to open after those of the cores, for Redisson to fail over to; one fewer than the cores is enough";
         pub redis_cluster_local_zone: bool = "HYPERCACHE_REDIS_CLUSTER_LOCAL_ZONE", "false", BOOLEAN,
             "name owners in this node's zone in the slot map, so that reads stay there";
         pub redis_compatibility: bool = "HYPERCACHE_REDIS_COMPATIBILITY", "false", BOOLEAN,

@@ -12,6 +12,8 @@ use crate::support::node::{Node, command};
 
 const SLOTS: (&str, &str) = ("HYPERCACHE_PLACEMENT", "slots");
 const SEED: (&str, &str) = ("HYPERCACHE_REDIS_CLUSTER_ADDR", "127.0.0.1:0");
+const SPARE_PORTS: &str = "HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS";
+const SHORT_GRACE: (&str, &str) = ("HYPERCACHE_DEAD_GRACE", "2s");
 const TWO_CORES: (&str, &str) = ("HYPERCACHE_CORES", "2");
 
 fn seed(node: &Node) -> Client {
@@ -307,6 +309,24 @@ fn the_local_map_stays_in_its_zone() {
     cluster.kill(1);
     let map = Map::with_shards(cluster.node(0), 1);
     assert_eq!(Vec::from_iter(map.shards()), near[..1]);
+}
+
+#[test]
+fn a_spare_port_that_cannot_open_stops_the_start() {
+    let cluster = Cluster::prepare(1, &[]);
+    let _taken = std::net::TcpListener::bind(cluster.address(0, 17003)).unwrap();
+    for (port, reason) in [
+        (17000, "cannot listen there"),
+        (65533, "only 0 ports follow"),
+    ] {
+        let seed = cluster.address(0, port);
+        let env = [SLOTS, TWO_CORES, (SEED.0, &*seed), (SPARE_PORTS, "1")];
+        let said = Node::try_spawn(command(&env)).err().unwrap();
+        assert!(
+            said.contains(SPARE_PORTS) && said.contains(reason),
+            "{said}"
+        );
+    }
 }
 
 #[test]
@@ -609,10 +629,12 @@ fn replicas_are_announced_to_libraries_that_need_them() {
     assert!(client.ask("CLUSTER NODES").contains(&line));
 }
 
-#[test]
-fn redisson_sees_a_restart_as_a_failover() {
-    let cluster = start(3, &[("HYPERCACHE_HEARTBEAT", "1s")]);
-    Map::with_shards(cluster.node(0), 6).expect(100, |key| format!("SET {key} v"), "OK");
+/// Stops the last of three nodes. Redisson must find its shards at these ports of the others.
+/// With [`SHORT_GRACE`], it looks once the node is no member.
+fn expect_failover(env: &[(&str, &str)], standbys: &[(usize, u16)]) {
+    let cluster = start(3, &[&[("HYPERCACHE_HEARTBEAT", "1s")], env].concat());
+    let shards = 3 * standbys.len();
+    Map::with_shards(cluster.node(0), shards).expect(100, |key| format!("SET {key} v"), "OK");
     let ask = |address: &str, request| {
         let mut client = Client::at(address);
         assert_eq!(client.ask("PING"), "PONG");
@@ -631,10 +653,21 @@ fn redisson_sees_a_restart_as_a_failover() {
         }))
     };
     let before = primaries();
-    assert_eq!(before.len(), 6);
+    assert_eq!(before.len(), shards);
     cluster.node(2).signal(libc::SIGTERM);
     until("it has left", || {
-        !ask(&cluster.address(0, 17000), "CLUSTER NODES").contains(&cluster.address(2, 17001))
+        (0..2).all(|node| {
+            let nodes = ask(&cluster.address(node, 17000), "CLUSTER NODES");
+            let is_its = |line: &&str| {
+                [17000, 17001]
+                    .iter()
+                    .any(|&port| line.contains(&cluster.address(2, port)))
+            };
+            nodes
+                .lines()
+                .filter(is_its)
+                .all(|line| line.contains("fail") && !env.contains(&SHORT_GRACE))
+        })
     });
     let after = primaries();
     let changed = after
@@ -642,7 +675,15 @@ fn redisson_sees_a_restart_as_a_failover() {
         .filter(|&(address, slots)| before.get(address) != Some(slots));
     assert_eq!(
         Vec::from_iter(changed.map(|it| it.0.clone())),
-        [0, 1].map(|node| cluster.address(node, 17000))
+        Vec::from_iter(
+            standbys
+                .iter()
+                .map(|&(node, port)| cluster.address(node, port))
+        )
+    );
+    assert_eq!(
+        BTreeSet::from_iter(before.values()),
+        BTreeSet::from_iter(after.values())
     );
     assert_eq!(
         after
@@ -651,6 +692,27 @@ fn redisson_sees_a_restart_as_a_failover() {
             .sum::<usize>(),
         100
     );
+}
+
+#[test]
+fn redisson_sees_a_restart_as_a_failover() {
+    expect_failover(&[], &[(0, 17000), (1, 17000)]);
+}
+
+#[test]
+fn redisson_keeps_its_standbys_until_the_rebalance() {
+    expect_failover(&[SHORT_GRACE], &[(0, 17000), (1, 17000)]);
+}
+
+#[test]
+fn redisson_fails_over_to_spare_ports_after_the_seeds() {
+    let env = [("HYPERCACHE_CORES", "4"), (SPARE_PORTS, "3")];
+    expect_failover(&env, &[(0, 17000), (0, 17005), (1, 17000), (1, 17005)]);
+}
+
+#[test]
+fn redisson_fails_over_among_whole_nodes() {
+    expect_failover(&[("HYPERCACHE_REDIS_CLUSTER_SHARDS", "1")], &[(0, 17001)]);
 }
 
 #[test]

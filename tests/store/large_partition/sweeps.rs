@@ -42,6 +42,7 @@ fn view(name: u32, me: u16, count: u16, replication: usize) -> Arc<View> {
         client_address: "".into(),
         cluster_port: None,
         redis_address: None,
+        spare_ports: 0,
         takes_clients: false,
         state: State::Alive,
         incarnation: 1,

@@ -110,6 +110,7 @@ fn view_where(me: u16, count: u16, replication: u16, change: impl Fn(&mut Node))
             client_address: Arc::from("client:1"),
             cluster_port: None,
             redis_address: None,
+            spare_ports: 0,
             takes_clients: false,
             state: State::Alive,
             incarnation: 1,

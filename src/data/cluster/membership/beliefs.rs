@@ -60,9 +60,11 @@ impl Membership {
         }
         // Keep the first IP, or a multihomed member's address would flap.
         let is_first = said.from_ip.is_none() && ip.is_some();
-        let has_opened = said.redis_address.is_none() && message.redis_address.is_some();
+        let has_opened = said.redis_address.is_none() && message.redis_address.is_some()
+            || said.spare_ports < message.spare_ports;
         if has_opened {
             said.redis_address.clone_from(&message.redis_address);
+            said.spare_ports = message.spare_ports;
         }
         let moved = is_first && member.ip != ip || has_opened;
         if is_first {

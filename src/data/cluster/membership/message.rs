@@ -93,6 +93,8 @@ pub struct Message {
     pub stand_ins: u64,
     /// Where the sender serves plain Redis clients.
     pub redis_address: Option<RedisAddress>,
+    /// How many spare cluster ports the sender has.
+    pub spare_ports: u8,
     /// How much of the tag log the sender has.
     pub positions: Vec<Position>,
     /// New batches of the tag log, or those that the receiver lacks.
@@ -187,6 +189,8 @@ pub enum Kind {
 /// | 16 | for the sender and each update: the replication factor that it asks for u8, its [`PartnersWish`] u8, its grace period in milliseconds u32 |
 /// | 17, 18 | of the old and the new roster: the replication factor u8, whether partners are fixed u8, and for each member that is away an [`Absence`] u8 and its id text |
 /// | 19 | the milliseconds of a grant, u64 |
+/// | 20 | the sender's [`RedisAddress`]: port u16, host text |
+/// | 21 | the number of the sender's spare cluster ports, u8; left out if 0 |
 ///
 /// If the rosters have zones, places are sent only in field 6.
 impl Message {
@@ -268,6 +272,9 @@ impl Message {
             put_text(&mut payload, host);
             put_field(out, REDIS_ADDRESS, &payload);
         }
+        if self.spare_ports > 0 {
+            put_field(out, SPARE_PORTS, &[self.spare_ports]);
+        }
         if self.wants_confirmation {
             out.extend([WANTS_CONFIRMATION, 0, 0]);
         }
@@ -346,6 +353,7 @@ impl Message {
             marks: Vec::new(),
             stand_ins: 0,
             redis_address: None,
+            spare_ports: 0,
             positions: Vec::new(),
             batches: Vec::new(),
             wants_confirmation: false,
@@ -416,6 +424,7 @@ impl Message {
                     };
                     identity.cluster_port = Some(Arc::new(field.cluster_port()?));
                 }
+                SPARE_PORTS => message.spare_ports = field.u8()?,
                 REDIS_ADDRESS => {
                     message.redis_address = Some(RedisAddress {
                         port: field.u16()?,
@@ -495,6 +504,8 @@ const TARGET_REPLICATION: u8 = 18;
 const GRANT: u8 = 19;
 /// Field tag: the sender's address for plain Redis clients.
 const REDIS_ADDRESS: u8 = 20;
+/// Field tag: the number of the sender's spare cluster ports.
+const SPARE_PORTS: u8 = 21;
 /// Name length, version and expiry.
 const MARK_BYTES_MIN: usize = 1 + 8 + 8;
 /// Marks per field, assuming the longest names.

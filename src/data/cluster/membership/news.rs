@@ -202,6 +202,7 @@ impl Membership {
             marks: Vec::new(),
             stand_ins: 0,
             redis_address: self.redis_address(&self.me),
+            spare_ports: self.spare_ports,
             positions: Vec::new(),
             batches: Vec::new(),
             wants_confirmation: false,

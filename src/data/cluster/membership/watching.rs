@@ -57,6 +57,17 @@ impl Watch {
 }
 
 impl Membership {
+    pub fn set_spare_ports(&mut self, count: u8) {
+        self.spare_ports = count;
+    }
+
+    /// How many ports follow those of a member's cores. It is no part of the [`ClusterPort`], because
+    /// 0.4.0 would relay that without it, and so change the member's identity.
+    pub fn spare_ports(&self, member: &Member) -> u8 {
+        let peer = self.others.get(&member.identity.id);
+        peer.map_or(self.spare_ports, |peer| peer.said.spare_ports)
+    }
+
     pub(super) fn watches(&self) -> bool {
         self.me.identity.cluster_port.is_some()
     }

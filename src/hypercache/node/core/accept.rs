@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::Core;
 use super::sampling::Source;
-use crate::clients::redis::cluster::Routing;
+use crate::clients::redis::cluster::{Port, Routing};
 use crate::clients::{ClientProtocol, memcached, redis};
 use crate::hash::CoreId;
 use crate::node::access::{ListenerKind, Session};
@@ -36,10 +36,8 @@ const TOO_MANY_CONNECTIONS: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
 pub enum ClientPort {
     Http,
     Redis,
-    /// The one for clients of Redis Cluster that all cores share.
-    Seed,
-    /// The one for clients of Redis Cluster that a core has to itself.
-    OfCore,
+    /// One for clients of Redis Cluster.
+    Cluster(Port),
     Memcached,
 }
 
@@ -47,7 +45,7 @@ impl ClientPort {
     fn protocol(self) -> ClientProtocol {
         match self {
             Self::Http => ClientProtocol::Http,
-            Self::Redis | Self::Seed | Self::OfCore => ClientProtocol::Redis,
+            Self::Redis | Self::Cluster(_) => ClientProtocol::Redis,
             Self::Memcached => ClientProtocol::Memcached,
         }
     }
@@ -73,12 +71,15 @@ impl Core {
                 return self.serve_over_limit(port, stream);
             }
             self.counters.connections_accepted.add(1);
+            let of_core = ClientPort::Cluster(Port::OfCore);
             // Where a node is one shard, the ports of its cores are replicas of it.
             let port = match &self.slot_map {
-                Some(map) if port == ClientPort::OfCore && !map.is_per_core() => ClientPort::Seed,
+                Some(map) if port == of_core && !map.is_per_core() => {
+                    ClientPort::Cluster(Port::Spare)
+                }
                 _ => port,
             };
-            let is_chosen = port == ClientPort::OfCore || CHOSEN_PORTS.contains(&from.port());
+            let is_chosen = port == of_core || CHOSEN_PORTS.contains(&from.port());
             match self.node.balancer.place(self.id, is_chosen) {
                 core if core == self.id => self.open_connection(port, stream),
                 core => self.pass_on(port, stream, core),
@@ -191,8 +192,12 @@ impl Core {
                 core.serve_http(session, stream, watch, is_over_limit)
             }),
             ClientProtocol::Redis => self.spawn_connection(slot, move |core| {
-                let slot_map = core.slot_map.clone().filter(|_| port != ClientPort::Redis);
-                let routing = slot_map.map(|map| Routing::new(map, port == ClientPort::OfCore));
+                let routing = match (&core.slot_map, port) {
+                    (Some(map), ClientPort::Cluster(port)) => {
+                        Some(Routing::new(Rc::clone(map), port))
+                    }
+                    _ => None,
+                };
                 let shared = Rc::clone(&core.redis);
                 let protocol = redis::Connection::new(&shared.limits)
                     .within(core.node.settings.buffer_limit.0)

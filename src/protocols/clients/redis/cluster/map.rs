@@ -17,6 +17,7 @@ use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::redis::lua::hash_of;
 use crate::cluster::membership::{ClusterPort, ProcessId, Stage, State};
 use crate::cluster::view::Node;
+use crate::cluster::zone::Zone;
 use crate::cluster::{NodeIx, View};
 use crate::hash::{CoreCount, CoreId, PartitionId, Placement, SLOTS_PER_PARTITION};
 use crate::settings::Settings;
@@ -41,6 +42,8 @@ pub struct Shard {
     pub process: ProcessId,
     /// A port of its node that is no shard, and serves and lists its keys too.
     pub replica_port: u16,
+    /// More such ports.
+    spare_ports: Vec<u16>,
     /// Whether the map stays in a zone, and the shard is in another.
     pub is_far: bool,
 }
@@ -57,12 +60,12 @@ impl Shard {
             core,
             process,
             replica_port: at.seed.saturating_add(core.is_none().into()),
+            spare_ports: Vec::new(),
             is_far: false,
         }
     }
 
-    fn at_replica_port(&self) -> Self {
-        let port = self.replica_port;
+    fn at(&self, port: u16) -> Self {
         Self {
             id: id_of(&format!("{}:{port}", self.host)),
             port,
@@ -150,6 +153,7 @@ impl SlotMap {
         for member in &members.list {
             firsts.push(shards.len());
             let shard = |core| Shard {
+                spare_ports: member.spare_ports(),
                 is_far: settings.redis_cluster_local_zone && !member.is_near,
                 ..Shard::new(member.ix, core, member.port, member.node.process)
             };
@@ -204,25 +208,40 @@ impl SlotMap {
         PartitionId::all().filter(is_direct).collect()
     }
 
-    /// The same map with the slots of each absent shard at one replica port. A restart then moves them
+    /// The ports of nodes with slots that are no shards: all replica ports, then each node's spares in turn.
+    fn standbys(&self) -> Vec<Shard> {
+        let named = BTreeSet::from_iter(self.entries.iter().map(|it| usize::from(it.shard)));
+        let mut nodes = Vec::from_iter(named.into_iter().map(|it| &self.shards[it]));
+        nodes.dedup_by_key(|shard| shard.node);
+        let mut standbys = Vec::new();
+        for shard in nodes {
+            let ports = [&shard.replica_port].into_iter().chain(&shard.spare_ports);
+            standbys.extend(ports.map(|&port| shard.at(port)).enumerate());
+        }
+        standbys.sort_by_key(|&(turn, _)| turn);
+        standbys.into_iter().map(|(_, shard)| shard).collect()
+    }
+
+    /// The same map with the slots of each absent shard at one standby. A restart then moves them
     /// only to addresses that were no primaries, as a failover does.
     ///
-    /// Each core needs another node's port, and keeps its stand-ins if none is left. Two that return from
+    /// Each core needs its own standby, and keeps its stand-ins if none is left. Two that return from
     /// one port would corrupt Redisson's count of its slots, and it would never drop that port.
     pub fn as_failovers(&self) -> Self {
-        let mut named = Vec::from_iter(BTreeSet::from_iter(
-            self.entries.iter().map(|it| usize::from(it.shard)),
-        ));
-        named.dedup_by_key(|shard| self.shards[*shard].node);
         let mut map = self.clone();
+        if !self.has_stand_ins() {
+            return map;
+        }
+        let standbys = self.standbys();
         let mut promoted = BTreeMap::new();
         for entry in map.entries.iter_mut().filter(|it| it.is_stand_in) {
             let core = self.shards[usize::from(entry.shard)].core;
-            let Some(&shard) = named.get(core.map_or(0, CoreId::index)) else {
+            let core = core.map_or(0, CoreId::index);
+            let Some(standby) = standbys.get(core) else {
                 continue;
             };
-            entry.shard = *promoted.entry(shard).or_insert_with(|| {
-                map.shards.push(self.shards[shard].at_replica_port());
+            entry.shard = *promoted.entry(core).or_insert_with(|| {
+                map.shards.push(standby.clone());
                 map.shards.len() as u16 - 1
             });
         }
@@ -271,10 +290,20 @@ struct Member<'a> {
     is_near: bool,
 }
 
+impl Member<'_> {
+    fn spare_ports(&self) -> Vec<u16> {
+        let ports = (self.port.seed..=u16::MAX).skip(1 + self.port.cores.get());
+        ports.take(self.node.spare_ports.into()).collect()
+    }
+}
+
 /// The members that have a cluster port. This node is one of them.
 struct Members<'a> {
     view: &'a View,
     list: Vec<Member<'a>>,
+    /// Where a draining node sends clients if nobody in its zone takes them. The nodes of several zones
+    /// would give them conflicting maps.
+    fallback_zone: Option<Zone>,
 }
 
 impl<'a> Members<'a> {
@@ -288,8 +317,22 @@ impl<'a> Members<'a> {
                 is_near: stays_in_zone && view.is_near(ix),
             })
         };
-        let list = view.nodes().filter_map(member).collect();
-        Self { view, list }
+        let list = Vec::from_iter(view.nodes().filter_map(member));
+        let leaves_zone = list
+            .iter()
+            .any(|it| it.ix == view.me() && it.is_near && it.node.draining);
+        let others = list
+            .iter()
+            .filter(|it| leaves_zone && it.node.takes_clients);
+        // A rolling restart is done with the newest process.
+        let fallback_zone = others
+            .max_by_key(|it| it.node.process)
+            .map(|it| it.node.zone);
+        Self {
+            view,
+            list,
+            fallback_zone,
+        }
     }
 
     fn position(&self, node: NodeIx) -> Option<usize> {
@@ -306,7 +349,8 @@ impl<'a> Members<'a> {
         // A near node that must forward is better than a far owner: the client would ask that one
         // for its next map, and move to its zone for good.
         let near = all.clone().filter(|&member| self.list[member].is_near);
-        near.chain(all)
+        let is_fallback = |&member: &usize| self.fallback_zone == Some(self.list[member].node.zone);
+        near.chain(all.clone().filter(is_fallback)).chain(all)
     }
 
     /// Whether an owner that has left would come before this member.
@@ -374,10 +418,15 @@ pub(super) mod tests {
 
     /// The map of `me` if, before the change, node 0 drains and 1 and 2 are behind.
     pub fn map_of(me: u16, change: impl Fn(u16, &mut Node)) -> SlotMap {
+        map_with(me, false, change)
+    }
+
+    fn map_with(me: u16, stays_in_zone: bool, change: impl Fn(u16, &mut Node)) -> SlotMap {
         let Ok(Invocation::Run(mut settings)) = Settings::from([], [], "n") else {
             panic!("the defaults are refused");
         };
         settings.placement = Placement::Slots;
+        settings.redis_cluster_local_zone = stays_in_zone;
         let port = |index| ClusterPort {
             host: format!("n{index}").into(),
             seed: 7000,
@@ -418,6 +467,20 @@ pub(super) mod tests {
     #[test]
     fn nodes_that_are_behind_neither_redirect_to_each_other_nor_name_one_that_drains() {
         assert_eq!(named_by(1, |_, _| {}), [(1, false), (2, false)]);
+    }
+
+    #[test]
+    fn the_last_node_of_a_zone_hands_its_clients_to_one_other_zone() {
+        let change = |index, node: &mut Node| {
+            node.zone = Zone::parse(&format!("z{index}")).unwrap();
+            node.process = ProcessId(u64::from(index));
+            node.takes_clients = index > 0;
+        };
+        assert_eq!(
+            map_with(0, true, change).ranges(),
+            map_with(2, true, change).ranges()
+        );
+        assert!(map_with(0, false, change).ranges().len() > 1);
     }
 
     #[test]

@@ -19,4 +19,4 @@ pub mod sentinels;
 pub use current::CurrentMap;
 pub use library::Library;
 pub use map::SlotMap;
-pub use route::{RequestContext, Routing};
+pub use route::{Port, RequestContext, Routing};

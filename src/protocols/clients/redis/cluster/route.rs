@@ -24,12 +24,22 @@ use crate::hash::{PartitionId, Placement};
 use crate::slot::slot_of;
 use crate::telemetry::protocols::Route;
 
+/// The kinds of cluster port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Port {
+    /// All cores share it.
+    Seed,
+    /// One core has it to itself.
+    OfCore,
+    /// Like the seed, but never a shard's own.
+    Spare,
+}
+
 /// The state of a connection to a cluster port.
 #[derive(Debug)]
 pub struct Routing {
     current: Rc<CurrentMap>,
-    /// Whether the client has connected to the port of one core, and not to the seed.
-    is_of_core: bool,
+    port: Port,
     /// After READONLY. A client at the seed then takes it for a replica.
     pub is_read_only: bool,
     /// After CLUSTER NODES. A client at the seed then takes it for the shard that is marked `myself`.
@@ -55,14 +65,18 @@ pub enum RequestContext {
 }
 
 impl Routing {
-    pub fn new(current: Rc<CurrentMap>, is_of_core: bool) -> Self {
+    pub fn new(current: Rc<CurrentMap>, port: Port) -> Self {
         Self {
             current,
-            is_of_core,
+            port,
             is_read_only: false,
             knows_myself: false,
             moved: None,
         }
+    }
+
+    fn is_of_core(&self) -> bool {
+        self.port == Port::OfCore
     }
 
     /// Whether the client can be sent to other shards.
@@ -82,7 +96,7 @@ impl Routing {
     pub fn listed(&self) -> Option<PartitionSet> {
         let map = self.current.map.borrow();
         let formerly_own = self.current.formerly_own.borrow();
-        self.scope(self.is_of_core, |partition| {
+        self.scope(self.is_of_core(), |partition| {
             let (entry, _) = map.entry(partition);
             entry.is_own || entry.was_stand_in || formerly_own.contains(partition)
         })
@@ -91,13 +105,18 @@ impl Routing {
     /// The partitions whose keys are counted; `None` for all. Clients add up the shards.
     pub fn counted(&self) -> Option<PartitionSet> {
         let map = self.current.map.borrow();
-        let is_of_core = self.is_of_core || self.knows_myself && map.is_per_core();
+        let is_of_core = self.is_of_core() || self.knows_myself && map.is_per_core();
         self.scope(is_of_core, |partition| map.entry(partition).0.is_own)
     }
 
-    /// Whether this kind of port is no shard's own: a seed among cores, or a core's among whole nodes.
+    /// Whether this kind of port is no shard's own.
     fn is_replica_port(&self, map: &SlotMap) -> bool {
-        self.is_of_core != map.is_per_core()
+        self.port
+            != if map.is_per_core() {
+                Port::OfCore
+            } else {
+                Port::Seed
+            }
     }
 
     /// Whether Redisson takes this port for a further primary. The node's shards count its keys.
@@ -143,7 +162,7 @@ impl Routing {
     /// Whether this is the one shard that reports the subscribers of a sharded channel, or of all others.
     pub fn counts_subscribers(&self, sharded_channel: Option<&[u8]>) -> bool {
         self.with_map(|map, own| match sharded_channel {
-            _ if map.is_per_core() && !self.is_of_core => !self.is_read_only,
+            _ if map.is_per_core() && !self.is_of_core() => !self.is_read_only,
             Some(channel) => own == Some(map.entry(PartitionId::of_slot(slot_of(channel))).1),
             None => own == map.oldest_shard(),
         })
@@ -158,7 +177,7 @@ impl Routing {
         shard.node != map.me
             && (map.is_draining || !entry.is_own)
             && self.current.formerly_own.borrow().contains(partition)
-            && (!map.is_per_core() || self.is_of_core && partition.core(cores) == core)
+            && (!map.is_per_core() || self.is_of_core() && partition.core(cores) == core)
     }
 
     /// Tells how far a request is from its key; `None` if slots do not say.
@@ -192,8 +211,7 @@ impl Routing {
         let (entry, shard) = map.entry(partition);
         let is_at_replica = || {
             self.is_replica_port(map)
-                && (self.is_read_only && !self.is_of_core
-                    || entry.is_stand_in && library() == Library::Redisson)
+                && (self.is_read_only && self.port == Port::Seed || library() == Library::Redisson)
         };
         if !shard.has(map.me, core) && entry.may_redirect && !is_at_replica() {
             let library = library();
@@ -248,7 +266,7 @@ impl Routing {
             .get()
             .is_some_and(|it| shard.process > it);
         let target = self.with_map(|_, own| match own {
-            Some(own) if is_new && library == Library::Unnamed && self.is_of_core => {
+            Some(own) if is_new && library == Library::Unnamed && self.is_of_core() => {
                 format!("{}:{}", own.host, own.replica_port)
             }
             _ => format!("{}:{}", shard.host, shard.port),
@@ -273,7 +291,7 @@ mod tests {
         };
         let heartbeat = Duration::from_secs(1);
         let current = CurrentMap::new(CoreId::new(0), CoreCount::ONE, heartbeat, map_at(0));
-        let mut routing = Routing::new(Rc::clone(&current), true);
+        let mut routing = Routing::new(Rc::clone(&current), Port::OfCore);
         (0..10).find(|&second| {
             current.set(map_at(second), true);
             let now = || heartbeat * u32::from(second);
@@ -292,7 +310,7 @@ mod tests {
         let current = CurrentMap::new(CoreId::new(0), CoreCount::ONE, heartbeat, map);
         let is_redirected = |&second: &u64| {
             let now = || Duration::from_secs(second);
-            let mut routing = Routing::new(Rc::clone(&current), true);
+            let mut routing = Routing::new(Rc::clone(&current), Port::OfCore);
             routing
                 .route(b"key", RequestContext::Alone, now, || Library::Other)
                 .is_err()
@@ -314,7 +332,7 @@ mod tests {
             let named = map.entry(PartitionId::of_slot(slot_of(b"key"))).1.node;
             let current =
                 CurrentMap::new(CoreId::new(0), CoreCount::ONE, Duration::from_secs(1), map);
-            let routed = Routing::new(current, true).route(
+            let routed = Routing::new(current, Port::OfCore).route(
                 b"key",
                 RequestContext::Alone,
                 Duration::default,
@@ -330,6 +348,29 @@ mod tests {
             format!("{} n{}:7001", slot_of(b"key"), served[0].0),
         );
         assert_eq!(format!("{:?}", redirected[0].1), format!("Err({moved:?})"));
+    }
+
+    #[test]
+    fn redisson_may_stay_at_a_standby_until_it_reads_the_map() {
+        let is_served = |port, library| {
+            let map = map_of(0, |_, node| {
+                (node.draining, node.takes_clients) = (false, true)
+            });
+            let heartbeat = Duration::from_secs(1);
+            let current = CurrentMap::new(CoreId::new(0), CoreCount::ONE, heartbeat, map);
+            let mut routing = Routing::new(current, port);
+            (0..100).all(|step| {
+                let now = || heartbeat * u32::from(step) / 10;
+                routing
+                    .route(&[step], RequestContext::Alone, now, || library)
+                    .is_ok()
+            })
+        };
+        for port in [Port::Seed, Port::Spare] {
+            assert!(is_served(port, Library::Redisson));
+            assert!(!is_served(port, Library::Other));
+        }
+        assert!(!is_served(Port::OfCore, Library::Redisson));
     }
 
     #[test]
