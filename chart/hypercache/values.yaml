@@ -52,7 +52,7 @@ ports:
   redisCluster: 0
 
 redisCluster:
-  # Cluster mode: place keys by slot, and open ports.redisCluster and one further port for each core. A running release cannot change this.
+  # Cluster mode: place keys by slot, and open ports.redisCluster and up to two further ports for each core. A running release cannot change this.
   enabled: false
   # Give each client a map of the pods in its own zone. Needs service.client.trafficDistribution.
   localZone: false

@@ -125,6 +125,11 @@ An entry without `secret` is the pod's service account token and the CA of the A
 {{- if .Values.redisCluster.enabled -}}
 {{- $set = set $set "HYPERCACHE_PLACEMENT" "slots" -}}
 {{- end -}}
+{{- if not (include "hypercache.given" (list . "HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS")) -}}
+{{- with include "hypercache.sparePorts" . | int -}}
+{{- $set = set $set "HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS" . -}}
+{{- end -}}
+{{- end -}}
 {{- if .Values.redisCluster.localZone -}}
 {{- $set = set $set "HYPERCACHE_REDIS_CLUSTER_LOCAL_ZONE" "true" -}}
 {{- end -}}

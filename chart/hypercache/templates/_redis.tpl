@@ -5,13 +5,52 @@
 {{- with .Values.ports.redisCluster | default (.Values.redisCluster.enabled | ternary 7000 0) }}{{ int . }}{{ end -}}
 {{- end }}
 
+{{/* Takes the root and a variable's name. Gives what settings or extraEnv set it to, if anything. */}}
+{{- define "hypercache.given" -}}
+{{- $values := (first .).Values -}}
+{{- $name := last . -}}
+{{- $value := get ($values.settings | default dict) $name -}}
+{{- range $values.extraEnv -}}
+{{- if eq .name $name }}{{ $value = .value }}{{ end -}}
+{{- end -}}
+{{ $value }}
+{{- end }}
+
 {{/* The most cores that a node runs: 0 if its machine decides. */}}
 {{- define "hypercache.cores" -}}
-{{- $cores := get (.Values.settings | default dict) "HYPERCACHE_CORES" -}}
-{{- range .Values.extraEnv -}}
-{{- if eq .name "HYPERCACHE_CORES" }}{{ $cores = .value }}{{ end -}}
-{{- end -}}
+{{- $cores := include "hypercache.given" (list . "HYPERCACHE_CORES") -}}
 {{ int $cores | default (div (add (include "hypercache.milliCpu" (default 0 .Values.resources.limits.cpu)) 999) 1000) }}
+{{- end }}
+
+{{/*
+How many spare ports Redisson needs. Three pods of two cores have enough seeds instead, and 20 ports are enough for any three pods whose
+cores are shards. It does not follow replicaCount, or scaling would restart all pods.
+*/}}
+{{- define "hypercache.sparePortsNeeded" -}}
+{{- $cores := include "hypercache.cores" . | int -}}
+{{- $isNeeded := and .Values.redisCluster.enabled (or .Values.redisCluster.localZone (gt $cores 2)) -}}
+{{ if $isNeeded }}{{ max 0 (min (sub $cores 1) (sub 20 $cores)) }}{{ else }}0{{ end }}
+{{- end }}
+
+{{/*
+How many are opened. Unasked, that is none where values from 0.4.0 could break: with an image that may lack the setting, with hosts
+that the operator routes, or with another listener in the way.
+*/}}
+{{- define "hypercache.sparePorts" -}}
+{{- $count := include "hypercache.sparePortsNeeded" . | int -}}
+{{- $release := .Values.image.tag | default (empty .Values.image.digest | ternary .Chart.AppVersion "") -}}
+{{- $hasSetting := regexMatch "^v?(0[.]([5-9]|[1-9][0-9])|[1-9][.][0-9]+)([.-]|$)" $release -}}
+{{- if or (not $hasSetting) (include "hypercache.given" (list . "HYPERCACHE_REDIS_ADVERTISE_HOST")) }}{{ $count = 0 }}{{ end -}}
+{{- $first := add (include "hypercache.seedPort" .) (include "hypercache.cores" .) 1 -}}
+{{- range append (values .Values.ports) 65536 -}}
+{{- if and (ge (int .) $first) (lt (int .) (add $first $count)) }}{{ $count = 0 }}{{ end -}}
+{{- end -}}
+{{ include "hypercache.given" (list . "HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS") | default $count }}
+{{- end }}
+
+{{/* The number of ports after the seed. Spares are named like further cores, so that a name keeps its number when the CPUs change. */}}
+{{- define "hypercache.portsAfterSeed" -}}
+{{ .Values.redisCluster.enabled | ternary (add (include "hypercache.cores" .) (include "hypercache.sparePorts" .)) 0 }}
 {{- end }}
 
 {{/*
@@ -25,7 +64,7 @@ so no Service of several pods may have it.
 {{- end -}}
 {{- with $seed := include "hypercache.seedPort" . -}}
 {{- $ports = append $ports (dict "name" "redis-cluster" "port" (int $seed)) -}}
-{{- range until (int ($.Values.redisCluster.enabled | ternary (include "hypercache.cores" $) 0)) -}}
+{{- range until (int (include "hypercache.portsAfterSeed" $)) -}}
 {{- $ports = append $ports (dict "name" (printf "redis-core-%d" .) "port" (add $seed 1 .) "ofCore" true) -}}
 {{- end -}}
 {{- end -}}

@@ -607,19 +607,33 @@ class Chart(unittest.TestCase):
         self.assertEqual({"metric": {"name": "hypercache_core_busy_ratio"}, "target": target}, metric["pods"])
 
     def test_each_core_has_a_port_but_not_in_the_client_service(self):
-        for values, cores in [("replicaCount=5", 2), ("resources.limits.cpu=12", 12), ("settings.HYPERCACHE_CORES=3", 3),
+        for values, count in [("replicaCount=5", 2), ("resources.limits.cpu=12", 12 + 8), ("settings.HYPERCACHE_CORES=3", 3 + 2),
+                              ("redisCluster.localZone=true", 2 + 1), ("settings.HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS=4", 2 + 4),
                               ("settings.HYPERCACHE_CORES=auto,cpuPinning.enabled=false,resources.limits.cpu=500m", 1)]:
             rendered = template([*SCENARIOS["cluster mode"], "--set", values])
             numbers = {it["name"]: it["containerPort"] for it in rendered.container["ports"]}
             client, headless = (rendered.one("Service", f"hyc-hypercache{it}")["spec"]["ports"] for it in ("", "-headless"))
             allowed = rendered.one("NetworkPolicy")["spec"]["ingress"][0]["ports"]
-            ports = list(range(7000, 7001 + cores))
+            ports = list(range(7000, 7001 + count))
             self.assertEqual([8080, 7000], [numbers[it["targetPort"]] for it in client])
             self.assertEqual([8080, 8081, 7946, *ports], [numbers[it["targetPort"]] for it in headless])
             self.assertEqual([8080, *ports], [numbers[it["port"]] for it in allowed if it["port"] in numbers])
             # Pods from before a change of the CPUs may have more.
             self.assertEqual([f"redis-core-{core}" for core in range(20)], [it["port"] for it in allowed[2:]])
             self.assertIn(f"on ports 7000 to {ports[-1]}", rendered.notes)
+
+    def test_spare_ports_open_unless_earlier_values_could_break(self):
+        name = "HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS"
+        digest = f"image.digest=sha256:{'a' * 64}"
+        for values, count in [("replicaCount=9", 1), ("resources.limits.cpu=8", 7), (f"{digest},image.tag=0.5.0", 1), (digest, None),
+                              ("image.tag=0.4.0", None), ("image.tag=main", None), (f"image.tag=main,settings.{name}=1", 1),
+                              (f"settings.{name}=0", 0), ("ports.redis=7003", None), ("ports.redis=7004", 1),
+                              ("ports.redisCluster=65533", None), ("settings.HYPERCACHE_REDIS_ADVERTISE_HOST=$(POD_IP)", None)]:
+            with self.subTest(values):
+                rendered = template([*SCENARIOS["examples/redis-cluster.yaml"], "--set", values])
+                given = [int(it["value"]) for it in rendered.container["env"] if it["name"] == name]
+                self.assertEqual([] if count is None else [count], given)
+                self.assertEqual(not count, "Redisson" in rendered.notes)
 
     def test_redis_clients_are_told_a_host_that_outlasts_dns_caches(self):
         def told(scenario, *more):
@@ -654,7 +668,7 @@ class Chart(unittest.TestCase):
     def test_notes_warn_of_maps_that_clients_cannot_use(self):
         example = SCENARIOS["examples/redis-cluster.yaml"]
         for values, words in (("service.client.type=LoadBalancer", "addresses inside Kubernetes"),
-                              ("service.client.trafficDistribution=", "the map of any zone")):
+                              ("service.client.trafficDistribution=", "the map of any zone"), ("replicaCount=5", "one is alone")):
             self.assertIn(words, template([*example, "--set", values]).notes)
             self.assertNotIn(words, self.rendered["examples/redis-cluster.yaml"].notes)
 
@@ -813,7 +827,8 @@ class Chart(unittest.TestCase):
         owned = {it["name"] for rendered in self.rendered.values() for it in rendered.container["env"]}
         given = {"HYPERCACHE_EVICTION", "HYPERCACHE_CONNECTIONS", "HYPERCACHE_BUFFER_LIMIT",
                  "HYPERCACHE_HINT_BYTES", "HYPERCACHE_OIDC_CA", "HYPERCACHE_OIDC_JWKS_URL",
-                 "HYPERCACHE_OIDC_TOKEN_FILE", "HYPERCACHE_BUSY_POLL", "HYPERCACHE_REDIS_ADVERTISE_HOST"}
+                 "HYPERCACHE_OIDC_TOKEN_FILE", "HYPERCACHE_BUSY_POLL", "HYPERCACHE_REDIS_ADVERTISE_HOST",
+                 "HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS"}
         self.assertLessEqual(given, owned)
         expected = set(settings()) - (owned - given) - NO_VALUES
         self.assertEqual(sorted(expected), offered)
