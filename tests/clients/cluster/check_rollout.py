@@ -125,7 +125,7 @@ def fresh_client(deployment):
 
 
 def roll_out(deployment, applications, steps):
-    """The verdicts by client, step and activity, and each client's number of failed requests."""
+    """The verdicts by client, step and activity, and each client's failed requests."""
     verdicts = {}
     with ThreadPoolExecutor(len(applications)) as pool:
         for step in ("start", *steps):
@@ -144,47 +144,59 @@ def roll_out(deployment, applications, steps):
     for it in applications:
         bad = [f"{what} after {step}: {how}" for (name, step, what), how in verdicts.items() if name == it.client.name and how != "ok"]
         print(f"  {it.client.name}: {len(it.failures)} of {it.requests} failed", *it.failures[:1], *bad, sep="; ")
-    return verdicts, {it.client.name: len(it.failures) for it in applications}
+    return verdicts, {it.client.name: it.failures for it in applications}
 
 
 @functools.cache
-def results(system, **options):
+def results(system, steps=STEPS, **options):
     with contextlib.ExitStack() as stack:
         deployment = system(stack, **options)
         with fresh_client(deployment) as client:
             client.mset_nonatomic({key: key for key in KEYS})
         clients = [stack.enter_context(Driver(name, deployment.seed, timeout_s=0)) for name in ALL_NAMES]
-        return roll_out(deployment, [Application(it, deployment, ACTIVITIES.get(it.name, USUAL)) for it in clients], STEPS)
+        return roll_out(deployment, [Application(it, deployment, ACTIVITIES.get(it.name, USUAL)) for it in clients], steps)
 
 
 class Rollout(unittest.TestCase):
-    def compare(self, zones, known_worse):
-        verdicts, failures = results(Hypercache, zones=zones)
+    def compare(self, **options):
+        verdicts, failures = results(Hypercache, **options)
         their_verdicts, their_failures = results(Valkey)
         worse = {case for case, it in verdicts.items() if VERDICTS.index(it) > VERDICTS.index(their_verdicts[case])}
-        self.assertLessEqual(worse, known_worse)
+        self.assertEqual(worse, set())
         self.assertEqual([case for case, it in verdicts.items() if it == "wrong" and case[2] in ("lists", "clears")], [])
-        excess = {name: it for name, it in failures.items() if it > their_failures[name] + FAILURES_BY_CHANCE}
-        if their_verdicts.get(("socket.io", "rolling_restart", "counts_servers")) == "wrong":
-            # It never recovers on Valkey either, so its count only tells how long a run went on.
-            excess.pop("socket.io", None)
+        # Socket.IO stays wrong on Valkey, so the number of its wrong results only tells how long a run went on. Its errors count.
+        stays_wrong = their_verdicts.get(("socket.io", "rolling_restart", "counts_servers")) == "wrong"
+
+        def counted(failed):
+            return [it for it in failed if not (stays_wrong and it == "counts_servers: a wrong result")]
+
+        limits = {name: len(counted(it)) + FAILURES_BY_CHANCE for name, it in their_failures.items()}
+        excess = {name: counted(it) for name, it in failures.items() if len(counted(it)) > limits[name]}
         self.assertEqual(excess, {})
 
     def test_cluster_clients_do_no_worse_than_on_valkey(self):
-        self.compare(zones=False, known_worse=set())
+        self.compare(zones=False)
 
     def test_cluster_clients_in_a_zone_do_no_worse_than_on_valkey(self):
-        # A limit in docs/reference/cluster-clients.md: this zone has as many cores to a node as nodes.
-        self.compare(zones=True, known_worse={("redisson", "rolling_restart", "subscribes")})
+        self.compare(zones=True)
 
-    def test_redisson_keeps_its_topics_in_a_zone_of_whole_nodes(self):
+    def test_cluster_clients_outlast_the_only_pod_of_their_zone(self):
+        self.compare(zones=True, pods=3, steps=STEPS[:1])
+
+    def restart_under_redisson(self, **options):
         stack = self.enterContext(contextlib.ExitStack())
-        deployment = Hypercache(stack, zones=True, HYPERCACHE_REDIS_CLUSTER_SHARDS="1")
+        deployment = Hypercache(stack, **options)
         with fresh_client(deployment) as client:
             client.mset_nonatomic({key: key for key in KEYS})
         client = stack.enter_context(Driver("redisson", deployment.seed, timeout_s=0))
         verdicts, _ = roll_out(deployment, [Application(client, deployment, ACTIVITIES["redisson"])], STEPS[:1])
         self.assertEqual(set(verdicts.values()), {"ok"})
+
+    def test_redisson_keeps_its_topics_in_a_zone_of_whole_nodes(self):
+        self.restart_under_redisson(zones=True, HYPERCACHE_REDIS_CLUSTER_SHARDS="1")
+
+    def test_redisson_keeps_its_topics_with_more_cores_than_nodes(self):
+        self.restart_under_redisson(cores=8)
 
     def test_sentinel_clients_follow_their_primary(self):
         stack = self.enterContext(contextlib.ExitStack())

@@ -49,11 +49,13 @@ def service(address, endpoints):
 
 
 class Hypercache(Cluster):
-    """Five pods of two cores. With zones, clients are in the zone of pods 1 and 4."""
+    """Pods with the ports that the chart opens. With zones, clients are in the zone of pods 1 and 4."""
 
-    def __init__(self, stack, zones=False, port=REDIS_CLUSTER, **settings):
+    def __init__(self, stack, zones=False, port=REDIS_CLUSTER, pods=5, cores=2, **settings):
+        if zones or cores > 2:
+            settings["HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS"] = str(cores - 1)
         work = stack.enter_context(tempfile.TemporaryDirectory())
-        super().__init__(os.environ["NODE"], work, [2] * 5, redis_cluster=True, HYPERCACHE_PLACEMENT="slots", **settings)
+        super().__init__(os.environ["NODE"], work, [cores] * pods, redis_cluster=True, HYPERCACHE_PLACEMENT="slots", **settings)
         self.zones, self.port, self.replaced, self.unready = zones, port, set(), {6}
         stack.enter_context(self)
         self.await_maps()
@@ -69,7 +71,8 @@ class Hypercache(Cluster):
 
     def endpoints(self, port=None):
         ready = [number for number in list(self.processes) if number not in self.unready]
-        return [self.address(number, port or self.port) for number in ready if number % 3 == 1 or not self.zones]
+        near = [number for number in ready if self.zones and number % 3 == 1]
+        return [self.address(number, port or self.port) for number in near or ready]
 
     def await_maps(self):
         seeds = self.endpoints(REDIS_CLUSTER)
