@@ -421,7 +421,7 @@ pub(super) mod tests {
         map_with(me, false, change)
     }
 
-    fn map_with(me: u16, stays_in_zone: bool, change: impl Fn(u16, &mut Node)) -> SlotMap {
+    pub fn map_with(me: u16, stays_in_zone: bool, change: impl Fn(u16, &mut Node)) -> SlotMap {
         let Ok(Invocation::Run(mut settings)) = Settings::from([], [], "n") else {
             panic!("the defaults are refused");
         };

@@ -209,11 +209,12 @@ impl Routing {
             return Ok(Some(Route::Direct));
         }
         let (entry, shard) = map.entry(partition);
-        let is_at_replica = || {
-            self.is_replica_port(map)
-                && (self.is_read_only && self.port == Port::Seed || library() == Library::Redisson)
+        // Redisson reads the map on a timer, and until then fails at a redirect to an address that it lacks.
+        let may_stay = || {
+            self.is_read_only && self.port == Port::Seed && map.is_per_core()
+                || (self.is_replica_port(map) || shard.is_far) && library() == Library::Redisson
         };
-        if !shard.has(map.me, core) && entry.may_redirect && !is_at_replica() {
+        if !shard.has(map.me, core) && entry.may_redirect && !may_stay() {
             let library = library();
             if library == Library::Glide
                 && context != RequestContext::Transaction
@@ -277,8 +278,9 @@ impl Routing {
 
 #[cfg(test)]
 mod tests {
-    use super::super::map::tests::map_of;
+    use super::super::map::tests::{map_of, map_with};
     use super::*;
+    use crate::cluster::zone::Zone;
     use crate::hash::{CoreCount, CoreId};
 
     /// The second of the first redirect by node 0, while nodes 1 and 2 are behind in turn.
@@ -371,6 +373,23 @@ mod tests {
             assert!(!is_served(port, Library::Other));
         }
         assert!(!is_served(Port::OfCore, Library::Redisson));
+    }
+
+    #[test]
+    fn redisson_is_not_redirected_to_another_zone() {
+        for (library, is_served) in [(Library::Redisson, true), (Library::Other, false)] {
+            let map = map_with(0, true, |index, node| {
+                node.zone = Zone::parse(&format!("z{index}")).unwrap()
+            });
+            let current = CurrentMap::new(CoreId::new(0), CoreCount::ONE, Duration::ZERO, map);
+            let routed = Routing::new(current, Port::OfCore).route(
+                b"key",
+                RequestContext::Alone,
+                Duration::default,
+                || library,
+            );
+            assert_eq!(routed.is_ok(), is_served);
+        }
     }
 
     #[test]
