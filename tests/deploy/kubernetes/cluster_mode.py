@@ -18,6 +18,7 @@ from running import TOKEN, manage, set_values
 
 ON, OFF = (set_values(redisCluster__enabled=it) for it in ("true", "false"))
 TWO_CORES = set_values(settings__HYPERCACHE_CORES=2)
+SPARE_PORT = set_values(settings__HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS=1)
 KEYS, WRITERS, PACE_S = 300, 2, 0.02
 
 
@@ -77,6 +78,9 @@ def serves_through_a_restart(site, **tls):
     done = site.attempt("test", "hyc", "--namespace", site.namespace, "--logs")
     expect(f"exit code of helm test ({done.stderr.strip()} {done.stdout.strip()})", done.returncode, 0)
     expect("HTTP port and shards that it reached", done.stdout.count("and back"), 1 + 6)
+    for host in {it.host for it in clients[0].get_primaries()}:
+        with redis.Redis(host, 7003, password=TOKEN, **tls) as spare:
+            expect(f"the spare port of {host} answers", spare.ping(), True)
 
     before, stop = site.uids(), threading.Event()
     with ThreadPoolExecutor(WRITERS) as pool:
@@ -94,7 +98,7 @@ def serves_through_a_restart(site, **tls):
 
 def is_reached_at_pod_addresses(site):
     """Cluster mode: a stock client goes from the Service straight to the cores, and gets no error in a rolling restart."""
-    site.start(3, *TRIAL, *ON, *TWO_CORES)
+    site.start(3, *TRIAL, *ON, *TWO_CORES, *SPARE_PORT)
     return serves_through_a_restart(site)
 
 
@@ -105,7 +109,7 @@ def is_reached_by_certified_names(site):
     command += ["-addext", "basicConstraints=CA:FALSE", "-addext", f"subjectAltName=DNS:*.{site.namespace}.svc.cluster.local"]
     subprocess.run(command, cwd=site.home, check=True, capture_output=True)
     files = {it.name: it.read_text() for it in (site.home / "tls.crt", site.home / "tls.key", FOLDER / "ca.crt")}
-    site.install(*TRIAL, *ON, *TWO_CORES, *set_values(tls__client__existingSecret="tls", tests__tls__existingSecret="tls"))
+    site.install(*TRIAL, *ON, *TWO_CORES, *SPARE_PORT, *set_values(tls__client__existingSecret="tls", tests__tls__existingSecret="tls"))
     site.server.post(f"/api/v1/namespaces/{site.namespace}/secrets", {"metadata": {"name": "tls"}, "stringData": files})
     site.await_rollout(3)
     return serves_through_a_restart(site, ssl=True, ssl_ca_certs=str(FOLDER / "ca.crt"), ssl_check_hostname=True)
