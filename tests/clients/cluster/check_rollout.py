@@ -148,12 +148,12 @@ def roll_out(deployment, applications, steps):
 
 
 @functools.cache
-def results(system, steps=STEPS, **options):
+def results(system, steps=STEPS, names=tuple(ALL_NAMES), **options):
     with contextlib.ExitStack() as stack:
         deployment = system(stack, **options)
         with fresh_client(deployment) as client:
             client.mset_nonatomic({key: key for key in KEYS})
-        clients = [stack.enter_context(Driver(name, deployment.seed, timeout_s=0)) for name in ALL_NAMES]
+        clients = [stack.enter_context(Driver(name, deployment.seed, timeout_s=0)) for name in names]
         return roll_out(deployment, [Application(it, deployment, ACTIVITIES.get(it.name, USUAL)) for it in clients], steps)
 
 
@@ -184,12 +184,7 @@ class Rollout(unittest.TestCase):
         self.compare(zones=True, pods=3, steps=STEPS[:1])
 
     def restart_under_redisson(self, **options):
-        stack = self.enterContext(contextlib.ExitStack())
-        deployment = Hypercache(stack, **options)
-        with fresh_client(deployment) as client:
-            client.mset_nonatomic({key: key for key in KEYS})
-        client = stack.enter_context(Driver("redisson", deployment.seed, timeout_s=0))
-        verdicts, _ = roll_out(deployment, [Application(client, deployment, ACTIVITIES["redisson"])], STEPS[:1])
+        verdicts, _ = results(Hypercache, steps=STEPS[:1], names=("redisson",), **options)
         self.assertEqual(set(verdicts.values()), {"ok"})
 
     def test_redisson_keeps_its_topics_in_a_zone_of_whole_nodes(self):
