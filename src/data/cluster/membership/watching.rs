@@ -61,8 +61,8 @@ impl Membership {
         self.spare_ports = count;
     }
 
-    /// How many ports follow those of a member's cores. It is no part of the [`ClusterPort`], because
-    /// 0.4.0 would relay that without it, and so change the member's identity.
+    /// How many spare ports follow those of a member's cores. Each member reports its own: as a field of
+    /// [`ClusterPort`], 0.4.0 would drop the number when it relays an identity, and identities would differ.
     pub fn spare_ports(&self, member: &Member) -> u8 {
         let peer = self.others.get(&member.identity.id);
         peer.map_or(self.spare_ports, |peer| peer.said.spare_ports)

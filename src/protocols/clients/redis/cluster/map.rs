@@ -324,7 +324,7 @@ impl<'a> Members<'a> {
         let others = list
             .iter()
             .filter(|it| leaves_zone && it.node.takes_clients);
-        // A rolling restart is done with the newest process.
+        // The newest process is the least likely to restart next.
         let fallback_zone = others
             .max_by_key(|it| it.node.process)
             .map(|it| it.node.zone);

@@ -111,12 +111,11 @@ impl Routing {
 
     /// Whether this kind of port is no shard's own.
     fn is_replica_port(&self, map: &SlotMap) -> bool {
-        self.port
-            != if map.is_per_core() {
-                Port::OfCore
-            } else {
-                Port::Seed
-            }
+        match self.port {
+            Port::Seed => map.is_per_core(),
+            Port::OfCore => !map.is_per_core(),
+            Port::Spare => true,
+        }
     }
 
     /// Whether Redisson takes this port for a further primary. The node's shards count its keys.
