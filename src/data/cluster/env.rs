@@ -18,6 +18,7 @@ use super::local::LocalStore;
 use super::rng::Rng;
 use super::view::View;
 use crate::clock::{Origin, SteadyClock, SteadyMs, UnixMs, Version};
+use crate::cluster::Feature;
 use crate::hash::PartitionId;
 use crate::mutation::{Mutation, planted};
 use crate::namespace::NamespaceTtls;
@@ -25,15 +26,10 @@ use crate::namespace::NamespaceTtls;
 pub use best::{Best, BestBody};
 pub use config::{ACK_WINDOW_MS, Config};
 pub use counters::Counters;
-pub use lagging::{DELAY_MS, NOTICES};
+pub use lagging::DELAY_MS;
 pub use links::{Call, Lane, Link, PeerAnswer, Peers};
 pub use operations::{COLLECTED_BYTES_MAX, HeldBatch, Operations, Runner, found};
 pub use targets::Targets;
-
-/// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) with patches.
-const ROPES: u8 = 9;
-/// The first with inquiries and reservations.
-const INQUIRIES: u8 = 10;
 
 /// How many times as long an operation may take while owners answer, but other writes get ahead of it.
 const CONTENDED_PATIENCE: u64 = 4;
@@ -98,12 +94,12 @@ impl Env {
     /// Whether all nodes know patches and stubs.
     #[inline]
     pub fn has_ropes(&self) -> bool {
-        self.view.protocol() >= ROPES
+        self.view.supports(Feature::Ropes)
     }
 
     /// Whether all nodes know inquiries and reservations.
     pub fn has_inquiries(&self) -> bool {
-        self.view.protocol() >= INQUIRIES
+        self.view.supports(Feature::Inquiries)
     }
 
     /// The size up to which a peer needs a rope flat, and not as its stub.

@@ -111,12 +111,13 @@ mod time;
 mod twins;
 mod watching;
 
+pub use super::protocol::PROTOCOL;
 pub use copies::CopiesProbe;
 use lease::Grants;
 pub use message::{Kind, Malformed, Message, Update};
 pub use partners::PartnersWish;
 use placing::Placing;
-pub use placing::{PROTOCOL, Places, Stage, Standing, Terms};
+pub use placing::{Places, Stage, Standing, Terms};
 use probing::REACH_ASKED_MAX;
 pub use recovery::NotRecovered;
 pub use redis_address::RedisAddress;

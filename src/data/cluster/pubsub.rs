@@ -23,8 +23,5 @@ pub use census::{Census, Question, Selection, Topic};
 pub use messages::{Counts, Message, Messages};
 pub use streams::{Accepted, Frame, StreamId, Streams};
 
-/// The first [`PROTOCOL`](super::membership::PROTOCOL) with pub/sub and client tracking.
-pub const KNOWS_MESSAGING: u8 = 8;
-
 /// The longest channel name or pattern.
 pub const CHANNEL_BYTES_MAX: usize = 1024;

@@ -14,12 +14,13 @@ mod votes;
 
 use self::outdated::Outdated;
 use super::delta;
-use super::env::{Env, NOTICES};
+use super::env::Env;
 use super::leases::LeaseAnswer;
 use super::local::LocalStore;
 use super::message::{Answer, Held, HeldBody, LeaseOp, QueryOp, Refusal, WriteOp};
 use super::view::NodeIx;
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
+use crate::cluster::Feature;
 use crate::commands::{Command, Consistency, LeaseAsk};
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
@@ -369,7 +370,7 @@ impl Replica {
 
     /// Ends the time behind once the notices have stopped.
     pub fn expire_notice(&mut self, env: &Env) {
-        let (now, knows_notices) = (env.steady.now(), env.view.protocol() >= NOTICES);
+        let (now, knows_notices) = (env.steady.now(), env.view.supports(Feature::Notices));
         self.behind_until
             .take_if(|until| now >= *until || !knows_notices);
     }

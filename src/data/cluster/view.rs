@@ -16,15 +16,13 @@ use super::membership::{
     ClusterPort, Member, Membership, PROTOCOL, ProcessId, Roster, RosterId, Stage, State, Terms,
 };
 use super::placement::{Partners, Placed, Ring, Table};
+use super::protocol::Feature;
 use super::zone::Zone;
 use crate::clock::{NodeHash, Origin, UnixMs, Version};
 use crate::commands::Consistency;
 use crate::hash::{PARTITION_COUNT, PartitionId, Placement, splitmix64};
 use crate::mutation::{Mutation, planted};
 use crate::store::Marks;
-
-/// The first [`PROTOCOL`] with floors and shared recency.
-const FLOORS: u8 = 8;
 
 /// A process-local node index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -554,10 +552,16 @@ impl View {
         self.protocol
     }
 
+    /// Whether every node has a feature.
+    #[inline]
+    pub fn supports(&self, feature: Feature) -> bool {
+        feature.is_in(self.protocol)
+    }
+
     /// Whether all nodes keep floors and share recency.
     #[inline]
     pub fn has_floors(&self) -> bool {
-        self.protocol >= FLOORS
+        self.supports(Feature::Floors)
     }
 
     /// Whether both views have the same processes as members.

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::cluster::Feature;
 use crate::cluster::View;
 use crate::cluster::membership::{Stage, State};
 use crate::cluster::view::Node;
@@ -22,7 +23,7 @@ use crate::commands::Consistency;
 use crate::hash::PartitionId;
 use crate::node::control::Control;
 use crate::node::core::peer_links::address_of;
-use crate::node::figures::{KNOWS_FIGURES, Topic};
+use crate::node::figures::Topic;
 use crate::runtime::{self, oneshot};
 use crate::settings::Settings;
 
@@ -78,7 +79,7 @@ impl Collector {
             let is_own = *node.id == *own_id;
             if !is_own && node.state == State::Dead {
                 return Err(Reporting::Dead);
-            } else if !is_own && node.protocol < KNOWS_FIGURES {
+            } else if !is_own && !Feature::Figures.is_in(node.protocol) {
                 return Err(Reporting::Unsupported);
             }
             let mut sources = self.sources.borrow_mut();

@@ -10,9 +10,6 @@ use crate::telemetry::histogram::Counts;
 use crate::telemetry::latency::{Operation, Via};
 use crate::telemetry::usage::StoreUsage;
 
-/// The [`PROTOCOL`](crate::cluster::membership::PROTOCOL) from which nodes tell their figures.
-pub const KNOWS_FIGURES: u8 = 8;
-
 /// A report that a node makes for any member that asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Topic {

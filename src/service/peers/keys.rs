@@ -7,9 +7,6 @@
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, Version};
 
-/// The [`PROTOCOL`](crate::cluster::membership::PROTOCOL) that added [`KEYS_RECEIVER`](super::KEYS_RECEIVER).
-pub const KNOWS_RECEIVER: u8 = 8;
-
 /// The last write of a key that one replica has. Entries sort by key, then with the winning write last.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {

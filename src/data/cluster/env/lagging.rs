@@ -15,12 +15,11 @@ use super::Env;
 use super::links::{Call, Lane};
 use super::targets::Targets;
 use crate::clock::SteadyMs;
+use crate::cluster::Feature;
 use crate::cluster::latency;
 use crate::cluster::message::{PeerOp, WriteOp};
 use crate::cluster::view::NodeIx;
 
-/// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) with [`PeerOp::Behind`].
-pub const NOTICES: u8 = 8;
 /// The most that one tick adds to a wait. If a tick is later, this core has stalled, not its peer.
 const STEP_MS_MAX: u64 = 25;
 /// A wait is a delay once it is this much longer than a late frame. It then spans two ticks.
@@ -147,7 +146,7 @@ impl Env {
     /// Judges every peer by its longest wait, and sends the notices. `step_ms` have passed.
     pub fn judge_peers(&mut self, step_ms: u64, waits: &[u64]) {
         let steady = self.steady.now();
-        let knows_notices = self.view.protocol() >= NOTICES;
+        let knows_notices = self.view.supports(Feature::Notices);
         let late_ms = self.peers.late_ms;
         for node in (0..self.peers.links.len()).map(|index| NodeIx(index as u16)) {
             let waited_ms = waits.get(node.index()).copied();

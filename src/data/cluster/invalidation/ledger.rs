@@ -44,15 +44,13 @@ use std::sync::Arc;
 
 use super::tag_log::TagLog;
 use crate::clock::{UnixMs, Version};
+use crate::cluster::Feature;
 #[cfg(doc)]
 use crate::cluster::membership;
 use crate::cluster::membership::{Checkpoint, Kind, Membership, Message, PROTOCOL, TagBatch, Tags};
 use crate::cluster::rng::Rng;
 use crate::mutation::{Mutation, planted};
 use crate::store::{MARKS_MAX, Mark, Marks, Name};
-
-/// The first [`PROTOCOL`] with the tag log.
-pub(super) const KNOWS_TAG_LOG: u8 = 8;
 
 /// The highest configurable size of the log.
 pub const TAG_LOG_BYTES_MAX: usize = 1 << 30;
@@ -421,7 +419,7 @@ impl Ledger {
 
     /// The next batches that the sender of `message` lacks.
     fn page_for(&self, members: &Membership, message: &Message) -> Vec<TagBatch> {
-        if message.standing.protocol < KNOWS_TAG_LOG {
+        if !Feature::TagLog.is_in(message.standing.protocol) {
             return Vec::new();
         }
         let mut bytes = 0;
@@ -457,7 +455,7 @@ impl Ledger {
 
     /// Adds stand-ins if a peer of this protocol needs them, and returns them.
     fn add_stand_ins(&mut self, members: &mut Membership, protocol: u8) -> Vec<(Name, Mark)> {
-        if protocol >= KNOWS_TAG_LOG || !std::mem::take(&mut self.needs_stand_ins) {
+        if Feature::TagLog.is_in(protocol) || !std::mem::take(&mut self.needs_stand_ins) {
             return Vec::new();
         }
         let stand_ins = self.stand_ins(members);

@@ -42,12 +42,12 @@ use std::sync::Arc;
 use super::membership::{self, Member, Membership, Message, State};
 use super::rng::Rng;
 use crate::clock::Version;
+use crate::cluster::Feature;
 use crate::commands::NotCleared;
 use crate::mutation::{Mutation, planted};
 use crate::namespace::Namespace;
 use crate::store::{Name, TagMarks};
 use confirmation::Confirmation;
-use ledger::KNOWS_TAG_LOG;
 pub use ledger::{CoresKnow, Ledger, TAG_LOG_BYTES_MAX};
 pub use request::{Cleared, Forget, Limits, Request};
 use room::Room;
@@ -412,7 +412,7 @@ impl<Client, Peer> Invalidation<Client, Peer> {
     fn accept(&mut self, members: &Membership, now_ms: u64) -> Vec<Pending<Client>> {
         (self.busy).retain(|_, last_ms| now_ms.saturating_sub(*last_ms) < BUSY_GAP_MS);
         let has_log =
-            |it: &Member| it.state == State::Left || it.standing.protocol >= KNOWS_TAG_LOG;
+            |it: &Member| it.state == State::Left || Feature::TagLog.is_in(it.standing.protocol);
         let log_is_open = members.members().all(has_log)
             && (self.ledger.tag_log().bytes() as u64) < self.limits.tag_log_bytes;
         let mut room = Room::of(self.ledger.marks(), self.limits.marks);

@@ -16,11 +16,10 @@ use std::sync::Arc;
 
 use super::roster::{Absence, Roster};
 use super::{Member, Membership, Message, State};
+use crate::cluster::Feature;
 use crate::cluster::placement::Partners;
 use crate::mutation::{Mutation, planted};
 
-/// The first [`PROTOCOL`](super::PROTOCOL) whose rosters have a [`Replication`](super::Replication).
-pub(super) const REPLICATION: u8 = 10;
 /// The most members that are away: their ids must fit one field of a message.
 const AWAY_MAX: usize = 200;
 
@@ -32,7 +31,7 @@ impl Membership {
 
     pub(super) fn is_upgraded(&self) -> bool {
         let mut placed = self.members().filter(|member| member.state.is_placed());
-        placed.all(|member| member.standing.protocol >= REPLICATION)
+        placed.all(|member| Feature::Replication.is_in(member.standing.protocol))
     }
 
     /// Whether the running change of the roster is a failover.
@@ -90,7 +89,7 @@ impl Membership {
         let is_plain = base.away.is_empty() && *base == self.target().replication;
         let id = &message.from.id;
         let is_member = |peer: &super::Peer| peer.member.identity == message.from;
-        if message.standing.protocol >= REPLICATION {
+        if Feature::Replication.is_in(message.standing.protocol) {
             return false;
         }
         if base.partners == Partners::Fixed {

@@ -1,6 +1,6 @@
 //! The replication factor. The roster carries it, and changes it once all members ask for another.
 //!
-//! Releases before [`REPLICATION`] do not tell theirs. But such an owner answers a linearizable read only
+//! Releases without [`Feature::Replication`] do not tell theirs. But such an owner answers a linearizable read only
 //! under its own [`Configuration`], which follows from the factor. So a node that joins them sends one
 //! read for each possible factor. All factors from the number of members on look alike, so it asks again
 //! before the roster grows.
@@ -8,12 +8,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::away::REPLICATION;
-use super::placing::OLDEST_PROTOCOL;
 use super::roster::Roster;
 use super::{Action, Kind, Member, Membership, Message, ProcessId, State, Terms};
 use crate::cluster::message::{self, Answer, PeerOp, PrepareOp};
 use crate::cluster::placement::{OWNERS_MAX, Table};
+use crate::cluster::protocol::{Feature, OLDEST_PROTOCOL};
 use crate::cluster::view::Configuration;
 use crate::hash::{KeyHash, PARTITION_COUNT};
 
@@ -122,7 +121,8 @@ impl Membership {
             member.state == State::Alive
                 && standing.serves()
                 && standing.copies == 0
-                && (OLDEST_PROTOCOL..REPLICATION).contains(&standing.protocol)
+                && standing.protocol >= OLDEST_PROTOCOL
+                && !Feature::Replication.is_in(standing.protocol)
         };
         self.knows_copies_for(roster.members.len()) || !self.members().any(is_older)
     }

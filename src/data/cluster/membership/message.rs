@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
 #[cfg(doc)]
-use super::placing::PROTOCOL;
-use super::placing::{MARKS, OLDEST_PROTOCOL, Places, Stage, Standing};
+use super::PROTOCOL;
+use super::placing::{MARKS, Places, Stage, Standing};
 use super::roster::{Absence, Replication, RosterId};
 use super::tag_log_fields::{self, BATCH, POSITIONS, Position, TagBatch};
 use super::{
@@ -15,6 +15,7 @@ use super::{PartnersWish, RedisAddress};
 use crate::bytes::Reader;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::placement::Partners;
+use crate::cluster::protocol::OLDEST_PROTOCOL;
 use crate::cluster::zone::{ZONE_BYTES_MAX, Zone};
 use crate::hash::{CoreCount, Placement};
 use crate::store::{Mark, NAME_BYTES_MAX, Name, NamespaceId};

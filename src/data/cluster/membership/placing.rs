@@ -92,26 +92,12 @@ impl Stage {
     }
 }
 
-/// This release's peer protocol version, raised for features that every node must support.
-/// [`View::protocol`](crate::cluster::View::protocol) returns the cluster's minimum.
-///
-/// | | adds |
-/// |---|---|
-/// | 7 | conditional operations, attributes, marks, leases, zones, versions in key listings |
-/// | 8 | floors, shared recency, room for kept items in promises; key listings name their receiver; scans of all namespaces; figures of members; collections; proposals; notices to owners that are behind; the tag log; deltas |
-/// | 9 | queries; ropes |
-/// | 10 | inquiries; reservations; a slot map that keeps a majority; the replication factor, partners and absences in rosters |
-pub const PROTOCOL: u8 = 10;
-
-/// The [`PROTOCOL`] of release 0.2.0, the oldest that can be a member.
-pub(super) const OLDEST_PROTOCOL: u8 = 7;
-
 /// The status a node gossips about itself, so that others know when to advance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
     /// Its process start time, which distinguishes restarts.
     pub life: u64,
-    /// The [`PROTOCOL`] of its release.
+    /// The [`PROTOCOL`](super::PROTOCOL) of its release.
     pub protocol: u8,
     /// The replication factor that it asks for; 0 if it is not known.
     pub copies: u8,

@@ -8,13 +8,12 @@
 use std::sync::Arc;
 
 use super::{Kind, Member, Membership, Stage, State};
+use crate::cluster::Feature;
 use crate::cluster::rng::Rng;
 use crate::hash::CoreCount;
 
 /// After so many half heartbeats of silence a member is unresponsive. It has missed two pings then.
 const SILENT_HALVES: u64 = 3;
-/// The first [`PROTOCOL`](super::PROTOCOL) whose slot map keeps a majority that is behind.
-const KEEPS_MAJORITY: u8 = 10;
 
 /// Where a node serves clients of Redis Cluster, under slot placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,7 +118,7 @@ impl Membership {
         let behind = alive().filter(|member| member.standing.behind || !is_in_service(member));
         // Nodes that disagree on this would redirect to each other.
         2 * behind.count() > alive().count()
-            && alive().all(|member| member.standing.protocol >= KEEPS_MAJORITY)
+            && alive().all(|member| Feature::MajorityInSlotMap.is_in(member.standing.protocol))
     }
 }
 

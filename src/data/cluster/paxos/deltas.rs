@@ -7,15 +7,13 @@ use std::sync::Arc;
 
 use super::rounds::ChangeWork;
 use crate::clock::UnixMs;
+use crate::cluster::Feature;
 use crate::cluster::delta;
 use crate::cluster::env::{Call, Env, Lane};
 use crate::cluster::message::{DeltaOp, Frames, PeerOp};
 use crate::cluster::outbox::Backlog;
 use crate::cluster::view::NodeIx;
 use crate::commands::{Action, Command};
-
-/// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) with [`PeerOp::Delta`].
-const DELTAS: u8 = 8;
 
 /// The usual [`Config::delta_bytes_min`](crate::cluster::env::Config::delta_bytes_min).
 pub const DELTA_BYTES_MIN: usize = 4 << 10;
@@ -38,7 +36,10 @@ impl ChangeWork {
     ) -> Option<Delta> {
         let (value, attributes) = (op.write()?.value?, op.write()?.attributes);
         let is_derived = matches!(&command.action, Action::Change(_, it) if it.needs_value());
-        if value.len() < env.config.delta_bytes_min || !is_derived || env.view.protocol() < DELTAS {
+        if value.len() < env.config.delta_bytes_min
+            || !is_derived
+            || !env.view.supports(Feature::Deltas)
+        {
             return None;
         }
         attributes.patch(value).is_none().then_some(())?;

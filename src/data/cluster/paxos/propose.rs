@@ -19,15 +19,13 @@ use super::group::Request;
 use super::making::content;
 use super::rounds::{ChangeWork, Round, Step};
 use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::Feature;
 use crate::cluster::env::{Env, Lane, Stamp};
 use crate::cluster::message::{PeerOp, ProposeOp, WriteOp};
 use crate::cluster::replica::Replica;
 use crate::commands::change::Made;
 use crate::commands::{Condition, Outcome};
 use crate::mutation::{Mutation, planted};
-
-/// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) with [`PeerOp::Propose`].
-const PROPOSALS: u8 = 8;
 
 /// A proposal that some owners were not sent. Its write is in [`ChangeWork::missed`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +40,7 @@ impl ChangeWork {
     pub(super) fn may_propose(&self, env: &Env, replica: &Replica, condition: Condition) -> bool {
         let partition = self.hash.partition();
         self.ballot == Version::ZERO
-            && env.view.protocol() >= PROPOSALS
+            && env.view.supports(Feature::Proposals)
             && matches!(env.view.owners(partition).len(), 2 | 3)
             && env.view.owners_also(partition).is_none()
             // A lease also depends on the floors of the other owners.

@@ -6,6 +6,7 @@
 
 use super::{Quorum, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs};
+use crate::cluster::Feature;
 use crate::cluster::env::{
     Best, BestBody, COLLECTED_BYTES_MAX, Call, Env, Lane, Link, PeerAnswer, Stamp, Targets, found,
 };
@@ -15,9 +16,6 @@ use crate::cluster::view::NodeIx;
 use crate::commands::{Action, Command, Consistency, Found, Outcome};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, Heat, ValueView};
-
-/// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) with [`PeerOp::Query`].
-const QUERIES: u8 = 9;
 
 /// The outcome of a read that needs one owner and reaches none.
 pub(super) const NOBODY: Outcome<ValueView<'static>> = Outcome::TooFewOwners {
@@ -379,7 +377,7 @@ impl Quorum {
 pub(super) fn asking<'a>(env: &Env, command: &'a Command<'_>, unless_behind: bool) -> PeerOp<'a> {
     let key = command.key;
     match &command.action {
-        Action::Query(request) if env.view.protocol() >= QUERIES => PeerOp::Query(QueryOp {
+        Action::Query(request) if env.view.supports(Feature::Queries) => PeerOp::Query(QueryOp {
             key,
             request: request.bytes(),
             unless_behind,

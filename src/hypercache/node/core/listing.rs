@@ -14,12 +14,13 @@ use super::peer_links::address_of;
 use crate::clients::job::Awaited;
 use crate::clients::keyspace::scan::{KeyScan, Request};
 use crate::clock::NodeHash;
+use crate::cluster::Feature;
 use crate::cluster::membership::State;
 use crate::cluster::{NodeIx, View};
 use crate::commands::Consistency;
 use crate::hash::PartitionId;
 use crate::peers::calls::Call;
-use crate::peers::{KEYS_PATH, KEYS_RECEIVER, keys};
+use crate::peers::{KEYS_PATH, KEYS_RECEIVER};
 use crate::runtime::{self, Alarm};
 
 /// The least time that the last nodes get after the others have answered.
@@ -136,7 +137,7 @@ impl Core {
         gathered.open.borrow_mut().push(ix);
         let (id, gathered, request) = (node.id.to_string(), Rc::clone(gathered), request.clone());
         let call = self.listing_calls.begin(&address_of(node));
-        let receiver = (view.protocol() >= keys::KNOWS_RECEIVER).then_some(node.hash);
+        let receiver = view.supports(Feature::ListingReceiver).then_some(node.hash);
         runtime::spawn(async move {
             match keys_of(call, receiver, &request).await {
                 Some(scan) => gathered.scans.borrow_mut().push(scan),

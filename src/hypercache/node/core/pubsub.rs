@@ -17,10 +17,11 @@ use super::other_cores::{ConnectionState, Credits};
 use crate::budget::{ConnectionBudget, CoreBudget};
 use crate::clients::commit_order::Ticket;
 use crate::clients::redis::messaging::Broker;
+use crate::cluster::Feature;
 use crate::cluster::membership::State;
 use crate::cluster::pubsub::{
-    Broadcast, BroadcastLimits, Census, Counts, Frame, KNOWS_MESSAGING, Messages, Question,
-    Sequence, StreamId, Streams,
+    Broadcast, BroadcastLimits, Census, Counts, Frame, Messages, Question, Sequence, StreamId,
+    Streams,
 };
 use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
@@ -120,7 +121,7 @@ impl PubSub {
 /// The other nodes that can have subscribers.
 fn peers(view: &View) -> impl Iterator<Item = (NodeIx, &Node)> {
     view.nodes()
-        .filter(|(ix, node)| *ix != view.me() && node.protocol >= KNOWS_MESSAGING)
+        .filter(|(ix, node)| *ix != view.me() && Feature::Messaging.is_in(node.protocol))
 }
 
 impl Core {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::Core;
 use crate::budget::CoreBudget;
 use crate::clients::redis::messaging::{Home, Invalidator};
-use crate::cluster::pubsub::KNOWS_MESSAGING;
+use crate::cluster::Feature;
 use crate::cluster::tracking::{Changes, POLL_MS, Poll};
 use crate::cluster::{NodeIx, View};
 use crate::node::LocalNode;
@@ -106,7 +106,7 @@ impl Core {
         self.meter.end(piece);
         for (node, peer) in view.nodes().filter(|(node, _)| *node != view.me()) {
             // An older release is never asked, and so counts as silent.
-            if peer.protocol >= KNOWS_MESSAGING
+            if Feature::Messaging.is_in(peer.protocol)
                 && view.reachable(node)
                 && let Some(poll) = polling.invalidator.poll(node, now_ms)
                 && polling.in_flight.borrow_mut().insert(node)

@@ -7,10 +7,6 @@ pub use entry::Entry;
 
 use crate::store::Attributes;
 
-/// The first [`PROTOCOL`](crate::cluster::membership::PROTOCOL) with collections. Older nodes keep
-/// the attribute, but take the value for a string.
-pub const KNOWS_COLLECTIONS: u8 = 8;
-
 /// The type of an item, as Redis names it.
 pub fn type_name(attributes: Attributes<'_>, value: &[u8]) -> &'static str {
     match attributes.collection() {

@@ -9,11 +9,12 @@ use serde::Serialize;
 
 use crate::auth::{Identity, Scope};
 use crate::budget::RESPONSES_BYTES_MAX;
-use crate::clients::collections::{Collection, KNOWS_COLLECTIONS, Kind as CollectionKind};
+use crate::clients::collections::{Collection, Kind as CollectionKind};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys::{self, value_in};
 use crate::clients::keyspace::record::{self, Record, STRING};
 use crate::clock::UnixMs;
+use crate::cluster::Feature;
 use crate::commands::{Action, Command, CommandId, Condition, Consistency, Fanout, Outcome};
 use crate::http::{Query, Status};
 use crate::namespace::{self, Namespace};
@@ -206,7 +207,7 @@ fn stored_attributes(record: &Record<'_>, protocol: u8, now: UnixMs) -> Result<V
     }
     let why = match CollectionKind::of_number(record.kind) {
         None => "is not supported",
-        Some(_) if protocol < KNOWS_COLLECTIONS => {
+        Some(_) if !Feature::Collections.is_in(protocol) => {
             "cannot be stored while a node runs an older release"
         }
         Some(kind) => match Collection::parse(kind, &record.value) {

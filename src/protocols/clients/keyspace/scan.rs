@@ -32,9 +32,6 @@ use crate::server::ApiError;
 use crate::server::response::as_text;
 use crate::store::{Position, Resident, Shard, ValueView};
 
-/// The [`PROTOCOL`](crate::cluster::membership::PROTOCOL) from which a node scans all namespaces at once.
-pub const KNOWS_ALL_NAMESPACES: u8 = 8;
-
 const MATCHES_DEFAULT: usize = 10_000;
 const MATCHES_MAX: usize = 50_000;
 
@@ -385,7 +382,7 @@ impl Request {
         Self { namespace, ..self }
     }
 
-    /// Lists all namespaces, and finds keys in their stored form. Needs [`KNOWS_ALL_NAMESPACES`].
+    /// Lists all namespaces, and finds keys in their stored form. Needs [`Feature::ScanOfAllNamespaces`](crate::cluster::Feature).
     #[must_use]
     pub fn in_all_namespaces(self) -> Self {
         let namespace = None;

@@ -6,13 +6,11 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::clock::UnixMs;
+use crate::cluster::Feature;
 use crate::cluster::View;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::{Action, Change, Condition, Found};
 use crate::store::{Attributes, ValueIn, ValueView};
-
-/// The [`PROTOCOL`](crate::cluster::membership::PROTOCOL) from which nodes know the noted version.
-const KNOWS_VALUE_VERSION: u8 = 8;
 
 /// An item's CAS value.
 #[inline]
@@ -83,7 +81,7 @@ impl Touch {
     pub fn new(expires_at: Option<UnixMs>, view: &View) -> Self {
         Self {
             expires_at,
-            keeps_cas: view.protocol() >= KNOWS_VALUE_VERSION,
+            keeps_cas: view.supports(Feature::ValueVersion),
         }
     }
 }

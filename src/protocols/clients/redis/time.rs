@@ -2,8 +2,8 @@
 
 use super::parser::{Args, integer};
 use super::reply::{Error, push_array, push_bulk};
-use crate::clients::collections::KNOWS_COLLECTIONS;
 use crate::clock::UnixMs;
+use crate::cluster::Feature;
 use crate::server::{Calendar, Context};
 use crate::settings::{ScriptCpuLimit, Scripts};
 
@@ -35,7 +35,7 @@ impl Moment {
             scripts: context.settings.scripts,
             script_cpu_limit: context.settings.script_cpu_limit,
             has_looked: false,
-            knows_collections: context.view.protocol() >= KNOWS_COLLECTIONS,
+            knows_collections: context.view.supports(Feature::Collections),
         }
     }
 
