@@ -32,10 +32,10 @@ def expected(path):
 
 class Interface(unittest.TestCase):
     def test_nothing_that_a_release_offered_is_gone(self):
-        offered = interface.describe(NODE, ROOT)
-        for release in RELEASES:
-            with self.subTest(release.name):
-                recorded = set((release / "interface.txt").read_text().splitlines())
+        records = {release.name: set((release / "interface.txt").read_text().splitlines()) for release in RELEASES}
+        offered = interface.describe(NODE, ROOT, set.union(*records.values()))
+        for name, recorded in records.items():
+            with self.subTest(name):
                 self.assertGreater(len(recorded), 500)
                 self.assertFalse(recorded - offered, "gone:\n" + "\n".join(sorted(recorded - offered)))
 
@@ -51,19 +51,19 @@ class Interface(unittest.TestCase):
 class Snapshots(unittest.TestCase):
     maxDiff = None
 
-    def check(self, nodes, **settings):
-        for name, placement in snapshot.PLACEMENTS.items():
-            for folder in stored(name):
-                with self.subTest(folder):
-                    # The default placement must stay that of the older releases.
-                    chosen = {} if placement == "hash" else {"HYPERCACHE_PLACEMENT": placement}
-                    self.assertEqual(expected(folder), snapshot.read(NODE, folder, nodes, **chosen, **settings))
+    def check(self, name, count, **settings):
+        for folder in stored(name):
+            with self.subTest(folder):
+                self.assertEqual(expected(folder), snapshot.read(NODE, folder, count, **settings))
 
     def test_a_cluster_answers_as_the_release_that_wrote_its_snapshots(self):
-        self.check(snapshot.NODES)
+        for name, (count, settings) in snapshot.CLUSTERS.items():
+            self.check(name, count, **settings)
 
     def test_one_node_with_other_cores_answers_the_same(self):
-        self.check(1, HYPERCACHE_CORES="3")
+        # In these clusters each node has every key.
+        self.check("snapshot", 1, cores=3)
+        self.check("snapshot-slots", 1, cores=3, **snapshot.SLOTS)
 
     def test_a_live_commit_record_reaches_its_keys(self):
         for folder in stored("commit-record"):

@@ -1,5 +1,6 @@
 """Lists what programs can rely on, one fact per line, by asking a running binary and reading its tree."""
 
+import contextlib
 import json
 import re
 import subprocess
@@ -27,14 +28,20 @@ CLUSTER_REQUESTS = ["INFO", "MYID", "MYSHARDID", "NODES", "SHARDS", "SLOTS", "KE
 FRAMING = {"content-length", "transfer-encoding", "connection", "date"}
 
 
-def describe(binary, tree):
+def describe(binary, tree, recorded=frozenset()):
+    """Some fields appear only after certain traffic. It waits for those of them that are in `recorded`."""
     facts = {*command_line(binary), *chart(tree), *cluster_mode(binary)}
     with cluster(binary, 3) as (node, *_):
+        # On a busy machine the cores are soon unpinned, and lose a field.
+        facts.update(exchange(node, "mgmt", "GET", "/stats/cores"))
         facts.update(client_api(node))
         if "redis" in node.listeners:
             facts.update(redis(node), memcached(node, tree))
         until("a client is sampled", lambda: is_client_sampled(node))
         facts.update(management(node, tree))
+        # The caller reports what is still missing.
+        with contextlib.suppress(AssertionError):
+            until("the recorded fields appear", lambda: not look_again(node, facts, recorded))
         facts.update(metrics(node))
         facts.update(exchange(node, "peer", "GET", "/health"))
         facts.update(exchange(node, "peer", "POST", "/dist/drain"))
@@ -112,11 +119,27 @@ def client_api(node):
     yield from exchange(node, "api", "PUT", f"{KEY}?ttl=soon", "1", fails=True)
 
 
-def is_client_sampled(node):
-    """Sends a few requests. The top lists have all their fields only once such a request has been sampled."""
+def send_traffic(node):
+    """Something for each top list, and an item that expires."""
     for _ in range(10):
-        node.http("api", "PUT", "/v1/ns/shop/cache/k?ttl=1h", "1")
+        node.http("api", "PUT", "/v1/ns/shop/cache/k?ttl=1h", "1" * 4000)
+        node.http("api", "GET", "/v1/ns/shop/cache/missing:1")
         node.redis("GET", "k")
+    node.http("api", "PUT", "/v1/cache/brief?ttl=1ms", "1", {"X-Cache-Consistency": "ALL"})
+
+
+def look_again(node, facts, recorded):
+    """After more traffic, adds to `facts` what the management routes show that lack a recorded field. Returns those routes."""
+    targets = {fact.split()[3] for fact in recorded - facts if fact.startswith("field mgmt GET ")}
+    for target in targets:
+        send_traffic(node)
+        facts.update(exchange(node, "mgmt", "GET", target))
+    return targets
+
+
+def is_client_sampled(node):
+    """The top lists have all their fields only once such a request has been sampled."""
+    send_traffic(node)
     usage = json.loads(node.http("mgmt", "GET", "/debug/usage")[1])
     hot_keys = json.loads(node.http("mgmt", "GET", "/debug/hotkeys")[1])["keys"]
     has_namespace = any(key.get("namespace") for key in hot_keys)

@@ -34,13 +34,12 @@ def record(version, revision, binary):
         facts = set.intersection(*(interface.describe(binary, Path(tree)) for _ in range(RUNS)))
     (folder / "interface.txt").write_text("".join(f"{fact}\n" for fact in sorted(facts)))
     write_json(folder / "defaults.json", interface.accepted_defaults(binary))
-    for name, placement in snapshot.PLACEMENTS.items():
+    for name, (count, settings) in snapshot.CLUSTERS.items():
         (folder / name).mkdir()
         # Backups do not depend on the placement.
-        backup = folder / "backup.gz" if placement == "slots" else None
-        snapshot.write(binary, folder / name, backup, HYPERCACHE_PLACEMENT=placement)
-        answers = snapshot.read(binary, folder / name, snapshot.NODES, HYPERCACHE_PLACEMENT=placement)
-        write_json(folder / f"{name}.json", answers)
+        backup = folder / "backup.gz" if name == "snapshot-slots" else None
+        snapshot.write(binary, folder / name, count, backup, **settings)
+        write_json(folder / f"{name}.json", snapshot.read(binary, folder / name, count, **settings))
     write_json(folder / "backup.json", snapshot.restore(binary, folder / "backup.gz"))
     committed = commit_record.write(binary, folder / "commit-record")
     assert commit_record.read(binary, folder / "commit-record") == committed

@@ -13,8 +13,15 @@ from launch import cluster
 from nodes import until
 
 NODES = 3
-# By the folder of their snapshots.
-PLACEMENTS = {"snapshot": "hash", "snapshot-slots": "slots"}
+SLOTS = {"HYPERCACHE_PLACEMENT": "slots"}
+# The number of nodes and their settings, by the folder of their snapshots. The default placement must stay that of the older releases.
+CLUSTERS = {
+    "snapshot": (NODES, {}),
+    "snapshot-slots": (NODES, SLOTS),
+    "snapshot-zones": (6, SLOTS | {"zones": "abc"}),
+    "snapshot-two-copies": (3, {"HYPERCACHE_REPLICATION": "2"}),
+    "snapshot-two-copies-slots": (4, SLOTS | {"HYPERCACHE_REPLICATION": "2"}),
+}
 # Long enough that the committed files never expire: 45 years.
 TTL = "394200h"
 SCRIPT = "return redis.call('GET', KEYS[1])"
@@ -84,10 +91,10 @@ LARGE_READS = ["HGETALL large-hash", "LRANGE large-list 0 -1", "SMEMBERS large-s
 HEADERS = ("Content-Type", "Content-Encoding", "X-Cache-Version", "X-Cache-Stale")
 
 
-def write(binary, folder, backup, **settings):
+def write(binary, folder, count, backup, **settings):
     """Has a cluster of this binary leave its snapshot files in `folder`, and a backup in the file `backup`, if any."""
     settings |= {"HYPERCACHE_WRITE_CONSISTENCY": "ALL", "HYPERCACHE_SYNC_INTERVAL": "500ms"}
-    with cluster(binary, NODES, HYPERCACHE_SNAPSHOT_DIR=str(folder), **settings) as nodes:
+    with cluster(binary, count, HYPERCACHE_SNAPSHOT_DIR=str(folder), **settings) as nodes:
         node = nodes[0]
         for request in [("PUT", *put) for put in PUTS] + CHANGES:
             response, body = node.http("api", *request)
@@ -140,7 +147,11 @@ def read(binary, folder, count, **settings):
         with cluster(binary, count, HYPERCACHE_SNAPSHOT_DIR=work, **settings) as nodes:
             for node in nodes:
                 assert '"snapshot restored"' in node.log.read_text(), node.log.read_text()
-            return answers(nodes[-1], HEADERS)
+            found = answers(nodes[-1], HEADERS)
+            # The rule matters only where nodes are more than copies.
+            if count > int(settings.get("HYPERCACHE_REPLICATION", NODES)):
+                found["partners"] = json.loads(nodes[-1].http("mgmt", "GET", "/cluster/partitions")[1])["partners"]
+            return found
 
 
 def answers(node, header_names):

@@ -64,9 +64,8 @@ class Copies(unittest.TestCase):
     def await_partners(self, rule, numbers):
         until(f"partners are {rule}", lambda: all(self.ask(it, "cluster/partitions")["partners"] == rule for it in numbers))
 
-    def test_each_count_survives_a_rollback_from_fixed_partners(self):
-        self.start(NODE, 4, 3, HYPERCACHE_PARTNERS="auto" if os.environ["HC_PLACEMENT"] == "slots" else "fixed")
-        self.await_partners("fixed", [1, 2, 3, 4])
-        del self.cluster.settings["HYPERCACHE_PARTNERS"]
-        self.replace(4, RELEASE, asks=3, has=3)
-        self.await_partners("spread", [1, 2, 3])
+    def test_each_count_survives_an_upgrade_and_a_rollback_with_fixed_partners(self):
+        self.start(RELEASE, 4, 3, HYPERCACHE_PARTNERS="auto" if os.environ["HC_PLACEMENT"] == "slots" else "fixed")
+        for binary in NODE, RELEASE:
+            self.replace(4, binary, asks=3, has=3)
+            self.await_partners("fixed", [1, 2, 3, 4])

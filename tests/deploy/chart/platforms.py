@@ -13,7 +13,7 @@ import readme
 import yaml
 from helm import CHART, template
 
-RELEASES = ("954beed", "510ad7c", "1954cdaa", "8ddee2e6")
+RELEASES = ("954beed", "510ad7c", "1954cdaa", "8ddee2e6", "35537b43")
 EVERYTHING = (
     "auth.token.value=t,networkPolicy.enabled=true,serviceMonitor.enabled=true,prometheusRule.enabled=true,"
     "grafanaDashboard.enabled=true,autoscaling.enabled=true,snapshots.enabled=true"
