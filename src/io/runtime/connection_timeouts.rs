@@ -393,6 +393,17 @@ impl Watch {
         entry.deadline_ms = entry.deadline_ms.saturating_add(more_ms);
     }
 
+    /// Runs a future whose time does not count against the current wait, unless that ends meanwhile.
+    /// Returns whether it took long enough to be measured.
+    pub async fn excuse(&self, waiting: impl Future<Output = ()>) -> bool {
+        let began_ms = self.deadlines.now_ms();
+        waiting.await;
+        let took_ms = self.deadlines.now_ms().saturating_sub(began_ms);
+        let entry = &mut self.deadlines.entries.borrow_mut()[self.index];
+        entry.deadline_ms = entry.deadline_ms.saturating_add(took_ms);
+        took_ms > 0
+    }
+
     /// Keeps receiving while a write is blocked: see [`read_ahead`](super::read_ahead).
     pub fn read_ahead_within(&self, budget: &Rc<CoreBudget>) {
         self.deadlines.entries.borrow_mut()[self.index].read_ahead_budget = Some(Rc::clone(budget));

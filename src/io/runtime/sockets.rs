@@ -198,14 +198,23 @@ impl Aborter {
 
     /// Whether the kernel holds bytes that have arrived.
     pub(super) fn has_queued_input(&self) -> bool {
+        matches!(self.peek_now(), Ok(1))
+    }
+
+    /// Whether the next read would find the stream closed or broken.
+    pub fn is_at_end(&self) -> bool {
+        match self.peek_now() {
+            Ok(count) => count == 0,
+            Err(error) => error.kind() != io::ErrorKind::WouldBlock,
+        }
+    }
+
+    fn peek_now(&self) -> io::Result<usize> {
         let (mut byte, flags) = (
             [std::mem::MaybeUninit::uninit()],
             libc::MSG_DONTWAIT | libc::MSG_PEEK,
         );
-        matches!(
-            self.with_socket(|socket| socket.recv_with_flags(&mut byte, flags)),
-            Ok(1)
-        )
+        self.with_socket(|socket| socket.recv_with_flags(&mut byte, flags))
     }
 
     #[inline]

@@ -10,7 +10,11 @@
 //! Whatever clients send, an established connection waits for about one step, and a step checks about ten signatures at most
 //! ([`super::config::ClientVerifier`]). A handshake that has timed out takes no step. A flood slows new connections, not old ones.
 //!
-//! **What one handshake may cost.** Its whole duration is at most the read timeout
+//! **In a storm** no work may be thrown away, and the first step is most of it. So handshakes that have begun go first, and the
+//! time that one has waited for its turn is given back to it. Of the new ones, the oldest and the newest take turns: clients
+//! that give up after a while would all be about to when their turn comes. One that has given up takes no step.
+//!
+//! **What one handshake may cost.** Apart from the waits for its turn, its duration is at most the read timeout
 //! ([`Wait::Handshake`]), however its bytes are spread; it takes at most
 //! [`RECEIVED_BYTES_MAX`] in [`RECORDS_MAX`] records.
 //!
@@ -99,14 +103,58 @@ pub struct HandshakeCounts {
     pub refused: u64,
 }
 
+/// How far a handshake has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    New,
+    Begun,
+}
+
+/// The handshakes that wait for their turn to take a step.
+struct Turns<T> {
+    begun: VecDeque<T>,
+    new: VecDeque<T>,
+    /// Changes with each first step that is taken.
+    prefers_newest: bool,
+}
+
+impl<T> Turns<T> {
+    fn new() -> Self {
+        Self {
+            begun: VecDeque::new(),
+            new: VecDeque::new(),
+            prefers_newest: false,
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.begun.is_empty() && self.new.is_empty()
+    }
+
+    fn push(&mut self, stage: Stage, turn: T) {
+        match stage {
+            Stage::New => self.new.push_back(turn),
+            Stage::Begun => self.begun.push_back(turn),
+        }
+    }
+
+    fn pop(&mut self) -> Option<T> {
+        self.begun
+            .pop_front()
+            .or_else(|| match self.prefers_newest {
+                true => self.new.pop_back(),
+                false => self.new.pop_front(),
+            })
+    }
+}
+
 /// The server's handshakes of one core.
 pub struct Handshakes {
     in_progress_max: usize,
     /// Each handshake in progress holds a clone, so the references count them.
     in_progress: Rc<()>,
     counts: Cell<HandshakeCounts>,
-    /// Handshakes that wait for their turn to take a step.
-    waiting: RefCell<VecDeque<oneshot::Sender<()>>>,
+    waiting: RefCell<Turns<oneshot::Sender<()>>>,
     /// Whether a task gives out turns.
     scheduling: Cell<bool>,
     /// When the core may take the next step.
@@ -119,7 +167,7 @@ impl Handshakes {
             in_progress_max,
             in_progress: Rc::default(),
             counts: Cell::default(),
-            waiting: RefCell::default(),
+            waiting: RefCell::new(Turns::new()),
             scheduling: Cell::new(false),
             paused_until: Cell::new(Instant::now()),
         })
@@ -151,21 +199,29 @@ impl Handshakes {
         self.counts.set(counts);
     }
 
-    /// Takes a step of a handshake when it is its turn, unless it has timed out by then.
+    /// Takes a step of a handshake when it is its turn, unless it has timed out by then or its client
+    /// has gone.
     async fn step(
         self: &Rc<Self>,
+        stage: Stage,
         watch: &Watch,
         step: impl FnOnce() -> Result<(), HandshakeError>,
     ) -> Result<(), HandshakeError> {
         let (turn, its_turn) = oneshot::channel();
-        self.waiting.borrow_mut().push_back(turn);
+        self.waiting.borrow_mut().push(stage, turn);
         if !self.scheduling.replace(true) {
             runtime::spawn(Rc::clone(self).schedule());
         }
         // The sender is not dropped before it has sent.
-        let _ = its_turn.await;
+        let has_waited = watch.excuse(async { _ = its_turn.await }).await;
         if watch.expired().is_some() {
             return Err(HandshakeError::TimedOut);
+        }
+        if stage == Stage::New {
+            if has_waited && watch.socket().is_at_end() {
+                return Err(HandshakeError::Closed);
+            }
+            self.waiting.borrow_mut().prefers_newest ^= true;
         }
         let began = Instant::now();
         let result = step();
@@ -176,22 +232,19 @@ impl Handshakes {
 
     /// Gives one waiting handshake after another its turn, until none is left.
     async fn schedule(self: Rc<Self>) {
-        while let Some(turn) = self.next_turn() {
+        while !self.waiting.borrow().is_empty() {
             let until = self.paused_until.get();
             let pause = until.saturating_duration_since(Instant::now());
             if pause >= PAUSE_MIN {
                 runtime::sleep(Duration::from_millis(pause.as_millis() as u64)).await;
             }
-            // A connection that has gone meanwhile takes no turn.
-            if turn.send(()).is_ok() {
+            // Chosen after the pause, in which a begun handshake may have come.
+            let turn = self.waiting.borrow_mut().pop();
+            if turn.is_some_and(|turn| turn.send(()).is_ok()) {
                 runtime::yield_to_io().await;
             }
         }
         self.scheduling.set(false);
-    }
-
-    fn next_turn(&self) -> Option<oneshot::Sender<()>> {
-        self.waiting.borrow_mut().pop_front()
     }
 }
 
@@ -262,10 +315,12 @@ async fn shake(
     handshakes: &Rc<Handshakes>,
     watch: &Watch,
 ) -> Result<(), HandshakeError> {
+    let mut stage = Stage::New;
     for _ in 0..RECORDS_MAX {
         let input = &mut wire.input;
-        let step = handshakes.step(watch, || server_step(session, tls, input, end));
+        let step = handshakes.step(stage, watch, || server_step(session, tls, input, end));
         step.await?;
+        stage = Stage::Begun;
         wire.send(session.take_output()).await?;
         if !session.state().is_handshaking() {
             wire.input.shrink_to_fit();

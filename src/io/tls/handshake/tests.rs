@@ -33,7 +33,7 @@ fn who_is_too_late_when_its_turn_comes_takes_no_step() {
             steps.set(steps.get() + 1);
             Ok(())
         };
-        handshakes.step(&watch, step).await.unwrap();
+        handshakes.step(Stage::New, &watch, step).await.unwrap();
         assert_eq!(steps.get(), 1);
 
         // The core rests until the time is over.
@@ -46,14 +46,14 @@ fn who_is_too_late_when_its_turn_comes_takes_no_step() {
                 deadlines.sweep(READ_MS);
             }
         });
-        let late = handshakes.step(&watch, step).await;
+        let late = handshakes.step(Stage::New, &watch, step).await;
         assert!(matches!(late, Err(HandshakeError::TimedOut)), "{late:?}");
         assert_eq!(steps.get(), 1);
 
         // The next one is in time.
         let watch = deadlines.watch(stream.aborter());
         watch.wait_for(Wait::Handshake);
-        handshakes.step(&watch, step).await.unwrap();
+        handshakes.step(Stage::New, &watch, step).await.unwrap();
         assert_eq!(steps.get(), 2);
     })
     .unwrap();
@@ -77,4 +77,77 @@ fn however_short_the_steps_they_take_half_of_the_time_at_most() {
             "{share} in steps of {took:?}"
         );
     }
+}
+
+/// Runs a test with a core's handshakes, whose next turn comes after a pause.
+fn in_a_pause(test: impl AsyncFnOnce(Rc<Handshakes>, Rc<Deadlines>, Watch, TcpStream) + 'static) {
+    run_core(None, DriverChoice::Auto, |_| async {
+        let listener = bind_reuseport("127.0.0.1:0".parse().unwrap(), 1024).unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let listener = Listener::from_std(listener).unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        let (deadlines, handshakes) = (deadlines(), Handshakes::new(1));
+        let watch = deadlines.watch(stream.aborter());
+        watch.wait_for(Wait::Handshake);
+        handshakes.paused_until.set(Instant::now() + 2 * PAUSE_MIN);
+        test(handshakes, deadlines, watch, client).await;
+    })
+    .unwrap();
+}
+
+/// Moves the time on as soon as the caller waits.
+fn sweep_meanwhile(deadlines: &Rc<Deadlines>, now_ms: u64) {
+    let deadlines = Rc::clone(deadlines);
+    runtime::spawn(async move { deadlines.sweep(now_ms) });
+}
+
+#[test]
+fn begun_handshakes_go_first_and_new_ones_from_both_ends() {
+    in_a_pause(async |handshakes, _, watch, _client| {
+        let (watch, order) = (Rc::new(watch), Rc::new(RefCell::new(Vec::new())));
+        let (new, begun) = (Stage::New, Stage::Begun);
+        // No turn is given out before all wait.
+        handshakes.scheduling.set(true);
+        for (number, stage) in [new, new, new, begun, new, begun].into_iter().enumerate() {
+            let (own, watch, order) = (handshakes.clone(), watch.clone(), order.clone());
+            runtime::spawn(async move {
+                let step = || {
+                    order.borrow_mut().push(number);
+                    Ok(())
+                };
+                own.step(stage, &watch, step).await.unwrap();
+            });
+        }
+        while handshakes.waiting.borrow().begun.len() < 2 {
+            runtime::yield_to_io().await;
+        }
+        handshakes.schedule().await;
+        assert_eq!(*order.borrow(), [3, 5, 0, 4, 1, 2]);
+    });
+}
+
+#[test]
+fn a_handshake_gets_back_the_time_that_it_has_waited() {
+    in_a_pause(async |handshakes, deadlines, watch, _client| {
+        sweep_meanwhile(&deadlines, READ_MS - 1);
+        let step = handshakes.step(Stage::New, &watch, || Ok(()));
+        step.await.unwrap();
+        deadlines.sweep(2 * READ_MS - 2);
+        assert_eq!(watch.expired(), None);
+        deadlines.sweep(2 * READ_MS - 1);
+        assert_eq!(watch.expired(), Some(Wait::Handshake));
+    });
+}
+
+#[test]
+fn a_client_that_has_given_up_costs_no_step() {
+    in_a_pause(async |handshakes, deadlines, watch, client| {
+        drop(client);
+        while !watch.socket().is_at_end() {
+            runtime::yield_to_io().await;
+        }
+        sweep_meanwhile(&deadlines, 1);
+        let step = handshakes.step(Stage::New, &watch, || unreachable!());
+        assert!(matches!(step.await, Err(HandshakeError::Closed)));
+    });
 }
