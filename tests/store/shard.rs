@@ -826,3 +826,35 @@ fn kept_items_that_grow_by_becoming_stale_leave_no_room_for_more() {
         .unwrap();
     assert_eq!(shard.kept(), full);
 }
+
+#[test]
+fn unread_large_values_evict_no_small_ones_in_use() {
+    const SESSIONS: u64 = 2_000;
+    for eviction in [EvictionPolicy::S3Fifo, EvictionPolicy::VolatileS3Fifo] {
+        let config = ShardConfig {
+            bytes_max: 8 << 20,
+            eviction,
+            ..roomy()
+        };
+        let mut shard = Shard::new(config).unwrap();
+        for session in 0..SESSIONS {
+            set(&mut shard, &session.to_le_bytes(), 1, &[0; 200]).unwrap();
+        }
+        // Each session is read once while pages fill a quarter of the shard.
+        for page in 0..1_000 {
+            for session in (page % 100..SESSIONS).step_by(100) {
+                let key = session.to_le_bytes();
+                let found = shard.get(KeyHash::of(&key), &key, NOW);
+                assert!(found.is_some(), "{eviction}: {session} at page {page}");
+            }
+            set(
+                &mut shard,
+                format!("page{page}").as_bytes(),
+                1,
+                &[0; 20_000],
+            )
+            .unwrap();
+        }
+        assert!(shard.stats().evicted_items > 500);
+    }
+}

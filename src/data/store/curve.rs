@@ -175,7 +175,7 @@ impl Curve {
         let mut sample = Sample {
             miniatures: CURVE_FACTORS.map(miniature),
             entries: HashTable::new(),
-            slab: Slab::default(),
+            slab: Slab::miniature(),
             groups,
             room: Room::default(),
             keys_max,

@@ -13,7 +13,7 @@
 use std::iter::once;
 use std::ops::{Index, IndexMut};
 
-use super::eviction::{EvictionPolicy, Evictor, Policy};
+use super::eviction::{EvictionPolicy, Evictor, Policy, Shortage};
 use super::item::ItemId;
 use super::memory::malloc_charge;
 use super::slab::Slab;
@@ -39,13 +39,6 @@ pub(super) struct GroupId(pub(super) u8);
 impl GroupId {
     /// The group of the default namespace. Unless that has a quota, it is the shared group.
     pub(super) const DEFAULT: Self = Self(0);
-}
-
-/// Which of a shard's limits an eviction is for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Shortage {
-    Bytes,
-    Items,
 }
 
 /// What a group is made from.
@@ -112,10 +105,10 @@ impl Group {
                 Shortage::Items => (self.expiring_len, self.len),
             };
             if expiring < all / EXPIRING_SHARE_MIN {
-                return policy.evict_persistent(slab);
+                return policy.evict_persistent(slab, shortage);
             }
         }
-        self.policy.evict(slab)
+        self.policy.evict(slab, shortage)
     }
 
     /// How many more bytes the group may have.

@@ -24,9 +24,28 @@ pub(super) struct Slab {
     pub(super) pool: Pool,
     origins: Origins,
     pub(super) shared: SharedValues,
+    /// Whether each item stands for another, and has that one's charge as its value.
+    is_miniature: bool,
 }
 
 impl Slab {
+    /// A slab for the items of the hit ratio curve.
+    pub(super) fn miniature() -> Self {
+        Self {
+            is_miniature: true,
+            ..Self::default()
+        }
+    }
+
+    /// The bytes that an eviction policy counts for an item.
+    #[inline]
+    pub(super) fn weight(&self, id: ItemId) -> usize {
+        match self.is_miniature {
+            false => self.item(id).charge(),
+            true => (self[id].inline_value().try_into()).map_or(0, u32::from_le_bytes) as usize,
+        }
+    }
+
     #[inline]
     pub(super) fn item(&self, id: ItemId) -> Item<'_> {
         Item {

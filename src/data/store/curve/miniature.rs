@@ -1,8 +1,8 @@
-//! A scaled-down cache. Its items have no values, and are charged what the real ones cost.
+//! A scaled-down cache. Its items are charged what the real ones cost, and have that as their value.
 
 use super::super::attributes::Attributes;
-use super::super::eviction::{EvictionPolicy, Policy};
-use super::super::groups::{GroupConfig, GroupId, Groups, Shortage};
+use super::super::eviction::{EvictionPolicy, Policy, Shortage};
+use super::super::groups::{GroupConfig, GroupId, Groups};
 use super::super::item::{Body, ItemId, NewItem};
 use super::super::slab::Slab;
 use super::{Entry, Room, SampledKey};
@@ -53,22 +53,26 @@ impl Miniature {
     }
 
     fn insert_with_state(&mut self, slab: &mut Slab, entry: &Entry, state: u8) -> ItemId {
+        let id = self.with_item(entry, |item| slab.insert(item));
         let group = &mut self.groups[entry.group];
+        slab[id].set_state(state);
+        group.policy.insert(slab, id);
+        group.add(entry.charge as usize, entry.is_persistent);
+        id
+    }
+
+    fn with_item<T>(&self, entry: &Entry, store: impl FnOnce(&NewItem<'_>) -> T) -> T {
         // An expiry makes the item larger, and only a volatile policy looks whether there is one.
-        let shows_ttl = !entry.is_persistent && group.policy.is_volatile();
-        let id = slab.insert(&NewItem {
+        let shows_ttl = !entry.is_persistent && self.groups[entry.group].policy.is_volatile();
+        store(&NewItem {
             key: &entry.key.0.to_le_bytes(),
             version: Version::ZERO,
             origin: Origin(0),
             expires_at: shows_ttl.then_some(UnixMs(0)),
             attributes: Attributes::NONE,
             kept: false,
-            body: Body::Inline(&[]),
-        });
-        slab[id].set_state(state);
-        group.policy.insert(slab, id);
-        group.add(entry.charge as usize, entry.is_persistent);
-        id
+            body: Body::Inline(&entry.charge.to_le_bytes()),
+        })
     }
 
     /// Overwrites the item `id`, and returns its new id.
@@ -83,6 +87,12 @@ impl Miniature {
             let state = slab[id].state();
             self.remove(slab, old, id);
             return self.insert_with_state(slab, new, state);
+        }
+        if old.charge != new.charge {
+            let (same, _) = self.with_item(new, |item| slab.replace(id, item));
+            debug_assert_eq!(same, id, "its size is the same");
+            let policy = &mut self.groups[new.group].policy;
+            policy.resized(slab, id, old.charge as usize);
         }
         self.count_removed(old);
         self.groups[new.group].add(new.charge as usize, new.is_persistent);

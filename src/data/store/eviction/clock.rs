@@ -10,7 +10,7 @@ use super::super::item::ItemId;
 use super::super::list::List;
 use super::super::slab::Slab;
 use super::epoch::Epoch;
-use super::{Policy, SWEEP_MAX, YOUNG_MAX, young_and_unused};
+use super::{Policy, SWEEP_MAX, Shortage, YOUNG_MAX, young_and_unused};
 
 const REFERENCED: u8 = 1;
 
@@ -54,7 +54,7 @@ impl Policy for Clock {
         self.ring.moved(slab, to);
     }
 
-    fn evict(&mut self, slab: &mut Slab) -> Option<ItemId> {
+    fn evict(&mut self, slab: &mut Slab, _: Shortage) -> Option<ItemId> {
         for _ in 0..SWEEP_MAX {
             let hand = self.ring.front()?;
             if slab[hand].state() & REFERENCED == 0 {

@@ -14,7 +14,7 @@ use super::super::item::ItemId;
 use super::super::list::List;
 use super::super::memory::malloc_charge;
 use super::super::slab::Slab;
-use super::{Heat, Policy};
+use super::{Heat, Policy, Shortage};
 
 const COUNTS: usize = 256;
 
@@ -87,7 +87,7 @@ impl Policy for Lfu {
         self.lists[usize::from(slab[to].state())].moved(slab, to);
     }
 
-    fn evict(&mut self, slab: &mut Slab) -> Option<ItemId> {
+    fn evict(&mut self, slab: &mut Slab, _: Shortage) -> Option<ItemId> {
         let id = self.least_used()?;
         self.remove(slab, id);
         Some(id)

@@ -11,7 +11,7 @@ use super::super::item::ItemId;
 use super::super::list::List;
 use super::super::slab::Slab;
 use super::epoch::Epoch;
-use super::{Heat, Policy};
+use super::{Heat, Policy, Shortage};
 
 /// A full list turns over in this many epochs.
 const EPOCHS: usize = 8;
@@ -65,7 +65,7 @@ impl Policy for Lru {
         self.recent.moved(slab, to);
     }
 
-    fn evict(&mut self, slab: &mut Slab) -> Option<ItemId> {
+    fn evict(&mut self, slab: &mut Slab, _: Shortage) -> Option<ItemId> {
         let oldest = self.recent.back()?;
         self.recent.remove(slab, oldest);
         Some(oldest)

@@ -151,6 +151,13 @@ impl Heat {
     }
 }
 
+/// Which of a shard's limits an eviction is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Shortage {
+    Bytes,
+    Items,
+}
+
 /// An eviction policy. It tracks only values, never tombstones.
 pub(super) trait Policy {
     /// Adds an unlisted item. Its state is 0 unless it returns after [`Policy::remove`].
@@ -184,8 +191,11 @@ pub(super) trait Policy {
     /// Updates the id of a moved item. Its links, state and position are unchanged.
     fn moved(&mut self, slab: &mut Slab, from: ItemId, to: ItemId);
 
+    /// Records that an overwrite has changed a tracked item's [weight](Slab::weight).
+    fn resized(&mut self, _slab: &Slab, _id: ItemId, _old_weight: usize) {}
+
     /// Chooses a victim and unlinks it; `None` if there are no items.
-    fn evict(&mut self, slab: &mut Slab) -> Option<ItemId>;
+    fn evict(&mut self, slab: &mut Slab, shortage: Shortage) -> Option<ItemId>;
 
     /// The policy's heap usage.
     fn bytes(&self) -> usize {
@@ -287,8 +297,13 @@ impl Policy for Evictor {
         dispatch!(self, policy => policy.moved(slab, from, to));
     }
 
-    fn evict(&mut self, slab: &mut Slab) -> Option<ItemId> {
-        dispatch!(self, policy => policy.evict(slab))
+    #[inline]
+    fn resized(&mut self, slab: &Slab, id: ItemId, old_weight: usize) {
+        dispatch!(self, policy => policy.resized(slab, id, old_weight));
+    }
+
+    fn evict(&mut self, slab: &mut Slab, shortage: Shortage) -> Option<ItemId> {
+        dispatch!(self, policy => policy.evict(slab, shortage))
     }
 
     fn bytes(&self) -> usize {

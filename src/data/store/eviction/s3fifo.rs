@@ -1,9 +1,10 @@
 //! S3-FIFO: Yang, Zhang, Qiu, Yue, Rashmi, "FIFO queues are all you need for cache
 //! eviction" (SOSP '23).
 //!
-//! New items enter the small queue, which holds a tenth of all items. At its end, items used more
-//! than once move to the main queue; the rest are evicted and recorded in the ghost. A key found in
-//! the ghost enters the main queue directly. There, each use earns one reinsertion, up to three.
+//! New items enter the small queue, which holds a tenth of what is short: bytes, or under a limit on
+//! items, items. At its end, items used more than once move to the main queue; the rest are evicted
+//! and recorded in the ghost. A key found in the ghost enters the main queue directly. There, each
+//! use earns one reinsertion, up to three.
 //!
 //! The ghost is an 8-way set-associative table of fingerprints; a full set drops its oldest. Its
 //! size is fixed at startup: 4 bytes per item expected in a full main queue. A shard that fills up
@@ -17,13 +18,13 @@ use super::super::list::List;
 use super::super::memory::malloc_charge;
 use super::super::slab::Slab;
 use super::epoch::Epoch;
-use super::{Heat, Policy, SWEEP_MAX, young_and_unused};
+use super::{Heat, Policy, SWEEP_MAX, Shortage, young_and_unused};
 use crate::hash::KeyHash;
 
 const USES: u8 = 0b011;
 const USES_MAX: u8 = 3;
 const IN_MAIN: u8 = 0b100;
-/// The small queue's target size is 1/N of all items.
+/// The small queue's target size is 1/N of both queues.
 const SMALL_SHARE: usize = 10;
 
 /// The main queue's share of `items`.
@@ -31,10 +32,43 @@ fn main_share(items: usize) -> usize {
     items - items / SMALL_SHARE
 }
 
+/// A list that knows the weight of its items.
+#[derive(Default)]
+struct Queue {
+    list: List,
+    bytes: usize,
+}
+
+impl Queue {
+    fn len(&self) -> usize {
+        self.list.len()
+    }
+
+    fn size(&self, shortage: Shortage) -> usize {
+        match shortage {
+            Shortage::Bytes => self.bytes,
+            Shortage::Items => self.len(),
+        }
+    }
+
+    #[inline]
+    fn push_back(&mut self, slab: &mut Slab, id: ItemId) {
+        self.bytes += slab.weight(id);
+        self.list.push_back(slab, id);
+    }
+
+    #[inline]
+    fn remove(&mut self, slab: &mut Slab, id: ItemId) {
+        self.bytes -= slab.weight(id);
+        self.list.remove(slab, id);
+        debug_assert_eq!(self.list.is_empty(), self.bytes == 0);
+    }
+}
+
 /// The two queues and the ghost.
 pub(in super::super) struct S3Fifo {
-    small: List,
-    main: List,
+    small: Queue,
+    main: Queue,
     ghost: Ghost,
     epoch: Epoch,
 }
@@ -43,8 +77,8 @@ impl S3Fifo {
     /// For a shard that may hold about `items` items.
     pub(in super::super) fn new(items: usize) -> Self {
         Self {
-            small: List::default(),
-            main: List::default(),
+            small: Queue::default(),
+            main: Queue::default(),
             ghost: Ghost::new(main_share(items)),
             epoch: Epoch::default(),
         }
@@ -56,11 +90,12 @@ impl S3Fifo {
         self.ghost.used_max = sets.clamp(1, self.ghost.sets.len());
     }
 
-    fn small_is_due(&self) -> bool {
-        self.main.is_empty() || self.small.len() * SMALL_SHARE >= self.small.len() + self.main.len()
+    fn small_is_due(&self, shortage: Shortage) -> bool {
+        let small = self.small.size(shortage);
+        small * SMALL_SHARE >= small + self.main.size(shortage)
     }
 
-    fn queue_of(&mut self, state: u8) -> &mut List {
+    fn queue_of(&mut self, state: u8) -> &mut Queue {
         if state & IN_MAIN != 0 {
             &mut self.main
         } else {
@@ -80,9 +115,9 @@ impl S3Fifo {
     }
 
     /// Returns the next candidate, or requeues it if `spare` is set and it was used enough.
-    fn next_victim(&mut self, slab: &mut Slab, spare: bool) -> Option<ItemId> {
-        if self.small_is_due()
-            && let Some(id) = self.small.front()
+    fn next_victim(&mut self, slab: &mut Slab, shortage: Shortage, spare: bool) -> Option<ItemId> {
+        if self.small_is_due(shortage)
+            && let Some(id) = self.small.list.front()
         {
             self.small.remove(slab, id);
             if spare && slab[id].state() & USES > 1 {
@@ -92,7 +127,7 @@ impl S3Fifo {
             self.remember(slab[id].hash());
             return Some(id);
         }
-        let id = self.main.front()?;
+        let id = self.main.list.front()?;
         self.main.remove(slab, id);
         let uses = slab[id].state() & USES;
         if spare && uses > 0 {
@@ -147,18 +182,23 @@ impl Policy for S3Fifo {
     }
 
     fn moved(&mut self, slab: &mut Slab, _: ItemId, to: ItemId) {
-        self.queue_of(slab[to].state()).moved(slab, to);
+        self.queue_of(slab[to].state()).list.moved(slab, to);
     }
 
-    fn evict(&mut self, slab: &mut Slab) -> Option<ItemId> {
+    fn resized(&mut self, slab: &Slab, id: ItemId, old_weight: usize) {
+        let queue = self.queue_of(slab[id].state());
+        queue.bytes = queue.bytes - old_weight + slab.weight(id);
+    }
+
+    fn evict(&mut self, slab: &mut Slab, shortage: Shortage) -> Option<ItemId> {
         for _ in 0..SWEEP_MAX {
-            let victim = self.next_victim(slab, true);
+            let victim = self.next_victim(slab, shortage, true);
             if victim.is_some() {
                 return victim;
             }
         }
-        let Some(id) = young_and_unused(slab, self.small.iter_back(slab)) else {
-            return self.next_victim(slab, false);
+        let Some(id) = young_and_unused(slab, self.small.list.iter_back(slab)) else {
+            return self.next_victim(slab, shortage, false);
         };
         self.small.remove(slab, id);
         self.remember(slab[id].hash());

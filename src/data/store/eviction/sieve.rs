@@ -11,7 +11,7 @@ use super::super::item::ItemId;
 use super::super::list::List;
 use super::super::slab::Slab;
 use super::epoch::Epoch;
-use super::{Policy, SWEEP_MAX, young_and_unused};
+use super::{Policy, SWEEP_MAX, Shortage, young_and_unused};
 
 const VISITED: u8 = 1;
 
@@ -50,7 +50,7 @@ impl Policy for Sieve {
         self.queue.moved(slab, to);
     }
 
-    fn evict(&mut self, slab: &mut Slab) -> Option<ItemId> {
+    fn evict(&mut self, slab: &mut Slab, _: Shortage) -> Option<ItemId> {
         let back = self.queue.back()?;
         let mut at = self.hand.some().unwrap_or(back);
         for _ in 0..SWEEP_MAX {

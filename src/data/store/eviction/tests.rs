@@ -274,7 +274,7 @@ impl Policed {
     }
 
     fn evict(&mut self) -> Option<u64> {
-        let id = self.evictor.evict(&mut self.slab)?;
+        let id = self.evictor.evict(&mut self.slab, Shortage::Bytes)?;
         let key = self.slab[id].key().try_into().unwrap();
         self.slab.remove(id);
         let number = u64::from_le_bytes(key);

@@ -10,7 +10,7 @@ use super::super::block::Block;
 use super::super::item::ItemId;
 use super::super::memory::malloc_charge;
 use super::super::slab::Slab;
-use super::{EvictionPolicy, Evictor, Heat, Policy};
+use super::{EvictionPolicy, Evictor, Heat, Policy, Shortage};
 
 /// The items with a TTL, and those without.
 pub(in super::super) struct Volatile {
@@ -33,8 +33,12 @@ impl Volatile {
     }
 
     /// Like [`Policy::evict`], among the items without a TTL.
-    pub(in super::super) fn evict_persistent(&mut self, slab: &mut Slab) -> Option<ItemId> {
-        self.persistent.evict(slab)
+    pub(in super::super) fn evict_persistent(
+        &mut self,
+        slab: &mut Slab,
+        shortage: Shortage,
+    ) -> Option<ItemId> {
+        self.persistent.evict(slab, shortage)
     }
 
     fn class_of(&mut self, item: &Block) -> &mut Evictor {
@@ -84,8 +88,13 @@ impl Policy for Volatile {
     }
 
     #[inline(never)]
-    fn evict(&mut self, slab: &mut Slab) -> Option<ItemId> {
-        (self.expiring.evict(slab)).or_else(|| self.persistent.evict(slab))
+    fn resized(&mut self, slab: &Slab, id: ItemId, old_weight: usize) {
+        self.class_of(&slab[id]).resized(slab, id, old_weight);
+    }
+
+    #[inline(never)]
+    fn evict(&mut self, slab: &mut Slab, shortage: Shortage) -> Option<ItemId> {
+        (self.expiring.evict(slab, shortage)).or_else(|| self.persistent.evict(slab, shortage))
     }
 
     fn bytes(&self) -> usize {

@@ -6,7 +6,8 @@
 //! full shard, the tombstones that its quota pays for outlast values.
 
 use super::super::accounts::Accounts;
-use super::super::groups::{GroupConfig, GroupId, Groups, ITEM_BYTES_GUESS, Shortage};
+use super::super::eviction::Shortage;
+use super::super::groups::{GroupConfig, GroupId, Groups, ITEM_BYTES_GUESS};
 use super::super::item::ItemId;
 use super::{FIXED_SHARE, Shard, ShardTooSmall};
 use crate::namespace::Namespace;

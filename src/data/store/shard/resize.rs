@@ -1,6 +1,6 @@
 //! Changes a shard's byte limit while it runs.
 
-use super::super::groups::Shortage;
+use super::super::eviction::Shortage;
 use super::{SHARD_BYTES_MAX, Shard};
 
 impl Shard {

@@ -1,7 +1,7 @@
 //! Makes room within a shard's limits: eviction, the purging of tombstones, and compaction.
 
-use super::super::eviction::Policy;
-use super::super::groups::{GroupId, Shortage};
+use super::super::eviction::{Policy, Shortage};
+use super::super::groups::GroupId;
 use super::super::item::ItemId;
 use super::super::pool::Size;
 use super::{Overdue, Shard};

@@ -95,6 +95,7 @@ impl Shard {
             let group = &mut self.groups[account.group];
             group.remove(old.charge, old.is_persistent());
             group.add(new.charge, new.is_persistent());
+            group.policy.resized(&self.slab, id, old.charge);
         }
     }
 
