@@ -330,3 +330,33 @@ fn in_a_full_shard_a_flood_pays_for_tombstones_that_let_delayed_writes_in() {
     // The quota holds 4,500 of these values, so it has turned over since.
     assert_eq!(tenants.refused("quiet", tenants.version - 5_000), 0);
 }
+
+fn script(number: u64) -> Vec<u8> {
+    Namespace::SCRIPTS.stored(&number.to_le_bytes()).into()
+}
+
+#[test]
+fn generated_scripts_evict_no_keys_and_no_loaded_script() {
+    for items_max in [0, 6_000] {
+        let config = ShardConfig {
+            bytes_max: 4 * MIB,
+            items_max,
+            ..roomy()
+        };
+        let mut tenants = Tenants::of(config, &[]);
+        tenants.fill("0", 5_500);
+        tenants.apply(&script(0), kept(VALUE, None));
+        (1..40_000).for_each(|number| tenants.apply(&script(number), value(b"return 1")));
+        assert!((0..5_500).all(|number| tenants.get(&key("0", number))));
+        assert!(tenants.get(&script(0)) && tenants.get(&script(39_999)));
+        assert_eq!(tenants.shard.stats().evicted_items, 0);
+    }
+}
+
+#[test]
+fn a_script_may_be_larger_than_the_quota_of_scripts() {
+    let mut tenants = Tenants::new(EvictionPolicy::default(), &[]);
+    let text = vec![b'-'; 2 * tenants.shard.scripts_quota().unwrap() as usize];
+    tenants.apply(&script(0), value(&text));
+    assert!(tenants.get(&script(0)));
+}

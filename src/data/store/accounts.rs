@@ -2,7 +2,8 @@
 //!
 //! Clients choose namespaces freely, so only [`ACCOUNTS_MAX`] of them get an account. The rest share
 //! one. An item does not record its account, so a namespace must keep its account, or its lack of
-//! one, while it has items: no account is opened while the shared one has any.
+//! one, while it has items: no account is opened while the shared one has any. Redis scripts always
+//! have their own.
 
 use hashbrown::HashTable;
 
@@ -140,6 +141,7 @@ pub(super) struct Accounts {
     default: Account,
     /// For namespaces without an account.
     overflow: Account,
+    scripts: Account,
     named: Vec<Account>,
     /// Positions in `named`.
     by_name: HashTable<u8>,
@@ -153,6 +155,7 @@ impl Accounts {
         Self {
             default: Account::new(Some(Namespace::DEFAULT), GroupId::DEFAULT),
             overflow: Account::new(None, shared),
+            scripts: Account::new(Some(Namespace::SCRIPTS), shared),
             named: Vec::new(),
             by_name: HashTable::new(),
             recent: 0,
@@ -163,11 +166,16 @@ impl Accounts {
     pub(super) fn open_with_quota(&mut self, namespace: Namespace, group: GroupId, bytes: usize) {
         let mut account = Account::new(Some(namespace), group);
         account.usage.quota_bytes = Some(bytes as u64);
-        if namespace == Namespace::DEFAULT {
-            self.default = account;
-        } else {
-            self.push(account);
+        match namespace {
+            Namespace::DEFAULT => self.default = account,
+            Namespace::SCRIPTS => self.scripts = account,
+            _ => _ = self.push(account),
         }
+    }
+
+    /// The quota of Redis scripts, if they have one.
+    pub(super) fn scripts_quota(&self) -> Option<u64> {
+        self.scripts.usage.quota_bytes
     }
 
     /// The account of a stored key. Opens one if there is room.
@@ -186,6 +194,7 @@ impl Accounts {
                 self.recent = at;
                 &mut self.named[at]
             }
+            None if name == self.scripts.name() => &mut self.scripts,
             None => self.open(name),
         }
     }
@@ -209,6 +218,7 @@ impl Accounts {
         }
         match self.position(name) {
             Some(at) => self.named[at].group,
+            None if name == self.scripts.name() => self.scripts.group,
             None if Namespace::of_stored(name).is_some() => self.overflow.group,
             None => self.default.group,
         }
@@ -257,7 +267,10 @@ impl Accounts {
     /// All accounts in use, given the hits and misses of all namespaces together.
     pub(super) fn all(&self, hits: u64, misses: u64) -> impl Iterator<Item = NamespaceUsage> {
         let overflow = Some(&self.overflow).filter(|it| it.usage != NamespaceUsage::of(None));
-        let others = self.named.iter().chain(overflow).map(|it| it.usage);
+        let is_used = |it: &&Account| it.usage.items + it.usage.misses + it.usage.hits > 0;
+        let scripts = Some(&self.scripts).filter(is_used);
+        let others = self.named.iter().chain(scripts).chain(overflow);
+        let others = others.map(|it| it.usage);
         let default = NamespaceUsage {
             hits: hits.saturating_sub(others.clone().map(|it| it.hits).sum()),
             misses: misses.saturating_sub(others.clone().map(|it| it.misses).sum()),

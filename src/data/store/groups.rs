@@ -8,6 +8,8 @@
 //! A volatile policy spares the items without a TTL within its own group. They give way only to
 //! leave 1/[`EXPIRING_SHARE_MIN`] of the group to the others.
 //!
+//! Redis scripts have a quota too, so that a program which generates them evicts only scripts.
+//!
 //! Kept items are in no group: they have their own room ([`super::kept`]).
 
 use std::iter::once;
@@ -29,6 +31,11 @@ const EXPIRING_SHARE_MIN: usize = 10;
 /// A group pays for its overdue tombstones with up to 1/N of its quota.
 const OVERDUE_SHARE: usize = 4;
 
+/// Under a limit on items, scripts give way while they are more than 1/N of the largest group, and
+/// more than a program writes by hand.
+const SCRIPT_ITEMS_SHARE: usize = 32;
+const SCRIPT_ITEMS_MIN: usize = 64;
+
 /// The assumed item size, for estimating the item count from a byte limit.
 pub(super) const ITEM_BYTES_GUESS: usize = 256;
 
@@ -48,12 +55,14 @@ pub(super) struct GroupConfig {
     pub(super) quota: Option<usize>,
     /// About how many items it holds when full.
     pub(super) items: usize,
+    pub(super) is_for_scripts: bool,
 }
 
 /// The evictable values of one namespace with a quota, or of all without one.
 pub(super) struct Group {
     pub(super) policy: Evictor,
     pub(super) quota: Option<usize>,
+    pub(super) is_for_scripts: bool,
     len: usize,
     bytes: usize,
     /// The parts of `len` and `bytes` that have a TTL.
@@ -68,6 +77,7 @@ impl Group {
         Self {
             policy: Evictor::new(policy, config.items),
             quota: config.quota,
+            is_for_scripts: config.is_for_scripts,
             len: 0,
             bytes: 0,
             expiring_len: 0,
@@ -207,6 +217,9 @@ impl Groups {
     fn most_crowded(&self, shortage: Shortage) -> GroupId {
         let shared_bytes_min = self.item_bytes() / SHARED_SHARE_MIN;
         let crowding = |group: &Group| match (shortage, group.quota) {
+            (Shortage::Items, _) if group.is_for_scripts && group.len > SCRIPT_ITEMS_MIN => {
+                (group.len * SCRIPT_ITEMS_SHARE) as f64
+            }
             // Quotas say nothing about the number of items.
             (Shortage::Items, _) => group.len as f64,
             (Shortage::Bytes, None) if group.bytes > shared_bytes_min => f64::INFINITY,

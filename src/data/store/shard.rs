@@ -141,7 +141,7 @@ pub struct ShardStats {
     pub removes: u64,
     /// Writes ignored as stale.
     pub stale_writes: u64,
-    /// Values evicted to make room.
+    /// Values evicted to make room, except Redis scripts that have a quota.
     pub evicted_items: u64,
     /// Those of them that had no TTL.
     pub evicted_persistent: u64,
@@ -243,6 +243,7 @@ impl Shard {
         let shared = GroupConfig {
             quota: None,
             items: items_max.min(bytes_max / ITEM_BYTES_GUESS),
+            is_for_scripts: false,
         };
         let groups = Groups::new(config.eviction, shared, std::iter::empty());
         let mut shard = Self {

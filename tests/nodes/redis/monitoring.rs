@@ -228,3 +228,25 @@ fn an_unsupported_admin_command_names_its_equivalent() {
         );
     }
 }
+
+#[test]
+fn info_shows_that_generated_scripts_evict_only_each_other() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_MEMORY_LIMIT", "16MiB")]);
+    let mut client = Client::of(&node);
+    assert_eq!(client.ask("SET key value"), "OK");
+    let loaded = client.ask("SCRIPT LOAD 'return 7'");
+    let comment = "-".repeat(50_000);
+    for number in 0..400 {
+        let script = format!("return {number} {comment}");
+        assert_eq!(client.ask_words(["EVAL", &script, "0"]), number.to_string());
+    }
+    assert_eq!(client.ask("GET key"), "value");
+    assert_eq!(client.ask(&format!("EVALSHA {loaded} 0")), "7");
+    let mut number = |name| field(&mut client, name).unwrap().parse::<u64>().unwrap();
+    until("all are counted", || {
+        number("evicted_scripts") + number("number_of_cached_scripts") == 401
+    });
+    assert!(number("used_memory_scripts") <= number("maxmemory_eval_scripts") + 200);
+    assert!(number("maxmemory_eval_scripts") <= number("maxmemory") / 32);
+    assert_eq!(number("evicted_keys"), 0);
+}

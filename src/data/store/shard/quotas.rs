@@ -10,13 +10,18 @@ use super::super::eviction::Shortage;
 use super::super::groups::{GroupConfig, GroupId, Groups, ITEM_BYTES_GUESS};
 use super::super::item::ItemId;
 use super::{FIXED_SHARE, Shard, ShardTooSmall};
-use crate::namespace::Namespace;
+use crate::namespace::{self, Namespace};
 
 /// How many namespaces may have a quota.
 pub const QUOTAS_MAX: usize = 64;
 
+/// The Redis scripts that are not kept may use 1/N of a shard, up to [`SCRIPT_BYTES_MAX`].
+const SCRIPTS_SHARE: usize = 32;
+const SCRIPT_BYTES_MAX: usize = 8 << 20;
+
 impl Shard {
-    /// Limits the bytes of these namespaces in an empty shard that has no quotas yet.
+    /// Limits the bytes of these namespaces in an empty shard that has no quotas yet. Redis scripts
+    /// get a quota as well.
     ///
     /// # Errors
     ///
@@ -30,12 +35,18 @@ impl Shard {
         // Together, the policies of the quotas take no more memory than that of the shared group.
         let total: f64 = quotas.iter().map(|&(_, quota)| quota as f64).sum();
         let scale = (self.bytes_max as f64 / total).min(1.0);
-        let config = |quota: usize| GroupConfig {
+        let config = |namespace, quota: usize| GroupConfig {
             quota: Some(quota),
             items: ((quota as f64 * scale) as usize / ITEM_BYTES_GUESS).min(self.items_max),
+            is_for_scripts: namespace == Namespace::SCRIPTS,
         };
+        let scripts = (self.bytes_max / SCRIPTS_SHARE).min(SCRIPT_BYTES_MAX);
+        let quotas = quotas
+            .iter()
+            .copied()
+            .chain([(Namespace::SCRIPTS, scripts)]);
         let mut groups = vec![(None, self.group_configs[0])];
-        groups.extend(quotas.iter().map(|&(it, quota)| (Some(it), config(quota))));
+        groups.extend(quotas.map(|(it, quota)| (Some(it), config(it, quota))));
         let position = |namespace| groups.iter().position(|&(it, _)| it == namespace);
         let shared = position(Some(Namespace::DEFAULT)).unwrap_or(0);
         groups.swap(0, shared);
@@ -66,32 +77,42 @@ impl Shard {
         Ok(self)
     }
 
+    /// The memory for Redis scripts that are not kept; `None` in a shard without quotas.
+    pub fn scripts_quota(&self) -> Option<u64> {
+        self.accounts.scripts_quota()
+    }
+
     /// The group that evicts an item, or would if it were an evictable value.
     #[inline]
     pub(super) fn group_of(&self, id: ItemId) -> GroupId {
-        match self.groups.has_quotas() {
+        self.group_of_key(self.slab[id].key())
+    }
+
+    #[inline]
+    fn group_of_key(&self, key: &[u8]) -> GroupId {
+        match namespace::may_be_named(key) {
             false => GroupId::DEFAULT,
-            true => self.accounts.group_of(self.slab[id].key()),
+            true => self.accounts.group_of(key),
         }
     }
 
     /// The largest value that a key may have, with its overhead.
     #[inline]
     pub fn charge_max_of(&self, key: &[u8]) -> usize {
-        if !self.groups.has_quotas() {
-            return self.charge_max;
-        }
-        let quota = self.groups[self.accounts.group_of(key)].quota;
+        let group = &self.groups[self.group_of_key(key)];
+        // A script may exceed the quota alone: it may be a loaded one, or about to run by its SHA-1.
+        let quota = group.quota.filter(|_| !group.is_for_scripts);
         self.charge_max.min(quota.unwrap_or(usize::MAX))
     }
 
     /// Evicts from an unlisted value's group until the value fits into its quota.
     #[inline]
     pub(super) fn make_room_in_quota(&mut self, id: ItemId) {
-        if !self.groups.has_quotas() {
+        let group = self.group_of(id);
+        if self.groups[group].quota.is_none() {
             return;
         }
-        let (group, charge) = (self.group_of(id), self.slab.item(id).charge());
+        let charge = self.slab.item(id).charge();
         while self.groups[group].exceeds_quota(charge)
             && let Some(victim) = self.take_victim(group, Shortage::Bytes)
         {

@@ -93,9 +93,12 @@ impl Shard {
         self.accounts.of(self.slab[id].key()).usage.evictions += 1;
         self.uncount_value(id);
         self.wheel.remove(&mut self.slab, id);
-        self.stats.evicted_items += 1;
-        self.stats.evicted_persistent += u64::from(self.slab[id].is_persistent());
-        self.stats.evicted_bytes += self.slab.item(id).charge() as u64;
+        // Operators take these for lost keys, and for a sign that memory is short.
+        if !self.groups[group].is_for_scripts {
+            self.stats.evicted_items += 1;
+            self.stats.evicted_persistent += u64::from(self.slab[id].is_persistent());
+            self.stats.evicted_bytes += self.slab.item(id).charge() as u64;
+        }
         Some(id)
     }
 

@@ -8,7 +8,7 @@ use crate::clients::redis::execution::script::hash_of;
 use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::parser::integer;
 use crate::clients::redis::reply::{Error, push_array, push_bulk, push_integer};
-use crate::namespace;
+use crate::namespace::{self, Namespace};
 use crate::store::NamespaceUsage;
 use crate::telemetry::counters::{CoreCounters, LocalCounter};
 use crate::telemetry::protocols::{Event, REDIS_ERROR_CODES};
@@ -39,6 +39,15 @@ pub fn info(call: Call<'_, '_>) -> Called {
     let is_loading = call.session.is_loading || !view.joined();
     let errors = errors(&call);
     let error_replies: u64 = errors.iter().map(|(_, count)| count).sum();
+    let namespaces = StoreUsage::of(call.counters).namespaces;
+    let is_of_scripts = |it: &&NamespaceUsage| it.namespace == Some(Namespace::SCRIPTS);
+    let scripts = namespaces
+        .iter()
+        .find(is_of_scripts)
+        .copied()
+        .unwrap_or_default();
+    let quota = call.cluster.local().shard().scripts_quota().unwrap_or(0);
+    let scripts_limit = quota * call.counters.len() as u64;
     let lines: &[&str] = &[
         "# Server",
         &format!("redis_version:{REDIS_VERSION}"),
@@ -64,6 +73,10 @@ pub fn info(call: Call<'_, '_>) -> Called {
         &format!("maxmemory:{}", usage.memory_limit_bytes),
         &format!("maxmemory_human:{}", human(usage.memory_limit_bytes)),
         &format!("maxmemory_policy:{}", settings.eviction),
+        &format!("number_of_cached_scripts:{}", scripts.items),
+        &format!("used_memory_scripts:{}", scripts.bytes),
+        &format!("used_memory_scripts_human:{}", human(scripts.bytes)),
+        &format!("maxmemory_eval_scripts:{scripts_limit}"),
         "# Persistence",
         &format!("loading:{}", u8::from(is_loading)),
         "# Stats",
@@ -76,6 +89,7 @@ pub fn info(call: Call<'_, '_>) -> Called {
         &format!("total_error_replies:{error_replies}"),
         &format!("expired_keys:{}", sum(|core| &core.expired)),
         &format!("evicted_keys:{}", sum(|core| &core.evicted)),
+        &format!("evicted_scripts:{}", scripts.evictions),
         &format!("keyspace_hits:{}", sum(|core| &core.hits)),
         &format!("keyspace_misses:{misses}"),
         "# Replication",
@@ -91,7 +105,7 @@ pub fn info(call: Call<'_, '_>) -> Called {
             u8::from(call.session.routing.is_some())
         ),
         "# Keyspace",
-        &keyspace_lines(&call),
+        &keyspace_lines(&call, &namespaces),
     ];
     let is_named = |group: &str| {
         let mut names = call.args.from(1);
@@ -130,15 +144,14 @@ fn human(bytes: u64) -> String {
 }
 
 /// A line for database 0 and for each other one with items on this node.
-fn keyspace_lines(call: &Call<'_, '_>) -> String {
-    let line = |usage: NamespaceUsage| {
+fn keyspace_lines(call: &Call<'_, '_>, namespaces: &[NamespaceUsage]) -> String {
+    let line = |usage: &NamespaceUsage| {
         let (number, keys) = (usage.namespace?.database()?, usage.items);
         let ttl_ms = usage.average_ttl_ms(call.context.now).unwrap_or(0);
         let fields = format!("keys={keys},expires={},avg_ttl={ttl_ms}", usage.expiring);
         (number == 0 || keys > 0).then(|| (number, format!("db{number}:{fields}")))
     };
-    let namespaces = StoreUsage::of(call.counters).namespaces;
-    let lines = BTreeMap::from_iter(namespaces.into_iter().filter_map(line));
+    let lines = BTreeMap::from_iter(namespaces.iter().filter_map(line));
     Vec::from_iter(lines.into_values()).join("\r\n")
 }
 

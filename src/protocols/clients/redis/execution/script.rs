@@ -12,8 +12,8 @@
 //! | [`recent`] | the scripts that a connection need not look up again |
 //!
 //! Scripts are stored as cache items under their SHA-1, which makes them visible on every node. One
-//! from SCRIPT LOAD is protected from eviction. One from EVAL is evicted when unused, as in Redis:
-//! programs that generate scripts would fill the protected share. Both outlive FLUSHALL.
+//! from SCRIPT LOAD is protected from eviction. Those from EVAL evict each other within a quota, as
+//! in Redis: programs that generate scripts would fill any memory. Both outlive FLUSHALL.
 
 mod host;
 pub(super) mod incremental;
