@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use hypercache::settings::{Invocation, Settings};
 use hypercache::store::Allocator;
 use hypercache::telemetry::logs;
-use hypercache::{cli, startup};
+use hypercache::{cli, runtime, startup};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
@@ -20,7 +20,8 @@ fn main() -> ExitCode {
         .nodename()
         .to_string_lossy()
         .into_owned();
-    match Settings::from(arguments, std::env::vars_os(), &hostname) {
+    let process_bytes = runtime::memory_limit_bytes();
+    match Settings::within(process_bytes, arguments, std::env::vars_os(), &hostname) {
         Ok(Invocation::Run(settings)) => run(*settings),
         Ok(Invocation::Help(text)) => cli::print(&text),
         Ok(Invocation::Version) => cli::print(&version()),

@@ -16,6 +16,7 @@ mod cluster;
 mod cluster_history;
 mod commands;
 mod conditional;
+mod container;
 mod copies;
 mod full;
 mod healthy;

@@ -1,10 +1,13 @@
-//! A real node follows a cgroup limit that changes while it runs.
+//! A real node stays within a cgroup limit, also one that changes while it runs.
 //!
 //! The node runs in a mount namespace of its own, where a folder of the test hides the machine's
 //! cgroup files. That needs util-linux and the right to make a user namespace.
 
 use std::fs;
 use std::process::{Command, Stdio};
+
+use hypercache_perf::resp::request;
+use hypercache_perf::servers::number_after;
 
 use crate::support::cluster::until;
 use crate::support::files::Folder;
@@ -23,8 +26,17 @@ fn set_limit(cgroups: &Folder, bytes: u64) {
     }
 }
 
-fn start_in(cgroups: &Folder) -> Node {
-    let node = command(&[("HYPERCACHE_MEMORY_LIMIT", "50%")]);
+/// `None` if this machine cannot.
+fn start_in(cgroups: &Folder, settings: &[(&str, &str)]) -> Option<Node> {
+    let tried = Command::new("unshare")
+        .args(NAMESPACES)
+        .arg("true")
+        .output();
+    if !tried.as_ref().is_ok_and(|output| output.status.success()) {
+        skip("a cgroup limit", &format!("unshare: {tried:?}"));
+        return None;
+    }
+    let node = command(settings);
     let settings = node
         .get_envs()
         .filter_map(|(name, value)| Some((name, value?)));
@@ -37,7 +49,7 @@ fn start_in(cgroups: &Folder) -> Node {
         .arg(node.get_program())
         .envs(settings)
         .stderr(Stdio::piped());
-    Node::spawn(unshare)
+    Some(Node::spawn(unshare))
 }
 
 /// Writes 78 MB, and waits until the node has counted them.
@@ -55,16 +67,11 @@ fn fill(node: &Node, prefix: &str) {
 #[test]
 #[ignore = "slow"]
 fn the_store_shrinks_and_grows_with_its_container() {
-    let tried = Command::new("unshare")
-        .args(NAMESPACES)
-        .arg("true")
-        .output();
-    if !tried.as_ref().is_ok_and(|output| output.status.success()) {
-        return skip("a changing cgroup limit", &format!("unshare: {tried:?}"));
-    }
     let cgroups = Folder::new();
     set_limit(&cgroups, 128 * MIB);
-    let node = start_in(&cgroups);
+    let Some(node) = start_in(&cgroups, &[("HYPERCACHE_MEMORY_LIMIT", "50%")]) else {
+        return;
+    };
     assert_eq!(node.metric("memory_limit_bytes"), 64 * MIB);
     fill(&node, "a");
     node.connect()
@@ -92,4 +99,77 @@ fn the_store_shrinks_and_grows_with_its_container() {
     });
     fill(&node, "c");
     assert!(node.metric("store_bytes") > 64 * MIB);
+}
+
+#[test]
+fn automatic_budgets_fit_the_container_and_explicit_ones_warn() {
+    let cgroups = Folder::new();
+    set_limit(&cgroups, 256 * MIB);
+    for (buffers, mib, warns) in [("auto", 22, false), ("256MiB", 256, true)] {
+        let settings = [
+            ("HYPERCACHE_MEMORY_LIMIT", "auto"),
+            ("HYPERCACHE_BUFFER_LIMIT", buffers),
+        ];
+        let Some(mut node) = start_in(&cgroups, &settings) else {
+            return;
+        };
+        assert_eq!(node.metric("buffer_limit_bytes"), mib * MIB);
+        let shown = &node.connect_management().get("/config").json()["settings"];
+        assert_eq!(shown["HYPERCACHE_HINT_BYTES"], "11MiB");
+        assert_eq!(shown["HYPERCACHE_CONNECTIONS"], "8192");
+        node.stop();
+        until("its log is read", || node.has_logged("stopped"));
+        assert_eq!(node.has_logged("exceed available memory"), warns);
+    }
+}
+
+/// The resident memory that no file backs.
+fn anonymous_bytes(node: &Node) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
+    number_after(&status, "RssAnon:", 0).unwrap() as u64 * 1024
+}
+
+#[test]
+#[ignore = "slow"]
+fn items_give_way_before_the_container_is_full() {
+    let cgroups = Folder::new();
+    // Items would leave less than the process takes.
+    set_limit(&cgroups, 64 * MIB);
+    let Some(node) = start_in(&cgroups, &[("HYPERCACHE_MEMORY_LIMIT", "63MiB")]) else {
+        return;
+    };
+    fill(&node, "a");
+    until("items give way", || anonymous_bytes(&node) < 63 * MIB);
+    until("it says so", || node.has_logged("memory is nearly used up"));
+    node.connect_management().post("/clear", "").done();
+    until("the limit is back", || {
+        node.metric("memory_limit_bytes") == 63 * MIB
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn memory_between_the_collections_that_stay_is_returned() {
+    const SETS: usize = 1_000;
+    let node = Node::start(&[
+        ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
+        ("HYPERCACHE_MEMORY_LIMIT", "64MiB"),
+        ("HYPERCACHE_CORES", "1"),
+    ]);
+    let (mut client, empty) = (node.connect_to("redis"), anonymous_bytes(&node));
+    // Just enough for a rope, whose index and loose leaves come from malloc.
+    let members = Vec::from_iter((0..460).map(|member| format!("{member:036}")));
+    for set in 0..SETS {
+        let words = ["SADD".to_owned(), set.to_string()];
+        let added = client.ask_all(&[request(words.iter().chain(&members))]);
+        assert_eq!(added.unwrap()[0].number(), Some(460));
+    }
+    assert!(anonymous_bytes(&node) > empty + 16 * MIB);
+    for set in (0..SETS).filter(|set| set % 50 != 49) {
+        client.ask(&["DEL", &set.to_string()]).unwrap();
+    }
+    // The allocator's cache keeps 4 MiB.
+    until("it is returned", || {
+        anonymous_bytes(&node) < empty + 11 * MIB
+    });
 }

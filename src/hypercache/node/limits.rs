@@ -68,8 +68,10 @@ pub fn peer_timeouts(settings: &Settings) -> Timeouts {
 }
 
 /// How many bytes of freed large blocks a core keeps for reuse.
-pub fn allocator_cache(shard_bytes: usize) -> usize {
-    (shard_bytes / 32).clamp(4 << 20, 32 << 20)
+pub fn allocator_cache(settings: &Settings, cores: CoreCount, shard_bytes: usize) -> usize {
+    // Many cores in a small container cannot each keep 4 MiB.
+    let least = (settings.buffer_limit.0 as usize / 4 / cores.get()).min(4 << 20);
+    (shard_bytes / 32).clamp(least, 32 << 20)
 }
 
 /// A core's part of a limit of the node, rounded up or down so that the parts add up.

@@ -3,16 +3,21 @@
 //! The main thread reads the cgroup's limit and publishes the result. Each core then resizes its
 //! shard in short steps.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::report;
+use super::resident::ResidentWatcher;
 use crate::node::LocalNode;
 use crate::runtime;
 use crate::settings::{MemoryLimit, Settings};
 use crate::telemetry::snapshot::MemoryLimits;
 
 /// How often the limit of the process is read.
-pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How often the resident memory is read while it is large. The cores follow at their ticks, which
+/// come as often.
+const ALERT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Assumed where no memory limit can be read.
 const MEMORY_FALLBACK: u64 = 1 << 30;
@@ -73,15 +78,45 @@ pub(super) struct LimitWatcher {
     first: u64,
     /// The last reading.
     read: u64,
+    read_at: Instant,
+    /// The limit for items while memory is under no pressure.
+    items: u64,
+    resident: ResidentWatcher,
 }
 
 impl LimitWatcher {
     pub(super) fn new(limits: &MemoryLimits) -> Self {
         let first = limits.process.get();
-        Self { first, read: first }
+        Self {
+            first,
+            read: first,
+            read_at: Instant::now(),
+            items: limits.items.get(),
+            resident: ResidentWatcher::new(),
+        }
+    }
+
+    /// How long until the next [`LimitWatcher::follow`].
+    pub(super) fn interval(&self) -> Duration {
+        match self.resident.is_alert() {
+            true => ALERT_INTERVAL,
+            false => LOOK_INTERVAL,
+        }
     }
 
     pub(super) fn follow(&mut self, node: &LocalNode) {
+        if self.read_at.elapsed() >= LOOK_INTERVAL {
+            self.read_at = Instant::now();
+            self.follow_container(node);
+        }
+        let memory = Memory {
+            process: Some(node.memory.process.get()).filter(|&bytes| bytes > 0),
+            items: self.items,
+        };
+        self.resident.look(node, memory);
+    }
+
+    fn follow_container(&mut self, node: &LocalNode) {
         let reading = runtime::memory_limit_bytes();
         let current = node.memory.process.get();
         let Some(process) = reading.filter(|&read| self.is_change(current, read)) else {
@@ -93,6 +128,7 @@ impl LimitWatcher {
             items,
         };
         memory.publish(&node.memory);
+        self.items = items;
         tracing::info!(
             process_bytes = process,
             items_bytes = items,
@@ -138,7 +174,9 @@ mod tests {
 
     #[test]
     fn one_high_reading_does_not_raise_the_limit() {
-        let mut watcher = LimitWatcher { first: 5, read: 5 };
+        let limits = MemoryLimits::default();
+        limits.process.set(5);
+        let mut watcher = LimitWatcher::new(&limits);
         let changes = [9, 5, 9, 9, 4].map(|read| watcher.is_change(5, read));
         assert_eq!(changes, [false, false, false, true, true]);
     }

@@ -5,6 +5,7 @@
 //! | this one | the startup sequence |
 //! | [`config`] | derives each component's configuration from the settings |
 //! | [`memory`] | the memory limit, and how it follows the container's |
+//! | [`resident`] | keeps the resident memory within the container |
 //! | [`sockets`] | binds the listeners |
 //! | [`threads`] | starts the threads, and turns signals into events |
 //! | [`snapshot`] | snapshot files for warm restarts |
@@ -16,6 +17,7 @@
 mod config;
 mod memory;
 mod report;
+mod resident;
 mod shutdown;
 mod snapshot;
 mod sockets;

@@ -10,7 +10,7 @@ use crate::node::access::ListenerKind;
 use crate::node::security::Security;
 use crate::node::{LocalNode, limits};
 use crate::runtime::{CorePlan, DriverReport, Sender};
-use crate::settings::Settings;
+use crate::settings::{PROCESS_BYTES, Settings};
 use crate::telemetry::counters::ExportCounters;
 use crate::telemetry::logs;
 use crate::telemetry::snapshot::{NodeState, ProcessFacts, Sources};
@@ -166,12 +166,15 @@ fn warn_of_open_access(settings: &Settings, security: &Security) {
 /// Warns if the kernel may kill this process although it keeps all its limits.
 pub(super) fn warn_of_too_little_memory(settings: &Settings, items: u64, process: u64) {
     let [requests, hints] = [settings.buffer_limit.0, settings.hint_bytes.0];
-    let needed = items.saturating_add(requests).saturating_add(hints);
+    // The automatic tag log is small, and items give way to it.
+    let tag_log = settings.tag_log.map_or(0, |limit| 2 * limit.0);
+    let needed = items.saturating_add(requests + hints + tag_log + PROCESS_BYTES);
     if process > 0 && needed > process {
         tracing::warn!(
             items_bytes = items,
             requests_bytes = requests,
             hints_bytes = hints,
+            needed_bytes = needed,
             process_bytes = process,
             "memory limits for items, requests and hints exceed available memory"
         );

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use signal_hook::consts::SIGHUP;
 
 use super::StartError;
-use super::memory::{self, LimitWatcher};
+use super::memory::LimitWatcher;
 use crate::node::LocalNode;
 use crate::node::messages::{ControlMessage, CoreMessage, Event, Thread};
 use crate::node::security::Wake;
@@ -53,7 +53,7 @@ pub(super) fn run_until_stopped(
     let mut memory_limit = LimitWatcher::new(&node.memory);
     let mut cpus_looked = Instant::now();
     loop {
-        match inbox.recv_timeout(memory::LOOK_INTERVAL) {
+        match inbox.recv_timeout(memory_limit.interval()) {
             Err(RecvTimeoutError::Timeout) => {
                 memory_limit.follow(node);
                 if cpus_looked.elapsed() >= CPUS_LOOK_INTERVAL {

@@ -91,7 +91,9 @@ pub(super) fn start_cores(
         let (clients, peers): (Vec<(ClientPort, TcpListener)>, TcpListener) = listeners;
         start(format!("core-{}", core.index()), move || {
             let shard_bytes = coordinator.local().shard().bytes_max();
-            Allocator::cache_on_this_thread(limits::allocator_cache(shard_bytes));
+            let cores = coordinator.config().cores;
+            let cache = limits::allocator_cache(&node.settings, cores, shard_bytes);
+            Allocator::cache_on_this_thread(cache);
             let events = node.events.clone();
             run(Thread::Core(core), &events, || {
                 runtime::run_core(cpu, node.settings.io_driver, |report| async move {

@@ -1,4 +1,4 @@
-//! How much memory this process may use: its cgroup's limit, else the machine's memory.
+//! How much memory this process uses, and may use: its cgroup's limit, else the machine's memory.
 
 use std::path::Path;
 
@@ -8,6 +8,14 @@ use super::cgroup::{self, Files};
 /// when neither can be read.
 pub fn memory_limit_bytes() -> Option<u64> {
     limit_bytes(&cgroup::real_files)
+}
+
+/// The resident memory of this process that no file backs, so that the kernel cannot drop it.
+pub fn anonymous_bytes() -> Option<u64> {
+    let statm = cgroup::real_files(Path::new("/proc/self/statm"))?;
+    let mut pages = statm.split_whitespace().skip(1).map(str::parse::<u64>);
+    let (resident, of_files) = (pages.next()?.ok()?, pages.next()?.ok()?);
+    Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
 }
 
 fn limit_bytes(files: Files<'_>) -> Option<u64> {

@@ -11,6 +11,7 @@
 //!
 //! [`otlp::Config`]: crate::telemetry::otlp::Config
 
+mod budgets;
 mod cause;
 mod given;
 mod names;
@@ -23,12 +24,14 @@ use std::ffi::OsString;
 use std::net::IpAddr;
 use std::time::Duration;
 
+pub use budgets::PROCESS_BYTES;
 pub use table::{Setting, Settings, TABLE, slow_threshold};
 pub use value::{ByteSize, ListenAddr, MemoryLimit, Pinning, ScriptCpuLimit, Scripts};
 
 use crate::cluster::hints::HintLimits;
 use crate::duration::GoText;
 use crate::hash::KeyHash;
+use budgets::AutoBudgets;
 use given::Given;
 
 /// What the command line asks for.
@@ -56,8 +59,6 @@ fn one_line(text: &str) -> String {
 /// How many of the largest bodies must fit into the buffer limit: a batch request takes three
 /// times its body, and a part of the limit is for small requests only.
 const BUFFERED_BODIES_MIN: u64 = 4;
-/// The least that `auto` gives for `HYPERCACHE_BUFFER_LIMIT`.
-const BUFFER_LIMIT_MIN: u64 = 256 << 20;
 /// The least that `auto` gives for `HYPERCACHE_BODY_LIMIT`.
 const BODY_LIMIT_MIN: u64 = 4 << 20;
 /// The least that `auto` gives for `HYPERCACHE_TARGET_LIMIT`.
@@ -92,8 +93,19 @@ const SHARED: &[&str] = &[
 ];
 
 impl Settings {
-    /// Reads the command line (without the program's name) and the environment.
+    /// Like [`Settings::within`], for a process with plenty of memory.
     pub fn from(
+        args: impl IntoIterator<Item = OsString>,
+        env: impl IntoIterator<Item = (OsString, OsString)>,
+        hostname: &str,
+    ) -> Result<Invocation, SettingsError> {
+        Self::within(None, args, env, hostname)
+    }
+
+    /// Reads the command line (without the program's name) and the environment. Automatic budgets
+    /// fit into `process_bytes`.
+    pub fn within(
+        process_bytes: Option<u64>,
         args: impl IntoIterator<Item = OsString>,
         env: impl IntoIterator<Item = (OsString, OsString)>,
         hostname: &str,
@@ -106,7 +118,7 @@ impl Settings {
         }
         given.set_default("HYPERCACHE_NODE_ID", hostname);
         let mut settings = Self::read(&mut given, &env)?;
-        settings.complete()?;
+        settings.complete(process_bytes)?;
         let settings = Box::new(settings);
         Ok(match given.checks_only {
             true => Invocation::CheckConfig(settings),
@@ -115,7 +127,7 @@ impl Settings {
     }
 
     /// Puts values in place of `auto`, and checks settings that limit each other.
-    fn complete(&mut self) -> Result<(), SettingsError> {
+    fn complete(&mut self, process_bytes: Option<u64>) -> Result<(), SettingsError> {
         if self.require_exclusive_cpus {
             self.pin_cores = Pinning::Required;
         }
@@ -136,8 +148,15 @@ impl Settings {
             ));
         }
         let buffers_min = BUFFERED_BODIES_MIN * self.body_limit.0;
+        let auto = AutoBudgets::of(self.memory_limit, process_bytes);
         if self.buffer_limit.0 == 0 {
-            self.buffer_limit.0 = buffers_min.max(BUFFER_LIMIT_MIN);
+            self.buffer_limit.0 = buffers_min.max(auto.buffers.0);
+        }
+        if self.hint_bytes.0 == 0 {
+            self.hint_bytes = auto.hints;
+        }
+        if self.connections == 0 {
+            self.connections = auto.connections;
         }
         if self.tombstone_ttl.is_zero() {
             self.tombstone_ttl = TOMBSTONE_TTL_MIN.max(2 * self.hint_ttl);
@@ -236,6 +255,8 @@ impl Settings {
                 self.collection_limit.to_string(),
             ),
             ("HYPERCACHE_TARGET_LIMIT", self.target_limit.to_string()),
+            ("HYPERCACHE_CONNECTIONS", self.connections.to_string()),
+            ("HYPERCACHE_HINT_BYTES", self.hint_bytes.to_string()),
             ("HYPERCACHE_HINTS", hints.total.to_string()),
             ("HYPERCACHE_HINTS_PER_NODE", hints.per_node.to_string()),
             ("HYPERCACHE_HINT_BYTES_PER_NODE", per_node_bytes.to_string()),

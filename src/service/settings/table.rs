@@ -255,8 +255,13 @@ settings! {
     }
 
     "Clients" {
-        pub connections: usize = "HYPERCACHE_CONNECTIONS", "20000", COUNT,
-            "maximum concurrent client connections";
+        // Zero stands for `auto` until [`Settings::complete`].
+        pub connections: usize = "HYPERCACHE_CONNECTIONS", "auto",
+            accepts(
+                "auto, or a whole number of at least 1",
+                |v| none_if("auto", v, COUNT.parse).map(Option::unwrap_or_default),
+            ),
+            "maximum concurrent client connections; auto is 20000, or 32 for each MiB of the container's memory if that is less";
         pub read_timeout: Duration = "HYPERCACHE_READ_TIMEOUT", "5s", INTERVAL,
             "timeout for receiving a complete request; renewed while at least 16 KiB arrive per second";
         pub write_timeout: Duration = "HYPERCACHE_WRITE_TIMEOUT", "5s", INTERVAL,
@@ -296,7 +301,7 @@ settings! {
                 "auto, or bytes such as 256MiB, at least four times HYPERCACHE_BODY_LIMIT",
                 |v| none_if("auto", v, |v| bytes(v, 1 << 20..=1 << 40)).map(Option::unwrap_or_default),
             ),
-            "memory for requests and responses in flight; auto is 256MiB, or four times HYPERCACHE_BODY_LIMIT if that is more";
+            "memory for requests and responses in flight; auto is half of the memory that items and the process leave, at most 256MiB, or four times HYPERCACHE_BODY_LIMIT if that is more";
         pub pipeline_depth: usize = "HYPERCACHE_PIPELINE_DEPTH", "128",
             accepts("a whole number from 1 to 4096", |v| number(v, 1..=4096)),
             "maximum pipelined requests answered in one write";
@@ -354,9 +359,13 @@ settings! {
             "how long to keep a hint: a write queued for an unreachable node";
         pub hint_replay: Duration = "HYPERCACHE_HINT_REPLAY", "200ms", NEVER_OFF,
             "how often to replay hints to nodes that are reachable again";
-        pub hint_bytes: ByteSize = "HYPERCACHE_HINT_BYTES", "128MiB",
-            accepts("bytes such as 128MiB, at most 1TiB", |v| bytes(v, 1..=1 << 40)),
-            "memory for hints";
+        // Zero stands for `auto` until [`Settings::complete`].
+        pub hint_bytes: ByteSize = "HYPERCACHE_HINT_BYTES", "auto",
+            accepts(
+                "auto, or bytes such as 128MiB, at most 1TiB",
+                |v| none_if("auto", v, |v| bytes(v, 1..=1 << 40)).map(Option::unwrap_or_default),
+            ),
+            "memory for hints; auto is a quarter of the memory that items and the process leave, from 4MiB to 128MiB";
         pub hint_bytes_per_node: Option<ByteSize> = "HYPERCACHE_HINT_BYTES_PER_NODE", "auto",
             accepts("auto, or bytes such as 64MiB, at most 1TiB", |v| none_if("auto", v, |v| bytes(v, 1..=1 << 40))),
             "memory for the hints of one target node; auto is half of HYPERCACHE_HINT_BYTES";

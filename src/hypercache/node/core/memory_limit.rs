@@ -25,7 +25,8 @@ impl Core {
 
     pub(super) async fn follow_memory_limit(&self) {
         if let Some(limit) = self.new_shard_limit() {
-            Allocator::cache_on_this_thread(limits::allocator_cache(limit));
+            let cache = limits::allocator_cache(&self.node.settings, self.cores, limit);
+            Allocator::cache_on_this_thread(cache);
             let step = |shard: &mut Shard| shard.resize_step(limit, STEPS);
             self.in_slices(Work::Evict, RESIZE_MAX, |cluster| {
                 step(cluster.local_mut().shard_mut())
