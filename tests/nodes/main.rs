@@ -37,6 +37,7 @@ mod lost_majority;
 mod management;
 mod memcached;
 mod memcached_binary;
+mod memcached_dump;
 mod memory_limit;
 mod namespaces;
 mod oidc;

@@ -78,7 +78,7 @@ fn http_name(operation: Operation) -> &'static str {
 }
 
 /// By what a request does, so that the text, meta and binary forms count together.
-const MEMCACHED_NAMES: [&str; 19] = [
+const MEMCACHED_NAMES: [&str; 20] = [
     "get",
     "me",
     "set",
@@ -98,6 +98,7 @@ const MEMCACHED_NAMES: [&str; 19] = [
     "stats",
     "quit",
     "sasl",
+    "dump",
 ];
 
 /// The counters of a memcached request.
@@ -125,6 +126,7 @@ pub fn of_memcached(request: &Request<'_>) -> CommandIndex {
             Other::Stats(_) => 16,
             Other::Quit => 17,
             Other::Mechanisms => 18,
+            Other::Dump(_) => 19,
         },
         Request::LogIn { .. } => 18,
     };

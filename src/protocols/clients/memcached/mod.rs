@@ -16,6 +16,7 @@
 //! | [`revise`] | updates that return item data |
 //! | [`cas`] | CAS values, which a `touch` leaves unchanged |
 //! | [`stats`] | the `stats` command |
+//! | [`dump`] | key listings |
 //! | [`prefetch`] | for speed only |
 //!
 //! Each key of a `get` is a separate command. A long `get` is answered in parts, like a pipeline,
@@ -27,6 +28,7 @@
 
 pub mod binary;
 mod cas;
+pub mod dump;
 pub mod flags;
 pub mod parse;
 pub mod prefetch;
@@ -54,6 +56,7 @@ use crate::telemetry::latency::Operation;
 use crate::telemetry::protocols::{Event, MemcachedResult};
 use crate::telemetry::trace;
 use binary::{Binary, REQUEST_MAGIC, sasl};
+use dump::Dump;
 use parse::{LINE_BYTES_MAX, Parser, Unparsed, VALUE_END};
 pub use render::MemcachedFormat;
 use render::{error_line, push_line};
@@ -80,6 +83,8 @@ pub struct Connection {
     is_binary: Option<bool>,
     /// The reply options of the latest binary request.
     last_binary: Binary,
+    /// The listing that the first request of the input has begun.
+    dump: Option<Dump>,
 }
 
 impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Connection {
@@ -164,6 +169,20 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
                     run(request, value, cluster, pipeline, context)
                 })
             }
+            Request::Other {
+                other: Other::Dump(request),
+                ..
+            } => {
+                let dump = self.dump.get_or_insert_with(|| {
+                    count(&parsed.request, service, pipeline);
+                    service.with_cluster(state, pipeline, |_, _, _| Dump::new(*request))
+                });
+                if let Some(part) = dump.next_part() {
+                    return Handled::Job(0, part);
+                }
+                self.dump = None;
+                None
+            }
             Request::Other { other, style } => {
                 count(&parsed.request, service, pipeline);
                 service.with_cluster(state, pipeline, |_, pipeline, context| {
@@ -207,6 +226,7 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
 
     fn held(&self) -> usize {
         self.authorization.as_ref().map_or(0, |shown| shown.len())
+            + self.dump.as_ref().map_or(0, Dump::held)
     }
 }
 
@@ -220,6 +240,7 @@ impl Connection {
             has_used_noreply: false,
             is_binary: None,
             last_binary: Binary::default(),
+            dump: None,
         }
     }
 
@@ -308,6 +329,14 @@ impl Connection {
         pipeline: &mut Pipeline<MemcachedFormat>,
     ) -> Handled<Job> {
         let whole = parsed.whole();
+        // Clients skip an error line in a listing, and would wait for `END` for ever.
+        pipeline.closes |= matches!(
+            parsed.request,
+            Request::Other {
+                other: Other::Dump(_),
+                ..
+            }
+        );
         let mut reply = error_line(error);
         if error.status == Status::Unauthorized && parsed.may_log_in() {
             let Some(value) = received.get(parsed.len..whole) else {
@@ -435,6 +464,8 @@ fn respond(
             .events
             .add(Event::memcached(MemcachedResult::Flush)),
         Other::Stats(of) => stats::write(of, style, service, context, out),
+        // Its jobs write the reply.
+        Other::Dump(_) => {}
         Other::Mechanisms => style.push_success("", sasl::MECHANISMS, out),
         Other::Quit => {
             if let Style::Binary(binary) = style {

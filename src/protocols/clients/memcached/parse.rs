@@ -7,6 +7,7 @@
 //! list keys.
 
 use super::binary::REQUEST_MAGIC;
+use super::dump::{DumpFormat, DumpRequest, SLAB_CLASS};
 use super::flags::MetaFlags;
 use super::request::{KeyRequest, Other, Parsed, Request, Verb};
 use super::style::{Meta, Place, Style, Text};
@@ -114,7 +115,7 @@ impl Parser {
     /// For traces: the command of the request that was just parsed from `received`.
     pub fn command(&self, received: &[u8]) -> &'static str {
         const COMMANDS: &str = "get gets gat gats set add replace append prepend cas delete incr decr touch \
-                                mg ms md ma me mn flush_all stats version verbosity quit";
+                                mg ms md ma me mn flush_all stats lru_crawler version verbosity quit";
         if let Some(Retrieval { with_cas, exptime }) = self.rest {
             return [["get", "gets"], ["gat", "gats"]][usize::from(exptime.is_some())]
                 [usize::from(with_cas)];
@@ -374,6 +375,19 @@ impl<'a> Line<'a> {
             (b"verbosity", []) if words.noreply => Other::Verbosity,
             (b"quit", _) => Other::Quit,
             (b"stats", []) => Other::Stats(b""),
+            (b"stats", [b"cachedump", class, limit, ..]) => {
+                let (class, limit) = unsigned(class)
+                    .zip(unsigned(limit))
+                    .ok_or(Unparsed::Refused(MALFORMED, self.at))?;
+                let limit = if limit == 0 { u64::MAX } else { limit };
+                dump(DumpFormat::Cachedump, class == SLAB_CLASS, limit)
+            }
+            (b"lru_crawler", [b"metadump", classes]) => {
+                let mut listed = classes.split(|&byte| byte == b',');
+                let has_keys = matches!(*classes, b"all" | b"hash")
+                    || listed.any(|class| unsigned(class) == Some(SLAB_CLASS));
+                dump(DumpFormat::Metadump, has_keys, u64::MAX)
+            }
             (b"stats", [of, ..]) => Other::Stats(of),
             (b"flush_all", [] | [b"0"]) => Other::FlushAll,
             (b"flush_all", _) => {
@@ -388,7 +402,10 @@ impl<'a> Line<'a> {
             _ => return Err(Unparsed::Refused(NO_COMMAND, self.at)),
         };
         // These commands exist only for their reply.
-        let always_replies = matches!(other, Other::Noop | Other::Version | Other::Stats(_));
+        let always_replies = matches!(
+            other,
+            Other::Noop | Other::Version | Other::Stats(_) | Other::Dump(_)
+        );
         let style = Style::text(words.noreply && !always_replies);
         Ok(Request::Other { other, style })
     }
@@ -420,6 +437,11 @@ impl<'a> Words<'a> {
     fn as_slice(&self) -> &[&'a [u8]] {
         &self.words[..self.count.min(WORDS_MAX)]
     }
+}
+
+fn dump(format: DumpFormat, has_keys: bool, limit: u64) -> Other<'static> {
+    let limit = if has_keys { limit } else { 0 };
+    Other::Dump(DumpRequest { format, limit })
 }
 
 fn check_key(key: &[u8]) -> Result<(), &'static str> {

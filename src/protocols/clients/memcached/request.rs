@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
+use super::dump::DumpRequest;
 use super::parse::{Retrieval, VALUE_END};
 use super::style::Style;
 use crate::auth::credentials::CREDENTIALS_BYTES_MAX;
@@ -141,6 +142,8 @@ pub enum Other<'a> {
     FlushAll,
     /// `stats`, with its argument (empty if none).
     Stats(&'a [u8]),
+    /// `lru_crawler metadump` and `stats cachedump`
+    Dump(DumpRequest),
     /// `quit`
     Quit,
     /// Lists the SASL mechanisms.
@@ -171,7 +174,7 @@ impl Parsed<'_> {
             },
             Request::Other { other, .. } => match other {
                 Other::FlushAll => Some(Scope::Admin),
-                Other::Stats(_) => Some(Scope::Read),
+                Other::Stats(_) | Other::Dump(_) => Some(Scope::Read),
                 _ => None,
             },
             Request::LogIn { .. } => None,
@@ -179,12 +182,16 @@ impl Parsed<'_> {
     }
 
     /// Whether a caller that has `scope` for only some keys may make this request. Requests without
-    /// a key always pass.
+    /// a key pass, unless they list keys.
     pub fn is_within(&self, caller: &Identity, scope: Scope) -> bool {
         match &self.request {
             Request::Key(request) => request
                 .decoded_key()
                 .is_none_or(|key| caller.may(scope, &Namespace::DEFAULT, &key)),
+            Request::Other {
+                other: Other::Dump(_),
+                ..
+            } => caller.may(scope, &Namespace::DEFAULT, b""),
             _ => true,
         }
     }

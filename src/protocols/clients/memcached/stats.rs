@@ -115,6 +115,7 @@ pub fn write(
         }
         // There are no memcached slab classes or per-class item lists to report.
         b"items" | b"slabs" => {}
+        b"sizes" => stat("sizes_status", &"disabled"),
         _ => {
             return match style {
                 Style::Binary(binary) => binary.fail(Status::NotFound, out),
