@@ -526,6 +526,33 @@ fn passwords_are_refused_in_the_clear_unless_the_policy_allows_it() {
 }
 
 #[test]
+fn default_user_logs_in_over_redis_beside_tokens() {
+    let folder = Folder::new();
+    let start = |more: &str| {
+        let policy = folder.file("policy", &users(&["default", "olga"], more));
+        Node::start(&[(POLICY, &policy), ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0")])
+    };
+    let log_in = |node: &Node, request: &str| {
+        let mut client = node.connect_to("redis");
+        client.send(format!("AUTH {request}\r\nACL WHOAMI\r\n"));
+        (client.line() == "+OK").then(|| [client.line(), client.line()][1].clone())
+    };
+    let node = start("allow_basic_without_tls: true");
+    for (request, expected) in [
+        ("default default", Some("default")),
+        ("default", Some("default")),
+        ("default read", Some("reader")),
+        ("default wrong", None),
+        ("default olga", None),
+        ("olga", None),
+    ] {
+        assert_eq!(log_in(&node, request).as_deref(), expected, "{request}");
+    }
+    // It is a password, and so needs TLS.
+    assert_eq!(log_in(&start(""), "default default"), None);
+}
+
+#[test]
 fn an_identity_is_found_before_a_pipelined_body_is_taken() {
     let folder = Folder::new();
     let lax = folder.file("lax", &users(&["olga"], "allow_basic_without_tls: true"));

@@ -319,7 +319,7 @@ impl Authenticator {
             let mac = policy.mac(authorization.unwrap_or_default());
             self.checked.borrow().get(&mac, self.now_s.get())
         };
-        let credentials = authorization.and_then(Credentials::read);
+        let credentials = authorization.and_then(|field| policy.credentials(field));
         let mut in_the_clear = false;
         if let Some(Credentials::Bearer(token)) = credentials
             && let Some(identity) = policy.token(token)
@@ -357,7 +357,7 @@ impl Authenticator {
     /// and the MAC to note the outcome under. Without a check they are wrong.
     pub fn check(&self, authorization: &[u8]) -> (Mac, Option<Check>) {
         let policy = self.policy.borrow();
-        let check = match Credentials::read(authorization) {
+        let check = match policy.credentials(authorization) {
             Some(Credentials::Basic { username, password }) => {
                 let (hash, identity) = match policy.user(&username) {
                     Ok(user) => (Some(&user.hash), Some(Arc::clone(&user.identity))),

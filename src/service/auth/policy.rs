@@ -11,6 +11,7 @@ use bcrypt::HashParts;
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
+use super::credentials::Credentials;
 use super::identity::{Identity, PartialScope, Scope, Scopes};
 use super::mistakes::{TokenMistake, may_be_secret};
 use super::names::{Certificates, Patterns};
@@ -18,6 +19,10 @@ use super::secret::{Mac, MacKey};
 
 /// The identity behind a token that was given without one.
 const DEFAULT_ID: &str = "default";
+/// The user of a password without a name, as in Redis.
+const DEFAULT_USER: &str = "default";
+/// bcrypt takes no longer password. Every identity token is longer.
+const PASSWORD_BYTES_MAX: usize = 72;
 /// The cheapest there is.
 const BCRYPT_COST_MIN: u32 = 4;
 /// The most expensive bcrypt hash that is taken: it costs about a second to check.
@@ -300,6 +305,23 @@ impl Policy {
             return None;
         }
         self.tokens.get(&self.mac(token))
+    }
+
+    /// Reads an `Authorization` field. Redis and memcached clients send a token and the password of the
+    /// user `default` alike, so what is no token may be that password.
+    pub fn credentials<'h>(&self, field: &'h [u8]) -> Option<Credentials<'h>> {
+        let may_be_password = |secret: &[u8]| {
+            self.users.contains_key(DEFAULT_USER)
+                && secret.len() <= PASSWORD_BYTES_MAX
+                && self.token(secret).is_none()
+        };
+        Some(match Credentials::read(field)? {
+            Credentials::Bearer(secret) if may_be_password(secret) => Credentials::Basic {
+                username: DEFAULT_USER.to_owned(),
+                password: secret.to_vec(),
+            },
+            credentials => credentials,
+        })
     }
 
     /// Whether there are users with passwords.
