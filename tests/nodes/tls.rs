@@ -308,6 +308,21 @@ fn where_a_certificate_is_required_nobody_is_served_without() {
 }
 
 #[test]
+fn refused_certificates_are_logged_with_their_cause() {
+    let (setup, other) = (Setup::new(), Authority::new("other"));
+    for (config, cause) in [
+        (setup.trusting(), "no certificates"),
+        (setup.showing(&other.client("any")), "UnknownIssuer"),
+        (client_config(&other, None, &TLS13), "this node's"),
+    ] {
+        let node = setup.start(&[("API", MUTUAL)], &[]);
+        assert!(!is_served(&node.api, &config));
+        assert!(node.has_logged_soon("a certificate was refused"), "{cause}");
+        assert!(node.has_logged(cause), "{cause}");
+    }
+}
+
+#[test]
 fn a_new_certificate_is_shown_without_a_restart_and_a_broken_one_is_not() {
     let setup = Setup::new();
     let node = setup.start(&[("API", PAIR)], &[SOON, ONE_CORE]);

@@ -223,6 +223,11 @@ impl Server {
             (Some(why), _) if why.contains("InvalidContentType") => Failure::Failed(format!(
                 "{url} did not answer in TLS; does it need http://?"
             )),
+            (Some(why), _) if why.contains("CaUsedAsEndEntity") => Failure::Failed(format!(
+                "TLS with {url} failed: its certificate is marked as a CA, as `openssl req -x509` does by \
+                 default. Make it again with `-addext basicConstraints=CA:FALSE` and give it with --cacert, \
+                 or skip the check with --insecure"
+            )),
             (Some(why), _) => Failure::Failed(format!(
                 "TLS with {url} failed: {why}; see --cacert, --cert and --key"
             )),

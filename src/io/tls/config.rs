@@ -266,7 +266,7 @@ pub fn provider() -> Arc<CryptoProvider> {
 }
 
 /// The certificates in some PEM bytes: at least one.
-pub(crate) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
+pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match certificates {
         Ok(certificates) if certificates.is_empty() => Err(ConfigError::NoCertificate),

@@ -272,6 +272,9 @@ pub async fn accept(
         Err((error, stream)) => (Err(error), stream),
     };
     handshakes.count(&result);
+    if let Err(failure) = &result {
+        super::refusals::log(failure, refused.as_ref());
+    }
     if let Some(stream) = refused {
         linger(stream, watch).await;
     }

@@ -9,6 +9,7 @@
 
 pub mod config;
 pub mod handshake;
+mod refusals;
 mod session;
 pub mod stream;
 mod x509;

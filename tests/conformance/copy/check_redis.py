@@ -119,3 +119,24 @@ class FromRedis(WithRedis):
         self.assertEqual(self.copy(source, "/dev/null", "--insecure", *identity)["copied"], 1)
         self.copy(source, "/dev/null", *identity, exits=3)
         self.copy(source, "/dev/null", "--source-cacert", cert, exits=3)
+
+    def test_tls_with_a_self_signed_certificate(self):
+        def certificate(name):
+            """As `openssl req -x509` makes it by default: marked as a CA."""
+            cert, key = f"{self.work}/{name}.crt", f"{self.work}/{name}.key"
+            subprocess.run(
+                ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=redis", "-out", cert, "-keyout", key,
+                 "-addext", f"subjectAltName=IP:{self.network}.1"],
+                check=True, capture_output=True,
+            )
+            return cert, key
+
+        (cert, key), (other, _) = certificate("own"), certificate("other")
+        tls = ["--tls-port", str(TLS_PORT), "--tls-cert-file", cert, "--tls-key-file", key, "--tls-auth-clients", "no"]
+        self.server(*tls, "--bind", f"{self.network}.1", f"{self.network}.9")("SET", "k", "v")
+        source = f"rediss://{self.network}.1:{TLS_PORT}"
+        self.assertEqual(self.copy(source, "/dev/null", "--source-cacert", cert)["copied"], 1)
+        self.assertIn("self-signed certificate with --source-cacert", self.copy(source, "/dev/null", exits=3)["error"])
+        self.copy(source, "/dev/null", "--source-cacert", other, exits=3)
+        misnamed = self.copy(f"rediss://{self.network}.9:{TLS_PORT}", "/dev/null", "--source-cacert", cert, exits=3)
+        self.assertIn("not valid for name", misnamed["error"])

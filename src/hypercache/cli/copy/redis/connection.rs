@@ -63,7 +63,9 @@ impl Address {
     fn broken(&self, error: &io::Error) -> Failure {
         match error.get_ref().filter(|inner| inner.is::<rustls::Error>()) {
             Some(why) => Failure::Failed(format!(
-                "TLS with Redis at {self} failed: {why}; see --source-cacert, --source-cert and --source-key"
+                "TLS with Redis at {self} failed: {why}. To trust it, give its CA or its self-signed \
+                 certificate with --source-cacert, or skip the check with --insecure. If it wants a client \
+                 certificate, see --source-cert and --source-key"
             )),
             None if error.kind() == ErrorKind::WouldBlock => {
                 Failure::Unavailable(format!("Redis at {self} did not answer within --timeout"))

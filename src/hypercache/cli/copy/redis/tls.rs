@@ -2,24 +2,30 @@
 //!
 //! A cluster usually announces IP addresses, while its certificates have host names. So a member
 //! may also prove a name that is not its address.
+//!
+//! `openssl req -x509` marks a self-signed certificate as a CA, and webpki refuses that as a server's.
+//! Such a certificate is accepted if the CA file has that very one, as by OpenSSL.
 
 use std::net::TcpStream;
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
-    ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-    StreamOwned,
+    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore,
+    SignatureScheme, StreamOwned,
 };
 
 use crate::cli::access::Access;
-use crate::tls::config::{ConfigError, certified_key, provider, roots};
+use crate::tls::config::{ConfigError, certificates, certified_key, chain_end, provider, roots};
 
 pub struct Tls {
     authorities: Arc<WebPkiServerVerifier>,
+    /// The certificates of the CA file.
+    trusted: Arc<[CertificateDer<'static>]>,
     identity: Option<Arc<CertifiedKey>>,
     verifies_server: bool,
 }
@@ -31,12 +37,14 @@ impl Tls {
             None => RootCertStore::from_iter(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
         };
         let authorities = WebPkiServerVerifier::builder_with_provider(roots.into(), provider());
+        let trusted = access.ca_pem.as_deref().map(certificates).transpose()?;
         let identity = access.cert_and_key_pem.as_ref();
         let identity = identity.map(|(cert, key)| certified_key(cert, key));
         Ok(Self {
             authorities: authorities
                 .build()
                 .map_err(|error| ConfigError::Other(error.to_string()))?,
+            trusted: trusted.unwrap_or_default().into(),
             identity: identity.transpose()?.map(|(key, _)| key.into()),
             verifies_server,
         })
@@ -52,6 +60,7 @@ impl Tls {
         let name = |host: &str| ServerName::try_from(host.to_owned()).ok();
         let verifier = Verifier {
             authorities: Arc::clone(&self.authorities),
+            trusted: Arc::clone(&self.trusted),
             aliases: aliases.iter().copied().filter_map(name).collect(),
             verifies_server: self.verifies_server,
         };
@@ -72,8 +81,23 @@ impl Tls {
 #[derive(Debug)]
 struct Verifier {
     authorities: Arc<WebPkiServerVerifier>,
+    /// The certificates of the CA file.
+    trusted: Arc<[CertificateDer<'static>]>,
     aliases: Vec<ServerName<'static>>,
     verifies_server: bool,
+}
+
+/// Checks the name and the expiry of a certificate that needs no issuer.
+fn verify_trusted(
+    own: &CertificateDer<'_>,
+    name: &ServerName<'_>,
+    now: UnixTime,
+) -> Result<ServerCertVerified, Error> {
+    verify_server_name(&ParsedCertificate::try_from(own)?, name)?;
+    match chain_end(std::slice::from_ref(own)) {
+        Some(end_s) if now.as_secs() as i64 <= end_s => Ok(ServerCertVerified::assertion()),
+        _ => Err(CertificateError::Expired.into()),
+    }
 }
 
 impl ServerCertVerifier for Verifier {
@@ -88,9 +112,10 @@ impl ServerCertVerifier for Verifier {
         if !self.verifies_server {
             return Ok(ServerCertVerified::assertion());
         }
-        let verify = |name: &ServerName<'_>| {
-            self.authorities
-                .verify_server_cert(own, others, name, ocsp, now)
+        let is_trusted = self.trusted.contains(own);
+        let verify = |name: &ServerName<'_>| match is_trusted {
+            true => verify_trusted(own, name, now),
+            false => (self.authorities).verify_server_cert(own, others, name, ocsp, now),
         };
         verify(host).or_else(|error| {
             let verified = self.aliases.iter().find_map(|alias| verify(alias).ok());
