@@ -32,7 +32,8 @@ x-environment: &environment
   # Cluster clients connect to the ports that nodes announce: a seed, and the next one for each core.
   # So these are published under the same numbers.
   HYPERCACHE_CORES: "1"
-  # For cluster clients on this machine. Remove it if yours run in containers of this network.
+  # For cluster and Sentinel clients on this machine. If yours run in containers of this network,
+  # remove it, and each node's HYPERCACHE_REDIS_ADVERTISE_PORT.
   HYPERCACHE_REDIS_ADVERTISE_HOST: 127.0.0.1
   # Beside 70 % of the memory for items, so that all of it together stays within the limit.
   HYPERCACHE_BUFFER_LIMIT: 64MiB
@@ -44,26 +45,31 @@ services:
     <<: *node
     build: .
     pull_policy: build
-    environment: {<<: *environment, HYPERCACHE_NODE_ID: n1, HYPERCACHE_REDIS_CLUSTER_ADDR: ":17100"}
+    environment: {<<: *environment, HYPERCACHE_NODE_ID: n1, HYPERCACHE_REDIS_CLUSTER_ADDR: ":17100",
+                  HYPERCACHE_REDIS_ADVERTISE_PORT: "6381"}
     ports: ["127.0.0.1:8081:8080", "127.0.0.1:9081:8081", "127.0.0.1:6381:6379",
             "127.0.0.1:11221:11211", "127.0.0.1:17100-17101:17100-17101"]
   n2:
     <<: *node
-    environment: {<<: *environment, HYPERCACHE_NODE_ID: n2, HYPERCACHE_REDIS_CLUSTER_ADDR: ":17200"}
+    environment: {<<: *environment, HYPERCACHE_NODE_ID: n2, HYPERCACHE_REDIS_CLUSTER_ADDR: ":17200",
+                  HYPERCACHE_REDIS_ADVERTISE_PORT: "6382"}
     ports: ["127.0.0.1:8082:8080", "127.0.0.1:9082:8081", "127.0.0.1:6382:6379",
             "127.0.0.1:11222:11211", "127.0.0.1:17200-17201:17200-17201"]
   n3:
     <<: *node
-    environment: {<<: *environment, HYPERCACHE_NODE_ID: n3, HYPERCACHE_REDIS_CLUSTER_ADDR: ":17300"}
+    environment: {<<: *environment, HYPERCACHE_NODE_ID: n3, HYPERCACHE_REDIS_CLUSTER_ADDR: ":17300",
+                  HYPERCACHE_REDIS_ADVERTISE_PORT: "6383"}
     ports: ["127.0.0.1:8083:8080", "127.0.0.1:9083:8081", "127.0.0.1:6383:6379",
             "127.0.0.1:11223:11211", "127.0.0.1:17300-17301:17300-17301"]
   n4:
     <<: *node
-    environment: {<<: *environment, HYPERCACHE_NODE_ID: n4, HYPERCACHE_REDIS_CLUSTER_ADDR: ":17400"}
+    environment: {<<: *environment, HYPERCACHE_NODE_ID: n4, HYPERCACHE_REDIS_CLUSTER_ADDR: ":17400",
+                  HYPERCACHE_REDIS_ADVERTISE_PORT: "6384"}
     ports: ["127.0.0.1:8084:8080", "127.0.0.1:9084:8081", "127.0.0.1:6384:6379",
             "127.0.0.1:11224:11211", "127.0.0.1:17400-17401:17400-17401"]
   n5:
     <<: *node
-    environment: {<<: *environment, HYPERCACHE_NODE_ID: n5, HYPERCACHE_REDIS_CLUSTER_ADDR: ":17500"}
+    environment: {<<: *environment, HYPERCACHE_NODE_ID: n5, HYPERCACHE_REDIS_CLUSTER_ADDR: ":17500",
+                  HYPERCACHE_REDIS_ADVERTISE_PORT: "6385"}
     ports: ["127.0.0.1:8085:8080", "127.0.0.1:9085:8081", "127.0.0.1:6385:6379",
             "127.0.0.1:11225:11211", "127.0.0.1:17500-17501:17500-17501"]

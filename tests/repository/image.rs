@@ -286,10 +286,13 @@ fn compose_runs_five_nodes_where_the_readme_looks_for_them() {
         assert_eq!(setting("PLACEMENT"), "slots");
         assert_eq!(setting("REDIS_ADVERTISE_HOST"), "127.0.0.1");
         assert_eq!(setting("REDIS_CLUSTER_ADDR"), format!(":{seed}"));
+        // Sentinel names it.
+        let redis = setting("REDIS_ADVERTISE_PORT");
+        assert_eq!(redis, (6380 + number).to_string());
         let expected = [
             format!("127.0.0.1:{}:{api}", 8080 + number),
             format!("127.0.0.1:{}:{mgmt}", 9080 + number),
-            format!("127.0.0.1:{}{}", 6380 + number, setting("REDIS_ADDR")),
+            format!("127.0.0.1:{redis}{}", setting("REDIS_ADDR")),
             format!("127.0.0.1:{}{}", 11220 + number, setting("MEMCACHED_ADDR")),
             format!("127.0.0.1:{announced}:{announced}"),
         ];

@@ -112,7 +112,7 @@ pub(super) fn membership(
     let redis = settings.redis_addr.as_ref().zip(addresses.redis);
     membership.set_redis_address(redis.map(|(listens, bound)| membership::RedisAddress {
         host: settings.redis_host(listens).into(),
-        port: bound.port(),
+        port: settings.redis_advertise_port.unwrap_or(bound.port()),
     }));
     membership.set_spare_ports(settings.redis_cluster_spare_ports);
     membership.set_wall(boot_ms, runtime::wall_time());

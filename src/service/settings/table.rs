@@ -122,6 +122,9 @@ settings! {
         pub redis_advertise_host: Option<String> = "HYPERCACHE_REDIS_ADVERTISE_HOST", "",
             accepts("a host name or an IP address, without a port", |v| none_if("", v, host)),
             "host that cluster and Sentinel clients are told to reach this node at; defaults to the host of their listener, or else the advertised client host";
+        pub redis_advertise_port: Option<u16> = "HYPERCACHE_REDIS_ADVERTISE_PORT", "",
+            accepts("a port from 1 to 65535", |v| none_if("", v, |v| number(v, 1..=65535))),
+            "port that Sentinel clients are told to reach this node at, if a container runtime maps it; defaults to that of HYPERCACHE_REDIS_ADDR";
         pub redis_cluster_shards: usize = "HYPERCACHE_REDIS_CLUSTER_SHARDS", "40", COUNT,
             "maximum cores in the cluster for which each core is a shard in the slot map; above it each node is one";
         pub redis_cluster_spare_ports: u8 = "HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS", "0",
