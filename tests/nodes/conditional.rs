@@ -52,7 +52,7 @@ fn conditions_that_say_nothing_clear_are_refused() {
     for conditions in [
         "If-Match: \"x\"\r\n",
         "If-Match: \"1\", \"2\"\r\n",
-        "If-Match: W/\"1\"\r\n",
+        "If-Match: \"1-2\"\r\n",
         "If-Match: \"1\"\r\nIf-Match: \"1\"\r\n",
         "If-None-Match: \"1\"\r\n",
     ] {

@@ -48,6 +48,7 @@ mod peer_security;
 mod pipelined_order;
 mod planned_changes;
 mod polling;
+mod proxies;
 mod redis;
 mod reports;
 mod seccomp;

@@ -12,6 +12,7 @@ The latter above the heading of a page holds for all of it.
 
 import pathlib
 import re
+import shlex
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md")),
@@ -53,6 +54,22 @@ def commands(page):
             elif line and not line.startswith("#"):
                 last = Command(f"{page.relative_to(ROOT)}:{number}", line.removeprefix("$ "), of_block)
                 found.append(last)
+    return found
+
+
+def words(command):
+    return shlex.split(command.replace("\\\n", ""))
+
+
+def helm_install():
+    """The words of the README's command."""
+    (found,) = (words(it.text) for it in commands(ROOT / "README.md") if it.text.startswith("helm install"))
+    return found
+
+
+def fenced(page, language):
+    """The one block of a page in this language."""
+    (found,) = re.findall(rf"^```{language}\n(.*?)^```$", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
     return found
 
 

@@ -76,9 +76,9 @@ const STATUS_REQUESTS_MAX: usize = 8;
 const EVENT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// For responses that may hold keys or values.
-const NOT_STORED: &[(&str, &[u8])] = &[("Cache-Control", b"no-store")];
+const NOT_STORED: &[(&str, &[u8])] = &[crate::http::NO_STORE];
 
-const VARIES: &[(&str, &[u8])] = &[("Vary", b"Accept")];
+const VARIES: &[(&str, &[u8])] = &[("Vary", b"Accept"), crate::http::NO_STORE];
 
 /// The head of the event stream, which has no length: it ends with the connection.
 const EVENTS_HEAD: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\
@@ -532,7 +532,7 @@ impl Service for Admin {
             }
         };
         self.respond(pipeline, form, |writer| {
-            body.map(|body| writer.json_with(Status::Ok, &body, NOT_STORED))
+            body.map(|body| writer.json(Status::Ok, &body))
         });
     }
 

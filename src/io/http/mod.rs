@@ -16,7 +16,7 @@ pub use request::{
     is_head_request, parse_head, says_type,
 };
 pub use response::{
-    CALENDAR_END_S, CONTINUE, Connection, HttpDate, ResponseHead, Status, push_line, push_number,
-    push_signed, write_ok_json, write_ok_octets, write_ok_with,
+    CALENDAR_END_S, CONTINUE, Connection, HttpDate, NO_CACHE, NO_STORE, ResponseHead, Status,
+    push_line, push_number, push_signed, write_ok_json, write_ok_octets, write_ok_with,
 };
 pub use uri::{BadEscape, Query, is_loopback, local_port, percent_decode};

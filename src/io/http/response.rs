@@ -28,6 +28,7 @@ pub enum Status {
     PayloadTooLarge = 413,
     UriTooLong = 414,
     ExpectationFailed = 417,
+    TooManyRequests = 429,
     HeaderFieldsTooLarge = 431,
     InternalServerError = 500,
     NotImplemented = 501,
@@ -56,6 +57,7 @@ impl Status {
             Self::PayloadTooLarge => "Content Too Large",
             Self::UriTooLong => "URI Too Long",
             Self::ExpectationFailed => "Expectation Failed",
+            Self::TooManyRequests => "Too Many Requests",
             Self::HeaderFieldsTooLarge => "Request Header Fields Too Large",
             Self::InternalServerError => "Internal Server Error",
             Self::NotImplemented => "Not Implemented",
@@ -64,6 +66,12 @@ impl Status {
         }
     }
 }
+
+/// The field of a response that no cache may keep.
+pub const NO_STORE: (&str, &[u8]) = ("Cache-Control", b"no-store");
+
+/// The field of a response that a cache may reuse only after a conditional request.
+pub const NO_CACHE: (&str, &[u8]) = ("Cache-Control", b"no-cache");
 
 /// What a response says about its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -179,7 +187,7 @@ pub fn write_ok_octets(
     connection: Connection,
 ) {
     const START: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Type: application/octet-stream\r\n\
-        X-Content-Type-Options: nosniff\r\nContent-Length: ";
+        X-Content-Type-Options: nosniff\r\nCache-Control: no-cache\r\nContent-Length: ";
     write_ok(START, out, date, content_length, version, connection);
 }
 
@@ -222,7 +230,7 @@ fn write_ok(
     version: Option<u64>,
     connection: Connection,
 ) {
-    let mut head = [0_u8; 256];
+    let mut head = [0_u8; 272];
     let mut end = start.len();
     head[..end].copy_from_slice(start);
     let (digits, count) = digits_of(content_length as u64);
@@ -394,13 +402,20 @@ mod tests {
                     extra: &[],
                 }
                 .write(&mut general);
-                write_ok_octets(&mut quick, &date, content_length, Some(7), connection);
-                let fields: [(&str, &[u8]); 2] = [
+                write_ok_octets(
+                    &mut quick,
+                    &date,
+                    content_length,
+                    Some(u64::MAX),
+                    connection,
+                );
+                let fields: [(&str, &[u8]); 3] = [
                     ("Content-Type", b"application/octet-stream"),
                     ("X-Content-Type-Options", b"nosniff"),
+                    NO_CACHE,
                 ];
                 let fields = fields.into_iter();
-                let version = Some(7);
+                let version = Some(u64::MAX);
                 write_ok_with(
                     fields,
                     &mut general,

@@ -95,7 +95,7 @@ pub fn expect_keys<'k>(
     expect(&mut hashes[..count], cluster, fanout);
 }
 
-/// The level for a Redis or memcached write; `listener` overrides the default.
+/// The level for a write; `listener` overrides the default.
 #[inline]
 pub fn write_level(listener: Option<Consistency>, context: &Context<'_>) -> Consistency {
     match listener.unwrap_or(context.settings.write_consistency) {

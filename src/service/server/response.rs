@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::http::Form;
 use super::pipeline::PIPELINE_BYTES_KEPT;
 use super::{ApiError, Context, Responses, errors};
-use crate::http::{ResponseHead, Status};
+use crate::http::{NO_STORE, ResponseHead, Status};
 
 /// Writes the response to one request.
 pub struct ResponseWriter<'a> {
@@ -42,7 +42,7 @@ impl<'a> ResponseWriter<'a> {
 
     /// Writes that the process is alive.
     pub fn liveness(&mut self) {
-        self.respond(Status::Ok, "text/plain", b"ok", &[]);
+        self.respond(Status::Ok, "text/plain", b"ok", &[NO_STORE]);
     }
 
     /// Writes whether the node is ready: `ok`, or 503 and why not.
@@ -55,7 +55,7 @@ impl<'a> ResponseWriter<'a> {
             None => (Status::Ok, "ok"),
             Some(why) => (Status::ServiceUnavailable, why),
         };
-        self.respond(status, "text/plain", text.as_bytes(), &[]);
+        self.respond(status, "text/plain", text.as_bytes(), &[NO_STORE]);
     }
 
     pub fn json(&mut self, status: Status, body: &impl Serialize) {
@@ -66,6 +66,7 @@ impl<'a> ResponseWriter<'a> {
     pub fn json_with(&mut self, status: Status, body: &impl Serialize, extra: &[(&str, &[u8])]) {
         let mut scratch = std::mem::take(&mut self.responses.scratch);
         scratch.clear();
+        let extra = &[extra, &[NO_STORE]].concat();
         match to_json(&mut scratch, body) {
             Ok(()) => self.respond(status, "application/json", &scratch, extra),
             Err(error) => self.error(&error),
@@ -108,7 +109,9 @@ impl<'a> ResponseWriter<'a> {
             _ => None,
         };
         let version = version.map(|version| (format!("\"{version}\""), version.to_string()));
-        let mut extra = more.to_vec();
+        let mut extra = Vec::with_capacity(more.len() + 3);
+        extra.extend_from_slice(more);
+        extra.push(NO_STORE);
         if let Some(allow) = &error.allow {
             extra.push(("Allow", allow.as_bytes()));
         } else if let Some(seconds) = &retry_after {

@@ -160,6 +160,12 @@ impl Core {
         request: Request<'_>,
         pipeline: &mut Pipeline<HttpFormat>,
     ) -> Option<Job> {
+        if self.node.readiness.bootstrapping()
+            && let Some(error) = http::proxy::refusal_while_starting(&request)
+        {
+            self.respond_error(&error, request.form, pipeline);
+            return None;
+        }
         let is_large = request.body.len() >= SHARED_VALUE_BYTES;
         let writes = request.head.method != Method::Get;
         let job = self.with_cluster(state, pipeline, |cluster, pipeline, context| {

@@ -49,8 +49,10 @@ pub fn of_write(request: &Request<'_>) -> Result<Condition, ApiError> {
         None => None,
         Some(b"*") => Some(Condition::Present),
         Some(tag) => {
-            let version = version(tag).ok_or_else(|| {
-                ApiError::bad_request("If-Match must be * or a single version; nothing was changed")
+            let version = version(before_compression(tag)).ok_or_else(|| {
+                ApiError::bad_request(
+                    "If-Match must be * or a single version, as in X-Cache-Version; nothing was changed",
+                )
             })?;
             Some(Condition::Version(version))
         }
@@ -80,6 +82,15 @@ pub fn known_version(request: &Request<'_>) -> Option<Version> {
 /// The error for a repeated header that may appear only once.
 pub(super) fn given_twice(name: &str) -> ApiError {
     ApiError::bad_request(format!("{name} is given twice"))
+}
+
+/// The version in an entity tag that a compressing proxy has rewritten: nginx, HAProxy and Varnish make
+/// it `W/"1"`, Apache and Caddy `"1-gzip"`. It still names one value exactly, so a write may rely on it.
+fn before_compression(tag: &[u8]) -> &[u8] {
+    let tag = tag.strip_prefix(b"W/").unwrap_or(tag);
+    let endings: [&[u8]; 4] = [b"-gzip\"", b"-br\"", b"-zstd\"", b"-deflate\""];
+    let digits = |ending: &&[u8]| tag.strip_prefix(b"\"")?.strip_suffix(*ending);
+    endings.iter().find_map(digits).unwrap_or(tag)
 }
 
 /// Parses a version, either quoted (`ETag`) or bare (`X-Cache-Version`).

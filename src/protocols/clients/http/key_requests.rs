@@ -7,6 +7,7 @@ use super::render::Body;
 use super::router::Operation;
 use super::{Request, condition, tags};
 use crate::clients::keyspace::keys::value_in;
+use crate::clients::write_level;
 use crate::clock::UnixMs;
 use crate::commands::{Action, Addition, Beyond, Change, Condition, Consistency};
 use crate::duration::GoDuration;
@@ -264,16 +265,19 @@ pub fn consistency(
     writes: bool,
     context: &Context<'_>,
 ) -> Result<Consistency, ApiError> {
-    match head.consistency {
-        None if writes => Ok(context.settings.write_consistency),
-        None => Ok(context.settings.read_consistency),
-        Some(text) => Consistency::parse(text).ok_or_else(|| {
+    let parse = |text| {
+        Consistency::parse(text).ok_or_else(|| {
             ApiError::bad_request(format!(
                 "invalid X-Cache-Consistency {:?}: expected ONE, QUORUM, ALL or LINEARIZABLE",
                 as_text(text)
             ))
-        }),
-    }
+        })
+    };
+    let asked = head.consistency.map(parse).transpose()?;
+    Ok(match writes {
+        true => write_level(asked, context),
+        false => asked.unwrap_or(context.settings.read_consistency),
+    })
 }
 
 /// Percent-decodes the key in a path.

@@ -4,7 +4,7 @@ use super::key_requests::duration_ms;
 use crate::clock::UnixMs;
 use crate::commands::lease::{LEASE_MS_MAX, LeaseAsk, LeaseToken, Refresh};
 use crate::commands::{Action, Command, Consistency, Found};
-use crate::http::{Head, Query};
+use crate::http::{Head, NO_CACHE, NO_STORE, Query};
 use crate::server::ApiError;
 use crate::server::response::as_text;
 use crate::store::ValueView;
@@ -112,6 +112,14 @@ impl Notes {
 
     pub fn is_stale(&self) -> bool {
         self.age.is_some()
+    }
+
+    /// [`Notes::fields`], and how a cache may keep the raw value. A later 304 would not remove those
+    /// fields from its copy, and so hand one lease to every client.
+    pub fn with_cache_control(&self) -> impl Iterator<Item = (&'static str, &[u8])> {
+        let has_fields = self.lease.is_some() || self.is_stale();
+        self.fields()
+            .chain([if has_fields { NO_STORE } else { NO_CACHE }])
     }
 
     /// The header names and values.

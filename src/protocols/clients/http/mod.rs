@@ -16,6 +16,7 @@
 //! | [`list`] | key listings |
 //! | [`scan`], [`transfer`] | all keys, and whole items, for `hypercache copy` |
 //! | [`identity`] | the caller's identity |
+//! | [`proxy`] | the headers by which a proxy hides a restart |
 //! | [`prefetch`] | for speed only |
 
 pub mod batch;
@@ -29,6 +30,7 @@ pub mod key_requests;
 pub mod leases;
 pub mod list;
 pub mod prefetch;
+pub mod proxy;
 pub mod render;
 pub mod router;
 pub mod scan;
@@ -48,7 +50,7 @@ use crate::clients::keyspace::keys;
 use crate::cluster::Coordinator;
 use crate::commands::{Action, Command};
 use crate::hash::Placement;
-use crate::http::{Head, Status};
+use crate::http::{Head, NO_STORE, Status};
 use crate::namespace::Namespace;
 use crate::server::owners;
 use crate::server::{ApiError, Context, Pipeline, ResponseWriter, checks, http, routes};
@@ -110,7 +112,7 @@ fn respond(
     endpoint.check_query(head)?;
     let operation = endpoint.operation;
     if operation.writes() {
-        if context.draining {
+        if context.draining && !proxy::wants_writes_while_draining(&request) {
             return Err(ApiError::draining());
         }
         match operation.is_on_key() {
@@ -270,7 +272,8 @@ fn respond_otherwise(
             let config = cluster.config();
             let core = config.core.index().to_string();
             let cores = config.cores.get().to_string();
-            let extra: [(&str, &[u8]); 3] = [
+            let extra: [(&str, &[u8]); 4] = [
+                NO_STORE,
                 ("X-Cache-Core", core.as_bytes()),
                 ("X-Cache-Cores", cores.as_bytes()),
                 ("X-Cache-Placement", Placement::chosen().name().as_bytes()),

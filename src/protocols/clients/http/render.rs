@@ -239,7 +239,7 @@ fn value(writer: &mut ResponseWriter<'_>, found: &Found<ValueView<'_>>, lease: O
         _ => {
             let notes = Notes::of(found, lease, writer.context.now);
             responses.stale += u64::from(notes.is_stale());
-            let fields = description(found.attributes()).chain(notes.fields());
+            let fields = description(found.attributes()).chain(notes.with_cache_control());
             http::write_ok_with(fields, out, date, length, version, connection);
         }
     }
@@ -276,7 +276,7 @@ fn not_modified(
         ("ETag", tag.as_bytes()),
         ("X-Cache-Version", version.as_bytes()),
     ];
-    extra.extend(notes.fields());
+    extra.extend(notes.with_cache_control());
     let length = found.value.bytes().len() as u64;
     writer.head(Status::NotModified, None, length, &extra);
 }
@@ -375,7 +375,7 @@ fn metadata(writer: &mut ResponseWriter<'_>, key: &[u8], found: &Found<ValueView
         extra.push(("X-Cache-Expires-At", expires_at.as_bytes()));
     }
     let notes = Notes::of(found, None, context.now);
-    extra.extend(notes.fields());
+    extra.extend(notes.with_cache_control());
     extra.extend(description(found.attributes()));
     let length = found.size() as u64;
     writer.head(Status::Ok, None, length, &extra);
