@@ -6,7 +6,8 @@ metadata: {name: hyc-client, namespace: hyc-prod}
 spec:
   secretName: hyc-client-tls
   issuerRef: {name: in-house, kind: ClusterIssuer}
-  dnsNames: [hyc-hypercache.hyc-prod.svc.cluster.local, hyc-hypercache.hyc-prod.svc]   # in cluster mode also *.hyc-prod.svc.cluster.local
+  # The wildcard covers the Services of single pods, which cluster clients connect to.
+  dnsNames: [hyc-hypercache.hyc-prod, hyc-hypercache.hyc-prod.svc, hyc-hypercache.hyc-prod.svc.cluster.local, "*.hyc-prod.svc.cluster.local"]
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate

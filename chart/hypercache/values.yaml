@@ -9,7 +9,7 @@ image:
   registry: ""
   # Image repository.
   repository: hypercache
-  # Image tag. Defaults to the chart's appVersion.
+  # Image tag, optionally followed by @ and a digest. Defaults to the chart's appVersion.
   tag: ""
   # Image digest (sha256:…). Overrides the tag.
   digest: ""
@@ -262,6 +262,8 @@ autoscaling:
   enabled: false
   # Maximum number of pods. In cluster mode with TLS, at least this many pods have a Service, also without autoscaling.
   maxReplicas: 12
+  # Leave spec.replicas to the autoscaler where the chart cannot ask the cluster, as with Argo CD or helm template. For a running StatefulSet, read docs/kubernetes.md first.
+  omitReplicas: false
   # Target CPU utilization in percent. Scaling on CPU turns busy polling off.
   cpuPercent: 60
   # Pod metric from a metrics adapter, with the share of time that cores work (0 to 1). It replaces CPU utilization, and busy polling stays on.

@@ -14,6 +14,7 @@ snapshots: {enabled: false, storageClassName: "", size: ""}
 autoscaling:
   enabled: false
   maxReplicas: 12
+  omitReplicas: false
   cpuPercent: 60
   busyMetric: ""
   metrics: []

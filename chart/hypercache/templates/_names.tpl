@@ -41,10 +41,15 @@ app.kubernetes.io/name: {{ include "hypercache.name" . }}
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
+{{/* image.tag without the digest that Renovate and similar tools append to it. */}}
+{{- define "hypercache.imageTag" -}}
+{{ .Values.image.tag | default "" | splitList "@" | first }}
+{{- end }}
+
 {{- define "hypercache.labels" -}}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 | trimSuffix "-" }}
 {{ include "hypercache.selectorLabels" . }}
-app.kubernetes.io/version: {{ .Values.image.tag | default .Chart.AppVersion | trunc 63 | trimAll "-_." | quote }}
+app.kubernetes.io/version: {{ include "hypercache.imageTag" . | default .Chart.AppVersion | trunc 63 | trimAll "-_." | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 

@@ -89,7 +89,7 @@ An entry without `secret` is the pod's service account token and the CA of the A
 
 {{/* "yes" if the image is of 0.3.0 or earlier. A node does not start with a variable that it does not know. */}}
 {{- define "hypercache.hasEarlierImage" -}}
-{{- if regexMatch "^v?0[.][1-3]([.-]|$)" (.Values.image.tag | default "") }}yes{{ end -}}
+{{- if regexMatch "^v?0[.][1-3]([.-]|$)" (include "hypercache.imageTag" .) }}yes{{ end -}}
 {{- end }}
 
 {{- define "hypercache.environment" -}}
@@ -205,12 +205,14 @@ An entry without `secret` is the pod's service account token and the CA of the A
   valueFrom:
     resourceFieldRef:
       resource: limits.cpu
+      divisor: "1"
 {{- end }}
 {{- if $limits.memory }}
 - name: CONTAINER_MEMORY
   valueFrom:
     resourceFieldRef:
       resource: limits.memory
+      divisor: "1"
 - name: HYPERCACHE_MEMORY_LIMIT
   value: "{{ .Values.cluster.memoryShare }}% of $(CONTAINER_MEMORY)"
 {{- else }}

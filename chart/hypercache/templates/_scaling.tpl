@@ -45,7 +45,7 @@ yes
 {{- else if not (or .Values.autoscaling.enabled $installed.autoscaled) -}}
 {{- else if not $installed -}}
 {{- /* A list is a map even if it has no items. It is empty only without a cluster, as for Argo CD. */ -}}
-{{- if and .Release.IsInstall (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}yes{{ end -}}
+{{- if and .Release.IsInstall (or .Values.autoscaling.omitReplicas (lookup "apps/v1" "StatefulSet" .Release.Namespace "")) }}yes{{ end -}}
 {{- else if regexMatch "^v?3\\." .Capabilities.HelmVersion.Version -}}
 {{- /* An install that adopts the object has no earlier manifest, and so removes no field. */ -}}
 {{- if and .Release.IsInstall $installed.ofHelm }}yes{{ end -}}

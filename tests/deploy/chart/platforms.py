@@ -4,11 +4,13 @@ HELM=… python -m unittest platforms
 """
 
 import pathlib
+import re
 import shutil
 import subprocess
 import tempfile
 import unittest
 
+import pages
 import readme
 import yaml
 from helm import CHART, template
@@ -79,7 +81,47 @@ class ReusedValues(unittest.TestCase):
             self.assertEqual(expected, added & set(variables), tag)
 
 
+class Manual(unittest.TestCase):
+    def test_every_install_has_slots_and_both_redis_ports(self):
+        examples = [it.read_text().replace("\\\n#", "") for it in (CHART / "examples").iterdir()]
+        written = [line.removeprefix("#") for text in examples for line in text.splitlines()]
+        written += [it.text for page in pages.PAGES for it in pages.commands(page)]
+        installs = [pages.words(it) for it in written if it.strip().startswith("helm install")]
+        self.assertGreaterEqual(len(installs), 8)
+        for words in installs:
+            with self.subTest(" ".join(words)):
+                options = [(name, value) for name, value in zip(words, words[1:], strict=False) if name in ("--set", "--values")]
+                rendered = template([it for name, value in options for it in (name, value.replace("chart/hypercache", str(CHART)))])
+                self.assertEqual("slots", rendered.variables["HYPERCACHE_PLACEMENT"])
+                self.assertEqual([8080, 6379, 7000], [it["port"] for it in rendered.one("Service", "hyc-hypercache")["spec"]["ports"]])
+
+    def test_every_address_is_a_port_of_the_installed_service(self):
+        _, _, release, _, _, namespace, _, *options = pages.helm_install()
+        services = template(options, release, namespace).all("Service")
+        served = {f"{it['metadata']['name']}.{namespace}:{port['port']}" for it in services for port in it["spec"]["ports"]}
+        for page in ("README.md", "docs/kubernetes.md", "docs/libraries.md"):
+            named = set(re.findall(r"[-\w.]*hypercache[-\w.]*:\d{4,5}", (pages.ROOT / page).read_text().replace(".svc.cluster.local", "")))
+            self.assertTrue(named, page)
+            self.assertLessEqual(named, served, page)
+
+
 class Platforms(unittest.TestCase):
+    def test_a_digest_in_the_tag_changes_only_the_image(self):
+        digest = "@sha256:" + "a" * 64
+        for tag in ("0.3", "0.5", "0.5.0"):
+            plain, pinned = (render(EVERYTHING, f"redisCluster.enabled=true,resources.limits.cpu=4,image.tag={it}") for it in (tag, tag + digest))
+            plain.container["image"] += digest
+            self.assertCountEqual(plain.objects + plain.tests, pinned.objects + pinned.tests)
+
+    def test_resource_fields_have_the_divisor_that_the_api_server_keeps(self):
+        fields = (it.get("valueFrom", {}).get("resourceFieldRef") for it in render().container["env"])
+        self.assertEqual(["1", "1"], [it.get("divisor") for it in fields if it])
+
+    def test_replicas_are_omitted_only_on_request_and_with_an_autoscaler(self):
+        for enabled, omits, expected in (("true", "true", None), ("true", "false", 5), ("false", "true", 5)):
+            rendered = render(f"autoscaling.enabled={enabled},autoscaling.omitReplicas={omits}")
+            self.assertEqual(expected, rendered.one("StatefulSet")["spec"].get("replicas"))
+
     def test_a_registry_applies_to_both_images_and_replaces_their_host(self):
         mirror = "global.imageRegistry=mirror.example:5000/hub"
         both = ["mirror.example:5000/hub/hypercache", "mirror.example:5000/hub/curlimages/curl"]

@@ -178,7 +178,28 @@ def is_handed_over_beforehand(site):
     expect_safe_rollbacks(site, 5)
 
 
+def is_synced_without_helm(site):
+    """Autoscaling: with omitReplicas, applying the rendered chart again, as Argo CD does, keeps the autoscaler's pods."""
+    site.make_namespace(RESTRICTED)
+    places = {"serviceaccount": "api/v1", "statefulset": "apis/apps/v1", "horizontalpodautoscaler": "apis/autoscaling/v2"}
+
+    def sync():
+        for kind, api in places.items():
+            manifest = site.template(*ON, "--set", "autoscaling.omitReplicas=true", "--show-only", f"templates/{kind}.yaml")
+            path = f"/{api}/namespaces/{site.namespace}/{kind}s/{NAME}?fieldManager=sync&force=true"
+            site.server.ask("PATCH", path, manifest.encode(), "application/apply-patch+yaml")
+
+    sync()
+    scale_out(site, 7)
+    with keeping(site, 7):
+        sync()
+    (container,) = site.stateful_set()["spec"]["template"]["spec"]["containers"]
+    fields = (it.get("valueFrom", {}).get("resourceFieldRef") for it in container["env"])
+    expect("the divisors that the API server keeps", [it["divisor"] for it in fields if it], ["1", "1"])
+
+
 CASES = [
+    is_synced_without_helm,
     rolls_back,
     is_turned_off,
     refuses_to_stop_several_pods,

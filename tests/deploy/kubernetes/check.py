@@ -534,7 +534,7 @@ def check_objects(server, only, chart):
 def check_pods(server, only, chart, node, last):
     alone, together = (
         [case for case in cases if re.search(only, f"pods: {case.__doc__}")]
-        for cases in (pods.ONE_AT_A_TIME, cluster_mode.SIDE_BY_SIDE + pods.SIDE_BY_SIDE)
+        for cases in (pods.ONE_AT_A_TIME + cluster_mode.ONE_AT_A_TIME, cluster_mode.SIDE_BY_SIDE + pods.SIDE_BY_SIDE)
     )
     if not alone + together:
         return

@@ -10,11 +10,13 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pages
 import redis
 from controlplane import FOLDER, condition, wait_for
 from helm import RESTRICTED, expect, expect_stayed
+from load import Client
 from pods import SCALED, TRIAL
-from running import TOKEN, manage, set_values
+from running import IMAGE, THIS, TOKEN, manage, set_values
 
 ON, OFF = (set_values(redisCluster__enabled=it) for it in ("true", "false"))
 TWO_CORES = set_values(settings__HYPERCACHE_CORES=2)
@@ -72,6 +74,20 @@ def write_and_read(client, name, stop):
             return seconds
 
 
+def restart_under_load(site, clients, pods):
+    """The seconds that each step of the clients took while all pods were replaced."""
+    before, stop = site.uids(), threading.Event()
+    with ThreadPoolExecutor(len(clients)) as pool:
+        writers = [pool.submit(write_and_read, client, number, stop) for number, client in enumerate(clients)]
+        try:
+            site.restart()
+            site.wait("all pods to be others", lambda: not before & site.uids())
+            site.await_rollout(pods)
+        finally:
+            stop.set()
+        return [it for writer in writers for it in writer.result()]
+
+
 def serves_through_a_restart(site, **tls):
     clients = [connect(site, **tls) for _ in range(WRITERS)]
     await_direct(site, clients[0])
@@ -82,16 +98,7 @@ def serves_through_a_restart(site, **tls):
         with redis.Redis(host, 7003, password=TOKEN, **tls) as spare:
             expect(f"the spare port of {host} answers", spare.ping(), True)
 
-    before, stop = site.uids(), threading.Event()
-    with ThreadPoolExecutor(WRITERS) as pool:
-        writers = [pool.submit(write_and_read, client, number, stop) for number, client in enumerate(clients)]
-        try:
-            site.restart()
-            site.wait("all pods to be others", lambda: not before & site.uids())
-            site.await_rollout(3)
-        finally:
-            stop.set()
-        seconds = [it for writer in writers for it in writer.result()]
+    seconds = restart_under_load(site, clients, 3)
     await_direct(site, clients[0])
     return f"{len(seconds)} reads and writes, no error; the slowest pair took {max(seconds):.2f} s"
 
@@ -113,6 +120,35 @@ def is_reached_by_certified_names(site):
     site.server.post(f"/api/v1/namespaces/{site.namespace}/secrets", {"metadata": {"name": "tls"}, "stringData": files})
     site.await_rollout(3)
     return serves_through_a_restart(site, ssl=True, ssl_ca_certs=str(FOLDER / "ca.crt"), ssl_check_hostname=True)
+
+
+def serves_at_the_manuals_addresses(site):
+    """Cluster mode: after the README's command, stock clients work at the manual's addresses, also in a rolling restart."""
+    _, *command = pages.helm_install()
+    site.namespace = command[command.index("--namespace") + 1]
+    # This machine has no registry, and not ten CPUs to reserve.
+    site.helm(*command, *set_values(image__repository=IMAGE, image__tag=THIS, cpuPinning__enabled="false", resources__requests__cpu="50m"))
+    site.await_size(5)
+
+    def address(page, pattern):
+        """With the domain that a pod's resolver would add."""
+        host, port = re.search(pattern, (pages.ROOT / page).read_text())[1].split(":")
+        return f"{host}.svc.cluster.local", int(port)
+
+    host, port = address("docs/libraries.md", r'"LOCATION": "redis://(\S+)/1"')
+    plain = redis.Redis.from_url(f"redis://{host}:{port}/1")
+    expect("the plain client's write", plain.set("greeting", "hello"), True)
+    cluster = redis.RedisCluster(*address("docs/kubernetes.md", r"Redis Cluster clients \| `(\S+)`"))
+    site.wait("a shard for each core", lambda: cluster.nodes_manager.initialize() or len(cluster.get_primaries()) == 10)
+    with redis.Redis(host, port) as client:
+        expect("what a transaction on one hash tag returns", client.pipeline().set("{a}1", 1).incr("{a}2").execute(), [True, 1])
+    expect("what the cluster client reads of it", cluster.mget("{a}1", "{a}2"), [b"1", b"1"])
+    http = Client(*address("docs/kubernetes.md", r"HTTP \| `http://(\S+)`"), TOKEN)
+    expect("what HTTP reads of the plain client", http.ask("GET", "/v1/ns/1/cache/greeting")[2], b"hello")
+
+    seconds = restart_under_load(site, [plain, cluster], 5)
+    expect("the first write afterwards", plain.get("greeting"), b"hello")
+    return f"{len(seconds)} reads and writes, no error"
 
 
 def expect_refused(site, options, words):
@@ -185,4 +221,6 @@ def stops_a_rollback(site):
 
 
 WITHOUT_MACHINES = [keeps_its_placement]
+# Its pods reserve 10 GiB.
+ONE_AT_A_TIME = [serves_at_the_manuals_addresses]
 SIDE_BY_SIDE = [stops_a_rollback, is_reached_at_pod_addresses, is_reached_by_certified_names]
