@@ -69,8 +69,18 @@ fn finish_unnoticed(clients: Clients) {
 #[test]
 #[ignore = "slow"]
 fn clients_do_not_notice_a_rolling_restart() {
+    restart_in_turn(30_000);
+}
+
+#[test]
+#[ignore = "slow"]
+fn rolling_restart_of_many_keys() {
+    restart_in_turn(200_000);
+}
+
+fn restart_in_turn(keys: usize) {
     let mut cluster = Cluster::start(NODES, &short_timers(ENV));
-    let clients = start(&cluster, 200_000);
+    let clients = start(&cluster, keys);
     for node in 0..NODES {
         go_on(&clients, STEP);
         let leaver = terminate(&mut cluster, node);

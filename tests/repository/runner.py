@@ -67,6 +67,16 @@ class Runner(unittest.TestCase):
         self.commit()
         self.assertEqual(self.ran("--long"), "abc")
 
+    def test_list_shows_the_last_pass_on_any_commit(self):
+        commits = []
+        for stages in (["a", "b"], ["b"], []):
+            commits.append(self.call("git", "rev-parse", "HEAD").stdout[:8])
+            for stage in stages:
+                self.ran(stage)
+            self.commit()
+        listed = self.call(sys.executable, "test", "--list").stdout
+        self.assertRegex(listed, rf"\A- +[-\d]{{10}} {commits[0]} +quick +a .*\n- +[-\d]{{10}} {commits[1]} +quick +b .*\n- +never +slow +c ")
+
     def test_skips_overrides_and_edits_leave_no_record(self):
         self.ran("a", a="echo SKIPPED >>$HC_TEST_SUMMARY")
         self.ran("b", HC_SIM_SEEDS="1")
@@ -88,6 +98,11 @@ class Stages(unittest.TestCase):
     def test_every_suite_has_a_stage(self):
         suites = {str(path.relative_to(ROOT)) for path in ROOT.glob("tests/*/*/run")}
         self.assertEqual(suites, set(re.findall(r"tests/\S+/run\b", self.commands)))
+
+    def test_every_group_runs_in_ci_or_weekly(self):
+        in_ci = " ".join(re.findall(r"\./test ([a-z ]+)", re.sub("#.*", "", (ROOT / ".ci/run").read_text()))).split()
+        weekly = re.search(r"group: \[(.*)\]", (ROOT / ".github/workflows/weekly.yml").read_text())[1].split(", ")
+        self.assertCountEqual(self.groups, ["quick", *in_ci, *weekly])
 
     def test_every_linearizability_test_has_a_stage(self):
         patterns = re.findall(r"-k (\w+)", " ".join(re.findall(r"linearizable/run.*", self.commands)))
