@@ -40,6 +40,7 @@ use crate::telemetry::snapshot::MemoryLimits;
 use crate::telemetry::trace::Tracing;
 use control::Clear;
 use core::balance::Balancer;
+use core::linger::Lingering;
 use core::mailbox_capacity;
 use messages::{ControlMessage, CoreMessage, Event};
 use readiness::Readiness;
@@ -81,6 +82,8 @@ pub struct LocalNode {
     pub buffers: Arc<Budget>,
     /// The keys that each core has changed last.
     pub change_logs: Vec<Arc<ChangeLog>>,
+    /// Shared apart from what each request reads.
+    pub lingering: Arc<Lingering>,
     pub tracing: Tracing,
     pub counters: Vec<Arc<CoreCounters>>,
     /// What each core counts of other nodes.
@@ -134,6 +137,7 @@ impl LocalNode {
             memory: Arc::default(),
             buffers: Budget::new(settings.buffer_limit.0 as usize),
             change_logs: cores.cores().map(|_| Arc::default()).collect(),
+            lingering: Arc::default(),
             tracing,
             counters: cores.cores().map(|_| Arc::default()).collect(),
             cluster_counts: cores.cores().map(|_| SharedCounts::default()).collect(),

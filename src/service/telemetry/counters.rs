@@ -143,6 +143,7 @@ counters! {
     operations_for_others: Counter "Operations executed for other cores";
     peer_frames: Counter "Frames of operations received from other nodes";
     peer_frames_hopped: Counter "Frames from other nodes that arrived at one core and had to go to another";
+    peer_frames_lingered: Counter "Frames to other nodes that waited for more writes at ONE, because their link was busy";
     peer_connections_refused: Counter "Peer connections refused because the core had reached its limit";
     peer_connections_displaced: Counter "Idle peer connections closed to make room for new ones";
     peer_unauthorized: Counter "Peer requests refused because they had no valid peer token";

@@ -1,4 +1,4 @@
-//! ROLE and WAIT.
+//! ROLE, WAIT, and how soon a write at ONE is sent on.
 
 use super::client::{Client, LISTENS};
 use crate::support::cluster::{Cluster, short_timers, until};
@@ -91,4 +91,41 @@ fn wait_claims_nothing_for_a_failed_write() {
     until("a write succeeds", || {
         wait_after(&mut client, &["SET k v"]) == "1"
     });
+}
+
+#[test]
+fn writes_at_one_linger_only_under_load_and_not_behind_a_message() {
+    let env = [
+        LISTENS,
+        ("HYPERCACHE_REDIS_CONSISTENCY", "ONE"),
+        ("HYPERCACHE_CORES", "2"),
+    ];
+    let cluster = Cluster::start(2, &env);
+    let [mut writer, mut reader] = [0, 1].map(|node| Client::of(cluster.node(node)));
+    let lingered = || cluster.node(0).metric("peer_frames_lingered_total");
+    for key in 0..10 {
+        assert_eq!(writer.ask(&format!("SET {key} v")), "OK");
+        until("the replica has it", || {
+            reader.ask(&format!("GET {key}")) == "v"
+        });
+    }
+    assert_eq!(lingered(), 0);
+
+    let mut burst = |first: &str| {
+        writer.ask(first);
+        for _ in 0..10 {
+            writer.send(String::from_iter(
+                (0..40).map(|it| format!("SET {it} v\r\n")),
+            ));
+            (0..40).for_each(|_| assert_eq!(writer.reply(), "OK"));
+        }
+    };
+    until("frames linger", || {
+        burst("PING");
+        lingered() > 0
+    });
+    burst("PUBLISH changed price");
+    let before = lingered();
+    (0..10).for_each(|_| burst("PUBLISH changed price"));
+    assert_eq!(lingered(), before);
 }

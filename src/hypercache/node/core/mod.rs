@@ -10,6 +10,7 @@
 //! | [`jobs`] | runs their requests of several steps |
 //! | [`other_cores`] | sends commands to the cores that own the keys, and carries out theirs |
 //! | [`peer_links`] | connections to other nodes |
+//! | [`linger`] | when writes at ONE wait to share a frame |
 //! | [`pubsub`] | takes published messages to subscribers |
 //! | `topology` | what clients of Redis Cluster and Sentinel are told |
 //! | [`tracking`] | polls all nodes for changes to keys that clients cache |
@@ -43,6 +44,7 @@ mod idle;
 pub mod inspect;
 mod jobs;
 mod key_service;
+pub mod linger;
 mod listing;
 pub mod memory_limit;
 mod meter;

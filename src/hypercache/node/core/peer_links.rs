@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Core;
+use super::linger::LinkLoad;
 use crate::clock::NodeHash;
 use crate::cluster::coordinator::{Coordinator, Lane, Travelling};
 use crate::cluster::outbox::Leeway;
@@ -24,10 +25,7 @@ use crate::peers::{OPERATIONS_PATH, RECEIVER, SENDER};
 use crate::runtime::{self, Alarm, Segment, Steering};
 use crate::telemetry::work::Work;
 
-/// How long a frame that no request waits for gathers operations. The timer adds up to a millisecond.
-const LINGER: Duration = Duration::from_millis(2);
-
-/// Any other frame waits while each turn of the core brings requests, but for no turn that begins later than this.
+/// A frame that a request waits for is held while each turn of the core brings requests, but for no turn that begins later than this.
 const GATHER: Duration = Duration::from_micros(200);
 
 /// With io_uring a task that has yielded runs before those with input, so one turn would always seem quiet.
@@ -115,15 +113,16 @@ pub(super) fn steering(core: CoreId, cores: CoreCount) -> Steering {
 }
 
 /// Lets a small frame take more operations, because it costs as much as several of them.
-async fn gather(core: &Core, node: NodeIx, lane: Lane, alarm: &Alarm) {
+async fn gather(core: &Core, node: NodeIx, lane: Lane, alarm: &Alarm, load: &LinkLoad) {
     let leeway = || core.cluster.borrow().leeway(node, lane);
-    if leeway() == Leeway::Linger {
+    if leeway() == Leeway::Linger && load.is_busy(runtime::boot_ms()) {
         let until_urgent = async {
             while leeway() == Leeway::Linger {
                 alarm.rung().await;
             }
         };
-        runtime::timeout(LINGER, until_urgent).await;
+        let has_lingered = core.node.lingering.hold(until_urgent).await;
+        core.counters.peer_frames_lingered.add(has_lingered.into());
     }
     if leeway() != Leeway::WhileBusy {
         return;
@@ -153,8 +152,9 @@ async fn carry(core: Rc<Core>, (node, hash): (NodeIx, NodeHash), lane: Lane, sta
     };
     let address = state.address.borrow().clone();
     let mut client = Client::new(dialing, address, Some(steering(core.id, core.cores)));
+    let mut load = LinkLoad::default();
     loop {
-        gather(&core, node, lane, &state.alarm).await;
+        gather(&core, node, lane, &state.alarm, &load).await;
         if state.gone.get() {
             return;
         }
@@ -163,6 +163,7 @@ async fn carry(core: Rc<Core>, (node, hash): (NodeIx, NodeHash), lane: Lane, sta
             .borrow_mut()
             .poll(node, lane)
             .map(|(sequence, frame)| {
+                load.note_sent(frame.len(), runtime::boot_ms());
                 let calling = core.begin_call(node, lane, frame);
                 let within = calling.as_ref().map(|calling| &calling.begun.context);
                 let mut head = Vec::with_capacity(HEAD_BYTES + frame.parts().0.len());

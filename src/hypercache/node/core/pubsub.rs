@@ -151,6 +151,7 @@ impl Core {
         if let Some(ticket) = &mut ticket {
             ticket.wait(self.id).await;
         }
+        self.node.lingering.flush().await;
         self.counters.messages_published.add(messages.len() as u64);
         let batch = (self.pubsub.broadcast.borrow_mut()).publish(&messages, self.uptime_ms());
         if batch.is_some() {
