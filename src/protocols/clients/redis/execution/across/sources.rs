@@ -38,8 +38,8 @@ pub struct GuardedChange {
     change: Arc<dyn Decide>,
     sources: Vec<Arc<Source>>,
     was_outdated: AtomicBool,
-    /// Those of the item that it has changed, for their tags.
-    old_attributes: Shared<Vec<u8>>,
+    /// The version and the attributes of the item that it has changed, unless another node has decided.
+    base: Shared<Option<(Version, Vec<u8>)>>,
 }
 
 impl GuardedChange {
@@ -48,7 +48,7 @@ impl GuardedChange {
             change,
             sources: sources.to_vec(),
             was_outdated: AtomicBool::default(),
-            old_attributes: Shared::default(),
+            base: Shared::default(),
         })
     }
 
@@ -56,9 +56,11 @@ impl GuardedChange {
         self.was_outdated.load(Relaxed)
     }
 
-    /// The source for later steps, once the change is stored under `version`.
+    /// The source for later steps, once the change is stored under `version`. The data is as old as the item
+    /// that it was taken from: `version` may be above an invalidation that this node had yet to hear of.
     pub fn source(&self, key: &[u8], version: Version) -> Arc<Source> {
-        Source::new(key, version, Attributes::of(&self.old_attributes.get()))
+        let (version, attributes) = self.base.get().take().unwrap_or((version, Vec::new()));
+        Source::new(key, version, Attributes::of(&attributes))
     }
 }
 
@@ -68,8 +70,7 @@ impl Decide for GuardedChange {
         present: Option<Present<'_>>,
         now: UnixMs,
     ) -> Result<Made<'static>, Unchanged> {
-        *self.old_attributes.get() =
-            present.map_or(Vec::new(), |it| it.attributes.bytes().to_vec());
+        *self.base.get() = present.map(|it| (it.version, it.attributes.bytes().to_vec()));
         self.change.decide(present, now)
     }
 
@@ -96,6 +97,52 @@ impl Decide for GuardedChange {
     }
 
     fn adopt(&self, report: &[u8]) -> bool {
+        *self.base.get() = None;
         self.change.adopt(report)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hash::{CoreCount, CoreId};
+    use crate::store::{EvictionPolicy, ShardConfig};
+
+    #[derive(Debug)]
+    struct Delete;
+
+    impl Decide for Delete {
+        fn decide(&self, _: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
+            Ok(Made::default())
+        }
+    }
+
+    #[test]
+    fn data_taken_under_a_version_above_an_unknown_clear_is_still_cleared() {
+        let [pushed, cleared, popped] = [1, 2, 3].map(|ms| Version::ZERO.later(ms));
+        let pop = GuardedChange::new(Arc::new(Delete), &[]);
+        let list = Present {
+            version: pushed,
+            value: b"old",
+            rope: None,
+            attributes: Attributes::NONE,
+            expires_at: None,
+        };
+        assert!(pop.decide(Some(list), UnixMs(0)).is_ok());
+        let push = GuardedChange::new(Arc::new(Delete), &[pop.source(b"a", popped)]);
+        let mut shard = Shard::new(ShardConfig {
+            cores: CoreCount::ONE,
+            core: CoreId::new(0),
+            items_max: 0,
+            bytes_max: 8 << 20,
+            value_bytes_max: 1,
+            tombstones_max: 1,
+            tombstone_ttl_ms: 1,
+            eviction: EvictionPolicy::Sieve,
+        })
+        .unwrap();
+        assert!(!push.is_outdated(&shard));
+        shard.clear(cleared, UnixMs(0));
+        assert!(push.is_outdated(&shard));
     }
 }
