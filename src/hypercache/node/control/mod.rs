@@ -284,12 +284,10 @@ impl Control {
         if !self.membership.borrow().draining() {
             tracing::info!("draining: refusing writes and handing off data");
             self.drain_began_ms.set(boot_ms());
-            self.had_subscribers.set(
-                self.node
-                    .counters
-                    .iter()
-                    .any(|core| core.subscriptions.get() > 0),
-            );
+            let mut cores = self.node.counters.iter();
+            let has_subscribers = cores.any(|core| core.subscriptions.get() > 0);
+            self.had_subscribers
+                .set(has_subscribers && self.node.cluster_port.is_some());
         }
         self.drive(Membership::drain);
         self.handing_over.set(Some(0));
@@ -342,8 +340,10 @@ impl Control {
         let heartbeat_ms = self.node.settings.heartbeat.as_millis() as u64;
         let may_resubscribe =
             self.had_subscribers.get() && draining_ms < RESUBSCRIBE_HEARTBEATS * heartbeat_ms;
-        requests > 0
-            && (may_resubscribe || draining_ms < self.cluster_requests.get().1 + heartbeat_ms)
+        // A subscription is no routed request.
+        let has_requests =
+            requests > 0 && draining_ms < self.cluster_requests.get().1 + heartbeat_ms;
+        (may_resubscribe || has_requests)
             && draining_ms < REDIRECT_HEARTBEATS_MAX * heartbeat_ms
             && self.view().nodes().any(|(_, node)| stays(node))
     }
