@@ -639,6 +639,27 @@ fn a_draining_node_refuses_writes_and_hands_over_what_only_it_has() {
 }
 
 #[test]
+fn without_failover_a_node_with_one_copy_serves_alone() {
+    let env = [
+        ("HYPERCACHE_REPLICATION", "1"),
+        ("HYPERCACHE_ONE_COPY_FAILOVER", "false"),
+    ];
+    let mut cluster = Cluster::start(3, &short_timers(&env));
+    let mut keys = (0..).map(|number| format!("key-{number}"));
+    let key = keys.find(|key| cluster.owners(key) == [0]).unwrap();
+    let mut client = cluster.connect(0);
+    client.at(ONE, "PUT", &key, b"old").done();
+    (1..3).for_each(|node| cluster.kill(node));
+    // A lease would have ended by then.
+    cluster.await_members(0, |members| {
+        let members = members.as_array().unwrap().iter();
+        members.filter(|it| it["State"] == "dead").count() == 2
+    });
+    assert_eq!(client.at(ONE, "GET", &key, b"").body, b"old");
+    client.at(ONE, "PUT", &key, b"new").done();
+}
+
+#[test]
 fn a_draining_node_ends_within_its_deadline_though_a_peer_hangs() {
     let env = [
         ("HYPERCACHE_REPLICATION", "1"),

@@ -533,6 +533,69 @@ fn a_stand_in_waits_for_the_end_of_the_lease() {
     for_seeds(30, death_by_rumour);
 }
 
+/// Nodes with one copy of each key, which has been written. So many of them, the first ones, begin no failover.
+fn without_failover(seed: u64, nodes: usize) -> Result<Trial, Broken> {
+    let settings = WorldSettings {
+        replication: 1,
+        ..SETTINGS
+    };
+    let mut trial = Trial::new(seed, settings, false)?;
+    for node in &mut trial.world.nodes[..nodes] {
+        node.membership.set_one_copy_failover(false);
+    }
+    match trial.write_all(0, "v") {
+        0 => Ok(trial),
+        failed => Err(format!("{failed} writes failed")),
+    }
+}
+
+fn pause_without_failover(seed: u64, nodes: usize) -> Result<(), Broken> {
+    let mut trial = without_failover(seed, nodes)?;
+    trial.world.pause(2);
+    trial.pass(30 * HEARTBEAT_MS);
+    trial.world.resume(2);
+    trial.wait_until("converged", World::converged)?;
+    trial.pass(2_000);
+    let reads = trial.ask_all(0, &Kind::Get, Consistency::One);
+    let is_lost = |read: &Done| matches!(read, Done::Missing | Done::Failed);
+    match reads.iter().any(is_lost) {
+        true => Err(format!("{reads:?}")),
+        false => Ok(()),
+    }
+}
+
+#[test]
+fn without_failover_a_pause_loses_no_key() {
+    for_seeds(10, |seed| pause_without_failover(seed, 3));
+}
+
+#[test]
+fn without_failover_the_last_survivor_serves_its_keys() {
+    for_seeds(10, |seed| {
+        let mut trial = without_failover(seed, 3)?;
+        let keys = 0..trial.world.keys.len();
+        let own = keys
+            .clone()
+            .filter(|&key| trial.world.owners(key) == [0])
+            .count();
+        (1..3).for_each(|node| trial.world.kill(node));
+        trial.pass(30 * HEARTBEAT_MS);
+        let reads = trial.ask_all(0, &Kind::Get, Consistency::One);
+        let hits = reads
+            .iter()
+            .filter(|it| !matches!(it, Done::Missing | Done::Failed));
+        match (hits.count(), keys.len() - trial.write_all(0, "w")) {
+            served if served == (own, own) && own > 0 => Ok(()),
+            served => Err(format!("hits and writes: {served:?} of {own}")),
+        }
+    });
+}
+
+#[test]
+fn one_node_without_failover_keeps_the_keys_of_a_paused_one() {
+    for_seeds(10, |seed| pause_without_failover(seed, 1));
+}
+
 fn hint_after_restart(seed: u64) -> Result<(), Broken> {
     let mut trial = Trial::new(
         seed,

@@ -420,6 +420,8 @@ pub struct Membership {
     born: u64,
     /// Whether the cluster has known another process under this node's id.
     has_predecessor: bool,
+    /// See [`Self::set_one_copy_failover`].
+    one_copy_failover: bool,
     rival: Option<Rival>,
     /// The last process whose conflict was counted.
     twin: Option<ProcessId>,
@@ -544,6 +546,7 @@ impl Membership {
             reached: false,
             born: incarnation,
             has_predecessor: false,
+            one_copy_failover: true,
             rival: None,
             twin: None,
             gave_way: false,

@@ -115,6 +115,7 @@ pub(super) fn membership(
         port: settings.redis_advertise_port.unwrap_or(bound.port()),
     }));
     membership.set_spare_ports(settings.redis_cluster_spare_ports);
+    membership.set_one_copy_failover(settings.one_copy_failover);
     membership.set_wall(boot_ms, runtime::wall_time());
     membership
 }

@@ -149,6 +149,8 @@ settings! {
         pub replication: u32 = "HYPERCACHE_REPLICATION", "3",
             accepts("a whole number from 1 to 16", |v| number(v, 1..=16)),
             "replicas per key; a change takes effect once every node has it";
+        pub one_copy_failover: bool = "HYPERCACHE_ONE_COPY_FAILOVER", "true", BOOLEAN,
+            "with one copy, let other nodes stand in for a dead one within seconds; with false its keys wait for the grace period, so a pause loses nothing, and a node serves without the others";
         pub placement: Placement = "HYPERCACHE_PLACEMENT", "hash",
             accepts("hash or slots", |v| word(v, &[("hash", Placement::Hash), ("slots", Placement::Slots)])),
             "how keys are assigned to nodes and cores; slots lets clients of Redis Cluster go straight there; fixed for the life of a cluster";

@@ -51,6 +51,12 @@ impl Roster {
 }
 
 impl Membership {
+    /// With `false`, this node takes part in no failover of keys that have one copy, and so needs no lease.
+    /// A failover needs every live member. The node still grants leases to members that need them.
+    pub fn set_one_copy_failover(&mut self, is_enabled: bool) {
+        self.one_copy_failover = is_enabled;
+    }
+
     /// The cluster time until which this node may serve under the roster that it reads from.
     pub fn lease_end(&self) -> UnixMs {
         self.lease_end_in(self.reading())
@@ -58,6 +64,7 @@ impl Membership {
 
     fn lease_end_in(&self, roster: &Roster) -> UnixMs {
         let needs_lease = roster.copies() == 1
+            && self.one_copy_failover
             && roster.grants_needed() > 0
             && roster.is_present(&self.me.identity.id)
             && self.is_upgraded();
