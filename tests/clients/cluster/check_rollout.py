@@ -6,7 +6,7 @@ import threading
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
-from itertools import count
+from itertools import count, product
 
 import redis
 from deployments import Hypercache, Valkey
@@ -33,8 +33,6 @@ PAUSE_S = 0.05
 RECOVERY_S = 10
 # Lettuce gives up on a request after a minute.
 HANG_S = 70
-# Whether a request is in flight when a server closes is a matter of chance, on both systems.
-FAILURES_BY_CHANCE = 5
 
 
 def channels_of(name):
@@ -99,9 +97,9 @@ class Application:
                 self.requests += 1
                 try:
                     if not activity([key]):
-                        self.failures.append(f"{activity.__name__}: a wrong result")
+                        self.failures.append(("wrong", activity.__name__))
                 except Failed as error:
-                    self.failures.append(f"{activity.__name__}: {error!s:.400}")
+                    self.failures.append(("fails", f"{activity.__name__}: {error!s:.400}"))
 
     def verdict(self, activity):
         end = time.monotonic() + RECOVERY_S
@@ -125,7 +123,7 @@ def fresh_client(deployment):
 
 
 def roll_out(deployment, applications, steps):
-    """The verdicts by client, step and activity, and each client's failed requests."""
+    """The verdicts by client, step and activity, and each client's failed requests with their verdicts."""
     verdicts = {}
     with ThreadPoolExecutor(len(applications)) as pool:
         for step in ("start", *steps):
@@ -166,12 +164,11 @@ class Rollout(unittest.TestCase):
         self.assertEqual([case for case, it in verdicts.items() if it == "wrong" and case[2] in ("lists", "clears")], [])
         # Socket.IO stays wrong on Valkey, so the number of its wrong results only tells how long a run went on. Its errors count.
         stays_wrong = their_verdicts.get(("socket.io", "rolling_restart", "counts_servers")) == "wrong"
-
-        def counted(failed):
-            return [it for it in failed if not (stays_wrong and it == "counts_servers: a wrong result")]
-
-        limits = {name: len(counted(it)) + FAILURES_BY_CHANCE for name, it in their_failures.items()}
-        excess = {name: counted(it) for name, it in failures.items() if len(counted(it)) > limits[name]}
+        excess = {}
+        for name, verdict in product(failures, VERDICTS[1:]):
+            ours, theirs = ([what for how, what in it[name] if how == verdict] for it in (failures, their_failures))
+            if len(ours) > len(theirs) and not (stays_wrong and (name, verdict) == ("socket.io", "wrong")):
+                excess[name, verdict] = ours
         self.assertEqual(excess, {})
 
     def test_cluster_clients_do_no_worse_than_on_valkey(self):
@@ -200,5 +197,6 @@ class Rollout(unittest.TestCase):
             client.mset({key: key for key in KEYS})
         names = [it for it in ALL_NAMES if it not in ("glide", "spring", "socket.io", "phpredis", "phpredis-requests")]
         clients = [stack.enter_context(Driver(name, deployment.seed, mode="sentinel", timeout_s=0)) for name in names]
-        verdicts, _ = roll_out(deployment, [Application(it, deployment, ["reads"]) for it in clients], STEPS[:1])
+        verdicts, failures = roll_out(deployment, [Application(it, deployment, ["reads"]) for it in clients], STEPS[:1])
         self.assertEqual([case for case, it in verdicts.items() if it != "ok"], [])
+        self.assertEqual({name: it for name, it in failures.items() if it}, {})
