@@ -16,10 +16,13 @@ use hypercache::clients::connected::{Query, Selected};
 use hypercache::clients::expect_keys;
 use hypercache::clients::job::{Awaited, Boxed, IfOverBudget, Job, JobService};
 use hypercache::clients::keyspace::scan::{self, KeyScan};
+use hypercache::clients::redis::cluster::map_reads::{MapRead, MapsGiven};
+use hypercache::clients::redis::cluster::scope::CensusScope;
+use hypercache::clients::redis::cluster::sentinels::Probe;
 use hypercache::clients::service::KeyService;
 use hypercache::clock::{UnixMs, Version};
 use hypercache::cluster::pubsub::{Census, Counts, Messages, Question};
-use hypercache::cluster::{Coordinator, View};
+use hypercache::cluster::{Coordinator, NodeIx, View};
 use hypercache::commands::{Fanout, NotCleared, ReplyTo, Via};
 use hypercache::hash::{CoreCount, CoreId, KeyHash};
 use hypercache::namespace::Namespace;
@@ -228,8 +231,16 @@ impl<F, C> JobService for Runner<'_, F, C> {
         self.step(Counts::zeros(messages.len()))
     }
 
-    fn census(&mut self, _: Arc<Question>) -> Boxed<'_, Census> {
+    fn census(&mut self, _: Arc<Question>, _: CensusScope) -> Boxed<'_, Census> {
         self.step(Census::default())
+    }
+
+    fn probe(&mut self, _: NodeIx) -> Boxed<'_, Probe> {
+        self.step(Probe::Silent)
+    }
+
+    fn maps_given(&mut self, _: MapRead) -> Boxed<'_, MapsGiven> {
+        self.step(MapsGiven::None)
     }
 
     fn track(&mut self) -> Boxed<'_, ()> {

@@ -4,7 +4,7 @@
 //! Most features need every member: ask [`View::supports`](super::View::supports).
 
 /// This release's version of the peer protocol.
-pub const PROTOCOL: u8 = 10;
+pub const PROTOCOL: u8 = 11;
 
 /// The version of release 0.2.0, the oldest that can be a member. It has conditional operations,
 /// attributes, marks, leases, zones, and versions in key listings.
@@ -71,4 +71,10 @@ features! {
     MajorityInSlotMap = 10,
     /// A roster has the replication factor, the partners and the absences.
     Replication = 10,
+
+    // Release 0.6.0
+    /// A node records which slot maps it has given to which clients.
+    MapReads = 11,
+    /// A shard counts the subscribers that are connected to it.
+    SubscribersByShard = 11,
 }

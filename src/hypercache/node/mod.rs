@@ -29,6 +29,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock, mpsc};
 
 use crate::budget::Budget;
+use crate::clients::redis::cluster::map_reads::MapReads;
 use crate::cluster::membership::{Checkpoint, ClusterPort};
 use crate::hash::CoreCount;
 use crate::runtime::{self, ClusterClock, Receiver, Sender};
@@ -53,6 +54,8 @@ pub struct LocalNode {
     pub settings: Settings,
     /// Where it serves clients of Redis Cluster, if it does.
     pub cluster_port: Option<Arc<ClusterPort>>,
+    /// Which slot maps it has given to them.
+    pub map_reads: Arc<MapReads>,
     /// Cluster time.
     pub clock: ClusterClock,
     /// Whether it has its data and others reach it.
@@ -137,6 +140,7 @@ impl LocalNode {
             memory: Arc::default(),
             buffers: Budget::new(settings.buffer_limit.0 as usize),
             change_logs: cores.cores().map(|_| Arc::default()).collect(),
+            map_reads: Arc::default(),
             lingering: Arc::default(),
             tracing,
             counters: cores.cores().map(|_| Arc::default()).collect(),

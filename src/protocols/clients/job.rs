@@ -14,7 +14,11 @@ use super::commit_order::Ticket;
 use super::connected::{Query, Selected};
 use super::keyspace::scan::{self, KeyScan};
 use crate::budget::{ConnectionBudget, CoreBudget};
+use crate::clients::redis::cluster::map_reads::{MapRead, MapsGiven};
+use crate::clients::redis::cluster::scope::CensusScope;
+use crate::clients::redis::cluster::sentinels::Probe;
 use crate::clock::{UnixMs, Version};
+use crate::cluster::NodeIx;
 use crate::cluster::pubsub::{Census, Counts, Messages, Question};
 use crate::commands::{Command, CommandId, Fanout, NotCleared, Outcome, Via};
 use crate::hash::KeyHash;
@@ -55,8 +59,14 @@ pub trait JobService {
     /// Delivers messages to the subscribers of all nodes. With a ticket, they wait for their turn.
     fn publish(&mut self, messages: Arc<Messages>, ticket: Option<Ticket>) -> Boxed<'_, Counts>;
 
-    /// Counts the subscribers of all nodes.
-    fn census(&mut self, question: Arc<Question>) -> Boxed<'_, Census>;
+    /// Counts the subscribers of the cores and nodes in a scope.
+    fn census(&mut self, question: Arc<Question>, scope: CensusScope) -> Boxed<'_, Census>;
+
+    /// Finds out quickly whether another node answers.
+    fn probe(&mut self, node: NodeIx) -> Boxed<'_, Probe>;
+
+    /// Asks all nodes which slot maps they have given to a reader.
+    fn maps_given(&mut self, read: MapRead) -> Boxed<'_, MapsGiven>;
 
     /// Waits for the first news of changes from all nodes, for a client that has turned tracking on.
     fn track(&mut self) -> Boxed<'_, ()>;

@@ -18,6 +18,7 @@
 //! | `POST /peer/v1/messages?to&from` | [published messages](crate::cluster::pubsub::Frame) | how many subscribers got each |
 //! | `POST /peer/v1/subscriptions?to&from` | a [question](crate::cluster::pubsub::Question) | names and their subscriber counts |
 //! | `POST /peer/v1/changes?to&from` | a [cursor](crate::cluster::tracking::Cursor) | the hashes of the keys changed since |
+//! | `POST /peer/v1/map-reads?to&from` | a client and a slot map | which maps this node has given to that client |
 //! | `GET /peer/v1/reports/{topic}` | | its part of the dashboard, in JSON |
 //! | `POST /dist/drain` | | `draining`; for operators, as is `/health` |
 //! | `GET /health` | | `ok`, or 503 and why not; needs no token |
@@ -61,6 +62,7 @@ pub const KEYS_RECEIVER: &str = "receiver=";
 pub const MESSAGES_PATH: &str = "/peer/v1/messages";
 pub const SUBSCRIPTIONS_PATH: &str = "/peer/v1/subscriptions";
 pub const CHANGES_PATH: &str = "/peer/v1/changes";
+pub const MAP_READS_PATH: &str = "/peer/v1/map-reads";
 pub const DRAIN_PATH: &str = "/dist/drain";
 
 /// The largest body of a request between peers, not counting the largest value.

@@ -91,6 +91,7 @@ fn a_line_shows_what_its_connection_did() {
         ("cmd", "get"),
         ("resp", "2"),
         ("tot-cmds", "6"),
+        ("treated-as", "redis-py"),
         ("tot-net-in", &received.to_string()),
         ("protocol", "redis"),
     ] {

@@ -21,7 +21,7 @@ fn seed(node: &Node) -> Client {
 }
 
 /// Each node has the cluster port 17000 at its own address.
-fn launch(cluster: &mut Cluster, node: usize, env: &[(&str, &str)]) {
+pub fn launch(cluster: &mut Cluster, node: usize, env: &[(&str, &str)]) {
     let seed = cluster.address(node, 17000);
     cluster.launch_with(node, &[&[(SEED.0, &*seed)], env].concat());
 }
@@ -41,6 +41,11 @@ impl Map {
     fn of(node: &Node) -> Self {
         let mut client = seed(node);
         assert_eq!(client.ask("CLIENT SETINFO LIB-NAME tests"), "OK");
+        Self::read(client)
+    }
+
+    /// The client must have given a library's name, or the map would have replicas.
+    pub fn read(mut client: Client) -> Self {
         let reply = client.ask("CLUSTER SLOTS").replace(['[', ']'], "");
         let words = Vec::from_iter(reply.split(' '));
         let (mut ranges, mut next) = (BTreeMap::new(), 0);
@@ -58,7 +63,7 @@ impl Map {
         eventually(|| Self::of(node), |map| map.shards().len() == count)
     }
 
-    fn shards(&self) -> BTreeSet<&str> {
+    pub fn shards(&self) -> BTreeSet<&str> {
         self.0.values().map(|shard| &**shard).collect()
     }
 
@@ -73,7 +78,7 @@ impl Map {
 
     /// Sends each request to the shard of its key, and expects that reply. It goes in a pipeline, so
     /// that no change of the map on a busy machine redirects it.
-    fn expect(&self, keys: usize, request: impl Fn(&str) -> String, reply: &str) {
+    pub fn expect(&self, keys: usize, request: impl Fn(&str) -> String, reply: &str) {
         let shards = self.shards().into_iter();
         let mut clients = BTreeMap::from_iter(shards.map(|it| (it, Client::at(it))));
         for key in (0..keys).map(|number| format!("key{number}")) {
@@ -215,14 +220,18 @@ fn the_shards_count_each_key_once() {
         let map = Map::with_shards(cluster.node(0), count);
         map.expect(100, |key| format!("SET {key} v"), "OK");
         let keys = Vec::from_iter((0..100).map(|number| format!("key{number}")));
+        let mut libraries = (0..).map(|number| format!("new{number}"));
         for shard in map.shards() {
             let own = keys.iter().filter(|key| map.shard_of(key) == shard);
             let own = BTreeSet::from_iter(own.map(|key| &**key));
-            let mut client = Client::at(shard);
-            // Once another node has been behind, this one lists some of its keys too.
+            // On a busy machine a node can leave the map, so each attempt is another client.
             until("the shard lists its own keys", || {
+                let name = libraries.next().unwrap();
+                let mut client = Client::at(shard);
+                client.ask(&format!("CLIENT SETINFO LIB-NAME {name}"));
+                client.ask("CLUSTER SLOTS");
                 let listed = client.ask("KEYS *").replace(['[', ']'], "");
-                BTreeSet::from_iter(listed.split(' ')).is_superset(&own)
+                BTreeSet::from_iter(listed.split(' ')) == own
                     && client.ask("DBSIZE") == own.len().to_string()
                     && own.contains(&*client.ask("RANDOMKEY"))
             });
@@ -301,10 +310,7 @@ fn the_local_map_stays_in_its_zone() {
     assert_eq!(Vec::from_iter(map.shards()), near);
     map.expect(100, |key| format!("GET {key}"), "nil");
     assert_eq!(routed(&cluster, "direct"), 100);
-    assert_eq!(
-        seed(cluster.node(0)).ask("CLUSTER NODES").lines().count(),
-        2
-    );
+    assert_eq!(Client::at(&near[0]).ask("CLUSTER NODES").lines().count(), 2);
 
     cluster.kill(1);
     let map = Map::with_shards(cluster.node(0), 1);
@@ -500,7 +506,7 @@ fn a_draining_node_redirects_pipelines() {
 }
 
 #[test]
-fn a_sharded_subscription_ends_when_its_slot_moves() {
+fn a_sharded_subscription_ends_with_its_slot_only_if_its_library_subscribes_again() {
     let cluster = start(3, &short_timers(&[]));
     let home = cluster.address(2, 17001);
     let channel = Map::with_shards(cluster.node(0), 6)
@@ -509,11 +515,21 @@ fn a_sharded_subscription_ends_when_its_slot_moves() {
         .unwrap();
     cluster.node(2).signal(libc::SIGSTOP);
     let [map, _] = [0, 1].map(|node| Map::with_shards(cluster.node(node), 4));
-    let mut client = Client::at(map.shard_of(&channel));
-    client.ask(&format!("SSUBSCRIBE {channel}"));
+    let [mut ended, mut kept @ ..] = ["node-redis", "valkey-py", "new", ""].map(|library| {
+        let mut client = Client::at(map.shard_of(&channel));
+        if !library.is_empty() {
+            client.ask(&format!("CLIENT SETINFO LIB-NAME {library}"));
+        }
+        client.ask(&format!("SSUBSCRIBE {channel}"));
+        client
+    });
     cluster.node(2).signal(libc::SIGCONT);
-    assert_eq!(client.reply(), format!("[sunsubscribe {channel} 0]"));
-    assert_eq!(client.ask(&format!("SPUBLISH {channel} hello")), "0");
+    assert_eq!(ended.reply(), format!("[sunsubscribe {channel} 0]"));
+    ended.ask(&format!("SPUBLISH {channel} hello"));
+    for client in &mut kept {
+        assert_eq!(client.reply(), format!("[smessage {channel} hello]"));
+    }
+    assert_eq!(ended.ask("PING"), "PONG");
 }
 
 #[test]
@@ -619,6 +635,19 @@ fn replicas_are_announced_to_libraries_that_need_them() {
     let mut client = seed(&node);
     let replica = node.address("redis_cluster").replace(':', " ");
     assert!(client.ask("CLUSTER SLOTS").contains(&replica));
+    let own = format!(
+        "{} {}@",
+        client.ask("CLUSTER MYID"),
+        node.address("redis_cluster")
+    );
+    let nodes = client.ask("CLUSTER NODES");
+    let replicas = Vec::from_iter(nodes.lines().filter(|it| it.contains("slave")));
+    assert!(
+        matches!(replicas[..], [it] if it.starts_with(&own) && it.contains("myself")),
+        "{nodes}"
+    );
+    client.ask("CLIENT SETINFO LIB-NAME new");
+    assert!(!client.ask("CLUSTER SLOTS").contains(&replica));
     assert!(!client.ask("CLUSTER NODES").contains("slave"));
     client.ask("CLIENT SETINFO LIB-NAME Lettuce");
     let id = client.ask("CLUSTER MYID");
@@ -629,12 +658,12 @@ fn replicas_are_announced_to_libraries_that_need_them() {
     assert!(client.ask("CLUSTER NODES").contains(&line));
 }
 
-/// Stops the last of three nodes. Redisson must find its shards at these ports of the others.
+/// Stops the third node. Redisson must find its shards at these ports of the others.
 /// With [`SHORT_GRACE`], it looks once the node is no member.
-fn expect_failover(env: &[(&str, &str)], standbys: &[(usize, u16)]) {
-    let cluster = start(3, &[&[("HYPERCACHE_HEARTBEAT", "1s")], env].concat());
-    let shards = 3 * standbys.len();
-    Map::with_shards(cluster.node(0), shards).expect(100, |key| format!("SET {key} v"), "OK");
+fn expect_failover(nodes: usize, env: &[(&str, &str)], standbys: &[(usize, u16)]) {
+    let cluster = start(nodes, &[&[("HYPERCACHE_HEARTBEAT", "1s")], env].concat());
+    let (shards, value) = (nodes * standbys.len(), "v".repeat(4_000));
+    Map::with_shards(cluster.node(0), shards).expect(100, |key| format!("SET {key} {value}"), "OK");
     let ask = |address: &str, request| {
         let mut client = Client::at(address);
         assert_eq!(client.ask("PING"), "PONG");
@@ -685,34 +714,40 @@ fn expect_failover(env: &[(&str, &str)], standbys: &[(usize, u16)]) {
         BTreeSet::from_iter(before.values()),
         BTreeSet::from_iter(after.values())
     );
-    assert_eq!(
-        after
-            .keys()
-            .map(|it| ask(it, "DBSIZE").parse::<usize>().unwrap())
-            .sum::<usize>(),
-        100
-    );
+    let kept = after.keys().filter(|it| before.contains_key(*it));
+    until("the other shards count each key once", || {
+        let counts = kept
+            .clone()
+            .map(|it| ask(it, "DBSIZE").parse::<usize>().unwrap());
+        counts.sum::<usize>() == 100
+    });
 }
 
 #[test]
 fn redisson_sees_a_restart_as_a_failover() {
-    expect_failover(&[], &[(0, 17000), (1, 17000)]);
+    expect_failover(3, &[], &[(0, 17000), (1, 17000)]);
 }
 
 #[test]
 fn redisson_keeps_its_standbys_until_the_rebalance() {
-    expect_failover(&[SHORT_GRACE], &[(0, 17000), (1, 17000)]);
+    // At this rate the rebalance takes minutes. It would otherwise end while the test looks.
+    let env = [SHORT_GRACE, ("HYPERCACHE_TRANSFER_RATE", "1KiB")];
+    expect_failover(4, &env, &[(0, 17000), (1, 17000)]);
 }
 
 #[test]
 fn redisson_fails_over_to_spare_ports_after_the_seeds() {
     let env = [("HYPERCACHE_CORES", "4"), (SPARE_PORTS, "3")];
-    expect_failover(&env, &[(0, 17000), (0, 17005), (1, 17000), (1, 17005)]);
+    expect_failover(3, &env, &[(0, 17000), (0, 17005), (1, 17000), (1, 17005)]);
 }
 
 #[test]
 fn redisson_fails_over_among_whole_nodes() {
-    expect_failover(&[("HYPERCACHE_REDIS_CLUSTER_SHARDS", "1")], &[(0, 17001)]);
+    expect_failover(
+        3,
+        &[("HYPERCACHE_REDIS_CLUSTER_SHARDS", "1")],
+        &[(0, 17001)],
+    );
 }
 
 #[test]
@@ -729,6 +764,10 @@ fn a_draining_node_sends_glide_to_subscribe_elsewhere() {
     client.ask(&format!("SSUBSCRIBE {channel}"));
     cluster.node(0).signal(libc::SIGTERM);
     assert!(client.reply().contains("sunsubscribe"));
+    // The node has had no request, and must stay for its subscriber alone.
+    until("the others know", || {
+        Map::of(cluster.node(1)).shard_of(&channel) != shard
+    });
     assert!(
         client
             .ask(&format!("SSUBSCRIBE {channel}"))

@@ -3,6 +3,7 @@
 pub mod client;
 mod client_list;
 mod cluster_mode;
+mod cluster_reports;
 pub mod collections;
 mod connections;
 mod errors;

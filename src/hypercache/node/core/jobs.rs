@@ -11,7 +11,11 @@ use crate::clients::commit_order::Ticket;
 use crate::clients::connected::{Query, Selected};
 use crate::clients::job::{Awaited, Boxed, IfOverBudget, Job, JobService};
 use crate::clients::keyspace::scan::{self, KeyScan};
+use crate::clients::redis::cluster::map_reads::{MapRead, MapsGiven};
+use crate::clients::redis::cluster::scope::CensusScope;
+use crate::clients::redis::cluster::sentinels::Probe;
 use crate::clock::{UnixMs, Version};
+use crate::cluster::NodeIx;
 use crate::cluster::pubsub::{Census, Counts, Messages, Question};
 use crate::commands::{Fanout, NotCleared, Via};
 use crate::hash::KeyHash;
@@ -165,9 +169,19 @@ impl JobService for Runner<'_> {
         Box::pin(self.step(|| core.publish_messages(state, messages, ticket)))
     }
 
-    fn census(&mut self, question: Arc<Question>) -> Boxed<'_, Census> {
+    fn census(&mut self, question: Arc<Question>, scope: CensusScope) -> Boxed<'_, Census> {
         let Self { core, state, .. } = *self;
-        Box::pin(self.step(|| core.census(state, question)))
+        Box::pin(self.step(|| core.census(state, question, scope)))
+    }
+
+    fn probe(&mut self, node: NodeIx) -> Boxed<'_, Probe> {
+        let core = self.core;
+        Box::pin(self.step(move || core.probe(node)))
+    }
+
+    fn maps_given(&mut self, read: MapRead) -> Boxed<'_, MapsGiven> {
+        let core = self.core;
+        Box::pin(self.step(move || core.maps_given(read)))
     }
 
     fn track(&mut self) -> Boxed<'_, ()> {

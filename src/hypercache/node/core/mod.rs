@@ -228,6 +228,7 @@ impl Core {
                 cores,
                 settings.heartbeat,
                 SlotMap::of(&view, own, settings),
+                Arc::clone(&node.map_reads),
             )
         });
         Rc::new(Self {

@@ -14,6 +14,7 @@ use super::other_cores::ConnectionState;
 use super::{Core, pubsub};
 use crate::auth::Scope;
 use crate::clients::keyspace::scan;
+use crate::clients::redis::cluster::map_reads::MapRead;
 use crate::clock::{NodeHash, UnixMs};
 use crate::cluster::Coordinator;
 use crate::cluster::membership::ProcessId;
@@ -27,8 +28,8 @@ use crate::node::access::{ListenerKind, Session};
 use crate::node::figures::{Figures, Topic};
 use crate::node::messages::ControlMessage;
 use crate::peers::{
-    CHANGES_PATH, DRAIN_PATH, KEYS_PARAMETERS, KEYS_PATH, KEYS_RECEIVER, MEMBERSHIP_PATH,
-    MESSAGES_PATH, OPERATIONS_PATH, RECEIVER, SENDER, SUBSCRIPTIONS_PATH, address,
+    CHANGES_PATH, DRAIN_PATH, KEYS_PARAMETERS, KEYS_PATH, KEYS_RECEIVER, MAP_READS_PATH,
+    MEMBERSHIP_PATH, MESSAGES_PATH, OPERATIONS_PATH, RECEIVER, SENDER, SUBSCRIPTIONS_PATH, address,
 };
 use crate::runtime::{self, Listener, Stream, Transport, Wait, Watch, oneshot};
 use crate::server::connection::{self, Service};
@@ -89,6 +90,7 @@ pub enum PeerRoute {
     Messages,
     Subscriptions,
     Changes,
+    MapReads,
     Report(Topic),
     Drain,
     Unknown,
@@ -278,6 +280,13 @@ impl PeerService {
                 let (process, logs) = (self.core.view().process(), &self.core.node.change_logs);
                 let changes = Changes::since(&cursor, process, logs).encode();
                 self.respond_bytes(pipeline, request.form, Ok(&changes));
+                return Ok(None);
+            }
+            PeerRoute::MapReads => {
+                self.refusal(head.query).map_or(Ok(()), Err)?;
+                let read = MapRead::decode(&request.body).ok_or_else(malformed)?;
+                let given = self.core.node.map_reads.given(read).encode();
+                self.respond_bytes(pipeline, request.form, Ok(&given));
                 return Ok(None);
             }
             PeerRoute::Drain => PeerJob::Drain,
@@ -487,6 +496,7 @@ impl HttpService for PeerService {
             (Method::Post, _) if path == MESSAGES_PATH.as_bytes() => PeerRoute::Messages,
             (Method::Post, _) if path == SUBSCRIPTIONS_PATH.as_bytes() => PeerRoute::Subscriptions,
             (Method::Post, _) if path == CHANGES_PATH.as_bytes() => PeerRoute::Changes,
+            (Method::Post, _) if path == MAP_READS_PATH.as_bytes() => PeerRoute::MapReads,
             (Method::Post, _) if path == DRAIN_PATH.as_bytes() => PeerRoute::Drain,
             (Method::Get, _) if path == KEYS_PATH.as_bytes() => PeerRoute::Keys,
             (Method::Get, _) => {

@@ -16,6 +16,7 @@ use super::Core;
 use super::other_cores::{ConnectionState, Credits};
 use crate::budget::{ConnectionBudget, CoreBudget};
 use crate::clients::commit_order::Ticket;
+use crate::clients::redis::cluster::scope::CensusScope;
 use crate::clients::redis::messaging::Broker;
 use crate::cluster::Feature;
 use crate::cluster::membership::State;
@@ -227,14 +228,16 @@ impl Core {
         true
     }
 
-    /// Counts the subscribers of this node, and of the live nodes that answer in time.
+    /// Counts the subscribers in a scope: of this node, and of the live nodes that answer in time.
     pub(super) async fn census(
         self: &Rc<Self>,
         state: &ConnectionState,
         question: Arc<Question>,
+        scope: CensusScope,
     ) -> Census {
         let (view, body) = (self.view(), Rc::new(question.encode()));
-        let live = peers(&view).filter(|(_, node)| node.state == State::Alive);
+        let live = peers(&view)
+            .filter(|(ix, node)| node.state == State::Alive && !scope.skipped_nodes.contains(ix));
         let ask = |(node, _)| {
             let (core, body) = (Rc::clone(self), Rc::clone(&body));
             let (reply, answer) = oneshot::channel();
@@ -247,8 +250,11 @@ impl Core {
             answer
         };
         let answers: Vec<_> = live.map(ask).collect();
-        let here = self.ask_subscribed_cores(state, Request::Count(question));
-        let mut census = here.await.census;
+        let request = Request::Count(question);
+        let mut census = match scope.skips_other_cores {
+            true => self.serve_subscribers(&request).await.census,
+            false => self.ask_subscribed_cores(state, request).await.census,
+        };
         for answer in answers {
             if let Ok(Ok(bytes)) = answer.await {
                 census.add(Census::decode(&bytes).unwrap_or_default());

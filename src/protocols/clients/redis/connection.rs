@@ -368,7 +368,7 @@ fn route<S: KeyService>(
         key,
         context,
         || service.uptime(),
-        || Library::of(&session.profile),
+        || Library::of(&session.profile.labels.borrow()),
     );
     if let Some(route) = *routed.as_ref().unwrap_or(&Some(Route::Moved))
         && let Some(core) = service.counters().get(service.core_index())

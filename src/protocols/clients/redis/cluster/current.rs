@@ -2,9 +2,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::SlotMap;
+use super::map_reads::MapReads;
 use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::cluster::membership::ProcessId;
 use crate::hash::{CoreCount, CoreId, PartitionId};
@@ -26,6 +28,10 @@ pub struct CurrentMap {
     /// The partitions that the map sends to this core, which stores them. Unlike the map, it stays in the CPU cache.
     pub(super) direct: RefCell<PartitionSet>,
     generation: Cell<u64>,
+    /// The map's [`SlotMap::layout`].
+    layout: Cell<u64>,
+    layout_changes: Cell<u64>,
+    pub reads: Arc<MapReads>,
     /// Whether this generation has lasted for the patience.
     pub has_spread: Cell<bool>,
     /// The partitions for which an earlier map named this node. A client may keep a map for ever.
@@ -44,12 +50,21 @@ struct Misrouted {
 }
 
 impl CurrentMap {
-    pub fn new(core: CoreId, cores: CoreCount, heartbeat: Duration, map: SlotMap) -> Rc<Self> {
+    pub fn new(
+        core: CoreId,
+        cores: CoreCount,
+        heartbeat: Duration,
+        map: SlotMap,
+        reads: Arc<MapReads>,
+    ) -> Rc<Self> {
         Rc::new(Self {
             core,
             cores,
             patience: heartbeat * PATIENCE_HEARTBEATS,
             direct: RefCell::new(map.direct(core, cores)),
+            layout: Cell::new(map.layout()),
+            layout_changes: Cell::new(0),
+            reads,
             map: RefCell::new(map),
             generation: Cell::new(0),
             has_spread: Cell::new(false),
@@ -65,6 +80,10 @@ impl CurrentMap {
         let old = self.map.replace(new);
         if old == *self.map.borrow() {
             return false;
+        }
+        let layout = self.map.borrow().layout();
+        if self.layout.replace(layout) != layout {
+            self.layout_changes.set(self.layout_changes.get() + 1);
         }
         let own = PartitionId::all().filter(|&it| was_in_use && old.entry(it).0.is_own);
         own.for_each(|it| self.formerly_own.borrow_mut().insert(it));
@@ -84,6 +103,14 @@ impl CurrentMap {
     /// cluster may never have, so its maps count as one.
     pub fn generation(&self) -> u64 {
         self.generation.get()
+    }
+
+    pub fn layout(&self) -> u64 {
+        self.layout.get()
+    }
+
+    pub(super) fn layout_changes(&self) -> u64 {
+        self.layout_changes.get()
     }
 
     pub fn is_per_core(&self) -> bool {

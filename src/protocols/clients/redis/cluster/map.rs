@@ -19,7 +19,9 @@ use crate::cluster::membership::{ClusterPort, ProcessId, Stage, State};
 use crate::cluster::view::Node;
 use crate::cluster::zone::Zone;
 use crate::cluster::{NodeIx, View};
-use crate::hash::{CoreCount, CoreId, PartitionId, Placement, SLOTS_PER_PARTITION};
+use crate::hash::{
+    CoreCount, CoreId, KeyHash, PartitionId, Placement, SLOTS_PER_PARTITION, splitmix64,
+};
 use crate::settings::Settings;
 use crate::slot::SLOT_COUNT;
 
@@ -208,10 +210,23 @@ impl SlotMap {
         PartitionId::all().filter(is_direct).collect()
     }
 
+    /// The shards that have slots, in the order of [`SlotMap::shards`].
+    pub fn named_shards(&self) -> Vec<&Shard> {
+        let named = BTreeSet::from_iter(self.entries.iter().map(|it| usize::from(it.shard)));
+        named.into_iter().map(|it| &self.shards[it]).collect()
+    }
+
+    /// A hash of the address of each slot. Nodes that announce the same map agree on it.
+    pub fn layout(&self) -> u64 {
+        let shards = self.shards.iter();
+        let ids = Vec::from_iter(shards.map(|it| KeyHash::of(it.id.as_bytes()).0));
+        let add = |hash, entry: &Entry| splitmix64(hash ^ ids[usize::from(entry.shard)]);
+        self.entries.iter().fold(0, add)
+    }
+
     /// The ports of nodes with slots that are no shards: all replica ports, then each node's spares in turn.
     fn standbys(&self) -> Vec<Shard> {
-        let named = BTreeSet::from_iter(self.entries.iter().map(|it| usize::from(it.shard)));
-        let mut nodes = Vec::from_iter(named.into_iter().map(|it| &self.shards[it]));
+        let mut nodes = self.named_shards();
         nodes.dedup_by_key(|shard| shard.node);
         let mut standbys = Vec::new();
         for shard in nodes {
@@ -248,7 +263,7 @@ impl SlotMap {
         map
     }
 
-    pub fn has_stand_ins(&self) -> bool {
+    fn has_stand_ins(&self) -> bool {
         self.entries.iter().any(|it| it.is_stand_in)
     }
 

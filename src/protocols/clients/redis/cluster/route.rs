@@ -16,6 +16,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::library::{MovedSubscription, Rerouting};
 use super::map::Shard;
 use super::{CurrentMap, Library, SlotMap};
 use crate::clients::keyspace::partition_set::PartitionSet;
@@ -38,12 +39,12 @@ pub enum Port {
 /// The state of a connection to a cluster port.
 #[derive(Debug)]
 pub struct Routing {
-    current: Rc<CurrentMap>,
-    port: Port,
+    pub current: Rc<CurrentMap>,
+    pub(super) port: Port,
+    /// How often the layout of the map had changed when the client connected.
+    pub(super) opened_after: u64,
     /// After READONLY. A client at the seed then takes it for a replica.
     pub is_read_only: bool,
-    /// After CLUSTER NODES. A client at the seed then takes it for the shard that is marked `myself`.
-    pub knows_myself: bool,
     moved: Option<Box<Moved>>,
 }
 
@@ -67,10 +68,10 @@ pub enum RequestContext {
 impl Routing {
     pub fn new(current: Rc<CurrentMap>, port: Port) -> Self {
         Self {
+            opened_after: current.layout_changes(),
             current,
             port,
             is_read_only: false,
-            knows_myself: false,
             moved: None,
         }
     }
@@ -91,24 +92,6 @@ impl Routing {
         act(map, shards.find(|it| it.has(map.me, self.current.core)))
     }
 
-    /// The partitions that KEYS and SCAN cover; `None` for all. They may repeat another shard's keys,
-    /// but must miss none by any map that the client can have.
-    pub fn listed(&self) -> Option<PartitionSet> {
-        let map = self.current.map.borrow();
-        let formerly_own = self.current.formerly_own.borrow();
-        self.scope(self.is_of_core(), |partition| {
-            let (entry, _) = map.entry(partition);
-            entry.is_own || entry.was_stand_in || formerly_own.contains(partition)
-        })
-    }
-
-    /// The partitions whose keys are counted; `None` for all. Clients add up the shards.
-    pub fn counted(&self) -> Option<PartitionSet> {
-        let map = self.current.map.borrow();
-        let is_of_core = self.is_of_core() || self.knows_myself && map.is_per_core();
-        self.scope(is_of_core, |partition| map.entry(partition).0.is_own)
-    }
-
     /// Whether this kind of port is no shard's own.
     fn is_replica_port(&self, map: &SlotMap) -> bool {
         match self.port {
@@ -118,17 +101,14 @@ impl Routing {
         }
     }
 
-    /// Whether Redisson takes this port for a further primary. The node's shards count its keys.
-    pub fn is_promoted(&self, library: Library) -> bool {
-        let map = self.current.map.borrow();
-        library == Library::Redisson && self.is_replica_port(&map) && map.has_stand_ins()
-    }
-
-    /// Whether to end a client's subscriptions that have moved. Most then ask other nodes for the map. glide
-    /// must be told before a redirect has it drop a draining shard, or it stalls in unsubscribing there.
-    pub fn ends_subscriptions(&self, library: Library) -> bool {
-        library.resubscribes() && self.current.has_spread.get()
-            || library == Library::Glide && self.current.map.borrow().is_draining
+    /// Whether to end a client's subscriptions that have moved. Most then ask other nodes for the map.
+    pub fn ends_subscriptions(&self, library: &Library) -> bool {
+        let has_spread = self.current.has_spread.get();
+        match library.moved_subscription {
+            MovedSubscription::Kept => false,
+            MovedSubscription::Ended => has_spread,
+            MovedSubscription::EndedAtDrain => has_spread || self.current.map.borrow().is_draining,
+        }
     }
 
     /// A subscription works at any shard.
@@ -136,7 +116,7 @@ impl Routing {
     /// # Errors
     ///
     /// A redirect, if this node drains and has already ended such subscriptions.
-    pub fn admit_subscription(&self, channel: &[u8], library: Library) -> Result<(), Error> {
+    pub fn admit_subscription(&self, channel: &[u8], library: &Library) -> Result<(), Error> {
         let map = self.current.map.borrow();
         let slot = slot_of(channel);
         let (entry, shard) = map.entry(PartitionId::of_slot(slot));
@@ -146,35 +126,19 @@ impl Routing {
         }
     }
 
-    fn scope(
-        &self,
-        is_of_core: bool,
-        is_of_node: impl Fn(PartitionId) -> bool,
-    ) -> Option<PartitionSet> {
-        let CurrentMap { core, cores, .. } = *self.current;
-        let is_shard = self.redirects() && (is_of_core || !self.current.is_per_core());
-        let is_covered =
-            |&it: &PartitionId| is_of_node(it) && (!is_of_core || it.core(cores) == core);
-        is_shard.then(|| PartitionId::all().filter(is_covered).collect())
-    }
-
-    /// Whether this is the one shard that reports the subscribers of a sharded channel, or of all others.
-    pub fn counts_subscribers(&self, sharded_channel: Option<&[u8]>) -> bool {
-        self.with_map(|map, own| match sharded_channel {
-            _ if map.is_per_core() && !self.is_of_core() => !self.is_read_only,
-            Some(channel) => own == Some(map.entry(PartitionId::of_slot(slot_of(channel))).1),
-            None => own == map.oldest_shard(),
-        })
-    }
-
     /// Whether a channel's slot has left this shard, and not only while the node is behind.
     pub fn has_lost(&self, channel: &[u8]) -> bool {
         let CurrentMap { core, cores, .. } = *self.current;
         let map = self.current.map.borrow();
         let partition = PartitionId::of_slot(slot_of(channel));
         let (entry, shard) = map.entry(partition);
+        let is_gone = match map.is_draining {
+            // The client must not be able to subscribe here again.
+            true => entry.may_redirect,
+            false => !entry.is_own,
+        };
         shard.node != map.me
-            && (map.is_draining || !entry.is_own)
+            && is_gone
             && self.current.formerly_own.borrow().contains(partition)
             && (!map.is_per_core() || self.is_of_core() && partition.core(cores) == core)
     }
@@ -190,7 +154,7 @@ impl Routing {
         key: &[u8],
         context: RequestContext,
         now: impl FnOnce() -> Duration,
-        library: impl Fn() -> Library,
+        library: impl Fn() -> &'static Library,
     ) -> Result<Option<Route>, Error> {
         let CurrentMap {
             core,
@@ -208,14 +172,14 @@ impl Routing {
             return Ok(Some(Route::Direct));
         }
         let (entry, shard) = map.entry(partition);
-        // Redisson reads the map on a timer, and until then fails at a redirect to an address that it lacks.
         let may_stay = || {
             self.is_read_only && self.port == Port::Seed && map.is_per_core()
-                || (self.is_replica_port(map) || shard.is_far) && library() == Library::Redisson
+                || (self.is_replica_port(map) || shard.is_far)
+                    && library().rerouting == Rerouting::Standbys
         };
         if !shard.has(map.me, core) && entry.may_redirect && !may_stay() {
             let library = library();
-            if library == Library::Glide
+            if library.rerouting == Rerouting::RedirectAtOnce
                 && context != RequestContext::Transaction
                 && let Some(stand_in) = map.stand_in(entry)
             {
@@ -256,17 +220,19 @@ impl Routing {
         }))
     }
 
-    /// phpredis reads the whole map again only if it is sent to a replica. Sent to a shard that it does
-    /// not know, it takes that for one without replicas, and crashes later. Other clients go on from the seed.
     #[cold]
-    fn redirect(&self, slot: u16, shard: &Shard, library: Library) -> Error {
+    fn redirect(&self, slot: u16, shard: &Shard, library: &Library) -> Error {
         let is_new = self
             .current
             .latest_known
             .get()
             .is_some_and(|it| shard.process > it);
         let target = self.with_map(|_, own| match own {
-            Some(own) if is_new && library == Library::Unnamed && self.is_of_core() => {
+            Some(own)
+                if is_new
+                    && library.rerouting == Rerouting::RedirectBySeed
+                    && self.is_of_core() =>
+            {
                 format!("{}:{}", own.host, own.replica_port)
             }
             _ => format!("{}:{}", shard.host, shard.port),
@@ -282,6 +248,11 @@ mod tests {
     use crate::cluster::zone::Zone;
     use crate::hash::{CoreCount, CoreId};
 
+    fn current_map(heartbeat: Duration, map: SlotMap) -> Rc<CurrentMap> {
+        let reads = Default::default();
+        CurrentMap::new(CoreId::new(0), CoreCount::ONE, heartbeat, map, reads)
+    }
+
     /// The second of the first redirect by node 0, while nodes 1 and 2 are behind in turn.
     fn redirected_at(drains_from: u16) -> Option<u16> {
         let map_at = |second: u16| {
@@ -291,13 +262,13 @@ mod tests {
             })
         };
         let heartbeat = Duration::from_secs(1);
-        let current = CurrentMap::new(CoreId::new(0), CoreCount::ONE, heartbeat, map_at(0));
+        let current = current_map(heartbeat, map_at(0));
         let mut routing = Routing::new(Rc::clone(&current), Port::OfCore);
         (0..10).find(|&second| {
             current.set(map_at(second), true);
             let now = || heartbeat * u32::from(second);
             routing
-                .route(b"key", RequestContext::Alone, now, || Library::Other)
+                .route(b"key", RequestContext::Alone, now, || &Library::UNKNOWN)
                 .is_err()
         })
     }
@@ -308,12 +279,12 @@ mod tests {
             (node.draining, node.takes_clients) = (false, index == 1);
         });
         let heartbeat = Duration::from_secs(1);
-        let current = CurrentMap::new(CoreId::new(0), CoreCount::ONE, heartbeat, map);
+        let current = current_map(heartbeat, map);
         let is_redirected = |&second: &u64| {
             let now = || Duration::from_secs(second);
             let mut routing = Routing::new(Rc::clone(&current), Port::OfCore);
             routing
-                .route(b"key", RequestContext::Alone, now, || Library::Other)
+                .route(b"key", RequestContext::Alone, now, || &Library::UNKNOWN)
                 .is_err()
         };
         seconds.iter().copied().filter(is_redirected).collect()
@@ -331,13 +302,12 @@ mod tests {
                 (node.draining, node.takes_clients) = (false, true)
             });
             let named = map.entry(PartitionId::of_slot(slot_of(b"key"))).1.node;
-            let current =
-                CurrentMap::new(CoreId::new(0), CoreCount::ONE, Duration::from_secs(1), map);
+            let current = current_map(Duration::from_secs(1), map);
             let routed = Routing::new(current, Port::OfCore).route(
                 b"key",
                 RequestContext::Alone,
                 Duration::default,
-                || Library::Glide,
+                || &Library::GLIDE,
             );
             (named.0 != me).then_some((me, routed))
         };
@@ -358,7 +328,7 @@ mod tests {
                 (node.draining, node.takes_clients) = (false, true)
             });
             let heartbeat = Duration::from_secs(1);
-            let current = CurrentMap::new(CoreId::new(0), CoreCount::ONE, heartbeat, map);
+            let current = current_map(heartbeat, map);
             let mut routing = Routing::new(current, port);
             (0..100).all(|step| {
                 let now = || heartbeat * u32::from(step) / 10;
@@ -368,19 +338,19 @@ mod tests {
             })
         };
         for port in [Port::Seed, Port::Spare] {
-            assert!(is_served(port, Library::Redisson));
-            assert!(!is_served(port, Library::Other));
+            assert!(is_served(port, &Library::REDISSON));
+            assert!(!is_served(port, &Library::UNKNOWN));
         }
-        assert!(!is_served(Port::OfCore, Library::Redisson));
+        assert!(!is_served(Port::OfCore, &Library::REDISSON));
     }
 
     #[test]
     fn redisson_is_not_redirected_to_another_zone() {
-        for (library, is_served) in [(Library::Redisson, true), (Library::Other, false)] {
+        for (library, is_served) in [(&Library::REDISSON, true), (&Library::UNKNOWN, false)] {
             let map = map_with(0, true, |index, node| {
                 node.zone = Zone::parse(&format!("z{index}")).unwrap()
             });
-            let current = CurrentMap::new(CoreId::new(0), CoreCount::ONE, Duration::ZERO, map);
+            let current = current_map(Duration::ZERO, map);
             let routed = Routing::new(current, Port::OfCore).route(
                 b"key",
                 RequestContext::Alone,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::tracking;
 use crate::clients::ClientProtocol;
 use crate::clients::connected::{Action, Client, Filter, Query};
+use crate::clients::redis::cluster::Library;
 use crate::clients::redis::execution::{Call, Called, job};
 use crate::clients::redis::login::{CLIENT_NAME_BYTES_MAX, client_name};
 use crate::clients::redis::parser::integer;
@@ -232,7 +233,8 @@ fn list_line(client: &Client<'_>) -> String {
     let _ = write!(line, " tot-net-in={received} tot-net-out={sent}");
     if client.protocol == ClientProtocol::Redis {
         let commands = client.profile.activity.get().map_or(0, |it| it.commands);
-        let _ = write!(line, " tot-cmds={commands}");
+        let library = Library::of(&client.profile.labels.borrow()).name;
+        let _ = write!(line, " tot-cmds={commands} treated-as={library}");
     }
     line + " protocol=" + client.protocol.name()
 }

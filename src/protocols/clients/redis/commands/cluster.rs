@@ -7,7 +7,9 @@ use crate::auth::Scope;
 use crate::clients::redis::cluster::Library;
 use crate::clients::redis::cluster::Routing;
 use crate::clients::redis::cluster::SlotMap;
+use crate::clients::redis::cluster::library::{Replicas, Rerouting};
 use crate::clients::redis::cluster::map::Shard;
+use crate::clients::redis::cluster::map_reads::MapRead;
 use crate::clients::redis::execution::listing::{self, KEYS_AT_ONCE};
 use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::parser::integer;
@@ -20,7 +22,7 @@ use crate::store::Position;
 /// CLUSTER
 pub fn cluster(call: Call<'_, '_>) -> Called {
     // Some clients try this command first. They go on without cluster mode if they read these words.
-    let Some(routing) = &mut call.session.routing else {
+    let Some(routing) = &call.session.routing else {
         return Err(Error::new(
             "unknown command 'cluster': cluster support disabled on this port, which serves all keys; \
              see HYPERCACHE_REDIS_CLUSTER_ADDR, or GET /cluster/members on the management port",
@@ -29,7 +31,8 @@ pub fn cluster(call: Call<'_, '_>) -> Called {
     let (args, resp, view) = (call.args, call.session.resp, call.context.view);
     let name = args.get(1).to_ascii_uppercase();
     // A node that has not joined would name itself for every slot.
-    if !view.joined() && matches!(&*name, b"SLOTS" | b"SHARDS" | b"NODES") {
+    let reads_map = matches!(&*name, b"SLOTS" | b"SHARDS" | b"NODES");
+    if !view.joined() && reads_map {
         return Err(Error::joining());
     }
     if matches!(
@@ -38,24 +41,33 @@ pub fn cluster(call: Call<'_, '_>) -> Called {
     ) {
         return keys_in_slot(&call);
     }
-    routing.knows_myself |= name == b"NODES";
-    // Only clients that fail without replicas are told of any. Others would read there, across a
-    // core, or count their keys again.
-    let library = Library::of(&call.session.profile);
-    let is_lettuce = library == Library::Lettuce && routing.redirects();
+    if reads_map && let Some(read) = map_read(&call) {
+        routing.current.reads.record(read);
+    }
+    let library = Library::of(&call.session.profile.labels.borrow());
+    let replicas = match routing.redirects() {
+        true => library.replicas,
+        false => Replicas::None,
+    };
+    let is_replica = replicas == Replicas::InSlots && routing.is_shared_by_shards();
     let out = &mut call.pipeline.responses.bytes;
     routing.with_map(|map, own| {
         match (&*name, args.len()) {
-            (b"SLOTS", 2) => push_slots(out, map, map.routes && library == Library::Unnamed),
+            (b"SLOTS", 2) => push_slots(out, map, replicas == Replicas::InSlots),
             (b"SHARDS", 2) => push_shards(out, map, resp),
-            (b"NODES", 2) if library == Library::Redisson => push_bulk(out, nodes(&map.as_failovers(), own, false, view.epoch()).as_bytes()),
-            (b"NODES", 2) => push_bulk(out, nodes(map, own, is_lettuce, view.epoch()).as_bytes()),
+            (b"NODES", 2) => {
+                let failovers = (library.rerouting == Rerouting::Standbys).then(|| map.as_failovers());
+                let map = failovers.as_ref().unwrap_or(map);
+                let own = own.map(|shard| Myself { shard, is_replica });
+                push_bulk(out, nodes(map, own, replicas == Replicas::InNodes, view.epoch()).as_bytes());
+            }
+            (b"MYID", 2) if is_replica => push_bulk(out, own.map(Shard::replica_id).unwrap_or_default().as_bytes()),
             (b"REPLICAS" | b"SLAVES", 3) => {
                 let shard = map.shards.iter().find(|it| it.id.as_bytes() == args.get(2));
                 let shard = shard.ok_or_else(|| Error::new("Unknown node"))?;
                 push_array(out, map.routes.into());
                 if map.routes {
-                    push_bulk(out, replica_line(shard, view.epoch()).as_bytes());
+                    push_bulk(out, replica_line(shard, "", view.epoch()).as_bytes());
                 }
             }
             (b"INFO", 2) => push_bulk(
@@ -74,6 +86,14 @@ pub fn cluster(call: Call<'_, '_>) -> Called {
         }
         Ok(None)
     })
+}
+
+/// That this client has been given the current map. `None` if slots do not tell where keys are.
+pub fn map_read(call: &Call<'_, '_>) -> Option<MapRead> {
+    let routing = call.session.routing.as_ref().filter(|it| it.redirects())?;
+    let (client, _) = (call.endpoint)().socket.addresses().ok()?;
+    let library = &call.session.profile.labels.borrow().library;
+    Some(MapRead::new(client.ip(), library, routing.current.layout()))
 }
 
 /// COUNTKEYSINSLOT and GETKEYSINSLOT
@@ -174,33 +194,48 @@ fn push_shards(out: &mut Vec<u8>, map: &SlotMap, resp: Resp) {
     }
 }
 
+/// What CLUSTER NODES marks as `myself`.
+#[derive(Clone, Copy)]
+struct Myself<'a> {
+    shard: &'a Shard,
+    /// Whether it is the shard's replica, and not the shard.
+    is_replica: bool,
+}
+
 /// A shard without slots appears as a failed replica of nobody. Clients then follow a redirect to it
 /// when it is back, and meanwhile ask it for nothing. One of another zone is left out, or they would adopt its map.
-fn nodes(map: &SlotMap, own: Option<&Shard>, with_replicas: bool, epoch: u64) -> String {
+fn nodes(map: &SlotMap, own: Option<Myself<'_>>, with_replicas: bool, epoch: u64) -> String {
     let mut lines = String::new();
     for (shard, ranges) in by_shard(map) {
         let Shard { id, host, port, .. } = shard;
-        let is_own = own == Some(shard);
+        let own = own.filter(|it| it.shard == shard);
         let (role, link) = match ranges.is_empty() {
             false => ("master", "connected"),
-            true if shard.is_far && !is_own => continue,
+            true if shard.is_far && own.is_none() => continue,
             true => ("slave,fail", "disconnected"),
         };
-        let myself = if is_own { "myself," } else { "" };
+        let is_own_replica = own.is_some_and(|it| it.is_replica);
+        let myself = if own.is_some() && !is_own_replica {
+            "myself,"
+        } else {
+            ""
+        };
         let slots = String::from_iter(
             ranges
                 .iter()
                 .map(|it| format!(" {}-{}", it.start(), it.end())),
         );
         lines += &format!("{id} {host}:{port}@{port} {myself}{role} - 0 0 {epoch} {link}{slots}\n");
-        if with_replicas && !ranges.is_empty() {
-            lines += &(replica_line(shard, epoch) + "\n");
+        if is_own_replica {
+            lines += &(replica_line(shard, "myself,", epoch) + "\n");
+        } else if with_replicas && !ranges.is_empty() {
+            lines += &(replica_line(shard, "", epoch) + "\n");
         }
     }
     lines
 }
 
-fn replica_line(shard: &Shard, epoch: u64) -> String {
+fn replica_line(shard: &Shard, myself: &str, epoch: u64) -> String {
     let Shard {
         id,
         host,
@@ -208,7 +243,7 @@ fn replica_line(shard: &Shard, epoch: u64) -> String {
         ..
     } = shard;
     format!(
-        "{} {host}:{port}@{port} slave {id} 0 0 {epoch} connected",
+        "{} {host}:{port}@{port} {myself}slave {id} 0 0 {epoch} connected",
         shard.replica_id()
     )
 }

@@ -1,15 +1,16 @@
 //! Commands that delete, inspect and list keys, whatever their values.
 
+use super::cluster::map_read;
 use super::collection::{asks_for_names, is, quoted};
 use crate::clients::collections::known_type;
-use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::keyspace::scan::position_of;
-use crate::clients::redis::cluster::{Library, Routing};
+use crate::clients::redis::cluster::Routing;
+use crate::clients::redis::cluster::map_reads::MapsGiven;
 use crate::clients::redis::execution::effect::read;
 use crate::clients::redis::execution::listing::{
     self, KEYS_AT_ONCE, Listing, ScanOptions, push_page,
 };
-use crate::clients::redis::execution::{Call, Called, Decision, Effect, Lookup, Translated};
+use crate::clients::redis::execution::{Call, Called, Decision, Effect, Lookup, Steps, Translated};
 use crate::clients::redis::parser::{Args, integer};
 use crate::clients::redis::render::Reply;
 use crate::clients::redis::reply::{Error, push_integer};
@@ -69,26 +70,42 @@ pub fn memory<'a>(args: Args<'a>, _: &Moment) -> Translated<'a> {
 /// KEYS
 pub fn keys(call: Call<'_, '_>) -> Called {
     let pattern = call.args.get(1);
+    list(&call, pattern, Position::START, KEYS_AT_ONCE, Listing::all)
+}
+
+/// Begins KEYS or SCAN. A shard leaves out the slots of older maps if the client has been given none of those.
+fn list(
+    call: &Call<'_, '_>,
+    pattern: &[u8],
+    next: Position,
+    keys: usize,
+    function: impl AsyncFnOnce(Listing, &mut Steps<'_>) -> Result<(), Error> + 'static,
+) -> Called {
+    let own = call.session.routing.as_ref();
+    let own = own.and_then(Routing::listed_for_new_client);
+    let narrower = own.and_then(|own| Some((Box::new(own), map_read(call)?)));
     listing::start(
-        &call,
+        call,
         Routing::listed,
         pattern,
-        Position::START,
-        KEYS_AT_ONCE,
-        Listing::all,
+        next,
+        keys,
+        async move |mut listing, steps| {
+            if let Some((own, read)) = narrower
+                && steps.core.maps_given(read).await == MapsGiven::OnlyThis
+            {
+                listing.narrow(&own);
+            }
+            function(listing, steps).await
+        },
     )
 }
 
 /// DBSIZE
 pub fn dbsize(call: Call<'_, '_>) -> Called {
-    let is_promoted = |it: &Routing| it.is_promoted(Library::of(&call.session.profile));
-    let scope = match call.session.routing.as_ref().is_some_and(is_promoted) {
-        true => |_: &Routing| Some(PartitionSet::EMPTY),
-        false => Routing::counted,
-    };
     listing::start(
         &call,
-        scope,
+        Routing::counted,
         b"*",
         Position::START,
         KEYS_AT_ONCE,
@@ -123,14 +140,9 @@ pub fn scan(call: Call<'_, '_>) -> Called {
         push_page(&mut call.pipeline.responses.bytes, Position::END, &[]);
         return Ok(None);
     }
-    listing::start(
-        &call,
-        Routing::listed,
-        pattern,
-        next,
-        count,
-        async move |it, steps| it.page(only, steps).await,
-    )
+    list(&call, pattern, next, count, async move |it, steps| {
+        it.page(only, steps).await
+    })
 }
 
 /// Parses a request for SCAN.

@@ -63,7 +63,8 @@ pub fn subscribe(mut call: Call<'_, '_>) -> Called {
     args.from(1)
         .try_for_each(|it| channels::check(it).map(drop))?;
     if let (Topic::ShardChannel, Some(routing)) = (topic, &call.session.routing) {
-        routing.admit_subscription(args.get(1), Library::of(&call.session.profile))?;
+        let library = Library::of(&call.session.profile.labels.borrow());
+        routing.admit_subscription(args.get(1), library)?;
     }
     if !(call.budget).may_grow(args.size() + args.len() * CONFIRMATION_BYTES) {
         return Err(ApiError::over_budget().into());
@@ -143,21 +144,25 @@ pub fn pubsub(call: Call<'_, '_>) -> Called {
             ));
         }
     };
-    // Clients add up the shards.
-    let routing = call.session.routing.as_ref();
-    let counts_unsharded = routing.is_none_or(|it| it.counts_subscribers(None));
-    let is_counted = Vec::from_iter(call.args.from(2).map(|name| match topic {
-        Topic::ShardChannel => routing.is_none_or(|it| it.counts_subscribers(Some(name))),
-        _ => counts_unsharded,
-    }));
+    let (routing, view) = (call.session.routing.as_ref(), call.context.view);
+    let library = Library::of(&call.session.profile.labels.borrow());
+    let reports =
+        |name| routing.is_none_or(|it| it.reports_subscribers((topic, name), library, view));
+    let counts_patterns = topic == Topic::Pattern && reports(b"");
+    let is_counted = Vec::from_iter(call.args.from(2).map(reports));
+    // Clients add up the counts of the shards, but merge their lists.
+    let scope = routing
+        .filter(|_| matches!(selection, Selection::Named(_)))
+        .map(|it| it.census_scope(topic, library, view))
+        .unwrap_or_default();
     let question = Arc::new(Question { topic, selection });
     job(Operation::List, 0, async move |steps| {
-        let census = steps.core.census(Arc::clone(&question)).await.0;
+        let census = steps.core.census(Arc::clone(&question), scope).await.0;
         let out = &mut steps.pipeline.responses.bytes;
         match &question.selection {
             _ if topic == Topic::Pattern => push_integer(
                 out,
-                if counts_unsharded {
+                if counts_patterns {
                     census.len() as i64
                 } else {
                     0

@@ -1,11 +1,23 @@
 //! SENTINEL: every node is one, and names the [client's primary](crate::clients::redis::cluster::sentinels).
 
-use crate::clients::redis::cluster::sentinels::{DEFAULT_NAME, KnownPrimary, Sentinels};
+use crate::clients::redis::cluster::sentinels::{
+    DEFAULT_NAME, KnownPrimary, Probe, Sentinels, preferred_to,
+};
 use crate::clients::redis::execution::script::hash_of;
-use crate::clients::redis::execution::{Call, Called};
+use crate::clients::redis::execution::{Call, Called, Steps, job};
 use crate::clients::redis::messaging::channels;
 use crate::clients::redis::reply::{Error, Resp, push_array, push_bulk, push_map, push_pair};
+use crate::cluster::NodeIx;
 use crate::cluster::membership::RedisAddress;
+use crate::telemetry::latency::Operation;
+
+/// The forms in which SENTINEL names the primary.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Address,
+    Fields,
+    List,
+}
 
 /// SENTINEL
 pub fn sentinel(call: Call<'_, '_>) -> Called {
@@ -16,24 +28,22 @@ pub fn sentinel(call: Call<'_, '_>) -> Called {
     }
     let subcommand = args.get(1).to_ascii_uppercase();
     let name = channels::check(args.from(2).next().unwrap_or(DEFAULT_NAME))?;
-    let primary = find_primary(&call, name)
-        .ok_or_else(|| Error::new("Sentinel clients connect to HYPERCACHE_REDIS_ADDR"))?;
+    let (Some(own), Some(primary)) = (own_address(&call), find_primary(&call, name)) else {
+        return Err(Error::new(
+            "Sentinel clients connect to HYPERCACHE_REDIS_ADDR",
+        ));
+    };
     let mut others = Sentinels::of(context.view).0;
-    let own = own_address(&call);
-    others.retain(|it| Some(it) != own.as_ref());
+    others.retain(|it| *it != own);
     let out = &mut call.pipeline.responses.bytes;
-    match (&*subcommand, args.len()) {
-        (b"GET-MASTER-ADDR-BY-NAME" | b"GET-PRIMARY-ADDR-BY-NAME", 3) => {
-            push_array(out, 2);
-            push_bulk(out, primary.address.host.as_bytes());
-            push_bulk(out, primary.address.port.to_string().as_bytes());
+    let form = match (&*subcommand, args.len()) {
+        (b"GET-MASTER-ADDR-BY-NAME" | b"GET-PRIMARY-ADDR-BY-NAME", 3) => Some(Form::Address),
+        (b"MASTERS" | b"PRIMARIES", 2) => Some(Form::List),
+        (b"MASTER" | b"PRIMARY", 3) => Some(Form::Fields),
+        (b"REPLICAS" | b"SLAVES", 3) => {
+            push_array(out, 0);
+            None
         }
-        (b"MASTERS" | b"PRIMARIES", 2) => {
-            push_array(out, 1);
-            push_primary(out, &primary, others.len(), resp);
-        }
-        (b"MASTER" | b"PRIMARY", 3) => push_primary(out, &primary, others.len(), resp),
-        (b"REPLICAS" | b"SLAVES", 3) => push_array(out, 0),
         (b"SENTINELS", 3) => {
             push_array(out, others.len());
             for other in &others {
@@ -47,6 +57,7 @@ pub fn sentinel(call: Call<'_, '_>) -> Called {
                     resp,
                 );
             }
+            None
         }
         _ => {
             return Err(Error::new(
@@ -54,9 +65,42 @@ pub fn sentinel(call: Call<'_, '_>) -> Called {
                  REPLICAS and SENTINELS; there is no failover, since every node takes writes",
             ));
         }
-    }
+    };
+    let (name, client) = (primary.name.clone(), primary.client);
     call.session.primary = Some(Box::new(primary));
-    Ok(None)
+    let Some(form) = form else { return Ok(None) };
+    let preferred = preferred_to(&own, client, context.view);
+    job(Operation::List, 0, async move |steps| {
+        let address = first_to_answer(preferred, steps).await.unwrap_or(own);
+        let out = &mut steps.pipeline.responses.bytes;
+        if form == Form::List {
+            push_array(out, 1);
+        }
+        if form == Form::Address {
+            push_array(out, 2);
+            push_bulk(out, address.host.as_bytes());
+            push_bulk(out, address.port.to_string().as_bytes());
+        } else {
+            push_primary(out, &name, &address, others.len(), resp);
+        }
+        Ok(())
+    })
+}
+
+/// The first of these nodes that answers a probe. The search ends at a silent one, because clients give
+/// a Sentinel as little as 100 ms.
+async fn first_to_answer(
+    nodes: Vec<(NodeIx, RedisAddress)>,
+    steps: &mut Steps<'_>,
+) -> Option<RedisAddress> {
+    for (node, address) in nodes {
+        match steps.core.probe(node).await {
+            Probe::Answered => return Some(address),
+            Probe::Refused => {}
+            Probe::Silent => break,
+        }
+    }
+    None
 }
 
 fn own_address(call: &Call<'_, '_>) -> Option<RedisAddress> {
@@ -85,7 +129,13 @@ pub fn find_primary(call: &Call<'_, '_>, name: &[u8]) -> Option<KnownPrimary> {
     })
 }
 
-fn push_primary(out: &mut Vec<u8>, primary: &KnownPrimary, other_sentinels: usize, resp: Resp) {
+fn push_primary(
+    out: &mut Vec<u8>,
+    name: &[u8],
+    address: &RedisAddress,
+    other_sentinels: usize,
+    resp: Resp,
+) {
     let fields = [
         ("runid", "-"),
         ("flags", "master"),
@@ -94,7 +144,7 @@ fn push_primary(out: &mut Vec<u8>, primary: &KnownPrimary, other_sentinels: usiz
         ("num-other-sentinels", &other_sentinels.to_string()),
         ("quorum", "1"),
     ];
-    push_instance(out, &primary.name, &primary.address, &fields, resp);
+    push_instance(out, name, address, &fields, resp);
 }
 
 fn push_instance(

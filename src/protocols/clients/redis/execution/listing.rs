@@ -184,6 +184,13 @@ impl Listing {
         self
     }
 
+    /// Leaves out the partitions that are not among these.
+    pub fn narrow(&mut self, partitions: &PartitionSet) {
+        let kept =
+            PartitionId::all().filter(|&it| partitions.contains(it) && is_in(&self.scope, it));
+        self.scope = Some(Arc::new(kept.collect()));
+    }
+
     /// Where the next round begins.
     pub fn position(&self) -> Position {
         self.next

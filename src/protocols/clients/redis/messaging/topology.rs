@@ -10,7 +10,7 @@ impl Messaging {
     /// Ends the subscriptions whose slots have left the shard, as Redis does. The client subscribes at
     /// the new shard, and would otherwise get each message twice.
     pub fn end_moved_subscriptions(&mut self, routing: &Routing, resp: Resp, out: &mut Vec<u8>) {
-        if !routing.ends_subscriptions(Library::of(&self.profile)) {
+        if !routing.ends_subscriptions(Library::of(&self.profile.labels.borrow())) {
             return;
         }
         for name in self.names(Topic::ShardChannel) {
@@ -34,8 +34,8 @@ impl Messaging {
             return Some(&[b"message", SWITCH_CHANNEL]);
         }
         // Any other subscriber of all channels is an application, which expects only its own messages.
-        let is_meant =
-            patterns.contains(&b"*"[..]) && Library::of(&self.profile) == Library::Lettuce;
+        let is_meant = patterns.contains(&b"*"[..])
+            && Library::of(&self.profile.labels.borrow()).hears_switch_by_pattern;
         is_meant.then_some(&[b"pmessage", b"*", SWITCH_CHANNEL])
     }
 

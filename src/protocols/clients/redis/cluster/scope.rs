@@ -1,0 +1,109 @@
+//! Which keys and subscribers a cluster port reports, so that the reports of a map's shards add up.
+
+use super::route::Port;
+use super::{CurrentMap, Library, Routing};
+use crate::clients::keyspace::partition_set::PartitionSet;
+use crate::cluster::pubsub::Topic;
+use crate::cluster::{Feature, NodeIx, View};
+use crate::hash::{PartitionId, Placement};
+use crate::slot::slot_of;
+
+/// The subscribers that a census counts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CensusScope {
+    /// Whether the other cores of this node are left out.
+    pub skips_other_cores: bool,
+    pub skipped_nodes: Vec<NodeIx>,
+}
+
+impl Routing {
+    /// The partitions that KEYS and SCAN cover; `None` for all. They may repeat another shard's keys,
+    /// but must miss none by any map that the client can have.
+    pub fn listed(&self) -> Option<PartitionSet> {
+        let map = self.current.map.borrow();
+        let formerly_own = self.current.formerly_own.borrow();
+        self.scope(|partition| {
+            let (entry, _) = map.entry(partition);
+            entry.is_own || entry.was_stand_in || formerly_own.contains(partition)
+        })
+    }
+
+    /// The partitions whose keys are counted; `None` for all. Clients add up the shards.
+    pub fn counted(&self) -> Option<PartitionSet> {
+        let map = self.current.map.borrow();
+        self.scope(|partition| map.entry(partition).0.is_own)
+    }
+
+    /// What KEYS and SCAN cover for a client that [has only the current map](super::map_reads). `None` if that
+    /// is no less than usual, or if the connection is older than the map, so that its client has had another.
+    pub fn listed_for_new_client(&self) -> Option<PartitionSet> {
+        let is_new = self.opened_after == self.current.layout_changes();
+        self.counted()
+            .filter(|own| is_new && self.listed().as_ref() != Some(own))
+    }
+
+    fn scope(&self, is_of_node: impl Fn(PartitionId) -> bool) -> Option<PartitionSet> {
+        let CurrentMap { core, cores, .. } = *self.current;
+        let is_of_core = self.port == Port::OfCore;
+        let is_shard = self.redirects() && (is_of_core || !self.current.is_per_core());
+        let is_covered = |&it: &PartitionId| {
+            is_of_node(it) && (!is_of_core || Placement::Slots.core(it, cores) == core)
+        };
+        is_shard.then(|| PartitionId::all().filter(is_covered).collect())
+    }
+
+    /// Whose subscribers PUBSUB counts here. As in Redis Cluster, a shard counts those of plain channels
+    /// that are connected to it. The oldest shard adds the nodes that have no slots.
+    pub fn census_scope(&self, topic: Topic, library: &Library, view: &View) -> CensusScope {
+        if !self.counts_own_subscribers(topic, library, view) {
+            return CensusScope::default();
+        }
+        self.with_map(|map, own| {
+            let named = map.named_shards();
+            let is_skipped = |node: &NodeIx| {
+                own != map.oldest_shard() || named.iter().any(|shard| shard.node == *node)
+            };
+            CensusScope {
+                skips_other_cores: map.is_per_core(),
+                skipped_nodes: view.nodes().map(|it| it.0).filter(is_skipped).collect(),
+            }
+        })
+    }
+
+    /// Whether PUBSUB reports what its [census](Routing::census_scope) finds for a name. If not, it reports 0.
+    pub fn reports_subscribers(
+        &self,
+        (topic, name): (Topic, &[u8]),
+        library: &Library,
+        view: &View,
+    ) -> bool {
+        self.with_map(|map, own| {
+            let has_slot = |slot| own == Some(map.entry(PartitionId::of_slot(slot)).1);
+            match topic {
+                _ if self.is_shared_by_shards() => !self.is_read_only,
+                _ if self.counts_own_subscribers(topic, library, view) => {
+                    own.is_some_and(|own| map.named_shards().contains(&own))
+                }
+                _ if library.counts_at_first_shard
+                    && view.supports(Feature::SubscribersByShard) =>
+                {
+                    has_slot(0)
+                }
+                Topic::ShardChannel => has_slot(slot_of(name)),
+                Topic::Channel | Topic::Pattern => own == map.oldest_shard(),
+            }
+        })
+    }
+
+    fn counts_own_subscribers(&self, topic: Topic, library: &Library, view: &View) -> bool {
+        topic == Topic::Channel
+            && !library.counts_at_first_shard
+            && !self.is_shared_by_shards()
+            && view.supports(Feature::SubscribersByShard)
+    }
+
+    /// Whether the port is a seed or a spare port, and each core a shard. It then stands for the whole cluster.
+    pub fn is_shared_by_shards(&self) -> bool {
+        self.current.is_per_core() && self.port != Port::OfCore
+    }
+}
