@@ -235,11 +235,9 @@ impl HttpPath {
             reply: 0,
             served_by: CoreId::new(1),
         };
-        let fanout = &mut self.pipeline.fanout;
-        for slot in 0..fanout.batch_count() {
-            if let Some(batch) = fanout.take(slot) {
-                let _ = to.0.try_send(batch);
-            }
+        self.pipeline.end_pass(Default::default());
+        while let Some(batch) = self.pipeline.next_batch() {
+            let _ = to.0.try_send(batch);
         }
         to.1.try_drain(&mut self.arrived);
         for batch in self.arrived.drain(..) {
@@ -249,10 +247,13 @@ impl HttpPath {
         }
         from.1.try_drain(&mut self.arrived);
         for batch in self.arrived.drain(..) {
-            fanout.put_back(batch);
+            self.pipeline.schedule.put_back(batch);
         }
         let context = context(&self.settings, &self.view, &self.calendar);
-        self.pipeline.complete(self.here, &context);
+        if self.pipeline.can_complete() {
+            drop(self.pipeline.begin_completing());
+            self.pipeline.complete(self.here, &context, None);
+        }
     }
 }
 

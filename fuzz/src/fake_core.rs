@@ -23,7 +23,7 @@ use hypercache::clients::service::KeyService;
 use hypercache::clock::{UnixMs, Version};
 use hypercache::cluster::pubsub::{Census, Counts, Messages, Question};
 use hypercache::cluster::{Coordinator, NodeIx, View};
-use hypercache::commands::{Fanout, NotCleared, ReplyTo, Via};
+use hypercache::commands::{Batch, Fanout, NotCleared, ReplyTo, Schedule, Via};
 use hypercache::hash::{CoreCount, CoreId, KeyHash};
 use hypercache::namespace::Namespace;
 use hypercache::server::connection::{Next, Service};
@@ -50,7 +50,11 @@ pub trait Checks {
     /// Called before a request reaches the store.
     fn serve(&self) {}
 
-    fn prefetch<'k>(keys: impl Iterator<Item = &'k [u8]>, cluster: &Coordinator, to: &mut Fanout) {
+    fn prefetch<'k>(
+        keys: impl Iterator<Item = &'k [u8]>,
+        cluster: &Coordinator,
+        to: &mut Schedule,
+    ) {
         expect_keys(keys, cluster, to);
     }
 }
@@ -99,20 +103,21 @@ impl<F, C> FakeCore<F, C> {
         }
     }
 
-    fn run_all(&self, fanout: &mut Fanout) {
+    fn run_batch(&self, batch: Box<Batch>) -> Box<Batch> {
         let core = CoreId::new(0);
         let reply_to = ReplyTo {
             core,
             reply: 0,
             served_by: core,
         };
+        let finished = self.cluster.borrow_mut().run(batch, reply_to, NOW);
+        finished.unwrap_or_else(|| unreachable!("nobody else is asked"))
+    }
+
+    fn run_all(&self, fanout: &mut Fanout) {
         for slot in 0..fanout.batch_count() {
-            let Some(batch) = fanout.take(slot) else {
-                continue;
-            };
-            match self.cluster.borrow_mut().run(batch, reply_to, NOW) {
-                Some(batch) => fanout.put_back(batch),
-                None => unreachable!("nobody else is asked"),
+            if let Some(batch) = fanout.take(slot) {
+                fanout.put_back(self.run_batch(batch));
             }
         }
     }
@@ -131,15 +136,23 @@ impl<F: Format + 'static, C: Checks> Service for FakeCore<F, C> {
         self.checks.verify(credentials);
     }
 
+    async fn advance(&self, (): &(), pipeline: &mut Pipeline<F>) {
+        while let Some(batch) = pipeline.next_batch() {
+            pipeline.schedule.put_back(self.run_batch(batch));
+        }
+    }
+
     async fn complete(&self, (): &(), pipeline: &mut Pipeline<F>) {
-        self.run_all(&mut pipeline.fanout);
-        pipeline.complete(CoreId::new(0), &self.context());
+        if !pipeline.is_completing() {
+            drop(pipeline.begin_completing());
+        }
+        pipeline.complete(CoreId::new(0), &self.context(), None);
     }
 
     async fn run(&self, (): &(), job: Job<F>, pipeline: &mut Pipeline<F>) {
         let (core, budget) = (self, Rc::new(CoreBudget::new(Budget::unlimited())));
         let mut runner = Runner { core, steps: 0 };
-        job.run(&mut runner, &budget, pipeline).await;
+        job.run(&mut runner, &budget, pipeline, None).await;
     }
 }
 
@@ -180,7 +193,7 @@ impl<F: Format + 'static, C: Checks> KeyService for FakeCore<F, C> {
     }
 
     fn prefetch_keys<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, pipeline: &mut Pipeline<F>) {
-        C::prefetch(keys, &self.cluster.borrow(), &mut pipeline.fanout);
+        C::prefetch(keys, &self.cluster.borrow(), &mut pipeline.schedule);
     }
 }
 

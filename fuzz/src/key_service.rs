@@ -8,7 +8,7 @@ use hypercache::auth::Scope;
 use hypercache::clients::requests::{KeyProtocol, Requests};
 use hypercache::clock::{Origin, UnixMs};
 use hypercache::cluster::{Coordinator, LocalStore, View};
-use hypercache::commands::Fanout;
+use hypercache::commands::Schedule;
 use hypercache::hash::{CoreCount, CoreId};
 use hypercache::runtime::Transport;
 use hypercache::server::ApiError;
@@ -161,7 +161,7 @@ impl Checks for Judged {
     }
 
     /// Parses all the keys, of which a node takes only the first few.
-    fn prefetch<'k>(keys: impl Iterator<Item = &'k [u8]>, _: &Coordinator, _: &mut Fanout) {
+    fn prefetch<'k>(keys: impl Iterator<Item = &'k [u8]>, _: &Coordinator, _: &mut Schedule) {
         keys.for_each(drop);
     }
 }

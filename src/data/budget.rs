@@ -213,6 +213,13 @@ impl CopyGrant {
         is_crowded
     }
 
+    /// Asks to copy `bytes` more for a request that can just as well wait.
+    pub fn ask_while_roomy(&mut self, bytes: usize) -> bool {
+        let node = &self.budget.budget;
+        let is_free = self.used + bytes <= self.taken + SMALL_BYTES_MAX;
+        (is_free || node.taken() + bytes <= node.limit / KEEPING_SHARE) && self.ask(bytes).is_ok()
+    }
+
     #[cold]
     fn take(&mut self, needed: usize) -> Result<(), OverBudget> {
         let bytes = needed.max(GRANT_BYTES);

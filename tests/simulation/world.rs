@@ -1120,10 +1120,14 @@ impl World {
         }
     }
 
-    fn done(&mut self, request: usize, batch: Box<hypercache_data::commands::Batch>) {
+    fn done(&mut self, request: usize, mut batch: Box<hypercache_data::commands::Batch>) {
         let Some((mut fanout, command_id)) = self.fanouts.remove(&request) else {
             return;
         };
+        let entered = self.entered.remove(&request);
+        if let Some((node, _, core)) = entered.filter(|it| self.nodes[it.0].life == it.1) {
+            self.nodes[node].cores[core].keep_copies(&mut batch);
+        }
         fanout.put_back(batch);
         if let Some(command) = request.checked_sub(COMMANDS) {
             let (_, outcome) = fanout.outcome(command_id).unwrap();
@@ -1135,10 +1139,6 @@ impl World {
             self.attempts[attempt].came = came(outcome);
             self.attempts[attempt].ended = self.now;
             return;
-        }
-        let (node, life, entered) = self.entered.remove(&request).unwrap();
-        if self.nodes[node].life == life {
-            self.nodes[node].cores[entered].keep_copies(&mut fanout);
         }
         let (_, outcome) = fanout.outcome(command_id).unwrap();
         let done = match outcome {
@@ -1265,11 +1265,11 @@ impl World {
             consistency,
         };
         let command_id = fanout.add(core, command);
+        let mut batch = fanout.take(0).unwrap();
         if enters_elsewhere {
             // Keys are few and read seldom: every one of them counts as hot.
-            fanout.want_copy(command_id);
+            batch.want_copy(0);
         }
-        let batch = fanout.take(0).unwrap();
         self.fanouts.insert(number, (fanout, command_id));
         self.entered
             .insert(number, (node, self.nodes[node].life, entered));

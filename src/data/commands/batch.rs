@@ -3,8 +3,8 @@
 //! A [`Batch`] carries the commands of one pipeline or client batch to another core, with keys and
 //! values copied into one arena. That takes one message, one wake-up and no allocation per command.
 //! The owning core fills in the outcomes asynchronously and sends the same box back once all are
-//! set. A [`Fanout`] is the sender's side: it groups commands into batches and looks up each
-//! outcome by [`CommandId`].
+//! set. The sender groups commands into batches and looks up each outcome by [`CommandId`]: a job in a
+//! [`Fanout`], whose batches all leave at once, and a pipeline in a [`Schedule`](super::Schedule).
 //!
 //! Everything here is plain data; `node` sends the boxes. Bounds: a batch holds at most
 //! [`COMMANDS_PER_BATCH`] commands, and copies values out only as far as its [`CopyGrant`] goes. What
@@ -13,10 +13,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{Action, Command, Consistency, KeyAction, LeaseAsk, LeaseToken, Outcome, Via};
 use super::{AnswerQuery, Found};
+use super::{Command, Consistency, KeyAction, LeaseAsk, LeaseToken, Outcome, Via};
 use crate::budget::{Budget, CopyBudget, CopyGrant, OverBudget};
-use crate::hash::{CoreCount, CoreId, KeyHash, RoughCores};
+use crate::hash::{CoreCount, CoreId, KeyHash};
 use crate::store::{CopyPermit, ValueIn, ValueView};
 use crate::trace_context::Context;
 
@@ -115,12 +115,18 @@ struct StoredCommand {
     consistency: Consistency,
     /// Whether other nodes were asked.
     forwarded: bool,
+    /// Whether it is a read that has found no memory, and that its sender will repeat.
+    is_postponed: bool,
     outcome: Option<Outcome<Value>>,
 }
 
 impl StoredCommand {
     fn is_plain_read(&self) -> bool {
         matches!(self.action, KeyAction::Get | KeyAction::Query(_))
+    }
+
+    fn is_over_budget(&self) -> bool {
+        matches!(self.outcome, Some(Outcome::OverBudget))
     }
 }
 
@@ -139,7 +145,8 @@ pub struct ReplyTo {
 #[derive(Debug)]
 pub struct Batch {
     target: CoreId,
-    slot: u32,
+    /// Where its sender puts it back.
+    pub(super) slot: u64,
     arena: Arena,
     commands: Vec<StoredCommand>,
     /// The arena's lengths before any outcome was added.
@@ -339,7 +346,124 @@ impl Batch {
         };
     }
 
-    /// How far a command went from the core that sent it.
+    /// Adds a command, copying its key and, if small, its value.
+    #[inline]
+    pub(super) fn push(&mut self, command: &Command<'_>, context: Option<Context>) -> CommandId {
+        let key = self.arena.copy(command.key);
+        let action = command.action.map(|value| self.arena.add(value));
+        let index = self.commands.len();
+        self.commands.push(StoredCommand {
+            hash: command.hash,
+            key,
+            action,
+            consistency: command.consistency,
+            forwarded: false,
+            is_postponed: false,
+            outcome: None,
+        });
+        if let Some(context) = context {
+            self.set_context(index, context);
+        }
+        let (slot, index) = (self.slot, index as u32);
+        CommandId { slot, index }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.len() == COMMANDS_PER_BATCH
+    }
+
+    /// Ends the adding of commands. If its sender `repeats` reads, large ones give way while memory is
+    /// crowded. That excludes keys which the batch writes: the second read would see a later write.
+    pub(super) fn close(&mut self, repeats: bool) {
+        self.asked = self.arena.lengths();
+        let writes = self.commands.iter().filter(|it| !it.is_plain_read());
+        self.repeatable = match repeats {
+            true => !writes.fold(0, |bits, it| bits | key_bit(it.hash)),
+            false => 0,
+        };
+    }
+
+    /// The size of the large values that it carries by reference, from number `first` on.
+    pub(super) fn shared_bytes(&self, first: usize) -> usize {
+        self.arena.shared[first..].iter().map(|it| it.len()).sum()
+    }
+
+    pub(super) fn shared_count(&self) -> usize {
+        self.arena.shared.len()
+    }
+
+    /// Requests a copy permit for a read.
+    pub fn want_copy(&mut self, index: usize) {
+        self.copies_wanted.push(index);
+    }
+
+    /// Takes the permits that came back, each with the index of its read.
+    pub fn take_permits(&mut self) -> Vec<(usize, CopyPermit)> {
+        std::mem::take(&mut self.permits)
+    }
+
+    /// Whether a command has its outcome. In a batch that is sent again, it does not run again.
+    #[inline]
+    pub fn is_finished(&self, index: usize) -> bool {
+        self.commands[index].outcome.is_some()
+    }
+
+    /// The key and the outcome of a command.
+    #[inline]
+    pub fn outcome(&self, index: usize) -> Option<(&[u8], Outcome<ValueView<'_>>)> {
+        let command = self.commands.get(index)?;
+        let outcome = command.outcome?.map(|value| self.arena.value(value));
+        Some((self.arena.bytes(command.key), outcome))
+    }
+
+    /// Whether a write may have reached fewer owners than it needed.
+    pub fn has_failed_write(&self) -> bool {
+        self.commands.iter().any(|command| {
+            matches!(
+                command.outcome,
+                Some(Outcome::TooFewOwners { .. } | Outcome::Unknown)
+            ) && !command.is_plain_read()
+        })
+    }
+
+    /// Postpones the reads that have found no memory, and whose keys the batch does not write. Those
+    /// whose key `is_urgent` lose their outcomes instead, once: the batch is then to be sent again.
+    pub(super) fn postpone_reads(&mut self, is_urgent: impl Fn(KeyHash) -> bool) -> Postponed {
+        let commands = &mut self.commands;
+        if !commands.iter().any(StoredCommand::is_over_budget) {
+            return Postponed::Reads(0);
+        }
+        let writes = |hash| (commands.iter()).any(|it| it.hash == hash && !it.is_plain_read());
+        let may_repeat = |&index: &usize| {
+            let read = &commands[index];
+            read.is_over_budget() && read.is_plain_read() && !writes(read.hash)
+        };
+        let (urgent, later): (Vec<_>, Vec<_>) = (0..commands.len())
+            .filter(may_repeat)
+            .partition(|&index| is_urgent(commands[index].hash));
+        if !urgent.is_empty() && std::mem::take(&mut self.repeatable) != 0 {
+            for index in urgent {
+                commands[index].outcome = None;
+            }
+            return Postponed::Batch;
+        }
+        for &index in &later {
+            commands[index].is_postponed = true;
+        }
+        Postponed::Reads(later.len())
+    }
+
+    #[inline]
+    pub(super) fn is_postponed(&self, index: usize) -> bool {
+        self.commands[index].is_postponed
+    }
+
+    /// How far one of its commands went from the core that sent it.
+    #[inline]
+    pub(super) fn via_of(&self, index: usize, from: CoreId) -> Via {
+        self.via(self.commands[index].forwarded, from)
+    }
+
     fn via(&self, forwarded: bool, from: CoreId) -> Via {
         match forwarded {
             true => Via::Forwarded,
@@ -368,7 +492,8 @@ impl Batch {
     }
 
     /// The batch's memory use, excluding bytes charged to its grant.
-    fn held(&self) -> usize {
+    #[inline]
+    pub(super) fn held(&self) -> usize {
         self.arena
             .bytes
             .capacity()
@@ -378,48 +503,89 @@ impl Batch {
     }
 }
 
-/// Names a command, to find its outcome in the [`Fanout`].
-#[derive(Clone, Copy, Debug)]
-pub struct CommandId {
-    slot: u32,
-    index: u32,
+/// What has to be repeated of a batch that has returned.
+pub(super) enum Postponed {
+    /// So many reads, each when its response is due.
+    Reads(usize),
+    /// Its commands without an outcome, at once.
+    Batch,
 }
 
-/// The commands one connection has for other cores, sorted into batches.
+/// Names a command, to find its outcome.
+#[derive(Clone, Copy, Debug)]
+pub struct CommandId {
+    pub(super) slot: u64,
+    pub(super) index: u32,
+}
+
+/// Empty batches, kept for the next commands.
+#[derive(Debug, Default)]
+pub(super) struct Spares {
+    #[allow(clippy::vec_box, reason = "the boxes travel between cores as they are")]
+    batches: Vec<Box<Batch>>,
+    /// Their memory. Cached: every request reads it, and the batches grow in number with the cores.
+    pub(super) bytes: usize,
+}
+
+impl Spares {
+    /// An empty batch for `target`, which charges the values that it copies to `budget`.
+    pub(super) fn take(
+        &mut self,
+        target: CoreId,
+        slot: u64,
+        budget: &Arc<CopyBudget>,
+    ) -> Box<Batch> {
+        let Some(mut batch) = self.batches.pop() else {
+            return Box::new(Batch {
+                target,
+                slot,
+                arena: Arena::default(),
+                commands: Vec::new(),
+                asked: (0, 0),
+                grant: CopyGrant::new(Arc::clone(budget)),
+                repeatable: 0,
+                contexts: Vec::new(),
+                copies_wanted: Vec::new(),
+                permits: Vec::new(),
+                worked_ns: 0,
+            });
+        };
+        self.bytes -= batch.held();
+        (batch.target, batch.slot) = (target, slot);
+        batch.grant.renew(budget);
+        batch
+    }
+
+    /// Keeps a small batch, unless there are `count_max` already.
+    pub(super) fn keep(&mut self, mut batch: Box<Batch>, count_max: usize) {
+        batch.clear();
+        let bytes = self.bytes + batch.held();
+        let is_small = batch.arena.bytes.capacity() <= ARENA_BYTES_KEPT && bytes <= SPARE_BYTES_MAX;
+        if is_small && self.batches.len() < count_max {
+            self.bytes = bytes;
+            self.batches.push(batch);
+        }
+    }
+}
+
+/// The commands of one step of a job, sorted into batches.
 ///
-/// Usage: add commands, take and send the batches one [`Fanout::round`] at a time, put each back
-/// when it returns, read the outcomes, then reset.
+/// Usage: add commands, take and send all batches, put each back when it returns, read the outcomes,
+/// then reset.
 #[derive(Debug)]
 pub struct Fanout {
-    cores: CoreCount,
+    pub(super) cores: CoreCount,
     /// For each core, the batch that takes its next command.
     open: Vec<Option<u32>>,
     batches: Vec<Option<Box<Batch>>>,
-    #[allow(clippy::vec_box, reason = "the boxes travel between cores as they are")]
-    spare: Vec<Box<Batch>>,
-    /// The memory held by `spare`. Cached: every request reads it, and `spare` grows with cores.
-    spare_bytes: usize,
-    budget: Arc<CopyBudget>,
+    spares: Spares,
+    pub(super) budget: Arc<CopyBudget>,
     /// The current request's own budget, if it has one.
     own_budget: Option<Arc<CopyBudget>>,
     /// The traced request that commands are added for.
     pub context: Option<Context>,
-    /// The keys that the pipeline writes, since the last reset.
-    written: Vec<KeyHash>,
-    /// The keys written conditionally in the current round.
-    changing: Vec<KeyHash>,
-    /// The keys that the current round may read from other nodes.
-    reading: Vec<KeyHash>,
-    /// The first slot of each round but the first.
-    rounds: Vec<usize>,
-    /// The cores that will most likely get commands: a guess, for speed.
-    expected: RoughCores,
-    /// A superset of the cores that got commands since the last reset.
-    asked: RoughCores,
-    /// See [`Batch::repeatable`].
-    repeatable: u64,
-    /// The slot of the last read that was repeated.
-    repeated: Option<usize>,
+    /// See [`Fanout::allow_repeats`].
+    repeats: bool,
 }
 
 impl Fanout {
@@ -434,19 +600,11 @@ impl Fanout {
             cores,
             open: vec![None; cores.get()],
             batches: Vec::new(),
-            spare: Vec::new(),
-            spare_bytes: 0,
+            spares: Spares::default(),
             budget,
             own_budget: None,
             context: None,
-            written: Vec::new(),
-            changing: Vec::new(),
-            reading: Vec::new(),
-            rounds: Vec::new(),
-            expected: RoughCores::default(),
-            asked: RoughCores::default(),
-            repeatable: 0,
-            repeated: None,
+            repeats: false,
         }
     }
 
@@ -459,7 +617,7 @@ impl Fanout {
     /// The fanout's memory use, excluding batches in flight and bytes charged to grants.
     pub fn held(&self) -> usize {
         let here = self.batches.iter().flatten();
-        self.spare_bytes + here.map(|batch| batch.held()).sum::<usize>()
+        self.spares.bytes + here.map(|batch| batch.held()).sum::<usize>()
     }
 
     #[inline]
@@ -467,189 +625,39 @@ impl Fanout {
         self.batches.is_empty()
     }
 
-    /// Whether an earlier write of this key on the same connection still waits: a read must not
-    /// overtake it.
-    #[inline]
-    pub fn writes(&self, hash: KeyHash) -> bool {
-        !self.written.is_empty() && self.written.contains(&hash)
-    }
-
-    /// Sets the cores that are likely to get commands.
-    pub fn expect(&mut self, cores: RoughCores) {
-        self.expected = cores;
-    }
-
-    /// Whether `core` gets commands anyway, so that one more is cheap. Once a command is added,
-    /// this stays true until the reset. Otherwise a later read, served from a copy, could return an
-    /// older value than a pending read of the same key.
-    #[inline]
-    pub fn asks(&self, core: CoreId) -> bool {
-        self.expected.may_have(core) || self.asked.may_have(core)
-    }
-
     pub fn batch_count(&self) -> usize {
         self.batches.len()
     }
 
-    /// Adds the next command of a pipeline. Commands on one key are carried out in their order.
-    ///
-    /// A conditional write consults other nodes first, so later commands in its batch could
-    /// overtake it. The next command on its key therefore starts a new round, unless it is also
-    /// conditional: those are already serialised. So does a write after [a read that may
-    /// wait](Fanout::note_waiting_read). The coordinator keeps the order after a plain write, but only
-    /// within a batch, so a round has one batch for each core.
-    pub fn add_next(&mut self, core: CoreId, command: &Command<'_>) -> CommandId {
-        let hash = command.hash;
-        let writes = !command.action.reads();
-        let changes = matches!(command.action, Action::Change(..));
-        let is_full = self.open[core.index()].is_none() && self.has_full_batch();
-        if !changes && self.changing.contains(&hash)
-            || writes && self.reading.contains(&hash)
-            || is_full && !self.written.is_empty()
-        {
-            self.close_batches();
-            self.changing.clear();
-            self.reading.clear();
-            self.rounds.push(self.batches.len());
-        }
-        if changes {
-            self.changing.push(hash);
-        }
-        if writes {
-            self.written.push(hash);
-        }
-        self.copy(core, command)
-    }
-
-    fn has_full_batch(&self) -> bool {
-        let first = self.rounds.last().copied().unwrap_or(0);
-        let mut round = self.batches[first..].iter().flatten();
-        round.any(|batch| batch.len() == COMMANDS_PER_BATCH)
-    }
-
-    /// Notes that the read just added may wait for other nodes. It would then see a later write,
-    /// because it can be put off, repeated at another owner, or answered from the local item.
-    #[inline]
-    pub fn note_waiting_read(&mut self, hash: KeyHash) {
-        self.reading.push(hash);
-    }
-
-    /// The slots of the round that begins with `first`. Its batches are sent together; those of the
-    /// next round once all have returned.
-    pub fn round(&self, first: usize) -> Range<usize> {
-        let next = self.rounds.iter().find(|&&next| next > first);
-        first..next.copied().unwrap_or(self.batches.len())
-    }
-
     /// Adds a command for the core that owns its key.
     pub fn ask(&mut self, command: Command<'_>) -> CommandId {
-        self.copy(command.hash.partition().core(self.cores), &command)
+        self.add(command.hash.partition().core(self.cores), command)
     }
 
     /// Adds a command for `core`.
     pub fn add(&mut self, core: CoreId, command: Command<'_>) -> CommandId {
-        self.copy(core, &command)
-    }
-
-    /// Adds a command, copying its key and, if small, its value.
-    fn copy(&mut self, core: CoreId, command: &Command<'_>) -> CommandId {
-        self.asked.add(core);
-        let slot = match self.open[core.index()] {
-            Some(slot) => slot,
-            None => self.open_batch(core),
-        };
+        let slot = *self.open[core.index()].get_or_insert_with(|| {
+            let slot = self.batches.len() as u32;
+            let budget = self.own_budget.as_ref().unwrap_or(&self.budget);
+            let batch = self.spares.take(core, slot.into(), budget);
+            self.batches.push(Some(batch));
+            slot
+        });
         let Some(batch) = &mut self.batches[slot as usize] else {
             unreachable!("an open batch has not been taken")
         };
-        let key = batch.arena.copy(command.key);
-        let action = command.action.map(|value| batch.arena.add(value));
-        let index = batch.commands.len();
-        batch.commands.push(StoredCommand {
-            hash: command.hash,
-            key,
-            action,
-            consistency: command.consistency,
-            forwarded: false,
-            outcome: None,
-        });
-        if let Some(context) = self.context {
-            batch.set_context(index, context);
-        }
-        if batch.commands.len() == COMMANDS_PER_BATCH {
+        let id = batch.push(&command, self.context);
+        if batch.is_full() {
             self.open[core.index()] = None;
         }
-        let index = index as u32;
-        CommandId { slot, index }
-    }
-
-    /// Requests a copy permit for this read, which must be the last command added.
-    #[cold]
-    pub fn want_copy(&mut self, id: CommandId) {
-        if let Some(batch) = &mut self.batches[id.slot as usize] {
-            batch.copies_wanted.push(id.index as usize);
-        }
-    }
-
-    /// Takes the permits that came back, each with its read.
-    pub fn take_permits(&mut self) -> Vec<(CommandId, CopyPermit)> {
-        let mut all = Vec::new();
-        for (slot, batch) in self.batches.iter_mut().enumerate() {
-            let Some(batch) = batch else { continue };
-            for (index, permit) in batch.permits.drain(..) {
-                let (slot, index) = (slot as u32, index as u32);
-                all.push((CommandId { slot, index }, permit));
-            }
-        }
-        all
-    }
-
-    fn open_batch(&mut self, core: CoreId) -> u32 {
-        let slot = self.batches.len() as u32;
-        let budget = self.own_budget.as_ref().unwrap_or(&self.budget);
-        let batch = match self.spare.pop() {
-            Some(mut batch) => {
-                self.spare_bytes -= batch.held();
-                batch.target = core;
-                batch.slot = slot;
-                batch.grant.renew(budget);
-                batch
-            }
-            None => Box::new(Batch {
-                target: core,
-                slot,
-                arena: Arena::default(),
-                commands: Vec::new(),
-                asked: (0, 0),
-                grant: CopyGrant::new(Arc::clone(budget)),
-                repeatable: 0,
-                contexts: Vec::new(),
-                copies_wanted: Vec::new(),
-                permits: Vec::new(),
-                worked_ns: 0,
-            }),
-        };
-        self.batches.push(Some(batch));
-        self.open[core.index()] = Some(slot);
-        slot
-    }
-
-    /// Closes the current round's batches to further commands.
-    fn close_batches(&mut self) {
-        let first = self.rounds.last().copied().unwrap_or(0);
-        for batch in self.batches[first..].iter().flatten() {
-            self.open[batch.target.index()] = None;
-        }
+        id
     }
 
     /// Takes a batch to be sent: no command can be added to it any more.
     pub fn take(&mut self, slot: usize) -> Option<Box<Batch>> {
         let mut batch = self.batches.get_mut(slot)?.take()?;
-        batch.asked = batch.arena.lengths();
-        batch.repeatable = self.repeatable;
-        let open = &mut self.open[batch.target.index()];
-        if *open == Some(slot as u32) {
-            *open = None;
-        }
+        batch.close(self.repeats);
+        self.open[batch.target.index()].take_if(|open| *open as usize == slot);
         Some(batch)
     }
 
@@ -664,19 +672,7 @@ impl Fanout {
     /// The key and the outcome of a command whose batch has returned.
     pub fn outcome(&self, id: CommandId) -> Option<(&[u8], Outcome<ValueView<'_>>)> {
         let batch = self.batches.get(id.slot as usize)?.as_ref()?;
-        let command = batch.commands.get(id.index as usize)?;
-        let outcome = command.outcome?.map(|value| batch.arena.value(value));
-        Some((batch.arena.bytes(command.key), outcome))
-    }
-
-    /// How far a command went from this core.
-    pub fn via(&self, id: CommandId, from: CoreId) -> Via {
-        let batch = self.batches.get(id.slot as usize);
-        let Some(batch) = batch.and_then(Option::as_ref) else {
-            return Via::Local;
-        };
-        let command = batch.commands.get(id.index as usize);
-        batch.via(command.is_some_and(|command| command.forwarded), from)
+        batch.outcome(id.index as usize)
     }
 
     /// The furthest that any command went.
@@ -689,79 +685,45 @@ impl Fanout {
     }
 
     /// Has large reads give way while memory is crowded, because the caller will repeat them in its turn.
-    /// That excludes keys which the pipeline writes: the second read would see a later write.
     pub fn allow_repeats(&mut self) {
-        self.repeatable = !self
-            .written
-            .iter()
-            .fold(0, |bits, &hash| bits | key_bit(hash));
+        self.repeats = true;
     }
 
-    /// Whether a read has found no memory for its value, and can be repeated.
-    #[inline]
-    pub fn may_repeat(&self, id: CommandId) -> bool {
-        let batch = self.batches.get(id.slot as usize).and_then(Option::as_ref);
-        batch.is_some_and(|batch| {
-            let command = &batch.commands[id.index as usize];
-            matches!(command.outcome, Some(Outcome::OverBudget))
-                && command.is_plain_read()
-                && !self.writes(command.hash)
-        })
+    fn commands(&self) -> impl Iterator<Item = &StoredCommand> {
+        self.batches.iter().flatten().flat_map(|it| &it.commands)
     }
 
-    /// Adds a command again, in a batch after all others. [`Fanout::drop_repeated`] frees that.
-    pub fn repeat(&mut self, id: CommandId) -> CommandId {
-        let Some(batch) = self.batches[id.slot as usize].take() else {
-            return id;
-        };
-        self.repeatable = 0;
-        let again = self.copy(batch.target, &batch.command(id.index as usize));
-        self.repeated = Some(again.slot as usize);
-        self.put_back(batch);
-        again
-    }
-
-    pub fn drop_repeated(&mut self) {
-        if let Some(slot) = self.repeated.take() {
-            self.batches.truncate(slot);
-        }
+    /// The key of each command.
+    pub fn hashes(&self) -> impl Iterator<Item = KeyHash> {
+        self.commands().map(|command| command.hash)
     }
 
     pub fn only_reads(&self) -> bool {
-        let mut commands = self.batches.iter().flatten().flat_map(|it| &it.commands);
-        commands.all(StoredCommand::is_plain_read)
+        self.commands().all(StoredCommand::is_plain_read)
     }
 
     /// The size of the values in the outcomes.
     pub fn found_bytes(&self) -> usize {
         let found = |batch: &Batch| {
-            let shared = batch.arena.shared[batch.asked.1..].iter();
-            batch.arena.bytes.len() - batch.asked.0 + shared.map(|it| it.len()).sum::<usize>()
+            batch.arena.bytes.len() - batch.asked.0 + batch.shared_bytes(batch.asked.1)
         };
         self.batches.iter().flatten().map(|it| found(it)).sum()
     }
 
     /// Whether values were not copied because memory was over budget.
     pub fn is_over_budget(&self) -> bool {
-        let batches = self.batches.iter().flatten();
-        let mut commands = batches.flat_map(|batch| &batch.commands);
-        commands.any(|command| matches!(command.outcome, Some(Outcome::OverBudget)))
+        self.commands().any(StoredCommand::is_over_budget)
     }
 
     /// Whether a write may have reached fewer owners than it needed.
     pub fn has_failed_write(&self) -> bool {
-        let batches = self.batches.iter().flatten();
-        batches.flat_map(|batch| &batch.commands).any(|command| {
-            matches!(
-                command.outcome,
-                Some(Outcome::TooFewOwners { .. } | Outcome::Unknown)
-            ) && !command.is_plain_read()
-        })
+        let mut batches = self.batches.iter().flatten();
+        batches.any(|batch| batch.has_failed_write())
     }
 
     /// Discards the outcomes and releases their budget, so that the batches can be resent.
     pub fn forget_outcomes(&mut self) {
-        self.repeatable = 0;
+        self.repeats = false;
         for batch in self.batches.iter_mut().flatten() {
             batch.forget_outcomes();
         }
@@ -769,25 +731,11 @@ impl Fanout {
 
     /// Forgets all commands; keeps small batches for the next ones.
     pub fn reset(&mut self) {
-        self.close_batches();
         self.own_budget = None;
-        self.repeatable = 0;
-        self.repeated = None;
-        self.written.clear();
-        self.changing.clear();
-        self.reading.clear();
-        self.rounds.clear();
-        self.expected = RoughCores::default();
-        self.asked = RoughCores::default();
-        for mut batch in self.batches.drain(..).flatten() {
-            batch.clear();
-            let spare_bytes = self.spare_bytes + batch.held();
-            let is_small =
-                batch.arena.bytes.capacity() <= ARENA_BYTES_KEPT && spare_bytes <= SPARE_BYTES_MAX;
-            if is_small && self.spare.len() < self.open.len() {
-                self.spare_bytes = spare_bytes;
-                self.spare.push(batch);
-            }
+        self.repeats = false;
+        for batch in self.batches.drain(..).flatten() {
+            self.open[batch.target.index()] = None;
+            self.spares.keep(batch, self.open.len());
         }
     }
 }
@@ -795,58 +743,7 @@ impl Fanout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::{Change, Condition};
-
-    /// A read from a copy could be older than an earlier read that is pending at the owner.
-    #[test]
-    fn a_core_once_asked_is_asked_until_the_reset_however_many_batches_that_takes() {
-        let cores = CoreCount::new(2).unwrap();
-        let mut fanout = Fanout::new(cores);
-        let [one, other] = [0, 1].map(CoreId::new);
-        let read = || Command {
-            hash: KeyHash::of(b"k"),
-            key: b"k",
-            action: Action::Get,
-            consistency: Consistency::One,
-        };
-        assert!(!fanout.asks(one));
-        for _ in 0..COMMANDS_PER_BATCH {
-            fanout.add(one, read());
-            assert!(fanout.asks(one) && !fanout.asks(other));
-        }
-        // The batch is full, and others are expected.
-        let mut expected = RoughCores::default();
-        expected.add(other);
-        fanout.expect(expected);
-        assert!(fanout.asks(one) && fanout.asks(other));
-        fanout.reset();
-        assert!(!fanout.asks(one) && !fanout.asks(other));
-    }
-
-    #[test]
-    fn what_follows_a_conditional_write_of_the_same_key_waits_until_that_is_done() {
-        let mut fanout = Fanout::new(CoreCount::ONE);
-        let add = |fanout: &mut Fanout, key: &'static [u8], action| {
-            let hash = KeyHash::of(key);
-            let command = Command {
-                hash,
-                key,
-                action,
-                consistency: Consistency::One,
-            };
-            fanout.add_next(CoreId::new(0), &command).slot
-        };
-        let change = || Action::Change(Condition::Any, Change::Delete);
-        assert_eq!(add(&mut fanout, b"a", Action::Delete), 0);
-        assert_eq!(add(&mut fanout, b"a", Action::Get), 0);
-        assert_eq!(add(&mut fanout, b"a", change()), 0);
-        assert_eq!(add(&mut fanout, b"a", change()), 0);
-        assert_eq!(add(&mut fanout, b"b", Action::Get), 0);
-        assert_eq!(add(&mut fanout, b"a", Action::Get), 1);
-        assert_eq!(add(&mut fanout, b"a", Action::Get), 1);
-        assert!(fanout.writes(KeyHash::of(b"a")) && !fanout.writes(KeyHash::of(b"b")));
-        assert_eq!((fanout.round(0), fanout.round(1)), (0..1, 1..2));
-    }
+    use crate::commands::Action;
 
     #[test]
     fn what_is_kept_between_requests_does_not_grow_with_cores() {
@@ -866,7 +763,7 @@ mod tests {
                 }
                 assert_eq!(fanout.batch_count(), cores.get());
                 fanout.reset();
-                let kept: usize = fanout.spare.iter().map(|batch| batch.held()).sum();
+                let kept: usize = fanout.spares.batches.iter().map(|batch| batch.held()).sum();
                 assert_eq!(fanout.held(), kept);
                 assert!((1..=SPARE_BYTES_MAX).contains(&kept), "{kept}");
             }

@@ -2,15 +2,17 @@
 //!
 //! Each protocol (`clients`) turns a request on a key into a [`Command`] and encodes its
 //! [`Outcome`]. The [`Coordinator`] of the core that owns the key executes the command. Commands
-//! for other cores of the node travel in [`batch`]es.
+//! for other cores of the node travel in [`batch`]es, which a connection's [`schedule`] starts.
 //!
 //! [`Coordinator`]: crate::cluster::Coordinator
 
 pub mod batch;
 pub mod change;
+mod claims;
 mod clearing;
 mod consistency;
 pub mod lease;
+pub mod schedule;
 mod series;
 pub mod transaction;
 
@@ -19,6 +21,7 @@ pub use change::{Addition, Beyond, Change, Condition};
 pub use clearing::NotCleared;
 pub use consistency::Consistency;
 pub use lease::{LeaseAsk, LeaseToken, Refresh};
+pub use schedule::Schedule;
 pub use series::Series;
 pub use transaction::Transact;
 

@@ -258,6 +258,7 @@ impl Admin {
                     "replication": self.node.settings.replication,
                     "settings": self.node.settings.shared_digests(),
                     "crowded_core": StoreUsage::of(&self.node.counters).crowded_core,
+                    "queued_scripts": crate::telemetry::protocols::queued_scripts(),
                     "stats": self.core_stats(&snapshot),
                     "metrics": DistMetrics(&snapshot),
                     "rebalance": self.rebalance(),

@@ -10,6 +10,9 @@ use serde::Serialize;
 
 use super::status::{Member, Status};
 
+/// Fewer scripts that have waited are not worth another setting.
+const QUEUED_SCRIPTS_MIN: u64 = 1000;
+
 /// From best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -53,6 +56,10 @@ pub enum Cause<'s> {
     /// One hash tag fills a core of this member, which evicts however much memory the others have.
     CrowdedCore {
         id: &'s str,
+    },
+    /// So many scripts have waited for requests on other keys, which `HYPERCACHE_SCRIPT_ORDER=key` avoids.
+    ScriptsQueue {
+        count: u64,
     },
     /// The members hold only what `usable` would. With `even`, each zone would have as many.
     UnevenZones {
@@ -106,6 +113,7 @@ impl<'s> Verdict<'s> {
             )
         });
         let advice = disagreements(status).chain(uneven_zones(status));
+        let advice = advice.chain(queued_scripts(status));
         let reasons = Vec::from_iter(
             blocking
                 .into_iter()
@@ -141,6 +149,12 @@ fn disagreements(status: &Status) -> impl Iterator<Item = Cause<'_>> {
             .into_keys()
             .map(|setting| Cause::SettingDiffers { setting }),
     )
+}
+
+fn queued_scripts(status: &Status) -> Option<Cause<'_>> {
+    let figures = status.members.iter().flat_map(|member| &member.figures);
+    let count = figures.map(|it| it.queued_scripts).sum();
+    (count >= QUEUED_SCRIPTS_MIN).then_some(Cause::ScriptsQueue { count })
 }
 
 /// A key's copies are spread over the zones, so the members of a small zone are full first.
@@ -191,6 +205,21 @@ mod tests {
 
     fn health(collected: &Value) -> Health {
         Verdict::of(&Status::of(collected).unwrap()).health
+    }
+
+    #[test]
+    fn scripts_that_queue_get_advice_and_leave_the_cluster_healthy() {
+        for (queued, advice) in [
+            (499, None),
+            (500, Some(Cause::ScriptsQueue { count: 1000 })),
+        ] {
+            let member =
+                |id| json!({"id": id, "state": "alive", "report": {"queued_scripts": queued}});
+            let status = Status::of(&json!({"members": [member("a"), member("b")]})).unwrap();
+            let verdict = Verdict::of(&status);
+            assert_eq!(verdict.health, Health::Healthy);
+            assert_eq!(verdict.reasons.first().map(|it| it.cause), advice);
+        }
     }
 
     #[test]

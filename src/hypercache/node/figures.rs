@@ -8,6 +8,7 @@ use super::LocalNode;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::histogram::Counts;
 use crate::telemetry::latency::{Operation, Via};
+use crate::telemetry::protocols;
 use crate::telemetry::usage::StoreUsage;
 
 /// A report that a node makes for any member that asks.
@@ -60,6 +61,8 @@ pub struct Figures {
     pub settings: BTreeMap<String, u32>,
     /// See [`StoreUsage::crowded_core`].
     pub crowded_core: Option<usize>,
+    /// Scripts that have waited for requests on other keys.
+    pub queued_scripts: u64,
 }
 
 impl Figures {
@@ -89,6 +92,7 @@ impl Figures {
             replication: Some(node.settings.replication as usize),
             settings: node.settings.shared_digests(),
             crowded_core: StoreUsage::of(&node.counters).crowded_core,
+            queued_scripts: protocols::queued_scripts(),
         }
     }
 }

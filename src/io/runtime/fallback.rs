@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::os::fd::{BorrowedFd, RawFd};
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
@@ -121,6 +122,21 @@ impl RawStream {
         match self {
             Self::Epoll(it) => it.readable().await,
             Self::IoUring(it) => it.readable().await,
+        }
+    }
+
+    /// Whether [`RawStream::poll_readable`] works.
+    #[inline]
+    pub(super) fn can_poll(&self) -> bool {
+        matches!(self, Self::Epoll(_))
+    }
+
+    /// Like [`RawStream::readable`], but it may be given up.
+    #[inline]
+    pub(super) fn poll_readable(&self, context: &Context<'_>) -> Poll<()> {
+        match self {
+            Self::Epoll(it) => it.poll_readable(context),
+            Self::IoUring(_) => Poll::Ready(()),
         }
     }
 

@@ -18,7 +18,7 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::pin::Pin;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_lite::io::{AsyncReadExt, AsyncWrite};
@@ -144,6 +144,15 @@ impl RawStream {
 
     pub(super) fn fd(&self) -> RawFd {
         self.0.as_raw_fd()
+    }
+
+    /// A wait on io_uring cannot be given up.
+    pub(super) fn can_poll(&self) -> bool {
+        false
+    }
+
+    pub(super) fn poll_readable(&self, _: &Context<'_>) -> Poll<()> {
+        Poll::Ready(())
     }
 
     pub(super) async fn readable(&self) -> io::Result<()> {

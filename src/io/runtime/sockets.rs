@@ -388,7 +388,7 @@ pub struct Stream {
     raw: backend::RawStream,
     allowance: Allowance,
     aborter: Aborter,
-    /// Made by the first [`Transport::poll_input`].
+    /// Made for [`Transport::poll_input`], if the driver cannot do that itself.
     readable: Option<Readable>,
     /// Whether the last read returned without waiting, as it can with epoll or glommio. The next one
     /// then yields first, or a peer that keeps sending would hold the core.
@@ -544,12 +544,19 @@ impl Transport for Stream {
         done
     }
 
+    fn watch_input(&mut self, is_likely: bool) -> bool {
+        if is_likely && self.readable.is_none() && !self.raw.can_poll() {
+            self.readable = Readable::new(self.fd()).ok();
+        }
+        self.readable.is_some() || self.raw.can_poll()
+    }
+
     fn poll_input(&mut self, context: &Context<'_>) -> Poll<()> {
         self.allowance = Allowance::FULL;
         if self.has_read_ahead() {
             return Poll::Ready(());
         }
-        if self.readable.is_none() {
+        if self.readable.is_none() && !self.raw.can_poll() {
             let watched = Readable::new(self.fd()).inspect_err(|error| {
                 tracing::warn!(%error, "closing a connection that cannot wait for pushes");
                 self.aborter.shutdown_both();
@@ -558,7 +565,7 @@ impl Transport for Stream {
         }
         let polled = match &self.readable {
             Some(readable) => readable.poll(self.aborter.received(), context),
-            None => Poll::Ready(()),
+            None => self.raw.poll_readable(context),
         };
         self.must_yield &= polled.is_ready();
         polled

@@ -20,6 +20,12 @@ pub trait Transport {
         Poll::Ready(())
     }
 
+    /// Prepares [`Transport::poll_input`], and returns whether it can be used. Some drivers need a second
+    /// descriptor for that, which is taken only if input `is_likely`.
+    fn watch_input(&mut self, _is_likely: bool) -> bool {
+        true
+    }
+
     /// Writes all of `buf`, or fails.
     fn write_all(&mut self, buf: Vec<u8>) -> impl Future<Output = (io::Result<()>, Vec<u8>)>;
 

@@ -301,6 +301,10 @@ impl Transport for TlsStream {
         }
     }
 
+    fn watch_input(&mut self, is_likely: bool) -> bool {
+        self.stream.watch_input(is_likely)
+    }
+
     /// Opens records until there is plaintext: one without data, or half of one, is no input yet.
     fn poll_input(&mut self, context: &Context<'_>) -> Poll<()> {
         loop {

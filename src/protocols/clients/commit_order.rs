@@ -15,8 +15,8 @@ use crate::hash::{CoreId, KeyHash};
 use crate::runtime::oneshot::{self, Receiver, Sender};
 
 thread_local! {
-    /// The end of each line on this core. Keys share the line of their partition, which bounds this map.
-    static LAST: RefCell<HashMap<usize, Receiver<Handover>>> = RefCell::default();
+    /// Keys share the line of their partition, which bounds this map.
+    static LINES: RefCell<HashMap<usize, Line>> = RefCell::default();
 }
 
 /// What a ticket tells the next one. If it tells nothing, there is nothing to wait for.
@@ -28,22 +28,32 @@ enum Handover {
     Delivered(CoreId, Receiver<()>),
 }
 
-/// A place in the line of a key's publishers.
+/// A place in a [`Line`].
 #[derive(Debug)]
 pub struct Ticket {
     before: Option<Receiver<Handover>>,
     next: Option<Sender<Handover>>,
 }
 
+/// The publishers of a key, or the PUBLISH requests of one connection.
+#[derive(Debug, Default)]
+pub struct Line(Option<Receiver<Handover>>);
+
+impl Line {
+    pub fn take_ticket(&mut self) -> Ticket {
+        let (next, end) = oneshot::channel();
+        Ticket {
+            before: self.0.replace(end),
+            next: Some(next),
+        }
+    }
+}
+
 impl Ticket {
     /// Call it while deciding a change of `key`. A later decision takes a new ticket.
     pub fn take(key: &[u8]) -> Self {
-        let (next, end) = oneshot::channel();
         let line = KeyHash::of(key).partition().index();
-        Self {
-            before: LAST.with_borrow_mut(|last| last.insert(line, end)),
-            next: Some(next),
-        }
+        LINES.with_borrow_mut(|lines| lines.entry(line).or_default().take_ticket())
     }
 
     /// Waits until messages that `core` sends cannot overtake those of earlier tickets.

@@ -3,8 +3,10 @@
 //! A [`Job`] is one `async` function that reads from top to bottom, and ends by writing its
 //! response. Each of its steps waits for the core, through [`JobService`].
 //!
-//! A job begins once the connection's earlier requests have their outcomes, and the next request
-//! waits for its end. It runs to that end even if its client has gone.
+//! A job that [names its keys](Job::naming) begins once the connection's earlier requests on those keys
+//! have ended, and only later requests on them wait for it. It may then be [ahead](Steps::is_ahead) of
+//! others. Any other job is a *barrier*: it begins after all earlier requests, and the next one waits for its
+//! end. A job runs to that end even if its client has gone.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -13,16 +15,18 @@ use std::sync::Arc;
 use super::commit_order::Ticket;
 use super::connected::{Query, Selected};
 use super::keyspace::scan::{self, KeyScan};
-use crate::budget::{ConnectionBudget, CoreBudget};
+use crate::budget::{ConnectionBudget, CoreBudget, SMALL_BYTES_MAX};
 use crate::clients::redis::cluster::map_reads::{MapRead, MapsGiven};
 use crate::clients::redis::cluster::scope::CensusScope;
 use crate::clients::redis::cluster::sentinels::Probe;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::NodeIx;
 use crate::cluster::pubsub::{Census, Counts, Messages, Question};
+use crate::commands::schedule::Footprint;
 use crate::commands::{Command, CommandId, Fanout, NotCleared, Outcome, Via};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
+use crate::server::pipeline::JobPlace;
 use crate::server::{Context, Pipeline};
 use crate::store::{Name, ValueView};
 use crate::telemetry::latency::Operation;
@@ -81,6 +85,11 @@ pub trait JobService {
     /// waited for it before. Returns false, at once, if the node is stopping.
     fn wait_for_value(&mut self, hash: KeyHash, until: UnixMs, again: bool) -> Boxed<'_, bool>;
 
+    /// Waits for other requests of the connection. That does not count as the job's latency.
+    fn wait<'a>(&'a mut self, until: Boxed<'a, ()>) -> Boxed<'a, ()> {
+        until
+    }
+
     /// Ends the wait of all other requests for this key's value.
     fn wake_waiting(&mut self, hash: KeyHash);
 }
@@ -107,6 +116,8 @@ pub enum Awaited {
 pub struct Job<F> {
     /// Its memory use in bytes, without its commands and what it [collects](Steps::memory).
     pub weight: usize,
+    /// `None` for a barrier.
+    pub footprint: Option<Box<Footprint>>,
     operation: Operation,
     function: Box<Function<F>>,
 }
@@ -123,9 +134,17 @@ impl<F: 'static> Job<F> {
     ) -> Self {
         Self {
             weight,
+            footprint: None,
             operation,
             function: Box::new(|steps| Box::pin(function(steps))),
         }
+    }
+
+    /// Lets requests overlap the job, unless they use the keys of its `footprint`.
+    #[must_use]
+    pub fn naming(self, footprint: Option<Footprint>) -> Self {
+        let footprint = footprint.map(Box::new);
+        Self { footprint, ..self }
     }
 
     /// Runs the job to its end. Returns its [operation](Steps::operation) and how far it went.
@@ -134,12 +153,14 @@ impl<F: 'static> Job<F> {
         core: &mut dyn JobService,
         budget: &Rc<CoreBudget>,
         pipeline: &mut Pipeline<F>,
+        place: Option<&JobPlace>,
     ) -> (Option<Operation>, Via) {
         let mut steps = Steps {
             core,
             pipeline,
             operation: Some(self.operation),
             via: Via::Local,
+            place,
             budget,
         };
         steps.update_room();
@@ -158,6 +179,8 @@ pub struct Steps<'a, F> {
     pub operation: Option<Operation>,
     /// How far the job has gone, for metrics and traces.
     pub via: Via,
+    /// `None` if it runs as a barrier.
+    pub place: Option<&'a JobPlace>,
     budget: &'a Rc<CoreBudget>,
 }
 
@@ -170,6 +193,44 @@ impl<F> Steps<'_, F> {
 
     /// Runs the commands in the [fanout](Self::fanout) concurrently.
     pub async fn run(&mut self, over_budget: IfOverBudget) {
+        if self.is_ahead() && self.pipeline.fanout.only_reads() {
+            self.pipeline.fanout.allow_repeats();
+            self.run_once(IfOverBudget::Fail).await;
+            // A large response would hold its memory until all before it are written.
+            let fanout = &mut self.pipeline.fanout;
+            let fits = self.budget.is_roomy() || fanout.found_bytes() <= SMALL_BYTES_MAX;
+            if fits && !fanout.is_over_budget() {
+                return;
+            }
+            fanout.forget_outcomes();
+            self.wait_for_turn().await;
+        }
+        self.run_once(over_budget).await;
+    }
+
+    /// Whether earlier requests of the connection, on other keys, have yet to end.
+    pub fn is_ahead(&self) -> bool {
+        self.place.is_some_and(JobPlace::is_ahead)
+    }
+
+    /// Waits until they have.
+    pub async fn wait_for_turn(&mut self) {
+        if let Some(place) = self.place.filter(|it| it.is_ahead()) {
+            self.wait(place.wait_for_turn()).await;
+        }
+    }
+
+    /// See [`JobService::wait`].
+    pub async fn wait(&mut self, until: impl Future<Output = ()>) {
+        self.core.wait(Box::pin(until)).await;
+        self.update_room();
+    }
+
+    pub fn budget(&self) -> &CoreBudget {
+        self.budget
+    }
+
+    async fn run_once(&mut self, over_budget: IfOverBudget) {
         let via = self.core.run(&mut self.pipeline.fanout, over_budget).await;
         self.via = self.via.max(via);
         self.update_room();

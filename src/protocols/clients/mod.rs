@@ -16,7 +16,7 @@
 //!    for another core. See [`http::render`].
 //! 4. **Execute.** Call [`execute`] with the command and the format. It responds immediately or
 //!    forwards the command to the key's core, and keeps responses in request order. A request
-//!    of several steps is a [`job`].
+//!    of several steps is a [`job`], which must name its keys, or it stops its connection.
 //! 5. **Listen.** Add a variant to [`ClientProtocol`], and fix the compile errors in its setting,
 //!    its sockets and `node::core::accept`. [`service`] provides limits, timeouts, memory budgets,
 //!    TLS, authentication and draining.
@@ -40,11 +40,12 @@ pub mod update;
 use std::sync::Arc;
 
 use crate::cluster::Coordinator;
-use crate::commands::{Action, Command, CommandId, Consistency, Fanout, Outcome, Via};
+use crate::commands::{Action, Command, CommandId, Consistency, Outcome, Schedule, Via};
 use crate::hash::{CoreId, KeyHash, RoughCores};
 use crate::server::pipeline::{Format, Replier};
 use crate::server::{Context, Pipeline, Responses};
 use crate::store::{PREFETCHED_MAX, ValueIn, ValueView};
+use crate::trace_context;
 
 /// A client protocol. Each has its own listener on every core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,15 +72,15 @@ impl ClientProtocol {
     }
 }
 
-/// For speed only: prefetches the items for upcoming requests, and tells the fanout which other
+/// For speed only: prefetches the items for upcoming requests, and tells the schedule which other
 /// cores to expect commands for.
 #[inline]
-pub fn expect(hashes: &mut [KeyHash], cluster: &Coordinator, fanout: &mut Fanout) {
+pub fn expect(hashes: &mut [KeyHash], cluster: &Coordinator, schedule: &mut Schedule) {
     let others = match hashes {
         [] => RoughCores::default(),
         hashes => cluster.prefetch(hashes),
     };
-    fanout.expect(others);
+    schedule.expect(others);
 }
 
 /// Like [`expect`], but takes keys. Only the first [`PREFETCHED_MAX`] are used.
@@ -87,12 +88,12 @@ pub fn expect(hashes: &mut [KeyHash], cluster: &Coordinator, fanout: &mut Fanout
 pub fn expect_keys<'k>(
     keys: impl Iterator<Item = &'k [u8]>,
     cluster: &Coordinator,
-    fanout: &mut Fanout,
+    schedule: &mut Schedule,
 ) {
     let mut hashes = [KeyHash(0); PREFETCHED_MAX];
     let found = hashes.iter_mut().zip(keys);
     let count = found.map(|(hash, key)| *hash = KeyHash::of(key)).count();
-    expect(&mut hashes[..count], cluster, fanout);
+    expect(&mut hashes[..count], cluster, schedule);
 }
 
 /// The level for a write; `listener` overrides the default.
@@ -122,14 +123,13 @@ pub fn execute<F: Format>(
     let is_own = owner == cluster.config().core;
     let now = context.now;
     let outcome = match (is_own, &command.action) {
-        // A read must not overtake this connection's write that is waiting for other nodes.
-        (true, Action::Get | Action::Lease(_)) if pipeline.fanout.writes(hash) => None,
+        _ if pipeline.schedule.uses(hash) => None,
         (true, Action::Get) => cluster.get_here(hash, key, consistency, now),
         (true, Action::Lease(ask)) => cluster.get_fresh(command, ask, now),
         (true, _) => cluster.write_here(command, now),
-        // Nor may a read from a copy. Also, if a batch goes to the owning core anyway, one more
-        // read there is cheaper than a CPU cache miss on the copy.
-        (false, _) if pipeline.fanout.asks(owner) => None,
+        // If a batch goes to the owning core anyway, one more read there is cheaper than a CPU cache
+        // miss on the copy.
+        (false, _) if pipeline.schedule.asks(owner) => None,
         (false, Action::Get) => cluster.get_copy(hash, key, consistency, now),
         (false, Action::Lease(ask)) => {
             let copy = cluster.get_copy(hash, key, consistency, now);
@@ -179,9 +179,9 @@ pub fn read<F: Format>(
     pipeline.note_key(hash, key);
     let owner = hash.partition().core(cluster.config().cores);
     let outcome = match owner == cluster.config().core {
-        true if pipeline.fanout.writes(hash) => None,
+        _ if pipeline.schedule.uses(hash) => None,
         true => cluster.get_here(hash, key, consistency, context.now),
-        false if pipeline.fanout.asks(owner) => None,
+        false if pipeline.schedule.asks(owner) => None,
         false => cluster.get_copy(hash, key, consistency, context.now),
     };
     if let Some(outcome) = outcome
@@ -200,7 +200,13 @@ pub fn read<F: Format>(
     (read.request)(request);
     let action = Action::Query(ValueIn::Bytes(request));
     let command = Command { action, ..*command };
-    let asked = ask(&command, owner, cluster, &mut pipeline.fanout);
+    let asked = ask(
+        &command,
+        owner,
+        cluster,
+        &mut pipeline.schedule,
+        pipeline.fanout.context,
+    );
     match (read.replier)() {
         Some(replier) => pipeline.wait_for_replier(asked, format, replier),
         None => pipeline.wait_for(asked, format),
@@ -216,7 +222,13 @@ fn defer<F: Format>(
     cluster: &mut Coordinator,
     pipeline: &mut Pipeline<F>,
 ) {
-    let asked = ask(command, owner, cluster, &mut pipeline.fanout);
+    let asked = ask(
+        command,
+        owner,
+        cluster,
+        &mut pipeline.schedule,
+        pipeline.fanout.context,
+    );
     pipeline.wait_for(asked, format);
 }
 
@@ -226,18 +238,16 @@ fn ask(
     command: &Command<'_>,
     owner: CoreId,
     cluster: &mut Coordinator,
-    fanout: &mut Fanout,
+    schedule: &mut Schedule,
+    trace: Option<trace_context::Context>,
 ) -> CommandId {
     let is_own = owner == cluster.config().core;
     let (reads, is_solo) = (command.action.reads(), cluster.view().solo());
     let may_copy = command.consistency == Consistency::One || is_solo;
     let wants_copy = reads && !is_own && may_copy && cluster.wants_copy(command.hash);
-    let asked = fanout.add_next(owner, command);
+    let asked = schedule.add(owner, command, !is_solo, trace);
     if wants_copy {
-        fanout.want_copy(asked);
-    }
-    if reads && !is_solo {
-        fanout.note_waiting_read(command.hash);
+        schedule.want_copy(asked);
     }
     asked
 }

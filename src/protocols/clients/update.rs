@@ -5,20 +5,26 @@
 //! as an ordinary conditional write: atomic even during node failures, and queued behind other
 //! updates to the same key.
 
+pub mod ahead;
+
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::job::{self, IfOverBudget, Job, Steps};
+use ahead::RunAhead;
+
+use super::job::{self, Job, Steps};
 use crate::cluster::Coordinator;
 use crate::commands::change;
+use crate::commands::schedule::{Access, Footprint};
 use crate::commands::{Action, Change, Command, Condition, Consistency, Via};
+use crate::hash::KeyHash;
 use crate::server::pipeline::{Format, Replier};
 use crate::server::{Context, Pipeline};
 use crate::telemetry::latency::Operation;
 
 /// Computes a key's new value, and writes the response from its most recent decision.
-pub trait Decide: change::Decide + Replier + 'static {}
+pub trait Decide: RunAhead + Replier {}
 
-impl<D: change::Decide + Replier + 'static> Decide for D {}
+impl<D: RunAhead + Replier> Decide for D {}
 
 /// The command that has the key's core decide.
 #[inline]
@@ -41,6 +47,7 @@ pub fn execute<F: Format>(
     pipeline.note_key(command.hash, key);
     let owner = command.hash.partition().core(cluster.config().cores);
     if owner == cluster.config().core
+        && !pipeline.schedule.uses(command.hash)
         && let Some(outcome) = cluster.write_here(&command, context.now)
     {
         decides.reply(key, outcome, &mut pipeline.responses, context);
@@ -50,23 +57,37 @@ pub fn execute<F: Format>(
             .count(format.operation(), Via::Local);
         return;
     }
-    let asked = pipeline.fanout.add_next(owner, &command);
+    let trace = pipeline.fanout.context;
+    let asked = pipeline.schedule.add(owner, &command, true, trace);
     pipeline.wait_for_replier(asked, format, decides);
 }
 
-/// Runs an update as a job, which waits for the connection's earlier requests.
+/// Runs an update as a job. Unlike one in a batch, that can wait for the memory of a large reply.
 #[inline(never)]
 pub fn job<F: 'static>(key: &[u8], decides: impl Decide, weight: usize) -> Job<F> {
+    let footprint = Footprint::Keys(vec![KeyHash::of(key)], Access::Queued);
     let (key, decides) = (Box::<[u8]>::from(key), Arc::new(decides));
     Job::new(Operation::Put, weight, async move |steps| {
         run(&key, &decides, steps).await;
     })
+    .naming(Some(footprint))
+}
+
+/// Runs an update as a job that waits for all earlier requests of its connection.
+#[inline(never)]
+pub fn job_in_turn<F: 'static>(key: &[u8], decides: impl Decide, weight: usize) -> Job<F> {
+    let footprint = Footprint::Keys(vec![KeyHash::of(key)], Access::Write);
+    let (key, decides) = (Box::<[u8]>::from(key), Arc::new(decides));
+    Job::new(Operation::Put, weight, async move |steps| {
+        steps.wait_for_turn().await;
+        run(&key, &decides, steps).await;
+    })
+    .naming(Some(footprint))
 }
 
 /// Runs an update as a step of a job, and writes its response.
 pub async fn run<F>(key: &[u8], decides: &Arc<impl Decide>, steps: &mut Steps<'_, F>) {
-    let asked = (steps.fanout()).ask(command(key, Arc::clone(decides) as _));
-    steps.run(IfOverBudget::Retry).await;
+    let asked = ahead::ask(key, decides, steps).await;
     let outcome = job::outcome(&steps.pipeline.fanout, asked);
     let responses = &mut steps.pipeline.responses;
     decides.reply(key, outcome, responses, &steps.core.context());

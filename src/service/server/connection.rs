@@ -3,8 +3,9 @@
 //! ```text
 //!   ┌───────────────────────────────────────────────────────────────────────┐
 //!   ▼                                                                       │
-//!  read ─► respond to each whole request ─► wait for other cores ─► write once
+//!  read ─► respond to each whole request ─────────────────────────► write once
 //!   │               │
+//!   │               ├─ responses wait for other cores or nodes: read on meanwhile (`overlap`)
 //!   │               ├─ credentials not seen before: write, authenticate, go on
 //!   │               └─ an error that ends the connection: write, linger, close
 //!   └─ end of file, or idle for too long: close
@@ -26,10 +27,13 @@
 //!
 //! No read or write is ever dropped while it is pending: io_uring may have completed it already.
 
+mod overlap;
+
 use std::cell::{Cell, RefCell};
 use std::future::ready;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use super::input::{INPUT_BYTES_IDLE, Input, Read};
 use super::pipeline::{Format, PIPELINE_BYTES_KEPT};
@@ -91,8 +95,38 @@ pub trait Service {
     /// again.
     fn authenticate(&self, state: &Self::State, credentials: Vec<u8>) -> impl Future<Output = ()>;
 
-    /// Writes responses that wait for other cores, as many as one write takes. If some are left, it
-    /// is called again.
+    /// Whether a connection handles further requests while others wait. That pays if they wait for the network.
+    fn overlaps(&self) -> bool {
+        false
+    }
+
+    /// Gives a job [its place](Pipeline::add_job) among the other requests. Returns it if it is a barrier,
+    /// which [runs](Service::run) alone.
+    fn schedule(
+        &self,
+        _state: &Self::State,
+        job: Self::Job,
+        _pipeline: &mut Pipeline<Self::Format>,
+        _shared: &Rc<Shared<Self::Format>>,
+    ) -> Option<Self::Job> {
+        Some(job)
+    }
+
+    /// Tells the pipeline's schedule what has returned, and starts all that may start.
+    fn advance(
+        &self,
+        _state: &Self::State,
+        _pipeline: &mut Pipeline<Self::Format>,
+    ) -> impl Future<Output = ()> {
+        ready(())
+    }
+
+    /// Ready if a batch has returned or a job has ended since [`Service::advance`].
+    fn poll_returned(&self, _state: &Self::State, _context: &Context<'_>) -> Poll<()> {
+        Poll::Ready(())
+    }
+
+    /// Appends the responses of the oldest pass, [as many as one write takes](Pipeline::complete).
     fn complete(
         &self,
         _state: &Self::State,
@@ -112,7 +146,7 @@ pub trait Service {
         0
     }
 
-    /// Does a job and responds.
+    /// Does a job that is a barrier, and responds.
     fn run(
         &self,
         state: &Self::State,
@@ -174,6 +208,8 @@ pub enum Next<J> {
     Read,
     /// Write the responses. More requests may have arrived.
     Write,
+    /// Write all responses, and only then go on: the next request depends on their outcomes.
+    Drain,
     /// Write this, too: the client waits for it before it sends the rest of its request.
     Send(&'static [u8]),
     /// Do this work for the next request. Keep it small: every request moves a `Next` around.
@@ -217,13 +253,13 @@ impl<F: Format> Shared<F> {
         })
     }
 
-    fn take_pipeline(&self, service: &impl Service<Format = F>) -> Box<Pipeline<F>> {
+    pub fn take_pipeline(&self, service: &impl Service<Format = F>) -> Box<Pipeline<F>> {
         let kept = self.pipelines.borrow_mut().pop();
         kept.unwrap_or_else(|| Box::new(service.pipeline()))
     }
 
     /// Keeps a pipeline whose responses were written.
-    fn keep_pipeline(&self, mut pipeline: Box<Pipeline<F>>) {
+    pub fn keep_pipeline(&self, mut pipeline: Box<Pipeline<F>>) {
         pipeline.closes = false;
         let mut pipelines = self.pipelines.borrow_mut();
         if pipelines.len() < PIPELINES_KEPT {
@@ -251,6 +287,7 @@ pub fn serve<S: Service, P: Protocol<S>>(
         stream,
         watch,
         is_gone: false,
+        is_pipelining: false,
     };
     async move { while connection.read_and_respond().await {} }
 }
@@ -266,32 +303,17 @@ struct Connection<S: Service, P, T> {
     input: Input,
     /// Whether a write has failed. Later responses are dropped.
     is_gone: bool,
+    /// Whether the client has been seen to send a request before it had the last response.
+    is_pipelining: bool,
 }
 
 impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     /// Reads once and responds to what is complete; false when the connection is over.
     async fn read_and_respond(&mut self) -> bool {
-        let parsed = self.protocol.held();
-        let pushes = self.protocol.pushes();
-        self.watch.may_idle = self.service.may_idle(&self.state) || pushes.is_some();
-        let (stream, watch) = (&mut self.stream, &self.watch);
-        let read = self
-            .input
-            .read(stream, watch, &mut self.budget, parsed, pushes);
-        let error = match read.await {
-            Read::More(bytes) => {
-                self.shared.counters.received_bytes.add(bytes as u64);
-                None
-            }
-            Read::End if self.watch.expired() == Some(Wait::Request) => {
-                Some(ApiError::request_timeout())
-            }
-            Read::End => return false,
-            Read::OverBudget => Some(ApiError::over_budget()),
-            Read::PipelineTooLong => Some(ApiError::too_large(
-                "the pipeline exceeds half of HYPERCACHE_BUFFER_LIMIT; this request and those after it \
-                 did not run; send shorter pipelines, or read replies while sending",
-            )),
+        let error = match self.read(None).await {
+            Ok(()) => None,
+            Err(None) => return false,
+            Err(error) => error,
         };
         if error.is_none() {
             self.service.prefetch(self.input.unseen()).await;
@@ -315,32 +337,72 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         !closes
     }
 
+    /// Reads once. The error is the last response, unless the stream has ended. `waiting` is the memory of a
+    /// pipeline whose responses wait; the read must then not wait.
+    #[inline(always)]
+    async fn read(&mut self, waiting: Option<usize>) -> Result<(), Option<ApiError>> {
+        let parsed = self.protocol.held() + waiting.unwrap_or(0);
+        let pushes = self.protocol.pushes();
+        self.watch.may_idle = self.service.may_idle(&self.state) || pushes.is_some();
+        let pushes = pushes.filter(|_| waiting.is_none());
+        let (stream, watch) = (&mut self.stream, &self.watch);
+        let read = self
+            .input
+            .read(stream, watch, &mut self.budget, parsed, pushes);
+        Err(match read.await {
+            Read::More(bytes) => {
+                self.shared.counters.received_bytes.add(bytes as u64);
+                return Ok(());
+            }
+            Read::End if self.watch.expired() == Some(Wait::Request) => {
+                Some(ApiError::request_timeout())
+            }
+            Read::End => None,
+            Read::OverBudget => Some(ApiError::over_budget()),
+            Read::PipelineTooLong => Some(ApiError::too_large(
+                "the pipeline exceeds half of HYPERCACHE_BUFFER_LIMIT; this request and those after it \
+                 did not run; send shorter pipelines, or read replies while sending",
+            )),
+        })
+    }
+
+    /// Makes one pass over the requests that have arrived.
+    #[inline(always)]
+    fn handle(&mut self, pipeline: &mut Pipeline<S::Format>) -> Next<S::Job> {
+        pipeline.begin();
+        pipeline.follow(&self.shared.budget);
+        pipeline.may_overlap = self.may_overlap();
+        let unread = self.input.unread().len();
+        let next = self.protocol.respond(
+            &self.service,
+            &self.state,
+            &mut self.input,
+            &self.budget,
+            pipeline,
+        );
+        pipeline.measured.bytes = unread.saturating_sub(self.input.unread().len());
+        self.service.handled(&self.state, pipeline);
+        if !self.input.timed {
+            self.watch.wait_for(Wait::Nothing);
+        }
+        self.hold(pipeline, 0);
+        next
+    }
+
     /// Responds to each whole request; false when the client is gone.
     async fn respond(&mut self, pipeline: &mut Pipeline<S::Format>) -> bool {
         loop {
-            pipeline.begin();
-            pipeline.follow(&self.shared.budget);
-            let unread = self.input.unread().len();
-            let next = self.protocol.respond(
-                &self.service,
-                &self.state,
-                &mut self.input,
-                &self.budget,
-                pipeline,
-            );
-            pipeline.measured.bytes = unread.saturating_sub(self.input.unread().len());
-            self.service.handled(&self.state, pipeline);
-            if !self.input.timed {
-                self.watch.wait_for(Wait::Nothing);
-            }
-            self.hold(pipeline, 0);
+            let mut next = self.handle(pipeline);
             // Responses that wait come before whatever is written next.
-            if !self.complete(pipeline).await {
-                return false;
+            if pipeline.is_waiting() || pipeline.may_overlap && matches!(next, Next::Run(_)) {
+                match self.overlap(next, pipeline).await {
+                    Some(last) => next = last,
+                    None => return false,
+                }
             }
             let may_have_more = match next {
                 Next::Read => false,
-                Next::Write => true,
+                Next::Write | Next::Drain => true,
                 Next::Send(bytes) => {
                     pipeline.responses.bytes.extend_from_slice(bytes);
                     false
@@ -379,31 +441,11 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
             if pipeline.closes || !may_have_more {
                 return true;
             }
-            if self.input.may_be_whole() || self.protocol.must_finish() {
+            if self.has_more() {
                 // With epoll or glommio, a write that the socket takes at once lets no other task run.
                 runtime::yield_to_io().await;
             }
         }
-    }
-
-    /// Completes the responses that wait for other cores, and writes all but the last part; false
-    /// when the client is gone.
-    #[inline]
-    async fn complete(&mut self, pipeline: &mut Pipeline<S::Format>) -> bool {
-        while pipeline.is_waiting() {
-            self.service.complete(&self.state, pipeline).await;
-            self.hold(pipeline, 0);
-            if pipeline.is_waiting() {
-                pipeline.measured.bytes += pipeline.responses.len();
-                if !self.write(pipeline).await {
-                    return false;
-                }
-                self.hold(pipeline, 0);
-                // Putting a part together may have taken a while.
-                runtime::yield_to_io().await;
-            }
-        }
-        true
     }
 
     /// Does a job, unless memory is over budget; false if no more requests are to be handled.
@@ -431,8 +473,15 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     /// Counts what this connection holds, and `more`.
     #[inline(always)]
     fn hold(&mut self, pipeline: &Pipeline<S::Format>, more: usize) {
-        let held = self.input.held() + self.protocol.held() + pipeline.held();
+        let held = self.input.held() + self.protocol.held() + self.held_by(pipeline);
         self.budget.hold(held + more);
+    }
+
+    /// The input's buffer stands for the latest large values, which have come through it.
+    #[inline(always)]
+    fn held_by(&self, pipeline: &Pipeline<S::Format>) -> usize {
+        let values = pipeline.schedule.value_bytes();
+        pipeline.held() + values.saturating_sub(self.input.held())
     }
 
     /// Writes the responses; false when the client is gone or too slow, and nothing is left to finish.
@@ -450,7 +499,25 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         } else if !responses.is_empty() {
             self.is_gone = !self.send(responses).await;
         }
+        self.is_there()
+    }
+
+    /// False when the client is gone or too slow, and nothing is left to finish.
+    #[inline]
+    fn is_there(&self) -> bool {
         !self.is_gone || self.protocol.must_finish()
+    }
+
+    /// Whether there may be a request to handle without reading.
+    #[inline]
+    fn has_more(&self) -> bool {
+        self.input.may_be_whole() || self.protocol.must_finish()
+    }
+
+    /// While memory is crowded, each pass and each job ends before the next begins.
+    #[inline]
+    fn may_overlap(&self) -> bool {
+        self.service.overlaps() && !self.shared.budget.is_crowded()
     }
 
     /// False when the client is gone or too slow.

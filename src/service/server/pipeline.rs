@@ -1,24 +1,31 @@
 //! Responses to pipelined requests, in the order of the requests.
 //!
-//! A connection reads, handles every request that is complete, and writes all responses at once.
-//! Local responses go directly into [`Responses`]. A command for another core goes into the
-//! [`Fanout`], and its response is deferred. Once all outcomes have arrived, [`Pipeline::complete`]
-//! merges the responses in order. If none was deferred, no bytes are moved.
+//! In one *pass*, a connection handles the requests that have arrived, up to a limit or a job. Local
+//! responses go directly into [`Responses`], and if all are local, no bytes are moved. A command that needs
+//! another core or node goes into the [`Schedule`], and leaves a place for its response. The pass then joins
+//! a queue ([`passes`]), and the next one can begin. Once the oldest has all its outcomes,
+//! [`Pipeline::complete`] merges its responses in order.
 //!
 //! Small bodies are copied into the response bytes; large ones (those the store
 //! keeps by reference) are only referenced, and written from where they are.
+
+mod job_place;
+mod passes;
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Instant;
 
+pub use job_place::{Decided, JobPlace, QueuedWrite};
+use passes::Passes;
+
 use super::Context;
 use crate::budget::CoreBudget;
 use crate::bytes::Excerpt;
 use crate::clock::UnixMs;
-use crate::commands::{CommandId, Fanout, Outcome};
-use crate::hash::{CoreId, KeyHash, PartitionId};
+use crate::commands::{CommandId, Fanout, Outcome, Schedule};
+use crate::hash::{KeyHash, PartitionId};
 use crate::runtime::Segment;
 use crate::store::ValueView;
 use crate::telemetry::commands::CommandIndex;
@@ -221,6 +228,26 @@ impl Responses {
         }
     }
 
+    /// Takes over what `other` has counted.
+    #[inline]
+    fn take_counts(&mut self, other: &mut Self) {
+        self.over_budget += std::mem::take(&mut other.over_budget);
+        self.stale += std::mem::take(&mut other.stale);
+        self.events.append(&mut other.events);
+    }
+
+    /// Appends the response of a job.
+    fn append(&mut self, mut other: Self) {
+        self.take_counts(&mut other);
+        if self.is_empty() && other.bytes.len() > self.bytes.capacity() {
+            (self.bytes, self.shared) = (other.bytes, other.shared);
+            self.shared_bytes = other.shared_bytes;
+        } else {
+            let end = other.bytes.len();
+            self.append_from(&mut other, 0, end, &mut 0);
+        }
+    }
+
     fn append_from(&mut self, other: &mut Self, from: usize, to: usize, next_shared: &mut usize) {
         let mut start = from;
         while let Some(shared) = other
@@ -250,18 +277,6 @@ struct Waiting<F> {
     recording: Option<Box<Recorded>>,
 }
 
-/// How far [`Pipeline::complete`] has come.
-#[derive(Clone, Copy, Debug, Default)]
-struct Cursor {
-    waiting: usize,
-    at: usize,
-    shared: usize,
-    /// The command of the last request, whose job may follow.
-    last_counted_as: CommandIndex,
-    /// Whether it has stopped for lack of memory.
-    needs_memory: bool,
-}
-
 /// Whether a read has found a value that is too large to be copied without asking.
 fn is_large(outcome: &Outcome<ValueView<'_>>) -> bool {
     matches!(outcome, Outcome::Found(found) if !matches!(found.value, ValueView::Bytes(_)))
@@ -272,14 +287,18 @@ fn is_large(outcome: &Outcome<ValueView<'_>>) -> bool {
 pub struct Pipeline<F> {
     /// Those that are ready. The ones that wait are left out.
     pub responses: Responses,
-    /// The commands for other cores.
+    /// The commands and jobs of all passes.
+    pub schedule: Schedule,
+    /// The commands of a job's step.
     pub fanout: Fanout,
+    /// The places that the current pass has left.
     waiting: Vec<Waiting<F>>,
     /// For the few of those that their format does not write, each with its index.
     repliers: VecDeque<(usize, Arc<dyn Replier>)>,
-    /// During [`Pipeline::complete`]: the responses that did not wait.
-    between: Responses,
-    completing: Option<Cursor>,
+    /// The earlier passes.
+    passes: Passes<F>,
+    /// Whether the current pass's job can run beside other requests, if it names its keys.
+    pub may_overlap: bool,
     /// See [`CoreBudget::is_crowded`].
     is_crowded: bool,
     has_postponed: bool,
@@ -311,6 +330,8 @@ pub struct Measured {
     pub worked_ns: u64,
     /// The size of the requests, and of the responses that are written already.
     pub bytes: usize,
+    /// How much of the responses belongs to earlier passes.
+    pub response_at: usize,
     /// The traced request that is being handled.
     pub recording: Option<Recorded>,
     /// Traced requests whose responses have waited and are complete.
@@ -361,11 +382,12 @@ impl<F: Format> Pipeline<F> {
     pub fn new(fanout: Fanout) -> Self {
         Self {
             responses: Responses::default(),
+            schedule: Schedule::like(&fanout),
             fanout,
             waiting: Vec::new(),
             repliers: VecDeque::new(),
-            between: Responses::default(),
-            completing: None,
+            passes: Passes::new(),
+            may_overlap: false,
             is_crowded: false,
             has_postponed: false,
             closes: false,
@@ -383,30 +405,12 @@ impl<F: Format> Pipeline<F> {
     }
 
     /// Whether a response that is built from this outcome has to wait for memory. If so, its read must go
-    /// through the fanout, and no further request is handled before it.
+    /// through the schedule, and no further request is handled before it.
     #[inline]
     pub fn postpones(&mut self, outcome: &Outcome<ValueView<'_>>) -> bool {
         let postpones = self.is_crowded && is_large(outcome);
         self.has_postponed |= postpones;
         postpones
-    }
-
-    /// Whether the next response of [`Pipeline::complete`] has to wait for memory.
-    #[inline]
-    pub fn needs_memory(&self) -> bool {
-        self.completing.is_some_and(|cursor| cursor.needs_memory)
-    }
-
-    /// Has the fanout repeat that response's read, if its value was not copied. Returns whether it does.
-    pub fn repeat_read(&mut self) -> bool {
-        let next = self
-            .completing
-            .and_then(|it| self.waiting.get_mut(it.waiting));
-        let Some(next) = next.filter(|next| self.fanout.may_repeat(next.command)) else {
-            return false;
-        };
-        next.command = self.fanout.repeat(next.command);
-        true
     }
 
     /// Begins with the next requests.
@@ -416,6 +420,7 @@ impl<F: Format> Pipeline<F> {
         self.began = None;
         self.measured.keyed = 0;
         self.measured.worked_ns = 0;
+        self.measured.response_at = 0;
     }
 
     /// Counts a request on a key.
@@ -442,8 +447,21 @@ impl<F: Format> Pipeline<F> {
         }
     }
 
-    pub fn waiting_commands(&self) -> impl ExactSizeIterator<Item = CommandIndex> {
-        self.waiting.iter().map(|it| it.counted_as)
+    /// Moves what a job needs of its request to `own`, the pipeline in which it runs.
+    fn hand_over_request(&mut self, own: &mut Self) {
+        own.begin();
+        // The job may have prepared its first step.
+        if !self.fanout.is_empty() {
+            std::mem::swap(&mut own.fanout, &mut self.fanout);
+            self.fanout.context = None;
+        }
+        own.responses.events.running = self.responses.events.running;
+        own.responses.is_for_lone_request = self.responses.is_for_lone_request;
+        let (from, to) = (&mut self.measured, &mut own.measured);
+        (to.recording, to.bytes) = (from.recording.take(), 0);
+        to.is_of_job = std::mem::take(&mut from.is_of_job);
+        (to.subject, to.keyed) = (from.subject, from.keyed);
+        (to.first_key, to.first_command) = (from.first_key, from.first_command);
     }
 
     /// Whether to write the responses before more requests are handled.
@@ -452,25 +470,25 @@ impl<F: Format> Pipeline<F> {
         self.responses.len() > PIPELINE_BYTES_MAX.min(self.responses.room) || self.has_postponed
     }
 
-    /// Without shared bodies, and without batches that are away.
+    /// Without shared bodies, and without the large values of commands.
     #[inline]
     pub fn held(&self) -> usize {
-        self.responses.held() + self.between.held() + self.fanout.held()
+        self.responses.held() + self.passes.held() + self.schedule.held() + self.fanout.held()
     }
 
-    /// Whether some responses wait for other cores.
+    /// Whether some responses wait, in this pass or an earlier one.
     #[inline]
     pub fn is_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+        !self.waiting.is_empty() || self.follows_others()
     }
 
-    /// Whether [`Pipeline::complete`] has more to do.
+    /// Whether responses of earlier passes wait.
     #[inline]
-    pub fn is_completing(&self) -> bool {
-        self.completing.is_some()
+    pub fn follows_others(&self) -> bool {
+        !self.passes.is_empty()
     }
 
-    /// Leaves a place for the response to a command of the fanout.
+    /// Leaves a place for the response to a command of the schedule.
     pub fn wait_for(&mut self, command: CommandId, format: F) {
         self.waiting.push(Waiting {
             at: self.responses.bytes.len(),
@@ -489,87 +507,7 @@ impl<F: Format> Pipeline<F> {
 
     /// How many responses wait for a [`Replier`].
     pub fn repliers(&self) -> usize {
-        self.repliers.len()
-    }
-
-    /// Writes the responses that have waited into their places, as many as one write takes. If some
-    /// still wait, the caller writes the responses and calls this again. All batches of the fanout
-    /// must have returned to `core`.
-    pub fn complete(&mut self, core: CoreId, context: &Context<'_>) {
-        let Self {
-            responses,
-            fanout,
-            waiting,
-            repliers,
-            between,
-            completing,
-            measured,
-            is_crowded,
-            ..
-        } = self;
-        let cursor = completing.get_or_insert_with(|| {
-            std::mem::swap(responses, between);
-            responses.room = between.room;
-            responses.is_for_lone_request = between.is_for_lone_request;
-            responses.over_budget = std::mem::take(&mut between.over_budget);
-            responses.stale = std::mem::take(&mut between.stale);
-            std::mem::swap(&mut responses.events, &mut between.events);
-            Cursor {
-                last_counted_as: responses.events.running,
-                ..Cursor::default()
-            }
-        });
-        while let Some(next) = waiting.get_mut(cursor.waiting) {
-            if responses.len() > PIPELINE_BYTES_MAX {
-                return;
-            }
-            responses.append_from(between, cursor.at, next.at, &mut cursor.shared);
-            cursor.at = next.at;
-            let has_waited = std::mem::take(&mut cursor.needs_memory);
-            let is_built_from_large = || {
-                let has_replier = repliers.front().is_some_and(|it| it.0 == cursor.waiting);
-                (has_replier || next.format.copies_value())
-                    && fanout
-                        .outcome(next.command)
-                        .is_some_and(|it| is_large(&it.1))
-            };
-            if !has_waited
-                && (fanout.may_repeat(next.command) || *is_crowded && is_built_from_large())
-            {
-                cursor.needs_memory = true;
-                return;
-            }
-            cursor.waiting += 1;
-            responses.events.running = next.counted_as;
-            let via = fanout.via(next.command, core);
-            measured.tally.count(next.format.operation(), via);
-            // Every batch comes back with all its outcomes.
-            let nothing = Outcome::TooFewOwners {
-                reached: 0,
-                needed: 1,
-            };
-            let outcome = fanout.outcome(next.command);
-            let (key, outcome) = outcome.unwrap_or((&[], nothing));
-            if let Some(recording) = &mut next.recording {
-                recording.note(key, next.format, &outcome);
-                recording.response_at = responses.bytes.len();
-            }
-            match repliers.pop_front_if(|(index, _)| *index + 1 == cursor.waiting) {
-                None => next.format.write(key, outcome, responses, context),
-                Some((_, replier)) => replier.reply(key, outcome, responses, context),
-            }
-            if let Some(mut recording) = next.recording.take() {
-                recording.note_response::<F>(via, responses);
-                measured.answered.push(*recording);
-            }
-        }
-        let end = between.bytes.len();
-        responses.append_from(between, cursor.at, end, &mut cursor.shared);
-        responses.events.running = cursor.last_counted_as;
-        between.clear(PIPELINE_BYTES_KEPT);
-        waiting.clear();
-        *completing = None;
-        fanout.reset();
+        self.repliers.len() + self.passes.repliers()
     }
 }
 

@@ -63,8 +63,8 @@ struct Queue {
     bytes: Vec<u8>,
     /// Each with its place in `bytes`.
     shared: Vec<(usize, Rc<SharedPayload>)>,
-    /// Those that are being written, which stay charged.
-    writing: Vec<Rc<SharedPayload>>,
+    /// Those that are being written, which stay charged. Each with the end of what was taken with it.
+    writing: Vec<(Position, Rc<SharedPayload>)>,
     budget: ConnectionBudget,
 }
 
@@ -178,7 +178,7 @@ impl Pushes {
         for (at, payload) in queue.shared.drain(..) {
             responses.bytes.extend_from_slice(&queue.bytes[start..at]);
             responses.push_body(ValueView::Shared(&payload.bytes));
-            queue.writing.push(payload);
+            queue.writing.push((self.end(), payload));
             start = at;
         }
         responses.bytes.extend_from_slice(&queue.bytes[start..]);
@@ -192,8 +192,19 @@ impl Pushes {
 
     /// Notes that the socket has got all that was taken.
     pub fn note_written(&self) {
-        self.written.set(self.taken.get());
-        self.queue.borrow_mut().writing.clear();
+        self.note_written_to(self.taken());
+    }
+
+    /// Notes that the socket has got the pushes up to `end`.
+    pub(super) fn note_written_to(&self, end: Position) {
+        let end = end.min(self.taken()).max(Position(self.written.get()));
+        self.written.set(end.0);
+        self.queue.borrow_mut().writing.retain(|it| it.0 > end);
+    }
+
+    /// The end of what the protocol has taken so far.
+    pub(super) fn taken(&self) -> Position {
+        Position(self.taken.get())
     }
 
     pub(super) fn set_sending(&self, is_sending: bool) {

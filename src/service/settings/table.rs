@@ -220,6 +220,9 @@ settings! {
         pub scripts: Scripts = "HYPERCACHE_SCRIPTS", "auto",
             accepts("auto, single-key, multi-key or off", scripts),
             "which keys Lua scripts may use; single-key is their first; auto also lets them list keys, delete any, and use those of one hash tag under slot placement; multi-key allows all, but commits each key on its own, so such scripts are not atomic";
+        pub script_order: ScriptOrder = "HYPERCACHE_SCRIPT_ORDER", "connection",
+            accepts("connection or key", script_order),
+            "which earlier requests of its connection a script waits for; connection is all of them, so scripts take turns; key is those on its keys, and all only if it may release a lock";
         pub script_cpu_limit: ScriptCpuLimit = "HYPERCACHE_SCRIPT_CPU_LIMIT", "auto",
             accepts("auto, or a duration from 1ms to 1s", ScriptCpuLimit::parse),
             "CPU time after which a script is stopped; its core serves nobody else meanwhile; its commands may take ten times that besides; auto is 40ms, and 160ms for commands";

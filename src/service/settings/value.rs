@@ -377,6 +377,19 @@ pub enum Scripts {
     MultiKey,
 }
 
+/// Which earlier requests of its connection a script waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScriptOrder {
+    Connection,
+    /// Those on its keys. A run that may release a lock waits for all.
+    Key,
+}
+
+pub(super) fn script_order(text: &str) -> Option<ScriptOrder> {
+    use ScriptOrder::{Connection, Key};
+    word(text, &[("connection", Connection), ("key", Key)])
+}
+
 pub(super) fn scripts(text: &str) -> Option<Scripts> {
     use Scripts::{Auto, MultiKey, Off, SingleKey};
     // YAML turns an unquoted `off` into `false`.

@@ -104,6 +104,18 @@ impl Events {
         }
     }
 
+    /// Takes over the events of `other`, but not its running command.
+    #[inline]
+    pub fn append(&mut self, other: &mut Self) {
+        if std::mem::take(&mut other.has_any) {
+            let counts = self.counts.iter_mut().zip(&mut other.counts);
+            counts.for_each(|(own, other)| *own += std::mem::take(other));
+            self.failed.append(&mut other.failed);
+            self.refused.append(&mut other.refused);
+            self.has_any = true;
+        }
+    }
+
     /// Counts a request that does not run. Call it before the error is written.
     #[cold]
     pub fn refuse(&mut self, command: CommandIndex) {
@@ -133,6 +145,16 @@ pub fn count_split_transaction() -> u64 {
 
 pub fn split_transactions() -> u64 {
     SPLIT_TRANSACTIONS.load(Ordering::Relaxed)
+}
+
+static QUEUED_SCRIPTS: AtomicU64 = AtomicU64::new(0);
+
+pub fn count_queued_script() {
+    QUEUED_SCRIPTS.fetch_add(1, Ordering::Relaxed);
+}
+
+pub fn queued_scripts() -> u64 {
+    QUEUED_SCRIPTS.load(Ordering::Relaxed)
 }
 
 /// The requests of one command.

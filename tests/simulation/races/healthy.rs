@@ -130,7 +130,7 @@ fn pipelines_keep_their_order(seed: u64) -> Result<(), Broken> {
         let mut fanout = Fanout::new(CoreCount::ONE);
         let ids = [put("a"), put("b"), Ask::Append("+c".to_owned())].map(|ask| {
             let (action, level) = action(&ask);
-            fanout.add_next(core, &Command::new(&race.key, action, level))
+            fanout.add(core, Command::new(&race.key, action, level))
         });
         for _ in 0..3 {
             race.jump_clock();

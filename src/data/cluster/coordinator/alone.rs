@@ -5,7 +5,7 @@ use crate::clock::UnixMs;
 use crate::cluster::env::found;
 use crate::cluster::paxos::making::change_alone;
 use crate::cluster::quorum::writes::write_alone;
-use crate::commands::{Action, Batch, Command, Consistency, Fanout, LeaseAsk, Outcome};
+use crate::commands::{Action, Batch, Command, Consistency, LeaseAsk, Outcome};
 use crate::hash::{KeyHash, RoughCores};
 use crate::store::{ItemView, ValueView};
 
@@ -66,10 +66,10 @@ impl Coordinator {
         self.copies.wants(hash)
     }
 
-    /// Stores the copies returned with a fanout's outcomes.
-    pub fn keep_copies(&mut self, fanout: &mut Fanout) {
-        for (command_id, permit) in fanout.take_permits() {
-            if let Some((key, Outcome::Found(found))) = fanout.outcome(command_id) {
+    /// Stores the copies returned with a batch's outcomes.
+    pub fn keep_copies(&mut self, batch: &mut Batch) {
+        for (index, permit) in batch.take_permits() {
+            if let Some((key, Outcome::Found(found))) = batch.outcome(index) {
                 let item = ItemView {
                     key,
                     value: found.value,

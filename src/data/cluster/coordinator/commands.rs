@@ -68,6 +68,9 @@ impl Coordinator {
                 self.env.local.shard().prefetch(&hashes[..count]);
                 self.replica.promises().prefetch(&hashes[..count]);
             }
+            if batch.is_finished(index) {
+                continue;
+            }
             let command = batch.command(index);
             let Command {
                 hash, consistency, ..

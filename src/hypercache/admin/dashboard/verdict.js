@@ -71,6 +71,7 @@ function explain({ node, members, verdict, majority_lost, partitions_without_quo
       replication_pending: `HYPERCACHE_REPLICATION=${asked} is set on ${asking} of ${members.length} members, ` +
         "and takes effect once all have it.",
       setting_differs: `${setting} differs between members.`,
+      scripts_queue: `${asking} scripts have waited for other requests of their connections. Set HYPERCACHE_SCRIPT_ORDER=key.`,
       uneven_zones: `Zones are uneven, so ${members.length} members hold what ${usable} would. Run ${even}, as many in each zone.`,
     }[cause];
     if (text) because(text, "info", text);

@@ -33,11 +33,8 @@ impl Costs {
     pub(super) fn charge<F>(&self, state: &ConnectionState, pipeline: &Pipeline<F>) {
         let measured = &pipeline.measured;
         self.nanos.charge(measured.worked_ns, state, measured);
-        self.bytes.charge(
-            (measured.bytes + pipeline.responses.len()) as u64,
-            state,
-            measured,
-        );
+        let response = (pipeline.responses.len()).saturating_sub(measured.response_at);
+        (self.bytes).charge((measured.bytes + response) as u64, state, measured);
     }
 
     pub(super) fn age(&self) {

@@ -6,7 +6,9 @@
 //!                            └─► job (a batch, a listing) ─► run
 //! ```
 
+use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{self, Poll};
 
 use super::other_cores::ConnectionState;
 use super::{Core, jobs, spans};
@@ -16,7 +18,7 @@ use crate::clients::http::{self, HttpFormat, Job, Request, Route, prefetch, rout
 use crate::commands::{Fanout, Via};
 use crate::hash::RoughCores;
 use crate::http::{Head, Method};
-use crate::server::connection::Service;
+use crate::server::connection::{Service, Shared};
 use crate::server::http::{AccessDecision, Form, HttpService};
 use crate::server::{ApiError, Pipeline, ResponseWriter};
 use crate::store::SHARED_VALUE_BYTES;
@@ -37,6 +39,29 @@ impl Service for Core {
 
     async fn authenticate(&self, state: &ConnectionState, credentials: Vec<u8>) {
         self.access.verify(&state.session, &credentials).await;
+    }
+
+    #[inline]
+    fn overlaps(&self) -> bool {
+        self.has_peers()
+    }
+
+    fn schedule(
+        &self,
+        state: &ConnectionState,
+        job: Job,
+        pipeline: &mut Pipeline<HttpFormat>,
+        shared: &Rc<Shared<HttpFormat>>,
+    ) -> Option<Job> {
+        jobs::schedule(job, self, state, pipeline, shared)
+    }
+
+    async fn advance(&self, state: &ConnectionState, pipeline: &mut Pipeline<HttpFormat>) {
+        self.advance_pipeline(state, pipeline).await;
+    }
+
+    fn poll_returned(&self, state: &ConnectionState, context: &task::Context<'_>) -> Poll<()> {
+        state.answers.poll_any(context)
     }
 
     async fn complete(&self, state: &ConnectionState, pipeline: &mut Pipeline<HttpFormat>) {
@@ -64,7 +89,7 @@ impl Service for Core {
         job: Job,
         pipeline: &mut Pipeline<HttpFormat>,
     ) -> impl Future<Output = ()> {
-        jobs::run(job, state, pipeline)
+        jobs::run(job, state, pipeline, None)
     }
 }
 
@@ -145,9 +170,9 @@ impl HttpService for Core {
 
     fn prefetch_pipelined(&self, received: &[u8], pipeline: &mut Pipeline<HttpFormat>) {
         if received.is_empty() {
-            return pipeline.fanout.expect(RoughCores::default());
+            return pipeline.schedule.expect(RoughCores::default());
         }
-        self.prefetch_keys(prefetch::pipelined_keys(received), &mut pipeline.fanout);
+        self.prefetch_keys(prefetch::pipelined_keys(received), &mut pipeline.schedule);
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Instant;
 use super::meter::Piece;
 use super::other_cores::ConnectionState;
 use super::{Core, LocalView};
+use crate::budget::ConnectionBudget;
 use crate::clients::commit_order::Ticket;
 use crate::clients::connected::{Query, Selected};
 use crate::clients::job::{Awaited, Boxed, IfOverBudget, Job, JobService};
@@ -21,13 +22,17 @@ use crate::commands::{Fanout, NotCleared, Via};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::runtime;
-use crate::server::pipeline::Format;
+use crate::server::connection::{Service, Shared};
+use crate::server::pipeline::{Format, JobPlace};
 use crate::server::{Calendar, Context, Pipeline};
 use crate::store::Name;
 use crate::telemetry::work::Work;
 
 /// After so many steps, a job lets the core's other tasks run after each further one.
 const STEPS_PER_TURN: u64 = 2;
+
+/// About the memory of a job's task and of its pipeline.
+const TASK_BYTES: usize = 4 << 10;
 
 /// The core, while it runs one job.
 struct Runner<'a> {
@@ -44,11 +49,41 @@ struct Runner<'a> {
     lent: Option<(LocalView, Calendar)>,
 }
 
+/// See [`Service::schedule`]. The job becomes a task, which waits for its start.
+pub(super) fn schedule<F: Format + 'static>(
+    mut job: Job<F>,
+    service: &impl Service<Format = F>,
+    state: &ConnectionState,
+    pipeline: &mut Pipeline<F>,
+    shared: &Rc<Shared<F>>,
+) -> Option<Job<F>> {
+    let Some(footprint) = job.footprint.take().filter(|_| pipeline.may_overlap) else {
+        return Some(job);
+    };
+    let mut own = shared.take_pipeline(service);
+    let place = pipeline.add_job(&footprint, job.weight, &mut own);
+    let mut memory = ConnectionBudget::new(Rc::clone(&shared.budget));
+    memory.hold(job.weight + TASK_BYTES);
+    let (connection, state) = (Rc::clone(&state.answers), state.fork());
+    let shared = Rc::clone(shared);
+    runtime::spawn(async move {
+        place.wait_for_start().await;
+        run(job, &state, &mut own, Some(&place)).await;
+        state.core.sampler.costs.charge(&state, &own);
+        let responses = std::mem::take(&mut own.responses);
+        shared.keep_pipeline(own);
+        place.finish(responses, memory).await;
+        connection.job_ended(place.entry, &state.answers);
+    });
+    None
+}
+
 /// Runs a job of the connection to its end, and records it.
 pub(super) async fn run<F: Format + 'static>(
     job: Job<F>,
     state: &ConnectionState,
     pipeline: &mut Pipeline<F>,
+    place: Option<&JobPlace>,
 ) {
     let core = &state.core;
     if !std::mem::take(&mut pipeline.measured.is_of_job) {
@@ -69,7 +104,7 @@ pub(super) async fn run<F: Format + 'static>(
         now: Some(now),
         lent: None,
     };
-    let (operation, via) = job.run(&mut runner, &core.clients.budget, pipeline).await;
+    let (operation, via) = (job.run(&mut runner, &core.clients.budget, pipeline, place)).await;
     let worked_ns = core.meter.end_timed(runner.piece) + state.worked_ns.take();
     pipeline.measured.worked_ns += worked_ns;
     core.counters
@@ -209,6 +244,16 @@ impl JobService for Runner<'_> {
             // The time that another client took to compute the value does not count.
             self.started = Instant::now();
             true
+        })
+    }
+
+    fn wait<'a>(&'a mut self, until: Boxed<'a, ()>) -> Boxed<'a, ()> {
+        Box::pin(async move {
+            let began = Instant::now();
+            self.state.add_work(self.core.meter.end_timed(self.piece));
+            until.await;
+            self.started += began.elapsed();
+            (self.piece, self.now) = (self.core.meter.begin_lightly(Work::Jobs), None);
         })
     }
 

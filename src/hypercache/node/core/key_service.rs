@@ -3,6 +3,7 @@
 use std::marker::PhantomData;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{self, Poll};
 use std::time::Duration;
 
 use super::other_cores::ConnectionState;
@@ -59,6 +60,29 @@ impl<F: Format + 'static> Service for KeyClients<F> {
         access.verify(&state.session, &credentials).await;
     }
 
+    #[inline]
+    fn overlaps(&self) -> bool {
+        self.core.has_peers()
+    }
+
+    fn schedule(
+        &self,
+        state: &ConnectionState,
+        job: Job<F>,
+        pipeline: &mut Pipeline<F>,
+        shared: &Rc<Shared<F>>,
+    ) -> Option<Job<F>> {
+        jobs::schedule(job, self, state, pipeline, shared)
+    }
+
+    async fn advance(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
+        self.core.advance_pipeline(state, pipeline).await;
+    }
+
+    fn poll_returned(&self, state: &ConnectionState, context: &task::Context<'_>) -> Poll<()> {
+        state.answers.poll_any(context)
+    }
+
     async fn complete(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
         self.core.complete_pipeline(state, pipeline).await;
     }
@@ -84,7 +108,7 @@ impl<F: Format + 'static> Service for KeyClients<F> {
         job: Job<F>,
         pipeline: &mut Pipeline<F>,
     ) -> impl Future<Output = ()> {
-        jobs::run(job, state, pipeline)
+        jobs::run(job, state, pipeline, None)
     }
 }
 
@@ -164,7 +188,7 @@ impl<F: Format + 'static> KeyService for KeyClients<F> {
     }
 
     fn take_write_failure(&self, state: &ConnectionState) -> bool {
-        state.has_failed_write.take()
+        state.answers.has_failed_write.take()
     }
 
     fn usage(&self) -> Usage {
@@ -178,7 +202,7 @@ impl<F: Format + 'static> KeyService for KeyClients<F> {
     }
 
     fn prefetch_keys<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, pipeline: &mut Pipeline<F>) {
-        self.core.prefetch_keys(keys, &mut pipeline.fanout);
+        self.core.prefetch_keys(keys, &mut pipeline.schedule);
     }
 }
 

@@ -266,7 +266,7 @@ impl Meter {
                 .protocols
                 .add_time(pipeline.measured.first_command, nanos(worked));
         }
-        pipeline.measured.paused = pipeline.is_waiting().then(Instant::now);
+        pipeline.measured.paused = pipeline.is_completing().then(Instant::now);
     }
 
     /// Records the requests of a pipeline that went one of these `ways`: when they began and how

@@ -8,6 +8,7 @@
 //! | [`http_service`] | serves clients over HTTP |
 //! | [`key_service`] | serves Redis and memcached clients |
 //! | [`jobs`] | runs their requests of several steps |
+//! | [`pipelines`] | runs the commands that a connection's schedule starts |
 //! | [`other_cores`] | sends commands to the cores that own the keys, and carries out theirs |
 //! | [`peer_links`] | connections to other nodes |
 //! | [`linger`] | when writes at ONE wait to share a frame |
@@ -51,6 +52,7 @@ mod meter;
 mod other_cores;
 pub mod peer_links;
 pub mod peer_service;
+mod pipelines;
 mod prefetch;
 pub mod pubsub;
 pub mod register;

@@ -1,7 +1,7 @@
 //! Cross-core requests: sends tasks to the cores that own the keys, and runs tasks from other
 //! cores.
 //!
-//! A connection sends a [`Task`] to each core that it needs and waits for all of them. A task carries the
+//! A connection, or a job of it, sends a [`Task`] to each core that it needs. A task carries the
 //! number of its connection among the core's [`Connections`], and returns there.
 //!
 //! **Backpressure.** A core holds [`Credits`] for each other core, one for each task that it may have
@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::Core;
@@ -28,14 +28,13 @@ use crate::budget::{RESPONSES_BYTES_MAX, SMALL_BYTES_MAX};
 use crate::clients::connected::{Query, Selected};
 use crate::clients::keyspace::scan::{self, KeyScan};
 use crate::clock::UnixMs;
-use crate::commands::{Fanout, ReplyTo};
+use crate::commands::schedule::EntryId;
+use crate::commands::{Batch, Fanout, ReplyTo};
 use crate::hash::{CoreId, KeyHash};
 use crate::node::access::Session;
 use crate::node::messages::{CoreMessage, Task};
 use crate::runtime;
-use crate::server::Pipeline;
-use crate::server::memory_queue::{MemoryTurn, wait_for_memory};
-use crate::server::pipeline::Format;
+use crate::server::memory_queue::wait_for_memory;
 use crate::telemetry::trace::nanos;
 use crate::telemetry::work::Work;
 use std::time::Instant;
@@ -149,6 +148,10 @@ pub(super) struct Connections {
 pub(super) struct Answers {
     outstanding: Cell<usize>,
     done: RefCell<Vec<Task>>,
+    /// Its jobs that have ended.
+    ended: RefCell<Vec<EntryId>>,
+    /// Whether one of its writes has missed its consistency level.
+    pub(super) has_failed_write: Cell<bool>,
     waker: RefCell<Option<Waker>>,
 }
 
@@ -161,11 +164,33 @@ impl Answers {
     pub(super) fn arrived(&self, task: Option<Task>) {
         self.done.borrow_mut().extend(task);
         self.outstanding.set(self.outstanding.get() - 1);
-        if self.outstanding.get() == 0
-            && let Some(waker) = self.waker.borrow_mut().take()
-        {
-            waker.wake();
+        self.waker.take().into_iter().for_each(Waker::wake);
+    }
+
+    /// A job of the connection, which had `own` answers, has ended.
+    pub(super) fn job_ended(&self, job: EntryId, own: &Self) {
+        self.ended.borrow_mut().push(job);
+        if own.has_failed_write.get() {
+            self.has_failed_write.set(true);
         }
+        self.waker.take().into_iter().for_each(Waker::wake);
+    }
+
+    pub(super) fn take_one(&self) -> Option<Task> {
+        self.done.borrow_mut().pop()
+    }
+
+    pub(super) fn take_ended_job(&self) -> Option<EntryId> {
+        self.ended.borrow_mut().pop()
+    }
+
+    /// Ready if there is a task or an ended job to take.
+    pub(super) fn poll_any(&self, context: &Context<'_>) -> Poll<()> {
+        if !self.done.borrow().is_empty() || !self.ended.borrow().is_empty() {
+            return Poll::Ready(());
+        }
+        self.waker.replace(Some(context.waker().clone()));
+        Poll::Pending
     }
 
     /// Waits until nothing is outstanding, and takes what came back.
@@ -198,8 +223,6 @@ pub struct ConnectionState {
     pub(super) source: Option<Source>,
     /// Whether it was accepted above the limit, for liveness probes only.
     pub(super) is_over_limit: bool,
-    /// Whether one of its writes has missed its consistency level.
-    pub(super) has_failed_write: Cell<bool>,
     /// The time of its batches and jobs that no command is charged with yet.
     pub(super) worked_ns: Cell<u64>,
 }
@@ -216,6 +239,13 @@ impl ConnectionState {
     #[inline]
     pub(super) fn add_work(&self, nanos: u64) {
         self.worked_ns.set(self.worked_ns.get() + nanos);
+    }
+
+    /// The state for work of the connection that runs beside its other work, and gets its own tasks back.
+    pub(super) fn fork(&self) -> Self {
+        let mut fork = self.core.connection(Rc::clone(&self.session));
+        fork.source = self.source.clone();
+        fork
     }
 
     fn reply_to(&self, served_by: CoreId) -> ReplyTo {
@@ -244,104 +274,56 @@ impl Core {
             ip: None,
             source: None,
             is_over_limit: false,
-            has_failed_write: Cell::new(false),
             worked_ns: Cell::new(0),
         }
     }
 
-    /// Has the commands of a pipeline carried out and writes the responses that wait for them; see
-    /// [`Service::complete`](crate::server::connection::Service::complete).
-    pub(super) async fn complete_pipeline<F: Format>(
-        &self,
-        state: &ConnectionState,
-        pipeline: &mut Pipeline<F>,
-    ) {
-        self.meter.resumed(pipeline);
-        let mut turn = None;
-        if pipeline.needs_memory() {
-            // Boxed, or each idle connection would reserve memory for it.
-            turn = Some(Box::pin(self.read_in_turn(state, pipeline)).await);
-        } else if !pipeline.is_completing() {
-            pipeline.fanout.allow_repeats();
-            self.run_all(state, &mut pipeline.fanout).await;
-            let mut cluster = self.cluster.borrow_mut();
-            cluster.keep_copies(&mut pipeline.fanout);
-            let worked_ns = state.worked_ns.take();
-            pipeline.measured.worked_ns += worked_ns;
-            let commands = pipeline.waiting_commands();
-            let each_ns = worked_ns / commands.len().max(1) as u64;
-            commands.for_each(|it| self.counters.protocols.add_time(it, each_ns));
-        }
-        pipeline.follow(&self.clients.budget);
-        let (began, now) = self.meter.now();
-        self.with_context(now, |context| pipeline.complete(self.id, context));
-        self.meter.completed(state, pipeline, began);
-        self.end_recorded(pipeline);
-        if turn.is_some() {
-            pipeline.fanout.drop_repeated();
-        }
-    }
-
-    /// Waits for the memory of a pipeline's next response, and reads its value again if need be.
-    async fn read_in_turn<F: Format>(
-        &self,
-        state: &ConnectionState,
-        pipeline: &mut Pipeline<F>,
-    ) -> MemoryTurn<'_> {
-        let turn = wait_for_memory(&self.clients.budget, 0).await;
-        let first = pipeline.fanout.batch_count();
-        if pipeline.repeat_read() {
-            self.run_from(state, &mut pipeline.fanout, first).await;
-        }
-        turn
-    }
-
     /// Has each command carried out by the core that owns its key.
-    pub(super) fn run_all(
-        &self,
-        state: &ConnectionState,
-        fanout: &mut Fanout,
-    ) -> impl Future<Output = ()> {
-        self.run_from(state, fanout, 0)
-    }
-
-    /// The same for the batches from slot `next` on.
-    async fn run_from(&self, state: &ConnectionState, fanout: &mut Fanout, mut next: usize) {
+    pub(super) async fn run_all(&self, state: &ConnectionState, fanout: &mut Fanout) {
         // The core may have become idle while the client read earlier responses.
         self.note_activity();
-        while next < fanout.batch_count() {
-            let round = fanout.round(next);
-            next = round.end;
-            for slot in round {
-                let Some(batch) = fanout.take(slot) else {
-                    continue;
-                };
-                let target = batch.target();
-                if target != self.id {
-                    self.ask(state, target, Task::Batch(batch)).await;
-                    self.counters.batches_sent.add(1);
-                    continue;
-                }
-                let reply_to = state.reply_to(target);
-                let (began, now) = self.meter.now();
-                match self.cluster.borrow_mut().run(batch, reply_to, now) {
-                    Some(batch) => fanout.put_back(batch),
-                    None => state.answers.expect_one(),
-                }
-                state.add_work(nanos(began.elapsed()));
+        for slot in 0..fanout.batch_count() {
+            if let Some(batch) = fanout.take(slot)
+                && let Some(batch) = self.start_batch(state, batch).await
+            {
+                fanout.put_back(batch);
             }
-            self.after_cluster();
-            state.answers.all().await;
-            for task in state.answers.done.borrow_mut().drain(..) {
-                if let Task::Batch(mut batch) = task {
-                    state.add_work(std::mem::take(&mut batch.worked_ns));
-                    fanout.put_back(batch);
-                }
+        }
+        self.after_cluster();
+        state.answers.all().await;
+        while let Some(task) = state.answers.take_one() {
+            if let Task::Batch(mut batch) = task {
+                state.add_work(std::mem::take(&mut batch.worked_ns));
+                fanout.put_back(batch);
             }
         }
         if fanout.has_failed_write() {
-            state.has_failed_write.set(true);
+            state.answers.has_failed_write.set(true);
         }
+    }
+
+    /// Hands a batch to its core. Returns it if that is this one, and no other node is needed. Call
+    /// [`Core::after_cluster`] after the last.
+    #[inline]
+    pub(super) async fn start_batch(
+        &self,
+        state: &ConnectionState,
+        batch: Box<Batch>,
+    ) -> Option<Box<Batch>> {
+        let target = batch.target();
+        if target != self.id {
+            self.ask(state, target, Task::Batch(batch)).await;
+            self.counters.batches_sent.add(1);
+            return None;
+        }
+        let reply_to = state.reply_to(target);
+        let (began, now) = self.meter.now();
+        let finished = self.cluster.borrow_mut().run(batch, reply_to, now);
+        if finished.is_none() {
+            state.answers.expect_one();
+        }
+        state.add_work(nanos(began.elapsed()));
+        finished
     }
 
     /// Waits until the key may have a value, and no longer than `until`. `again` if this request

@@ -33,7 +33,7 @@ use std::task::{Poll, Waker};
 
 use super::Core;
 use crate::clients;
-use crate::commands::Fanout;
+use crate::commands::Schedule;
 use crate::hash::KeyHash;
 use crate::server::pipeline::Format;
 
@@ -120,9 +120,9 @@ impl Core {
     pub(super) fn prefetch_keys<'k>(
         &self,
         keys: impl Iterator<Item = &'k [u8]>,
-        fanout: &mut Fanout,
+        schedule: &mut Schedule,
     ) {
-        clients::expect_keys(keys, &self.cluster.borrow(), fanout);
+        clients::expect_keys(keys, &self.cluster.borrow(), schedule);
     }
 }
 

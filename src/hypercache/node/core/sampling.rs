@@ -85,6 +85,7 @@ impl SampledItem {
 }
 
 /// Where a client connects from.
+#[derive(Clone)]
 pub(super) struct Source {
     pub(super) protocol: ClientProtocol,
     profile: Rc<Profile>,

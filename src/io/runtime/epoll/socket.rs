@@ -5,6 +5,7 @@ use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
+use std::task::{Context, Poll};
 
 use rustix::buffer::spare_capacity;
 use rustix::event::{PollFd, PollFlags, Timespec};
@@ -61,6 +62,14 @@ impl Socket {
     pub async fn readable(&self) -> io::Result<()> {
         self.when_ready(Direction::Read, |fd| check(fd, PollFlags::IN))
             .await
+    }
+
+    /// Ready if a read would not wait, which includes that it would fail.
+    #[inline]
+    pub fn poll_readable(&self, context: &Context<'_>) -> Poll<()> {
+        let check = || check(&self.fd, PollFlags::IN);
+        let polled = (self.reactor).poll_io(self.token, Direction::Read, context, check);
+        polled.map(drop)
     }
 
     pub async fn writable(&self) -> io::Result<()> {

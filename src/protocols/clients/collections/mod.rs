@@ -16,6 +16,15 @@ pub fn type_name(attributes: Attributes<'_>, value: &[u8]) -> &'static str {
     }
 }
 
+/// How many elements a collection has, or the patch that stands for it. 0 for a string.
+pub fn len_of(attributes: Attributes<'_>, value: &[u8]) -> usize {
+    let flat = || Collection::parse(Kind::of_number(attributes.collection()?)?, value);
+    match attributes.patch(value) {
+        Some(head) => head.len,
+        None => flat().map_or(0, |collection| collection.len()),
+    }
+}
+
 /// The name that [`type_name`] returns for the type with this name, in any case.
 pub fn known_type(name: &[u8]) -> Option<&'static str> {
     let mut names = Kind::ALL.map(Kind::name).into_iter().chain(["string"]);

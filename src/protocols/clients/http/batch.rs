@@ -83,6 +83,10 @@ impl Request {
         }
     }
 
+    pub fn body_bytes(&self) -> usize {
+        self.body.len()
+    }
+
     /// Estimated memory use: the body, the parts copied to other cores, and the items.
     pub fn weight(&self, items_max: usize) -> usize {
         let items = items_max.min(self.body.len() / ITEM_TEXT_MIN);

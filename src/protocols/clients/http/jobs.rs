@@ -6,17 +6,21 @@ use super::{HttpFormat, Job, batch, leases, list, scan, transfer};
 use crate::clients::job::{self, Awaited, IfOverBudget};
 use crate::clients::keyspace::scan::{KeyScan, Request as ScanRequest};
 use crate::clock::UnixMs;
+use crate::commands::schedule::{Access, Footprint};
 use crate::commands::{Fanout, Outcome, Via};
 use crate::hash::CoreCount;
 use crate::http::Status;
 use crate::namespace::Namespace;
 use crate::server::http::Form;
 use crate::server::pipeline::Format;
-use crate::server::{ApiError, Context, ResponseWriter};
+use crate::server::{ApiError, Context, Pipeline, ResponseWriter};
 use crate::store::{NAME_BYTES_MAX, Name};
 use crate::telemetry::latency::Operation;
 
 type Steps<'a> = job::Steps<'a, HttpFormat>;
+
+/// A larger batch runs alone. It takes longer to send than a round trip does.
+const PARSED_BYTES_MAX: usize = 256 << 10;
 
 /// Writes the response as of `now`.
 fn respond(
@@ -37,11 +41,34 @@ fn refuse(steps: &mut Steps<'_>, form: Form, now: UnixMs, error: &ApiError) {
     respond(steps, form, now, |_, writer| writer.error(error));
 }
 
-pub fn batch(mut request: batch::Request, form: Form, items_max: usize) -> Job {
+/// A batch names its keys if its body is small enough to be parsed before its memory is counted.
+///
+/// # Errors
+///
+/// If such a body is malformed.
+pub fn batch(
+    mut request: batch::Request,
+    form: Form,
+    pipeline: &mut Pipeline<HttpFormat>,
+    context: &Context<'_>,
+) -> Result<Job, ApiError> {
+    let items_max = context.settings.batch_limit;
     let (operation, weight) = (request.kind.operation(), request.weight(items_max));
-    Job::new(operation, weight, async move |steps| {
+    let (mut parsed, mut footprint) = (None, None);
+    if pipeline.may_overlap && request.body_bytes() <= PARSED_BYTES_MAX {
+        let fanout = &mut pipeline.fanout;
+        fanout.reset();
+        parsed = Some(request.ask(fanout, items_max, context.now)?);
+        let access = match fanout.only_reads() {
+            true => Access::Read,
+            false => Access::Write,
+        };
+        footprint = Some(Footprint::Keys(fanout.hashes().collect(), access));
+    }
+    let job = Job::new(operation, weight, async move |steps| {
         let now = steps.core.context().now;
-        let entries = match request.ask(steps.fanout(), items_max, now) {
+        let ask = || request.ask(steps.fanout(), items_max, now);
+        let entries = match parsed.map_or_else(ask, Ok) {
             Ok(entries) => entries,
             Err(error) => return refuse(steps, form, now, &error),
         };
@@ -49,7 +76,8 @@ pub fn batch(mut request: batch::Request, form: Form, items_max: usize) -> Job {
         respond(steps, form, now, |fanout, writer| {
             request.respond(&entries, fanout, writer);
         });
-    })
+    });
+    Ok(job.naming(footprint))
 }
 
 /// An export or an import.
@@ -140,6 +168,7 @@ pub fn invalidate(namespace: Namespace, names: Vec<Name>, form: Form) -> Job {
 /// over.
 #[cold]
 pub fn lease(request: leases::Request, format: HttpFormat) -> Job {
+    let footprint = Footprint::Keys(vec![request.command().hash], Access::Read);
     Job::new(Operation::Get, request.key.len(), async move |steps| {
         let now = steps.core.context().now;
         let until = UnixMs(now.0.saturating_add(request.asked.wait_ms));
@@ -166,4 +195,5 @@ pub fn lease(request: leases::Request, format: HttpFormat) -> Job {
         let responses = &mut steps.pipeline.responses;
         format.write(&request.key, outcome, responses, &steps.core.context());
     })
+    .naming(Some(footprint))
 }

@@ -41,8 +41,6 @@ pub use render::HttpFormat;
 pub use router::Route;
 pub use tags::TAG_BYTES_MAX;
 
-use std::borrow::Cow;
-
 use super::{execute, job};
 use crate::auth::Scope;
 use crate::clients::keyspace::batch::Kind;
@@ -214,11 +212,17 @@ fn respond_otherwise(
         key_requests::no_tags(request.raw_head)?;
     }
     let (cores, items_max) = (cluster.config().cores, context.settings.batch_limit);
-    let batch = |kind, body: Cow<'_, [u8]>| {
-        let consistency = key_requests::consistency(head, operation.writes(), context)?;
-        let request = batch::Request::new(kind, *namespace, body.into_owned(), consistency);
-        Ok(Some(jobs::batch(request.of(caller), form, items_max)))
+    let kind = match operation {
+        Operation::BatchGet => Some(Kind::Get),
+        Operation::BatchPut => Some(Kind::Put),
+        Operation::BatchDelete => Some(Kind::Delete),
+        _ => None,
     };
+    if let Some(kind) = kind {
+        let consistency = key_requests::consistency(head, operation.writes(), context)?;
+        let batch = batch::Request::new(kind, *namespace, request.body.into_owned(), consistency);
+        return jobs::batch(batch.of(caller), form, pipeline, context).map(Some);
+    }
     let known_caller = || caller.ok_or_else(ApiError::unauthorized);
     let writer = &mut ResponseWriter::new(&mut pipeline.responses, context, form);
     match operation {
@@ -231,9 +235,6 @@ fn respond_otherwise(
             }
             return Ok(Some(jobs::list(request, form, cores, context)));
         }
-        Operation::BatchGet => return batch(Kind::Get, request.body),
-        Operation::BatchPut => return batch(Kind::Put, request.body),
-        Operation::BatchDelete => return batch(Kind::Delete, request.body),
         Operation::Scan => {
             let request = scan::Request::parse(head, caller, context.view)?;
             return Ok(Some(jobs::scan(request, form, cores, context)));

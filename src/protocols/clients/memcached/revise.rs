@@ -9,6 +9,7 @@ use super::request::Verb;
 use super::stats;
 use super::style::Style;
 use crate::clients::update::Shared;
+use crate::clients::update::ahead::RunAhead;
 use crate::clock::{Origin, UnixMs};
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::{Addition, Change, Condition, Found, Outcome};
@@ -97,6 +98,8 @@ impl Decide for Revise {
         Ok(made)
     }
 }
+
+impl RunAhead for Revise {}
 
 impl Replier for Revise {
     fn reply(

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use super::cluster::{Library, RequestContext, Routing};
 use super::execution::command::{Group, Run};
-use super::execution::transaction::Turn;
+use super::execution::transaction::{Client, Turn};
 use super::execution::{Call, Command, Session, answer, script};
 use super::messaging::channels;
 use super::parser::{Args, Parsed, Parser, keys_to_prefetch};
@@ -145,7 +145,8 @@ impl Connection {
         let has_more = length < bytes.len();
         let is_first = !std::mem::replace(&mut self.is_in_pipeline, has_more);
         session.is_loading &= !is_first;
-        pipeline.responses.is_for_lone_request = is_first && !has_more && length <= LONE_BYTES_MAX;
+        pipeline.responses.is_for_lone_request =
+            is_first && !has_more && length <= LONE_BYTES_MAX && !pipeline.follows_others();
         let may_have_more = others.is_multiple_of(PREFETCHED_MAX) && has_more;
         // In other databases the stored key differs, so the raw key's hash would be wrong.
         if may_have_more && session.database == Namespace::DEFAULT {
@@ -410,6 +411,9 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
             }
         }
     }
+    if command.drains && pipeline.is_waiting() {
+        return Ok(Handled::Not(Next::Drain));
+    }
     session.last_command = Some(command.name);
     if session.messaging.is_some()
         && pushing::intercept(command, args, session, &mut pipeline.responses)?
@@ -441,14 +445,8 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
         session.authorization = Some(shown.into());
     }
-    if command.group == Group::Server && command.name == "wait" {
-        // It speaks of the writes before it, so they must have ended.
-        if pipeline.is_waiting() {
-            return Ok(Handled::Not(Next::Write));
-        }
-        if service.take_write_failure(state) {
-            session.acknowledged.note_failure();
-        }
+    if command.drains && command.name == "wait" && service.take_write_failure(state) {
+        session.acknowledged.note_failure();
     }
     session.commands += 1;
     let counters = service.counters().get(service.core_index());
@@ -530,12 +528,29 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
     budget: &ConnectionBudget,
     pipeline: &mut Pipeline<RedisFormat>,
 ) -> Handled<Job> {
+    let is_tracked = session.is_tracked();
     let Some(exec) = &mut session.exec else {
         return Handled::Done(0);
     };
-    match exec.turn(session.resp, &mut pipeline.responses.bytes) {
+    let count = |command, pipeline: &mut _| {
+        if let Some(core) = service.counters().get(service.core_index()) {
+            let counters = &core.protocols.commands[table::position(command)];
+            counters.calls.add(1);
+        }
+        service.with_cluster(state, pipeline, |_, _, _| ());
+    };
+    let client = Client {
+        resp: session.resp,
+        database: &session.database,
+        is_tracked,
+    };
+    match exec.turn(client, &mut pipeline.responses.bytes) {
         Turn::Group(segment) => match group(service, state, segment, session, budget) {
-            Ok(None) => {}
+            Ok(None) => {
+                if let Some(exec) = session.exec.as_mut().filter(|_| pipeline.may_overlap) {
+                    exec.overlap(budget.core());
+                }
+            }
             Ok(Some(next)) => return Handled::Not(next),
             Err(error) => {
                 session.exec = None;
@@ -563,18 +578,17 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
         Turn::Run(commit) => {
             service.begin_span(pipeline, || traced(session, "batch"));
-            return Handled::Job(0, commit.job(session.is_tracked()));
+            return Handled::Job(0, commit.job(is_tracked));
+        }
+        Turn::Job(job, requests) => {
+            requests.for_each(|index| count(exec.requests.get(index).0, pipeline));
+            service.begin_span(pipeline, || traced(session, "batch"));
+            return Handled::Job(0, job);
         }
         Turn::Replied(messages) => {
-            if let Some(core) = service.counters().get(service.core_index()) {
-                core.protocols.commands[table::position(exec.answered())]
-                    .calls
-                    .add(1);
-            }
-            match messages {
-                Some(messages) => return Handled::Job(0, script::publish_job(messages, None)),
-                // Counts the request.
-                None => service.with_cluster(state, pipeline, |_, _, _| ()),
+            count(exec.answered(), pipeline);
+            if let Some(messages) = messages {
+                return Handled::Job(0, script::publish_job(messages, None));
             }
         }
         Turn::Done => session.exec = None,

@@ -41,7 +41,7 @@ mod unsupported;
 pub use connection::Connection;
 pub use execution::Job;
 pub use render::RedisFormat;
-pub use table::command_names;
+pub use table::{command_names, command_syntaxes};
 
 /// Answers the queries of other nodes.
 pub const ANSWER_QUERY: crate::commands::AnswerQuery =

@@ -239,5 +239,5 @@ pub fn gather<S: KeyService<Format = RedisFormat, Job = Job>>(
             (counters.protocols.commands[table::position(command)].calls).add(1);
         }
     }
-    Some((pubsub::publish_all(messages), taken))
+    Some((pubsub::publish_all(messages, session), taken))
 }

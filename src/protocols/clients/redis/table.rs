@@ -149,7 +149,7 @@ const COMMANDS: &[Command] = &[
     row(Numbers, "incrbyfloat key number", ReadModifyWrite(numbers::incrbyfloat),
         "Adds to a decimal number. A missing key counts as 0.").needs(Write, One),
     row(Server, "info [section ...]", Handler(monitoring::info),
-        "Returns statistics of the connected node.").needs(Read, NoKeys),
+        "Returns statistics of the connected node.").needs(Read, NoKeys).drains(),
     row(Keys, "keys pattern", Handler(keys::keys),
         "Returns all keys that match a pattern.").needs(Read, Database).in_scripts(InScripts::Lists),
     row(Lists, "lindex key index", Query(lists::lindex),
@@ -203,7 +203,7 @@ const COMMANDS: &[Command] = &[
     row(Strings, "psetex key milliseconds value", OnKey(strings::setex),
         "Stores a value with a TTL in milliseconds.").needs(Write, One),
     row(PubSub, "psubscribe pattern [pattern ...]", Handler(pubsub::subscribe),
-        "Subscribes to the channels that match patterns.").needs(Read, NoKeys),
+        "Subscribes to the channels that match patterns.").needs(Read, NoKeys).drains(),
     row(Expiry, "pttl key", OnKey(expiry::ttl),
         "Returns a key's TTL in milliseconds.").needs(Read, One),
     row(PubSub, "publish channel message", Handler(pubsub::publish),
@@ -211,7 +211,7 @@ const COMMANDS: &[Command] = &[
     row(PubSub, "pubsub subcommand [argument ...]", Handler(pubsub::pubsub),
         "Lists or counts the subscriptions of all nodes (CHANNELS, NUMSUB, NUMPAT, SHARDCHANNELS, SHARDNUMSUB).").needs(Read, NoKeys),
     row(PubSub, "punsubscribe [pattern ...]", Handler(pubsub::unsubscribe),
-        "Ends the given pattern subscriptions, or all.").needs(Read, NoKeys),
+        "Ends the given pattern subscriptions, or all.").needs(Read, NoKeys).drains(),
     row(Connection, "quit", Handler(connection::quit),
         "Closes the connection.").never_queued(),
     row(Keys, "randomkey", Handler(keys::randomkey),
@@ -225,7 +225,7 @@ const COMMANDS: &[Command] = &[
     row(Keys, "renamenx key new-key", Across(moves::rename),
         "Like RENAME, if the new key is missing.").needs(Write, Two).returns(Always),
     row(Connection, "reset", Handler(connection::reset),
-        "Returns the connection to the state of a new one.").never_queued(),
+        "Returns the connection to the state of a new one.").never_queued().drains(),
     row(Server, "role", Handler(replication::role),
         "Returns master, without replicas: every node takes writes for all keys.").needs(Read, NoKeys),
     row(Lists, "rpop key [count]", ReadModifyWrite(lists::pop),
@@ -243,7 +243,7 @@ const COMMANDS: &[Command] = &[
     row(Sets, "scard key", Query(sets::scard),
         "Returns the number of members.").needs(Read, One),
     row(Scripts, "script subcommand [argument ...]", Handler(scripts::script),
-        "Manages the scripts of the cluster (LOAD, EXISTS, FLUSH, KILL).").needs(Write, NoKeys),
+        "Manages the scripts of the cluster (LOAD, EXISTS, FLUSH, KILL).").needs(Write, NoKeys).drains(),
     row(Sets, "sdiff key [key ...]", Across(sets::combine),
         "Returns the members of the first set that no other has.").needs(Read, All),
     row(Sets, "sdiffstore destination key [key ...]", Across(sets::store),
@@ -271,7 +271,7 @@ const COMMANDS: &[Command] = &[
     row(Sets, "sismember key member", Query(sets::sismember),
         "Returns whether the set has a member.").needs(Read, One),
     row(Server, "slowlog subcommand [count]", Handler(monitoring::slowlog),
-        "Returns or resets the slow requests of the connected node (GET, LEN, RESET).").needs(Admin, NoKeys),
+        "Returns or resets the slow requests of the connected node (GET, LEN, RESET).").needs(Admin, NoKeys).drains(),
     row(Sets, "smembers key", Query(sets::smembers),
         "Returns all members.").needs(Read, One),
     row(Sets, "smismember key member [member ...]", Query(sets::smismember),
@@ -289,11 +289,11 @@ const COMMANDS: &[Command] = &[
     row(Sets, "sscan key cursor [MATCH pattern] [COUNT number]", Query(sets::sscan),
         "Returns all matching members in one page.").needs(Read, One),
     row(PubSub, "ssubscribe channel [channel ...]", Handler(pubsub::subscribe),
-        "Subscribes to sharded channels: separate names, which no pattern matches.").needs(Read, NoKeys),
+        "Subscribes to sharded channels: separate names, which no pattern matches.").needs(Read, NoKeys).drains(),
     row(Strings, "strlen key", OnKey(strings::strlen),
         "Returns a value's length in bytes.").needs(Read, One),
     row(PubSub, "subscribe channel [channel ...]", Handler(pubsub::subscribe),
-        "Subscribes to channels.").needs(Read, NoKeys),
+        "Subscribes to channels.").needs(Read, NoKeys).drains(),
     row(Strings, "substr key start end", OnKey(strings::getrange),
         "Like GETRANGE.").needs(Read, One),
     row(Sets, "sunion key [key ...]", Across(sets::combine),
@@ -301,7 +301,7 @@ const COMMANDS: &[Command] = &[
     row(Sets, "sunionstore destination key [key ...]", Across(sets::store),
         "Stores the result of SUNION.").needs(Write, All).returns(Always),
     row(PubSub, "sunsubscribe [channel ...]", Handler(pubsub::unsubscribe),
-        "Ends the given subscriptions to sharded channels, or all.").needs(Read, NoKeys),
+        "Ends the given subscriptions to sharded channels, or all.").needs(Read, NoKeys).drains(),
     row(Server, "time", Handler(server::time),
         "Returns the node's time.").in_scripts(InScripts::Keyless),
     row(Keys, "touch key [key ...]", OnEachKey(keys::exists, Count),
@@ -313,11 +313,11 @@ const COMMANDS: &[Command] = &[
     row(Keys, "unlink key [key ...]", OnEachKey(keys::delete, Count),
         "Like DEL.").needs(Write, All).in_scripts(InScripts::Deletes),
     row(PubSub, "unsubscribe [channel ...]", Handler(pubsub::unsubscribe),
-        "Ends the given subscriptions, or all.").needs(Read, NoKeys),
+        "Ends the given subscriptions, or all.").needs(Read, NoKeys).drains(),
     row(Transactions, "unwatch", Handler(transactions::unwatch),
         "Drops the watch."),
     row(Server, "wait replicas timeout", Handler(replication::wait),
-        "Returns at once how many owners beyond the first are known to have this connection's writes.").needs(Read, NoKeys),
+        "Returns at once how many owners beyond the first are known to have this connection's writes.").needs(Read, NoKeys).drains(),
     row(Transactions, "watch key [key ...]", Handler(transactions::watch),
         "Makes EXEC fail if a key changes. Several keys must share a slot.").needs(Read, All).never_queued(),
     row(SortedSets, "zadd key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]", ReadModifyWrite(sorted_sets::zadd),
@@ -446,6 +446,11 @@ pub fn position(command: &Command) -> usize {
 pub fn command_names() -> impl Iterator<Item = (CommandIndex, &'static str)> {
     let supported = TABLE.commands.iter().map(|it| TABLE.counted(it));
     supported.chain(unsupported::all())
+}
+
+/// Each command's name and arguments, for tests that must leave none out.
+pub fn command_syntaxes() -> impl Iterator<Item = &'static str> {
+    COMMANDS.iter().map(|command| command.syntax)
 }
 
 #[cold]

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use super::sentinel::find_primary;
 use crate::clients::redis::cluster::Library;
 use crate::clients::redis::cluster::sentinels::DEFAULT_NAME;
-use crate::clients::redis::execution::{Call, Called, Job, job};
+use crate::clients::redis::execution::{Call, Called, Job, Session, job};
 use crate::clients::redis::messaging::channels;
 use crate::clients::redis::messaging::push_confirmation;
 use crate::clients::redis::reply::{Error, push_array, push_bulk, push_integer};
 use crate::cluster::pubsub::{Messages, Question, Selection, Topic};
+use crate::commands::schedule::Footprint;
 use crate::server::ApiError;
 use crate::telemetry::latency::Operation;
 use crate::telemetry::refusals::Refusal;
@@ -24,18 +25,21 @@ pub fn publish(call: Call<'_, '_>) -> Called {
     }
     let mut messages = Messages::default();
     messages.push(channels::message(call.command.name, call.args)?);
-    Ok(Some(publish_all(messages)))
+    Ok(Some(publish_all(messages, call.session)))
 }
 
-/// Consecutive PUBLISH requests of one connection. As a job, they wait for its earlier writes.
-pub fn publish_all(messages: Messages) -> Job {
+/// Consecutive PUBLISH requests of one connection. They wait for its earlier requests, but follow its
+/// earlier messages without waiting for other nodes to have them.
+pub fn publish_all(messages: Messages, session: &mut Session) -> Job {
+    let ticket = Some(session.messages.take_ticket());
     // The messages, and a copy on their way to another node.
     let weight = 2 * messages.held();
     Job::new(Operation::Put, weight, async |steps| {
-        for count in steps.core.publish(Arc::new(messages), None).await.0 {
+        for count in steps.core.publish(Arc::new(messages), ticket).await.0 {
             push_integer(&mut steps.pipeline.responses.bytes, count.into());
         }
     })
+    .naming(Some(Footprint::Message))
 }
 
 /// What a command subscribes to, or unsubscribes from.

@@ -372,6 +372,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
             read_bytes_max: moment.work_bytes_max(),
             sources: Vec::new(),
             is_outdated: false,
+            has_written: false,
         };
         let mut attempts = 1;
         let reply = loop {
@@ -413,6 +414,7 @@ struct OnCluster<'a, 's> {
     sources: Vec<Arc<Source>>,
     /// Whether a change was refused because one of them has been invalidated.
     is_outdated: bool,
+    has_written: bool,
 }
 
 impl Keyspace for OnCluster<'_, '_> {
@@ -490,10 +492,15 @@ impl Keyspace for OnCluster<'_, '_> {
             match keys::stored(&database.unwrap_or(self.database), key) {
                 Ok(key) => {
                     let change = GuardedChange::new(change, &self.sources);
-                    let outcome = self
-                        .steps
-                        .ask(update::command(&key, Arc::clone(&change) as _))
-                        .await;
+                    // Data that has left its source must not wait for other requests.
+                    let asked = match self.has_written {
+                        false => update::ahead::ask(&key, &change, self.steps).await,
+                        true => {
+                            update::ahead::ask_now(&key, Arc::clone(&change) as _, self.steps).await
+                        }
+                    };
+                    let outcome = self.steps.outcome(asked);
+                    self.has_written |= !matches!(outcome, Outcome::Unmet { .. });
                     match outcome {
                         Outcome::Stored(version) => self.sources.push(change.source(&key, version)),
                         Outcome::Unmet { .. } if change.was_outdated() => {

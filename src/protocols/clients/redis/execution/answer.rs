@@ -25,11 +25,13 @@ pub fn answer(call: Call<'_, '_>) -> Called {
             call.read_modify_write()
         }
         Run::Across(procedure) => {
-            slot::begin(&call).unwrap_or_else(|| across::begin(&call, procedure))
+            let in_slot = slot::begin(&call);
+            call.on_its_keys(in_slot.unwrap_or_else(|| across::begin(&call, procedure)))
         }
         Run::OnEachKey(translate, Combine::Array) => multi_key::array(call, translate),
         Run::OnEachKey(translate, combine) if !call.command.has_one_key(call.args) => {
-            slot::begin(&call).unwrap_or_else(|| multi_key::combined(call, translate, combine))
+            let key_by_key = || multi_key::combined(&call, translate, combine);
+            call.on_its_keys(slot::begin(&call).unwrap_or_else(key_by_key))
         }
         Run::OnKey(translate) | Run::OnEachKey(translate, _) => {
             match translate(call.args, &call.moment()) {
@@ -39,7 +41,7 @@ pub fn answer(call: Call<'_, '_>) -> Called {
                 Ok(Effect::Decided(_)) => call.read_modify_write(),
                 Ok(Effect::Queried(reply)) => query::run(call, reply),
                 // MSETNX of several keys has no other form.
-                Err(error) => slot::begin(&call).unwrap_or(Err(error)),
+                Err(error) => call.on_its_keys(slot::begin(&call).unwrap_or(Err(error))),
             }
         }
     }

@@ -16,12 +16,17 @@ use crate::clients::redis::time::Moment;
 use crate::clients::service::Usage;
 use crate::clients::{self, execute, update, write_level};
 use crate::cluster::Coordinator;
+use crate::commands::schedule::{Access, Footprint};
 use crate::commands::{Action, Command as KeyCommand, Consistency};
+use crate::hash::KeyHash;
 use crate::server::{ApiError, Context, Pipeline};
 use crate::settings::Settings;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::latency::Operation;
 use crate::telemetry::refusals::Refusal;
+
+/// A request with more arguments runs alone. Its keys would fill the connection's pipeline anyway.
+const OVERLAPPED_ARGUMENTS_MAX: usize = 4096;
 
 /// A request and everything that its handler needs.
 pub struct Call<'a, 'c> {
@@ -167,8 +172,7 @@ impl Call<'_, '_> {
         Ok(None)
     }
 
-    /// Runs the request atomically on its key: in the pipeline if it may overlap the requests before
-    /// it, otherwise as a job.
+    /// Runs the request atomically on its key: in a batch, unless it may have to wait for earlier requests.
     pub(super) fn read_modify_write(self) -> Called {
         let key = match self.session.stored(self.command.key(self.args)) {
             Ok(key) => key,
@@ -183,11 +187,15 @@ impl Call<'_, '_> {
         };
         let has_room = waiting * self.context.settings.value_limit.0 as usize
             <= self.pipeline.responses.room / 2;
-        if self.command.releases_locks || !has_room {
-            return Ok(Some(self.update(&key, work)));
-        }
         let resp = self.session.resp;
         let mut plan = Plan::new(work, self.moment(), resp);
+        if self.command.releases_locks || !has_room {
+            let weight = plan.weight();
+            return Ok(Some(match self.command.releases_locks {
+                true => update::job_in_turn(&key, plan, weight),
+                false => update::job(&key, plan, weight),
+            }));
+        }
         if waiting > 0 {
             plan = plan.within(self.budget.core().budget());
         }
@@ -225,10 +233,25 @@ impl Call<'_, '_> {
         }
     }
 
-    /// Creates the job that runs `work` atomically on `key`, given in stored form.
-    pub fn update(&self, key: &[u8], work: Work) -> Job {
-        let plan = Plan::new(work, self.moment(), self.session.resp);
-        let weight = plan.weight();
-        update::job(key, plan, weight)
+    /// The hashes of some of the request's keys. `None` if it runs alone anyway.
+    pub fn hashes<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Option<Vec<KeyHash>> {
+        let hash = |key| Some(KeyHash::of(&self.session.stored(key).ok()?));
+        let may_overlap = self.pipeline.may_overlap && self.args.len() <= OVERLAPPED_ARGUMENTS_MAX;
+        may_overlap.then(|| keys.filter_map(hash).collect())
+    }
+
+    /// Has the request's job name the request's keys.
+    pub(super) fn on_its_keys(&self, called: Called) -> Called {
+        let footprint = self
+            .hashes(self.command.concerns(self.args))
+            .map(|mut keys| {
+                let elsewhere = self.command.concerns_elsewhere(self.args);
+                keys.extend(elsewhere.map(|(database, key)| KeyHash::of(&database.stored(key))));
+                match self.command.writes() {
+                    true => Footprint::Keys(keys, Access::Write),
+                    false => Footprint::Keys(keys, Access::Read),
+                }
+            });
+        Ok(called?.map(|job| job.naming(footprint)))
     }
 }

@@ -35,7 +35,7 @@ impl Table {
 #[derive(Debug)]
 pub struct Command {
     /// The lowercase name, then the arguments, with optional ones in brackets.
-    syntax: &'static str,
+    pub syntax: &'static str,
     pub name: &'static str,
     pub group: Group,
     /// One sentence for COMMAND DOCS and the reference page.
@@ -56,6 +56,8 @@ pub struct Command {
     changes_session: bool,
     /// Whether clients release locks with it. It must not overtake the writes that a lock guards.
     pub releases_locks: bool,
+    /// Whether its reply or effect depends on all earlier requests of its connection having ended.
+    pub drains: bool,
     pub in_scripts: InScripts,
     pub run: Run,
 }
@@ -237,6 +239,7 @@ impl Command {
             may_log_in: false,
             changes_session: false,
             releases_locks: false,
+            drains: false,
             in_scripts: InScripts::Reads,
             run,
         }
@@ -276,6 +279,11 @@ impl Command {
 
     pub const fn releases_locks(mut self) -> Self {
         self.releases_locks = true;
+        self
+    }
+
+    pub const fn drains(mut self) -> Self {
+        self.drains = true;
         self
     }
 
@@ -409,6 +417,16 @@ impl Command {
             Keys::Pairs => args.len() == 3,
             _ => false,
         }
+    }
+
+    /// Whether its first argument is its only key, whatever the others are.
+    pub fn takes_one_key(&self) -> bool {
+        matches!(self.keys, Keys::One)
+    }
+
+    /// Whether the reply may hold stored values.
+    pub fn returns_values(&self, args: Args<'_>) -> bool {
+        !self.writes() || self.also_reads(args)
     }
 
     /// Whether the request runs a script that declares no key.

@@ -4,16 +4,21 @@
 //!  EVAL:    look the script up ─► store it if missing ─┬─► run it on its first key ─► in its slot, on several, or incrementally
 //!  EVALSHA: look the script up ────────────────────────┘
 //! ```
+//!
+//! A script waits for all earlier requests of its connection. With `HYPERCACHE_SCRIPT_ORDER=key` it first
+//! tries to [run ahead](crate::clients::update::ahead) of those on other keys. Later requests wait for it
+//! only if they use a key that it may use.
 
 use std::sync::Arc;
 
 use super::listing::Sample;
 use super::script::{
-    Invocation, Place, Request, Restart, Source, check_enabled, declared_keys, fetch, fresh_seed,
-    incremental, no_script, parse, publish, publish_job, script_key, several_keys, store,
+    FurtherKeys, Invocation, Place, Request, Restart, Source, check_enabled, declared_keys, fetch,
+    fresh_seed, further_keys, incremental, no_script, parse, publish, publish_job, script_key,
+    several_keys, store,
 };
 use super::transaction::slot;
-use super::{Call, Called, Command as Row, Job, Steps, Table, job};
+use super::{Call, Called, Command as Row, Job, Steps, Table};
 use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::lua::HASH_DIGITS;
 use crate::clients::redis::lua::{self, Script};
@@ -24,9 +29,11 @@ use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::update;
+use crate::commands::schedule::{Access, Footprint};
 use crate::hash::KeyHash;
-use crate::settings::Scripts;
+use crate::settings::{ScriptOrder, Scripts};
 use crate::telemetry::latency::Operation;
+use crate::telemetry::protocols;
 
 /// All that a run needs besides its script.
 #[derive(Debug)]
@@ -44,6 +51,7 @@ struct ToRun {
     resp: Resp,
     publisher: Publisher,
     reads: ScriptReads,
+    order: ScriptOrder,
 }
 
 /// Runs a script alone. One that is given as text is also stored.
@@ -51,31 +59,25 @@ pub fn begin(call: Call<'_, '_>, source: Source<'_>) -> Called {
     let moment = call.moment();
     check_enabled(&moment)?;
     let to_run = ToRun::of(&call, moment)?;
-    if let Some(script) = call.session.scripts.find(source, call.context) {
-        return to_run.start(script, call);
-    }
-    match source {
-        Source::Text(text) => {
-            let script = parse(text, &moment)?;
-            let note = call.session.scripts.note(call.context);
-            job(Operation::Put, to_run.weight(), async move |steps| {
-                // It runs even if its text cannot be looked up or stored.
-                if store(&script, steps).await {
-                    note.is_stored(&script);
-                }
-                to_run.run(script, steps).await
-            })
+    let script = match (call.session.scripts.find(source, call.context), source) {
+        (Some((script, true)), _) => return to_run.start(script, call),
+        (Some((script, false)), _) => script,
+        (None, Source::Text(text)) => parse(text, &moment)?,
+        (None, Source::Hash(hash)) if hash.len() == HASH_DIGITS => {
+            return Ok(Some(to_run.fetching_job(hash, call)));
         }
-        Source::Hash(hash) if hash.len() == HASH_DIGITS => {
-            let (key, note) = (script_key(hash), call.session.scripts.note(call.context));
-            job(Operation::Put, to_run.weight(), async move |steps| {
-                let script = fetch(&key, &to_run.moment, steps).await?;
-                note.is_stored(&script);
-                to_run.run(script, steps).await
-            })
+        (None, Source::Hash(_)) => return Err(no_script()),
+    };
+    let note = call.session.scripts.note(call.context);
+    note.is_being_stored(&script);
+    let footprint = to_run.footprint(&script, &call);
+    Ok(Some(to_run.job(footprint, async move |steps| {
+        // It runs even if its text cannot be looked up or stored.
+        if store(&script, steps).await {
+            note.is_stored(&script);
         }
-        Source::Hash(_) => Err(no_script()),
-    }
+        Ok(script)
+    })))
 }
 
 /// What is left to do for a script that has run on its first key, if anything.
@@ -158,6 +160,7 @@ impl ToRun {
             resp: call.session.resp,
             publisher: Publisher::of(call.context.caller),
             reads: call.session.script_reads(),
+            order: call.context.settings.script_order,
         })
     }
 
@@ -194,22 +197,22 @@ impl ToRun {
     fn start(mut self, script: Arc<Script>, call: Call<'_, '_>) -> Called {
         if lua::last_cpu_time().is_some() || self.declares_one_slot() {
             // A job ends the pass over the pipeline, so other clients get a turn between slow scripts.
-            return self.job(script);
+            return self.job_for(script, &call);
         }
-        let (pipeline, config) = (call.pipeline, call.cluster.config());
+        let config = call.cluster.config();
         let place = self.place;
         if self.key.is_none() {
             let invocation = Arc::new(self.invocation(script));
-            invocation.run_without_keys(&mut pipeline.responses);
+            invocation.run_without_keys(&mut call.pipeline.responses);
             return Ok(after_first_run(invocation, place));
         }
         let is_here = |key: &mut Box<[u8]>| {
             call.context.view.solo()
-                && !pipeline.is_waiting()
+                && !call.pipeline.is_waiting()
                 && KeyHash::of(key).partition().core(config.cores) == config.core
         };
         let Some(key) = self.key.take_if(is_here) else {
-            return self.job(script);
+            return self.job_for(script, &call);
         };
         let format = RedisFormat {
             reply: Reply::Number,
@@ -221,24 +224,80 @@ impl ToRun {
             Arc::clone(&invocation),
             format,
             call.cluster,
-            pipeline,
+            call.pipeline,
             call.context,
         );
-        if !pipeline.is_waiting() {
+        if !call.pipeline.is_waiting() {
             return Ok(after_first_run(invocation, place));
         }
         // It runs in the pipeline, and only then is it known what is left.
         Ok(Some(finish_job(invocation, place)))
     }
 
-    fn job(self, script: Arc<Script>) -> Called {
-        job(Operation::Put, self.weight(), async |steps| {
-            self.run(script, steps).await
+    /// What requests on other keys may overlap. `None` if the script may use any key, or what it reads has
+    /// to be tracked before the next request.
+    fn footprint(&self, script: &Script, call: &Call<'_, '_>) -> Option<Footprint> {
+        let declared = declared_keys(call.args).ok()?;
+        let keys = call.hashes(declared.from(0))?;
+        let shares_write = self.order == ScriptOrder::Key && declared.len() == 1;
+        match further_keys(script, &self.moment, self.table) {
+            _ if self.reads.is_enabled() => None,
+            FurtherKeys::None if shares_write && self.key.is_some() => {
+                Some(Footprint::Keys(keys, Access::Queued))
+            }
+            FurtherKeys::None => Some(Footprint::Keys(keys, Access::Write)),
+            FurtherKeys::InSlot if self.key.is_some() => Some(Footprint::Partition(keys)),
+            FurtherKeys::InSlot | FurtherKeys::Any => None,
+        }
+    }
+
+    /// The job that runs the script which `find` returns.
+    fn job(
+        self,
+        footprint: Option<Footprint>,
+        find: impl AsyncFnOnce(&mut Steps<'_>) -> Result<Arc<Script>, Error> + 'static,
+    ) -> Job {
+        let job = Job::new(Operation::Put, self.weight(), async |steps| {
+            let ran = async { self.run(find(steps).await?, steps).await };
+            if let Err(error) = ran.await {
+                error.answer(&mut steps.pipeline.responses);
+            }
+        });
+        job.naming(footprint)
+    }
+
+    fn job_for(self, script: Arc<Script>, call: &Call<'_, '_>) -> Called {
+        let footprint = self.footprint(&script, call);
+        Ok(Some(self.job(footprint, async |_| Ok(script))))
+    }
+
+    /// The job for a script that has to be looked up. Its keys are known only if this core has run it before.
+    fn fetching_job(self, hash: &[u8], call: Call<'_, '_>) -> Job {
+        let footprint = lua::compiled(hash).and_then(|script| self.footprint(&script, &call));
+        let (key, note) = (script_key(hash), call.session.scripts.note(call.context));
+        let moment = self.moment;
+        self.job(footprint, async move |steps| {
+            let was_ahead = steps.is_ahead();
+            let mut found = fetch(&key, &moment, steps).await;
+            if found.is_err() && was_ahead {
+                // An earlier request may store it.
+                steps.wait_for_turn().await;
+                found = fetch(&key, &moment, steps).await;
+            }
+            found.inspect(|script| note.is_stored(script))
         })
     }
 
     async fn run(mut self, script: Arc<Script>, steps: &mut Steps<'_>) -> Result<(), Error> {
         let (key, place, is_in_slot) = (self.key.take(), self.place, self.declares_one_slot());
+        if self.order == ScriptOrder::Connection && steps.is_ahead() {
+            protocols::count_queued_script();
+        }
+        // After a slow script, other clients get a turn before each further one.
+        let is_slow = lua::last_cpu_time().is_some();
+        if self.order == ScriptOrder::Connection || key.is_none() || is_in_slot || is_slow {
+            steps.wait_for_turn().await;
+        }
         let invocation = Arc::new(self.invocation(script));
         if let Some(place) = place.filter(|_| is_in_slot) {
             return go_on(Restart::InSlot, invocation, place, steps).await;

@@ -114,7 +114,7 @@ impl Reads {
                 return;
             }
             let mut sorted = hashes;
-            expect(&mut sorted[..count], cluster, &mut pipeline.fanout);
+            expect(&mut sorted[..count], cluster, &mut pipeline.schedule);
             for (&hash, key) in hashes[..count].iter().zip(&ahead) {
                 if key.is_empty() {
                     push_null(&mut pipeline.responses.bytes, self.format.resp);
@@ -165,7 +165,7 @@ impl ArrayRest {
 }
 
 /// Runs the command on each key, and replies once.
-pub fn combined(call: Call<'_, '_>, translate: Translate, combine: Combine) -> Called {
+pub fn combined(call: &Call<'_, '_>, translate: Translate, combine: Combine) -> Called {
     let (command, database, moment) = (call.command, call.session.database, call.moment());
     let count = command.key_count(call.args)?;
     let (kind, level) = match combine {

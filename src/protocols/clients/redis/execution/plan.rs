@@ -13,6 +13,7 @@ use crate::clients::redis::parser::OwnedArgs;
 use crate::clients::redis::reply::{Error, OK, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
+use crate::clients::update::ahead::RunAhead;
 use crate::clock::{UnixMs, Version};
 use crate::commands::Outcome;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
@@ -102,6 +103,8 @@ impl Decide for Plan {
         draft.finish().ok_or(Unchanged::Unmet)
     }
 }
+
+impl RunAhead for Plan {}
 
 impl Replier for Plan {
     fn reply(

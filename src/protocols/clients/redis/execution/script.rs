@@ -9,6 +9,7 @@
 //! | [`read_set`] | the keys that these two have read, and their deletes |
 //! | [`index`] | their changes of collections that they have not read |
 //! | [`read_ahead`] | predicts the keys of a script in a slot |
+//! | [`named_keys`] | the keys that a script can use, by its text |
 //! | [`recent`] | the scripts that a connection need not look up again |
 //!
 //! Scripts are stored as cache items under their SHA-1, which makes them visible on every node. One
@@ -19,6 +20,7 @@ mod host;
 pub(super) mod incremental;
 mod index;
 mod invocation;
+mod named_keys;
 mod read_ahead;
 mod read_set;
 mod recent;
@@ -36,15 +38,16 @@ pub use recent::Recent;
 use super::command::Run;
 pub use super::command::Source;
 use super::listing::Sample;
-use super::{Call, Called, Command as Row, Job, Steps, job};
+use super::{Call, Called, Command as Row, Job, Steps, Table, hash_tag, job};
 use crate::clients::commit_order::Ticket;
 use crate::clients::keyspace::keys::value_in;
-use crate::clients::redis::lua::{self, Script};
+use crate::clients::redis::lua::{self, NamedKeys, Script};
 pub use crate::clients::redis::lua::{HASH_DIGITS, hash_of};
 use crate::clients::redis::parser::{Args, integer};
 use crate::clients::redis::reply::{Error, push_bulk};
 use crate::clients::redis::time::Moment;
 use crate::cluster::pubsub::Messages;
+use crate::commands::schedule::{Access, Footprint};
 use crate::commands::{Action, Command, Condition, Consistency, Outcome};
 use crate::namespace::Namespace;
 use crate::settings::Scripts;
@@ -107,6 +110,34 @@ pub fn may_span_keys(command: &Row, args: Args<'_>, moment: &Moment) -> bool {
         && declared_keys(args).is_ok_and(|keys| keys.len() > 1)
 }
 
+/// The keys that a script can use besides the declared ones.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum FurtherKeys {
+    None,
+    /// Those in the slot of its first key.
+    InSlot,
+    Any,
+}
+
+/// Which keys a script can use, as far as its text and the settings tell.
+pub fn further_keys(script: &Script, moment: &Moment, table: &Table) -> FurtherKeys {
+    match (moment.scripts, named_keys::of(script, table)) {
+        (Scripts::Off | Scripts::SingleKey, _) | (_, NamedKeys::Declared) => FurtherKeys::None,
+        (Scripts::Auto, NamedKeys::Read) if hash_tag::is_enabled() => FurtherKeys::InSlot,
+        (Scripts::Auto, NamedKeys::Read) => FurtherKeys::None,
+        (Scripts::Auto | Scripts::MultiKey, _) => FurtherKeys::Any,
+    }
+}
+
+/// Whether this core knows that a script uses only its declared keys.
+pub fn uses_declared_keys(source: Source<'_>, moment: &Moment, table: &Table) -> bool {
+    let script = match source {
+        Source::Text(text) => parse(text, moment).ok(),
+        Source::Hash(hash) => lua::compiled(hash),
+    };
+    script.is_some_and(|script| further_keys(&script, moment, table) == FurtherKeys::None)
+}
+
 /// What a script needs to reach keys besides its first.
 #[derive(Clone, Copy, Debug)]
 pub struct Place {
@@ -164,6 +195,8 @@ pub(super) async fn publish(messages: Messages, ticket: Option<Ticket>, steps: &
 /// The job that sends the messages of a script that has replied.
 pub fn publish_job(messages: Messages, ticket: Option<Ticket>) -> Job {
     Job::new(Operation::Put, 0, async |steps| {
+        steps.wait_for_turn().await;
         publish(messages, ticket, steps).await
     })
+    .naming(Some(Footprint::Keys(Vec::new(), Access::Write)))
 }

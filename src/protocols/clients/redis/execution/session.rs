@@ -7,6 +7,7 @@ use super::acknowledged::Acknowledged;
 use super::multi_key::ArrayRest;
 use super::script::Recent;
 use super::transaction::{Exec, Queue, Watched};
+use crate::clients::commit_order::Line;
 use crate::clients::connected::{Activity, Profile};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
@@ -45,6 +46,8 @@ pub struct Session {
     pub queries: u64,
     /// Only while the connection gets pushes.
     pub messaging: Option<Box<Messaging>>,
+    /// Keeps the messages of its PUBLISH requests in order.
+    pub messages: Line,
     /// How many owners have its writes.
     pub acknowledged: Acknowledged,
     /// The keys named by WATCH: one, or several of one slot.

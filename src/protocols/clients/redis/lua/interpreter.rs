@@ -162,6 +162,12 @@ pub fn compile(hash: Hash, text: &[u8]) -> Result<Arc<Script>, Error> {
     })
 }
 
+/// The script with this SHA-1 in lowercase, if this thread has it.
+pub fn compiled(hash: &[u8]) -> Option<Arc<Script>> {
+    let find = |interpreter: &Interpreter| Some(Arc::clone(&interpreter.compiled.get(hash)?.0));
+    INTERPRETER.with_borrow(|interpreter| find(interpreter.as_ref()?))
+}
+
 /// Runs a script and appends its reply.
 ///
 /// # Errors

@@ -36,13 +36,13 @@ mod stack;
 mod structs;
 #[cfg(test)]
 mod tests;
-mod tokens;
+pub mod tokens;
 mod values;
 mod varargs;
 
-pub use interpreter::{Coroutine, Progress, compile, run};
+pub use interpreter::{Coroutine, Progress, compile, compiled, run};
 pub use meter::{exceeded_limit, last_cpu_time};
-pub use script::{HASH_DIGITS, Script, hash_of};
+pub use script::{HASH_DIGITS, NamedKeys, Script, hash_of};
 
 use super::parser::Args;
 use super::reply::{Error, Resp};

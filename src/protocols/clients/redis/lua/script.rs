@@ -1,5 +1,7 @@
 //! A script's text, its SHA-1, and the flags in its first line.
 
+use std::sync::OnceLock;
+
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use crate::clients::redis::reply::Error;
@@ -13,6 +15,15 @@ pub type Hash = [u8; HASH_DIGITS];
 /// Makes the inputs local variables, so that no run writes a global. It adds no line.
 const DECLARATION: &[u8] = b"local KEYS, ARGV = ...; ";
 
+/// The keys that a script's commands can name, from the fewest to the most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum NamedKeys {
+    Declared,
+    /// Also others, but only in commands that read them.
+    Read,
+    Any,
+}
+
 /// A script that compiles.
 #[derive(Debug)]
 pub struct Script {
@@ -20,6 +31,8 @@ pub struct Script {
     pub text: Box<[u8]>,
     /// Whether it has the flag `no-writes`.
     pub is_read_only: bool,
+    /// Set when it is first needed.
+    pub named_keys: OnceLock<NamedKeys>,
     /// The length of the `#!` line, if there is one.
     shebang_bytes: usize,
 }
@@ -46,6 +59,7 @@ impl Script {
             hash,
             text: text.into(),
             is_read_only: forbids_writes(&String::from_utf8_lossy(shebang))?,
+            named_keys: OnceLock::new(),
             shebang_bytes: shebang.len(),
         })
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::clients::update::Shared;
+use crate::clients::update::ahead::RunAhead;
 use crate::clock::{UnixMs, Version};
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::store::{Attributes, Fate, Shard};
@@ -64,6 +65,8 @@ impl GuardedChange {
     }
 }
 
+impl RunAhead for GuardedChange {}
+
 impl Decide for GuardedChange {
     fn decide(
         &self,
@@ -94,6 +97,10 @@ impl Decide for GuardedChange {
 
     fn delegate(&self, request: &mut Vec<u8>) -> bool {
         self.change.delegate(request)
+    }
+
+    fn report(&self, report: &mut Vec<u8>) {
+        self.change.report(report);
     }
 
     fn adopt(&self, report: &[u8]) -> bool {

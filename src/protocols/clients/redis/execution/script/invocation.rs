@@ -8,6 +8,7 @@ use super::declared_keys;
 use super::host::{Commands, Effects, Reach, Restart};
 use super::read_set::{ReadSet, STAND_IN};
 use crate::bytes::{Malformed, Reader, put_part};
+use crate::clients::collections::len_of;
 use crate::clients::commit_order::Ticket;
 use crate::clients::redis::execution::delegation::{self, Delegated};
 use crate::clients::redis::execution::draft::Draft;
@@ -19,6 +20,7 @@ use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
+use crate::clients::update::ahead::RunAhead;
 use crate::clock::UnixMs;
 use crate::cluster::pubsub::Messages;
 use crate::commands::Outcome;
@@ -26,7 +28,7 @@ use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::hash::KeyHash;
 use crate::server::pipeline::Replier;
 use crate::server::{Context, Responses};
-use crate::store::ValueView;
+use crate::store::{Attributes, ValueView};
 
 /// Room for the usual reply, so that it is allocated once.
 const REPLY_BYTES: usize = 64;
@@ -387,6 +389,30 @@ impl Decide for Invocation {
             (Err(error), _) => Ended::Failed(error),
         };
         draft.finish().ok_or(Unchanged::Unmet)
+    }
+}
+
+/// A run waits for all earlier requests if it may release a lock, which must follow the writes it guards.
+impl RunAhead for Invocation {
+    const IS_JUDGED: bool = true;
+
+    fn may_run_ahead(&self, present: Option<Present<'_>>, made: Option<&Made<'_>>) -> bool {
+        // Other publishers must not wait for a ticket that is put off.
+        let publishes = self.take_ticket().is_some();
+        let takes_away = present.zip(made).is_some_and(|(present, made)| {
+            let Some(value) = &made.value else {
+                return true;
+            };
+            let never = UnixMs(u64::MAX);
+            let elements = len_of(Attributes::of(&made.attributes), value);
+            made.expires_at.unwrap_or(never) < present.expires_at.unwrap_or(never)
+                || elements < len_of(present.attributes, present.value)
+        });
+        !publishes && !takes_away && self.is_final()
+    }
+
+    fn is_final(&self) -> bool {
+        self.restart().is_none()
     }
 }
 

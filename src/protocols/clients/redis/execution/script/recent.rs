@@ -28,6 +28,8 @@ struct Lookup {
     at: UnixMs,
     /// Changes with every flush.
     clears: (Version, u64),
+    /// Whether it has ended, and the script is stored.
+    has_ended: bool,
 }
 
 /// Records the result of a lookup.
@@ -39,6 +41,7 @@ impl Lookup {
         Self {
             at: context.now,
             clears: (context.view.cleared(), context.view.marks().digest()),
+            has_ended: false,
         }
     }
 
@@ -48,11 +51,12 @@ impl Lookup {
 }
 
 impl Recent {
-    pub fn find(&self, source: Source<'_>, context: &Context<'_>) -> Option<Arc<Script>> {
+    /// A script, and whether it is known to be stored. If not, an earlier request is storing it.
+    pub fn find(&self, source: Source<'_>, context: &Context<'_>) -> Option<(Arc<Script>, bool)> {
         let (entries, now) = (self.0.as_ref()?.borrow(), Lookup::now(context));
         let valid = entries.iter().filter(|(_, lookup)| lookup.holds(&now));
-        let mut scripts = valid.filter_map(|(script, _)| script.upgrade());
-        scripts.find(|script| match source {
+        let mut scripts = valid.filter_map(|(script, it)| Some((script.upgrade()?, it.has_ended)));
+        scripts.find(|(script, _)| match source {
             Source::Text(text) => *script.text == *text,
             Source::Hash(hash) => script.hash == hash,
         })
@@ -66,10 +70,27 @@ impl Recent {
 }
 
 impl Note {
+    pub fn is_being_stored(&self, script: &Arc<Script>) {
+        self.add(script, false);
+    }
+
     pub fn is_stored(&self, script: &Arc<Script>) {
+        self.add(script, true);
+    }
+
+    fn add(&self, script: &Arc<Script>, has_ended: bool) {
         let (mut entries, script) = (self.0.borrow_mut(), Arc::downgrade(script));
         entries.retain(|(other, lookup)| lookup.holds(&self.1) && !other.ptr_eq(&script));
         entries.truncate(SCRIPTS_MAX - 1);
-        entries.insert(0, (script, self.1));
+        entries.insert(
+            0,
+            (
+                script,
+                Lookup {
+                    has_ended,
+                    ..self.1
+                },
+            ),
+        );
     }
 }

@@ -32,35 +32,43 @@ impl Commit {
     /// The replies go to the groups. `is_tracked` if the client may cache what it reads.
     pub fn job(self, is_tracked: bool) -> Job {
         Job::new(Operation::Put, 0, async move |steps| {
-            self.begin(steps.pipeline.responses.room);
-            self.fetch_scripts(steps).await;
-            for group in self.groups.iter().filter(|it| it.access == Access::None) {
-                end_read(group, None);
-            }
-            // Reads and changes do not share a step: one whose reads find no memory is run again.
-            let level = read_level(steps.core.context().settings, is_tracked);
-            let large = self
-                .run_groups(steps, |_, group| {
-                    (group.access == Access::Read)
-                        .then(|| Command::new(&group.key, Action::Get, level))
-                })
-                .await;
-            self.run_groups(steps, |index, group| {
-                let changes = matches!(group.access, Access::Change | Access::Watched(_))
-                    || large.contains(&index);
-                group.transaction().or_else(|| {
-                    changes.then(|| update::command(&group.key, Arc::clone(group) as _))
-                })
-            })
-            .await;
+            self.run(is_tracked, steps).await;
         })
     }
 
-    fn begin(&self, room: usize) {
-        let spare_bytes = (room / 2).min(SPARE_BYTES_MAX);
-        self.common.spare_bytes.store(spare_bytes, Relaxed);
+    pub(super) async fn run(&self, is_tracked: bool, steps: &mut Steps<'_>) {
+        self.begin(steps);
+        self.fetch_scripts(steps).await;
+        for group in self.groups.iter().filter(|it| it.access == Access::None) {
+            end_read(group, None);
+        }
+        // Reads and changes do not share a step: one whose reads find no memory is run again.
+        let level = read_level(steps.core.context().settings, is_tracked);
+        let large = self
+            .run_groups(steps, |_, group| {
+                (group.access == Access::Read).then(|| Command::new(&group.key, Action::Get, level))
+            })
+            .await;
+        self.run_groups(steps, |index, group| {
+            let changes = matches!(group.access, Access::Change | Access::Watched(_))
+                || large.contains(&index);
+            group
+                .transaction()
+                .or_else(|| changes.then(|| update::command(&group.key, Arc::clone(group) as _)))
+        })
+        .await;
+    }
+
+    fn begin(&self, steps: &Steps<'_>) {
+        if !steps.is_ahead() {
+            let spare_bytes = (steps.pipeline.responses.room / 2).min(SPARE_BYTES_MAX);
+            self.common.spare_bytes.store(spare_bytes, Relaxed);
+        }
         for (index, group) in self.groups.iter().enumerate() {
-            group.begin((index == 0).then_some(room));
+            match index {
+                0 => group.begin_for(steps),
+                _ => group.begin(None),
+            }
         }
     }
 

@@ -1,22 +1,22 @@
-//! Finds the groups of a transaction, and writes its replies in order.
+//! Finds the segments of a transaction and their groups, and says what its connection does next.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::ops::Range;
+use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use super::Requests;
 use super::commit::{Called, Commit};
 use super::group::{Aborted, Access, Common, Group, Part};
+use super::segment::{Segment, Step};
 use super::slot::{self, WatchedVersion};
-use crate::budget::ConnectionBudget;
+use crate::budget::{ConnectionBudget, CoreBudget};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
-use crate::clients::redis::execution::combined::Combined;
 use crate::clients::redis::execution::command::{Combine, Run};
 use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::script::{self, HASH_DIGITS, Source};
-use crate::clients::redis::execution::{Command, Table};
+use crate::clients::redis::execution::{Command, Job, Table};
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::messaging::script_reads::ScriptReads;
 use crate::clients::redis::parser::Args;
@@ -28,9 +28,6 @@ use crate::cluster::pubsub::Messages;
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::server::ApiError;
-
-/// How many groups run at once.
-const GROUPS_AT_ONCE: usize = 256;
 
 /// A transaction that is running.
 #[derive(Debug)]
@@ -54,8 +51,6 @@ pub struct Exec {
     /// Up to here, the requests were looked at for a common slot.
     mixed_end: usize,
     segment: Option<Segment>,
-    /// What the keys of the next request have replied so far, if it has several.
-    combined: Option<Combined>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,19 +64,12 @@ enum Stage {
     Refusing,
 }
 
-/// A segment that has groups.
-#[derive(Debug)]
-struct Segment {
-    common: Arc<Common>,
-    /// In the order of their first requests.
-    groups: Vec<Arc<Group>>,
-    /// The parts that are not answered yet, in order, each with its group.
-    parts: VecDeque<(Part, usize)>,
-    /// The scripts to store or fetch before the first group runs.
-    scripts: Vec<Called>,
-    /// The groups that the last job took.
-    last_run: Range<usize>,
-    weight: usize,
+/// The state of the connection, which the requests of a transaction can change.
+#[derive(Clone, Copy)]
+pub struct Client<'a> {
+    pub resp: Resp,
+    pub database: &'a Namespace,
+    pub is_tracked: bool,
 }
 
 /// What the connection does next for a transaction.
@@ -90,7 +78,10 @@ pub enum Turn {
     Group(Range<usize>),
     /// Run this request as if it had just arrived, then call [`Exec::advance`].
     Request(usize),
+    /// Run these groups as a barrier.
     Run(Commit),
+    /// This job answers these requests.
+    Job(Job, Range<usize>),
     /// A reply was written. If it is a script's, that may have messages to send.
     Replied(Option<Messages>),
     Done,
@@ -143,21 +134,18 @@ impl Exec {
             end: 0,
             mixed_end: 0,
             segment: None,
-            combined: None,
         }
     }
 
     /// Memory use in bytes.
     pub fn held(&self) -> usize {
-        let held = |segment: &Segment| segment.weight + segment.common.waiting_bytes.load(Relaxed);
-        self.requests.held() + self.segment.as_ref().map_or(0, held)
+        self.requests.held() + self.segment.as_ref().map_or(0, Segment::held)
     }
 
     /// Whether a script that runs now may access keys besides its first. It may not after WATCH, nor
     /// if later commands may have run already.
     pub fn lets_scripts_reach(&self) -> bool {
-        let has_run_ahead = |it: &Segment| !it.last_run.is_empty() && !it.parts.is_empty();
-        !self.moment.has_looked && !self.segment.as_ref().is_some_and(has_run_ahead)
+        !self.moment.has_looked && !self.segment.as_ref().is_some_and(Segment::has_run_ahead)
     }
 
     /// Moves on after a [`Turn::Request`].
@@ -166,7 +154,7 @@ impl Exec {
     }
 
     /// Says what to do next. Replies that are ready go to `out`.
-    pub fn turn(&mut self, resp: Resp, out: &mut Vec<u8>) -> Turn {
+    pub fn turn(&mut self, client: Client<'_>, out: &mut Vec<u8>) -> Turn {
         let count = self.requests.count();
         match (self.stage, &mut self.segment) {
             (Stage::Watching, None) => {
@@ -182,7 +170,7 @@ impl Exec {
                     None => push_array(out, count),
                     Some(aborted) => {
                         match aborted {
-                            Aborted::KeyChanged => push_no_array(out, resp),
+                            Aborted::KeyChanged => push_no_array(out, client.resp),
                             Aborted::Failed(error) => error.write(out),
                         }
                         return Turn::Done;
@@ -215,7 +203,7 @@ impl Exec {
             self.advance();
             return Turn::Replied(None);
         }
-        self.reply(resp, out)
+        self.reply(client, out)
     }
 
     /// The end of the next segment, if that is to be one group on a slot.
@@ -258,50 +246,36 @@ impl Exec {
         hash_tag::common_slot(keys.iter().copied()).filter(|_| !is_one_key || has_script())
     }
 
-    /// Writes the next request's reply from its groups, if it has any.
-    fn reply(&mut self, resp: Resp, out: &mut Vec<u8>) -> Turn {
+    /// Has the requests of the segment that was just grouped become jobs, if they can. After WATCH, the
+    /// reply cannot begin before the group has run.
+    pub fn overlap(&mut self, budget: &Rc<CoreBudget>) {
+        if let (Some(segment), Stage::Replying) = (&mut self.segment, self.stage) {
+            segment.overlap(budget);
+        }
+    }
+
+    /// Answers the next request from its groups, if it has any.
+    fn reply(&mut self, client: Client<'_>, out: &mut Vec<u8>) -> Turn {
         let next = self.next;
-        let Some(segment) = self
-            .segment
-            .as_mut()
-            .filter(|segment| segment.due(next).is_some())
-        else {
+        let Some(segment) = self.segment.as_mut().filter(|it| it.due(next).is_some()) else {
             return Turn::Request(next);
         };
-        let (command, args) = self.requests.get(next);
-        if let (Run::OnEachKey(_, combine), None, None) = (command.run, &self.combined, self.slot) {
-            let keys = keys_of(command, args).count();
-            self.combined = Some(Combined::begin(combine, keys, out));
+        if let Some((job, count)) = segment.take_job(next, client.database, client.is_tracked) {
+            self.next += count;
+            return Turn::Job(job, next..self.next);
         }
-        let mut messages = None;
-        while let Some(group) = segment.due(next) {
-            let Some(reply) = segment.groups[group].take_reply() else {
-                return Turn::Run(segment.run(group));
-            };
-            if reply.as_ref().is_err_and(|it| !it.is_unknown())
-                && segment.groups[group].needs_more()
-            {
+        match segment.reply(next, out) {
+            Step::Run(commit) => Turn::Run(commit),
+            Step::NeedsMore => {
                 // The rest of the segment is grouped key by key.
                 self.end = next;
-                return self.turn(resp, out);
+                self.turn(client, out)
             }
-            segment.parts.pop_front();
-            messages = segment.groups[group].take_messages(next);
-            if let Ok(applied) = &reply {
-                out.extend_from_slice(&applied.reply);
-            }
-            match (&mut self.combined, reply) {
-                (Some(combined), Ok(applied)) => combined.add(applied.existed),
-                (Some(combined), Err(error)) => combined.fail(error, out),
-                (None, Ok(_)) => {}
-                (None, Err(error)) => error.write(out),
+            Step::Replied(messages) => {
+                self.advance();
+                Turn::Replied(messages)
             }
         }
-        if let Some(Err(error)) = self.combined.take().map(|it| it.end(command, args, out)) {
-            error.write(out);
-        }
-        self.advance();
-        Turn::Replied(messages)
     }
 
     /// The command of the request that was answered last.
@@ -455,14 +429,9 @@ impl Exec {
             group.publishes_for = Some(key.into());
             parts = group.parts.iter().map(|&part| (part, 0)).collect();
         }
-        self.segment = Some(Segment {
-            scripts: scripts_of(&common, segment, grouped),
-            common,
-            groups: groups.into_iter().map(Arc::new).collect(),
-            parts,
-            last_run: 0..0,
-            weight,
-        });
+        let scripts = scripts_of(&common, segment, grouped);
+        let groups = groups.into_iter().map(Arc::new).collect();
+        self.segment = Some(Segment::new(common, groups, parts, scripts, weight));
         Ok(())
     }
 }
@@ -545,35 +514,4 @@ fn scripts_of(common: &Common, segment: Range<usize>, grouped: &[usize]) -> Vec<
         (hash, text.map(|&text| text.into()))
     };
     hashes.into_iter().map(with_text).collect()
-}
-
-impl Segment {
-    /// The group of the next part, if that belongs to `request`.
-    fn due(&self, request: usize) -> Option<usize> {
-        let (part, group) = self.parts.front()?;
-        (part.request == request).then_some(*group)
-    }
-
-    /// The job that runs the group `due`, and the groups after it that may run ahead.
-    fn run(&mut self, due: usize) -> Commit {
-        let at_once = match self.last_run.contains(&due) && self.groups[due].is_new() {
-            // The last job had no room for this group's replies, so take only as many as fitted.
-            true => (due - self.last_run.start).max(1),
-            false => GROUPS_AT_ONCE,
-        };
-        let later = self.groups[due + 1..].iter().take(at_once - 1);
-        let later = later.take_while(|group| !group.is_ordered);
-        self.last_run = due..due + 1 + later.clone().count();
-        let later = later.filter(|group| group.is_new());
-        let groups = [&self.groups[due]]
-            .into_iter()
-            .chain(later)
-            .cloned()
-            .collect();
-        Commit {
-            common: Arc::clone(&self.common),
-            groups,
-            scripts: std::mem::take(&mut self.scripts),
-        }
-    }
 }

@@ -22,8 +22,13 @@ use crate::clients::update::Shared;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::pubsub::Messages;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
+use crate::hash::KeyHash;
+use crate::namespace::Namespace;
 use crate::server::ApiError;
 use crate::telemetry::protocols;
+
+/// The limit on the replies of a job that is ahead of earlier requests. Beyond it, the job waits for those.
+const AHEAD_BYTES_MAX: usize = 64 << 10;
 
 /// What the groups of one segment have in common.
 #[derive(Debug)]
@@ -194,6 +199,33 @@ impl Group {
     pub fn begin(&self, room: Option<usize>) {
         let progress = &mut *self.progress.get();
         (progress.room, progress.spare_taken) = (room, 0);
+    }
+
+    /// Prepares a run of the group that a job needs next.
+    pub fn begin_for(&self, steps: &Steps<'_>) {
+        if steps.is_ahead() {
+            (self.common.spare_bytes).fetch_add(AHEAD_BYTES_MAX, Relaxed);
+        }
+        self.begin((!steps.is_ahead()).then_some(steps.pipeline.responses.room));
+    }
+
+    /// Whether it waits for all earlier requests of its connection: it has a script, releases a lock or
+    /// publishes.
+    pub fn follows_all(&self) -> bool {
+        self.parts.iter().any(|part| {
+            let (command, _) = self.common.requests.get(part.request);
+            command.releases_locks || command.publishes() || matches!(command.run, Run::Script(_))
+        })
+    }
+
+    /// The keys that its requests name.
+    pub fn hashes(&self, database: &Namespace) -> Vec<KeyHash> {
+        if self.slot.is_none() {
+            return vec![KeyHash::of(&self.key)];
+        }
+        let requests = (self.parts.iter()).map(|part| self.common.requests.get(part.request));
+        let keys = requests.flat_map(|(command, args)| command.named_keys(args));
+        keys.map(|key| KeyHash::of(&database.stored(key))).collect()
     }
 
     /// Sends the messages of a decision that is committed, if that is up to the group. It cannot leave

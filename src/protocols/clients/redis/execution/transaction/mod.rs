@@ -21,7 +21,8 @@
 //! | file | |
 //! |---|---|
 //! | [`queue`] | the requests between MULTI and EXEC |
-//! | [`exec`] | finds the groups, and writes the replies in order |
+//! | [`exec`] | finds the segments and their groups |
+//! | [`segment`] | writes the replies of groups in order |
 //! | [`group`] | the commands on one key, as one conditional write |
 //! | [`slot`] | the commands on several keys of one slot, as one group |
 //! | [`delegated`] | a group that an owner runs for this node |
@@ -32,8 +33,9 @@ mod delegated;
 mod exec;
 mod group;
 mod queue;
+mod segment;
 pub mod slot;
 
-pub use exec::{Exec, Turn};
+pub use exec::{Client, Exec, Turn};
 pub use group::Group;
 pub use queue::{Queue, Requests, Watched};

@@ -430,18 +430,23 @@ fn alone(
 
 /// Commits such a group and sends its messages. Returns its reply.
 async fn commit(group: &Arc<Group>, steps: &mut Steps<'_>) -> PartReply {
-    group.begin(Some(steps.pipeline.responses.room));
-    let mut failure = None;
-    if let Some(command) = group.transaction() {
-        failure = group.failure(&steps.ask(command).await);
+    loop {
+        let was_ahead = steps.is_ahead();
+        group.begin_for(steps);
+        let mut failure = None;
+        if let Some(command) = group.transaction() {
+            failure = group.failure(&steps.ask(command).await);
+        }
+        if failure.is_none() {
+            group.publish(steps).await;
+        }
+        group.end(failure);
+        match group.take_reply() {
+            Some(reply) => return reply,
+            None if was_ahead => steps.wait_for_turn().await,
+            None => return Err(Error::new("the change was not decided")),
+        }
     }
-    if failure.is_none() {
-        group.publish(steps).await;
-    }
-    group.end(failure);
-    group
-        .take_reply()
-        .unwrap_or_else(|| Err(Error::new("the change was not decided")))
 }
 
 /// The job for a write of several keys, if they are in one slot.

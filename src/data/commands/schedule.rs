@@ -1,0 +1,608 @@
+//! Decides when each request of a connection may start.
+//!
+//! A request names its keys, and waits only for the earlier requests that use one of them. Reads do not
+//! wait for reads. So a pipeline takes as long as its longest chain on one key.
+//!
+//! What starts and ends as a whole is an *entry*: a [`Batch`] of commands for one core, or a job. A
+//! command joins the batch of the command before it on its key, if the coordinator keeps the order of
+//! the two. Otherwise it joins a batch that follows that one, with others that wait for the same.
+//!
+//! ```text
+//!  INCR a   INCR b   PTTL a   GET c   PTTL b   DEL a b   GET d
+//!
+//!  batch: INCR a, INCR b, GET c, GET d ──► batch: PTTL a, PTTL b ──► job: DEL a b
+//! ```
+//!
+//! A job also learns when it has its *turn*, because all earlier entries have ended. It can wait for
+//! that. An entry only ever waits for earlier ones, so no two wait for each other.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::batch::{Postponed, Spares};
+use super::claims::{Claim, Claims};
+use super::{Action, Batch, Command, CommandId, Fanout, Outcome, Via};
+use crate::budget::CopyBudget;
+use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId, RoughCores};
+use crate::store::ValueView;
+use crate::trace_context::Context;
+
+/// How many empty batches are kept, besides one for each core.
+const SPARES_MAX: usize = 4;
+
+/// An idle schedule keeps room for so many entries.
+const ENTRIES_KEPT: usize = 64;
+
+/// The number of an entry. Later ones have higher numbers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EntryId(u64);
+
+/// How a request uses its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// It does not wait for other reads.
+    Read,
+    /// One conditional write of one key. It does not wait for others of its kind, so that they can share
+    /// a write. Its job must keep the order itself, behind [the one before](Schedule::add_job).
+    Queued,
+    Write,
+}
+
+/// What a job names, so that other requests can overlap it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Footprint {
+    Keys(Vec<KeyHash>, Access),
+    /// It may write these keys, and any of the first one's partition.
+    Partition(Vec<KeyHash>),
+    /// It publishes, after all earlier requests but those that do the same.
+    Message,
+}
+
+/// What may begin.
+#[derive(Debug)]
+pub enum Start {
+    /// To be sent to its core, and [put back](Schedule::put_back).
+    Batch(Box<Batch>),
+    /// To be run, and [ended](Schedule::end_job).
+    Job(EntryId),
+    /// A job that has started has its turn.
+    Turn(EntryId),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Waiting,
+    Started,
+    Ended,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Batch,
+    Job,
+    Message,
+}
+
+#[derive(Debug)]
+struct Entry {
+    kind: Kind,
+    stage: Stage,
+    /// How many entries it still waits for.
+    blockers: usize,
+    /// The entries that wait for it.
+    dependents: Vec<EntryId>,
+    /// `None` while it is away, and once all its commands are answered.
+    batch: Option<Box<Batch>>,
+    /// How many of its commands still lack their response.
+    unanswered: usize,
+    /// Its part of [`Schedule::batch_bytes`] and of [`Schedule::value_bytes`].
+    batch_bytes: usize,
+    value_bytes: usize,
+}
+
+/// The requests of one connection that have not been answered yet. See the [module](self).
+#[derive(Debug)]
+pub struct Schedule {
+    cores: CoreCount,
+    budget: Arc<CopyBudget>,
+    entries: VecDeque<Entry>,
+    /// The number of the first of `entries`.
+    first: u64,
+    claims: Claims,
+    /// The jobs that claim a whole partition.
+    partitions: VecDeque<(PartitionId, EntryId)>,
+    /// For each core, the batch that takes the commands which wait for nothing.
+    open: Vec<Option<EntryId>>,
+    /// The entries that wait for nothing, and have not started.
+    ready: VecDeque<EntryId>,
+    /// The entries before this have ended.
+    oldest: u64,
+    /// The entries before this have been told of their turn, or need not be.
+    next_turn: u64,
+    /// The entries before this have ended, or are messages.
+    oldest_but_messages: u64,
+    /// The entries that the request being added waits for.
+    blockers: Vec<EntryId>,
+    spares: Spares,
+    unanswered: usize,
+    postponed: usize,
+    batch_bytes: usize,
+    value_bytes: usize,
+    /// The cores that will most likely get commands: a guess, for speed.
+    expected: RoughCores,
+}
+
+impl Schedule {
+    /// An empty schedule with the cores and the budget of `fanout`.
+    pub fn like(fanout: &Fanout) -> Self {
+        Self {
+            cores: fanout.cores,
+            budget: Arc::clone(&fanout.budget),
+            entries: VecDeque::new(),
+            first: 0,
+            claims: Claims::default(),
+            partitions: VecDeque::new(),
+            open: Vec::new(),
+            ready: VecDeque::new(),
+            oldest: 0,
+            next_turn: 0,
+            oldest_but_messages: 0,
+            blockers: Vec::new(),
+            spares: Spares::default(),
+            unanswered: 0,
+            postponed: 0,
+            batch_bytes: 0,
+            value_bytes: 0,
+            expected: RoughCores::default(),
+        }
+    }
+
+    /// Whether a request on this key has to go through the schedule, so as not to overtake another.
+    /// That holds for two reads too: the later one must not return an older value from a copy.
+    #[inline]
+    pub fn uses(&self, hash: KeyHash) -> bool {
+        !self.claims.is_empty() && self.is_claimed(hash)
+    }
+
+    #[inline(never)]
+    fn is_claimed(&self, hash: KeyHash) -> bool {
+        let mut claims = self.claims.on(hash).map(|(_, claim)| claim.entry);
+        claims.any(|id| !self.has_ended(id)) || self.on_partition(hash.partition()).next().is_some()
+    }
+
+    /// Sets the cores that are likely to get commands.
+    pub fn expect(&mut self, cores: RoughCores) {
+        self.expected = cores;
+    }
+
+    /// Whether `core` gets commands anyway, so that one more is cheap.
+    #[inline]
+    pub fn asks(&self, core: CoreId) -> bool {
+        self.expected.may_have(core) || matches!(self.open.get(core.index()), Some(Some(_)))
+    }
+
+    /// How many commands lack their response, or keys are claimed if those are more.
+    pub fn load(&self) -> usize {
+        self.unanswered.max(self.claims.len())
+    }
+
+    /// Whether a read waits for memory. No request may be added before it is answered: its second
+    /// attempt would see a later write.
+    pub fn has_postponed(&self) -> bool {
+        self.postponed > 0
+    }
+
+    /// Its memory use, without bytes charged to grants and without [`Schedule::value_bytes`].
+    #[inline]
+    pub fn held(&self) -> usize {
+        self.spares.bytes + self.batch_bytes + self.claims.held()
+    }
+
+    /// The size of its commands.
+    pub fn bytes(&self) -> usize {
+        self.batch_bytes + self.value_bytes
+    }
+
+    /// The size of the large values that wait to be written.
+    #[inline]
+    pub fn value_bytes(&self) -> usize {
+        self.value_bytes
+    }
+
+    /// Adds a command for `core`. `is_remote` if it may wait for other nodes. A read would then see a
+    /// later write of its batch, because it can be put off, repeated at another owner, or answered from
+    /// the local item.
+    pub fn add(
+        &mut self,
+        core: CoreId,
+        command: &Command<'_>,
+        is_remote: bool,
+        context: Option<Context>,
+    ) -> CommandId {
+        let reads = command.action.reads();
+        let mut claim = Claim {
+            hash: command.hash,
+            entry: EntryId::default(),
+            access: if reads { Access::Read } else { Access::Write },
+            has_change: matches!(command.action, Action::Change(..)),
+            has_remote_read: reads && is_remote,
+        };
+        self.blockers.clear();
+        self.find_blockers(claim.hash, claim.access);
+        let newest = self.claims.on(claim.hash).next().map(|(at, it)| (at, *it));
+        claim.entry = match (&self.blockers[..], newest) {
+            ([], _) => self.open_batch(core),
+            (&[only], Some((_, newest))) if newest.entry == only && self.joins(&claim, &newest) => {
+                only
+            }
+            _ => self.blocked_batch(core),
+        };
+        match newest.filter(|(_, newest)| newest.entry == claim.entry) {
+            None => self.claims.push(claim),
+            Some((position, _)) => {
+                let merged = self.claims.at(position);
+                merged.access = if reads { merged.access } else { Access::Write };
+                merged.has_change |= claim.has_change;
+                merged.has_remote_read |= claim.has_remote_read;
+            }
+        }
+        self.push_command(claim.entry, command, context)
+    }
+
+    /// Whether a command can go into the batch that has the `newest` claim on its key. A conditional
+    /// write consults other nodes first, so only another one, which queues behind it, cannot overtake it.
+    fn joins(&self, claim: &Claim, newest: &Claim) -> bool {
+        self.takes_commands(newest.entry)
+            && (claim.has_change || !newest.has_change)
+            && (claim.access == Access::Read || !newest.has_remote_read)
+    }
+
+    fn takes_commands(&self, id: EntryId) -> bool {
+        self.entry(id).is_some_and(|entry| {
+            let has_room = entry.batch.as_ref().is_some_and(|batch| !batch.is_full());
+            entry.stage == Stage::Waiting && has_room
+        })
+    }
+
+    /// A batch for `core` that waits for nothing.
+    #[inline]
+    fn open_batch(&mut self, core: CoreId) -> EntryId {
+        self.open.resize(self.cores.get(), None);
+        if let Some(open) = self.open[core.index()].filter(|&id| self.takes_commands(id)) {
+            return open;
+        }
+        let id = self.push_batch(core);
+        self.open[core.index()] = Some(id);
+        id
+    }
+
+    /// A batch for `core` that waits for the blockers.
+    fn blocked_batch(&mut self, core: CoreId) -> EntryId {
+        let waits_for_no_other = |&id: &EntryId| {
+            let is_for_core = |it: &Entry| it.batch.as_ref().is_some_and(|it| it.target() == core);
+            let entry = self.entry(id).filter(|it| it.blockers == 1);
+            entry.is_some_and(is_for_core) && self.takes_commands(id)
+        };
+        let shared = match self.blockers[..] {
+            [only] => self.entry(only).map_or(&[][..], |it| &it.dependents),
+            _ => &[],
+        };
+        let shared = shared.iter().copied().rfind(waits_for_no_other);
+        shared.unwrap_or_else(|| self.push_batch(core))
+    }
+
+    fn push_batch(&mut self, core: CoreId) -> EntryId {
+        let batch = self.spares.take(core, self.end(), &self.budget);
+        self.push_entry(Kind::Batch, Some(batch))
+    }
+
+    /// Adds an entry that waits for the blockers.
+    fn push_entry(&mut self, kind: Kind, batch: Option<Box<Batch>>) -> EntryId {
+        let id = EntryId(self.end());
+        self.blockers.sort_unstable();
+        self.blockers.dedup();
+        for blocker in &self.blockers {
+            let blocker = &mut self.entries[(blocker.0 - self.first) as usize];
+            blocker.dependents.push(id);
+        }
+        if self.blockers.is_empty() && kind != Kind::Message {
+            self.ready.push_back(id);
+        }
+        self.entries.push_back(Entry {
+            kind,
+            stage: Stage::Waiting,
+            blockers: self.blockers.len(),
+            dependents: Vec::new(),
+            batch,
+            unanswered: 0,
+            batch_bytes: 0,
+            value_bytes: 0,
+        });
+        id
+    }
+
+    #[inline]
+    fn push_command(
+        &mut self,
+        id: EntryId,
+        command: &Command<'_>,
+        context: Option<Context>,
+    ) -> CommandId {
+        let entry = &mut self.entries[(id.0 - self.first) as usize];
+        let Some(batch) = &mut entry.batch else {
+            unreachable!("a batch that takes commands is here")
+        };
+        let shared = batch.shared_count();
+        let asked = batch.push(command, context);
+        let (held, value_bytes) = (batch.held(), batch.shared_bytes(shared));
+        self.batch_bytes += held - std::mem::replace(&mut entry.batch_bytes, held);
+        entry.value_bytes += value_bytes;
+        self.value_bytes += value_bytes;
+        entry.unanswered += 1;
+        self.unanswered += 1;
+        asked
+    }
+
+    /// Requests a copy permit for a read that was just added.
+    #[cold]
+    pub fn want_copy(&mut self, id: CommandId) {
+        if let Some(batch) = &mut self.entry_mut(EntryId(id.slot)).batch {
+            batch.want_copy(id.index as usize);
+        }
+    }
+
+    /// Adds a job. With [`Access::Queued`], also returns the job of that kind which it follows.
+    pub fn add_job(&mut self, footprint: &Footprint) -> (EntryId, Option<EntryId>) {
+        self.blockers.clear();
+        let (keys, access, partition) = match footprint {
+            Footprint::Message => return (self.push_entry(Kind::Message, None), None),
+            Footprint::Keys(keys, access) => (keys, *access, None),
+            Footprint::Partition(keys) => {
+                (keys, Access::Write, keys.first().map(|it| it.partition()))
+            }
+        };
+        debug_assert!(access != Access::Queued || keys.len() == 1);
+        for &hash in keys {
+            self.find_blockers(hash, access);
+        }
+        if let Some(partition) = partition {
+            let claims = (self.claims.iter()).filter(|it| it.hash.partition() == partition);
+            let entries = claims.map(|it| it.entry).filter(|&id| !self.has_ended(id));
+            let entries = Vec::from_iter(entries);
+            self.blockers.extend(entries);
+        }
+        let queued = keys.first().filter(|_| access == Access::Queued);
+        let newest = queued.and_then(|&hash| self.claims.on(hash).next());
+        let follows = newest.filter(|(_, it)| it.access == access && !self.has_ended(it.entry));
+        let follows = follows.map(|(_, claim)| claim.entry);
+        let entry = self.push_entry(Kind::Job, None);
+        self.partitions.extend(partition.map(|it| (it, entry)));
+        for &hash in keys {
+            self.claims.push(Claim {
+                hash,
+                entry,
+                access,
+                has_change: false,
+                has_remote_read: false,
+            });
+        }
+        (entry, follows)
+    }
+
+    /// Adds to the blockers what a new claim has to wait for: the newest claim of another kind, and those
+    /// that did not wait for each other with it.
+    #[inline]
+    fn find_blockers(&mut self, hash: KeyHash, access: Access) {
+        let mut blockers = std::mem::take(&mut self.blockers);
+        let (mut awaited, others) = (None, blockers.len());
+        for (_, claim) in self.claims.on(hash) {
+            let stage = self.entry(claim.entry).map_or(Stage::Ended, |it| it.stage);
+            if awaited.is_none() && claim.access == access && access != Access::Write {
+                match stage {
+                    Stage::Waiting => continue,
+                    // It has waited for the same.
+                    Stage::Started | Stage::Ended => break,
+                }
+            }
+            if *awaited.get_or_insert(claim.access) != claim.access {
+                break;
+            }
+            blockers.extend((stage != Stage::Ended).then_some(claim.entry));
+            if claim.access == Access::Write {
+                break;
+            }
+        }
+        if let Some(job) = self.on_partition(hash.partition()).next() {
+            // A later entry on the key waits for that job anyway.
+            blockers.extend(blockers[others..].iter().all(|&it| it < job).then_some(job));
+        }
+        self.blockers = blockers;
+    }
+
+    /// The jobs that have not ended and claim a partition, newest first.
+    fn on_partition(&self, partition: PartitionId) -> impl Iterator<Item = EntryId> {
+        let claims = self.partitions.iter().rev();
+        let jobs = claims.filter(move |it| it.0 == partition).map(|it| it.1);
+        jobs.filter(|&id| !self.has_ended(id))
+    }
+
+    /// The next thing that may begin. Call it until there is none, after requests were added or have ended.
+    pub fn next_start(&mut self) -> Option<Start> {
+        self.expected = RoughCores::default();
+        self.release_messages();
+        let Some(id) = self.ready.pop_front() else {
+            return self.next_turn().map(Start::Turn);
+        };
+        let entry = self.entry_mut(id);
+        let is_new = std::mem::replace(&mut entry.stage, Stage::Started) == Stage::Waiting;
+        let Some(mut batch) = entry.batch.take() else {
+            return Some(Start::Job(id));
+        };
+        if is_new {
+            batch.close(true);
+        }
+        if let Some(open) = self.open.get_mut(batch.target().index()) {
+            open.take_if(|open| *open == id);
+        }
+        Some(Start::Batch(batch))
+    }
+
+    #[inline]
+    fn release_messages(&mut self) {
+        self.oldest_but_messages = self.oldest_but_messages.max(self.first);
+        while let Some(entry) = self.entry(EntryId(self.oldest_but_messages)) {
+            match (entry.kind, entry.stage) {
+                (Kind::Message, _) => self.ready.push_back(EntryId(self.oldest_but_messages)),
+                (_, Stage::Ended) => {}
+                _ => return,
+            }
+            self.oldest_but_messages += 1;
+        }
+    }
+
+    #[inline]
+    fn next_turn(&mut self) -> Option<EntryId> {
+        let id = EntryId(self.oldest);
+        let entry = self.entry(id).filter(|_| self.next_turn <= id.0)?;
+        let is_job = entry.kind == Kind::Job;
+        self.next_turn = id.0 + 1;
+        is_job.then_some(id)
+    }
+
+    /// Takes back a batch that has returned.
+    pub fn put_back(&mut self, mut batch: Box<Batch>) {
+        let id = EntryId(batch.slot);
+        let postponed = batch.postpone_reads(|hash| self.may_change_later(hash));
+        let held = batch.held();
+        let entry = self.entry_mut(id);
+        debug_assert!(entry.stage == Stage::Started && entry.batch.is_none());
+        entry.batch = Some(batch);
+        let held_before = std::mem::replace(&mut entry.batch_bytes, held);
+        self.batch_bytes = self.batch_bytes + held - held_before;
+        match postponed {
+            Postponed::Batch => self.ready.push_back(id),
+            Postponed::Reads(count) => {
+                self.postponed += count;
+                self.end_entry(id);
+            }
+        }
+    }
+
+    /// Whether a read that is repeated later could see what a later request has done, or come after
+    /// the release of its lock.
+    fn may_change_later(&self, hash: KeyHash) -> bool {
+        let mut claims = self.claims.on(hash).map(|(_, claim)| claim);
+        let mut entries = self.entries.iter();
+        claims.any(|it| it.access != Access::Read && !self.has_ended(it.entry))
+            || entries.any(|it| it.kind != Kind::Batch && it.stage != Stage::Ended)
+    }
+
+    pub fn end_job(&mut self, id: EntryId) {
+        debug_assert!(self.entry(id).is_some_and(|it| it.kind != Kind::Batch));
+        self.end_entry(id);
+        self.trim();
+    }
+
+    fn end_entry(&mut self, id: EntryId) {
+        let entry = self.entry_mut(id);
+        debug_assert_eq!(entry.stage, Stage::Started);
+        entry.stage = Stage::Ended;
+        for dependent in std::mem::take(&mut entry.dependents) {
+            let entry = self.entry_mut(dependent);
+            entry.blockers -= 1;
+            if entry.blockers == 0 {
+                self.ready.push_back(dependent);
+            }
+        }
+        while self.oldest < self.end() && self.has_ended(EntryId(self.oldest)) {
+            self.oldest += 1;
+        }
+        let oldest = EntryId(self.oldest);
+        self.claims.trim(|id| id < oldest);
+        while self.partitions.pop_front_if(|it| it.1 < oldest).is_some() {}
+    }
+
+    /// Whether a command has its outcome.
+    #[inline]
+    pub fn has_outcome(&self, id: CommandId) -> bool {
+        self.has_ended(EntryId(id.slot))
+    }
+
+    /// The key and the outcome of such a command.
+    #[inline]
+    pub fn outcome(&self, id: CommandId) -> Option<(&[u8], Outcome<ValueView<'_>>)> {
+        self.batch(id)?.outcome(id.index as usize)
+    }
+
+    /// How far it went from this core.
+    #[inline]
+    pub fn via(&self, id: CommandId, from: CoreId) -> Via {
+        (self.batch(id)).map_or(Via::Local, |it| it.via_of(id.index as usize, from))
+    }
+
+    /// The command, if it is a read that has found no memory for its value, and has to be repeated.
+    #[inline]
+    pub fn postponed(&self, id: CommandId) -> Option<Command<'_>> {
+        let batch = self.batch(id).filter(|_| self.has_postponed())?;
+        let index = id.index as usize;
+        batch.is_postponed(index).then(|| batch.command(index))
+    }
+
+    /// Forgets a command whose response is written.
+    #[inline]
+    pub fn answered(&mut self, id: CommandId) {
+        self.postponed -= usize::from(self.postponed(id).is_some());
+        self.unanswered -= 1;
+        let entry = &mut self.entries[(id.slot - self.first) as usize];
+        entry.unanswered -= 1;
+        if entry.unanswered == 0 {
+            self.batch_bytes -= entry.batch_bytes;
+            self.value_bytes -= entry.value_bytes;
+            if let Some(batch) = entry.batch.take() {
+                self.spares.keep(batch, self.cores.get() + SPARES_MAX);
+            }
+            self.trim();
+        }
+    }
+
+    fn trim(&mut self) {
+        let is_over = |entry: &mut Entry| entry.stage == Stage::Ended && entry.unanswered == 0;
+        while self.entries.pop_front_if(is_over).is_some() {
+            self.first += 1;
+        }
+        if self.entries.is_empty() {
+            debug_assert!(self.claims.is_empty() && self.ready.is_empty() && self.load() == 0);
+            self.entries.shrink_to(ENTRIES_KEPT);
+        }
+    }
+
+    /// The number of the next entry.
+    #[inline]
+    fn end(&self) -> u64 {
+        self.first + self.entries.len() as u64
+    }
+
+    #[inline]
+    fn entry(&self, id: EntryId) -> Option<&Entry> {
+        self.entries.get(id.0.checked_sub(self.first)? as usize)
+    }
+
+    #[inline]
+    fn entry_mut(&mut self, id: EntryId) -> &mut Entry {
+        &mut self.entries[(id.0 - self.first) as usize]
+    }
+
+    /// Whether a batch has returned, or a job has ended.
+    #[inline]
+    pub fn has_ended(&self, id: EntryId) -> bool {
+        self.entry(id).is_none_or(|it| it.stage == Stage::Ended)
+    }
+
+    #[inline]
+    fn batch(&self, id: CommandId) -> Option<&Batch> {
+        self.entry(EntryId(id.slot))?.batch.as_deref()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,233 @@
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::commands::{Change, Condition, Consistency};
+use crate::hash::splitmix64;
+
+const CORE: CoreId = CoreId::new(0);
+
+fn schedule() -> Schedule {
+    Schedule::like(&Fanout::new(CoreCount::ONE))
+}
+
+fn change() -> Action<'static> {
+    Action::Change(Condition::Any, Change::Delete)
+}
+
+fn add(schedule: &mut Schedule, key: &str, action: Action<'_>) -> CommandId {
+    let command = Command::new(key.as_bytes(), action, Consistency::One);
+    schedule.add(CORE, &command, true, None)
+}
+
+fn hash(key: &str) -> KeyHash {
+    KeyHash::of(key.as_bytes())
+}
+
+/// Starts all that may start, then ends all that has started, and so on. Returns how often.
+fn waves(schedule: &mut Schedule) -> usize {
+    for count in 0.. {
+        let started = Vec::from_iter(std::iter::from_fn(|| schedule.next_start()));
+        if started.is_empty() {
+            return count;
+        }
+        for start in started {
+            match start {
+                Start::Batch(batch) => schedule.put_back(batch),
+                Start::Job(job) => schedule.end_job(job),
+                Start::Turn(_) => {}
+            }
+        }
+    }
+    unreachable!()
+}
+
+fn take_batch(schedule: &mut Schedule) -> Box<Batch> {
+    match schedule.next_start() {
+        Some(Start::Batch(batch)) => batch,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn chains_on_different_keys_share_their_waves() {
+    let mut schedule = schedule();
+    for key in (0..50).map(|number| number.to_string()) {
+        add(&mut schedule, &key, change());
+        add(&mut schedule, &key, Action::Get);
+        schedule.add_job(&Footprint::Keys(vec![hash(&key)], Access::Write));
+        schedule.add_job(&Footprint::Message);
+    }
+    // Three for each key, and one for all messages.
+    assert_eq!(waves(&mut schedule), 4);
+}
+
+#[test]
+fn changes_of_a_busy_key_share_the_next_batch() {
+    let mut schedule = schedule();
+    add(&mut schedule, "hot", change());
+    let first = take_batch(&mut schedule);
+    for _ in 0..100 {
+        add(&mut schedule, "hot", change());
+        assert!(schedule.next_start().is_none());
+    }
+    schedule.put_back(first);
+    assert_eq!(take_batch(&mut schedule).len(), 100);
+}
+
+#[test]
+fn reads_wait_for_no_read() {
+    let mut schedule = schedule();
+    add(&mut schedule, "hot", Action::Get);
+    let _away = take_batch(&mut schedule);
+    assert!(schedule.uses(hash("hot")) && !schedule.uses(hash("other")));
+    add(&mut schedule, "hot", Action::Get);
+    take_batch(&mut schedule);
+}
+
+#[test]
+fn a_read_without_memory_is_repeated_before_a_later_write() {
+    let mut schedule = schedule();
+    let [written, unwritten] = ["a", "b"].map(|key| add(&mut schedule, key, Action::Get));
+    let mut batch = take_batch(&mut schedule);
+    add(&mut schedule, "a", Action::Delete);
+    (0..2).for_each(|index| batch.finish(index, Outcome::OverBudget));
+    schedule.put_back(batch);
+
+    let mut again = take_batch(&mut schedule);
+    assert!(!again.is_finished(0) && again.is_finished(1) && schedule.next_start().is_none());
+    again.finish(0, Outcome::Missing);
+    schedule.put_back(again);
+    assert!(schedule.postponed(written).is_none() && schedule.postponed(unwritten).is_some());
+    schedule.answered(unwritten);
+    assert!(!schedule.has_postponed());
+}
+
+/// A request as the test knows it.
+struct Request {
+    entry: EntryId,
+    command: Option<CommandId>,
+    keys: Vec<KeyHash>,
+    partition: Option<PartitionId>,
+    access: Access,
+    is_change: bool,
+    is_message: bool,
+}
+
+impl Request {
+    fn uses(&self, hash: KeyHash) -> bool {
+        self.keys.contains(&hash) || self.partition == Some(hash.partition())
+    }
+
+    /// Whether it may start before `earlier` has ended.
+    fn may_overlap(&self, earlier: &Self) -> bool {
+        if self.is_message {
+            return earlier.is_message;
+        }
+        let meets = |one: &Self, other: &Self| one.keys.iter().any(|&key| other.uses(key));
+        if !meets(self, earlier) && !meets(earlier, self) {
+            return true;
+        }
+        // The coordinator keeps these orders within a batch.
+        let is_kept = (self.is_change || !earlier.is_change) && earlier.access == Access::Write;
+        self.access == earlier.access && self.access != Access::Write
+            || self.entry == earlier.entry && is_kept
+    }
+}
+
+fn add_random(schedule: &mut Schedule, random: &mut impl FnMut(usize) -> usize) -> Request {
+    // Two keys of each of three partitions.
+    let key = |number: usize| KeyHash(hash(&(number / 2).to_string()).0 ^ (number as u64 % 2));
+    let (first, second, kind) = (key(random(6)), key(random(6)), random(12));
+    let footprint = match kind {
+        0 => Footprint::Message,
+        1 => Footprint::Keys(vec![first, second], Access::Read),
+        2 => Footprint::Keys(vec![first, second], Access::Write),
+        3 | 4 => Footprint::Keys(vec![first], Access::Queued),
+        5 => Footprint::Partition(vec![first]),
+        6..=8 => Footprint::Keys(vec![first], Access::Read),
+        _ => Footprint::Keys(vec![first], Access::Write),
+    };
+    let action = match kind {
+        0..=5 => None,
+        6..=8 => Some(Action::Get),
+        9 => Some(Action::Delete),
+        _ => Some(change()),
+    };
+    let command = action.map(|action| {
+        let command = Command::new(b"", action, Consistency::One);
+        schedule.add(
+            CORE,
+            &Command {
+                hash: first,
+                ..command
+            },
+            true,
+            None,
+        )
+    });
+    let entry = command.map_or_else(|| schedule.add_job(&footprint).0, |it| EntryId(it.slot));
+    let (keys, access, partition) = match footprint {
+        Footprint::Message => (Vec::new(), Access::Write, None),
+        Footprint::Keys(keys, access) => (keys, access, None),
+        Footprint::Partition(keys) => (keys, Access::Write, Some(first.partition())),
+    };
+    Request {
+        entry,
+        command,
+        keys,
+        partition,
+        access,
+        is_change: kind >= 10,
+        is_message: kind == 0,
+    }
+}
+
+#[test]
+fn random_requests_keep_their_orders_and_all_end() {
+    for mut seed in 0..300 {
+        let name = format!("seed {seed}");
+        let mut random = |below: usize| {
+            seed = splitmix64(seed);
+            seed as usize % below
+        };
+        let (mut schedule, mut requests) = (schedule(), Vec::<Request>::new());
+        let (mut running, mut ended) = (Vec::new(), BTreeSet::new());
+        while requests.len() < 80 || !running.is_empty() {
+            for _ in 0..random(6) * usize::from(requests.len() < 80) {
+                requests.push(add_random(&mut schedule, &mut random));
+            }
+            if !running.is_empty() && random(3) > 0 {
+                let (entry, batch) = running.swap_remove(random(running.len()));
+                ended.insert(entry);
+                match batch {
+                    Some(batch) => schedule.put_back(batch),
+                    None => schedule.end_job(entry),
+                }
+            }
+            while let Some(start) = schedule.next_start() {
+                let (entry, batch, is_turn) = match start {
+                    Start::Batch(batch) => (EntryId(batch.slot), Some(batch), false),
+                    Start::Job(job) => (job, None, false),
+                    Start::Turn(job) => (job, None, true),
+                };
+                for (index, request) in requests.iter().enumerate().filter(|it| it.1.entry == entry)
+                {
+                    let mut open = requests[..index]
+                        .iter()
+                        .filter(|it| !ended.contains(&it.entry));
+                    assert!(open.all(|it| !is_turn && request.may_overlap(it)), "{name}");
+                }
+                running.extend((!is_turn).then_some((entry, batch)));
+            }
+        }
+        assert!(
+            requests.iter().all(|it| ended.contains(&it.entry)),
+            "{name}"
+        );
+        (requests.iter().flat_map(|it| it.command)).for_each(|it| schedule.answered(it));
+        assert!(
+            schedule.entries.is_empty() && schedule.bytes() == 0,
+            "{name}"
+        );
+    }
+}

@@ -1,0 +1,108 @@
+//! Carries out what a connection's [`Schedule`](crate::commands::Schedule) starts, and puts the responses
+//! together.
+
+use std::sync::Arc;
+
+use super::Core;
+use super::other_cores::ConnectionState;
+use crate::commands::{Batch, CommandId, Fanout};
+use crate::node::messages::Task;
+use crate::server::Pipeline;
+use crate::server::memory_queue::{MemoryTurn, wait_for_memory};
+use crate::server::pipeline::Format;
+
+impl Core {
+    /// See [`Service::overlaps`](crate::server::connection::Service::overlaps).
+    #[inline]
+    pub(super) fn has_peers(&self) -> bool {
+        !self.view.borrow().solo()
+    }
+
+    /// See [`Service::advance`](crate::server::connection::Service::advance).
+    pub(super) async fn advance_pipeline<F: Format>(
+        &self,
+        state: &ConnectionState,
+        pipeline: &mut Pipeline<F>,
+    ) {
+        while let Some(task) = state.answers.take_one() {
+            if let Task::Batch(batch) = task {
+                self.put_back(state, pipeline, batch);
+            }
+        }
+        while let Some(job) = state.answers.take_ended_job() {
+            pipeline.schedule.end_job(job);
+        }
+        let mut has_started = false;
+        while let Some(batch) = pipeline.next_batch() {
+            has_started = true;
+            if let Some(batch) = self.start_batch(state, batch).await {
+                self.put_back(state, pipeline, batch);
+            }
+        }
+        if has_started {
+            // The core may have become idle while the client read earlier responses.
+            self.note_activity();
+            self.after_cluster();
+        }
+    }
+
+    fn put_back<F>(
+        &self,
+        state: &ConnectionState,
+        pipeline: &mut Pipeline<F>,
+        mut batch: Box<Batch>,
+    ) {
+        state.add_work(std::mem::take(&mut batch.worked_ns));
+        if batch.has_failed_write() {
+            state.answers.has_failed_write.set(true);
+        }
+        self.cluster.borrow_mut().keep_copies(&mut batch);
+        pipeline.schedule.put_back(batch);
+    }
+
+    /// See [`Service::complete`](crate::server::connection::Service::complete).
+    pub(super) async fn complete_pipeline<F: Format>(
+        &self,
+        state: &ConnectionState,
+        pipeline: &mut Pipeline<F>,
+    ) {
+        let (mut _turn, mut repeated) = (None, None);
+        if pipeline.needs_memory() {
+            self.meter.resumed(pipeline);
+            // Boxed, or each idle connection would reserve memory for it.
+            let (turn, read) = Box::pin(self.read_in_turn(state, pipeline)).await;
+            (_turn, repeated) = (Some(turn), read);
+        } else if pipeline.is_completing() {
+            self.meter.resumed(pipeline);
+        } else {
+            let (worked_ns, commands) = (state.worked_ns.take(), pipeline.begin_completing());
+            let each_ns = worked_ns / commands.len().max(1) as u64;
+            commands.for_each(|it| self.counters.protocols.add_time(it, each_ns));
+            pipeline.measured.worked_ns += worked_ns;
+        }
+        pipeline.follow(&self.clients.budget);
+        let (began, now) = self.meter.now();
+        let repeated = repeated.as_deref();
+        let repeated = repeated.and_then(|(fanout, asked)| fanout.outcome(*asked));
+        self.with_context(now, |context| pipeline.complete(self.id, context, repeated));
+        self.meter.completed(state, pipeline, began);
+        self.end_recorded(pipeline);
+    }
+
+    /// Waits for the memory of a pipeline's next response, and reads its value again if need be.
+    async fn read_in_turn<F: Format>(
+        &self,
+        state: &ConnectionState,
+        pipeline: &Pipeline<F>,
+    ) -> (MemoryTurn<'_>, Option<Box<(Fanout, CommandId)>>) {
+        let turn = wait_for_memory(&self.clients.budget, 0).await;
+        let Some(read) = pipeline.postponed_read() else {
+            return (turn, None);
+        };
+        let mut fanout = Fanout::within(self.cores, Arc::clone(&self.copy_budget));
+        let asked = fanout.ask(read);
+        // Other batches of the connection may return meanwhile.
+        self.run_all(&state.fork(), &mut fanout).await;
+        (turn, Some(Box::new((fanout, asked))))
+    }
+}

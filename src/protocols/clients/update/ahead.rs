@@ -1,0 +1,206 @@
+//! Runs a job's conditional write ahead of the connection's earlier requests on other keys.
+//!
+//! Only its decision shows whether that is allowed. If not, the write is *put off*: it changes nothing,
+//! and is decided again later. That happens in three cases:
+//!
+//! - It must follow all earlier requests, like a script that releases a lock ([`RunAhead`]).
+//! - Its reply is large, and the node has little memory for replies that wait.
+//! - The write before it on its key was put off. Writes of one key do not wait for each other's outcomes,
+//!   so that they can share their rounds. Each checks on the key's core that it overtakes none.
+
+use std::sync::Arc;
+
+use super::{Shared, command};
+use crate::budget::{CopyBudget, CopyGrant};
+use crate::clients::job::{IfOverBudget, Steps};
+use crate::clock::UnixMs;
+use crate::commands::change::{Decide, Made, Present, Unchanged};
+use crate::commands::{CommandId, Outcome};
+use crate::server::pipeline::Decided;
+use crate::store::Shard;
+
+/// How often a write tries to follow the one before it on its key. Then it waits for its turn.
+const ATTEMPTS_AHEAD_MAX: usize = 2;
+
+/// A conditional write that a job can try ahead of its turn.
+pub trait RunAhead: Decide + 'static {
+    /// Whether [`RunAhead::may_run_ahead`] has to see each decision, so that no owner can make it instead.
+    const IS_JUDGED: bool = false;
+
+    /// Whether the decision that it has just made on `present` may count.
+    fn may_run_ahead(&self, _present: Option<Present<'_>>, _made: Option<&Made<'_>>) -> bool {
+        true
+    }
+
+    /// Whether that decision is all that the request does to its key.
+    fn is_final(&self) -> bool {
+        true
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum PutOff {
+    /// The write before it is not decided.
+    BehindOther,
+    UntilTurn,
+}
+
+/// One attempt at a write.
+#[derive(Debug)]
+struct Attempt<D> {
+    change: Arc<D>,
+    /// Set while it runs ahead. Pays for what the decision holds for its reply.
+    grant: Option<Shared<CopyGrant>>,
+    decided: Option<Arc<Decided>>,
+    before: Option<Arc<Decided>>,
+    put_off: Shared<Option<PutOff>>,
+}
+
+/// Runs a conditional write as a step of a job, as early as it may. Returns its command.
+pub async fn ask<F, D: RunAhead>(
+    key: &[u8],
+    change: &Arc<D>,
+    steps: &mut Steps<'_, F>,
+) -> CommandId {
+    let Some(place) = steps.place.filter(|it| it.is_ahead() || it.write.is_some()) else {
+        return ask_now(key, Arc::clone(change) as _, steps).await;
+    };
+    let mut attempts_left = ATTEMPTS_AHEAD_MAX;
+    loop {
+        match &place.write_before {
+            _ if attempts_left == 0 => steps.wait_for_turn().await,
+            Some(before) if !before.is_sent() => steps.wait(before.wait_until_sent()).await,
+            _ => {}
+        }
+        let grant = || CopyGrant::new(CopyBudget::of(Arc::clone(steps.budget().budget()))).into();
+        let attempt = Arc::new(Attempt {
+            change: Arc::clone(change),
+            grant: place.is_ahead().then(grant),
+            decided: place.write.as_ref().map(|it| Arc::clone(&it.decided)),
+            before: (place.write_before.as_ref()).map(|it| Arc::clone(&it.decided)),
+            put_off: Shared::default(),
+        });
+        place.write.iter().for_each(|write| write.set_sent(true));
+        let asked = ask_now(key, Arc::clone(&attempt) as _, steps).await;
+        let put_off = *attempt.put_off.get();
+        attempts_left = match (steps.outcome(asked), put_off) {
+            (Outcome::Unmet { .. }, Some(PutOff::BehindOther)) => attempts_left - 1,
+            (Outcome::Unmet { .. }, Some(PutOff::UntilTurn)) => 0,
+            (Outcome::Stored(_) | Outcome::Deleted(_) | Outcome::Unmet { .. }, None) => {
+                place.write.iter().for_each(|write| write.note_done());
+                return asked;
+            }
+            _ => return asked,
+        };
+        place.write.iter().for_each(|write| write.set_sent(false));
+    }
+}
+
+/// Runs a conditional write as a step of a job, whatever earlier requests have yet to end.
+pub async fn ask_now<F>(
+    key: &[u8],
+    change: Arc<dyn Decide>,
+    steps: &mut Steps<'_, F>,
+) -> CommandId {
+    let asked = steps.fanout().ask(command(key, change));
+    steps.run(IfOverBudget::Retry).await;
+    asked
+}
+
+impl<D: RunAhead> Attempt<D> {
+    fn is_ahead(&self) -> bool {
+        self.grant.is_some()
+    }
+
+    fn check_order(&self) -> Result<(), PutOff> {
+        match self.is_ahead() && self.before.as_ref().is_some_and(|it| !it.holds()) {
+            true => Err(PutOff::BehindOther),
+            false => Ok(()),
+        }
+    }
+
+    fn reserve(&self, bytes: impl FnOnce() -> usize) -> Result<(), PutOff> {
+        let Some(mut grant) = self.grant.as_ref().map(Shared::get) else {
+            return Ok(());
+        };
+        // Only the last decision counts.
+        grant.release();
+        match grant.ask_while_roomy(bytes()) {
+            true => Ok(()),
+            false => Err(PutOff::UntilTurn),
+        }
+    }
+
+    fn try_decide(
+        &self,
+        present: Option<Present<'_>>,
+        now: UnixMs,
+    ) -> Result<Result<Made<'static>, Unchanged>, PutOff> {
+        self.check_order()?;
+        let is_judged = D::IS_JUDGED && self.is_ahead();
+        if is_judged && present.is_some_and(|it| it.is_stub()) {
+            return Err(PutOff::UntilTurn);
+        }
+        let made = self.change.decide(present, now);
+        if is_judged && !self.change.may_run_ahead(present, made.as_ref().ok()) {
+            return Err(PutOff::UntilTurn);
+        }
+        // A change that cannot report its reply holds no more than the value.
+        self.reserve(|| {
+            let mut report = Vec::new();
+            self.change.report(&mut report);
+            report.len().max(present.map_or(0, |it| it.value.len()))
+        })?;
+        Ok(made)
+    }
+
+    /// Tells the job, and the next write of the key, how a decision has ended.
+    fn note<T>(&self, tried: Result<T, PutOff>) -> Option<T> {
+        *self.put_off.get() = tried.as_ref().err().copied();
+        if let Some(decided) = &self.decided {
+            decided.set(tried.is_ok() && self.change.is_final());
+        }
+        tried.ok()
+    }
+}
+
+impl<D: RunAhead> Decide for Attempt<D> {
+    fn decide(
+        &self,
+        present: Option<Present<'_>>,
+        now: UnixMs,
+    ) -> Result<Made<'static>, Unchanged> {
+        let made = self.note(self.try_decide(present, now));
+        made.unwrap_or(Err(Unchanged::Unmet))
+    }
+
+    fn needs_version(&self) -> bool {
+        self.change.needs_version()
+    }
+
+    fn has_sources(&self) -> bool {
+        self.change.has_sources()
+    }
+
+    fn is_outdated(&self, shard: &Shard) -> bool {
+        self.change.is_outdated(shard)
+    }
+
+    fn was_slow(&self) -> bool {
+        self.change.was_slow()
+    }
+
+    fn needs_elements(&self) -> bool {
+        !(D::IS_JUDGED && self.is_ahead()) && self.change.needs_elements()
+    }
+
+    fn delegate(&self, request: &mut Vec<u8>) -> bool {
+        !(D::IS_JUDGED && self.is_ahead()) && self.change.delegate(request)
+    }
+
+    fn adopt(&self, report: &[u8]) -> bool {
+        let allowed = (self.check_order()).and_then(|()| self.reserve(|| report.len()));
+        let adopted = self.note(allowed.map(|()| self.change.adopt(report)));
+        adopted.unwrap_or(false)
+    }
+}

@@ -1,0 +1,346 @@
+//! The passes of a [`Pipeline`] whose responses wait, and how those are put together in order.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::job_place::{JobPlace, Stage};
+use super::{
+    Format, Measured, PIPELINE_BYTES_KEPT, PIPELINE_BYTES_MAX, Pipeline, Replier, Responses,
+    Waiting, is_large,
+};
+use crate::clock::UnixMs;
+use crate::commands::schedule::{Access, EntryId, Footprint, Start};
+use crate::commands::{Batch, Command, Outcome};
+use crate::hash::CoreId;
+use crate::server::Context;
+use crate::server::pushes::Position;
+use crate::store::ValueView;
+use crate::telemetry::commands::CommandIndex;
+
+/// A connection handles no further request while so many of its passes wait. Each job ends a pass.
+const PASSES_MAX: usize = 256;
+
+/// The same for its commands, or the keys of its jobs.
+const COMMANDS_MAX: usize = 1024;
+
+/// The same for the size of its requests, and of the responses behind them. That is what 16 Gbit/s
+/// carry in a round trip of 2 ms.
+const BYTES_MAX: usize = 4 << 20;
+
+/// How many empty passes are kept for the next ones.
+const SPARES_MAX: usize = 4;
+
+/// Requests that were handled together, with a job at their end if they have one.
+#[derive(Debug)]
+struct Pass<F> {
+    /// The responses that did not have to wait.
+    responses: Responses,
+    waiting: Vec<Waiting<F>>,
+    repliers: VecDeque<(usize, Arc<dyn Replier>)>,
+    job: Option<Rc<JobPlace>>,
+    /// How many of `waiting` are known to have their outcomes.
+    returned: usize,
+    /// The end of the pushes that are among the responses so far.
+    pushes: Position,
+    /// Its part of [`Passes::held`] and of [`Passes::bytes`].
+    held: usize,
+    bytes: usize,
+    began: Option<(Instant, UnixMs)>,
+    measured: Measured,
+}
+
+/// How far [`Pipeline::complete`] has come in the oldest pass.
+#[derive(Clone, Copy, Debug, Default)]
+struct Cursor {
+    waiting: usize,
+    at: usize,
+    shared: usize,
+    /// Whether it has stopped for lack of memory.
+    needs_memory: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Passes<F> {
+    queue: VecDeque<Box<Pass<F>>>,
+    #[allow(clippy::vec_box, reason = "a pass is large, and moves to the queue")]
+    spares: Vec<Box<Pass<F>>>,
+    /// The jobs of the queue, and that of the current pass.
+    jobs: VecDeque<Rc<JobPlace>>,
+    /// The job of the current pass, and its weight.
+    job: Option<(Rc<JobPlace>, usize)>,
+    completing: Option<Cursor>,
+    /// The end of the pushes in the passes that are complete.
+    pushes: Position,
+    /// The memory of the queue and of the spares.
+    held: usize,
+    /// The size of the queue's responses, and the weight of its jobs.
+    bytes: usize,
+    repliers: usize,
+}
+
+impl<F> Passes<F> {
+    pub(super) fn new() -> Self {
+        Self {
+            queue: VecDeque::new(),
+            spares: Vec::new(),
+            jobs: VecDeque::new(),
+            job: None,
+            completing: None,
+            pushes: Position::default(),
+            held: 0,
+            bytes: 0,
+            repliers: 0,
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty() && self.job.is_none()
+    }
+
+    #[inline]
+    pub(super) fn held(&self) -> usize {
+        self.held
+    }
+
+    pub(super) fn repliers(&self) -> usize {
+        self.repliers
+    }
+
+    fn job(&self, entry: EntryId) -> Option<&Rc<JobPlace>> {
+        let position = self.jobs.binary_search_by_key(&entry, |job| job.entry);
+        self.jobs.get(position.ok()?)
+    }
+
+    fn take_spare(&mut self) -> Box<Pass<F>> {
+        let spare = self.spares.pop().inspect(|pass| self.held -= pass.held);
+        spare.unwrap_or_else(|| {
+            Box::new(Pass {
+                responses: Responses::default(),
+                waiting: Vec::new(),
+                repliers: VecDeque::new(),
+                job: None,
+                returned: 0,
+                pushes: Position::default(),
+                held: 0,
+                bytes: 0,
+                began: None,
+                measured: Measured::default(),
+            })
+        })
+    }
+
+    /// Drops the oldest pass, which is complete.
+    fn pop(&mut self) {
+        let Some(mut pass) = self.queue.pop_front() else {
+            return;
+        };
+        if pass.job.take().is_some() {
+            self.jobs.pop_front();
+        }
+        (self.completing, self.pushes) = (None, pass.pushes);
+        self.held -= pass.held;
+        self.bytes -= pass.bytes;
+        if self.spares.len() < SPARES_MAX {
+            // Only one spare keeps a large buffer.
+            let kept = PIPELINE_BYTES_KEPT >> (4 * self.spares.len().min(1));
+            pass.responses.clear(kept);
+            pass.waiting.clear();
+            pass.held = pass.responses.held();
+            self.held += pass.held;
+            self.spares.push(pass);
+        }
+    }
+}
+
+impl<F: Format> Pipeline<F> {
+    /// Gives a job its place after the current pass, and moves what was noted of its request to `own`, the
+    /// pipeline in which it will run.
+    pub fn add_job(
+        &mut self,
+        footprint: &Footprint,
+        weight: usize,
+        own: &mut Self,
+    ) -> Rc<JobPlace> {
+        let (entry, follows) = self.schedule.add_job(footprint);
+        let is_queued = matches!(footprint, Footprint::Keys(_, Access::Queued));
+        let before = follows.and_then(|entry| self.passes.job(entry)?.write.clone());
+        let place = Rc::new(JobPlace::new(entry, is_queued, before));
+        self.passes.jobs.push_back(Rc::clone(&place));
+        self.passes.job = Some((Rc::clone(&place), weight));
+        self.hand_over_request(own);
+        place
+    }
+
+    /// Queues the current pass. `pushes` is the end of those that have been taken.
+    pub fn end_pass(&mut self, pushes: Position) {
+        let mut pass = self.passes.take_spare();
+        std::mem::swap(&mut pass.responses, &mut self.responses);
+        std::mem::swap(&mut pass.waiting, &mut self.waiting);
+        std::mem::swap(&mut pass.repliers, &mut self.repliers);
+        std::mem::swap(&mut pass.measured, &mut self.measured);
+        let (job, weight) = self.passes.job.take().unzip();
+        (pass.job, pass.began, pass.pushes, pass.returned) = (job, self.began, pushes, 0);
+        pass.held = pass.responses.held() + size_of::<Pass<F>>();
+        pass.bytes = pass.responses.len() + weight.unwrap_or(0);
+        self.passes.held += pass.held;
+        self.passes.bytes += pass.bytes;
+        self.passes.repliers += pass.repliers.len();
+        self.passes.queue.push_back(pass);
+    }
+
+    /// Whether a further pass may begin while others wait.
+    pub fn has_room(&self) -> bool {
+        let (passes, schedule) = (&self.passes, &self.schedule);
+        passes.queue.len() < PASSES_MAX
+            && schedule.load() < COMMANDS_MAX
+            && passes.bytes + schedule.bytes() < BYTES_MAX
+            && !schedule.has_postponed()
+            && !self.has_postponed
+    }
+
+    /// The next batch that may leave. Jobs that may go on are woken meanwhile.
+    pub fn next_batch(&mut self) -> Option<Box<Batch>> {
+        loop {
+            let (entry, stage) = match self.schedule.next_start()? {
+                Start::Batch(batch) => return Some(batch),
+                Start::Job(entry) => (entry, Stage::Ahead),
+                Start::Turn(entry) => (entry, Stage::InTurn),
+            };
+            // A job that has ended ahead of its turn may be gone.
+            if let Some(job) = self.passes.job(entry) {
+                job.advance(stage);
+            }
+        }
+    }
+
+    /// Whether the oldest pass has all that its responses need.
+    pub fn can_complete(&mut self) -> bool {
+        let Some(pass) = self.passes.queue.front_mut() else {
+            return false;
+        };
+        let waiting = pass.waiting[pass.returned..].iter();
+        let returned = waiting.take_while(|it| self.schedule.has_outcome(it.command));
+        pass.returned += returned.count();
+        let has_ended = |job: &Rc<JobPlace>| self.schedule.has_ended(job.entry);
+        pass.returned == pass.waiting.len() && pass.job.as_ref().is_none_or(has_ended)
+    }
+
+    /// Whether [`Pipeline::complete`] has stopped within a pass.
+    #[inline]
+    pub fn is_completing(&self) -> bool {
+        self.passes.completing.is_some()
+    }
+
+    /// Whether the next response of [`Pipeline::complete`] has to wait for memory.
+    #[inline]
+    pub fn needs_memory(&self) -> bool {
+        (self.passes.completing).is_some_and(|cursor| cursor.needs_memory)
+    }
+
+    /// That response's read, if its value was not copied and it has to be repeated.
+    pub fn postponed_read(&self) -> Option<Command<'_>> {
+        let waiting = &self.passes.queue.front()?.waiting;
+        let next = waiting.get(self.passes.completing?.waiting)?;
+        self.schedule.postponed(next.command)
+    }
+
+    /// The end of the pushes among the responses that are complete.
+    pub fn completed_pushes(&self) -> Position {
+        self.passes.pushes
+    }
+
+    /// Turns to the oldest pass, which [can be completed](Pipeline::can_complete). From here on
+    /// [`Pipeline::measured`] is that of this pass. Returns the command of each response that has waited.
+    pub fn begin_completing(&mut self) -> impl ExactSizeIterator<Item = CommandIndex> {
+        let waiting = self.passes.queue.front_mut().map(|pass| {
+            self.passes.completing = Some(Cursor::default());
+            std::mem::swap(&mut self.measured, &mut pass.measured);
+            self.measured.response_at = self.responses.len();
+            self.began = pass.began;
+            self.responses.is_for_lone_request = pass.responses.is_for_lone_request;
+            self.responses.take_counts(&mut pass.responses);
+            &pass.waiting[..]
+        });
+        waiting.unwrap_or_default().iter().map(|it| it.counted_as)
+    }
+
+    /// Appends the responses of that pass, as many as one write takes. If it [stops
+    /// early](Pipeline::is_completing), the caller writes the responses and calls this again. `repeated` is
+    /// the outcome of the [postponed read](Pipeline::postponed_read).
+    pub fn complete(
+        &mut self,
+        core: CoreId,
+        context: &Context<'_>,
+        mut repeated: Option<(&[u8], Outcome<ValueView<'_>>)>,
+    ) {
+        let Self {
+            responses,
+            schedule,
+            passes,
+            measured,
+            is_crowded,
+            ..
+        } = self;
+        let (Some(pass), Some(cursor)) = (passes.queue.front_mut(), &mut passes.completing) else {
+            return;
+        };
+        let Pass {
+            responses: between,
+            waiting,
+            repliers,
+            ..
+        } = &mut **pass;
+        while let Some(next) = waiting.get_mut(cursor.waiting) {
+            if responses.len() > PIPELINE_BYTES_MAX {
+                return;
+            }
+            responses.append_from(between, cursor.at, next.at, &mut cursor.shared);
+            cursor.at = next.at;
+            // Every batch comes back with all its outcomes.
+            let nothing = Outcome::TooFewOwners {
+                reached: 0,
+                needed: 1,
+            };
+            let outcome = repeated.take().or_else(|| schedule.outcome(next.command));
+            let (key, outcome) = outcome.unwrap_or((&[], nothing));
+            let has_waited = std::mem::take(&mut cursor.needs_memory);
+            let has_replier = repliers.front().is_some_and(|it| it.0 == cursor.waiting);
+            let is_built_from_large =
+                || (has_replier || next.format.copies_value()) && is_large(&outcome);
+            let is_postponed = schedule.postponed(next.command).is_some();
+            if !has_waited && (is_postponed || *is_crowded && is_built_from_large()) {
+                cursor.needs_memory = true;
+                return;
+            }
+            cursor.waiting += 1;
+            responses.events.running = next.counted_as;
+            let via = schedule.via(next.command, core);
+            measured.tally.count(next.format.operation(), via);
+            if let Some(recording) = &mut next.recording {
+                recording.note(key, next.format, &outcome);
+                recording.response_at = responses.bytes.len();
+            }
+            match repliers.pop_front_if(|_| has_replier) {
+                None => next.format.write(key, outcome, responses, context),
+                Some((_, replier)) => replier.reply(key, outcome, responses, context),
+            }
+            passes.repliers -= usize::from(has_replier);
+            schedule.answered(next.command);
+            if let Some(mut recording) = next.recording.take() {
+                recording.note_response::<F>(via, responses);
+                measured.answered.push(*recording);
+            }
+        }
+        let end = between.bytes.len();
+        responses.append_from(between, cursor.at, end, &mut cursor.shared);
+        // A job that waits for all other requests follows this pass, and counts as its last command.
+        responses.events.running = between.events.running;
+        if let Some(of_job) = pass.job.as_ref().and_then(|job| job.take_response()) {
+            responses.append(of_job);
+        }
+        passes.pop();
+    }
+}
