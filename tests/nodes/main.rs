@@ -44,6 +44,7 @@ mod oidc;
 mod openapi;
 mod operations_doc;
 mod otlp;
+mod overlap;
 mod peer_security;
 mod pipelined_order;
 mod planned_changes;

@@ -1,0 +1,530 @@
+//! A connection never stops for one request. While a node's peers are frozen no round trip ends, so the
+//! operations that it has in flight are exactly those that wait for no earlier one.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use hypercache::clients::redis::command_syntaxes;
+use hypercache::cluster::rng::Rng;
+
+use crate::redis::client::{Client, LISTENS, request};
+use crate::support::cluster::Cluster;
+use crate::support::node::{self, MEMCACHED, Node};
+use crate::support::until;
+
+const BY_KEY: (&str, &str) = ("HYPERCACHE_SCRIPT_ORDER", "key");
+const SLOTS: (&str, &str) = ("HYPERCACHE_PLACEMENT", "slots");
+const AT_QUORUM: (&str, &str) = ("HYPERCACHE_READ_CONSISTENCY", "QUORUM");
+
+/// Nobody takes a frozen node for dead, and requests wait for it.
+const PATIENT: [(&str, &str); 3] = [
+    LISTENS,
+    ("HYPERCACHE_PEER_TIMEOUT", "10m"),
+    ("HYPERCACHE_HEARTBEAT", "1m"),
+];
+
+const LIMITER: &str = "local n = redis.call('incr', KEYS[1]) \
+    if n == 1 then redis.call('expire', KEYS[1], 600) end return n";
+const RELEASE: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then \
+    return redis.call('del', KEYS[1]) end return 0";
+const READER: &str = "return redis.call('get', KEYS[1])";
+
+/// The commands that concern the whole connection or database, and so wait for all before them.
+const BARRIERS: &str = "client dbsize flushall flushdb info keys psubscribe pubsub punsubscribe quit \
+    randomkey reset scan script slowlog ssubscribe subscribe sunsubscribe unsubscribe wait watch";
+
+/// How often each request is sent.
+const REPEATS: u64 = 5;
+
+fn in_flight(node: &Node) -> u64 {
+    node.metric("dist_operations_in_flight")
+}
+
+fn signal(cluster: &Cluster, nodes: &[usize], signal: i32) {
+    nodes
+        .iter()
+        .for_each(|&node| cluster.node(node).signal(signal));
+}
+
+/// Freezes the peers of the first of three nodes, once no earlier write waits for the last of them.
+fn freeze_peers(cluster: &Cluster) {
+    until("nothing is in flight", || in_flight(cluster.node(0)) == 0);
+    signal(cluster, &[1, 2], libc::SIGSTOP);
+}
+
+/// Sends the first of `requests`, and when that is under way, the others. Checks that all are under way
+/// together, and then `last`, which is one operation.
+#[track_caller]
+fn assert_overlap(node: &Node, client: &mut node::Client, requests: &[Vec<u8>], last: &[u8]) {
+    let mut expected = in_flight(node);
+    if let [first, others @ ..] = requests {
+        client.send(first);
+        until(&String::from_utf8_lossy(first), || {
+            in_flight(node) > expected
+        });
+        let each = in_flight(node) - expected;
+        client.send(others.concat());
+        expected += each * requests.len() as u64;
+    }
+    client.send(last);
+    let shown = String::from_utf8_lossy(requests.first().map_or(last, |it| it));
+    until(&shown, || in_flight(node) > expected);
+    assert_eq!(in_flight(node), expected + 1, "{shown}");
+}
+
+/// Inline Redis requests, in which `#` stands for what makes a key their own.
+fn numbered(template: &str, name: &str) -> Vec<Vec<u8>> {
+    let own = |number| template.replace('#', &format!("{name}.{number}")) + "\r\n";
+    (0..REPEATS).map(|number| own(number).into()).collect()
+}
+
+/// A request by a command's syntax. Where it may name several keys, it names two.
+fn example(syntax: &str, reader: &str) -> String {
+    let (required, optional) = syntax.split_once(" [").unwrap_or((syntax, ""));
+    let name = required.split(' ').next().unwrap();
+    let special = match name {
+        "eval" | "eval_ro" => format!("\"{READER}\" 1 a#"),
+        "evalsha" | "evalsha_ro" => format!("{reader} 1 a#"),
+        "lmpop" => "2 a# b# LEFT".into(),
+        "zmpop" => "2 a# b# MIN".into(),
+        "setlease" => "a# 7999297475791130624 1".into(),
+        "zadd" => "a# 1 x".into(),
+        "auth" => "password".into(),
+        "mset" => "a# 1 b# 1".into(),
+        "getex" => "a# EX 600".into(),
+        "memory" => "usage a#".into(),
+        "object" => "encoding a#".into(),
+        "acl" => "whoami".into(),
+        "cluster" => "keyslot a".into(),
+        "config" => "get maxmemory".into(),
+        "function" => "list".into(),
+        "sentinel" => "masters".into(),
+        _ => {
+            let words = required.split(' ').skip(1).map(|word| match word {
+                "key" if optional.starts_with("key ...") => "a# b#",
+                "key" | "source" => "a#",
+                "destination" | "new-key" => "c#",
+                "key-count" => "2",
+                "min" | "max" if name.contains("lex") => "[a",
+                "cursor" | "index" | "database" => "0",
+                _ if word.contains("unix") => "4000000000000",
+                _ => word.split_once('|').map_or("1", |(first, _)| first),
+            });
+            Vec::from_iter(words).join(" ")
+        }
+    };
+    format!("{name} {special}")
+}
+
+/// Has the key `a#` hold what a command needs.
+fn preparation(name: &str) -> &'static str {
+    match name {
+        "lset" => "RPUSH a# x",
+        "rename" | "renamenx" => "SET a# 1",
+        _ => "DEL a#",
+    }
+}
+
+/// A client that is known to pipeline, which io_uring needs in order to read on.
+fn pipelining(node: &Node, requests: &[Vec<u8>]) -> Client {
+    let mut client = Client::of(node);
+    client.send(requests.concat());
+    requests.iter().for_each(|_| drop(client.reply()));
+    client
+}
+
+/// Reads the replies up to that of the last request, which is `INCRBY last# 4711`.
+fn assert_no_error(name: &str, client: &mut Client) {
+    for reply in std::iter::repeat_with(|| client.reply()).take_while(|it| it != "4711") {
+        assert!(!reply.starts_with('-'), "{name}: {reply}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_redis_command_but_a_barrier_stops_its_connection() {
+    let cluster = Cluster::start(3, &[&PATIENT[..], &[BY_KEY, SLOTS, AT_QUORUM]].concat());
+    let node = cluster.node(0);
+    let reader = Client::of(node).ask_words(["SCRIPT", "LOAD", READER]);
+    Client::of(node).ask_words(["SCRIPT", "LOAD", LIMITER]);
+    let is_barrier = |name: &str| BARRIERS.split_whitespace().any(|it| it == name);
+    let rows = command_syntaxes().map(|syntax| (syntax.split(' ').next().unwrap(), syntax));
+    let rows = rows.filter(|(name, _)| !is_barrier(name) && !matches!(*name, "exec" | "discard"));
+    let mut cases = Vec::from_iter(rows.map(|(name, syntax)| (name, example(syntax, &reader))));
+    cases.retain(|(name, _)| *name != "multi");
+    cases.extend([
+        ("limiter", format!("EVAL \"{LIMITER}\" 1 a#")),
+        (
+            "one-key",
+            "MULTI\r\nINCR a#\r\nEXPIRE a# 600\r\nEXEC".into(),
+        ),
+        ("one-tag", "MULTI\r\nINCR {#}a\r\nINCR {#}b\r\nEXEC".into()),
+        (
+            "mixed",
+            "MULTI\r\nINCR a#\r\nSET b# 1\r\nGET a#\r\nEXEC".into(),
+        ),
+        (
+            "discarded",
+            "MULTI\r\nSET b# 1\r\nDISCARD\r\nSET a# 1".into(),
+        ),
+        ("tagged", "MSET {#}a 1 {#}b 1".into()),
+        ("pair", "INCR a#\r\nPTTL a#".into()),
+        ("renewal", "GET a#\r\nEXPIRE a# 600".into()),
+        ("message", "SET a# 1\r\nPUBLISH news #".into()),
+        (
+            "large",
+            format!(
+                "*3\r\n$3\r\nSET\r\n$8\r\na#\r\n$20000\r\n{}",
+                "v".repeat(20_000)
+            ),
+        ),
+    ]);
+    let prepared = |(name, _): &(&str, _)| pipelining(node, &numbered(preparation(name), name));
+    let mut clients = Vec::from_iter(cases.iter().map(prepared));
+
+    freeze_peers(&cluster);
+    for ((name, template), client) in cases.iter().zip(&mut clients) {
+        let mut requests = numbered(template, name);
+        // These have no operation, or wait for the write before them.
+        if !template.contains('#') || *name == "delifeq" {
+            let first = [format!("SET first.{name} 1\r\n").into(), requests.concat()].concat();
+            assert_overlap(node, &mut client.0, &[], &first);
+            requests.clear();
+        }
+        let last = format!("INCRBY last.{name} 4711\r\n");
+        assert_overlap(node, &mut client.0, &requests, last.as_bytes());
+    }
+    signal(&cluster, &[1, 2], libc::SIGCONT);
+    for ((name, _), client) in cases.iter().zip(&mut clients) {
+        assert_no_error(name, client);
+    }
+}
+
+#[test]
+fn memcached_and_http_requests_overlap() {
+    let cluster = Cluster::start(3, &[&PATIENT[..], &[MEMCACHED, AT_QUORUM]].concat());
+    let node = cluster.node(0);
+    let mut memcached = node.connect_to("memcached");
+    memcached.send("get a b\r\n");
+    assert_eq!(memcached.line(), "END");
+    let mut http = node.connect();
+    let get = |key: &str| node::request("GET", &format!("/v1/cache/{key}"), "", b"");
+    http.send([get("a"), get("b")].concat());
+    assert_eq!([http.answer().status, http.answer().status], [404; 2]);
+
+    freeze_peers(&cluster);
+    let templates = "set # 0 0 1\r\n1|add # 0 0 1\r\n1|replace # 0 0 1\r\n1|append # 0 0 1\r\n1|\
+        prepend # 0 0 1\r\n1|cas # 0 0 1 7\r\n1|get # #b|gets #|gat 9 #|gats 9 #|touch # 9|incr # 1|\
+        decr # 1|delete #|mg # v|mg # v T9|ms # 1\r\n1|md #|ma #|ma # v T9";
+    for (number, template) in templates.split('|').enumerate() {
+        let (requests, last) = (numbered(template, &format!("m{number}")), b"get last\r\n");
+        assert_overlap(node, &mut memcached, &requests, last);
+    }
+    let routes = [
+        ("GET", "#", ""),
+        ("GET", "#?lease=1s&wait=1ms", ""),
+        ("PUT", "#", "1"),
+        ("DELETE", "#", ""),
+        ("POST", "#/add", ""),
+        ("POST", "batch/get", r##"{"keys":["#","#b"]}"##),
+        (
+            "POST",
+            "batch/put",
+            r##"{"items":[{"key":"#","value":"v"}]}"##,
+        ),
+        ("POST", "batch/delete", r##"{"keys":["#"]}"##),
+    ];
+    for (route, (method, target, body)) in routes.iter().enumerate() {
+        let own = |number| {
+            let own = |text: &str| text.replace('#', &format!("h{route}.{number}"));
+            let target = format!("/v1/cache/{}", own(target));
+            node::request(method, &target, "", own(body).as_bytes())
+        };
+        let requests = Vec::from_iter((0..REPEATS).map(own));
+        assert_overlap(node, &mut http, &requests, &get("last"));
+    }
+    signal(&cluster, &[1, 2], libc::SIGCONT);
+    memcached.send("mn\r\n");
+    for line in std::iter::repeat_with(|| memcached.line()).take_while(|it| it != "MN") {
+        assert!(!line.contains("ERROR"), "{line}");
+    }
+    for _ in 0..routes.len() as u64 * (REPEATS + 1) {
+        let answer = http.answer();
+        assert!(matches!(answer.status, 200 | 404), "{}", answer.text());
+    }
+}
+
+/// Five nodes, of which two are frozen. A write of `guarded` cannot end, and one of the `free` keys can.
+struct Stuck {
+    cluster: Cluster,
+    frozen: Vec<usize>,
+    guarded: String,
+    free: Vec<String>,
+}
+
+impl Stuck {
+    fn prepare(env: &[(&str, &str)]) -> Self {
+        let cluster = Cluster::start(5, &[&PATIENT, env].concat());
+        let keys =
+            (0..).map(|number| (format!("k{number}"), cluster.owners(&format!("k{number}"))));
+        let (guarded, owners) = keys.clone().next().unwrap();
+        let frozen = Vec::from_iter(owners.into_iter().filter(|&node| node != 0).take(2));
+        let free = keys.filter(|(_, owners)| !owners.iter().any(|it| frozen.contains(it)));
+        let free = free.map(|(key, _)| key).take(8).collect();
+        Self {
+            cluster,
+            frozen,
+            guarded,
+            free,
+        }
+    }
+
+    /// Sends a write that cannot end, and then `requests`. The scripts are looked up before nodes freeze.
+    fn send(&self, client: &mut Client, requests: &[Vec<&str>]) {
+        for script in requests.iter().filter(|it| it[0] == "EVAL") {
+            client.ask_words(["SCRIPT", "LOAD", script[1]]);
+        }
+        signal(&self.cluster, &self.frozen, libc::SIGSTOP);
+        let first = vec!["SET", &self.guarded, "new"];
+        client.send(Vec::from_iter(
+            [&first].into_iter().chain(requests).flat_map(request),
+        ));
+    }
+
+    /// Thaws the nodes, and returns the replies after that of the write.
+    fn replies(&self, client: &mut Client, count: usize) -> String {
+        signal(&self.cluster, &self.frozen, libc::SIGCONT);
+        assert_eq!(client.reply(), "OK");
+        Vec::from_iter((0..count).map(|_| client.reply())).join(" ")
+    }
+}
+
+#[test]
+fn a_script_waits_for_earlier_writes_and_holds_up_no_other_key() {
+    let stuck = Stuck::prepare(&[]);
+    let [mut client, mut observer] = [(); 2].map(|()| Client::of(stuck.cluster.node(0)));
+    let [counted, other] = [0, 1].map(|index| &*stuck.free[index]);
+    let requests = [
+        vec!["EVAL", LIMITER, "1", counted],
+        vec!["INCR", counted],
+        vec!["INCR", other],
+    ];
+    stuck.send(&mut client, &requests);
+    until("the other key is written", || {
+        observer.ask_words(["GET", other]) == "1"
+    });
+    assert_eq!(observer.ask_words(["INCRBY", counted, "10"]), "10");
+    assert_eq!(stuck.replies(&mut client, 3), "11 12 1");
+    let queued = stuck.cluster.node(0).metric("redis_queued_scripts_total");
+    assert_eq!(queued, 1);
+}
+
+#[test]
+fn by_key_only_a_run_that_may_release_a_lock_waits() {
+    let stuck = Stuck::prepare(&[BY_KEY]);
+    let [mut client, mut observer, mut subscriber] =
+        [(); 3].map(|()| Client::of(stuck.cluster.node(0)));
+    let [deleted, shortened, shrunk, announced, compared, counted] =
+        [0, 1, 2, 3, 4, 5].map(|index| &*stuck.free[index]);
+    for key in [deleted, shortened, compared] {
+        assert_eq!(client.ask_words(["SET", key, "7", "EX", "9000"]), "OK");
+    }
+    assert_eq!(client.ask_words(["SADD", shrunk, "a", "b"]), "2");
+    subscriber.ask("SUBSCRIBE news");
+    let announces = "redis.call('publish', 'news', 'first') return redis.call('incr', KEYS[1])";
+    let requests = [
+        vec!["EVAL", RELEASE, "1", deleted, "7"],
+        vec!["EVAL", LIMITER, "1", deleted],
+        vec![
+            "EVAL",
+            "return redis.call('expire', KEYS[1], 500)",
+            "1",
+            shortened,
+        ],
+        vec![
+            "EVAL",
+            "return redis.call('srem', KEYS[1], 'a')",
+            "1",
+            shrunk,
+        ],
+        vec!["EVAL", announces, "1", announced],
+        vec!["DELIFEQ", compared, "7"],
+        vec!["PUBLISH", "news", "second"],
+        vec!["EVAL", LIMITER, "1", counted],
+        vec!["EVAL", LIMITER, "1", counted],
+    ];
+    stuck.send(&mut client, &requests);
+    until("the limiter has counted", || {
+        observer.ask_words(["GET", counted]) == "2"
+    });
+    assert_eq!(observer.ask_words(["MGET", deleted, compared]), "[7 7]");
+    assert!(
+        observer
+            .ask_words(["TTL", shortened])
+            .parse::<u32>()
+            .unwrap()
+            > 500
+    );
+    assert_eq!(observer.ask_words(["SCARD", shrunk]), "2");
+    assert_eq!(observer.ask_words(["EXISTS", announced]), "0");
+    assert_eq!(subscriber.ask("PING"), "[pong ]");
+    assert_eq!(stuck.replies(&mut client, 9), "1 1 1 1 1 1 1 1 2");
+    for message in ["first", "second"] {
+        assert_eq!(subscriber.reply(), format!("[message news {message}]"));
+    }
+}
+
+/// A request or a transaction on a few keys, some of which share a hash tag.
+fn random_request(rng: &mut Rng) -> Vec<Vec<u8>> {
+    let number = rng.below(1000).to_string();
+    let mut key = |kind: &str| format!("{{{}}}{kind}{}", rng.below(3), rng.below(2));
+    let (a, b, list, other_list) = (key("n"), key("n"), key("l"), key("l"));
+    let (tag, _) = a.split_at(3);
+    let sibling = "return redis.call('incr', string.sub(KEYS[1], 1, 4) .. '0')";
+    let cleaner = "return redis.call('del', ARGV[1])";
+    let one = |words: &[&str]| vec![request(words)];
+    match rng.below(26) {
+        0..=3 => one(&["GET", &a]),
+        4 | 5 => one(&["SET", &a, &number]),
+        6 | 7 => one(&["INCR", &a]),
+        8 => one(&["DEL", &a, &b]),
+        9 => one(&["MSET", &a, &number, &b, "1"]),
+        10 => one(&["MGET", &a, &b]),
+        11 => one(&["EXISTS", &a, &b]),
+        12 => one(&["GETEX", &a, "EX", "9000"]),
+        13 => one(&["DELIFEQ", &a, "1"]),
+        14..=16 => one(&["EVAL", LIMITER, "1", &a]),
+        17 => one(&["EVAL", RELEASE, "1", &a, "1"]),
+        18 => one(&["EVAL", sibling, "1", &format!("{tag}n0")]),
+        19 => one(&["EVAL", cleaner, "1", &a, &b]),
+        20 => one(&["RPUSH", &list, &number]),
+        21 => one(&["RPOPLPUSH", &list, &other_list]),
+        22 => one(&["LRANGE", &list, "0", "-1"]),
+        23 => one(&["PUBLISH", "news", &number]),
+        _ => {
+            let inner = Vec::from_iter((0..1 + rng.below(4)).map(|_| random_request(rng)));
+            // A script's reach in a transaction depends on its company.
+            let is_plain =
+                |it: &Vec<Vec<u8>>| it.len() == 1 && !it[0].windows(4).any(|it| it == b"ARGV");
+            let inner = inner.into_iter().filter(is_plain).flatten();
+            [request(["MULTI"])]
+                .into_iter()
+                .chain(inner)
+                .chain([request(["EXEC"])])
+                .collect()
+        }
+    }
+}
+
+/// Compares the replies and messages of pipelines with those of a single node that gets one request at a time.
+fn assert_pipelines_run_as_if_one_by_one(nodes: usize, env: &[(&str, &str)]) {
+    let env = [&PATIENT, env, &[("HYPERCACHE_CORES", "2")]].concat();
+    let (cluster, alone) = (Cluster::start(nodes, &env), Node::start(&env));
+    let [mut client, mut subscriber] = [(); 2].map(|()| Client::of(cluster.node(0)));
+    let [mut reference, mut listener] = [(); 2].map(|()| Client::of(&alone));
+    assert_eq!(
+        subscriber.ask("SUBSCRIBE news"),
+        listener.ask("SUBSCRIBE news")
+    );
+    let is_over = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        // Delays what the peers answer, each by another time.
+        scope.spawn(|| {
+            let mut rng = Rng::new(0);
+            while !is_over.load(Relaxed) {
+                let node = [1 + rng.below(nodes - 1)];
+                signal(&cluster, &node, libc::SIGSTOP);
+                std::thread::sleep(Duration::from_micros(rng.below(3000) as u64));
+                signal(&cluster, &node, libc::SIGCONT);
+            }
+        });
+        let compared = scope.spawn(|| {
+            for seed in 0..12 {
+                let mut rng = Rng::new(seed);
+                let requests = Vec::from_iter((0..80).flat_map(|_| random_request(&mut rng)));
+                for part in requests.chunks(1 + rng.below(40)) {
+                    client.send(part.concat());
+                }
+                for (index, request) in requests.iter().enumerate() {
+                    reference.send(request);
+                    let shown = request.escape_ascii();
+                    assert_eq!(
+                        client.reply(),
+                        reference.reply(),
+                        "seed {seed}, {index}: {shown}"
+                    );
+                }
+            }
+            assert_eq!(
+                client.ask("PUBLISH news end"),
+                reference.ask("PUBLISH news end")
+            );
+            while let message = listener.reply()
+                && message != "[message news end]"
+            {
+                assert_eq!(subscriber.reply(), message);
+            }
+        });
+        let compared = compared.join();
+        is_over.store(true, Relaxed);
+        compared.unwrap();
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn random_pipelines_run_as_if_one_by_one() {
+    assert_pipelines_run_as_if_one_by_one(3, &[]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn random_pipelines_run_as_if_one_by_one_by_key() {
+    assert_pipelines_run_as_if_one_by_one(4, &[BY_KEY, SLOTS, AT_QUORUM]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn large_replies_of_overlapping_jobs_wait_for_memory() {
+    let cluster = Cluster::start(3, &[LISTENS, BY_KEY, ("HYPERCACHE_BUFFER_LIMIT", "32MiB")]);
+    let (mut client, value) = (Client::of(cluster.node(0)), "v".repeat(400_000));
+    let keys = Vec::from_iter((0..100).map(|number| format!("k{number}")));
+    for key in &keys {
+        assert_eq!(client.ask_words(["SET", key, &value]), "OK");
+    }
+    let transaction = "MULTI\r\nGET #\r\nPERSIST #\r\nEXEC";
+    for (template, replies) in [
+        ("GETEX #", 1),
+        (&format!("EVAL \"{READER}\" 1 #"), 1),
+        (transaction, 4),
+    ] {
+        client.send(String::from_iter(
+            keys.iter().map(|key| template.replace('#', key) + "\r\n"),
+        ));
+        for _ in &keys {
+            let last = (0..replies)
+                .map(|_| client.reply())
+                .reduce(|_, it| it)
+                .unwrap();
+            assert!(last.contains(&value), "{template}: {last:.200}");
+        }
+    }
+}
+
+#[test]
+fn requests_of_a_client_that_has_gone_end_and_return_their_memory() {
+    let cluster = Cluster::start(3, &PATIENT);
+    let node = cluster.node(0);
+    freeze_peers(&cluster);
+    let mut client = Client::of(node);
+    client.send("MULTI\r\nINCR a\r\nINCR a\r\nEXEC\r\nMSET b 1 c 1\r\n".repeat(300));
+    until("its pipeline is full", || {
+        node.metric("pipelines_full_total") > 0
+    });
+    drop(client);
+    signal(&cluster, &[1, 2], libc::SIGCONT);
+    until("it is closed", || node.metric("connections_open") == 0);
+    until("its memory is free", || node.metric("buffered_bytes") == 0);
+    let count: u64 = Client::of(node).ask("GET a").parse().unwrap();
+    assert!(count >= 256 && count.is_multiple_of(2), "{count}");
+}
