@@ -27,6 +27,7 @@ x-node: &node
 x-environment: &environment
   HYPERCACHE_REPLICATION: "3"
   HYPERCACHE_PLACEMENT: slots
+  HYPERCACHE_SCRIPT_ORDER: key
   HYPERCACHE_REDIS_ADDR: ":6379"
   HYPERCACHE_MEMCACHED_ADDR: ":11211"
   # Cluster clients connect to the ports that nodes announce: a seed, and the next one for each core.

@@ -32,7 +32,11 @@ fn addresses(node: u16) -> Addresses {
 
 pub fn run(options: &Options) -> io::Result<()> {
     let placement = std::env::var("HYPERCACHE_PLACEMENT");
-    let settings = [("PLACEMENT", placement.as_deref().unwrap_or("slots"))];
+    let script_order = std::env::var("HYPERCACHE_SCRIPT_ORDER");
+    let settings = [
+        ("PLACEMENT", placement.as_deref().unwrap_or("slots")),
+        ("SCRIPT_ORDER", script_order.as_deref().unwrap_or("key")),
+    ];
     let mut cluster = Cluster::new(options.nodes.into(), EVERY_CPU, &settings)?;
     cluster.addresses = (1..=options.nodes).map(addresses).collect();
     cluster.all_protocols = true;

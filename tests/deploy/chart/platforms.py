@@ -93,6 +93,7 @@ class Manual(unittest.TestCase):
                 options = [(name, value) for name, value in zip(words, words[1:], strict=False) if name in ("--set", "--values")]
                 rendered = template([it for name, value in options for it in (name, value.replace("chart/hypercache", str(CHART)))])
                 self.assertEqual("slots", rendered.variables["HYPERCACHE_PLACEMENT"])
+                self.assertEqual("key", rendered.variables["HYPERCACHE_SCRIPT_ORDER"])
                 self.assertEqual([8080, 6379, 7000], [it["port"] for it in rendered.one("Service", "hyc-hypercache")["spec"]["ports"]])
 
     def test_every_address_is_a_port_of_the_installed_service(self):
