@@ -18,7 +18,12 @@
 //!
 //! **Crowded.** Above half of the limit, large requests and responses take turns in their core's
 //! [`MemoryQueue`], and each waits until at most 5/8 are in use. So those that wait cannot hold all the
-//! memory that they wait for, and room remains for work that cannot wait.
+//! memory that they wait for, and room remains for work that cannot wait. In its turn a request
+//! [reserves](ConnectionBudget::reserve) all that it may need until it ends, so it never waits twice.
+//!
+//! **Passing.** The queue may stand for seconds behind slow readers. So a connection that needs at most
+//! 1/[`PASSING_SHARE`] of the limit takes no turn, while all that have passed hold at most
+//! 1/[`ALL_PASSING_SHARE`]. That is too little to keep the first in the queue waiting.
 //!
 //! **Over budget.** Callers ask before they allocate, and refusal is immediate.
 //! Below 7/8 of the limit everything is granted; above it, only up to [`SMALL_BYTES_MAX`]. At the
@@ -52,6 +57,11 @@ const RESERVE_SHARE: usize = 8;
 /// Connections retain large buffers between requests while at most 1/N of the limit is in use.
 const KEEPING_SHARE: usize = 4;
 
+/// What one connection, and what all together, may take of the limit without a turn while memory is
+/// crowded.
+const PASSING_SHARE: usize = 64;
+const ALL_PASSING_SHARE: usize = 16;
+
 /// Cores reserve in chunks of 1/[`CHUNK_SHARE`] of the limit, capped at this size.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 const CHUNK_SHARE: usize = 256;
@@ -65,6 +75,9 @@ const GRANT_BYTES: usize = 64 << 10;
 pub struct Budget {
     limit: usize,
     taken: AtomicUsize,
+    /// The part of `taken` that connections hold which have passed the queue.
+    passing: AtomicUsize,
+    progress: AtomicUsize,
     refused: AtomicUsize,
 }
 
@@ -73,6 +86,8 @@ impl Budget {
         Arc::new(Self {
             limit,
             taken: AtomicUsize::new(0),
+            passing: AtomicUsize::new(0),
+            progress: AtomicUsize::new(0),
             refused: AtomicUsize::new(0),
         })
     }
@@ -88,6 +103,11 @@ impl Budget {
     /// The bytes reserved, in whole chunks.
     pub fn taken(&self) -> usize {
         self.taken.load(Ordering::Relaxed)
+    }
+
+    /// Changes whenever a request with a reservation gets on, which [`Budget::taken`] does not show.
+    pub fn progress(&self) -> usize {
+        self.progress.load(Ordering::Relaxed)
     }
 
     pub fn grants_refused(&self) -> usize {
@@ -118,6 +138,19 @@ impl Budget {
     #[inline]
     fn is_crowded(&self) -> bool {
         self.taken() > self.limit / 2
+    }
+
+    /// The most that a request or a response may take now without a turn.
+    #[inline]
+    fn passing_max(&self) -> usize {
+        if !self.is_crowded() {
+            return usize::MAX;
+        }
+        let passing = self.passing.load(Ordering::Relaxed);
+        let left = (self.limit / ALL_PASSING_SHARE).saturating_sub(passing);
+        // Only a part of what is left, so that slow readers who pass leave room for smaller requests.
+        let part = left / (PASSING_SHARE / ALL_PASSING_SHARE);
+        part.min((self.limit / 16 * 13).saturating_sub(self.taken()))
     }
 
     /// Reserves `bytes`, unless that would use the share set aside for small allocations.
@@ -206,7 +239,8 @@ impl CopyGrant {
     #[inline]
     pub fn is_crowded_for(&self, bytes: usize) -> bool {
         let node = &self.budget.budget;
-        let is_crowded = self.used + bytes > self.taken + SMALL_BYTES_MAX && node.is_crowded();
+        let is_crowded = self.used + bytes > self.taken + SMALL_BYTES_MAX
+            && self.used + bytes > node.passing_max();
         if is_crowded {
             node.refused.fetch_add(1, Ordering::Relaxed);
         }
@@ -357,6 +391,12 @@ impl CoreBudget {
         self.budget.is_crowded()
     }
 
+    /// The size of the largest response that need not take a turn now.
+    #[inline]
+    pub fn passing_max(&self) -> usize {
+        self.budget.passing_max()
+    }
+
     /// Whether the first in the queue may go on, if it is known to need `bytes`.
     pub fn has_room_for_turn(&self, bytes: usize) -> bool {
         let eighth = self.budget.limit / 8;
@@ -412,11 +452,20 @@ impl Drop for CoreBudget {
 pub struct ConnectionBudget {
     core: Rc<CoreBudget>,
     held: usize,
+    /// It counts as holding at least this.
+    reserved: usize,
+    /// Its part of [`Budget::passing`].
+    passing: usize,
 }
 
 impl ConnectionBudget {
     pub fn new(core: Rc<CoreBudget>) -> Self {
-        Self { core, held: 0 }
+        Self {
+            core,
+            held: 0,
+            reserved: 0,
+            passing: 0,
+        }
     }
 
     pub fn core(&self) -> &Rc<CoreBudget> {
@@ -429,23 +478,62 @@ impl ConnectionBudget {
         if bytes == self.held {
             return;
         }
-        let core = &self.core;
-        core.held.set(core.held.get() - self.held + bytes);
-        self.held = bytes;
+        if bytes > SMALL_BYTES_MAX || self.passing > 0 {
+            self.count_passing(bytes);
+        }
+        self.count(bytes, self.reserved);
+    }
+
+    /// Sets memory aside for the request that has had its turn, until this is called with 0.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.count(self.held, bytes);
+    }
+
+    #[inline]
+    pub fn is_reserved(&self) -> bool {
+        self.reserved > 0
+    }
+
+    #[inline]
+    fn count(&mut self, held: usize, reserved: usize) {
+        let (core, before) = (&self.core, self.held.max(self.reserved));
+        core.held.set(core.held.get() - before + held.max(reserved));
+        if self.is_reserved() {
+            core.budget.progress.fetch_add(1, Ordering::Relaxed);
+        }
+        (self.held, self.reserved) = (held, reserved);
         core.adjust();
     }
 
-    /// Whether this connection has to wait for its turn before it grows by `more` bytes.
+    /// A connection has passed the queue if it grows without a turn while memory is crowded.
+    fn count_passing(&mut self, bytes: usize) {
+        let node = &self.core.budget;
+        let is_passing = (self.passing > 0 || bytes > self.held)
+            && (SMALL_BYTES_MAX + 1..=node.limit / PASSING_SHARE).contains(&bytes)
+            && !self.is_reserved()
+            && node.is_crowded();
+        let passing = if is_passing { bytes } else { 0 };
+        if passing != self.passing {
+            node.passing.fetch_add(passing, Ordering::Relaxed);
+            node.passing.fetch_sub(self.passing, Ordering::Relaxed);
+            self.passing = passing;
+        }
+    }
+
+    /// Whether this connection has to wait for its turn before it grows by `more` bytes, for a request
+    /// that is known to take `total`.
     #[inline]
-    pub fn needs_turn(&self, more: usize) -> bool {
-        self.held + more > SMALL_BYTES_MAX && self.core.is_crowded()
+    pub fn needs_turn(&self, more: usize, total: usize) -> bool {
+        self.held + more > SMALL_BYTES_MAX
+            && !self.is_reserved()
+            && total.max(self.held + more) > self.core.passing_max()
     }
 
     /// Whether this connection may grow by `more` bytes. If not, counts a refused request.
     #[inline]
     pub fn may_grow(&self, more: usize) -> bool {
         let small = self.held + more <= SMALL_BYTES_MAX;
-        let granted = more <= self.core.room(small);
+        let granted = more <= self.core.room(small) + self.reserved.saturating_sub(self.held);
         if !granted {
             self.core.count_refused(1);
         }
@@ -456,6 +544,7 @@ impl ConnectionBudget {
 impl Drop for ConnectionBudget {
     fn drop(&mut self) {
         self.hold(0);
+        self.reserve(0);
     }
 }
 
@@ -518,6 +607,40 @@ mod tests {
         large.hold(0);
         assert!(small.may_grow(8 * MIB));
         assert!(buffers.response_room() > 8 * MIB);
+    }
+
+    #[test]
+    fn modest_requests_pass_the_queue_up_to_their_share() {
+        let buffers = core(&Budget::new(64 * MIB));
+        let connection = || ConnectionBudget::new(Rc::clone(&buffers));
+        let mut readers = connection();
+        readers.hold(41 * MIB);
+        assert!(connection().needs_turn(32 * KIB, MIB + 1));
+        let mut passing = Vec::new();
+        while !connection().needs_turn(MIB / 2, 0) {
+            passing.push(connection());
+            passing.last_mut().unwrap().hold(MIB / 2);
+        }
+        assert_eq!(passing.len(), 5);
+        assert!(!connection().needs_turn(MIB / 4, 0), "smaller ones pass");
+        passing.pop();
+        assert!(!connection().needs_turn(MIB / 2, 0));
+        readers.hold(52 * MIB);
+        assert!(connection().needs_turn(32 * KIB, 0), "nothing fits");
+    }
+
+    #[test]
+    fn a_reservation_keeps_room_for_its_request() {
+        let buffers = core(&Budget::new(16 * MIB));
+        let mut first = ConnectionBudget::new(Rc::clone(&buffers));
+        let mut others = ConnectionBudget::new(Rc::clone(&buffers));
+        first.reserve(4 * MIB);
+        first.hold(MIB);
+        others.hold(10 * MIB);
+        assert!(!others.may_grow(MIB));
+        assert!(!first.needs_turn(3 * MIB, 0) && first.may_grow(3 * MIB));
+        drop(first);
+        assert_eq!(buffers.held(), 10 * MIB);
     }
 
     #[test]

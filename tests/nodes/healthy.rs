@@ -130,6 +130,29 @@ fn large_requests_wait_for_memory() {
 
 #[test]
 #[ignore = "slow"]
+fn requests_of_many_parts_wait_for_memory() {
+    let cluster = start(1, &[("BUFFER_LIMIT", "32MiB")]);
+    let value = "v".repeat(20_000);
+    let pairs = Vec::from_iter((0..100).map(|key| [key.to_string(), value.clone()]));
+    let words = pairs.iter().flatten().map(String::as_str);
+    let sets = pairs
+        .iter()
+        .map(|[key, value]| request(["SET", key, value]));
+    let mset = vec![request(["MSET"].into_iter().chain(words))];
+    let transaction = [
+        vec![request(["MULTI"])],
+        sets.collect(),
+        vec![request(["EXEC"])],
+    ]
+    .concat();
+    for pipeline in [mset, transaction] {
+        let replies = burst(&cluster, 60, |_| pipeline.clone());
+        assert_eq!(errors(&replies), [&Value::Null; 0]);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn large_replies_wait_for_memory() {
     let cluster = start(5, &[("BUFFER_LIMIT", "32MiB")]);
     let (mut writer, value) = (connect(&cluster, 0).unwrap(), "v".repeat(MIB / 2));

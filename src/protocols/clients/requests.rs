@@ -59,6 +59,11 @@ pub trait KeyProtocol<S: KeyService> {
     /// Bytes of memory retained between requests.
     fn held(&self) -> usize;
 
+    /// See [`Input::is_open_ended`]. `received` begins with the next request.
+    fn is_open_ended(&self, _received: &[u8]) -> bool {
+        false
+    }
+
     /// Frees the memory allocated for a large request.
     fn shrink(&mut self) {}
 
@@ -174,6 +179,7 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
             }
             handled += 1;
         };
+        input.is_open_ended = self.protocol.is_open_ended(input.unread());
         self.protocol.shrink();
         self.protocol.publish();
         next

@@ -475,6 +475,9 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     fn hold(&mut self, pipeline: &Pipeline<S::Format>, more: usize) {
         let held = self.input.held() + self.protocol.held() + self.held_by(pipeline);
         self.budget.hold(held + more);
+        if self.budget.is_reserved() {
+            self.input.end_turn(&mut self.budget, self.protocol.held());
+        }
     }
 
     /// The input's buffer stands for the latest large values, which have come through it.

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use super::memory_queue::wait_for_memory;
 use super::pushes::Pushes;
-use crate::budget::ConnectionBudget;
+use crate::budget::{ConnectionBudget, SMALL_BYTES_MAX};
 use crate::runtime::{PIPELINE_TOO_LONG, Transport, Wait, Watch};
 
 /// What a connection starts with. Many never send more at once.
@@ -26,6 +26,9 @@ const INPUT_BYTES_PIPELINED: usize = 32 << 10;
 
 /// How much the buffer grows at once while the length of a request is not known.
 const INPUT_GROWTH_MAX: usize = 256 << 10;
+
+/// A request takes so many times its size until it ends: in the input, in a job, and in commands.
+const REQUEST_COPIES: usize = 3;
 
 pub(super) enum Read {
     /// So many bytes have arrived; none if a push came first.
@@ -50,9 +53,14 @@ pub struct Input {
     pub(super) timed: bool,
     /// Whether the next request has waited for memory. It does so once, because it then holds some.
     has_waited: bool,
+    /// Whether the next request, or its transaction, may be much longer than `needed`.
+    pub is_open_ended: bool,
+    /// How much of a transaction with a reservation was queued at the last look.
+    queued: usize,
     /// How much the last buffer held that was too large to keep; 0 while memory is scarce.
     proven: usize,
     pipelined_bytes_max: usize,
+    body_bytes_max: usize,
 }
 
 impl Input {
@@ -60,6 +68,7 @@ impl Input {
         Self {
             pipelined_bytes_max: INPUT_BYTES_PIPELINED.min(body_bytes_max),
             buffer: Vec::with_capacity(INPUT_BYTES_FIRST),
+            body_bytes_max,
             ..Self::default()
         }
     }
@@ -148,11 +157,12 @@ impl Input {
         }
         let growth = self.growth();
         if growth > 0 {
-            let has_grown = match !self.has_waited && budget.needs_turn(growth) {
-                // Boxed, or each idle connection would reserve memory for it.
-                true => Box::pin(self.grow_in_turn(watch, budget, parsed)).await,
-                false => self.grow(growth, budget, parsed),
-            };
+            let has_grown =
+                match !self.has_waited && budget.needs_turn(growth, REQUEST_COPIES * self.needed) {
+                    // Boxed, or each idle connection would reserve memory for it.
+                    true => Box::pin(self.grow_in_turn(watch, budget, parsed)).await,
+                    false => self.grow(growth, budget, parsed),
+                };
             if !has_grown {
                 return Read::OverBudget;
             }
@@ -164,6 +174,9 @@ impl Input {
         }
         let (read, buffer) = stream.read(std::mem::take(&mut self.buffer)).await;
         self.buffer = buffer;
+        if self.needs_turn_to_run(budget, parsed) {
+            Box::pin(self.take_turn(watch, budget, parsed)).await;
+        }
         match read {
             Ok(count) if count > 0 => Read::More(count),
             Err(error) if error.kind() == PIPELINE_TOO_LONG => Read::PipelineTooLong,
@@ -182,20 +195,70 @@ impl Input {
         true
     }
 
-    /// Waits for memory, and then takes all that the request is known to need. Step by step, many
-    /// requests would each get a part, and none could end.
+    /// The size of the next request with its transaction, as far as it is known.
+    #[inline]
+    fn request_bytes(&self, parsed: usize) -> usize {
+        let queued = if self.is_open_ended { parsed } else { 0 };
+        self.needed.max(self.unread().len()) + queued
+    }
+
+    /// Whether a large request has to wait for the memory of its copies. It may have got that for its
+    /// input before memory was crowded.
+    #[inline]
+    fn needs_turn_to_run(&self, budget: &ConnectionBudget, parsed: usize) -> bool {
+        let bytes = self.request_bytes(parsed);
+        bytes > SMALL_BYTES_MAX
+            && !self.has_waited
+            && self.may_be_whole()
+            && budget.needs_turn((REQUEST_COPIES - 1) * bytes, 0)
+    }
+
+    /// Waits for memory, and then reserves all that the request may need. Step by step, many requests
+    /// would each get a part, and none could end. False if memory is stuck.
+    async fn take_turn(
+        &mut self,
+        watch: &Watch,
+        budget: &mut ConnectionBudget,
+        parsed: usize,
+    ) -> bool {
+        let (core, known) = (Rc::clone(budget.core()), self.request_bytes(parsed));
+        let likely = match self.is_open_ended {
+            true => known.max(self.body_bytes_max),
+            false => known,
+        };
+        // A turn leaves a quarter of the limit free.
+        let bytes = (REQUEST_COPIES * likely).min(core.budget().limit() / 4);
+        watch.wait_for(Wait::Nothing);
+        let _turn = wait_for_memory(&core, self.needed).await;
+        self.has_waited = true;
+        watch.wait_for(Wait::Request);
+        let has_room = core.has_room_for_turn(self.needed);
+        if has_room {
+            budget.reserve(bytes);
+        }
+        has_room
+    }
+
+    /// Gives up the reservation of a request that was handled, unless it was queued for a transaction.
+    #[cold]
+    pub(super) fn end_turn(&mut self, budget: &mut ConnectionBudget, parsed: usize) {
+        // Less than before means that this is the next transaction.
+        let is_queuing = self.is_open_ended && parsed >= self.queued.max(SMALL_BYTES_MAX);
+        self.queued = parsed;
+        if !self.has_waited && !is_queuing {
+            self.queued = 0;
+            budget.reserve(0);
+        }
+    }
+
+    /// Grows in its turn, by all that the request is known to need.
     async fn grow_in_turn(
         &mut self,
         watch: &Watch,
         budget: &mut ConnectionBudget,
         parsed: usize,
     ) -> bool {
-        watch.wait_for(Wait::Nothing);
-        let core = Rc::clone(budget.core());
-        let _turn = wait_for_memory(&core, self.needed).await;
-        self.has_waited = true;
-        watch.wait_for(Wait::Request);
-        let rest = match core.has_room_for_turn(self.needed) {
+        let rest = match self.take_turn(watch, budget, parsed).await {
             // Options may follow a value.
             true => (self.needed + INPUT_BYTES_IDLE / 2).saturating_sub(self.buffer.capacity()),
             false => 0,

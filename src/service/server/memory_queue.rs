@@ -1,8 +1,8 @@
 //! Has large requests and responses take turns while memory is crowded ([`crate::budget`]).
 //!
-//! The first in a core's queue waits until others have returned memory. If none is returned for
-//! [`STUCK_AFTER`], clients hold it that neither send nor read. Then nobody waits any more until there is
-//! room again, and what does not fit is refused.
+//! The first in a core's queue waits until others have returned memory. If for [`STUCK_AFTER`] none is
+//! returned, and no request that has had its turn gets on, clients hold it that neither send nor read.
+//! Then nobody waits any more until there is room again, and what does not fit is refused.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -23,11 +23,13 @@ impl MemoryTurn<'_> {
     pub async fn wait_for_room(&self, bytes: usize) -> bool {
         let budget = self.0;
         let mut least = usize::MAX;
+        let mut progress = budget.budget().progress();
         let mut since = Instant::now();
         while !budget.has_room_for_turn(bytes) {
             let taken = budget.budget().taken();
-            if taken < least {
-                least = taken;
+            let before = std::mem::replace(&mut progress, budget.budget().progress());
+            if taken < least || progress != before {
+                least = least.min(taken);
                 since = Instant::now();
             }
             if budget.queue().is_stuck || since.elapsed() >= STUCK_AFTER {

@@ -282,6 +282,14 @@ fn is_large(outcome: &Outcome<ValueView<'_>>) -> bool {
     matches!(outcome, Outcome::Found(found) if !matches!(found.value, ValueView::Bytes(_)))
 }
 
+/// Whether a read has found a value of at most `bytes`.
+fn fits(outcome: &Outcome<ValueView<'_>>, bytes: usize) -> bool {
+    matches!(outcome, Outcome::Found(found) if bytes >= match found.value.rope() {
+        Some(rope) => rope.size(),
+        None => found.value.bytes().len(),
+    })
+}
+
 /// The responses to pipelined requests, in the making.
 #[derive(Debug)]
 pub struct Pipeline<F> {
@@ -304,6 +312,8 @@ pub struct Pipeline<F> {
     has_postponed: bool,
     /// Whether the connection closes after these responses.
     pub closes: bool,
+    /// See [`CoreBudget::passing_max`].
+    passing_max: usize,
     /// Whether the last response goes on without an end.
     pub streams: bool,
     /// When its requests began to be handled, and that in cluster time. Read once.
@@ -391,6 +401,7 @@ impl<F: Format> Pipeline<F> {
             is_crowded: false,
             has_postponed: false,
             closes: false,
+            passing_max: usize::MAX,
             streams: false,
             began: None,
             measured: Measured::default(),
@@ -402,13 +413,14 @@ impl<F: Format> Pipeline<F> {
     pub fn follow(&mut self, budget: &CoreBudget) {
         self.responses.room = budget.response_room();
         self.is_crowded = budget.is_crowded();
+        self.passing_max = budget.passing_max();
     }
 
     /// Whether a response that is built from this outcome has to wait for memory. If so, its read must go
     /// through the schedule, and no further request is handled before it.
     #[inline]
     pub fn postpones(&mut self, outcome: &Outcome<ValueView<'_>>) -> bool {
-        let postpones = self.is_crowded && is_large(outcome);
+        let postpones = self.is_crowded && is_large(outcome) && !fits(outcome, self.passing_max);
         self.has_postponed |= postpones;
         postpones
     }

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use super::neighbours::{
     MIB, Neighbours, Peak, connect, read_to_end, send_what_goes, show, status_of, wait_for_metric,
 };
-use crate::support::node::{Client, GUARD, Node, request};
+use crate::support::node::{Client, GUARD, Node, key_on, request};
 
 /// What a buffer limit of 32 MiB leaves for large requests.
 const LIMIT: usize = 32 * MIB;
@@ -162,6 +162,30 @@ fn small_requests_are_served_while_large_ones_have_taken_all_they_may() {
             .status,
         200
     );
+}
+
+#[test]
+fn modest_requests_take_no_turn_while_slow_clients_crowd_the_memory() {
+    let node = node(&[("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0")]);
+    let put = request("PUT", "/v1/cache/k", "", &vec![b'v'; 3 * MIB]);
+    let mut slow = Vec::new();
+    while node.metric("buffer_taken_bytes") as usize <= LIMIT / 2 {
+        let mut client = connect(&node);
+        client.write_all(&put[..put.len() - 1]).unwrap();
+        slow.push(client);
+        wait_for_metric(&node, "buffered_bytes", |held| {
+            held as usize >= slow.len() * (3 * MIB - 4096)
+        });
+    }
+    let (waits, sets) = (node.metric("buffer_waits_total"), node.metric("sets_total"));
+    let (mut client, page) = (node.connect_to("redis"), "p".repeat(30_000));
+    for key in [key_on(0, "page"), key_on(1, "page")] {
+        client.ask(&["HSET", &key, "a", &page, "b", &page]).unwrap();
+        assert_eq!(client.ask(&["HGETALL", &key]).unwrap().elements().len(), 4);
+        client.ask(&["SET", &key, &page, "EX", "60"]).unwrap();
+    }
+    wait_for_metric(&node, "sets_total", |now| now == sets + 4);
+    assert_eq!(node.metric("buffer_waits_total"), waits);
 }
 
 #[test]

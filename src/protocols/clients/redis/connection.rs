@@ -680,6 +680,13 @@ impl<S: KeyService<Format = RedisFormat, Job = Job>> KeyProtocol<S> for Connecti
     }
 
     #[inline]
+    fn is_open_ended(&self, received: &[u8]) -> bool {
+        // Only short options follow the value of a SET.
+        let is_set = || (self.parser.args(received).get(0)).eq_ignore_ascii_case(b"set");
+        self.session.queue.is_some() || self.parser.awaits_arguments() && !is_set()
+    }
+
+    #[inline]
     fn shrink(&mut self) {
         self.parser.shrink();
     }

@@ -393,6 +393,12 @@ impl Parser {
         self.spans.len() + self.missing
     }
 
+    /// Whether a request has its name, and lacks arguments after the one that is arriving.
+    #[inline]
+    pub fn awaits_arguments(&self) -> bool {
+        self.at > 0 && self.missing > 1 && !self.spans.is_empty()
+    }
+
     /// The arguments of the last parsed request, which `bytes` must start with.
     #[inline]
     pub fn args<'a>(&'a self, bytes: &'a [u8]) -> Args<'a> {
