@@ -23,7 +23,7 @@ const PARTITION_BITS: u32 = PARTITION_COUNT.trailing_zeros();
 
 /// Under [`Placement::Slots`], how many runs of consecutive slots there are. Each is a range in the
 /// map that clients parse, and clients are slow with thousands of those.
-const SLOT_RUNS: usize = 128;
+pub const SLOT_RUNS: usize = 128;
 
 /// So many consecutive slots are one partition under [`Placement::Slots`].
 pub const SLOTS_PER_PARTITION: u16 = SLOT_COUNT / PARTITION_COUNT as u16;

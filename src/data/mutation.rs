@@ -268,6 +268,10 @@ pub enum Mutation {
     GrantFromLaterEpoch,
     /// An owner that starts empty, and has nobody to copy from, accepts older writes.
     EmptyOwnerWithoutFloor,
+    /// A change of owners takes one wave, whatever room that needs.
+    MoveAllAtOnce,
+    /// A wave begins before the members have dropped what the last one took from them.
+    WaveBeforeDrop,
 }
 
 impl Mutation {

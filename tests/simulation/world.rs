@@ -1071,6 +1071,8 @@ impl World {
         let lacking = |core: &Coordinator| !core.view().joined() || core.sync().missing() > 0;
         let holding = !node.cores.iter().any(lacking);
         let version = node.view.version();
+        let has_retired = node.cores.iter().any(|core| !core.retired().is_empty());
+        node.membership.set_has_retired(has_retired);
         node.membership.follow(boot_ms, &mut rng, version, holding);
         let stores = node.cores.iter().map(|core| core.local());
         let cores = stores.map(|store| CoresKnow {

@@ -46,5 +46,6 @@ pub const MEMBERSHIP: membership::Config = membership::Config {
     partners: membership::PartnersWish::Spread,
     remember_ms: 300_000,
     replication: 3,
+    virtual_nodes: 64,
     zone: Zone::NONE,
 };

@@ -87,6 +87,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use super::placement::OWNERS_MAX;
+use super::protocol::Feature;
 use super::rng::Rng;
 use super::zone::Zone;
 use crate::clock::{SteadyClock, UnixMs};
@@ -110,6 +111,7 @@ mod tag_log_fields;
 mod time;
 mod twins;
 mod watching;
+mod waves;
 
 pub use super::protocol::PROTOCOL;
 pub use copies::CopiesProbe;
@@ -129,6 +131,7 @@ use time::Clocks;
 use twins::Rival;
 pub use watching::ClusterPort;
 use watching::Watch;
+use waves::Waves;
 
 /// Maximum known members, including this node and Left members not yet forgotten.
 pub const MEMBERS_MAX: usize = 1024;
@@ -181,6 +184,8 @@ pub struct Config {
     /// The replication factor that this node asks for. The roster's may differ ([`copies`]).
     pub replication: usize,
     pub partners: PartnersWish,
+    /// Points each member has on the ring.
+    pub virtual_nodes: u32,
     /// Where this node runs.
     pub zone: Zone,
 }
@@ -428,6 +433,7 @@ pub struct Membership {
     /// Set after [`Action::GiveWay`] or [`Action::StartOver`].
     gave_way: bool,
     placing: Placing,
+    waves: Waves,
     remembered: Remembered,
     rounds: u64,
     round_started_ms: u64,
@@ -551,6 +557,7 @@ impl Membership {
             twin: None,
             gave_way: false,
             placing: Placing::default(),
+            waves: Waves::default(),
             remembered: Remembered::default(),
             me: Member::new(me, now_ms),
             others: BTreeMap::new(),
@@ -775,6 +782,12 @@ impl Membership {
             .map(|(_, peer)| &peer.member)
             .chain(std::iter::once(&self.me))
             .chain(after.map(|(_, peer)| &peer.member))
+    }
+
+    /// Whether every member has a feature, including those that are dead.
+    fn all_support(&self, feature: Feature) -> bool {
+        let mut placed = self.members().filter(|member| member.state.is_placed());
+        placed.all(|member| feature.is_in(member.standing.protocol))
     }
 
     /// Whether this node has joined or founded a cluster. Never reverts to false.

@@ -30,13 +30,16 @@
 //! *Runs.* What is placed is a [run](crate::hash::Placement::runs) of partitions, and is called a
 //! partition here. By default each partition is a run of its own.
 //!
-//! [Fixed partners](partners) replace the ring for all owners but the primary.
+//! [Fixed partners](partners) replace the ring for all owners but the primary. A change from one table to
+//! another may take several [waves].
 
 mod partners;
+mod waves;
 
 use std::sync::Arc;
 
 pub use partners::Partners;
+pub use waves::Interim;
 
 use super::zone::Zone;
 use crate::hash::{self, PartitionId, SPLITMIX64_STEP, splitmix64};

@@ -77,4 +77,6 @@ features! {
     MapReads = 11,
     /// A shard counts the subscribers that are connected to it.
     SubscribersByShard = 11,
+    /// A roster may have interim owners, and founders with zones choose spread partners.
+    Waves = 11,
 }

@@ -678,7 +678,9 @@ impl Repair {
         let interval = env.config.sync_interval_ms;
         let longest = env.config.sync_interval_ms_max;
         let jitter = env.rng.below(interval as usize / 4 + 1) as u64;
-        let awaited = self.is_awaited(env, node);
+        // The next wave waits until the retired partitions are handed over.
+        let holds_up_wave = env.view.is_between_waves() && !replica.retired().is_empty();
+        let awaited = self.is_awaited(env, node) || holds_up_wave;
         let peers = env.view.nodes().skip(1).count() as u64;
         self.copy_no_more_from(node);
         let session = self.session(node);
@@ -793,16 +795,19 @@ impl Repair {
         }
     }
 
-    /// Drops some keys of retired partitions, once this node has settled.
+    /// Drops some keys of retired partitions, once no node uses the roster in which it owned them.
     pub(super) fn drop_retired(&mut self, env: &mut Env, replica: &mut Replica) {
+        let view = &env.view;
+        // All nodes have reached the next rebalance, whose copies need the room.
+        let is_copying = view.companions() != 0 && self.missing_count > 0;
         if replica.retired().is_empty()
-            || env.view.stage() != Stage::Settled
-            || env.view.needs_former_owners()
+            || view.stage() != Stage::Settled && !is_copying
+            || view.needs_former_owners()
         {
             return;
         }
         let now = env.steady.now();
-        let grace = match env.local.shard().is_full() {
+        let grace = match is_copying || view.is_between_waves() || env.local.shard().is_full() {
             true => 0,
             false => env.config.drop_grace_ms,
         };

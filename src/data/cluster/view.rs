@@ -202,6 +202,7 @@ impl Views {
             false => roster.copies(),
         };
         let table = placements.table(roster, self.virtual_nodes, copies);
+        let table = table.with_interim(roster.interim(), numbers.len());
         Shares::new(roster, &table, &numbers)
     }
 
@@ -764,6 +765,16 @@ impl View {
     #[inline]
     pub fn stage(&self) -> Stage {
         self.parts.stage
+    }
+
+    /// Whether this node has settled a wave of a change, and another follows.
+    pub fn is_between_waves(&self) -> bool {
+        self.parts.stage == Stage::Settled && !self.parts.reading.roster.interim().is_empty()
+    }
+
+    /// Whether owners are changing.
+    pub fn is_rebalancing(&self) -> bool {
+        self.parts.stage != Stage::Settled || self.is_between_waves()
     }
 
     /// How many rosters were settled.

@@ -40,6 +40,8 @@ pub fn rebalance(view: &View, cores: &[ClusterCounts], pace: &Pace, draining: bo
             Stage::Joint => "joint",
             Stage::Ready => "ready",
             Stage::Switched => "switched",
+            // The former owners are still dropping their copies.
+            Stage::Settled if view.is_between_waves() => "switched",
             Stage::Settled => "settled",
         },
         // The owners that are read from, and the next ones, which already get writes.

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::Feature;
 use crate::cluster::View;
-use crate::cluster::membership::{Stage, State};
+use crate::cluster::membership::State;
 use crate::cluster::view::Node;
 use crate::commands::Consistency;
 use crate::hash::PartitionId;
@@ -116,7 +116,7 @@ impl Collector {
             "joining": !view.joined(),
             "fenced": view.fenced(),
             "majority_lost": view.majority_lost(),
-            "rebalancing": view.stage() != Stage::Settled,
+            "rebalancing": view.is_rebalancing(),
             "partitions_without_quorum": partitions_without_quorum(&view),
         });
         cluster["members"] = members.collect();

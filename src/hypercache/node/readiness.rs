@@ -12,7 +12,7 @@ pub struct Readiness {
     ready: AtomicBool,
     reached: AtomicBool,
     incompatible_peer: AtomicBool,
-    /// For each core the version of its view, [`STUCK`], and how many of its partitions lack data:
+    /// For each core the version of its view, [`STUCK`], [`RETIRED`], and how many of its partitions lack data:
     /// in one word, so that they belong together.
     cores: Vec<AtomicU64>,
 }
@@ -25,9 +25,12 @@ pub struct CoreReport {
     pub missing: Option<usize>,
     /// Whether it has made no progress for too long.
     pub stuck: bool,
+    /// Whether it still has partitions that it no longer owns.
+    pub has_retired: bool,
 }
 
-const VERSION_SHIFT: u32 = 17;
+const VERSION_SHIFT: u32 = 18;
+const RETIRED: u64 = 1 << 17;
 const STUCK: u64 = 1 << 16;
 const MISSING: u64 = STUCK - 1;
 /// A core does not know yet which data it should have.
@@ -48,9 +51,10 @@ impl Readiness {
             u64::try_from(missing).unwrap_or(UNKNOWN).min(UNKNOWN - 1)
         });
         let stuck = if report.stuck { STUCK } else { 0 };
+        let retired = if report.has_retired { RETIRED } else { 0 };
         if let Some(cell) = self.cores.get(core) {
             cell.store(
-                report.version << VERSION_SHIFT | stuck | missing,
+                report.version << VERSION_SHIFT | retired | stuck | missing,
                 Ordering::Release,
             );
         }
@@ -91,6 +95,12 @@ impl Readiness {
         })
     }
 
+    /// Whether a core has retired partitions, in the view of an earlier [`Self::followed`] or a later one.
+    pub fn has_retired(&self) -> bool {
+        let mut cores = self.cores.iter();
+        cores.any(|cell| cell.load(Ordering::Acquire) & RETIRED != 0)
+    }
+
     /// Why the node is not ready for clients, if it is not.
     pub fn unready(&self, draining: bool) -> Option<&'static str> {
         match (draining, self.bootstrapping()) {
@@ -116,6 +126,7 @@ mod tests {
             version,
             missing,
             stuck: false,
+            has_retired: false,
         };
         readiness.report(core, report);
     }
@@ -146,6 +157,7 @@ mod tests {
             version: 5,
             missing,
             stuck: true,
+            has_retired: false,
         };
         readiness.report(0, stuck(None));
         assert!(readiness.bootstrapping(), "it has found no cluster");

@@ -102,6 +102,7 @@ pub(super) fn membership(
             (PartnersWish::Auto, Placement::Hash) => PartnersWish::Spread,
             (wish, _) => wish,
         },
+        virtual_nodes: super::VIRTUAL_NODES,
         zone: settings.zone,
     };
     let me = identity(settings, addresses, cores);

@@ -156,7 +156,7 @@ settings! {
             "how keys are assigned to nodes and cores; slots lets clients of Redis Cluster go straight there; fixed for the life of a cluster";
         pub partners: PartnersWish = "HYPERCACHE_PARTNERS", "auto",
             accepts("auto, fixed or spread", |v| word(v, &[("auto", PartnersWish::Auto), ("fixed", PartnersWish::Fixed), ("spread", PartnersWish::Spread)])),
-            "whether a primary's replicas are on fixed nodes, which makes writes of cluster clients cheaper; auto is fixed for a new cluster with slot placement, and changes no running one; a change takes effect once every node has it";
+            "whether a primary's replicas are on fixed nodes, which makes writes of cluster clients cheaper; auto is fixed for a new cluster with slot placement and no zones, and changes no running one; a change takes effect once every node has it";
         pub capacity: usize = "HYPERCACHE_CAPACITY", "0",
             accepts("a whole number, 0 for no limit but memory", |v| number(v, 0..=1 << 40)),
             "maximum items on this node";

@@ -14,7 +14,7 @@ use super::protocols::{self, Route};
 use super::refusals;
 use super::snapshot::Snapshot;
 use super::work::{LONG, Work, WorkCells};
-use crate::cluster::membership::{Stage, State};
+use crate::cluster::membership::State;
 
 const fn counter(name: &'static str, help: &'static str, read: Read) -> Metric {
     Metric::new(Kind::Counter, name, help, read)
@@ -101,7 +101,7 @@ const OTHERS: &[Metric] = &[
     gauge("dist.replication", "The replication factor in effect", Node(|s| s.node.view.replication() as u64)).field("Replication"),
     gauge("dist.membership.version", "How often this node's view of the cluster has changed", Node(|s| s.node.view.version())).field("MembershipVersion"),
     gauge("dist.roster.epoch", "Epoch of partition ownership, which increases with each rebalance", Node(|s| s.node.view.epoch())).field("RosterEpoch"),
-    gauge("dist.roster.changing", "1 while a rebalance is in progress", Node(|s| (s.node.view.stage() != Stage::Settled).into())).field("RosterChanging"),
+    gauge("dist.roster.changing", "1 while a rebalance is in progress", Node(|s| s.node.view.is_rebalancing().into())).field("RosterChanging"),
     gauge("dist.marks", "Invalidated namespaces, prefixes and tags currently tracked", Node(|s| s.node.view.marks().len() as u64)).field("Marks"),
     gauge("dist.tag_log.tags", "Invalidated tags currently tracked in the tag log", Node(|s| s.node.invalidation.logged_tags)),
     gauge("dist.tag_log.size", "Memory used by the tag log", Node(|s| s.node.invalidation.tag_log_bytes)).unit(Unit::BYTES),

@@ -30,8 +30,7 @@ impl Membership {
     }
 
     pub(super) fn is_upgraded(&self) -> bool {
-        let mut placed = self.members().filter(|member| member.state.is_placed());
-        placed.all(|member| Feature::Replication.is_in(member.standing.protocol))
+        self.all_support(Feature::Replication)
     }
 
     /// Whether the running change of the roster is a failover.
@@ -90,7 +89,17 @@ impl Membership {
         let is_plain = base.away.is_empty() && *base == self.target().replication;
         let id = &message.from.id;
         let is_member = |peer: &super::Peer| peer.member.identity == message.from;
-        if Feature::Replication.is_in(message.standing.protocol) {
+        let protocol = message.standing.protocol;
+        let has_waves = [self.base(), self.target()]
+            .iter()
+            .any(|it| !it.interim().is_empty());
+        if has_waves
+            && !Feature::Waves.is_in(protocol)
+            && !self.others.get(id).is_some_and(is_member)
+        {
+            return true;
+        }
+        if Feature::Replication.is_in(protocol) {
             return false;
         }
         if base.partners == Partners::Fixed {

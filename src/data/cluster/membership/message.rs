@@ -14,7 +14,7 @@ use super::{
 use super::{PartnersWish, RedisAddress};
 use crate::bytes::Reader;
 use crate::clock::{UnixMs, Version};
-use crate::cluster::placement::Partners;
+use crate::cluster::placement::{Interim, Partners};
 use crate::cluster::protocol::OLDEST_PROTOCOL;
 use crate::cluster::zone::{ZONE_BYTES_MAX, Zone};
 use crate::hash::{CoreCount, Placement};
@@ -192,6 +192,7 @@ pub enum Kind {
 /// | 19 | the milliseconds of a grant, u64 |
 /// | 20 | the sender's [`RedisAddress`]: port u16, host text |
 /// | 21 | the number of the sender's spare cluster ports, u8; left out if 0 |
+/// | 22, 23 | follow 17 and 18: the roster's [`Interim`] owners, u16 each; the fields may repeat |
 ///
 /// If the rosters have zones, places are sent only in field 6.
 impl Message {
@@ -256,11 +257,16 @@ impl Message {
             }
         }
         put_settings(out, &told);
-        for (tag, replication) in [BASE_REPLICATION, TARGET_REPLICATION]
-            .into_iter()
-            .zip(&self.replication)
-        {
+        let tags = [
+            (BASE_REPLICATION, BASE_INTERIM),
+            (TARGET_REPLICATION, TARGET_INTERIM),
+        ];
+        for ((tag, interim_tag), replication) in tags.into_iter().zip(&self.replication) {
             put_replication(out, tag, replication);
+            for some in replication.interim.0.chunks(INTERIM_PER_FIELD) {
+                let payload = Vec::from_iter(some.iter().flat_map(|it| it.to_le_bytes()));
+                put_field(out, interim_tag, &payload);
+            }
         }
         let identities = updates.iter().map(|update| &update.identity);
         for (identity, index) in std::iter::once(&self.from).chain(identities).zip(0..) {
@@ -366,6 +372,7 @@ impl Message {
         };
         let updates = &mut message.updates;
         let mut zoned = 0;
+        let mut interim = [Vec::new(), Vec::new()];
         // Where the marks of the last field with marks begin.
         let mut marks_from = 0;
         while !reader.0.is_empty() {
@@ -392,6 +399,8 @@ impl Message {
                 }
                 BASE_REPLICATION => message.replication[0] = field.replication()?,
                 TARGET_REPLICATION => message.replication[1] = field.replication()?,
+                BASE_INTERIM => interim[0].extend(field.numbers()?),
+                TARGET_INTERIM => interim[1].extend(field.numbers()?),
                 GRANT => message.grant_ms = field.u64()?,
                 MARKS_DIGEST => message.marks_digest = field.u64()?,
                 RETIRED => message.retired = UnixMs(field.u64()?),
@@ -454,6 +463,11 @@ impl Message {
                 _ => {}
             }
         }
+        for (replication, interim) in message.replication.iter_mut().zip(interim) {
+            if !interim.is_empty() {
+                replication.interim = Interim(interim.into());
+            }
+        }
         Ok(message)
     }
 }
@@ -507,6 +521,10 @@ const GRANT: u8 = 19;
 const REDIS_ADDRESS: u8 = 20;
 /// Field tag: the number of the sender's spare cluster ports.
 const SPARE_PORTS: u8 = 21;
+/// Field tags: a roster's [`Interim`] owners.
+const BASE_INTERIM: u8 = 22;
+const TARGET_INTERIM: u8 = 23;
+const INTERIM_PER_FIELD: usize = u16::MAX as usize / size_of::<u16>();
 /// Name length, version and expiry.
 const MARK_BYTES_MIN: usize = 1 + 8 + 8;
 /// Marks per field, assuming the longest names.
@@ -729,7 +747,13 @@ impl<'a> Reader<'a> {
             copies,
             partners,
             away,
+            interim: Interim::default(),
         })
+    }
+
+    /// The rest, as numbers of 16 bits.
+    fn numbers(&mut self) -> Result<Vec<u16>, Malformed> {
+        (0..self.0.len().div_ceil(2)).map(|_| self.u16()).collect()
     }
 
     fn cluster_port(&mut self) -> Result<ClusterPort, Malformed> {

@@ -1,10 +1,12 @@
 //! Which rule for [`Partners`] the roster has.
 //!
-//! A new cluster gets fixed partners unless a founder objects. The rule then stays until all members ask
+//! A new cluster gets fixed partners unless a founder objects, or leaves the choice and has a zone: with
+//! zones, fixed partners move several times as much in each change. The rule stays until all members ask
 //! for the other one. Older releases know only spread partners: such a process is
 //! [kept out](Membership::keeps_out) until the cluster has gone back to those.
 
-use super::{Checkpoint, Membership, Roster, State};
+use super::{Checkpoint, Member, Membership, Roster, State};
+use crate::cluster::Feature;
 use crate::cluster::placement::Partners;
 
 /// What a node asks for. Within one process it only grows, so gossip keeps the greatest.
@@ -13,7 +15,7 @@ pub enum PartnersWish {
     /// The node is of an older release, or known only through one.
     #[default]
     Unknown,
-    /// Fixed partners for a new cluster, and no change for a running one.
+    /// Fixed partners for a new cluster without zones, and no change for a running one.
     Auto,
     Fixed,
     Spread,
@@ -40,9 +42,16 @@ impl Membership {
 
     /// Gives a first roster its rule. Founders who choose differently found two clusters.
     pub(super) fn with_first_partners(&self, mut roster: Roster) -> Roster {
+        // Founders of an older release choose fixed partners also in zones.
+        let minds_zones = self.all_support(Feature::Waves);
+        let takes_fixed = |member: &Member| match member.standing.partners {
+            PartnersWish::Auto => member.standing.zone.is_none() || !minds_zones,
+            wish => wish == PartnersWish::Fixed,
+        };
         if !self
-            .wishes()
-            .all(|wish| matches!(wish, PartnersWish::Auto | PartnersWish::Fixed))
+            .members()
+            .filter(|it| it.state != State::Left)
+            .all(takes_fixed)
         {
             return roster;
         }

@@ -45,6 +45,8 @@
 //! left and returned still sees a different roster. When two separately founded clusters meet, the
 //! larger wins.
 //!
+//! **Waves.** A change that needs more room than the members have takes several rebalances ([`super::waves`]).
+//!
 //! **Zones.** A roster records zones ([`Placed`]) only when every member has one, so rolling them
 //! out node by node causes a single rebalance.
 //!
@@ -60,7 +62,7 @@ use super::copies::Probed;
 use super::{
     Kind, Member, Membership, Message, PartnersWish, Replication, Roster, RosterId, State, Update,
 };
-use crate::cluster::placement::Placed;
+use crate::cluster::placement::{Interim, Placed};
 use crate::cluster::rng::Rng;
 use crate::cluster::zone::Zone;
 use crate::commands::Consistency;
@@ -118,7 +120,8 @@ pub struct Standing {
     pub attempt: u32,
     /// Whether it holds every partition it owns.
     pub holding: bool,
-    /// The participants for which `holding` is valid; see [`Membership::copying`].
+    /// The participants for which `holding` is valid; see [`Membership::copying`]. Between two
+    /// [waves](super::waves) it is 1 until the node has made room: older releases reject further flags.
     pub copying: u64,
     /// Whether it is going to leave.
     pub draining: bool,
@@ -380,6 +383,7 @@ impl Membership {
         self.placing.stalled = None;
         let replication = Replication {
             away: Vec::new(),
+            interim: Interim::default(),
             ..self.reading().replication
         };
         self.settle(epoch, Roster::new(members, replication).after(self.base()));
@@ -515,6 +519,11 @@ impl Membership {
             && self.has_lease_for(2)
     }
 
+    /// Has the next review look again, although the version is the same.
+    pub(super) fn review_again(&mut self) {
+        self.placing.reviewed = 0;
+    }
+
     /// Advances the rebalance as far as possible and publishes the standing.
     pub(super) fn review(&mut self, rng: &mut Rng) {
         if !self.joined || self.me.state != State::Alive {
@@ -535,12 +544,14 @@ impl Membership {
     /// Takes one rebalance step. Returns false if none is possible.
     fn go_on(&mut self) -> bool {
         let wanted = self.wanted();
+        let wanted = self.next_wave(wanted);
         let (epoch, stage, copying) = (self.epoch(), self.stage(), self.copying());
         let target = self.placing.target.id;
         match stage {
             Stage::Settled if wanted.is_like(self.base()) || !self.may_place(&wanted) => {
                 return false;
             }
+            Stage::Settled if self.awaits_room(&wanted) => return false,
             Stage::Settled if planted(Mutation::SkipJointStage) => {
                 self.settle(epoch + 1, wanted.after(self.base()));
             }
@@ -611,7 +622,7 @@ impl Membership {
             standing.attempt = own.attempt;
             standing.holding = own.followed.1
                 && (own.copying != 0 && self.leases_allow_change() || !own.stage.reads_old());
-            standing.copying = own.copying;
+            standing.copying = own.copying.max(self.is_making_room().into());
         }
         if standing == said && said.serves() || !said.serves() && !self.is_followed() {
             return;
@@ -635,7 +646,7 @@ impl Membership {
     }
 
     /// Whether `has` is true for every participant, including this node.
-    fn all_needed(&self, has: impl Fn(&Standing) -> bool) -> bool {
+    pub(super) fn all_needed(&self, has: impl Fn(&Standing) -> bool) -> bool {
         let others = &mut self.others_needed();
         has(&self.me.standing) && others.all(|member| has(&member.standing))
     }
@@ -814,6 +825,7 @@ impl Membership {
             replication.copies = copies;
         }
         replication.partners = self.wanted_partners();
+        replication.interim = Interim::default();
         Roster::new(members, replication)
     }
 

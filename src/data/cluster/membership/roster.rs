@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster::placement::{Partners, Placed};
+use crate::cluster::placement::{Interim, Partners, Placed};
 use crate::cluster::zone::Zone;
 
 /// A hash of a roster's members and its predecessor's id.
@@ -24,6 +24,8 @@ pub struct Replication {
     pub partners: Partners,
     /// The members that keep their places but own nothing, sorted by id.
     pub away: Vec<(Arc<str>, Absence)>,
+    /// Empty unless further [waves](super::waves) follow.
+    pub interim: Interim,
 }
 
 /// The members that own partitions.
@@ -72,6 +74,7 @@ impl Roster {
         if self.partners() == Partners::Fixed {
             name(" fixed");
         }
+        named.extend(self.interim().0.iter().flat_map(|it| it.to_le_bytes()));
         if self.copies() != previous.copies() {
             named.push(self.replication.copies);
         }
@@ -106,6 +109,10 @@ impl Roster {
 
     pub fn partners(&self) -> Partners {
         self.replication.partners
+    }
+
+    pub fn interim(&self) -> &Interim {
+        &self.replication.interim
     }
 
     pub fn has_absences(&self) -> bool {

@@ -29,6 +29,7 @@ const CONFIG: Config = Config {
     partners: crate::cluster::membership::PartnersWish::Spread,
     remember_ms: 4 * GRACE_MS,
     replication: 3,
+    virtual_nodes: 64,
     zone: Zone::NONE,
 };
 /// What a round, a tick and the way of the news may add to a bound.

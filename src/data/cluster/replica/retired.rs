@@ -9,8 +9,8 @@
 //!
 //! New owners copy all writes acknowledged at QUORUM before a partition is retired. Anti-entropy
 //! hands over data that only this node has, from writes at ONE or a separately founded cluster. A
-//! partition is dropped once it is synced to enough holders to intersect every quorum. A full shard
-//! skips the grace period. Dropping is incremental, to protect client latency.
+//! partition is dropped once it is synced to enough holders to intersect every quorum. A shard that is
+//! full, or needs the room for a rebalance, skips the grace period. Dropping is incremental, to protect client latency.
 
 use crate::clock::SteadyMs;
 use crate::cluster::view::{NodeIx, View};

@@ -73,7 +73,7 @@ pub(super) fn changes(old: &View, new: &View) {
         let (from, to) = (listed(new.roster()), listed(new.roster_also()));
         tracing::info!(epoch = new.epoch(), from, to, "rebalance started");
     }
-    if is == Stage::Settled && (new.epoch() != old.epoch() || was != Stage::Settled) {
+    if !new.is_rebalancing() && (new.epoch() != old.epoch() || was != Stage::Settled) {
         let owners = listed(new.roster());
         let away = listed(new.away());
         tracing::info!(

@@ -384,6 +384,7 @@ impl Control {
                 membership.set_behind(is_behind, rng);
                 membership.tick(now, rng);
                 invalidation.expire(membership, now, cores);
+                membership.set_has_retired(self.node.readiness.has_retired());
                 membership.follow(now, rng, followed, holding);
             });
             self.check_handed_over();

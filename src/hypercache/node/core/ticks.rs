@@ -128,6 +128,7 @@ impl Core {
             version: view.version(),
             missing: view.joined().then(|| cluster.sync().missing()),
             stuck: cluster.is_stuck(),
+            has_retired: !cluster.retired().is_empty(),
         };
         self.node.readiness.report(self.id.index(), report);
     }
