@@ -272,6 +272,12 @@ pub enum Mutation {
     MoveAllAtOnce,
     /// A wave begins before the members have dropped what the last one took from them.
     WaveBeforeDrop,
+    /// Nodes with snapshots found their cluster from the seeds.
+    ForgetSavedRoster,
+    /// Founders do not wait for the members of the saved roster.
+    FoundWithoutLateMembers,
+    /// Nodes with snapshots hand their data over at once, although all are being stopped.
+    HandOverInFullStop,
 }
 
 impl Mutation {

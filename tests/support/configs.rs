@@ -47,5 +47,6 @@ pub const MEMBERSHIP: membership::Config = membership::Config {
     remember_ms: 300_000,
     replication: 3,
     virtual_nodes: 64,
+    stop_window_ms: 0,
     zone: Zone::NONE,
 };

@@ -107,6 +107,8 @@ mod recovery;
 mod redis_address;
 mod returning;
 mod roster;
+mod saved;
+mod stopping;
 mod tag_log_fields;
 mod time;
 mod twins;
@@ -115,6 +117,7 @@ mod waves;
 
 pub use super::protocol::PROTOCOL;
 pub use copies::CopiesProbe;
+use founding::Founding;
 use lease::Grants;
 pub use message::{Kind, Malformed, Message, Update};
 pub use partners::PartnersWish;
@@ -126,6 +129,7 @@ pub use redis_address::RedisAddress;
 pub use returning::Checkpoint;
 use returning::Remembered;
 pub use roster::{Absence, Replication, Roster, RosterId};
+use stopping::FullStop;
 pub use tag_log_fields::{BATCH_TAGS_MAX, Position, TagBatch, Tags};
 use time::Clocks;
 use twins::Rival;
@@ -179,6 +183,8 @@ pub struct Config {
     pub dead_grace_ms: u64,
     /// How long a node waits for all its seeds before settling for a majority.
     pub join_timeout_ms: u64,
+    /// How long a handover of draining members waits for further ones; 0 without snapshots ([`stopping`]).
+    pub stop_window_ms: u64,
     /// How long a mark is remembered.
     pub remember_ms: u64,
     /// The replication factor that this node asks for. The roster's may differ ([`copies`]).
@@ -412,10 +418,9 @@ pub struct Membership {
     next_round_ms: u64,
     next_gossip_ms: u64,
     next_strangers_ms: u64,
-    /// Earliest time to request the cluster state, or a lease, again.
+    /// Earliest time to ask for grants of a lease again.
     next_question_ms: u64,
-    /// The peak number of live seeds, and when it was reached.
-    most_met: (usize, u64),
+    founding: Founding,
 
     /// See [`Self::joined`].
     joined: bool,
@@ -434,6 +439,7 @@ pub struct Membership {
     gave_way: bool,
     placing: Placing,
     waves: Waves,
+    full_stop: FullStop,
     remembered: Remembered,
     rounds: u64,
     round_started_ms: u64,
@@ -558,6 +564,7 @@ impl Membership {
             gave_way: false,
             placing: Placing::default(),
             waves: Waves::default(),
+            full_stop: FullStop::default(),
             remembered: Remembered::default(),
             me: Member::new(me, now_ms),
             others: BTreeMap::new(),
@@ -575,7 +582,7 @@ impl Membership {
             next_gossip_ms: now_ms.saturating_add(config.gossip_interval_ms),
             next_strangers_ms: later(now_ms, config.heartbeat_ms, STRANGER_HEARTBEATS),
             next_question_ms: now_ms,
-            most_met: (0, now_ms),
+            founding: Founding::new(now_ms),
             rounds: 0,
             round_started_ms: now_ms,
             round: Vec::new(),
@@ -589,8 +596,7 @@ impl Membership {
             counters: Counters::default(),
             config,
         };
-        let founders = membership.founders();
-        membership.placing.founding = founders.map(|founders| founders.id()).unwrap_or_default();
+        membership.propose();
         if membership.seeds.is_empty() {
             membership.found(true);
         }
@@ -699,7 +705,10 @@ impl Membership {
         if heard && (tells_all || knows_the_same) && may_join && !may_lack_marks {
             self.heard_all(message, knows_the_same);
         }
-        if message.joined && !tells_all && may_join {
+        if heard && tells_all {
+            self.hear_saved_roster(message);
+        }
+        if !tells_all && may_join {
             self.ask_for_cluster(message);
         }
         self.review(rng);

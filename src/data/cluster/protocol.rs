@@ -79,4 +79,6 @@ features! {
     SubscribersByShard = 11,
     /// A roster may have interim owners, and founders with zones choose spread partners.
     Waves = 11,
+    /// Founders propose the roster that their snapshots have saved.
+    SavedRosters = 11,
 }

@@ -84,6 +84,9 @@ fn identity(settings: &Settings, addresses: Addresses, cores: CoreCount) -> Iden
     }
 }
 
+/// A handover waits 1/N of the shutdown timeout for further nodes to stop, and so has most of it left.
+const STOP_WINDOW_SHARE: u32 = 6;
+
 /// The members, as long as this node has heard of none.
 pub(super) fn membership(
     settings: &Settings,
@@ -96,6 +99,10 @@ pub(super) fn membership(
         indirect_probes: settings.indirect_probe_k,
         dead_grace_ms: ms(settings.dead_grace),
         join_timeout_ms: ms(settings.join_timeout),
+        stop_window_ms: match settings.snapshot_dir {
+            Some(_) => ms(settings.shutdown_timeout / STOP_WINDOW_SHARE),
+            None => 0,
+        },
         remember_ms: remember_ms(settings),
         replication: settings.replication as usize,
         partners: match (settings.partners, settings.placement) {

@@ -13,6 +13,8 @@ fn lone(id: &str) -> Membership {
         heartbeat_ms: 1_000,
         gossip_interval_ms: 1_000,
         indirect_probes: 0,
+        stop_window_ms: 0,
+        virtual_nodes: 64,
         dead_grace_ms: 20_000,
         join_timeout_ms: 1_000,
         partners: crate::cluster::membership::PartnersWish::Spread,

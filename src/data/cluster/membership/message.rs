@@ -112,6 +112,8 @@ pub struct Message {
     pub remembered_from: UnixMs,
     /// Only in a [`Checkpoint`](super::Checkpoint): how many files its snapshot has; 0 if unknown.
     pub snapshot_files: u64,
+    /// In a checkpoint, or before the sender has joined: when its [saved roster](super::saved) was in use; else 0.
+    pub saved_at: UnixMs,
     /// The sender's cluster time.
     pub time: UnixMs,
     /// The sender's wall time.
@@ -193,6 +195,7 @@ pub enum Kind {
 /// | 20 | the sender's [`RedisAddress`]: port u16, host text |
 /// | 21 | the number of the sender's spare cluster ports, u8; left out if 0 |
 /// | 22, 23 | follow 17 and 18: the roster's [`Interim`] owners, u16 each; the fields may repeat |
+/// | 24 | when the sender's saved roster was in use, u64; left out if it has none |
 ///
 /// If the rosters have zones, places are sent only in field 6.
 impl Message {
@@ -249,6 +252,7 @@ impl Message {
             (SNAPSHOT_FILES, self.snapshot_files),
             (STAND_INS, self.stand_ins),
             (GRANT, self.grant_ms),
+            (SAVED_AT, self.saved_at.0),
         ] {
             if number != 0 {
                 out.push(tag);
@@ -365,6 +369,7 @@ impl Message {
             batches: Vec::new(),
             wants_confirmation: false,
             snapshot_files: 0,
+            saved_at: UnixMs(0),
             retired: UnixMs(0),
             newest: Version::ZERO,
             digest: 0,
@@ -401,6 +406,7 @@ impl Message {
                 TARGET_REPLICATION => message.replication[1] = field.replication()?,
                 BASE_INTERIM => interim[0].extend(field.numbers()?),
                 TARGET_INTERIM => interim[1].extend(field.numbers()?),
+                SAVED_AT => message.saved_at = UnixMs(field.u64()?),
                 GRANT => message.grant_ms = field.u64()?,
                 MARKS_DIGEST => message.marks_digest = field.u64()?,
                 RETIRED => message.retired = UnixMs(field.u64()?),
@@ -525,6 +531,8 @@ const SPARE_PORTS: u8 = 21;
 const BASE_INTERIM: u8 = 22;
 const TARGET_INTERIM: u8 = 23;
 const INTERIM_PER_FIELD: usize = u16::MAX as usize / size_of::<u16>();
+/// Field tag: the time of a saved roster.
+const SAVED_AT: u8 = 24;
 /// Name length, version and expiry.
 const MARK_BYTES_MIN: usize = 1 + 8 + 8;
 /// Marks per field, assuming the longest names.

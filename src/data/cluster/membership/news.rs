@@ -178,10 +178,14 @@ impl Membership {
             places: self.places(&member.identity.id),
             ..member.to_update()
         });
-        Message {
+        let mut message = Message {
             replication: [self.base(), self.target()].map(|it| it.replication.clone()),
             ..self.message(kind, updates.collect())
+        };
+        if let Some(saved) = self.founding.saved() {
+            saved.tell(&mut message);
         }
+        message
     }
 
     pub(super) fn message(&self, kind: Kind, updates: Vec<Update>) -> Message {
@@ -207,6 +211,7 @@ impl Membership {
             batches: Vec::new(),
             wants_confirmation: false,
             snapshot_files: 0,
+            saved_at: self.founding.saved().map_or(UnixMs(0), |saved| saved.at),
             retired: UnixMs(0),
             newest: Version::ZERO,
             digest: self.digest(),

@@ -83,13 +83,19 @@ impl Membership {
     /// A cluster that starts from snapshots is not a new one.
     pub(super) fn keep_partners_of(&mut self, checkpoint: &Checkpoint) {
         let saved = checkpoint.message.replication[0].partners;
-        if self.config.partners == PartnersWish::Auto && saved == Partners::Spread {
-            self.config.partners = PartnersWish::Spread;
-            self.me.standing.partners = PartnersWish::Spread;
-            if self.joined {
-                // It has no seeds, and nobody has seen its first roster.
-                self.found(true);
-            }
+        if self.config.partners != PartnersWish::Auto {
+            return;
+        }
+        self.config.partners = match saved {
+            Partners::Spread => PartnersWish::Spread,
+            // Its zone would otherwise make it spread them.
+            Partners::Fixed if self.joined => PartnersWish::Fixed,
+            Partners::Fixed => return,
+        };
+        self.me.standing.partners = self.config.partners;
+        if self.joined {
+            // It has no seeds, and nobody has seen its first roster.
+            self.found(true);
         }
     }
 }

@@ -54,13 +54,14 @@
 //! since it is most likely restarting. But if the dead and draining members together would cost a
 //! key its quorum, the draining ones lose their places and wait until others hold their data. No
 //! member leaves until all agree on who is leaving. With fewer than three copies, see [`super::away`].
+//! Members with snapshots first wait whether all are being stopped ([`super::stopping`]).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::copies::Probed;
 use super::{
-    Kind, Member, Membership, Message, PartnersWish, Replication, Roster, RosterId, State, Update,
+    Kind, Member, Membership, Message, PartnersWish, Replication, Roster, RosterId, State,
 };
 use crate::cluster::placement::{Interim, Placed};
 use crate::cluster::rng::Rng;
@@ -350,31 +351,11 @@ impl Membership {
         self.placing.base.contains(id) && self.placing.target.contains(id)
     }
 
-    /// Founds a cluster from the seeds if all have ids, otherwise from the live members.
-    pub(super) fn found(&mut self, is_agreed: bool) {
-        let here = self.members().filter(|member| {
-            member.state == State::Alive || member.identity.id == self.me.identity.id
-        });
-        let here = here.map(|member| Arc::clone(&member.identity.id));
-        let own = self.me.standing.copies;
-        let mut roster = self
-            .founders()
-            .unwrap_or_else(|| Roster::founded(here, own));
-        let asked = || self.members().map(|member| member.standing.copies);
-        if !is_agreed && asked().any(|copies| copies != own && copies != 0) {
-            // The id then depends on the factor, so founders who choose differently found two clusters.
-            roster.replication.copies = asked().fold(own, u8::max);
-            roster = roster.after(&Roster::default());
-        }
-        let roster = self.with_first_partners(roster);
-        for seed in self.seeds.clone() {
-            if let Some(id) = seed.id.filter(|id| !self.others.contains_key(id)) {
-                self.admit(Update::of_nobody(id, seed.address, Places::IN_BASE));
-            }
-        }
+    /// Settles the first roster of a cluster.
+    pub(super) fn settle_first(&mut self, roster: Roster) {
+        debug_assert!(!roster.members.is_empty() && self.epoch() <= 1);
         self.placing.founding = roster.id;
         self.settle(1, roster);
-        self.become_member();
     }
 
     /// Settles a roster without a rebalance; see [`super::recovery`].
@@ -424,17 +405,7 @@ impl Membership {
         if !message.joined {
             return;
         }
-        let marked = |mark: u8, zone: fn(&Places) -> Zone| {
-            let updates = message.updates.iter();
-            let others = updates.map(|update| (&update.identity.id, &update.places));
-            let all = std::iter::once((&message.from.id, &message.places)).chain(others);
-            let marked = all.filter(move |(_, places)| places.marks & mark != 0);
-            marked.map(move |(id, places)| Placed {
-                id: Arc::clone(id),
-                zone: zone(places),
-            })
-        };
-        let base = marked(BASE, |places| places.base_zone);
+        let base = message.base_members();
         let replication = |index: usize| {
             let mut told = message.replication[index].clone();
             if told.copies == 0 {
@@ -446,7 +417,7 @@ impl Membership {
             id: message.roster,
             ..Roster::new(base, replication(0))
         };
-        let target = marked(TARGET, |places| places.target_zone);
+        let target = message.marked(TARGET, |places| places.target_zone);
         let target = Roster::new(target, replication(1)).after(&base);
         let changes = !target.is_like(&base);
         if base.members.is_empty()
@@ -530,6 +501,7 @@ impl Membership {
             return;
         }
         self.mind_the_fence();
+        self.mind_full_stop();
         if self.stage().reads_old() && self.target().copies() == 1 {
             // Leases begin and end without a new version.
             self.placing.reviewed = 0;
@@ -654,7 +626,7 @@ impl Membership {
     /// The other participants in a rebalance: members that serve, members of the old roster that
     /// may have started to, and dead members that may still be serving elsewhere. The dead are
     /// removed after the grace period, and by then they are fenced.
-    fn others_needed(&self) -> impl Iterator<Item = &Member> {
+    pub(super) fn others_needed(&self) -> impl Iterator<Item = &Member> {
         let others = self.others.values().map(|peer| &peer.member);
         others.filter(|member| {
             let serves =
@@ -851,7 +823,8 @@ impl Membership {
         let too_many_away = self.members().filter(away).count() > spare
             && self.members().any(leaves)
             && self.members().any(takes_over)
-            && self.sees_majority();
+            && self.sees_majority()
+            && !self.awaits_full_stop();
         let is_wanted = |member: &&Member| match member.state {
             State::Left => false,
             // Without a goodbye, assume the outage is temporary.
@@ -879,6 +852,24 @@ impl Membership {
     }
 }
 
+impl Message {
+    /// The members of the sender's old roster, as far as the message mentions them.
+    pub(super) fn base_members(&self) -> impl Iterator<Item = Placed> {
+        self.marked(BASE, |places| places.base_zone)
+    }
+
+    fn marked(&self, mark: u8, zone: fn(&Places) -> Zone) -> impl Iterator<Item = Placed> {
+        let updates = self.updates.iter();
+        let others = updates.map(|update| (&update.identity.id, &update.places));
+        let all = std::iter::once((&self.from.id, &self.places)).chain(others);
+        let marked = all.filter(move |(_, places)| places.marks & mark != 0);
+        marked.map(move |(id, places)| Placed {
+            id: Arc::clone(id),
+            zone: zone(places),
+        })
+    }
+}
+
 fn name_of(member: &Member) -> u64 {
     xxhash_rust::xxh3::xxh3_64(member.identity.id.as_bytes())
 }
@@ -896,11 +887,13 @@ pub struct Places {
 
 impl Places {
     /// A member of the old roster only.
-    pub(super) const IN_BASE: Self = Self {
-        marks: BASE,
-        base_zone: Zone::NONE,
-        target_zone: Zone::NONE,
-    };
+    pub(super) fn in_base(zone: Zone) -> Self {
+        Self {
+            marks: BASE,
+            base_zone: zone,
+            target_zone: Zone::NONE,
+        }
+    }
 
     /// Whether the member has a zone in either roster.
     pub fn have_zones(&self) -> bool {

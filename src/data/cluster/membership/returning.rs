@@ -19,6 +19,7 @@
 //! **Cluster time** resumes from the checkpoint plus the downtime, measured by the boot clock or,
 //! after a reboot, the wall clock. Founders use the median as usual ([`super::time`]).
 
+use super::saved::SavedRoster;
 use super::{Kind, Membership, Message};
 use crate::clock::{FOUNDED_AT_MAX, UnixMs};
 use crate::mutation::{Mutation, planted};
@@ -32,7 +33,7 @@ pub struct Checkpoint {
     pub boot_ms: u64,
     /// The node knew all deletes and marks up to this time.
     pub complete: UnixMs,
-    /// A membership message with the node's identity, the time, all marks and the tag log.
+    /// A membership message with the node's identity, the time, its roster, all marks and the tag log.
     pub message: Message,
 }
 
@@ -57,7 +58,13 @@ impl Membership {
     ) -> Option<Checkpoint> {
         let complete = self.remembered.former.or(complete)?;
         let mut message = self.message(Kind::Away, Vec::new());
-        message.replication[0] = self.reading().replication.clone();
+        let current = self.joined.then(|| SavedRoster {
+            at: self.cluster_time(),
+            roster: self.reading().clone(),
+        });
+        if let Some(saved) = current.as_ref().or(self.founding.saved()) {
+            saved.tell(&mut message);
+        }
         // A node cut off until shutdown has no evidence that the horizon moved since.
         message.remembered_from = message.remembered_from.min(complete);
         Some(Checkpoint {
@@ -84,6 +91,7 @@ impl Membership {
         self.set_time(boot_ms, time.min(FOUNDED_AT_MAX.max(message.time)));
         self.remembered.from = message.remembered_from;
         self.keep_partners_of(checkpoint);
+        self.load_saved_roster(message);
         // A standalone node cannot have missed a delete.
         self.remembered.former = (!self.joined).then_some(checkpoint.complete);
     }

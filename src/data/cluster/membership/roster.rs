@@ -52,6 +52,14 @@ impl Roster {
         roster.clone().after(&roster)
     }
 
+    /// The first roster of a cluster that starts from snapshots. Its id follows from its content alone.
+    pub(super) fn refounded(
+        members: impl IntoIterator<Item = Placed>,
+        replication: Replication,
+    ) -> Self {
+        Self::new(members, replication).after(&Self::default())
+    }
+
     /// Makes this the successor of `previous`. Its id differs from that of any roster with the same
     /// members but a different history.
     pub(super) fn after(self, previous: &Self) -> Self {

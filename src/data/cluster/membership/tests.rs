@@ -30,6 +30,7 @@ const CONFIG: Config = Config {
     remember_ms: 4 * GRACE_MS,
     replication: 3,
     virtual_nodes: 64,
+    stop_window_ms: 0,
     zone: Zone::NONE,
 };
 /// What a round, a tick and the way of the news may add to a bound.
@@ -340,6 +341,7 @@ fn ping(from: Identity, incarnation: u64) -> Message {
         batches: Vec::new(),
         wants_confirmation: false,
         snapshot_files: 0,
+        saved_at: UnixMs(0),
         retired: UnixMs(0),
         newest: Version::ZERO,
         digest: 0,
@@ -1517,6 +1519,7 @@ fn any_message() -> impl Strategy<Value = Message> {
             batches: Vec::new(),
             wants_confirmation: false,
             snapshot_files: 0,
+            saved_at: UnixMs(0),
             retired: UnixMs(0),
             newest: Version::ZERO,
             digest: said.1.life,

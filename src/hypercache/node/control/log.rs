@@ -15,6 +15,11 @@ impl Control {
                 peers,
                 "waiting for incompatible peers to stop: this node will not start a second cluster"
             );
+        } else if membership.awaited_members().next().is_some() {
+            tracing::warn!(
+                members = listed(membership.awaited_members()),
+                "waiting for the members that the snapshots name"
+            );
         } else if !membership.joined() {
             let (met, seeds) = membership.seeds_met();
             let failures = self.failures.borrow();

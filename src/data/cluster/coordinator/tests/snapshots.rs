@@ -18,6 +18,8 @@ fn checkpoint() -> Checkpoint {
         heartbeat_ms: 1_000,
         gossip_interval_ms: 1_000,
         indirect_probes: 0,
+        stop_window_ms: 0,
+        virtual_nodes: 64,
         dead_grace_ms: 1_000,
         join_timeout_ms: 1_000,
         partners: crate::cluster::membership::PartnersWish::Spread,
