@@ -278,6 +278,12 @@ pub enum Mutation {
     FoundWithoutLateMembers,
     /// Nodes with snapshots hand their data over at once, although all are being stopped.
     HandOverInFullStop,
+    /// With fewer than three copies, a node becomes Ready on the last word of a member that has crashed.
+    ReadyWithoutRollCall,
+    /// A handover waits for a member that is away.
+    HandoverAwaitsAway,
+    /// A node doubts the denial of a key's only owner.
+    DoubtOnlyOwner,
 }
 
 impl Mutation {

@@ -106,6 +106,7 @@ mod probing;
 mod recovery;
 mod redis_address;
 mod returning;
+mod roll_call;
 mod roster;
 mod saved;
 mod stopping;
@@ -476,6 +477,8 @@ struct Peer {
 /// First-hand knowledge of a member's current process.
 #[derive(Debug, Default)]
 struct Said {
+    /// When it last sent a message, or answered through a relay.
+    heard_ms: u64,
     /// When it last pinged this node.
     pinged_ms: Option<u64>,
     /// Its first observed source IP.

@@ -77,6 +77,23 @@ impl Membership {
         (added > 0 && anyone_stays && is_minority && is_safe).then_some(next)
     }
 
+    /// Whether a draining member's handover waits for this dead one, which it could not outlast. That one
+    /// can be removed before it is fenced: it is in no quorum, and has not used the present roster.
+    pub(super) fn blocks_handover(&self, dead: &Member) -> bool {
+        let hands_over = |member: &Member| {
+            let id = &member.identity.id;
+            member.state.is_probed()
+                && self.drains(member)
+                && self.base().is_present(id)
+                && !self.target().contains(id)
+        };
+        self.base().absence(&dead.identity.id).is_some()
+            && !dead.said_goodbye()
+            && dead.standing.epoch < self.epoch()
+            && self.members().any(hands_over)
+            && !planted(Mutation::HandoverAwaitsAway)
+    }
+
     /// Whether a member that is away could own partitions again.
     pub(super) fn has_returned(&self, member: &Member) -> bool {
         member.state.is_probed() && self.serves(member) && !self.drains(member)

@@ -50,6 +50,7 @@ impl Membership {
         }
         peer.silent_since_ms = self.now_ms;
         peer.clocks = Some(Clocks::told(message, self.clock.told().0));
+        said.heard_ms = self.now_ms;
         said.watch.hear(self.now_ms);
         said.founding = message.founding;
         said.digest = message.digest;
@@ -272,7 +273,12 @@ impl Membership {
                 {
                     Some(State::Dead)
                 }
-                State::Dead if may_remove && in_state_ms >= grace_ms => Some(State::Left),
+                State::Dead
+                    if may_remove
+                        && (in_state_ms >= grace_ms || self.blocks_handover(&peer.member)) =>
+                {
+                    Some(State::Left)
+                }
                 State::Left if in_state_ms >= LEFT_MEMORY_MS && !self.may_own(id) => None,
                 _ => continue,
             };

@@ -60,6 +60,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::copies::Probed;
+use super::roll_call::RollCall;
 use super::{
     Kind, Member, Membership, Message, PartnersWish, Replication, Roster, RosterId, State,
 };
@@ -203,6 +204,8 @@ pub(super) struct Placing {
     /// what this node announced before a restart.
     turned_here: bool,
     attempt: u32,
+    /// It ends with any change of this state.
+    pub(super) roll_call: Option<RollCall>,
     /// See [`Membership::copying`].
     copying: u64,
     /// The membership version at which this state last changed.
@@ -398,6 +401,7 @@ impl Membership {
     fn changed_here(&mut self) {
         self.mark_changed();
         self.placing.version = self.version;
+        self.placing.roll_call = None;
     }
 
     /// Adopts the rosters and stage from a full-state message if its sender is ahead.
@@ -502,9 +506,10 @@ impl Membership {
         }
         self.mind_the_fence();
         self.mind_full_stop();
-        if self.stage().reads_old() && self.target().copies() == 1 {
-            // Leases begin and end without a new version.
-            self.placing.reviewed = 0;
+        let has_leases = self.stage().reads_old() && self.target().copies() == 1;
+        if has_leases || self.placing.roll_call.is_some() {
+            // Leases begin and end, and members answer, without a new version.
+            self.review_again();
         }
         while self.placing.reviewed != self.version {
             self.placing.reviewed = self.version;
@@ -548,6 +553,7 @@ impl Membership {
                     || self.may_have_missed_failover()
                     || !self.all_needed(may_go_on)
                     || !self.sees_majority()
+                    || stage == Stage::Joint && !self.call_roll()
                 {
                     return false;
                 }

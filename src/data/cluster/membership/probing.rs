@@ -273,6 +273,7 @@ impl Membership {
             return;
         }
         peer.silent_since_ms = self.now_ms;
+        peer.said.heard_ms = self.now_ms;
         if peer.member.state == State::Suspect {
             self.counters.indirect_probe_refuted += 1;
         }

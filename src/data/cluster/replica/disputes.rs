@@ -99,9 +99,13 @@ impl Replica {
         if claim.version > write.version {
             return None;
         }
+        // An only owner is its own quorum, so a node that copies from it has nothing to doubt.
+        let is_decided = write.origin == Origin::DENIAL
+            && matches!(env.view.owners(hash.partition()), [owner] if *owner != env.view.me())
+            && !planted(Mutation::DoubtOnlyOwner);
         if holds && claim.origin != Origin::DOUBT {
             self.dispute(write.key, claim);
-        } else if planted(Mutation::NoDoubt) {
+        } else if is_decided || planted(Mutation::NoDoubt) {
             return None;
         } else if !planted(Mutation::TrustDoubted) {
             let version = write.version;
