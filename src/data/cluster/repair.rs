@@ -121,6 +121,8 @@ pub struct SyncCounters {
     pub last_exchange_ms: u64,
     /// Items skipped because this shard is full and has no floors, counted each time they are found missing.
     pub keys_left: u64,
+    /// Items evicted to make room for those of other owners.
+    pub keys_evicted: u64,
     /// Keys scanned, for this node's sessions and its peers'.
     pub keys_scanned: u64,
     /// Sessions that failed.

@@ -112,6 +112,7 @@ impl Collector {
         let mut cluster = json!({
             "node": own_id,
             "replication": view.replication(),
+            "partners": view.partners().name(),
             "members_min": settings.members_min(),
             "joining": !view.joined(),
             "fenced": view.fenced(),

@@ -66,6 +66,17 @@ pub enum Cause<'s> {
         usable: usize,
         even: usize,
     },
+    /// Fixed partners make each change of members move data in all zones.
+    FixedPartnersInZones,
+    /// After the loss of another member, this one would need about `percent` of its memory.
+    LossWouldEvict {
+        id: &'s str,
+        percent: u64,
+    },
+    /// The members have evicted so many items since their starts, to make room for each other's.
+    EvictedForCopies {
+        count: u64,
+    },
 }
 
 #[derive(Debug, Serialize)]
@@ -112,8 +123,15 @@ impl<'s> Verdict<'s> {
                 Health::Degraded,
             )
         });
-        let advice = disagreements(status).chain(uneven_zones(status));
-        let advice = advice.chain(queued_scripts(status));
+        let advice = [
+            uneven_zones,
+            fixed_partners_in_zones,
+            loss_would_evict,
+            evicted_for_copies,
+            queued_scripts,
+        ];
+        let advice =
+            disagreements(status).chain(advice.into_iter().filter_map(|rule| rule(status)));
         let reasons = Vec::from_iter(
             blocking
                 .into_iter()
@@ -157,12 +175,57 @@ fn queued_scripts(status: &Status) -> Option<Cause<'_>> {
     (count >= QUEUED_SCRIPTS_MIN).then_some(Cause::ScriptsQueue { count })
 }
 
+fn zone_sizes(status: &Status) -> BTreeMap<&str, usize> {
+    let mut zones = BTreeMap::new();
+    for member in &status.members {
+        *zones.entry(&*member.zone).or_default() += 1;
+    }
+    zones
+}
+
+fn fixed_partners_in_zones(status: &Status) -> Option<Cause<'_>> {
+    let zones = zone_sizes(status);
+    let has_choice = (2..status.members.len()).contains(&status.replication);
+    (status.partners == "fixed" && has_choice && zones.len() > 1 && !zones.contains_key(""))
+        .then_some(Cause::FixedPartnersInZones)
+}
+
+/// Estimates from even shares: the heirs of a lost member are its zone, or else all others.
+fn loss_would_evict(status: &Status) -> Option<Cause<'_>> {
+    let (zones, members, copies) = (zone_sizes(status), status.members.len(), status.replication);
+    // A rebalance inflates the figures, and where each member has every key, none gets more.
+    if status.rebalancing || members <= copies {
+        return None;
+    }
+    let stays_in_zone = copies % zones.len() == 0 && !zones.contains_key("");
+    let needs = status.members.iter().filter_map(|member| {
+        let (figures, size) = (member.figures.as_ref()?, zones[&*member.zone]);
+        let per_zone = copies / zones.len();
+        let (numerator, denominator) = match stays_in_zone {
+            // A member that has every key gets no more.
+            true => (size, (size - 1).max(per_zone)),
+            false => (members, members - 1),
+        };
+        let needed = u128::from(figures.memory_bytes) * 100 * numerator as u128;
+        let percent =
+            needed.checked_div(u128::from(figures.memory_limit_bytes) * denominator as u128)?;
+        Some((u64::try_from(percent).ok()?, &*member.id))
+    });
+    let (percent, id) = needs.max()?;
+    (percent > 100).then_some(Cause::LossWouldEvict { id, percent })
+}
+
+fn evicted_for_copies(status: &Status) -> Option<Cause<'_>> {
+    let figures = status.members.iter().flat_map(|member| &member.figures);
+    let count = figures
+        .filter_map(|it| it.evicted_for_copies)
+        .fold(0, u64::saturating_add);
+    (count > 0).then_some(Cause::EvictedForCopies { count })
+}
+
 /// A key's copies are spread over the zones, so the members of a small zone are full first.
 fn uneven_zones(status: &Status) -> Option<Cause<'_>> {
-    let mut zones = BTreeMap::<&str, usize>::new();
-    for member in &status.members {
-        *zones.entry(&member.zone).or_default() += 1;
-    }
+    let zones = zone_sizes(status);
     let copies = status.replication;
     let members = status.members.len();
     if zones.contains_key("") || copies < 2 || members <= copies {
@@ -262,6 +325,45 @@ mod tests {
             let status = Status::of(&json!({"replication": copies, "members": members})).unwrap();
             let expected = expected.map(|(usable, even)| Cause::UnevenZones { usable, even });
             assert_eq!(uneven_zones(&status), expected, "{zones} with {copies}");
+        }
+    }
+
+    #[test]
+    fn the_loss_of_a_member_is_judged_by_its_heirs() {
+        for (zones, copies, full, expected) in [
+            ("abcabcabc", 3, 60, None),
+            ("abcabcabc", 3, 70, Some(105)),
+            ("abcabc", 3, 60, Some(120)),
+            ("abcabc", 2, 80, None),
+            ("aaaaa", 3, 75, None),
+            ("aaaaa", 3, 96, Some(120)),
+            ("abc", 3, 100, None),
+        ] {
+            let report = json!({"memory_bytes": full, "memory_limit_bytes": 100});
+            let member = |zone| json!({"id": "n", "zone": zone, "report": report});
+            let members = Vec::from_iter(zones.chars().map(member));
+            let status = Status::of(&json!({"replication": copies, "members": members})).unwrap();
+            let expected = expected.map(|percent| Cause::LossWouldEvict { id: "n", percent });
+            assert_eq!(loss_would_evict(&status), expected, "{zones} at {full}");
+        }
+    }
+
+    #[test]
+    fn spread_partners_are_advised_in_zones() {
+        for (zones, partners, expected) in [
+            ("abcabc", "fixed", true),
+            ("abcabc", "spread", false),
+            ("aaaaaa", "fixed", false),
+            ("abc", "fixed", false),
+        ] {
+            let members = Vec::from_iter(zones.chars().map(|zone| json!({"zone": zone})));
+            let cluster = json!({"replication": 3, "partners": partners, "members": members});
+            let status = Status::of(&cluster).unwrap();
+            assert_eq!(
+                fixed_partners_in_zones(&status).is_some(),
+                expected,
+                "{cluster}"
+            );
         }
     }
 

@@ -20,7 +20,7 @@ use crate::node::figures::Figures;
 /// Between the two readings that give the rate of requests.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-const HEADINGS: [&str; 10] = [
+const HEADINGS: [&str; 12] = [
     "NODE",
     "ZONE",
     "VERSION",
@@ -31,6 +31,8 @@ const HEADINGS: [&str; 10] = [
     "HIT RATIO",
     "P50",
     "P99",
+    "EVICTED",
+    "FOR COPIES",
 ];
 
 pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
@@ -157,6 +159,9 @@ fn explain(status: &Status, verdict: &Verdict<'_>, is_meant: fn(Health) -> bool)
         Cause::CrowdedCore { id } => format!("one hash tag fills a core of {id}, which `hypercache top` names"),
         Cause::ScriptsQueue { count } => format!("{count} scripts have waited for other requests of their connections: set HYPERCACHE_SCRIPT_ORDER=key"),
         Cause::UnevenZones { usable, even } => format!("zones are uneven, so {nodes} nodes hold what {usable} would: run {even}, as many in each zone"),
+        Cause::FixedPartnersInZones => "with HYPERCACHE_PARTNERS=spread, a change of nodes would move less data between zones".to_owned(),
+        Cause::LossWouldEvict { id, percent } => format!("the loss of a node would evict keys: {id} would need about {percent}% of its memory"),
+        Cause::EvictedForCopies { count } => format!("{} items were evicted to make room for copies from other nodes", HumanCount(count)),
     });
     words.collect()
 }
@@ -193,6 +198,8 @@ fn member_json(&(member, rate): &(&Member, Option<f64>)) -> Value {
         "memory_bytes": figures.map(|figures| figures.memory_bytes),
         "memory_limit_bytes": figures.map(|figures| figures.memory_limit_bytes),
         "items": figures.map(|figures| figures.items),
+        "evicted": figures.and_then(|figures| figures.evicted),
+        "evicted_for_copies": figures.and_then(|figures| figures.evicted_for_copies),
         "requests": figures.map(|figures| figures.requests),
         "requests_per_second": rate,
         "hit_ratio": figures.and_then(hit_ratio),
@@ -211,6 +218,7 @@ fn row(&(member, rate): &(&Member, Option<f64>)) -> [String; HEADINGS.len()] {
         )
     };
     let latency = |nanos| format!("{:.1?}", Duration::from_nanos(nanos));
+    let count = |read: fn(&Figures) -> Option<u64>| Some(HumanCount(read(figures?)?).to_string());
     let cells = [
         Some(member.id.clone()),
         Some(member.zone.clone()).filter(|zone| !zone.is_empty()),
@@ -228,6 +236,8 @@ fn row(&(member, rate): &(&Member, Option<f64>)) -> [String; HEADINGS.len()] {
         figures
             .and_then(|figures| figures.latency_p99_ns)
             .map(latency),
+        count(|figures| figures.evicted),
+        count(|figures| figures.evicted_for_copies),
     ];
     cells.map(|cell| cell.map_or_else(|| "-".to_owned(), |text| printable(text.as_bytes())))
 }

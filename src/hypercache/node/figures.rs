@@ -49,6 +49,10 @@ pub struct Figures {
     pub memory_limit_bytes: u64,
     /// Replicas on this node.
     pub items: u64,
+    /// Items evicted for any cause, and those of them that made room for copies from other nodes.
+    /// `None` if its release does not tell them.
+    pub evicted: Option<u64>,
+    pub evicted_for_copies: Option<u64>,
     pub requests: u64,
     pub gets: u64,
     pub hits: u64,
@@ -84,6 +88,8 @@ impl Figures {
             memory_bytes: sum(|core| core.bytes.get()),
             memory_limit_bytes: node.memory.items.get(),
             items: sum(|core| core.items.get()),
+            evicted: Some(sum(|core| core.evicted.get())),
+            evicted_for_copies: Some(sum(|core| core.evicted_for_copies.get())),
             requests: sum(|core| core.requests.get()),
             gets: sum(|core| core.gets.get()),
             hits: sum(|core| core.hits.get()),

@@ -166,6 +166,7 @@ counters! {
     sets: Counter "Values written";
     removes: Counter "Deletes";
     evicted = "evicted_items": Counter "Items evicted to make room";
+    evicted_for_copies = "evicted_for_copies": Counter "Items evicted to make room for copies from other nodes, as in a rebalance";
     evicted_persistent = "evicted_persistent_items": Counter "Items without a TTL evicted to make room";
     expired = "expired_items": Counter "Items removed because their TTL had passed";
     too_large = "values_too_large": Counter "Writes refused because the value was too large";

@@ -202,7 +202,9 @@ impl Repair {
             return Answer::Refused(Refusal::Full);
         }
         replica.doubt_if_denied(env, hash, write, now);
+        let evicted = env.local.shard().stats().evicted_items;
         let answer = replica.take_in_with(env, LocalStore::apply_copied, hash, write, now);
+        self.counters.keys_evicted += env.local.shard().stats().evicted_items - evicted;
         if matches!(answer, Answer::Stored { .. }) {
             env.local.shard_mut().set_heat(hash, write.key, write.heat);
         } else if let Some(lack) = replica.outdated_mut().get_mut(hash) {

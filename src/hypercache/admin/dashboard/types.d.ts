@@ -27,7 +27,7 @@ interface Cluster<R> {
 type Health = "healthy" | "rebalancing" | "draining" | "degraded" | "joining" | "critical";
 /** `id` and `condition` are there if the cause is a member. */
 type NodeReason = { cause: string; health: Health; id?: string; condition?: string; setting?: string }
-  & Partial<Record<"count" | "asked" | "usable" | "even", number>>;
+  & Partial<Record<"count" | "asked" | "usable" | "even" | "percent", number>>;
 
 interface Member<R = StatsReport> {
   id: string;

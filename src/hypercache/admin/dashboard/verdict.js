@@ -66,15 +66,18 @@ function explain({ node, members, verdict, majority_lost, partitions_without_quo
   say("bootstrapping", "bootstrapping, and not ready yet");
   say("crowded_core", `evicting, because ${tag} fills a core`, "A hash tag fills a core");
   say("members_missing", "Members are gone, and those left cannot outlive another failure.", "Replica loss");
-  for (const { cause, setting, count: asking, asked, usable, even } of verdict.reasons) {
+  for (const { cause, id, setting, count: asking, asked, usable, even, percent } of verdict.reasons) {
     const text = {
       replication_pending: `HYPERCACHE_REPLICATION=${asked} is set on ${asking} of ${members.length} members, ` +
         "and takes effect once all have it.",
       setting_differs: `${setting} differs between members.`,
       scripts_queue: `${asking} scripts have waited for other requests of their connections. Set HYPERCACHE_SCRIPT_ORDER=key.`,
       uneven_zones: `Zones are uneven, so ${members.length} members hold what ${usable} would. Run ${even}, as many in each zone.`,
+      fixed_partners_in_zones: "With HYPERCACHE_PARTNERS=spread, a change of members would move less data between zones.",
+      loss_would_evict: `The loss of a member would evict keys: ${id} would need about ${percent}% of its memory.`,
+      evicted_for_copies: `Items evicted to make room for copies from other members: ${count(asking)}.`,
     }[cause];
-    if (text) because(text, "info", text);
+    if (text) because(cause + (setting ?? asked), "info", text);
   }
 }
 

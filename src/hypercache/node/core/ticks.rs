@@ -261,6 +261,7 @@ impl Core {
         counters.sets.set(stats.sets);
         counters.removes.set(stats.removes);
         counters.evicted.set(stats.evicted_items);
+        counters.evicted_for_copies.set(counts.sync.keys_evicted);
         counters.evicted_persistent.set(stats.evicted_persistent);
         counters.expired.set(stats.expired);
         counters.too_large.set(stats.too_large);
