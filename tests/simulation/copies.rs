@@ -7,6 +7,7 @@ use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::Consistency;
 
 use crate::history::{self, Broken, Done, Kind, Request};
+use crate::register::{Ask, Came};
 use crate::world::{HEARTBEAT_MS, MANY_TOMBSTONES, NEVER_MS, Network, World, WorldSettings};
 use crate::{Driver, agreement, registers, seeds, serves, setting, settle};
 
@@ -620,6 +621,108 @@ fn hint_after_restart(seed: u64) -> Result<(), Broken> {
 #[test]
 fn a_hint_revives_nothing_on_an_empty_owner() {
     for_seeds(10, hint_after_restart);
+}
+
+/// A member that has reported its copies crashes, and the newcomer finishes before anyone notices.
+fn crash_during_join(seed: u64) -> Result<(), Broken> {
+    let settings = WorldSettings {
+        nodes: 5,
+        spares: 1,
+        keys: 40,
+        ..SETTINGS
+    };
+    let mut trial = Trial::new(seed, settings, false)?;
+    trial.write_all(0, "old");
+    trial.world.cannot_repair.push(5);
+    trial.world.restart(5);
+    trial.wait_until("copied", |it| it.nodes[2].view.companions() != 0)?;
+    trial.pass(HEARTBEAT_MS);
+    trial.world.kill(2);
+    trial.world.cannot_repair.clear();
+    trial.pass(10 * HEARTBEAT_MS);
+    match trial.write_all(0, "new") {
+        0 => Ok(()),
+        failed => Err(format!("{failed} writes fail")),
+    }
+}
+
+#[test]
+fn writes_work_ten_heartbeats_after_a_crash_during_a_join() {
+    for_seeds(10, crash_during_join);
+}
+
+fn drain_after_crash(seed: u64) -> Result<(), Broken> {
+    let mut trial = Trial::new(
+        seed,
+        WorldSettings {
+            nodes: 6,
+            keys: 200,
+            ..SETTINGS
+        },
+        false,
+    )?;
+    trial.write_all(0, "old");
+    trial.world.kill(5);
+    trial.pass(10 * HEARTBEAT_MS);
+    trial.world.drain(4);
+    trial.wait_until("drained", |it| !it.nodes[4].up)?;
+    match trial.count_found(0, "old") {
+        200 => Ok(()),
+        found => Err(format!("{found} of 200 keys are left")),
+    }
+}
+
+#[test]
+fn a_drain_after_a_crash_hands_its_keys_over() {
+    for_seeds(10, drain_after_crash);
+}
+
+/// A snapshot has locks that were overwritten, and have expired, while its node was away.
+fn outdated_locks(seed: u64) -> Result<(), Broken> {
+    let mut trial = Trial::new(
+        seed,
+        WorldSettings {
+            replication: 1,
+            ..SETTINGS
+        },
+        false,
+    )?;
+    let take_all = |trial: &mut Trial| {
+        let keys = 0..SETTINGS.keys;
+        let asked = Vec::from_iter(
+            keys.map(|key| trial.world.attempt(0, key, Ask::Create("holder".into()))),
+        );
+        trial.pass(1_000);
+        match asked
+            .iter()
+            .find(|&&it| !matches!(trial.world.attempts[it].came, Came::Done(_)))
+        {
+            Some(&refused) => Err(format!(
+                "a free lock is refused: {}",
+                trial.world.attempts[refused]
+            )),
+            None => Ok(()),
+        }
+    };
+    take_all(&mut trial)?;
+    let files = trial.world.files_of(2);
+    trial.world.drain(2);
+    trial.wait_until("drained", |it| !it.nodes[2].up)?;
+    for key in 0..SETTINGS.keys {
+        let done = Kind::Put(b"done".into());
+        trial
+            .world
+            .request_expiring(0, key, done, Consistency::Quorum, Some(100));
+    }
+    trial.pass(1_000);
+    trial.world.restart_with(2, files);
+    settle(&mut trial.world, 20_000)?;
+    take_all(&mut trial)
+}
+
+#[test]
+fn outdated_locks_of_a_snapshot_block_no_key() {
+    for_seeds(10, outdated_locks);
 }
 
 #[cfg(feature = "mutations")]

@@ -16,6 +16,7 @@ mod invalidation;
 mod leases;
 mod marks;
 mod names;
+mod operations;
 mod overtaken;
 #[cfg(feature = "mutations")]
 mod planted;

@@ -57,6 +57,7 @@ const TICK_MS: u64 = 20;
 const PEER_TIMEOUT_MS: u64 = 200;
 const ACK_WINDOW_MS: u64 = 400;
 pub const HEARTBEAT_MS: u64 = 100;
+const STOP_WINDOW_MS: u64 = 5 * HEARTBEAT_MS;
 pub const SHARD_BYTES_MAX: usize = 4 << 20;
 pub const HINTS_PER_NODE: usize = 500;
 /// How far nodes may be apart in cluster time: so late are messages, of a slow node above all.
@@ -351,6 +352,10 @@ pub struct World {
     pub older: std::collections::BTreeSet<usize>,
     /// Whether nodes that are started again have the items with which they ended.
     pub keeps_items: bool,
+    /// Whether their snapshots name the members, which those of release 0.5.0 do not.
+    pub saves_members: bool,
+    /// Whether they are pods of a StatefulSet: all have two cores, and each stays in its zone.
+    pub are_pods: bool,
     /// What the next process finds of its former life.
     files: Vec<Vec<u8>>,
     queue: BinaryHeap<Reverse<Scheduled>>,
@@ -554,6 +559,8 @@ impl World {
             started_over: 0,
             older: Default::default(),
             keeps_items: false,
+            saves_members: true,
+            are_pods: false,
             files: Vec::new(),
             queue: BinaryHeap::new(),
             order: 0,
@@ -618,6 +625,7 @@ impl World {
             gossip_interval_ms: HEARTBEAT_MS,
             dead_grace_ms: self.settings.dead_grace_ms,
             join_timeout_ms: 1_000,
+            stop_window_ms: if self.keeps_items { STOP_WINDOW_MS } else { 0 },
             remember_ms: self.settings.remember_ms,
             replication: self.settings.replication,
             partners: self.partners,
@@ -677,6 +685,7 @@ impl World {
 
     /// Now and then a node comes back in another zone.
     fn zone(&self, index: usize, life: u32) -> Zone {
+        let life = if self.are_pods { 0 } else { life };
         match self.settings.zones {
             0 => Zone::NONE,
             zones => Zone::parse(&format!("zone-{}", (index + life as usize / 3) % zones)).unwrap(),
@@ -1360,13 +1369,17 @@ impl World {
     pub fn files_of(&mut self, index: usize) -> Vec<Vec<u8>> {
         let now = self.time_of(index);
         let node = &mut self.nodes[index];
-        let Some(checkpoint) = node
+        let Some(mut checkpoint) = node
             .invalidation
             .ledger()
             .checkpoint(&node.membership, boot_id(index))
         else {
             return Vec::new();
         };
+        if !self.saves_members {
+            checkpoint.message.saved_at = UnixMs(0);
+            checkpoint.message.updates.clear();
+        }
         let cores = node.cores.iter_mut().map(|core| {
             let mut file = Vec::new();
             let written = core.save(&checkpoint, now, |bytes| {
@@ -1396,7 +1409,11 @@ impl World {
     /// Kills a node; it starts again at once, empty, at another address.
     pub fn restart_empty(&mut self, index: usize) {
         let life = self.nodes[index].life + 1;
-        let cores = self.nodes[index].cores.len();
+        let cores = if self.are_pods {
+            2
+        } else {
+            self.nodes[index].cores.len()
+        };
         // What clients had under way there is never answered.
         let process = self.process(index, life, cores);
         self.nodes[index] = process;
