@@ -5,7 +5,7 @@
 //!  would it fail locally? ────────── yes, or it is a read ──► Look ◄──────────────────────┐
 //!        │ no                                                  │                          │
 //!        ▼                                                     ├─ a quorum agrees         │
-//!  Prepare at the first owner, then at all ◄── condition met ──┤  ──► found, or unmet     │
+//!  Prepare at all owners ◄──────────────────── condition met ──┤  ──► found, or unmet     │
 //!        │ a quorum has promised                               │                          │
 //!        ├── the newest item fails the condition ──► Look      └─ else: Confirm ──────────┤
 //!        ▼                                                        (write the newest back) │
@@ -26,7 +26,8 @@
 //! - A change that plain writes have outrun reserves its key for the next try (`replica::reservations`).
 //! - An owner whose own item meets the condition first tries a single round trip (`propose`).
 //! - Each core queues changes per key, and the queued ones share a write (`group`). Owners admit one
-//!   node at a time and refuse the others, which retry (`replica::lines`).
+//!   node at a time and refuse the others. Those retry at the key's first owner, and ask the rest only
+//!   once it has admitted them (`replica::lines`).
 //! - A large value travels as its difference from the old one (`deltas`).
 //! - A change of a rope is a patch, which an owner computes if this node cannot (`delegation`).
 //! - Several keys change at once through a commit record (`transaction`).

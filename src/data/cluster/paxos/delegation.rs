@@ -86,7 +86,12 @@ impl ChangeWork {
     /// Gets what the operation needs of the newest item's value, which is on other nodes.
     pub(super) fn fetch(&mut self, env: &mut Env, first: &Request<'_>) -> Step {
         if !self.seen.newest.as_ref().is_some_and(Best::is_stub) {
-            return self.again_with_values();
+            // The other owners can form a quorum before the one that sends the value has answered.
+            let coming = self.votes.open & self.votes.sources;
+            return match coming & !env.slow_among(&self.targets, coming) {
+                0 => self.again_with_values(),
+                _ => Step::Wait,
+            };
         }
         let Some(owner) = self.whom_to_ask(env, self.seen.have) else {
             return if self.awaited() != 0 {

@@ -63,6 +63,15 @@ impl ChangeWork {
         }
     }
 
+    /// Which of `peers` to ask for the value: a prompt one, in this node's zone if possible, or else all.
+    fn value_sources(&self, env: &Env, peers: u32) -> u32 {
+        let in_reach = peers & env.in_reach(&self.targets);
+        let prompt = in_reach & !env.slow_among(&self.targets, in_reach);
+        let owners = self.targets.among(prompt);
+        let nearest = owners.min_by_key(|&(_, owner)| !env.view.is_near(owner));
+        nearest.map_or(peers, |(bit, _)| bit)
+    }
+
     /// Asks the owners in `whom` for their items and, in the Prepare round, for a promise.
     pub(super) fn ask_to_promise(
         &mut self,
@@ -84,9 +93,15 @@ impl ChangeWork {
         let has_value = || me != 0 && env.local.shard().peek(hash, key, now).is_some();
         // The first owner has sent it. Another copy is worth its cost only if it is small.
         let has_fetched = self.newest_bytes() >= DELTA_BYTES_MIN;
-        let mut value = whom != me && needs_value && !has_fetched && !has_value();
+        let mut sources = match whom != me && needs_value && !has_fetched && !has_value() {
+            true => self.value_sources(env, whom & !me),
+            false => 0,
+        };
         // Any owner may have a live record. One that is here too is not sent again: it can be large.
-        let from_all = self.values || self.transaction.is_some() && !has_value();
+        if self.values || self.transaction.is_some() && !has_value() {
+            sources = whom & !me;
+        }
+        self.votes.sources |= sources;
         let mut op = PrepareOp {
             configuration: self.configuration,
             key,
@@ -111,10 +126,9 @@ impl ChangeWork {
                 self.note_promised(env, replica, owner, &answer, now);
                 continue;
             }
-            op.value = value || from_all;
+            op.value = sources & bit != 0;
             if env.push(owner, Lane::Data, call, &PeerOp::Prepare(op)) {
                 self.votes.open |= bit;
-                value &= env.is_slow(owner);
             } else {
                 self.votes.lost |= bit;
             }

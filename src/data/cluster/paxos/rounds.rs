@@ -129,6 +129,8 @@ pub(super) struct Votes {
     pub(super) done: u32,
     /// Owners whose result is unknown.
     pub(super) lost: u32,
+    /// Owners that were asked for the value.
+    pub(super) sources: u32,
     /// Whether a call to a peer has completed, so a retry need not pause.
     pub(super) heard: bool,
     /// Whether an owner has refused.
@@ -563,12 +565,15 @@ impl ChangeWork {
         }
         if round == Round::Prepare {
             self.stamp_ballot(env, now);
-            if !std::mem::take(&mut self.has_turn) {
+            let has_rivals = replica.lines().is_contended(self.hash);
+            // While nobody competes, the line would only cost a round trip.
+            let skips_line = self.transaction.is_none() && !self.is_contended && !has_rivals;
+            if !std::mem::take(&mut self.has_turn) && !skips_line {
                 let owner = first_owner(env, replica, &self.targets);
                 self.line = self.targets.among(owner).next().map(|(_, owner)| owner);
-                // Ask only the first owner for now: it admits competing nodes in order. A transaction has no
-                // proposal to try before, so it saves that round trip while nobody competes.
-                if self.transaction.is_none() || replica.lines().is_contended(self.hash) {
+                // Ask only the first owner for now: it admits competing nodes in order. A transaction takes
+                // its place in the line even while it asks all owners at once.
+                if self.transaction.is_none() || has_rivals {
                     first = owner;
                 }
             }
