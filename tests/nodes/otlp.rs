@@ -99,9 +99,16 @@ fn metrics_arrive_under_their_names_and_units_and_agree_with_those_that_are_scra
         sum(metrics, "hypercache.sets") == 7
             && sum(metrics, "dist.write.attempts") == node.field("WriteAttempts") as i64
     });
-    // The estimate has no series until there are enough reads.
+    // The estimate has no series until there are enough reads, and a lone node has none by peer.
+    let absent = [
+        "estimated_hit",
+        "dist.peer.round_trip",
+        "dist.peer.retransmissions",
+        "dist.peer.redials",
+        "dist.peer.left_behind",
+    ];
     let all = hypercache::telemetry::table::METRICS.iter();
-    let expected = Vec::from_iter(all.filter(|metric| metric.name != "estimated_hit"));
+    let expected = Vec::from_iter(all.filter(|metric| !absent.contains(&metric.name)));
     for metric in &expected {
         let found = self::metric(&metrics, &metric.otel_name());
         assert!(!found.description.is_empty());

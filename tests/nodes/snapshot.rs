@@ -90,21 +90,43 @@ fn seeds_wait_for_the_members_that_their_snapshots_name() {
     let mut cluster = Cluster::start_with_spares(2, 3, &keeping(&dir));
     (2..5).for_each(|node| cluster.launch(node));
     cluster.settle();
-    let progress = |cluster: &Cluster, node| cluster.connect_management(node).get("/cluster/rebalance").json();
+    let progress = |cluster: &Cluster, node| {
+        cluster
+            .connect_management(node)
+            .get("/cluster/rebalance")
+            .json()
+    };
     let is_whole = |it: serde_json::Value| it["stage"] == "settled" && it["owners"][4].is_string();
-    until("five nodes own keys", || (0..5).all(|node| is_whole(progress(&cluster, node))));
+    until("five nodes own keys", || {
+        (0..5).all(|node| is_whole(progress(&cluster, node)))
+    });
     let take_locks = |cluster: &Cluster| {
         let mut client = cluster.connect(0);
-        let take = |lock| client.request("PUT", &format!("/v1/cache/{lock}"), "If-None-Match: *\r\n", b"1").status;
+        let take = |lock| {
+            client
+                .request(
+                    "PUT",
+                    &format!("/v1/cache/{lock}"),
+                    "If-None-Match: *\r\n",
+                    b"1",
+                )
+                .status
+        };
         BTreeSet::from_iter((0..100).map(take))
     };
     assert_eq!(take_locks(&cluster), [200].into());
 
     let nodes = Vec::from_iter((0..5).map(|node| cluster.take(node)));
     nodes.iter().for_each(|node| node.signal(libc::SIGTERM));
-    nodes.into_iter().for_each(|mut node| assert!(node.wait().success()));
+    nodes
+        .into_iter()
+        .for_each(|mut node| assert!(node.wait().success()));
     (0..2).for_each(|node| cluster.launch_with(node, &[("HYPERCACHE_JOIN_TIMEOUT", "500ms")]));
-    assert!(cluster.node(0).has_logged_soon("waiting for the members that the snapshots name"));
+    assert!(
+        cluster
+            .node(0)
+            .has_logged_soon("waiting for the members that the snapshots name")
+    );
     (2..5).for_each(|node| cluster.launch(node));
     cluster.settle();
     assert_eq!(progress(&cluster, 0)["epoch"], 1, "nothing has moved");

@@ -7,6 +7,7 @@ use hypercache_test_support::certificates;
 
 mod mailbox;
 mod peer_client;
+mod peer_pipelining;
 mod refused;
 mod sockets;
 mod support;

@@ -7,7 +7,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use hypercache::peers::address::PeerAddress;
-use hypercache::peers::client::{Client, Dialing, PeerAuth, TlsAuth};
+use hypercache::peers::client::Client;
+use hypercache::peers::dialer::{Dialing, PeerAuth, TlsAuth};
 use hypercache::runtime::{Deadlines, Listener, Timeouts, Transport, spawn, yield_to_io};
 use hypercache::tls::{
     ClientAuth, Handshakes, ServerTls, TlsStream, accept as accept_tls, client_config,
@@ -21,10 +22,10 @@ use crate::support::{Flag, LONG, listen, on_each_driver, read_exactly};
 const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 
 /// More than sockets buffer.
-const LARGE: usize = 16 << 20;
+pub const LARGE: usize = 16 << 20;
 
 /// Exchanges may take a second of the test's time, and connecting longer than it lasts.
-fn dialing() -> Dialing {
+pub fn dialing() -> Dialing {
     let second = Duration::from_secs(1);
     Dialing {
         deadlines: Deadlines::new(Timeouts {
@@ -34,6 +35,7 @@ fn dialing() -> Dialing {
             exchange: second,
         }),
         timeout: LONG,
+        rto_min: Duration::ZERO,
         auth: Default::default(),
     }
 }

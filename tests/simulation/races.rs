@@ -14,7 +14,8 @@ mod scripted;
 mod serial;
 mod transactions;
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use hypercache_data::clock::{NodeHash, Origin, UnixMs, Version};
@@ -32,8 +33,8 @@ use hypercache_data::hash::{CoreCount, CoreId, KeyHash};
 use crate::history::Broken;
 use crate::register::{Ask, Attempt, Came, is_linearizable};
 use crate::scenarios::SETTINGS;
-use crate::seeds;
 use crate::world::{EPOCH_MS, action, came, core_config, shard};
+use crate::{seeds, window_of};
 
 /// Three own a key, and two do not.
 const NODES: usize = 5;
@@ -48,7 +49,7 @@ const RESTART_ONCE_IN: usize = 20;
 /// The protocol of release 0.4.0.
 const WITHOUT_INQUIRIES: u8 = 9;
 
-/// The frame that is in flight from one node to another.
+/// A frame that is in flight from one node to another.
 struct Flight {
     sequence: u64,
     /// The frame, or its answer once it is served.
@@ -74,7 +75,11 @@ struct Race {
     now: UnixMs,
     /// The clock of the history: it counts steps.
     step: u64,
+    /// The oldest frame of each link.
     flights: BTreeMap<(usize, usize), Flight>,
+    /// Those that follow it, within the window.
+    followers: BTreeMap<(usize, usize), VecDeque<Flight>>,
+    window: usize,
     key: Vec<u8>,
     attempts: Vec<Attempt>,
     /// The attempts that have no outcome yet, by number.
@@ -105,6 +110,8 @@ impl Race {
             now: UnixMs(EPOCH_MS),
             step: EPOCH_MS,
             flights: BTreeMap::new(),
+            followers: BTreeMap::new(),
+            window: window_of(seed),
             key: Vec::new(),
             attempts: Vec::new(),
             open: BTreeMap::new(),
@@ -289,7 +296,8 @@ impl Race {
             }
         }
         for (from, to) in links() {
-            if let Some((sequence, frame)) = self.nodes[from].poll(ix(to), Lane::Data) {
+            self.nodes[from].set_window(ix(to), self.window);
+            while let Some((sequence, frame)) = self.nodes[from].poll(ix(to), Lane::Data) {
                 let frame = frame.to_vec();
                 let mut operations = Frames::new(&frame)
                     .unwrap()
@@ -304,7 +312,14 @@ impl Race {
                     bytes: frame,
                     is_served: false,
                 };
-                self.flights.insert((from, to), flight);
+                match self.flights.entry((from, to)) {
+                    Entry::Vacant(link) => drop(link.insert(flight)),
+                    Entry::Occupied(_) => self
+                        .followers
+                        .entry((from, to))
+                        .or_default()
+                        .push_back(flight),
+                }
             }
         }
     }
@@ -318,15 +333,38 @@ impl Race {
         if self.rng.below(flight.slowness) > 0 {
             return;
         }
-        self.move_on(from, to, delivery);
+        if !(flight.is_served && self.serve_follower(from, to)) {
+            self.move_on(from, to, delivery);
+        }
+    }
+
+    /// Now and then has the next frame of a link arrive before the answers to earlier ones.
+    fn serve_follower(&mut self, from: usize, to: usize) -> bool {
+        let followers = self.followers.get_mut(&(from, to));
+        let next = followers.and_then(|all| all.iter_mut().find(|it| !it.is_served));
+        let Some(next) = next.filter(|it| self.rng.below(2 * it.slowness) == 0) else {
+            return false;
+        };
+        let frame = std::mem::take(&mut next.bytes);
+        self.nodes[to]
+            .handle_frame(&frame, self.now, &mut next.bytes)
+            .unwrap();
+        (next.is_served, next.slowness) = (true, 1);
+        true
     }
 
     fn move_on(&mut self, from: usize, to: usize, delivery: Delivery) {
         let mut flight = self.flights.remove(&(from, to)).unwrap();
         if delivery == Delivery::Lost {
             self.nodes[from].failed(ix(to), Lane::Data, flight.sequence, self.now);
+            self.followers.remove(&(from, to));
         } else if flight.is_served {
             self.nodes[from].answered(ix(to), Lane::Data, flight.sequence, &flight.bytes, self.now);
+            let next = self
+                .followers
+                .get_mut(&(from, to))
+                .and_then(VecDeque::pop_front);
+            self.flights.extend(next.map(|next| ((from, to), next)));
         } else {
             flight.bytes = self.handle_frame(to, &flight.bytes);
             (flight.is_served, flight.slowness) = (true, 1);
@@ -394,6 +432,7 @@ impl Race {
         self.open
             .retain(|&number, _| self.attempts[number].node != node);
         self.flights.retain(|&(from, _), _| from != node);
+        self.followers.retain(|&(from, _), _| from != node);
         self.update_views();
     }
 

@@ -10,6 +10,7 @@
 
 mod copies;
 mod deltas;
+mod distance;
 mod floors;
 mod full;
 mod invalidation;
@@ -81,6 +82,11 @@ const QUIET_MS: u64 = 5_000;
 #[cfg(feature = "mutations")]
 const FAULT_SEEDS: u64 = 1_000;
 
+/// How many frames may be in flight to a peer: with three seeds in seven, several.
+fn window_of(seed: u64) -> usize {
+    if matches!(seed % 7, 1 | 3 | 6) { 4 } else { 1 }
+}
+
 /// Runs one seed, and says how many reads were answered from copies of other cores' items.
 fn simulate(seed: u64) -> Result<u64, Broken> {
     simulate_clients(seed, setting("HC_SIM_CHANGES").is_some())
@@ -131,6 +137,7 @@ fn simulate_clients(seed: u64, only_changes: bool) -> Result<u64, Broken> {
     // Chosen without chance, which would give all other seeds another history.
     let clears = seed % 4 == 3 && !(evicts || expires);
     let mut world = World::new(settings, Rng::new(rng.next_u64()));
+    world.window = window_of(seed);
     // Those that lost their places have none to come back to.
     world.keeps_items = seed % 3 == 1 && !removes;
     if evicts || expires || few_tombstones {

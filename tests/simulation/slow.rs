@@ -115,7 +115,7 @@ fn nothing_is_hedged_while_all_owners_are_equally_slow() {
 }
 
 /// Runs until `is_done`, and returns how long that took.
-fn time_until(world: &mut World, is_done: impl Fn(&World) -> bool) -> u64 {
+pub fn time_until(world: &mut World, is_done: impl Fn(&World) -> bool) -> u64 {
     let began = world.now;
     while !is_done(world) {
         run(world, 1);

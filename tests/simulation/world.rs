@@ -333,6 +333,12 @@ pub struct World {
     pub cut: std::collections::BTreeSet<(usize, usize)>,
     /// Nodes whose hints and anti-entropy requests are all lost.
     pub cannot_repair: Vec<usize>,
+    /// How many frames of clients' operations may be in flight to a peer.
+    pub window: usize,
+    /// Pairs (from, to) between which those frames take so much longer, as after a lost packet.
+    pub late_ms: BTreeMap<(usize, usize), u64>,
+    /// When the last frame of a connection arrives, and its last answer: later ones cannot overtake them.
+    arrivals: BTreeMap<(usize, usize, NodeIx), [u64; 2]>,
     pub requests: Vec<Request>,
     /// What clients asked for of keys that are changed conditionally.
     pub attempts: Vec<Attempt>,
@@ -548,6 +554,9 @@ impl World {
             network: Network::default(),
             cut: Default::default(),
             cannot_repair: Vec::new(),
+            window: 1,
+            late_ms: BTreeMap::new(),
+            arrivals: BTreeMap::new(),
             requests: Vec::new(),
             attempts: Vec::new(),
             told: Vec::new(),
@@ -921,8 +930,20 @@ impl World {
         }
         let bytes = message::join(&split.order, &answers).unwrap();
         if let Some(delay) = self.passes(target, envelope.from) {
+            let delay = self.in_order(&envelope, true, delay);
             self.schedule(delay, Event::Answer { envelope, bytes });
         }
+    }
+
+    /// The delay of a frame or of its answer, behind the earlier ones of its window.
+    fn in_order(&mut self, envelope: &Envelope, is_answer: bool, delay: u64) -> u64 {
+        if self.window == 1 || envelope.lane != Lane::Data as u8 || envelope.again {
+            return delay;
+        }
+        let connection = (envelope.from, envelope.core, envelope.peer);
+        let last = &mut self.arrivals.entry(connection).or_default()[usize::from(is_answer)];
+        *last = (self.now + delay).max(*last);
+        *last - self.now
     }
 
     /// Does what a node has left to do: frames, gossip, views, answers to clients.
@@ -969,23 +990,24 @@ impl World {
                 .map(|(ix, node)| (ix, node.peer_address.to_string()))
                 .collect();
             for (peer, to) in peers {
+                self.nodes[index].cores[core].set_window(peer, self.window);
                 for lane in Lane::ALL {
-                    let polled = self.nodes[index].cores[core].poll(peer, lane);
-                    let Some((sequence, frame)) = polled else {
-                        continue;
-                    };
-                    let bytes = frame.to_vec();
-                    let envelope = Envelope {
-                        from: index,
-                        life: self.nodes[index].life,
-                        core,
-                        to: to.clone(),
-                        peer,
-                        lane: lane as u8,
-                        sequence,
-                        again: false,
-                    };
-                    self.transmit(envelope, bytes);
+                    while let Some((sequence, frame)) =
+                        self.nodes[index].cores[core].poll(peer, lane)
+                    {
+                        let bytes = frame.to_vec();
+                        let envelope = Envelope {
+                            from: index,
+                            life: self.nodes[index].life,
+                            core,
+                            to: to.clone(),
+                            peer,
+                            lane: lane as u8,
+                            sequence,
+                            again: false,
+                        };
+                        self.transmit(envelope, bytes);
+                    }
                 }
             }
             self.collect(index, core);
@@ -1014,6 +1036,9 @@ impl World {
                 let envelope = again;
                 self.schedule(late, Event::Frame { envelope, bytes });
             }
+            let late_ms = self.late_ms.get(&(envelope.from, receiver));
+            let late_ms = late_ms.filter(|_| envelope.lane == Lane::Data as u8);
+            let delay = self.in_order(&envelope, false, delay + late_ms.unwrap_or(&0));
             self.schedule(delay, Event::Frame { envelope, bytes });
         }
     }

@@ -17,7 +17,8 @@
 //!
 //! 1. [`take_finished`](Coordinator::take_finished) returns the batches that have all their outcomes.
 //! 2. [`take_dirty`](Coordinator::take_dirty) names the connections with something to send, and
-//!    [`poll`](Coordinator::poll) returns the next frame of each. Every frame must be answered or failed.
+//!    [`poll`](Coordinator::poll) returns the next frames of each. Every frame must be answered, in
+//!    order, or failed.
 //!
 //! # Where things are
 //!
@@ -38,6 +39,7 @@
 //! | `alone`, `commands`, `order` | clients' commands |
 //! | `frames` | peers' operations |
 //! | `transport`, `answers` | frames to peers, and their answers |
+//! | `repeats` | one answer to several reads of a large value |
 //! | `waiting` | retries, and news of slow owners |
 //!
 //! # Invariants
@@ -58,6 +60,7 @@ mod answers;
 mod commands;
 mod frames;
 mod order;
+mod repeats;
 mod transport;
 mod waiting;
 

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! A peer that is not prompt gets notices, and serves no read alone until they stop. A warned peer
-//! is awaited until it knows, so it never serves an old value. Only a stall leaves no time for that.
+//! is awaited until it knows, so it never serves an old value. Only a stall leaves no time for that,
+//! unless the peer is *responsive*: it answers pings on its other connection. Then it is warned too.
 
 use crate::clock::SteadyMs;
 
@@ -19,6 +20,8 @@ const BEHIND_MS_MIN: u64 = 1_000;
 const NOTICE_EVERY_MS: u64 = 500;
 /// How long a peer that says it is behind is passed over.
 const DEFERS_MS: u64 = 1_000;
+/// How long a prompt answer to a ping counts.
+const RESPONSIVE_MS: u64 = 50;
 /// A peer may delay operations for 1/N of the time, which leaves the 99th percentile alone.
 const DELAY_SHARE: u64 = 100;
 /// Delays beyond that share at which a peer is warned.
@@ -42,6 +45,7 @@ pub(super) struct Lag {
     until: SteadyMs,
     next_notice: SteadyMs,
     defers_until: SteadyMs,
+    responsive_until: SteadyMs,
 }
 
 impl Lag {
@@ -72,6 +76,21 @@ impl Lag {
         std::mem::replace(&mut self.standing, Standing::Behind) != Standing::Behind
     }
 
+    /// Begins to tell a prompt peer that it is behind.
+    pub(super) fn warn(&mut self, now: SteadyMs) {
+        if self.is_prompt() {
+            (self.standing, self.until) = (Standing::Warned, now.later(BEHIND_MS_MIN));
+        }
+    }
+
+    pub(super) fn note_responsive(&mut self, now: SteadyMs) {
+        self.responsive_until = now.later(RESPONSIVE_MS);
+    }
+
+    pub(super) fn is_responsive(&self, now: SteadyMs) -> bool {
+        now < self.responsive_until
+    }
+
     pub(super) fn is_warned(&self) -> bool {
         self.standing == Standing::Warned
     }
@@ -84,7 +103,7 @@ impl Lag {
             false => self.delays.saturating_sub(step_ms),
         };
         if self.is_prompt() && self.delays >= DELAYS_MS_MAX * DELAY_SHARE {
-            (self.standing, self.until) = (Standing::Warned, now.later(BEHIND_MS_MIN));
+            self.warn(now);
         } else if !self.is_prompt() && keeps_up && now >= self.until {
             (self.standing, self.delays) = (Standing::Prompt, 0);
         }

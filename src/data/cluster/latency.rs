@@ -3,6 +3,8 @@
 //! A peer is *slow* once a frame takes several times as long as is usual among all peers. The
 //! comparison is relative, so under overload, when every peer takes longer, none is slow.
 
+use std::collections::VecDeque;
+
 use crate::clock::SteadyMs;
 
 /// No frame counts as late before this.
@@ -21,35 +23,41 @@ const PEAK_PERIOD_MS: u64 = 1_000;
 /// The round trips to one peer.
 #[derive(Debug, Default)]
 pub(super) struct Latency {
-    /// When the frame in flight was sent.
-    sent: Option<SteadyMs>,
+    /// When the frames in flight were sent, oldest first.
+    sent: VecDeque<SteadyMs>,
     /// The moving average in milliseconds, times [`SMOOTHING`]; `None` before the first answer.
     average: Option<u64>,
-    /// The longest round trips of this period and the last, that of the frame in flight included.
+    /// The longest round trips of this period and the last, those of frames in flight included.
     peaks: [u64; 2],
     period_end: SteadyMs,
     slow_until: SteadyMs,
-    /// Whether the frame in flight is late.
+    /// Whether a frame in flight is late.
     is_stalled: bool,
 }
 
 impl Latency {
     pub(super) fn sent(&mut self, now: SteadyMs) {
-        self.sent = Some(now);
+        self.sent.push_back(now);
     }
 
-    /// Records the answer to the frame in flight, or its failure.
+    /// Records the failure of all frames in flight.
+    pub(super) fn failed(&mut self, now: SteadyMs, late_ms: u64) {
+        self.sent.truncate(1);
+        self.ended(now, late_ms);
+    }
+
+    /// Records the answer to the oldest frame in flight.
     pub(super) fn ended(&mut self, now: SteadyMs, late_ms: u64) {
         self.check(now, late_ms);
         self.is_stalled = false;
-        if let Some(sent) = self.sent.take() {
+        if let Some(sent) = self.sent.pop_front() {
             let took = now.since(sent);
             let average = self.average.unwrap_or(took * SMOOTHING);
             self.average = Some(average - average.div_ceil(SMOOTHING) + took);
         }
     }
 
-    /// Marks the peer as slow if its frame in flight is late. Returns whether it is.
+    /// Marks the peer as slow if a frame in flight is late. Returns whether it is.
     pub(super) fn check(&mut self, now: SteadyMs, late_ms: u64) -> bool {
         if now >= self.period_end {
             self.peaks = [0, self.peaks[0]];
@@ -64,9 +72,9 @@ impl Latency {
         is_late
     }
 
-    /// The age of the frame in flight; 0 if there is none.
+    /// The age of the oldest frame in flight; 0 if there is none.
     pub(super) fn in_flight_ms(&self, now: SteadyMs) -> u64 {
-        self.sent.map_or(0, |sent| now.since(sent))
+        self.sent.front().map_or(0, |&sent| now.since(sent))
     }
 
     pub(super) fn is_stalled(&self) -> bool {

@@ -2,17 +2,18 @@
 //!
 //! ```text
 //!        push                     poll                  answered
-//!  op ─────────► gathering frame ─────► frame in flight ─────────► (next poll)
+//!  op ─────────► gathering frame ─────► frames in flight ────────► (next poll)
 //!                                          │ failed
 //!                                          ▼
 //!                     down until retry_at: everything fails at once
 //! ```
 //!
-//! Group commit: one frame is in flight at a time, and operations pushed meanwhile go together in
-//! the next. A small frame also has some [`Leeway`].
+//! Group commit: only a *window* of frames is in flight at a time, and operations pushed meanwhile go
+//! together in the next. The window is one frame unless the peer is far ([`Outbox::set_window`]). A small
+//! frame also has some [`Leeway`]. The transport delivers frames, and their answers, in order.
 //!
 //! Every pushed operation is returned exactly once, answered or failed. A dead or unresponsive peer
-//! costs one timeout: the frame in flight and all queued frames fail together. The outbox then
+//! costs one timeout: the frames in flight and all queued frames fail together. The outbox then
 //! accepts nothing until the peer answers a probe (an empty frame, sent after a jittered backoff).
 //! [`Outbox::push`] also refuses when full, which the caller treats as a failure. Writes wait long before
 //! that (`env::backpressure`), unless the peer is behind.
@@ -25,7 +26,8 @@ use super::rng::Rng;
 use crate::clock::SteadyMs;
 use crate::trace_context::Context;
 
-/// Maximum frame size. One operation may overshoot it. Under load a request waits for two such frames.
+/// Maximum frame size. One operation may overshoot it. Under load a request waits for a window of
+/// such frames, and one more.
 const FRAME_BYTES: usize = 256 << 10;
 /// Maximum operations per frame.
 const FRAME_OPS: usize = 4096;
@@ -45,7 +47,7 @@ const LINGERING_BYTES_MAX: usize = 32 << 10;
 /// How much an outbox has yet to send.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Backlog {
-    /// A new operation goes with the first frame or the second.
+    /// A new operation goes with the window, or with the frame after it.
     #[default]
     Short,
     Long,
@@ -218,7 +220,12 @@ impl<C> Frame<C> {
 pub struct Outbox<C> {
     queue: VecDeque<Frame<C>>,
     queued_bytes: usize,
-    in_flight: Option<Frame<C>>,
+    /// Oldest first.
+    in_flight: VecDeque<Frame<C>>,
+    in_flight_bytes: usize,
+    /// See [`Outbox::set_window`].
+    window: usize,
+    /// The number of the last frame that was sent.
     sequence: u64,
     /// When to probe a peer that is down; `None` while it is up.
     retry_at: Option<SteadyMs>,
@@ -235,7 +242,9 @@ impl<C> Default for Outbox<C> {
         Self {
             queue: VecDeque::new(),
             queued_bytes: 0,
-            in_flight: None,
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
+            window: 1,
             sequence: 0,
             retry_at: None,
             failures: 0,
@@ -255,22 +264,45 @@ impl<C> Outbox<C> {
 
     /// Whether nothing is queued or in flight.
     pub fn is_idle(&self) -> bool {
-        self.in_flight.is_none() && self.queue.is_empty()
+        self.in_flight.is_empty() && self.queue.is_empty()
+    }
+
+    /// Lets so many frames be in flight. Full frames gain nothing by waiting, so only their bytes count.
+    pub fn set_window(&mut self, frames: usize) {
+        debug_assert!(frames > 0, "a window has room for a frame");
+        self.window = frames;
+    }
+
+    /// Below so many bytes in flight, another frame may follow.
+    #[inline]
+    fn window_bytes(&self) -> usize {
+        (self.window - 1) * FRAME_BYTES
+    }
+
+    /// Whether a queued frame may leave now.
+    #[inline]
+    pub fn may_send(&self) -> bool {
+        self.queue.front().is_some_and(|next| {
+            self.in_flight.is_empty()
+                || self.in_flight_bytes < self.window_bytes()
+                    && (self.in_flight.len() < self.window || !next.is_open())
+        })
     }
 
     #[inline]
     pub fn backlog(&self) -> Backlog {
-        match self.queue.len() + usize::from(self.in_flight.is_some()) {
+        match self.queue.len() + usize::from(!self.in_flight.is_empty()) {
             _ if self.queued_bytes > QUEUED_BYTES_MAX / 2 => Backlog::HalfFull,
             0 | 1 => Backlog::Short,
             2 if self.queue.back().is_some_and(Frame::is_open) => Backlog::Short,
+            _ if self.bytes() < self.window_bytes() => Backlog::Short,
             _ => Backlog::Long,
         }
     }
 
     /// The bytes that are queued or in flight.
     pub fn bytes(&self) -> usize {
-        self.queued_bytes + self.in_flight.as_ref().map_or(0, Frame::held_bytes)
+        self.queued_bytes + self.in_flight_bytes
     }
 
     /// Queues an operation. Returns false if the peer is down or the outbox is full.
@@ -303,7 +335,7 @@ impl<C> Outbox<C> {
 
     #[inline]
     pub fn leeway(&self) -> Leeway {
-        let may_wait = self.in_flight.is_none() && self.queued_bytes < LINGERING_BYTES_MAX;
+        let may_wait = self.may_send() && self.queued_bytes < LINGERING_BYTES_MAX;
         match self.queue.front().filter(|_| may_wait) {
             Some(frame) if frame.is_awaited => Leeway::WhileBusy,
             Some(_) => Leeway::Linger,
@@ -340,56 +372,68 @@ impl<C> Outbox<C> {
         }
     }
 
-    /// The next frame to send, with its sequence number. `None` while a frame is in flight.
+    /// The next frame to send, with its sequence number. `None` while the window is full.
     pub fn poll(&mut self, now: SteadyMs) -> Option<(u64, &Frame<C>)> {
-        if self.in_flight.is_some() {
-            return None;
-        }
         let frame = match self.retry_at {
-            None => {
+            None if self.may_send() => {
                 let frame = self.queue.pop_front()?;
                 self.queued_bytes -= frame.held_bytes() - 1;
                 self.frames_sent += 1;
                 self.operations_sent += frame.len() as u64;
                 frame
             }
-            Some(retry_at) if retry_at <= now => Frame::default(),
-            Some(_) => return None,
+            Some(retry_at) if retry_at <= now && self.in_flight.is_empty() => Frame::default(),
+            _ => return None,
         };
         self.sequence += 1;
-        let frame = self.in_flight.insert(frame);
-        Some((self.sequence, frame))
+        self.in_flight_bytes += frame.held_bytes();
+        self.in_flight.push_back(frame);
+        Some((self.sequence, self.in_flight.back()?))
+    }
+
+    /// The number of the oldest frame in flight, or else of the next.
+    fn oldest_sequence(&self) -> u64 {
+        self.sequence + 1 - self.in_flight.len() as u64
+    }
+
+    /// A frame, as long as it is in flight.
+    pub fn in_flight(&self, sequence: u64) -> Option<&Frame<C>> {
+        let index = sequence.checked_sub(self.oldest_sequence())?;
+        self.in_flight.get(index as usize)
     }
 
     /// When [`Outbox::poll`] will return the next probe, if the peer is down.
     pub fn retry_at(&self) -> Option<SteadyMs> {
-        self.retry_at.filter(|_| self.in_flight.is_none())
+        self.retry_at.filter(|_| self.in_flight.is_empty())
     }
 
-    /// Marks the peer up and returns the answered frame. `None` if it is no longer in flight.
+    /// Marks the peer up and returns the answered frame. `None` unless it is the oldest in flight.
     pub fn answered(&mut self, sequence: u64) -> Option<Frame<C>> {
-        let frame = self.in_flight.take_if(|_| sequence == self.sequence)?;
+        if sequence != self.oldest_sequence() {
+            return None;
+        }
+        let frame = self.in_flight.pop_front()?;
+        self.in_flight_bytes -= frame.held_bytes();
         self.retry_at = None;
         self.failures = 0;
         Some(frame)
     }
 
-    /// Marks the peer down. Returns the failed frame and all queued ones, for the caller to fail.
+    /// Marks the peer down if this frame is in flight. Returns all frames, for the caller to fail.
     pub fn failed(&mut self, sequence: u64, now: SteadyMs, rng: &mut Rng) -> Vec<Frame<C>> {
-        let Some(frame) = self.in_flight.take_if(|_| sequence == self.sequence) else {
+        if self.in_flight(sequence).is_none() {
             return Vec::new();
-        };
+        }
         let backoff = (BACKOFF_MS_MIN << self.failures.min(16)).min(BACKOFF_MS_MAX);
         let jittered = backoff / 2 + rng.below(backoff as usize / 2 + 1) as u64;
         self.failures += 1;
         self.retry_at = Some(now.later(jittered));
-        let mut failed = vec![frame];
-        failed.extend(self.queue.drain(..));
-        self.queued_bytes = 0;
-        failed
+        (self.in_flight_bytes, self.queued_bytes) = (0, 0);
+        let frames = self.in_flight.drain(..).chain(self.queue.drain(..));
+        frames.collect()
     }
 
-    /// Takes the queued frames when the peer is reported gone. A frame in flight continues.
+    /// Takes the queued frames when the peer is reported gone. Frames in flight continue.
     pub fn give_up(&mut self) -> Vec<Frame<C>> {
         self.queued_bytes = 0;
         self.queue.drain(..).collect()
@@ -505,6 +549,51 @@ mod tests {
             calls,
             [(&2, read(b"b")), (&3, read(b"c")), (&4, read(b"d"))]
         );
+    }
+
+    fn with_window(frames: usize) -> Outbox<usize> {
+        let mut outbox = Outbox::default();
+        outbox.set_window(frames);
+        outbox
+    }
+
+    /// Pushes each operation and polls at once. Returns the numbers of the frames that left.
+    fn send_each(outbox: &mut Outbox<usize>, op: &PeerOp<'_>, count: usize) -> Vec<u64> {
+        let send = |call| {
+            assert!(outbox.push(call, op));
+            outbox.poll(NOW).map(|(sequence, _)| sequence)
+        };
+        (0..count).filter_map(send).collect()
+    }
+
+    #[test]
+    fn operations_beyond_the_window_leave_together() {
+        let mut outbox = with_window(3);
+        assert_eq!(send_each(&mut outbox, &read(b"a"), 10), [1, 2, 3]);
+        assert!(outbox.answered(2).is_none(), "answers come in order");
+        assert!(outbox.answered(1).is_some());
+        assert_eq!(outbox.poll(NOW).unwrap().1.len(), 7);
+    }
+
+    #[test]
+    fn full_frames_follow_up_to_the_bytes_of_the_window() {
+        let mut outbox = with_window(4);
+        send_each(&mut outbox, &read(b"a"), 4);
+        let value = vec![0; FRAME_BYTES];
+        assert_eq!(send_each(&mut outbox, &write(&value), 3), [5, 6, 7]);
+        assert_eq!(outbox.backlog(), Backlog::Short);
+        assert_eq!(send_each(&mut outbox, &write(&value), 1), [0; 0]);
+        assert_eq!(outbox.backlog(), Backlog::Long);
+    }
+
+    #[test]
+    fn a_failure_takes_the_whole_window() {
+        let mut outbox = with_window(3);
+        send_each(&mut outbox, &read(b"a"), 5);
+        let failed = outbox.failed(2, NOW, &mut Rng::new(1));
+        let calls = failed.iter().flat_map(Frame::operations).map(|it| *it.0);
+        assert!(calls.eq(0..5));
+        assert!(outbox.is_idle() && outbox.bytes() == 0);
     }
 
     #[test]

@@ -81,4 +81,6 @@ features! {
     Waves = 11,
     /// Founders propose the roster that their snapshots have saved.
     SavedRosters = 11,
+    /// An owner answers the reads of one large value in one frame once.
+    SharedAnswers = 11,
 }

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use crate::node::figures::Figures;
 use crate::server::ApiError;
+use crate::telemetry::peers::PeerCounts;
 
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
@@ -52,6 +53,13 @@ impl Member {
 }
 
 impl Status {
+    /// The network to a member, as all others see it. `None` if none tells.
+    pub fn network_to(&self, member: &Member) -> Option<PeerCounts> {
+        let others = self.members.iter().flat_map(|other| &other.figures);
+        let seen = others.filter_map(|figures| figures.peers.get(&member.id).copied());
+        seen.reduce(PeerCounts::with)
+    }
+
     /// Reads what the [collector](super::reports::Collector) returns. Of the figures, a report for
     /// the dashboard has only those that the verdict needs.
     pub(super) fn of(collected: &Value) -> Result<Self, ApiError> {

@@ -20,7 +20,7 @@ use crate::node::figures::Figures;
 /// Between the two readings that give the rate of requests.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-const HEADINGS: [&str; 12] = [
+const HEADINGS: [&str; 14] = [
     "NODE",
     "ZONE",
     "VERSION",
@@ -33,6 +33,8 @@ const HEADINGS: [&str; 12] = [
     "P99",
     "EVICTED",
     "FOR COPIES",
+    "RTT",
+    "RETRANS",
 ];
 
 pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
@@ -44,7 +46,8 @@ pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
     let verdict = Verdict::of(&status);
     let word = word(verdict.health);
     let problems = explain(&status, &verdict, |health| health != Health::Healthy);
-    let notes = explain(&status, &verdict, |health| health == Health::Healthy);
+    let mut notes = explain(&status, &verdict, |health| health == Health::Healthy);
+    notes.extend(members_behind(&status));
     let rates = status.members.iter().map(|member| rate(&before, member));
     let members: Vec<(&Member, Option<f64>)> = status.members.iter().zip(rates).collect();
     let printed = if json {
@@ -54,14 +57,14 @@ pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
             "notes": notes,
             "node": status.node,
             "replication": status.replication,
-            "members": Vec::from_iter(members.iter().map(member_json)),
+            "members": Vec::from_iter(members.iter().map(|it| member_json(&status, it))),
         }))
     } else {
         let summary = Vec::from_iter(problems.is_empty().then(|| summary(&status)));
         let reason = printable([summary, problems, notes].concat().join("; ").as_bytes());
         let rows = [HEADINGS.map(str::to_owned)]
             .into_iter()
-            .chain(members.iter().map(row));
+            .chain(members.iter().map(|it| row(&status, it)));
         output::line(&format!(
             "{word}: {reason}\n\n{}",
             output::table(&Vec::from_iter(rows))
@@ -166,6 +169,13 @@ fn explain(status: &Status, verdict: &Verdict<'_>, is_meant: fn(Health) -> bool)
     words.collect()
 }
 
+/// A member that is behind serves all requests, so that is only a note.
+fn members_behind(status: &Status) -> impl Iterator<Item = String> {
+    let is_behind = |member: &&Member| status.network_to(member).is_some_and(|it| it.left_behind);
+    let behind = status.members.iter().filter(is_behind);
+    behind.map(|member| format!("{} is behind, and forwards its reads", member.id))
+}
+
 fn summary(status: &Status) -> String {
     match status.members.len() {
         1 => "1 node, so each key has 1 replica".to_owned(),
@@ -188,8 +198,8 @@ fn hit_ratio(figures: &Figures) -> Option<f64> {
     (figures.gets > 0).then(|| figures.hits as f64 / figures.gets as f64)
 }
 
-fn member_json(&(member, rate): &(&Member, Option<f64>)) -> Value {
-    let figures = member.figures.as_ref();
+fn member_json(status: &Status, &(member, rate): &(&Member, Option<f64>)) -> Value {
+    let (figures, network) = (member.figures.as_ref(), status.network_to(member));
     json!({
         "id": member.id,
         "zone": Some(&member.zone).filter(|zone| !zone.is_empty()),
@@ -205,11 +215,15 @@ fn member_json(&(member, rate): &(&Member, Option<f64>)) -> Value {
         "hit_ratio": figures.and_then(hit_ratio),
         "latency_p50_ns": figures.and_then(|figures| figures.latency_p50_ns),
         "latency_p99_ns": figures.and_then(|figures| figures.latency_p99_ns),
+        "round_trip_us": network.and_then(|network| network.round_trip_us),
+        "retransmissions": network.map(|network| network.retransmissions),
+        "behind": network.map(|network| network.left_behind),
+        "peers": figures.map(|figures| &figures.peers),
     })
 }
 
-fn row(&(member, rate): &(&Member, Option<f64>)) -> [String; HEADINGS.len()] {
-    let figures = member.figures.as_ref();
+fn row(status: &Status, &(member, rate): &(&Member, Option<f64>)) -> [String; HEADINGS.len()] {
+    let (figures, network) = (member.figures.as_ref(), status.network_to(member));
     let memory = |figures: &Figures| {
         format!(
             "{} / {}",
@@ -238,6 +252,10 @@ fn row(&(member, rate): &(&Member, Option<f64>)) -> [String; HEADINGS.len()] {
             .map(latency),
         count(|figures| figures.evicted),
         count(|figures| figures.evicted_for_copies),
+        network
+            .and_then(|network| network.round_trip_us)
+            .map(|micros| latency(1_000 * micros)),
+        network.map(|network| HumanCount(network.retransmissions).to_string()),
     ];
     cells.map(|cell| cell.map_or_else(|| "-".to_owned(), |text| printable(text.as_bytes())))
 }

@@ -8,6 +8,7 @@ use super::LocalNode;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::histogram::Counts;
 use crate::telemetry::latency::{Operation, Via};
+use crate::telemetry::peers::PeerCounts;
 use crate::telemetry::protocols;
 use crate::telemetry::usage::StoreUsage;
 
@@ -67,6 +68,8 @@ pub struct Figures {
     pub crowded_core: Option<usize>,
     /// Scripts that have waited for requests on other keys.
     pub queued_scripts: u64,
+    /// The network to each of its peers, by ID.
+    pub peers: BTreeMap<String, PeerCounts>,
 }
 
 impl Figures {
@@ -99,6 +102,7 @@ impl Figures {
             settings: node.settings.shared_digests(),
             crowded_core: StoreUsage::of(&node.counters).crowded_core,
             queued_scripts: protocols::queued_scripts(),
+            peers: node.peer_counts.read_without_waiting(),
         }
     }
 }

@@ -37,6 +37,7 @@ use crate::settings::Settings;
 use crate::store::ChangeLog;
 use crate::telemetry::cluster::SharedCounts;
 use crate::telemetry::counters::{CoreCounters, SecurityCounters, SnapshotCounters};
+use crate::telemetry::peers::SharedPeerCounts;
 use crate::telemetry::snapshot::MemoryLimits;
 use crate::telemetry::trace::Tracing;
 use control::Clear;
@@ -91,6 +92,7 @@ pub struct LocalNode {
     pub counters: Vec<Arc<CoreCounters>>,
     /// What each core counts of other nodes.
     pub cluster_counts: Vec<SharedCounts>,
+    pub peer_counts: Arc<SharedPeerCounts>,
     /// What the other threads count.
     pub security_counters: Arc<SecurityCounters>,
     pub snapshot_counters: Arc<SnapshotCounters>,
@@ -145,6 +147,7 @@ impl LocalNode {
             tracing,
             counters: cores.cores().map(|_| Arc::default()).collect(),
             cluster_counts: cores.cores().map(|_| SharedCounts::default()).collect(),
+            peer_counts: Arc::new(SharedPeerCounts::new(cores.get())),
             security_counters,
             snapshot_counters: Arc::default(),
             settings,

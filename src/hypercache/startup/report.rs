@@ -41,6 +41,7 @@ pub(super) fn sources(
         plan: Mutex::new(Arc::new(plan)),
         cores: node.counters.clone(),
         cluster: node.cluster_counts.clone(),
+        peers: Arc::clone(&node.peer_counts),
         command_names: crate::clients::counted::command_names(),
         mailbox_depths: Box::new(move || mailboxes.iter().map(Sender::len).collect()),
         security: Arc::clone(&node.security_counters),

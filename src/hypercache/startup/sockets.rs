@@ -211,7 +211,8 @@ fn descriptors_max(client_connections: usize, cores: CoreCount) -> u64 {
     let clients = client_connections + (OVER_LIMIT_MAX + 1) * cores.get();
     let peers = peer_service::CONNECTIONS_MAX + runtime::CUT_MAX;
     let management = admin::CONNECTIONS_MAX + runtime::CUT_MAX;
-    let outgoing = (Lane::ALL.len() + SCANS_MAX) * MEMBERS_MAX;
+    // A lane has one descriptor to read from, and one to write to.
+    let outgoing = (2 * Lane::ALL.len() + SCANS_MAX) * MEMBERS_MAX;
     let per_core = peers + outgoing + DESCRIPTORS_PER_THREAD;
     let control = management + MEMBERS_MAX + DESCRIPTORS_PER_THREAD;
     (clients + per_core * cores.get() + control + DESCRIPTORS_OF_PROCESS) as u64

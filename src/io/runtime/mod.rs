@@ -37,6 +37,7 @@ mod process;
 mod read_ahead;
 mod readable;
 mod resolve;
+mod retransmission;
 mod segment;
 #[cfg(all(feature = "monoio", not(feature = "glommio")))]
 mod sleep;

@@ -140,7 +140,10 @@ impl Aborter {
         let _ = self.with_socket(|socket| socket.shutdown(how));
     }
 
-    fn with_socket<T>(&self, act: impl FnOnce(&Socket) -> io::Result<T>) -> io::Result<T> {
+    pub(super) fn with_socket<T>(
+        &self,
+        act: impl FnOnce(&Socket) -> io::Result<T>,
+    ) -> io::Result<T> {
         let fd = self.0.fd.get().ok_or(io::ErrorKind::NotConnected)?;
         // SAFETY: the socket's owner calls `end` before it closes the descriptor, on this
         // same thread (`Rc`), so the descriptor is open during this call.
@@ -170,7 +173,7 @@ impl Aborter {
 
     /// How many bytes the peer has acknowledged so far. Counting finished writes would not do: the
     /// kernel buffers megabytes, and wakes a writer only when a third of them is gone.
-    pub(super) fn delivered(&self) -> u64 {
+    pub fn delivered(&self) -> u64 {
         let mut queued: libc::c_int = 0;
         let _ = self.with_socket(|socket| {
             // SAFETY: the descriptor is open, and the kernel writes one `int` to `queued`.
@@ -416,6 +419,11 @@ impl Stream {
     pub fn into_std(self) -> io::Result<std::net::TcpStream> {
         // Duplicated, because the driver closes its own descriptor.
         Ok(self.fd().try_clone_to_owned()?.into())
+    }
+
+    /// A second stream on the same connection, so that one task can write while another reads.
+    pub fn duplicate(&self) -> io::Result<Self> {
+        Self::from_std(self.fd().try_clone_to_owned()?.into())
     }
 
     /// Waits for the next byte and leaves it to be read; `None` at the end of the stream. Must not

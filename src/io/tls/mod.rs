@@ -3,11 +3,13 @@
 //! * [`config`]: TLS configurations from PEM files, and what certificates say.
 //! * [`handshake`]: handshakes, as server and as client, that do not stall a core.
 //! * [`stream`]: [`TlsStream`], the [`Transport`](crate::runtime::Transport) that results.
+//! * [`halves`]: the same connection for two tasks, of which one reads and one writes.
 //!
 //! [`session`] is one endpoint without its socket, and pure. Cryptography and protocol are
 //! rustls's, always with the provider named here, never with a default of the process.
 
 pub mod config;
+pub mod halves;
 pub mod handshake;
 mod refusals;
 mod session;

@@ -93,6 +93,12 @@ impl TlsStream {
         }
     }
 
+    /// The opposite of [`TlsStream::new`]. Nothing may have been read.
+    pub(super) fn into_parts(self) -> (Stream, Session, Vec<u8>) {
+        debug_assert!(self.input_at == 0 && self.plain.is_empty());
+        (self.stream, self.session, self.input)
+    }
+
     /// The certificates that the peer has shown and proved to own, its own first.
     pub fn peer_certificates(&self) -> Option<&[CertificateDer<'static>]> {
         self.session.state().peer_certificates()

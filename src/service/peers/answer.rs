@@ -1,4 +1,4 @@
-//! Parses the response headers from peers, without I/O.
+//! Finds the answers of a peer in what a connection receives.
 //!
 //! Only status 200 with a single plain length is accepted, which is what every release sends.
 //! Ambiguous framing is rejected, and the caller closes the connection.
@@ -6,11 +6,18 @@
 use std::io;
 
 use crate::http::content_length;
+use crate::runtime::Watch;
 
 /// The largest value or collection that can be set, and the other answers of its frame.
 pub const ANSWER_BYTES_MAX: usize = (1 << 30) + (256 << 20);
 
 const FIELDS_MAX: usize = 32;
+const HEAD_BYTES_MAX: usize = 8 << 10;
+/// How large a buffer a connection keeps for the next answer.
+const BUFFER_BYTES_KEPT: usize = 64 << 10;
+const READ_BYTES_MIN: usize = 16 << 10;
+/// Memory follows the bytes that have come, not those that were announced.
+const READ_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AnswerHead {
@@ -76,6 +83,63 @@ pub fn parse_head(bytes: &[u8]) -> io::Result<Option<AnswerHead>> {
         body_len,
         closes,
     }))
+}
+
+/// What a connection has received, from the next answer on.
+#[derive(Default)]
+pub(super) struct AnswerBuffer {
+    bytes: Vec<u8>,
+    /// Where the next answer begins.
+    start: usize,
+}
+
+impl AnswerBuffer {
+    pub(super) fn is_empty(&self) -> bool {
+        self.start == self.bytes.len()
+    }
+
+    /// Reads until the next answer is whole, and returns its head. `read` appends to its buffer.
+    pub(super) async fn fill(
+        &mut self,
+        watch: &Watch,
+        mut read: impl AsyncFnMut(Vec<u8>) -> (io::Result<usize>, Vec<u8>),
+    ) -> io::Result<AnswerHead> {
+        let mut head = None;
+        loop {
+            let received = &self.bytes[self.start..];
+            if head.is_none() && !received.is_empty() {
+                head = parse_head(received)?.inspect(|head| watch.allow_transfer(head.body_len));
+            }
+            let room = match head {
+                Some(head) if received.len() >= head.len + head.body_len => return Ok(head),
+                Some(head) => (head.len + head.body_len - received.len()).min(READ_BYTES_MAX),
+                None if received.len() <= HEAD_BYTES_MAX => READ_BYTES_MIN,
+                None => return Err(broken("the answer's head is too long")),
+            };
+            self.compact();
+            self.bytes.reserve(room);
+            let count;
+            (count, self.bytes) = read(std::mem::take(&mut self.bytes)).await;
+            if count? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+
+    /// Takes the answer that [`AnswerBuffer::fill`] has found, and returns its body.
+    pub(super) fn take(&mut self, head: AnswerHead) -> &[u8] {
+        let body = self.start + head.len;
+        self.start = body + head.body_len;
+        &self.bytes[body..self.start]
+    }
+
+    /// Drops the answers that were taken, and a large buffer if nothing follows them.
+    pub(super) fn compact(&mut self) {
+        self.bytes.drain(..std::mem::take(&mut self.start));
+        if self.bytes.is_empty() && self.bytes.capacity() > BUFFER_BYTES_KEPT {
+            self.bytes = Vec::new();
+        }
+    }
 }
 
 pub(super) fn broken(what: &'static str) -> io::Error {

@@ -10,7 +10,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::address::PeerAddress;
-use super::client::{Client, Dialing};
+use super::client::Client;
+use super::dialer::Dialing;
 use crate::cluster::View;
 use crate::runtime::Steering;
 
@@ -128,6 +129,7 @@ mod tests {
                 exchange: timeout,
             }),
             timeout,
+            rto_min: Duration::ZERO,
             auth: Rc::default(),
         };
         PeerCalls::new(&dialing, None, idle_max)

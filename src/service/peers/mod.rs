@@ -1,6 +1,9 @@
 //! Nodes talking to nodes: HTTP/1.1 over the peer listener.
 //!
 //! * [`address`]: where a peer is reached.
+//! * [`dialer`]: opens connections to it.
+//! * [`pipelined`]: a connection with several requests in flight, for the coordinator's frames.
+//! * [`round_trips`]: what those take, and how many may therefore be in flight.
 //! * [`client`]: one keep-alive connection to one peer, one request at a time.
 //! * [`calls`]: lends those connections to every request but the coordinator's frames.
 //! * [`answer`]: the heads of the answers it gets.
@@ -30,7 +33,10 @@ pub mod address;
 pub mod answer;
 pub mod calls;
 pub mod client;
+pub mod dialer;
 pub mod keys;
+pub mod pipelined;
+pub mod round_trips;
 pub mod token;
 
 /// For frames. The sender's core and its number of cores follow.

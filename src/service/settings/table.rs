@@ -352,6 +352,9 @@ settings! {
             "how often nodes exchange membership";
         pub peer_timeout: Duration = "HYPERCACHE_PEER_TIMEOUT", "1s", INTERVAL,
             "timeout for requests to other nodes, plus a second for each MiB; background repair uses five times this value";
+        pub peer_rto_min: Duration = "HYPERCACHE_PEER_RTO_MIN", "5ms",
+            accepts("0, or a duration such as 5ms, at most 200ms", |v| duration(v, Duration::ZERO..=Duration::from_millis(200))),
+            "shortest TCP retransmission timeout between nodes, on Linux 6.15 and later; 0 keeps the kernel's 200ms";
         pub join_timeout: Duration = "HYPERCACHE_JOIN_TIMEOUT", "3s", INTERVAL,
             "how long a starting node waits for its seeds before forming a cluster";
         pub bootstrap_timeout: Duration = "HYPERCACHE_BOOTSTRAP_TIMEOUT", "30s", INTERVAL,

@@ -40,6 +40,7 @@ pub mod live;
 pub mod logs;
 pub mod metric;
 pub mod otlp;
+pub mod peers;
 pub mod profile;
 pub mod prometheus;
 pub mod protocols;

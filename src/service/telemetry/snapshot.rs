@@ -14,6 +14,7 @@ use super::counters::{
 };
 use super::histogram::{Counts, Histogram};
 use super::latency::{Operation, Via};
+use super::peers::SharedPeerCounts;
 use super::usage::StoreUsage;
 use crate::budget::Budget;
 use crate::cluster::View;
@@ -88,6 +89,7 @@ pub struct Sources {
     pub plan: Mutex<Arc<CorePlan>>,
     pub cores: Vec<Arc<CoreCounters>>,
     pub cluster: Vec<SharedCounts>,
+    pub peers: Arc<SharedPeerCounts>,
     pub command_names: &'static CommandNames,
     /// How many messages wait in each core's mailbox.
     pub mailbox_depths: Box<dyn Fn() -> Vec<usize> + Send + Sync>,

@@ -10,6 +10,7 @@ use super::latency::Operation;
 use super::logs;
 use super::metric::Read::{Max, Node, PerCore, Points, Sum};
 use super::metric::{Kind, Labels, Metric, Point, Read, Unit, Value, label};
+use super::peers::by_peer;
 use super::protocols::{self, Route};
 use super::refusals;
 use super::snapshot::Snapshot;
@@ -178,6 +179,10 @@ const OTHERS: &[Metric] = &[
     counter("dist.deltas.refused", "Those that were sent again in full, because the owner had another value", Sum(|c| c.cluster.coordinator.deltas_refused)),
     counter("dist.hedges", "Reads and conditional writes that asked another owner because the first was late", Sum(|c| c.cluster.coordinator.hedges)).field("Hedges"),
     counter("dist.owners.left_behind", "Times that writes stopped waiting for an owner that was slow or unreachable", Sum(|c| c.cluster.coordinator.left_behind)).field("OwnersLeftBehind"),
+    gauge("dist.peer.round_trip", "Moving average of the time until a peer answers a frame of client operations, on the core where it is longest", Points(|s| by_peer(s, |it| it.round_trip_us))).unit(Unit::US),
+    counter("dist.peer.retransmissions", "TCP packets of frames that this node has sent to a peer again", Points(|s| by_peer(s, |it| Some(it.retransmissions)))),
+    counter("dist.peer.redials", "Connections to a peer that were replaced because they had fallen silent while new ones worked", Points(|s| by_peer(s, |it| Some(it.redials)))),
+    gauge("dist.peer.left_behind", "1 while the writes of this node do not wait for a peer", Points(|s| by_peer(s, |it| Some(it.left_behind.into())))),
     gauge("dist.behind", "1 while other nodes have left this one behind, so that it forwards its reads", Max(|c| c.cluster.behind)).field("Behind"),
     counter("dist.denied", "Values dropped because another owner has evicted them or a newer write", Sum(|c| c.cluster.denied)).field("Denied"),
     counter("dist.touches.sent", "Hits reported to the other owners of their keys", Sum(|c| c.cluster.coordinator.touches)).field("TouchesSent"),

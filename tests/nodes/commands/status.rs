@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::{closed_port, ready, run};
 use crate::support::cluster::{Cluster, MANAGEMENT, short_timers, until};
-use crate::support::node::Client;
+use crate::support::node::{ALL, Client, QUORUM};
 
 #[test]
 fn health_exits_with_0_or_1_as_docker_expects() {
@@ -88,4 +88,23 @@ fn status_follows_a_cluster_as_it_loses_its_members() {
     cluster.await_state(0, 1, "dead");
     cluster.await_state(0, 2, "dead");
     assert_eq!(status().exits(1).json()["verdict"], "unavailable");
+}
+
+#[test]
+#[ignore = "slow"]
+fn status_shows_round_trips_and_who_is_behind() {
+    // Nobody is found dead meanwhile.
+    let cluster = Cluster::start(3, &[("HYPERCACHE_HEARTBEAT", "30s")]);
+    let mut client = cluster.connect(0);
+    client.at(ALL, "PUT", "a", b"1").done();
+    let note = json!("node-2 is behind, and forwards its reads");
+    // An owner that runs again stays behind only for some seconds.
+    until("status has seen the owner behind", || {
+        cluster.node(2).signal(libc::SIGSTOP);
+        client.at(QUORUM, "PUT", "a", b"2").done();
+        cluster.node(2).signal(libc::SIGCONT);
+        let status = run(&["status", &cluster.address(0, MANAGEMENT), "--json"]).json();
+        status["notes"].as_array().unwrap().contains(&note)
+            && status["members"][2]["round_trip_us"].is_u64()
+    });
 }

@@ -81,6 +81,7 @@ impl Coordinator {
             }
             Call::Repair if matches!(op, PeerOp::Behind) => env.notice_answered(node),
             Call::Repair => {}
+            Call::Ping { sent } => env.ping_answered(node, sent),
             Call::Pull => {
                 if let PeerOp::Pull(op) = op {
                     repair.pull_answered(env, replica, op, peer, now);
@@ -182,7 +183,7 @@ impl Coordinator {
                     }
                 }
             }
-            Call::Repair => {}
+            Call::Repair | Call::Ping { .. } => {}
             Call::Pull => repair.pull_failed(env, replica),
             Call::Hint { .. } => repair.hint_done(env, node, now),
             Call::Sync { session } => repair.sync_failed(env, replica, node, session),

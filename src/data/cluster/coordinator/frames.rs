@@ -3,7 +3,9 @@
 //! next frame.
 
 use super::Coordinator;
+use super::repeats::Repeats;
 use crate::clock::UnixMs;
+use crate::cluster::Feature;
 use crate::cluster::message::{Answer, Frames, Malformed, PeerOp, Refusal, begin_answers};
 use crate::cluster::repair::exchange::scan_cost;
 use crate::cluster::repair::pull::handle_pull;
@@ -62,6 +64,11 @@ impl Coordinator {
         begin_answers(reply, self.env.view.terms());
         let mut bodies = Frames::new(frame)?;
         let mut chunk = Chunk::default();
+        // An older node would ask again for each answer that it is to share.
+        let mut repeats = Repeats::new(match self.env.view.supports(Feature::SharedAnswers) {
+            true => self.env.config.delta_bytes_min,
+            false => usize::MAX,
+        });
         loop {
             // The operations before a framing error are executed.
             let has_more = chunk.refill(&mut bodies);
@@ -77,8 +84,10 @@ impl Coordinator {
             for (op, hash) in &chunk.ops[..chunk.len] {
                 self.env.counters.peer_operations_served += 1;
                 match op {
-                    Some(op) if self.admits(&budget, op, reply) => {
+                    Some(op) if self.admits(&budget, op, reply) && repeats.find(op).is_none() => {
+                        let before = reply.len();
                         self.handle_one(op, *hash, &mut budget, now, reply);
+                        repeats.note(op, (), reply.len() - before);
                     }
                     Some(_) => Answer::Refused(Refusal::Later).encode(reply),
                     None => Answer::Refused(Refusal::Unknown).encode(reply),

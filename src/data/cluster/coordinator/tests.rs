@@ -27,6 +27,7 @@ mod frames;
 mod leases;
 mod sessions;
 mod snapshots;
+mod values;
 mod views;
 
 fn coordinator(id: &str, view: &Arc<View>) -> Coordinator {
@@ -312,7 +313,10 @@ fn operations_before_a_framing_error_are_executed() {
     for count in [1, PREFETCHED_MAX, PREFETCHED_MAX + 1] {
         let mut cluster = coordinator("n0", &view(1));
         let mut frame = vec![FORMAT];
-        (0..=count).for_each(|_| PeerOp::Get { key: b"k" }.encode(&mut frame));
+        // Reads of one key may share an answer.
+        for key in (0..=count).map(usize::to_be_bytes) {
+            PeerOp::Get { key: &key }.encode(&mut frame);
+        }
         frame.pop();
         assert!(cluster.handle_frame(&frame, NOW, &mut Vec::new()).is_err());
         assert_eq!(cluster.stats().gets, count as u64);

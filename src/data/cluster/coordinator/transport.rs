@@ -1,6 +1,7 @@
 //! The transport's side of a coordinator: hands out frames, and takes their answers.
 
 use super::Coordinator;
+use super::repeats::Repeats;
 use crate::clock::UnixMs;
 use crate::cluster::env::{Call, Lane, PeerAnswer};
 use crate::cluster::message::{self, Answer, PeerOp, Refusal};
@@ -30,7 +31,7 @@ impl Coordinator {
         })
     }
 
-    /// Takes the outboxes to poll: they have nothing in flight and may have something to send.
+    /// Takes the outboxes to poll: they may have something to send.
     pub fn take_dirty(&mut self, into: &mut Vec<(NodeIx, Lane)>) {
         into.append(&mut self.env.peers.dirty);
     }
@@ -53,6 +54,19 @@ impl Coordinator {
             self.env.counters.peer_bytes_cross_zone += polled.1.encoded_len() as u64;
         }
         Some(polled)
+    }
+
+    /// A frame that is in flight, for the transport to send it again.
+    pub fn in_flight(&self, node: NodeIx, lane: Lane, sequence: u64) -> Option<&Travelling> {
+        self.outbox(node, lane)?.in_flight(sequence)
+    }
+
+    /// Lets so many frames of clients' operations be in flight to a peer.
+    pub fn set_window(&mut self, node: NodeIx, frames: usize) {
+        if let Some(link) = self.env.peers.links.get_mut(node.index()) {
+            link.data.set_window(frames);
+            self.env.peers.has_backlog |= link.data.backlog() > Backlog::Short;
+        }
     }
 
     /// How long the transport may wait before it polls.
@@ -79,7 +93,7 @@ impl Coordinator {
             })
     }
 
-    /// Handles a peer's response to a frame.
+    /// Handles a peer's response to the oldest frame in flight.
     pub fn answered(
         &mut self,
         node: NodeIx,
@@ -130,9 +144,16 @@ impl Coordinator {
         let (theirs, bodies) = message::answers(answer).ok().unzip();
         let mut bodies = bodies.into_iter().flatten();
         let agrees = theirs.is_some_and(|theirs| self.env.view.terms().agree(theirs));
+        // The owner counts an answer with its length, so this end must not be the stricter one.
+        let mut repeats = Repeats::new(self.env.config.delta_bytes_min / 2);
         for (call, op) in frame.operations() {
             let body = bodies.next().and_then(Result::ok);
-            let answer = body.and_then(|body| Answer::decode(body).ok());
+            let mut answer = body.and_then(|body| Answer::decode(body).ok());
+            match answer {
+                Some(Answer::Refused(Refusal::Later)) => answer = repeats.find(&op).or(answer),
+                Some(answer) => repeats.note(&op, answer, body.map_or(0, <[u8]>::len)),
+                None => {}
+            }
             // Refusing a resent Accept proves nothing: the first copy may have been stored.
             let may_be_done = |answer: &Answer<'_>| {
                 was_repeated
@@ -167,10 +188,7 @@ impl Coordinator {
         // Small batches alone can keep an outbox long, and must not starve those that wait.
         if lane == Lane::Data
             && link.data.backlog() == Backlog::Long
-            && link
-                .data
-                .frames_sent
-                .is_multiple_of(FRAMES_PER_WAITING_WRITE)
+            && sequence.is_multiple_of(FRAMES_PER_WAITING_WRITE)
             && let Some(call) = link.waiting.pop_front()
         {
             self.resume(call, now);
@@ -178,7 +196,7 @@ impl Coordinator {
         self.run_ready(now);
     }
 
-    /// Handles a frame that could not be sent or timed out.
+    /// Handles a frame that could not be sent or timed out. All others of its lane fail with it.
     pub fn failed(&mut self, node: NodeIx, lane: Lane, sequence: u64, now: UnixMs) {
         let Some(link) = self.env.peers.links.get_mut(node.index()) else {
             return;
@@ -186,7 +204,7 @@ impl Coordinator {
         let steady = self.env.steady.advance(now);
         let frames = link.lane(lane).failed(sequence, steady, &mut self.env.rng);
         if lane == Lane::Data && !frames.is_empty() {
-            link.latency.ended(steady, self.env.peers.late_ms);
+            link.latency.failed(steady, self.env.peers.late_ms);
         }
         self.env.counters.peer_failures += u64::from(!frames.is_empty());
         for frame in &frames {

@@ -8,6 +8,9 @@
 //! That owner may lack acknowledged writes, so it forwards its reads. It also declines to be a first
 //! owner, which brings the nodes that still find it prompt to the same choice as the others.
 //!
+//! Often only one connection is late, as after lost packets. So notices also take the other lane, and an
+//! owner that answers pings there is awaited a little longer, until it has confirmed the notice.
+//!
 //! That adds work, so load alone must leave nobody behind. An owner is excused for the bytes that it was
 //! sent, and for delays that most peers have too. And only a minority is ever left behind for being late.
 
@@ -17,7 +20,7 @@ use super::targets::Targets;
 use crate::clock::SteadyMs;
 use crate::cluster::Feature;
 use crate::cluster::latency;
-use crate::cluster::message::{PeerOp, WriteOp};
+use crate::cluster::message::{Hashes, PeerOp, WriteOp};
 use crate::cluster::view::NodeIx;
 
 /// The most that one tick adds to a wait. If a tick is later, this core has stalled, not its peer.
@@ -26,6 +29,8 @@ const STEP_MS_MAX: u64 = 25;
 pub const DELAY_MS: u64 = 20;
 /// A wait is a stall once it is this much longer than a late frame.
 const STALL_MS: u64 = 50;
+/// How much longer a responsive owner has to confirm a notice.
+const CONFIRM_MS: u64 = 40;
 /// An owner is not late while it takes so many bytes in a millisecond.
 const BYTES_PER_MS_MIN: usize = 8 << 10;
 /// Nor within so many times the delay that most peers have had recently, beyond a late frame.
@@ -95,7 +100,7 @@ impl Env {
         EXCUSED_PEAKS * common_ms + (link.data.bytes() / BYTES_PER_MS_MIN) as u64
     }
 
-    /// The peers that writes wait for room at, each with the age of its frame in flight.
+    /// The peers that writes wait for room at, each with the age of its oldest frame in flight.
     pub fn waits_for_room(&self) -> impl Iterator<Item = (NodeIx, u64)> {
         let links = (0..).map(NodeIx).zip(&self.peers.links);
         links
@@ -157,15 +162,49 @@ impl Env {
             let link = &mut self.peers.links[node.index()];
             let keeps_up = lacks_nothing && link.data.is_up() && !link.latency.is_slow(steady);
             link.lag.tick(step_ms, waited_ms > 0, keeps_up, steady);
-            if waited_ms >= late_ms + STALL_MS || link.lag.is_warned() && !knows_notices {
+            let stall_ms = late_ms + STALL_MS;
+            let may_confirm = link.lag.is_responsive(steady) && waited_ms < stall_ms + CONFIRM_MS;
+            if waited_ms >= stall_ms && may_confirm {
+                link.lag.warn(steady);
+            } else if waited_ms >= stall_ms || link.lag.is_warned() && !knows_notices {
                 self.leave_behind(node);
+            } else if waited_ms > 0 && knows_notices {
+                self.ping(node);
             }
-            if knows_notices
-                && self.peers.links[node.index()].lag.is_due_notice(steady)
-                && self.push(node, Lane::Data, Call::Repair, &PeerOp::Behind)
-            {
-                self.peers.links[node.index()].lag.notice_sent(steady);
+            if knows_notices && self.peers.links[node.index()].lag.is_due_notice(steady) {
+                self.send_notice(node);
             }
+        }
+    }
+
+    /// Asks a late peer for nothing, over the lane that its late frame has not taken.
+    fn ping(&mut self, node: NodeIx) {
+        let link = &self.peers.links[node.index()];
+        if link.lag.is_awaited() && link.bulk.is_idle() {
+            // It is the hash of no key, so the touch does nothing.
+            let (sent, hashes) = (self.steady.now(), Hashes(&[0; 8]));
+            self.push(
+                node,
+                Lane::Bulk,
+                Call::Ping { sent },
+                &PeerOp::Touch { hashes },
+            );
+        }
+    }
+
+    pub fn ping_answered(&mut self, node: NodeIx, sent: SteadyMs) {
+        let now = self.steady.now();
+        if now.since(sent) <= self.peers.late_ms {
+            self.peers.links[node.index()].lag.note_responsive(now);
+        }
+    }
+
+    fn send_notice(&mut self, node: NodeIx) {
+        let must_overtake = !self.peers.links[node.index()].data.is_idle();
+        let mut send = |lane| self.push(node, lane, Call::Repair, &PeerOp::Behind);
+        if send(Lane::Data) | (must_overtake && send(Lane::Bulk)) {
+            let now = self.steady.now();
+            self.peers.links[node.index()].lag.notice_sent(now);
         }
     }
 }

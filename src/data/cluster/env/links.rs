@@ -6,6 +6,7 @@ use super::Env;
 use super::lagging::WaitClock;
 use super::targets::Targets;
 use super::touches::Touches;
+use crate::clock::SteadyMs;
 use crate::cluster::hints::{HintLimits, Hints};
 use crate::cluster::lag::Lag;
 use crate::cluster::latency::Latency;
@@ -36,6 +37,8 @@ pub enum Call {
     Repair,
     /// The replay of a hint.
     Hint { number: u64 },
+    /// Asks whether a late peer answers promptly on its other connection.
+    Ping { sent: SteadyMs },
     /// Part of a sync session.
     Sync { session: u32 },
     /// The one request of `repair::pull`.
@@ -82,7 +85,7 @@ impl Link {
 pub struct Peers {
     /// By [`NodeIx`].
     pub links: Vec<Link>,
-    /// Outboxes that had nothing in flight when something was pushed.
+    /// Outboxes that may have a frame to send.
     pub dirty: Vec<(NodeIx, Lane)>,
     /// False only if every backlog is short, and no write waits for room.
     pub has_backlog: bool,
@@ -135,7 +138,7 @@ impl Env {
         let Some(link) = self.peers.links.get_mut(node.index()) else {
             return false;
         };
-        let was_idle = link.lane(lane).is_idle();
+        let could_send = link.lane(lane).may_send();
         let was_lingering = link.lane(lane).may_linger();
         if lane == Lane::Data {
             link.touches.send(&mut link.data);
@@ -146,7 +149,7 @@ impl Env {
             outbox.note(context);
         }
         self.peers.has_backlog |= outbox.backlog() > Backlog::Short;
-        if was_idle && !outbox.is_idle() || was_lingering && !outbox.may_linger() {
+        if !could_send && outbox.may_send() || was_lingering && !outbox.may_linger() {
             self.peers.dirty.push((node, lane));
         }
         pushed

@@ -1,4 +1,4 @@
-//! Sends a large value that a change has made as its [`delta`] from the old one.
+//! Sends a large or unchanged value that a change has made as its [`delta`] from the old one.
 //!
 //! This only saves bytes. The receiver restores the whole operation before it acts. If it cannot,
 //! it does nothing and says so, and the outbox, which keeps the whole operation, sends that.
@@ -17,6 +17,8 @@ use crate::commands::{Action, Command};
 
 /// The usual [`Config::delta_bytes_min`](crate::cluster::env::Config::delta_bytes_min).
 pub const DELTA_BYTES_MIN: usize = 4 << 10;
+/// A smaller value is worth a delta only if it is unchanged, as by a new TTL, and has so many bytes.
+const UNCHANGED_BYTES_MIN: usize = 256;
 
 /// An operation in both forms, each encoded with its length.
 pub(super) struct Delta {
@@ -36,15 +38,15 @@ impl ChangeWork {
     ) -> Option<Delta> {
         let (value, attributes) = (op.write()?.value?, op.write()?.attributes);
         let is_derived = matches!(&command.action, Action::Change(_, it) if it.needs_value());
-        if value.len() < env.config.delta_bytes_min
-            || !is_derived
-            || !env.view.supports(Feature::Deltas)
-        {
+        let is_large = value.len() >= env.config.delta_bytes_min;
+        let may_pay = is_large || value.len() >= UNCHANGED_BYTES_MIN;
+        if !may_pay || !is_derived || !env.view.supports(Feature::Deltas) {
             return None;
         }
         attributes.patch(value).is_none().then_some(())?;
         let (base, _) = env.value_of(command, self.seen.newest.as_ref()?, now)?;
         let base = base.flat(env.local.shard().value_bytes_max());
+        (is_large || *base == *value).then_some(())?;
         let (mut short, mut whole) = (Vec::new(), Vec::new());
         op.with_value(&delta::between(&base, value)?)
             .encode(&mut short);

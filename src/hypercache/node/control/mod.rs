@@ -38,7 +38,7 @@ use crate::cluster::membership::{Action, Counters, Membership, Message as Gossip
 use crate::cluster::rng::Rng;
 use crate::cluster::view::{Placements, Views};
 use crate::peers::calls::PeerCalls;
-use crate::peers::client::Dialing;
+use crate::peers::dialer::Dialing;
 use crate::runtime::{self, Alarm, Deadlines, Receiver, boot_ms, wall_time};
 use crate::telemetry::cluster::SharedCounts;
 
@@ -135,7 +135,7 @@ impl Control {
         let heartbeat = node.settings.heartbeat;
         let connect = heartbeat.max(TIMEOUT_MIN);
         let exchange = connect * EXCHANGE_HEARTBEATS;
-        let dialing = dialing(connect, exchange, &security);
+        let dialing = dialing(connect, exchange, node.settings.peer_rto_min, &security);
         let mut placements = Placements::default();
         let view = views.of(&membership, &ledger, &mut placements);
         let mut cores = Newest::new(node.mailboxes.len(), VIEWS_WAITING_MAX);

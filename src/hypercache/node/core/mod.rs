@@ -10,7 +10,7 @@
 //! | [`jobs`] | runs their requests of several steps |
 //! | [`pipelines`] | runs the commands that a connection's schedule starts |
 //! | [`other_cores`] | sends commands to the cores that own the keys, and carries out theirs |
-//! | [`peer_links`] | connections to other nodes |
+//! | [`peer_links`], `peer_frames` | connections to other nodes, and the frames on them |
 //! | [`linger`] | when writes at ONE wait to share a frame |
 //! | [`pubsub`] | takes published messages to subscribers |
 //! | `topology` | what clients of Redis Cluster and Sentinel are told |
@@ -50,6 +50,7 @@ mod listing;
 pub mod memory_limit;
 mod meter;
 mod other_cores;
+mod peer_frames;
 pub mod peer_links;
 pub mod peer_service;
 mod pipelines;
@@ -89,7 +90,7 @@ use crate::cluster::{Coordinator, NodeIx, View};
 use crate::commands::{Batch, ReplyTo};
 use crate::hash::{CoreCount, CoreId};
 use crate::peers::calls::PeerCalls;
-use crate::peers::client::Dialing;
+use crate::peers::dialer::Dialing;
 use crate::runtime::{self, Aborter, Alarm, Deadlines, Listener, Receiver, Timeouts};
 use crate::server::connection::Shared;
 use crate::server::pipeline::{Format, NoFormat};
@@ -121,7 +122,12 @@ const IDLE_CALLS_MAX: usize = 2;
 const PEER_HANDSHAKE: Duration = Duration::from_secs(2);
 
 /// How one thread connects to other nodes.
-pub fn dialing(connect: Duration, exchange: Duration, security: &Security) -> Dialing {
+pub fn dialing(
+    connect: Duration,
+    exchange: Duration,
+    rto_min: Duration,
+    security: &Security,
+) -> Dialing {
     Dialing {
         deadlines: Deadlines::new(Timeouts {
             read: exchange.max(PEER_HANDSHAKE),
@@ -130,6 +136,7 @@ pub fn dialing(connect: Duration, exchange: Duration, security: &Security) -> Di
             exchange,
         }),
         timeout: connect,
+        rto_min,
         auth: Rc::new(RefCell::new(security.peer_auth.clone())),
     }
 }
@@ -217,8 +224,9 @@ impl Core {
         let client_budget = Rc::new(CoreBudget::new(Arc::clone(&node.buffers)));
         let peer_buffers = Budget::new(limits::peer_buffers(settings, cores));
         let handshakes_max = settings.handshakes.div_ceil(cores.get());
-        let bulk_dialing = dialing(timeout, BULK_TIMEOUTS * timeout, &security);
-        let dialing = dialing(timeout, timeout, &security);
+        let rto_min = settings.peer_rto_min;
+        let bulk_dialing = dialing(timeout, BULK_TIMEOUTS * timeout, rto_min, &security);
+        let dialing = dialing(timeout, timeout, rto_min, &security);
         let steering = Some(peer_links::steering(id, cores));
         let pubsub = PubSub::new((id, cores), &view, settings, &client_budget, &counters);
         let polling = Polling::new(&node, &view, &client_budget, &counters);

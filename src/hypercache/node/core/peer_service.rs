@@ -146,6 +146,9 @@ impl PeerService {
 
     async fn serve(self: Rc<Self>, mut stream: Stream, from: IpAddr, watch: Watch) {
         let core = Rc::clone(&self.core);
+        if !core.dialing.rto_min.is_zero() {
+            stream.aborter().set_rto_min(core.dialing.rto_min);
+        }
         let ip = address::source(from, stream.local_addr().ok().map(|local| local.ip()));
         let security = core.access.security();
         let in_the_clear = Session::in_the_clear(ListenerKind::Peer);
@@ -313,13 +316,15 @@ impl PeerService {
         if let Some(error) = self.refusal(head.query) {
             return Err(error);
         }
-        core.counters.peer_frames.add(1);
+        // A probe or a nudge has no operations, so any core can answer it.
+        let is_empty = *body == [message::FORMAT];
+        core.counters.peer_frames.add(u64::from(!is_empty));
         let serving = core.tracer.begin_remote_part(head.traceparent);
         let (sent_by, cores) = sender.ok_or_else(malformed)?;
-        if cores != core.cores {
+        if cores != core.cores && !is_empty {
             return Ok(Some((PeerJob::Split(body.into_owned()), serving)));
         }
-        if sent_by != core.id {
+        if sent_by != core.id && !is_empty {
             let frame = PeerFrame::new(sent_by, body.into_owned());
             return Ok(Some((PeerJob::Frame(frame), serving)));
         }

@@ -53,7 +53,7 @@ impl Core {
         self.dialing.deadlines.sweep(elapsed_ms);
         self.bulk_dialing.deadlines.sweep(elapsed_ms);
         self.cluster.borrow_mut().tick(now);
-        self.peer_links.wake_due(&self.cluster.borrow());
+        self.peer_links.tick(&self.cluster.borrow());
         self.after_cluster();
         self.record_activities();
         self.report_readiness();
@@ -196,6 +196,8 @@ impl Core {
         let cluster = self.cluster.borrow();
         let counts = ClusterCounts::of(&cluster);
         self.node.cluster_counts[self.id.index()].publish(&counts);
+        let peers = self.peer_links.counts(&cluster);
+        self.node.peer_counts.publish(self.id.index(), peers);
         self.publish_usage(&cluster);
         let shard = cluster.local().shard();
         let stats = shard.stats();

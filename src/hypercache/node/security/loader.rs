@@ -9,7 +9,7 @@ use crate::auth::mistakes::{TokenMistake, is_surely_path};
 use crate::auth::secret::MacKey;
 use crate::auth::{Policy, oidc, token_file};
 use crate::node::access::ListenerKind;
-use crate::peers::client::{PeerAuth, TlsAuth};
+use crate::peers::dialer::{PeerAuth, TlsAuth};
 use crate::peers::token::PeerToken;
 use crate::settings::Settings;
 use crate::settings::security::{self as settings, ListenerTls, NamedFile, PeerMode, Secret};

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use super::access::ListenerKind;
 use super::verifying::TokenVerifier;
 use crate::auth::Policy;
-use crate::peers::client::PeerAuth;
+use crate::peers::dialer::PeerAuth;
 use crate::tls::{ClientVerifier, ServerTls};
 
 /// Everything that decides who is let in.

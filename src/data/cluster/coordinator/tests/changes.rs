@@ -66,7 +66,7 @@ impl Nodes {
     }
 
     /// Has a node do something with the key, and lets all come to rest.
-    fn ask(&mut self, node: usize, action: Action<'_>, level: Consistency) -> String {
+    pub(super) fn ask(&mut self, node: usize, action: Action<'_>, level: Consistency) -> String {
         let started = start_at(&mut self.nodes[node], action, level, self.now);
         self.carry();
         outcome_of(&mut self.nodes[node], started).expect("it is answered")

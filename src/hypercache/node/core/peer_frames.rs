@@ -1,0 +1,449 @@
+//! Carries the frames of one [`Lane`] to one node, and hands back their answers or their failure.
+//!
+//! One task sends, and another for each connection receives. Nothing else waits for them.
+//!
+//! | if | then |
+//! |---|---|
+//! | a frame is late | empty frames follow it, so that TCP notices a lost packet ([`RoundTrips`]) |
+//! | the connection stays silent | a second one is dialed, and takes over if the peer answers only there |
+//! | a connection that had worked breaks | its unanswered frames are sent once more, in order, over a new one |
+//! | anything else goes wrong | all frames fail |
+//!
+//! So a peer that is only slow gets no frame twice.
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::Core;
+use super::linger::LinkLoad;
+use super::spans::Calling;
+use crate::clock::UnixMs;
+use crate::cluster::NodeIx;
+use crate::cluster::coordinator::{Coordinator, Lane, Travelling};
+use crate::cluster::outbox::Leeway;
+use crate::peers::client::HEAD_BYTES;
+use crate::peers::dialer::Dialer;
+use crate::peers::pipelined::{self, Answer, Connection, Receiver, Request, Sender};
+use crate::peers::round_trips::RoundTrips;
+use crate::runtime::{self, Alarm, Segment};
+use crate::telemetry::peers::PeerCounts;
+use crate::telemetry::work::Work;
+
+/// A frame that a request waits for is held while each turn of the core brings requests, but for no turn that begins later than this.
+const GATHER: Duration = Duration::from_micros(200);
+
+/// With io_uring a task that has yielded runs before those with input, so one turn would always seem quiet.
+const QUIET_TURNS: u32 = 2;
+
+/// The time that each byte in flight adds to [`Dialer::silence_max`]: a second for each MB, as to the timeout.
+const TIME_PER_BYTE: Duration = Duration::from_micros(1);
+/// A peer that was paused answers on both connections within this time.
+const GRACE: Duration = Duration::from_millis(20);
+
+/// A frame of the coordinator on its way. A nudge has none.
+struct InFlight {
+    sequence: u64,
+    /// Whether it was sent over an earlier connection too.
+    is_repeated: bool,
+    calling: Option<Calling>,
+}
+
+type Tag = Option<InFlight>;
+type Halves = (Sender<Tag>, Receiver<Tag>);
+
+/// What the tasks of one lane share.
+pub(super) struct PeerLink {
+    node: NodeIx,
+    lane: Lane,
+    /// The path and the query of a frame's request.
+    target: String,
+    pub(super) dialer: Dialer,
+    is_gone: Cell<bool>,
+    /// Rings when there may be something to send, or the connection has ended.
+    pub(super) alarm: Alarm,
+    round_trips: Cell<RoundTrips>,
+    connection: RefCell<Weak<Connection<Tag>>>,
+    /// Set while a second connection is tried.
+    is_redialing: Cell<bool>,
+    redialed_at: Cell<Option<Instant>>,
+    /// The second connection, once it is to take over.
+    successor: RefCell<Option<Halves>>,
+    retransmissions: Cell<u64>,
+    redials: Cell<u64>,
+}
+
+impl PeerLink {
+    pub(super) fn start(
+        core: &Rc<Core>,
+        node: NodeIx,
+        lane: Lane,
+        target: String,
+        dialer: Dialer,
+    ) -> Rc<Self> {
+        let link = Rc::new(Self {
+            node,
+            lane,
+            target,
+            dialer,
+            is_gone: Cell::new(false),
+            alarm: Alarm::default(),
+            round_trips: Cell::default(),
+            connection: RefCell::default(),
+            is_redialing: Cell::new(false),
+            redialed_at: Cell::new(None),
+            successor: RefCell::default(),
+            retransmissions: Cell::new(0),
+            redials: Cell::new(0),
+        });
+        let carrier = Carrier {
+            core: Rc::clone(core),
+            link: Rc::clone(&link),
+            sender: None,
+            written_at: Instant::now(),
+            nudges: 0,
+            load: LinkLoad::default(),
+        };
+        runtime::spawn(carrier.run());
+        link
+    }
+
+    /// Has the tasks end, once the frames in flight have.
+    pub(super) fn stop(&self) {
+        self.is_gone.set(true);
+        self.alarm.ring();
+    }
+
+    pub(super) fn counts(&self) -> PeerCounts {
+        self.count_retransmissions();
+        // Repair takes long for other reasons than the network.
+        let round_trip = self
+            .round_trips
+            .get()
+            .smoothed()
+            .filter(|_| self.lane == Lane::Data);
+        PeerCounts {
+            round_trip_us: round_trip.map(|it| it.as_micros() as u64),
+            retransmissions: self.retransmissions.get(),
+            redials: self.redials.get(),
+            left_behind: false,
+        }
+    }
+
+    fn count_retransmissions(&self) {
+        if let Some(connection) = self.connection.borrow().upgrade() {
+            let more = u64::from(connection.take_retransmissions());
+            self.retransmissions.set(self.retransmissions.get() + more);
+        }
+    }
+
+    /// Dials a second connection if frames have waited in silence. A NAT or a firewall that has
+    /// forgotten a connection drops its packets, and tells nobody.
+    pub(super) fn redial_if_silent(self: &Rc<Self>) {
+        let Some(connection) = self.connection.borrow().upgrade() else {
+            return;
+        };
+        let Some(since) = connection.awaited_since() else {
+            return;
+        };
+        let bytes = u32::try_from(connection.unanswered_bytes()).unwrap_or(u32::MAX);
+        let usual = self.round_trips.get().smoothed().unwrap_or_default();
+        let silence_max = self.dialer.silence_max().max(2 * usual) + bytes * TIME_PER_BYTE;
+        let since = self.redialed_at.get().map_or(since, |at| at.max(since));
+        if since.elapsed() >= silence_max
+            && may_repeat(&connection)
+            && !connection.has_ended()
+            && !self.is_redialing.replace(true)
+        {
+            runtime::spawn(Rc::clone(self).redial(connection));
+        }
+    }
+
+    async fn redial(self: Rc<Self>, silent: Rc<Connection<Tag>>) {
+        let progress = silent.progress();
+        if let Ok((mut sender, mut receiver)) = pipelined::open(&self.dialer).await {
+            sender
+                .send(None, self.request_of(&Travelling::default(), None))
+                .await;
+            let is_answered = receiver.receive().await.is_some();
+            runtime::sleep(GRACE).await;
+            if is_answered && !silent.has_ended() && !silent.has_moved_since(progress) {
+                self.redials.set(self.redials.get() + 1);
+                self.successor.replace(Some((sender, receiver)));
+                silent.end(io::ErrorKind::ConnectionReset.into());
+            }
+        }
+        self.redialed_at.set(Some(Instant::now()));
+        self.is_redialing.set(false);
+    }
+
+    /// The request that carries a frame. Large values are not copied.
+    fn request_of(&self, frame: &Travelling, calling: Option<&Calling>) -> Request {
+        let (bytes, values) = frame.parts();
+        let within = calling.map(|calling| &calling.begun.context);
+        let mut pending = Vec::with_capacity(HEAD_BYTES + bytes.len());
+        self.dialer.put_head(
+            &mut pending,
+            within,
+            "POST",
+            &self.target,
+            frame.encoded_len(),
+        );
+        let mut parts = Vec::new();
+        let mut taken = 0;
+        for value in values {
+            pending.extend_from_slice(&bytes[taken..value.offset]);
+            taken = value.offset;
+            parts.push(Segment::Owned(std::mem::take(&mut pending)));
+            parts.push(Segment::Shared(Arc::clone(&value.bytes)));
+        }
+        pending.extend_from_slice(&bytes[taken..]);
+        if parts.is_empty() {
+            return Request::Whole(pending);
+        }
+        parts.push(Segment::Owned(pending));
+        Request::Parts(parts)
+    }
+
+    /// Hands the answers of one connection to the coordinator.
+    async fn receive(self: Rc<Self>, core: Rc<Core>, mut receiver: Receiver<Tag>) {
+        while let Some(answer) = receiver.receive().await {
+            self.take_answer(&core, answer);
+        }
+        self.alarm.ring();
+    }
+
+    fn take_answer(&self, core: &Core, answer: Answer<'_, Tag>) {
+        let (Self { node, lane, .. }, Some(frame)) = (self, answer.tag) else {
+            return;
+        };
+        let mut round_trips = self.round_trips.get();
+        round_trips.add(answer.round_trip, answer.at);
+        self.round_trips.set(round_trips);
+        if let Some(calling) = frame.calling {
+            core.end_call(calling, false);
+        }
+        self.tell(core, |cluster, now| {
+            if *lane == Lane::Data {
+                cluster.set_window(*node, round_trips.window());
+            }
+            match frame.is_repeated {
+                true => cluster.answered_again(*node, *lane, frame.sequence, answer.body, now),
+                false => cluster.answered(*node, *lane, frame.sequence, answer.body, now),
+            }
+        });
+    }
+
+    /// Gives the coordinator news of a frame, and carries out what follows.
+    fn tell(&self, core: &Core, news: impl FnOnce(&mut Coordinator, UnixMs)) {
+        let piece = match self.lane {
+            Lane::Data => core.meter.begin_lightly(Work::PeerAnswers),
+            Lane::Bulk => core.meter.begin(Work::PeerAnswers),
+        };
+        news(&mut core.cluster.borrow_mut(), core.now());
+        core.after_cluster();
+        core.meter.end(piece);
+    }
+}
+
+/// Whether the unanswered frames of a connection may go over another one.
+fn may_repeat(connection: &Connection<Tag>) -> bool {
+    let is_repeated = |tag: &Tag| tag.as_ref().is_some_and(|frame| frame.is_repeated);
+    connection.has_answered() && !connection.awaits(is_repeated)
+}
+
+/// The task that sends.
+struct Carrier {
+    core: Rc<Core>,
+    link: Rc<PeerLink>,
+    sender: Option<Sender<Tag>>,
+    written_at: Instant,
+    /// How many nudges have followed the last frame.
+    nudges: u32,
+    load: LinkLoad,
+}
+
+impl Carrier {
+    async fn run(mut self) {
+        let link = Rc::clone(&self.link);
+        loop {
+            gather(&self.core, link.node, link.lane, &link.alarm, &self.load).await;
+            while let Some(ended) = self.sender.take_if(|it| it.connection().has_ended()) {
+                self.recover(ended).await;
+            }
+            // A new connection begins only when the old one has no frame left to overtake.
+            let is_outdated = self
+                .connection()
+                .is_some_and(|it| !link.dialer.is_current(&it.route));
+            if is_outdated || link.is_gone.get() {
+                if self.has_frames_in_flight() {
+                    self.wait().await;
+                    continue;
+                }
+                self.sender = None;
+                if link.is_gone.get() {
+                    return;
+                }
+            }
+            match self.next_frame() {
+                Some((frame, request)) => self.send(frame, request).await,
+                None => self.wait().await,
+            }
+        }
+    }
+
+    fn connection(&self) -> Option<&Connection<Tag>> {
+        self.sender.as_ref().map(|sender| &**sender.connection())
+    }
+
+    fn has_frames_in_flight(&self) -> bool {
+        self.connection()
+            .is_some_and(|it| it.awaits(Option::is_some))
+    }
+
+    fn next_frame(&mut self) -> Option<(InFlight, Request)> {
+        let (node, lane) = (self.link.node, self.link.lane);
+        let mut cluster = self.core.cluster.borrow_mut();
+        let (sequence, frame) = cluster.poll(node, lane)?;
+        self.load.note_sent(frame.len(), runtime::boot_ms());
+        let calling = self.core.begin_call(node, lane, frame);
+        let request = self.link.request_of(frame, calling.as_ref());
+        let is_repeated = false;
+        Some((
+            InFlight {
+                sequence,
+                is_repeated,
+                calling,
+            },
+            request,
+        ))
+    }
+
+    async fn send(&mut self, frame: InFlight, request: Request) {
+        if self.sender.is_none()
+            && let Err(error) = self.connect().await
+        {
+            return self.fail(frame, &error);
+        }
+        self.nudges = 0;
+        self.write(Some(frame), request).await;
+    }
+
+    async fn write(&mut self, tag: Tag, request: Request) {
+        if let Some(sender) = &mut self.sender {
+            sender.send(tag, request).await;
+            self.written_at = Instant::now();
+        }
+    }
+
+    async fn connect(&mut self) -> io::Result<()> {
+        let (sender, receiver) = match self.link.successor.take() {
+            Some(halves) => halves,
+            None => pipelined::open(&self.link.dialer).await?,
+        };
+        runtime::spawn(Rc::clone(&self.link).receive(Rc::clone(&self.core), receiver));
+        self.link
+            .connection
+            .replace(Rc::downgrade(sender.connection()));
+        self.sender = Some(sender);
+        Ok(())
+    }
+
+    /// Waits for something to do, or sends a nudge if that is due.
+    async fn wait(&mut self) {
+        let nudge_after = self.link.round_trips.get().nudge_after(self.nudges);
+        let Some(nudge_after) = nudge_after.filter(|_| self.has_frames_in_flight()) else {
+            return self.link.alarm.rung().await;
+        };
+        match nudge_after.checked_sub(self.written_at.elapsed()) {
+            Some(left) => self.link.alarm.pause(left).await,
+            None => {
+                self.nudges += 1;
+                self.write(None, self.link.request_of(&Travelling::default(), None))
+                    .await;
+            }
+        }
+    }
+
+    /// Repeats or fails the frames that a connection has left unanswered.
+    async fn recover(&mut self, ended: Sender<Tag>) {
+        self.link.count_retransmissions();
+        let mut repeats = may_repeat(ended.connection());
+        let (error, tags) = ended.connection().take_remains();
+        let error = error.unwrap_or_else(|| io::ErrorKind::NotConnected.into());
+        drop(ended);
+        match error.kind() {
+            io::ErrorKind::NotFound => {
+                self.link.dialer.try_other_address();
+                repeats = false;
+            }
+            io::ErrorKind::TimedOut
+            | io::ErrorKind::InvalidData
+            | io::ErrorKind::PermissionDenied => {
+                repeats = false;
+            }
+            _ => {}
+        }
+        for mut frame in tags.into_iter().flatten() {
+            frame.is_repeated = true;
+            match repeats.then(|| self.request_again(&frame)).flatten() {
+                Some(request) => self.send(frame, request).await,
+                None => self.fail(frame, &error),
+            }
+        }
+    }
+
+    /// `None` if the frame has failed meanwhile.
+    fn request_again(&self, frame: &InFlight) -> Option<Request> {
+        let cluster = self.core.cluster.borrow();
+        let kept = cluster.in_flight(self.link.node, self.link.lane, frame.sequence)?;
+        Some(self.link.request_of(kept, frame.calling.as_ref()))
+    }
+
+    fn fail(&self, frame: InFlight, error: &io::Error) {
+        let Self { core, link, .. } = self;
+        if let Some(calling) = frame.calling {
+            core.end_call(calling, true);
+        }
+        tracing::debug!(
+            core = core.id.index(),
+            address = %link.dialer.address(),
+            %error,
+            "a request to a peer failed"
+        );
+        link.tell(core, |cluster, now| {
+            cluster.failed(link.node, link.lane, frame.sequence, now)
+        });
+    }
+}
+
+/// Lets a small frame take more operations, because it costs as much as several of them.
+async fn gather(core: &Core, node: NodeIx, lane: Lane, alarm: &Alarm, load: &LinkLoad) {
+    let leeway = || core.cluster.borrow().leeway(node, lane);
+    if leeway() == Leeway::Linger && load.is_busy(runtime::boot_ms()) {
+        let until_urgent = async {
+            while leeway() == Leeway::Linger {
+                alarm.rung().await;
+            }
+        };
+        let has_lingered = core.node.lingering.hold(until_urgent).await;
+        core.counters.peer_frames_lingered.add(has_lingered.into());
+    }
+    if leeway() != Leeway::WhileBusy {
+        return;
+    }
+    let requests = || core.counters.requests.get() + core.counters.operations_for_others.get();
+    let began = Instant::now();
+    let mut quiet_turns = 0;
+    while quiet_turns < QUIET_TURNS && leeway() == Leeway::WhileBusy && began.elapsed() < GATHER {
+        let before = requests();
+        runtime::yield_to_io().await;
+        quiet_turns = if requests() == before {
+            quiet_turns + 1
+        } else {
+            0
+        };
+    }
+}

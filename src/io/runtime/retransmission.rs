@@ -1,0 +1,55 @@
+//! How soon the kernel sends a lost packet again, and how often it has.
+
+use std::io;
+use std::mem::MaybeUninit;
+use std::os::fd::AsRawFd;
+use std::time::Duration;
+
+use super::Aborter;
+
+/// From linux/tcp.h, since Linux 6.15.
+const TCP_RTO_MIN_US: libc::c_int = 45;
+/// The kernel refuses less than two of its ticks, which are 10 ms long at most.
+const RTO_MIN_OF_ANY_KERNEL: Duration = Duration::from_millis(20);
+
+impl Aborter {
+    /// Lowers the shortest retransmission timeout from Linux's 200 ms. Returns false if the kernel cannot.
+    pub fn set_rto_min(&self, timeout: Duration) -> bool {
+        let set = |timeout: Duration| {
+            let micros = libc::c_int::try_from(timeout.as_micros()).unwrap_or(libc::c_int::MAX);
+            let length = size_of_val(&micros) as libc::socklen_t;
+            self.with_socket(|socket| {
+                let (fd, value) = (socket.as_raw_fd(), (&raw const micros).cast());
+                // SAFETY: the descriptor is open, and the kernel reads `length` bytes of `micros`.
+                checked(unsafe {
+                    libc::setsockopt(fd, libc::SOL_TCP, TCP_RTO_MIN_US, value, length)
+                })
+            })
+        };
+        set(timeout).is_ok() || set(timeout.max(RTO_MIN_OF_ANY_KERNEL)).is_ok()
+    }
+
+    /// How many packets this end has sent again. `None` once the socket is closed.
+    pub fn retransmissions(&self) -> Option<u32> {
+        let mut info = MaybeUninit::<libc::tcp_info>::zeroed();
+        let mut length = size_of::<libc::tcp_info>() as libc::socklen_t;
+        let read = self.with_socket(|socket| {
+            let (fd, room) = (socket.as_raw_fd(), info.as_mut_ptr().cast());
+            // SAFETY: the descriptor is open, and the kernel writes at most `length` bytes to `info`.
+            // That consists of numbers, so zeros are valid where an older kernel writes less.
+            unsafe {
+                let result =
+                    libc::getsockopt(fd, libc::SOL_TCP, libc::TCP_INFO, room, &raw mut length);
+                checked(result).map(|()| info.assume_init_ref().tcpi_total_retrans)
+            }
+        });
+        read.ok()
+    }
+}
+
+fn checked(result: libc::c_int) -> io::Result<()> {
+    match result {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
