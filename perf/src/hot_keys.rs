@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use hypercache_perf::distance::Distance;
 use hypercache_perf::joined;
 use hypercache_perf::mixed::{self, Round};
 use hypercache_perf::servers::{Addresses, Cluster, EVERY_CPU, this_build};
@@ -27,9 +28,12 @@ pub struct Options {
     slow: bool,
     #[command(flatten)]
     fullness: Fullness,
+    #[command(flatten)]
+    distance: Distance,
 }
 
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
+    options.distance.enter()?;
     let settings = [("PIN_CORES", "false"), ("IO_DRIVER", "epoll")];
     let mut cluster = Cluster::new(5, EVERY_CPU, &settings)?;
     cluster.all_protocols = true;

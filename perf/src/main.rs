@@ -35,6 +35,7 @@ mod report;
 mod rolling_restart;
 mod round_trip;
 mod scripts;
+mod service;
 mod shapes;
 mod slots;
 mod snapshot;
@@ -79,6 +80,7 @@ enum Command {
     Compare(compare::Options),
     Peers(peers::Options),
     RoundTrip(round_trip::Options),
+    Service(service::Options),
     Shapes(shapes::Options),
     /// Measures memory, CPU and a crash with one, two and three copies, beside Valkey Cluster
     Copies,
@@ -156,6 +158,7 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Compare(options) => compare::run(&options),
         Command::Peers(options) => peers::run(&options, targets),
         Command::RoundTrip(options) => round_trip::run(&options, targets),
+        Command::Service(options) => service::run(&options, targets),
         Command::Shapes(options) => shapes::run(&options, targets),
         Command::Copies => shapes::copies::run(targets),
         Command::Instructions(options) => instructions::run(&options),

@@ -20,6 +20,7 @@ use rustix::process::{
 };
 use rustix::thread::{CpuSet, sched_setaffinity};
 
+use crate::distance::Hosts;
 use crate::fail;
 use crate::http::ask;
 
@@ -145,7 +146,11 @@ pub struct Cluster {
     pub all_protocols: bool,
     /// Whether they place keys by slots, and serve clients of Redis Cluster.
     pub cluster_mode: bool,
+    /// Over how many zones they are spread, in turn; 0 for none.
+    pub zones: usize,
     cpus: &'static [usize],
+    /// Set if the servers are a [distance](crate::distance) apart.
+    hosts: Option<Hosts>,
     /// Keeps others off the addresses.
     _claim: TcpListener,
 }
@@ -157,10 +162,14 @@ impl Cluster {
         Self::new(count, cpus, settings)?.launch_all(&this_build()?)
     }
 
-    /// Finds a loopback address for each server, and starts none.
+    /// Finds an address for each server, and starts none.
     pub fn new(count: usize, cpus: &'static [usize], settings: Settings) -> io::Result<Self> {
         let (network, _claim) = claim_network()?;
-        let addresses = (1..=count).map(|node| Addresses::new(&format!("{network}.{node}"), PORTS));
+        let hosts = Hosts::claim(count)?;
+        let addresses = (0..count).map(|node| match &hosts {
+            Some(hosts) => Addresses::new(&hosts.address(node), PORTS),
+            None => Addresses::new(&format!("{network}.{}", node + 1), PORTS),
+        });
         let variable = |&(name, value): &(&str, &str)| (format!("HYPERCACHE_{name}"), value.into());
         let defaults = DEFAULTS.iter().map(variable);
         let defaults = defaults.filter(|(name, _)| std::env::var_os(name).is_none());
@@ -170,7 +179,9 @@ impl Cluster {
             env: defaults.chain(settings.iter().map(variable)).collect(),
             all_protocols: false,
             cluster_mode: false,
+            zones: 0,
             cpus,
+            hosts,
             _claim,
         })
     }
@@ -211,6 +222,12 @@ impl Cluster {
             command
                 .env("HYPERCACHE_NODE_ID", id(node))
                 .env("HYPERCACHE_SEEDS", seeds.collect::<Vec<_>>().join(","));
+        }
+        if let Some(zone) = node.checked_rem(self.zones) {
+            command.env("HYPERCACHE_ZONE", format!("zone-{}", zone + 1));
+        }
+        if let Some(hosts) = &self.hosts {
+            hosts.enter(node, command);
         }
         confine(command.envs(self.env.clone()), Some(self.cpus));
         let child = command.stdin(Stdio::null()).stdout(io::stderr()).spawn()?;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use hypercache_perf::chance::Random;
 use hypercache_perf::connection::Connection;
+use hypercache_perf::distance::Distance;
 use hypercache_perf::{in_parallel, joined};
 
 use crate::cases::{name_of, seconds};
@@ -31,6 +32,8 @@ pub struct Options {
     /// How long to check with a slow node
     #[arg(long, default_value = "30", value_parser = seconds)]
     seconds: Duration,
+    #[command(flatten)]
+    distance: Distance,
 }
 
 /// What became of the reads through some nodes.
@@ -62,6 +65,7 @@ impl Counts {
 }
 
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
+    options.distance.enter()?;
     let mut full = FullCluster::start(System::Hypercache)?;
     println!("\n| | reads | stale | misses | errors |\n|---|---|---|---|---|");
 
@@ -71,6 +75,8 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     let counts = check(Fault::Healthy, &full.addresses, &all, has_reads_left)?;
     let healthy = summarize("healthy", counts.iter().flatten());
     targets.at_most("healthy: stale reads", healthy.stale as f64, 0.0);
+    let left_behind = full.cluster.total("dist_owners_left_behind_total")?;
+    println!("| times that an owner was left behind so far | {left_behind} | | | |");
 
     let (addresses, writers) = (full.addresses.clone(), full.healthy_nodes());
     let end = Instant::now() + options.seconds;

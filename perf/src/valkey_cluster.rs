@@ -5,6 +5,7 @@ use std::process::Command;
 
 use hypercache_perf::connection::Connection;
 use hypercache_perf::fail;
+use hypercache_perf::network::NETWORK;
 use hypercache_perf::servers::{await_that, number_after};
 
 use crate::files::Folder;
@@ -36,6 +37,10 @@ pub fn server(address: &str, files: &Folder) -> io::Result<Command> {
     command.args(["--dir", &folder, "--cluster-enabled", "yes"]);
     command.args(["--cluster-announce-ip", host]);
     command.args(["--maxmemory-policy", "allkeys-lru"]);
+    if host.starts_with(NETWORK) {
+        // By default it serves only loopback. Nothing but this program reaches that network.
+        command.args(["--protected-mode", "no"]);
+    }
     Ok(command)
 }
 

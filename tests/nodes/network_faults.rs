@@ -2,7 +2,7 @@
 //! and throttles packets, cuts nodes off in one or both directions, and calls them by names that
 //! lead elsewhere.
 //!
-//! The nodes run in network namespaces, between which `support/network.rs` carries the packets.
+//! The nodes run in network namespaces, between which `perf/src/network.rs` carries the packets.
 //! Where those cannot be made, no case runs, and one line on stderr says so: this file has its
 //! own `main`, because what a passing `#[test]` prints is not shown, and because the process
 //! must move into a namespace while it has one thread.
@@ -28,6 +28,7 @@ use node::{ALL, Client, ONE, QUORUM};
 
 const CASES: &[(&str, fn())] = cases![
     no_promise_is_broken_by_loss_and_delay,
+    forgotten_connections_cost_no_error,
     a_partition_is_served_where_a_majority_is_and_heals,
     a_link_that_is_cut_one_way_costs_no_request_and_no_member,
     a_replica_that_missed_a_delete_does_not_get_its_key_listed,
@@ -112,11 +113,12 @@ fn no_promise_is_broken_by_loss_and_delay() {
         keys: 6,
     };
     const LOSSY: Link = Link {
-        loss_percent: 15,
+        loss_percent: 15.0,
         delay: Duration::from_millis(20),
         jitter: Duration::from_millis(30),
         rate: None,
         refuses_connections: false,
+        forgets_connections: false,
     };
     let (network, cluster) = start(5, &[]);
     let nodes: Vec<usize> = (0..cluster.count()).collect();
@@ -135,6 +137,34 @@ fn no_promise_is_broken_by_loss_and_delay() {
         "{failed} of {} failed",
         history.len()
     );
+}
+
+fn forgotten_connections_cost_no_error() {
+    const NODES: [usize; 3] = [0, 1, 2];
+    let env = [
+        ("HYPERCACHE_PEER_TIMEOUT", "5s"),
+        ("HYPERCACHE_HEARTBEAT", "5s"),
+    ];
+    let (network, cluster) = start(NODES.len(), &env);
+    let mut clients = NODES.map(|node| cluster.connect(node));
+    let mut write_through_all = || {
+        for client in &mut clients {
+            client.at(ALL, "PUT", "key", b"v").done();
+        }
+    };
+    write_through_all();
+    let forgetful = Link {
+        forgets_connections: true,
+        ..Link::default()
+    };
+    network.set_between(&NODES, &NODES, forgetful);
+    write_through_all();
+    for node in NODES {
+        until("the node tells what has happened", || {
+            let count = |name| cluster.node(node).metric(name);
+            count("dist_peer_redials_total") >= 2 && count("dist_peer_retransmissions_total") > 0
+        });
+    }
 }
 
 fn a_partition_is_served_where_a_majority_is_and_heals() {
@@ -267,11 +297,12 @@ fn a_link_that_is_cut_one_way_costs_no_request_and_no_member() {
 
 fn a_node_with_a_slow_link_serves_while_it_catches_up() {
     const SLOW: Link = Link {
-        loss_percent: 0,
+        loss_percent: 0.0,
         delay: Duration::ZERO,
         jitter: Duration::ZERO,
         rate: Some(1_000_000),
         refuses_connections: false,
+        forgets_connections: false,
     };
     let env = [
         // Nothing but its data makes it ready.

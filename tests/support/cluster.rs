@@ -5,6 +5,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Instant;
 
+use hypercache_perf::network::{NETWORK, Network};
 use hypercache_perf::servers::{PORTS, claim_network};
 
 use super::node::{Client, GUARD, Node, command};
@@ -275,6 +276,16 @@ fn state(members: &serde_json::Value, node: usize) -> Option<&str> {
         .iter()
         .find(|member| member["ID"] == id)?;
     member["State"].as_str()
+}
+
+impl Place for Network {
+    fn network(&self) -> &str {
+        NETWORK
+    }
+
+    fn enter(&self, node: usize, command: &mut Command) {
+        Self::enter(self, node, command);
+    }
 }
 
 /// Loopback addresses that no other test has.

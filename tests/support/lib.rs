@@ -28,14 +28,12 @@ pub mod issuer;
 #[cfg(feature = "nodes")]
 pub mod names;
 #[cfg(feature = "nodes")]
-pub mod network;
-#[cfg(feature = "nodes")]
 pub mod node;
 #[cfg(feature = "nodes")]
 pub mod opened;
 
 #[cfg(feature = "nodes")]
-pub use hypercache_perf::{certificates, files, wall_clocks};
+pub use hypercache_perf::{certificates, files, network, wall_clocks};
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant};

@@ -47,6 +47,8 @@ pub struct Blueprint<'a> {
     pub nodes: usize,
     pub cores: usize,
     pub copies: usize,
+    /// See [`Cluster::zones`].
+    pub zones: usize,
     /// The memory for items of each node, if it is to be full.
     pub room: Option<usize>,
     pub settings: &'a [(&'a str, &'a str)],
@@ -61,6 +63,7 @@ impl Blueprint<'_> {
             nodes,
             cores: 1,
             copies: COPIES,
+            zones: 0,
             room: None,
             settings: &[],
             build: None,
@@ -110,6 +113,7 @@ impl Deployment {
         settings.extend(blueprint.settings);
         let mut cluster = Cluster::new(blueprint.nodes, EVERY_CPU, &settings)?;
         cluster.all_protocols = true;
+        cluster.zones = blueprint.zones;
         cluster.cluster_mode = system == System::HypercacheCluster;
         let cluster = cluster.launch_all(blueprint.build.unwrap_or(&this_build()?))?;
         cluster.await_rebalance(0.0)?;

@@ -5,7 +5,7 @@
 
 mod application;
 pub mod copies;
-mod deployment;
+pub mod deployment;
 mod hops;
 mod mixes;
 mod traces;

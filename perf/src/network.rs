@@ -3,8 +3,8 @@
 //! Each node runs in a network namespace of its own, whose only way out is a TUN device. This
 //! process holds the other ends of all of them and is the switch: one thread takes each packet
 //! and drops it, keeps it back or hands it on, as the link from its sender to its receiver
-//! says. What kernels, connections and nodes make of that is real. The test's clients are one
-//! more port of the switch, and their links have no faults.
+//! says. What kernels, connections and nodes make of that is real. This process's clients are one
+//! more port of the switch, and their links have faults only after [`Network::set_all`].
 //!
 //! This needs namespaces and TUN devices, and no program. `tc` would need `netem`, a classifier
 //! and an action that drops, and kernels made for small virtual machines often have none.
@@ -14,10 +14,11 @@
 //! the nodes with the thread that started them.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BinaryHeap, HashSet};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::net::UdpSocket;
+use std::num::NonZero;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixStream;
@@ -28,15 +29,17 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use hypercache_data::cluster::rng::Rng;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{getegid, geteuid};
-use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
+use rustix::process::{getegid, geteuid, setpriority_process};
+use rustix::thread::{
+    LinkNameSpaceType, UnshareFlags, gettid, move_into_link_name_space, set_current_timer_slack,
+    unshare_unsafe,
+};
 
-use super::cluster::Place;
+use crate::chance::Random;
 
 /// The first three bytes of all addresses. Nobody else sees them.
-const NETWORK: &str = "10.77.0";
+pub const NETWORK: &str = "10.77.0";
 /// The last byte of the clients' address; that of a node is its number and 1.
 const CLIENTS: u8 = 254;
 /// The clients' address.
@@ -45,12 +48,18 @@ pub const CLIENTS_ADDRESS: &str = "10.77.0.254";
 const PACKET_BYTES_MAX: usize = 1500;
 /// What would wait longer than this for a link of limited rate is dropped.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(200);
+/// How many packets the switch takes from one port before it turns to the next.
+const BURST_MAX: usize = 64;
+/// How many packets a device holds for the switch. It drops further ones.
+const DEVICE_PACKETS_MAX: libc::c_int = 20_000;
+/// The switch goes before the nodes, if it may: a network does not wait for a CPU.
+const SWITCH_NICENESS: i32 = -15;
 
 /// What becomes of packets from one node to another.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Link {
     /// How many of a hundred are lost, by chance.
-    pub loss_percent: usize,
+    pub loss_percent: f64,
     /// How long each is under way at least.
     pub delay: Duration,
     /// How much longer at most, by chance: packets overtake each other.
@@ -59,15 +68,18 @@ pub struct Link {
     pub rate: Option<u32>,
     /// Whether connections cannot be begun, as a firewall has it: those that stand go on.
     pub refuses_connections: bool,
+    /// Whether only connections go on that were begun while this held, as behind a NAT that has restarted.
+    pub forgets_connections: bool,
 }
 
 /// Nothing arrives, and nobody is told.
 pub const CUT: Link = Link {
-    loss_percent: 100,
+    loss_percent: 100.0,
     delay: Duration::ZERO,
     jitter: Duration::ZERO,
     rate: None,
     refuses_connections: false,
+    forgets_connections: false,
 };
 
 /// From each port to each port.
@@ -178,20 +190,22 @@ impl Network {
 
     /// Takes all faults away.
     pub fn heal(&self) {
+        self.set_all(Link::default());
+    }
+
+    /// Sets what becomes of all packets, also those of clients.
+    pub fn set_all(&self, link: Link) {
         let mut links = self.links.lock().expect("the switch runs");
-        links
-            .iter_mut()
-            .flatten()
-            .for_each(|link| *link = Link::default());
-    }
-}
-
-impl Place for Network {
-    fn network(&self) -> &str {
-        NETWORK
+        links.iter_mut().for_each(|from| from.fill(link));
     }
 
-    fn enter(&self, node: usize, command: &mut Command) {
+    /// The address of a node.
+    pub fn address(node: usize) -> String {
+        format!("{NETWORK}.{}", host(node))
+    }
+
+    /// Makes a command run in the namespace of a node.
+    pub fn enter(&self, node: usize, command: &mut Command) {
         let namespace = self.namespaces[node]
             .try_clone()
             .expect("descriptors are left");
@@ -229,7 +243,9 @@ struct Switch {
     under_way: BinaryHeap<Reverse<Packet>>,
     /// How many packets were taken.
     taken: u64,
-    rng: Rng,
+    /// The connections that were begun over links that forget: the switch's port and the TCP port of each.
+    remembered: HashSet<(usize, [u8; 2])>,
+    random: Random,
 }
 
 /// In the order in which they arrive.
@@ -251,26 +267,32 @@ impl Switch {
             lost,
             under_way: BinaryHeap::new(),
             taken: 0,
-            rng: Rng::new(0),
+            remembered: HashSet::new(),
+            random: Random::new(0),
         }
     }
 
     fn run(mut self, ended: &UnixStream) {
+        // Both only make delays more exact.
+        let _ = setpriority_process(Some(gettid()), SWITCH_NICENESS);
+        let _ = set_current_timer_slack(NonZero::new(1));
         let mut bytes = [0; PACKET_BYTES_MAX];
-        while !self.wait(ended) {
-            for from in 0..self.ports.len() {
-                match self.ports[from].read(&mut bytes) {
-                    Ok(count) => self.take(from, &bytes[..count]),
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                    Err(error) => panic!("reading from a port: {error}"),
+        while let Some(ready) = self.wait(ended) {
+            for from in ready {
+                for _ in 0..BURST_MAX {
+                    match self.ports[from].read(&mut bytes) {
+                        Ok(count) => self.take(from, &bytes[..count]),
+                        Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                        Err(error) => panic!("reading from a port: {error}"),
+                    }
                 }
             }
             self.deliver();
         }
     }
 
-    /// Waits for a packet or until one arrives; whether the end came instead.
-    fn wait(&self, ended: &UnixStream) -> bool {
+    /// Waits for a packet or until one arrives, and returns the ports that have one. `None` at the end.
+    fn wait(&self, ended: &UnixStream) -> Option<Vec<usize>> {
         let next = self.under_way.peek().map(|Reverse(packet)| {
             let wait = packet.arrives.saturating_duration_since(Instant::now());
             Timespec::try_from(wait).expect("a short time")
@@ -281,10 +303,12 @@ impl Switch {
             .chain([PollFd::new(ended, PollFlags::IN)])
             .collect();
         match poll(&mut polled, next.as_ref()) {
-            Ok(_) => polled.last().is_some_and(|end| !end.revents().is_empty()),
-            Err(rustix::io::Errno::INTR) => false,
+            Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => panic!("waiting for packets: {error}"),
         }
+        let is_ready = |&port: &usize| !polled[port].revents().is_empty();
+        let ports = 0..self.ports.len();
+        (!is_ready(&ports.end)).then(|| ports.filter(is_ready).collect())
     }
 
     fn take(&mut self, from: usize, bytes: &[u8]) {
@@ -292,13 +316,15 @@ impl Switch {
             return;
         };
         let link = self.links.lock().expect("no test panics with it")[from][to];
-        let is_refused = link.refuses_connections && begins_connection(bytes);
-        if is_refused || self.rng.below(100) < link.loss_percent {
+        let is_refused = link.refuses_connections && begins_connection(bytes)
+            || link.forgets_connections && !self.remembers(from, to, bytes);
+        let chance_percent = self.random.below(1_000_000) as f64 / 1e4;
+        if is_refused || chance_percent < link.loss_percent {
             self.lost.fetch_add(1, Ordering::Relaxed);
             return;
         }
         let now = Instant::now();
-        let jitter = self.rng.below(link.jitter.as_micros() as usize + 1);
+        let jitter = self.random.below(link.jitter.as_micros() as usize + 1);
         let mut arrives = now + link.delay + Duration::from_micros(jitter as u64);
         if let Some(rate) = link.rate {
             let free_at = &mut self.free_at[from][to];
@@ -317,6 +343,18 @@ impl Switch {
             to,
             bytes: bytes.to_vec(),
         }));
+    }
+
+    /// Whether a packet begins a connection, or belongs to one whose beginning was seen here.
+    fn remembers(&mut self, from: usize, to: usize, packet: &[u8]) -> bool {
+        let Some(&[a, b, c, d]) = segment(packet).first_chunk() else {
+            return false;
+        };
+        let ends = [(from, [a, b]), (to, [c, d])];
+        if begins_connection(packet) {
+            self.remembered.insert(ends[0]);
+        }
+        ends.iter().any(|end| self.remembered.contains(end))
     }
 
     /// The port that an IPv4 packet is for (RFC 791 section 3.1).
@@ -344,13 +382,18 @@ impl Switch {
     }
 }
 
+/// What follows the header of an IPv4 packet.
+fn segment(packet: &[u8]) -> &[u8] {
+    let header = usize::from(packet[0] & 15) * 4;
+    packet.get(header..).unwrap_or_default()
+}
+
 /// Whether an IPv4 packet is the first of a TCP connection (RFC 9293 section 3.1).
 fn begins_connection(packet: &[u8]) -> bool {
     const TCP: u8 = 6;
     const SYN: u8 = 2;
     const ACK: u8 = 16;
-    let header = usize::from(packet[0] & 15) * 4;
-    let flags = packet.get(header + 13).copied().unwrap_or_default();
+    let flags = segment(packet).get(13).copied().unwrap_or_default();
     packet.get(9) == Some(&TCP) && flags & (SYN | ACK) == SYN
 }
 
@@ -377,6 +420,10 @@ fn open_port(host: u8) -> Result<File, String> {
         ioctl(&socket, libc::SIOCSIFADDR, &mut address)?;
         let mut mask = ipv4(DEVICE, [255, 255, 255, 0]);
         ioctl(&socket, libc::SIOCSIFNETMASK, &mut mask)?;
+        let ifru_metric = DEVICE_PACKETS_MAX;
+        let mut queue = ifreq(DEVICE, libc::__c_anonymous_ifr_ifru { ifru_metric });
+        // Recent kernels allow it only to the machine's root.
+        let _ = ioctl(&socket, libc::SIOCSIFTXQLEN, &mut queue);
         for device in ["lo", DEVICE] {
             let mut up = flags(device, libc::IFF_UP as libc::c_short);
             ioctl(&socket, libc::SIOCSIFFLAGS, &mut up)?;
