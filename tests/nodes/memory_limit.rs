@@ -116,7 +116,7 @@ fn automatic_budgets_fit_the_container_and_explicit_ones_warn() {
         assert_eq!(node.metric("buffer_limit_bytes"), mib * MIB);
         let shown = &node.connect_management().get("/config").json()["settings"];
         assert_eq!(shown["HYPERCACHE_HINT_BYTES"], "11MiB");
-        assert_eq!(shown["HYPERCACHE_CONNECTIONS"], "8192");
+        assert_eq!(shown["HYPERCACHE_CONNECTIONS"], "20000");
         node.stop();
         until("its log is read", || node.has_logged("stopped"));
         assert_eq!(node.has_logged("exceed available memory"), warns);

@@ -10,17 +10,12 @@ pub const PROCESS_BYTES: u64 = 32 * MIB;
 const BUFFERS_MAX: u64 = 256 * MIB;
 const HINTS_MIN: u64 = 4 * MIB;
 const HINTS_MAX: u64 = 128 * MIB;
-const CONNECTIONS_MAX: u64 = 20_000;
-
-/// Twice what an idle connection takes, with its socket. So connections get half of a container at most.
-const BYTES_PER_CONNECTION: u64 = 32 << 10;
 
 /// What `auto` stands for.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct AutoBudgets {
     pub(super) buffers: ByteSize,
     pub(super) hints: ByteSize,
-    pub(super) connections: usize,
 }
 
 impl AutoBudgets {
@@ -40,7 +35,6 @@ impl AutoBudgets {
         Self {
             buffers: ByteSize(part(2).min(BUFFERS_MAX)),
             hints: ByteSize(part(4).clamp(HINTS_MIN, HINTS_MAX)),
-            connections: (container / BYTES_PER_CONNECTION).clamp(1, CONNECTIONS_MAX) as usize,
         }
     }
 }
@@ -49,30 +43,30 @@ impl AutoBudgets {
 mod tests {
     use super::*;
 
-    /// Buffers and hints in MiB, and connections.
-    fn budgets(items: &str, process_mib: Option<u64>) -> [u64; 3] {
+    /// Buffers and hints in MiB.
+    fn budgets(items: &str, process_mib: Option<u64>) -> [u64; 2] {
         let items = MemoryLimit::parse(items).unwrap();
         let it = AutoBudgets::of(items, process_mib.map(|mib| mib * MIB));
-        [it.buffers.0 / MIB, it.hints.0 / MIB, it.connections as u64]
+        [it.buffers.0 / MIB, it.hints.0 / MIB]
     }
 
     #[test]
     fn budgets_follow_the_container() {
-        assert_eq!(budgets("auto", Some(256)), [22, 11, 8_192]);
-        assert_eq!(budgets("auto", Some(512)), [60, 30, 16_384]);
-        assert_eq!(budgets("auto", Some(2048)), [256, 128, 20_000]);
-        assert_eq!(budgets("auto", None), [256, 128, 20_000]);
+        assert_eq!(budgets("auto", Some(256)), [22, 11]);
+        assert_eq!(budgets("auto", Some(512)), [60, 30]);
+        assert_eq!(budgets("auto", Some(2048)), [256, 128]);
+        assert_eq!(budgets("auto", None), [256, 128]);
     }
 
     #[test]
     fn budgets_take_what_items_leave() {
-        assert_eq!(budgets("90%", Some(2048)), [86, 43, 20_000]);
-        assert_eq!(budgets("100MiB", Some(512)), [190, 95, 16_384]);
-        assert_eq!(budgets("64GiB", Some(8192)), [256, 128, 20_000]);
+        assert_eq!(budgets("90%", Some(2048)), [86, 43]);
+        assert_eq!(budgets("100MiB", Some(512)), [190, 95]);
+        assert_eq!(budgets("64GiB", Some(8192)), [256, 128]);
     }
 
     #[test]
     fn a_declared_container_counts_without_a_cgroup() {
-        assert_eq!(budgets("70% of 512Mi", Some(65_536)), [60, 30, 16_384]);
+        assert_eq!(budgets("70% of 512Mi", Some(65_536)), [60, 30]);
     }
 }

@@ -156,9 +156,6 @@ impl Settings {
         if self.hint_bytes.0 == 0 {
             self.hint_bytes = auto.hints;
         }
-        if self.connections == 0 {
-            self.connections = auto.connections;
-        }
         if self.tombstone_ttl.is_zero() {
             self.tombstone_ttl = TOMBSTONE_TTL_MIN.max(2 * self.hint_ttl);
         }
@@ -256,7 +253,6 @@ impl Settings {
                 self.collection_limit.to_string(),
             ),
             ("HYPERCACHE_TARGET_LIMIT", self.target_limit.to_string()),
-            ("HYPERCACHE_CONNECTIONS", self.connections.to_string()),
             ("HYPERCACHE_HINT_BYTES", self.hint_bytes.to_string()),
             ("HYPERCACHE_HINTS", hints.total.to_string()),
             ("HYPERCACHE_HINTS_PER_NODE", hints.per_node.to_string()),

@@ -263,13 +263,8 @@ settings! {
     }
 
     "Clients" {
-        // Zero stands for `auto` until [`Settings::complete`].
-        pub connections: usize = "HYPERCACHE_CONNECTIONS", "auto",
-            accepts(
-                "auto, or a whole number of at least 1",
-                |v| none_if("auto", v, COUNT.parse).map(Option::unwrap_or_default),
-            ),
-            "maximum concurrent client connections; auto is 20000, or 32 for each MiB of the container's memory if that is less";
+        pub connections: usize = "HYPERCACHE_CONNECTIONS", "20000", COUNT,
+            "maximum concurrent client connections";
         pub read_timeout: Duration = "HYPERCACHE_READ_TIMEOUT", "5s", INTERVAL,
             "timeout for receiving a complete request; renewed while at least 16 KiB arrive per second";
         pub write_timeout: Duration = "HYPERCACHE_WRITE_TIMEOUT", "5s", INTERVAL,
