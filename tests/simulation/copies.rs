@@ -742,6 +742,9 @@ fn faults_with_fewer_copies_are_found() {
         (Mutation::LaterEpochIsConsent, |seed| run(seed, 2, 2)),
         (Mutation::OwnReplicationFactor, change),
         (Mutation::ShrinkWithoutSync, shrink_after_missed_write),
+        (Mutation::ReadyWithoutRollCall, crash_during_join),
+        (Mutation::HandoverAwaitsAway, drain_after_crash),
+        (Mutation::DoubtOnlyOwner, outdated_locks),
     ];
     missed.retain(|&(mutation, check)| !crate::planted::is_found(mutation, 30, check));
     assert!(missed.is_empty(), "not found: {missed:?}");

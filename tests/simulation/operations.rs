@@ -414,3 +414,22 @@ fn loss_in_zones(seed: u64) -> Result<(), Broken> {
 fn the_loss_of_a_pod_in_zones_evicts_nothing() {
     loss_in_zones(0).unwrap();
 }
+
+#[cfg(feature = "mutations")]
+#[test]
+fn faults_of_operations_are_found() {
+    use hypercache_data::mutation::Mutation;
+
+    type Check = fn(u64) -> Result<(), Broken>;
+    let mut missed = vec![
+        (Mutation::ForgetSavedRoster, slow_full_stop as Check),
+        (Mutation::FoundWithoutLateMembers, slow_full_stop),
+        (Mutation::HandOverInFullStop, slow_full_stop),
+    ];
+    if Placement::chosen() == Placement::Slots {
+        missed.push((Mutation::MoveAllAtOnce, loss_in_zones));
+        missed.push((Mutation::WaveBeforeDrop, loss_in_zones));
+    }
+    missed.retain(|&(mutation, check)| !crate::planted::is_found(mutation, 3, check));
+    assert!(missed.is_empty(), "not found: {missed:?}");
+}
