@@ -310,6 +310,8 @@ pub struct Pipeline<F> {
     /// See [`CoreBudget::is_crowded`].
     is_crowded: bool,
     has_postponed: bool,
+    /// Whether the client is gone, so that large responses are not worth building.
+    pub is_abandoned: bool,
     /// Whether the connection closes after these responses.
     pub closes: bool,
     /// See [`CoreBudget::passing_max`].
@@ -400,6 +402,7 @@ impl<F: Format> Pipeline<F> {
             may_overlap: false,
             is_crowded: false,
             has_postponed: false,
+            is_abandoned: false,
             closes: false,
             passing_max: usize::MAX,
             streams: false,

@@ -149,6 +149,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     /// Completes the oldest passes, as many as one write takes, and writes them. Returns false instead
     /// of writing if no response waits any more.
     async fn complete(&mut self, pipeline: &mut Pipeline<S::Format>) -> bool {
+        pipeline.is_abandoned = self.is_gone;
         loop {
             self.service.complete(&self.state, pipeline).await;
             self.hold(pipeline, 0);

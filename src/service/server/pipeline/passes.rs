@@ -282,6 +282,7 @@ impl<F: Format> Pipeline<F> {
             passes,
             measured,
             is_crowded,
+            is_abandoned,
             ..
         } = self;
         let (Some(pass), Some(cursor)) = (passes.queue.front_mut(), &mut passes.completing) else {
@@ -311,7 +312,9 @@ impl<F: Format> Pipeline<F> {
             let is_built_from_large =
                 || (has_replier || next.format.copies_value()) && is_large(&outcome);
             let is_postponed = schedule.postponed(next.command).is_some();
-            if !has_waited && (is_postponed || *is_crowded && is_built_from_large()) {
+            let is_skipped = *is_abandoned && (is_postponed || is_built_from_large());
+            let needs_memory = is_postponed || *is_crowded && is_built_from_large();
+            if needs_memory && !has_waited && !is_skipped {
                 cursor.needs_memory = true;
                 return;
             }
@@ -324,6 +327,7 @@ impl<F: Format> Pipeline<F> {
                 recording.response_at = responses.bytes.len();
             }
             match repliers.pop_front_if(|_| has_replier) {
+                _ if is_skipped => {}
                 None => next.format.write(key, outcome, responses, context),
                 Some((_, replier)) => replier.reply(key, outcome, responses, context),
             }
