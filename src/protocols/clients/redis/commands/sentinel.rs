@@ -9,6 +9,7 @@ use crate::clients::redis::messaging::channels;
 use crate::clients::redis::reply::{Error, Resp, push_array, push_bulk, push_map, push_pair};
 use crate::cluster::NodeIx;
 use crate::cluster::membership::RedisAddress;
+use crate::commands::schedule::{Access, Footprint};
 use crate::telemetry::latency::Operation;
 
 /// The forms in which SENTINEL names the primary.
@@ -70,7 +71,7 @@ pub fn sentinel(call: Call<'_, '_>) -> Called {
     call.session.primary = Some(Box::new(primary));
     let Some(form) = form else { return Ok(None) };
     let preferred = preferred_to(&own, client, context.view);
-    job(Operation::List, 0, async move |steps| {
+    let probing = job(Operation::List, 0, async move |steps| {
         let address = first_to_answer(preferred, steps).await.unwrap_or(own);
         let out = &mut steps.pipeline.responses.bytes;
         if form == Form::List {
@@ -84,7 +85,9 @@ pub fn sentinel(call: Call<'_, '_>) -> Called {
             push_primary(out, &name, &address, others.len(), resp);
         }
         Ok(())
-    })
+    })?;
+    let no_keys = Footprint::Keys(Vec::new(), Access::Read);
+    Ok(probing.map(|job| job.naming(Some(no_keys))))
 }
 
 /// The first of these nodes that answers a probe. The search ends at a silent one, because clients give
