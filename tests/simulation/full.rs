@@ -62,7 +62,8 @@ pub fn is_in_doubt(world: &World, key: usize) -> bool {
     items.iter().any(is_doubt) || 2 * keepers.count() == owners.len()
 }
 
-/// Gives each kept value that a dispute has rewritten the version of its own write again.
+/// Gives each value that a dispute has rewritten the version of its own write again. Only kept values are
+/// disputed, but a read that has met the dispute writes back whichever value is the newest by then.
 pub fn undo_renewals(world: &mut World) {
     for read in 0..world.requests.len() {
         let Some(Done::Found(value, version)) = world.requests[read].result.clone() else {
@@ -70,9 +71,15 @@ pub fn undo_renewals(world: &mut World) {
         };
         let put = Kind::Put(value.clone());
         let write = world.requests.iter().find(|write| write.kind == put);
+        let Request { key, ended, .. } = world.requests[read];
+        let may_be_disputed = |write: &Request| {
+            let is_kept =
+                matches!(&write.kind, Kind::Put(value) if Attributes::of(value).is_kept());
+            is_kept && write.key == key && write.started <= ended
+        };
         if let Some(Some(Done::Written(Some(written)))) = write.map(|write| write.result.clone())
             && version.is_conditional()
-            && Attributes::of(&value).is_kept()
+            && world.requests.iter().any(may_be_disputed)
         {
             world.requests[read].result = Some(Done::Found(value, written));
         }
