@@ -95,7 +95,6 @@ fn example(syntax: &str, reader: &str) -> String {
         "memory" => "usage a#".into(),
         "object" => "encoding a#".into(),
         "acl" => "whoami".into(),
-        "cluster" => "keyslot a".into(),
         "config" => "get maxmemory".into(),
         "function" => "list".into(),
         "sentinel" => "masters".into(),
@@ -133,11 +132,10 @@ fn pipelining(node: &Node, requests: &[Vec<u8>]) -> Client {
     client
 }
 
-/// Reads the replies up to that of the last request, which is `INCRBY last# 4711`.
-fn assert_no_error(name: &str, client: &mut Client) {
-    for reply in std::iter::repeat_with(|| client.reply()).take_while(|it| it != "4711") {
-        assert!(!reply.starts_with('-'), "{name}: {reply}");
-    }
+/// Reads the replies up to that of the last request, which is `INCRBY last# 4711`, or to an error.
+fn first_error(client: &mut Client) -> Option<String> {
+    let mut replies = std::iter::repeat_with(|| client.reply()).take_while(|it| it != "4711");
+    replies.find(|reply| reply.starts_with('-') && reply.parse::<i64>().is_err())
 }
 
 #[test]
@@ -151,7 +149,8 @@ fn no_redis_command_but_a_barrier_stops_its_connection() {
     let rows = command_syntaxes().map(|syntax| (syntax.split(' ').next().unwrap(), syntax));
     let rows = rows.filter(|(name, _)| !is_barrier(name) && !matches!(*name, "exec" | "discard"));
     let mut cases = Vec::from_iter(rows.map(|(name, syntax)| (name, example(syntax, &reader))));
-    cases.retain(|(name, _)| *name != "multi");
+    // Transactions follow below, and the plain port refuses CLUSTER.
+    cases.retain(|(name, _)| !matches!(*name, "multi" | "cluster"));
     cases.extend([
         ("limiter", format!("EVAL \"{LIMITER}\" 1 a#")),
         (
@@ -195,9 +194,9 @@ fn no_redis_command_but_a_barrier_stops_its_connection() {
         assert_overlap(node, &mut client.0, &requests, last.as_bytes());
     }
     signal(&cluster, &[1, 2], libc::SIGCONT);
-    for ((name, _), client) in cases.iter().zip(&mut clients) {
-        assert_no_error(name, client);
-    }
+    let errors = (cases.iter().zip(&mut clients))
+        .filter_map(|((name, _), client)| Some((name, first_error(client)?)));
+    assert_eq!(Vec::from_iter(errors), []);
 }
 
 #[test]
