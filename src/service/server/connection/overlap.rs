@@ -44,7 +44,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                 return Some(next);
             }
             let has_more = self.has_more();
-            self.is_pipelining |= has_more || pipeline.measured.keyed > 1;
+            self.is_pipelining |= !self.input.unread().is_empty() || pipeline.measured.keyed > 1;
             pipeline.end_pass(
                 self.protocol
                     .pushes()
