@@ -20,6 +20,7 @@
 //! [`MemoryQueue`], and each waits until at most 5/8 are in use. So those that wait cannot hold all the
 //! memory that they wait for, and room remains for work that cannot wait. In its turn a request
 //! [reserves](ConnectionBudget::reserve) all that it may need until it ends, so it never waits twice.
+//! A large request that needs no turn reserves too, for as long as it runs.
 //!
 //! **Passing.** The queue may stand for seconds behind slow readers. So a connection that needs at most
 //! 1/[`PASSING_SHARE`] of the limit takes no turn, while all that have passed hold at most
@@ -472,6 +473,10 @@ impl ConnectionBudget {
         &self.core
     }
 
+    pub fn held(&self) -> usize {
+        self.held
+    }
+
     /// Sets how much this connection holds.
     #[inline]
     pub fn hold(&mut self, bytes: usize) {
@@ -484,7 +489,7 @@ impl ConnectionBudget {
         self.count(bytes, self.reserved);
     }
 
-    /// Sets memory aside for the request that has had its turn, until this is called with 0.
+    /// Sets memory aside for a large request, until this is called with 0.
     pub fn reserve(&mut self, bytes: usize) {
         self.count(self.held, bytes);
     }

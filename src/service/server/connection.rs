@@ -39,7 +39,7 @@ use super::input::{INPUT_BYTES_IDLE, Input, Read};
 use super::pipeline::{Format, PIPELINE_BYTES_KEPT};
 use super::pushes::Pushes;
 use super::{ApiError, Pipeline, Responses};
-use crate::budget::{ConnectionBudget, CoreBudget, RESPONSES_BYTES_MAX};
+use crate::budget::{ConnectionBudget, CoreBudget, RESPONSES_BYTES_MAX, SMALL_BYTES_MAX};
 use crate::http;
 use crate::runtime::{self, Transport, Wait, Watch};
 use crate::telemetry::counters::CoreCounters;
@@ -392,6 +392,11 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     /// Responds to each whole request; false when the client is gone.
     async fn respond(&mut self, pipeline: &mut Pipeline<S::Format>) -> bool {
         loop {
+            if !self.try_reserve() {
+                let parsed = self.protocol.held();
+                // Boxed, or each idle connection would reserve memory for it.
+                Box::pin(self.input.take_turn(&self.watch, &mut self.budget, parsed)).await;
+            }
             let mut next = self.handle(pipeline);
             // Responses that wait come before whatever is written next.
             if pipeline.is_waiting() || pipeline.may_overlap && matches!(next, Next::Run(_)) {
@@ -413,6 +418,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                     false
                 }
                 Next::Authenticate(credentials) => {
+                    self.release();
                     // Authentication may take a while, so earlier responses are written first.
                     if !self.write(pipeline).await {
                         return false;
@@ -423,6 +429,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                     continue;
                 }
             };
+            self.release();
             self.service.answered(&self.state, pipeline);
             if !pipeline.responses.is_empty() {
                 // Writing takes over the watch: the clock of a request that is
@@ -458,6 +465,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
             return false;
         }
         self.hold(pipeline, weight);
+        self.release();
         // Boxed, or each idle connection would reserve memory for it.
         Box::pin(self.service.run(&self.state, job, pipeline)).await;
         self.hold(pipeline, 0);
@@ -475,8 +483,24 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     fn hold(&mut self, pipeline: &Pipeline<S::Format>, more: usize) {
         let held = self.input.held() + self.protocol.held() + self.held_by(pipeline);
         self.budget.hold(held + more);
+    }
+
+    /// See [`Input::try_reserve`].
+    #[inline(always)]
+    fn try_reserve(&mut self) -> bool {
+        self.input
+            .try_reserve(&mut self.budget, self.protocol.held())
+    }
+
+    /// Ends a reservation once all that its requests take is [counted](Self::hold). A large transaction
+    /// keeps it until its last command has begun.
+    #[inline(always)]
+    fn release(&mut self) {
         if self.budget.is_reserved() {
-            self.input.end_turn(&mut self.budget, self.protocol.held());
+            let parsed = self.protocol.held();
+            if parsed <= SMALL_BYTES_MAX || !self.protocol.must_finish() {
+                self.input.release(&mut self.budget, parsed);
+            }
         }
     }
 

@@ -30,6 +30,11 @@ const INPUT_GROWTH_MAX: usize = 256 << 10;
 /// A request takes so many times its size until it ends: in the input, in a job, and in commands.
 const REQUEST_COPIES: usize = 3;
 
+/// What a request of `bytes` reserves. A turn finds a quarter of the limit free.
+fn reservation(budget: &ConnectionBudget, bytes: usize) -> usize {
+    (REQUEST_COPIES * bytes).min(budget.core().budget().limit() / 4)
+}
+
 pub(super) enum Read {
     /// So many bytes have arrived; none if a push came first.
     More(usize),
@@ -55,8 +60,8 @@ pub struct Input {
     has_waited: bool,
     /// Whether the next request, or its transaction, may be much longer than `needed`.
     pub is_open_ended: bool,
-    /// How much of a transaction with a reservation was queued at the last look.
-    queued: usize,
+    /// If the connection has had a turn: how much of its transaction was queued at the last look.
+    queued: Option<usize>,
     /// How much the last buffer held that was too large to keep; 0 while memory is scarce.
     proven: usize,
     pipelined_bytes_max: usize,
@@ -174,9 +179,6 @@ impl Input {
         }
         let (read, buffer) = stream.read(std::mem::take(&mut self.buffer)).await;
         self.buffer = buffer;
-        if self.needs_turn_to_run(budget, parsed) {
-            Box::pin(self.take_turn(watch, budget, parsed)).await;
-        }
         match read {
             Ok(count) if count > 0 => Read::More(count),
             Err(error) if error.kind() == PIPELINE_TOO_LONG => Read::PipelineTooLong,
@@ -202,20 +204,28 @@ impl Input {
         self.needed.max(self.unread().len()) + queued
     }
 
-    /// Whether a large request has to wait for the memory of its copies. It may have got that for its
-    /// input before memory was crowded.
+    /// Reserves the memory for the copies of a large request that is about to run, because others may fill
+    /// the budget while it does. False if it has to [take a turn](Input::take_turn) for that.
     #[inline]
-    fn needs_turn_to_run(&self, budget: &ConnectionBudget, parsed: usize) -> bool {
+    pub(super) fn try_reserve(&self, budget: &mut ConnectionBudget, parsed: usize) -> bool {
         let bytes = self.request_bytes(parsed);
-        bytes > SMALL_BYTES_MAX
-            && !self.has_waited
-            && self.may_be_whole()
-            && budget.needs_turn((REQUEST_COPIES - 1) * bytes, 0)
+        if bytes <= SMALL_BYTES_MAX
+            || self.has_waited
+            || budget.is_reserved()
+            || !self.may_be_whole()
+        {
+            return true;
+        }
+        let has_room = !budget.needs_turn((REQUEST_COPIES - 1) * bytes, 0);
+        if has_room {
+            budget.reserve(budget.held() + reservation(budget, bytes));
+        }
+        has_room
     }
 
     /// Waits for memory, and then reserves all that the request may need. Step by step, many requests
     /// would each get a part, and none could end. False if memory is stuck.
-    async fn take_turn(
+    pub(super) async fn take_turn(
         &mut self,
         watch: &Watch,
         budget: &mut ConnectionBudget,
@@ -226,27 +236,28 @@ impl Input {
             true => known.max(self.body_bytes_max),
             false => known,
         };
-        // A turn leaves a quarter of the limit free.
-        let bytes = (REQUEST_COPIES * likely).min(core.budget().limit() / 4);
         watch.wait_for(Wait::Nothing);
         let _turn = wait_for_memory(&core, self.needed).await;
         self.has_waited = true;
         watch.wait_for(Wait::Request);
         let has_room = core.has_room_for_turn(self.needed);
         if has_room {
-            budget.reserve(bytes);
+            budget.reserve(reservation(budget, likely));
+            self.queued = Some(0);
         }
         has_room
     }
 
-    /// Gives up the reservation of a request that was handled, unless it was queued for a transaction.
+    /// Gives up the reservation of a request that was handled, unless its transaction has had a turn and
+    /// goes on.
     #[cold]
-    pub(super) fn end_turn(&mut self, budget: &mut ConnectionBudget, parsed: usize) {
+    pub(super) fn release(&mut self, budget: &mut ConnectionBudget, parsed: usize) {
         // Less than before means that this is the next transaction.
-        let is_queuing = self.is_open_ended && parsed >= self.queued.max(SMALL_BYTES_MAX);
-        self.queued = parsed;
-        if !self.has_waited && !is_queuing {
-            self.queued = 0;
+        let has_grown = |queued: usize| parsed >= queued.max(SMALL_BYTES_MAX);
+        if self.has_waited || self.is_open_ended && self.queued.is_some_and(has_grown) {
+            self.queued = Some(parsed);
+        } else {
+            self.queued = None;
             budget.reserve(0);
         }
     }

@@ -56,12 +56,19 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                 self.watch.wait_for(Wait::Nothing);
             }
             self.hold(pipeline, 0);
+            if !matches!(next, Next::Run(_)) {
+                self.release();
+            }
             gathered += 1;
-            if !(has_job && has_more && gathered < PASSES_GATHERED && self.may_go_on(pipeline)) {
+            let mut goes_on =
+                has_job && has_more && gathered < PASSES_GATHERED && self.may_go_on(pipeline);
+            // A turn for memory would hold up the responses that wait, so it comes after them.
+            while !(goes_on && self.try_reserve()) {
                 gathered = 0;
                 if !self.wait_to_go_on(&mut next, pipeline).await {
                     return self.is_there().then_some(next);
                 }
+                (next, goes_on) = (Next::Write, true);
             }
             next = self.handle(pipeline);
         }
