@@ -108,6 +108,7 @@ mod redis_address;
 mod returning;
 mod roll_call;
 mod roster;
+mod roster_change;
 mod saved;
 mod stopping;
 mod tag_log_fields;
@@ -119,17 +120,18 @@ mod waves;
 pub use super::protocol::PROTOCOL;
 pub use copies::CopiesProbe;
 use founding::Founding;
-use lease::Grants;
+use lease::{Grants, Lease};
 pub use message::{Kind, Malformed, Message, Update};
 pub use partners::PartnersWish;
 use placing::Placing;
-pub use placing::{Places, Stage, Standing, Terms};
+pub use placing::{Places, Standing, Terms};
 use probing::REACH_ASKED_MAX;
 pub use recovery::NotRecovered;
 pub use redis_address::RedisAddress;
 pub use returning::Checkpoint;
 use returning::Remembered;
 pub use roster::{Absence, Replication, Roster, RosterId};
+pub use roster_change::Stage;
 use stopping::FullStop;
 pub use tag_log_fields::{BATCH_TAGS_MAX, Position, TagBatch, Tags};
 use time::Clocks;
@@ -419,8 +421,7 @@ pub struct Membership {
     next_round_ms: u64,
     next_gossip_ms: u64,
     next_strangers_ms: u64,
-    /// Earliest time to ask for grants of a lease again.
-    next_question_ms: u64,
+    lease: Lease,
     founding: Founding,
 
     /// See [`Self::joined`].
@@ -431,8 +432,6 @@ pub struct Membership {
     born: u64,
     /// Whether the cluster has known another process under this node's id.
     has_predecessor: bool,
-    /// See [`Self::set_one_copy_failover`].
-    one_copy_failover: bool,
     rival: Option<Rival>,
     /// The last process whose conflict was counted.
     twin: Option<ProcessId>,
@@ -561,7 +560,6 @@ impl Membership {
             reached: false,
             born: incarnation,
             has_predecessor: false,
-            one_copy_failover: true,
             rival: None,
             twin: None,
             gave_way: false,
@@ -584,7 +582,7 @@ impl Membership {
             next_round_ms: now_ms,
             next_gossip_ms: now_ms.saturating_add(config.gossip_interval_ms),
             next_strangers_ms: later(now_ms, config.heartbeat_ms, STRANGER_HEARTBEATS),
-            next_question_ms: now_ms,
+            lease: Lease::new(now_ms),
             founding: Founding::new(now_ms),
             rounds: 0,
             round_started_ms: now_ms,

@@ -45,7 +45,7 @@ impl Membership {
 
     /// The roster of the failover that is due and safe, if any.
     pub(super) fn failover(&self) -> Option<Roster> {
-        let is_wanted = self.base().copies() > 1 || self.one_copy_failover;
+        let is_wanted = self.base().copies() > 1 || self.lease.allows_failover();
         if !self.has_failover() || !is_wanted {
             return None;
         }

@@ -22,6 +22,37 @@ const GRANTS_MAX: usize = 3;
 
 const FOREVER: UnixMs = UnixMs(u64::MAX);
 
+/// This node's side of its lease.
+#[derive(Debug)]
+pub(super) struct Lease {
+    /// See [`Membership::set_one_copy_failover`].
+    allows_failover: bool,
+    /// The earliest time to ask for further grants.
+    next_renewal_ms: u64,
+}
+
+impl Lease {
+    pub(super) fn new(now_ms: u64) -> Self {
+        Self {
+            allows_failover: true,
+            next_renewal_ms: now_ms,
+        }
+    }
+
+    pub(super) fn allows_failover(&self) -> bool {
+        self.allows_failover
+    }
+
+    /// Whether to ask for grants now. That happens at most four times in a heartbeat.
+    fn begin_renewal(&mut self, now_ms: u64, heartbeat_ms: u64) -> bool {
+        let is_due = now_ms >= self.next_renewal_ms;
+        if is_due {
+            self.next_renewal_ms = now_ms.saturating_add(heartbeat_ms / 4);
+        }
+        is_due
+    }
+}
+
 /// The grants between this node and one peer.
 #[derive(Debug)]
 pub(super) struct Grants {
@@ -37,6 +68,16 @@ impl Grants {
             given_ms: now_ms,
             received_until: UnixMs(0),
         }
+    }
+
+    fn give(&mut self, now_ms: u64) {
+        debug_assert!(now_ms >= self.given_ms, "a grant is waited out in full");
+        self.given_ms = now_ms;
+    }
+
+    /// Grants may arrive out of order.
+    fn receive(&mut self, until: UnixMs) {
+        self.received_until = self.received_until.max(until);
     }
 }
 
@@ -54,7 +95,7 @@ impl Membership {
     /// With `false`, this node takes part in no failover of keys that have one copy, and so needs no lease.
     /// A failover needs every live member. The node still grants leases to members that need them.
     pub fn set_one_copy_failover(&mut self, is_enabled: bool) {
-        self.one_copy_failover = is_enabled;
+        self.lease.allows_failover = is_enabled;
     }
 
     /// The cluster time until which this node may serve under the roster that it reads from.
@@ -64,7 +105,7 @@ impl Membership {
 
     fn lease_end_in(&self, roster: &Roster) -> UnixMs {
         let needs_lease = roster.copies() == 1
-            && self.one_copy_failover
+            && self.lease.allows_failover
             && roster.grants_needed() > 0
             && roster.is_present(&self.me.identity.id)
             && self.is_upgraded();
@@ -86,10 +127,13 @@ impl Membership {
 
     /// Pings further members if the probes have not brought enough grants.
     pub(super) fn renew_lease(&mut self, rng: &mut Rng) {
-        if self.has_lease_for(GRANT_HEARTBEATS - 1) || self.now_ms < self.next_question_ms {
+        if self.has_lease_for(GRANT_HEARTBEATS - 1)
+            || !self
+                .lease
+                .begin_renewal(self.now_ms, self.config.heartbeat_ms)
+        {
             return;
         }
-        self.next_question_ms = self.now_ms.saturating_add(self.config.heartbeat_ms / 4);
         let mut grantors = self.ids_where(|state| state == State::Alive);
         grantors.retain(|id| self.may_own(id));
         rng.shuffle(&mut grantors);
@@ -104,7 +148,7 @@ impl Membership {
             && (!self.is_passed_over(to) || planted(Mutation::GrantDuringFailover));
         match self.others.get_mut(to) {
             Some(peer) if is_due && peer.member.state.is_probed() => {
-                peer.grants.given_ms = self.now_ms;
+                peer.grants.give(self.now_ms);
                 GRANT_HEARTBEATS * self.config.heartbeat_ms
             }
             _ => 0,
@@ -121,7 +165,7 @@ impl Membership {
             && is_valid
         {
             let until = UnixMs(from.0.saturating_add(message.grant_ms));
-            peer.grants.received_until = until.max(peer.grants.received_until);
+            peer.grants.receive(until);
         }
     }
 

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 #[cfg(doc)]
 use super::PROTOCOL;
-use super::placing::{MARKS, Places, Stage, Standing};
+use super::placing::{MARKS, Places, Standing};
 use super::roster::{Absence, Replication, RosterId};
+use super::roster_change::Stage;
 use super::tag_log_fields::{self, BATCH, POSITIONS, Position, TagBatch};
 use super::{
     ADDRESS_BYTES_MAX, ClusterPort, ID_BYTES_MAX, Identity, ProcessId, State, UPDATES_MAX,

@@ -196,7 +196,7 @@ impl Membership {
             joined: self.joined,
             standing: self.me.standing,
             founding: self.placing.founding,
-            epoch: self.placing.epoch,
+            epoch: self.epoch(),
             roster: self.base_id(),
             places: self.places(&self.me.identity.id),
             replication: Default::default(),

@@ -61,6 +61,7 @@ use std::sync::Arc;
 
 use super::copies::Probed;
 use super::roll_call::RollCall;
+use super::roster_change::{RosterChange, Stage};
 use super::{
     Kind, Member, Membership, Message, PartnersWish, Replication, Roster, RosterId, State,
 };
@@ -73,28 +74,6 @@ use crate::mutation::{Mutation, planted};
 
 /// Members sent a new standing directly; the rest learn it by gossip.
 const TOLD_AT_ONCE: usize = 8;
-
-/// A node's stage in a rebalance.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Stage {
-    /// Reads from the old roster and writes to both.
-    Joint,
-    /// Like Joint, but all serving nodes hold their partitions in the new roster. The node no
-    /// longer aborts on its own.
-    Ready,
-    /// Reads from the new roster and writes to both.
-    Switched,
-    /// Uses a single roster.
-    #[default]
-    Settled,
-}
-
-impl Stage {
-    /// Whether the old roster is read from, and the new one only written to.
-    pub fn reads_old(self) -> bool {
-        matches!(self, Self::Joint | Self::Ready)
-    }
-}
 
 /// The status a node gossips about itself, so that others know when to advance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -194,20 +173,9 @@ pub(super) struct Placing {
     pub(super) probed: Option<Probed>,
     /// The founding roster, which identifies the cluster.
     pub(super) founding: RosterId,
-    /// Rosters settled so far, including `base`; 0 before joining.
-    pub(super) epoch: u64,
-    base: Roster,
-    /// The same as `base` when settled.
-    target: Roster,
-    stage: Stage,
-    /// Whether this process chose the target. If it adopted it from a peer instead, it cannot know
-    /// what this node announced before a restart.
-    turned_here: bool,
-    attempt: u32,
+    change: RosterChange,
     /// It ends with any change of this state.
     pub(super) roll_call: Option<RollCall>,
-    /// See [`Membership::copying`].
-    copying: u64,
     /// The membership version at which this state last changed.
     version: u64,
     /// The version the cores have applied, and whether they hold all their partitions in it.
@@ -226,46 +194,46 @@ pub(super) struct Placing {
 impl Membership {
     /// The roster this node reads from.
     pub fn reading(&self) -> &Roster {
-        match self.placing.stage {
-            Stage::Switched => &self.placing.target,
-            Stage::Joint | Stage::Ready | Stage::Settled => &self.placing.base,
+        match self.stage() {
+            Stage::Switched => self.target(),
+            Stage::Joint | Stage::Ready | Stage::Settled => self.base(),
         }
     }
 
     /// The second roster this node writes to during a rebalance.
     pub fn also(&self) -> Option<&Roster> {
-        match self.placing.stage {
-            Stage::Joint | Stage::Ready => Some(&self.placing.target),
-            Stage::Switched => Some(&self.placing.base),
+        match self.stage() {
+            Stage::Joint | Stage::Ready => Some(self.target()),
+            Stage::Switched => Some(self.base()),
             Stage::Settled => None,
         }
     }
 
     /// This node's rebalance stage.
     pub fn stage(&self) -> Stage {
-        self.placing.stage
+        self.placing.change.stage()
     }
 
     /// How many rosters were settled.
     pub fn epoch(&self) -> u64 {
-        self.placing.epoch
+        self.placing.change.epoch()
     }
 
     /// A hash of the rebalance's participants once all are known to write to the new roster too,
     /// which makes copies valid; 0 until then. It changes if a participant abandons the target,
     /// even temporarily.
     pub fn copying(&self) -> u64 {
-        self.placing.copying
+        self.placing.change.copying()
     }
 
     /// The old roster, of which a majority must be alive for owners to change.
     pub(super) fn base(&self) -> &Roster {
-        &self.placing.base
+        self.placing.change.base()
     }
 
     /// The next roster; the old one if no rebalance is running.
     pub(super) fn target(&self) -> &Roster {
-        &self.placing.target
+        self.placing.change.target()
     }
 
     /// The first roster of this node's cluster, which identifies it.
@@ -275,7 +243,7 @@ impl Membership {
 
     /// The id of the old roster.
     pub(super) fn base_id(&self) -> RosterId {
-        self.placing.base.id
+        self.base().id
     }
 
     /// Whether all cores have applied the current rebalance state.
@@ -285,7 +253,7 @@ impl Membership {
 
     /// Whether no rebalance is running or needed.
     pub fn placed(&self) -> bool {
-        self.placing.stage == Stage::Settled && self.wanted().is_like(self.base())
+        self.stage() == Stage::Settled && self.wanted().is_like(self.base())
     }
 
     /// Whether the others may have removed this node: for half the grace period, most of its roster
@@ -301,7 +269,7 @@ impl Membership {
 
     /// Whether a member may own partitions at present, or is about to.
     pub fn may_own(&self, id: &str) -> bool {
-        self.placing.base.contains(id) || self.placing.target.contains(id)
+        self.base().contains(id) || self.target().contains(id)
     }
 
     /// Records that all cores have applied membership `version`, and whether they hold every
@@ -331,7 +299,7 @@ impl Membership {
     pub fn leavers_agreed(&self) -> bool {
         let leavers = self.leavers();
         let agrees = |member: &Member| {
-            member.standing.leavers == leavers && member.standing.epoch >= self.placing.epoch
+            member.standing.leavers == leavers && member.standing.epoch >= self.epoch()
         };
         let mut others = self.others_needed();
         others.all(|member| !member.state.is_probed() || agrees(member))
@@ -351,12 +319,12 @@ impl Membership {
     /// Whether this node's place is kept when it leaves now.
     pub(super) fn keeps_place(&self) -> bool {
         let id = &self.me.identity.id;
-        self.placing.base.contains(id) && self.placing.target.contains(id)
+        self.base().contains(id) && self.target().contains(id)
     }
 
     /// Settles the first roster of a cluster.
     pub(super) fn settle_first(&mut self, roster: Roster) {
-        debug_assert!(!roster.members.is_empty() && self.epoch() <= 1);
+        debug_assert!(self.epoch() <= 1);
         self.placing.founding = roster.id;
         self.settle(1, roster);
     }
@@ -377,23 +345,13 @@ impl Membership {
     pub(super) fn correct_copies(&mut self, probed: Probed) {
         self.placing.probed = Some(probed);
         if self.joined {
-            self.placing.base.replication.copies = probed.copies;
-            self.placing.target.replication.copies = probed.copies;
+            self.placing.change.correct_copies(probed.copies);
             self.changed_here();
         }
     }
 
     fn settle(&mut self, epoch: u64, roster: Roster) {
-        self.placing.epoch = epoch;
-        self.placing.base = roster.clone();
-        self.enter(Stage::Settled, roster);
-    }
-
-    fn enter(&mut self, stage: Stage, target: Roster) {
-        self.placing.stage = stage;
-        self.placing.target = target;
-        self.placing.copying = 0;
-        self.placing.turned_here = false;
+        self.placing.change.settle(epoch, roster);
         self.changed_here();
     }
 
@@ -442,7 +400,8 @@ impl Membership {
         self.placing.founding = message.founding;
         self.settle(message.epoch, base);
         if changes {
-            self.enter(stage, target);
+            self.placing.change.resume(stage, target);
+            self.changed_here();
         }
         if !self.joined {
             self.become_member();
@@ -456,23 +415,23 @@ impl Membership {
         // Separately founded clusters have unrelated epochs, so the larger cluster wins.
         if message.founding != own.founding {
             let theirs = (base.members.len(), message.founding);
-            return theirs > (own.base.members.len(), own.founding);
+            return theirs > (self.base().members.len(), own.founding);
         }
-        if (message.epoch, base.id) != (own.epoch, own.base.id) {
-            return (message.epoch, base.id) > (own.epoch, own.base.id);
+        if (message.epoch, base.id) != (self.epoch(), self.base().id) {
+            return (message.epoch, base.id) > (self.epoch(), self.base().id);
         }
-        match (stage, own.stage) {
-            (Stage::Switched, Stage::Switched) => rank(target) > rank(&own.target),
+        match (stage, self.stage()) {
+            (Stage::Switched, Stage::Switched) => rank(target) > rank(self.target()),
             (Stage::Switched, _) => true,
             // If this node only adopted Joint, it may have been Ready before a restart.
-            (Stage::Ready, Stage::Joint) => !own.turned_here,
+            (Stage::Ready, Stage::Joint) => !own.change.is_turned_here(),
             _ => false,
         }
     }
 
     /// A member's roster flags and zones, for an outgoing message.
     pub(super) fn places(&self, id: &str) -> Places {
-        let Placing { base, target, .. } = &self.placing;
+        let (base, target) = (self.base(), self.target());
         let is_me = *id == *self.me.identity.id;
         let (in_base, in_target) = (base.zone_of(id), target.zone_of(id));
         Places {
@@ -487,7 +446,7 @@ impl Membership {
 
     /// Whether [`Membership::review`] has nothing to do before something changes.
     pub(super) fn is_at_ease(&self) -> bool {
-        self.placing.stage == Stage::Settled
+        self.stage() == Stage::Settled
             && self.placing.reviewed == self.version
             && self.placing.majority_dead_since_ms.is_none()
             && !self.placing.fenced
@@ -523,24 +482,25 @@ impl Membership {
         let wanted = self.wanted();
         let wanted = self.next_wave(wanted);
         let (epoch, stage, copying) = (self.epoch(), self.stage(), self.copying());
-        let target = self.placing.target.id;
+        let target = self.target().id;
         match stage {
             Stage::Settled if wanted.is_like(self.base()) || !self.may_place(&wanted) => {
                 return false;
             }
             Stage::Settled if self.awaits_room(&wanted) => return false,
             Stage::Settled if planted(Mutation::SkipJointStage) => {
-                self.settle(epoch + 1, wanted.after(self.base()));
+                let roster = wanted.after(self.base());
+                self.placing.change.settle(epoch + 1, roster);
             }
-            Stage::Settled => self.turn(wanted),
+            Stage::Settled => self.placing.change.turn(wanted),
             Stage::Joint | Stage::Ready
                 if !wanted.is_like(self.target()) && self.may_place(&wanted) && self.may_turn() =>
             {
-                self.turn(wanted);
+                self.placing.change.turn(wanted);
             }
             Stage::Joint | Stage::Ready if copying != self.companions() => {
-                self.placing.copying = self.companions();
-                self.changed_here();
+                let companions = self.companions();
+                self.placing.change.set_copying(companions);
             }
             Stage::Joint | Stage::Ready => {
                 let may_go_on = |standing: &Standing| {
@@ -557,32 +517,17 @@ impl Membership {
                 {
                     return false;
                 }
-                self.placing.stage = match stage {
-                    Stage::Joint => Stage::Ready,
-                    _ => Stage::Switched,
-                };
-                self.changed_here();
+                self.placing.change.advance();
             }
             Stage::Switched => {
                 if !self.all_needed(|standing| standing.reached(epoch, target, Stage::Switched)) {
                     return false;
                 }
-                self.settle(epoch.saturating_add(1), self.placing.target.clone());
+                self.placing.change.finish();
             }
         }
+        self.changed_here();
         true
-    }
-
-    /// Starts a rebalance to `wanted`, or aborts if that is the old roster.
-    fn turn(&mut self, wanted: Roster) {
-        let base = self.placing.base.clone();
-        if wanted.is_like(&base) {
-            self.enter(Stage::Settled, base);
-            return;
-        }
-        self.placing.attempt += 1;
-        self.enter(Stage::Joint, wanted.after(&base));
-        self.placing.turned_here = true;
     }
 
     /// Gossips this node's standing. Rebalance progress is included only once the cores apply it.
@@ -594,13 +539,13 @@ impl Membership {
         standing.behind = own.is_behind;
         standing.leavers = self.leavers();
         if self.is_followed() {
-            standing.epoch = own.epoch;
-            standing.target = own.target.id;
-            standing.stage = own.stage;
-            standing.attempt = own.attempt;
+            standing.epoch = self.epoch();
+            standing.target = self.target().id;
+            standing.stage = self.stage();
+            standing.attempt = own.change.attempt();
             standing.holding = own.followed.1
-                && (own.copying != 0 && self.leases_allow_change() || !own.stage.reads_old());
-            standing.copying = own.copying.max(self.is_making_room().into());
+                && (self.copying() != 0 && self.leases_allow_change() || !self.stage().reads_old());
+            standing.copying = self.copying().max(self.is_making_room().into());
         }
         if standing == said && said.serves() || !said.serves() && !self.is_followed() {
             return;
@@ -635,8 +580,7 @@ impl Membership {
     pub(super) fn others_needed(&self) -> impl Iterator<Item = &Member> {
         let others = self.others.values().map(|peer| &peer.member);
         others.filter(|member| {
-            let serves =
-                member.standing.serves() || self.placing.base.contains(&member.identity.id);
+            let serves = member.standing.serves() || self.base().contains(&member.identity.id);
             let is_there = member.state != State::Left && !member.said_goodbye();
             serves && is_there && !self.is_passed_over(&member.identity.id)
         })
@@ -644,7 +588,7 @@ impl Membership {
 
     /// See [`Membership::copying`].
     fn companions(&self) -> u64 {
-        let (epoch, target) = (self.placing.epoch, self.placing.target.id);
+        let (epoch, target) = (self.epoch(), self.target().id);
         if !self.all_needed(|standing| standing.reached(epoch, target, Stage::Joint)) {
             return 0;
         }
@@ -659,7 +603,7 @@ impl Membership {
     /// Whether every member added by the new roster is up and holds its future partitions.
     /// Advancing earlier would leave keys one owner short.
     fn newcomers_have_copied(&self) -> bool {
-        let Placing { base, target, .. } = &self.placing;
+        let (base, target) = (self.base(), self.target());
         let has_copied = |member: &Placed| match self.others.get(&member.id) {
             Some(peer) => {
                 let Member {
@@ -680,7 +624,7 @@ impl Membership {
     /// are still Joint. It also holds if a member of the old roster has a different target, and so
     /// never announced Ready either.
     fn may_turn(&self) -> bool {
-        let Placing { base, target, .. } = &self.placing;
+        let (base, target) = (self.base(), self.target());
         let (epoch, stage, copying) = (self.epoch(), self.stage(), self.copying());
         let is_joint = |standing: &Standing| {
             standing.reached(epoch, target.id, Stage::Joint)
@@ -688,7 +632,7 @@ impl Membership {
                 && standing.copying == copying
         };
         let never_ready = stage == Stage::Joint
-            && (self.placing.turned_here || copying != 0 && self.all_needed(is_joint));
+            && (self.placing.change.is_turned_here() || copying != 0 && self.all_needed(is_joint));
         let turned = |member: &Member| {
             member.state.is_probed()
                 && base.contains(&member.identity.id)
@@ -701,7 +645,7 @@ impl Membership {
 
     /// Whether more than half of the roster is alive.
     pub(super) fn sees_majority(&self) -> bool {
-        let base = &self.placing.base;
+        let base = self.base();
         let alive = self
             .members()
             .filter(|member| member.state == State::Alive && base.contains(&member.identity.id));
@@ -724,13 +668,13 @@ impl Membership {
     /// A hash of this node's rosters, epoch and stage.
     pub(super) fn rosters(&self) -> u64 {
         let own = &self.placing;
-        let (base, target) = (own.base.id, own.target.id);
+        let (base, target) = (self.base().id, self.target().id);
         let parts = [
             own.founding.0,
-            own.epoch,
+            self.epoch(),
             base.0,
             target.0,
-            own.stage as u64,
+            self.stage() as u64,
         ];
         parts.iter().fold(0, |sum, part| splitmix64(sum ^ part))
     }
@@ -742,7 +686,7 @@ impl Membership {
             || message.updates.iter().any(|update| {
                 update.identity.id == me.identity.id && update.incarnation >= me.incarnation
             });
-        let Placing { base, stalled, .. } = &mut self.placing;
+        let (base, stalled) = (self.placing.change.base(), &mut self.placing.stalled);
         if let Some(heard) = stalled
             && knows_me
             && base.contains(&message.from.id)
@@ -755,7 +699,7 @@ impl Membership {
     }
 
     fn mind_the_fence(&mut self) {
-        let base = &self.placing.base;
+        let base = self.base();
         let dead = self
             .others
             .values()
@@ -808,7 +752,7 @@ impl Membership {
     }
 
     fn wanted_members(&self) -> Vec<Placed> {
-        let base = &self.placing.base;
+        let base = self.base();
         let has_place = |member: &Member| base.contains(&member.identity.id);
         let drains = |member: &Member| self.drains(member);
         let serves = |member: &Member| self.serves(member);
