@@ -8,7 +8,7 @@ use crate::register::{Ask, Came};
 use crate::scenarios::{SETTINGS, put, run};
 use crate::settle;
 use crate::slow::time_until;
-use crate::world::{World, WorldSettings};
+use crate::world::{LARGE_WRITE_BYTES_MIN, World, WorldSettings};
 
 const ROUND_TRIP_MS: u64 = 6;
 const KEYS: usize = 12;
@@ -77,6 +77,23 @@ fn a_write_does_not_wait_for_the_frame_before_it() {
     world.attempt(0, 0, write());
     run(&mut world, 1);
     assert_eq!(duration_ms(&mut world, 0, 0, write()), ROUND_TRIP_MS);
+}
+
+#[test]
+fn a_large_write_takes_another_connection_than_small_ones() {
+    LARGE_WRITE_BYTES_MIN.set(100);
+    let mut world = start();
+    let [writer, owner, _] = world.owners(0)[..] else {
+        panic!("a key has three owners");
+    };
+    // Only the connection of small operations is late.
+    world.late_ms.insert((writer, owner), 30);
+    let write = |bytes| Ask::Put("v".repeat(bytes), Consistency::All);
+    assert_eq!(
+        duration_ms(&mut world, writer, 0, write(100)),
+        ROUND_TRIP_MS
+    );
+    assert!(duration_ms(&mut world, writer, 0, write(99)) > 30);
 }
 
 #[test]

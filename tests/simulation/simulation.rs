@@ -136,6 +136,8 @@ fn simulate_clients(seed: u64, only_changes: bool) -> Result<u64, Broken> {
     let changes = only_changes || sync && !evicts && !expires && rng.below(2) == 0;
     // Chosen without chance, which would give all other seeds another history.
     let clears = seed % 4 == 3 && !(evicts || expires);
+    // With two seeds in nine all writes count as large, so that later operations overtake them.
+    world::LARGE_WRITE_BYTES_MIN.set(if seed % 9 >= 7 { 0 } else { usize::MAX });
     let mut world = World::new(settings, Rng::new(rng.next_u64()));
     world.window = window_of(seed);
     // Those that lost their places have none to come back to.

@@ -41,6 +41,8 @@ use hypercache_data::store::{
 
 thread_local! {
     static PLACEMENTS: RefCell<Placements> = RefCell::default();
+    /// `Config::large_write_bytes_min` of the nodes that this thread starts.
+    pub static LARGE_WRITE_BYTES_MIN: Cell<usize> = const { Cell::new(usize::MAX) };
     /// `Config::span_keys_max` of the nodes that this thread starts.
     pub static SPAN_KEYS_MAX: Cell<usize> = Cell::new(match Placement::chosen() {
         Placement::Hash => usize::MAX,
@@ -509,6 +511,7 @@ pub fn core_config(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> 
         promises_kept: PROMISES_KEPT,
         turn_ms: TURN_MS,
         span_keys_max: SPAN_KEYS_MAX.get(),
+        large_write_bytes_min: LARGE_WRITE_BYTES_MIN.get(),
         drop_grace_ms: 500,
         bootstrap_timeout_ms: NEVER_MS,
         copies_bytes_max: 1 << 20,

@@ -89,7 +89,9 @@ use crate::hash::PartitionId;
 use crate::namespace::{NamespaceTtls, is_record};
 use crate::store::{Copies, ShardStats};
 
-pub use super::env::{ACK_WINDOW_MS, COLLECTED_BYTES_MAX, Config, Counters, Lane};
+pub use super::env::{
+    ACK_WINDOW_MS, COLLECTED_BYTES_MAX, Config, Counters, LARGE_WRITE_BYTES_MIN, Lane,
+};
 pub use super::paxos::deltas::DELTA_BYTES_MIN;
 pub use super::quorum::writes::RESTAMPS_MAX;
 pub use transport::Travelling;
@@ -323,6 +325,7 @@ impl Coordinator {
             self.env.peers.links[index].crosses_zones = view.is_far(ix);
             if !view.reachable(ix) {
                 let link = &mut self.env.peers.links[index];
+                link.large_write_bytes = 0;
                 for frame in link.data.give_up().into_iter().chain(link.bulk.give_up()) {
                     self.fail_frame(ix, &frame, now);
                 }

@@ -24,7 +24,7 @@ use crate::mutation::{Mutation, planted};
 use crate::namespace::NamespaceTtls;
 
 pub use best::{Best, BestBody};
-pub use config::{ACK_WINDOW_MS, Config};
+pub use config::{ACK_WINDOW_MS, Config, LARGE_WRITE_BYTES_MIN};
 pub use counters::Counters;
 pub use lagging::DELAY_MS;
 pub use links::{Call, Lane, Link, PeerAnswer, Peers};

@@ -9,7 +9,7 @@ use super::memory::Memory;
 use super::sockets::Addresses;
 use crate::clients::redis::{ANSWER_QUERY, READ_CHANGE};
 use crate::clock::{Origin, UnixMs};
-use crate::cluster::coordinator::{ACK_WINDOW_MS, Config, DELTA_BYTES_MIN};
+use crate::cluster::coordinator::{ACK_WINDOW_MS, Config, DELTA_BYTES_MIN, LARGE_WRITE_BYTES_MIN};
 use crate::cluster::hints::HintLimits;
 use crate::cluster::membership::{
     self, ClusterPort, Identity, Membership, PartnersWish, ProcessId,
@@ -198,6 +198,7 @@ fn cluster_config(
         ack_window_ms: ACK_WINDOW_MS,
         promises_kept: PROMISES_KEPT,
         delta_bytes_min: DELTA_BYTES_MIN,
+        large_write_bytes_min: LARGE_WRITE_BYTES_MIN,
         answer_query: ANSWER_QUERY,
         read_change: READ_CHANGE,
         rope_bytes_min: crate::store::ROPE_BYTES_MIN,

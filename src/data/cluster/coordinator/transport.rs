@@ -133,8 +133,9 @@ impl Coordinator {
             return;
         };
         let steady = self.env.steady.advance(now);
-        if lane == Lane::Data {
-            link.latency.ended(steady, self.env.peers.late_ms);
+        match lane {
+            Lane::Data => link.latency.ended(steady, self.env.peers.late_ms),
+            Lane::Bulk => link.large_write_bytes = 0,
         }
         self.env.peers.dirty.push((node, lane));
         self.env.counters.peer_bytes_received += answer.len() as u64;
@@ -203,8 +204,10 @@ impl Coordinator {
         };
         let steady = self.env.steady.advance(now);
         let frames = link.lane(lane).failed(sequence, steady, &mut self.env.rng);
-        if lane == Lane::Data && !frames.is_empty() {
-            link.latency.failed(steady, self.env.peers.late_ms);
+        match lane {
+            _ if frames.is_empty() => {}
+            Lane::Data => link.latency.failed(steady, self.env.peers.late_ms),
+            Lane::Bulk => link.large_write_bytes = 0,
         }
         self.env.counters.peer_failures += u64::from(!frames.is_empty());
         for frame in &frames {

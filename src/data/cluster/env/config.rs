@@ -7,6 +7,9 @@ use crate::hash::{CoreCount, CoreId};
 /// The [`Config::ack_window_ms`] of nodes. All nodes must use the same.
 pub const ACK_WINDOW_MS: u64 = 5_000;
 
+/// The [`Config::large_write_bytes_min`] of nodes: a millisecond on a link of 1 Gbit/s.
+pub const LARGE_WRITE_BYTES_MIN: usize = 128 << 10;
+
 /// Settings that are fixed while a node runs.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -38,6 +41,9 @@ pub struct Config {
     /// Values from this size on are not sent whole if a delta, the reply to a query or a shared answer will do.
     /// Nodes use `DELTA_BYTES_MIN`; the simulation 0.
     pub delta_bytes_min: usize,
+    /// Plain writes from this size on may take the bulk lane. Nodes use [`LARGE_WRITE_BYTES_MIN`]; the
+    /// simulation also tries 0.
+    pub large_write_bytes_min: usize,
     /// Answers peers' queries. The cluster does not interpret them.
     pub answer_query: AnswerQuery,
     /// Rebuilds the changes that peers delegate.

@@ -97,7 +97,7 @@ impl Env {
             return 0;
         }
         let common_ms = self.peers.peak_ms.saturating_sub(latency::LATE_MS_MIN);
-        EXCUSED_PEAKS * common_ms + (link.data.bytes() / BYTES_PER_MS_MIN) as u64
+        EXCUSED_PEAKS * common_ms + (link.client_bytes() / BYTES_PER_MS_MIN) as u64
     }
 
     /// The peers that writes wait for room at, each with the age of its oldest frame in flight.

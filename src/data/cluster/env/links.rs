@@ -13,13 +13,14 @@ use crate::cluster::latency::Latency;
 use crate::cluster::message::{Answer, PeerOp, WriteOp};
 use crate::cluster::outbox::{Backlog, Delivery, Outbox};
 use crate::cluster::view::{Configuration, NodeIx};
+use crate::commands::Consistency;
 
 /// One of the two connections to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
     /// Client operations and read repair.
     Data,
-    /// Hint replay and anti-entropy, which may be slow.
+    /// Hint replay and anti-entropy, which may be slow, and [large writes](Env::push_write).
     Bulk,
 }
 
@@ -61,6 +62,8 @@ pub struct PeerAnswer<'a> {
 pub struct Link {
     pub data: Outbox<Call>,
     pub bulk: Outbox<Call>,
+    /// The size of the client's write in `bulk`; 0 once its frame has ended.
+    pub large_write_bytes: usize,
     /// The writes that wait for room in `data`.
     pub waiting: VecDeque<Call>,
     /// The round trips of `data`.
@@ -77,6 +80,11 @@ impl Link {
             Lane::Data => &mut self.data,
             Lane::Bulk => &mut self.bulk,
         }
+    }
+
+    /// The bytes of clients' operations that are queued or in flight.
+    pub fn client_bytes(&self) -> usize {
+        self.data.bytes() + self.large_write_bytes
     }
 }
 
@@ -153,6 +161,32 @@ impl Env {
             self.peers.dirty.push((node, lane));
         }
         pushed
+    }
+
+    /// Queues a client's plain write. A large one takes the bulk lane while that is idle, so that small
+    /// operations need not wait for its bytes. They can then overtake it, which only a client at ONE would
+    /// notice: other replies wait for every prompt owner.
+    pub fn push_write(
+        &mut self,
+        node: NodeIx,
+        call: Call,
+        (op, bytes): (&PeerOp<'_>, usize),
+        level: Consistency,
+        delivery: Delivery<'_>,
+    ) -> bool {
+        if bytes >= self.config.large_write_bytes_min
+            && level != Consistency::One
+            && self.view.reachable(node)
+            && let Some(link) = self.peers.links.get_mut(node.index())
+            && link.data.is_up()
+            && link.lag.is_prompt()
+            && link.bulk.is_up()
+            && link.bulk.is_idle()
+        {
+            link.large_write_bytes = bytes;
+            return self.push_as(node, Lane::Bulk, call, op, delivery);
+        }
+        self.push_as(node, Lane::Data, call, op, delivery)
     }
 
     /// Bitmask of the reachable targets.

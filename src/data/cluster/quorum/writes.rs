@@ -35,7 +35,7 @@
 use super::spread::{Committed, Missed};
 use super::{Quorum, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
-use crate::cluster::env::{Call, Env, Lane, PeerAnswer, Targets, is_plain};
+use crate::cluster::env::{Call, Env, PeerAnswer, Targets, is_plain};
 use crate::cluster::inquiry::{Inquiry, SplitWrite, Verdict};
 use crate::cluster::message::{Answer, PeerOp, Refusal, WriteOp};
 use crate::cluster::outbox::{Backlog, Delivery};
@@ -639,8 +639,9 @@ fn send_write(
     };
     let write = WriteOp::of(&write);
     let op = PeerOp::Write(write);
+    let bytes = write.value.map_or(0, <[u8]>::len);
     for (bit, owner) in targets.among(!me) {
-        if env.push_as(owner, Lane::Data, call, &op, delivery) {
+        if env.push_write(owner, call, (&op, bytes), command.consistency, delivery) {
             answers.open |= bit;
         } else {
             env.note_missed(owner, &write);
