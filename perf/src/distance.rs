@@ -24,6 +24,9 @@ pub struct Distance {
     /// Lose so many per cent of all packets on that network
     #[arg(long, value_name = "PERCENT", value_parser = |text: &str| number_up_to(text, 50.0))]
     pub loss: Option<f64>,
+    /// Limit each link between two servers to so many megabits a second
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=4000))]
+    pub mbit: Option<u32>,
 }
 
 fn number_up_to(text: &str, most: f64) -> Result<f64, String> {
@@ -35,18 +38,21 @@ impl Distance {
     /// Moves this process into a network of its own, if an option asks for one. All clusters that start
     /// later are there. No other thread may run yet.
     pub fn enter(self) -> io::Result<()> {
-        if self.round_trip.or(self.loss).is_none() {
+        if self.round_trip.or(self.loss).is_none() && self.mbit.is_none() {
             return Ok(());
         }
         let [round_trip_ms, loss_percent] =
             [self.round_trip, self.loss].map(Option::unwrap_or_default);
         let network = network::isolate().and_then(|()| Network::between(HOSTS));
         let network = network.map_err(io::Error::other)?;
-        network.set_all(Link {
+        let link = Link {
             delay: Duration::from_secs_f64(round_trip_ms / 2e3),
             loss_percent,
             ..Link::default()
-        });
+        };
+        network.set_all(link);
+        let (servers, rate) = (Vec::from_iter(0..HOSTS), self.mbit.map(|it| it * 1_000_000));
+        network.set_between(&servers, &servers, Link { rate, ..link });
         NETWORK.get_or_init(|| network);
         free_hosts().extend(0..HOSTS);
         println!(

@@ -1,5 +1,6 @@
 //! What a service waits for when its cache is a round trip away, beside Valkey Cluster.
 
+mod background;
 mod client;
 mod mixes;
 
@@ -17,12 +18,17 @@ use crate::faults::System;
 use crate::report::{CPU_US, PER_S, Table, Targets};
 use crate::shapes::deployment::{Blueprint, COPIES, Deployment};
 use crate::valkey_cluster;
+use background::{KeysAtRest, beside_large_writes};
 use client::{Client, Entry, Pace, Turn};
 use mixes::Mix;
 
 const NODES: usize = 6;
 const CORES: usize = 2;
 const ZONES: usize = 3;
+
+/// The memory for items of a node, and the share of it that keys at rest take.
+const ROOM_BYTES: usize = 32 << 20;
+const FULL_PERCENT: usize = 75;
 
 const ROUND_TRIP_MS: f64 = 1.0;
 const POOL_CONNECTIONS: usize = 60;
@@ -60,6 +66,9 @@ pub struct Options {
     /// Requests a second of the pooled and the multiplexed client
     #[arg(long, value_delimiter = ',', default_value = "2000")]
     rates: Vec<NonZero<u32>>,
+    /// Have another client store a value of so many bytes each second
+    #[arg(long, value_name = "BYTES")]
+    large_writes: Option<usize>,
     /// How often to measure each case
     #[arg(long, default_value = "3")]
     rounds: NonZero<usize>,
@@ -147,6 +156,9 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     for row in &rows {
         row.connect(Style::Pooled)?.fill()?;
     }
+    let at_rest = NODES * ROOM_BYTES / COPIES * FULL_PERCENT / 100;
+    let at_rest = ours.as_ref().map(|it| KeysAtRest::store(it, at_rest));
+    let at_rest = at_rest.transpose()?;
     let mut errors = 0;
     for &mix in &options.mixes {
         for &style in &options.clients {
@@ -161,6 +173,9 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
         }
     }
     targets.at_most("error replies", errors as f64, 0.0);
+    if let Some(mut at_rest) = at_rest {
+        targets.at_most("keys lost", at_rest.count_lost()? as f64, 0.0);
+    }
     if let Some(Deployment { cluster, .. }) = &ours {
         let left_behind = cluster.total("dist_owners_left_behind_total")?;
         targets.at_most("times that an owner was left behind", left_behind, 0.0);
@@ -189,6 +204,7 @@ fn start(system: System, servers: &[Server]) -> io::Result<Option<Deployment>> {
     let blueprint = Blueprint {
         cores: CORES,
         zones: ZONES,
+        room: (system != System::Valkey).then_some(ROOM_BYTES),
         settings: &[("IO_DRIVER", driver.as_deref().unwrap_or("epoll"))],
         ..Blueprint::new(system, NODES)
     };
@@ -224,7 +240,11 @@ fn measure(
         for index in (0..rows.len()).map(|turn| (round + turn) % rows.len()) {
             let Row { server, pids, .. } = &rows[index];
             let before = usage(pids)?[ALL_THREADS];
-            let turn = clients[index].run(mix, pace, options.seconds)?;
+            let mut run = || clients[index].run(mix, pace, options.seconds);
+            let turn = match options.large_writes {
+                Some(bytes) => beside_large_writes(&rows[index].entry, bytes, run)?,
+                None => run()?,
+            };
             let cpu_s = usage(pids)?[ALL_THREADS].since(before).ran_s;
             *errors += turn.reads.errors + turn.writes.errors;
             record(&mut table, &name_of(server), &turn, cpu_s);
