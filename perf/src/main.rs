@@ -21,6 +21,7 @@ mod instructions;
 mod large_answers;
 mod large_collections;
 mod load;
+mod lost_keys;
 mod members;
 mod memory;
 mod overload;
@@ -84,6 +85,8 @@ enum Command {
     Shapes(shapes::Options),
     /// Measures memory, CPU and a crash with one, two and three copies, beside Valkey Cluster
     Copies,
+    /// Counts the keys that pods in zones lose when one is lost for good, and when more are added
+    LostKeys,
     Instructions(instructions::Options),
     Tail(tail::Options),
     StaleReads(stale_reads::Options),
@@ -167,6 +170,7 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Tags(options) => tags::run(&options, targets),
         Command::StaleReads(options) => stale_reads::run(&options, targets),
         Command::HotKeys(options) => hot_keys::run(&options, targets),
+        Command::LostKeys => lost_keys::run(targets),
         Command::Overload(options) => overload::run(&options, targets),
         Command::Hop(timing) => hop::run(timing, targets),
         Command::Cores(options) => cores::run(&options, targets),

@@ -431,17 +431,19 @@ def place(site, ordinals, label, zone):
 
 def comes_back_from_snapshots(site):
     """With volumes for snapshots, a release that is scaled to no pods and back has its items."""
+    # One more than the seeds.
+    pods = 6
     # Twice as many as needed: a pod that lost its claim gets an empty one, as from a provisioner.
-    for number in range(6):
+    for number in range(2 * pods):
         make_volume(site.server, f"snapshots-{number}")
     options = set_values(snapshots__enabled="true", settings__HYPERCACHE_JOIN_TIMEOUT="1m")
-    site.start(3, *TRIAL, *options)
+    site.start(pods, *TRIAL, *options)
     state = State(site)
     state.write("before")
     site.change(replicas=0)
     site.wait("all pods to be gone", lambda: not site.pods())
-    site.change(replicas=3)
-    site.await_rollout(3)
+    site.change(replicas=pods)
+    site.await_rollout(pods)
     state.check()
     site.uninstall()
     site.wait("the claims to go", lambda: not site.server.list("persistentvolumeclaims", "/api/v1", site.namespace))
