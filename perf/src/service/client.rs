@@ -16,6 +16,7 @@ use crate::tail::latencies::Latencies;
 
 /// How long the replies may take after the last request. The next turn would suffer from any that are left.
 const DRAIN_MAX: Duration = Duration::from_secs(60);
+const NUDGE_AFTER: Duration = Duration::from_millis(20);
 
 /// Where a client sends its requests.
 #[derive(Clone)]
@@ -174,7 +175,13 @@ impl Client {
             if Instant::now() >= end {
                 return fail(format!("requests are unanswered after {DRAIN_MAX:?}"));
             }
-            self.exchange(end, turn)?;
+            let until = Instant::now() + NUDGE_AFTER;
+            self.exchange(until, turn)?;
+            if self.wait.is_some() && Instant::now() >= until {
+                // Valkey 9.1 can leave a pipeline with WAIT unfinished until more input comes.
+                let links = self.links.iter_mut().filter(|it| !it.asked.is_empty());
+                links.for_each(|link| link.unsent.extend(b"\r\n"));
+            }
         }
         Ok(())
     }
