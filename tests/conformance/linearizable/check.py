@@ -56,15 +56,30 @@ def hang(cluster, node):
 
 
 @contextlib.contextmanager
-def dropping(*packets):
+def dropping(*packets, table="cut", hook="output"):
     """Drops the packets that match any of these expressions of nftables."""
     rules = "".join(f"{packet} drop; " for packet in packets)
-    table = f"table ip cut {{ chain output {{ type filter hook output priority 0; {rules} }}; }}"
-    subprocess.run(["nft", table], check=True)
+    chain = f"chain {hook} {{ type filter hook {hook} priority 0; {rules} }}"
+    subprocess.run(["nft", f"table ip {table} {{ {chain}; }}"], check=True)
     try:
         yield
     finally:
-        subprocess.run(["nft", "delete table ip cut"], check=True)
+        subprocess.run(["nft", f"delete table ip {table}"], check=True)
+
+
+@contextlib.contextmanager
+def bad_network():
+    """Loses one in 100 packets between nodes, and has all packets queue for milliseconds. Many kernels lack netem."""
+    subprocess.run("ip link set lo mtu 1500".split(), check=True)
+    subprocess.run("tc qdisc add dev lo root tbf rate 6mbit burst 1600 latency 200ms".split(), check=True)
+    # On output, the sender would learn of the loss at once.
+    lost = (f"tcp {end} {PEERS} numgen random mod 100 == 0" for end in ("sport", "dport"))
+    try:
+        with dropping(*lost, table="loss", hook="input"):
+            yield
+    finally:
+        subprocess.run("tc qdisc del dev lo root".split(), check=True)
+        subprocess.run("ip link set lo mtu 65536".split(), check=True)
 
 
 def partition(cluster, side):
@@ -118,6 +133,11 @@ class LinearizableTest(unittest.TestCase):
 
     def test_there_is_an_order_while_nodes_fail(self):
         status, said = self.use(NODE, [KEPT / "linearizable", LASTS, KEPT], FAULTS)
+        self.assertEqual(status, 0, said)
+
+    def test_delay_and_loss_keep_the_order(self):
+        with bad_network():
+            status, said = self.use(NODE, [KEPT / "linearizable", LASTS, KEPT], FAULTS, nodes=6)
         self.assertEqual(status, 0, said)
 
     def test_healthy_nodes_make_each_write_once(self):
