@@ -91,6 +91,8 @@ pub struct Requests<P> {
     pipeline_depth: usize,
     /// Bytes of an already handled request that must be discarded when they arrive.
     bytes_to_skip: usize,
+    /// [`KeyProtocol::held`] after the last pass. The connection asks several times for each request.
+    held: usize,
 }
 
 impl<P> Requests<P> {
@@ -99,6 +101,7 @@ impl<P> Requests<P> {
             protocol,
             pipeline_depth: limits.pipeline_depth,
             bytes_to_skip: 0,
+            held: 0,
         }
     }
 
@@ -182,6 +185,7 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
         input.is_open_ended = self.protocol.is_open_ended(input.unread());
         self.protocol.shrink();
         self.protocol.publish();
+        self.held = self.protocol.held();
         next
     }
 
@@ -204,7 +208,8 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
         self.protocol.has_queued()
     }
 
+    #[inline]
     fn held(&self) -> usize {
-        self.protocol.held()
+        self.held
     }
 }
