@@ -510,10 +510,11 @@ impl ConnectionBudget {
         core.adjust();
     }
 
-    /// A connection has passed the queue if it grows without a turn while memory is crowded.
+    /// A connection has passed the queue if it grows without a turn while memory is crowded. It has had
+    /// a turn if it takes more than may pass, even with a buffer of twice the size.
     fn count_passing(&mut self, bytes: usize) {
         let node = &self.core.budget;
-        let is_passing = (self.passing > 0 || bytes > self.held)
+        let is_passing = (self.passing > 0 || bytes > self.held && bytes / 2 <= node.passing_max())
             && (SMALL_BYTES_MAX + 1..=node.limit / PASSING_SHARE).contains(&bytes)
             && !self.is_reserved()
             && node.is_crowded();
@@ -632,6 +633,19 @@ mod tests {
         assert!(!connection().needs_turn(MIB / 2, 0));
         readers.hold(52 * MIB);
         assert!(connection().needs_turn(32 * KIB, 0), "nothing fits");
+    }
+
+    #[test]
+    fn responses_that_had_a_turn_leave_room_to_pass() {
+        let buffers = core(&Budget::new(256 * MIB));
+        let connection = || ConnectionBudget::new(Rc::clone(&buffers));
+        let mut readers = Vec::new();
+        while buffers.has_room_for_turn(0) {
+            readers.push(connection());
+            readers.last_mut().unwrap().hold(3 * MIB);
+        }
+        assert!(connection().needs_turn(3 * MIB, 0));
+        assert!(!connection().needs_turn(100 * KIB, 0));
     }
 
     #[test]
