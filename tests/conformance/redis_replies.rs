@@ -408,7 +408,11 @@ fn locks_are_kept_by_the_scripts_of_their_libraries() {
             "EVAL 'return 1' -1",
             "-ERR Number of keys can't be negative",
         ),
-        ("EVAL 'return redis.call(\"get\", \"\")' 0", OTHER_KEY),
+        ("EVAL 'return redis.call(\"get\", \"\")' 0", "$-1"),
+        (
+            "EVAL 'return redis.call(\"mget\", \"a\", \"b\")' 0",
+            OTHER_KEY,
+        ),
         ("FUNCTION FLUSH", "+OK"),
         ("FUNCTION LIST", "*0"),
         ("SCRIPT KILL", "-NOTBUSY No scripts in execution right now."),

@@ -219,7 +219,7 @@ settings! {
     "Scripts" {
         pub scripts: Scripts = "HYPERCACHE_SCRIPTS", "auto",
             accepts("auto, single-key, multi-key or off", scripts),
-            "which keys Lua scripts may use; single-key is their first; auto also lets them list keys, delete any, and use those of one hash tag under slot placement; multi-key allows all, but commits each key on its own, so such scripts are not atomic";
+            "which keys Lua scripts may use; single-key is their first; auto also lets them use one other key instead, list keys, delete or replace any, and use those of one hash tag under slot placement; multi-key allows all, but commits each key on its own, so such scripts are not atomic";
         pub script_order: ScriptOrder = "HYPERCACHE_SCRIPT_ORDER", "connection",
             accepts("connection or key", script_order),
             "which earlier requests of its connection a script waits for; connection is all of them, so scripts take turns; key is those on its keys, and all only if it may release a lock";

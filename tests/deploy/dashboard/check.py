@@ -131,7 +131,7 @@ def shows_what_was_refused(page, cluster):
     expect(cell(page, table, "unsupported_command", "Allowed by")).to_have_text("no setting")
     for node in (2, 3):
         with Redis(cluster.address(node, REDIS)) as redis:
-            redis("EVAL", "return redis.pcall('get', KEYS[2])", "2", "a", "b")
+            redis("EVAL", "return redis.pcall('mget', KEYS[1], KEYS[2])", "2", "a", "b")
     expect(cell(page, table, "script_keys", "Total")).to_have_text("2")
     expect(cell(page, table, "script_keys", "Allowed by")).to_have_text("HYPERCACHE_SCRIPTS=multi-key")
 

@@ -18,6 +18,7 @@ mod refusals;
 mod replication;
 mod script_rules;
 mod scripts;
+mod scripts_of_locks;
 mod scripts_on_several_keys;
 mod scripts_that_clean_up;
 mod slow_node;

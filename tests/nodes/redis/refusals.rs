@@ -70,7 +70,7 @@ fn a_refusal_counts_although_its_script_catches_it() {
         ("unsupported_command", "redis.pcall('xadd', KEYS[1])"),
         ("unsupported_command", "pcall(redis.call, 'nothing')"),
         ("script_unsupported", "redis.pcall('flushall')"),
-        ("script_keys", "pcall(redis.call, 'incr', KEYS[2])"),
+        ("script_keys", "pcall(redis.call, 'mget', KEYS[1], KEYS[2])"),
         (
             "value_limit",
             "redis.pcall('set', KEYS[1], string.rep('x', 101))",
@@ -87,7 +87,7 @@ fn a_refusal_counts_although_its_script_catches_it() {
 #[test]
 fn a_refusal_counts_inside_a_transaction() {
     let node = Node::start(&[LISTENS]);
-    let script = r#"EVAL "return redis.call('incr', KEYS[2])" 2 a b"#;
+    let script = r#"EVAL "return redis.call('mget', KEYS[1], KEYS[2])" 2 a b"#;
     assert_counts(&node, "unsupported_command", &["MULTI", "XLEN a", "EXEC"]);
     assert_counts(&node, "script_keys", &["MULTI", script, "EXEC"]);
     assert_counts(&node, "script_keys", &["MULTI", "INCR a", script, "EXEC"]);
@@ -165,7 +165,7 @@ fn a_refusal_is_logged_once_with_its_setting_and_nothing_that_the_client_sent() 
         client.ask(&format!("FT.secret{round}"));
         client.ask(&format!(r#"EVAL "redis.pcall('secret{round}')" 0"#));
     }
-    client.ask(r#"EVAL "redis.call('incr', KEYS[2]) -- secret" 2 secret1 secret2"#);
+    client.ask(r#"EVAL "redis.call('mget', KEYS[1], KEYS[2]) -- secret" 2 secret1 secret2"#);
     assert!(node.has_logged_soon(r#""setting":"HYPERCACHE_SCRIPTS=multi-key""#));
     assert_eq!(node.times_logged(LOGGED), 4);
     assert_eq!(node.times_logged(r#""command":"xadd","setting":"none""#), 1);

@@ -119,7 +119,6 @@ fn an_index_update_that_cannot_be_exact_changes_nothing() {
     for rest in [
         "if redis.call('srem', 'b', 'x') == 1 then redis.call('sadd', 'c', 'x') end",
         "redis.call('sadd', 'b', 'x') redis.call('scard', 'b')",
-        "redis.call('del', 'b') redis.call('sadd', 'b', 'x')",
         "redis.call('zadd', 'b', 'incr', 1, 'x')",
         "redis.call('zadd', 'b', 'no score', 'x')",
     ] {

@@ -240,7 +240,7 @@ impl ToRun {
         let declared = declared_keys(call.args).ok()?;
         let keys = call.hashes(declared.from(0))?;
         let shares_write = self.order == ScriptOrder::Key && declared.len() == 1;
-        match further_keys(script, &self.moment, self.table) {
+        match further_keys(script, declared.get(0), &self.moment, self.table) {
             _ if self.reads.is_enabled() => None,
             FurtherKeys::None if shares_write && self.key.is_some() => {
                 Some(Footprint::Keys(keys, Access::Queued))

@@ -51,6 +51,7 @@ use crate::commands::schedule::{Access, Footprint};
 use crate::commands::{Action, Command, Condition, Consistency, Outcome};
 use crate::namespace::Namespace;
 use crate::settings::Scripts;
+use crate::slot;
 use crate::store::{Attributes, ValueIn};
 use crate::telemetry::latency::Operation;
 use crate::telemetry::refusals::Refusal;
@@ -119,10 +120,12 @@ pub enum FurtherKeys {
     Any,
 }
 
-/// Which keys a script can use, as far as its text and the settings tell.
-pub fn further_keys(script: &Script, moment: &Moment, table: &Table) -> FurtherKeys {
+/// Which keys a script can use, as far as its text, its `first` key and the settings tell.
+pub fn further_keys(script: &Script, first: &[u8], moment: &Moment, table: &Table) -> FurtherKeys {
+    let has_tag = || hash_tag::is_enabled() && slot::hash_tag(first).is_some();
     match (moment.scripts, named_keys::of(script, table)) {
         (Scripts::Off | Scripts::SingleKey, _) | (_, NamedKeys::Declared) => FurtherKeys::None,
+        (Scripts::Auto, NamedKeys::Computed) if has_tag() => FurtherKeys::InSlot,
         (Scripts::Auto, NamedKeys::Read) if hash_tag::is_enabled() => FurtherKeys::InSlot,
         (Scripts::Auto, NamedKeys::Read) => FurtherKeys::None,
         (Scripts::Auto | Scripts::MultiKey, _) => FurtherKeys::Any,
@@ -135,7 +138,7 @@ pub fn uses_declared_keys(source: Source<'_>, moment: &Moment, table: &Table) ->
         Source::Text(text) => parse(text, moment).ok(),
         Source::Hash(hash) => lua::compiled(hash),
     };
-    script.is_some_and(|script| further_keys(&script, moment, table) == FurtherKeys::None)
+    script.is_some_and(|script| further_keys(&script, &[], moment, table) == FurtherKeys::None)
 }
 
 /// What a script needs to reach keys besides its first.

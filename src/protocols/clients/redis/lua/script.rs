@@ -21,6 +21,8 @@ pub enum NamedKeys {
     Declared,
     /// Also others, but only in commands that read them.
     Read,
+    /// The same, and no command is given a declared key as it is.
+    Computed,
     Any,
 }
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::index::{self, IndexUpdate};
-use super::read_ahead;
 use super::read_set::{DELETES_AT_ONCE, Name, ReadSet, STAND_IN};
+use super::{FurtherKeys, further_keys, read_ahead};
 use crate::auth::Scope;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::across::Drafts;
@@ -14,7 +14,7 @@ use crate::clients::redis::execution::draft::BeforeScript;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::{Command, Table};
-use crate::clients::redis::lua::{self, Host};
+use crate::clients::redis::lua::{self, Host, Script};
 use crate::clients::redis::messaging::channels::{self, Publisher};
 use crate::clients::redis::messaging::script_reads::ScriptReads;
 use crate::clients::redis::messaging::script_reads::{Fingerprint, KeyUse};
@@ -103,6 +103,10 @@ pub struct Effects {
     pub to_read: BTreeSet<Name>,
     /// The same for keys of which it only needs to know whether they exist.
     pub to_look_for: Vec<Name>,
+    /// The keys that it has deleted without reading them, and then used without a draft.
+    pub to_replace: BTreeSet<Name>,
+    /// Set if it ended at a key that may become its [only one](ReadSet::only_key).
+    pub only_key: Option<Name>,
     pub index_updates: Vec<IndexUpdate>,
     pub purpose: Purpose,
     /// The SCAN, KEYS or index update that it waits for.
@@ -118,6 +122,8 @@ pub struct Effects {
 /// The [`Host`] of one run.
 pub struct Commands<'a, 'd> {
     table: &'a Table,
+    /// Until it has used a draft: the script, which may then still choose its only key.
+    unbound: Option<&'a Script>,
     keys: Args<'a>,
     reach: Reach<'a>,
     /// That of the first key, or one for each position of [`ReadSet`].
@@ -199,6 +205,7 @@ impl<'a, 'd> Commands<'a, 'd> {
         };
         Self {
             table,
+            unbound: None,
             keys,
             reach,
             stored_time,
@@ -211,6 +218,12 @@ impl<'a, 'd> Commands<'a, 'd> {
             names: Vec::new(),
             tracked: None,
         }
+    }
+
+    #[inline]
+    pub fn of_script(mut self, script: &'a Script) -> Self {
+        self.unbound = Some(script);
+        self
     }
 
     #[inline]
@@ -301,6 +314,11 @@ impl<'a, 'd> Commands<'a, 'd> {
             found => return self.run_without_key(found.ok(), args, reply),
         };
         check(command, args)?;
+        if let Some(only) = self.known().and_then(|known| known.only_key.as_deref())
+            && command.concerns(args).any(|key| key != only)
+        {
+            return Err(Failure::Fatal(refusal(self.scripts())));
+        }
         if command.check_part().is_err() {
             if lists_keys(command) {
                 return self.list(reply);
@@ -511,7 +529,7 @@ impl<'a, 'd> Commands<'a, 'd> {
     ) -> Result<(), Failure> {
         let mut count = 0;
         for args in (0..command.key_count(args)?).map(|index| command.for_key(args, index)) {
-            if self.position(args.get(1)).is_none() {
+            if self.position(args.get(1)).is_none() || self.awaits_delete(args.get(1)) {
                 count += i64::from(self.delete_unread(args.get(1))?);
                 continue;
             }
@@ -529,6 +547,47 @@ impl<'a, 'd> Commands<'a, 'd> {
             && !self.may_access(args.get(1))
     }
 
+    /// Whether the run has deleted a key without reading it. It then knows all that the key holds.
+    fn has_emptied(&self, key: &[u8]) -> bool {
+        matches!(self.reach, Reach::Guessing(_))
+            && self.effects.purpose != Purpose::Preview
+            && self.effects.deletes.contains_key(key)
+    }
+
+    /// Whether a key has a draft only because an earlier run replaced it, and this one has yet to.
+    fn awaits_delete(&self, key: &[u8]) -> bool {
+        matches!(self.reach, Reach::Guessing(known) if known.is_unread(key))
+            && !self.has_emptied(key)
+    }
+
+    /// Whether a key may take the place of the first, because the run has used no other. Later requests of
+    /// the connection must be waiting for it.
+    fn may_be_only_key(&self, key: &[u8]) -> bool {
+        let is_awaited = |script: &Script| {
+            let moment = self.drafts[0].moment();
+            self.keys.from(0).any(|declared| declared == key)
+                || further_keys(script, self.keys.get(0), &moment, self.table) == FurtherKeys::Any
+        };
+        let has_sent = self.known().is_some_and(|it| !it.index_replies.is_empty());
+        self.scripts() == Scripts::Auto
+            && !matches!(self.reach, Reach::Incremental(..))
+            && !has_sent
+            && self.effects.deletes.is_empty()
+            && self.effects.index_updates.iter().all(|it| it.key() == key)
+            && self.unbound.is_some_and(is_awaited)
+    }
+
+    /// Ends a run at a key that it may not access as it is.
+    #[cold]
+    fn refuse_key(&mut self, key: &[u8]) -> Failure {
+        match self.reach {
+            _ if !self.may_be_only_key(key) => {}
+            Reach::Guessing(_) => self.effects.only_key = Some(key.into()),
+            _ => return self.restart(Restart::OnSeveralKeys),
+        }
+        Failure::Fatal(refusal(self.scripts()))
+    }
+
     fn update_index(
         &mut self,
         command: &Command,
@@ -538,10 +597,6 @@ impl<'a, 'd> Commands<'a, 'd> {
         let known = match self.reach {
             Reach::FirstKey | Reach::Slot(..) => return Err(self.restart(Restart::OnSeveralKeys)),
             Reach::Incremental(..) => return self.take_awaited(reply),
-            // Deletes come last, and would undo it.
-            _ if self.effects.deletes.contains_key(args.get(1)) => {
-                return Err(Failure::Fatal(refusal(self.scripts())));
-            }
             Reach::Guessing(known) => known,
         };
         self.charge(KEYLESS_BYTES + args.size())?;
@@ -586,6 +641,10 @@ impl<'a, 'd> Commands<'a, 'd> {
         self.scripts() == Scripts::MultiKey
             || self.is_first(key)
             || self.commits_with_first(key)
+            || self.has_emptied(key)
+            || self
+                .known()
+                .is_some_and(|it| it.only_key.as_deref() == Some(key))
             || (matches!(self.reach, Reach::Incremental(..))
                 || self.effects.purpose == Purpose::Preview)
                 && self.has_first_slot(key)
@@ -618,13 +677,14 @@ impl<'a, 'd> Commands<'a, 'd> {
             {
                 self.guess(key)?
             }
+            (Some(_), _) if self.awaits_delete(key) => return Err(self.refuse_key(key)),
             (Some(position), _) => position,
             (None, _) => self.guess(key)?,
         };
         if let Ok([from, to]) = self.drafts.get_disjoint_mut([self.current, position]) {
             to.take_budget_of(from);
         }
-        self.current = position;
+        (self.current, self.unbound) = (position, None);
         let draft = &mut self.drafts[position];
         if matches!(self.reach, Reach::Slot(..)) && position != STAND_IN && !draft.is_in_script() {
             self.entered.push((position, draft.enter_script()?));
@@ -637,7 +697,7 @@ impl<'a, 'd> Commands<'a, 'd> {
     fn guess(&mut self, key: &[u8]) -> Result<usize, Failure> {
         let mut bad_key = None;
         match self.reach {
-            _ if !self.may_access(key) => return Err(Failure::Fatal(refusal(self.scripts()))),
+            _ if !self.may_access(key) => return Err(self.refuse_key(key)),
             Reach::FirstKey if self.commits_with_first(key) => {
                 return Err(self.restart(Restart::InSlot));
             }
@@ -651,7 +711,9 @@ impl<'a, 'd> Commands<'a, 'd> {
             Reach::Incremental(..) => return Err(cannot_pause()),
             Reach::Guessing(_) => {}
         };
-        if bad_key.is_none() {
+        if self.has_emptied(key) && self.scripts() == Scripts::Auto && !self.is_first(key) {
+            self.effects.to_replace.insert(key.into());
+        } else if bad_key.is_none() {
             self.effects.to_read.insert(key.into());
         }
         let missing = Draft::new(None, self.drafts[0].moment(), Resp::V2);

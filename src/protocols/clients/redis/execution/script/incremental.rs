@@ -145,7 +145,10 @@ impl IncrementalScript {
             let further = &mut Vec::new();
             written = write_all(&self.attempt, ran, 0, IfChanged::Conflict, further, steps).await;
         }
-        self.attempt.known.delete(&deleted, steps).await?;
+        self.attempt
+            .known
+            .delete(&deleted, &ran.replacements, steps)
+            .await?;
         written?;
         publish(ran.effects.messages.clone(), None, steps).await;
         // The last step's writes share the attempt, which would be copied.

@@ -31,6 +31,10 @@ impl IndexUpdate {
         Self(Arc::new(OwnedArgs::new(request)))
     }
 
+    pub fn key(&self) -> &[u8] {
+        self.0.get().get(1)
+    }
+
     /// Memory use in bytes.
     pub fn held(&self) -> usize {
         self.0.held()

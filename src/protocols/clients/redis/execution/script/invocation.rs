@@ -160,6 +160,7 @@ impl Request {
         let commands = Commands::new(
             self.table, keys, reach, drafts, may_write, publisher, effects,
         )
+        .of_script(&self.script)
         .tracking(&self.reads);
         Ok((input, commands))
     }

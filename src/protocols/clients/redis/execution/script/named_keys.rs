@@ -37,22 +37,25 @@ fn examine(text: &[u8], table: &Table) -> NamedKeys {
     }
     let declared = Declared::of(&tokens);
     let uses = (0..tokens.len()).filter(|&at| matches!(tokens[at], b"redis" | b"server"));
-    let widest = uses.map(|at| of_call(&tokens[at + 1..], &declared, table));
-    widest.max().unwrap_or(NamedKeys::Declared)
+    let calls = Vec::from_iter(uses.filter_map(|at| of_call(&tokens[at + 1..], &declared, table)));
+    match calls.iter().copied().max() {
+        Some(NamedKeys::Read) if !calls.contains(&NamedKeys::Declared) => NamedKeys::Computed,
+        widest => widest.unwrap_or(NamedKeys::Declared),
+    }
 }
 
-/// The keys of what follows the word `redis`.
-fn of_call(tokens: &Tokens<'_>, declared: &Declared<'_>, table: &Table) -> NamedKeys {
+/// The keys of what follows the word `redis`, if it has any.
+fn of_call(tokens: &Tokens<'_>, declared: &Declared<'_>, table: &Table) -> Option<NamedKeys> {
     let call = match tokens {
         [b".", b"call" | b"pcall", call @ ..] => call,
-        [b".", ..] => return NamedKeys::Declared,
-        _ => return NamedKeys::Any,
+        [b".", ..] => return None,
+        _ => return Some(NamedKeys::Any),
     };
     let [b"(", [b'"' | b'\'', name @ .., _], rest @ ..] = call else {
-        return NamedKeys::Any;
+        return Some(NamedKeys::Any);
     };
     let (Ok(command), [b"," | b")", ..]) = ((table.find)(name), rest) else {
-        return NamedKeys::Any;
+        return Some(NamedKeys::Any);
     };
     // Of other commands, every argument is taken for a key.
     let mut rest = rest;
@@ -66,13 +69,13 @@ fn of_call(tokens: &Tokens<'_>, declared: &Declared<'_>, table: &Table) -> Named
             None => break false,
         }
     };
-    match command.in_scripts {
-        InScripts::Keyless => NamedKeys::Declared,
+    Some(match command.in_scripts {
+        InScripts::Keyless => return None,
         InScripts::Lists => NamedKeys::Any,
         _ if is_declared => NamedKeys::Declared,
         InScripts::Reads => NamedKeys::Read,
         InScripts::Deletes | InScripts::AddsMembers | InScripts::RemovesMembers => NamedKeys::Any,
-    }
+    })
 }
 
 /// What stands for a declared key in one script.
@@ -227,7 +230,12 @@ mod tests {
     fn derived_keys_are_read() {
         assert_all(
             NamedKeys::Read,
+            &["redis.call('get', KEYS[1]) redis.call('incr', KEYS[1] .. ARGV[1])"],
+        );
+        assert_all(
+            NamedKeys::Computed,
             &[
+                "redis.call('time') redis.call('get', KEYS[1]:match('%w+$')) redis.log(1, 'a')",
                 "redis.call('incr', KEYS[1] .. ARGV[1])",
                 "local function count(key) redis.call('incr', key) end count(KEYS[1])",
                 "redis.call('mget', KEYS[1], 'other')",

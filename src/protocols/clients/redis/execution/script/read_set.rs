@@ -1,6 +1,8 @@
 //! What a script's job has found out about keys, between the runs or steps of the script.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::budget::ConnectionBudget;
 use crate::clients::job::IfOverBudget;
@@ -10,6 +12,8 @@ use crate::clients::redis::execution::Steps;
 use crate::clients::redis::execution::across::Item;
 use crate::clients::redis::reply::Error;
 use crate::clients::write_level;
+use crate::clock::UnixMs;
+use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::{Action, Change, Command, CommandId, Condition, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
@@ -37,7 +41,7 @@ pub type Name = Box<[u8]>;
 pub struct Key {
     pub name: Name,
     pub item: Option<Item>,
-    /// False for a key of a transaction that only deletes or overwrites it.
+    /// False for a key that is only deleted or overwritten.
     pub is_read: bool,
 }
 
@@ -52,6 +56,33 @@ pub struct ReadSet {
     pub existence: HashMap<u64, bool>,
     /// The replies to the script's index updates, once they are sent.
     pub index_replies: Vec<Vec<u8>>,
+    /// The key that the script uses in place of its first. It may then use no other, so it is atomic.
+    pub only_key: Option<Name>,
+}
+
+/// What a script has made of keys after it deleted them unread.
+pub type Replacements = BTreeMap<Name, Made<'static>>;
+
+/// Stores one of these, whatever its key holds.
+#[derive(Debug)]
+struct Replace {
+    made: Made<'static>,
+    existed: AtomicBool,
+}
+
+impl Decide for Replace {
+    fn decide(&self, present: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
+        self.existed.store(present.is_some(), Relaxed);
+        Ok(self.made.clone())
+    }
+
+    fn needs_version(&self) -> bool {
+        false
+    }
+
+    fn needs_elements(&self) -> bool {
+        false
+    }
 }
 
 impl ReadSet {
@@ -67,6 +98,7 @@ impl ReadSet {
             positions: HashMap::new(),
             existence: HashMap::new(),
             index_replies: Vec::new(),
+            only_key: None,
         }
     }
 
@@ -74,7 +106,12 @@ impl ReadSet {
         self.positions.get(name).copied()
     }
 
-    /// Adds a key of a transaction, whose item comes with each run.
+    /// Whether a key has a position, but was not read.
+    pub fn is_unread(&self, name: &[u8]) -> bool {
+        self.position(name).is_some_and(|at| !self.keys[at].is_read)
+    }
+
+    /// Adds a key without an item: one of a transaction, whose item comes with each run, or one to replace.
     pub fn add(&mut self, name: &[u8], is_read: bool) {
         match self.position(name) {
             Some(position) => self.keys[position].is_read |= is_read,
@@ -117,12 +154,15 @@ impl ReadSet {
         keys.sum()
     }
 
-    /// Forgets keys that were read, and returns their names. The others change their positions.
+    /// Forgets keys, and returns the names of those that were read. The others change their positions.
     pub fn forget(&mut self, is_forgotten: impl Fn(&[u8]) -> bool) -> BTreeSet<Name> {
         let forgotten = self
             .keys
             .extract_if(STAND_IN + 1.., |key| is_forgotten(&key.name));
-        let forgotten = forgotten.map(|key| key.name).collect();
+        let forgotten = forgotten
+            .filter(|key| key.is_read)
+            .map(|key| key.name)
+            .collect();
         let left = self.keys.iter().enumerate().skip(STAND_IN + 1);
         self.positions = left.map(|(at, key)| (key.name.clone(), at)).collect();
         forgotten
@@ -148,7 +188,12 @@ impl ReadSet {
         }
         for (index, names) in names.chunks(READS_AT_ONCE).enumerate() {
             let asked = self
-                .ask(names, Action::get_whole, Consistency::Linearizable, steps)
+                .ask(
+                    names,
+                    |_| Action::get_whole(),
+                    Consistency::Linearizable,
+                    steps,
+                )
                 .await;
             for (name, asked) in names.iter().cloned().zip(asked) {
                 let item = Item::read(steps.outcome(asked))?;
@@ -176,7 +221,7 @@ impl ReadSet {
     pub async fn look_for(&mut self, names: &[Name], steps: &mut Steps<'_>) -> Result<(), Error> {
         for names in names.chunks(READS_AT_ONCE) {
             // An empty request asks for nothing of the value.
-            let query = || Action::Query(ValueIn::Bytes(&[]));
+            let query = |_: &Name| Action::Query(ValueIn::Bytes(&[]));
             let asked = self.ask(names, query, Consistency::Quorum, steps).await;
             for (name, asked) in names.iter().zip(asked) {
                 self.note_existence(name, Some(existed(&steps.outcome(asked))?));
@@ -185,19 +230,36 @@ impl ReadSet {
         Ok(())
     }
 
-    /// Deletes keys, whatever they hold. Returns whether each existed.
+    /// Deletes keys or stores their `replacements`, whatever they hold. Returns whether each existed.
     ///
     /// # Errors
     ///
     /// If a delete fails.
-    pub async fn delete(&self, names: &[Name], steps: &mut Steps<'_>) -> Result<Vec<bool>, Error> {
-        let delete = || Action::Change(Condition::Present, Change::Delete);
+    pub async fn delete(
+        &self,
+        names: &[Name],
+        replacements: &Replacements,
+        steps: &mut Steps<'_>,
+    ) -> Result<Vec<bool>, Error> {
+        let replaces = BTreeMap::from_iter(replacements.iter().map(|(name, made)| {
+            let (made, existed) = (made.clone(), AtomicBool::default());
+            (name, Arc::new(Replace { made, existed }))
+        }));
+        let delete = |name: &Name| match replaces.get(name) {
+            Some(it) => Action::Change(Condition::Any, Change::Decided(Arc::clone(it) as _)),
+            None => Action::Change(Condition::Present, Change::Delete),
+        };
         let mut found = Vec::with_capacity(names.len());
         for names in names.chunks(DELETES_AT_ONCE) {
             let context = steps.core.context();
             let level = write_level(context.settings.redis_consistency, &context);
-            for asked in self.ask(names, delete, level, steps).await {
-                found.push(existed(&steps.outcome(asked))?);
+            for (name, asked) in names
+                .iter()
+                .zip(self.ask(names, delete, level, steps).await)
+            {
+                let was_deleted = existed(&steps.outcome(asked))?;
+                let replace = replaces.get(name);
+                found.push(replace.map_or(was_deleted, |it| it.existed.load(Relaxed)));
             }
         }
         Ok(found)
@@ -207,14 +269,14 @@ impl ReadSet {
     async fn ask(
         &self,
         names: &[Name],
-        action: impl Fn() -> Action<'static>,
+        action: impl Fn(&Name) -> Action<'static>,
         level: Consistency,
         steps: &mut Steps<'_>,
     ) -> Vec<Option<CommandId>> {
         let fanout = steps.fanout();
         let ask = |name: &Name| {
             let key = keys::stored(&self.database, name).ok()?;
-            Some(fanout.ask(Command::new(&key, action(), level)))
+            Some(fanout.ask(Command::new(&key, action(name), level)))
         };
         let asked = names.iter().map(ask).collect();
         steps.run(IfOverBudget::Retry).await;

@@ -13,7 +13,8 @@
 //!
 //! The keys that it deletes without reading them come last. If a tag's set went after its members,
 //! a member that is stored again in between would stay without its tag. [Index updates](index) come just
-//! before them, or first of all if the script acts on their replies.
+//! before them, or first of all if the script acts on their replies. What it stores in a key that it
+//! has deleted unread is a *replacement*, and is written in place of that delete.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -23,7 +24,7 @@ use super::declared_keys;
 use super::host::{Effects, Purpose, Reach, Restart, refusal};
 use super::index::{self, IndexUpdate};
 use super::invocation::Invocation;
-use super::read_set::{Key, Name, ReadSet};
+use super::read_set::{Key, Name, ReadSet, Replacements};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
 use crate::clients::job::IfOverBudget;
@@ -91,6 +92,7 @@ pub struct RunResult {
     pub effects: Effects,
     /// Each with the position of its key. The key that was written first comes first.
     pub writes: Vec<(usize, Made<'static>)>,
+    pub replacements: Replacements,
 }
 
 impl RunResult {
@@ -103,6 +105,7 @@ impl RunResult {
             reply,
             effects,
             writes,
+            replacements: Replacements::new(),
         }
     }
 
@@ -111,7 +114,9 @@ impl RunResult {
         let written = self
             .writes
             .iter()
-            .filter_map(|(_, made)| made.value.as_deref());
+            .map(|(_, made)| made)
+            .chain(self.replacements.values())
+            .filter_map(|made| made.value.as_deref());
         let deleted = self
             .effects
             .deletes
@@ -131,7 +136,12 @@ impl RunResult {
 
     /// Whether it has had all the values that it needs.
     fn is_whole(&self) -> bool {
-        self.effects.to_read.is_empty() && self.effects.restart.is_none()
+        !self.lacks_drafts() && self.effects.restart.is_none()
+    }
+
+    fn lacks_drafts(&self) -> bool {
+        let effects = &self.effects;
+        !effects.to_read.is_empty() || !effects.to_replace.is_empty() || effects.only_key.is_some()
     }
 
     fn changes_unread_keys(&self) -> bool {
@@ -141,6 +151,7 @@ impl RunResult {
     fn has_changes_of(&self, other: &Self) -> bool {
         self.is_whole()
             && self.writes == other.writes
+            && self.replacements == other.replacements
             && self.effects.deletes.keys().eq(other.effects.deletes.keys())
             && self.effects.index_updates == other.effects.index_updates
     }
@@ -205,7 +216,14 @@ impl Attempt {
             effects.deletes.clear();
             effects.index_updates.clear();
         }
-        RunResult::new(ran.map(|()| reply), effects, drafts)
+        let mut result = RunResult::new(ran.map(|()| reply), effects, drafts);
+        let keys = &self.known.keys;
+        for (at, made) in result.writes.extract_if(.., |(at, _)| !keys[*at].is_read) {
+            if made.value.is_some() {
+                result.replacements.insert(keys[at].name.clone(), made);
+            }
+        }
+        result
     }
 
     /// Whether a run has other index updates than those that were sent.
@@ -456,7 +474,7 @@ async fn find_keys(
         attempt.known.read(to_read, memory, steps).await?;
         attempt.moment = Moment::of(&steps.core.context());
         let ran = attempt.run(attempt.drafts(), None, Purpose::Commit);
-        let has_guessed = !ran.effects.to_read.is_empty() || !ran.effects.to_look_for.is_empty();
+        let has_guessed = ran.lacks_drafts() || !ran.effects.to_look_for.is_empty();
         // Another run would hold the core as long again.
         if !has_guessed || lua::exceeded_limit() {
             return Ok(ran);
@@ -464,10 +482,17 @@ async fn find_keys(
         let Effects {
             to_read: guessed,
             to_look_for,
+            to_replace,
+            only_key,
             ..
         } = ran.effects;
         attempt.known.look_for(&to_look_for, steps).await?;
         to_read = guessed;
+        (to_replace.iter()).for_each(|name| attempt.known.add(name, false));
+        if let Some(only) = only_key {
+            attempt.known.forget(|_| true);
+            (to_read, attempt.known.only_key) = ([only.clone()].into(), Some(only));
+        }
     }
     Err(Error::new(format!(
         "the script still finds further keys after {RUNS_MAX} runs; nothing was changed; declare its keys in KEYS"
@@ -502,7 +527,7 @@ async fn commit(
                     further.extend(ran.deleted());
                     attempt
                         .known
-                        .delete(&further, steps)
+                        .delete(&further, &ran.replacements, steps)
                         .await
                         .map_err(Error::of_some_keys)?;
                     return Err(error);
@@ -518,7 +543,7 @@ async fn commit(
     let deleted = [ran.deleted(), further].concat();
     let existed = attempt
         .known
-        .delete(&deleted, steps)
+        .delete(&deleted, &ran.replacements, steps)
         .await
         .map_err(Error::of_some_keys)?;
     updated?;
