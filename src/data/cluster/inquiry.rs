@@ -304,6 +304,7 @@ impl Inquiry {
             configuration: self.write.configuration,
             key: &self.write.key,
             value: false,
+            takes_stub: false,
             ballot: Some(guard_above(self.write.stamp)),
             queues: false,
             in_transaction: false,

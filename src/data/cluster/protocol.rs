@@ -83,4 +83,8 @@ features! {
     SavedRosters = 11,
     /// An owner answers the reads of one large value in one frame once.
     SharedAnswers = 11,
+    /// The bit commands, HyperLogLogs and DUMP. An owner runs delegated requests by its own table.
+    BitCommands = 11,
+    /// A write to a part of a large string is a patch, and an owner reports such a string as its stub.
+    StringPatches = 11,
 }

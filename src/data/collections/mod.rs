@@ -9,6 +9,7 @@
 //! | [`rope`] | the form of large ones, with its `leaves` and its index of `names` |
 //! | [`editor`] | makes the next value from the current one |
 //! | [`patch`] | what it makes of a rope instead, and what travels to the owners |
+//! | [`pages`] | the patches of large strings |
 //! | [`score`] | the scores of sorted sets |
 
 pub mod collection;
@@ -16,6 +17,7 @@ pub mod editor;
 mod leaves;
 mod names;
 pub mod packed;
+pub mod pages;
 pub mod patch;
 pub mod rope;
 pub mod score;

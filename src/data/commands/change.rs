@@ -10,6 +10,7 @@ use super::Transact;
 use super::lease::LeaseToken;
 use crate::clock::{UnixMs, Version};
 use crate::collections::Rope;
+use crate::collections::pages::{Base, PagedString};
 use crate::store::Shard;
 use crate::store::{Attributes, NewAttributes, ValueIn};
 
@@ -98,6 +99,12 @@ pub trait Decide: fmt::Debug + Send + Sync {
         true
     }
 
+    /// Whether it is likely to need only a part of a large string. It then gets [`Present::base`], and
+    /// may meet a patch or a stub in place of the string.
+    fn works_on_parts(&self) -> bool {
+        false
+    }
+
     /// Appends the input of [`ReadChange`](super::ReadChange), so that an owner can decide in place of
     /// a node that lacks the elements. Returns false if that is not possible.
     fn delegate(&self, _request: &mut Vec<u8>) -> bool {
@@ -147,22 +154,56 @@ pub struct Present<'a> {
     pub value: &'a [u8],
     /// The elements, if `value` is the stub of a rope on this core.
     pub rope: Option<&'a Rope>,
+    /// The stored string, if the change may make a patch of it. `value` is that string, or a patch of it.
+    pub base: Option<Base<'a>>,
     /// Like `value`, but the kept flag is always there.
     pub attributes: Attributes<'a>,
     pub expires_at: Option<UnixMs>,
 }
 
-impl Present<'_> {
+impl<'a> Present<'a> {
+    /// The string, unless this is a collection or a stub.
+    pub fn string(&self) -> Option<PagedString<'a>> {
+        match self.base {
+            _ if !self.attributes.is_collection() => Some(PagedString::flat(self.value)),
+            Some(base) => Some(PagedString::patched(base.bytes, self.value)),
+            None => None,
+        }
+    }
+
+    /// The item for a change that makes no first patch of a string, unless it `works_on_parts`.
+    #[inline]
+    #[must_use]
+    pub fn for_change(self, works_on_parts: impl FnOnce() -> bool) -> Self {
+        let base = (self.base).filter(|_| self.attributes.is_string_patch() || works_on_parts());
+        Self { base, ..self }
+    }
+
+    /// The same string as a patch, if it has a base.
+    pub fn as_patch(&self) -> Option<Made<'static>> {
+        let base = self.base?;
+        let patch = match self.attributes.is_string_patch() {
+            true => self.value.to_vec(),
+            false => base.stub().to_vec(),
+        };
+        Some(Made {
+            value: Some(patch.into()),
+            attributes: self.attributes.with_patch_mark().into(),
+            expires_at: self.expires_at,
+            number: None,
+        })
+    }
+
     /// The size of the value; of a rope or its stub, that of the flat form.
     #[inline]
     pub fn size(&self) -> usize {
         self.attributes.size_of(self.value)
     }
 
-    /// Whether this is a collection whose elements are on another core or node.
+    /// Whether this is a collection or a string whose contents are on another core or node.
     #[inline]
     pub fn is_stub(&self) -> bool {
-        self.rope.is_none() && self.attributes.patch(self.value).is_some()
+        self.rope.is_none() && self.base.is_none() && self.attributes.patch(self.value).is_some()
     }
 
     /// The same value with a new expiry. It is fresh until then, unless it was made stale.
@@ -171,6 +212,13 @@ impl Present<'_> {
     }
 
     fn with(&self, attributes: NewAttributes, expires_at: Option<UnixMs>) -> Made<'static> {
+        if let Some(patch) = self.as_patch() {
+            return Made {
+                attributes: attributes.get().with_patch_mark().into(),
+                expires_at,
+                ..patch
+            };
+        }
         Made {
             value: Some(Cow::Owned(self.value.to_vec())),
             attributes: Cow::Owned(attributes.get().bytes().to_vec()),
@@ -199,6 +247,7 @@ impl Made<'_> {
             version,
             value: self.value.as_deref().filter(|_| is_current)?,
             rope: None,
+            base: None,
             attributes: Attributes::of(&self.attributes),
             expires_at: self.expires_at,
         })
@@ -209,6 +258,12 @@ impl Made<'_> {
     pub fn patch(&self) -> Option<&[u8]> {
         let value = self.value.as_deref()?;
         Attributes::of(&self.attributes).patch(value).map(|_| value)
+    }
+
+    /// Whether the value is a patch of a string.
+    #[inline]
+    pub fn is_string_patch(&self) -> bool {
+        Attributes::of(&self.attributes).is_string_patch()
     }
 
     pub fn into_owned(self) -> Made<'static> {
@@ -271,7 +326,24 @@ impl<V> Change<V> {
     /// Whether the change cannot be made of this item.
     #[inline]
     pub fn lacks_elements(&self, present: Option<Present<'_>>) -> bool {
-        matches!(self, Self::Decided(decides) if present.is_some_and(|it| it.is_stub()) && decides.needs_elements())
+        let Some(present) = present.filter(|it| !it.attributes.is_empty()) else {
+            return false;
+        };
+        match self {
+            Self::Decided(decides) => {
+                present.is_stub() && decides.needs_elements()
+                    || present.attributes.is_string_patch() && !decides.works_on_parts()
+            }
+            Self::Append(_) | Self::Prepend(_) | Self::Add(_) => {
+                present.attributes.is_string_patch()
+            }
+            _ => false,
+        }
+    }
+
+    /// See [`Decide::works_on_parts`].
+    pub fn works_on_parts(&self) -> bool {
+        matches!(self, Self::Decided(decides) if decides.works_on_parts())
     }
 
     /// See [`Decide::has_sources`].
@@ -320,6 +392,7 @@ impl Change<ValueIn<'_>> {
         present: Option<Present<'_>>,
         now: UnixMs,
     ) -> Result<Made<'_>, Unchanged> {
+        let present = present.map(|it| it.for_change(|| self.works_on_parts()));
         if let (Self::Delete, Condition::Present, None) = (self, condition, present) {
             // The tombstone is written anyway: an owner outside the quorum may still have a value,
             // and a lease holder may be computing one.
@@ -479,6 +552,7 @@ mod tests {
     fn present(value: &[u8]) -> Option<Present<'_>> {
         Some(Present {
             rope: None,
+            base: None,
             version: VERSION,
             value,
             attributes: Attributes::of(b"carried"),

@@ -280,6 +280,7 @@ impl<'a> Found<ValueView<'a>> {
             version: self.version,
             value: self.value.bytes(),
             rope: self.value.rope(),
+            base: None,
             attributes: self.attributes(),
             expires_at: self.expires_at,
         }

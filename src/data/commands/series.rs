@@ -2,6 +2,7 @@
 
 use super::change::{Made, Present};
 use crate::clock::{UnixMs, Version};
+use crate::collections::pages::Base;
 use crate::collections::{Rope, patch};
 
 /// The write so far. Patches of a rope add up to one.
@@ -29,10 +30,17 @@ impl<'a> Series<'a> {
         }
     }
 
-    /// The input of the next change.
-    pub fn present(&self, version: Version, now: UnixMs) -> Option<Present<'_>> {
+    /// The input of the next change. `base` is that of the first change's item.
+    pub fn present<'s>(
+        &'s self,
+        base: Option<Base<'s>>,
+        version: Version,
+        now: UnixMs,
+    ) -> Option<Present<'s>> {
         let mut present = self.made.present(version, now)?;
-        if self.made.patch().is_some() {
+        if self.made.is_string_patch() {
+            present.base = base;
+        } else if self.made.patch().is_some() {
             present.value = &present.value[..patch::HEAD_BYTES];
             present.rope = self.rope.as_ref().map(|(rope, _)| rope);
         }
@@ -42,7 +50,8 @@ impl<'a> Series<'a> {
     /// Adds the next change's write.
     pub fn push(&mut self, mut next: Made<'a>) {
         match (next.patch(), self.made.value.take()) {
-            (Some(more), Some(mut so_far)) => {
+            // The patch of a string has all pages so far.
+            (Some(more), Some(mut so_far)) if !next.is_string_patch() => {
                 patch::append(so_far.to_mut(), more);
                 next.value = Some(so_far);
             }

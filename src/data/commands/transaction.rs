@@ -26,6 +26,12 @@ pub trait Transact: fmt::Debug + Send + Sync {
         false
     }
 
+    /// See [`Decide::works_on_parts`](super::change::Decide::works_on_parts). It may also meet the patches and
+    /// stubs of the transactions that share its write.
+    fn works_on_parts(&self) -> bool {
+        false
+    }
+
     /// See [`Decide::delegate`](super::change::Decide::delegate). The owner's copy has the same keys.
     fn delegate(&self, _request: &mut Vec<u8>) -> bool {
         false

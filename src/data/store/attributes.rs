@@ -41,6 +41,12 @@ const SCRIPT_TIME: u8 = VALUE_VERSION;
 const PRESUMED_LOCK: u8 = 8;
 const COLLECTION: u8 = 9;
 
+/// The type that marks a [patch of a string](crate::collections::pages). No item is stored with it. An
+/// older release takes such a write for a patch whose base it lacks, and pulls the whole value.
+const STRING_PATCH: u8 = 0;
+/// A string with more attributes is not patched: its mark might displace what a node notes.
+const PATCHED_BYTES_MAX: usize = 200;
+
 /// The freshness deadline of a value made stale: in the past on every node, whatever its clock.
 const LONG_AGO: UnixMs = UnixMs(0);
 
@@ -215,6 +221,34 @@ impl<'a> Attributes<'a> {
     #[inline]
     pub fn size_of(self, value: &[u8]) -> usize {
         self.patch(value).map_or(value.len(), |head| head.size)
+    }
+
+    /// Whether the value is a [patch of a string](crate::collections::pages), or its stub.
+    #[inline]
+    pub fn is_string_patch(self) -> bool {
+        self.collection() == Some(STRING_PATCH)
+    }
+
+    /// Whether the value is a string that may be patched. Disputes of kept values need them whole.
+    pub fn allow_string_patch(self) -> bool {
+        let is_lock = self.is_kept() || self.is_presumed_lock();
+        !self.is_collection() && !is_lock && self.0.len() <= PATCHED_BYTES_MAX
+    }
+
+    /// The encoded attributes of a patch of this item's string.
+    pub fn with_patch_mark(self) -> Vec<u8> {
+        match self.is_string_patch() {
+            true => self.0.to_vec(),
+            false => [&[COLLECTION, 1, STRING_PATCH], self.0].concat(),
+        }
+    }
+
+    /// The encoded attributes of the string that a patch results in.
+    pub fn without_patch_mark(self) -> Vec<u8> {
+        let mut new = NewAttributes::default();
+        let others = self.each().filter(|(tag, _)| *tag != COLLECTION);
+        others.for_each(|(tag, value)| new.push(tag, value));
+        new.get().bytes().to_vec()
     }
 
     /// The encoded attributes of a collection that is made from this item's value.

@@ -1,5 +1,5 @@
-//! The latest patches of a rope, for owners that have missed them. Without them, the copy of a busy
-//! collection would never catch up.
+//! The latest patches of a rope or a string, for owners that have missed them. Without them, the copy of
+//! a busy key would never catch up.
 
 use std::collections::VecDeque;
 

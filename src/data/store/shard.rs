@@ -45,6 +45,7 @@ mod recency;
 mod resize;
 mod room;
 mod ropes;
+mod strings;
 #[cfg(test)]
 mod tests;
 mod transit;
@@ -52,6 +53,7 @@ mod usage;
 
 use self::ropes::Form;
 use super::accounts::{Accounts, Counted};
+use super::attributes::Attributes;
 use super::change_log::ChangeLog;
 use super::curve::Curve;
 use super::digest::Digest;
@@ -476,8 +478,12 @@ impl Shard {
         }
         let hash = write.hash;
         debug_assert_eq!(hash, KeyHash::of(write.key), "the hash of another key");
-        let item = match form {
+        let item = match &form {
             Form::AsWritten => write.item(kept),
+            Form::String(_, attributes) => NewItem {
+                attributes: Attributes::of(attributes),
+                ..write.item_with(kept, form.body())
+            },
             _ => write.item_with(kept, form.body()),
         };
         self.free_ropes_for(|| match &write.content {

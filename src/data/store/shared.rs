@@ -16,6 +16,19 @@ pub(super) enum Large {
     Bytes(Arc<[u8]>),
     /// With its charge, which stays as it is while the rope is changed in place.
     Rope(Arc<StoredRope>, usize),
+    /// The same for a string that a patch has made.
+    Patched(Arc<PatchedString>, usize),
+}
+
+pub(super) struct PatchedString {
+    pub(super) bytes: Arc<[u8]>,
+    pub(super) log: PatchLog,
+}
+
+impl PatchedString {
+    pub(super) fn charge(&self) -> usize {
+        malloc_charge(16 + size_of::<Self>()) + shared_charge(self.bytes.len()) + self.log.charge()
+    }
 }
 
 pub(super) struct StoredRope {
@@ -34,7 +47,7 @@ impl Large {
     pub(super) fn charge(&self) -> usize {
         match self {
             Self::Bytes(bytes) => shared_charge(bytes.len()),
-            Self::Rope(_, charge) => *charge,
+            Self::Rope(_, charge) | Self::Patched(_, charge) => *charge,
         }
     }
 
@@ -43,6 +56,7 @@ impl Large {
         match self {
             Self::Bytes(bytes) => ValueView::Shared(bytes),
             Self::Rope(stored, _) => ValueView::Rope(&stored.rope),
+            Self::Patched(string, _) => ValueView::Shared(&string.bytes),
         }
     }
 }
@@ -81,12 +95,8 @@ impl SharedValues {
         }
     }
 
-    /// `None` if the value is no rope.
-    pub(super) fn rope_mut(&mut self, number: u32) -> Option<&mut Arc<StoredRope>> {
-        match &mut self.values[number as usize] {
-            Some(Large::Rope(stored, _)) => Some(stored),
-            _ => None,
-        }
+    pub(super) fn get_mut(&mut self, number: u32) -> Option<&mut Large> {
+        self.values[number as usize].as_mut()
     }
 
     /// The hash and the memory of each value from a number on; `None` for a vacant one.

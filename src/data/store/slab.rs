@@ -93,9 +93,17 @@ impl Slab {
         (id, shared)
     }
 
-    /// An item's rope, to change in place. The item must be replaced afterwards.
+    /// An item's large value, to change in place. The item must be replaced afterwards.
+    pub(super) fn large_mut(&mut self, id: ItemId) -> Option<&mut Large> {
+        self.shared.get_mut(self[id].shared_number()?)
+    }
+
+    /// The same for a rope.
     pub(super) fn rope_mut(&mut self, id: ItemId) -> Option<&mut Arc<StoredRope>> {
-        self.shared.rope_mut(self[id].shared_number()?)
+        match self.large_mut(id)? {
+            Large::Rope(stored, _) => Some(stored),
+            _ => None,
+        }
     }
 
     /// The items' memory use, including free blocks.

@@ -1,5 +1,6 @@
 //! Races on three lists of one partition: changes of one, which are patches once it is a rope, and
 //! transactions on several. Ropes begin at a few elements, and travel in pieces of a few.
+//! The lists may also be strings, which take patches from the same size on.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -39,16 +40,43 @@ fn elements(present: Present<'_>) -> Collection<'_> {
     present.rope.map_or_else(flat, |rope| rope.whole())
 }
 
+/// Whether a key's list is a string, in which each number takes four bytes.
+fn is_string(key: &[u8]) -> bool {
+    key.starts_with(b"string")
+}
+
 fn numbers(present: Present<'_>) -> Vec<u8> {
+    if let Some(string) = present.string() {
+        return string.whole().iter().step_by(4).copied().collect();
+    }
     elements(present)
         .iter()
         .map(|element| element.name[0])
         .collect()
 }
 
-fn pushed(present: Option<Present<'_>>, numbers: &[u8]) -> Made<'static> {
-    let mut editor = Editor::new(present.map_or(Collection::empty(Kind::List), elements));
+fn appended(present: Option<Present<'_>>, bytes: &[u8]) -> Made<'static> {
+    let Some((present, base)) = present.and_then(|it| Some((it, it.base?))) else {
+        assert!(!present.is_some_and(|it| it.is_stub()));
+        let value = [present.map_or(&[][..], |it| it.value), bytes].concat();
+        return Made {
+            value: (!value.is_empty()).then(|| value.into()),
+            ..Made::default()
+        };
+    };
+    let mut made = present.as_patch().unwrap();
+    let patch = made.value.as_mut().unwrap().to_mut();
+    base.grow(patch, present.size() + bytes.len());
+    base.write(patch, present.size(), bytes);
+    made
+}
+
+fn pushed(key: &[u8], present: Option<Present<'_>>, numbers: &[u8]) -> Made<'static> {
     let names = Vec::from_iter(numbers.iter().map(|&number| [number; 4]));
+    if is_string(key) {
+        return appended(present, names.as_flattened());
+    }
+    let mut editor = Editor::new(present.map_or(Collection::empty(Kind::List), elements));
     names.iter().for_each(|name| editor.push(name, Value::None));
     Made {
         value: editor.finish().map(Into::into),
@@ -107,12 +135,17 @@ impl Job {
 impl Decide for Job {
     fn decide(&self, present: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
         *self.saw.lock().unwrap() = vec![present.map(numbers)];
-        let made = (!self.pushes.is_empty()).then(|| pushed(present, &[self.number]));
+        let made =
+            (!self.pushes.is_empty()).then(|| pushed(&self.keys[0].1, present, &[self.number]));
         made.ok_or(Unchanged::Unmet)
     }
 
     fn needs_version(&self) -> bool {
         false
+    }
+
+    fn works_on_parts(&self) -> bool {
+        Transact::works_on_parts(self)
     }
 
     /// The others need the whole value.
@@ -148,6 +181,10 @@ impl Transact for Job {
         true
     }
 
+    fn works_on_parts(&self) -> bool {
+        !self.number.is_multiple_of(11)
+    }
+
     fn has_widened(&self) -> bool {
         self.number.is_multiple_of(2)
     }
@@ -178,7 +215,7 @@ impl Transact for Job {
         let written = (0..items.len()).filter(|&at| self.pushes.contains(&self.keys[at].0));
         Some(
             written
-                .map(|at| (at, pushed(items[at], &[self.number])))
+                .map(|at| (at, pushed(&self.keys[at].1, items[at], &[self.number])))
                 .collect(),
         )
     }
@@ -196,6 +233,8 @@ struct Open {
 pub struct Lists {
     pub race: Race,
     pub keys: [Vec<u8>; KEYS],
+    /// How their names begin: with `list`, or with `string`.
+    pub kind: &'static str,
     pub operations: Vec<Operation>,
     open: BTreeMap<usize, Open>,
     /// The answers on the bulk lane that are still on their way.
@@ -210,6 +249,7 @@ impl Lists {
         let mut lists = Self {
             race: Race::new(seed, PROMISES_KEPT, turn_ms),
             keys: Default::default(),
+            kind: "list",
             operations: Vec::new(),
             open: BTreeMap::new(),
             answers: BTreeMap::new(),
@@ -221,7 +261,8 @@ impl Lists {
     }
 
     pub fn choose_keys(&mut self, history: usize) {
-        let mut names = (0..).map(|number| format!("list-{history}-{number}").into_bytes());
+        let kind = self.kind;
+        let mut names = (0..).map(|number| format!("{kind}-{history}-{number}").into_bytes());
         self.race.key = names.next().unwrap();
         let partition = self.partition();
         self.keys = [(); KEYS].map(|()| {
@@ -352,7 +393,7 @@ impl Lists {
             self.keys[key].clone(),
             vec![self.operations.len() as u8; len],
         );
-        let made = pushed(None, &list);
+        let made = pushed(&name, None, &list);
         let action = made
             .value
             .as_ref()
@@ -613,9 +654,10 @@ impl Lists {
     }
 }
 
-fn race(seed: u64, transacts: bool) -> Result<(), Broken> {
+fn race(kind: &'static str, seed: u64, transacts: bool) -> Result<(), Broken> {
     // Without turns, nodes outbid each other far more often. Safety must not depend on them.
     let mut lists = Lists::new(seed, [0, TURN_MS][seed as usize % 2]);
+    lists.kind = kind;
     (0..HISTORIES).try_for_each(|number| lists.history(number, transacts))?;
     match lists.outcomes {
         [known, unknown] if unknown * 4 > known => {
@@ -628,7 +670,7 @@ fn race(seed: u64, transacts: bool) -> Result<(), Broken> {
 #[test]
 fn every_order_of_messages_on_ropes_and_in_transactions_is_serial() {
     for seed in seeds(20) {
-        if let Err(broken) = race(seed, false).and_then(|()| race(seed, true)) {
+        if let Err(broken) = race("list", seed, false).and_then(|()| race("list", seed, true)) {
             panic!("{broken}\nreplay it: HC_SIM_SEED={seed} ./perf/simulate is_serial");
         }
     }
@@ -651,7 +693,31 @@ fn faults_of_ropes_and_transactions_are_found() {
         (Mutation::PatchUnproven, true),
     ];
     missed.retain(|&(mutation, transacts)| {
-        !crate::planted::is_found(mutation, 40, |seed| race(seed, transacts))
+        !crate::planted::is_found(mutation, 40, |seed| race("list", seed, transacts))
     });
+    assert!(missed.is_empty(), "not found: {missed:?}");
+}
+
+#[test]
+fn every_order_of_messages_on_patched_strings_is_serial() {
+    for seed in seeds(10) {
+        if let Err(broken) = race("string", seed, false).and_then(|()| race("string", seed, true)) {
+            panic!("{broken}\nreplay it: HC_SIM_SEED={seed} ./perf/simulate patched_strings");
+        }
+    }
+}
+
+#[cfg(feature = "mutations")]
+#[test]
+fn faults_of_patched_strings_are_found() {
+    use hypercache_data::mutation::Mutation;
+
+    let mut missed = vec![
+        Mutation::PatchAnyBase,
+        Mutation::NoBaseIsStored,
+        Mutation::RunOnAnyBase,
+    ];
+    missed
+        .retain(|&fault| !crate::planted::is_found(fault, 40, |seed| race("string", seed, false)));
     assert!(missed.is_empty(), "not found: {missed:?}");
 }

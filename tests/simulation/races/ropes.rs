@@ -1,4 +1,4 @@
-//! What ropes cost between nodes, and how an owner catches up on one.
+//! What ropes and patched strings cost between nodes, and how an owner catches up on one.
 
 use hypercache_data::cluster::coordinator::Lane;
 use hypercache_data::cluster::promises::TURN_MS;
@@ -12,7 +12,13 @@ use super::{Delivery, NODES, ix};
 const LEN: usize = 2_000;
 
 fn start() -> (Lists, [usize; NODES]) {
+    start_with("list")
+}
+
+fn start_with(kind: &'static str) -> (Lists, [usize; NODES]) {
     let mut lists = Lists::new(1, TURN_MS);
+    lists.kind = kind;
+    lists.choose_keys(0);
     lists.put(0, 0, LEN);
     lists.finish();
     let nodes = lists.nodes();
@@ -45,7 +51,13 @@ fn push_past_third(lists: &mut Lists, [first, _, third, ..]: [usize; NODES]) {
 
 #[test]
 fn a_write_through_any_node_sends_only_the_change() {
-    let (mut lists, nodes) = start();
+    ["list", "string"]
+        .map(start_with)
+        .into_iter()
+        .for_each(assert_only_changes_travel);
+}
+
+fn assert_only_changes_travel((mut lists, nodes): (Lists, [usize; NODES])) {
     for node in nodes {
         let before = sent(&lists);
         push(&mut lists, node);
@@ -62,13 +74,14 @@ fn a_write_through_any_node_sends_only_the_change() {
 
 #[test]
 fn an_owner_that_missed_a_patch_pulls_only_what_follows() {
-    let (mut lists, nodes @ [_, second, third, ..]) = start();
-    let before = sent(&lists);
-    push_past_third(&mut lists, nodes);
-    assert_eq!(lists.stored(third, 0).unwrap().len(), LEN);
-    lists.race.carry_bulk();
-    assert_eq!(lists.stored(third, 0), lists.stored(second, 0));
-    assert!(sent(&lists) - before < LEN);
+    for (mut lists, nodes @ [_, second, third, ..]) in ["list", "string"].map(start_with) {
+        let before = sent(&lists);
+        push_past_third(&mut lists, nodes);
+        assert_eq!(lists.stored(third, 0).unwrap().len(), LEN);
+        lists.race.carry_bulk();
+        assert_eq!(lists.stored(third, 0), lists.stored(second, 0));
+        assert!(sent(&lists) - before < LEN);
+    }
 }
 
 fn reads_see_acknowledged_patches() -> bool {
@@ -123,8 +136,16 @@ fn a_restarted_owner_copies_a_busy_rope_in_pieces() {
 
 #[test]
 fn beside_an_older_release_collections_are_flat() {
-    let (mut lists, nodes) = start();
-    lists.race.set_protocol(8);
+    assert_no_patches_travel(start(), 8);
+}
+
+#[test]
+fn beside_an_older_release_strings_take_no_patches() {
+    assert_no_patches_travel(start_with("string"), 10);
+}
+
+fn assert_no_patches_travel((mut lists, nodes): (Lists, [usize; NODES]), protocol: u8) {
+    lists.race.set_protocol(protocol);
     for node in nodes {
         lists.change(node, &[0], &[0], None);
         while let Some((&(from, to), flight)) = lists.race.flights.iter().next() {

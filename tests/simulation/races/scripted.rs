@@ -79,6 +79,7 @@ impl Race {
                     .configuration(self.hash().partition()),
                 key: &key,
                 value: false,
+                takes_stub: false,
                 ballot: Some(ballot),
                 queues: false,
                 in_transaction: false,

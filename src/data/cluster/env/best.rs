@@ -2,12 +2,14 @@
 
 use super::{Env, Stamp};
 use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::Feature;
 use crate::cluster::message::{Held, HeldBody};
 use crate::cluster::view::NodeIx;
+use crate::collections::pages::Base;
 use crate::commands::Command;
+use crate::commands::change::Present;
 use crate::mutation::{Mutation, planted};
-use crate::store::ValueView;
-use crate::store::{Attributes, Resident};
+use crate::store::{Attributes, ItemView, Resident, ValueView};
 
 /// The newest item that a read has seen so far.
 #[derive(Debug)]
@@ -100,7 +102,7 @@ impl Best {
         }
     }
 
-    /// Whether this is a rope on other nodes, of which this one has only the stub.
+    /// Whether this is a rope or a large string on other nodes, of which this one has only the stub.
     pub fn is_stub(&self) -> bool {
         matches!(&self.body, BestBody::Value(value) if Attributes::of(&self.attributes).patch(value).is_some())
     }
@@ -118,6 +120,46 @@ impl Best {
 }
 
 impl Env {
+    /// An item as the input of a change.
+    #[inline]
+    pub fn present<'a>(
+        &self,
+        stamp: Stamp,
+        (value, attributes): (ValueView<'a>, Attributes<'a>),
+        expires_at: Option<UnixMs>,
+    ) -> Present<'a> {
+        let bytes = value.bytes();
+        let takes_patches = bytes.len() >= self.config.rope_bytes_min
+            && attributes.allow_string_patch()
+            && self.view.supports(Feature::StringPatches);
+        Present {
+            version: stamp.0,
+            value: bytes,
+            rope: value.rope(),
+            base: takes_patches.then_some(Base { stamp, bytes }),
+            attributes,
+            expires_at,
+        }
+    }
+
+    /// [`Env::present`] for an item of this core.
+    #[inline]
+    pub fn present_here<'a>(&self, item: ItemView<'a>) -> Present<'a> {
+        let (stamp, value) = ((item.version, item.origin), (item.value, item.attributes));
+        self.present(stamp, value, item.expires_at)
+    }
+
+    /// The base for patches of an item, if it is a large string that is on this core.
+    pub fn base_of<'a>(
+        &'a self,
+        command: &Command<'_>,
+        item: &'a Best,
+        now: UnixMs,
+    ) -> Option<Base<'a>> {
+        let value = self.value_of(command, item, now)?;
+        self.present(item.stamp(), value, None).base
+    }
+
     /// An item's value and attributes, if they are on this core.
     pub fn value_of<'a>(
         &'a self,

@@ -48,7 +48,7 @@ pub struct Config {
     pub answer_query: AnswerQuery,
     /// Rebuilds the changes that peers delegate.
     pub read_change: ReadChange,
-    /// Collections from this size on are ropes. Nodes use
+    /// Collections from this size on are ropes, and strings take patches. Nodes use
     /// [`ROPE_BYTES_MIN`](crate::store::ROPE_BYTES_MIN); the simulation far less.
     pub rope_bytes_min: usize,
     /// A larger rope is copied in pieces of this size. Nodes use

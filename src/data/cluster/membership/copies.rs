@@ -65,6 +65,7 @@ impl CopiesProbe {
                 configuration: Configuration::of(terms, owners(&key).map(|id| self.process(id))),
                 key: key.as_bytes(),
                 value: false,
+                takes_stub: false,
                 ballot: None,
                 queues: false,
                 in_transaction: false,

@@ -5,7 +5,7 @@ use super::codec::{
     EXPIRES, HEAT_SHIFT, OF_MISSING, PROMISED, QUEUES, STAMP_BYTES, TOMBSTONE, UNLESS_BEHIND,
     WITH_VALUE, flag, kind_len, put_body, put_kind, put_length, put_stamp,
 };
-use super::codec::{IN_TRANSACTION, IS_BEHIND, RESERVES};
+use super::codec::{IN_TRANSACTION, IS_BEHIND, RESERVES, TAKES_STUB};
 use super::comparison::{Entries, Hashes, PartitionDigests, read_span, span_bytes};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
@@ -100,6 +100,8 @@ pub struct PrepareOp<'a> {
     pub key: &'a [u8],
     /// Whether the value is wanted.
     pub value: bool,
+    /// Whether the stub of a large string will do for that.
+    pub takes_stub: bool,
     /// The ballot to promise, if any. The receiver then refuses older writes.
     pub ballot: Option<(Version, Origin)>,
     /// Whether the receiver is asked as the first owner, which admits competing nodes in order.
@@ -467,6 +469,7 @@ impl<'a> PeerOp<'a> {
                 put_length(out, 10 + ballot_len + op.key.len());
                 let flags = flag(PROMISED, op.ballot.is_some())
                     | flag(WITH_VALUE, op.value)
+                    | flag(TAKES_STUB, op.takes_stub)
                     | flag(QUEUES, op.queues)
                     | flag(IN_TRANSACTION, op.in_transaction)
                     | flag(IS_BEHIND, op.is_behind)
@@ -604,6 +607,7 @@ impl<'a> PeerOp<'a> {
                     configuration,
                     key: reader.key(reader.0.len())?,
                     value: flags & WITH_VALUE != 0,
+                    takes_stub: flags & TAKES_STUB != 0,
                     ballot,
                     queues: flags & QUEUES != 0,
                     in_transaction: flags & IN_TRANSACTION != 0,

@@ -77,6 +77,7 @@ fn op<'a>(
             configuration: Configuration(seed),
             key,
             value: expires,
+            takes_stub: !expires,
             ballot: value.map(|_| (write.version, write.origin)),
             queues: !expires,
             in_transaction: false,

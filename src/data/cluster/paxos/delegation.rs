@@ -1,4 +1,4 @@
-//! Changes and reads of a rope that this node lacks. Owners report only its stub.
+//! Changes and reads of a rope or a large string that this node lacks. Owners report only its stub.
 //!
 //! An owner that has the newest item computes the change and its followers, or the reply to a query
 //! (`replica::runs`). This node still commits the result, so a stalled owner costs a hedge and leaves
@@ -243,7 +243,9 @@ impl ChangeWork {
                 delegation.answer = Some((held.stamp(), results.to_vec()))
             }
             (PeerOp::Query(_), HeldBody::Reply(_) | HeldBody::Value(_), Some(newest)) => {
-                newest.body = Best::from_held(held, env.view.me(), usize::MAX).body;
+                let fetched = Best::from_held(held, env.view.me(), usize::MAX);
+                // Those of a string's stub have the mark of a patch.
+                (newest.body, newest.attributes) = (fetched.body, fetched.attributes);
                 env.operations.collected_bytes += newest.bytes();
                 env.operations.collected_bytes -= newest_bytes;
             }

@@ -140,7 +140,9 @@ impl ChangeWork {
             let Some(&next) = versions.peek() else { break };
             series.made.expires_at = env.end_of(first.key, series.made.expires_at, now);
             series.catch_up();
-            let present = series.present(version, now);
+            let patched = (self.seen.newest.as_ref()).filter(|_| series.made.is_string_patch());
+            let base = patched.and_then(|newest| env.base_of(first, newest, now));
+            let present = series.present(base, version, now);
             worked_bytes += series.made.value.as_ref().map_or(0, |value| value.len());
             let follower = follower(env, first, position);
             let Some(Action::Change(condition, change)) = follower

@@ -8,7 +8,7 @@ use crate::clock::UnixMs;
 use crate::cluster::env::{Best, Env};
 use crate::cluster::quorum::writes::attributes_of;
 use crate::cluster::replica::disputes::is_claim;
-use crate::commands::change::{Made, Present, Unchanged};
+use crate::commands::change::{Made, Unchanged};
 use crate::commands::{Action, Change, Command, Condition, Outcome};
 use crate::store::{Attributes, Content, Resident, StoredItem, ValueIn, ValueView};
 
@@ -58,13 +58,7 @@ pub(super) fn make_here<'a>(
     now: UnixMs,
 ) -> Result<Made<'a>, Outcome<ValueView<'static>>> {
     let item = env.local.shard().peek(command.hash, command.key, now);
-    let present = item.map(|item| Present {
-        version: item.version,
-        value: item.value.bytes(),
-        rope: item.value.rope(),
-        attributes: item.attributes,
-        expires_at: item.expires_at,
-    });
+    let present = item.map(|item| env.present_here(item));
     let resident = || env.local.known(command.hash, command.key);
     let made = match is_untouched(env, command, resident, now) {
         true => change.make(condition, present, now),
@@ -121,18 +115,12 @@ pub(super) fn make<'a>(
         return Some(Err(Unchanged::Unmet));
     }
     let newest = newest.filter(|newest| newest.is_visible(now));
-    let (value, attributes) = match newest {
+    let value = match newest {
         Some(newest) if change.needs_value() => env.value_of(command, newest, now)?,
         Some(newest) => (ValueView::Bytes(&[]), Attributes::of(&newest.attributes)),
         None => (ValueView::Bytes(&[]), Attributes::NONE),
     };
-    let present = newest.map(|newest| Present {
-        version: newest.version,
-        value: value.bytes(),
-        rope: value.rope(),
-        attributes,
-        expires_at: newest.expires_at,
-    });
+    let present = newest.map(|newest| env.present(newest.stamp(), value, newest.expires_at));
     (!change.lacks_elements(present)).then(|| change.make(*condition, present, now))
 }
 

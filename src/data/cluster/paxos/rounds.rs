@@ -90,6 +90,8 @@ pub(super) struct ChangeWork {
     pub(super) transaction: Option<Box<Transaction>>,
     /// Whether this is one of a transaction's keys, and no operation of its own.
     pub(super) in_transaction: bool,
+    /// For such a key: whether a transaction [works on parts](crate::commands::Transact::works_on_parts).
+    pub(super) works_on_parts: bool,
     /// The operation that this transaction clears the way for.
     pub(super) resumes: Option<Call>,
 

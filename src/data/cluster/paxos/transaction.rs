@@ -215,6 +215,7 @@ impl ChangeWork {
             .among(first_owner(env, replica, &targets) & !transaction.behind)
             .next();
         transaction.owed.fill(0);
+        let works_on_parts = transaction.members.iter().any(|it| it.works_on_parts());
         for key in &mut transaction.key_set.keys {
             key.clear(env);
             let Key {
@@ -226,7 +227,7 @@ impl ChangeWork {
             env.local.shard_mut().heed_soft_marks(work.hash, name, now);
             (work.slot, work.ballot, work.round) = (self.slot, self.ballot, Round::Prepare);
             (work.targets, work.configuration) = (targets, self.configuration);
-            work.reserves = self.outruns > 0;
+            (work.reserves, work.works_on_parts) = (self.outruns > 0, works_on_parts);
             // In the line of a busy key, it gets its turn among the changes of that key alone.
             (work.votes, work.line) = (Votes::default(), first.map(|(_, owner)| owner));
             let command = Key::command(name, work.hash, *needs_value);

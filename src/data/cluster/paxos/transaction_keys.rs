@@ -85,23 +85,20 @@ impl Key {
 
     /// The key as the transactions so far have left it. Their writes have the version `ballot`.
     fn present<'a>(&'a self, env: &'a Env, ballot: Version, now: UnixMs) -> Option<Present<'a>> {
-        if let Some(write) = &self.write {
-            return write.present(ballot, now);
+        let stored = self.newest(now).map(|newest| {
+            let unknown = (ValueView::Bytes(&[]), Attributes::of(&newest.attributes));
+            let value = self.value(env, now).unwrap_or(unknown);
+            env.present(newest.stamp(), value, newest.expires_at)
+                .for_change(|| self.work.works_on_parts)
+        });
+        match &self.write {
+            Some(write) => write.present(stored.and_then(|it| it.base), ballot, now),
+            None => stored,
         }
-        let newest = self.newest(now)?;
-        let unknown = (ValueView::Bytes(&[]), Attributes::of(&newest.attributes));
-        let (value, attributes) = self.value(env, now).unwrap_or(unknown);
-        Some(Present {
-            version: newest.version,
-            value: value.bytes(),
-            rope: value.rope(),
-            attributes,
-            expires_at: newest.expires_at,
-        })
     }
 
     /// Appends the newest item, if there is one, for an owner that is to run transactions. Returns false
-    /// if that owner needs its own: the value is a rope, is not here, or would make `items` larger than `bytes_max`.
+    /// if that owner needs its own: the value takes patches, is not here, or would make `items` larger than `bytes_max`.
     pub(super) fn put_item(
         &self,
         env: &Env,
@@ -115,6 +112,7 @@ impl Key {
         };
         let is_sent = !self.needs_value
             || item.rope.is_none()
+                && item.base.is_none()
                 && !self.is_remote(now)
                 && items.len() + item.value.len() <= bytes_max;
         let made = Made {
@@ -402,11 +400,13 @@ pub(super) fn transact_alone(
 ) -> Outcome<ValueView<'static>> {
     let (mut key_set, version) = (TransactionKeys::default(), env.local.stamp_conditional(now));
     key_set.add_all(transaction);
+    let works_on_parts = transaction.works_on_parts();
     loop {
         for Key { name, work, .. } in &mut key_set.keys {
             env.local.shard_mut().heed_soft_marks(work.hash, name, now);
             env.local.shard_mut().touch(work.hash);
-            work.seen.full = env.local.shard().full_tiers();
+            (work.seen.full, work.works_on_parts) =
+                (env.local.shard().full_tiers(), works_on_parts);
             work.seen.newest = env.local.shard().entry(work.hash, name).map(|item| {
                 let attributes = if item.is_kept() {
                     Attributes::KEPT

@@ -607,6 +607,12 @@ impl Replica {
         }
         let mut answer = self.promise(env, hash, op, now);
         let flat_bytes_max = env.flat_bytes_max();
+        let stub = (op.value && op.takes_stub).then(|| {
+            env.local.shard_mut().heed_soft_marks(hash, op.key, now);
+            let item = env.local.shard().peek(hash, op.key, now)?;
+            env.present_here(item).as_patch()
+        });
+        let stub = stub.flatten();
         let value;
         if let Answer::Promised { held, .. } = &mut answer {
             *held = held.or_else(|| cleared(env, op.key, now));
@@ -617,6 +623,10 @@ impl Replica {
                 held.attributes = item.attributes;
                 value = item.value.flat(flat_bytes_max);
                 held.body = HeldBody::Value(&value);
+                if let Some(patch) = &stub {
+                    held.attributes = Attributes::of(&patch.attributes);
+                    held.body = HeldBody::Value(patch.patch().unwrap_or_default());
+                }
             }
         }
         answer.encode(reply);

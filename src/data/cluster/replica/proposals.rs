@@ -64,6 +64,7 @@ impl Replica {
                 configuration: op.configuration,
                 key: op.write.key,
                 value: false,
+                takes_stub: false,
                 ballot: Some(ballot),
                 queues: false,
                 in_transaction: false,

@@ -1,4 +1,4 @@
-//! Computes changes of a rope for a node that lacks it (`paxos::delegation`). Nothing is stored, so a
+//! Computes changes of a rope or a large string for a node that lacks it (`paxos::delegation`). Nothing is stored, so a
 //! request can be repeated, or sent to several owners.
 //!
 //! ```text
@@ -28,7 +28,7 @@ use crate::cluster::env::{Env, Stamp};
 use crate::cluster::message::{Answer, Held, HeldBody, QueryOp};
 use crate::commands::change::{Made, Unchanged};
 use crate::commands::transaction::Writes;
-use crate::commands::{Change, Condition, Found, Series};
+use crate::commands::{Change, Condition, Series};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
@@ -166,15 +166,10 @@ fn run_transactions(env: &Env, request: &[u8], now: UnixMs, results: &mut Vec<u8
         };
         let present = match item.value {
             Some(_) => item.present(stamp.0, now),
-            None => Some(
-                Found::from(
-                    env.local
-                        .shard()
-                        .peek(KeyHash::of(key), key, now)
-                        .filter(is_meant)?,
-                )
-                .present(),
-            ),
+            None => {
+                let own = env.local.shard().peek(KeyHash::of(key), key, now);
+                Some(env.present_here(own.filter(is_meant)?))
+            }
         };
         stored.extend(present.map(|present| (*key, present)));
     }
@@ -189,9 +184,11 @@ fn run_transactions(env: &Env, request: &[u8], now: UnixMs, results: &mut Vec<u8
             keys.push(key.into());
         });
         let present = |key: &[u8]| {
-            written
-                .get(key)
-                .map_or(stored.get(key).copied(), |it| it.present(ballot, now))
+            let stored = stored.get(key).copied();
+            match written.get(key) {
+                Some(series) => series.present(stored.and_then(|it| it.base), ballot, now),
+                None => stored.map(|it| it.for_change(|| transaction.works_on_parts())),
+            }
         };
         let writes = transaction.decide(&Vec::from_iter(keys.iter().map(|key| present(key))), now);
         let (mut report, mut listed) = (Vec::new(), Vec::new());
@@ -256,15 +253,19 @@ impl Replica {
         };
         let (mut reader, mut results, mut report) = (Reader(op.request), Vec::new(), Vec::new());
         let (mut series, mut was_slow) = (None::<Series<'_>>, false);
+        let stored = env.present_here(item);
         while !was_slow
             && results.len() < RESULTS_BYTES_MAX
             && let Some(change) = read_change(env, &mut reader)
         {
             series.iter_mut().for_each(Series::catch_up);
             let present = match &series {
-                Some(series) => series.present(item.version, now),
-                None => Some(Found::from(item).present()),
+                Some(series) => series.present(stored.base, item.version, now),
+                None => Some(stored),
             };
+            if change.lacks_elements(present) {
+                break;
+            }
             let decision = change
                 .make(Condition::Any, present, now)
                 .map(Made::into_owned);

@@ -300,8 +300,8 @@ impl Shard {
         self.reap_sparing(now, steps_max, |_, _| false)
     }
 
-    /// Like [`Shard::reap`], but a collection stays, unseen by readers, while it `awaits_patch`.
-    /// That patch may remove its expiry.
+    /// Like [`Shard::reap`], but a collection or a large string stays, unseen by readers, while it
+    /// `awaits_patch`. That patch may remove its expiry.
     pub fn reap_sparing(
         &mut self,
         now: UnixMs,
@@ -312,7 +312,8 @@ impl Shard {
             match self.wheel.step(&mut self.slab, now) {
                 Step::Due(id) => {
                     let item = self.slab.item(id);
-                    if item.attributes().is_collection()
+                    let is_large = item.value().bytes().len() >= self.ropes.bytes_min;
+                    if (is_large || item.attributes().is_collection())
                         && awaits_patch(item.hash(), (item.version(), item.origin()))
                     {
                         self.log_change(item.hash());

@@ -76,6 +76,11 @@ impl Shard {
                 self.lent.push(value);
             }
             Large::Bytes(_) => {}
+            Large::Patched(string, _) => {
+                if let Some(string) = Arc::into_inner(string) {
+                    self.let_go(hash, Large::Bytes(string.bytes));
+                }
+            }
             // A rope that was patched lives on in the new item.
             Large::Rope(stored, _) => {
                 if let Some(stored) = Arc::into_inner(stored) {

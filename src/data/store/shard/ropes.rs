@@ -16,14 +16,14 @@ use crate::mutation::{Mutation, planted};
 use crate::store::attributes::Attributes;
 use crate::store::item::{Body, Item, ItemId, NewItem, ValueView};
 use crate::store::patch_log::{LoggedPatch, PatchLog};
-use crate::store::shared::{Large, StoredRope};
+use crate::store::shared::{Large, PatchedString, StoredRope};
 use crate::store::write::{Content, SHARED_VALUE_BYTES, TooLarge, Write};
 
 /// The size from which nodes hold a collection as a rope.
 pub const ROPE_BYTES_MIN: usize = SHARED_VALUE_BYTES;
 /// A rope's log takes 1/N of its size, and at least [`LOG_BYTES_MIN`].
-const LOG_SHARE: usize = 16;
-const LOG_BYTES_MIN: usize = 1 << 10;
+pub(super) const LOG_SHARE: usize = 16;
+pub(super) const LOG_BYTES_MIN: usize = 1 << 10;
 /// So many copies of a flat collection cost about as much as its index.
 const FLAT_STEPS_MAX: usize = 32;
 /// A write frees a step of dead ropes, and another for each so many bytes that it takes.
@@ -34,7 +34,7 @@ pub(super) struct Ropes {
     /// The size from which a collection becomes a rope.
     pub(super) bytes_min: usize,
     /// Whether other owners may ask for patches.
-    keeps_logs: bool,
+    pub(super) keeps_logs: bool,
     /// Not counted: they are freed at least as fast as memory is taken.
     dead: Vec<Remains>,
 }
@@ -49,12 +49,14 @@ impl Ropes {
     }
 }
 
-/// The form of a collection that is about to be stored.
+/// The form of a value that is about to be stored.
 pub(super) enum Form {
     /// The write's own bytes.
     AsWritten,
     Flat(Vec<u8>),
     Rope(Arc<StoredRope>),
+    /// The result of a string's patch, and its attributes.
+    String(Arc<PatchedString>, Vec<u8>),
 }
 
 impl Form {
@@ -67,6 +69,10 @@ impl Form {
             Self::Rope(stored) => Some(Body::Shared(Large::Rope(
                 Arc::clone(stored),
                 stored.charge(),
+            ))),
+            Self::String(string, _) => Some(Body::Shared(Large::Patched(
+                Arc::clone(string),
+                string.charge(),
             ))),
         }
     }
@@ -165,6 +171,9 @@ impl Shard {
                 Form::Rope(stored(rope))
             }));
         };
+        if attributes.is_string_patch() {
+            return self.patch_string(write, (value, head, *expires_at), old?);
+        }
         let log_bytes_max = match self.is_pinned(write.hash) {
             true => head.size,
             false => head.size / LOG_SHARE,

@@ -57,18 +57,23 @@ impl Shard {
         let item = self.slab.item(self.find(hash, key)?);
         match item.large()? {
             Large::Rope(stored, _) => Some((stored, item.view())),
-            Large::Bytes(_) => None,
+            Large::Bytes(_) | Large::Patched(..) => None,
         }
     }
 
-    /// The patches that lead from `base` to the key's rope; `None` if they are not known.
+    /// The patches that lead from `base` to the key's rope or string; `None` if they are not known.
     pub fn patches_since(
         &self,
         hash: KeyHash,
         key: &[u8],
         base: Stamp,
     ) -> Option<impl Iterator<Item = &LoggedPatch>> {
-        self.stored_rope(hash, key)?.0.log.since(base)
+        let log = match self.slab.item(self.find(hash, key)?).large()? {
+            Large::Rope(stored, _) => &stored.log,
+            Large::Patched(string, _) => &string.log,
+            Large::Bytes(_) => return None,
+        };
+        log.since(base)
     }
 
     /// A snapshot of the key's rope as it is now, or as it was at an `earlier` call. `None` if there is

@@ -112,6 +112,7 @@ impl Item {
             version: self.version,
             value: &self.value,
             rope: None,
+            base: None,
             attributes: Attributes::of(&self.attributes),
             expires_at: self.expires_at,
         }

@@ -132,6 +132,7 @@ mod tests {
             version: pushed,
             value: b"old",
             rope: None,
+            base: None,
             attributes: Attributes::NONE,
             expires_at: None,
         };
