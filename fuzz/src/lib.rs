@@ -16,6 +16,7 @@ pub mod duration;
 pub mod fake_core;
 pub mod glob;
 pub mod head;
+pub mod hyperloglog;
 pub mod key_service;
 pub mod membership;
 pub mod memcached;
@@ -42,6 +43,7 @@ pub const LAWS: &[(&str, Law)] = &[
     ("duration", duration::law),
     ("glob", glob::law),
     ("head", head::law),
+    ("hyperloglog", hyperloglog::law),
     ("membership", membership::law),
     ("memcached", memcached::law),
     ("memcached_binary", memcached_binary::law),

@@ -89,6 +89,8 @@ fn example(syntax: &str, reader: &str) -> String {
         "zmpop" => "2 a# b# MIN".into(),
         "setlease" => "a# 7999297475791130624 1".into(),
         "zadd" => "a# 1 x".into(),
+        "bitfield" => "a# INCRBY u8 0 1".into(),
+        "pfmerge" => "c# a# b#".into(),
         "auth" => "password".into(),
         "mset" => "a# 1 b# 1".into(),
         "getex" => "a# EX 600".into(),

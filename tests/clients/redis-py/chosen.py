@@ -2,15 +2,15 @@
 
 import pytest
 
-# Of the tests of single commands, those that begin so. The others are about bits, streams, blocking pops, and how a server is set up.
+# Of the tests of single commands, those that begin so. The others are about streams, blocking pops, and how a server is set up.
 COMMANDS = """append decr delete exists expire get_and_set getdel getex getitem getrange getset incr keys mget mset pexpire ping
     psetex pttl randomkey scan set_ setex setnx setrange strlen substr time ttl unlink copy rename type
+    bitcount bitfield bitop bitpos get_set_bit pfadd pfcount pfmerge
     hdel hexists hget hincrby hkeys hlen hmget hmset hrandfield hscan hset hstrlen hvals
     lindex linsert lists llen lmove lmpop lpop lpos lpush lrange lrem lset ltrim rpop rpush
     sadd scard sdiff sinter sismember smembers smismember smove spop srandmember srem sscan sunion z""".split()
 
 # Of these and of all others, with the reason.
-OTHER_TYPES = "it keeps bits"
 SEVERAL_KEYS = "it changes several keys together or not at all"
 LEFT_OUT = {
     "test_eval_crossslot": SEVERAL_KEYS,
@@ -20,7 +20,6 @@ LEFT_OUT = {
     "test_lists_with_memoryview_keys": "it uses LCS",
     "test_mset_on_cluster_multiple_slots": "it expects slots",
     "test_msetnx": SEVERAL_KEYS,
-    "test_pipeline_with_bitfield": OTHER_TYPES,
     "test_transaction_callable": SEVERAL_KEYS,
     "test_unwatch": SEVERAL_KEYS,
     "test_watch_exec_no_unwatch": "it looks by MONITOR at what is sent",

@@ -24,6 +24,9 @@ KEYS = {
     "@one": ("SADD @one a", "SMEMBERS @one"),
     "@sorted": ("ZADD @sorted 1 a 2 b 3 c", "ZRANGE @sorted 0 -1 WITHSCORES"),
     "@top": ("ZADD @top 5 a", "ZRANGE @top 0 -1 WITHSCORES"),
+    "@counter": ("PFADD @counter a b c", "PFCOUNT @counter"),
+    "@single": ("PFADD @single z", "PFCOUNT @single"),
+    "@large": ("SETRANGE @large 20000 word", "GET @large"),
     "@new": ("DEL @new", "TYPE @new"),
 }
 REQUESTS = [request.split() for request in f"""
@@ -34,6 +37,10 @@ REQUESTS = [request.split() for request in f"""
     OBJECT ENCODING @hash; RENAME @text @plain; RENAMENX @set @new; TOUCH @text @new; TYPE @sorted; UNLINK @list @hash;
     EXPIRE @set 90; EXPIREAT @set {LATER}; EXPIRETIME @text; PERSIST @text; PEXPIRE @text 90000 NX; PEXPIREAT @list 1;
     PEXPIRETIME @text; PTTL @plain; TTL @new; GET @set;
+    BITCOUNT @plain 1 -1; BITFIELD @plain INCRBY u8 #1 200 GET i4 3; BITFIELD_RO @plain GET u9 2; BITOP XOR @text @plain @text @new;
+    BITOP NOT @plain @plain; BITPOS @plain 0 1; GETBIT @plain 1; SETBIT @text 40 1; SETBIT @set 1 1; SETBIT @large 9 1;
+    BITFIELD @large SET u16 160030 77; BITCOUNT @large; SETRANGE @large 30000 x; GETRANGE @large -3 -1; EXPIRE @large 90;
+    PFADD @counter a d; PFADD @plain a; PFCOUNT @counter @single @new; PFMERGE @counter @single @new; DUMP @new; DUMP @plain;
     HDEL @hash a b; HEXISTS @hash a; HGET @hash a; HGETALL @hash; HINCRBY @hash a 2; HINCRBYFLOAT @hash b 0.5; HKEYS @hash;
     HLEN @hash; HMGET @hash a b; HMSET @hash b 2; HRANDFIELD @hash; HSCAN @hash 0; HSET @hash a 2 b 3; HSETNX @hash a 2;
     HSTRLEN @hash a; HVALS @hash;
@@ -80,6 +87,9 @@ def outcome(client, name, pipeline, keys):
         for requests in (before, pipeline, after)
     )
     reply = reply[1][-1] if pipeline[-1] == ["EXEC"] else reply
+    if name == "DUMP" and reply[1]:
+        # Its version and checksum follow the value.
+        reply = reply[0], reply[1][:-10]
     return normal(name, reply), [normal(read[0], it) for read, it in zip(after, reads, strict=True)]
 
 

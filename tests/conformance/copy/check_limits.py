@@ -6,9 +6,9 @@ import threading
 from pathlib import Path
 
 from common import url
-from nodes import until
+from nodes import REDIS, until
 from protocols import Reply, connect, send
-from servers import PORT, WithRedis
+from servers import PORT, Redis, WithRedis
 
 
 class Limits(WithRedis):
@@ -50,13 +50,15 @@ class Limits(WithRedis):
         self.copy(self.source, "/dev/null", "-n", "shop", exits=2)
         self.copy(f"{self.source}/2", "/dev/null", "-n", "1", exits=2)
 
-    def test_hyperloglogs_are_reported(self):
+    def test_hyperloglogs_keep_their_counts(self):
         redis = self.server()
         redis("PFADD", "sparse", "a")
         redis("PFADD", "dense", *range(5000))
         redis("SET", "text", "HYLL is how this string begins")
-        summary = self.copy(self.source, url(self.nodes), exits=1)
-        self.assertEqual((summary["copied"], summary["skipped"]), (1, {"type:hyperloglog": 2}))
+        self.assertEqual(self.copy(self.source, url(self.nodes))["copied"], 3)
+        with Redis(f"{self.nodes.network}.1", REDIS) as node:
+            for key in ("sparse", "dense"):
+                self.assertEqual(node("PFCOUNT", key), redis("PFCOUNT", key))
 
     def test_a_replica_must_be_in_sync(self):
         primary = f"{self.network}.2"

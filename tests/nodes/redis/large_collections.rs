@@ -10,9 +10,9 @@ use crate::support::files::Folder;
 use crate::support::node::Node;
 
 /// Requests wait for every node, even on a busy machine.
-const WAITS: (&str, &str) = ("HYPERCACHE_PEER_TIMEOUT", "1m");
+pub const WAITS: (&str, &str) = ("HYPERCACHE_PEER_TIMEOUT", "1m");
 /// Comparing replicas would count as bytes between nodes, the more the longer a test takes.
-const NO_SYNC: (&str, &str) = ("HYPERCACHE_SYNC_INTERVAL", "1h");
+pub const NO_SYNC: (&str, &str) = ("HYPERCACHE_SYNC_INTERVAL", "1h");
 const SMALL_VALUES: (&str, &str) = ("HYPERCACHE_VALUE_LIMIT", "64KiB");
 const LARGE_COLLECTIONS: (&str, &str) = ("HYPERCACHE_COLLECTION_LIMIT", "8MiB");
 /// Half a megabyte of them.
@@ -47,7 +47,7 @@ fn next_peer_bytes(cluster: &Cluster) -> u64 {
 }
 
 /// The same once they have stopped growing: an owner may get a write after its reply.
-fn peer_bytes(cluster: &Cluster) -> u64 {
+pub fn peer_bytes(cluster: &Cluster) -> u64 {
     let mut bytes = next_peer_bytes(cluster);
     until("the owners have all writes", || {
         std::mem::replace(&mut bytes, next_peer_bytes(cluster)) == bytes

@@ -9,6 +9,7 @@ mod connections;
 mod errors;
 mod hash_tags;
 mod large_collections;
+mod large_strings;
 mod many_keys;
 mod message_order;
 mod monitoring;

@@ -12,7 +12,7 @@
 //! | [`messaging`] | subscriptions and client tracking |
 //! | [`render`], [`lua`] | outcomes as replies; the script interpreter |
 //! | [`unsupported`] | the commands of Redis that this server lacks |
-//! | [`time`], [`decimal`] | expiries, decimal numbers |
+//! | [`time`], [`decimal`], [`hyperloglog`] | expiries, decimal numbers, the format of HyperLogLogs |
 //! | [`parser`], [`reply`] | the wire format |
 //!
 //! To add a command, write its function in the file of its family, and its row in the table. A
@@ -25,6 +25,7 @@ mod commands;
 mod connection;
 mod decimal;
 mod execution;
+pub mod hyperloglog;
 mod login;
 mod lua;
 pub mod messaging;

@@ -1,5 +1,7 @@
 //! Writes the outcomes of commands as replies.
 
+use std::ops::Range;
+
 use super::parser::keys_to_prefetch;
 use super::reply::{
     Error, OK, Resp, push_array, push_bulk, push_integer, push_length, push_null, push_word,
@@ -280,7 +282,7 @@ impl RedisFormat {
             Reply::ValueOrNull if found.is_collection() => push_null(out, self.resp),
             Reply::Value | Reply::ValueOrNull => value(responses, found.value),
             Reply::Part { first, last } => {
-                let part = part(bytes, first, last);
+                let part = &bytes[part(bytes.len(), first, last)];
                 match responses.has_room_for(part.len()) {
                     true => push_bulk(&mut responses.bytes, part),
                     false => over_budget(responses),
@@ -297,16 +299,15 @@ impl RedisFormat {
     }
 }
 
-/// The bytes between two offsets, inclusive. Negative offsets count from the end.
-fn part(bytes: &[u8], first: i32, last: i32) -> &[u8] {
-    let (first, last, length) = (i64::from(first), i64::from(last), bytes.len() as i64);
+/// The bytes of a string between two offsets, inclusive. Negative offsets count from the end.
+pub fn part(length: usize, first: i32, last: i32) -> Range<usize> {
+    let (first, last, length) = (i64::from(first), i64::from(last), length as i64);
     let place = |at: i64| if at < 0 { (length + at).max(0) } else { at };
     if first < 0 && last < 0 && first > last {
-        return &[];
+        return 0..0;
     }
-    let (first, last) = (place(first), place(last).min(length - 1));
-    let part = bytes.get(first as usize..(last + 1) as usize);
-    part.unwrap_or_default()
+    let end = place(last).min(length - 1) + 1;
+    place(first).min(end) as usize..end as usize
 }
 
 #[cfg(test)]

@@ -2,18 +2,19 @@
 
 use super::commands::sorted_sets::{combine, ranges};
 use super::commands::{
-    client, cluster, connection, expiry, hashes, keys, leases, lists, monitoring, moves, numbers,
-    pubsub, replication, scripts, sentinel, server, sets, sorted_sets, strings, transactions,
+    bit_fields, bitmaps, client, cluster, connection, dump, expiry, hashes, hyperloglogs, keys,
+    leases, lists, monitoring, moves, numbers, pubsub, replication, scripts, sentinel, server,
+    sets, sorted_sets, strings, transactions,
 };
 use super::execution::command::Combine::{AllOk, Array, Count};
 use super::execution::command::Group::{
-    self, Connection, Expiry, Hashes, Keys, Leases, Lists, Numbers, PubSub, Scripts, Server, Sets,
-    SortedSets, Strings, Transactions,
+    self, Bitmaps, Connection, Expiry, Hashes, HyperLogLogs, Keys, Leases, Lists, Numbers, PubSub,
+    Scripts, Server, Sets, SortedSets, Strings, Transactions,
 };
 use super::execution::command::InScripts;
 use super::execution::command::Keys::{
-    All, Counted, Database, None as NoKeys, OfScript, OfSubcommand, One, OneAndCounted, Pairs, Two,
-    TwoWithDatabase,
+    AfterOperator, All, Counted, Database, None as NoKeys, OfScript, OfSubcommand, One,
+    OneAndCounted, Pairs, Two, TwoWithDatabase,
 };
 use super::execution::command::ReturnsValue::{Always, IfAsked};
 use super::execution::command::Run::{
@@ -23,6 +24,7 @@ use super::execution::{Command, Table};
 use super::reply::Error;
 use super::unsupported;
 use crate::auth::Scope::{Admin, Read, Write};
+use crate::cluster::Feature::BitCommands;
 use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::protocols::REDIS_COMMANDS_MAX;
 
@@ -48,6 +50,16 @@ const COMMANDS: &[Command] = &[
         "Has no effect: every port serves all keys."),
     row(Connection, "auth [user] password", Handler(connection::ok),
         "Authenticates with a token, or with a user name and password.").logs_in().changes_session(),
+    row(Bitmaps, "bitcount key [start [end [BYTE|BIT]]]", Query(bitmaps::bitcount),
+        "Counts the bits that are set.").needs(Read, One).on_parts().since(BitCommands),
+    row(Bitmaps, "bitfield key [GET type offset|SET type offset number|INCRBY type offset number|OVERFLOW mode ...]", OnKey(bit_fields::bitfield),
+        "Reads and changes integers of up to 64 bits. The mode is WRAP, SAT or FAIL.").needs(Write, One).returns(Always).on_parts().since(BitCommands),
+    row(Bitmaps, "bitfield_ro key [GET type offset ...]", OnKey(bit_fields::bitfield),
+        "Like BITFIELD, but only reads.").needs(Read, One).on_parts().since(BitCommands),
+    row(Bitmaps, "bitop AND|OR|XOR|NOT destination key [key ...]", Across(bitmaps::bitop),
+        "Combines strings bit by bit, and stores the result.").needs(Write, AfterOperator).returns(Always).since(BitCommands),
+    row(Bitmaps, "bitpos key bit [start [end [BYTE|BIT]]]", Query(bitmaps::bitpos),
+        "Returns the offset of the first bit that is 0, or 1.").needs(Read, One).on_parts().since(BitCommands),
     row(Connection, "client subcommand [argument ...]", Handler(client::client),
         "Names or describes this connection (ID, INFO, GETNAME, SETNAME, SETINFO), or controls its client-side cache (TRACKING, CACHING, TRACKINGINFO, GETREDIR). With the admin scope, lists or closes the connections of the node (LIST, KILL).").needs_admin_for(&["list", "kill"]),
     row(Server, "cluster subcommand [argument ...]", Handler(cluster::cluster),
@@ -70,6 +82,8 @@ const COMMANDS: &[Command] = &[
         "Deletes a key if it holds the given value.").needs(Write, One).releases_locks(),
     row(Transactions, "discard", Handler(transactions::discard),
         "Drops the queued commands and the watch.").never_queued(),
+    row(Keys, "dump key", Query(dump::dump),
+        "Returns a value in the form that RESTORE of Redis or Valkey takes.").needs(Read, One).since(BitCommands),
     row(Connection, "echo message", Handler(connection::echo),
         "Returns the message.").in_scripts(InScripts::Keyless),
     row(Scripts, "eval script key-count [key ...] [argument ...]", Script(scripts::eval),
@@ -98,6 +112,8 @@ const COMMANDS: &[Command] = &[
         "Answers as a server without functions (FLUSH, LIST, KILL).").needs(Read, NoKeys),
     row(Strings, "get key", OnKey(strings::get),
         "Returns a value.").needs(Read, One),
+    row(Bitmaps, "getbit key offset", Query(bitmaps::getbit),
+        "Returns one bit of a string.").needs(Read, One).on_parts().since(BitCommands),
     row(Strings, "getdel key", ReadModifyWrite(strings::getdel),
         "Returns a value and deletes its key.").needs(Write, One).returns(Always),
     row(Strings, "getex key [PERSIST|EX|PX|EXAT|PXAT time]", OnKey(strings::getex),
@@ -105,7 +121,7 @@ const COMMANDS: &[Command] = &[
     row(Leases, "getlease key milliseconds", Handler(leases::getlease),
         "Returns a value, and a lease to recompute it if it is missing or stale.").needs(Write, One).returns(Always),
     row(Strings, "getrange key start end", OnKey(strings::getrange),
-        "Returns a range of a value's bytes.").needs(Read, One),
+        "Returns a range of a value's bytes.").needs(Read, One).on_parts(),
     row(Strings, "getset key value", ReadModifyWrite(strings::getset),
         "Stores a value and returns the previous one.").needs(Write, One).returns(Always),
     row(Hashes, "hdel key field [field ...]", ReadModifyWrite(hashes::hdel),
@@ -198,6 +214,12 @@ const COMMANDS: &[Command] = &[
         "Sets when a key expires, as a Unix time in milliseconds.").needs(Write, One),
     row(Expiry, "pexpiretime key", OnKey(expiry::ttl),
         "Returns when a key expires, as a Unix time in milliseconds.").needs(Read, One),
+    row(HyperLogLogs, "pfadd key [element ...]", ReadModifyWrite(hyperloglogs::pfadd),
+        "Adds elements to a HyperLogLog, and returns whether that has changed it.").needs(Write, One).since(BitCommands),
+    row(HyperLogLogs, "pfcount key [key ...]", Across(hyperloglogs::pfcount),
+        "Estimates how many different elements were added to any of the keys.").needs(Read, All).since(BitCommands),
+    row(HyperLogLogs, "pfmerge destination [key ...]", Across(hyperloglogs::pfmerge),
+        "Adds the elements of other HyperLogLogs to one.").needs(Write, All).returns(Always).since(BitCommands),
     row(Connection, "ping [message]", Handler(connection::ping),
         "Returns PONG, or the message.").in_scripts(InScripts::Keyless),
     row(Strings, "psetex key milliseconds value", OnKey(strings::setex),
@@ -254,14 +276,16 @@ const COMMANDS: &[Command] = &[
         "Names the client's primary (GET-MASTER-ADDR-BY-NAME, MASTER, MASTERS), no REPLICAS, and the other nodes as SENTINELS. Not on a cluster port.").needs(Read, NoKeys),
     row(Strings, "set key value [NX|XX|IFEQ value|IFNE value] [GET] [KEEPTTL|EX|PX|EXAT|PXAT time]", OnKey(strings::set),
         "Stores a value, optionally with a condition and an expiry.").needs(Write, One).returns(IfAsked),
+    row(Bitmaps, "setbit key offset bit", OnKey(bitmaps::setbit),
+        "Sets or clears one bit, and returns what it was.").needs(Write, One).on_parts().since(BitCommands),
     row(Strings, "setex key seconds value", OnKey(strings::setex),
         "Stores a value with a TTL in seconds.").needs(Write, One),
     row(Leases, "setlease key token value [EX|PX|EXAT|PXAT time [STALE milliseconds]]", Handler(leases::setlease),
         "Stores a value computed under a lease, unless the key has changed since.").needs(Write, One),
     row(Strings, "setnx key value", OnKey(strings::setnx),
         "Stores a value if the key is missing.").needs(Write, One),
-    row(Strings, "setrange key offset value", ReadModifyWrite(strings::setrange),
-        "Overwrites a value from an offset on.").needs(Write, One),
+    row(Strings, "setrange key offset value", OnKey(strings::setrange),
+        "Overwrites a value from an offset on.").needs(Write, One).on_parts(),
     row(Sets, "sinter key [key ...]", Across(sets::combine),
         "Returns the members that all sets have.").needs(Read, All),
     row(Sets, "sintercard key-count key [key ...] [LIMIT number]", Across(sets::sintercard),
@@ -291,11 +315,11 @@ const COMMANDS: &[Command] = &[
     row(PubSub, "ssubscribe channel [channel ...]", Handler(pubsub::subscribe),
         "Subscribes to sharded channels: separate names, which no pattern matches.").needs(Read, NoKeys).drains(),
     row(Strings, "strlen key", OnKey(strings::strlen),
-        "Returns a value's length in bytes.").needs(Read, One),
+        "Returns a value's length in bytes.").needs(Read, One).on_parts(),
     row(PubSub, "subscribe channel [channel ...]", Handler(pubsub::subscribe),
         "Subscribes to channels.").needs(Read, NoKeys).drains(),
     row(Strings, "substr key start end", OnKey(strings::getrange),
-        "Like GETRANGE.").needs(Read, One),
+        "Like GETRANGE.").needs(Read, One).on_parts(),
     row(Sets, "sunion key [key ...]", Across(sets::combine),
         "Returns the members that any of the sets has.").needs(Read, All),
     row(Sets, "sunionstore destination key [key ...]", Across(sets::store),

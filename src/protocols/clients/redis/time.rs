@@ -4,6 +4,7 @@ use super::parser::{Args, integer};
 use super::reply::{Error, push_array, push_bulk};
 use crate::clock::UnixMs;
 use crate::cluster::Feature;
+use crate::cluster::membership::PROTOCOL;
 use crate::server::{Calendar, Context};
 use crate::settings::{ScriptCpuLimit, Scripts};
 
@@ -20,8 +21,8 @@ pub struct Moment {
     pub script_cpu_limit: ScriptCpuLimit,
     /// Whether the request is part of a script or follows WATCH, and so may already have read the key.
     pub has_looked: bool,
-    /// Whether all nodes know collections.
-    pub knows_collections: bool,
+    /// The oldest peer protocol among the nodes.
+    pub protocol: u8,
 }
 
 impl Moment {
@@ -35,7 +36,7 @@ impl Moment {
             scripts: context.settings.scripts,
             script_cpu_limit: context.settings.script_cpu_limit,
             has_looked: false,
-            knows_collections: context.view.supports(Feature::Collections),
+            protocol: context.view.protocol(),
         }
     }
 
@@ -50,7 +51,7 @@ impl Moment {
             scripts: Scripts::Off,
             script_cpu_limit: ScriptCpuLimit::Auto,
             has_looked: false,
-            knows_collections: true,
+            protocol: PROTOCOL,
         }
     }
 
@@ -70,6 +71,11 @@ impl Moment {
             calendar: self.calendar.corrected(),
             ..self
         }
+    }
+
+    /// Whether all nodes know collections.
+    pub fn knows_collections(&self) -> bool {
+        Feature::Collections.is_in(self.protocol)
     }
 
     /// How many bytes one request may copy, replies included. That work blocks its core.

@@ -6,12 +6,11 @@ use crate::telemetry::commands::CommandIndex;
 
 /// Commands on data: an application that sends one does not work as it would with Redis. A name that
 /// ends in `*` stands for all commands of a module.
-const ON_DATA: &str = "bf.* bitcount bitfield bitfield_ro bitop bitpos blmove blmpop blpop brpop \
-    brpoplpush bzmpop bzpopmax bzpopmin cf.* cms.* delex digest dump fcall fcall_ro ft.* geoadd \
-    geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch \
-    geosearchstore getbit hexpire hexpireat hexpiretime hgetdel hgetex hpersist hpexpire \
-    hpexpireat hpexpiretime hpttl hsetex httl json.* lcs migrate move msetex pfadd pfcount pfmerge \
-    restore setbit sort sort_ro swapdb tdigest.* topk.* ts.* vadd vsim xack xackdel xadd \
+const ON_DATA: &str = "bf.* blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin cf.* \
+    cms.* delex digest fcall fcall_ro ft.* geoadd geodist geohash geopos georadius georadius_ro \
+    georadiusbymember georadiusbymember_ro geosearch geosearchstore hexpire hexpireat hexpiretime \
+    hgetdel hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl json.* lcs migrate \
+    move msetex restore sort sort_ro swapdb tdigest.* topk.* ts.* vadd vsim xack xackdel xadd \
     xautoclaim xclaim xdel xdelex xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange \
     xsetid xtrim";
 

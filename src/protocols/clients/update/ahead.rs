@@ -194,6 +194,10 @@ impl<D: RunAhead> Decide for Attempt<D> {
         !(D::IS_JUDGED && self.is_ahead()) && self.change.needs_elements()
     }
 
+    fn works_on_parts(&self) -> bool {
+        self.change.works_on_parts()
+    }
+
     fn delegate(&self, request: &mut Vec<u8>) -> bool {
         !(D::IS_JUDGED && self.is_ahead()) && self.change.delegate(request)
     }

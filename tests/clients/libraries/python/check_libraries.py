@@ -219,6 +219,16 @@ class AsyncCaches(unittest.IsolatedAsyncioTestCase):
         await other.delete_match(f"{key}:*")
         self.assertEqual(await one.get_many(f"{key}:a", f"{key}:n"), (None, None))
 
+    async def test_the_bloom_filter_of_cashews(self):
+        async def is_even(number):
+            return number % 2 == 0
+
+        name, caches = unique() + ":{number}", (await self.cashews(), await self.cashews())
+        one, other = (it.bloom(name=name, capacity=100_000, false_positives=1, check_false_positive=False)(is_even) for it in caches)
+        for number in range(100):
+            await one.set(number)
+        self.assertEqual([number for number in range(200) if await other(number)], list(range(0, 100, 2)))
+
     async def test_the_tags_of_cashews(self):
         one, other, tag = await self.cashews(), await self.cashews(), unique()
         keys = [f"{tag}:{number}" for number in range(150)]

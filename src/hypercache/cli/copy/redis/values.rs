@@ -95,11 +95,6 @@ fn on_key(words: &str, key: &[u8]) -> Cmd {
     command
 }
 
-/// The header of Redis's encodings: a magic word, dense or sparse, three unused bytes, and a count.
-fn is_hyperloglog(value: &[u8]) -> bool {
-    matches!(value, [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, rest @ ..] if rest.len() > 8)
-}
-
 impl<'k> Reader<'_, '_, 'k> {
     fn read(&mut self, keys: &[&'k [u8]]) -> Result<(), Failure> {
         let (mut sized, mut others) = (Vec::new(), Vec::new());
@@ -256,10 +251,6 @@ impl<'k> Reader<'_, '_, 'k> {
 
     fn found(&mut self, (key, kind): Key<'k>, (reply, expires_at): Timed) -> Result<(), Failure> {
         let (kind, value) = match (kind, reply) {
-            (None, Value::BulkString(value)) if is_hyperloglog(&value) => {
-                let why = "it is a HyperLogLog, and hypercache lacks PFADD and PFCOUNT";
-                return self.skip(key, Reason::Type("hyperloglog".into()), why);
-            }
             (None, Value::BulkString(value)) => (STRING, value),
             (_, Value::Array(parts)) if parts.is_empty() => return self.missed(key, &Value::Nil),
             (kind, reply) => match kind.and_then(|kind| collections::encode(kind, &reply)) {

@@ -71,7 +71,7 @@ pub fn holding(lookup: &Lookup<'_>, kind: Kind, value: Option<Vec<u8>>) -> Chang
     let Some(value) = value else {
         return Ok(Some(Made::default()));
     };
-    if !lookup.moment.knows_collections {
+    if !lookup.moment.knows_collections() {
         return Err(Error::new(
             "hashes, lists, sets and sorted sets cannot be written while a node runs an older release",
         ));

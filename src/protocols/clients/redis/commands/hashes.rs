@@ -11,14 +11,14 @@ use crate::clients::redis::reply::{Error, OK, push_array, push_bulk, push_intege
 
 /// The entry of .NET's cache that the key holds, if it holds one.
 #[inline]
-fn entry<'a>(lookup: &Lookup<'a>) -> Option<Entry<'a>> {
+pub(super) fn entry<'a>(lookup: &Lookup<'a>) -> Option<Entry<'a>> {
     let string = lookup.present.filter(|it| !it.attributes.is_collection());
     Entry::of(string?.value)
 }
 
 /// Calls `run` with the key's hash, in whichever form it is stored.
 #[inline]
-fn with_hash<T>(
+pub(super) fn with_hash<T>(
     lookup: &Lookup<'_>,
     run: impl FnOnce(Collection<'_>) -> Result<T, Error>,
 ) -> Result<T, Error> {

@@ -176,7 +176,7 @@ pub fn scan_options<'a>(args: Args<'a>, moment: &Moment) -> Result<ScanOptions<'
     let only = type_name.and_then(known_type);
     let is_over = next == Position::END || type_name.is_some() && only.is_none();
     let only = match only {
-        _ if moment.knows_collections || is_over => only,
+        _ if moment.knows_collections() || is_over => only,
         None | Some("string") => None,
         Some(_) => {
             return Err(Error::new(

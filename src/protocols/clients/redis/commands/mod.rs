@@ -1,11 +1,15 @@
 //! The function of each command, by family. The [`table`](super::table) has their rows.
 
+pub mod bit_fields;
+pub mod bitmaps;
 pub mod client;
 pub mod cluster;
 mod collection;
 pub mod connection;
+pub mod dump;
 pub mod expiry;
 pub mod hashes;
+pub mod hyperloglogs;
 pub mod keys;
 pub mod leases;
 pub mod lists;

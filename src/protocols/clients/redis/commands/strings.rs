@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use crate::clients::keyspace::keys::value_in;
-use crate::clients::redis::execution::effect::read;
+use crate::clients::redis::execution::effect::{Edit, read};
 use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::{Decision, Effect, Lookup, Translated};
 use crate::clients::redis::parser::{Args, integer};
@@ -15,7 +15,6 @@ use crate::commands::change::LOCK_BYTES_MAX;
 use crate::commands::change::Made;
 use crate::commands::{Action, Change, Condition};
 use crate::store::{Attributes, ValueIn};
-use crate::telemetry::refusals::Refusal;
 
 /// GET
 pub fn get<'a>(_: Args<'a>, _: &Moment) -> Translated<'a> {
@@ -298,26 +297,21 @@ fn place(text: &[u8]) -> Result<i32, Error> {
 }
 
 /// SETRANGE
-pub fn setrange<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Decision<'a>, Error> {
+pub fn setrange<'a>(_: Args<'a>, _: &Moment) -> Translated<'a> {
+    Ok(Effect::Edited(set_range))
+}
+
+fn set_range(lookup: &Lookup<'_>, reply: &mut Vec<u8>) -> Result<Edit, Error> {
     let part = lookup.args.get(3);
     let start = usize::try_from(integer(lookup.args.get(2))?)
         .map_err(|_| Error::new("offset is out of range"))?;
-    let former = lookup.string()?.unwrap_or_default();
-    if part.is_empty() {
-        push_integer(reply, former.len() as i64);
-        return Ok(None);
+    let mut edit = lookup.edit_up_to(match part.len() {
+        0 => 0,
+        length => start.saturating_add(length),
+    })?;
+    if !part.is_empty() {
+        edit.writes.push((start, part.to_vec()));
     }
-    let end = start.saturating_add(part.len());
-    let limit = lookup.moment.value_bytes_max;
-    if end as u64 > limit {
-        return Err(Error::new(format!(
-            "the value would have {end} bytes, more than {limit}"
-        ))
-        .refused(Refusal::ValueLimit));
-    }
-    let mut value = former.to_vec();
-    value.resize(value.len().max(end), 0);
-    value[start..end].copy_from_slice(part);
-    push_integer(reply, value.len() as i64);
-    Ok(Some(lookup.revised(value)))
+    push_integer(reply, edit.size as i64);
+    Ok(edit)
 }

@@ -38,7 +38,7 @@ pub fn answer(call: Call<'_, '_>) -> Called {
                 Ok(Effect::Action(Action::Get, Reply::Value)) => call.read(Reply::Value),
                 Ok(Effect::Action(Action::Get, reply)) => query::describe(call, reply),
                 Ok(Effect::Action(action, reply)) => call.run(action, reply),
-                Ok(Effect::Decided(_)) => call.read_modify_write(),
+                Ok(Effect::Decided(_) | Effect::Edited(_)) => call.read_modify_write(),
                 Ok(Effect::Queried(reply)) => query::run(call, reply),
                 // MSETNX of several keys has no other form.
                 Err(error) => call.on_its_keys(slot::begin(&call).unwrap_or(Err(error))),

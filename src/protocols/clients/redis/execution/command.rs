@@ -10,8 +10,10 @@ use crate::auth::Scope;
 use crate::clients::redis::parser::{Args, integer};
 use crate::clients::redis::reply::Error;
 use crate::clients::redis::time::Moment;
+use crate::cluster::Feature;
 use crate::namespace::Namespace;
 use crate::telemetry::commands::CommandIndex;
+use crate::telemetry::refusals::Refusal;
 
 /// All commands, for those that name others: scripts and COMMAND.
 #[derive(Debug)]
@@ -59,6 +61,10 @@ pub struct Command {
     /// Whether its reply or effect depends on all earlier requests of its connection having ended.
     pub drains: bool,
     pub in_scripts: InScripts,
+    /// Whether it reads or changes a part of a string, so that a large one can stay with its owners.
+    pub works_on_parts: bool,
+    /// What all nodes must have for it, if older releases lack it.
+    pub feature: Option<Feature>,
     pub run: Run,
 }
 
@@ -84,6 +90,8 @@ pub enum InScripts {
 pub enum Group {
     Strings,
     Numbers,
+    Bitmaps,
+    HyperLogLogs,
     Keys,
     Expiry,
     Hashes,
@@ -103,6 +111,8 @@ impl Group {
     pub fn name(self) -> &'static str {
         match self {
             Self::Strings | Self::Numbers => "string",
+            Self::Bitmaps => "bitmap",
+            Self::HyperLogLogs => "hyperloglog",
             Self::Keys | Self::Expiry => "generic",
             Self::Hashes => "hash",
             Self::Lists => "list",
@@ -173,6 +183,8 @@ pub enum Keys {
     One,
     /// Every argument.
     All,
+    /// Every argument but the first.
+    AfterOperator,
     /// The first of each key-value pair.
     Pairs,
     /// The first two arguments.
@@ -241,6 +253,8 @@ impl Command {
             releases_locks: false,
             drains: false,
             in_scripts: InScripts::Reads,
+            works_on_parts: false,
+            feature: None,
             run,
         }
     }
@@ -290,6 +304,31 @@ impl Command {
     pub const fn in_scripts(mut self, needs: InScripts) -> Self {
         self.in_scripts = needs;
         self
+    }
+
+    pub const fn on_parts(mut self) -> Self {
+        self.works_on_parts = true;
+        self
+    }
+
+    pub const fn since(mut self, feature: Feature) -> Self {
+        self.feature = Some(feature);
+        self
+    }
+
+    /// Checks that all nodes know the command, given the oldest peer `protocol` among them.
+    ///
+    /// # Errors
+    ///
+    /// If one does not.
+    #[inline]
+    pub fn check_release(&self, protocol: u8) -> Result<(), Error> {
+        if self.feature.is_none_or(|feature| feature.is_in(protocol)) {
+            return Ok(());
+        }
+        let name = self.name;
+        let message = format!("'{name}' cannot be used while a node runs an older release");
+        Err(Error::new(message).refused(Refusal::UnsupportedCommand))
     }
 
     /// Whether the request sets several keys under one condition, as MSETNX does.
@@ -375,7 +414,7 @@ impl Command {
     #[inline]
     pub fn key<'a>(&self, args: Args<'a>) -> &'a [u8] {
         args.get(match self.keys {
-            Keys::OfSubcommand | Keys::Counted => 2,
+            Keys::OfSubcommand | Keys::Counted | Keys::AfterOperator => 2,
             Keys::OfScript => 3,
             _ => 1,
         })
@@ -478,6 +517,7 @@ impl Command {
             Keys::None => 0..0,
             Keys::One => 1..2,
             Keys::All | Keys::Pairs => 1..end,
+            Keys::AfterOperator => 2..end,
             Keys::Two | Keys::TwoWithDatabase => 1..3,
             Keys::Counted => counted_keys(args, 1),
             Keys::OneAndCounted => 1..counted_keys(args, 2).end,
@@ -561,6 +601,7 @@ impl Command {
             Keys::Two | Keys::TwoWithDatabase => [1, 2, 1],
             Keys::OfSubcommand => [2, 2, 1],
             Keys::All => [1, -1, 1],
+            Keys::AfterOperator => [2, -1, 1],
             Keys::Pairs => [1, -1, 2],
         };
         (self.arity.into(), keys)

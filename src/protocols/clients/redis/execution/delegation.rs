@@ -17,6 +17,7 @@ use crate::clients::redis::parser::{Args, ArgsBuffer, OwnedArgs};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clock::UnixMs;
+use crate::cluster::membership::PROTOCOL;
 use crate::commands::Change;
 use crate::server::Calendar;
 use crate::settings::{ScriptCpuLimit, Scripts};
@@ -91,7 +92,7 @@ pub fn read_change(
         },
         scripts: *SCRIPTS.get(usize::from(scripts)).ok_or(Malformed)?,
         has_looked: has_looked != 0,
-        knows_collections: true,
+        protocol: PROTOCOL,
     };
     let resp = if is_resp3 == 0 { Resp::V2 } else { Resp::V3 };
     if kind == Delegated::Slot as u8 {

@@ -4,13 +4,15 @@
 //! searches or copies all of it. Once that has cost as much as another copy, the draft holds the
 //! collection as a [`Rope`]. Of one that is stored as a rope, it makes a [`patch`].
 
+mod strings;
+
 use super::across::{self, Item};
 use super::command::{Combine, Run};
 use super::{Command, Effect, Lookup};
 use crate::clients::collections::{Entry, Kind, Rope, patch};
 use crate::clients::redis::parser::Args;
-use crate::clients::redis::render::{RedisFormat, Reply};
-use crate::clients::redis::reply::{Error, Resp};
+use crate::clients::redis::render::{RedisFormat, Reply, part};
+use crate::clients::redis::reply::{Error, Resp, push_bulk, push_integer};
 use crate::clients::redis::time::Moment;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::commands::change::{Change, Condition, Decide, LOCK_BYTES_MAX, Made, Present};
@@ -120,10 +122,13 @@ impl<'a> Draft<'a> {
     /// The item as modified so far.  Its rope lacks the last command until [`Draft::catch_up`].
     pub fn present(&self) -> Option<Present<'_>> {
         let present = match &self.made {
-            // The version is a placeholder: no reply includes it.
-            Some(made) => made.present(Version::ZERO, self.moment.now),
-            None => self.present,
-        }?;
+            Some(made) => Present {
+                base: (self.present).and_then(|it| it.base.filter(|_| made.is_string_patch())),
+                // The version is a placeholder: no reply includes it.
+                ..made.present(Version::ZERO, self.moment.now)?
+            },
+            None => self.present?,
+        };
         Some(match &self.rope {
             Some(edited) => Present {
                 value: edited.rope.stub(),
@@ -353,12 +358,22 @@ impl<'a> Draft<'a> {
         self.flat_bytes += searched;
         self.seed = splitmix64(self.seed);
         let before = reply.len();
-        let made = match command.part(args, &self.moment)? {
+        let effect = command.part(args, &self.moment)?;
+        let flat = match strings::needs_flat(command, &effect) {
+            true => self.flat_string()?,
+            false => None,
+        };
+        let lookup = self.lookup(args, flat.as_ref());
+        let made = match effect {
             Effect::Action(action, returns) => {
-                self.act(action, returns, command.key(args), reply)?
+                self.act(lookup.present, (action, returns), command.key(args), reply)?
             }
-            Effect::Decided(decide) => decide(&self.lookup(args), reply)?.map(Made::into_owned),
-            Effect::Queried(query) => query(&self.lookup(args), reply).map(|()| None)?,
+            Effect::Decided(decide) => decide(&lookup, reply)?.map(Made::into_owned),
+            Effect::Queried(query) => query(&lookup, reply).map(|()| None)?,
+            Effect::Edited(edit) => {
+                let edit = edit(&lookup, reply)?;
+                return self.edit(command, edit, reply.len() - before);
+            }
         };
         self.adopt(made, reply.len() - before)
     }
@@ -405,7 +420,8 @@ impl<'a> Draft<'a> {
                 ..known
             })),
         };
-        self.present().map(copy).transpose()
+        let flat = self.flat_string()?;
+        self.present_or(flat.as_ref()).map(copy).transpose()
     }
 
     /// Applies one step of a command [across] keys.
@@ -416,13 +432,15 @@ impl<'a> Draft<'a> {
     pub fn change(&mut self, change: &dyn Decide) -> Result<(), Error> {
         self.charge(REQUEST_BYTES)?;
         self.catch_up();
-        self.adopt(change.decide(self.present(), self.moment.now).ok(), 0)
+        let flat = self.flat_string()?;
+        let made = change.decide(self.present_or(flat.as_ref()), self.moment.now);
+        self.adopt(made.ok(), 0)
     }
 
-    fn lookup<'d>(&'d self, args: Args<'d>) -> Lookup<'d> {
+    fn lookup<'d>(&'d self, args: Args<'d>, flat: Option<&'d Made<'_>>) -> Lookup<'d> {
         Lookup {
             args,
-            present: self.present(),
+            present: self.present_or(flat),
 
             moment: self.moment,
             resp: self.resp,
@@ -434,7 +452,7 @@ impl<'a> Draft<'a> {
     fn flat_collection_bytes(&self) -> usize {
         let collection = self
             .present()
-            .filter(|it| it.attributes.is_collection() && it.rope.is_none());
+            .filter(|it| it.attributes.is_collection() && it.rope.is_none() && it.base.is_none());
         collection.map_or(0, |known| known.value.len())
     }
 
@@ -521,20 +539,27 @@ impl<'a> Draft<'a> {
     /// Evaluates an action and appends its reply. Returns the resulting write, if any.
     fn act(
         &self,
-        action: Action<'_>,
-        returns: Reply,
+        present: Option<Present<'_>>,
+        (action, returns): (Action<'_>, Reply),
         key: &[u8],
         reply: &mut Vec<u8>,
     ) -> Result<Option<Made<'static>>, Error> {
-        let present = self.present();
         let format = RedisFormat {
             reply: returns,
             resp: self.resp,
         };
         let (condition, change) = match action {
             Action::Get | Action::Query(_) | Action::Lease(_) => {
-                let outcome = present.map_or(Outcome::Missing, found);
-                format.push(key, outcome, &self.moment, reply);
+                match (present.and_then(|it| it.string()), returns) {
+                    (Some(string), Reply::Length) => push_integer(reply, string.size() as i64),
+                    (Some(string), Reply::Part { first, last }) => {
+                        push_bulk(reply, &string.read(part(string.size(), first, last)));
+                    }
+                    _ => {
+                        let outcome = present.map_or(Outcome::Missing, found);
+                        format.push(key, outcome, &self.moment, reply);
+                    }
+                }
                 return Ok(None);
             }
             Action::Delete => (Condition::Any, Change::Delete),
@@ -552,7 +577,11 @@ impl<'a> Draft<'a> {
                 (Condition::Any, put)
             }
         };
-        let made = change.make(condition, present, self.moment.now);
+        let made = match (&change, present) {
+            // Unlike a change of its own, it keeps a large string as a patch.
+            (Change::Touch { expires_at }, Some(known)) => Ok(known.touched(*expires_at)),
+            _ => change.make(condition, present, self.moment.now),
+        };
         let outcome = match &made {
             Ok(made) => change.outcome(Version::ZERO, made.number),
             Err(unchanged) => unchanged.outcome(present.map(|known| known.version)),

@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 
+use crate::clients::collections::pages::PagedString;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::render::Reply;
 use crate::clients::redis::reply::{Error, Resp, push_bulk, push_null};
@@ -14,6 +15,7 @@ use crate::clock::UnixMs;
 use crate::commands::Action;
 use crate::commands::change::{Made, Present};
 use crate::store::Attributes;
+use crate::telemetry::refusals::Refusal;
 
 /// What a request does with its key.
 pub enum Effect<'a> {
@@ -23,6 +25,16 @@ pub enum Effect<'a> {
     Decided(Decide),
     /// A read whose reply is computed.
     Queried(Query),
+    /// A change of some bytes of a string.
+    Edited(fn(&Lookup<'_>, &mut Vec<u8>) -> Result<Edit, Error>),
+}
+
+/// What a command changes in a string. One that neither writes nor grows it leaves the key as it is.
+pub struct Edit {
+    /// The new length. Further bytes begin as zeros.
+    pub size: usize,
+    /// Bytes within that, each after their offset.
+    pub writes: Vec<(usize, Vec<u8>)>,
 }
 
 /// Translates a request's arguments to an [`Effect`].
@@ -71,6 +83,33 @@ impl<'a> Lookup<'a> {
             Some(known) if known.attributes.is_collection() => Err(Error::wrong_type()),
             present => Ok(present.map(|known| known.value)),
         }
+    }
+
+    /// The same for a command that works on parts. A missing key has no bytes.
+    ///
+    /// # Errors
+    ///
+    /// If it is a collection.
+    pub fn paged_string(&self) -> Result<PagedString<'a>, Error> {
+        match self.present {
+            Some(known) => known.string().ok_or_else(Error::wrong_type),
+            None => Ok(PagedString::default()),
+        }
+    }
+
+    /// An edit without writes, after which the string has at least `end` bytes.
+    ///
+    /// # Errors
+    ///
+    /// If that exceeds the value limit, or the key holds a collection.
+    pub fn edit_up_to(&self, end: usize) -> Result<Edit, Error> {
+        let (size, limit) = (self.paged_string()?.size(), self.moment.value_bytes_max);
+        if end as u64 > limit {
+            let message = format!("the value would have {end} bytes, more than {limit}");
+            return Err(Error::new(message).refused(Refusal::ValueLimit));
+        }
+        let (size, writes) = (size.max(end), Vec::new());
+        Ok(Edit { size, writes })
     }
 
     pub fn expires_at(&self) -> Option<UnixMs> {

@@ -43,7 +43,7 @@ fn action<'a>(
 ) -> Result<(Action<'a>, Reply), Error> {
     match translate(args, moment)? {
         Effect::Action(action, reply) => Ok((action, reply)),
-        Effect::Decided(_) | Effect::Queried(_) => {
+        Effect::Decided(_) | Effect::Queried(_) | Effect::Edited(_) => {
             Err(Error::new("this command takes only one key"))
         }
     }

@@ -53,6 +53,10 @@ impl Decide for Plan {
         !self.needs_version()
     }
 
+    fn works_on_parts(&self) -> bool {
+        matches!(self.work, Work::Command(command, _) if command.works_on_parts)
+    }
+
     fn delegate(&self, request: &mut Vec<u8>) -> bool {
         let Work::Command(_, args) = &self.work else {
             return false;

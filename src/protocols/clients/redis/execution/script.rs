@@ -141,6 +141,14 @@ pub fn uses_declared_keys(source: Source<'_>, moment: &Moment, table: &Table) ->
     script.is_some_and(|script| further_keys(&script, &[], moment, table) == FurtherKeys::None)
 }
 
+/// Whether a script's text names a command that works on parts of a string. That decides only what
+/// travels between nodes: any other script is likely to need the whole string, so it gets that at once.
+pub fn names_command_on_parts(text: &[u8], table: &Table) -> bool {
+    let mut words = text.split(|byte| !byte.is_ascii_alphabetic() && *byte != b'_');
+    let on_parts = Vec::from_iter(table.commands.iter().filter(|it| it.works_on_parts));
+    words.any(|word| (on_parts.iter()).any(|it| word.eq_ignore_ascii_case(it.name.as_bytes())))
+}
+
 /// What a script needs to reach keys besides its first.
 #[derive(Clone, Copy, Debug)]
 pub struct Place {

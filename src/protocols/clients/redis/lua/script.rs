@@ -35,6 +35,8 @@ pub struct Script {
     pub is_read_only: bool,
     /// Set when it is first needed.
     pub named_keys: OnceLock<NamedKeys>,
+    /// Whether it names a command on parts of a string. Set when it is first needed.
+    pub works_on_parts: OnceLock<bool>,
     /// The length of the `#!` line, if there is one.
     shebang_bytes: usize,
 }
@@ -62,6 +64,7 @@ impl Script {
             text: text.into(),
             is_read_only: forbids_writes(&String::from_utf8_lossy(shebang))?,
             named_keys: OnceLock::new(),
+            works_on_parts: OnceLock::new(),
             shebang_bytes: shebang.len(),
         })
     }

@@ -1,6 +1,8 @@
 use super::*;
+use crate::clients::collections::pages::Base;
 use crate::clients::redis::parser::ArgsBuffer;
 use crate::clients::redis::table;
+use crate::cluster::membership::PROTOCOL;
 use crate::cluster::rng::Rng;
 use crate::server::calendar::Calendar;
 use crate::settings::{ScriptCpuLimit, Scripts};
@@ -16,7 +18,7 @@ fn draft_of(item: Option<&Made<'static>>) -> Draft<'static> {
         scripts: Scripts::SingleKey,
         script_cpu_limit: ScriptCpuLimit::Auto,
         has_looked: false,
-        knows_collections: true,
+        protocol: PROTOCOL,
     };
     let mut draft = Draft::new(None, moment, Resp::V3);
     draft.made = item.cloned();
@@ -50,6 +52,8 @@ fn request(templates: &str, rng: &mut Rng) -> String {
         ("v", 0) => "v".repeat(66_000),
         ("v", number) => "v".repeat(number % 300),
         ("i", number) => (number as i64 - 500).to_string(),
+        ("o", number) => (number * 33 / 10).to_string(),
+        ("b", number) => (number * 27).to_string(),
         ("s", number) => (number / 4).to_string(),
         _ => word.to_owned(),
     };
@@ -144,4 +148,81 @@ fn a_rope_cannot_outgrow_the_value_limit() {
         .count();
     assert_eq!(pushes, (4 << 20) / 60_002);
     assert!(draft.rope.is_some() && !draft.is_exhausted());
+}
+
+/// Commands on a string. `o` is an offset of bytes, and `b` of bits.
+const STRING: &str = "SETRANGE o n,SETRANGE o x,SETBIT b 1,SETBIT b 0,BITFIELD INCRBY i13 b 77,GETBIT b,GETRANGE o i,STRLEN,BITCOUNT o i,BITPOS 1 o,EXPIRE 9,PERSIST,TTL,GET,TYPE";
+/// These end a patch.
+const RARE_ON_STRING: &str = "APPEND n,GETEX EX 7,DEL,EXPIRE -1,SET v KEEPTTL,INCR,SADD n,RENAME k";
+
+#[test]
+fn patches_give_the_replies_and_bytes_of_flat_strings() {
+    let (stored, mut patches) = (vec![b'.'; 3000], 0);
+    let base = Base {
+        stamp: (Version::ZERO.next(), Origin(1)),
+        bytes: &stored,
+    };
+    let flat = Made {
+        value: Some(stored.clone().into()),
+        ..Made::default()
+    };
+    let present = flat.present(base.stamp.0, NOW).unwrap();
+    for seed in 1..=60 {
+        let mut rng = Rng::new(seed);
+        let mut drafts = [Some(base), None].map(|base| {
+            Draft::new(
+                Some(Present { base, ..present }),
+                draft_of(None).moment,
+                Resp::V3,
+            )
+        });
+        for _ in 0..20 {
+            let templates = if rng.below(30) == 0 {
+                RARE_ON_STRING
+            } else {
+                STRING
+            };
+            let (line, fails) = (request(templates, &mut rng), rng.below(10) == 0);
+            let replies = drafts.each_mut().map(|draft| match fails {
+                true => draft
+                    .as_script(|it| run(it, &line).and(Err(Error::syntax())))
+                    .map(|()| Vec::new()),
+                false => run(draft, &line),
+            });
+            assert!(replies[0] == replies[1], "seed {seed}: {line}");
+        }
+        let [patched, whole] = drafts.map(|draft| {
+            patches += usize::from(draft.made.as_ref().is_some_and(Made::is_string_patch));
+            let present = draft.present()?;
+            Some((
+                present.string().map(|it| it.whole().into_owned()),
+                present.expires_at,
+            ))
+        });
+        assert!(patched == whole, "seed {seed}");
+    }
+    assert!((20..60).contains(&patches), "{patches}");
+}
+
+#[test]
+fn ten_thousand_bits_fit_on_the_largest_string() {
+    let stored = vec![0; 4 << 20];
+    let base = Base {
+        stamp: (Version::ZERO.next(), Origin(1)),
+        bytes: &stored,
+    };
+    let present = Present {
+        version: base.stamp.0,
+        value: &stored,
+        rope: None,
+        base: Some(base),
+        attributes: Attributes::NONE,
+        expires_at: None,
+    };
+    let mut draft = Draft::new(Some(present), draft_of(None).moment, Resp::V3);
+    for number in 0..10_000 {
+        let line = format!("SETBIT k {} 1", number * 3001);
+        assert_eq!(run(&mut draft, &line).unwrap(), b":0\r\n");
+    }
+    assert_eq!(run(&mut draft, "BITCOUNT k").unwrap(), b":10000\r\n");
 }

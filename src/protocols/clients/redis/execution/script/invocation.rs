@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
-use super::declared_keys;
 use super::host::{Commands, Effects, Reach, Restart};
 use super::read_set::{ReadSet, STAND_IN};
+use super::{declared_keys, names_command_on_parts};
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::clients::collections::len_of;
 use crate::clients::commit_order::Ticket;
@@ -57,6 +57,12 @@ pub fn fresh_seed() -> u64 {
 }
 
 impl Request {
+    /// See [`Decide::works_on_parts`].
+    pub fn works_on_parts(&self) -> bool {
+        let examine = || names_command_on_parts(&self.script.text, self.table);
+        *self.script.works_on_parts.get_or_init(examine)
+    }
+
     /// Runs the script as a part of a transaction, and appends its reply. `args` is the whole request.
     /// Returns the messages to publish once the draft is committed.
     ///
@@ -316,6 +322,10 @@ impl Decide for Invocation {
 
     fn needs_elements(&self) -> bool {
         !matches!(*self.ended.get(), Ended::Stopped(_))
+    }
+
+    fn works_on_parts(&self) -> bool {
+        self.request.works_on_parts()
     }
 
     fn delegate(&self, out: &mut Vec<u8>) -> bool {

@@ -218,6 +218,30 @@ impl Group {
         })
     }
 
+    /// See [`Decide::works_on_parts`].
+    pub(super) fn has_command_on_parts(&self) -> bool {
+        if let Some(slot) = &self.slot
+            && let Some(request) = &slot.get().script
+        {
+            return request.works_on_parts();
+        }
+        let names_one = |text: &[u8]| script::names_command_on_parts(text, self.common.table);
+        self.parts.iter().any(|part| {
+            let (command, args) = self.common.requests.get(part.request);
+            let Run::Script(source) = command.run else {
+                return command.works_on_parts;
+            };
+            match source(args) {
+                Source::Text(text) => names_one(text),
+                Source::Hash(hash) => {
+                    let scripts = self.common.scripts.get();
+                    let stored = scripts.get(&hash.to_ascii_lowercase());
+                    matches!(stored, Some(Ok(text)) if names_one(text))
+                }
+            }
+        })
+    }
+
     /// The keys that its requests name.
     pub fn hashes(&self, database: &Namespace) -> Vec<KeyHash> {
         if self.slot.is_none() {
@@ -472,6 +496,10 @@ impl Decide for Group {
 
     fn was_slow(&self) -> bool {
         lua::last_cpu_time().is_some()
+    }
+
+    fn works_on_parts(&self) -> bool {
+        self.has_command_on_parts()
     }
 
     fn delegate(&self, request: &mut Vec<u8>) -> bool {

@@ -348,6 +348,10 @@ impl Transact for Group {
         lua::last_cpu_time().is_some()
     }
 
+    fn works_on_parts(&self) -> bool {
+        self.has_command_on_parts()
+    }
+
     fn delegate(&self, request: &mut Vec<u8>) -> bool {
         self.put_request(request);
         true

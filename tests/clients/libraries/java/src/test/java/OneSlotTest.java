@@ -13,6 +13,7 @@ import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import org.redisson.api.RBloomFilter;
 import org.redisson.api.RBucket;
 import org.redisson.api.RLock;
 import org.redisson.api.RateType;
@@ -50,6 +51,18 @@ class OneSlotTest {
         contend(client -> admitted.addAndGet(client.getRateLimiter(name).tryAcquire() ? 1 : 0));
         assertEquals(200, admitted.get());
         assertEquals(0, clients.get(1).getRateLimiter(name).availablePermits());
+    }
+
+    /** Its bits take 2 MB. */
+    @Test
+    void aBloomFilterKnowsWhatAnyClientHasAdded() throws Exception {
+        RBloomFilter<Integer> filter = clients.get(0).getBloomFilter(name);
+        assertTrue(filter.tryInit(1_700_000, 0.01));
+        AtomicInteger next = new AtomicInteger();
+        contend(client -> assertTrue(client.<Integer>getBloomFilter(name).add(next.getAndIncrement())));
+        assertEquals(500, filter.add(IntStream.range(-500, 0).boxed().toList()));
+        assertEquals(next.get() + 500, filter.contains(IntStream.range(-600, 600).boxed().toList()));
+        assertEquals(next.get() + 500, filter.count(), 10);
     }
 
     /** The lease outlasts the test, so only the message of an unlock can wake a waiter. */
