@@ -3,7 +3,7 @@
 use crate::report::{Table, figure};
 
 pub const MICROSECONDS: &str = "Microseconds of CPU per request: shorter is better";
-pub const TO_VALKEY: &str = "CPU per request, to Valkey Cluster's: shorter is better";
+pub const TO_VALKEY: &str = "CPU per request, relative to Valkey Cluster: shorter is better";
 
 /// Scenarios side by side in the picture.
 const COLUMNS: usize = 3;
@@ -13,8 +13,24 @@ const NAME_WIDTH: usize = 180;
 const BAR_WIDTH: usize = 180;
 const PANEL_WIDTH: usize = BAR_WIDTH + 60;
 
-/// A panel of bars for each column, each on a scale of its own that begins at zero.
-pub fn svg(table: &Table, title: &str, caption: &str) -> String {
+/// What the bars of a picture stand for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Bars {
+    /// Each panel has a scale of its own.
+    OfServers,
+    /// Each panel is a server, and all share one scale. The figures are ratios, which are too uncertain for a second decimal.
+    OfMixes,
+}
+
+/// A panel of bars for each column. Scales begin at zero.
+pub fn svg(table: &Table, bars: Bars, title: &str, caption: &str) -> String {
+    let greatest = |column: &String| {
+        let figures = table
+            .rows
+            .iter()
+            .flat_map(|row| table.get(row, column).0.pop());
+        figures.fold(0.0, f64::max)
+    };
     let panel_height = (table.rows.len() + 2) * LINE;
     let width = NAME_WIDTH + COLUMNS * PANEL_WIDTH;
     let bottom = 2 * LINE + table.columns.len().div_ceil(COLUMNS) * panel_height;
@@ -32,7 +48,10 @@ pub fn svg(table: &Table, title: &str, caption: &str) -> String {
         let top = 3 * LINE + column / COLUMNS * panel_height;
         svg += &text(x, top, "font-weight='bold'", scenario);
         let us = |server: &String| table.get(server, scenario).0.pop();
-        let most = table.rows.iter().filter_map(us).fold(0.0, f64::max);
+        let most = match bars {
+            Bars::OfServers => greatest(scenario),
+            Bars::OfMixes => table.columns.iter().map(greatest).fold(0.0, f64::max),
+        };
         for (row, server) in table.rows.iter().enumerate() {
             let y = top + (row + 1) * LINE;
             if column % COLUMNS == 0 {
@@ -40,13 +59,17 @@ pub fn svg(table: &Table, title: &str, caption: &str) -> String {
             }
             let Some(us) = us(server) else { continue };
             let length = (us / most * BAR_WIDTH as f64) as usize;
-            let is_ours = server.starts_with("hypercache");
+            let (name, label) = match bars {
+                Bars::OfServers => (server, figure(us)),
+                Bars::OfMixes => (scenario, format!("{us:.1}")),
+            };
+            let is_ours = name.starts_with("hypercache");
             let fill = if is_ours { "#1f6feb" } else { "#9aa4b0" };
             svg += &format!(
                 "<rect x='{x}' y='{}' width='{length}' height='12' fill='{fill}'/>\n",
                 y - 10
             );
-            svg += &text(x + length + 4, y, "", &figure(us));
+            svg += &text(x + length + 4, y, "", &label);
         }
     }
     for (number, line) in caption.lines().enumerate() {

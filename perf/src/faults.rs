@@ -22,12 +22,13 @@ pub const VALUE_BYTES: usize = 1_000;
 /// Each node's memory for items.
 const MEMORY_MIB: usize = 32;
 
-const HYPERCACHE_NODES: usize = 5;
-/// Each has one replica.
-const VALKEY_PRIMARIES: usize = 3;
+/// Valkey has as many primaries.
+const NODES: usize = 5;
+/// Valkey has a process for each copy, and these share a node's memory.
+const COPIES: usize = 3;
 
 /// The node that has the fault. In Valkey it is a primary.
-pub const FAULTY: usize = VALKEY_PRIMARIES - 1;
+pub const FAULTY: usize = 2;
 
 /// A slow node stops and runs for so long in turn, as under a CPU quota.
 const SLOW_STOPS: Duration = Duration::from_millis(190);
@@ -46,7 +47,7 @@ pub enum System {
     HypercacheCluster,
     /// Five nodes, with plain clients spread over them
     Hypercache,
-    /// Valkey Cluster: three primaries with a replica each
+    /// Valkey Cluster: five primaries with two replicas each
     Valkey,
 }
 
@@ -83,7 +84,7 @@ impl FullCluster {
 
     fn hypercache(system: System) -> io::Result<Self> {
         let limit = format!("{MEMORY_MIB}MiB");
-        let mut cluster = Cluster::new(HYPERCACHE_NODES, EVERY_CPU, &[("MEMORY_LIMIT", &limit)])?;
+        let mut cluster = Cluster::new(NODES, EVERY_CPU, &[("MEMORY_LIMIT", &limit)])?;
         cluster.all_protocols = true;
         cluster.cluster_mode = system == System::HypercacheCluster;
         let cluster = cluster.launch_all(&this_build()?)?;
@@ -101,7 +102,7 @@ impl FullCluster {
     }
 
     fn valkey() -> io::Result<Self> {
-        let cluster = Cluster::new(2 * VALKEY_PRIMARIES, EVERY_CPU, &[])?;
+        let cluster = Cluster::new(COPIES * NODES, EVERY_CPU, &[])?;
         let mut full = Self {
             system: System::Valkey,
             addresses: cluster.targets(),
@@ -109,7 +110,11 @@ impl FullCluster {
             files: Folder::new(),
         };
         (0..full.addresses.len()).try_for_each(|node| full.launch(node))?;
-        valkey_cluster::form(&full.addresses, VALKEY_PRIMARIES).map(|()| full)
+        valkey_cluster::form(&full.addresses, NODES)?;
+        for primary in &full.addresses[..NODES] {
+            valkey_cluster::limit(primary, (MEMORY_MIB << 20) / COPIES)?;
+        }
+        Ok(full)
     }
 
     /// Starts a node that does not run.
@@ -118,7 +123,8 @@ impl FullCluster {
             return self.cluster.launch(node);
         }
         let mut command = valkey_cluster::server(&self.addresses[node], &self.files)?;
-        command.args(["--maxmemory", &format!("{MEMORY_MIB}mb")]);
+        // This bounds the replicas, which do not evict by themselves, should one be promoted.
+        command.args(["--maxmemory", &format!("{}mb", MEMORY_MIB / 2)]);
         self.cluster.spawn(node, &mut command)
     }
 
@@ -154,7 +160,7 @@ impl FullCluster {
             Ok(())
         })?;
         match self.system {
-            System::Valkey => valkey_cluster::check_full(&self.addresses[..VALKEY_PRIMARIES]),
+            System::Valkey => valkey_cluster::check_full(&self.addresses[..NODES]),
             _ => check_full(&self.cluster),
         }
     }
@@ -181,7 +187,7 @@ impl FullCluster {
     /// and its replica would drop its keys too.
     fn promote_replica(&self) -> io::Result<()> {
         let mut primary = Connection::open(&self.addresses[FAULTY])?;
-        let mut replica = Connection::open(&self.addresses[FAULTY + VALKEY_PRIMARIES])?;
+        let mut replica = Connection::open(&self.addresses[FAULTY + NODES])?;
         replica.ask(&["CLUSTER", "FAILOVER"])?;
         await_that("the primary has become a replica", || {
             Ok(primary

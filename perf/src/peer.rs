@@ -38,7 +38,7 @@ pub enum Peer {
     Nginx,
     /// Three nodes that write at QUORUM, by HTTP
     HypercacheQuorum,
-    /// redis with one replica, and WAIT 1 behind each pipeline
+    /// redis with two replicas, and WAIT 1 behind each pipeline
     RedisWait,
     /// Three nodes with default settings, by redis' protocol
     #[value(name = "hypercache-3")]
@@ -164,8 +164,8 @@ impl Peer {
         files: &Folder,
     ) -> io::Result<Cluster> {
         let count = match self {
-            Self::HypercacheQuorum | Self::HypercacheThree | Self::ValkeyThree => 3,
-            Self::RedisWait => 2,
+            Self::HypercacheQuorum | Self::HypercacheThree => 3,
+            Self::RedisWait | Self::ValkeyThree => 3,
             _ => 1,
         };
         let mut servers = Cluster::new(count, &[0], settings)?;

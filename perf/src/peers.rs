@@ -94,7 +94,10 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     }
     print!("\n**{CPU_US}**\n{summary}");
     if let Some(path) = &options.picture {
-        std::fs::write(path, chart::svg(&summary, chart::MICROSECONDS, ""))?;
+        std::fs::write(
+            path,
+            chart::svg(&summary, chart::Bars::OfServers, chart::MICROSECONDS, ""),
+        )?;
     }
     Ok(())
 }

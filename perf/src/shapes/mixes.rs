@@ -111,18 +111,21 @@ pub fn run(options: &super::Options, targets: &mut Targets) -> io::Result<()> {
     Ok(())
 }
 
+/// The servers in the picture: those whose writes wait for their replicas.
+const DRAWN: [Server; 3] = [
+    Server::HypercacheCluster,
+    Server::HypercacheRedis,
+    Server::ValkeyWait,
+];
+
 fn picture(ratios: &Table, options: &super::Options) -> String {
     let mixes = options.mix.mixes.iter().map(|it| (it.name, it.title()));
     let mut drawn = Table::default();
     for (row, title) in std::iter::once((MEAN, MEAN.to_owned())).chain(mixes) {
-        for server in options
-            .servers
-            .iter()
-            .filter(|&&it| it != Server::HypercacheHttp)
-        {
+        for server in options.servers.iter().filter(|it| DRAWN.contains(it)) {
             drawn.push(
-                server.label(),
                 &title,
+                server.label(),
                 ratios.get(row, &name_of(server)).median(),
             );
         }
@@ -131,7 +134,7 @@ fn picture(ratios: &Table, options: &super::Options) -> String {
         "{} nodes on {}, and as many primaries of Valkey. Both keep three copies, and all processes count. Medians of {} rounds.",
         options.nodes[0], options.mix.driver, options.rounds
     );
-    chart::svg(&drawn, chart::TO_VALKEY, &caption)
+    chart::svg(&drawn, chart::Bars::OfMixes, chart::TO_VALKEY, &caption)
 }
 
 fn start(options: &super::Options, running: &mut Vec<Deployment>) -> io::Result<Vec<Contender>> {

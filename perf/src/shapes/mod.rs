@@ -481,5 +481,5 @@ fn picture(all: &[Measured], shape: Shape, options: &Options) -> String {
          {CONNECTIONS} connections, values of {value_bytes} bytes, all servers on one CPU. Medians of {rounds} rounds.",
         shape.nodes
     );
-    chart::svg(&drawn, chart::TO_VALKEY, &caption)
+    chart::svg(&drawn, chart::Bars::OfServers, chart::TO_VALKEY, &caption)
 }

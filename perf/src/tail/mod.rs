@@ -318,7 +318,8 @@ impl Runs {
         };
         let caption = format!(
             "Lines run from p50 to p99.9. The dot and the number are p99. A request fails after 2 s.\n\
-             {which}: {rate} requests/s for {seconds:?} from the onset. hypercache has five nodes, Valkey three primaries."
+             {which}: {rate} requests/s for {seconds:?} from the onset. Five nodes or primaries, three copies.\n\
+             Cluster clients reload the slot map every 100 ms."
         );
         plot::svg(self, &options.faults, &clients, &caption)
     }
