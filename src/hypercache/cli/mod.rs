@@ -115,4 +115,29 @@ mod tests {
             assert!(help.contains(&format!("\n  {name} ")), "{name}");
         }
     }
+
+    #[test]
+    fn the_short_help_fits_a_screen_and_has_examples_that_parse() {
+        let Ok(Invocation::Help(help)) = Settings::from(["-h".into()], [], "host") else {
+            panic!("no help");
+        };
+        assert!(help.lines().count() < 24 && help.lines().all(|line| line.len() <= 80));
+        let (examples, commands) = help.split_once("Commands:").unwrap();
+        for command in Arguments::command().get_subcommands() {
+            assert!(commands.contains(command.get_name()), "{command}");
+        }
+        let examples = examples
+            .lines()
+            .filter_map(|line| line.strip_prefix("  hypercache "));
+        assert_eq!(examples.clone().count(), 4);
+        for example in examples {
+            let words = example.split(' ').map(OsString::from);
+            let parses = match example.starts_with("--") {
+                true => Settings::from(words, [], "host").is_ok(),
+                false => Arguments::try_parse_from(["hypercache".into()].into_iter().chain(words))
+                    .is_ok(),
+            };
+            assert!(parses, "{example}");
+        }
+    }
 }

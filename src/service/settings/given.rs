@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Invocation;
 use super::names::{is_of_clients, is_port, is_service_link, nearest};
-use super::table::{Setting, TABLE, help};
+use super::table::{Setting, TABLE, help, short_help};
 use super::value::{Format, comma_list, duration};
 use super::{SettingsError, cause};
 use crate::auth::mistakes::{is_file_contents, may_be_secret, unquoted};
@@ -96,7 +96,8 @@ impl Given {
         while let Some(arg) = args.next() {
             let text = arg.to_string_lossy().into_owned();
             match text.as_str() {
-                "--help" | "-h" => return Ok(Some(Invocation::Help(help()))),
+                "-h" => return Ok(Some(Invocation::Help(short_help()))),
+                "--help" => return Ok(Some(Invocation::Help(help()))),
                 "--version" | "-V" => return Ok(Some(Invocation::Version)),
                 "--check-config" => {
                     self.checks_only = true;

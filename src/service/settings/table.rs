@@ -545,30 +545,60 @@ settings! {
     }
 }
 
+const USAGE: &str = "\
+hypercache: a distributed in-memory cache node
+
+Usage: hypercache [--flag value | --flag=value]...    runs a node
+       hypercache COMMAND [ARGUMENT]...               each has its own --help
+";
+
+const EXAMPLES: &str = "
+Examples:
+  hypercache --redis-addr 6379 --memory-limit 1GiB
+  hypercache copy redis://redis.prod:6379 http://localhost:8080
+  hypercache set greeting hello --ttl 10m
+  hypercache status localhost:8081
+
+Commands:
+  status, top, health, profile    look at a cluster or a node
+  get, set, del, keys             work with keys
+  copy                            import, back up, restore or migrate keys
+  completions                     print a completion script for a shell
+
+By default a node serves HTTP on port 8080, and its dashboard on port 8081.
+Each flag is also a variable: --redis-addr is HYPERCACHE_REDIS_ADDR.
+hypercache --help lists all flags.
+";
+
+const COMMANDS: &str = "
+  copy                import, back up, restore or migrate keys
+  status              show the health and load of the cluster
+  top                 show which keys and clients use a cluster most
+  profile             record a CPU profile of a node
+  health              check whether a node is ready
+  get                 print the value of a key
+  set                 store a value
+  del                 delete keys
+  keys                list keys
+  completions         print a completion script for a shell
+
+  -h, --help          print a summary with examples (-h), or this
+  -V, --version       print the version and the commit
+  --check-config      check the settings and exit
+
+Each setting is a flag or an environment variable; the flag wins.
+Sizes: 1k = 1000 bytes, 1kb = 1Ki = 1KiB = 1024. Durations: 250ms, 1m30s, 7d.
+The standard OTEL_ variables set up OpenTelemetry: see docs/monitoring.md.
+";
+
+/// The text of `-h`, which fits a screen of 24 lines.
+pub(super) fn short_help() -> String {
+    [USAGE, EXAMPLES].concat()
+}
+
 /// The text of `--help`.
 pub(super) fn help() -> String {
-    let mut text = String::from(
-        "hypercache: a distributed in-memory cache node\n\n\
-         Usage: hypercache [--flag value | --flag=value]...\n       \
-         hypercache COMMAND [ARGUMENT]...\n\n\
-         Without a command it runs a node. Each command has its own --help.\n\n  \
-         copy                import, back up, restore or migrate keys\n  \
-         status              show the health and load of the cluster\n  \
-         top                 show which keys and clients use a cluster most\n  \
-         profile             record a CPU profile of a node\n  \
-         health              check whether a node is ready\n  \
-         get                 print the value of a key\n  \
-         set                 store a value\n  \
-         del                 delete keys\n  \
-         keys                list keys\n  \
-         completions         print a completion script for a shell\n\n  \
-         -h, --help          print this\n  \
-         -V, --version       print the version and the commit\n  \
-         --check-config      check the settings and exit\n\n\
-         Each setting is a flag or an environment variable; the flag wins.\n\
-         Sizes: 1k = 1000 bytes, 1kb = 1Ki = 1KiB = 1024. Durations: 250ms, 1m30s, 7d.\n\
-         The standard OTEL_ variables set up OpenTelemetry: see docs/monitoring.md.\n",
-    );
+    let mut text = [USAGE, COMMANDS].concat();
     let mut topic = "";
     for setting in TABLE {
         if topic != setting.topic {
