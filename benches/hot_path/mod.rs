@@ -251,7 +251,7 @@ impl HttpPath {
         }
         let context = context(&self.settings, &self.view, &self.calendar);
         if self.pipeline.can_complete() {
-            drop(self.pipeline.begin_completing());
+            self.pipeline.begin_completing();
             self.pipeline.complete(self.here, &context, None);
         }
     }

@@ -144,7 +144,7 @@ impl<F: Format + 'static, C: Checks> Service for FakeCore<F, C> {
 
     async fn complete(&self, (): &(), pipeline: &mut Pipeline<F>) {
         if !pipeline.is_completing() {
-            drop(pipeline.begin_completing());
+            pipeline.begin_completing();
         }
         pipeline.complete(CoreId::new(0), &self.context(), None);
     }

@@ -27,6 +27,7 @@ const BY_SCOPE: &str = "tokens:
   - {id: reader, token: read, scopes: [read]}
   - {id: writer, token: write, scopes: [write]}
   - {id: admin, token: admin, scopes: [admin]}
+  - {id: profiler, token: profile, scopes: ['admin:profile']}
 ";
 
 fn basic(pair: &str) -> String {
@@ -108,6 +109,13 @@ fn every_route_of_the_management_listener_but_health_wants_to_know_who_asks() {
         };
         let mut ask = |headers: &str| client.request(method, target, headers, b"");
         ask("").expect_error(401, "UNAUTHORIZED");
+        let profiles = wanted == Scope::Profile;
+        let wanted = if profiles { Scope::Admin } else { wanted };
+        if profiles {
+            ask(&bearer("profile")).done();
+        } else {
+            ask(&bearer("profile")).expect_error(403, "FORBIDDEN");
+        }
         for scope in Scope::ALL.into_iter().filter(|scope| *scope != wanted) {
             ask(&bearer(scope.name())).expect_error(403, "FORBIDDEN");
         }

@@ -1,14 +1,14 @@
 //! Finding the cause of an incident: profiles, `top`, the verdict and the logs.
 
-use std::thread;
+use std::{fs, thread};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::commands::run;
 use crate::redis::client::{Client, LISTENS};
-use crate::support::cluster::until;
+use crate::support::cluster::{Cluster, MANAGEMENT, until};
 use crate::support::files::Folder;
-use crate::support::node::{Node, bearer};
+use crate::support::node::{ALL, Node, bearer, key_on};
 
 fn management(node: &Node) -> String {
     format!("http://{}", node.address("mgmt"))
@@ -47,6 +47,10 @@ pub fn check_profile_under_load(node: &Node) {
     ] {
         assert!(picture.contains(frame), "{frame} is not in {picture:.3000}");
     }
+    let mangled = picture
+        .split("<title>")
+        .find(|title| title.starts_with("_Z"));
+    assert_eq!(mangled, None);
 }
 
 #[test]
@@ -76,6 +80,226 @@ fn profiles_are_bounded_and_run_one_at_a_time() {
         ask("seconds=1").status == 409
     });
     node.stop();
+}
+
+#[test]
+fn an_abandoned_profile_makes_way_for_the_next() {
+    let node = Node::start(&[]);
+    let mut long = node.connect_management();
+    long.send("GET /debug/pprof/profile?seconds=120 HTTP/1.1\r\nHost: localhost\r\n\r\n");
+    until("it records", || {
+        let threads = fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap();
+        let mut names = threads.flat_map(|it| fs::read_to_string(it.unwrap().path().join("comm")));
+        names.any(|name| name == "profiler\n")
+    });
+    // As the last alert of TLS would be, this is unread when the connection ends.
+    long.send("\r\n");
+    drop(long);
+    node.connect_management()
+        .get("/debug/pprof/profile?seconds=1")
+        .done();
+}
+
+#[test]
+fn a_profiler_can_neither_read_nor_flush() {
+    let folder = Folder::new();
+    let policy = folder.file(
+        "policy.yaml",
+        "tokens: [{id: a, token: t, scopes: ['admin:profile']}]",
+    );
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_AUTH_CONFIG", &policy)]);
+    let mut client = Client::of(&node);
+    assert_eq!(client.ask("AUTH t"), "OK");
+    for request in ["GET k", "FLUSHALL", "FLUSHDB", "SLOWLOG GET"] {
+        assert!(client.ask(request).starts_with("-NOPERM"), "{request}");
+    }
+    run(&[
+        "profile",
+        "--seconds",
+        "1",
+        "--token",
+        "t",
+        &management(&node),
+    ])
+    .exits(0);
+}
+
+/// Stores a hash whose `HGETALL` takes milliseconds.
+fn store_large_hash(client: &mut Client, key: &str) {
+    let pairs = (0..20_000).flat_map(|it| [format!("field{it}"), "v".to_owned()]);
+    let words = ["HSET", key].map(String::from).into_iter().chain(pairs);
+    assert_eq!(client.ask_words(words), "20000");
+}
+
+/// Sends one pipeline, and allows no error.
+fn pipeline(client: &mut Client, requests: &[String]) {
+    client.send(requests.join("\r\n") + "\r\n");
+    requests
+        .iter()
+        .for_each(|_| assert!(!client.reply().starts_with('-')));
+}
+
+#[test]
+fn the_slow_log_names_the_slow_request_of_a_pipeline() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_SLOW_REQUEST", "1ns")]);
+    let client = &mut Client::of(&node);
+    // Both are on the connection's core, and then both on the other.
+    for core in 0..2 {
+        let [small, large] = ["small", "large"].map(|name| key_on(core, name));
+        store_large_hash(client, &large);
+        for slow in [
+            format!("hgetall {large}"),
+            format!("hscan {large} 0 MATCH none"),
+        ] {
+            client.ask("SLOWLOG RESET");
+            pipeline(client, &[format!("GET {small}"), slow.clone()]);
+            let log = client.ask("SLOWLOG GET");
+            let (command, _) = slow.split_once(' ').unwrap();
+            assert!(
+                log.contains(&format!("[{command} {large} ")) && !log.contains(&small),
+                "{log}"
+            );
+        }
+    }
+}
+
+#[test]
+fn commandstats_charges_the_slow_request_of_a_pipeline() {
+    let node = Node::start(&[LISTENS]);
+    let client = &mut Client::of(&node);
+    for core in 0..2 {
+        let large = key_on(core, "large");
+        store_large_hash(client, &large);
+        let mut requests = vec![format!("GET {}", key_on(core, "small")); 8];
+        requests.push(format!("HGETALL {large}"));
+        (0..3).for_each(|_| pipeline(client, &requests));
+    }
+    let stats = client.ask("INFO commandstats");
+    let [get, hgetall] = ["cmdstat_get:", "cmdstat_hgetall:"].map(|name| {
+        let fields = stats.split_once(name).unwrap().1;
+        fields
+            .split(['=', ','])
+            .nth(3)
+            .unwrap()
+            .parse::<u64>()
+            .unwrap()
+    });
+    assert!(get < hgetall / 2, "{stats}");
+}
+
+#[test]
+fn top_names_long_keys_whole() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = node.connect();
+    let keys = ["a", "b"].map(|end| "p".repeat(200) + end);
+    for (key, bytes) in keys.iter().zip([3_000_000, 500_000]) {
+        client
+            .put(&format!("/v1/cache/{key}"), &vec![0; bytes])
+            .done();
+    }
+    let rows = top(&node)["keys_by_bytes"].take();
+    assert_eq!([&rows[0]["key"], &rows[1]["key"]], [&keys[0], &keys[1]]);
+}
+
+#[test]
+fn top_tells_binary_keys_apart() {
+    let node = Node::start(&[]);
+    for key in ["id:%80", "id:%81"] {
+        node.connect()
+            .put(&format!("/v1/cache/{key}"), &[0; 50_000])
+            .done();
+    }
+    let text = run(&["top", &management(&node)]).exits(0).out();
+    assert!(
+        text.contains(r"id:\x80") && text.contains(r"id:\x81"),
+        "{text}"
+    );
+    assert!(!text.contains('\u{fffd}'), "{text}");
+}
+
+#[test]
+fn top_makes_no_rate_of_three_requests() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    (0..3).for_each(|_| assert_eq!(client.ask("GET k"), "nil"));
+    let top = top(&node);
+    for list in [
+        "clients",
+        "clients_by_bytes",
+        "keys_by_bytes",
+        "hot_keys",
+        "missed_prefixes",
+    ] {
+        assert_eq!(top[list], json!([]), "{list}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn status_and_the_dashboard_agree_on_recent_failures() {
+    let mut cluster = Cluster::start(3, &[("HYPERCACHE_PEER_TIMEOUT", "2s")]);
+    cluster.kill(2);
+    for _ in 0..2 {
+        assert_eq!(cluster.connect(1).at(ALL, "PUT", "k", b"v").status, 503);
+    }
+    cluster.launch(2);
+    cluster.settle();
+    // Enough requests succeed that the failures are not the most.
+    let mut client = cluster.connect(1);
+    (0..10).for_each(|_| drop(client.get("/v1/cache/k")));
+    let reason = json!({"cause": "quorum_failures", "count": 2, "health": "degraded"});
+    until("the failures are the dashboard's only complaint", || {
+        let verdict = cluster.connect_management(0).get("/cluster/stats").json()["verdict"].take();
+        let reasons = verdict["reasons"].as_array().unwrap().iter();
+        verdict["health"] == "degraded"
+            && reasons.filter(|it| it["health"] != "healthy").eq([&reason])
+    });
+    let status = run(&["status", "--json", &cluster.address(0, MANAGEMENT)])
+        .exits(1)
+        .json();
+    let problem = json!("2 requests had no quorum in the last minute");
+    assert!(
+        status["problems"].as_array().unwrap().contains(&problem),
+        "{status}"
+    );
+}
+
+#[test]
+fn config_shows_live_changes() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_SLOW_REQUEST", "0.5s")]);
+    let shown = || {
+        let settings = node.connect_management().get("/config").json()["settings"].take();
+        ["HYPERCACHE_LOG_LEVEL", "HYPERCACHE_SLOW_REQUEST"].map(|name| settings[name].clone())
+    };
+    assert_eq!(shown(), ["info", "0.5s"]);
+    let changed = Client::of(&node).ask("CONFIG SET loglevel warn slowlog-log-slower-than 20000");
+    assert_eq!(changed, "OK");
+    assert_eq!(shown(), ["warn", "20ms"]);
+}
+
+#[test]
+fn the_client_port_points_a_browser_to_the_dashboard() {
+    let cluster = Cluster::start(1, &[]);
+    let answer = cluster.connect(0).get("/");
+    let way = format!("the dashboard is on the management port, {MANAGEMENT}");
+    assert!(
+        answer.status == 404 && answer.text().contains(&way),
+        "{answer:?}"
+    );
+}
+
+#[test]
+fn the_bytes_of_peers_count_frames_and_responses_on_both_sides() {
+    let cluster = Cluster::start(2, &[]);
+    cluster.connect(0).at(ALL, "PUT", "k", &[0; 100_000]).done();
+    until("the replica has counted the frame", || {
+        cluster.metric(1, "PeerBytesReceived") >= 100_000
+    });
+    let metrics = cluster.node(1).metrics();
+    let help = metrics
+        .lines()
+        .find(|line| line.starts_with("# HELP hypercache_dist_peer_received_bytes"));
+    assert!(help.unwrap().contains("their frames"), "{help:?}");
 }
 
 #[test]

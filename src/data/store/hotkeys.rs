@@ -41,7 +41,8 @@ impl HotKeys {
     /// Creates an empty tracker. `seed` determines which uses are sampled.
     pub fn new(seed: u64) -> Self {
         Self {
-            skip: 1,
+            // A first use that was always sampled would stand for many that never happened.
+            skip: SAMPLE,
             random: seed,
             hashes: Vec::with_capacity(COUNTERS),
             keys: Vec::with_capacity(COUNTERS),

@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 
+use crate::duration::GoText;
 use crate::http::Query;
 use crate::server::ApiError;
-use crate::settings::slow_threshold;
+use crate::settings::{Settings, slow_threshold};
 use crate::telemetry::live::{self, LiveChange};
 
 pub(super) fn change(query: Option<&[u8]>) -> Result<Value, ApiError> {
@@ -19,6 +20,24 @@ pub(super) fn change(query: Option<&[u8]>) -> Result<Value, ApiError> {
         "log_level": live::log_level(),
         "slow_request_us": live::slow_request().map(|it| it.as_micros() as u64),
     }))
+}
+
+/// The value of each setting that is no secret: as it was given, unless it has been changed since.
+pub(super) fn effective(settings: &Settings) -> Vec<(&'static str, String)> {
+    let (level, threshold) = (live::log_level(), live::slow_request().unwrap_or_default());
+    let mut values = settings.effective.clone();
+    for (variable, value) in &mut values {
+        match *variable {
+            "HYPERCACHE_LOG_LEVEL" if !level.eq_ignore_ascii_case(settings.log_level.as_str()) => {
+                value.clone_from(&level)
+            }
+            "HYPERCACHE_SLOW_REQUEST" if threshold != settings.slow_request => {
+                *value = GoText(threshold).to_string()
+            }
+            _ => {}
+        }
+    }
+    values
 }
 
 /// Takes the values of `HYPERCACHE_SLOW_REQUEST`.

@@ -12,6 +12,7 @@ mod inspector;
 mod live_settings;
 mod prefixes;
 pub mod profile;
+pub mod rankings;
 mod recovery;
 mod reports;
 mod requests;
@@ -42,8 +43,10 @@ use crate::node::access::{ListenerKind, Session};
 use crate::node::control::Control;
 use crate::node::core::admin::AdminRequest;
 use crate::node::figures::{Figures, Topic};
-use crate::node::{LocalNode, limits};
-use crate::runtime::{self, Alarm, Listener, Stream, Transport, Watch, oneshot, wall_time};
+use crate::node::{LocalNode, limits, symptoms};
+use crate::runtime::{
+    self, Aborter, Alarm, Listener, Stream, Transport, Watch, oneshot, wall_time,
+};
 use crate::server::connection::{self, Service, Shared};
 use crate::server::http::{AccessDecision, Form, Http, HttpService, Request};
 use crate::server::owners::{Members, OwnerIds};
@@ -57,7 +60,7 @@ use crate::telemetry::snapshot::{NodeState, Snapshot, Sources};
 use crate::telemetry::usage::StoreUsage;
 use crate::tls::{self, Handshakes};
 use cluster::{DistMetrics, Pace};
-use profile::ProfileRequest;
+use profile::{ProfileRequest, Profiler};
 use requests::Cores;
 use routes::{ENDPOINTS, Operation, Route};
 use stats::{Config, Stats};
@@ -68,9 +71,6 @@ pub const CONNECTIONS_MAX: usize = 256;
 
 /// What their requests and responses may take together while in flight.
 const BUFFER_BYTES_MAX: usize = 32 << 20;
-
-/// How many status requests may be in progress. Each may wait for a member that hangs.
-const STATUS_REQUESTS_MAX: usize = 8;
 
 /// Between two heartbeat events.
 const EVENT_INTERVAL: Duration = Duration::from_secs(1);
@@ -92,9 +92,7 @@ struct Admin {
     control: Rc<Control>,
     sources: Arc<Sources>,
     cores: Cores,
-    /// Each status request in progress holds a reference.
-    status_permit: Rc<()>,
-    profile_permit: Rc<()>,
+    profiler: Profiler,
     reports: reports::Collector,
     started: Instant,
     shared: Rc<Shared<NoFormat>>,
@@ -112,8 +110,7 @@ pub async fn run(
     let buffers = CoreBudget::new(Budget::new(BUFFER_BYTES_MAX));
     let admin = Rc::new(Admin {
         cores: Cores::new(Arc::clone(&node)),
-        status_permit: Rc::default(),
-        profile_permit: Rc::default(),
+        profiler: Profiler::default(),
         reports: reports::Collector::default(),
         started: Instant::now(),
         shared: Shared::new(limits::clients(&node.settings), Rc::new(buffers)),
@@ -142,11 +139,13 @@ pub async fn run(
 
 impl Admin {
     async fn tick(self: Rc<Self>) {
+        let mut history = symptoms::History::default();
         loop {
             self.control.ticked().await;
             self.publish();
-            let mut pace = self.pace.borrow_mut();
-            pace.note(self.partitions_missing(), Instant::now());
+            let now = Instant::now();
+            history.update(&self.node, now);
+            self.pace.borrow_mut().note(self.partitions_missing(), now);
         }
     }
 
@@ -182,6 +181,7 @@ impl Admin {
             last_members: RefCell::default(),
             session,
             from,
+            socket: watch.socket(),
             heartbeat: Cell::new(Instant::now()),
         };
         let shared = Rc::clone(&self.shared);
@@ -262,6 +262,7 @@ impl Admin {
                     "memory_bytes": snapshot.sum(|core| core.bytes.get()),
                     "memory_limit_bytes": snapshot.memory().items.get(),
                     "evicted_for_copies": snapshot.sum(|core| core.evicted_for_copies.get()),
+                    "symptoms": self.node.symptoms.read(),
                     "stats": self.core_stats(&snapshot),
                     "metrics": DistMetrics(&snapshot),
                     "rebalance": self.rebalance(),
@@ -285,8 +286,9 @@ impl Admin {
             .collect(&self.control, &self.node.settings, topic)
             .await;
         all["scopes"] = scopes.collect();
-        if topic == Topic::Stats {
-            all["verdict"] = json!(Verdict::of(&status::Status::of(&all)?));
+        match topic {
+            Topic::Debug => all["rankings"] = rankings::of(&all),
+            _ => all["verdict"] = json!(Verdict::of(&status::Status::of(&all)?)),
         }
         Ok(all)
     }
@@ -430,12 +432,6 @@ impl Admin {
     }
 
     async fn status(&self) -> Result<Value, ApiError> {
-        let permit = Rc::clone(&self.status_permit);
-        if Rc::strong_count(&permit) > STATUS_REQUESTS_MAX + 1 {
-            return Err(ApiError::unavailable(
-                "too many status requests are in progress; try again",
-            ));
-        }
         let all = self
             .reports
             .collect(&self.control, &self.node.settings, Topic::Figures);
@@ -475,6 +471,7 @@ pub enum Job {
 pub struct ConnectionState {
     session: Session,
     from: IpAddr,
+    socket: Aborter,
     view_changes: Rc<Alarm>,
     /// The last `members` event. Views change more often than the members in it.
     last_members: RefCell<Vec<u8>>,
@@ -515,9 +512,8 @@ impl Service for Admin {
             Job::Keys(from) => self.cores.keys(from).await,
             Job::Digests(from) => self.cores.digests(from).await,
             Job::Profile(request) => {
-                let profile = request
-                    .run(self.node.settings.node_id.clone(), &self.profile_permit)
-                    .await;
+                let node = self.node.settings.node_id.clone();
+                let profile = self.profiler.run(request, node, &state.socket).await;
                 self.respond(pipeline, form, |writer| {
                     profile.map(|body| {
                         writer.respond(Status::Ok, request.media_type(), &body, NOT_STORED)

@@ -1,12 +1,15 @@
 //! `/debug/pprof/profile` and `/debug/pprof/flamegraph`: a CPU profile of this node.
 
+use std::cell::RefCell;
 use std::io;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use crate::http::{Query, Status};
-use crate::runtime;
+use crate::runtime::{self, Aborter};
 use crate::server::ApiError;
 use crate::telemetry::profile::Profile;
 
@@ -44,27 +47,55 @@ impl ProfileRequest {
             false => "application/octet-stream",
         }
     }
+}
 
-    /// Records on a thread of its own. A profile in progress holds a reference to `permit`.
-    pub(super) async fn run(self, node: String, permit: &Rc<()>) -> Result<Vec<u8>, ApiError> {
-        if Rc::strong_count(permit) > 1 {
+/// Records one profile at a time.
+#[derive(Default)]
+pub(super) struct Profiler {
+    /// The client of the profile in progress.
+    client: RefCell<Weak<Aborter>>,
+    ends_early: Arc<AtomicBool>,
+}
+
+impl Profiler {
+    pub(super) async fn run(
+        &self,
+        request: ProfileRequest,
+        node: String,
+        client: &Aborter,
+    ) -> Result<Vec<u8>, ApiError> {
+        // A client that has only closed its sending side looks the same, so a profile ends early only to make way for another.
+        let other = || self.client.borrow().upgrade();
+        while other().is_some_and(|it| it.has_peer_closed()) {
+            self.ends_early.store(true, Ordering::Relaxed);
+            runtime::sleep(POLL_INTERVAL).await;
+        }
+        if other().is_some() {
             return Err(ApiError::new(
                 Status::Conflict,
                 "CONFLICT",
                 "another profile of this node is in progress",
             ));
         }
-        let _permit = Rc::clone(permit);
+        let client = Rc::new(client.clone());
+        self.client.replace(Rc::downgrade(&client));
+        self.ends_early.store(false, Ordering::Relaxed);
+        self.record(request, node).await
+    }
+
+    /// Records on a thread of its own.
+    async fn record(&self, request: ProfileRequest, node: String) -> Result<Vec<u8>, ApiError> {
+        let ends_early = Arc::clone(&self.ends_early);
         let record = move || {
-            let profile = Profile::record(self.duration)?;
-            match self.is_svg {
+            let profile = Profile::record(request.duration, &ends_early)?;
+            match request.is_svg {
                 true => Ok(profile.to_svg(&node).into_bytes()),
                 false => profile.to_pprof(),
             }
         };
         let failed = |error: io::Error| {
             ApiError::internal(format!(
-                "cannot profile: {error}; it needs /proc, and a seccomp profile that allows setitimer"
+                "cannot profile: {error}; it needs /proc, and a seccomp profile that allows timer_create"
             ))
         };
         let recording = thread::Builder::new()

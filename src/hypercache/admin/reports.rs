@@ -1,10 +1,10 @@
 //! `/cluster/status`, `/cluster/stats` and `/cluster/debug`: a report of every member, which this
 //! node collects over the peer port.
 //!
-//! A member has at most one request in flight for each topic, however many people watch. The
-//! dashboard polls, so its responses wait only [`WAIT_MAX`]. The request then goes on, and a later
-//! response carries its result, so a slow member shows with a delay and holds nobody up.
-//! `/cluster/status` is asked once, so it asks anew and waits until each request has ended.
+//! A member has at most one request in flight for each topic, however many people watch. A response
+//! waits only [`WAIT_MAX`] for it. The request then goes on, and a later response carries its result,
+//! so a slow member shows with a delay and holds nobody up. `/cluster/status` is not polled, so it asks
+//! anew each time.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -90,7 +90,7 @@ impl Collector {
         // All are asked before any is waited for.
         let sources = Vec::from_iter(sources);
         for (source, asked_at) in sources.iter().flatten() {
-            source.answered(*asked_at, topic).await;
+            source.answered(*asked_at).await;
         }
         let members = members.iter().zip(&sources).map(|(node, source)| {
             let (reporting, report) = match source {
@@ -159,19 +159,16 @@ impl Source {
     }
 
     /// Waits for the request of `asked_at`, unless it is overdue.
-    async fn answered(&self, asked_at: Instant, topic: Topic) {
-        let left = (topic != Topic::Figures).then(|| WAIT_MAX.saturating_sub(asked_at.elapsed()));
+    async fn answered(&self, asked_at: Instant) {
+        let left = WAIT_MAX.saturating_sub(asked_at.elapsed());
         // Another response may have asked again while this one waited for other members.
-        let is_awaited = self.asked_at.get() == Some(asked_at) && left != Some(Duration::ZERO);
+        let is_awaited = self.asked_at.get() == Some(asked_at) && !left.is_zero();
         let (sender, done) = oneshot::channel();
         match &mut *self.waiting.borrow_mut() {
             Some(waiting) if is_awaited => waiting.push(sender),
             _ => return,
         }
-        match left {
-            Some(left) => drop(runtime::timeout(left, done).await),
-            None => drop(done.await),
-        }
+        runtime::timeout(left, done).await;
     }
 
     fn latest(&self, asked_at: Instant) -> (Reporting, Value) {

@@ -47,6 +47,7 @@ pub type Route<'r> = routes::Route<'r, Operation>;
 
 const READ: Option<Scope> = Some(Scope::Read);
 const ADMIN: Option<Scope> = Some(Scope::Admin);
+const PROFILE: Option<Scope> = Some(Scope::Profile);
 const OPEN: Option<Scope> = None;
 
 const FILE_PATH: &str = "/dashboard/{file}";
@@ -87,8 +88,8 @@ pub static ENDPOINTS: [Endpoint<Operation>; 33] = {
         Endpoint::new(Get, "/internal/merkle", Digests, READ).taking(&["cursor"]),
         Endpoint::new(Get, "/debug/hotkeys", HotKeys, ADMIN),
         Endpoint::new(Get, "/debug/usage", Top, ADMIN),
-        Endpoint::new(Get, "/debug/pprof/profile", Profile, ADMIN).taking(&["seconds"]),
-        Endpoint::new(Get, "/debug/pprof/flamegraph", Flamegraph, ADMIN).taking(&["seconds"]),
+        Endpoint::new(Get, "/debug/pprof/profile", Profile, PROFILE).taking(&["seconds"]),
+        Endpoint::new(Get, "/debug/pprof/flamegraph", Flamegraph, PROFILE).taking(&["seconds"]),
         Endpoint::new(Post, "/debug/logging", Logging, ADMIN)
             .taking(&["log_level", "slow_request"]),
         Endpoint::new(Post, "/evict", Evict, ADMIN),

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
+use super::live_settings;
+use super::usage::named;
 use crate::clients::counted::command_of;
 use crate::cluster::View;
 use crate::hash::{PARTITION_COUNT, PartitionId};
@@ -190,7 +192,7 @@ fn latency((operation, via, counts): (Operation, Via, Counts)) -> Value {
 pub fn slow_requests(cores: &[Arc<CoreCounters>]) -> Value {
     let latest = SlowLog::latest(cores.iter().map(|core| &core.slow_log));
     let describe = |(id, request): (u64, SlowRequest)| {
-        json!({
+        let row = json!({
             "id": id,
             "at_ms": request.ended.0,
             "duration_us": request.duration_us,
@@ -199,10 +201,10 @@ pub fn slow_requests(cores: &[Arc<CoreCounters>]) -> Value {
             "partition": request.partition.map(PartitionId::index),
             "requests": request.requests,
             "command": command_of(&request),
-            "key": as_text(namespace::split(request.key.get()).1),
             "client": request.client,
             "client_name": as_text(request.client_name.get()),
-        })
+        });
+        named(row, "key", namespace::split(request.key.get()).1)
     };
     let latest = latest.into_iter().take(SLOW_REQUESTS_MAX);
     latest.map(describe).collect()
@@ -227,7 +229,7 @@ pub struct Config<'a> {
     driver: &'static str,
     partitions: usize,
     #[serde(serialize_with = "as_map")]
-    settings: &'a [(&'static str, String)],
+    settings: Vec<(&'static str, String)>,
 }
 
 fn as_map<S: Serializer>(values: &[(&str, String)], serializer: S) -> Result<S::Ok, S::Error> {
@@ -251,7 +253,7 @@ impl<'a> Config<'a> {
             cores: facts.cores,
             driver: facts.driver,
             partitions: PARTITION_COUNT,
-            settings: &settings.effective,
+            settings: live_settings::effective(settings),
         }
     }
 }

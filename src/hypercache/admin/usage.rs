@@ -79,13 +79,13 @@ fn largest_prefixes(cores: &[Samples]) -> Vec<Value> {
     let total: f64 = groups.values().map(|size| size.bytes).sum();
     let rows = groups.into_iter().map(|group| (group, group.1.bytes));
     let rows = greatest(rows).map(|(((name, prefix), size), bytes)| {
-        json!({
+        let row = json!({
             "namespace": name_of(name),
-            "prefix": as_text(prefix),
             "items": size.items.round() as u64,
             "bytes": bytes.round() as u64,
             "share": bytes / total,
-        })
+        });
+        named(row, "prefix", prefix)
     });
     rows.collect()
 }
@@ -169,7 +169,8 @@ fn largest_hash_tags(cores: &[Samples]) -> Vec<Value> {
         let total: f64 = tags.values().sum();
         tags.retain(|tag, bytes| tag.is_some() && *bytes >= total * HASH_TAG_SHARE_MIN);
         rows.extend(tags.into_iter().map(|(tag, bytes)| {
-            (json!({"tag": tag.map(as_text), "bytes": bytes as u64, "share_of_core": bytes / total}), bytes)
+            let row = json!({"bytes": bytes as u64, "share_of_core": bytes / total});
+            (named(row, "tag", tag.unwrap_or_default()), bytes)
         }));
     }
     greatest(rows).map(|(row, _)| row).collect()
@@ -193,13 +194,22 @@ fn missed_prefixes(cores: &[Samples]) -> Vec<Value> {
     )
     .map(|((name, prefix), rate)| {
         rated(
-            json!({"namespace": name_of(name), "prefix": as_text(prefix)}),
+            named(json!({"namespace": name_of(name)}), "prefix", prefix),
             "misses_per_second",
             rate,
             total,
         )
     });
     rows.collect()
+}
+
+/// Adds a name as text, and also its exact bytes if it is not UTF-8.
+pub(super) fn named(mut row: Value, field: &str, name: &[u8]) -> Value {
+    row[field] = as_text(name).into();
+    if str::from_utf8(name).is_err() {
+        row[format!("{field}_base64")] = STANDARD.encode(name).into();
+    }
+    row
 }
 
 fn key_row(stored: &[u8]) -> Value {

@@ -9,9 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use super::status::{Member, Status};
+use crate::node::symptoms::Symptoms;
 
 /// Fewer scripts that have waited are not worth another setting.
 const QUEUED_SCRIPTS_MIN: u64 = 1000;
+
+/// From these shares of their limits on, a member is short of memory.
+const BUFFERS_PERCENT_MIN: u64 = 90;
+const RESIDENT_PERCENT_MIN: u64 = 95;
 
 /// From best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -77,6 +82,42 @@ pub enum Cause<'s> {
     EvictedForCopies {
         count: u64,
     },
+    /// This member has so many partitions left to copy.
+    Copying {
+        id: &'s str,
+        count: u64,
+    },
+    /// Requests in flight take so much of this member's buffer limit.
+    BuffersFull {
+        id: &'s str,
+        percent: u64,
+    },
+    /// This member's process takes so much of its container's memory.
+    MemoryFull {
+        id: &'s str,
+        percent: u64,
+    },
+    /// This and the next three count what has happened on all members in the last minute.
+    QuorumFailures {
+        count: u64,
+    },
+    HintsDropped {
+        count: u64,
+    },
+    BootstrapTimeouts {
+        count: u64,
+    },
+    VersionsRefused {
+        count: u64,
+    },
+    /// Writes for members that cannot be reached are piling up.
+    HintsQueued {
+        count: u64,
+    },
+    /// Requests between members have just failed, although all are alive.
+    PeerFailures {
+        count: u64,
+    },
 }
 
 #[derive(Debug, Serialize)]
@@ -138,6 +179,8 @@ impl<'s> Verdict<'s> {
                 .chain(members)
                 .chain([moving, missing])
                 .chain(crowded)
+                .chain(status.members.iter().flat_map(|it| shortages(status, it)))
+                .chain(failures(status))
                 .chain(advice.map(|cause| when(true, cause, Health::Healthy)))
                 .flatten(),
         );
@@ -145,6 +188,91 @@ impl<'s> Verdict<'s> {
         let health = worst.unwrap_or(Health::Healthy);
         Self { health, reasons }
     }
+}
+
+fn shortages<'s>(status: &Status, member: &'s Member) -> [Option<Reason<'s>>; 3] {
+    let id = &*member.id;
+    let symptoms = member
+        .figures
+        .as_ref()
+        .map(|it| it.symptoms)
+        .unwrap_or_default();
+    let (count, buffers, resident) = (
+        symptoms.partitions_missing,
+        symptoms.buffers_percent,
+        symptoms.resident_percent,
+    );
+    // The count is up to two seconds old, and must not outlast the copying.
+    let is_copying = count > 0 && (status.rebalancing || member.condition() == "bootstrapping");
+    let health = Health::Degraded;
+    [
+        is_copying.then_some(Cause::Copying { id, count }),
+        (buffers >= BUFFERS_PERCENT_MIN).then_some(Cause::BuffersFull {
+            id,
+            percent: buffers,
+        }),
+        (resident >= RESIDENT_PERCENT_MIN).then_some(Cause::MemoryFull {
+            id,
+            percent: resident,
+        }),
+    ]
+    .map(|cause| cause.map(|cause| Reason { cause, health }))
+}
+
+fn failures(status: &Status) -> [Option<Reason<'_>>; 6] {
+    let total = |read: fn(&Symptoms) -> u64| {
+        let figures = status.members.iter().flat_map(|member| &member.figures);
+        figures
+            .map(|it| read(&it.symptoms))
+            .fold(0, u64::saturating_add)
+    };
+    let any = |read, cause: fn(u64) -> Cause<'static>, health| {
+        let count = total(read);
+        (count > 0).then(|| Reason {
+            cause: cause(count),
+            health,
+        })
+    };
+    let most_fail = total(|it| it.quorum_failures_now) > total(|it| it.requests_now) / 2;
+    let all_alive = status.members.iter().all(|member| member.state == "alive");
+    [
+        any(
+            |it| it.quorum_failures,
+            |count| Cause::QuorumFailures { count },
+            if most_fail {
+                Health::Critical
+            } else {
+                Health::Degraded
+            },
+        ),
+        any(
+            |it| it.hints_dropped,
+            |count| Cause::HintsDropped { count },
+            Health::Degraded,
+        ),
+        any(
+            |it| it.bootstrap_timeouts,
+            |count| Cause::BootstrapTimeouts { count },
+            Health::Degraded,
+        ),
+        any(
+            |it| it.versions_refused,
+            |count| Cause::VersionsRefused { count },
+            Health::Degraded,
+        ),
+        // Every restart causes these two, and no client notices them.
+        any(
+            |it| it.hints_queued,
+            |count| Cause::HintsQueued { count },
+            Health::Healthy,
+        ),
+        any(
+            |it| it.peer_failures_now,
+            |count| Cause::PeerFailures { count },
+            Health::Healthy,
+        )
+        .filter(|_| all_alive),
+    ]
 }
 
 fn disagreements(status: &Status) -> impl Iterator<Item = Cause<'_>> {
@@ -282,6 +410,41 @@ mod tests {
             let verdict = Verdict::of(&status);
             assert_eq!(verdict.health, Health::Healthy);
             assert_eq!(verdict.reasons.first().map(|it| it.cause), advice);
+        }
+    }
+
+    #[test]
+    fn the_symptoms_of_members_count() {
+        for (symptoms, expected) in [
+            (json!({"quorum_failures": 11}), Health::Degraded),
+            (
+                json!({"quorum_failures": 11, "quorum_failures_now": 5, "requests_now": 10}),
+                Health::Degraded,
+            ),
+            (
+                json!({"quorum_failures": 11, "quorum_failures_now": 6, "requests_now": 10}),
+                Health::Critical,
+            ),
+            (json!({"hints_dropped": 1}), Health::Degraded),
+            (json!({"bootstrap_timeouts": 1}), Health::Degraded),
+            (json!({"versions_refused": 1}), Health::Degraded),
+            (json!({"buffers_percent": 90}), Health::Degraded),
+            (json!({"resident_percent": 95}), Health::Degraded),
+            (
+                json!({"buffers_percent": 89, "resident_percent": 94}),
+                Health::Healthy,
+            ),
+            (
+                json!({"hints_queued": 1, "peer_failures_now": 1}),
+                Health::Healthy,
+            ),
+        ] {
+            let member = json!({"state": "alive", "report": {"symptoms": symptoms}});
+            assert_eq!(
+                health(&json!({"members": [member]})),
+                expected,
+                "{symptoms}"
+            );
         }
     }
 

@@ -210,8 +210,16 @@ impl Server {
             true => "; leave out the path, unless a proxy needs it",
             false => "",
         };
+        let hint = match self
+            .url
+            .parse::<Uri>()
+            .is_ok_and(|uri| uri.port_u16() == Some(port))
+        {
+            true => "; a node logs its addresses in the line `serving`".to_owned(),
+            false => format!(", whose default port is {port}"),
+        };
         Failure::Failed(format!(
-            "{} is not the {expected} listener of a node, whose default port is {port}{advice}",
+            "{} is not the {expected} listener of a node{hint}{advice}",
             self.url
         ))
     }

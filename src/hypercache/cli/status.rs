@@ -147,7 +147,8 @@ fn explain(status: &Status, verdict: &Verdict<'_>, is_meant: fn(Health) -> bool)
     let mut reasons = Vec::from_iter(verdict.reasons.iter().filter(|it| is_meant(it.health)));
     let nodes = status.members.len();
     // The critical reasons come first and mostly have one origin, so one of them is enough.
-    reasons.dedup_by(|next, _| next.health == Health::Critical);
+    reasons
+        .dedup_by(|next, last| next.health == Health::Critical && last.health == Health::Critical);
     let words = reasons.iter().map(|reason| match reason.cause {
         Cause::Joining => format!("{node} has not joined a cluster yet"),
         Cause::Fenced | Cause::MajorityLost => {
@@ -165,6 +166,15 @@ fn explain(status: &Status, verdict: &Verdict<'_>, is_meant: fn(Health) -> bool)
         Cause::FixedPartnersInZones => "with HYPERCACHE_PARTNERS=spread, a change of nodes would move less data between zones".to_owned(),
         Cause::LossWouldEvict { id, percent } => format!("the loss of a node would evict keys: {id} would need about {percent}% of its memory"),
         Cause::EvictedForCopies { count } => format!("{} items were evicted to make room for copies from other nodes", HumanCount(count)),
+        Cause::Copying { id, count } => format!("{id} has {} partitions left to copy", HumanCount(count)),
+        Cause::BuffersFull { id, percent } => format!("requests in flight take {percent}% of the buffer limit of {id}"),
+        Cause::MemoryFull { id, percent } => format!("{id} uses {percent}% of its container's memory"),
+        Cause::QuorumFailures { count } => format!("{} requests had no quorum in the last minute", HumanCount(count)),
+        Cause::HintsDropped { count } => format!("{} hints were dropped from a full queue in the last minute", HumanCount(count)),
+        Cause::BootstrapTimeouts { count } => format!("{} partitions were put to use before they were fully copied", HumanCount(count)),
+        Cause::VersionsRefused { count } => format!("{} messages were refused in the last minute because clocks differ", HumanCount(count)),
+        Cause::HintsQueued { count } => format!("{} writes are queued for nodes that missed them", HumanCount(count)),
+        Cause::PeerFailures { count } => format!("{} requests between nodes have failed in the last ten seconds", HumanCount(count)),
     });
     words.collect()
 }

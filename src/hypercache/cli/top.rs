@@ -1,10 +1,11 @@
 //! `hypercache top`: the keys and clients that use the cluster most, and its latest slow requests.
 
-use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::thread;
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use indicatif::{HumanBytes, HumanCount};
 use serde_json::{Value, json};
 
@@ -13,34 +14,10 @@ use super::arguments::Top;
 use super::failure::{Answer, Failure};
 use super::local::{self, Listener};
 use super::output::{self, printable};
+use crate::admin::rankings::{self, LISTS, NAMES, elements, number};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
-
-/// The fields that tell the rows of any list apart, in the order in which they are shown.
-const NAMES: [&str; 7] = [
-    "key",
-    "prefix",
-    "tag",
-    "address",
-    "protocol",
-    "identity",
-    "namespace",
-];
-
-/// The lists of `/debug/usage`: each one's name, the field that ranks it, and its heading.
-const LISTS: [(&str, &str, &str); 10] = [
-    ("clients_by_time", "ns_per_second", "Clients by time"),
-    ("clients_by_bytes", "bytes_per_second", "Clients by bytes"),
-    ("clients", "requests_per_second", "Clients by requests"),
-    ("keys_by_time", "ns_per_second", "Keys by time"),
-    ("keys_by_bytes", "bytes_per_second", "Keys by bytes"),
-    ("hot_keys", "uses_per_second", "Keys by uses"),
-    ("missed_prefixes", "misses_per_second", "Misses by prefix"),
-    ("prefixes", "bytes", "Largest prefixes"),
-    ("largest_keys", "bytes", "Largest keys"),
-    ("hash_tags", "bytes", "Largest hash tags"),
-];
 
 pub fn run(options: &Top, json: bool) -> Result<Answer, Failure> {
     let access = Access::of(&options.node.connection)?;
@@ -50,7 +27,7 @@ pub fn run(options: &Top, json: bool) -> Result<Answer, Failure> {
             response if response.status == 404 => {
                 return Err(server.wrong_listener("management", 8081));
             }
-            response => merge(&response.json()?, options.rows.into()),
+            response => first_rows(&response.json()?, options.rows.into()),
         };
         if json {
             return output::json(&top).map(|()| Answer::Yes);
@@ -63,47 +40,18 @@ pub fn run(options: &Top, json: bool) -> Result<Answer, Failure> {
     }
 }
 
-fn elements(list: &Value) -> impl Iterator<Item = &Value> + Clone {
-    list.as_array().into_iter().flatten()
-}
-
-fn number(value: &Value) -> f64 {
-    value.as_f64().unwrap_or_default()
-}
-
-fn greatest(rows: impl Iterator<Item = Value>, field: &str, count: usize) -> Value {
-    let mut rows = Vec::from_iter(rows);
-    rows.sort_by(|one, other| number(&other[field]).total_cmp(&number(&one[field])));
-    rows.into_iter().take(count).collect()
-}
-
-/// Adds up the members' lists.
-fn merge(cluster: &Value, count: usize) -> Value {
+/// The first rows of the node's rankings.
+fn first_rows(cluster: &Value, count: usize) -> Value {
     let members = elements(&cluster["members"]);
     let silent = members.clone().filter(|it| it["report"].is_null());
-    let mut top = json!({"nodes": members.clone().count(), "not_reporting": Vec::from_iter(silent.map(|it| &it["id"]))});
-    for (list, field, _) in LISTS {
-        let mut sums = BTreeMap::<String, Value>::new();
-        for row in members
-            .clone()
-            .flat_map(|it| elements(&it["report"]["usage"][list]))
-        {
-            let names = NAMES.into_iter().chain(["key_base64"]);
-            let names =
-                Value::from_iter(names.filter_map(|name| Some((name, row.get(name)?.clone()))));
-            let sum = sums.entry(names.to_string()).or_insert(names);
-            sum[field] = (number(&sum[field]) + number(&row[field])).into();
-        }
-        top[list] = greatest(sums.into_values(), field, count);
+    let mut top = json!({"nodes": members.count(), "not_reporting": Vec::from_iter(silent.map(|it| &it["id"]))});
+    let rankings = cluster
+        .get("rankings")
+        .cloned()
+        .unwrap_or_else(|| rankings::of(cluster));
+    for list in LISTS.map(|it| it.0).into_iter().chain(["slow_requests"]) {
+        top[list] = elements(&rankings[list]).take(count).cloned().collect();
     }
-    let slow = members.flat_map(|member| {
-        let requests = elements(&member["report"]["slow_requests"]).filter(|it| it.is_object());
-        requests.cloned().map(|mut request| {
-            request["node"] = member["id"].clone();
-            request
-        })
-    });
-    top["slow_requests"] = greatest(slow, "at_ms", count);
     top
 }
 
@@ -120,11 +68,7 @@ fn describe(top: &Value) -> String {
     for (list, field, heading, names) in lists.into_iter().chain([slow]) {
         for (position, row) in elements(&top[list]).enumerate() {
             let heading = if position == 0 { heading } else { "" };
-            let words = Vec::from_iter(
-                names
-                    .iter()
-                    .filter_map(|&name| word(name, row[name].as_str()?)),
-            );
+            let words = Vec::from_iter(names.iter().filter_map(|&name| word(name, row)));
             lines.push([
                 heading.to_owned(),
                 amount(field, number(&row[field])),
@@ -142,8 +86,12 @@ fn describe(top: &Value) -> String {
     )
 }
 
-fn word(name: &str, text: &str) -> Option<String> {
-    let text = printable(text.as_bytes());
+fn word(name: &str, row: &Value) -> Option<String> {
+    let encoded = row[format!("{name}_base64")].as_str();
+    let text = match encoded.and_then(|it| STANDARD.decode(it).ok()) {
+        Some(bytes) => printable(&bytes),
+        None => printable(row[name].as_str()?.as_bytes()),
+    };
     match (name, &*text) {
         ("prefix", "") => Some("(no prefix)".to_owned()),
         ("namespace", "0") | (_, "") => None,

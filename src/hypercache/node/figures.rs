@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::LocalNode;
+use super::symptoms::Symptoms;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::histogram::Counts;
 use crate::telemetry::latency::{Operation, Via};
@@ -68,6 +69,7 @@ pub struct Figures {
     pub crowded_core: Option<usize>,
     /// Scripts that have waited for requests on other keys.
     pub queued_scripts: u64,
+    pub symptoms: Symptoms,
     /// The network to each of its peers, by ID.
     pub peers: BTreeMap<String, PeerCounts>,
 }
@@ -102,6 +104,7 @@ impl Figures {
             settings: node.settings.shared_digests(),
             crowded_core: StoreUsage::of(&node.counters).crowded_core,
             queued_scripts: protocols::queued_scripts(),
+            symptoms: node.symptoms.read(),
             peers: node.peer_counts.read_without_waiting(),
         }
     }

@@ -9,6 +9,7 @@
 //! | [`security`] | loads and reloads policies, certificates and tokens |
 //! | [`verifying`] | threads that check passwords and identity tokens |
 //! | [`readiness`] | whether the node has its data and is reachable |
+//! | [`symptoms`] | what has gone wrong lately |
 //! | [`limits`] | connection limits and timeouts |
 //! | [`newest`] | hands the newest view, or policy, to every thread |
 
@@ -21,6 +22,7 @@ pub mod messages;
 mod newest;
 pub mod readiness;
 pub mod security;
+pub mod symptoms;
 pub mod usage;
 pub mod verifying;
 
@@ -46,6 +48,7 @@ use core::linger::Lingering;
 use core::mailbox_capacity;
 use messages::{ControlMessage, CoreMessage, Event};
 use readiness::Readiness;
+use symptoms::SharedSymptoms;
 use verifying::Verifiers;
 
 const CONTROL_MAILBOX: usize = 4096;
@@ -93,6 +96,8 @@ pub struct LocalNode {
     /// What each core counts of other nodes.
     pub cluster_counts: Vec<SharedCounts>,
     pub peer_counts: Arc<SharedPeerCounts>,
+    /// Shared apart from what each request reads.
+    pub symptoms: Box<SharedSymptoms>,
     /// What the other threads count.
     pub security_counters: Arc<SecurityCounters>,
     pub snapshot_counters: Arc<SnapshotCounters>,
@@ -148,6 +153,7 @@ impl LocalNode {
             counters: cores.cores().map(|_| Arc::default()).collect(),
             cluster_counts: cores.cores().map(|_| SharedCounts::default()).collect(),
             peer_counts: Arc::new(SharedPeerCounts::new(cores.get())),
+            symptoms: Box::default(),
             security_counters,
             snapshot_counters: Arc::default(),
             settings,

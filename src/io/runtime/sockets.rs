@@ -212,6 +212,16 @@ impl Aborter {
         }
     }
 
+    /// Whether the peer has stopped sending, even if something of it is still unread, such as the last alert of TLS.
+    pub fn has_peer_closed(&self) -> bool {
+        use rustix::event::{PollFd, PollFlags, Timespec, poll};
+        let events = self.with_socket(|socket| {
+            let mut sockets = [PollFd::new(socket, PollFlags::RDHUP)];
+            Ok(poll(&mut sockets, Some(&Timespec::default())).unwrap_or(0))
+        });
+        !matches!(events, Ok(0))
+    }
+
     fn peek_now(&self) -> io::Result<usize> {
         let (mut byte, flags) = (
             [std::mem::MaybeUninit::uninit()],

@@ -60,12 +60,12 @@ pub fn with_stacks(work: impl FnOnce()) {
     STACK_TOP.set(0);
 }
 
-/// The process is sampled while this exists.
+/// The threads that ran at its start are sampled while this exists.
 #[derive(Debug)]
-pub struct Sampler(());
+pub struct Sampler(Vec<ThreadTimer>);
 
 impl Sampler {
-    /// Takes a sample after each `period` of CPU time, which is below a second.
+    /// Takes a sample after each `period` of a thread's CPU time, which is below a second.
     ///
     /// # Errors
     ///
@@ -74,7 +74,7 @@ impl Sampler {
         if IS_RUNNING.swap(true, Ordering::Acquire) {
             return Err(io::ErrorKind::ResourceBusy.into());
         }
-        let sampler = Self(());
+        let mut sampler = Self(Vec::new());
         LOST.store(0, Ordering::Relaxed);
         for_each_buffer(|sample| sample.stack.reserve_exact(STACK_BYTES_MAX));
         // The handler stays afterwards: by default a late signal would end the process.
@@ -86,7 +86,14 @@ impl Sampler {
             libc::sigaction(libc::SIGPROF, &action, std::ptr::null_mut())
         };
         check(result)?;
-        set_timer(period)?;
+        for thread in thread_ids()? {
+            match ThreadTimer::start(thread, period) {
+                Ok(timer) => sampler.0.push(timer),
+                // The thread has ended meanwhile.
+                Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::ESRCH)) => {}
+                Err(error) => return Err(error),
+            }
+        }
         Ok(sampler)
     }
 
@@ -107,16 +114,9 @@ impl Sampler {
 
 impl Drop for Sampler {
     fn drop(&mut self) {
-        stop_timer();
+        self.0.clear();
         for_each_buffer(|sample| *sample = Sample::UNUSED);
         IS_RUNNING.store(false, Ordering::Release);
-    }
-}
-
-/// Call it before `exec`, which keeps the timer but not its handler.
-pub fn stop_timer() {
-    if IS_RUNNING.load(Ordering::Relaxed) {
-        let _ = set_timer(Duration::ZERO);
     }
 }
 
@@ -127,17 +127,51 @@ fn for_each_buffer(mut visit: impl FnMut(&mut Sample)) {
         .for_each(|mut sample| visit(&mut sample));
 }
 
-fn set_timer(period: Duration) -> io::Result<()> {
-    let time = libc::timeval {
-        tv_sec: 0,
-        tv_usec: period.subsec_micros().into(),
-    };
-    let timer = libc::itimerval {
-        it_interval: time,
-        it_value: time,
-    };
-    // SAFETY: `timer` is valid, and the old value is not asked for.
-    check(unsafe { libc::setitimer(libc::ITIMER_PROF, &timer, std::ptr::null_mut()) })
+/// Signals one thread after each period of its own CPU time. With a single timer for the process, the signals of
+/// threads that run at once would merge, and go to whichever thread the kernel chooses.
+#[derive(Debug)]
+struct ThreadTimer(libc::timer_t);
+
+impl ThreadTimer {
+    fn start(thread: libc::pid_t, period: Duration) -> io::Result<Self> {
+        // The kernel's number for a thread's CPU clock, which `pthread_getcpuclockid` returns too.
+        let clock = (!thread << 3) | 6;
+        let mut id = std::ptr::null_mut();
+        // SAFETY: zeroes are a valid `sigevent`, and the call writes only to `id`.
+        check(unsafe {
+            let mut event: libc::sigevent = std::mem::zeroed();
+            event.sigev_notify = libc::SIGEV_THREAD_ID;
+            event.sigev_signo = libc::SIGPROF;
+            event.sigev_notify_thread_id = thread;
+            libc::timer_create(clock, &mut event, &mut id)
+        })?;
+        let timer = Self(id);
+        let nanos = u64::from(period.subsec_nanos()).max(1);
+        let after = |nanos: u64| libc::timespec {
+            tv_sec: 0,
+            tv_nsec: nanos as libc::c_long,
+        };
+        let times = libc::itimerspec {
+            it_interval: after(nanos),
+            // So that a thread which runs for less than a period has its chance of a sample.
+            it_value: after(1 + super::random() % nanos),
+        };
+        // SAFETY: the timer exists, and its old value is not asked for.
+        check(unsafe { libc::timer_settime(timer.0, 0, &times, std::ptr::null_mut()) })?;
+        Ok(timer)
+    }
+}
+
+impl Drop for ThreadTimer {
+    fn drop(&mut self) {
+        // SAFETY: the timer exists, and nothing uses it afterwards.
+        unsafe { libc::timer_delete(self.0) };
+    }
+}
+
+fn thread_ids() -> io::Result<impl Iterator<Item = libc::pid_t>> {
+    let entries = std::fs::read_dir("/proc/self/task")?.flatten();
+    Ok(entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()))
 }
 
 fn check(result: libc::c_int) -> io::Result<()> {
@@ -188,5 +222,51 @@ fn registers_of(context: &libc::mcontext_t) -> Registers {
         stack: context.sp,
         frame: context.regs[29],
         link: context.regs[30],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+
+    use super::*;
+    use crate::runtime::thread_cpu;
+
+    #[test]
+    fn each_thread_is_sampled_by_its_own_cpu_time() {
+        const PERIOD: Duration = Duration::from_millis(25);
+        let periods = [2, 4, 6, 8];
+        let (barrier, mut sampled) = (&Barrier::new(periods.len() + 1), Vec::new());
+        let threads = std::thread::scope(|scope| {
+            let threads = periods.map(|periods| {
+                scope.spawn(move || {
+                    barrier.wait();
+                    let until = thread_cpu() + periods * PERIOD;
+                    while thread_cpu() < until {}
+                    let own = std::fs::read_link("/proc/thread-self").unwrap();
+                    own.file_name()
+                        .unwrap()
+                        .to_str()
+                        .unwrap()
+                        .parse::<libc::pid_t>()
+                        .unwrap()
+                })
+            });
+            let sampler = Sampler::start(PERIOD).unwrap();
+            barrier.wait();
+            let mut drain = || sampler.drain(|thread, _, _| sampled.push(thread));
+            while !threads.iter().all(|thread| thread.is_finished()) {
+                // Other tests of this process are sampled too, and take buffers.
+                std::thread::sleep(PERIOD / 5);
+                drain();
+            }
+            drain();
+            threads.map(|thread| thread.join().unwrap())
+        });
+        let counts =
+            threads.map(|thread| sampled.iter().filter(|&&it| it == thread).count() as u32);
+        let are_exact =
+            std::iter::zip(counts, periods).all(|(count, periods)| count.abs_diff(periods) <= 1);
+        assert!(are_exact, "{counts:?}");
     }
 }

@@ -40,7 +40,7 @@ pub mod update;
 use std::sync::Arc;
 
 use crate::cluster::Coordinator;
-use crate::commands::{Action, Command, CommandId, Consistency, Outcome, Schedule, Via};
+use crate::commands::{Action, Command, CommandId, Consistency, Outcome, Schedule};
 use crate::hash::{CoreId, KeyHash, RoughCores};
 use crate::server::pipeline::{Format, Replier};
 use crate::server::{Context, Pipeline, Responses};
@@ -140,12 +140,12 @@ pub fn execute<F: Format>(
     if let Some(outcome) = outcome
         && !(format.copies_value() && pipeline.postpones(&outcome))
     {
-        let measured = &mut pipeline.measured;
-        if let Some(recording) = &mut measured.recording {
+        if let Some(recording) = &mut pipeline.measured.recording {
             recording.note(key, format, &outcome);
         }
+        let request = pipeline.answering(format, &outcome);
         format.write(key, outcome, &mut pipeline.responses, context);
-        measured.tally.count(format.operation(), Via::Local);
+        pipeline.answered(request, format, key);
         return;
     }
     defer(command, owner, format, cluster, pipeline);
@@ -187,12 +187,12 @@ pub fn read<F: Format>(
     if let Some(outcome) = outcome
         && !pipeline.postpones(&outcome)
     {
-        let measured = &mut pipeline.measured;
-        if let Some(recording) = &mut measured.recording {
+        if let Some(recording) = &mut pipeline.measured.recording {
             recording.note(key, format, &outcome);
         }
+        let request = pipeline.answering(format, &outcome);
         (read.answer)(outcome, &mut pipeline.responses);
-        measured.tally.count(format.operation(), Via::Local);
+        pipeline.answered(request, format, key);
         return;
     }
     let request = &mut pipeline.responses.scratch;

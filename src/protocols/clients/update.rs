@@ -15,7 +15,7 @@ use super::job::{self, Job, Steps};
 use crate::cluster::Coordinator;
 use crate::commands::change;
 use crate::commands::schedule::{Access, Footprint};
-use crate::commands::{Action, Change, Command, Condition, Consistency, Via};
+use crate::commands::{Action, Change, Command, Condition, Consistency};
 use crate::hash::KeyHash;
 use crate::server::pipeline::{Format, Replier};
 use crate::server::{Context, Pipeline};
@@ -50,11 +50,9 @@ pub fn execute<F: Format>(
         && !pipeline.schedule.uses(command.hash)
         && let Some(outcome) = cluster.write_here(&command, context.now)
     {
+        let request = pipeline.answering(format, &outcome);
         decides.reply(key, outcome, &mut pipeline.responses, context);
-        pipeline
-            .measured
-            .tally
-            .count(format.operation(), Via::Local);
+        pipeline.answered(request, format, key);
         return;
     }
     let trace = pipeline.fanout.context;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::namespace::Namespace;
 
-/// A permission. None includes another: `write` does not allow reading.
+/// A permission. None of [`Scope::ALL`] includes another: `write` does not allow reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// To read keys and the state of the cluster.
@@ -14,6 +14,8 @@ pub enum Scope {
     Write,
     /// To control nodes.
     Admin,
+    /// To record CPU profiles. It is a part of `admin`, and only a policy file can grant it alone.
+    Profile,
 }
 
 impl Scope {
@@ -26,6 +28,7 @@ impl Scope {
             Self::Read => "read",
             Self::Write => "write",
             Self::Admin => "admin",
+            Self::Profile => "admin:profile",
         }
     }
 
@@ -35,6 +38,7 @@ impl Scope {
             Self::Read => "cache.read",
             Self::Write => "cache.write",
             Self::Admin => "cache.admin",
+            Self::Profile => "cache.admin:profile",
         }
     }
 
@@ -51,7 +55,11 @@ impl Scopes {
 
     #[inline]
     pub fn contains(self, scope: Scope) -> bool {
-        self.0 & 1 << scope as u8 != 0
+        let granting = match scope {
+            Scope::Profile => 1 << Scope::Profile as u8 | 1 << Scope::Admin as u8,
+            scope => 1 << scope as u8,
+        };
+        self.0 & granting != 0
     }
 
     pub fn is_empty(self) -> bool {

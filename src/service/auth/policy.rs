@@ -424,10 +424,12 @@ fn identity(
     for name in scopes {
         if let Some(scope) = Scope::named(&name.to_ascii_lowercase()) {
             whole.push(scope);
+        } else if name == Scope::Profile.name() {
+            whole.push(Scope::Profile);
         } else if let Some(scope) = PartialScope::named(name) {
             partial.push(scope);
         } else {
-            let expected = "expected read, write or admin, or read or write for a namespace, as write:shop or write:shop/cart:";
+            let expected = "expected read, write or admin, or read or write for a namespace, as write:shop or write:shop/cart:, or admin:profile";
             let shown = if may_be_secret(name) { "…" } else { name };
             let why = format!("unknown scope {shown:?}, {expected}");
             return refuse(place, "scopes", &why);

@@ -9,6 +9,7 @@
 //! Small bodies are copied into the response bytes; large ones (those the store
 //! keeps by reference) are only referenced, and written from where they are.
 
+mod blame;
 mod job_place;
 mod passes;
 
@@ -17,12 +18,12 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Instant;
 
+pub use blame::{Heaviest, Shares};
 pub use job_place::{Decided, JobPlace, QueuedWrite};
 use passes::Passes;
 
 use super::Context;
 use crate::budget::CoreBudget;
-use crate::bytes::Excerpt;
 use crate::clock::UnixMs;
 use crate::commands::{CommandId, Fanout, Outcome, Schedule};
 use crate::hash::{KeyHash, PartitionId};
@@ -322,6 +323,8 @@ pub struct Pipeline<F> {
     pub began: Option<(Instant, UnixMs)>,
     /// For measuring only.
     pub measured: Measured,
+    /// For measuring only: of the pass that is being completed.
+    pub shares: Shares,
 }
 
 #[derive(Debug, Default)]
@@ -333,10 +336,14 @@ pub struct Measured {
     /// The key of the request, if there was only one.
     pub subject: Option<Subject>,
     pub keyed: u32,
-    /// The stored key and the command of the first request on a key, if there was any.
-    pub first_key: Excerpt,
-    pub first_command: CommandIndex,
-    /// Whether that request is the job that follows.
+    /// Of the requests on keys, if there were any.
+    pub heaviest: Heaviest,
+    /// The stored key of the first of them, if it is too long for an excerpt.
+    long_key: Vec<u8>,
+    /// The slow requests that the slow log lacks yet, and the time that it already has of this pass.
+    pub unlogged: u64,
+    pub logged_ns: u64,
+    /// Whether the only request on a key is the job that follows.
     pub is_of_job: bool,
     /// How long this node's cores have worked on the requests.
     pub worked_ns: u64,
@@ -348,6 +355,33 @@ pub struct Measured {
     pub recording: Option<Recorded>,
     /// Traced requests whose responses have waited and are complete.
     pub answered: Vec<Recorded>,
+}
+
+impl Measured {
+    #[inline]
+    fn weigh(&mut self, command: CommandIndex, key: &[u8], via: Via, weight: u64) {
+        match self.keyed {
+            // It is the heaviest already, so its key is not copied again.
+            1 => self.heaviest.set_weight(weight),
+            _ => self.heaviest.weigh(command, key, via, weight),
+        }
+    }
+
+    /// The whole stored key of the request, if there was only one.
+    pub fn only_key(&self) -> Option<&[u8]> {
+        let subject = self.subject.filter(|_| self.keyed == 1)?;
+        let excerpt = self.heaviest.key.get();
+        let is_whole = excerpt.len() == usize::from(subject.key_bytes);
+        Some(if is_whole { excerpt } else { &self.long_key })
+    }
+}
+
+/// A request that this core answers alone, before its response is written.
+#[derive(Clone, Copy, Debug)]
+pub struct Answering {
+    command: CommandIndex,
+    weight: u64,
+    response_at: usize,
 }
 
 /// A traced request.
@@ -408,6 +442,7 @@ impl<F: Format> Pipeline<F> {
             streams: false,
             began: None,
             measured: Measured::default(),
+            shares: Shares::default(),
         }
     }
 
@@ -435,6 +470,7 @@ impl<F: Format> Pipeline<F> {
         self.began = None;
         self.measured.keyed = 0;
         self.measured.worked_ns = 0;
+        self.measured.logged_ns = 0;
         self.measured.response_at = 0;
     }
 
@@ -449,9 +485,41 @@ impl<F: Format> Pipeline<F> {
                 partition: hash.partition(),
                 key_bytes: key.len() as u16,
             });
-            measured.first_key.set(key);
-            measured.first_command = self.responses.events.running;
+            measured
+                .heaviest
+                .begin_with(self.responses.events.running, key);
+            if measured.heaviest.key.get().len() < key.len() {
+                key.clone_into(&mut measured.long_key);
+            }
         }
+    }
+
+    /// Call this before writing the response to a request that needs no other core.
+    #[inline]
+    pub fn answering(&self, format: F, outcome: &Outcome<ValueView<'_>>) -> Answering {
+        Answering {
+            command: self.responses.events.running,
+            weight: blame::weight(format, outcome),
+            response_at: self.responses.bytes.len(),
+        }
+    }
+
+    /// Counts that request, once its response is written.
+    #[inline]
+    pub fn answered(&mut self, request: Answering, format: F, key: &[u8]) {
+        let response = self
+            .responses
+            .bytes
+            .len()
+            .saturating_sub(request.response_at);
+        let measured = &mut self.measured;
+        measured.tally.count(format.operation(), Via::Local);
+        measured.weigh(
+            request.command,
+            key,
+            Via::Local,
+            request.weight + response as u64,
+        );
     }
 
     /// Notes the first key of a job, unless other requests on keys come with it.
@@ -476,7 +544,10 @@ impl<F: Format> Pipeline<F> {
         (to.recording, to.bytes) = (from.recording.take(), 0);
         to.is_of_job = std::mem::take(&mut from.is_of_job);
         (to.subject, to.keyed) = (from.subject, from.keyed);
-        (to.first_key, to.first_command) = (from.first_key, from.first_command);
+        to.heaviest = from.heaviest;
+        if to.keyed == 1 {
+            to.long_key.clone_from(&from.long_key);
+        }
     }
 
     /// Whether to write the responses before more requests are handled.

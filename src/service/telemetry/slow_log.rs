@@ -31,7 +31,7 @@ pub struct SlowRequest {
     /// That of the key, if there was only one.
     pub partition: Option<PartitionId>,
     pub requests: u64,
-    /// The command and the stored key of the first request.
+    /// The command and the stored key of the request that most likely took longest.
     pub command: CommandIndex,
     pub key: Excerpt,
     pub client: Option<SocketAddr>,

@@ -311,10 +311,12 @@ def bears_with_bad_answers(browser, url):
 
     def with_odd_keys(route):
         cluster = route.fetch().json()
-        cluster["members"][0]["report"]["usage"] |= {
+        cluster["rankings"] |= {
             # The bytes 00 FF.
             "hot_keys": [{"namespace": "0", "key_base64": "AP8=", "uses_per_second": 1e6}],
             "prefixes": [{"namespace": "0", "prefix": "<b>\u202e", "items": 1, "bytes": 1e12}],
+            "costliest_keys": [{"namespace": "0", "key_base64": "YQ==", "ns_per_second": 162e3, "bytes_per_second": 1e6},
+                               {"namespace": "0", "key_base64": "Yg==", "ns_per_second": 387e3}],
         }
         route.fulfill(json=cluster)
 
@@ -327,6 +329,8 @@ def bears_with_bad_answers(browser, url):
         expect(page.locator("#reasons")).to_contain_text(f"{MARKUP} is missing heartbeats")
         expect(row(page, "Largest prefixes", r"<b>\xe2\x80\xae")).to_be_visible()
         assert page.locator("main img, main b").count() == 0
+        bars = [cell(page, "Costliest keys", key, "Time /s").locator(".bar > *").bounding_box()["width"] for key in "ab"]
+        assert bars[0] < bars[1] / 2, "a bar stands for the figure beside it"
         page.get_by_role("button", name=r"\x00\xff").click()
         expect(region(page, "Value")).to_have_text(r"\xff\x5c<b>\x0a")
         page.route("**/cluster/debug", lambda route: route.fulfill(status=503, json={"error": "too busy"}))

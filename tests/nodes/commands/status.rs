@@ -92,6 +92,21 @@ fn status_follows_a_cluster_as_it_loses_its_members() {
 
 #[test]
 #[ignore = "slow"]
+fn status_does_not_wait_for_a_frozen_member() {
+    // It is not found dead, and the command gives up long before a request to it times out.
+    let timers = [
+        ("HYPERCACHE_HEARTBEAT", "1m"),
+        ("HYPERCACHE_PEER_TIMEOUT", "1m"),
+    ];
+    let cluster = Cluster::start(3, &timers);
+    cluster.node(2).signal(libc::SIGSTOP);
+    let address = cluster.address(0, MANAGEMENT);
+    let status = run(&["status", &address, "--json", "--timeout", "10s"]);
+    assert_eq!(status.exits(1).json()["members"][2]["state"], "silent");
+}
+
+#[test]
+#[ignore = "slow"]
 fn status_shows_round_trips_and_who_is_behind() {
     // Nobody is found dead meanwhile.
     let cluster = Cluster::start(3, &[("HYPERCACHE_HEARTBEAT", "30s")]);

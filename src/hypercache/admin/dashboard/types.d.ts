@@ -22,6 +22,8 @@ interface Cluster<R> {
   members: Member<R>[];
   /** Only in `/cluster/stats`. */
   verdict: { health: Health; reasons: NodeReason[] };
+  /** Only in `/cluster/debug`, and not from release 0.5.0. */
+  rankings?: Rankings;
 }
 
 type Health = "healthy" | "rebalancing" | "draining" | "degraded" | "joining" | "critical";
@@ -98,27 +100,30 @@ interface Latency {
 
 type NamedKey = { namespace: string; key_base64: string };
 type NamedClient = { address: string | null; protocol: string; identity: string | null };
-type Costs = Partial<Record<"requests_per_second" | "ns_per_second" | "bytes_per_second", number>>;
+type NamedPrefix = { namespace: string; prefix: string; prefix_base64?: string };
+type Amounts = Partial<Record<
+  "requests_per_second" | "ns_per_second" | "bytes_per_second" | "uses_per_second" | "misses_per_second" | "bytes" | "items", number>>;
 
-interface DebugReport {
-  usage: {
-    prefixes: { namespace: string; prefix: string; items: number; bytes: number }[];
-    hot_keys: { namespace: string; key_base64: string; uses_per_second: number }[];
-    clients: (NamedClient & Costs)[];
-    clients_by_time?: (NamedClient & Costs)[];
-    clients_by_bytes?: (NamedClient & Costs)[];
-    keys_by_time?: (NamedKey & Costs)[];
-    keys_by_bytes?: (NamedKey & Costs)[];
-    largest_keys?: (NamedKey & { bytes: number })[];
-    missed_prefixes?: { namespace: string; prefix: string; misses_per_second: number }[];
-    hash_tags?: { tag: string; bytes: number }[];
-  };
+/** The page reads only the rankings that the node makes of these. */
+type DebugReport = object;
+
+/** Each list has its greatest row first. */
+interface Rankings {
+  prefixes: (NamedPrefix & Amounts)[];
+  missed_prefixes: (NamedPrefix & Amounts)[];
+  hot_keys: (NamedKey & Amounts)[];
+  costliest_keys: (NamedKey & Amounts)[];
+  largest_keys: (NamedKey & Amounts)[];
+  busiest_clients: (NamedClient & Amounts)[];
+  hash_tags: { tag: string; tag_base64?: string }[];
   slow_requests: {
+    node: string;
     id: number;
     at_ms: number;
     duration_us: number;
     command?: string;
     key?: string;
+    key_base64?: string;
     client?: string | null;
     operation: string;
     via: string;

@@ -1,4 +1,5 @@
-// Who uses the cache: namespaces, prefixes, keys, clients and commands, summed over the members.
+// Who uses the cache: namespaces, prefixes, keys, clients and commands. The node ranks the keys, prefixes and clients
+// (rankings.rs), and the page sums the members' counters of the others.
 
 import { missRatioCurve } from "./charts.js";
 import { $, setChildren, setText } from "./dom.js";
@@ -20,7 +21,7 @@ const SPECIAL_NAMES = { _other: "all others", "-script": "Redis scripts", "-reco
 const namespaceName = (/** @type {string} */ name) => Object.hasOwn(SPECIAL_NAMES, name) ? SPECIAL_NAMES[name] : name;
 
 /**
- * Merges the members' rows that have the same key, the largest first. `share` is of the largest.
+ * Merges the members' rows that have the same key, the largest first.
  * @template T
  * @param {T[]} rows @param {(row: T) => string} keyOf @param {(row: T) => number} size
  */
@@ -29,8 +30,7 @@ function merge(rows, keyOf, size) {
   const groups = new Map();
   for (const row of rows) groups.set(keyOf(row), [...groups.get(keyOf(row)) ?? [], row]);
   const merged = [...groups].map(([key, all]) => ({ ...all[0], key, all, size: sum(all, size) }));
-  merged.sort((one, other) => other.size - one.size);
-  return merged.map(row => ({ ...row, share: ratio(row.size, merged[0].size) }));
+  return merged.sort((one, other) => other.size - one.size);
 }
 
 /** @param {Model} model */
@@ -94,21 +94,31 @@ const refusals = new Table("refusals", "Refused Redis requests", [
   figures("Total", count, row => row.size, { level: () => "bad" }),
 ]);
 
-/** @param {DebugReport[]} reports */
-const prefixRows = reports =>
-  merge(reports.flatMap(it => it.usage.prefixes), row => `${row.namespace} ${row.prefix}`, row => row.bytes);
+/**
+ * A list that the node has ranked. `share` gives an amount as a share of the greatest in the list.
+ * @template {Amounts} T
+ * @param {T[] | undefined} rows @param {(row: T) => string} keyOf
+ */
+const ranked = (rows, keyOf) => (rows ?? []).map((row, _, all) => ({
+  ...row,
+  key: keyOf(row),
+  share: (/** @type {keyof Amounts} */ field) => ratio(row[field], Math.max(...all.map(it => it[field] ?? 0))),
+}));
 
-/** @type {Table<ReturnType<typeof prefixRows>[0]>} */
-const prefixes = new Table("prefixes", "Largest prefixes", [
-  { head: "Prefix", style: "name code", text: row => untrusted(row.prefix) || "(no prefix)" },
-  { head: "Namespace", style: "name", text: row => namespaceName(row.namespace) },
-  figures("Items", count, row => sum(row.all, it => it.items)),
-  figures("Memory", bytes, row => row.size, { bar: row => row.share }),
-], ROWS_SHOWN);
+/** @typedef {Amounts & { key: string, share: (field: keyof Amounts) => Figure }} Ranked */
 
-/** @param {DebugReport[]} reports */
-const hotKeyRows = reports =>
-  merge(reports.flatMap(it => it.usage.hot_keys), keyId, row => row.uses_per_second);
+/**
+ * A column with a bar beside each figure.
+ * @param {string} head @param {(value: Figure) => string} format @param {keyof Amounts} field @returns {Column<Ranked>}
+ */
+const amounts = (head, format, field) => figures(head, format, row => row[field], { bar: row => row.share(field) });
+
+/** The node sends the exact bytes of a name that is not text. @param {string} text @param {string | undefined} base64 */
+const shown = (text, base64) => base64 ? readable(decodeBase64(base64)).text : untrusted(text);
+
+const keyId = (/** @type {NamedKey} */ row) => `${row.namespace} ${row.key_base64}`;
+const prefixId = (/** @type {NamedPrefix} */ row) => `${row.namespace} ${row.prefix_base64} ${row.prefix}`;
+const clientId = (/** @type {NamedClient} */ row) => `${row.address} ${row.protocol} ${row.identity}`;
 
 /** @type {Column<NamedKey>[]} */
 const KEY_COLUMNS = [
@@ -117,68 +127,43 @@ const KEY_COLUMNS = [
   { head: "Namespace", style: "name", text: row => namespaceName(row.namespace) },
 ];
 
-/** @type {Column<{all: Costs[], share: number | null}>[]} */
-const COST_COLUMNS = [
-  figures("Bytes /s", bytes, row => sum(row.all, it => it.bytes_per_second) || null),
-  figures("Time /s", nanoseconds, row => sum(row.all, it => it.ns_per_second) || null, { bar: row => row.share }),
+/** @type {Column<NamedPrefix>[]} */
+const PREFIX_COLUMNS = [
+  { head: "Prefix", style: "name code", text: row => shown(row.prefix, row.prefix_base64) || "(no prefix)" },
+  { head: "Namespace", style: "name", text: row => namespaceName(row.namespace) },
 ];
 
-/** Sending a byte takes the kernel about a nanosecond. @param {Costs} row */
-const cost = row => (row.ns_per_second ?? 0) + (row.bytes_per_second ?? 0);
-const keyId = (/** @type {NamedKey} */ row) => `${row.namespace} ${row.key_base64}`;
+/** @type {Column<Ranked>[]} */
+const COST_COLUMNS = [
+  figures("Bytes /s", bytes, row => row.bytes_per_second),
+  amounts("Time /s", nanoseconds, "ns_per_second"),
+];
 
-/** @type {Table<ReturnType<typeof hotKeyRows>[0]>} */
-const hotKeys = new Table("hot", "Hot keys", [
-  ...KEY_COLUMNS,
-  figures("Uses /s", rate, row => row.size, { bar: row => row.share }),
-], ROWS_SHOWN);
+/** @type {(id: string, title: string, columns: Column<NamedKey & Ranked>[]) => Table<NamedKey & Ranked>} */
+const keyTable = (id, title, columns) => new Table(id, title, [...KEY_COLUMNS, ...columns], ROWS_SHOWN);
+/** @type {(id: string, title: string, columns: Column<NamedPrefix & Ranked>[]) => Table<NamedPrefix & Ranked>} */
+const prefixTable = (id, title, columns) => new Table(id, title, [...PREFIX_COLUMNS, ...columns], ROWS_SHOWN);
 
-/** @param {DebugReport[]} reports */
-const costlyRows = reports =>
-  merge(reports.flatMap(({ usage }) => [...usage.keys_by_time ?? [], ...usage.keys_by_bytes ?? []]), keyId, cost);
+const prefixes = prefixTable("prefixes", "Largest prefixes",
+  [figures("Items", count, row => row.items), amounts("Memory", bytes, "bytes")]);
+const missed = prefixTable("missed", "Misses by prefix", [amounts("Misses /s", rate, "misses_per_second")]);
+const hotKeys = keyTable("hot", "Hot keys", [amounts("Uses /s", rate, "uses_per_second")]);
+const costly = keyTable("costly", "Costliest keys", COST_COLUMNS);
+const largest = keyTable("largest", "Largest keys", [amounts("Memory", bytes, "bytes")]);
 
-/** @type {Column<ReturnType<typeof costlyRows>[0]>[]} */
-const costlyColumns = [...KEY_COLUMNS, ...COST_COLUMNS];
-const costly = new Table("costly", "Costliest keys", costlyColumns, ROWS_SHOWN);
-
-/** @param {DebugReport[]} reports */
-const largestRows = reports => merge(reports.flatMap(it => it.usage.largest_keys ?? []), keyId, row => row.bytes);
-
-/** @type {Table<ReturnType<typeof largestRows>[0]>} */
-const largest = new Table("largest", "Largest keys", [
-  ...KEY_COLUMNS,
-  figures("Memory", bytes, row => row.size, { bar: row => row.share }),
-], ROWS_SHOWN);
-
-/** @param {DebugReport[]} reports */
-const missedRows = reports => merge(reports.flatMap(it => it.usage.missed_prefixes ?? []),
-  row => `${row.namespace} ${row.prefix}`, row => row.misses_per_second);
-
-/** @type {Table<ReturnType<typeof missedRows>[0]>} */
-const missed = new Table("missed", "Misses by prefix", [
-  { head: "Prefix", style: "name code", text: row => untrusted(row.prefix) || "(no prefix)" },
-  { head: "Namespace", style: "name", text: row => namespaceName(row.namespace) },
-  figures("Misses /s", rate, row => row.size, { bar: row => row.share }),
-], ROWS_SHOWN);
-
-/** @param {DebugReport[]} reports */
-const clientRows = reports => merge(
-  reports.flatMap(({ usage }) => [...usage.clients, ...usage.clients_by_time ?? [], ...usage.clients_by_bytes ?? []]),
-  row => `${row.address} ${row.protocol} ${row.identity}`, row => cost(row) + (row.requests_per_second ?? 0));
-
-/** @type {Table<ReturnType<typeof clientRows>[0]>} */
-const clients = new Table("clients", "Busiest clients", [
+/** @type {Column<NamedClient & Ranked>[]} */
+const CLIENT_COLUMNS = [
   { head: "Address", style: "name code", text: row => row.address ?? "unknown" },
   { head: "Identity", style: "name", text: row => untrusted(row.identity ?? UNKNOWN) },
   { head: "Protocol", text: row => row.protocol },
-  figures("Requests /s", rate, row => sum(row.all, it => it.requests_per_second) || null),
+  figures("Requests /s", rate, row => row.requests_per_second),
   ...COST_COLUMNS,
-], ROWS_SHOWN);
+];
+const clients = new Table("clients", "Busiest clients", CLIENT_COLUMNS, ROWS_SHOWN);
 
-/** @param {Member<DebugReport>[]} members */
-const slowRows = members => members
-  .flatMap(({ id, report }) => (report?.slow_requests ?? []).map(it => ({ ...it, item: it.key, key: `${id} ${it.id}`, member: id })))
-  .sort((one, other) => other.at_ms - one.at_ms).slice(0, 50);
+/** @param {Rankings | undefined} rankings */
+const slowRows = rankings =>
+  (rankings?.slow_requests ?? []).map(it => ({ ...it, item: shown(it.key ?? "", it.key_base64), key: `${it.node} ${it.id}` }));
 
 /** Where a request was served. @type {Record<string, string>} */
 export const ROUTES = { local: "same core", remote: "other core", forwarded: "other nodes" };
@@ -186,9 +171,9 @@ export const ROUTES = { local: "same core", remote: "other core", forwarded: "ot
 /** @type {Table<ReturnType<typeof slowRows>[0]>} */
 const slow = new Table("slow", "Slow requests", [
   { head: "Time", text: row => Date.now() - row.at_ms < 864e5 ? clock(row.at_ms) : new Date(row.at_ms).toLocaleDateString("sv") },
-  { head: "Member", style: "name", text: row => row.member },
+  { head: "Member", style: "name", text: row => row.node },
   { head: "Operation", style: "code", text: row => row.command ?? row.operation },
-  { head: "Key", style: "name code", text: row => untrusted(row.item || UNKNOWN) },
+  { head: "Key", style: "name code", text: row => row.item || UNKNOWN },
   { head: "Client", style: "name code", text: row => row.client ?? UNKNOWN },
   { head: "Served by", text: row => ROUTES[row.via] ?? row.via },
   figures("Duration", nanoseconds, row => 1000 * row.duration_us),
@@ -207,9 +192,8 @@ function curvePoints(model) {
 
 /** Only an admin learns its name. @param {Model} model */
 export function largestHashTag(model) {
-  const tags = (model.debug?.members ?? []).flatMap(member => member.report?.usage.hash_tags ?? []);
-  const [first] = merge(tags, row => row.tag, row => row.bytes);
-  return first ? `the hash tag {${untrusted(first.tag)}}` : "one hash tag";
+  const first = model.debug?.rankings?.hash_tags[0];
+  return first ? `the hash tag {${shown(first.tag, first.tag_base64)}}` : "one hash tag";
 }
 
 /** @param {Model} model */
@@ -238,15 +222,17 @@ export function drawUsage(model) {
   refusals.draw(refused, "Applications may hide these errors. Totals are since each member's start." + partial);
   drawCurve(model);
 
-  const members = model.debug?.members ?? [], reports = members.flatMap(member => member.report ?? []);
+  const members = model.debug?.members ?? [], top = model.debug?.rankings;
   const sampled = "Estimated from samples." + coverage(members);
-  const ifEmpty = (/** @type {string} */ text) => !model.debug ? model.debugProblem : reports.length ? text : none;
-  prefixes.draw(prefixRows(reports), sampled, ifEmpty("No keys yet."));
-  hotKeys.draw(hotKeyRows(reports), "Select a key to inspect it. " + sampled, ifEmpty("No key is in heavy use."));
-  costly.draw(costlyRows(reports), sampled, ifEmpty("No key is costly."));
-  largest.draw(largestRows(reports), "With all replicas." + coverage(members), ifEmpty("No value is large."));
-  missed.draw(missedRows(reports), sampled, ifEmpty("Hardly any read misses."));
-  clients.draw(clientRows(reports), sampled, ifEmpty("No client is busy."));
-  slow.draw(slowRows(members), "The latest requests that took longer than HYPERCACHE_SLOW_REQUEST." + coverage(members),
+  const ifEmpty = (/** @type {string} */ text) => !model.debug ? model.debugProblem
+    : !top ? "The node that answers now runs an earlier release. Reload the page."
+      : members.some(member => member.report) ? text : none;
+  prefixes.draw(ranked(top?.prefixes, prefixId), sampled, ifEmpty("No keys yet."));
+  hotKeys.draw(ranked(top?.hot_keys, keyId), "Select a key to inspect it. " + sampled, ifEmpty("No key is in heavy use."));
+  costly.draw(ranked(top?.costliest_keys, keyId), "By time and bytes together. " + sampled, ifEmpty("No key is costly."));
+  largest.draw(ranked(top?.largest_keys, keyId), "With all replicas." + coverage(members), ifEmpty("No value is large."));
+  missed.draw(ranked(top?.missed_prefixes, prefixId), sampled, ifEmpty("Hardly any read misses."));
+  clients.draw(ranked(top?.busiest_clients, clientId), sampled, ifEmpty("No client is busy."));
+  slow.draw(slowRows(top), "The latest requests that took longer than HYPERCACHE_SLOW_REQUEST." + coverage(members),
     ifEmpty("No request has taken longer than HYPERCACHE_SLOW_REQUEST."));
 }

@@ -1,10 +1,9 @@
 // The state of the cluster in one word, and the reasons for it.
 //
-// The node judges the cluster and its members (verdict.rs). The page puts that into words, and adds
-// what it sees in the figures and their history: memory that runs short, and recent failures.
+// The node judges the cluster and its members (verdict.rs), for `hypercache status` too. The page only puts that
+// into words, and adds notes that do not change the verdict.
 
-import { byName, bytes, count, duration, isKnown, list, plural } from "./format.js";
-import { RATE_SECONDS, TREND_SECONDS, sum } from "./model.js";
+import { byName, count, duration, isKnown, list, plural } from "./format.js";
 import { largestHashTag } from "./usage.js";
 
 /** @typedef {import("./model.js").Model} Model */
@@ -16,7 +15,6 @@ const HEALTH = {
   healthy: ["Healthy", "ok"], rebalancing: ["Rebalancing", "info"], draining: ["Draining", "info"],
   joining: ["Joining", "info"], degraded: ["Degraded", "warn"], critical: ["Critical", "bad"],
 };
-const QUORUM_FAILURES = ["WriteQuorumFailures", "ReadQuorumFailures"];
 
 /** @param {Model} model @param {Cluster<StatsReport>} cluster @returns {Verdict} */
 export function judge(model, cluster) {
@@ -27,16 +25,14 @@ export function judge(model, cluster) {
     reasons.push({ key, level, text, runbooks });
   };
   explain(cluster, because, largestHashTag(model));
-  judgeFigures(cluster, because);
-  judgeTrends(model, because);
+  addNotes(cluster, because);
   reasons.sort((one, other) => LEVELS.indexOf(other.level) - LEVELS.indexOf(one.level));
   if (!reasons.length) {
     const size = cluster.members.length;
     because("healthy", "ok", size === 1 ? "The only member is alive."
       : `All ${size} members are alive, with ${plural(cluster.replication, "replica", "replicas")} of each key.`);
   }
-  const worst = reasons[0].level;
-  const [word, level] = HEALTH[worst === "bad" ? "critical" : worst === "warn" ? "degraded" : cluster.verdict.health];
+  const [word, level] = HEALTH[cluster.verdict.health];
   return { level, word, reasons };
 }
 
@@ -66,26 +62,45 @@ function explain({ node, members, verdict, majority_lost, partitions_without_quo
   say("bootstrapping", "bootstrapping, and not ready yet");
   say("crowded_core", `evicting, because ${tag} fills a core`, "A hash tag fills a core");
   say("members_missing", "Members are gone, and those left cannot outlive another failure.", "Replica loss");
-  for (const { cause, id, setting, count: asking, asked, usable, even, percent } of verdict.reasons) {
-    const text = {
-      replication_pending: `HYPERCACHE_REPLICATION=${asked} is set on ${asking} of ${members.length} members, ` +
-        "and takes effect once all have it.",
-      setting_differs: `${setting} differs between members.`,
-      scripts_queue: `${asking} scripts have waited for other requests of their connections. Set HYPERCACHE_SCRIPT_ORDER=key.`,
-      uneven_zones: `Zones are uneven, so ${members.length} members hold what ${usable} would. Run ${even}, as many in each zone.`,
-      fixed_partners_in_zones: "With HYPERCACHE_PARTNERS=spread, a change of members would move less data between zones.",
-      loss_would_evict: `The loss of a member would evict keys: ${id} would need about ${percent}% of its memory.`,
-      evicted_for_copies: `Items evicted to make room for copies from other members: ${count(asking)}.`,
-    }[cause];
-    if (text) because(cause + (setting ?? asked), "info", text);
+  for (const reason of verdict.reasons) {
+    const { cause, health, id, setting, asked } = reason, [text, ...runbooks] = wordsFor(reason, members) ?? [];
+    const key = cause + (setting ?? asked ?? id ?? "");
+    if (text) because(key, health === "healthy" ? "info" : HEALTH[health][1], text, ...runbooks);
   }
+}
+
+/** The text of a reason that has figures, and its runbooks. @param {NodeReason} reason @param {Member[]} members */
+function wordsFor({ cause, id, setting, count: number = 0, asked, usable, even, percent }, members) {
+  const secondsLeft = members.find(member => member.id === id)?.report?.rebalance.secondsLeft;
+  const lately = (/** @type {string} */ what) => `${what} in the last minute: ${count(number)}.`;
+  return {
+    replication_pending: [`HYPERCACHE_REPLICATION=${asked} is set on ${number} of ${members.length} members, ` +
+      "and takes effect once all have it."],
+    setting_differs: [`${setting} differs between members.`],
+    scripts_queue: [`${number} scripts have waited for other requests of their connections. Set HYPERCACHE_SCRIPT_ORDER=key.`],
+    uneven_zones: [`Zones are uneven, so ${members.length} members hold what ${usable} would. Run ${even}, as many in each zone.`],
+    fixed_partners_in_zones: ["With HYPERCACHE_PARTNERS=spread, a change of members would move less data between zones."],
+    loss_would_evict: [`The loss of a member would evict keys: ${id} would need about ${percent}% of its memory.`],
+    evicted_for_copies: [`Items evicted to make room for copies from other members: ${count(number)}.`],
+    copying: [`${id} has ${plural(number, "partition", "partitions")} left to copy` +
+      (isKnown(secondsLeft) ? `, about ${duration(secondsLeft)}.` : ".")],
+    buffers_full: [`Requests in flight on ${id} take ${percent}% of its buffer limit. It refuses requests above that.`],
+    memory_full: [`The process of ${id} uses ${percent}% of its container's memory.`, "Memory"],
+    quorum_failures: [lately("Requests that failed without a quorum")],
+    hints_dropped: [lately("Hints dropped from a full queue"), "Hint queue overflow"],
+    bootstrap_timeouts: [lately("Partitions put to use before they were fully copied")],
+    versions_refused: [lately("Messages refused because clocks differ"), "Clocks apart"],
+    hints_queued: [`${plural(number, "hint is", "hints are")} queued for members that cannot be reached. ` +
+      "A hint is a copy of a write that a member has missed. No client waits for it."],
+    peer_failures: ["Requests between members have failed in the last few seconds."],
+  }[cause];
 }
 
 /** @param {string[]} ids @param {string} text */
 const are = (ids, text) => `${list(ids)} ${ids.length > 1 ? "are" : "is"} ${text}.`;
 
 /** @param {Cluster<StatsReport>} cluster @param {Because} because */
-function judgeFigures({ members, replication, joining }, because) {
+function addNotes({ members, replication, joining }, because) {
   if (members.length < replication && !joining) {
     because("few", "info", `Each key has ${plural(members.length, "replica", "replicas")} instead of ${replication}, ` +
       `because the cluster has only ${plural(members.length, "member", "members")}.`);
@@ -93,45 +108,5 @@ function judgeFigures({ members, replication, joining }, because) {
   const earlier = members.filter(member => member.reporting === "unsupported").map(member => member.id);
   if (earlier.length) {
     because("earlier" + earlier, "info", are(earlier, "on an earlier release, whose figures are only on its own dashboard"));
-  }
-  for (const { id, report } of members) {
-    if (!report) continue;
-    const { memory } = report.stats, { partitionsToGo, secondsLeft } = report.rebalance;
-    if (partitionsToGo) {
-      because("copying " + id, "warn", `${id} has ${plural(partitionsToGo, "partition", "partitions")} left to copy` +
-        (isKnown(secondsLeft) ? `, about ${duration(secondsLeft)}.` : "."));
-    }
-    if (memory.buffered_bytes > 0.9 * memory.buffer_limit_bytes) {
-      because("buffers " + id, "warn", `Requests in flight on ${id} take ${bytes(memory.buffered_bytes)} of ` +
-        `${bytes(memory.buffer_limit_bytes)}. It refuses requests above that.`);
-    }
-    if (memory.process_limit_bytes && memory.resident_bytes > 0.95 * memory.process_limit_bytes) {
-      because("resident " + id, "warn", `The process of ${id} uses ${bytes(memory.resident_bytes)} of its ` +
-        `${bytes(memory.process_limit_bytes)}.`, "Memory");
-    }
-  }
-}
-
-/** @param {Model} model @param {Because} because */
-function judgeTrends(model, because) {
-  /** @param {string[]} names */
-  const growth = (names, seconds = TREND_SECONDS) =>
-    sum(model.periods(seconds), period => sum(names, name => period.growth(name)));
-  /** @param {string[]} names @param {Level} level @param {string} what @param {string[]} runbooks */
-  const grew = (names, level, what, ...runbooks) => {
-    if (growth(names)) because(what, level, `${what} in the last minute: ${count(growth(names))}.`, ...runbooks);
-  };
-  const mostFail = 2 * growth(QUORUM_FAILURES, RATE_SECONDS) > growth(["requests"], RATE_SECONDS);
-  grew(QUORUM_FAILURES, mostFail ? "bad" : "warn", "Requests that failed without a quorum");
-  grew(["HintedDropped", "HintedGlobalDropped"], "warn", "Hints dropped from a full queue", "Hint queue overflow");
-  grew(["BootstrapTimeouts"], "warn", "Partitions put to use before they were fully copied");
-  grew(["ClockSkewRefused"], "warn", "Messages refused because clocks differ", "Clocks apart");
-  const kept = sum(model.reports, report => report.metrics.HintsKept);
-  if (kept && growth(["HintedQueued"]) > growth(["HintedReplayed", "HintedExpired", "HintedDiscarded"])) {
-    because("hints", "warn", `${plural(kept, "hint is", "hints are")} queued for members that cannot be reached. ` +
-      "A hint is a copy of a write that a member has missed. No client waits for it.");
-  }
-  if (model.members.every(member => member.state === "alive") && growth(["PeerFailures"], RATE_SECONDS)) {
-    because("peers", "warn", "Requests between members have failed in the last few seconds.");
   }
 }

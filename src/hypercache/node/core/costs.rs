@@ -66,7 +66,7 @@ impl CostSampler {
     fn new(per_sample: u64) -> Self {
         Self {
             per_sample,
-            until_sample: Cell::new(0),
+            until_sample: Cell::new(per_sample as i64),
             random: Cell::new(runtime::random()),
             clients: RefCell::new(HotKeys::preallocated()),
             keys: RefCell::new(HotKeys::preallocated()),
@@ -98,8 +98,7 @@ impl CostSampler {
             &mut self.clients.borrow_mut(),
             samples,
         );
-        if measured.keyed == 1 {
-            let key = measured.first_key.get();
+        if let Some(key) = measured.only_key() {
             self.keys.borrow_mut().add(KeyHash::of(key), key, samples);
         }
     }

@@ -262,9 +262,11 @@ impl Meter {
             let worked = took.saturating_sub(waited);
             self.worked(piece, worked);
             pipeline.measured.worked_ns += nanos(worked);
-            self.counters
-                .protocols
-                .add_time(pipeline.measured.first_command, nanos(worked));
+            pipeline.shares.nanos += nanos(worked);
+        }
+        if !pipeline.is_completing() {
+            let shares = pipeline.shares.take();
+            shares.for_each(|(command, nanos)| self.counters.protocols.add_time(command, nanos));
         }
         pipeline.measured.paused = pipeline.is_completing().then(Instant::now);
     }
@@ -284,12 +286,10 @@ impl Meter {
         let (started, _) = pipeline.began?;
         let elapsed = started.elapsed();
         let took = nanos(elapsed);
+        if live::is_slow(took) {
+            self.note_slow_pass(state, pipeline, ways, took);
+        }
         for &via in ways {
-            if live::is_slow(took)
-                && let Some((operation, requests)) = pipeline.measured.tally.summary(via)
-            {
-                self.note_slow(state, pipeline, operation, via, requests, took);
-            }
             let tally = &mut pipeline.measured.tally;
             tally.record(&self.counters.latencies, via, took);
         }
@@ -308,12 +308,42 @@ impl Meter {
         let took = nanos(started.elapsed());
         self.counters.latencies.record(operation, via, took, 1);
         if live::is_slow(took) {
-            self.note_slow(state, pipeline, operation, via, 1, took);
+            self.counters.slow_requests.add(1);
+            self.log_slow(state, pipeline, operation, via, 1, took);
         }
     }
 
+    /// Counts the requests that went these `ways`, and logs them as one once their last response is written.
     #[cold]
-    fn note_slow<F: Format>(
+    fn note_slow_pass<F: Format>(
+        &self,
+        state: &ConnectionState,
+        pipeline: &mut Pipeline<F>,
+        ways: &[Via],
+        took: u64,
+    ) {
+        let mut farthest = None;
+        for &via in ways {
+            if let Some((operation, requests)) = pipeline.measured.tally.summary(via) {
+                self.counters.slow_requests.add(requests);
+                pipeline.measured.unlogged += requests;
+                farthest = Some((operation, via));
+            }
+        }
+        let Some((operation, via)) = farthest.filter(|_| !pipeline.is_completing()) else {
+            return;
+        };
+        let requests = std::mem::take(&mut pipeline.measured.unlogged);
+        // Requests for other cores are not to blame for the time of those that were answered before them.
+        let logged_ns = std::mem::replace(&mut pipeline.measured.logged_ns, took);
+        if live::is_slow(took.saturating_sub(logged_ns)) {
+            self.log_slow(state, pipeline, operation, via, requests, took);
+        }
+        pipeline.measured.heaviest.set_weight(0);
+    }
+
+    #[cold]
+    fn log_slow<F: Format>(
         &self,
         state: &ConnectionState,
         pipeline: &Pipeline<F>,
@@ -322,12 +352,11 @@ impl Meter {
         requests: u64,
         took: u64,
     ) {
-        self.counters.slow_requests.add(requests);
         let measured = &pipeline.measured;
         let subject = measured.subject;
         let (command, key) = match measured.keyed {
             0 => (pipeline.responses.events.running, Default::default()),
-            _ => (measured.first_command, measured.first_key),
+            _ => (measured.heaviest.command, measured.heaviest.key),
         };
         self.counters.slow_log.record(SlowRequest {
             ended: runtime::wall_time(),

@@ -75,9 +75,9 @@ impl Core {
         } else if pipeline.is_completing() {
             self.meter.resumed(pipeline);
         } else {
-            let (worked_ns, commands) = (state.worked_ns.take(), pipeline.begin_completing());
-            let each_ns = worked_ns / commands.len().max(1) as u64;
-            commands.for_each(|it| self.counters.protocols.add_time(it, each_ns));
+            pipeline.begin_completing();
+            let worked_ns = state.worked_ns.take();
+            pipeline.shares.nanos = worked_ns;
             pipeline.measured.worked_ns += worked_ns;
         }
         pipeline.follow(&self.clients.budget);

@@ -190,7 +190,7 @@ pub(super) struct Sampler {
 impl Sampler {
     pub(super) fn new() -> Self {
         Self {
-            next: Cell::new(1),
+            next: Cell::new(CLIENTS_SAMPLE),
             random: Cell::new(runtime::random()),
             clients: RefCell::new(HotKeys::new(0)),
             key: RefCell::default(),

@@ -105,8 +105,11 @@ fn respond(
     context: &Context<'_>,
 ) -> Result<Option<Job>, ApiError> {
     let head = request.head;
-    let (endpoint, raw_key) = routes::endpoint(&ENDPOINTS, request.route)
-        .map_err(|error| router::with_advice(error, request.route))?;
+    let (endpoint, raw_key) =
+        routes::endpoint(&ENDPOINTS, request.route).map_err(|error| match head.path {
+            b"/" => router::with_way_to_dashboard(error, context.settings.mgmt_addr.port),
+            _ => router::with_advice(error, request.route),
+        })?;
     endpoint.check_query(head)?;
     let operation = endpoint.operation;
     if operation.writes() {

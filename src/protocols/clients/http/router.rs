@@ -215,6 +215,18 @@ pub fn with_advice(mut error: ApiError, route: Route<'_>) -> ApiError {
     error
 }
 
+/// Adds to the refusal of `/` where a browser finds the dashboard. The port is 0 if the kernel has chosen it.
+#[cold]
+pub fn with_way_to_dashboard(mut error: ApiError, port: u16) -> ApiError {
+    let way = "this is the client port, and the dashboard is on the management port";
+    error.message = match port {
+        0 => format!("{}; {way}", error.message),
+        port => format!("{}; {way}, {port}", error.message),
+    }
+    .into();
+    error
+}
+
 #[cold]
 fn route_in_namespace(method: Method, below: &[u8]) -> Route<'_> {
     route_on_key(method, below).unwrap_or_else(|| {

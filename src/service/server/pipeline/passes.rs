@@ -17,7 +17,6 @@ use crate::hash::CoreId;
 use crate::server::Context;
 use crate::server::pushes::Position;
 use crate::store::ValueView;
-use crate::telemetry::commands::CommandIndex;
 
 /// A connection handles no further request while so many of its passes wait. Each job ends a pass.
 const PASSES_MAX: usize = 256;
@@ -253,18 +252,16 @@ impl<F: Format> Pipeline<F> {
     }
 
     /// Turns to the oldest pass, which [can be completed](Pipeline::can_complete). From here on
-    /// [`Pipeline::measured`] is that of this pass. Returns the command of each response that has waited.
-    pub fn begin_completing(&mut self) -> impl ExactSizeIterator<Item = CommandIndex> {
-        let waiting = self.passes.queue.front_mut().map(|pass| {
+    /// [`Pipeline::measured`] is that of this pass.
+    pub fn begin_completing(&mut self) {
+        if let Some(pass) = self.passes.queue.front_mut() {
             self.passes.completing = Some(Cursor::default());
             std::mem::swap(&mut self.measured, &mut pass.measured);
             self.measured.response_at = self.responses.len();
             self.began = pass.began;
             self.responses.is_for_lone_request = pass.responses.is_for_lone_request;
             self.responses.take_counts(&mut pass.responses);
-            &pass.waiting[..]
-        });
-        waiting.unwrap_or_default().iter().map(|it| it.counted_as)
+        }
     }
 
     /// Appends the responses of that pass, as many as one write takes. If it [stops
@@ -281,6 +278,7 @@ impl<F: Format> Pipeline<F> {
             schedule,
             passes,
             measured,
+            shares,
             is_crowded,
             is_abandoned,
             ..
@@ -326,11 +324,18 @@ impl<F: Format> Pipeline<F> {
                 recording.note(key, next.format, &outcome);
                 recording.response_at = responses.bytes.len();
             }
+            let (weight, response_at) = (
+                super::blame::weight(next.format, &outcome),
+                responses.bytes.len(),
+            );
             match repliers.pop_front_if(|_| has_replier) {
                 _ if is_skipped => {}
                 None => next.format.write(key, outcome, responses, context),
                 Some((_, replier)) => replier.reply(key, outcome, responses, context),
             }
+            let weight = weight + responses.bytes.len().saturating_sub(response_at) as u64;
+            measured.weigh(next.counted_as, key, via, weight);
+            shares.add(next.counted_as, weight);
             passes.repliers -= usize::from(has_replier);
             schedule.answered(next.command);
             if let Some(mut recording) = next.recording.take() {

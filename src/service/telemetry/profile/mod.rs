@@ -10,6 +10,7 @@ mod pprof;
 mod program;
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 use std::{fs, io, thread};
 
@@ -50,12 +51,12 @@ impl Names {
 }
 
 impl Profile {
-    /// Blocks for `duration`.
+    /// Blocks for `duration`, or until `ends_early` is set.
     ///
     /// # Errors
     ///
     /// If the program cannot be read, or [sampled](Sampler::start).
-    pub fn record(duration: Duration) -> io::Result<Self> {
+    pub fn record(duration: Duration, ends_early: &AtomicBool) -> io::Result<Self> {
         let mut program = Program::load()?;
         let mut names = Names::default();
         let mut threads = HashMap::new();
@@ -64,8 +65,8 @@ impl Profile {
         let lost = vec![names.number("[lost]".to_owned())];
         let sampler = Sampler::start(PERIOD)?;
         let began = SystemTime::now();
-        let ends = Instant::now() + duration;
-        while Instant::now() < ends {
+        let started = Instant::now();
+        while started.elapsed() < duration && !ends_early.load(Ordering::Relaxed) {
             thread::sleep(DRAIN_INTERVAL);
             sampler.drain(|thread, registers, memory| {
                 let mut stack = vec![
@@ -93,7 +94,7 @@ impl Profile {
             names: names.into_list(),
             stacks,
             began,
-            duration,
+            duration: duration.min(started.elapsed()),
         })
     }
 }

@@ -121,9 +121,7 @@ impl Program {
             .functions
             .partition_point(|(range, _)| range.start <= address);
         match self.functions[..before].last() {
-            Some((range, name)) if range.contains(&address) => {
-                format!("{:#}", rustc_demangle::demangle(name))
-            }
+            Some((range, name)) if range.contains(&address) => demangle(name),
             _ => {
                 let file = self
                     .files
@@ -133,6 +131,24 @@ impl Program {
             }
         }
     }
+}
+
+/// Spells out a symbol of Rust, or one of Luau's C++ without its parameters.
+fn demangle(symbol: &str) -> String {
+    let of_rust = rustc_demangle::try_demangle(symbol).map(|name| format!("{name:#}"));
+    let of_cpp = || {
+        // The name of a C function could pass for that of a type.
+        let parsed =
+            cpp_demangle::Symbol::new(Some(symbol).filter(|it| it.starts_with("_Z"))?).ok()?;
+        let options = cpp_demangle::DemangleOptions::new()
+            .no_params()
+            .no_return_type();
+        parsed.demangle_with_options(&options).ok()
+    };
+    of_rust
+        .ok()
+        .or_else(of_cpp)
+        .unwrap_or_else(|| symbol.to_owned())
 }
 
 /// A line of /proc/self/maps: its addresses, whether they are code, and its file.
@@ -145,4 +161,22 @@ fn parse_mapping(line: &str) -> Option<(Range<u64>, bool, &str)> {
         fields.next()?.contains('x'),
         fields.nth(3)?.trim_start(),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn symbols_of_rust_and_cpp_are_spelled_out() {
+        for (symbol, name) in [
+            ("_ZN4core3fmt5write17h0123456789abcdefE", "core::fmt::write"),
+            ("_Z12luau_executeP9lua_State", "luau_execute"),
+            ("_ZN4Luau6Parser9parseStatEv", "Luau::Parser::parseStat"),
+            ("memcpy", "memcpy"),
+            ("f", "f"),
+        ] {
+            assert_eq!(demangle(symbol), name);
+        }
+    }
 }

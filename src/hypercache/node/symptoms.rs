@@ -1,0 +1,169 @@
+//! What is going wrong on this node, or has gone wrong lately. The cluster's verdict rests on it.
+//!
+//! The control thread keeps the [`History`] of the counters, and leaves the result in atomics, because a
+//! data core answers a peer's request for it and must not wait.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::LocalNode;
+use crate::runtime;
+use crate::telemetry::cluster::{ClusterCounts, SharedCounts};
+
+const READING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Failures are remembered for this long.
+const LAST_MINUTE: Duration = Duration::from_secs(60);
+
+/// What has happened in this time is still going on.
+const JUST_NOW: Duration = Duration::from_secs(10);
+
+macro_rules! symptoms {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        /// Nodes exchange this as JSON, so fields can be added. All are 0 for a node of release 0.5.0.
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+        #[serde(default)]
+        pub struct Symptoms {
+            $($(#[$doc])* pub $name: u64,)*
+        }
+
+        #[derive(Debug, Default)]
+        pub struct SharedSymptoms {
+            $($name: AtomicU64,)*
+        }
+
+        impl SharedSymptoms {
+            fn publish(&self, symptoms: Symptoms) {
+                $(self.$name.store(symptoms.$name, Ordering::Relaxed);)*
+            }
+
+            pub fn read(&self) -> Symptoms {
+                Symptoms { $($name: self.$name.load(Ordering::Relaxed),)* }
+            }
+        }
+    };
+}
+
+symptoms! {
+    /// This and the next three count the last minute.
+    quorum_failures,
+    hints_dropped,
+    bootstrap_timeouts,
+    versions_refused,
+    /// This and the next two count the last ten seconds.
+    requests_now,
+    quorum_failures_now,
+    peer_failures_now,
+    /// The hints that wait, if there are more than a minute ago.
+    hints_queued,
+    /// The partitions that it has yet to copy.
+    partitions_missing,
+    /// Shares of their limits; 0 without a limit.
+    buffers_percent,
+    resident_percent,
+}
+
+/// The counters at one moment.
+#[derive(Clone, Copy, Debug, Default)]
+struct Reading {
+    requests: u64,
+    quorum_failures: u64,
+    hints_dropped: u64,
+    hints_kept: u64,
+    bootstrap_timeouts: u64,
+    versions_refused: u64,
+    peer_failures: u64,
+    partitions_missing: u64,
+}
+
+impl Reading {
+    fn of(node: &LocalNode) -> Self {
+        let cores = Vec::from_iter(node.cluster_counts.iter().map(SharedCounts::read));
+        let sum = |read: fn(&ClusterCounts) -> u64| cores.iter().map(read).sum();
+        Self {
+            requests: node.counters.iter().map(|it| it.requests.get()).sum(),
+            quorum_failures: sum(|it| {
+                it.coordinator.read_quorum_failures + it.coordinator.write_quorum_failures
+            }),
+            hints_dropped: sum(|it| it.hints.dropped + it.hints.global_dropped),
+            hints_kept: sum(|it| it.hints_kept),
+            bootstrap_timeouts: sum(|it| it.sync.bootstrap_timeouts),
+            versions_refused: sum(|it| it.coordinator.versions_refused),
+            peer_failures: sum(|it| it.coordinator.peer_failures),
+            partitions_missing: sum(|it| it.partitions_missing),
+        }
+    }
+}
+
+/// The readings of the last minute and the one before them, the oldest first.
+#[derive(Debug, Default)]
+pub struct History(VecDeque<(Instant, Reading)>);
+
+impl History {
+    /// Publishes the node's symptoms, if a reading is due.
+    pub fn update(&mut self, node: &LocalNode, now: Instant) {
+        if (self.0.back()).is_some_and(|&(at, _)| now < at + READING_INTERVAL) {
+            return;
+        }
+        let percent =
+            |used: u64, limit: u64| used.saturating_mul(100).checked_div(limit).unwrap_or(0);
+        let buffered = node.counters.iter().map(|it| it.buffered_bytes.get()).sum();
+        let resident_percent = match node.memory.process.get() {
+            0 => 0,
+            limit => percent(runtime::cpu_and_memory_usage().resident_bytes, limit),
+        };
+        node.symptoms.publish(Symptoms {
+            buffers_percent: percent(buffered, node.buffers.limit() as u64),
+            resident_percent,
+            ..self.add(Reading::of(node), now)
+        });
+    }
+
+    fn add(&mut self, reading: Reading, now: Instant) -> Symptoms {
+        self.0.push_back((now, reading));
+        while (self.0.get(1)).is_some_and(|&(at, _)| at + LAST_MINUTE <= now) {
+            self.0.pop_front();
+        }
+        let growth = |period: Duration, read: fn(&Reading) -> u64| {
+            let before = self.0.iter().rfind(|&&(at, _)| at + period <= now);
+            read(&reading).saturating_sub(before.map_or(0, |(_, then)| read(then)))
+        };
+        let hints_grow = growth(LAST_MINUTE, |it| it.hints_kept) > 0;
+        Symptoms {
+            quorum_failures: growth(LAST_MINUTE, |it| it.quorum_failures),
+            hints_dropped: growth(LAST_MINUTE, |it| it.hints_dropped),
+            bootstrap_timeouts: growth(LAST_MINUTE, |it| it.bootstrap_timeouts),
+            versions_refused: growth(LAST_MINUTE, |it| it.versions_refused),
+            requests_now: growth(JUST_NOW, |it| it.requests),
+            quorum_failures_now: growth(JUST_NOW, |it| it.quorum_failures),
+            peer_failures_now: growth(JUST_NOW, |it| it.peer_failures),
+            hints_queued: if hints_grow { reading.hints_kept } else { 0 },
+            partitions_missing: reading.partitions_missing,
+            ..Symptoms::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_is_current_for_ten_seconds_and_remembered_for_a_minute() {
+        let (start, mut history) = (Instant::now(), History::default());
+        for second in 0..200 {
+            let reading = Reading {
+                quorum_failures: if second < 5 { 0 } else { 11 },
+                ..Reading::default()
+            };
+            let symptoms = history.add(reading, start + Duration::from_secs(second));
+            let during = |seconds: std::ops::Range<u64>| 11 * u64::from(seconds.contains(&second));
+            assert_eq!(symptoms.quorum_failures_now, during(5..15), "{second}");
+            assert_eq!(symptoms.quorum_failures, during(5..65), "{second}");
+            assert!(history.0.len() <= 61);
+        }
+    }
+}
