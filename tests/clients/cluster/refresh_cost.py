@@ -25,15 +25,15 @@ def connect(address):
     return redis.Redis.from_url(f"redis://{address}", protocol=2, socket_timeout=60)
 
 
-def valkey(stack, work, replicas):
+def valkey(stack, work, replicas, primaries=PRIMARIES, node_timeout_ms=60_000):
     """Starts a Valkey Cluster. Returns its seed and connections to its servers."""
     network, claim = claim_network()
     stack.enter_context(claim)
-    addresses = [f"{network}.{number + 1}:{REDIS}" for number in range(PRIMARIES * (1 + replicas))]
+    addresses = [f"{network}.{number + 1}:{REDIS}" for number in range(primaries * (1 + replicas))]
     for address in addresses:
         host = address.split(":")[0]
         options = (
-            f"--bind-source-addr {host} --cluster-enabled yes --cluster-node-timeout 60000"
+            f"--bind-source-addr {host} --cluster-enabled yes --cluster-node-timeout {node_timeout_ms}"
             f" --cluster-config-file {host}.conf --dbfilename {host}.rdb --repl-diskless-sync-delay 0"
         )
         stack.enter_context(redis_server("valkey-server", address, work, *options.split()))
@@ -41,7 +41,7 @@ def valkey(stack, work, replicas):
     create = ["valkey-cli", "--cluster", "create", *addresses, "--cluster-replicas", str(replicas), "--cluster-yes"]
     subprocess.run(create, check=True, stdout=subprocess.DEVNULL)
     # A replica is announced once it has replicated something.
-    for server in servers[:PRIMARIES]:
+    for server in servers[:primaries]:
         server.flushall()
     for server in servers:
         until("Valkey announces all its servers", lambda server=server: len(announced(server)) == len(servers))
