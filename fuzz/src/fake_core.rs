@@ -19,8 +19,10 @@ use hypercache::clients::keyspace::scan::{self, KeyScan};
 use hypercache::clients::redis::cluster::map_reads::{MapRead, MapsGiven};
 use hypercache::clients::redis::cluster::scope::CensusScope;
 use hypercache::clients::redis::cluster::sentinels::Probe;
+use hypercache::clients::redis::messaging::Link;
 use hypercache::clients::service::KeyService;
 use hypercache::clock::{UnixMs, Version};
+use hypercache::cluster::key_events::Choice;
 use hypercache::cluster::pubsub::{Census, Counts, Messages, Question};
 use hypercache::cluster::{Coordinator, NodeIx, View};
 use hypercache::commands::{Batch, Fanout, NotCleared, ReplyTo, Schedule, Via};
@@ -246,6 +248,15 @@ impl<F, C> JobService for Runner<'_, F, C> {
 
     fn census(&mut self, _: Arc<Question>, _: CensusScope) -> Boxed<'_, Census> {
         self.step(Census::default())
+    }
+
+    fn listen(&mut self, choice: Choice) -> Boxed<'_, Choice> {
+        self.step(choice)
+    }
+
+    fn open_link(&mut self, link: &Rc<Link>) -> Boxed<'_, ()> {
+        link.end();
+        self.step(())
     }
 
     fn probe(&mut self, _: NodeIx) -> Boxed<'_, Probe> {

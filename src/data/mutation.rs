@@ -36,6 +36,10 @@ pub enum Mutation {
     HoldBeforePull,
     /// A change takes what an owner has computed from another item than the newest.
     RunOnAnyBase,
+    /// The first owner announces the expiry of whatever it reaps.
+    AnnounceReaped,
+    /// The write that announces an expiry trusts its own node's item.
+    ExpireUnchecked,
     /// A transaction writes its keys without a commit record.
     NoRecord,
     /// A change passes a transaction's open promise on its key.

@@ -25,6 +25,9 @@ pub const KEY_BYTES_MAX: usize = 1024;
 /// The longest name of a namespace.
 pub const NAME_BYTES_MAX: usize = 63;
 
+/// The number of Redis databases. It matches Redis's default and is not a technical limit.
+pub const DATABASES: u32 = 16;
+
 /// The first byte of every stored key that has a namespace prefix.
 const MARKER: u8 = 0xFF;
 
@@ -246,6 +249,18 @@ pub fn split(stored: &[u8]) -> (&[u8], &[u8]) {
         }
         _ => (&[], stored),
     }
+}
+
+/// The number of the Redis database that a stored key is in, and the client's key.
+pub fn in_database(stored: &[u8]) -> Option<(u8, &[u8])> {
+    let (name, key) = split(stored);
+    let number = match *name {
+        [] => 0,
+        [digit @ b'1'..=b'9'] => digit - b'0',
+        [b'1', digit @ b'0'..=b'9'] => 10 + (digit - b'0'),
+        _ => return None,
+    };
+    (u32::from(number) < DATABASES).then_some((number, key))
 }
 
 /// Whether this is a key of the default namespace that begins with `FF` and is stored as it is.

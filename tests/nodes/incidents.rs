@@ -445,7 +445,7 @@ fn only_admins_profile_and_change_settings() {
     assert!(
         client
             .ask("CONFIG SET notify-keyspace-events E loglevel debug")
-            .starts_with("-ERR")
+            .starts_with("-NOPERM")
     );
     assert_eq!(post("log_level=debug", "user").status, 403);
     assert_eq!(

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use hypercache_data::cluster::NodeIx;
 use hypercache_data::cluster::membership::ProcessId;
 use hypercache_data::cluster::pubsub::{
-    Broadcast, BroadcastLimits, Counts, Frame, Message, Messages, Sequence, StreamId, Streams,
-    Ticket,
+    Broadcast, BroadcastLimits, Counts, Frame, Message, MessageKind, Messages, Sequence, StreamId,
+    Streams, Ticket,
 };
 use hypercache_data::cluster::rng::Rng;
 
@@ -203,7 +203,7 @@ impl World {
         publisher.count += 1 + self.rng.below(3) as u64;
         for number in first..publisher.count {
             messages.push(Message {
-                is_sharded: false,
+                kind: MessageKind::Plain,
                 channel: &[index as u8],
                 payload: &number.to_le_bytes(),
             });

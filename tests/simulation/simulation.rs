@@ -14,6 +14,7 @@ mod distance;
 mod floors;
 mod full;
 mod invalidation;
+mod key_events;
 mod leases;
 mod marks;
 mod names;

@@ -41,6 +41,7 @@
 //! | `transport`, `answers` | frames to peers, and their answers |
 //! | `repeats` | one answer to several reads of a large value |
 //! | `waiting` | retries, and news of slow owners |
+//! | `expiry` | expired items, and the writes that announce them |
 //!
 //! # Invariants
 //!
@@ -58,6 +59,7 @@
 mod alone;
 mod answers;
 mod commands;
+mod expiry;
 mod frames;
 mod order;
 mod repeats;
@@ -70,6 +72,7 @@ use std::sync::Arc;
 use super::activity::{Activities, Activity};
 use super::env::{Call, Env, Link, Operations, Peers};
 use super::hints::Hints;
+use super::key_events::KeyEvents;
 use super::leases::Leases;
 use super::local::LocalStore;
 use super::membership::{Checkpoint, State};
@@ -118,6 +121,7 @@ pub struct Coordinator {
     paxos: Paxos,
     snapshots: Snapshots,
     order: order::KeyOrder,
+    expiries: expiry::Expiries,
     /// Copies of other cores' hot items.
     copies: Copies,
 }
@@ -132,6 +136,7 @@ impl Coordinator {
             paxos: Paxos::default(),
             snapshots: Snapshots::default(),
             order: order::KeyOrder::default(),
+            expiries: expiry::Expiries::default(),
             copies: Copies::new(config.copies_bytes_max),
             env: Env {
                 view: Arc::clone(&view),
@@ -144,6 +149,7 @@ impl Coordinator {
                 rng: Rng::new(seed),
                 counters: Counters::default(),
                 activities: Activities::default(),
+                events: KeyEvents::default(),
                 config,
             },
         };
@@ -228,7 +234,7 @@ impl Coordinator {
         self.env.local.shard().stats()
     }
 
-    /// Counts the work this core still owes live peers: hints, pending client operations and, while
+    /// Counts the work this core still owes live peers: hints, pending client operations, key events and, while
     /// this node drains, partitions not yet handed over.
     pub fn unsent(&self) -> usize {
         let Self { env, replica, .. } = self;
@@ -245,7 +251,7 @@ impl Coordinator {
             }
             false => 0,
         };
-        self.waiting() + hints.sum::<usize>() + offers
+        self.waiting() + hints.sum::<usize>() + offers + env.events.queued()
     }
 
     /// Sets the TTL rules for future client writes.
@@ -381,6 +387,9 @@ impl Coordinator {
     /// Advances the operations and the pull that an event has made ready. Every event ends with it.
     #[inline]
     fn run_ready(&mut self, now: UnixMs) {
+        if !self.expiries.is_empty() {
+            self.start_expiries(now);
+        }
         loop {
             self.paxos
                 .go_on_with_changes(&mut self.env, &mut self.replica, &mut self.quorum, now);
@@ -399,12 +408,6 @@ impl Coordinator {
         if !self.replica.outdated().is_empty() {
             self.repair.pull_next(&mut self.env, &mut self.replica);
         }
-    }
-
-    /// Removes expired items in at most so many steps. Returns whether there are more.
-    pub fn reap(&mut self, now: UnixMs, steps_max: usize) -> bool {
-        let has_promise = |hash, item| self.replica.has_promised_transaction(hash, item, now);
-        self.env.local.reap(now, steps_max, has_promise)
     }
 
     /// Runs periodic work. Call it every few milliseconds to tens of milliseconds, or after
@@ -433,6 +436,7 @@ impl Coordinator {
                     .settle(&mut self.env, record_key(partition), version);
             }
         }
+        self.announce_evictions(now);
         self.env.local.shard_mut().expire_pins(now);
         self.env.local.shard_mut().free_ropes(FREE_STEPS);
         self.replica.forget_promises(&self.env, FORGET_STEPS, now);
@@ -461,6 +465,7 @@ impl Coordinator {
         let mut links = links.filter(|(index, _)| env.view.node(NodeIx(*index as u16)).is_some());
         let shard = env.local.shard();
         let is_quiet = env.operations.is_empty()
+            && self.expiries.is_empty()
             && !replica.has_disputes()
             && replica.outdated().is_empty()
             && env.local.records().is_empty()

@@ -14,6 +14,7 @@ mod touches;
 use std::sync::Arc;
 
 use super::activity::Activities;
+use super::key_events::KeyEvents;
 use super::local::LocalStore;
 use super::rng::Rng;
 use super::view::View;
@@ -63,6 +64,7 @@ pub struct Env {
     pub rng: Rng,
     pub counters: Counters,
     pub activities: Activities,
+    pub events: KeyEvents,
 }
 
 impl Env {

@@ -14,7 +14,7 @@ use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
 use crate::store::Misses;
 use crate::store::{
-    Applied, Attributes, Content, HotKeys, ItemView, Mark, Marks, Resident, Shard, TagMarks,
+    Applied, Attributes, Content, HotKeys, ItemView, Mark, Marks, Resident, Shard, Spare, TagMarks,
     TooLarge, ValueIn, Write,
 };
 
@@ -125,17 +125,20 @@ impl LocalStore {
         &self.records
     }
 
-    /// Reaps all but the collections that a live record, or a transaction that `has_promise`, may patch.
+    /// Reaps all but the collections that a live record, or a transaction that `has_promise`, may patch,
+    /// and the values that are spared.
     pub fn reap(
         &mut self,
         now: UnixMs,
         steps_max: usize,
         has_promise: impl Fn(KeyHash, (Version, Origin)) -> bool,
+        spare: Option<Spare<'_>>,
     ) -> bool {
-        self.shard.reap_sparing(now, steps_max, |hash, item| {
-            (self.records.version(hash.partition()).is_some() || has_promise(hash, item))
-                && !planted(Mutation::ReapAwaitedBase)
-        })
+        self.shard
+            .reap_sparing(now, steps_max, spare, |hash, item| {
+                (self.records.version(hash.partition()).is_some() || has_promise(hash, item))
+                    && !planted(Mutation::ReapAwaitedBase)
+            })
     }
 
     /// See [`Records::take_abandoned`].

@@ -60,9 +60,8 @@ use super::replica::Replica;
 use super::view::NodeIx;
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::env::Call;
-use crate::commands::Change;
 use crate::commands::transaction::command as transaction_command;
-use crate::commands::{Action, Command, Consistency, Fanout, Outcome};
+use crate::commands::{Action, Change, Command, Condition, Consistency, Fanout, Outcome};
 use crate::hash::KeyHash;
 use crate::namespace::is_record;
 use crate::store::ValueView;
@@ -85,6 +84,8 @@ pub struct Paxos {
     /// Blank work for the next changes.
     #[allow(clippy::vec_box, reason = "an operation holds its work in a box")]
     spare: Vec<Box<ChangeWork>>,
+    /// How many of the changes [`Paxos::expire`] has started.
+    expiries: usize,
 }
 
 impl Paxos {
@@ -218,6 +219,28 @@ impl Paxos {
         true
     }
 
+    /// Starts the write that replaces a key's value with a tombstone, if that value has expired.
+    pub fn expire(&mut self, env: &mut Env, key: &[u8], now: UnixMs) {
+        let delete = Action::Change(Condition::Expired, Change::Delete);
+        let command = Command::new(key, delete, Consistency::Quorum);
+        let targets = Targets::of(&env.view, command.hash.partition());
+        let in_reach = env.in_reach(&targets);
+        if env.view.joined()
+            && env.view.has_lease(now)
+            && !env.view.fenced()
+            && targets.suffice(Consistency::Quorum, in_reach, in_reach)
+            && let Some(work) = self.start_own(env, command, true)
+        {
+            work.is_expiry = true;
+            self.expiries += 1;
+        }
+    }
+
+    /// How many of those are in progress.
+    pub fn expiries(&self) -> usize {
+        self.expiries
+    }
+
     /// Has a change wait for an empty transaction on its key, which ends the one that the key awaits.
     fn defer(&mut self, env: &mut Env, slot: usize) {
         let (batch, index) = env.operations.place(slot);
@@ -240,6 +263,7 @@ impl Paxos {
         queues: bool,
     ) -> Option<&mut ChangeWork> {
         let (hash, reads) = (command.hash, command.action.reads());
+        let is_transaction = matches!(command.action, Action::Change(_, Change::Transaction(_)));
         let mut fanout = Fanout::new(env.config.cores);
         fanout.add(env.config.core, command);
         let batch = fanout.take(0)?;
@@ -251,10 +275,8 @@ impl Paxos {
             false => self.queues.ready.push(slot),
         }
         let work = self.new_change(env, slot, hash, &Targets::of(&env.view, hash.partition()));
-        if !reads {
-            work.queued = queues;
-            work.transaction = Some(Box::default());
-        }
+        work.queued = queues && !reads;
+        work.transaction = is_transaction.then(Box::default);
         Some(work)
     }
 
@@ -295,6 +317,7 @@ impl Paxos {
             return;
         };
         env.operations.collected_bytes -= work.newest_bytes();
+        self.expiries -= usize::from(work.is_expiry);
         if work.queued {
             debug_assert!(
                 self.queues.is_first(work.hash, slot),
@@ -426,6 +449,7 @@ impl Paxos {
         let followers = self.finish_followers(env, slot);
         count_change(env, &outcome);
         if let Some(work) = &mut self.changes[slot] {
+            env.events.commit(&work.events);
             let committed = Committed {
                 targets: work.targets,
                 version: work.ballot,

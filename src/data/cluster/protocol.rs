@@ -87,4 +87,8 @@ features! {
     BitCommands = 11,
     /// A write to a part of a large string is a patch, and an owner reports such a string as its stub.
     StringPatches = 11,
+    /// Key events. An owner's results name those of the changes that it has computed.
+    KeyEvents = 11,
+    /// Client tracking with REDIRECT and BCAST.
+    TrackingModes = 11,
 }

@@ -20,7 +20,7 @@ mod streams;
 
 pub use broadcast::{Broadcast, BroadcastLimits, Sequence, Ticket};
 pub use census::{Census, Question, Selection, Topic};
-pub use messages::{Counts, Message, Messages};
+pub use messages::{Counts, Message, MessageKind, Messages};
 pub use streams::{Accepted, Frame, StreamId, Streams};
 
 /// The longest channel name or pattern.

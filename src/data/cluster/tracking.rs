@@ -13,16 +13,24 @@
 //!
 //! A tracker follows all nodes that its reads can reach, so changes of ownership do not concern it.
 //! Owners keep nothing for it, and a writer that dies after its acknowledgement hides nothing.
+//!
+//! For clients that follow prefixes, polls carry those, and answers the [`Names`] under them. Such a client
+//! may read at ONE from an owner that lacks the write, so it gets the report of every owner.
 
 mod changes;
 mod keys;
+mod names;
+mod relay;
 
 pub use changes::{Changes, Cursor};
 pub use keys::ClientId;
+pub use names::Names;
+pub use relay::Relay;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use super::NodeIx;
+use super::{NodeIx, Prefixes};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use keys::TrackedKeys;
@@ -72,6 +80,8 @@ pub struct Poll {
 pub struct Tracker {
     keys: TrackedKeys,
     sources: BTreeMap<NodeIx, Source>,
+    /// Of the clients that follow prefixes, if there are any.
+    prefixes: Option<Arc<Prefixes>>,
     flushes: u64,
     /// As of the last tick.
     now_ms: u64,
@@ -82,6 +92,7 @@ impl Tracker {
         Self {
             keys: TrackedKeys::new(bytes_max),
             sources: BTreeMap::new(),
+            prefixes: None,
             flushes: 0,
             now_ms: 0,
         }
@@ -103,11 +114,23 @@ impl Tracker {
             self.sources.retain(|node, _| nodes.contains(node));
         }
         for &node in nodes {
-            self.sources.entry(node).or_insert(Source {
-                cursor: Cursor::default(),
-                known_until_ms: now_ms,
-                gone_since_ms: None,
+            self.sources.entry(node).or_insert_with(|| {
+                let mut cursor = Cursor::default();
+                cursor.set_prefixes(self.prefixes.as_ref());
+                Source {
+                    cursor,
+                    known_until_ms: now_ms,
+                    gone_since_ms: None,
+                }
             });
+        }
+    }
+
+    /// Sets the prefixes whose keys are reported by name. Answers to polls with others are ignored.
+    pub fn set_prefixes(&mut self, prefixes: Prefixes) {
+        self.prefixes = (!prefixes.is_empty()).then(|| Arc::new(prefixes.shortened()));
+        for source in self.sources.values_mut() {
+            source.cursor.set_prefixes(self.prefixes.as_ref());
         }
     }
 
@@ -145,13 +168,17 @@ impl Tracker {
         })
     }
 
-    pub fn answered(&mut self, poll: &Poll, changes: Changes, mut tell: impl Invalidate) {
+    /// Returns what the clients that follow prefixes have to be told.
+    pub fn answered(
+        &mut self,
+        poll: &Poll,
+        changes: Changes,
+        mut tell: impl Invalidate,
+    ) -> Option<Names> {
         // The node may have been dropped, and followed anew, since the poll was sent.
         let source = self.sources.get_mut(&poll.node);
-        let Some(source) = source.filter(|source| source.cursor == poll.cursor) else {
-            return;
-        };
-        source.cursor = changes.cursor;
+        let source = source.filter(|source| source.cursor == poll.cursor)?;
+        source.cursor.advance(&changes);
         // The answer may have been on its way for long, so it only vouches for the time of the poll.
         source.known_until_ms = source.known_until_ms.max(poll.sent_ms);
         let kept_from_ms = self.kept_from_ms();
@@ -161,20 +188,22 @@ impl Tracker {
             }
             None => self.flush(tell),
         }
+        changes.names
     }
 
-    /// Invalidates all keys if a node has been silent for too long.
-    pub fn tick(&mut self, now_ms: u64, tell: impl Invalidate) {
+    /// Invalidates all keys if a node has been silent for too long. Returns whether one has.
+    pub fn tick(&mut self, now_ms: u64, tell: impl Invalidate) -> bool {
         self.now_ms = now_ms;
         let is_silent = |source: &Source| source.known_until_ms + SILENCE_MS <= now_ms;
         if !self.sources.values().any(is_silent) || planted(Mutation::IgnoreSilence) {
-            return;
+            return false;
         }
         self.flush(tell);
         self.sources.retain(|_, source| {
             source.known_until_ms = now_ms;
             (source.gone_since_ms).is_none_or(|since_ms| now_ms < since_ms + VIEW_LAG_MS)
         });
+        true
     }
 
     fn flush(&mut self, tell: impl Invalidate) {

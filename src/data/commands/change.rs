@@ -5,9 +5,8 @@ use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
-use super::Outcome;
-use super::Transact;
 use super::lease::LeaseToken;
+use super::{Event, Events, Outcome, Transact};
 use crate::clock::{UnixMs, Version};
 use crate::collections::Rope;
 use crate::collections::pages::{Base, PagedString};
@@ -27,6 +26,8 @@ pub enum Condition {
     Version(Version),
     /// The key is unchanged since this lease was granted.
     Lease(LeaseToken),
+    /// The key's newest item is a value that has expired.
+    Expired,
 }
 
 /// A read-modify-write operation. `V` is the value's representation. A value derived from the
@@ -190,7 +191,7 @@ impl<'a> Present<'a> {
             value: Some(patch.into()),
             attributes: self.attributes.with_patch_mark().into(),
             expires_at: self.expires_at,
-            number: None,
+            ..Made::default()
         })
     }
 
@@ -208,7 +209,14 @@ impl<'a> Present<'a> {
 
     /// The same value with a new expiry. It is fresh until then, unless it was made stale.
     pub fn touched(&self, expires_at: Option<UnixMs>) -> Made<'static> {
-        self.with(self.attributes.for_another_life(), expires_at)
+        let event = match expires_at {
+            Some(_) => Some(Event::Expire),
+            None => self.expires_at.map(|_| Event::Persist),
+        };
+        Made {
+            events: Events::of(event),
+            ..self.with(self.attributes.for_another_life(), expires_at)
+        }
     }
 
     fn with(&self, attributes: NewAttributes, expires_at: Option<UnixMs>) -> Made<'static> {
@@ -223,7 +231,7 @@ impl<'a> Present<'a> {
             value: Some(Cow::Owned(self.value.to_vec())),
             attributes: Cow::Owned(attributes.get().bytes().to_vec()),
             expires_at,
-            number: None,
+            ..Made::default()
         }
     }
 }
@@ -237,9 +245,35 @@ pub struct Made<'a> {
     pub expires_at: Option<UnixMs>,
     /// The sum, the new length of a value that was extended, or 0 for a delete that found nothing.
     pub number: Option<i128>,
+    /// What listeners hear once it is committed.
+    pub events: Events,
 }
 
 impl Made<'_> {
+    /// Adds an event, and `del` behind it if the write has left a collection empty.
+    #[must_use]
+    pub fn announcing(mut self, event: Event) -> Self {
+        self.events.push(event);
+        if self.value.is_none() && !matches!(event, Event::Del | Event::RenameFrom) {
+            self.events.push(Event::Del);
+        }
+        self
+    }
+
+    /// Gives the write of one command its `event`, unless it has some. A new expiry that has
+    /// passed counts as a delete.
+    #[inline]
+    #[must_use]
+    pub fn or_announcing(mut self, event: Option<Event>, now: UnixMs) -> Self {
+        if self.expires_at.is_some_and(|at| at <= now) && self.events.iter().eq([Event::Expire]) {
+            self.events = Events::of(Some(Event::Del));
+        }
+        match event {
+            Some(event) if self.events.is_empty() => self.announcing(event),
+            _ => self,
+        }
+    }
+
     /// The key's value once this is written under `version`.
     pub fn present(&self, version: Version, now: UnixMs) -> Option<Present<'_>> {
         let is_current = self.expires_at.is_none_or(|at| at > now);
@@ -272,6 +306,7 @@ impl Made<'_> {
             attributes: Cow::Owned(self.attributes.into_owned()),
             expires_at: self.expires_at,
             number: self.number,
+            events: self.events,
         }
     }
 }
@@ -317,7 +352,7 @@ impl<V> Change<V> {
     /// Whether the change, under this condition, depends on the current value's version.
     pub fn needs_version(&self, condition: Condition) -> bool {
         match (self, condition) {
-            (_, Condition::Version(_) | Condition::Lease(_)) => true,
+            (_, Condition::Version(_) | Condition::Lease(_) | Condition::Expired) => true,
             (Self::Decided(decides), _) => decides.needs_version(),
             _ => false,
         }
@@ -406,8 +441,8 @@ impl Change<ValueIn<'_>> {
             Condition::Absent => present.is_none(),
             Condition::Present => present.is_some(),
             Condition::Version(version) => present.is_some_and(|known| known.version == version),
-            // The coordinator has checked the lease, which requires seeing tombstones.
-            Condition::Lease(_) => true,
+            // The coordinator has checked these, which requires seeing items that are not present.
+            Condition::Lease(_) | Condition::Expired => true,
         };
         if !is_met {
             return Err(Unchanged::Unmet);
@@ -420,6 +455,7 @@ impl Change<ValueIn<'_>> {
                 value: Some(Cow::Owned(value)),
                 attributes: carried(present),
                 expires_at,
+                events: Events::of(Some(Event::Append)),
             }
         };
         let before = present.map_or(&[][..], |known| known.value);
@@ -446,9 +482,13 @@ impl Change<ValueIn<'_>> {
                     attributes,
                     expires_at: *expires_at,
                     number: None,
+                    events: Events::of_put(expires_at.is_some()),
                 })
             }
-            Self::Delete => Ok(Made::default()),
+            Self::Delete => Ok(Made {
+                events: Events::of(present.map(|_| Event::Del)),
+                ..Made::default()
+            }),
             Self::Append(_) | Self::Prepend(_) if is_collection(present) => {
                 Err(Unchanged::WrongType)
             }
@@ -458,7 +498,10 @@ impl Change<ValueIn<'_>> {
             Self::Decided(decides) => decides.decide(present, now),
             // It is no change of one key.
             Self::Transaction(_) => Err(Unchanged::Unmet),
-            Self::Touch { expires_at } => Ok(present.ok_or(Unchanged::Unmet)?.touched(*expires_at)),
+            Self::Touch { expires_at } => {
+                let touched = present.ok_or(Unchanged::Unmet)?.touched(*expires_at);
+                Ok(touched.or_announcing(None, now))
+            }
             Self::Stale { expires_at: other } => {
                 let known = present.ok_or(Unchanged::Unmet)?;
                 Ok(known.with(known.attributes.made_stale(), other.unwrap_or(expires_at)))
@@ -478,7 +521,7 @@ fn looks_like_lock(value: &[u8], condition: Condition, present: Option<Present<'
             Condition::Present | Condition::Version(_) => {
                 present.is_some_and(|known| known.attributes.is_kept())
             }
-            Condition::Any | Condition::Lease(_) => false,
+            Condition::Any | Condition::Lease(_) | Condition::Expired => false,
         }
 }
 
@@ -508,6 +551,7 @@ impl Addition {
             attributes: carried(present),
             expires_at,
             number: Some(number),
+            events: Events::of(Some(Event::Incrby)),
         })
     }
 

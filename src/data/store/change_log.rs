@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
+use super::NameLog;
 use crate::hash::KeyHash;
 
 /// Enough for a million changes a second on one core, if it is read every 60 ms.
@@ -25,6 +26,8 @@ pub struct ChangeLog {
     capacity: usize,
     /// How many changes were recorded.
     end: AtomicU64,
+    /// The same changes by name, for clients that follow prefixes.
+    pub names: NameLog,
 }
 
 impl Default for ChangeLog {
@@ -39,6 +42,7 @@ impl ChangeLog {
             slots: OnceLock::new(),
             capacity: capacity.next_power_of_two(),
             end: AtomicU64::new(0),
+            names: NameLog::with_capacity(2 * capacity),
         }
     }
 

@@ -102,6 +102,11 @@ impl Resident {
     pub fn is_current(&self, now: UnixMs) -> bool {
         self.expires_at.is_none_or(|at| at > now)
     }
+
+    /// Whether it is a value that has expired, and that nothing has replaced yet.
+    pub fn is_expired_value(&self, now: UnixMs) -> bool {
+        !self.tombstone && !self.is_current(now)
+    }
 }
 
 /// A stored item, visible or not. Fields are decoded on demand.

@@ -44,6 +44,7 @@ mod list;
 mod marks;
 mod memory;
 mod misses;
+mod name_log;
 mod origins;
 mod partition;
 mod patch_log;
@@ -79,10 +80,12 @@ pub use marks::{
     Tag,
 };
 pub use misses::Misses;
+pub use name_log::NameLog;
 pub use permit::{CopyPermit, PERMITS_MAX};
 pub use pool::SHARD_BYTES_MAX;
 pub use shard::{
     PREFETCHED_MAX, QUOTAS_MAX, ROPE_BYTES_MIN, Shard, ShardConfig, ShardStats, ShardTooSmall,
+    Spare,
 };
 pub use span::{POSITIONS_PER_PARTITION, Position, Span};
 pub use tag_marks::TagMarks;

@@ -37,6 +37,7 @@
 
 mod changes;
 mod clearing;
+mod evictions;
 mod forgetting;
 mod lending;
 mod prefetch;
@@ -79,6 +80,7 @@ use crate::mutation::{Mutation, planted};
 use crate::namespace;
 use clearing::Rounds;
 use forgetting::Overdue;
+pub use forgetting::Spare;
 pub use prefetch::PREFETCHED_MAX;
 pub(super) use prefetch::look_at;
 pub use quotas::QUOTAS_MAX;
@@ -227,6 +229,7 @@ pub struct Shard {
     /// For clients that cache keys.
     changes: Option<Arc<ChangeLog>>,
     tagged_reads: TaggedReads,
+    evictions: Option<Box<evictions::Evictions>>,
     collection_bytes_max: usize,
     ropes: ropes::Ropes,
     transit: transit::Transit,
@@ -285,6 +288,7 @@ impl Shard {
             lent_tagged: Vec::new(),
             changes: None,
             tagged_reads: TaggedReads::default(),
+            evictions: None,
             collection_bytes_max: config.value_bytes_max,
             ropes: ropes::Ropes::new(config.value_bytes_max),
             transit: transit::Transit::default(),
@@ -501,7 +505,7 @@ impl Shard {
             None => self.insert(hash, &item, now),
         };
         if !(is_new && planted(Mutation::MissCreations)) {
-            self.log_change(hash);
+            self.log_change(hash, item.key);
         }
         // A denial is another owner's eviction, which would not happen at every size.
         if self.curve.samples(hash) && write.origin != Origin::DENIAL {

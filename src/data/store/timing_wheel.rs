@@ -86,10 +86,10 @@ impl Wheel {
         self.link(slab, id, at);
     }
 
-    /// Takes back an item that was due. It is due again in the next tick.
-    pub(super) fn postpone(&mut self, slab: &mut Slab, id: ItemId, now: UnixMs) {
+    /// Takes back an item that was due. It is due again in the tick after `until`, or earlier.
+    pub(super) fn postpone(&mut self, slab: &mut Slab, id: ItemId, until: UnixMs) {
         self.len += 1;
-        self.link(slab, id, now);
+        self.link(slab, id, until);
     }
 
     /// Removes an item that is in the wheel. A no-op if it never expires.

@@ -5,14 +5,16 @@
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
+use std::rc::Weak;
 use std::time::Duration;
 
 use super::ClientProtocol;
+use crate::server::pushes::Pushes;
 
 /// What a connection's protocol shows of it. The connection and its core's register share it.
 #[derive(Debug)]
 pub struct Profile {
-    /// Unique in the process, and larger for later connections.
+    /// Unique in the cluster, and larger for later connections to the same process.
     pub id: u64,
     pub labels: RefCell<Labels>,
     /// As of the last requests that were handled. `None` before the first, and for protocols that
@@ -20,6 +22,8 @@ pub struct Profile {
     pub activity: Cell<Option<Activity>>,
     /// How many channels, patterns and sharded channels it is subscribed to.
     pub subscriptions: Cell<[u32; 3]>,
+    /// While it gets pushes.
+    pub pushes: RefCell<Weak<Pushes>>,
 }
 
 impl Profile {
@@ -29,6 +33,7 @@ impl Profile {
             labels: RefCell::default(),
             activity: Cell::default(),
             subscriptions: Cell::default(),
+            pushes: RefCell::default(),
         }
     }
 

@@ -19,8 +19,10 @@ use crate::budget::{ConnectionBudget, CoreBudget, SMALL_BYTES_MAX};
 use crate::clients::redis::cluster::map_reads::{MapRead, MapsGiven};
 use crate::clients::redis::cluster::scope::CensusScope;
 use crate::clients::redis::cluster::sentinels::Probe;
+use crate::clients::redis::messaging::Link;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::NodeIx;
+use crate::cluster::key_events::Choice;
 use crate::cluster::pubsub::{Census, Counts, Messages, Question};
 use crate::commands::schedule::Footprint;
 use crate::commands::{Command, CommandId, Fanout, NotCleared, Outcome, Via};
@@ -66,6 +68,10 @@ pub trait JobService {
     /// Counts the subscribers of the cores and nodes in a scope.
     fn census(&mut self, question: Arc<Question>, scope: CensusScope) -> Boxed<'_, Census>;
 
+    /// Tells the prompt nodes which key events this core's subscribers want, and this choice of events if
+    /// it is news. Returns the newest choice.
+    fn listen(&mut self, choice: Choice) -> Boxed<'_, Choice>;
+
     /// Finds out quickly whether another node answers.
     fn probe(&mut self, node: NodeIx) -> Boxed<'_, Probe>;
 
@@ -74,6 +80,9 @@ pub trait JobService {
 
     /// Waits for the first news of changes from all nodes, for a client that has turned tracking on.
     fn track(&mut self) -> Boxed<'_, ()>;
+
+    /// Waits until a link has found its target, or is refused.
+    fn open_link<'a>(&'a mut self, link: &'a Rc<Link>) -> Boxed<'a, ()>;
 
     /// Waits briefly until this core's tracking has heard of all changes so far.
     fn poll_changes(&mut self) -> Boxed<'_, ()>;

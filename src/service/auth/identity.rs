@@ -174,6 +174,14 @@ impl Identity {
             })
     }
 
+    /// Whether it may read every key that `other` may.
+    pub fn reads_all_of(&self, other: &Self) -> bool {
+        let mut parts = other.partial.iter().filter(|it| it.scope == Scope::Read);
+        self.scopes.contains(Scope::Read)
+            || !other.scopes.contains(Scope::Read)
+                && parts.all(|it| self.may(Scope::Read, &it.namespace, &it.prefix))
+    }
+
     /// A caller without credentials, where none are needed: it has every scope.
     pub fn anonymous() -> Self {
         Self::new(Arc::from(ANONYMOUS), Scopes::ALL)

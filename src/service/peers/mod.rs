@@ -21,6 +21,8 @@
 //! | `POST /peer/v1/messages?to&from` | [published messages](crate::cluster::pubsub::Frame) | how many subscribers got each |
 //! | `POST /peer/v1/subscriptions?to&from` | a [question](crate::cluster::pubsub::Question) | names and their subscriber counts |
 //! | `POST /peer/v1/changes?to&from` | a [cursor](crate::cluster::tracking::Cursor) | the hashes of the keys changed since |
+//! | `POST /peer/v1/listeners?to&from` | a [notice](crate::cluster::key_events::Notice) of wanted key events | nothing |
+//! | `POST /peer/v1/relays?to&from` | [redirected invalidations](crate::cluster::tracking::Relay) | whether their target is there |
 //! | `POST /peer/v1/map-reads?to&from` | a client and a slot map | which maps this node has given to that client |
 //! | `GET /peer/v1/reports/{topic}` | | its part of the dashboard, in JSON |
 //! | `POST /dist/drain` | | `draining`; for operators, as is `/health` |
@@ -68,6 +70,8 @@ pub const KEYS_RECEIVER: &str = "receiver=";
 pub const MESSAGES_PATH: &str = "/peer/v1/messages";
 pub const SUBSCRIPTIONS_PATH: &str = "/peer/v1/subscriptions";
 pub const CHANGES_PATH: &str = "/peer/v1/changes";
+pub const LISTENERS_PATH: &str = "/peer/v1/listeners";
+pub const RELAYS_PATH: &str = "/peer/v1/relays";
 pub const MAP_READS_PATH: &str = "/peer/v1/map-reads";
 pub const DRAIN_PATH: &str = "/dist/drain";
 

@@ -135,7 +135,7 @@ pub trait Service {
         ready(())
     }
 
-    /// For measuring only. Called when all requests are handled that need no waiting.
+    /// Called when all requests are handled that need no waiting.
     fn handled(&self, _state: &Self::State, _pipeline: &mut Pipeline<Self::Format>) {}
 
     /// For measuring only. Called before the last responses of those requests are written.

@@ -139,6 +139,15 @@ impl Pushes {
         Ok(())
     }
 
+    /// Queues a push without bytes. Once that is written, so are the responses to all requests so far.
+    pub fn mark(&self) -> Position {
+        if !self.is_closed.get() {
+            self.queued.set(self.queued.get() + 1);
+            self.waker.take().into_iter().for_each(Waker::wake);
+        }
+        self.end()
+    }
+
     /// Disconnects the client, and drops what is queued. Returns whether it was still connected.
     pub fn close(&self) -> bool {
         let queue = &mut *self.queue.borrow_mut();

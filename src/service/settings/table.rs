@@ -16,7 +16,7 @@ use crate::auth::oidc::{self, Issuer, Scheme};
 use crate::cluster::invalidation::TAG_LOG_BYTES_MAX;
 use crate::cluster::membership::{PartnersWish, Seed};
 use crate::cluster::zone::Zone;
-use crate::commands::Consistency;
+use crate::commands::{Consistency, EventFlags};
 use crate::hash::Placement;
 use crate::namespace::{Namespace, NamespaceTtls};
 use crate::runtime::DriverChoice;
@@ -223,6 +223,9 @@ settings! {
         pub script_order: ScriptOrder = "HYPERCACHE_SCRIPT_ORDER", "connection",
             accepts("connection or key", script_order),
             "which earlier requests of its connection a script waits for; connection is all of them, so scripts take turns; key is those on its keys, and all only if it may release a lock";
+        pub redis_key_events: EventFlags = "HYPERCACHE_REDIS_KEY_EVENTS", "",
+            accepts("letters among KEAg$lshzxetd, such as Egx", EventFlags::parse),
+            "which key events Redis subscribers get, as in notify-keyspace-events; a CONFIG SET overrides it in the whole cluster; none if empty";
         pub script_cpu_limit: ScriptCpuLimit = "HYPERCACHE_SCRIPT_CPU_LIMIT", "auto",
             accepts("auto, or a duration from 1ms to 1s", ScriptCpuLimit::parse),
             "CPU time after which a script is stopped; its core serves nobody else meanwhile; its commands may take ten times that besides; auto is 40ms, and 160ms for commands";

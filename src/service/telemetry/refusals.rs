@@ -47,8 +47,8 @@ impl Refusal {
     pub fn explained(self) -> (&'static str, Option<&'static str>) {
         match self {
             Self::UnsupportedCommand => ("a command that this cache lacks", None),
-            Self::KeyspaceEvents => ("a request for keyspace events, which are never sent", None),
-            Self::TrackingMode => ("client tracking with BCAST, PREFIX, REDIRECT or RESP2", None),
+            Self::KeyspaceEvents => ("a request for key events, which are off", Some("HYPERCACHE_REDIS_KEY_EVENTS")),
+            Self::TrackingMode => ("client tracking in RESP2 without REDIRECT, or with BCAST or REDIRECT beside an older release", None),
             Self::WatchedKeys => ("a transaction with WATCH on keys that share no hash tag", Some("HYPERCACHE_PLACEMENT=slots")),
             Self::ScriptsOff => ("a script, while scripts are off", Some("HYPERCACHE_SCRIPTS")),
             Self::ScriptKeys => ("a script on more than its first key", Some("HYPERCACHE_SCRIPTS=multi-key")),

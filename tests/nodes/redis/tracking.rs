@@ -156,7 +156,7 @@ fn tracking_is_refused_where_it_could_not_work_and_ends_with_off_and_reset() {
     assert!(client.ask("CLIENT TRACKING ON").starts_with("-NOAUTH"));
     client.ask("AUTH t");
     for wrong in [
-        "TRACKING ON BCAST",
+        "TRACKING ON PREFIX a",
         "TRACKING ON OPTIN OPTOUT",
         "TRACKING X",
         "CACHING YES",

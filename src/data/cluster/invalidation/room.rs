@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::commands::NotCleared;
-use crate::namespace::Namespace;
+use crate::namespace::{DATABASES, Namespace};
 use crate::store::{Allotment, MARKS_MAX, Marks, Name};
 
 /// How many namespaces can be at their limit at once.
@@ -28,8 +28,6 @@ const QUIET_MARKS: usize = 128;
 const QUIET_RESERVE: usize = 128 * QUIET_MARKS;
 /// Peers refuse marks beyond twice [`MARKS_MAX`]. The rest is for nodes that add some at once.
 const FLUSHES_MAX: usize = 2 * MARKS_MAX - 4096;
-/// How many databases Redis clients can select.
-const DATABASES: u32 = 16;
 
 /// The room left in a table of marks, as requests take it.
 #[derive(Debug)]

@@ -179,6 +179,7 @@ impl ChangeWork {
                 break;
             }
             outcomes.push(outcome);
+            (env.events).stage(&mut self.events, (first.key, || None), &after, now);
             series.push(after);
             version = next;
             versions.next();

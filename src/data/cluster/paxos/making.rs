@@ -6,10 +6,12 @@ use super::protection::protect;
 use super::transaction_keys::transact_alone;
 use crate::clock::UnixMs;
 use crate::cluster::env::{Best, Env};
+use crate::cluster::pubsub::Messages;
 use crate::cluster::quorum::writes::attributes_of;
 use crate::cluster::replica::disputes::is_claim;
 use crate::commands::change::{Made, Unchanged};
 use crate::commands::{Action, Change, Command, Condition, Outcome};
+use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, Content, Resident, StoredItem, ValueIn, ValueView};
 
 /// Changes a key whose only owner is this node.
@@ -40,11 +42,16 @@ pub fn change_alone(
             return Outcome::NoRoomForLock;
         }
     }
+    let (mut events, replaced) = (Messages::default(), || env.local.resident(hash, key));
+    env.events.stage(&mut events, (key, replaced), &made, now);
     let version = env.local.stamp_conditional(now);
     let content = content(env, key, &made, now);
     let write = env.local.own_write(hash, key, version, content);
     match env.local.apply(write, now) {
-        Ok(_) => change.outcome(version, made.number),
+        Ok(_) => {
+            env.events.commit(&events);
+            change.outcome(version, made.number)
+        }
         Err(too_large) => Outcome::TooLarge(too_large),
     }
 }
@@ -80,7 +87,8 @@ pub(super) fn content<'a>(env: &Env, key: &[u8], made: &'a Made<'_>, now: UnixMs
 }
 
 /// For a write under a lease: whether the key and the new value's tags are untouched since the
-/// lease was granted. For one that carries data: whether its sources are not invalidated.
+/// lease was granted. For one that carries data: whether its sources are not invalidated. For one
+/// that announces an expiry: whether no write has followed the expired value.
 fn is_untouched(
     env: &Env,
     command: &Command<'_>,
@@ -95,6 +103,10 @@ fn is_untouched(
             };
             let store = &env.local;
             store.is_untouched(*token, command.key, attributes, newest(), now)
+        }
+        Action::Change(Condition::Expired, _) => {
+            newest().is_some_and(|item| item.is_expired_value(now))
+                || planted(Mutation::ExpireUnchecked)
         }
         Action::Change(_, Change::Decided(change)) => !change.is_outdated(env.local.shard()),
         _ => true,
@@ -139,6 +151,6 @@ pub(super) fn renewed(
         value: Some(Cow::Owned(value.bytes().to_vec())),
         attributes: Cow::Owned(attributes.bytes().to_vec()),
         expires_at: newest.expires_at,
-        number: None,
+        ..Made::default()
     })
 }

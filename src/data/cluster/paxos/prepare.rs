@@ -10,6 +10,7 @@ use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::Feature;
 use crate::cluster::env::{Best, BestBody, COLLECTED_BYTES_MAX, Env, Lane, is_plain};
 use crate::cluster::message::{Answer, HeldBody, PeerOp, PrepareOp, Refusal};
+use crate::cluster::pubsub::Messages;
 use crate::cluster::replica::Replica;
 use crate::cluster::view::NodeIx;
 use crate::commands::change::Made;
@@ -338,6 +339,9 @@ impl ChangeWork {
             self.seen.full,
             now,
         )?;
+        self.events = Messages::default();
+        let replaced = (request.key, || newest.map(Best::resident));
+        env.events.stage(&mut self.events, replaced, &made, now);
         Ok(self.add_followers(env, request, made, now))
     }
 

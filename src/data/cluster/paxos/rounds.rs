@@ -13,6 +13,7 @@ use crate::cluster::env::{Best, BestBody, Call, Env, Lane, PeerAnswer, Targets};
 use crate::cluster::inquiry::Inquiry;
 use crate::cluster::message::{Answer, PeerOp, WriteOp};
 use crate::cluster::outbox::Backlog;
+use crate::cluster::pubsub::Messages;
 use crate::cluster::quorum::spread::Missed;
 use crate::cluster::replica::Replica;
 use crate::cluster::replica::lines::in_line;
@@ -94,6 +95,8 @@ pub(super) struct ChangeWork {
     pub(super) works_on_parts: bool,
     /// The operation that this transaction clears the way for.
     pub(super) resumes: Option<Call>,
+    /// Whether it exists to announce an expiry.
+    pub(super) is_expiry: bool,
 
     // These last for one round.
     pub(super) round: Round,
@@ -118,6 +121,8 @@ pub(super) struct ChangeWork {
     pub(super) promised: u32,
     /// The result of a counter.
     pub(super) number: Option<i128>,
+    /// The key events of the write, to announce once it is committed.
+    pub(super) events: Messages,
     /// The owners that lack the new item.
     pub(super) missed: Missed,
 }

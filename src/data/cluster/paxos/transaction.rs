@@ -42,6 +42,7 @@ use crate::bytes::Reader;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::{Best, Call, Env, Lane, PeerAnswer};
 use crate::cluster::message::{Answer, Items, PeerOp, Refusal, WriteOp};
+use crate::cluster::pubsub::Messages;
 use crate::cluster::quorum::spread::resend;
 use crate::cluster::replica::Replica;
 use crate::cluster::replica::runs::read_writes;
@@ -215,6 +216,7 @@ impl ChangeWork {
             .among(first_owner(env, replica, &targets) & !transaction.behind)
             .next();
         transaction.owed.fill(0);
+        transaction.key_set.events = Messages::default();
         let works_on_parts = transaction.members.iter().any(|it| it.works_on_parts());
         for key in &mut transaction.key_set.keys {
             key.clear(env);
@@ -473,6 +475,7 @@ impl ChangeWork {
             return Some(Step::Unchanged(outcomes[0]));
         }
         transaction.record = key_set.encode(env, self.ballot, now);
+        self.events = std::mem::take(&mut key_set.events);
         transaction.decided = (vec![self.ballot], outcomes);
         Some(Step::CommitRecord)
     }

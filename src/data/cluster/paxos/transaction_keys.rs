@@ -8,6 +8,7 @@ use super::rounds::ChangeWork;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::{Best, BestBody, Env, Stamp};
 use crate::cluster::message::{Held, WriteOp};
+use crate::cluster::pubsub::Messages;
 use crate::cluster::replica::runs::{Reported, put_item};
 
 use crate::commands::change::{Made, Present};
@@ -27,6 +28,8 @@ const ENTRY_BYTES: usize = 32;
 pub(super) struct TransactionKeys {
     pub(super) keys: Vec<Key>,
     positions: HashMap<Box<[u8]>, usize>,
+    /// The key events of the transactions that have run.
+    pub(super) events: Messages,
 }
 
 #[derive(Debug)]
@@ -119,7 +122,7 @@ impl Key {
             value: is_sent.then(|| if self.needs_value { item.value } else { &[] }.into()),
             attributes: item.attributes.bytes().into(),
             expires_at: item.expires_at,
-            number: None,
+            ..Made::default()
         };
         put_item(items, &self.name, newest.stamp(), &made);
         is_sent
@@ -308,7 +311,11 @@ impl TransactionKeys {
             Err(failed) => return RunResult::Failed(failed),
         }
         for (position, made) in writes {
-            self.keys[position].push(env, made, now);
+            let key = &mut self.keys[position];
+            let newest = key.work.seen.newest.as_ref();
+            let replaced = || newest.filter(|_| key.write.is_none()).map(Best::resident);
+            (env.events).stage(&mut self.events, (&key.name, replaced), &made, now);
+            key.push(env, made, now);
         }
         RunResult::Decided
     }
@@ -441,5 +448,6 @@ pub(super) fn transact_alone(
         // It was admitted. A patch whose base has just been evicted leaves a miss.
         let _ = env.local.apply(write, now);
     }
+    env.events.commit(&key_set.events);
     Outcome::Stored(version)
 }

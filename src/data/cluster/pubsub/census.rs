@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::bytes::{Malformed, Reader};
 
 /// What a client can subscribe to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
     Channel,
     Pattern,

@@ -3,11 +3,20 @@
 use crate::bytes::put_part;
 use crate::bytes::{Malformed, Reader};
 
+/// How a message finds its subscribers. The numbers are sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MessageKind {
+    Plain = 0,
+    /// Sharded channels are a separate set of names, which no pattern matches.
+    Sharded = 1,
+    /// A [`KeyEvent`](crate::cluster::key_events::KeyEvent), from which its channels follow.
+    KeyEvent = 2,
+}
+
 /// A published message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Message<'a> {
-    /// Sharded channels are a separate set of names, which no pattern matches.
-    pub is_sharded: bool,
+    pub kind: MessageKind,
     /// At most [`CHANNEL_BYTES_MAX`](super::CHANNEL_BYTES_MAX).
     pub channel: &'a [u8],
     pub payload: &'a [u8],
@@ -15,9 +24,15 @@ pub struct Message<'a> {
 
 impl<'a> Message<'a> {
     fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
-        let (is_sharded, channel, payload) = (reader.u8()? != 0, reader.u16()?, reader.u32()?);
+        let kind = match reader.u8()? {
+            0 => MessageKind::Plain,
+            1 => MessageKind::Sharded,
+            2 => MessageKind::KeyEvent,
+            _ => return Err(Malformed),
+        };
+        let (channel, payload) = (reader.u16()?, reader.u32()?);
         Ok(Self {
-            is_sharded,
+            kind,
             channel: reader.take(channel.into())?,
             payload: reader.take(payload as usize)?,
         })
@@ -34,7 +49,7 @@ pub struct Messages {
 impl Messages {
     pub fn push(&mut self, message: Message<'_>) {
         let bytes = &mut self.bytes;
-        bytes.push(u8::from(message.is_sharded));
+        bytes.push(message.kind as u8);
         bytes.extend_from_slice(&(message.channel.len() as u16).to_le_bytes());
         bytes.extend_from_slice(&(message.payload.len() as u32).to_le_bytes());
         bytes.extend_from_slice(message.channel);
@@ -48,6 +63,11 @@ impl Messages {
 
     pub fn is_empty(&self) -> bool {
         self.count == 0
+    }
+
+    /// The length of their wire format.
+    pub fn size(&self) -> usize {
+        self.bytes.len()
     }
 
     /// Memory use in bytes.

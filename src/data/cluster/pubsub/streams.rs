@@ -14,6 +14,20 @@ pub struct StreamId {
     pub core: u16,
 }
 
+impl StreamId {
+    pub fn write(self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.core.to_le_bytes());
+        out.extend_from_slice(&self.process.0.to_le_bytes());
+    }
+
+    pub fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(Self {
+            core: reader.u16()?,
+            process: ProcessId(reader.u64()?),
+        })
+    }
+}
+
 /// What a frame says before its batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
@@ -28,19 +42,15 @@ pub(super) struct Head {
 
 impl Head {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.stream.core.to_le_bytes());
-        let process = self.stream.process.0;
-        for number in [process, self.confirmed, self.first, self.loss_age_ms] {
+        self.stream.write(out);
+        for number in [self.confirmed, self.first, self.loss_age_ms] {
             out.extend_from_slice(&number.to_le_bytes());
         }
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         Ok(Self {
-            stream: StreamId {
-                core: reader.u16()?,
-                process: ProcessId(reader.u64()?),
-            },
+            stream: StreamId::read(reader)?,
             confirmed: reader.u64()?,
             first: reader.u64()?,
             loss_age_ms: reader.u64()?,

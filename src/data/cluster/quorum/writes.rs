@@ -259,6 +259,9 @@ impl Quorum {
         if work.is_met() {
             env.operations.abandon_call();
             env.counters.write_acks += 1;
+            if env.events.is_on() {
+                env.events.commit_plain(command);
+            }
             return Some(written(deletes, version));
         }
         if sent.is_some() && !work.can_be_met(false) {
@@ -466,6 +469,9 @@ impl Quorum {
         let batch = env.operations.batches[batch].as_ref();
         let deletes =
             batch.is_some_and(|held| matches!(held.batch.command(index).action, Action::Delete));
+        if let Some(held) = batch.filter(|_| env.events.is_on()) {
+            env.events.commit_plain(&held.batch.command(index));
+        }
         let outcome = written(deletes, work.version);
         env.counters.write_acks += 1;
         if let Some(inquiry) = &mut work.inquiry {
@@ -547,7 +553,15 @@ impl Quorum {
 fn merge_with_next_write(env: &mut Env, slot: usize) -> bool {
     let (batch, index) = env.operations.place(slot);
     let held = env.operations.batches[batch].as_mut();
-    !planted(Mutation::RestampOverwritten) && held.is_some_and(|it| it.merge_with_next_write(index))
+    let Some(held) = held.filter(|_| !planted(Mutation::RestampOverwritten)) else {
+        return false;
+    };
+    let is_merged = held.merge_with_next_write(index);
+    // The next write may yet fail, but only a fault can cause that.
+    if is_merged && env.events.is_on() {
+        env.events.commit_plain(&held.batch.command(index));
+    }
+    is_merged
 }
 
 /// Puts or deletes a key whose only owner is this node.
@@ -557,7 +571,7 @@ pub fn write_alone(
     now: UnixMs,
 ) -> Outcome<ValueView<'static>> {
     let Command { hash, key, .. } = *command;
-    match &command.action {
+    let outcome = match &command.action {
         Action::Put {
             value,
             attributes,
@@ -574,7 +588,11 @@ pub fn write_alone(
             Ok(version) => Outcome::Deleted(version),
             Err(too_large) => Outcome::TooLarge(too_large),
         },
+    };
+    if env.events.is_on() && matches!(outcome, Outcome::Stored(_) | Outcome::Deleted(_)) {
+        env.events.commit_plain(command);
     }
+    outcome
 }
 
 /// Applies a write locally if this node is a target, and sends or hints it to the others. `None` if it

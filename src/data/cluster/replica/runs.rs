@@ -4,7 +4,7 @@
 //! ```text
 //! request  for each change: 0 and its own request, or 1 and the expiry u64 that it sets
 //! results  for each change that has run: 0 unchanged, 1 delete or 2 value; expiry u64, attributes,
-//!          value or patch, the change's report
+//!          value or patch, the change's report; its key events, if 128 is added to the first byte
 //! ```
 //!
 //! A request for a commit record holds transactions. It brings along the items that are not large, so
@@ -24,11 +24,12 @@ use std::collections::HashMap;
 use super::{Replica, shown};
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::Feature;
 use crate::cluster::env::{Env, Stamp};
 use crate::cluster::message::{Answer, Held, HeldBody, QueryOp};
 use crate::commands::change::{Made, Unchanged};
 use crate::commands::transaction::Writes;
-use crate::commands::{Change, Condition, Series};
+use crate::commands::{Change, Condition, Event, Series};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
@@ -36,6 +37,9 @@ use crate::store::{ItemView, Resident, ValueIn};
 
 /// No further change is run once the results have this size.
 const RESULTS_BYTES_MAX: usize = 1 << 20;
+
+/// In the first byte of a result.
+const HAS_EVENTS: u8 = 128;
 
 /// What a change has made of its key.
 pub type Decision = Result<Made<'static>, Unchanged>;
@@ -80,10 +84,11 @@ fn read_change(env: &Env, reader: &mut Reader<'_>) -> Option<Change<ValueIn<'sta
     })
 }
 
-fn put_result(out: &mut Vec<u8>, decision: Option<&Made<'_>>, report: &[u8]) {
+fn put_result(out: &mut Vec<u8>, decision: Option<&Made<'_>>, report: &[u8], has_events: bool) {
     let unchanged = Made::default();
     let made = decision.unwrap_or(&unchanged);
-    out.push(u8::from(decision.is_some()) + u8::from(made.value.is_some()));
+    let kind = u8::from(decision.is_some()) + u8::from(made.value.is_some());
+    out.push(kind + HAS_EVENTS * u8::from(has_events));
     put_expiry(out, made.expires_at);
     for part in [
         &made.attributes,
@@ -92,17 +97,34 @@ fn put_result(out: &mut Vec<u8>, decision: Option<&Made<'_>>, report: &[u8]) {
     ] {
         put_part(out, part);
     }
+    if has_events {
+        put_part(out, &Vec::from_iter(made.events.iter().map(|it| it as u8)));
+    }
+}
+
+/// Whether results name their events. The coordinator hears of the same listeners.
+fn has_events(env: &Env) -> bool {
+    env.events.is_on() && env.view.supports(Feature::KeyEvents)
 }
 
 /// The next result, and the change's report.
 pub fn read_result<'a>(reader: &mut Reader<'a>) -> Result<(Decision, &'a [u8]), Malformed> {
     let (kind, expires_at) = (reader.u8()?, reader.optional_time()?);
     let (attributes, value, report) = (reader.part()?, reader.part()?, reader.part()?);
+    let (kind, events) = match kind.checked_sub(HAS_EVENTS) {
+        Some(kind) => (kind, reader.part()?),
+        None => (kind, &[][..]),
+    };
     let made = Made {
         value: (kind == 2).then(|| value.to_vec().into()),
         attributes: attributes.to_vec().into(),
         expires_at,
         number: None,
+        events: events
+            .iter()
+            .copied()
+            .filter_map(Event::of_number)
+            .collect(),
     };
     Ok((
         if kind == 0 {
@@ -118,7 +140,7 @@ pub fn read_result<'a>(reader: &mut Reader<'a>) -> Result<(Decision, &'a [u8]), 
 pub fn put_item(out: &mut Vec<u8>, key: &[u8], (version, origin): Stamp, item: &Made<'_>) {
     out.extend(version.get().to_le_bytes());
     out.extend(origin.0.to_le_bytes());
-    put_result(out, Some(item), key);
+    put_result(out, Some(item), key, false);
 }
 
 fn read_item<'a>(reader: &mut Reader<'a>) -> Result<(&'a [u8], Stamp, Made<'static>), Malformed> {
@@ -199,7 +221,7 @@ fn run_transactions(env: &Env, request: &[u8], now: UnixMs, results: &mut Vec<u8
         };
         for (position, mut made) in writes {
             listed.extend((position as u32).to_le_bytes());
-            put_result(&mut listed, Some(&made), &[]);
+            put_result(&mut listed, Some(&made), &[], has_events(env));
             let key = &keys[position];
             made.expires_at = env.end_of(key, made.expires_at, now);
             match written.get_mut(key) {
@@ -273,7 +295,12 @@ impl Replica {
             if let Change::Decided(decides) = &change {
                 decides.report(&mut report);
             }
-            put_result(&mut results, decision.as_ref().ok(), &report);
+            put_result(
+                &mut results,
+                decision.as_ref().ok(),
+                &report,
+                has_events(env),
+            );
             was_slow = change.was_slow();
             if let Ok(mut made) = decision {
                 made.expires_at = env.end_of(op.key, made.expires_at, now);

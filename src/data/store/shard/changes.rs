@@ -28,16 +28,22 @@ impl Shard {
     }
 
     #[inline]
-    pub(super) fn log_change(&self, hash: KeyHash) {
+    pub(super) fn log_change(&self, hash: KeyHash, key: &[u8]) {
         if let Some(log) = &self.changes {
             log.record(hash);
+            log.names.record(key);
         }
     }
 
     #[inline]
     pub(super) fn log_removal(&self, hash: KeyHash, id: ItemId) {
-        if !self.slab[id].is_tombstone() {
-            self.log_change(hash);
+        if let Some(log) = &self.changes
+            && !self.slab[id].is_tombstone()
+        {
+            log.record(hash);
+            if log.names.is_on() {
+                log.names.record(self.slab[id].key());
+            }
         }
     }
 
@@ -64,12 +70,14 @@ impl Shard {
     pub(super) fn log_tagged_reads(&self) {
         if let Some(log) = &self.changes {
             self.tagged_reads.report(log);
+            log.names.record_everything();
         }
     }
 
     pub(super) fn log_everything(&self) {
         if let Some(log) = &self.changes {
             log.record_everything();
+            log.names.record_everything();
         }
     }
 }

@@ -12,7 +12,7 @@
 
 use super::super::attributes::Attributes;
 use super::super::digest::Digest;
-use super::super::eviction::Policy;
+use super::super::eviction::{Heat, Policy};
 use super::super::item::{Body, ItemId, NewItem, Resident, StoredItem};
 use super::super::list::List;
 use super::super::slab::Slab;
@@ -28,6 +28,9 @@ const OVERDUE_SHARE: usize = 8;
 
 /// The eviction state of an overdue tombstone. Other tombstones have state 0.
 const OVERDUE: u8 = 1;
+
+/// Says until when an expired value stays; `None` to reap it.
+pub type Spare<'a> = &'a mut dyn FnMut(StoredItem<'_>) -> Option<UnixMs>;
 
 /// The overdue tombstones, about the oldest first. They are not in the timing wheel.
 #[derive(Default)]
@@ -135,6 +138,7 @@ impl Shard {
         let item = &self.slab[id];
         if !item.is_tombstone() && !item.is_kept() {
             self.stats.denied += 1;
+            self.note_eviction(id);
             let group = self.group_of(id);
             self.groups[group].policy.evicted_elsewhere(&self.slab, id);
         }
@@ -238,7 +242,7 @@ impl Shard {
         let digest = Digest::of(hash, version, origin, true);
         self.partitions.replaced(hash, old.digest(hash), digest);
         self.permits.revoke(old_id);
-        self.log_change(hash);
+        self.log_change(hash, &key);
         let (id, value) = self.slab.replace(old_id, &tombstone);
         if id != old_id {
             self.partitions.moved(hash, old_id, id);
@@ -297,15 +301,16 @@ impl Shard {
     ///
     /// Returns whether there is more to do at `now`.
     pub fn reap(&mut self, now: UnixMs, steps_max: usize) -> bool {
-        self.reap_sparing(now, steps_max, |_, _| false)
+        self.reap_sparing(now, steps_max, None, |_, _| false)
     }
 
     /// Like [`Shard::reap`], but a collection or a large string stays, unseen by readers, while it
-    /// `awaits_patch`. That patch may remove its expiry.
+    /// `awaits_patch`. That patch may remove its expiry. So does any value that is spared.
     pub fn reap_sparing(
         &mut self,
         now: UnixMs,
         steps_max: usize,
+        mut spare: Option<Spare<'_>>,
         awaits_patch: impl Fn(KeyHash, (Version, Origin)) -> bool,
     ) -> bool {
         for _ in 0..steps_max {
@@ -313,11 +318,20 @@ impl Shard {
                 Step::Due(id) => {
                     let item = self.slab.item(id);
                     let is_large = item.value().bytes().len() >= self.ropes.bytes_min;
-                    if (is_large || item.attributes().is_collection())
-                        && awaits_patch(item.hash(), (item.version(), item.origin()))
-                    {
-                        self.log_change(item.hash());
-                        self.wheel.postpone(&mut self.slab, id, now);
+                    let until = match &mut spare {
+                        _ if (is_large || item.attributes().is_collection())
+                            && awaits_patch(item.hash(), (item.version(), item.origin())) =>
+                        {
+                            Some(now)
+                        }
+                        Some(spare) => (self.stored_with(item, || Heat::UNKNOWN))
+                            .filter(|item| !item.resident().tombstone)
+                            .and_then(spare),
+                        None => None,
+                    };
+                    if let Some(until) = until {
+                        self.log_change(item.hash(), item.key());
+                        self.wheel.postpone(&mut self.slab, id, until);
                     } else {
                         self.expire(id, now);
                     }

@@ -91,6 +91,7 @@ impl Shard {
     pub(super) fn take_victim(&mut self, group: GroupId, shortage: Shortage) -> Option<ItemId> {
         let id = self.groups[group].evict(&mut self.slab, shortage)?;
         self.accounts.of(self.slab[id].key()).usage.evictions += 1;
+        self.note_eviction(id);
         self.uncount_value(id);
         self.wheel.remove(&mut self.slab, id);
         // Operators take these for lost keys, and for a sign that memory is short.

@@ -107,7 +107,12 @@ impl Core {
     pub(super) async fn reap(&self, limit: Duration) {
         let now = self.now();
         let reaping = self.in_slices(Work::Expire, limit, |cluster| cluster.reap(now, STEPS));
-        if reaping.await {
+        let has_more = reaping.await;
+        if self.cluster.borrow().events().is_on() {
+            // Expiries have become events, or writes to send.
+            self.after_cluster();
+        }
+        if has_more {
             self.cluster
                 .borrow()
                 .local()

@@ -70,6 +70,7 @@ impl Service for Core {
 
     #[inline]
     fn handled(&self, state: &ConnectionState, pipeline: &mut Pipeline<HttpFormat>) {
+        self.note_key_events();
         self.sample_client(state);
         self.meter.answered_alone(state, pipeline);
     }

@@ -15,8 +15,10 @@ use crate::clients::keyspace::scan::{self, KeyScan};
 use crate::clients::redis::cluster::map_reads::{MapRead, MapsGiven};
 use crate::clients::redis::cluster::scope::CensusScope;
 use crate::clients::redis::cluster::sentinels::Probe;
+use crate::clients::redis::messaging::Link;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::NodeIx;
+use crate::cluster::key_events::Choice;
 use crate::cluster::pubsub::{Census, Counts, Messages, Question};
 use crate::commands::{Fanout, NotCleared, Via};
 use crate::hash::KeyHash;
@@ -201,12 +203,23 @@ impl JobService for Runner<'_> {
 
     fn publish(&mut self, messages: Arc<Messages>, ticket: Option<Ticket>) -> Boxed<'_, Counts> {
         let Self { core, state, .. } = *self;
-        Box::pin(self.step(|| core.publish_messages(state, messages, ticket)))
+        core.counters.messages_published.add(messages.len() as u64);
+        Box::pin(self.step(|| core.send_messages(state, messages, ticket)))
     }
 
     fn census(&mut self, question: Arc<Question>, scope: CensusScope) -> Boxed<'_, Census> {
         let Self { core, state, .. } = *self;
         Box::pin(self.step(|| core.census(state, question, scope)))
+    }
+
+    fn listen(&mut self, choice: Choice) -> Boxed<'_, Choice> {
+        let core = self.core;
+        Box::pin(self.step(move || core.listen(choice)))
+    }
+
+    fn open_link<'a>(&'a mut self, link: &'a Rc<Link>) -> Boxed<'a, ()> {
+        let core = self.core;
+        Box::pin(self.step(|| core.open_link(link)))
     }
 
     fn probe(&mut self, node: NodeIx) -> Boxed<'_, Probe> {

@@ -89,6 +89,7 @@ impl<F: Format + 'static> Service for KeyClients<F> {
 
     #[inline]
     fn handled(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
+        self.core.note_key_events();
         self.core.sample_client(state);
         self.core.meter.answered_alone(state, pipeline);
     }

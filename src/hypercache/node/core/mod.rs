@@ -13,8 +13,10 @@
 //! | [`peer_links`], `peer_frames` | connections to other nodes, and the frames on them |
 //! | [`linger`] | when writes at ONE wait to share a frame |
 //! | [`pubsub`] | takes published messages to subscribers |
+//! | [`key_events`] | publishes key events, and tells all nodes which are wanted |
 //! | `topology` | what clients of Redis Cluster and Sentinel are told |
 //! | [`tracking`] | polls all nodes for changes to keys that clients cache |
+//! | [`redirects`] | takes redirected invalidations to their target |
 //! | [`peer_service`] | serves other nodes |
 //! | [`admin`] | carries out requests of the management listener |
 //! | [`inspect`] | reads an item for the dashboard |
@@ -44,6 +46,7 @@ mod http_service;
 mod idle;
 pub mod inspect;
 mod jobs;
+mod key_events;
 mod key_service;
 pub mod linger;
 mod listing;
@@ -56,6 +59,7 @@ pub mod peer_service;
 mod pipelines;
 mod prefetch;
 pub mod pubsub;
+mod redirects;
 pub mod register;
 pub mod sampling;
 mod slices;
@@ -86,6 +90,7 @@ use crate::clients::redis::cluster::{CurrentMap, SlotMap};
 use crate::clock::UnixMs;
 use crate::cluster::coordinator::Lane;
 use crate::cluster::membership::Checkpoint;
+use crate::cluster::pubsub::StreamId;
 use crate::cluster::{Coordinator, NodeIx, View};
 use crate::commands::{Batch, ReplyTo};
 use crate::hash::{CoreCount, CoreId};
@@ -101,12 +106,14 @@ use crate::telemetry::trace::Tracer;
 use crate::telemetry::work::Work;
 use crate::tls::Handshakes;
 use idle::Idle;
+use key_events::Announcing;
 use meter::Meter;
 use other_cores::{ConnectionState, Connections, Credits, Sibling};
 use peer_links::PeerLinks;
 use peer_service::PeerService;
 use prefetch::Prefetcher;
 use pubsub::PubSub;
+use redirects::Targets;
 use register::Register;
 use sampling::Sampler;
 use tracking::Polling;
@@ -179,7 +186,9 @@ pub struct Core {
     peer_listings: Credits,
     prefetcher: Prefetcher,
     pubsub: PubSub,
+    announcing: Announcing,
     polling: Polling,
+    targets: Targets,
 
     // Other nodes.
     peer_links: PeerLinks,
@@ -228,7 +237,11 @@ impl Core {
         let bulk_dialing = dialing(timeout, BULK_TIMEOUTS * timeout, rto_min, &security);
         let dialing = dialing(timeout, timeout, rto_min, &security);
         let steering = Some(peer_links::steering(id, cores));
-        let pubsub = PubSub::new((id, cores), &view, settings, &client_budget, &counters);
+        let stream = StreamId {
+            process: view.process(),
+            core: id.index() as u16,
+        };
+        let pubsub = PubSub::new((stream, cores), settings, &client_budget, &counters);
         let polling = Polling::new(&node, &view, &client_budget, &counters);
         (cluster.local_mut().shard_mut()).log_changes(&node.change_logs[id.index()]);
         let slot_map = node.cluster_port.as_ref();
@@ -277,7 +290,9 @@ impl Core {
             peer_listings: Credits::new(SCANS_MAX),
             prefetcher: Prefetcher::default(),
             pubsub,
+            announcing: Announcing::new(stream),
             polling,
+            targets: Targets::default(),
 
             peer_links: PeerLinks::default(),
             dirty: Cell::default(),
@@ -320,6 +335,8 @@ impl Core {
         runtime::spawn(Rc::clone(&self).tick());
         runtime::spawn(Rc::clone(&self).cluster_tick());
         runtime::spawn(Rc::clone(&self).busy_poll());
+        runtime::spawn(Rc::clone(&self).publish_key_events());
+        runtime::spawn(Rc::clone(&self).follow_interests());
         let mut messages = Vec::new();
         loop {
             inbox.recv_many(&mut messages).await;
@@ -459,6 +476,7 @@ impl Core {
         self.follow_subscribers(&view);
         if !view.differs_only_in_marks(&old) {
             self.follow_topology(&old, &view);
+            self.follow_listeners(&old, &view);
         }
         self.publish();
         self.meter.end(piece);
@@ -498,6 +516,7 @@ impl Core {
         for (node, lane) in dirty.drain(..) {
             self.peer_links.wake(node, lane);
         }
+        self.note_key_events();
         self.finished.replace(finished);
         self.dirty.replace(dirty);
     }

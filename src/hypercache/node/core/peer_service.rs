@@ -17,10 +17,11 @@ use crate::clients::keyspace::scan;
 use crate::clients::redis::cluster::map_reads::MapRead;
 use crate::clock::{NodeHash, UnixMs};
 use crate::cluster::Coordinator;
+use crate::cluster::key_events::Notice;
 use crate::cluster::membership::ProcessId;
 use crate::cluster::message;
 use crate::cluster::pubsub::{Frame, Question};
-use crate::cluster::tracking::{Changes, Cursor};
+use crate::cluster::tracking::{Changes, Cursor, Relay};
 use crate::commands::Fanout;
 use crate::hash::{CoreCount, CoreId};
 use crate::http::{Head, Method, Status};
@@ -28,8 +29,9 @@ use crate::node::access::{ListenerKind, Session};
 use crate::node::figures::{Figures, Topic};
 use crate::node::messages::ControlMessage;
 use crate::peers::{
-    CHANGES_PATH, DRAIN_PATH, KEYS_PARAMETERS, KEYS_PATH, KEYS_RECEIVER, MAP_READS_PATH,
-    MEMBERSHIP_PATH, MESSAGES_PATH, OPERATIONS_PATH, RECEIVER, SENDER, SUBSCRIPTIONS_PATH, address,
+    CHANGES_PATH, DRAIN_PATH, KEYS_PARAMETERS, KEYS_PATH, KEYS_RECEIVER, LISTENERS_PATH,
+    MAP_READS_PATH, MEMBERSHIP_PATH, MESSAGES_PATH, OPERATIONS_PATH, RECEIVER, RELAYS_PATH, SENDER,
+    SUBSCRIPTIONS_PATH, address,
 };
 use crate::runtime::{self, Listener, Stream, Transport, Wait, Watch, oneshot};
 use crate::server::connection::{self, Service};
@@ -89,6 +91,8 @@ pub enum PeerRoute {
     Keys,
     Messages,
     Subscriptions,
+    Listeners,
+    Relays,
     Changes,
     MapReads,
     Report(Topic),
@@ -264,13 +268,22 @@ impl PeerService {
                 return Ok(None);
             }
             PeerRoute::Membership => PeerJob::Membership(request.body.into_owned(), state.ip),
-            PeerRoute::Messages | PeerRoute::Subscriptions => {
+            PeerRoute::Messages
+            | PeerRoute::Subscriptions
+            | PeerRoute::Listeners
+            | PeerRoute::Relays => {
                 self.refusal(head.query).map_or(Ok(()), Err)?;
                 let body = &request.body;
                 let decoded = match request.route {
                     PeerRoute::Messages => Frame::decode(body)
                         .map(Arc::new)
                         .map(pubsub::Request::Receive),
+                    PeerRoute::Listeners => Notice::decode(body)
+                        .map(Arc::new)
+                        .map(pubsub::Request::Hear),
+                    PeerRoute::Relays => Relay::decode(body)
+                        .map(Arc::new)
+                        .map(pubsub::Request::Relay),
                     _ => Question::decode(body)
                         .map(Arc::new)
                         .map(pubsub::Request::Count),
@@ -500,6 +513,8 @@ impl HttpService for PeerService {
             (Method::Post, _) if path == MEMBERSHIP_PATH.as_bytes() => PeerRoute::Membership,
             (Method::Post, _) if path == MESSAGES_PATH.as_bytes() => PeerRoute::Messages,
             (Method::Post, _) if path == SUBSCRIPTIONS_PATH.as_bytes() => PeerRoute::Subscriptions,
+            (Method::Post, _) if path == LISTENERS_PATH.as_bytes() => PeerRoute::Listeners,
+            (Method::Post, _) if path == RELAYS_PATH.as_bytes() => PeerRoute::Relays,
             (Method::Post, _) if path == CHANGES_PATH.as_bytes() => PeerRoute::Changes,
             (Method::Post, _) if path == MAP_READS_PATH.as_bytes() => PeerRoute::MapReads,
             (Method::Post, _) if path == DRAIN_PATH.as_bytes() => PeerRoute::Drain,

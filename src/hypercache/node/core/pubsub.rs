@@ -19,16 +19,19 @@ use crate::clients::commit_order::Ticket;
 use crate::clients::redis::cluster::scope::CensusScope;
 use crate::clients::redis::messaging::Broker;
 use crate::cluster::Feature;
+use crate::cluster::key_events::Notice;
 use crate::cluster::membership::State;
 use crate::cluster::pubsub::{
     Broadcast, BroadcastLimits, Census, Counts, Frame, Messages, Question, Sequence, StreamId,
     Streams,
 };
+use crate::cluster::tracking::Relay;
 use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
 use crate::hash::{CoreCount, CoreId};
+use crate::node::access::{ListenerKind, Session};
 use crate::node::messages::Task;
-use crate::peers::{MESSAGES_PATH, SUBSCRIPTIONS_PATH};
+use crate::peers::{LISTENERS_PATH, MESSAGES_PATH, RELAYS_PATH, SUBSCRIPTIONS_PATH};
 use crate::runtime::{self, oneshot};
 use crate::settings::Settings;
 use crate::telemetry::counters::CoreCounters;
@@ -53,6 +56,10 @@ pub enum Request {
     /// Deliver what is new in a frame of another node.
     Receive(Arc<Frame>),
     Count(Arc<Question>),
+    /// Note which key events another core wants. All cores get this request and the next.
+    Hear(Arc<Notice>),
+    /// Deliver redirected invalidations. The one count tells whether their target has got them.
+    Relay(Arc<Relay>),
 }
 
 /// The answer of one core, or the sum of several.
@@ -71,6 +78,8 @@ pub struct Exchange {
 
 /// The pub/sub state of one core.
 pub(super) struct PubSub {
+    /// Names this core in the cluster.
+    pub(super) stream: StreamId,
     pub(super) broker: Rc<Broker>,
     streams: RefCell<Streams>,
     /// One delivery at a time, so that one that has yielded is not overtaken.
@@ -86,21 +95,17 @@ pub(super) struct PubSub {
 
 impl PubSub {
     pub(super) fn new(
-        (core, cores): (CoreId, CoreCount),
-        view: &View,
+        (stream, cores): (StreamId, CoreCount),
         settings: &Settings,
         budget: &Rc<CoreBudget>,
         counters: &Arc<CoreCounters>,
     ) -> Self {
-        let stream = StreamId {
-            process: view.process(),
-            core: core.index() as u16,
-        };
         let limits = BroadcastLimits {
             wait_ms: (settings.peer_timeout / WAIT_SHARE).as_millis().max(1) as u64,
             bytes_max: settings.buffer_limit.0 as usize / LOG_SHARE / cores.get(),
         };
         Self {
+            stream,
             broker: Rc::new(Broker::new(budget, counters)),
             streams: RefCell::default(),
             turn: Credits::new(1),
@@ -130,6 +135,29 @@ impl Core {
         self.started.elapsed().as_millis() as u64
     }
 
+    /// The state with which a task that serves no connection asks other cores.
+    pub(super) fn own_connection(self: &Rc<Self>) -> ConnectionState {
+        self.connection(Session::in_the_clear(ListenerKind::Peer))
+    }
+
+    /// Has all cores of a node, which may be this one, carry out a [`Request::Hear`] or [`Request::Relay`].
+    /// Returns whether any counted it; `None` if the node did not answer.
+    pub(super) async fn ask_node(self: &Rc<Self>, node: NodeIx, request: Request) -> Option<bool> {
+        let counts = if node == self.view().me() {
+            let state = self.own_connection();
+            self.ask_subscribed_cores(&state, request).await.counts
+        } else {
+            let (path, body) = match request {
+                Request::Hear(notice) => (LISTENERS_PATH, notice.encode()),
+                Request::Relay(relay) => (RELAYS_PATH, relay.encode()),
+                _ => return None,
+            };
+            let answer = self.post(&self.calls, node, path, &body).await;
+            Counts::decode(&answer.ok()?).ok()?
+        };
+        Some(counts.0.iter().any(|&count| count > 0))
+    }
+
     pub(super) fn follow_subscribers(self: &Rc<Self>, view: &View) {
         let pubsub = &self.pubsub;
         let processes = peers(view).map(|(ix, node)| (ix, node.process));
@@ -143,7 +171,7 @@ impl Core {
     }
 
     /// Publishes messages, and returns how many subscribers got each.
-    pub(super) async fn publish_messages(
+    pub(super) async fn send_messages(
         self: &Rc<Self>,
         state: &ConnectionState,
         messages: Arc<Messages>,
@@ -153,7 +181,6 @@ impl Core {
             ticket.wait(self.id).await;
         }
         self.node.lingering.flush().await;
-        self.counters.messages_published.add(messages.len() as u64);
         let batch = (self.pubsub.broadcast.borrow_mut()).publish(&messages, self.uptime_ms());
         if batch.is_some() {
             self.send_frames();
@@ -265,15 +292,16 @@ impl Core {
 
     /// Has each core of this node that has subscribers carry out a request.
     pub(super) async fn ask_subscribed_cores(
-        &self,
+        self: &Rc<Self>,
         state: &ConnectionState,
         request: Request,
     ) -> Tally {
         // A client learns of a subscription through sockets, which order this load after its store.
         let has_subscribers =
             |core: CoreId| self.node.counters[core.index()].subscriptions.get() > 0;
+        let is_for_all = matches!(request, Request::Hear(_) | Request::Relay(_));
         for core in self.cores.cores() {
-            if core != self.id && has_subscribers(core) {
+            if core != self.id && (is_for_all || has_subscribers(core)) {
                 let (request, tally) = (request.clone(), Tally::default());
                 let task = Task::Subscribers(Box::new(Exchange { request, tally }));
                 self.ask(state, core, task).await;
@@ -290,11 +318,13 @@ impl Core {
     }
 
     /// Carries out a request on this core.
-    pub(super) async fn serve_subscribers(&self, request: &Request) -> Tally {
+    pub(super) async fn serve_subscribers(self: &Rc<Self>, request: &Request) -> Tally {
         let (pubsub, mut tally) = (&self.pubsub, Tally::default());
         pubsub.turn.acquire().await;
         match request {
             Request::Count(question) => tally.census = pubsub.broker.census(question),
+            Request::Hear(notice) => self.hear(notice),
+            Request::Relay(relay) => tally.counts = Counts(vec![self.receive_relay(relay).into()]),
             Request::Deliver(messages) => {
                 let batches = std::slice::from_ref(&**messages);
                 tally.counts = self.deliver_messages(batches, messages.len()).await;

@@ -5,10 +5,12 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use super::Core;
+use crate::auth::Scope;
 use crate::clients::ClientProtocol;
 use crate::clients::connected::{Action, Client, Profile, Query, Selected};
 use crate::node::access::Session;
@@ -18,7 +20,9 @@ use crate::telemetry::work::Work;
 /// How many connections a query visits before other tasks run. Each may take two system calls.
 const VISITS_PER_TURN: usize = 64;
 
-static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+/// Each process counts from a random place, so that an ID names one connection in the cluster. That leaves
+/// room within the 53 bits that JavaScript keeps.
+static NEXT_ID: LazyLock<AtomicU64> = LazyLock::new(|| (1 + (runtime::random() >> 12)).into());
 
 /// Indexed by [`Watch::slot`].
 #[derive(Default)]
@@ -61,6 +65,20 @@ impl Register {
         entry.map_or_else(Rc::default, |entry| Rc::clone(&entry.profile))
     }
 
+    /// The profile of a connection, if it still has this slot.
+    pub(super) fn profile_at(&self, slot: usize, id: u64) -> Option<Rc<Profile>> {
+        let entries = self.0.borrow();
+        let entry = entries.get(slot)?.as_ref()?;
+        (entry.profile.id == id).then(|| Rc::clone(&entry.profile))
+    }
+
+    /// Closes a connection, if it still has this slot. Returns whether it had.
+    pub(super) fn close(&self, slot: usize, id: u64) -> bool {
+        let mut entries = self.0.borrow_mut();
+        let entry = (entries.get_mut(slot)).and_then(|it| it.take_if(|it| it.profile.id == id));
+        entry.inspect(|it| it.socket.shutdown_both()).is_some()
+    }
+
     pub(super) fn remove(&self, slot: usize) {
         if let Some(entry) = self.0.borrow_mut().get_mut(slot) {
             *entry = None;
@@ -69,6 +87,26 @@ impl Register {
 }
 
 impl Core {
+    /// The slot of the Redis connection with this ID and identity, if it is on this core.
+    pub(super) fn find_redis_client(&self, id: u64, user: &[u8]) -> Option<usize> {
+        let entries = self.register.0.borrow();
+        let mut all = (0..)
+            .zip(entries.iter())
+            .filter_map(|(slot, it)| Some((slot, it.as_ref()?)));
+        let (
+            slot,
+            Entry {
+                protocol, session, ..
+            },
+        ) = all.find(|(_, it)| it.profile.id == id)?;
+        if session.caller().identity().is_none() {
+            // A certificate is looked at only once a request needs a scope.
+            let _ = (self.access).admit_to_keys(session, None, Some(Scope::Read), |_, _| true);
+        }
+        let is_same = (session.caller().identity()).is_some_and(|it| it.id.as_bytes() == user);
+        (is_same && *protocol == ClientProtocol::Redis).then_some(slot)
+    }
+
     /// Runs a query on the connections of this core.
     pub(super) async fn visit_clients(&self, query: &Query) -> Vec<Selected> {
         let mut selected = Vec::new();

@@ -165,6 +165,7 @@ impl Core {
             self.age_samples(now);
             self.collect_lent();
             self.cluster.borrow_mut().tick_copies(time);
+            self.node.change_logs[self.id.index()].names.tick(time);
             self.publish();
             self.meter.end(piece);
             self.reap(REAP_MAX).await;
@@ -266,6 +267,7 @@ impl Core {
         counters.evicted_for_copies.set(counts.sync.keys_evicted);
         counters.evicted_persistent.set(stats.evicted_persistent);
         counters.expired.set(stats.expired);
+        counters.key_events_dropped.set(cluster.events().dropped());
         counters.too_large.set(stats.too_large);
     }
 }

@@ -18,6 +18,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::cluster::{Library, RequestContext, Routing};
+use super::commands::{key_events, tracking};
 use super::execution::command::{Group, Run};
 use super::execution::transaction::{Client, Turn};
 use super::execution::{Call, Command, Session, answer, script};
@@ -325,14 +326,17 @@ fn authorize<S: KeyService<Format = RedisFormat, Job = Job>>(
         Ok(None) if command.is_admin_request(args) && !asks_for_key_events(command, args) => {
             admit(Some(Scope::Admin))
         }
+        Ok(None) if command.scope.is_none() && tracking::tells_names(command, args) => {
+            admit(Some(Scope::Read))
+        }
         Ok(None) => Ok(None),
         not_admitted => not_admitted,
     }
 }
 
-/// Applications send this CONFIG SET. It is refused and reported whatever their scopes are.
+/// Applications send this CONFIG SET, so it has a rule of its own.
 fn asks_for_key_events(command: &Command, args: Args<'_>) -> bool {
-    command.name == "config" && args.get(2).eq_ignore_ascii_case(b"notify-keyspace-events")
+    command.name == "config" && args.len() == 4 && key_events::is_named(args.get(2))
 }
 
 #[cold]

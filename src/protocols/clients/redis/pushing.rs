@@ -29,6 +29,7 @@ pub fn take_pushes<S: KeyService<Format = RedisFormat, Job = Job>>(
     pipeline: &mut Pipeline<RedisFormat>,
 ) -> Option<Next<Job>> {
     let messaging = session.messaging.as_mut()?;
+    messaging.tracking.take_if(|it| it.was_refused());
     if let Some(tracking) = &messaging.tracking {
         if others == 0 {
             // Otherwise a write that came just before a read would invalidate it a moment later.
@@ -39,7 +40,7 @@ pub fn take_pushes<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
     }
     if !messaging.pushes.is_empty() {
-        if messaging.is_subscribed() {
+        if messaging.needs_read_scope() {
             // The credentials may have expired, or the policy changed, since it subscribed.
             let shown = session.authorization.as_deref();
             let is_within = |caller: &Identity, _| messaging.is_within(caller);

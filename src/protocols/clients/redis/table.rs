@@ -25,6 +25,7 @@ use super::reply::Error;
 use super::unsupported;
 use crate::auth::Scope::{Admin, Read, Write};
 use crate::cluster::Feature::BitCommands;
+use crate::commands::Event;
 use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::protocols::REDIS_COMMANDS_MAX;
 
@@ -53,11 +54,11 @@ const COMMANDS: &[Command] = &[
     row(Bitmaps, "bitcount key [start [end [BYTE|BIT]]]", Query(bitmaps::bitcount),
         "Counts the bits that are set.").needs(Read, One).on_parts().since(BitCommands),
     row(Bitmaps, "bitfield key [GET type offset|SET type offset number|INCRBY type offset number|OVERFLOW mode ...]", OnKey(bit_fields::bitfield),
-        "Reads and changes integers of up to 64 bits. The mode is WRAP, SAT or FAIL.").needs(Write, One).returns(Always).on_parts().since(BitCommands),
+        "Reads and changes integers of up to 64 bits. The mode is WRAP, SAT or FAIL.").needs(Write, One).returns(Always).on_parts().since(BitCommands).announces(Event::Setbit),
     row(Bitmaps, "bitfield_ro key [GET type offset ...]", OnKey(bit_fields::bitfield),
         "Like BITFIELD, but only reads.").needs(Read, One).on_parts().since(BitCommands),
     row(Bitmaps, "bitop AND|OR|XOR|NOT destination key [key ...]", Across(bitmaps::bitop),
-        "Combines strings bit by bit, and stores the result.").needs(Write, AfterOperator).returns(Always).since(BitCommands),
+        "Combines strings bit by bit, and stores the result.").needs(Write, AfterOperator).returns(Always).since(BitCommands).announces(Event::Set),
     row(Bitmaps, "bitpos key bit [start [end [BYTE|BIT]]]", Query(bitmaps::bitpos),
         "Returns the offset of the first bit that is 0, or 1.").needs(Read, One).on_parts().since(BitCommands),
     row(Connection, "client subcommand [argument ...]", Handler(client::client),
@@ -67,9 +68,9 @@ const COMMANDS: &[Command] = &[
     row(Server, "command [subcommand [argument ...]]", Handler(server::command),
         "Describes the supported commands (INFO, DOCS, LIST, COUNT, GETKEYS)."),
     row(Server, "config subcommand [argument ...]", Handler(server::config),
-        "Returns the few parameters that clients and benchmarks ask for (GET), or changes loglevel or slowlog-log-slower-than on the connected node (SET).").needs(Read, NoKeys).needs_admin_for(&["set"]),
+        "Returns the few parameters that clients and benchmarks ask for (GET), or changes loglevel or slowlog-log-slower-than on the connected node, or notify-keyspace-events in the cluster (SET).").needs(Read, NoKeys).needs_admin_for(&["set"]),
     row(Keys, "copy source destination [DB number] [REPLACE]", Across(moves::copy),
-        "Copies a value of any type with its expiry.").needs(Write, TwoWithDatabase).returns(Always),
+        "Copies a value of any type with its expiry.").needs(Write, TwoWithDatabase).returns(Always).announces(Event::CopyTo),
     row(Server, "dbsize", Handler(keys::dbsize),
         "Counts the keys of the database; with hash placement, an estimate above a few thousand.").needs(Read, Database),
     row(Numbers, "decr key", OnKey(numbers::add),
@@ -79,7 +80,7 @@ const COMMANDS: &[Command] = &[
     row(Keys, "del key [key ...]", OnEachKey(keys::delete, Count),
         "Deletes keys, and returns how many existed.").needs(Write, All).in_scripts(InScripts::Deletes),
     row(Keys, "delifeq key value", ReadModifyWrite(keys::delete_if_equal),
-        "Deletes a key if it holds the given value.").needs(Write, One).releases_locks(),
+        "Deletes a key if it holds the given value.").needs(Write, One).releases_locks().announces(Event::Del),
     row(Transactions, "discard", Handler(transactions::discard),
         "Drops the queued commands and the watch.").never_queued(),
     row(Keys, "dump key", Query(dump::dump),
@@ -115,7 +116,7 @@ const COMMANDS: &[Command] = &[
     row(Bitmaps, "getbit key offset", Query(bitmaps::getbit),
         "Returns one bit of a string.").needs(Read, One).on_parts().since(BitCommands),
     row(Strings, "getdel key", ReadModifyWrite(strings::getdel),
-        "Returns a value and deletes its key.").needs(Write, One).returns(Always),
+        "Returns a value and deletes its key.").needs(Write, One).returns(Always).announces(Event::Del),
     row(Strings, "getex key [PERSIST|EX|PX|EXAT|PXAT time]", OnKey(strings::getex),
         "Returns a value and changes its expiry.").needs(Write, One).returns(Always),
     row(Leases, "getlease key milliseconds", Handler(leases::getlease),
@@ -123,7 +124,7 @@ const COMMANDS: &[Command] = &[
     row(Strings, "getrange key start end", OnKey(strings::getrange),
         "Returns a range of a value's bytes.").needs(Read, One).on_parts(),
     row(Strings, "getset key value", ReadModifyWrite(strings::getset),
-        "Stores a value and returns the previous one.").needs(Write, One).returns(Always),
+        "Stores a value and returns the previous one.").needs(Write, One).returns(Always).announces(Event::Set),
     row(Hashes, "hdel key field [field ...]", ReadModifyWrite(hashes::hdel),
         "Deletes fields, and returns how many existed.").needs(Write, One).in_scripts(InScripts::RemovesMembers),
     row(Connection, "hello [version [AUTH user password] [SETNAME name]]", Handler(connection::hello),
@@ -145,7 +146,7 @@ const COMMANDS: &[Command] = &[
     row(Hashes, "hmget key field [field ...]", Query(hashes::hmget),
         "Returns the values of several fields.").needs(Read, One),
     row(Hashes, "hmset key field value [field value ...]", ReadModifyWrite(hashes::hmset),
-        "Like HSET, but returns OK.").needs(Write, One),
+        "Like HSET, but returns OK.").needs(Write, One).announces(Event::Hset),
     row(Hashes, "hrandfield key [count [WITHVALUES]]", Query(hashes::hrandfield),
         "Returns random fields. A negative count allows repeats.").needs(Read, One),
     row(Hashes, "hscan key cursor [MATCH pattern] [COUNT number] [NOVALUES]", Query(hashes::hscan),
@@ -153,7 +154,7 @@ const COMMANDS: &[Command] = &[
     row(Hashes, "hset key field value [field value ...]", ReadModifyWrite(hashes::hset),
         "Stores fields, and returns how many are new.").needs(Write, One),
     row(Hashes, "hsetnx key field value", ReadModifyWrite(hashes::hsetnx),
-        "Stores a field if it is missing.").needs(Write, One),
+        "Stores a field if it is missing.").needs(Write, One).announces(Event::Hset),
     row(Hashes, "hstrlen key field", Query(hashes::hstrlen),
         "Returns the length of a field's value in bytes.").needs(Read, One),
     row(Hashes, "hvals key", Query(hashes::hvals),
@@ -185,7 +186,7 @@ const COMMANDS: &[Command] = &[
     row(Lists, "lpush key element [element ...]", ReadModifyWrite(lists::push),
         "Adds elements at the front.").needs(Write, One),
     row(Lists, "lpushx key element [element ...]", ReadModifyWrite(lists::push_if_present),
-        "Like LPUSH, if the list exists.").needs(Write, One),
+        "Like LPUSH, if the list exists.").needs(Write, One).announces(Event::Lpush),
     row(Lists, "lrange key start end", Query(lists::lrange),
         "Returns a range of elements.").needs(Read, One),
     row(Lists, "lrem key count element", ReadModifyWrite(lists::lrem),
@@ -219,7 +220,7 @@ const COMMANDS: &[Command] = &[
     row(HyperLogLogs, "pfcount key [key ...]", Across(hyperloglogs::pfcount),
         "Estimates how many different elements were added to any of the keys.").needs(Read, All).since(BitCommands),
     row(HyperLogLogs, "pfmerge destination [key ...]", Across(hyperloglogs::pfmerge),
-        "Adds the elements of other HyperLogLogs to one.").needs(Write, All).returns(Always).since(BitCommands),
+        "Adds the elements of other HyperLogLogs to one.").needs(Write, All).returns(Always).since(BitCommands).announces(Event::Pfadd),
     row(Connection, "ping [message]", Handler(connection::ping),
         "Returns PONG, or the message.").in_scripts(InScripts::Keyless),
     row(Strings, "psetex key milliseconds value", OnKey(strings::setex),
@@ -243,9 +244,9 @@ const COMMANDS: &[Command] = &[
     row(Connection, "readwrite", Handler(connection::read_only),
         "Has no effect: every node serves reads and writes."),
     row(Keys, "rename key new-key", Across(moves::rename),
-        "Takes a key's value, then stores it under another key.").needs(Write, Two).returns(Always),
+        "Takes a key's value, then stores it under another key.").needs(Write, Two).returns(Always).announces(Event::RenameTo),
     row(Keys, "renamenx key new-key", Across(moves::rename),
-        "Like RENAME, if the new key is missing.").needs(Write, Two).returns(Always),
+        "Like RENAME, if the new key is missing.").needs(Write, Two).returns(Always).announces(Event::RenameTo),
     row(Connection, "reset", Handler(connection::reset),
         "Returns the connection to the state of a new one.").never_queued().drains(),
     row(Server, "role", Handler(replication::role),
@@ -257,7 +258,7 @@ const COMMANDS: &[Command] = &[
     row(Lists, "rpush key element [element ...]", ReadModifyWrite(lists::push),
         "Adds elements at the back.").needs(Write, One),
     row(Lists, "rpushx key element [element ...]", ReadModifyWrite(lists::push_if_present),
-        "Like RPUSH, if the list exists.").needs(Write, One),
+        "Like RPUSH, if the list exists.").needs(Write, One).announces(Event::Rpush),
     row(Sets, "sadd key member [member ...]", ReadModifyWrite(sets::sadd),
         "Adds members, and returns how many are new.").needs(Write, One).in_scripts(InScripts::AddsMembers),
     row(Keys, "scan cursor [MATCH pattern] [COUNT number] [TYPE type]", Handler(keys::scan),
@@ -355,7 +356,7 @@ const COMMANDS: &[Command] = &[
     row(SortedSets, "zdiffstore destination key-count key [key ...]", Across(combine::store),
         "Stores the result of ZDIFF.").needs(Write, OneAndCounted).returns(Always),
     row(SortedSets, "zincrby key number member", ReadModifyWrite(sorted_sets::zincrby),
-        "Adds to a score. A missing member counts as 0.").needs(Write, One),
+        "Adds to a score. A missing member counts as 0.").needs(Write, One).announces(Event::Zincr),
     row(SortedSets, "zinter key-count key [key ...] [WEIGHTS weight ...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]", Across(combine::reply),
         "Returns the members that all keys have.").needs(Read, Counted),
     row(SortedSets, "zintercard key-count key [key ...] [LIMIT number]", Across(combine::zintercard),
@@ -496,6 +497,19 @@ mod tests {
     #[test]
     fn commands_are_sorted_and_listed_once() {
         assert!(COMMANDS.is_sorted_by(|one, next| one.name < next.name));
+    }
+
+    /// These name their events themselves, or through an action or another command.
+    #[test]
+    fn a_command_that_computes_a_write_has_a_key_event() {
+        let computes =
+            |it: &&Command| it.writes() && matches!(it.run, ReadModifyWrite(_) | Across(_));
+        let unnamed = COMMANDS
+            .iter()
+            .filter(computes)
+            .filter(|it| it.event.is_none());
+        let names = Vec::from_iter(unnamed.map(|it| it.name));
+        assert_eq!(names, ["lmove", "lmpop", "rpoplpush", "smove", "zmpop"]);
     }
 
     #[test]

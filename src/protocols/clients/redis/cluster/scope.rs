@@ -42,14 +42,30 @@ impl Routing {
             .filter(|own| is_new && self.listed().as_ref() != Some(own))
     }
 
+    /// Whether a key's events are sent here. Clients subscribe at every shard.
+    pub fn announces(&self, key: &[u8]) -> bool {
+        let partition = PartitionId::of_slot(slot_of(key));
+        !self.is_shard()
+            || self.current.map.borrow().entry(partition).0.is_own && self.has_core_of(partition)
+    }
+
+    /// The state of a new connection to the same port.
+    pub fn at_same_port(&self) -> Self {
+        Self::new(self.current.clone(), self.port)
+    }
+
     fn scope(&self, is_of_node: impl Fn(PartitionId) -> bool) -> Option<PartitionSet> {
+        let is_covered = |&it: &PartitionId| is_of_node(it) && self.has_core_of(it);
+        (self.is_shard()).then(|| PartitionId::all().filter(is_covered).collect())
+    }
+
+    fn is_shard(&self) -> bool {
+        self.redirects() && (self.port == Port::OfCore || !self.current.is_per_core())
+    }
+
+    fn has_core_of(&self, partition: PartitionId) -> bool {
         let CurrentMap { core, cores, .. } = *self.current;
-        let is_of_core = self.port == Port::OfCore;
-        let is_shard = self.redirects() && (is_of_core || !self.current.is_per_core());
-        let is_covered = |&it: &PartitionId| {
-            is_of_node(it) && (!is_of_core || Placement::Slots.core(it, cores) == core)
-        };
-        is_shard.then(|| PartitionId::all().filter(is_covered).collect())
+        self.port != Port::OfCore || Placement::Slots.core(partition, cores) == core
     }
 
     /// Whose subscribers PUBSUB counts here. As in Redis Cluster, a shard counts those of plain channels

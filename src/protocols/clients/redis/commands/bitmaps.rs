@@ -1,5 +1,6 @@
 //! Commands on the bits of a string. Bit 0 is the highest bit of the first byte.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use super::collection::{Replied, count_reply, either, integer, is, push_count};
@@ -10,6 +11,7 @@ use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, push_integer};
 use crate::clients::redis::time::Moment;
 use crate::commands::change::Made;
+use crate::commands::{Event, Events};
 
 /// Redis's longest string has so many bits.
 const BITS_MAX: i64 = 1 << 32;
@@ -217,9 +219,10 @@ pub fn bitop(mut keys: Keys<'_>) -> Running<'_> {
             }
             let result = operator.apply(&strings);
             let reply = count_reply(result.len());
-            let value = (!result.is_empty()).then(|| result.into());
+            let value: Option<Cow<'_, [u8]>> = (!result.is_empty()).then(|| result.into());
             let is_write = value.is_some() || lookup.present.is_some();
             let made = Made {
+                events: Events::of(value.is_none().then_some(Event::Del)),
                 value,
                 ..Made::default()
             };

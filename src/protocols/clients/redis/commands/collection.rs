@@ -16,6 +16,7 @@ use crate::clients::redis::reply::{
 };
 use crate::clients::redis::table;
 use crate::cluster::rng::Rng;
+use crate::commands::Event;
 use crate::commands::change::{LOCK_BYTES_MAX, Made, Present};
 use crate::store::Attributes;
 use crate::telemetry::refusals::Refusal;
@@ -96,7 +97,7 @@ pub fn holding(lookup: &Lookup<'_>, kind: Kind, value: Option<Vec<u8>>) -> Chang
         value: Some(value.into()),
         attributes: attributes.into(),
         expires_at: lookup.expires_at(),
-        number: None,
+        ..Made::default()
     }))
 }
 
@@ -137,8 +138,9 @@ where
     let replace = move |lookup: &Lookup<'_>, value: Option<Vec<u8>>| {
         let result = value.as_ref().and_then(|it| Collection::parse(kind, it));
         let reply = count_reply(result.map_or(0, |result| result.len()));
-        if value.is_none() && lookup.present.is_none() {
-            return Ok((None, reply));
+        if value.is_none() {
+            let delete = |_| Made::default().announcing(Event::Del);
+            return Ok((lookup.present.map(delete), reply));
         }
         let present = None;
         Ok((holding(&Lookup { present, ..*lookup }, kind, value)?, reply))
@@ -557,8 +559,12 @@ pub async fn pop_first(mut keys: Keys<'_>, kind: Kind, ends: [&str; 2]) -> Resul
                 lookup.resp,
             );
             editor.remove_all(popped);
+            let events = match kind {
+                Kind::List => [Event::Lpop, Event::Rpop],
+                _ => [Event::Zpopmin, Event::Zpopmax],
+            };
             Ok((
-                edited(lookup, editor)?,
+                edited(lookup, editor)?.map(|it| it.announcing(events[usize::from(from_back)])),
                 (!popped.is_empty()).then_some(reply),
             ))
         };

@@ -1,12 +1,13 @@
 //! Commands on the connection: handshakes and database selection.
 
-use super::server::{DATABASES, REDIS_VERSION};
+use super::server::REDIS_VERSION;
 use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::login::Hello;
 use crate::clients::redis::parser::integer;
 use crate::clients::redis::reply::{
     Error, push_array, push_bulk, push_integer, push_map, push_pair, push_word,
 };
+use crate::namespace::DATABASES;
 use crate::namespace::Namespace;
 
 /// A login, a name, READONLY and PING.

@@ -11,6 +11,8 @@ use crate::clients::redis::execution::{Decision, Lookup};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, OK, push_array, push_integer, push_no_array, push_null};
 use crate::clients::redis::table;
+use crate::commands::Event;
+use crate::commands::change::Made;
 
 /// The names of the front and the back.
 const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
@@ -269,5 +271,16 @@ fn take(
         let at = if to_back { list.end() } else { list.start() };
         editor.insert(at, element.name, Value::None);
     }
-    Ok((edited(lookup, editor)?, Some(element.name.to_vec())))
+    let pushed = to_back.map(|to_back| if to_back { Event::Rpush } else { Event::Lpush });
+    let popped = if from_back { Event::Rpop } else { Event::Lpop };
+    let announce = |made| {
+        pushed
+            .into_iter()
+            .chain([popped])
+            .fold(made, Made::announcing)
+    };
+    Ok((
+        edited(lookup, editor)?.map(announce),
+        Some(element.name.to_vec()),
+    ))
 }

@@ -10,6 +10,7 @@ pub mod dump;
 pub mod expiry;
 pub mod hashes;
 pub mod hyperloglogs;
+pub mod key_events;
 pub mod keys;
 pub mod leases;
 pub mod lists;

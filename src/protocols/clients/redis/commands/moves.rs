@@ -6,6 +6,8 @@ use crate::clients::keyspace::keys::check;
 use crate::clients::redis::execution::Lookup;
 use crate::clients::redis::execution::across::{Item, Key, Keys, Running, undo};
 use crate::clients::redis::reply::{Error, OK};
+use crate::commands::Event;
+use crate::commands::change::Made;
 
 /// RENAME and RENAMENX
 ///
@@ -29,7 +31,9 @@ pub fn rename(mut keys: Keys<'_>) -> Running<'_> {
             }
         }
         let take = |lookup: &Lookup<'_>| {
-            let delete = lookup.present.map(|_| Default::default());
+            let delete = lookup
+                .present
+                .map(|_| Made::default().announcing(Event::RenameFrom));
             let copy = |present| Item::within(present, lookup.moment.work_bytes_max());
             Ok((delete, lookup.present.map(copy).transpose()?))
         };

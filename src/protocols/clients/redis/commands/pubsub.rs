@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::key_events;
 use super::sentinel::find_primary;
 use crate::clients::redis::cluster::Library;
 use crate::clients::redis::cluster::sentinels::DEFAULT_NAME;
@@ -9,6 +10,7 @@ use crate::clients::redis::execution::{Call, Called, Job, Session, job};
 use crate::clients::redis::messaging::channels;
 use crate::clients::redis::messaging::push_confirmation;
 use crate::clients::redis::reply::{Error, push_array, push_bulk, push_integer};
+use crate::cluster::key_events::Choice;
 use crate::cluster::pubsub::{Messages, Question, Selection, Topic};
 use crate::commands::schedule::Footprint;
 use crate::server::ApiError;
@@ -76,13 +78,11 @@ pub fn subscribe(mut call: Call<'_, '_>) -> Called {
     let (caller, budget, cores) = (call.context.caller, call.budget, call.counters);
     call.messaging()
         .admit(topic, args.from(1), caller, budget, cores)?;
-    if args
-        .from(1)
-        .any(|name| channels::is_for_keyspace_events(topic, name))
-    {
-        // It succeeds, as in a Redis that has them turned off.
-        Refusal::KeyspaceEvents.report(None);
+    let any_name = |is: fn(Topic, &[u8]) -> bool| args.from(1).any(|name| is(topic, name));
+    if any_name(channels::is_filtered) {
+        call.set_audience();
     }
+    let start = call.pipeline.responses.bytes.len();
     let (command, resp, uptime) = (call.command.name, call.session.resp, (call.uptime)());
     for name in args.from(1) {
         let messaging = call.messaging();
@@ -98,7 +98,28 @@ pub fn subscribe(mut call: Call<'_, '_>) -> Called {
             call.session.primary = find_primary(&call, DEFAULT_NAME).map(Box::new);
         }
     }
-    Ok(None)
+    if !any_name(channels::may_carry_events) {
+        return Ok(None);
+    }
+    // Nodes announce only what they know to have a subscriber, so the confirmations wait for them.
+    let confirmations = call.pipeline.responses.bytes.split_off(start);
+    let (broker, is_meant) = (
+        call.messaging().broker(),
+        any_name(channels::is_for_keyspace_events),
+    );
+    job(Operation::List, 0, async move |steps| {
+        let (choice, has_read) = match broker.has_read_choice.get() {
+            true => (steps.core.listen(Choice::default()).await, true),
+            false => key_events::refresh(steps).await,
+        };
+        broker.has_read_choice.set(has_read);
+        if is_meant && key_events::in_force(choice, steps).events() == 0 {
+            // It succeeds, as in a Redis that has them turned off.
+            Refusal::KeyspaceEvents.report(None);
+        }
+        (steps.pipeline.responses.bytes).extend_from_slice(&confirmations);
+        Ok(())
+    })
 }
 
 /// UNSUBSCRIBE, PUNSUBSCRIBE and SUNSUBSCRIBE

@@ -1,17 +1,19 @@
 //! Commands that describe the node, and that flush it.
 
+use super::key_events;
 use crate::auth::Scope;
 use crate::clients::keyspace::glob::KeyFilter;
 use crate::clients::keyspace::scan;
 use crate::clients::redis::execution::command::Group;
 use crate::clients::redis::execution::flush::flush;
-use crate::clients::redis::execution::{Call, Called, Command};
+use crate::clients::redis::execution::{Call, Called, Command, job};
 use crate::clients::redis::parser::integer;
 use crate::clients::redis::reply::{
     Error, Resp, push_array, push_bulk, push_integer, push_map, push_null, push_pair, push_word,
 };
 use crate::clients::redis::time::push_time;
-use crate::namespace::Namespace;
+use crate::namespace::{DATABASES, Namespace};
+use crate::telemetry::latency::Operation;
 use crate::telemetry::live::{self, LiveChange};
 use crate::telemetry::refusals::Refusal;
 use crate::telemetry::slow_log::SLOW_LOG_MAX;
@@ -19,9 +21,6 @@ use std::time::Duration;
 
 /// The Redis version reported to clients, which use it to choose their commands.
 pub const REDIS_VERSION: &str = "7.2.4";
-
-/// The number of databases. It matches Redis's default and is not a technical limit.
-pub const DATABASES: u32 = 16;
 
 /// FLUSHALL
 pub fn flushall(call: Call<'_, '_>) -> Called {
@@ -67,6 +66,9 @@ pub fn acl(call: Call<'_, '_>) -> Called {
 pub fn config(call: Call<'_, '_>) -> Called {
     match (&*call.args.get(1).to_ascii_uppercase(), call.args.len()) {
         (b"GET", 3..) => config_get(call),
+        (b"SET", 4) if key_events::is_named(call.args.get(2)) => {
+            key_events::set(&call, call.args.get(3))
+        }
         (b"SET", len @ 4..) if len % 2 == 0 => {
             let pairs = (2..len)
                 .step_by(2)
@@ -83,7 +85,7 @@ pub fn config(call: Call<'_, '_>) -> Called {
 
 fn unsupported_config() -> Error {
     Error::new(
-        "only CONFIG GET pattern is supported, and SET of loglevel and slowlog-log-slower-than; configure nodes with flags or environment variables",
+        "only CONFIG GET pattern is supported, and SET of loglevel, slowlog-log-slower-than and notify-keyspace-events; configure nodes with flags or environment variables",
     )
 }
 
@@ -95,10 +97,9 @@ fn live_change(name: &[u8], value: &[u8]) -> Result<LiveChange, Error> {
                 .ok()
                 .map(Duration::from_micros),
         )),
-        b"notify-keyspace-events" => {
-            Refusal::KeyspaceEvents.report(None);
-            Err(unsupported_config())
-        }
+        name if key_events::is_named(name) => Err(Error::new(
+            "notify-keyspace-events needs a CONFIG SET of its own; nothing was changed",
+        )),
         _ => Err(unsupported_config()),
     }
 }
@@ -129,11 +130,26 @@ fn config_get(call: Call<'_, '_>) -> Called {
         ("timeout", timeout_s.to_string()),
     ];
     let is_asked = |name: &str| filters.iter().any(|filter| filter.matches(name.as_bytes()));
-    let told = parameters.iter().filter(|(name, _)| is_asked(name));
-    let out = &mut call.pipeline.responses.bytes;
-    push_map(out, told.clone().count(), call.session.resp);
-    told.for_each(|(name, value)| push_pair(out, name, value));
-    Ok(None)
+    let mut told = Vec::from_iter(parameters.into_iter().filter(|(name, _)| is_asked(name)));
+    let resp = call.session.resp;
+    if !is_asked(key_events::PARAMETER) {
+        push_parameters(&mut call.pipeline.responses.bytes, &told, resp);
+        return Ok(None);
+    }
+    job(Operation::List, 0, async move |steps| {
+        let (choice, _) = key_events::refresh(steps).await;
+        let flags = key_events::in_force(choice, steps);
+        told.push((key_events::PARAMETER, flags.to_string()));
+        push_parameters(&mut steps.pipeline.responses.bytes, &told, resp);
+        Ok(())
+    })
+}
+
+fn push_parameters(out: &mut Vec<u8>, parameters: &[(&str, String)], resp: Resp) {
+    push_map(out, parameters.len(), resp);
+    for (name, value) in parameters {
+        push_pair(out, name, value);
+    }
 }
 
 /// COMMAND

@@ -13,7 +13,7 @@ use crate::clients::redis::time::{ExpiryUnit, Moment, NewExpiry, expiry_argument
 use crate::clock::UnixMs;
 use crate::commands::change::LOCK_BYTES_MAX;
 use crate::commands::change::Made;
-use crate::commands::{Action, Change, Condition};
+use crate::commands::{Action, Change, Condition, Events};
 use crate::store::{Attributes, ValueIn};
 
 /// GET
@@ -168,6 +168,7 @@ fn set_after_reading<'a>(lookup: &Lookup<'a>, reply: &mut Vec<u8>) -> Result<Dec
         attributes: Cow::Borrowed(attributes.unwrap_or_default()),
         expires_at,
         number: None,
+        events: Events::of_put(matches!(options.expiry, NewExpiry::Until(_))),
     }))
 }
 

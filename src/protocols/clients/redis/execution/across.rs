@@ -28,7 +28,7 @@ use crate::clients::redis::time::Moment;
 use crate::clients::update::{self, Shared};
 use crate::clock::{UnixMs, Version};
 use crate::commands::change::{Decide, Made, Present, Unchanged};
-use crate::commands::{Action, Command, Consistency, Outcome};
+use crate::commands::{Action, Command, Consistency, Event, Outcome};
 use crate::namespace::Namespace;
 use crate::store::{Attributes, ValueIn, ValueView};
 use crate::telemetry::latency::Operation;
@@ -125,7 +125,7 @@ impl Item {
             value: Some(self.value.to_vec().into()),
             attributes: attributes.get().bytes().to_vec().into(),
             expires_at: self.expires_at,
-            number: None,
+            ..Made::default()
         }
     }
 }
@@ -168,6 +168,8 @@ pub struct Keys<'a> {
     pub resp: Resp,
     /// The selected database. A script does not know it, and cannot reach another.
     pub database: Option<Namespace>,
+    /// That of the command's row.
+    event: Option<Event>,
     keyspace: &'a mut dyn Keyspace,
 }
 
@@ -215,6 +217,7 @@ impl<'a> Keys<'a> {
             args: Arc::clone(self.args),
             moment: self.moment,
             resp: self.resp,
+            event: self.event,
             result: Shared::default(),
         });
         let Key { argument, database } = key.into();
@@ -239,6 +242,7 @@ struct OneChange<F, T> {
     args: Arc<OwnedArgs>,
     moment: Moment,
     resp: Resp,
+    event: Option<Event>,
     result: Shared<Option<Result<T, Error>>>,
 }
 
@@ -266,7 +270,8 @@ where
             Err(error) => (None, Err(error)),
         };
         *self.result.get() = Some(result);
-        decision.ok_or(Unchanged::Unmet)
+        let made = decision.ok_or(Unchanged::Unmet)?;
+        Ok(made.or_announcing(self.event, self.moment.now))
     }
 }
 
@@ -331,7 +336,7 @@ impl Keyspace for &mut dyn Drafts<'_> {
 /// The command's.
 pub fn run_on(
     mut drafts: &mut dyn Drafts<'_>,
-    procedure: Procedure,
+    (command, procedure): (&Row, Procedure),
     args: Args<'_>,
     moment: Moment,
     resp: Resp,
@@ -342,6 +347,7 @@ pub fn run_on(
         moment,
         resp,
         database: None,
+        event: command.event,
         keyspace: &mut drafts,
     });
     match (running.as_mut()).poll(&mut task::Context::from_waker(Waker::noop())) {
@@ -355,7 +361,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
     let keys = call.command.concerns(call.args).count();
     call.check_keys(keys)?;
     let (database, resp, moment) = (call.session.database, call.session.resp, call.moment());
-    let writes = call.command.writes();
+    let (writes, event) = (call.command.writes(), call.command.event);
     let (operation, level) = match writes {
         // What is stored must not be made from outdated values.
         true => (Operation::BatchPut, Consistency::Linearizable),
@@ -382,6 +388,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
                 moment,
                 resp,
                 database: Some(database),
+                event,
                 keyspace: &mut cluster,
             };
             let reply = procedure(keys).await;

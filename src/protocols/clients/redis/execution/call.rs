@@ -103,6 +103,13 @@ impl Call<'_, '_> {
             .get_or_insert_with(|| Box::new(Messaging::new(endpoint(), profile)))
     }
 
+    /// Has the pushes that name keys heed the caller's scopes and the connection's port.
+    pub fn set_audience(&mut self) {
+        let (caller, shard) = (self.context.caller, self.session.routing.as_ref());
+        let shard = shard.map(|routing| routing.at_same_port());
+        self.messaging().set_audience(caller, shard);
+    }
+
     /// Replies `OK`. Never fails.
     pub fn ok(self) -> Called {
         self.pipeline.responses.bytes.extend_from_slice(OK);

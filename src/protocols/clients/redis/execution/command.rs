@@ -11,6 +11,7 @@ use crate::clients::redis::parser::{Args, integer};
 use crate::clients::redis::reply::Error;
 use crate::clients::redis::time::Moment;
 use crate::cluster::Feature;
+use crate::commands::Event;
 use crate::namespace::Namespace;
 use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::refusals::Refusal;
@@ -65,6 +66,8 @@ pub struct Command {
     pub works_on_parts: bool,
     /// What all nodes must have for it, if older releases lack it.
     pub feature: Option<Feature>,
+    /// The key event of its writes, unless its function gives them another. By default that of its name.
+    pub event: Option<Event>,
     pub run: Run,
 }
 
@@ -255,6 +258,7 @@ impl Command {
             in_scripts: InScripts::Reads,
             works_on_parts: false,
             feature: None,
+            event: Event::named(name),
             run,
         }
     }
@@ -329,6 +333,11 @@ impl Command {
         let name = self.name;
         let message = format!("'{name}' cannot be used while a node runs an older release");
         Err(Error::new(message).refused(Refusal::UnsupportedCommand))
+    }
+
+    pub const fn announces(mut self, event: Event) -> Self {
+        self.event = Some(event);
+        self
     }
 
     /// Whether the request sets several keys under one condition, as MSETNX does.

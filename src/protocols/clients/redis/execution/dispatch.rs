@@ -29,7 +29,13 @@ pub fn run<'d>(
             let first = drafts.draft(command.key(args))?;
             first.charge(args.size())?;
             let moment = first.moment();
-            reply.extend(across::run_on(drafts, procedure, args, moment, resp)?);
+            reply.extend(across::run_on(
+                drafts,
+                (command, procedure),
+                args,
+                moment,
+                resp,
+            )?);
             Ok(())
         }
         _ if command.is_all_or_none(args)

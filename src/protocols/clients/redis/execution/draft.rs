@@ -345,7 +345,7 @@ impl<'a> Draft<'a> {
             command.check(args.len())?;
             self.charge(REQUEST_BYTES)?;
             let (moment, resp) = (self.moment, self.resp);
-            let written = across::run_on(self, procedure, args, moment, resp)?;
+            let written = across::run_on(self, (command, procedure), args, moment, resp)?;
             reply.extend_from_slice(&written);
             return Ok(());
         }
@@ -368,7 +368,10 @@ impl<'a> Draft<'a> {
             Effect::Action(action, returns) => {
                 self.act(lookup.present, (action, returns), command.key(args), reply)?
             }
-            Effect::Decided(decide) => decide(&lookup, reply)?.map(Made::into_owned),
+            Effect::Decided(decide) => decide(&lookup, reply)?.map(|made| {
+                made.or_announcing(command.event, self.moment.now)
+                    .into_owned()
+            }),
             Effect::Queried(query) => query(&lookup, reply).map(|()| None)?,
             Effect::Edited(edit) => {
                 let edit = edit(&lookup, reply)?;
@@ -488,8 +491,18 @@ impl<'a> Draft<'a> {
         self.charge(reply_bytes + (scanned + applied).min(bytes_max))?;
         self.steps.extend_from_slice(patch::steps(value));
         (made.value.iter_mut()).for_each(|value| value.to_mut().truncate(patch::HEAD_BYTES));
-        self.made = Some(made);
+        self.replace_made(made);
         Ok(())
+    }
+
+    /// The write that is committed has the events of all requests.
+    #[inline]
+    fn replace_made(&mut self, mut made: Made<'static>) {
+        if let Some(earlier) = &mut self.made {
+            made.events.iter().for_each(|it| earlier.events.push(it));
+            made.events = std::mem::take(&mut earlier.events);
+        }
+        self.made = Some(made);
     }
 
     /// Checks that the key can take a value of this size. Otherwise the store would refuse the work of
@@ -531,7 +544,7 @@ impl<'a> Draft<'a> {
         self.charge(reply_bytes + bytes)?;
         if let Some(made) = made {
             self.flat_bytes += bytes * usize::from(is_collection);
-            self.made = Some(made);
+            self.replace_made(made);
         }
         Ok(())
     }
@@ -579,7 +592,9 @@ impl<'a> Draft<'a> {
         };
         let made = match (&change, present) {
             // Unlike a change of its own, it keeps a large string as a patch.
-            (Change::Touch { expires_at }, Some(known)) => Ok(known.touched(*expires_at)),
+            (Change::Touch { expires_at }, Some(known)) => Ok(known
+                .touched(*expires_at)
+                .or_announcing(None, self.moment.now)),
             _ => change.make(condition, present, self.moment.now),
         };
         let outcome = match &made {

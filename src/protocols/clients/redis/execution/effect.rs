@@ -138,7 +138,7 @@ impl<'a> Lookup<'a> {
             value: Some(Cow::Owned(value)),
             attributes: Cow::Owned(attributes.for_another_value().get().bytes().to_vec()),
             expires_at: self.expires_at(),
-            number: None,
+            ..Made::default()
         }
     }
 

@@ -1,18 +1,22 @@
 //! The subscriptions of one core, and delivery to them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::audience::Audience;
 use super::patterns::visit_candidates;
+use super::{channels, key_events};
 use crate::budget::{Budget, CoreBudget, SMALL_BYTES_MAX};
 use crate::clients::keyspace::glob::matches_redis;
 use crate::clients::redis::cluster::sentinels::{SWITCH_CHANNEL, Sentinels};
 use crate::clients::redis::reply::{Error, Resp, push_bulk, push_length};
-use crate::cluster::pubsub::{Census, Message, Question, Selection, Topic};
+use crate::cluster::key_events::{Interests, KeyEvent};
+use crate::cluster::pubsub::{Census, Message, MessageKind, Question, Selection, Topic};
+use crate::runtime::Alarm;
 use crate::server::pushes::{NotQueued, Pushes, SharedPayload};
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::refusals::Refusal;
@@ -39,14 +43,22 @@ pub(super) struct Subscriber {
     marker: u8,
     /// The core's uptime when it subscribed.
     since: Duration,
+    /// If the name [is filtered](channels::is_filtered).
+    audience: Option<Rc<Audience>>,
 }
 
 impl Subscriber {
-    pub(super) fn new(pushes: &Rc<Pushes>, resp: Resp, since: Duration) -> Self {
+    pub(super) fn new(
+        pushes: &Rc<Pushes>,
+        resp: Resp,
+        since: Duration,
+        audience: Option<Rc<Audience>>,
+    ) -> Self {
         Self {
             pushes: Rc::clone(pushes),
             marker: resp.push_marker(),
             since,
+            audience,
         }
     }
 }
@@ -67,6 +79,13 @@ pub struct Broker {
     tables: RefCell<[Table; 3]>,
     /// The frame that is being delivered, without its marker.
     frame: RefCell<Vec<u8>>,
+    /// The channel of the key event that is being delivered.
+    channel: RefCell<Vec<u8>>,
+    event_names: RefCell<key_events::Names>,
+    /// Rings when [`Broker::interests`] may have changed.
+    pub interests_changed: Alarm,
+    /// Whether this core has read which events are turned on. It is told of later changes.
+    pub has_read_choice: Cell<bool>,
     pub(super) sentinels: RefCell<Sentinels>,
     budget: Rc<CoreBudget>,
     counters: Arc<CoreCounters>,
@@ -77,6 +96,10 @@ impl Broker {
         Self {
             tables: RefCell::default(),
             frame: RefCell::default(),
+            channel: RefCell::default(),
+            event_names: RefCell::default(),
+            interests_changed: Alarm::default(),
+            has_read_choice: Cell::default(),
             sentinels: RefCell::default(),
             budget: Rc::clone(budget),
             counters: Arc::clone(counters),
@@ -133,6 +156,9 @@ impl Broker {
         let name = Rc::clone(entry.key());
         let subscribers = entry.or_insert_with(|| Vec::with_capacity(1));
         subscribers.push(subscriber);
+        if channels::may_carry_events(topic, &name) {
+            (self.event_names.borrow_mut()).insert((topic, Rc::clone(&name)));
+        }
         self.counters.subscriptions.add(1);
         name
     }
@@ -148,33 +174,37 @@ impl Broker {
             let count = &self.counters.subscriptions;
             count.set(count.get() - 1);
         }
-        if subscribers.is_empty() {
-            table.remove(name);
+        if subscribers.is_empty()
+            && let Some((name, _)) = table.remove_entry(name)
+            && self.event_names.borrow_mut().remove(&(topic, name))
+        {
+            self.interests_changed.ring();
         }
+    }
+
+    /// The key events that this core's subscribers can get.
+    pub fn interests(&self) -> Interests {
+        key_events::interests(&self.event_names.borrow())
+    }
+
+    /// Disconnects those subscribers, because events have stopped.
+    pub fn disconnect_listeners(&self) {
+        let (tables, names) = (self.tables.borrow(), self.event_names.borrow());
+        let all = (names.iter()).filter_map(|(topic, name)| tables[*topic as usize].get(name));
+        let closed = all.flatten().filter(|it| it.pushes.close());
+        self.counters.subscriber_gaps.add(closed.count() as u64);
     }
 
     /// Queues a message for its subscribers on this core.
     pub fn deliver(&self, message: Message<'_>) -> Delivery {
-        let [channels, patterns, sharded] = &*self.tables.borrow();
-        let (table, head): (_, &[u8]) = match message.is_sharded {
-            true => (sharded, b"3\r\n$8\r\nsmessage\r\n"),
-            false => (channels, b"3\r\n$7\r\nmessage\r\n"),
-        };
-        let (mut delivery, mut shared) = (Delivery::default(), None);
-        let frame = &mut *self.frame.borrow_mut();
-        if let Some(subscribers) = table.get(message.channel) {
-            frame.extend_from_slice(head);
-            self.send(subscribers, frame, message, &mut shared, &mut delivery);
-        }
-        if !message.is_sharded {
-            delivery.work += VISIT_BYTES;
-            visit_candidates(patterns, message.channel, |(pattern, subscribers)| {
-                delivery.work += VISIT_BYTES + pattern.len() * message.channel.len() / 8;
-                if matches_redis(pattern, message.channel) {
-                    frame.extend_from_slice(b"4\r\n$8\r\npmessage\r\n");
-                    push_bulk(frame, pattern);
-                    self.send(subscribers, frame, message, &mut shared, &mut delivery);
-                }
+        let mut delivery = Delivery::default();
+        if message.kind != MessageKind::KeyEvent {
+            self.deliver_on_channel(message, None, &mut delivery);
+        } else if let Some(event) = KeyEvent::of(message)
+            && !self.event_names.borrow().is_empty()
+        {
+            key_events::visit_messages(event, &mut self.channel.borrow_mut(), |message| {
+                self.deliver_on_channel(message, Some(event), &mut delivery);
             });
         }
         let delivered = &self.counters.messages_delivered;
@@ -182,17 +212,47 @@ impl Broker {
         delivery
     }
 
+    fn deliver_on_channel(
+        &self,
+        message: Message<'_>,
+        event: Option<KeyEvent<'_>>,
+        delivery: &mut Delivery,
+    ) {
+        let [channels, patterns, sharded] = &*self.tables.borrow();
+        let is_sharded = message.kind == MessageKind::Sharded;
+        let (table, head): (_, &[u8]) = match is_sharded {
+            true => (sharded, b"3\r\n$8\r\nsmessage\r\n"),
+            false => (channels, b"3\r\n$7\r\nmessage\r\n"),
+        };
+        let mut shared = None;
+        let frame = &mut *self.frame.borrow_mut();
+        if let Some(subscribers) = table.get(message.channel) {
+            frame.extend_from_slice(head);
+            self.send(subscribers, frame, (message, event), &mut shared, delivery);
+        }
+        if !is_sharded {
+            delivery.work += VISIT_BYTES;
+            visit_candidates(patterns, message.channel, |(pattern, subscribers)| {
+                delivery.work += VISIT_BYTES + pattern.len() * message.channel.len() / 8;
+                if matches_redis(pattern, message.channel) {
+                    frame.extend_from_slice(b"4\r\n$8\r\npmessage\r\n");
+                    push_bulk(frame, pattern);
+                    self.send(subscribers, frame, (message, event), &mut shared, delivery);
+                }
+            });
+        }
+    }
+
     /// Completes `frame` with the channel and the payload, queues it, and empties it.
     fn send(
         &self,
         subscribers: &[Subscriber],
         frame: &mut Vec<u8>,
-        Message {
-            channel, payload, ..
-        }: Message<'_>,
+        (message, event): (Message<'_>, Option<KeyEvent<'_>>),
         shared: &mut Option<Rc<SharedPayload>>,
         delivery: &mut Delivery,
     ) {
+        let (channel, payload) = (message.channel, message.payload);
         push_bulk(frame, channel);
         if payload.len() < SHARED_BYTES_MIN {
             push_bulk(frame, payload);
@@ -203,7 +263,12 @@ impl Broker {
                 SharedPayload::new([payload, b"\r\n"].concat().into(), &self.budget)
             });
         }
-        for subscriber in subscribers {
+        let hears = |it: &&Subscriber| {
+            it.audience
+                .as_ref()
+                .is_none_or(|it| it.hears(channel, event))
+        };
+        for subscriber in subscribers.iter().filter(hears) {
             let write = |out: &mut Vec<u8>| {
                 out.reserve(1 + frame.len());
                 out.push(subscriber.marker);

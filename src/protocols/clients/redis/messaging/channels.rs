@@ -8,9 +8,16 @@ use crate::bytes::{Malformed, Reader, put_part};
 use crate::clients::keyspace::glob::literal_len;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::Error;
-use crate::cluster::pubsub::{CHANNEL_BYTES_MAX, Message, Topic};
+use crate::cluster::pubsub::{CHANNEL_BYTES_MAX, Message, MessageKind, Topic};
 use crate::namespace::Namespace;
 use crate::telemetry::refusals::Refusal;
+
+/// How the channels of key events begin. A database, `__:` and a key or an event follow.
+pub const KEYSPACE: &[u8] = b"__keyspace@";
+pub const KEYEVENT: &[u8] = b"__keyevent@";
+
+/// The channel on which a RESP2 connection gets redirected invalidations.
+pub const INVALIDATIONS: &[u8] = b"__redis__:invalidate";
 
 /// Checks the length of a channel name or pattern.
 ///
@@ -31,6 +38,31 @@ pub fn is_for_keyspace_events(topic: Topic, name: &[u8]) -> bool {
     name.starts_with(b"__keyspace")
         || name.starts_with(b"__keyevent")
         || topic == Topic::Pattern && name[..literal_len(name)] == *b"__key"
+}
+
+/// Whether a subscription can match a channel that begins with `head`, as far as its start tells.
+pub fn may_begin_with(topic: Topic, name: &[u8], head: &[u8]) -> bool {
+    let literal = &name[..literal_len(name)];
+    match topic {
+        Topic::Channel => name.starts_with(head),
+        Topic::Pattern => literal.starts_with(head) || literal != name && head.starts_with(literal),
+        Topic::ShardChannel => false,
+    }
+}
+
+pub fn may_carry_events(topic: Topic, name: &[u8]) -> bool {
+    may_begin_with(topic, name, KEYSPACE) || may_begin_with(topic, name, KEYEVENT)
+}
+
+/// Whether the node itself sends on the channel, so that an [`Audience`](super::audience::Audience) has
+/// to check each message.
+pub fn is_filtered(topic: Topic, name: &[u8]) -> bool {
+    may_carry_events(topic, name) || topic == Topic::Channel && name == INVALIDATIONS
+}
+
+/// Whoever may read some keys may subscribe to their events and invalidations.
+pub fn may_subscribe(caller: &Identity, topic: Topic, name: &[u8]) -> bool {
+    may_read(caller, topic, name) || name.starts_with(b"__") && is_filtered(topic, name)
 }
 
 pub fn may_publish(caller: &Identity, channel: &[u8]) -> bool {
@@ -95,13 +127,14 @@ pub fn may_read(caller: &Identity, topic: Topic, name: &[u8]) -> bool {
 /// Whether a caller with partial scopes may run the pub/sub command `name`.
 #[cold]
 pub fn is_within(caller: &Identity, name: &str, args: Args<'_>) -> bool {
-    let may_read_from = |first, topic| args.from(first).all(|it| may_read(caller, topic, it));
+    let may_subscribe = |topic| args.from(1).all(|it| may_subscribe(caller, topic, it));
     match name {
         "publish" | "spublish" => may_publish(caller, args.get(1)),
         "unsubscribe" | "punsubscribe" | "sunsubscribe" => true,
-        "subscribe" | "ssubscribe" => may_read_from(1, Topic::Channel),
-        "psubscribe" => may_read_from(1, Topic::Pattern),
-        "pubsub" if args.len() > 2 => may_read_from(2, Topic::Pattern),
+        "subscribe" => may_subscribe(Topic::Channel),
+        "ssubscribe" => may_subscribe(Topic::ShardChannel),
+        "psubscribe" => may_subscribe(Topic::Pattern),
+        "pubsub" if args.len() > 2 => args.from(2).all(|it| may_read(caller, Topic::Pattern, it)),
         _ => may_read(caller, Topic::Pattern, b"*"),
     }
 }
@@ -113,7 +146,10 @@ pub fn is_within(caller: &Identity, name: &str, args: Args<'_>) -> bool {
 /// If the channel's name is too long.
 pub fn message<'a>(command: &str, args: Args<'a>) -> Result<Message<'a>, Error> {
     Ok(Message {
-        is_sharded: command == "spublish",
+        kind: match command {
+            "spublish" => MessageKind::Sharded,
+            _ => MessageKind::Plain,
+        },
         channel: check(args.get(1))?,
         payload: args.get(2),
     })

@@ -1,7 +1,7 @@
 //! The tracking clients of one core, and the invalidations that they get.
 //!
-//! Keys are always invalidated by name, even when all of them are: not every client understands the
-//! message that flushes its cache.
+//! Keys that were read are invalidated by name, even when all of them are: not every client understands
+//! the message that flushes its cache. Only clients that follow prefixes get that.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
@@ -9,11 +9,14 @@ use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::audience::Audience;
+use super::redirect::{Link, receive_redirected};
 use crate::budget::{Budget, ConnectionBudget, CoreBudget};
+use crate::clients::connected::Profile;
 use crate::clients::redis::reply::push_bulk;
 use crate::cluster::membership::ProcessId;
-use crate::cluster::tracking::{Changes, ClientId, Invalidate, Poll, Tracker};
-use crate::cluster::{NodeIx, View};
+use crate::cluster::tracking::{Changes, ClientId, Invalidate, Names, Poll, Tracker};
+use crate::cluster::{Feature, NodeIx, Prefixes, View};
 use crate::hash::KeyHash;
 use crate::server::pushes::{NotQueued, Position, Pushes};
 use crate::store::ChangeLog;
@@ -23,16 +26,21 @@ use crate::telemetry::counters::CoreCounters;
 /// With [`SILENCE_MS`](crate::cluster::tracking::SILENCE_MS) and a few polls, this makes the two
 /// seconds that are promised. The time for which the client does not read is its own: it would
 /// learn of a close no sooner than of the invalidation.
-const WRITE_MS_MAX: u64 = 800;
+pub const WRITE_MS_MAX: u64 = 800;
 
-/// Appends the push that invalidates `key`.
+/// Appends the push that invalidates `key`, or all keys if it is empty.
 pub fn push_invalidation(out: &mut Vec<u8>, key: &[u8]) {
+    if key.is_empty() {
+        return out.extend_from_slice(b">2\r\n$10\r\ninvalidate\r\n_\r\n");
+    }
     out.extend_from_slice(b">2\r\n$10\r\ninvalidate\r\n*1\r\n");
     push_bulk(out, key);
 }
 
 struct Client {
     pushes: Rc<Pushes>,
+    /// Set if it has redirected to itself.
+    target: Option<Rc<Profile>>,
     /// The end of its last invalidation, if that was queued since the last tick.
     newest: Option<Position>,
     /// Earlier ones that may not be written yet, and at which `clock_ms` they are overdue.
@@ -42,6 +50,15 @@ struct Client {
 }
 
 impl Client {
+    fn push(&mut self, key: &[u8]) -> Result<(), NotQueued> {
+        let queued = match &self.target {
+            Some(target) => receive_redirected(target, key),
+            None => self.pushes.push(|out| push_invalidation(out, key), None),
+        };
+        self.newest = Some(self.pushes.end());
+        queued
+    }
+
     /// Moves the client's clock on. Returns whether an invalidation has become overdue.
     fn tick(&mut self, passed_ms: u64) -> bool {
         let Self { pushes, due, .. } = self;
@@ -62,8 +79,19 @@ impl Client {
     }
 }
 
+/// A connection that follows prefixes.
+struct Follower {
+    /// Who gets its invalidations.
+    client: ClientId,
+    prefixes: Prefixes,
+    audience: Rc<Audience>,
+    /// False until its request is answered. A node's first answer would flush its cache.
+    is_confirmed: bool,
+}
+
 struct Clients {
     by_id: HashMap<ClientId, Client>,
+    links: HashMap<ClientId, Rc<Link>>,
     next_id: u64,
     ticked_ms: u64,
     counters: Arc<CoreCounters>,
@@ -72,16 +100,22 @@ struct Clients {
 impl Clients {
     fn tell(&mut self) -> impl Invalidate {
         |id, key: &[u8]| {
-            let Some(client) = self.by_id.get_mut(&id) else {
-                return;
+            let queued = match (self.by_id.get_mut(&id), self.links.get(&id)) {
+                (Some(client), _) => client.push(key),
+                (None, Some(link)) => link.push(key),
+                (None, None) => return,
             };
-            match client.pushes.push(|out| push_invalidation(out, key), None) {
+            match queued {
                 Ok(()) => self.counters.invalidations.add(1),
                 Err(NotQueued::TooSlow) => self.counters.slow_receivers.add(1),
                 Err(NotQueued::Closed) => {}
             }
-            client.newest = Some(client.pushes.end());
         }
+    }
+
+    fn next_id(&mut self) -> ClientId {
+        self.next_id += 1;
+        ClientId(self.next_id)
     }
 }
 
@@ -96,6 +130,8 @@ pub struct Home {
 pub struct Invalidator {
     tracker: RefCell<Tracker>,
     clients: RefCell<Clients>,
+    /// By the ID of their connection.
+    followers: RefCell<HashMap<u64, Follower>>,
     home: Home,
     budget: RefCell<ConnectionBudget>,
 }
@@ -112,31 +148,111 @@ impl Invalidator {
             tracker: RefCell::new(Tracker::new(bytes_max)),
             clients: RefCell::new(Clients {
                 by_id: HashMap::new(),
+                links: HashMap::new(),
                 next_id: 0,
                 ticked_ms: 0,
                 counters: Arc::clone(counters),
             }),
+            followers: RefCell::default(),
             home,
             budget: RefCell::new(ConnectionBudget::new(Rc::clone(budget))),
         }
     }
 
-    pub(super) fn add(&self, pushes: &Rc<Pushes>) -> ClientId {
+    pub(super) fn add(&self, pushes: &Rc<Pushes>, target: Option<Rc<Profile>>) -> ClientId {
         let client = Client {
             pushes: Rc::clone(pushes),
+            target,
             newest: None,
             due: VecDeque::new(),
             clock_ms: 0,
         };
         let clients = &mut *self.clients.borrow_mut();
-        let id = ClientId(clients.next_id);
-        clients.next_id += 1;
+        let id = clients.next_id();
         clients.by_id.insert(id, client);
         id
     }
 
-    pub(super) fn remove(&self, id: ClientId) {
+    /// The link to a target, which may be new.
+    pub(super) fn link(&self, target: u64, user: &str) -> (ClientId, Rc<Link>) {
+        let clients = &mut *self.clients.borrow_mut();
+        let is_meant =
+            |link: &Link| link.target == target && *link.user == *user && !link.has_ended();
+        if let Some((id, link)) = clients.links.iter().find(|(_, link)| is_meant(link)) {
+            return (*id, Rc::clone(link));
+        }
+        let link = Rc::new(Link::new(target, user, self.budget.borrow().core()));
+        let id = clients.next_id();
+        // Links to targets that do not exist would otherwise wait for the next tick.
+        clients.links.retain(|_, link| !link.has_ended());
+        clients.links.insert(id, Rc::clone(&link));
+        (id, link)
+    }
+
+    /// Ends the tracking of a connection. Its link stays.
+    pub(super) fn remove(&self, id: ClientId, connection: u64) {
         self.clients.borrow_mut().by_id.remove(&id);
+        if self.followers.borrow_mut().remove(&connection).is_some() {
+            self.update_prefixes();
+        }
+    }
+
+    /// Sets the prefixes that a connection follows.
+    pub(super) fn follow(
+        &self,
+        (client, connection): (ClientId, u64),
+        prefixes: Prefixes,
+        audience: &Rc<Audience>,
+    ) {
+        let mut followers = self.followers.borrow_mut();
+        let follower = Follower {
+            client,
+            prefixes,
+            audience: Rc::clone(audience),
+            is_confirmed: followers.get(&connection).is_some_and(|it| it.is_confirmed),
+        };
+        followers.insert(connection, follower);
+        drop(followers);
+        self.update_prefixes();
+    }
+
+    /// Call it before a connection that follows prefixes is told so.
+    pub fn confirm(&self, connection: u64) {
+        if let Some(follower) = self.followers.borrow_mut().get_mut(&connection) {
+            follower.is_confirmed = true;
+        }
+    }
+
+    fn update_prefixes(&self) {
+        let followers = self.followers.borrow();
+        let all = followers.values().flat_map(|it| it.prefixes.iter());
+        self.tracker.borrow_mut().set_prefixes(all.collect());
+    }
+
+    /// Tells each follower of its keys among `names`; without those, that any key may have changed.
+    fn broadcast(&self, names: Option<&Names>, mut tell: impl Invalidate) {
+        let followers = self.followers.borrow();
+        for follower in followers.values().filter(|it| it.is_confirmed) {
+            let Some(keys) = names.and_then(Names::keys) else {
+                tell(follower.client, &[]);
+                continue;
+            };
+            keys.filter(|(_, key)| follower.prefixes.covers(key))
+                .filter(|(database, key)| follower.audience.may_read(*database, key))
+                .for_each(|(_, key)| tell(follower.client, key));
+        }
+    }
+
+    /// Ends all that a node of an older release cannot serve.
+    fn end_later_modes(&self) {
+        let clients = self.clients.borrow();
+        clients.links.values().for_each(|link| link.end());
+        for follower in self.followers.take().into_values() {
+            if let Some(client) = clients.by_id.get(&follower.client) {
+                client.pushes.close();
+            }
+            self.update_prefixes();
+        }
     }
 
     pub(super) fn track(&self, hash: KeyHash, key: &[u8], id: ClientId) {
@@ -183,7 +299,10 @@ impl Invalidator {
 
     pub fn answered(&self, poll: &Poll, changes: Changes) {
         let clients = &mut self.clients.borrow_mut();
-        (self.tracker.borrow_mut()).answered(poll, changes, clients.tell());
+        let names = (self.tracker.borrow_mut()).answered(poll, changes, clients.tell());
+        if let Some(names) = &names {
+            self.broadcast(Some(names), clients.tell());
+        }
     }
 
     /// See [`Tracker::has_heard_all`].
@@ -194,6 +313,9 @@ impl Invalidator {
     /// Follows the view and this node's logs, and enforces the deadlines. Returns false, and forgets
     /// everything, if no client is left.
     pub fn tick(&self, view: &View, now_ms: u64) -> bool {
+        if !view.supports(Feature::TrackingModes) {
+            self.end_later_modes();
+        }
         let nodes = view.nodes().map(|(node, _)| node);
         let nodes: Vec<_> = nodes.filter(|&node| view.reachable(node)).collect();
         self.tracker.borrow_mut().follow(&nodes, now_ms);
@@ -202,26 +324,33 @@ impl Invalidator {
             &mut self.tracker.borrow_mut(),
             &mut *self.clients.borrow_mut(),
         );
-        tracker.tick(now_ms, clients.tell());
+        if tracker.tick(now_ms, clients.tell()) {
+            self.broadcast(None, clients.tell());
+        }
         let passed_ms = now_ms.saturating_sub(std::mem::replace(&mut clients.ticked_ms, now_ms));
         let Clients {
-            by_id, counters, ..
+            by_id,
+            links,
+            counters,
+            ..
         } = clients;
+        links.retain(|_, link| !link.has_ended());
+        let count = by_id.len() + links.len();
         for client in by_id.values_mut() {
             if client.tick(passed_ms) {
                 counters.slow_receivers.add(client.pushes.close().into());
             }
         }
-        if by_id.is_empty() {
+        if count == 0 {
             tracker.reset();
         }
         let counts = tracker.counts();
         self.budget.borrow_mut().hold(counts.bytes);
-        counters.tracking_clients.set(by_id.len() as u64);
+        counters.tracking_clients.set(count as u64);
         counters.tracked_keys.set(counts.keys as u64);
         counters.tracked_keys_displaced.set(counts.displaced);
         counters.tracking_flushes.set(counts.flushes);
-        !by_id.is_empty()
+        count > 0
     }
 }
 

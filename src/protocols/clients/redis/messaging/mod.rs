@@ -6,24 +6,31 @@
 //! | [`broker`] | the subscriptions of one core, and delivery to them |
 //! | [`channels`] | who may use which channel |
 //! | [`patterns`] | which patterns a message has to try |
+//! | [`key_events`] | the channels of key events |
+//! | [`audience`] | which keys a connection may be told of |
 //! | [`topology`] | news of slots and primaries |
 //! | [`tracking`] | which keys a connection caches |
 //! | [`script_reads`] | which keys its scripts have read |
 //! | [`invalidator`] | the tracking clients of one core |
+//! | [`redirect`] | invalidations on their way to another connection |
 //!
 //! [`cluster::pubsub`](crate::cluster::pubsub) takes messages to other nodes, and
 //! [`cluster::tracking`](crate::cluster::tracking) learns of their changes.
 
+mod audience;
 mod broker;
 pub mod channels;
 mod invalidator;
+mod key_events;
 mod patterns;
+mod redirect;
 pub mod script_reads;
 mod topology;
 mod tracking;
 
 pub use broker::{Broker, Delivery};
-pub use invalidator::{Home, Invalidator};
+pub use invalidator::{Home, Invalidator, WRITE_MS_MAX};
+pub use redirect::{Link, LinkState, receive_redirected};
 pub use tracking::{Mode, Tracking};
 
 use std::collections::BTreeSet;
@@ -31,15 +38,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::cluster::Routing;
 use super::reply::{Error, Resp, push_bulk, push_integer, push_length, push_null};
 use crate::auth::{Identity, PartialScope, Scope};
 use crate::budget::ConnectionBudget;
 use crate::clients::connected::Profile;
+use crate::cluster::Prefixes;
 use crate::cluster::pubsub::Topic;
 use crate::runtime::Aborter;
 use crate::server::ApiError;
 use crate::server::pushes::Pushes;
 use crate::telemetry::counters::CoreCounters;
+use audience::Audience;
 use broker::Subscriber;
 
 /// What a subscription costs besides its name, here and in the broker.
@@ -85,12 +95,16 @@ pub struct Messaging {
     names_bytes: usize,
     /// The partial scopes that are known to cover all subscriptions.
     covered_by: Option<Arc<[PartialScope]>>,
+    /// Set while pushes may name keys that the client has not named.
+    audience: Option<Rc<Audience>>,
 }
 
 impl Messaging {
     pub fn new(endpoint: Endpoint, profile: &Rc<Profile>) -> Self {
+        let pushes = Rc::new(Pushes::new(endpoint.socket, endpoint.broker.budget()));
+        profile.pushes.replace(Rc::downgrade(&pushes));
         Self {
-            pushes: Rc::new(Pushes::new(endpoint.socket, endpoint.broker.budget())),
+            pushes,
             tracking: None,
             broker: endpoint.broker,
             invalidator: endpoint.invalidator,
@@ -98,12 +112,54 @@ impl Messaging {
             names: Default::default(),
             names_bytes: 0,
             covered_by: None,
+            audience: None,
         }
     }
 
-    /// Turns tracking on, unless it is.
-    pub fn start_tracking(&mut self) -> &mut Tracking {
-        (self.tracking).get_or_insert_with(|| Tracking::new(&self.invalidator, &self.pushes))
+    pub fn broker(&self) -> Rc<Broker> {
+        Rc::clone(&self.broker)
+    }
+
+    pub fn invalidator(&self) -> Rc<Invalidator> {
+        Rc::clone(&self.invalidator)
+    }
+
+    /// Turns tracking on, unless it is on with this `redirect`: the ID of a connection, and the caller's name.
+    pub fn start_tracking(&mut self, redirect: Option<(u64, &str)>, resp: Resp) -> &mut Tracking {
+        let target = redirect.map(|(target, _)| target);
+        (self.tracking).take_if(|it| it.redirect != target || it.has_lost_target());
+        self.tracking.get_or_insert_with(|| {
+            Tracking::new(
+                &self.invalidator,
+                (&self.pushes, &self.profile, resp),
+                redirect,
+            )
+        })
+    }
+
+    /// Adds prefixes to those that its tracking follows. Call [`Messaging::set_audience`] first.
+    pub fn follow_prefixes(&mut self, prefixes: Prefixes) {
+        if let Some((tracking, audience)) = self.tracking.as_mut().zip(self.audience.as_ref()) {
+            tracking.follow(prefixes, audience);
+        }
+    }
+
+    /// Call it before a subscription that [is filtered](channels::is_filtered), and before BCAST.
+    pub fn set_audience(&mut self, caller: Option<&Identity>, shard: Option<Routing>) {
+        if !self.has_audience() {
+            let reader = caller.cloned().unwrap_or_else(Identity::anonymous);
+            (self.audience, self.covered_by) = (Some(Rc::new(Audience { reader, shard })), None);
+        }
+    }
+
+    /// Whether a subscription or a prefix depends on it.
+    fn has_audience(&self) -> bool {
+        (self.audience.as_ref()).is_some_and(|audience| Rc::strong_count(audience) > 1)
+    }
+
+    /// Whether its pushes need the read scope.
+    pub fn needs_read_scope(&self) -> bool {
+        self.is_subscribed() || self.has_audience()
     }
 
     /// Makes room for those of `names` that are new. `caller` has been authorized for all of them,
@@ -142,7 +198,8 @@ impl Messaging {
         if self.names[topic as usize].contains(name) {
             return;
         }
-        let subscriber = Subscriber::new(&self.pushes, resp, uptime);
+        let audience = (self.audience.clone()).filter(|_| channels::is_filtered(topic, name));
+        let subscriber = Subscriber::new(&self.pushes, resp, uptime, audience);
         let name = self.broker.subscribe(topic, name, subscriber);
         self.names[topic as usize].insert(name);
         self.update_profile();
@@ -202,15 +259,17 @@ impl Messaging {
         }
         let is_within = Topic::ALL.into_iter().all(|topic| {
             let mut names = self.names[topic as usize].iter();
-            names.all(|name| channels::may_read(caller, topic, name))
+            names.all(|name| channels::may_subscribe(caller, topic, name))
         });
+        let audience = self.audience.as_ref().filter(|_| self.has_audience());
+        let is_within = is_within && audience.is_none_or(|it| caller.reads_all_of(&it.reader));
         self.covered_by = is_within.then(|| Arc::clone(&caller.partial));
         is_within
     }
 
     /// Memory use in bytes, without the pushes.
     pub fn held(&self) -> usize {
-        self.names_bytes
+        self.names_bytes + self.tracking.as_ref().map_or(0, Tracking::held)
     }
 }
 

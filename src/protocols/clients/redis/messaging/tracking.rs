@@ -3,11 +3,16 @@
 use std::rc::Rc;
 
 use super::Invalidator;
+use super::audience::Audience;
 use super::invalidator::push_invalidation;
+use super::redirect::{Link, LinkState};
 use super::script_reads::{Fingerprint, ScriptReads};
+use crate::clients::connected::Profile;
 use crate::clients::job::IfOverBudget;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::{Job, Steps};
+use crate::clients::redis::reply::Resp;
+use crate::cluster::Prefixes;
 use crate::cluster::tracking::ClientId;
 use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::hash::KeyHash;
@@ -26,6 +31,8 @@ pub enum Mode {
     OptIn,
     /// All but those after CLIENT CACHING NO.
     OptOut,
+    /// None: the client hears of all keys under its prefixes.
+    Broadcast,
 }
 
 /// The state of a connection while tracking is on.
@@ -38,25 +45,74 @@ pub struct Tracking {
     pub has_exception: bool,
     /// Whether the reads of the running command or transaction are tracked.
     pub is_tracked: bool,
+    /// The ID of the connection that gets the invalidations, which may be this one.
+    pub redirect: Option<u64>,
+    /// Set if that is another connection.
+    pub link: Option<Rc<Link>>,
+    /// Those of [`Mode::Broadcast`].
+    pub prefixes: Prefixes,
     script_reads: ScriptReads,
     /// With NOLOOP: the keys whose tracking has ended because the running script may write them.
     suspended: Vec<Box<[u8]>>,
     id: ClientId,
+    /// The ID of the connection.
+    connection: u64,
+    pushes: Rc<Pushes>,
     invalidator: Rc<Invalidator>,
 }
 
 impl Tracking {
-    pub(super) fn new(invalidator: &Rc<Invalidator>, pushes: &Rc<Pushes>) -> Self {
+    pub(super) fn new(
+        invalidator: &Rc<Invalidator>,
+        (pushes, profile, resp): (&Rc<Pushes>, &Rc<Profile>, Resp),
+        redirect: Option<(u64, &str)>,
+    ) -> Self {
+        let (id, link) = match redirect {
+            Some((target, user)) if target != profile.id => {
+                let (id, link) = invalidator.link(target, user);
+                link.add_reader(pushes, resp);
+                (id, Some(link))
+            }
+            _ => (
+                invalidator.add(pushes, redirect.map(|_| Rc::clone(profile))),
+                None,
+            ),
+        };
         Self {
             mode: Mode::All,
             skips_own_writes: false,
             has_exception: false,
             is_tracked: false,
+            redirect: redirect.map(|(target, _)| target),
+            link,
+            prefixes: Prefixes::default(),
             script_reads: ScriptReads::enabled(),
             suspended: Vec::new(),
-            id: invalidator.add(pushes),
+            id,
+            connection: profile.id,
+            pushes: Rc::clone(pushes),
             invalidator: Rc::clone(invalidator),
         }
+    }
+
+    pub(super) fn follow(&mut self, prefixes: Prefixes, audience: &Rc<Audience>) {
+        self.prefixes = prefixes.clone();
+        (self.invalidator).follow((self.id, self.connection), prefixes, audience);
+    }
+
+    pub fn has_lost_target(&self) -> bool {
+        self.link.as_ref().is_some_and(|link| link.has_ended())
+    }
+
+    /// Whether its target was not found, so that it has never been on.
+    #[inline]
+    pub fn was_refused(&self) -> bool {
+        (self.link.as_ref()).is_some_and(|link| link.state.get() == LinkState::Refused)
+    }
+
+    /// Memory use in bytes. The invalidator has the prefixes too.
+    pub fn held(&self) -> usize {
+        2 * self.prefixes.iter().map(<[u8]>::len).sum::<usize>()
     }
 
     /// Begins a command or a transaction, which uses up the exception.
@@ -66,6 +122,7 @@ impl Tracking {
             Mode::All => true,
             Mode::OptIn => has_exception,
             Mode::OptOut => !has_exception,
+            Mode::Broadcast => false,
         };
     }
 
@@ -88,7 +145,12 @@ impl Tracking {
         out: &mut Vec<u8>,
     ) {
         // A client whose write changes nothing may keep its copy, and must hear of other writes.
-        if (is_certain || !self.skips_own_writes)
+        // A target is told by the owners' reports.
+        let may_untrack = match self.skips_own_writes {
+            true => is_certain,
+            false => self.redirect.is_none(),
+        };
+        if may_untrack
             && let Ok(stored) = keys::stored(database, key)
             && self.invalidator.untrack(KeyHash::of(&stored), key, self.id)
             && !self.skips_own_writes
@@ -198,6 +260,9 @@ impl Verification {
 
 impl Drop for Tracking {
     fn drop(&mut self) {
-        self.invalidator.remove(self.id);
+        self.invalidator.remove(self.id, self.connection);
+        if let Some(link) = &self.link {
+            link.remove_reader(&self.pushes);
+        }
     }
 }

@@ -13,6 +13,7 @@ use crate::clients::redis::execution::Lookup;
 use crate::clients::redis::execution::across::{Keys, Running};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, Resp, push_array, push_no_array, push_null};
+use crate::commands::Event;
 
 fn sorted_set<'a>(lookup: &Lookup<'a>) -> Result<Collection<'a>, Error> {
     open_key(lookup, Kind::SortedSet)
@@ -93,7 +94,12 @@ impl AddOptions {
 /// ZADD
 pub fn zadd(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Changed {
     let (options, pairs) = AddOptions::parse(lookup.args)?;
-    add(lookup, options, pairs, out)
+    let event = if options.increments {
+        Event::Zincr
+    } else {
+        Event::Zadd
+    };
+    Ok(add(lookup, options, pairs, out)?.map(|made| made.announcing(event)))
 }
 
 /// ZINCRBY

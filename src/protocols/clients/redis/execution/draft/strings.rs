@@ -32,7 +32,7 @@ fn flat_copy(present: Present<'_>) -> Option<Made<'static>> {
         value: Some(present.string()?.whole().into_owned().into()),
         attributes: present.attributes.without_patch_mark().into(),
         expires_at: present.expires_at,
-        number: None,
+        ..Made::default()
     })
 }
 
@@ -95,11 +95,16 @@ impl Draft<'_> {
                     flat_copy(it)
                 }
             };
-            (self.made, self.rope) = (self.present().and_then(copy), None);
+            self.replace_made(self.present().and_then(copy).unwrap_or_default());
+            self.rope = None;
         }
 
         let base = self.present.and_then(|stored| stored.base);
         let made = self.made.get_or_insert_default();
+        command
+            .event
+            .into_iter()
+            .for_each(|it| made.events.push(it));
         let value = made.value.get_or_insert_default().to_mut();
         match base.filter(|_| takes_patch) {
             Some(base) => {
