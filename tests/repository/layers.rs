@@ -20,6 +20,10 @@ const LAYERS: &[(&str, &str)] = &[
 /// The state machines in `src/data/cluster`, from the top to the bottom.
 const PARTS: &str = "coordinator paxos quorum inquiry repair replica env invalidation membership";
 
+/// The modules in `src/protocols/clients/redis/execution`, from the top to the bottom.
+const EXECUTION: &str = "answer eval across multi_key flush query call session delegated_change transaction script listing
+    array plan dispatch draft procedure delegation combined acknowledged command effect hash_tag job";
+
 pub fn sources(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
@@ -107,4 +111,40 @@ fn the_parts_of_the_cluster_form_no_cycle() {
         seen.insert(own);
     }
     assert_eq!((upwards, seen.len()), (BTreeSet::new(), parts.len()));
+}
+
+#[test]
+fn the_modules_that_run_redis_commands_form_no_cycle() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/protocols/clients/redis/execution");
+    let layers: Vec<&str> = EXECUTION.split_whitespace().collect();
+    let place = |module: &str| layers.iter().position(|layer| *layer == module);
+    let mut upwards = BTreeSet::new();
+    for source in sources(&root) {
+        let importer = module(&root, &source);
+        if importer == "mod" {
+            continue;
+        }
+        let own = place(&importer).unwrap_or_else(|| panic!("{importer} has no layer"));
+        // In a folder, `super` is that folder.
+        let is_in_root = source.parent() == Some(&root);
+        let text = fs::read_to_string(&source).unwrap();
+        for (_, statement) in text.split(';').filter_map(|it| it.split_once("\nuse ")) {
+            let path = statement.strip_prefix("crate::clients::redis::execution::");
+            let Some(path) = path.or(statement.strip_prefix("super::").filter(|_| is_in_root))
+            else {
+                continue;
+            };
+            let names = match path.strip_prefix('{') {
+                Some(list) => list,
+                None => path.split("::").next().unwrap(),
+            };
+            // `Call` and `Session` are exported by the folder, under the names of their modules.
+            let names = names.split([',', '}', ' ', '\n']).map(str::to_lowercase);
+            let above = names.filter(|name| place(name).is_some_and(|other| other < own));
+            upwards.extend(above.map(|name| format!("{importer} imports {name}")));
+        }
+    }
+    // A row names the types of its functions.
+    let allowed = ["command imports call", "command imports procedure"];
+    assert_eq!(Vec::from_iter(upwards), allowed);
 }

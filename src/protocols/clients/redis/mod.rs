@@ -50,7 +50,7 @@ pub const ANSWER_QUERY: crate::commands::AnswerQuery =
 
 /// Rebuilds the changes that other nodes delegate.
 pub const READ_CHANGE: crate::commands::ReadChange =
-    |request| execution::delegation::read_change(&table::TABLE, request).ok();
+    |request| execution::delegated_change::read_change(&table::TABLE, request).ok();
 
 pub use execution::query::up_to;
 

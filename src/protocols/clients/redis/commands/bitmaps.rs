@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use super::collection::{Replied, count_reply, either, integer, is, push_count};
-use crate::clients::redis::execution::across::{Item, Keys, Running};
 use crate::clients::redis::execution::effect::Edit;
+use crate::clients::redis::execution::procedure::{Item, Keys, Running};
 use crate::clients::redis::execution::{Effect, Lookup, Translated};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, push_integer};

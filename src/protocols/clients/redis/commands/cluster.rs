@@ -10,7 +10,7 @@ use crate::clients::redis::cluster::SlotMap;
 use crate::clients::redis::cluster::library::{Replicas, Rerouting};
 use crate::clients::redis::cluster::map::Shard;
 use crate::clients::redis::cluster::map_reads::MapRead;
-use crate::clients::redis::execution::listing::{self, KEYS_AT_ONCE};
+use crate::clients::redis::execution::listing::KEYS_AT_ONCE;
 use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::parser::integer;
 use crate::clients::redis::reply::{
@@ -118,8 +118,7 @@ fn keys_in_slot(call: &Call<'_, '_>) -> Called {
         .next()
         .map(|it| usize::try_from(integer(it)?).map_err(|_| invalid()))
         .transpose()?;
-    listing::start(
-        call,
+    call.list(
         Routing::counted,
         b"*",
         Position::START,

@@ -7,8 +7,8 @@ use std::ops::Range;
 use crate::clients::collections::{Collection, Editor, Element, Kind, patch::Head, score};
 use crate::clients::keyspace::glob::KeyFilter;
 use crate::clients::keyspace::scan::check_pattern;
-use crate::clients::redis::execution::across::elsewhere;
-use crate::clients::redis::execution::across::{Item, Keys};
+use crate::clients::redis::execution::procedure::elsewhere;
+use crate::clients::redis::execution::procedure::{Item, Keys};
 use crate::clients::redis::execution::{Decision, Lookup};
 use crate::clients::redis::parser::{self, Args};
 use crate::clients::redis::reply::{

@@ -2,7 +2,7 @@
 
 use super::collection::{Changed, count_reply, distinct, with_sources};
 use crate::clients::redis::execution::Lookup;
-use crate::clients::redis::execution::across::{Keys, Running};
+use crate::clients::redis::execution::procedure::{Keys, Running};
 use crate::clients::redis::hyperloglog::{HyperLogLog, Malformed};
 use crate::clients::redis::reply::{Error, OK, push_integer};
 use crate::commands::change::Present;

@@ -6,10 +6,9 @@ use crate::clients::collections::known_type;
 use crate::clients::keyspace::scan::position_of;
 use crate::clients::redis::cluster::Routing;
 use crate::clients::redis::cluster::map_reads::MapsGiven;
+use crate::clients::redis::execution::command::ScanOptions;
 use crate::clients::redis::execution::effect::read;
-use crate::clients::redis::execution::listing::{
-    self, KEYS_AT_ONCE, Listing, ScanOptions, push_page,
-};
+use crate::clients::redis::execution::listing::{KEYS_AT_ONCE, Listing, push_page};
 use crate::clients::redis::execution::{Call, Called, Decision, Effect, Lookup, Steps, Translated};
 use crate::clients::redis::parser::{Args, integer};
 use crate::clients::redis::render::Reply;
@@ -84,8 +83,7 @@ fn list(
     let own = call.session.routing.as_ref();
     let own = own.and_then(Routing::listed_for_new_client);
     let narrower = own.and_then(|own| Some((Box::new(own), map_read(call)?)));
-    listing::start(
-        call,
+    call.list(
         Routing::listed,
         pattern,
         next,
@@ -103,8 +101,7 @@ fn list(
 
 /// DBSIZE
 pub fn dbsize(call: Call<'_, '_>) -> Called {
-    listing::start(
-        &call,
+    call.list(
         Routing::counted,
         b"*",
         Position::START,
@@ -118,8 +115,7 @@ pub fn randomkey(call: Call<'_, '_>) -> Called {
     let random = splitmix64(call.context.now.0 ^ call.cluster.local().shard().len() as u64);
     let start = Position::of_partition(random as usize % PARTITION_COUNT);
     let resp = call.session.resp;
-    listing::start(
-        &call,
+    call.list(
         Routing::counted,
         b"*",
         start,

@@ -6,7 +6,7 @@ use super::collection::{
     pop_first, push_count, push_optional, signed_count, wrong_arity,
 };
 use crate::clients::collections::{Collection, Editor, Element, Kind, Value};
-use crate::clients::redis::execution::across::{Keys, Running, undo};
+use crate::clients::redis::execution::procedure::{Keys, Running, undo};
 use crate::clients::redis::execution::{Decision, Lookup};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, OK, push_array, push_integer, push_no_array, push_null};

@@ -4,7 +4,7 @@ use super::collection::{count_reply, is};
 use super::connection::database;
 use crate::clients::keyspace::keys::check;
 use crate::clients::redis::execution::Lookup;
-use crate::clients::redis::execution::across::{Item, Key, Keys, Running, undo};
+use crate::clients::redis::execution::procedure::{Item, Key, Keys, Running, undo};
 use crate::clients::redis::reply::{Error, OK};
 use crate::commands::Event;
 use crate::commands::change::Made;

@@ -2,13 +2,16 @@
 
 use crate::auth::Scope;
 use crate::clients::execute;
+use crate::clients::keyspace::keys::value_in;
 use crate::clients::redis::execution::script::{self, HASH_DIGITS, Source, script_key};
-use crate::clients::redis::execution::{Call, Called, flush};
+use crate::clients::redis::execution::{Call, Called, flush, job};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::render::{RedisFormat, Reply};
-use crate::clients::redis::reply::{Error, push_array};
-use crate::commands::{Action, Command, Consistency};
+use crate::clients::redis::reply::{Error, push_array, push_bulk};
+use crate::commands::{Action, Command, Condition, Consistency};
 use crate::namespace::Namespace;
+use crate::store::{Attributes, ValueIn};
+use crate::telemetry::latency::Operation;
 use crate::telemetry::refusals::Refusal;
 
 /// EVAL and EVAL_RO
@@ -25,7 +28,7 @@ pub fn evalsha(args: Args<'_>) -> Source<'_> {
 pub fn script(call: Call<'_, '_>) -> Called {
     let args = call.args;
     match args.get(1).to_ascii_uppercase().as_slice() {
-        b"LOAD" if args.len() == 3 => script::load(&call, args.get(2)),
+        b"LOAD" if args.len() == 3 => load(&call, args.get(2)),
         b"EXISTS" if args.len() > 2 => {
             call.check_keys(args.len() - 2)?;
             push_array(&mut call.pipeline.responses.bytes, args.len() - 2);
@@ -82,4 +85,18 @@ pub fn function(call: Call<'_, '_>) -> Called {
 /// Scripts end by themselves before a request to kill one could arrive.
 fn not_busy() -> Error {
     Error::coded("NOTBUSY", "No scripts in execution right now.")
+}
+
+/// Stores a script, if it compiles.
+fn load(call: &Call<'_, '_>, text: &[u8]) -> Called {
+    let script = script::parse(text, &call.moment())?;
+    job(Operation::Put, 2 * text.len(), async move |steps| {
+        let kept = Some(ValueIn::Bytes(Attributes::KEPT.bytes()));
+        let put = Action::put_if(Condition::Any, value_in(&script.text), kept, None);
+        let key = script_key(&script.hash);
+        let outcome = (steps.ask(Command::new(&key, put, Consistency::Quorum))).await;
+        Error::of(&outcome, true).map_or(Ok(()), Err)?;
+        push_bulk(&mut steps.pipeline.responses.bytes, &script.hash);
+        Ok(())
+    })
 }

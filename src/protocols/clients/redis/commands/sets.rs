@@ -10,7 +10,7 @@ use super::collection::{
 };
 use crate::clients::collections::{Collection, Editor, Kind, Value};
 use crate::clients::redis::execution::Lookup;
-use crate::clients::redis::execution::across::{Keys, Running, undo};
+use crate::clients::redis::execution::procedure::{Keys, Running, undo};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, push_bulk, push_integer};
 use crate::clients::redis::table;

@@ -25,13 +25,13 @@ pub fn answer(call: Call<'_, '_>) -> Called {
             call.read_modify_write()
         }
         Run::Across(procedure) => {
-            let in_slot = slot::begin(&call);
+            let in_slot = in_one_slot(&call);
             call.on_its_keys(in_slot.unwrap_or_else(|| across::begin(&call, procedure)))
         }
         Run::OnEachKey(translate, Combine::Array) => multi_key::array(call, translate),
         Run::OnEachKey(translate, combine) if !call.command.has_one_key(call.args) => {
             let key_by_key = || multi_key::combined(&call, translate, combine);
-            call.on_its_keys(slot::begin(&call).unwrap_or_else(key_by_key))
+            call.on_its_keys(in_one_slot(&call).unwrap_or_else(key_by_key))
         }
         Run::OnKey(translate) | Run::OnEachKey(translate, _) => {
             match translate(call.args, &call.moment()) {
@@ -41,8 +41,15 @@ pub fn answer(call: Call<'_, '_>) -> Called {
                 Ok(Effect::Decided(_) | Effect::Edited(_)) => call.read_modify_write(),
                 Ok(Effect::Queried(reply)) => query::run(call, reply),
                 // MSETNX of several keys has no other form.
-                Err(error) => call.on_its_keys(slot::begin(&call).unwrap_or(Err(error))),
+                Err(error) => call.on_its_keys(in_one_slot(&call).unwrap_or(Err(error))),
             }
         }
     }
+}
+
+/// See [`slot::begin`].
+#[inline(never)]
+fn in_one_slot(call: &Call<'_, '_>) -> Option<Called> {
+    let client = (call.session.database, call.session.resp);
+    slot::begin((call.command, call.args), client, call.table, call.moment())
 }

@@ -4,23 +4,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::draft::Draft;
+use super::job::read_level;
+use super::listing::Listing;
 use super::plan::{Plan, Work};
-use super::{Command, Session, Table};
+use super::{Called, Command, Session, Steps, Table, job};
 use crate::budget::ConnectionBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
+use crate::clients::keyspace::partition_set::PartitionSet;
+use crate::clients::keyspace::scan;
+use crate::clients::redis::cluster::Routing;
 use crate::clients::redis::messaging::{Endpoint, Messaging};
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, OK};
 use crate::clients::redis::time::Moment;
 use crate::clients::service::Usage;
-use crate::clients::{self, execute, update, write_level};
+use crate::clients::{execute, update, write_level};
 use crate::cluster::Coordinator;
 use crate::commands::schedule::{Access, Footprint};
 use crate::commands::{Action, Command as KeyCommand, Consistency};
 use crate::hash::KeyHash;
 use crate::server::{ApiError, Context, Pipeline};
-use crate::settings::Settings;
+use crate::store::Position;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::latency::Operation;
 use crate::telemetry::refusals::Refusal;
@@ -52,39 +57,8 @@ pub struct Call<'a, 'c> {
     pub counters: &'a [Arc<CoreCounters>],
 }
 
-/// A handler's result. `None` means that the reply is written or has a reserved slot.
-pub type Called = Result<Option<Job>, Error>;
-
-/// A request of several steps.
-pub type Job = clients::job::Job<RedisFormat>;
-
-pub type Steps<'a> = clients::job::Steps<'a, RedisFormat>;
-
-/// A job whose function writes the reply, or returns the error that takes its place.
-pub fn job(
-    operation: Operation,
-    weight: usize,
-    function: impl AsyncFnOnce(&mut Steps<'_>) -> Result<(), Error> + 'static,
-) -> Called {
-    Ok(Some(Job::new(operation, weight, async |steps| {
-        if let Err(error) = function(steps).await {
-            error.answer(&mut steps.pipeline.responses);
-        }
-    })))
-}
-
 /// The function of a command that needs the connection or the node.
 pub type Respond = fn(Call<'_, '_>) -> Called;
-
-/// The consistency level for reads: as configured, but at least QUORUM if the client may cache the
-/// reply. A lagging replica might never report the write that it lacks.
-#[inline]
-pub fn read_level(settings: &Settings, is_tracked: bool) -> Consistency {
-    match (settings.redis_consistency).unwrap_or(settings.read_consistency) {
-        Consistency::One if is_tracked => Consistency::Quorum,
-        level => level,
-    }
-}
 
 impl Call<'_, '_> {
     /// The time of the request. In a transaction that is the time of its EXEC.
@@ -108,6 +82,24 @@ impl Call<'_, '_> {
         let (caller, shard) = (self.context.caller, self.session.routing.as_ref());
         let shard = shard.map(|routing| routing.at_same_port());
         self.messaging().set_audience(caller, shard);
+    }
+
+    /// Begins a listing at `next`, with about `keys` keys in each round. `function` takes the rounds.
+    pub fn list(
+        &self,
+        scope: fn(&Routing) -> Option<PartitionSet>,
+        pattern: &[u8],
+        next: Position,
+        keys: usize,
+        function: impl AsyncFnOnce(Listing, &mut Steps<'_>) -> Result<(), Error> + 'static,
+    ) -> Called {
+        let sought = (self.session.database, scan::check_pattern(pattern)?.into());
+        let scope = self.session.routing.as_ref().and_then(scope);
+        let (listing, weight) =
+            Listing::at(sought, scope, (next, keys), self.cluster, self.context.view);
+        job(Operation::List, weight, async |steps| {
+            function(listing, steps).await
+        })
     }
 
     /// Replies `OK`. Never fails.

@@ -2,10 +2,9 @@
 
 use std::ops::Range;
 
-use super::across::Procedure;
 use super::call::Respond;
 use super::effect::{Decide, Effect, Query, Translate, Translated};
-use super::listing::ScanOptions;
+use super::procedure::Procedure;
 use crate::auth::Scope;
 use crate::clients::redis::parser::{Args, integer};
 use crate::clients::redis::reply::Error;
@@ -13,8 +12,19 @@ use crate::clients::redis::time::Moment;
 use crate::cluster::Feature;
 use crate::commands::Event;
 use crate::namespace::Namespace;
+use crate::store::Position;
 use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::refusals::Refusal;
+
+/// The arguments of SCAN.
+pub struct ScanOptions<'a> {
+    /// [`Position::END`] if no key can match.
+    pub next: Position,
+    pub pattern: &'a [u8],
+    pub count: usize,
+    /// The only type to list; `None` for all.
+    pub only: Option<&'static str>,
+}
 
 /// All commands, for those that name others: scripts and COMMAND.
 #[derive(Debug)]

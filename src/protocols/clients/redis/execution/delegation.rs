@@ -5,23 +5,17 @@
 //! request   its kind u8, whether RESP3 u8, the moment; then the kind's own fields
 //! ```
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::command::{Command, Table};
-use super::plan::{Plan, Work};
-use super::script::Invocation;
-use super::transaction::Group;
 use crate::bytes::{Malformed, Reader, put_part};
-use crate::clients::redis::parser::{Args, ArgsBuffer, OwnedArgs};
+use crate::clients::redis::parser::{Args, ArgsBuffer};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clock::UnixMs;
 use crate::cluster::membership::PROTOCOL;
-use crate::commands::Change;
 use crate::server::Calendar;
 use crate::settings::{ScriptCpuLimit, Scripts};
-use crate::store::ValueIn;
 
 /// What is delegated. The numbers are sent.
 #[derive(Clone, Copy)]
@@ -69,16 +63,8 @@ pub fn begin(out: &mut Vec<u8>, kind: Delegated, resp: Resp, moment: &Moment) {
     out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
 }
 
-/// Rebuilds a change from its request.
-///
-/// # Errors
-///
-/// If that is malformed, or of a later release.
-pub fn read_change(
-    table: &'static Table,
-    request: &[u8],
-) -> Result<Change<ValueIn<'static>>, Malformed> {
-    let reader = &mut Reader(request);
+/// The inverse of [`begin`]. The kind is the number of a [`Delegated`].
+pub fn read_beginning(reader: &mut Reader<'_>) -> Result<(u8, Resp, Moment), Malformed> {
     let [kind, is_resp3, scripts, has_looked] = reader.array()?;
     let (now, wall) = (UnixMs(reader.u64()?), UnixMs(reader.u64()?));
     let moment = Moment {
@@ -95,24 +81,7 @@ pub fn read_change(
         protocol: PROTOCOL,
     };
     let resp = if is_resp3 == 0 { Resp::V2 } else { Resp::V3 };
-    if kind == Delegated::Slot as u8 {
-        return Ok(Change::Transaction(Arc::new(Group::read_in_slot(
-            table, moment, resp, reader,
-        )?)));
-    }
-    Ok(Change::Decided(match kind {
-        0 => {
-            let (command, args) = read_command(table, reader)?;
-            Arc::new(Plan::new(
-                Work::Command(command, OwnedArgs::new(args.get())),
-                moment,
-                resp,
-            ))
-        }
-        1 => Arc::new(Invocation::read(table, moment, resp, reader)?),
-        2 => Arc::new(Group::read(table, moment, resp, reader)?),
-        _ => return Err(Malformed),
-    }))
+    Ok((kind, resp, moment))
 }
 
 pub fn put_args(out: &mut Vec<u8>, args: Args<'_>) {

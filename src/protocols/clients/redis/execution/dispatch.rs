@@ -1,9 +1,9 @@
 //! Applies one request to drafts of its keys. Transactions and scripts all come here, so they have the
 //! same rules.
 
-use super::across::{self, Drafts};
 use super::combined::Combined;
 use super::command::{Combine, Command, Run, Table};
+use super::draft::{self, Drafts};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, Resp, push_integer};
 use crate::hash::Placement;
@@ -29,7 +29,7 @@ pub fn run<'d>(
             let first = drafts.draft(command.key(args))?;
             first.charge(args.size())?;
             let moment = first.moment();
-            reply.extend(across::run_on(
+            reply.extend(draft::run_on(
                 drafts,
                 (command, procedure),
                 args,

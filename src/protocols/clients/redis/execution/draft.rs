@@ -4,10 +4,13 @@
 //! searches or copies all of it. Once that has cost as much as another copy, the draft holds the
 //! collection as a [`Rope`]. Of one that is stored as a rope, it makes a [`patch`].
 
+mod procedures;
 mod strings;
 
-use super::across::{self, Item};
+pub use procedures::{Drafts, run_on};
+
 use super::command::{Combine, Run};
+use super::procedure::Item;
 use super::{Command, Effect, Lookup};
 use crate::clients::collections::{Entry, Kind, Rope, patch};
 use crate::clients::redis::parser::Args;
@@ -345,7 +348,7 @@ impl<'a> Draft<'a> {
             command.check(args.len())?;
             self.charge(REQUEST_BYTES)?;
             let (moment, resp) = (self.moment, self.resp);
-            let written = across::run_on(self, (command, procedure), args, moment, resp)?;
+            let written = run_on(self, (command, procedure), args, moment, resp)?;
             reply.extend_from_slice(&written);
             return Ok(());
         }

@@ -7,12 +7,11 @@
 
 use std::sync::Arc;
 
-use super::hash_tag;
-use super::{Call, Called, Steps, job};
+use super::command::ScanOptions;
+use super::{Steps, hash_tag};
 use crate::clients::job::Awaited;
 use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::keyspace::scan::{self, Goal, is_in};
-use crate::clients::redis::cluster::Routing;
 use crate::clients::redis::reply::{Error, Resp, push_array, push_bulk, push_integer, push_null};
 use crate::cluster::{Coordinator, View};
 use crate::commands::Consistency;
@@ -20,7 +19,6 @@ use crate::hash::{CoreCount, CoreId, PARTITION_COUNT, PartitionId, Placement};
 use crate::namespace::Namespace;
 use crate::slot::{slot_of, slot_of_pattern};
 use crate::store::Position;
-use crate::telemetry::latency::Operation;
 
 /// The target number of keys per round for KEYS and DBSIZE, and the upper bound for COUNT.
 pub const KEYS_AT_ONCE: usize = 10_000;
@@ -42,16 +40,6 @@ pub struct Listing {
     partitions: usize,
     /// The only type to list; `None` for all.
     type_name: Option<&'static str>,
-}
-
-/// The arguments of SCAN.
-pub struct ScanOptions<'a> {
-    /// [`Position::END`] if no key can match.
-    pub next: Position,
-    pub pattern: &'a [u8],
-    pub count: usize,
-    /// The only type to list; `None` for all.
-    pub only: Option<&'static str>,
 }
 
 /// How many keys one core has. A job that has begun cannot ask the core.
@@ -101,50 +89,44 @@ pub fn push_page(out: &mut Vec<u8>, next: Position, keys: &[Box<[u8]>]) {
     }
 }
 
-/// Begins a listing at `next`, with about `keys` keys in each round. `function` takes the rounds.
-pub fn start(
-    call: &Call<'_, '_>,
-    scope: fn(&Routing) -> Option<PartitionSet>,
-    pattern: &[u8],
-    next: Position,
-    keys: usize,
-    function: impl AsyncFnOnce(Listing, &mut Steps<'_>) -> Result<(), Error> + 'static,
-) -> Called {
-    let pattern = scan::check_pattern(pattern)?.into();
-    let (config, view) = (call.cluster.config(), call.context.view);
-    let own = PartitionId::all().filter(|one| one.core(config.cores) == config.core);
-    let own = own.filter(|&partition| view.owns(partition));
-    let shard = call.cluster.local().shard();
-    let goal = Goal::resumable(Placement::chosen(), keys);
-    let (keys, own, here) = match goal {
-        // A large partition ends its own round, and says nothing about the others.
-        Goal::Page(keys) => {
-            let lens = own.map(|partition| shard.stored_len(partition).min(keys));
-            lens.fold((keys, 0, 0), |(_, own, here), len| {
-                (keys, own + 1, here + len)
-            })
-        }
-        _ => (keys, own.count(), shard.len()),
-    };
-    let places = config.cores.get() + view.nodes().count();
-    let routing = call.session.routing.as_ref();
-    let listing = Listing {
-        database: call.session.database,
-        pattern,
-        scope: routing.and_then(scope).map(Arc::new),
-        goal,
-        next,
-        partitions: (keys * own / here.max(1)).clamp(1, PARTITION_COUNT),
-        type_name: None,
-    }
-    .within_hash_tag();
-    let weight = keys * KEY_BYTES_GUESS * places;
-    job(Operation::List, weight, async |steps| {
-        function(listing, steps).await
-    })
-}
-
 impl Listing {
+    /// Begins at `next`, with about `keys` keys in each round. Also returns the memory that a round takes.
+    pub fn at(
+        (database, pattern): (Namespace, Box<[u8]>),
+        scope: Option<PartitionSet>,
+        (next, keys): (Position, usize),
+        cluster: &Coordinator,
+        view: &View,
+    ) -> (Self, usize) {
+        let config = cluster.config();
+        let own = PartitionId::all().filter(|one| one.core(config.cores) == config.core);
+        let own = own.filter(|&partition| view.owns(partition));
+        let shard = cluster.local().shard();
+        let goal = Goal::resumable(Placement::chosen(), keys);
+        let (keys, own, here) = match goal {
+            // A large partition ends its own round, and says nothing about the others.
+            Goal::Page(keys) => {
+                let lens = own.map(|partition| shard.stored_len(partition).min(keys));
+                lens.fold((keys, 0, 0), |(_, own, here), len| {
+                    (keys, own + 1, here + len)
+                })
+            }
+            _ => (keys, own.count(), shard.len()),
+        };
+        let places = config.cores.get() + view.nodes().count();
+        let listing = Self {
+            database,
+            pattern,
+            scope: scope.map(Arc::new),
+            goal,
+            next,
+            partitions: (keys * own / here.max(1)).clamp(1, PARTITION_COUNT),
+            type_name: None,
+        }
+        .within_hash_tag();
+        (listing, keys * KEY_BYTES_GUESS * places)
+    }
+
     /// A listing of all partitions, for a job that takes its rounds with [`Listing::next_keys`].
     ///
     /// # Errors

@@ -1,32 +1,43 @@
 //! Runs commands. It gets them as rows of the table.
 //!
+//! A module imports only those below it in this list. The one exception is that a row of [`command`] names
+//! the types of its functions, whose arguments in turn name rows.
+//!
 //! | file | |
 //! |---|---|
+//! | [`mod@answer`] | chooses among the next five |
+//! | [`eval`] | a script that comes alone, which may become a transaction |
+//! | [`across`] | requests that carry data between keys |
+//! | [`multi_key`] | requests on each of several keys |
+//! | [`flush`] | removes all keys |
+//! | [`query`] | reads of a part of a value, here or at an owner |
+//! | [`call`], [`session`] | a request, and the state of its connection |
+//! | [`delegated_change`] | a change that this owner computes for another node |
+//! | [`transaction`] | MULTI and EXEC, which may contain scripts |
+//! | [`script`] | runs and stores scripts |
+//! | [`listing`], [`mod@array`] | all keys, and the named ones, in steps |
+//! | [`plan`] | atomic execution on one key |
+//! | [`dispatch`] | a request on the drafts of a transaction or script |
+//! | [`draft`] | a key's value while commands change it |
+//! | [`procedure`] | what the function of a command across keys gets |
+//! | [`delegation`] | the request for a change that an owner computes |
+//! | [`combined`] | one reply for several keys |
+//! | [`acknowledged`] | how many owners have a connection's writes |
 //! | [`command`] | what a row says about a command |
 //! | [`effect`] | what the function of a command on a key returns |
-//! | [`call`], [`session`] | a request, and the state of its connection |
-//! | [`acknowledged`] | how many owners have a connection's writes |
-//! | [`draft`], [`plan`] | atomic execution on one key |
-//! | [`dispatch`] | a request on the drafts of a transaction or script |
-//! | [`query`] | reads of a part of a value, here or at an owner |
-//! | [`delegation`] | changes of a large collection that an owner computes for this node |
-//! | [`multi_key`], [`combined`] | requests on each of several keys, and their one reply |
-//! | [`across`] | requests that carry data between keys |
-//! | [`listing`], [`flush`] | requests on all keys |
 //! | [`hash_tag`] | which keys commit together |
-//! | [`script`] | runs and stores scripts |
-//! | [`transaction`] | MULTI and EXEC, which may contain scripts |
-//! | [`eval`] | a script that comes alone, which may become a transaction |
-//! | [`mod@answer`] | chooses among all of these |
+//! | [`mod@job`] | a request of several steps |
 //!
 //! Most requests map to one internal command and run immediately. The rest run as a [`Job`].
 
 pub mod acknowledged;
 pub mod across;
 mod answer;
+mod array;
 pub mod call;
 pub mod combined;
 pub mod command;
+pub mod delegated_change;
 pub mod delegation;
 pub mod dispatch;
 pub mod draft;
@@ -34,16 +45,19 @@ pub mod effect;
 mod eval;
 pub mod flush;
 pub mod hash_tag;
+mod job;
 pub mod listing;
 pub mod multi_key;
 pub mod plan;
+pub mod procedure;
 pub mod query;
 pub mod script;
 pub mod session;
 pub mod transaction;
 
 pub use answer::answer;
-pub use call::{Call, Called, Job, Steps, job};
+pub use call::Call;
 pub use command::{Command, Table};
 pub use effect::{Decision, Effect, Lookup, Translated};
+pub use job::{Called, Job, Steps, job};
 pub use session::Session;

@@ -7,8 +7,7 @@
 //! Both go in steps, so the number of keys is limited only by the memory for the request itself.
 //! A key that cannot exist is a miss.
 
-use std::borrow::Cow;
-
+use super::array::{ArrayRest, Reads};
 use super::combined::Combined;
 use super::command::Combine;
 use super::effect::Translate;
@@ -18,15 +17,11 @@ use crate::clients::keyspace::batch::{ITEM_BYTES, Kind};
 use crate::clients::keyspace::keys;
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply};
-use crate::clients::redis::reply::{Error, push_array, push_null};
+use crate::clients::redis::reply::{Error, push_array};
 use crate::clients::redis::time::Moment;
-use crate::clients::{execute, expect};
-use crate::cluster::Coordinator;
-use crate::commands::{Action, Command as KeyCommand, Consistency, Outcome};
-use crate::hash::KeyHash;
-use crate::namespace::Namespace;
-use crate::server::{ApiError, Context, Pipeline};
-use crate::store::{PREFETCHED_MAX, ValueIn};
+use crate::commands::{Action, Command as KeyCommand, Outcome};
+use crate::server::ApiError;
+use crate::store::ValueIn;
 
 /// The most keys that one step writes. More would only queue up, and use up their time to wait.
 const STEP_KEYS_MAX: usize = 2048;
@@ -80,88 +75,6 @@ pub fn array(call: Call<'_, '_>, translate: Translate) -> Called {
         }));
     }
     Ok(None)
-}
-
-/// How the keys of an array reply are read.
-#[derive(Debug)]
-struct Reads {
-    database: Namespace,
-    format: RedisFormat,
-    consistency: Consistency,
-}
-
-impl Reads {
-    #[inline]
-    fn run(
-        &self,
-        keys: Args<'_>,
-        cluster: &mut Coordinator,
-        pipeline: &mut Pipeline<RedisFormat>,
-        context: &Context<'_>,
-    ) {
-        let mut keys = keys.from(0);
-        loop {
-            let mut hashes = [KeyHash(0); PREFETCHED_MAX];
-            let mut ahead: [Cow<'_, [u8]>; PREFETCHED_MAX] = [const { Cow::Borrowed(&[]) }; _];
-            let mut count = 0;
-            for key in keys.by_ref().take(PREFETCHED_MAX) {
-                // No stored key is empty, so that marks one that cannot exist.
-                ahead[count] = keys::stored(&self.database, key).unwrap_or_default();
-                hashes[count] = KeyHash::of(&ahead[count]);
-                count += 1;
-            }
-            if count == 0 {
-                return;
-            }
-            let mut sorted = hashes;
-            expect(&mut sorted[..count], cluster, &mut pipeline.schedule);
-            for (&hash, key) in hashes[..count].iter().zip(&ahead) {
-                if key.is_empty() {
-                    push_null(&mut pipeline.responses.bytes, self.format.resp);
-                    continue;
-                }
-                let command = KeyCommand {
-                    hash,
-                    key,
-                    action: Action::Get,
-                    consistency: self.consistency,
-                };
-                execute(&command, self.format, cluster, pipeline, context);
-            }
-        }
-    }
-}
-
-/// The keys that an array reply still lacks. The replies are written between two steps.
-#[derive(Debug)]
-pub struct ArrayRest {
-    reads: Reads,
-    keys: OwnedArgs,
-    next: usize,
-}
-
-impl ArrayRest {
-    /// Memory use in bytes.
-    pub fn held(&self) -> usize {
-        self.keys.held()
-    }
-
-    /// Reads the next keys. Returns whether any remain.
-    pub fn step(
-        &mut self,
-        cluster: &mut Coordinator,
-        pipeline: &mut Pipeline<RedisFormat>,
-        context: &Context<'_>,
-    ) -> bool {
-        let keys = self
-            .keys
-            .get()
-            .without(self.next)
-            .first(context.settings.batch_limit);
-        self.reads.run(keys, cluster, pipeline, context);
-        self.next += keys.len();
-        self.next < self.keys.get().len()
-    }
 }
 
 /// Runs the command on each key, and replies once.

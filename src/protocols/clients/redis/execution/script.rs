@@ -38,13 +38,13 @@ pub use recent::Recent;
 use super::command::Run;
 pub use super::command::Source;
 use super::listing::Sample;
-use super::{Call, Called, Command as Row, Job, Steps, Table, hash_tag, job};
+use super::{Command as Row, Job, Steps, Table, hash_tag};
 use crate::clients::commit_order::Ticket;
 use crate::clients::keyspace::keys::value_in;
 use crate::clients::redis::lua::{self, NamedKeys, Script};
 pub use crate::clients::redis::lua::{HASH_DIGITS, hash_of};
 use crate::clients::redis::parser::{Args, integer};
-use crate::clients::redis::reply::{Error, push_bulk};
+use crate::clients::redis::reply::Error;
 use crate::clients::redis::time::Moment;
 use crate::cluster::pubsub::Messages;
 use crate::commands::schedule::{Access, Footprint};
@@ -52,7 +52,6 @@ use crate::commands::{Action, Command, Condition, Consistency, Outcome};
 use crate::namespace::Namespace;
 use crate::settings::Scripts;
 use crate::slot;
-use crate::store::{Attributes, ValueIn};
 use crate::telemetry::latency::Operation;
 use crate::telemetry::refusals::Refusal;
 
@@ -180,20 +179,6 @@ pub(super) async fn fetch(
         }
     }
     Err(no_script())
-}
-
-/// Stores a script, if it compiles.
-pub fn load(call: &Call<'_, '_>, text: &[u8]) -> Called {
-    let script = parse(text, &call.moment())?;
-    job(Operation::Put, 2 * text.len(), async move |steps| {
-        let kept = Some(ValueIn::Bytes(Attributes::KEPT.bytes()));
-        let put = Action::put_if(Condition::Any, value_in(&script.text), kept, None);
-        let key = script_key(&script.hash);
-        let outcome = (steps.ask(Command::new(&key, put, Consistency::Quorum))).await;
-        Error::of(&outcome, true).map_or(Ok(()), Err)?;
-        push_bulk(&mut steps.pipeline.responses.bytes, &script.hash);
-        Ok(())
-    })
 }
 
 /// Sends a script's messages. That comes last, once it is committed and has replied.

@@ -1,10 +1,12 @@
 //! What a connection remembers between requests.
 
+mod queuing;
+
 use std::borrow::Cow;
 use std::rc::Rc;
 
 use super::acknowledged::Acknowledged;
-use super::multi_key::ArrayRest;
+use super::array::ArrayRest;
 use super::script::Recent;
 use super::transaction::{Exec, Queue, Watched};
 use crate::clients::commit_order::Line;

@@ -8,7 +8,7 @@ use crate::clients::redis::commands::collection::{
     self, Layout, Sources, count_reply, integer, is, open, with_sources,
 };
 use crate::clients::redis::commands::sets::{Operator, cardinality_limit};
-use crate::clients::redis::execution::across::{Keys, Running};
+use crate::clients::redis::execution::procedure::{Keys, Running};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, push_array};
 

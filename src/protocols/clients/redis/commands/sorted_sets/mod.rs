@@ -10,7 +10,7 @@ use super::collection::{
 };
 use crate::clients::collections::{Collection, Editor, Element, Kind, Value, score};
 use crate::clients::redis::execution::Lookup;
-use crate::clients::redis::execution::across::{Keys, Running};
+use crate::clients::redis::execution::procedure::{Keys, Running};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, Resp, push_array, push_no_array, push_null};
 use crate::commands::Event;

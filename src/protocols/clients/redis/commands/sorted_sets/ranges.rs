@@ -6,7 +6,7 @@ use crate::clients::redis::commands::collection::{
     self, Changed, Layout, Replied, Sources, edited, indexes, integer, is, open, push_count,
 };
 use crate::clients::redis::execution::Lookup;
-use crate::clients::redis::execution::across::{Keys, Running};
+use crate::clients::redis::execution::procedure::{Keys, Running};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::Error;
 

@@ -9,7 +9,7 @@ use crate::clients::job::IfOverBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::Steps;
-use crate::clients::redis::execution::across::Item;
+use crate::clients::redis::execution::procedure::Item;
 use crate::clients::redis::reply::Error;
 use crate::clients::write_level;
 use crate::clock::UnixMs;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::group::{Access, Common, Group};
 use crate::clients::job::IfOverBudget;
-use crate::clients::redis::execution::call::read_level;
+use crate::clients::redis::execution::job::read_level;
 use crate::clients::redis::execution::script::{self, script_key};
 use crate::clients::redis::execution::{Job, Steps};
 use crate::clients::redis::reply::Error;

@@ -12,19 +12,19 @@ use super::group::{Aborted, Access, Applied, Common, Group, Part, PartReply, Pro
 use super::queue::Requests;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
-use crate::clients::redis::execution::across::Drafts;
 use crate::clients::redis::execution::command::{Combine, Command, Run};
 use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::Draft;
+use crate::clients::redis::execution::draft::Drafts;
 use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::hash_tag::KEYS_MAX;
 use crate::clients::redis::execution::script::{self, Invocation, ReadSet, Restart, STAND_IN};
-use crate::clients::redis::execution::{Call, Called, Effect, Steps, job};
+use crate::clients::redis::execution::{Called, Effect, Steps, Table, job};
 use crate::clients::redis::lua;
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::render::Reply;
-use crate::clients::redis::reply::Error;
+use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clock::{UnixMs, Version};
 use crate::commands::change::Present;
@@ -454,9 +454,12 @@ async fn commit(group: &Arc<Group>, steps: &mut Steps<'_>) -> PartReply {
 }
 
 /// The job for a write of several keys, if they are in one slot.
-#[inline(never)]
-pub fn begin(call: &Call<'_, '_>) -> Option<Called> {
-    let (command, args) = (call.command, call.args);
+pub fn begin(
+    (command, args): (&'static Command, Args<'_>),
+    (database, resp): (Namespace, Resp),
+    table: &'static Table,
+    moment: Moment,
+) -> Option<Called> {
     if !hash_tag::is_enabled() || !command.writes() || command.has_one_key(args) {
         return None;
     }
@@ -469,21 +472,8 @@ pub fn begin(call: &Call<'_, '_>) -> Option<Called> {
         hash_tag::common_slot(keys.iter().copied())?,
         3 * args.held() + keys.len() * ITEM_BYTES,
     );
-    let common = |requests| {
-        Common::new(
-            requests,
-            call.table,
-            call.moment(),
-            call.session.resp,
-            Publisher::default(),
-        )
-    };
-    let group = Arc::new(alone(
-        number,
-        (command, args),
-        call.session.database,
-        common,
-    ));
+    let common = |requests| Common::new(requests, table, moment, resp, Publisher::default());
+    let group = Arc::new(alone(number, (command, args), database, common));
     Some(job(Operation::BatchPut, weight, async move |steps| {
         let reply = commit(&group, steps).await?.reply;
         steps.pipeline.responses.bytes.extend_from_slice(&reply);

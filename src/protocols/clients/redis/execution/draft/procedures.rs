@@ -1,0 +1,95 @@
+//! Runs a [`Procedure`] on drafts.
+
+use super::Draft;
+use crate::clients::job::Boxed;
+use crate::clients::redis::execution::command::Command as Row;
+use crate::clients::redis::execution::procedure::{Items, Keys, Keyspace, Procedure, Running};
+use crate::clients::redis::parser::{Args, OwnedArgs};
+use crate::clients::redis::reply::{Error, Resp};
+use crate::clients::redis::time::Moment;
+use crate::commands::change::Decide;
+use crate::namespace::Namespace;
+use std::future::ready;
+use std::sync::Arc;
+use std::task::{self, Poll, Waker};
+
+/// The keys that a script or a transaction has at hand.
+pub trait Drafts<'a> {
+    /// # Errors
+    ///
+    /// If the key is not among them.
+    fn draft(&mut self, key: &[u8]) -> Result<&mut Draft<'a>, Error>;
+
+    /// Whether each key of a request has a draft of its own.
+    fn has_keys_of(&self, _: &Row, _: Args<'_>) -> bool {
+        true
+    }
+}
+
+/// For a request that names no other key.
+impl<'a> Drafts<'a> for Draft<'a> {
+    fn draft(&mut self, _: &[u8]) -> Result<&mut Self, Error> {
+        Ok(self)
+    }
+
+    fn has_keys_of(&self, command: &Row, args: Args<'_>) -> bool {
+        command.repeats_one_key(args)
+    }
+}
+
+impl Keyspace for &mut dyn Drafts<'_> {
+    fn run<'a>(
+        &'a mut self,
+        command: &'static Row,
+        args: Args<'a>,
+        _: Moment,
+        resp: Resp,
+    ) -> Running<'a> {
+        Box::pin(async move {
+            let (draft, mut reply) = (self.draft(command.key(args))?, Vec::new());
+            draft.set_resp(resp);
+            draft.request(command, args, &mut reply).map(|()| reply)
+        })
+    }
+
+    fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>, is_whole: bool) -> Boxed<'a, Items> {
+        let copy = |key| self.draft(key)?.copy(is_whole);
+        Box::pin(ready(keys.into_iter().map(copy).collect()))
+    }
+
+    fn change<'a>(
+        &'a mut self,
+        key: &'a [u8],
+        _: Option<Namespace>,
+        change: Arc<dyn Decide>,
+    ) -> Boxed<'a, Result<(), Error>> {
+        Box::pin(async move { self.draft(key)?.change(&*change) })
+    }
+}
+
+/// Runs a command on drafts, and returns its reply.
+///
+/// # Errors
+///
+/// The command's.
+pub fn run_on(
+    mut drafts: &mut dyn Drafts<'_>,
+    (command, procedure): (&Row, Procedure),
+    args: Args<'_>,
+    moment: Moment,
+    resp: Resp,
+) -> Result<Vec<u8>, Error> {
+    let args = Arc::new(OwnedArgs::new(args));
+    let mut running = procedure(Keys {
+        args: &args,
+        moment,
+        resp,
+        database: None,
+        event: command.event,
+        keyspace: &mut drafts,
+    });
+    match (running.as_mut()).poll(&mut task::Context::from_waker(Waker::noop())) {
+        Poll::Ready(reply) => reply,
+        Poll::Pending => Err(Error::new("the command waits for nothing")),
+    }
+}

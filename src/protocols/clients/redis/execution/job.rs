@@ -1,0 +1,39 @@
+//! The jobs of Redis requests.
+
+use crate::clients::redis::render::RedisFormat;
+use crate::clients::redis::reply::Error;
+use crate::clients::{self};
+use crate::commands::Consistency;
+use crate::settings::Settings;
+use crate::telemetry::latency::Operation;
+
+/// A handler's result. `None` means that the reply is written or has a reserved slot.
+pub type Called = Result<Option<Job>, Error>;
+
+/// A request of several steps.
+pub type Job = clients::job::Job<RedisFormat>;
+
+pub type Steps<'a> = clients::job::Steps<'a, RedisFormat>;
+
+/// A job whose function writes the reply, or returns the error that takes its place.
+pub fn job(
+    operation: Operation,
+    weight: usize,
+    function: impl AsyncFnOnce(&mut Steps<'_>) -> Result<(), Error> + 'static,
+) -> Called {
+    Ok(Some(Job::new(operation, weight, async |steps| {
+        if let Err(error) = function(steps).await {
+            error.answer(&mut steps.pipeline.responses);
+        }
+    })))
+}
+
+/// The consistency level for reads: as configured, but at least QUORUM if the client may cache the
+/// reply. A lagging replica might never report the write that it lacks.
+#[inline]
+pub fn read_level(settings: &Settings, is_tracked: bool) -> Consistency {
+    match (settings.redis_consistency).unwrap_or(settings.read_consistency) {
+        Consistency::One if is_tracked => Consistency::Quorum,
+        level => level,
+    }
+}

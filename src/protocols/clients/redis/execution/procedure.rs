@@ -1,0 +1,259 @@
+//! The functions of commands that carry data from some keys to others, such as RENAME and SUNIONSTORE.
+//!
+//! Such a function is a series of reads and changes. Each is atomic, but the series is not. It runs as a
+//! job on the cluster, or on the drafts of a script, where it never waits.
+
+use super::command::Command as Row;
+use super::{Decision, Lookup};
+use crate::clients::job::Boxed;
+use crate::clients::redis::parser::ArgsBuffer;
+use crate::clients::redis::parser::{Args, OwnedArgs};
+use crate::clients::redis::reply::{Error, Resp};
+use crate::clients::redis::time::Moment;
+use crate::clients::update::Shared;
+use crate::clock::{UnixMs, Version};
+use crate::commands::change::{Decide, Made, Present, Unchanged};
+use crate::commands::{Event, Outcome};
+use crate::namespace::Namespace;
+use crate::store::{Attributes, ValueView};
+use crate::telemetry::refusals::Refusal;
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// The function of such a command.
+pub type Procedure = fn(Keys<'_>) -> Running<'_>;
+
+/// A [`Procedure`] that has begun. It returns the reply.
+pub type Running<'a> = Boxed<'a, Result<Vec<u8>, Error>>;
+
+/// A key of the request.
+#[derive(Clone, Copy, Debug)]
+pub struct Key {
+    pub argument: usize,
+    /// `None` for the selected database.
+    pub database: Option<Namespace>,
+}
+
+impl From<usize> for Key {
+    fn from(argument: usize) -> Self {
+        let database = None;
+        Self { argument, database }
+    }
+}
+
+/// A copy of what a key holds.
+#[derive(Clone, Debug)]
+pub struct Item {
+    version: Version,
+    value: Arc<[u8]>,
+    attributes: Box<[u8]>,
+    expires_at: Option<UnixMs>,
+}
+
+impl Item {
+    pub fn of(present: Present<'_>) -> Self {
+        Self {
+            version: present.version,
+            value: present
+                .rope
+                .map_or_else(|| present.value.into(), |rope| rope.flatten().into()),
+            attributes: present.attributes.bytes().into(),
+            expires_at: present.expires_at,
+        }
+    }
+
+    /// [`Item::of`] for an item that is to be stored again.
+    ///
+    /// # Errors
+    ///
+    /// If it exceeds `bytes_max`, or its elements are not here.
+    pub fn within(present: Present<'_>, bytes_max: usize) -> Result<Self, Error> {
+        match present.size() {
+        _ if present.is_stub() => Err(elsewhere()),
+        bytes if bytes > bytes_max => Err(Error::new(format!(
+            "the key holds {bytes} bytes, and a command on several keys copies at most {bytes_max}; nothing was changed"
+        )).refused(Refusal::WorkLimit)),
+        _ => Ok(Self::of(present)),
+    }
+    }
+
+    /// What a read has found.
+    ///
+    /// # Errors
+    ///
+    /// If it has failed.
+    pub fn read(outcome: Outcome<ValueView<'_>>) -> Result<Option<Self>, Error> {
+        match outcome {
+            Outcome::Found(found) => Ok(Some(Self::of(found.present()))),
+            other => Error::of(&other, false).map_or(Ok(None), Err),
+        }
+    }
+
+    pub fn present(&self) -> Present<'_> {
+        Present {
+            version: self.version,
+            value: &self.value,
+            rope: None,
+            base: None,
+            attributes: Attributes::of(&self.attributes),
+            expires_at: self.expires_at,
+        }
+    }
+
+    /// The write that stores the item.
+    pub fn made(&self) -> Made<'static> {
+        let attributes = Attributes::of(&self.attributes).for_another_value();
+        Made {
+            value: Some(self.value.to_vec().into()),
+            attributes: attributes.get().bytes().to_vec().into(),
+            expires_at: self.expires_at,
+            ..Made::default()
+        }
+    }
+}
+
+/// The error for a stub where the elements are needed. An owner should have been asked.
+#[cold]
+pub fn elsewhere() -> Error {
+    Error::new("the collection is on another node")
+}
+
+pub(super) type Items = Result<Vec<Option<Item>>, Error>;
+
+/// Where a [`Procedure`] finds its keys.
+pub(super) trait Keyspace {
+    /// Unless `is_whole`, a rope comes as its stub.
+    fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>, is_whole: bool) -> Boxed<'a, Items>;
+
+    /// Runs a command on one key, and returns its reply.
+    fn run<'a>(
+        &'a mut self,
+        command: &'static Row,
+        args: Args<'a>,
+        moment: Moment,
+        resp: Resp,
+    ) -> Running<'a>;
+
+    /// `database` is `None` for the selected one.
+    fn change<'a>(
+        &'a mut self,
+        key: &'a [u8],
+        database: Option<Namespace>,
+        change: Arc<dyn Decide>,
+    ) -> Boxed<'a, Result<(), Error>>;
+}
+
+/// A [`Procedure`]'s request, and its access to the keys.
+pub struct Keys<'a> {
+    pub(super) args: &'a Arc<OwnedArgs>,
+    pub moment: Moment,
+    pub resp: Resp,
+    /// The selected database. A script does not know it, and cannot reach another.
+    pub database: Option<Namespace>,
+    /// That of the command's row.
+    pub(super) event: Option<Event>,
+    pub(super) keyspace: &'a mut dyn Keyspace,
+}
+
+impl<'a> Keys<'a> {
+    pub fn args(&self) -> Args<'a> {
+        self.args.get()
+    }
+
+    /// Reads the keys in these arguments, each on its own.
+    pub async fn read(&mut self, arguments: impl IntoIterator<Item = usize>) -> Items {
+        let args = self.args();
+        let keys = arguments.into_iter().map(|argument| args.get(argument));
+        self.keyspace.read(keys.collect(), true).await
+    }
+
+    /// Like [`Keys::read`], for their types only.
+    pub async fn look_at(&mut self, arguments: Range<usize>) -> Items {
+        let keys = self.args().first(arguments.end).from(arguments.start);
+        self.keyspace.read(keys.collect(), false).await
+    }
+
+    /// Runs another command on one key atomically, and returns its reply. Unlike a [change](Keys::change),
+    /// an owner can do that for a node that lacks a large collection.
+    pub async fn run(
+        &mut self,
+        find: fn(&[u8]) -> Result<&'static Row, Error>,
+        words: impl IntoIterator<Item = &[u8]>,
+    ) -> Result<Vec<u8>, Error> {
+        let mut args = ArgsBuffer::default();
+        words.into_iter().for_each(|word| args.push(word));
+        let command = find(args.get().get(0))?;
+        self.keyspace
+            .run(command, args.get(), self.moment, self.resp)
+            .await
+    }
+
+    /// Changes one key atomically. `decide` may run several times, and its last result counts.
+    pub async fn change<T: Send + 'static>(
+        &mut self,
+        key: impl Into<Key>,
+        decide: impl Fn(&Lookup<'_>) -> Result<(Decision<'static>, T), Error> + Send + Sync + 'static,
+    ) -> Result<T, Error> {
+        let change = Arc::new(OneChange {
+            decide,
+            args: Arc::clone(self.args),
+            moment: self.moment,
+            resp: self.resp,
+            event: self.event,
+            result: Shared::default(),
+        });
+        let Key { argument, database } = key.into();
+        let (key, decides) = (self.args().get(argument), Arc::clone(&change));
+        self.keyspace.change(key, database, decides).await?;
+        let result = change.result.get().take();
+        result.unwrap_or_else(|| Err(Error::new("the change was not decided")))
+    }
+}
+
+/// Ends a move whose second step has failed, once `restore` has returned the data to its source.
+/// After an unknown outcome that could duplicate the data, so it is not tried.
+pub async fn undo<T>(error: Error, restore: impl Future<Output = Result<T, Error>>) -> Error {
+    match error.is_unknown() || restore.await.is_err() {
+        true => error.of_some_keys(),
+        false => error,
+    }
+}
+
+struct OneChange<F, T> {
+    decide: F,
+    args: Arc<OwnedArgs>,
+    moment: Moment,
+    resp: Resp,
+    event: Option<Event>,
+    result: Shared<Option<Result<T, Error>>>,
+}
+
+impl<F, T> fmt::Debug for OneChange<F, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OneChange").finish_non_exhaustive()
+    }
+}
+
+impl<F, T> Decide for OneChange<F, T>
+where
+    F: Fn(&Lookup<'_>) -> Result<(Decision<'static>, T), Error> + Send + Sync,
+    T: Send,
+{
+    fn decide(&self, present: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
+        let lookup = Lookup {
+            args: self.args.get(),
+            present,
+            moment: self.moment,
+            resp: self.resp,
+            seed: self.moment.now.0,
+        };
+        let (decision, result) = match (self.decide)(&lookup) {
+            Ok((decision, result)) => (decision, Ok(result)),
+            Err(error) => (None, Err(error)),
+        };
+        *self.result.get() = Some(result);
+        let made = decision.ok_or(Unchanged::Unmet)?;
+        Ok(made.or_announcing(self.event, self.moment.now))
+    }
+}
