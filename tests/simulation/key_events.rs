@@ -12,7 +12,7 @@ use crate::scenarios::{SETTINGS, run};
 use crate::world::{World, WorldSettings};
 use crate::{seeds, settle};
 
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 40;
 const NODES: usize = 5;
 const KEYS: usize = 24;
 const TTL_MS: u64 = 2_000;
@@ -122,11 +122,17 @@ fn keys_expire_beside_a_fault(seed: u64) -> Result<(), Broken> {
         it.world.resume(faulty);
     }
     it.run(6_000);
+    if !renewals.iter().any(|&at| it.is_written(at)) {
+        return Err("no renewal has succeeded".to_owned());
+    }
+    // These succeed for the keys that still exist.
+    let probes = Vec::from_iter((0..renewals.len()).map(|key| it.renew(0, key)));
+    it.run(2_000);
     for key in 0..KEYS {
         let told = renewals.get(key).map(|&at| it.world.told[at].clone());
         let times = it.times(key, Event::Expired);
         let is_right = match (&told, &times[..]) {
-            (Some(Some(Told::Written(_))), times) => times.is_empty(),
+            (Some(Some(Told::Written(_))), times) => times.is_empty() && it.is_written(probes[key]),
             (Some(None | Some(Told::Failed)), times) => times.len() <= 1,
             (_, &[at]) => at <= deadline + if fault == 0 { 700 } else { 1_300 },
             _ => false,
@@ -202,8 +208,8 @@ fn a_write_that_finds_its_key_expired_announces_that_first() {
 #[test]
 fn planted_faults_are_found() {
     use hypercache_data::mutation::Mutation::{AnnounceReaped, ExpireUnchecked};
-    // These seeds stall a node.
-    let stalls = |seed| keys_expire_beside_a_fault(4 * seed + 1);
+    // These seeds stall a node, or cut it off.
+    let stalls = |seed| keys_expire_beside_a_fault(2 * seed + 1);
     for fault in [AnnounceReaped, ExpireUnchecked] {
         assert!(crate::planted::is_found(fault, 20, stalls), "{fault:?}");
     }

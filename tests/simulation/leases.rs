@@ -51,6 +51,7 @@ impl Told {
             Outcome::Found(found) => Self::Found(value(found)),
             Outcome::Due { lease, .. } => Self::Due(lease),
             Outcome::Stored(version) | Outcome::Deleted(version) => Self::Written(version),
+            Outcome::Counted { version, .. } => Self::Written(version),
             Outcome::Unmet { .. } => Self::Unmet,
             _ => Self::Failed,
         }

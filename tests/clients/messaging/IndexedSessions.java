@@ -16,8 +16,8 @@ import org.springframework.session.data.redis.config.annotation.web.http.EnableR
 import org.springframework.session.events.SessionDestroyedEvent;
 
 /**
- * Spring Session's indexed repository on its defaults. It ends twenty sessions, and prints a line. It then lets further ones
- * expire until a line comes in, while one is renewed all the time. It must hear of each end once.
+ * Spring Session's indexed repository on its defaults. It ends twenty sessions. It then lets further ones expire, prints a line,
+ * and goes on until a line comes in, while one is renewed all the time. It must hear of each end once.
  */
 @Configuration
 @EnableRedisIndexedHttpSession
@@ -83,8 +83,10 @@ public class IndexedSessions {
         expected.put(session.getId(), List.of("SessionDeletedEvent"));
       }
       awaitEnds(renewed);
-      System.out.println("started");
-      while (System.in.available() == 0) {
+      for (int turn = 0; System.in.available() == 0; turn++) {
+        if (turn == 25) {
+          System.out.println("started");
+        }
         expected.put(logIn(BRIEF).getId(), List.of("SessionExpiredEvent"));
         renew(renewed);
         Thread.sleep(100);

@@ -12,7 +12,8 @@ const ONE_CORE: (&str, &str) = ("HYPERCACHE_CORES", "1");
 const SLOTS: (&str, &str) = ("HYPERCACHE_PLACEMENT", "slots");
 const ALL_EVENTS: (&str, &str) = ("HYPERCACHE_REDIS_KEY_EVENTS", "AE");
 
-/// Requests in their order, each with the events that Valkey sends for it. `a` and `b` are the keys.
+/// Requests in their order, each with its events. `a` and `b` are the keys. Valkey 9.1 sends the same,
+/// but `expired` for the negative `EXPIRE`, where Redis documents `del`.
 const EVENTS: &[(&str, &str)] = &[
     ("SET a 1", "set a"),
     ("SET a 1 EX 600", "set a, expire a"),
@@ -244,7 +245,11 @@ fn an_expiry_is_announced_without_a_read() {
         let mut listener = listener(cluster.node(0));
         store_brief(&mut Client::of(cluster.node(nodes - 1)), 200);
         expect_each_expiry_once(&mut listener, 200);
-        let sum = |name| (0..nodes).map(|it| cluster.metric(it, name)).sum::<u64>();
+        let sum = |name| {
+            (0..nodes)
+                .map(|it| cluster.node(it).metric(name))
+                .sum::<u64>()
+        };
         until("no owner has a value", || sum("items") == 0);
         assert_eq!(sum("key_events_total"), 200);
     }
@@ -299,7 +304,7 @@ fn the_choice_of_events_outlives_flushes_and_restarts() {
     let mut writer = Client::of(cluster.node(0));
     until("the new process knows of the listener", || {
         writer.ask("SET a 1 EX 600");
-        cluster.metric(0, "key_events_total") > 0
+        cluster.node(0).metric("key_events_total") > 0
     });
     assert!(!events_so_far(&mut listener, &mut writer).contains("expire"));
 }

@@ -88,7 +88,7 @@ fn readers_learn_that_their_target_has_gone() {
     );
     assert_eq!(new.ask("CLIENT GETREDIR"), "-1");
     until("nothing is left", || {
-        cluster.metric(0, "tracking_clients") == 0
+        cluster.node(0).metric("tracking_clients") == 0
     });
 }
 
