@@ -9,7 +9,7 @@ pub const TO_VALKEY: &str = "CPU per request, relative to Valkey Cluster: shorte
 const COLUMNS: usize = 3;
 /// Sizes in pixels.
 const LINE: usize = 16;
-const NAME_WIDTH: usize = 180;
+const NAME_WIDTH: usize = 200;
 const BAR_WIDTH: usize = 180;
 const PANEL_WIDTH: usize = BAR_WIDTH + 60;
 

@@ -150,7 +150,7 @@ impl Answers {
                 return line(Answer::Unreplicated);
             }
             (Protocol::RespWait(replicas), Some([b':', count @ ..]))
-                if number(count) == Some(replicas) =>
+                if number(count) >= Some(replicas) =>
             {
                 return line(Answer::Replicated);
             }
@@ -297,7 +297,8 @@ mod tests {
     use super::Answer::{Stored, Value};
     use super::*;
 
-    const STREAMS: [(Protocol, &[u8], &[Answer]); 4] = [
+    const STREAMS: [(Protocol, &[u8], &[Answer]); 5] = [
+        (Protocol::RespWait(1), b"+OK\r\n+OK\r\n:2\r\n", &[Stored; 2]),
         (
             Protocol::RespWait(2),
             b"+OK\r\n+OK\r\n:2\r\n:2\r\n:7\r\n:2\r\n",
