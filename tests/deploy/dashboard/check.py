@@ -609,13 +609,15 @@ def poses_for_the_docs(work, browser):
     """Five nodes under a steady load, for the minute that the charts show."""
     settings = {"HYPERCACHE_MEMORY_LIMIT": "32MiB", "HYPERCACHE_NAMESPACE_QUOTA": "search=4MiB", "HYPERCACHE_PIN_CORES": "false"}
     with Cluster(BINARY, work, cores=[1] * 5, **settings) as cluster, ExitStack() as shops:
+        for name, size in (("sitemap", 400_000), ("report:daily", 250_000), ("feed:front", 60_000)):
+            put(cluster, f"/v1/cache/{name}", b"v" * size)
         for node in cluster.processes:
             shops.enter_context(SteadyShop(cluster, redis_node=node, http_node=node))
         with visit(browser, cluster.page()) as (page, _):
             page.wait_for_timeout(62_000)
             expect(headline(page)).to_have_text("Healthy")
             assert number(tile(page, "Errors").locator(".big").inner_text()) == 0, "the nodes answer with errors"
-            bottom = region(page, "Hot keys").evaluate("node => node.getBoundingClientRect().bottom + scrollY")
+            bottom = region(page, "Costliest keys").evaluate("node => node.getBoundingClientRect().bottom + scrollY")
             page.screenshot(path=SHOTS / "dashboard.png", full_page=True, clip={"x": 0, "y": 0, "width": 1440, "height": bottom + 8})
 
 
