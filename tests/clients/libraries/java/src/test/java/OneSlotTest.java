@@ -53,11 +53,11 @@ class OneSlotTest {
         assertEquals(0, clients.get(1).getRateLimiter(name).availablePermits());
     }
 
-    /** Its bits take 2 MB. */
+    /** Its bits take 600 KB. */
     @Test
     void aBloomFilterKnowsWhatAnyClientHasAdded() throws Exception {
         RBloomFilter<Integer> filter = clients.get(0).getBloomFilter(name);
-        assertTrue(filter.tryInit(1_700_000, 0.01));
+        assertTrue(filter.tryInit(500_000, 0.01));
         AtomicInteger next = new AtomicInteger();
         contend(client -> assertTrue(client.<Integer>getBloomFilter(name).add(next.getAndIncrement())));
         assertEquals(500, filter.add(IntStream.range(-500, 0).boxed().toList()));
