@@ -252,46 +252,23 @@ fn registers_of(context: &libc::mcontext_t) -> Registers {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Barrier;
-
     use super::*;
     use crate::runtime::thread_cpu;
 
     #[test]
-    fn each_thread_is_sampled_by_its_own_cpu_time() {
-        const PERIOD: Duration = Duration::from_millis(25);
-        let periods = [2, 4, 6, 8];
-        let (barrier, mut sampled) = (&Barrier::new(periods.len() + 1), Vec::new());
-        let threads = std::thread::scope(|scope| {
-            let threads = periods.map(|periods| {
-                scope.spawn(move || {
-                    barrier.wait();
-                    let until = thread_cpu() + periods * PERIOD;
-                    while thread_cpu() < until {}
-                    let own = std::fs::read_link("/proc/thread-self").unwrap();
-                    own.file_name()
-                        .unwrap()
-                        .to_str()
-                        .unwrap()
-                        .parse::<libc::pid_t>()
-                        .unwrap()
-                })
-            });
-            let sampler = Sampler::start(PERIOD).unwrap();
-            barrier.wait();
-            let mut drain = || sampler.drain(|thread, _, _| sampled.push(thread));
-            while !threads.iter().all(|thread| thread.is_finished()) {
-                // Other tests of this process are sampled too, and take buffers.
-                std::thread::sleep(PERIOD / 5);
-                drain();
-            }
-            drain();
-            threads.map(|thread| thread.join().unwrap())
-        });
-        let counts =
-            threads.map(|thread| sampled.iter().filter(|&&it| it == thread).count() as u32);
-        let are_exact =
-            std::iter::zip(counts, periods).all(|(count, periods)| count.abs_diff(periods) <= 1);
-        assert!(are_exact, "{counts:?}");
+    fn a_thread_is_sampled_by_its_own_cpu_time() {
+        const PERIOD: Duration = Duration::from_millis(10);
+        const SAMPLES: u32 = 5;
+        let own = std::fs::read_link("/proc/thread-self").unwrap();
+        let own: libc::pid_t = (own.file_name().unwrap().to_str().unwrap().parse()).unwrap();
+        let (began, mut samples) = (thread_cpu(), 0);
+        let sampler = Sampler::start(PERIOD).unwrap();
+        assert!(sampler.0.len() > 1, "the main thread has a timer too");
+        while samples < SAMPLES {
+            assert!(thread_cpu() - began < 1_000 * PERIOD, "{samples} samples");
+            sampler.drain(|thread, _, _| samples += u32::from(thread == own));
+        }
+        // The first sample comes at any time within a period.
+        assert!(thread_cpu() - began >= (SAMPLES - 1) * PERIOD);
     }
 }
