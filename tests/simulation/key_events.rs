@@ -132,7 +132,9 @@ fn keys_expire_beside_a_fault(seed: u64) -> Result<(), Broken> {
         let told = renewals.get(key).map(|&at| it.world.told[at].clone());
         let times = it.times(key, Event::Expired);
         let is_right = match (&told, &times[..]) {
-            (Some(Some(Told::Written(_))), times) => times.is_empty() && it.is_written(probes[key]),
+            (Some(Some(Told::Written(_))), times) => {
+                times.is_empty() && probes.get(key).is_some_and(|&at| it.is_written(at))
+            }
             (Some(None | Some(Told::Failed)), times) => times.len() <= 1,
             (_, &[at]) => at <= deadline + if fault == 0 { 700 } else { 1_300 },
             _ => false,
