@@ -71,9 +71,10 @@ class State:
         for key, value in self.held.items():
             status, said = self.client.insist("GET", f"/v1/cache/{key}", wanted=(200, 404), **QUORUM)
             expect(key, said if status == 200 else None, value)
-        for name, pod in self.site.pods().items():
-            kept = metrics_of(pod)["hypercache_dist_tombstones_active"]
-            expect(f"{name} has the tombstones ({kept})", kept >= self.TOMBSTONES, True)
+        kept = {name: metrics_of(pod)["hypercache_dist_tombstones_active"] for name, pod in self.site.pods().items()}
+        # No pod has a tombstone twice, so each of three pods must have them all.
+        copies = sum(min(count, self.TOMBSTONES) for count in kept.values())
+        expect(f"every owner has the tombstones ({kept})", copies >= min(3, len(kept)) * self.TOMBSTONES, True)
         if self.has_locks_and_marks():
             for key in self.locks:
                 status, _ = self.client.insist("PUT", f"/v1/cache/{key}", "", (200, 412), **{"If-None-Match": "*"})
@@ -436,7 +437,7 @@ def comes_back_from_snapshots(site):
     # Twice as many as needed: a pod that lost its claim gets an empty one, as from a provisioner.
     for number in range(2 * pods):
         make_volume(site.server, f"snapshots-{number}")
-    options = set_values(snapshots__enabled="true", settings__HYPERCACHE_JOIN_TIMEOUT="1m")
+    options = set_values(replicaCount=pods, snapshots__enabled="true", settings__HYPERCACHE_JOIN_TIMEOUT="1m")
     site.start(pods, *TRIAL, *options)
     state = State(site)
     state.write("before")

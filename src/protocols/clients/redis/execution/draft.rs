@@ -430,7 +430,7 @@ impl<'a> Draft<'a> {
         self.present_or(flat.as_ref()).map(copy).transpose()
     }
 
-    /// Applies one step of a command [across] keys.
+    /// Applies one step of a command [across](super::procedure) keys.
     ///
     /// # Errors
     ///
