@@ -284,6 +284,14 @@ pub enum Mutation {
     HandOverInFullStop,
     /// With fewer than three copies, a node becomes Ready on the last word of a member that has crashed.
     ReadyWithoutRollCall,
+    /// A rebalance waits for a member that has died in its last stages.
+    NeverSeal,
+    /// A sealed node still counts towards quorums.
+    ServeWhileSealed,
+    /// A sealed node follows a peer that has switched.
+    AdoptWhileSealed,
+    /// A node that has switched takes any later epoch for the end of its rebalance.
+    AbortIsConsent,
     /// A handover waits for a member that is away.
     HandoverAwaitsAway,
     /// A node doubts the denial of a key's only owner.

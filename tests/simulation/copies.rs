@@ -1,5 +1,7 @@
 //! One, two, three and five copies, and changes between them, under partitions, pauses and crashes.
 
+mod sealing;
+
 use hypercache_data::cluster::membership::PartnersWish;
 use hypercache_data::cluster::membership::Stage;
 use hypercache_data::cluster::placement::Partners;
@@ -626,6 +628,7 @@ fn a_hint_revives_nothing_on_an_empty_owner() {
 /// A member that has reported its copies crashes, and the newcomer finishes before anyone notices.
 fn crash_during_join(seed: u64) -> Result<(), Broken> {
     let settings = WorldSettings {
+        replication: 1 + seed as usize % 2,
         nodes: 5,
         spares: 1,
         keys: 40,
@@ -633,12 +636,12 @@ fn crash_during_join(seed: u64) -> Result<(), Broken> {
     };
     let mut trial = Trial::new(seed, settings, false)?;
     trial.write_all(0, "old");
-    trial.world.cannot_repair.push(5);
+    trial.world.cut.insert((5, 3));
     trial.world.restart(5);
     trial.wait_until("copied", |it| it.nodes[2].view.companions() != 0)?;
     trial.pass(HEARTBEAT_MS);
     trial.world.kill(2);
-    trial.world.cannot_repair.clear();
+    trial.world.cut.clear();
     trial.pass(10 * HEARTBEAT_MS);
     match trial.write_all(0, "new") {
         0 => Ok(()),

@@ -9,6 +9,7 @@ use crate::history::Broken;
 fn first_seed(fault: Mutation) -> u64 {
     match fault {
         Mutation::AdoptUnreserved => 12,
+        Mutation::AdoptWhileSealed => 18,
         Mutation::AnswerUnproven | Mutation::NewerIsStored => 36,
         Mutation::FollowWall => 10,
         Mutation::ForgetFirstRound => 24,
@@ -19,6 +20,7 @@ fn first_seed(fault: Mutation) -> u64 {
         Mutation::PatchUnproven => 4,
         Mutation::RepeatUnknown => 14,
         Mutation::RunOnAnyBase => 5,
+        Mutation::ServeWhileSealed => 3,
         Mutation::SkipJointStage => 51,
         Mutation::TrustRepairs => 19,
         _ => 0,

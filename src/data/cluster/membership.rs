@@ -110,6 +110,7 @@ mod roll_call;
 mod roster;
 mod roster_change;
 mod saved;
+mod sealing;
 mod stopping;
 mod tag_log_fields;
 mod time;

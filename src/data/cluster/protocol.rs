@@ -81,6 +81,8 @@ features! {
     Waves = 11,
     /// Founders propose the roster that their snapshots have saved.
     SavedRosters = 11,
+    /// With two copies, a rebalance that a member has died in is sealed.
+    Seals = 11,
     /// An owner answers the reads of one large value in one frame once.
     SharedAnswers = 11,
     /// The bit commands, HyperLogLogs and DUMP. An owner runs delegated requests by its own table.

@@ -180,6 +180,7 @@ impl Views {
             also,
             copying: membership.copying(),
             fenced: membership.fenced(),
+            is_sealed: membership.is_sealed(),
             majority_lost: membership.is_majority_lost(),
             placed: membership.placed(),
             leavers_agreed: membership.leavers_agreed(),
@@ -248,6 +249,8 @@ pub struct Parts {
     pub copying: u64,
     /// Whether the others may have removed this node.
     pub fenced: bool,
+    /// See [`Membership::is_sealed`].
+    pub is_sealed: bool,
     /// See [`Membership::is_majority_lost`].
     pub majority_lost: bool,
     /// Whether no rebalance is running or needed.
@@ -473,6 +476,7 @@ impl View {
             also: None,
             copying: 0,
             fenced: false,
+            is_sealed: false,
             majority_lost: false,
             placed: true,
             leavers_agreed: true,
@@ -589,6 +593,7 @@ impl View {
             also,
             copying,
             fenced,
+            is_sealed,
             majority_lost,
             placed,
             leavers_agreed,
@@ -603,7 +608,7 @@ impl View {
             && (new.copying, new.fenced, new.placed) == (*copying, *fenced, *placed)
             && (new.majority_lost, new.leavers_agreed) == (*majority_lost, *leavers_agreed)
             && (new.founding, new.has_predecessor) == (*founding, *has_predecessor)
-            && (new.cleared, new.outdated) == (*cleared, *outdated)
+            && (new.cleared, new.outdated, new.is_sealed) == (*cleared, *outdated, *is_sealed)
             && (&new.reading, &new.also) == (reading, also)
     }
 
@@ -651,7 +656,10 @@ impl View {
 
     /// Whether this node has missed a rebalance, or merged into a separately founded cluster.
     pub fn has_jumped_from(&self, old: &Self) -> bool {
-        old.joined() && !self.rosters().writes_to(old.rosters().reading)
+        // A sealed rebalance can go back to the roster that this node has gone on writing to.
+        let has_gone_back =
+            old.stage() == Stage::Switched && self.rosters().reading == old.rosters().also;
+        old.joined() && !self.rosters().writes_to(old.rosters().reading) && !has_gone_back
     }
 
     /// See [`Membership::has_predecessor`].
@@ -713,10 +721,10 @@ impl View {
         self.solo || self.owners(partition).contains(&self.parts.me)
     }
 
-    /// The terms under which this node answers and counts answers; empty while fenced.
+    /// The terms under which this node answers and counts answers; empty while fenced or sealed.
     #[inline]
     pub fn terms(&self) -> Terms {
-        match self.parts.fenced {
+        match self.parts.fenced || self.parts.is_sealed && !planted(Mutation::ServeWhileSealed) {
             true => Terms::default(),
             false => self.rosters(),
         }

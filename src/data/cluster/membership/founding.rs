@@ -290,11 +290,16 @@ impl Membership {
     }
 
     /// Requests the full state from a joined member, or from a node that proposes another saved roster, if
-    /// this node has not joined. Rate-limited, because most incoming messages would trigger a request.
+    /// this node has not joined. It also asks a member that may have ended a
+    /// [sealed](super::sealing) rebalance. Rate-limited, because most incoming messages would trigger a request.
     pub(super) fn ask_for_cluster(&mut self, member: &Message) {
         let has_other = member.saved_at.0 != 0 && member.founding != self.placing.founding;
         let is_due = self.now_ms >= self.founding.next_request_ms;
-        if !self.joined && (member.joined || has_other) && is_due {
+        let has_news = match self.joined {
+            true => self.may_have_decided(&member.standing),
+            false => member.joined || has_other,
+        };
+        if has_news && is_due {
             self.founding.next_request_ms =
                 self.now_ms.saturating_add(self.config.heartbeat_ms / 4);
             let everything = self.compose_everything(Kind::Gossip);

@@ -33,7 +33,7 @@
 //! **Aborting.** A rebalance finishes before the next begins, unless no node can have switched:
 //! either this node has not announced Ready, or another node has changed target and so never
 //! announced it. A node that adopted the rebalance from a peer cannot know what it announced before
-//! a restart, so it does not abort on its own.
+//! a restart, so it does not abort on its own. With two copies, a death in the later stages [seals](super::sealing) it.
 //!
 //! **Copies** are valid only while the participants stay the same ([`Membership::copying`]). If one
 //! of them changed target or restarted, its writes may have bypassed a new owner. Comparing again
@@ -62,6 +62,7 @@ use std::sync::Arc;
 use super::copies::Probed;
 use super::roll_call::RollCall;
 use super::roster_change::{RosterChange, Stage};
+use super::sealing::SEALED;
 use super::{
     Kind, Member, Membership, Message, PartnersWish, Replication, Roster, RosterId, State,
 };
@@ -103,6 +104,7 @@ pub struct Standing {
     pub holding: bool,
     /// The participants for which `holding` is valid; see [`Membership::copying`]. Between two
     /// [waves](super::waves) it is 1 until the node has made room: older releases reject further flags.
+    /// It also tells a [seal](super::sealing).
     pub copying: u64,
     /// Whether it is going to leave.
     pub draining: bool,
@@ -173,7 +175,7 @@ pub(super) struct Placing {
     pub(super) probed: Option<Probed>,
     /// The founding roster, which identifies the cluster.
     pub(super) founding: RosterId,
-    change: RosterChange,
+    pub(super) change: RosterChange,
     /// It ends with any change of this state.
     pub(super) roll_call: Option<RollCall>,
     /// The membership version at which this state last changed.
@@ -421,6 +423,7 @@ impl Membership {
             return (message.epoch, base.id) > (self.epoch(), self.base().id);
         }
         match (stage, self.stage()) {
+            _ if self.is_sealed() && !planted(Mutation::AdoptWhileSealed) => false,
             (Stage::Switched, Stage::Switched) => rank(target) > rank(self.target()),
             (Stage::Switched, _) => true,
             // If this node only adopted Joint, it may have been Ready before a restart.
@@ -498,6 +501,11 @@ impl Membership {
             {
                 self.placing.change.turn(wanted);
             }
+            _ if self.is_sealed() => match self.sealed_outcome() {
+                Some(roster) => self.placing.change.settle(epoch.saturating_add(1), roster),
+                None => return false,
+            },
+            _ if self.should_seal() => self.placing.change.seal(),
             Stage::Joint | Stage::Ready if copying != self.companions() => {
                 let companions = self.companions();
                 self.placing.change.set_copying(companions);
@@ -520,7 +528,11 @@ impl Membership {
                 self.placing.change.advance();
             }
             Stage::Switched => {
-                if !self.all_needed(|standing| standing.reached(epoch, target, Stage::Switched)) {
+                let has_switched = |standing: &Standing| {
+                    standing.reached(epoch, target, Stage::Switched)
+                        && !self.may_have_aborted(standing)
+                };
+                if !self.all_needed(has_switched) {
                     return false;
                 }
                 self.placing.change.finish();
@@ -545,7 +557,10 @@ impl Membership {
             standing.attempt = own.change.attempt();
             standing.holding = own.followed.1
                 && (self.copying() != 0 && self.leases_allow_change() || !self.stage().reads_old());
-            standing.copying = self.copying().max(self.is_making_room().into());
+            standing.copying = match self.is_sealed() {
+                true => SEALED,
+                false => self.copying().max(self.is_making_room().into()),
+            };
         }
         if standing == said && said.serves() || !said.serves() && !self.is_followed() {
             return;

@@ -7,6 +7,7 @@
 //! ```
 //!
 //! [`RosterChange::settle`] and [`RosterChange::resume`] take over the state of a peer, from any stage.
+//! A change that is [sealed](super::sealing) advances no more.
 
 use super::roster::Roster;
 
@@ -47,6 +48,7 @@ pub(super) struct RosterChange {
     attempt: u32,
     /// See [`Membership::copying`](super::Membership::copying).
     copying: u64,
+    is_sealed: bool,
 }
 
 impl RosterChange {
@@ -78,6 +80,15 @@ impl RosterChange {
         self.copying
     }
 
+    pub(super) fn is_sealed(&self) -> bool {
+        self.is_sealed
+    }
+
+    pub(super) fn seal(&mut self) {
+        debug_assert_ne!(self.stage, Stage::Settled);
+        self.is_sealed = true;
+    }
+
     /// Starts a rebalance to `wanted`, or aborts if that is the old roster.
     pub(super) fn turn(&mut self, wanted: Roster) {
         debug_assert_ne!(self.stage, Stage::Switched, "nobody goes back from there");
@@ -97,6 +108,7 @@ impl RosterChange {
     /// Goes from Joint to Ready, or from Ready to Switched.
     pub(super) fn advance(&mut self) {
         debug_assert!(self.stage.reads_old());
+        debug_assert!(!self.is_sealed, "a vote is final");
         debug_assert_ne!(self.copying, 0, "not all write to the new roster");
         self.stage = match self.stage {
             Stage::Joint => Stage::Ready,
@@ -135,5 +147,6 @@ impl RosterChange {
         self.target = target;
         self.copying = 0;
         self.turned_here = false;
+        self.is_sealed = false;
     }
 }
