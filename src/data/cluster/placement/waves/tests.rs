@@ -147,6 +147,41 @@ fn spread_partners_move_about_the_least() {
     }
 }
 
+/// docs/cluster-mode.md has these figures. Other tables would keep 0.5.0 out of the cluster.
+#[test]
+fn what_the_loss_of_a_pod_moves() {
+    let figures = |(zones, partners)| {
+        let layout = |pods: &[usize]| Layout::new("hyc-hypercache", pods, zones, 3, partners);
+        let (mut ratios, mut moved, mut elsewhere) = (Vec::new(), 0, 0);
+        for (count, lost) in (6..=12).flat_map(|count| (0..count).map(move |it| (count, it))) {
+            let before = layout(&Vec::from_iter(0..count));
+            let after = layout(&Vec::from_iter((0..count).filter(|&pod| pod != lost)));
+            let (old, new, lost) = (before.replicas(), after.replicas(), &before.members[lost]);
+            let least = old.iter().filter(|it| it.0 == lost.id).count();
+            let is_near = |id| (after.members.iter()).any(|it| it.id == id && it.zone == lost.zone);
+            let gained = Vec::from_iter(new.difference(&old).cloned());
+            ratios.push(gained.len() as f64 / least as f64);
+            moved += gained.len();
+            elsewhere += gained
+                .into_iter()
+                .filter(|it| !is_near(it.0.clone()))
+                .count();
+        }
+        ratios.sort_by(f64::total_cmp);
+        let (median, worst) = (ratios[ratios.len() / 2], ratios[ratios.len() - 1]);
+        format!("{median:.2} {worst:.2} {} %", 100 * elsewhere / moved)
+    };
+    assert_eq!(
+        [(3, Spread), (3, Fixed), (1, Spread), (1, Fixed)].map(figures),
+        [
+            "1.21 1.55 12 %",
+            "3.27 7.24 49 %",
+            "1.15 1.51 0 %",
+            "1.90 2.56 0 %"
+        ]
+    );
+}
+
 #[test]
 fn plans_are_the_same_in_every_release() {
     let layout = |pods: &[usize]| Layout::new("hypercache", pods, 3, 3, Fixed);
