@@ -125,6 +125,14 @@ impl RawStream {
         }
     }
 
+    /// Tells the driver that this stream will only be written.
+    pub(super) fn ignore_input(&self) -> io::Result<()> {
+        match self {
+            Self::Epoll(it) => it.ignore_input(),
+            Self::IoUring(_) => Ok(()),
+        }
+    }
+
     /// Whether [`RawStream::poll_readable`] works.
     #[inline]
     pub(super) fn can_poll(&self) -> bool {

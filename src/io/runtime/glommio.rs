@@ -146,6 +146,11 @@ impl RawStream {
         self.0.as_raw_fd()
     }
 
+    /// Only a read asks io_uring for input.
+    pub(super) fn ignore_input(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// A wait on io_uring cannot be given up.
     pub(super) fn can_poll(&self) -> bool {
         false

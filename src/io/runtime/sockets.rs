@@ -431,9 +431,11 @@ impl Stream {
         Ok(self.fd().try_clone_to_owned()?.into())
     }
 
-    /// A second stream on the same connection, so that one task can write while another reads.
+    /// A second stream on the same connection, which one task can write while another reads this one.
     pub fn duplicate(&self) -> io::Result<Self> {
-        Self::from_std(self.fd().try_clone_to_owned()?.into())
+        let writer = Self::from_std(self.fd().try_clone_to_owned()?.into())?;
+        writer.raw.ignore_input()?;
+        Ok(writer)
     }
 
     /// Waits for the next byte and leaves it to be read; `None` at the end of the stream. Must not

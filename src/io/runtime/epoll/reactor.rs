@@ -80,6 +80,15 @@ impl Reactor {
         Ok(sources.insert(Source::default()))
     }
 
+    /// Stops the events for input, which then cost nothing.
+    pub fn ignore_input(&self, fd: BorrowedFd<'_>, token: usize) -> io::Result<()> {
+        let (token, events) = (
+            EventData::new_u64(token as u64),
+            EventFlags::OUT | EventFlags::ET,
+        );
+        Ok(epoll::modify(&self.epoll, fd, token, events)?)
+    }
+
     /// Closing is not enough: events go on while a duplicate of the descriptor is open.
     pub fn deregister(&self, fd: BorrowedFd<'_>, token: usize) {
         if epoll::delete(&self.epoll, fd).is_ok() {

@@ -72,6 +72,10 @@ impl Socket {
         polled.map(drop)
     }
 
+    pub fn ignore_input(&self) -> io::Result<()> {
+        self.reactor.ignore_input(self.fd.as_fd(), self.token)
+    }
+
     pub async fn writable(&self) -> io::Result<()> {
         self.when_ready(Direction::Write, |fd| check(fd, PollFlags::OUT))
             .await
