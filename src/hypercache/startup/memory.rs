@@ -46,6 +46,10 @@ impl Memory {
     pub(super) fn publish(self, limits: &MemoryLimits) {
         limits.items.set(self.items);
         limits.process.set(self.process.unwrap_or(0));
+        // Until the next look at the resident memory.
+        limits.items_and_scripts.set(u64::MAX);
+        limits.connections_now.set(u64::MAX);
+        limits.connections_max.set(u64::MAX);
     }
 }
 

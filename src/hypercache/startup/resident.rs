@@ -6,6 +6,8 @@
 //!   collections. Items cannot reuse it, so it is returned to the system.
 //! * **Pressure.** Connections, the tag log and outboxes rarely take much, so no memory is set aside
 //!   for their worst case. When they do, items give way, which costs less than a killed node.
+//! * **Room.** New connections and scripts can take memory faster than items give way. So they get
+//!   only what is left.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -24,8 +26,15 @@ const TRIM_PAUSE_FACTOR: u32 = 100;
 /// Items never fall below 1/N of their limit: what has taken the memory may not give it back.
 const ITEMS_SHARE_MIN: u64 = 8;
 
+/// Scripts leave 1/N of the container alone.
+const MARGIN_SHARE: u64 = 32;
+
 /// What the kernel charges the container for an idle socket.
 const SOCKET_BYTES: u64 = 4 << 10;
+
+/// The most that an idle connection takes, with its socket and TLS, and what its buffer may yet grow by.
+const CONNECTION_BYTES: u64 = 16 << 10;
+const CONNECTION_GROWTH_BYTES: u64 = 1 << 10;
 
 /// The memory of the process, in bytes.
 #[derive(Clone, Copy)]
@@ -33,16 +42,19 @@ struct Usage {
     /// Resident, with sockets, but without requests in flight and files, which the kernel can drop.
     lasting: u64,
     items: u64,
+    connections: u64,
 }
 
 impl Usage {
     fn of(node: &LocalNode) -> Option<Self> {
         let anonymous = runtime::anonymous_bytes()?;
-        let sockets = node.connections.load(Ordering::Relaxed) as u64 * SOCKET_BYTES;
+        let connections = node.connections.load(Ordering::Relaxed) as u64;
+        let sockets = connections * SOCKET_BYTES;
         let items = node.counters.iter();
         Some(Self {
             lasting: (anonymous + sockets).saturating_sub(node.buffers.taken() as u64),
             items: items.map(|it| it.bytes.get() + it.copy_bytes.get()).sum(),
+            connections,
         })
     }
 
@@ -59,6 +71,9 @@ pub(super) struct ResidentWatcher {
     has_holes: bool,
     next_trim: Instant,
     is_large: bool,
+    /// Whether connections have used over half of the room that the last look has given them.
+    has_storm: bool,
+    connections: u64,
 }
 
 impl ResidentWatcher {
@@ -68,12 +83,14 @@ impl ResidentWatcher {
             has_holes: false,
             next_trim: Instant::now(),
             is_large: false,
+            has_storm: false,
+            connections: 0,
         }
     }
 
     /// Whether the next look should come soon.
     pub(super) fn is_alert(&self) -> bool {
-        self.is_large || self.has_holes
+        self.is_large || self.has_holes || self.has_storm
     }
 
     /// `memory` has the limit that items get without pressure.
@@ -83,6 +100,7 @@ impl ResidentWatcher {
         };
         self.is_large = usage.lasting > memory.items.min(memory.process.unwrap_or(u64::MAX)) / 2;
         self.trim_holes(node, usage, memory.items);
+        self.publish_room(node, usage, memory);
         let current = node.memory.items.get();
         let limit = limit_under_pressure(memory, current, usage);
         node.memory.items.set(limit);
@@ -93,6 +111,19 @@ impl ResidentWatcher {
                 "memory is nearly used up: the limit for items is lowered until there is room again"
             );
         }
+    }
+
+    fn publish_room(&mut self, node: &LocalNode, usage: Usage, memory: Memory) {
+        let (Some(process), limits) = (memory.process, &node.memory) else {
+            return;
+        };
+        let before = std::mem::replace(&mut self.connections, usage.connections);
+        self.has_storm = usage.connections > before.midpoint(limits.connections_now.get());
+        let [now, at_most] = room_for_connections(process, memory.items, usage);
+        limits.connections_now.set(now);
+        limits.connections_max.set(at_most);
+        let taken = process / MARGIN_SHARE + node.buffers.limit() as u64 + usage.uncounted();
+        limits.items_and_scripts.set(process.saturating_sub(taken));
     }
 
     fn trim_holes(&mut self, node: &LocalNode, usage: Usage, items_limit: u64) {
@@ -110,14 +141,29 @@ impl ResidentWatcher {
     }
 }
 
+/// Room for a burst of requests, which items leave in a container.
+fn headroom(process: u64, items_limit: u64) -> u64 {
+    (process.saturating_sub(items_limit) / 2).clamp(process / 32, process / 8)
+}
+
+/// How many connections fit until the next look, and how many once items have given way.
+fn room_for_connections(process: u64, items_limit: u64, usage: Usage) -> [u64; 2] {
+    let headroom = headroom(process, items_limit);
+    // Beyond where items begin to give way, or they never would.
+    let bound = process - headroom + headroom / 4;
+    // Items may fill up before the next look.
+    let now = bound.saturating_sub(usage.lasting).min(headroom);
+    let kept = usage.items.min(items_limit / ITEMS_SHARE_MIN);
+    let taken = usage.uncounted() + kept + usage.connections * CONNECTION_GROWTH_BYTES;
+    [now, bound.saturating_sub(taken)].map(|room| usage.connections + room / CONNECTION_BYTES)
+}
+
 /// The next limit for items, after `current`.
 fn limit_under_pressure(memory: Memory, current: u64, usage: Usage) -> u64 {
     let Some(process) = memory.process else {
         return memory.items;
     };
-    // Room for a burst of requests.
-    let headroom = (process.saturating_sub(memory.items) / 2).clamp(process / 32, process / 8);
-    let ceiling = process - headroom;
+    let ceiling = process - headroom(process, memory.items);
     let limit = match usage.lasting.checked_sub(ceiling) {
         // From what items take, so that looks do not add up while the cores have yet to follow.
         Some(excess) => current.min(usage.items.saturating_sub(excess)),
@@ -145,7 +191,37 @@ mod tests {
             process: Some(1000),
             items: 700,
         };
-        limit_under_pressure(memory, current, Usage { lasting, items })
+        limit_under_pressure(
+            memory,
+            current,
+            Usage {
+                lasting,
+                items,
+                connections: 0,
+            },
+        )
+    }
+
+    /// In a container of 256 MiB. Sizes are in MiB.
+    fn connections(lasting: u64, items: u64, connections: u64) -> [u64; 2] {
+        let (lasting, items) = (lasting << 20, items << 20);
+        let usage = Usage {
+            lasting,
+            items,
+            connections,
+        };
+        room_for_connections(256 << 20, 176 << 20, usage)
+    }
+
+    #[test]
+    fn connections_come_in_steps_for_which_items_make_room() {
+        assert_eq!(connections(16, 0, 0), [2_048, 13_824]);
+        assert_eq!(connections(224, 176, 4_000), [4_512, 14_118]);
+    }
+
+    #[test]
+    fn no_connection_comes_once_items_have_given_all_they_can() {
+        assert_eq!(connections(220, 22, 14_000)[1], 14_000);
     }
 
     #[test]

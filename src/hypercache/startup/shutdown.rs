@@ -51,6 +51,7 @@ pub(super) fn run_until_stopped(
 ) -> Result<ExitCode, StartError> {
     let mut neighbours = Neighbours::default();
     let mut memory_limit = LimitWatcher::new(&node.memory);
+    memory_limit.follow(node);
     let mut cpus_looked = Instant::now();
     loop {
         match inbox.recv_timeout(memory_limit.interval()) {

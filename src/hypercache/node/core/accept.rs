@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::Core;
 use super::sampling::Source;
@@ -24,6 +24,10 @@ pub const OVER_LIMIT_MAX: usize = 64;
 
 /// How long such a connection may take for each step.
 const OVER_LIMIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a new connection waits for items to make room, and how often it looks.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(3);
+const ROOM_CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// The response to connections beyond those.
 const TOO_MANY_CONNECTIONS: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
@@ -63,9 +67,10 @@ pub(super) fn over_limit_deadlines(timeouts: Timeouts) -> Rc<Deadlines> {
 impl Core {
     pub(super) async fn accept(self: Rc<Self>, port: ClientPort, listener: Listener) {
         server::accept(listener, port.protocol().name(), async |stream, from| {
+            self.wait_for_connection_room().await;
             self.note_activity();
             let others = self.node.connections.fetch_add(1, Ordering::Relaxed);
-            if others >= self.node.settings.connections {
+            if others >= self.connections_max() {
                 self.node.connections.fetch_sub(1, Ordering::Relaxed);
                 self.counters.connections_refused.add(1);
                 return self.serve_over_limit(port, stream);
@@ -86,6 +91,22 @@ impl Core {
             }
         })
         .await;
+    }
+
+    fn connections_max(&self) -> usize {
+        let fitting = self.node.memory.connections_max.get() as usize;
+        self.node.settings.connections.min(fitting)
+    }
+
+    /// Slows a storm of connections to the pace at which items give way. The kernel queues the rest.
+    async fn wait_for_connection_room(&self) {
+        let (node, since) = (&self.node, Instant::now());
+        let waiting = || node.memory.connections_now.get() as usize..self.connections_max();
+        while waiting().contains(&node.connections.load(Ordering::Relaxed))
+            && since.elapsed() < ROOM_WAIT_MAX
+        {
+            runtime::sleep(ROOM_CHECK_EVERY).await;
+        }
     }
 
     /// Serves a connection above the limit for a moment, if it may be a liveness probe. Else closes

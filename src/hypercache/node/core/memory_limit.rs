@@ -1,8 +1,9 @@
-//! Resizes a core's shard when the node's memory limit changes.
+//! Resizes a core's shard when the node's memory limit changes, and gives its scripts the rest.
 
 use std::time::Duration;
 
 use super::Core;
+use crate::clients::redis::set_script_room;
 use crate::node::limits;
 use crate::store::{Allocator, Shard};
 use crate::telemetry::work::Work;
@@ -24,6 +25,9 @@ impl Core {
     }
 
     pub(super) async fn follow_memory_limit(&self) {
+        let both = self.node.memory.items_and_scripts.get() / self.cores.get() as u64;
+        let items = self.counters.bytes.get() + self.counters.copy_bytes.get();
+        set_script_room(both.saturating_sub(items) as usize);
         if let Some(limit) = self.new_shard_limit() {
             let cache = limits::allocator_cache(&self.node.settings, self.cores, limit);
             Allocator::cache_on_this_thread(cache);

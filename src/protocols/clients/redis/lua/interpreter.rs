@@ -17,7 +17,7 @@ use super::meter::{self, MEMORY_BYTES_MAX, Stop};
 use super::script::{Hash, Script};
 use super::stack::{self, Answer, Functions, Item, Stack};
 use super::values::{Writer, push_reply};
-use super::{Host, Input, adapters, lenient, library, numbers, varargs};
+use super::{Host, Input, adapters, lenient, library, numbers, room, varargs};
 use crate::clients::redis::parser::{Args, ArgsBuffer};
 use crate::clients::redis::reply::Error;
 use crate::settings::ScriptCpuLimit;
@@ -224,6 +224,7 @@ impl Interpreter {
     }
 
     fn add(&mut self, script: &Arc<Script>) -> Result<(), Error> {
+        room::check_text(&script.text)?;
         let bytecode = bytecode_of(&script.source()).map_err(|error| match error {
             mlua::Error::SyntaxError { message, .. } => Error::new(format!(
                 "Error compiling script (new function): user_script:{message}"
@@ -259,7 +260,7 @@ impl Interpreter {
         let (lua, buffers) = (&self.lua, &mut self.buffers);
         let bytes_max = MEMORY_BYTES_MAX + VALUES_MAX * input.value_bytes_max;
         // The arguments of a command are addressed with 32 bits.
-        let bytes_max = bytes_max.min(i32::MAX as usize);
+        let bytes_max = bytes_max.min(i32::MAX as usize).min(room::bytes_max());
         let (mut result, mut refusal) = (Ok(Progress::Paused), None);
         let (may_pause, resumed) = (paused.is_some(), paused.as_ref().and_then(|it| it.state));
         match resumed {

@@ -8,6 +8,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+use super::room;
 use crate::clients::redis::reply::Error;
 use crate::runtime::thread_cpu;
 use crate::settings::ScriptCpuLimit;
@@ -111,7 +112,7 @@ pub fn step() -> bool {
 /// If the run must end.
 #[inline]
 pub fn step_after(bytes: usize) -> Result<(), &'static str> {
-    if bytes > MEMORY_BYTES_MAX {
+    if bytes > MEMORY_BYTES_MAX.min(room::bytes_max()) {
         stop(Stop::Memory);
     }
     step().then_some(()).ok_or("the script was stopped")
@@ -162,9 +163,13 @@ pub fn out_of_time(limit: Duration) -> Error {
 }
 
 pub fn out_of_memory() -> Error {
-    let mib = MEMORY_BYTES_MAX >> 20;
+    let (bytes, reason) = match room::bytes_max() {
+        left @ ..MEMORY_BYTES_MAX => (left, "; the node's memory limit leaves no more for it"),
+        _ => (MEMORY_BYTES_MAX, ""),
+    };
+    let mib = bytes >> 20;
     Error::new(format!(
-        "the script was stopped because it needs more than {mib} MiB, and nothing was changed"
+        "the script was stopped because it needs more than {mib} MiB, and nothing was changed{reason}"
     ))
     .refused(Refusal::WorkLimit)
 }

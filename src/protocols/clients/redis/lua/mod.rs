@@ -31,6 +31,7 @@ mod numbers;
 #[cfg(test)]
 #[cfg(wraps_allocations)]
 mod out_of_memory;
+mod room;
 mod script;
 mod stack;
 mod structs;
@@ -42,6 +43,7 @@ mod varargs;
 
 pub use interpreter::{Coroutine, Progress, compile, compiled, run};
 pub use meter::{exceeded_limit, last_cpu_time};
+pub use room::set_room;
 pub use script::{HASH_DIGITS, NamedKeys, Script, hash_of};
 
 use super::parser::Args;

@@ -271,6 +271,26 @@ fn a_script_cannot_catch_a_lack_of_memory() {
 }
 
 #[test]
+fn a_script_keeps_to_the_room_that_its_node_has_left() {
+    super::set_room(12 << 20);
+    let run = |text: &str| run_within(Duration::from_secs(60), text, &[]);
+    let many = "local s, t = ('x'):rep(1e6), {} for i = 1, 7 do t[i] = s end";
+    for text in [
+        "return #('x'):rep(7e6)".to_owned(),
+        format!("{many} return #cjson.encode(t)"),
+        format!("{many} redis.call(unpack(t))"),
+        format!("{many} return t"),
+    ] {
+        let error = run(&text).unwrap_err();
+        assert!(error.contains("more than 6 MiB"), "{text}: {error}");
+    }
+    let error = run(&format!("return #{{{}}}", "1,".repeat(50_000))).unwrap_err();
+    assert!(error.contains("compiling the script needs"), "{error}");
+    assert!(run("return #('x'):rep(5e6)").is_ok());
+    assert!(run(&format!("return #'{}'", "1,".repeat(500_000))).is_ok());
+}
+
+#[test]
 fn garbage_is_not_a_scripts_memory() {
     for text in [
         "local s = ('x'):rep(4e6) for i = 1, 20 do local t = s .. i end",

@@ -3,6 +3,7 @@
 
 use std::ffi::{CStr, c_int};
 
+use super::room;
 use super::stack::{Item, Stack};
 use super::{Host, meter, numbers};
 use crate::clients::redis::parser::integer;
@@ -121,14 +122,22 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn bulk(&mut self, text: &[u8]) -> Result<(), Error> {
+    fn charge(&mut self, text: &[u8]) -> Result<(), Error> {
         self.host.charge(text.len())?;
+        match self.out.len() + text.len() <= room::bytes_max() {
+            true => Ok(()),
+            false => Err(meter::out_of_memory()),
+        }
+    }
+
+    fn bulk(&mut self, text: &[u8]) -> Result<(), Error> {
+        self.charge(text)?;
         push_bulk(self.out, text);
         Ok(())
     }
 
     fn line(&mut self, kind: u8, text: &[u8]) -> Result<(), Error> {
-        self.host.charge(text.len())?;
+        self.charge(text)?;
         self.out.push(kind);
         // A line end would end the reply early.
         let on_one_line = |&byte| {
