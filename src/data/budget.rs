@@ -323,8 +323,38 @@ impl MemoryQueue {
     pub fn leave(&mut self) {
         self.waiting.pop_front();
         self.served += 1;
-        if let Some(Some(next)) = self.waiting.front() {
-            next.wake_by_ref();
+        self.wake_first();
+    }
+
+    fn wake_first(&self) {
+        if let Some(Some(first)) = self.waiting.front() {
+            first.wake_by_ref();
+        }
+    }
+}
+
+/// The writes of one core that wait for room in an outbox, and the large requests that wait for them.
+#[derive(Debug, Default)]
+pub struct WriteBacklog {
+    /// How many writes have ever begun to wait, and how many of them have gone on.
+    pub delayed: u64,
+    pub resumed: u64,
+    pub requests: MemoryQueue,
+}
+
+impl WriteBacklog {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.resumed == self.delayed && self.requests.waiting.is_empty()
+    }
+
+    /// Of the writes that were ever `delayed`, so many are still `waiting`.
+    #[inline]
+    pub fn update(&mut self, (delayed, waiting): (u64, usize)) {
+        let resumed = delayed - waiting as u64;
+        self.delayed = delayed;
+        if std::mem::replace(&mut self.resumed, resumed) != resumed {
+            self.requests.wake_first();
         }
     }
 }
@@ -332,6 +362,7 @@ impl MemoryQueue {
 #[derive(Debug)]
 pub struct CoreBudget {
     queue: RefCell<MemoryQueue>,
+    backlog: RefCell<WriteBacklog>,
     budget: Arc<Budget>,
     granted: Cell<usize>,
     held: Cell<usize>,
@@ -344,6 +375,7 @@ impl CoreBudget {
         Self {
             budget,
             queue: RefCell::default(),
+            backlog: RefCell::default(),
             granted: Cell::new(0),
             held: Cell::new(0),
             lent: Cell::new(0),
@@ -406,6 +438,11 @@ impl CoreBudget {
 
     pub fn queue(&self) -> RefMut<'_, MemoryQueue> {
         self.queue.borrow_mut()
+    }
+
+    #[inline]
+    pub fn backlog(&self) -> RefMut<'_, WriteBacklog> {
+        self.backlog.borrow_mut()
     }
 
     /// Whether connections may retain large buffers between requests.

@@ -6,6 +6,7 @@
 
 use std::rc::Rc;
 
+use super::backlog::{LARGE_REQUEST_BYTES_MIN, wait_for_backlog};
 use super::memory_queue::wait_for_memory;
 use super::pushes::Pushes;
 use crate::budget::{ConnectionBudget, SMALL_BYTES_MAX};
@@ -58,6 +59,8 @@ pub struct Input {
     pub(super) timed: bool,
     /// Whether the next request has waited for memory. It does so once, because it then holds some.
     has_waited: bool,
+    /// Whether the rest of the next request is being read, past any [backlog](super::backlog).
+    has_entered: bool,
     /// Whether the next request, or its transaction, may be much longer than `needed`.
     pub is_open_ended: bool,
     /// If the connection has had a turn: how much of its transaction was queued at the last look.
@@ -111,6 +114,7 @@ impl Input {
         self.start += bytes;
         self.needed = 0;
         self.has_waited = false;
+        self.has_entered = false;
         self.timed = false;
     }
 
@@ -124,6 +128,14 @@ impl Input {
     #[inline]
     pub(super) fn held(&self) -> usize {
         self.buffer.capacity().saturating_sub(INPUT_BYTES_IDLE)
+    }
+
+    /// Whether the next read would first wait for the core's [backlog](super::backlog).
+    #[inline]
+    pub(super) fn awaits_backlog(&self, budget: &ConnectionBudget) -> bool {
+        self.needed >= LARGE_REQUEST_BYTES_MIN
+            && !self.has_entered
+            && !budget.core().backlog().is_empty()
     }
 
     /// Reads more, as far as the budget allows. `parsed` is what the protocol holds of the next
@@ -153,6 +165,13 @@ impl Input {
             );
         }
         budget.hold(self.held() + parsed);
+        if self.awaits_backlog(budget) {
+            self.timed = false;
+            watch.wait_for(Wait::Nothing);
+            // Boxed, or each idle connection would reserve memory for it.
+            Box::pin(wait_for_backlog(budget.core())).await;
+        }
+        self.has_entered |= self.needed >= LARGE_REQUEST_BYTES_MIN;
         if self.buffer.is_empty() {
             self.timed = false;
             watch.wait_for(Wait::Idle);

@@ -14,12 +14,14 @@
 //! | [`accept`](accept()) | accepts connections |
 //! | [`input`] | the receive buffer |
 //! | [`memory_queue`] | large requests and responses wait here for memory |
+//! | [`backlog`] | large requests wait here while writes wait for other nodes |
 //! | [`calendar`] | wall clock timestamps for responses |
 //!
 //! A listener is a [`Service`](connection::Service): the client API, the peer listener and the
 //! management listener.
 
 mod accept;
+mod backlog;
 pub mod calendar;
 pub mod checks;
 pub mod connection;

@@ -15,6 +15,12 @@ const FRAMES_PER_WAITING_WRITE: u64 = 4;
 pub type Travelling = Frame<Call>;
 
 impl Coordinator {
+    /// How many writes have ever had to wait for room in an outbox, and how many still do.
+    #[inline]
+    pub fn delayed_writes(&self) -> (u64, usize) {
+        (self.env.counters.writes_delayed, self.env.calls_waiting())
+    }
+
     /// Frames and operations sent to peers so far.
     pub fn sent(&self) -> (u64, u64) {
         let outboxes = self

@@ -59,6 +59,15 @@ impl Env {
         true
     }
 
+    /// How many calls wait for room.
+    #[inline]
+    pub fn calls_waiting(&self) -> usize {
+        match self.peers.has_backlog {
+            true => self.peers.links.iter().map(|link| link.waiting.len()).sum(),
+            false => 0,
+        }
+    }
+
     /// The next call that has room now.
     #[inline]
     pub fn next_with_room(&mut self) -> Option<Call> {

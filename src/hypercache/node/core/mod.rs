@@ -501,6 +501,7 @@ impl Core {
             cluster.take_finished(&mut finished);
             cluster.take_dirty(&mut dirty);
             cluster.leases_mut().take_woken(&mut woken);
+            (self.clients.budget.backlog()).update(cluster.delayed_writes());
         }
         for (batch, reply_to) in finished.drain(..) {
             let task = Task::Batch(batch);

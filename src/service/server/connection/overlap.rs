@@ -99,6 +99,11 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         self.may_overlap() && !pipeline.closes && self.is_there() && pipeline.has_room()
     }
 
+    /// False if a read would wait for memory or a backlog, and so hold up the responses.
+    fn may_read_at_once(&self) -> bool {
+        self.may_overlap() && !self.input.awaits_backlog(&self.budget)
+    }
+
     /// Starts requests and writes responses until there are more requests to handle. Returns false
     /// instead once all responses are complete.
     async fn wait_to_go_on(
@@ -124,8 +129,8 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                 return true;
             }
             let reads = may_go_on && matches!(next, Next::Read | Next::Write) && !has_ended;
-            // Memory may have become crowded meanwhile. The read would then wait, and hold these responses.
-            if matches!(self.wait(reads).await, Event::Input) && self.may_overlap() {
+            let event = self.wait(reads && self.may_read_at_once()).await;
+            if matches!(event, Event::Input) && self.may_read_at_once() {
                 match self.read(Some(self.held_by(pipeline))).await {
                     Ok(()) => return true,
                     Err(Some(error)) => *next = Next::Refuse(error),
