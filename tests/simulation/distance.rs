@@ -10,11 +10,11 @@ use crate::settle;
 use crate::slow::time_until;
 use crate::world::{LARGE_WRITE_BYTES_MIN, World, WorldSettings};
 
-const ROUND_TRIP_MS: u64 = 6;
+pub const ROUND_TRIP_MS: u64 = 6;
 const KEYS: usize = 12;
 
 /// Six nodes in three zones. All keys have a value.
-fn start() -> World {
+pub fn start() -> World {
     let settings = WorldSettings {
         nodes: 6,
         replication: 3,

@@ -13,6 +13,7 @@ mod deltas;
 mod distance;
 mod floors;
 mod full;
+mod handover;
 mod invalidation;
 mod key_events;
 mod leases;

@@ -56,7 +56,7 @@ type Keys = Vec<Vec<u8>>;
 
 pub const EPOCH_MS: u64 = 1_800_000_000_000;
 const TICK_MS: u64 = 20;
-const PEER_TIMEOUT_MS: u64 = 200;
+pub const PEER_TIMEOUT_MS: u64 = 200;
 const ACK_WINDOW_MS: u64 = 400;
 pub const HEARTBEAT_MS: u64 = 100;
 const STOP_WINDOW_MS: u64 = 5 * HEARTBEAT_MS;
