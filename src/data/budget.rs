@@ -5,8 +5,8 @@
 //!    |-- CoreBudget (a core's client listener) --- ConnectionBudget, ConnectionBudget, ...
 //!    |-- CoreBudget (another core's)           --- ...
 //!    `-- CopyBudget (a batch request) --- CopyGrant: what a message between cores copies
-//!   Budget (a core's peers), Budget (the management listener): apart, so that clients cannot
-//!   keep peers and operators out
+//!   Budget (peers' requests), Budget (their answers), Budget (the management listener): apart, so
+//!   that clients cannot keep peers and operators out
 //! ```
 //!
 //! **Accounting.** Before it waits, a connection reports its memory use to its
@@ -30,6 +30,9 @@
 //! Below 7/8 of the limit everything is granted; above it, only up to [`SMALL_BYTES_MAX`]. At the
 //! limit, requests cannot outgrow an idle connection's buffer and responses are capped at
 //! [`RESPONSE_BYTES_ALWAYS`], so small requests are still served.
+//!
+//! **Soft.** The budgets for peers only make them take turns at their limit, and refuse at a higher
+//! *ceiling*. A refused frame would fail the requests of many clients.
 //!
 //! **Invariant.** The bytes reserved from a budget cover the bytes held. They exceed the limit by
 //! at most one response and one chunk per core, plus [`RESPONSE_BYTES_ALWAYS`] per connection.
@@ -75,6 +78,8 @@ const GRANT_BYTES: usize = 64 << 10;
 #[repr(align(128))]
 pub struct Budget {
     limit: usize,
+    /// Where refusals begin. The limit, unless that is soft.
+    ceiling: usize,
     taken: AtomicUsize,
     /// The part of `taken` that connections hold which have passed the queue.
     passing: AtomicUsize,
@@ -84,8 +89,13 @@ pub struct Budget {
 
 impl Budget {
     pub fn new(limit: usize) -> Arc<Self> {
+        Self::soft(limit, limit)
+    }
+
+    pub fn soft(limit: usize, ceiling: usize) -> Arc<Self> {
         Arc::new(Self {
             limit,
+            ceiling,
             taken: AtomicUsize::new(0),
             passing: AtomicUsize::new(0),
             progress: AtomicUsize::new(0),
@@ -99,6 +109,10 @@ impl Budget {
 
     pub fn limit(&self) -> usize {
         self.limit
+    }
+
+    pub fn is_soft(&self) -> bool {
+        self.ceiling > self.limit
     }
 
     /// The bytes reserved, in whole chunks.
@@ -118,9 +132,9 @@ impl Budget {
     /// The effective limit for a small or a large allocation.
     fn bound(&self, small: bool) -> usize {
         if small {
-            self.limit
+            self.ceiling
         } else {
-            self.limit - self.limit / RESERVE_SHARE
+            self.ceiling - self.ceiling / RESERVE_SHARE
         }
     }
 
@@ -240,8 +254,10 @@ impl CopyGrant {
     #[inline]
     pub fn is_crowded_for(&self, bytes: usize) -> bool {
         let node = &self.budget.budget;
+        // The response has a second copy. With both, a few such reads would leave no room for any.
+        let would_crowd = || bytes > node.limit / 16 && node.taken() + 2 * bytes > node.limit / 2;
         let is_crowded = self.used + bytes > self.taken + SMALL_BYTES_MAX
-            && self.used + bytes > node.passing_max();
+            && (self.used + bytes > node.passing_max() || would_crowd());
         if is_crowded {
             node.refused.fetch_add(1, Ordering::Relaxed);
         }

@@ -22,7 +22,7 @@ const LIMIT_BYTES: usize = 256 << 20;
 struct Cgroup(PathBuf);
 
 impl Cgroup {
-    fn new(number: usize) -> io::Result<Self> {
+    fn new(name: &str) -> io::Result<Self> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
         let path_after = |marker| {
             own.lines()
@@ -32,7 +32,7 @@ impl Cgroup {
             Some(path) => ("/sys/fs/cgroup/memory", path, "memory.limit_in_bytes"),
             None => ("/sys/fs/cgroup", path_after("0::/").unwrap(), "memory.max"),
         };
-        let name = format!("hypercache-test-{}-{number}", std::process::id());
+        let name = format!("hypercache-test-{}-{name}", std::process::id());
         let folder = Path::new(root).join(path).join(name);
         fs::create_dir(&folder)?;
         let cgroup = Self(folder);
@@ -77,33 +77,64 @@ fn burst(node: &Node, clients: usize, pipeline: impl Fn(usize) -> Vec<Vec<u8>> +
     assert_eq!(replies.find(|it| matches!(it, Value::Error(_))), None);
 }
 
+/// Nodes of two cores in three zones, and their cgroups.
+struct Pods {
+    cluster: Cluster,
+    _cgroups: Vec<Cgroup>,
+}
+
+impl Pods {
+    /// `name` tells the cgroups from those of other tests.
+    fn full(name: &str, count: usize) -> Option<Self> {
+        let cgroups = (0..count).map(|number| Cgroup::new(&format!("{name}-{number}")));
+        let cgroups = Result::<Vec<_>, _>::from_iter(cgroups)
+            .map_err(|error| skip("a real memory limit", &error.to_string()))
+            .ok()?;
+        let settings = [
+            ("HYPERCACHE_MEMORY_LIMIT", "auto"),
+            ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
+        ];
+        let mut cluster = Cluster::prepare(count, &settings);
+        for (node, cgroup) in cgroups.iter().enumerate() {
+            let zone = ("HYPERCACHE_ZONE", ["a", "b", "c"][node % 3]);
+            cluster.launch_by(node, cgroup.node_command(), &[zone]);
+        }
+        cluster.settle();
+        let node = cluster.node(0);
+        assert_eq!(
+            node.metric("process_memory_limit_bytes"),
+            LIMIT_BYTES as u64
+        );
+        for round in 0..count.div_ceil(3) {
+            burst(node, 2, |client| {
+                let keys = (0..100).map(|it| 10_000 + 200 * round + 100 * client + it);
+                keys.map(|key| set(key, 1_000_000)).collect()
+            });
+        }
+        Some(Self {
+            cluster,
+            _cgroups: cgroups,
+        })
+    }
+
+    fn assert_alive(&self) {
+        (0..self.cluster.count()).for_each(|node| self.cluster.node(node).await_ready());
+    }
+}
+
+fn set(key: usize, bytes: usize) -> Vec<u8> {
+    request(["SET", &key.to_string(), &"v".repeat(bytes)])
+}
+
 #[test]
 #[ignore = "slow"]
 fn full_nodes_outlive_heavy_traffic_in_256_mib() {
-    let cgroups = match Result::<Vec<_>, _>::from_iter((0..3).map(Cgroup::new)) {
-        Ok(cgroups) => cgroups,
-        Err(error) => return skip("a real memory limit", &error.to_string()),
+    let Some(pods) = Pods::full("clients", 3) else {
+        return;
     };
-    let settings = [
-        ("HYPERCACHE_MEMORY_LIMIT", "auto"),
-        ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
-    ];
-    let mut cluster = Cluster::prepare(cgroups.len(), &settings);
-    for (node, cgroup) in cgroups.iter().enumerate() {
-        cluster.launch_by(node, cgroup.node_command(), &[]);
-    }
-    cluster.settle();
-    let node = cluster.node(0);
-    assert_eq!(
-        node.metric("process_memory_limit_bytes"),
-        LIMIT_BYTES as u64
-    );
-
+    let node = pods.cluster.node(0);
     let large = "v".repeat(1_000_000);
-    let set = |key: usize| request(["SET", &key.to_string(), &large]);
-    burst(node, 2, |client| {
-        (0..100).map(|it| set(100 * client + it)).collect()
-    });
+    let set = |key| set(key, large.len());
     burst(node, 300, |client| vec![set(1_000 + client)]);
     assert!(node.metric("evicted_items_total") > 0);
 
@@ -131,5 +162,56 @@ fn full_nodes_outlive_heavy_traffic_in_256_mib() {
     }
     drop(stuck);
 
-    (0..cgroups.len()).for_each(|node| cluster.node(node).await_ready());
+    pods.assert_alive();
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_full_node_outlives_large_scripts_in_256_mib() {
+    let Some(pods) = Pods::full("scripts", 1) else {
+        return;
+    };
+    let many = "local s, t = ('x'):rep(1e6), {} for i = 1, 45 do t[i] = s end";
+    for script in [
+        format!("{many} return redis.call('rpush', KEYS[1], unpack(t))"),
+        format!("return #{{{}}}", "1,".repeat(1_900_000)),
+    ] {
+        let replies = in_parallel(0..8, |client| {
+            let eval = request(["EVAL", &script, "1", &client.to_string()]);
+            connect(pods.cluster.node(0)).ask_all(&[eval])
+        });
+        for reply in replies.unwrap().into_iter().flatten() {
+            assert!(
+                matches!(&reply, Value::Error(it) if it.contains("MiB")),
+                "{reply:?}"
+            );
+        }
+    }
+    pods.assert_alive();
+}
+
+#[test]
+#[ignore = "slow"]
+fn full_nodes_outlive_their_peers_traffic_in_256_mib() {
+    let Some(pods) = Pods::full("peers", 12) else {
+        return;
+    };
+    let node = pods.cluster.node(0);
+    let get = |key: usize| request(["GET", &key.to_string()]);
+    burst(node, 1, |_| {
+        (0..40).map(|key| set(key, 4_000_000)).collect()
+    });
+    // All peers answer one node at once.
+    burst(node, 80, |client| vec![get(client % 40)]);
+    burst(node, 2, |_| (10_400..10_800).map(get).collect());
+
+    // No write waits for the nodes of a zone that has frozen.
+    let frozen = || (2..12).step_by(3).map(|it| pods.cluster.node(it));
+    frozen().for_each(|it| it.signal(libc::SIGSTOP));
+    burst(node, 8, |client| {
+        let keys = (0..1_500).map(|it| 100_000 * (1 + client) + it);
+        keys.map(|key| set(key, 15_000)).collect()
+    });
+    frozen().for_each(|it| it.signal(libc::SIGCONT));
+    pods.assert_alive();
 }

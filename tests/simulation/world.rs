@@ -512,6 +512,7 @@ pub fn core_config(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> 
         turn_ms: TURN_MS,
         span_keys_max: SPAN_KEYS_MAX.get(),
         large_write_bytes_min: LARGE_WRITE_BYTES_MIN.get(),
+        peer_bytes_max: usize::MAX,
         drop_grace_ms: 500,
         bootstrap_timeout_ms: NEVER_MS,
         copies_bytes_max: 1 << 20,

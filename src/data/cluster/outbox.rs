@@ -225,6 +225,8 @@ pub struct Outbox<C> {
     in_flight_bytes: usize,
     /// See [`Outbox::set_window`].
     window: usize,
+    /// See [`Outbox::set_limit`].
+    queued_bytes_max: usize,
     /// The number of the last frame that was sent.
     sequence: u64,
     /// When to probe a peer that is down; `None` while it is up.
@@ -245,6 +247,7 @@ impl<C> Default for Outbox<C> {
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             window: 1,
+            queued_bytes_max: QUEUED_BYTES_MAX,
             sequence: 0,
             retry_at: None,
             failures: 0,
@@ -273,6 +276,11 @@ impl<C> Outbox<C> {
         self.window = frames;
     }
 
+    /// Lets so many bytes be queued, but at least two frames and at most [`QUEUED_BYTES_MAX`].
+    pub fn set_limit(&mut self, bytes: usize) {
+        self.queued_bytes_max = bytes.clamp(2 * FRAME_BYTES, QUEUED_BYTES_MAX);
+    }
+
     /// Below so many bytes in flight, another frame may follow.
     #[inline]
     fn window_bytes(&self) -> usize {
@@ -292,7 +300,7 @@ impl<C> Outbox<C> {
     #[inline]
     pub fn backlog(&self) -> Backlog {
         match self.queue.len() + usize::from(!self.in_flight.is_empty()) {
-            _ if self.queued_bytes > QUEUED_BYTES_MAX / 2 => Backlog::HalfFull,
+            _ if self.queued_bytes > self.queued_bytes_max / 2 => Backlog::HalfFull,
             0 | 1 => Backlog::Short,
             2 if self.queue.back().is_some_and(Frame::is_open) => Backlog::Short,
             _ if self.bytes() < self.window_bytes() => Backlog::Short,
@@ -314,7 +322,7 @@ impl<C> Outbox<C> {
     /// The same, with a choice of delivery.
     #[must_use]
     pub fn push_as(&mut self, call: C, op: &PeerOp<'_>, delivery: Delivery<'_>) -> bool {
-        if !self.is_up() || self.queued_bytes > QUEUED_BYTES_MAX {
+        if !self.is_up() || self.queued_bytes > self.queued_bytes_max {
             return false;
         }
         if !self.queue.back().is_some_and(Frame::is_open) {
@@ -643,5 +651,9 @@ mod tests {
         });
         let accepted = (0..100).filter(|&call| outbox.push(call, &write)).count();
         assert_eq!(accepted, 16);
+        outbox.give_up();
+        outbox.set_limit(3 << 20);
+        let accepted = (0..100).filter(|&call| outbox.push(call, &write)).count();
+        assert_eq!(accepted, 3);
     }
 }

@@ -1,5 +1,8 @@
 //! Limits and timeouts of connections, derived from the settings.
 
+use std::sync::Arc;
+
+use crate::budget::Budget;
 use crate::clients::keyspace::batch::COPIES_BYTES_MAX;
 use crate::hash::{CoreCount, CoreId};
 use crate::http;
@@ -43,12 +46,17 @@ pub fn peers(settings: &Settings) -> Limits {
     limits
 }
 
-/// What the peer connections of a core may hold: its share of what clients may, but at least room
-/// for the largest frame.
-pub fn peer_buffers(settings: &Settings, cores: CoreCount) -> usize {
+/// For the requests of peers, and the responses to them: as much as clients have. The largest frames
+/// may exceed that.
+pub fn peer_buffers(settings: &Settings, cores: CoreCount) -> Arc<Budget> {
     let frame = peers(settings).request.body_bytes_max as usize;
-    let share = settings.buffer_limit.0 as usize / cores.get();
-    share.max(PEER_FRAMES_BUFFERED * frame)
+    let limit = settings.buffer_limit.0 as usize;
+    Budget::soft(limit, limit + cores.get() * PEER_FRAMES_BUFFERED * frame)
+}
+
+/// For the answers of peers while they arrive.
+pub fn peer_answers(settings: &Settings) -> Arc<Budget> {
+    Budget::soft(settings.buffer_limit.0 as usize / 2, usize::MAX / 2)
 }
 
 pub fn timeouts(settings: &Settings) -> Timeouts {

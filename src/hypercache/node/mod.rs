@@ -87,6 +87,9 @@ pub struct LocalNode {
     pub memory: Arc<MemoryLimits>,
     /// The memory budget of clients' requests and responses.
     pub buffers: Arc<Budget>,
+    /// Those of peers' requests, and of their answers to this node's.
+    pub peer_buffers: Arc<Budget>,
+    pub peer_answers: Arc<Budget>,
     /// The keys that each core has changed last.
     pub change_logs: Vec<Arc<ChangeLog>>,
     /// Shared apart from what each request reads.
@@ -146,6 +149,8 @@ impl LocalNode {
             balancer: Balancer::new(cores.get()),
             memory: Arc::default(),
             buffers: Budget::new(settings.buffer_limit.0 as usize),
+            peer_buffers: limits::peer_buffers(&settings, cores),
+            peer_answers: limits::peer_answers(&settings),
             change_logs: cores.cores().map(|_| Arc::default()).collect(),
             map_reads: Arc::default(),
             lingering: Arc::default(),

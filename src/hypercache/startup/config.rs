@@ -209,6 +209,7 @@ fn cluster_config(
         drop_grace_ms: ms(settings.drop_grace),
         bootstrap_timeout_ms: ms(settings.bootstrap_timeout),
         copies_bytes_max,
+        peer_bytes_max: share(settings.buffer_limit.0 as usize / 2),
     }
 }
 

@@ -99,12 +99,14 @@ impl AnswerBuffer {
     }
 
     /// Reads until the next answer is whole, and returns its head. `read` appends to its buffer.
+    /// `admit` gets the length of an answer that no kept buffer holds, before the rest of it is read.
     pub(super) async fn fill(
         &mut self,
         watch: &Watch,
+        admit: impl AsyncFnOnce(usize),
         mut read: impl AsyncFnMut(Vec<u8>) -> (io::Result<usize>, Vec<u8>),
     ) -> io::Result<AnswerHead> {
-        let mut head = None;
+        let (mut head, mut admit) = (None, Some(admit));
         loop {
             let received = &self.bytes[self.start..];
             if head.is_none() && !received.is_empty() {
@@ -116,6 +118,11 @@ impl AnswerBuffer {
                 None if received.len() <= HEAD_BYTES_MAX => READ_BYTES_MIN,
                 None => return Err(broken("the answer's head is too long")),
             };
+            if let Some(head) = head.filter(|head| head.body_len > BUFFER_BYTES_KEPT)
+                && let Some(admit) = admit.take()
+            {
+                admit(head.body_len).await;
+            }
             self.compact();
             self.bytes.reserve(room);
             let count;

@@ -166,7 +166,7 @@ async fn ask(
     (written, *request) = stream.write_all(std::mem::take(request)).await;
     written?;
     let head = answers
-        .fill(watch, async |room| stream.read(room).await)
+        .fill(watch, async |_| {}, async |room| stream.read(room).await)
         .await?;
     let body = answers.take(head).to_vec();
     if !answers.is_empty() {

@@ -252,12 +252,20 @@ impl<T> Drop for Sender<T> {
 impl<T> Receiver<T> {
     /// Waits for the next answer. `None` once the connection has ended.
     pub async fn receive(&mut self) -> Option<Answer<'_, T>> {
+        self.receive_within(async |_| {}).await
+    }
+
+    /// The same. A large answer is read only after `admit` has got its length.
+    pub async fn receive_within(
+        &mut self,
+        admit: impl AsyncFnOnce(usize),
+    ) -> Option<Answer<'_, T>> {
         let (half, connection) = (&mut self.half, &*self.connection);
         let read = async |mut room: Vec<u8>| match half {
             Half::Plain(stream) => stream.read(room).await,
             Half::Tls(stream) => (stream.read(&mut room).await, room),
         };
-        let filled = self.answers.fill(&connection.watch, read).await;
+        let filled = self.answers.fill(&connection.watch, admit, read).await;
         let head = filled.map_err(|error| connection.end(error)).ok()?;
         if connection.has_ended() {
             // Its requests are being sent again, or have failed.

@@ -12,6 +12,8 @@ use crate::budget::CoreBudget;
 use crate::runtime;
 
 const STUCK_AFTER: Duration = Duration::from_secs(2);
+/// Beyond a soft limit nothing is refused. So a peer that has stopped in a frame holds up others only briefly.
+const SOFT_STUCK_AFTER: Duration = Duration::from_millis(250);
 /// Other cores return memory too, and wake nobody.
 const CHECK_EVERY: Duration = Duration::from_millis(1);
 
@@ -22,6 +24,10 @@ impl MemoryTurn<'_> {
     /// Waits until `bytes` more would fit. Returns false if memory is stuck.
     pub async fn wait_for_room(&self, bytes: usize) -> bool {
         let budget = self.0;
+        let stuck_after = match budget.budget().is_soft() {
+            true => SOFT_STUCK_AFTER,
+            false => STUCK_AFTER,
+        };
         let mut least = usize::MAX;
         let mut progress = budget.budget().progress();
         let mut since = Instant::now();
@@ -32,7 +38,7 @@ impl MemoryTurn<'_> {
                 least = least.min(taken);
                 since = Instant::now();
             }
-            if budget.queue().is_stuck || since.elapsed() >= STUCK_AFTER {
+            if budget.queue().is_stuck || since.elapsed() >= stuck_after {
                 budget.queue().is_stuck = true;
                 return false;
             }

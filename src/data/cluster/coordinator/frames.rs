@@ -103,6 +103,27 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Whether the answer to a frame would have a value of at least `bytes`.
+    pub fn reads_large_value(&self, frame: &[u8], bytes: usize, now: UnixMs) -> bool {
+        let bodies = Frames::new(frame)
+            .into_iter()
+            .flatten()
+            .map_while(Result::ok);
+        bodies
+            .filter_map(|body| PeerOp::decode(body).ok())
+            .any(|op| {
+                let (PeerOp::Get { key } | PeerOp::Read { key, value: true }) = op else {
+                    return false;
+                };
+                let (shard, hash) = (self.env.local.shard(), KeyHash::of(key));
+                let is_here = hash.partition().core(self.env.config.cores) == self.env.config.core;
+                let item = is_here.then(|| shard.peek(hash, key, now)).flatten();
+                item.is_some_and(|item| {
+                    item.value.rope().is_some() || item.value.bytes().len() >= bytes
+                })
+            })
+    }
+
     fn admits(&self, budget: &Budget, op: &PeerOp<'_>, reply: &[u8]) -> bool {
         let admits_scan = |span| budget.admits_keys(scan_cost(&self.env, span));
         match op {

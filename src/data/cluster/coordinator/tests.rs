@@ -74,6 +74,7 @@ fn coordinator_with(
         promises_kept: PROMISES_KEPT,
         delta_bytes_min: 0,
         large_write_bytes_min: usize::MAX,
+        peer_bytes_max: usize::MAX,
         answer_query: |request, _, _| Some(request.to_vec()),
         read_change: |_| None,
         rope_bytes_min: 16 << 10,

@@ -65,4 +65,6 @@ pub struct Config {
     pub bootstrap_timeout_ms: u64,
     /// This core's memory limit for copies of other cores' items.
     pub copies_bytes_max: usize,
+    /// What this core may queue for the peers that are behind. It also bounds the answer to a frame.
+    pub peer_bytes_max: usize,
 }

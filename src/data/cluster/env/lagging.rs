@@ -136,8 +136,23 @@ impl Env {
 
     fn leave_behind(&mut self, node: NodeIx) {
         if let Some(link) = self.peers.links.get_mut(node.index()) {
-            self.counters.left_behind += u64::from(link.lag.leave_behind(self.steady.now()));
+            let was_awaited = link.lag.leave_behind(self.steady.now());
+            self.counters.left_behind += u64::from(was_awaited);
             self.operations.paused.extend(link.waiting.drain(..));
+            if was_awaited {
+                self.limit_outboxes();
+            }
+        }
+    }
+
+    /// No write waits for room at a peer that is behind, so only a limit bounds its outbox.
+    fn limit_outboxes(&mut self) {
+        let share = self.config.peer_bytes_max / self.peers_behind().count().max(1);
+        for link in &mut self.peers.links {
+            link.data.set_limit(match link.lag.is_awaited() {
+                true => usize::MAX,
+                false => share,
+            });
         }
     }
 
@@ -175,6 +190,7 @@ impl Env {
                 self.send_notice(node);
             }
         }
+        self.limit_outboxes();
     }
 
     /// Asks a late peer for nothing, over the lane that its late frame has not taken.

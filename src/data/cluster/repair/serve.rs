@@ -18,6 +18,10 @@ use crate::store::{Digest, Span, StoredItem};
 
 /// Maximum size of the response to one frame. One operation may overshoot it.
 pub const REPLY_BYTES_MAX: usize = 8 << 20;
+/// With little memory, a response has 1/N of [`Config::peer_bytes_max`](crate::cluster::coordinator::Config::peer_bytes_max):
+/// all peers may ask at once, and each holds the answers of all.
+const REPLY_SHARE: usize = 8;
+const REPLY_BYTES_MIN: usize = 256 << 10;
 /// Maximum keys scanned per frame. The first partition is scanned whatever its size.
 pub const SCANNED_KEYS_MAX: usize = 4 << 10;
 /// Maximum items in one anti-entropy response. The receiver applies them without yielding.
@@ -39,8 +43,9 @@ pub struct Budget {
 
 impl Budget {
     pub fn new(env: &Env, reply_start: usize) -> Self {
+        let reply_bytes = env.config.peer_bytes_max / REPLY_SHARE;
         Self {
-            reply_end: reply_start + REPLY_BYTES_MAX,
+            reply_end: reply_start + reply_bytes.clamp(REPLY_BYTES_MIN, REPLY_BYTES_MAX),
             scanned_keys: SCANNED_KEYS_MAX,
             handed_items: HANDED_ITEMS_MAX,
             handed_bytes: HANDED_BYTES_MAX,

@@ -82,7 +82,7 @@ use super::access::AccessControl;
 use super::messages::{CoreMessage, Event, Task};
 use super::security::Security;
 use super::{LocalNode, limits};
-use crate::budget::{Budget, CopyBudget, CoreBudget};
+use crate::budget::{CopyBudget, CoreBudget};
 use crate::clients::http::HttpFormat;
 use crate::clients::memcached::MemcachedFormat;
 use crate::clients::redis::RedisFormat;
@@ -201,6 +201,7 @@ pub struct Core {
     /// Keeps no connections: a new one tells sooner that a machine is gone.
     listing_calls: PeerCalls,
     peers: Rc<Shared<NoFormat>>,
+    peer_answers: Rc<CoreBudget>,
     peer_connections: Rc<Deadlines>,
     /// Apart, so that clients cannot keep peers out.
     peer_handshakes: Rc<Handshakes>,
@@ -231,7 +232,6 @@ impl Core {
         let timeouts = limits::timeouts(settings);
         let timeout = settings.peer_timeout;
         let client_budget = Rc::new(CoreBudget::new(Arc::clone(&node.buffers)));
-        let peer_buffers = Budget::new(limits::peer_buffers(settings, cores));
         let handshakes_max = settings.handshakes.div_ceil(cores.get());
         let rto_min = settings.peer_rto_min;
         let bulk_dialing = dialing(timeout, BULK_TIMEOUTS * timeout, rto_min, &security);
@@ -303,8 +303,9 @@ impl Core {
             bulk_dialing,
             peers: Shared::new(
                 limits::peers(settings),
-                Rc::new(CoreBudget::new(peer_buffers)),
+                Rc::new(CoreBudget::new(Arc::clone(&node.peer_buffers))),
             ),
+            peer_answers: Rc::new(CoreBudget::new(Arc::clone(&node.peer_answers))),
             peer_connections: Deadlines::new(limits::peer_timeouts(settings)),
             peer_handshakes: Handshakes::new(handshakes_max),
 

@@ -34,7 +34,7 @@ use crate::hash::{CoreId, KeyHash};
 use crate::node::access::Session;
 use crate::node::messages::{CoreMessage, Task};
 use crate::runtime;
-use crate::server::memory_queue::wait_for_memory;
+use crate::server::memory_queue::{MemoryTurn, wait_for_memory};
 use crate::telemetry::trace::nanos;
 use crate::telemetry::work::Work;
 use std::time::Instant;
@@ -350,15 +350,28 @@ impl Core {
             fanout.allow_repeats();
         }
         self.run_all(state, fanout).await;
-        let Some(needed) = self.memory_lacked(fanout) else {
+        let Some(needed) = self.memory_lacked(fanout, RESPONSE_BYTES_PER_BYTE) else {
             return;
         };
         fanout.forget_outcomes();
         let turn = wait_for_memory(&self.clients.budget, needed).await;
+        self.run_in_turn(state, fanout, &turn, RESPONSE_BYTES_PER_BYTE)
+            .await;
+    }
+
+    /// Runs commands until their values have room, and so many `copies` in a response. Other cores give
+    /// turns too, and may take the memory while the commands travel.
+    pub(super) async fn run_in_turn(
+        &self,
+        state: &ConnectionState,
+        fanout: &mut Fanout,
+        turn: &MemoryTurn<'_>,
+        copies: usize,
+    ) {
         for tries_left in (0..OVER_BUDGET_TRIES).rev() {
             self.run_all(state, fanout).await;
             let may_wait = tries_left > 0 && !self.clients.budget.queue().is_stuck;
-            let Some(needed) = self.memory_lacked(fanout).filter(|_| may_wait) else {
+            let Some(needed) = self.memory_lacked(fanout, copies).filter(|_| may_wait) else {
                 break;
             };
             fanout.forget_outcomes();
@@ -369,13 +382,13 @@ impl Core {
     }
 
     /// The bytes that a job's step needs at least, if it has no room for its values or for a response.
-    fn memory_lacked(&self, fanout: &Fanout) -> Option<usize> {
+    fn memory_lacked(&self, fanout: &Fanout, copies: usize) -> Option<usize> {
         let room = self.clients.budget.response_room();
         if room == RESPONSES_BYTES_MAX && !fanout.is_over_budget() {
             return None;
         }
         let found = fanout.found_bytes();
-        let response = RESPONSE_BYTES_PER_BYTE * found;
+        let response = copies * found;
         let could_fit = found + response < self.clients.budget.budget().limit();
         let lacks_room =
             found > SMALL_BYTES_MAX && response > room && could_fit && fanout.only_reads();

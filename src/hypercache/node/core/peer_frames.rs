@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use super::Core;
 use super::linger::LinkLoad;
 use super::spans::Calling;
+use crate::budget::ConnectionBudget;
 use crate::clock::UnixMs;
 use crate::cluster::NodeIx;
 use crate::cluster::coordinator::{Coordinator, Lane, Travelling};
@@ -29,6 +30,7 @@ use crate::peers::dialer::Dialer;
 use crate::peers::pipelined::{self, Answer, Connection, Receiver, Request, Sender};
 use crate::peers::round_trips::RoundTrips;
 use crate::runtime::{self, Alarm, Segment};
+use crate::server::memory_queue::wait_for_memory;
 use crate::telemetry::peers::PeerCounts;
 use crate::telemetry::work::Work;
 
@@ -209,8 +211,13 @@ impl PeerLink {
 
     /// Hands the answers of one connection to the coordinator.
     async fn receive(self: Rc<Self>, core: Rc<Core>, mut receiver: Receiver<Tag>) {
-        while let Some(answer) = receiver.receive().await {
+        let mut memory = ConnectionBudget::new(Rc::clone(&core.peer_answers));
+        while let Some(answer) = receiver
+            .receive_within(async |bytes| hold_in_turn(&mut memory, bytes).await)
+            .await
+        {
             self.take_answer(&core, answer);
+            memory.hold(0);
         }
         self.alarm.ring();
     }
@@ -246,6 +253,14 @@ impl PeerLink {
         core.after_cluster();
         core.meter.end(piece);
     }
+}
+
+/// Has large answers arrive a few at a time. TCP holds the others back meanwhile.
+async fn hold_in_turn(memory: &mut ConnectionBudget, bytes: usize) {
+    if memory.needs_turn(bytes, bytes) {
+        wait_for_memory(memory.core(), bytes).await;
+    }
+    memory.hold(bytes);
 }
 
 /// Whether the unanswered frames of a connection may go over another one.

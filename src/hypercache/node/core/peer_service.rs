@@ -36,6 +36,7 @@ use crate::peers::{
 use crate::runtime::{self, Listener, Stream, Transport, Wait, Watch, oneshot};
 use crate::server::connection::{self, Service};
 use crate::server::http::{AccessDecision, Form, Http, HttpService, Request};
+use crate::server::memory_queue::wait_for_memory;
 use crate::server::parameters::{self, Meaning};
 use crate::server::pipeline::NoFormat;
 use crate::server::{self, ApiError, Pipeline, ResponseWriter, checks};
@@ -49,6 +50,9 @@ pub const CONNECTIONS_MAX: usize = 1024;
 
 /// How many bytes of keys a node lists for another.
 const KEYS_BYTES_MAX: usize = 32 << 20;
+
+/// While memory is crowded, a frame that reads so large a value takes a turn.
+const LARGE_ANSWER_BYTES_MIN: usize = 256 << 10;
 
 /// The first byte of a TLS connection (RFC 8446, section 5.1), which no HTTP request begins with.
 const TLS_HANDSHAKE: u8 = 22;
@@ -103,7 +107,7 @@ pub enum PeerRoute {
 pub enum PeerJob {
     /// A frame for several cores.
     Split(Vec<u8>),
-    /// A frame for one other core.
+    /// A frame for one other core, or for this one after a wait for memory.
     Frame(PeerFrame),
     /// A message, and the address it came from.
     Membership(Vec<u8>, Option<IpAddr>),
@@ -337,7 +341,7 @@ impl PeerService {
         if cores != core.cores && !is_empty {
             return Ok(Some((PeerJob::Split(body.into_owned()), serving)));
         }
-        if sent_by != core.id && !is_empty {
+        if sent_by != core.id && !is_empty || self.needs_turn(&body) {
             let frame = PeerFrame::new(sent_by, body.into_owned());
             return Ok(Some((PeerJob::Frame(frame), serving)));
         }
@@ -360,6 +364,13 @@ impl PeerService {
         pipeline.responses.scratch = answer;
         core.meter.end(piece);
         Ok(None)
+    }
+
+    /// Whether a frame has to wait for the memory of its answer.
+    fn needs_turn(&self, frame: &[u8]) -> bool {
+        let core = &self.core;
+        core.peers.budget.is_crowded()
+            && (core.cluster.borrow()).reads_large_value(frame, LARGE_ANSWER_BYTES_MIN, core.now())
     }
 
     /// Has other cores carry out frames, and returns them with their answers.
@@ -389,6 +400,9 @@ impl PeerService {
                 message::join(&split.order, &answers.collect::<Vec<_>>()).map_err(|_| malformed())
             }
             PeerJob::Frame(frame) => {
+                if self.needs_turn(&frame.bytes) {
+                    wait_for_memory(&core.peers.budget, 0).await;
+                }
                 let frames = self.elsewhere(state, vec![frame]).await?;
                 Ok(frames.into_iter().flat_map(|frame| frame.answer).collect())
             }

@@ -102,7 +102,7 @@ impl Core {
         let mut fanout = Fanout::within(self.cores, Arc::clone(&self.copy_budget));
         let asked = fanout.ask(read);
         // Other batches of the connection may return meanwhile.
-        self.run_all(&state.fork(), &mut fanout).await;
+        self.run_in_turn(&state.fork(), &mut fanout, &turn, 1).await;
         (turn, Some(Box::new((fanout, asked))))
     }
 }
