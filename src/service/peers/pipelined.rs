@@ -55,6 +55,8 @@ pub struct Connection<T> {
     /// As of the last [`Connection::take_retransmissions`], and whether a request was in flight since.
     retransmissions: Cell<u32>,
     was_used: Cell<bool>,
+    /// As of the last [`Connection::has_new_losses`].
+    losses: Cell<u32>,
 }
 
 /// How far the bytes of a connection have got.
@@ -115,6 +117,7 @@ pub async fn open<T>(dialer: &Dialer) -> io::Result<(Sender<T>, Receiver<T>)> {
         has_ended: Cell::new(false),
         retransmissions: Cell::new(0),
         was_used: Cell::new(false),
+        losses: Cell::new(0),
     });
     let sender = Sender {
         half: writer,
@@ -189,6 +192,11 @@ impl<T> Connection<T> {
         total.map_or(0, |total| {
             total.wrapping_sub(self.retransmissions.replace(total))
         })
+    }
+
+    /// Whether packets were lost since the last call, in either direction.
+    pub fn has_new_losses(&self) -> bool {
+        (self.socket.losses()).is_some_and(|losses| self.losses.replace(losses) != losses)
     }
 
     fn note_sent(&self, tag: T, bytes: usize) {

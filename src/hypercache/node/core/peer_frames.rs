@@ -5,7 +5,7 @@
 //! | if | then |
 //! |---|---|
 //! | a frame is late | empty frames follow it, so that TCP notices a lost packet ([`RoundTrips`]) |
-//! | the connection stays silent | a second one is dialed, and takes over if the peer answers only there |
+//! | the connection stays silent, or loses packets and nudges do not help | a second one is dialed, and takes over if the peer answers only there |
 //! | a connection that had worked breaks | its unanswered frames are sent once more, in order, over a new one |
 //! | anything else goes wrong | all frames fail |
 //!
@@ -42,8 +42,13 @@ const QUIET_TURNS: u32 = 2;
 
 /// The time that each byte in flight adds to [`Dialer::silence_max`]: a second for each MB, as to the timeout.
 const TIME_PER_BYTE: Duration = Duration::from_micros(1);
+/// When a packet that was sent again is lost too, TCP's window closes, and it waits for its timeout. So
+/// with this nudge, a connection that loses packets is suspected.
+const NUDGES_BEFORE_REDIAL: u32 = 2;
 /// A peer that was paused answers on both connections within this time.
 const GRACE: Duration = Duration::from_millis(20);
+/// After lost packets a pause is the less likely cause, and writes soon leave the peer behind.
+const GRACE_AFTER_LOSS: Duration = Duration::from_millis(5);
 
 /// A frame of the coordinator on its way. A nudge has none.
 struct InFlight {
@@ -154,23 +159,25 @@ impl PeerLink {
         let usual = self.round_trips.get().smoothed().unwrap_or_default();
         let silence_max = self.dialer.silence_max().max(2 * usual) + bytes * TIME_PER_BYTE;
         let since = self.redialed_at.get().map_or(since, |at| at.max(since));
-        if since.elapsed() >= silence_max
-            && may_repeat(&connection)
-            && !connection.has_ended()
-            && !self.is_redialing.replace(true)
-        {
-            runtime::spawn(Rc::clone(self).redial(connection));
+        if since.elapsed() >= silence_max {
+            self.begin_redial(connection, GRACE);
         }
     }
 
-    async fn redial(self: Rc<Self>, silent: Rc<Connection<Tag>>) {
+    fn begin_redial(self: &Rc<Self>, connection: Rc<Connection<Tag>>, grace: Duration) {
+        if may_repeat(&connection) && !connection.has_ended() && !self.is_redialing.replace(true) {
+            runtime::spawn(Rc::clone(self).redial(connection, grace));
+        }
+    }
+
+    async fn redial(self: Rc<Self>, silent: Rc<Connection<Tag>>, grace: Duration) {
         let progress = silent.progress();
         if let Ok((mut sender, mut receiver)) = pipelined::open(&self.dialer).await {
             sender
                 .send(None, self.request_of(&Travelling::default(), None))
                 .await;
             let is_answered = receiver.receive().await.is_some();
-            runtime::sleep(GRACE).await;
+            runtime::sleep(grace).await;
             if is_answered && !silent.has_ended() && !silent.has_moved_since(progress) {
                 self.redials.set(self.redials.get() + 1);
                 self.successor.replace(Some((sender, receiver)));
@@ -376,6 +383,13 @@ impl Carrier {
             Some(left) => self.link.alarm.pause(left).await,
             None => {
                 self.nudges += 1;
+                if let Some(connection) = self.sender.as_ref().map(Sender::connection)
+                    && self.nudges == NUDGES_BEFORE_REDIAL
+                    && connection.has_new_losses()
+                {
+                    self.link
+                        .begin_redial(Rc::clone(connection), GRACE_AFTER_LOSS);
+                }
                 self.write(None, self.link.request_of(&Travelling::default(), None))
                     .await;
             }
