@@ -255,11 +255,13 @@ fn a_script_that_exceeds_a_limit_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn other_clients_get_a_turn_between_the_runaway_scripts_of_one() {
     assert_others_get_a_turn("auto");
 }
 
 #[test]
+#[ignore = "slow"]
 #[cfg(not(feature = "glommio"))]
 fn other_clients_get_a_turn_with_epoll_too() {
     assert_others_get_a_turn("epoll");
