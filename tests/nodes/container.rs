@@ -93,6 +93,8 @@ impl Pods {
         let settings = [
             ("HYPERCACHE_MEMORY_LIMIT", "auto"),
             ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
+            // So that only memory stops a script, however slow the build is.
+            ("HYPERCACHE_SCRIPT_CPU_LIMIT", "1s"),
         ];
         let mut cluster = Cluster::prepare(count, &settings);
         for (node, cgroup) in cgroups.iter().enumerate() {
@@ -187,6 +189,20 @@ fn a_full_node_outlives_large_scripts_in_256_mib() {
             );
         }
     }
+    pods.assert_alive();
+}
+
+/// Such a script takes more than a core's share of the memory that is left.
+#[test]
+#[ignore = "slow"]
+fn a_script_gets_the_room_of_all_cores_in_256_mib() {
+    let Some(pods) = Pods::full("turns", 1) else {
+        return;
+    };
+    let script = "local t = {} for i = 1, 16 do t[i] = tostring(i % 10):rep(1e6 + i) end return #t";
+    burst(pods.cluster.node(0), 8, |client| {
+        vec![request(["EVAL", script, "1", &client.to_string()]); 4]
+    });
     pods.assert_alive();
 }
 

@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::memory::Memory;
+use crate::clients::redis::between_large_scripts;
 use crate::node::LocalNode;
 use crate::runtime;
 
@@ -47,7 +48,7 @@ struct Usage {
 
 impl Usage {
     fn of(node: &LocalNode) -> Option<Self> {
-        let anonymous = runtime::anonymous_bytes()?;
+        let anonymous = between_large_scripts(runtime::anonymous_bytes)?;
         let connections = node.connections.load(Ordering::Relaxed) as u64;
         let sockets = connections * SOCKET_BYTES;
         let items = node.counters.iter();
@@ -122,8 +123,8 @@ impl ResidentWatcher {
         let [now, at_most] = room_for_connections(process, memory.items, usage);
         limits.connections_now.set(now);
         limits.connections_max.set(at_most);
-        let taken = process / MARGIN_SHARE + node.buffers.limit() as u64 + usage.uncounted();
-        limits.items_and_scripts.set(process.saturating_sub(taken));
+        let taken = process / MARGIN_SHARE + usage.uncounted();
+        limits.usable.set(process.saturating_sub(taken));
     }
 
     fn trim_holes(&mut self, node: &LocalNode, usage: Usage, items_limit: u64) {
@@ -133,7 +134,7 @@ impl ResidentWatcher {
         self.has_holes = grown > (items_limit / HOLES_SHARE).max(HOLES_BYTES_MIN);
         if had_holes && self.has_holes && Instant::now() >= self.next_trim {
             let before = runtime::thread_cpu();
-            trim_malloc();
+            runtime::trim_malloc();
             self.next_trim = Instant::now() + (runtime::thread_cpu() - before) * TRIM_PAUSE_FACTOR;
             self.uncounted_min = Usage::of(node).unwrap_or(usage).uncounted();
             self.has_holes = false;
@@ -170,15 +171,6 @@ fn limit_under_pressure(memory: Memory, current: u64, usage: Usage) -> u64 {
         None => current + (ceiling - usage.lasting) / 2,
     };
     limit.clamp(memory.items / ITEMS_SHARE_MIN, memory.items)
-}
-
-/// Returns the free pages within malloc's heaps. Other C libraries than glibc do so by themselves.
-fn trim_malloc() {
-    #[cfg(target_env = "gnu")]
-    // SAFETY: it takes a plain number, and locks each heap that it changes.
-    unsafe {
-        libc::malloc_trim(0);
-    }
 }
 
 #[cfg(test)]

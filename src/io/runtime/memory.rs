@@ -18,6 +18,15 @@ pub fn anonymous_bytes() -> Option<u64> {
     Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
 }
 
+/// Returns the free pages within malloc's heaps. Other C libraries than glibc do so by themselves.
+pub fn trim_malloc() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: it takes a plain number, and locks each heap that it changes.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
 fn limit_bytes(files: Files<'_>) -> Option<u64> {
     let machine = files(Path::new("/proc/meminfo")).and_then(|text| total_bytes(&text));
     let limit = cgroup::memory_limit_bytes(files);

@@ -61,7 +61,7 @@ pub use self::cores::{
 };
 pub use self::driver::{DriverChoice, DriverKind, DriverReport};
 pub use self::mailbox::{RECEIVE_BATCH_MAX, Receiver, Sender, TrySendError, mailbox};
-pub use self::memory::{anonymous_bytes, memory_limit_bytes};
+pub use self::memory::{anonymous_bytes, memory_limit_bytes, trim_malloc};
 pub use self::neighbours::Neighbours;
 pub use self::orphans::{adopts_orphans, reap_orphans};
 use self::pending::Phase;

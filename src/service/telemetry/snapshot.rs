@@ -46,8 +46,8 @@ pub struct MemoryLimits {
     pub items: SharedCounter,
     /// For the whole process; 0 if there is none.
     pub process: SharedCounter,
-    /// What that leaves for the items and the running scripts together.
-    pub items_and_scripts: SharedCounter,
+    /// What that leaves for the items, the buffers and the running scripts together.
+    pub usable: SharedCounter,
     /// So many client connections have room now, and so many once items have given way.
     pub connections_now: SharedCounter,
     pub connections_max: SharedCounter,

@@ -24,10 +24,15 @@ impl Core {
         cluster.local().shard().needs_resize(limit).then_some(limit)
     }
 
+    fn script_room(&self) -> u64 {
+        let items = self.node.counters.iter();
+        let items: u64 = items.map(|it| it.bytes.get() + it.copy_bytes.get()).sum();
+        let taken = items + self.node.buffers.taken() as u64;
+        self.node.memory.usable.get().saturating_sub(taken)
+    }
+
     pub(super) async fn follow_memory_limit(&self) {
-        let both = self.node.memory.items_and_scripts.get() / self.cores.get() as u64;
-        let items = self.counters.bytes.get() + self.counters.copy_bytes.get();
-        set_script_room(both.saturating_sub(items) as usize);
+        set_script_room(self.script_room() as usize, self.cores.get());
         if let Some(limit) = self.new_shard_limit() {
             let cache = limits::allocator_cache(&self.node.settings, self.cores, limit);
             Allocator::cache_on_this_thread(cache);

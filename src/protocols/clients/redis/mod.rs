@@ -41,7 +41,7 @@ mod unsupported;
 
 pub use connection::Connection;
 pub use execution::Job;
-pub use lua::set_room as set_script_room;
+pub use lua::{between_large_runs as between_large_scripts, set_room as set_script_room};
 pub use render::RedisFormat;
 pub use table::{command_names, command_syntaxes};
 

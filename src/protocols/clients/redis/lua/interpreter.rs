@@ -132,6 +132,7 @@ impl Coroutine {
         host: &mut dyn Host,
         reply: &mut Vec<u8>,
     ) -> Result<Progress, Error> {
+        let _run = room::Run::begin(self.held());
         let paused = Some(&mut self.paused);
         let progress = self
             .interpreter
@@ -190,9 +191,13 @@ pub fn run(
 fn with_interpreter<R>(
     work: impl FnOnce(&mut Interpreter) -> Result<R, Error>,
 ) -> Result<R, Error> {
-    INTERPRETER.with_borrow_mut(|interpreter| match interpreter {
-        Some(interpreter) => work(interpreter),
-        None => work(interpreter.insert(Interpreter::new().map_err(internal)?)),
+    INTERPRETER.with_borrow_mut(|interpreter| {
+        let interpreter = match interpreter {
+            Some(interpreter) => interpreter,
+            None => interpreter.insert(Interpreter::new().map_err(internal)?),
+        };
+        let _run = room::Run::begin(interpreter.lua.used_memory());
+        work(interpreter)
     })
 }
 
@@ -372,8 +377,9 @@ impl Buffers {
         let mut mistake = (stack.top() == 0)
             .then_some("Please specify at least one argument for this redis lib call");
         for slot in 1..=stack.top() {
+            let fits = |bytes| bytes <= bytes_max && room::admits(bytes);
             match stack.get(slot) {
-                Item::Text(text) if self.request.get().size() + text.len() > bytes_max => {
+                Item::Text(text) if !fits(self.request.get().size() + text.len()) => {
                     return Err(meter::out_of_memory());
                 }
                 Item::Text(text) => self.request.push(text),

@@ -112,7 +112,7 @@ pub fn step() -> bool {
 /// If the run must end.
 #[inline]
 pub fn step_after(bytes: usize) -> Result<(), &'static str> {
-    if bytes > MEMORY_BYTES_MAX.min(room::bytes_max()) {
+    if bytes > MEMORY_BYTES_MAX || !room::admits(bytes) {
         stop(Stop::Memory);
     }
     step().then_some(()).ok_or("the script was stopped")

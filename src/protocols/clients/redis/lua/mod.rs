@@ -43,7 +43,7 @@ mod varargs;
 
 pub use interpreter::{Coroutine, Progress, compile, compiled, run};
 pub use meter::{exceeded_limit, last_cpu_time};
-pub use room::set_room;
+pub use room::{between_large_runs, set_room};
 pub use script::{HASH_DIGITS, NamedKeys, Script, hash_of};
 
 use super::parser::Args;

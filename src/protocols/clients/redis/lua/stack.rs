@@ -16,6 +16,7 @@ use mlua::{Function, Lua, Table, Thread, ffi};
 use super::garbage::SCHEDULE;
 use super::meter::{self, Stop};
 use super::numbers::{self, LUA_DIGITS};
+use super::room;
 
 /// How many calls lie between a failing function and the script at most, unless it recurses.
 const FRAMES_SEARCHED: c_int = 16;
@@ -127,10 +128,13 @@ pub fn adapt<A: Adapter>(lua: &Lua, library: &Table, name: &'static CStr) -> mlu
     library.set(key, function)
 }
 
-/// Makes the interpreter ask the [`meter`] at each call, turn of a loop and step of a pattern.
+/// Makes the interpreter ask the [`meter`] at each call, turn of a loop and step of a pattern, and
+/// tell the [`room`] of each allocation.
 pub fn meter_steps(lua: &Lua) {
-    // SAFETY: the state lives as long as `lua`, and mlua sets this callback only when asked to.
-    unsafe { (*ffi::lua_callbacks(lua.state())).interrupt = Some(interrupt) };
+    // SAFETY: the state lives as long as `lua`, and mlua sets these callbacks only when asked to.
+    let callbacks = unsafe { &mut *ffi::lua_callbacks(lua.state()) };
+    callbacks.interrupt = Some(interrupt);
+    callbacks.onallocate = Some(on_allocate);
 }
 
 /// Calls `use_stack` with a stack that holds `on_error` and `function`.
@@ -455,6 +459,18 @@ extern "C-unwind" fn interrupt(state: *mut ffi::lua_State, collector_phase: c_in
         // SAFETY: the error is on the stack, and Luau allows errors at these interrupts.
         unsafe { ffi::lua_error(state) }
     }
+}
+
+extern "C-unwind" fn on_allocate(
+    state: *mut ffi::lua_State,
+    _block: *mut c_void,
+    _old_bytes: usize,
+    _new_bytes: usize,
+    _category: u8,
+    _kind: c_int,
+    _tag: c_int,
+) {
+    room::note_heap(Stack(state).heap_bytes());
 }
 
 /// Follows the [`SCHEDULE`], before and after each step of Luau's collector.

@@ -272,7 +272,7 @@ fn a_script_cannot_catch_a_lack_of_memory() {
 
 #[test]
 fn a_script_keeps_to_the_room_that_its_node_has_left() {
-    super::set_room(12 << 20);
+    super::set_room(12 << 20, 2);
     let run = |text: &str| run_within(Duration::from_secs(60), text, &[]);
     let many = "local s, t = ('x'):rep(1e6), {} for i = 1, 7 do t[i] = s end";
     for text in [

@@ -124,7 +124,7 @@ impl Writer<'_> {
 
     fn charge(&mut self, text: &[u8]) -> Result<(), Error> {
         self.host.charge(text.len())?;
-        match self.out.len() + text.len() <= room::bytes_max() {
+        match room::admits(self.out.len() + text.len()) {
             true => Ok(()),
             false => Err(meter::out_of_memory()),
         }
