@@ -98,8 +98,9 @@ fn a_large_write_takes_another_connection_than_small_ones() {
 
 #[test]
 fn an_owner_whose_frame_is_late_serves_no_old_value() {
-    let mut world = start();
     for key in 0..KEYS {
+        // A node that has seen most of its peers late takes that for their usual round trip.
+        let mut world = start();
         let [writer, late, _] = world.owners(key)[..] else {
             panic!("a key has three owners");
         };
@@ -113,7 +114,5 @@ fn an_owner_whose_frame_is_late_serves_no_old_value() {
             matches!(&read.result, Some(Done::Found(value, _)) if value == b"new"),
             "{read}"
         );
-        world.late_ms.clear();
-        run(&mut world, 10_000);
     }
 }
