@@ -538,6 +538,9 @@ fn a_write_that_loses_a_tie_is_stamped_again_until_it_is_taken_or_given_up() {
     assert!(stamps.is_sorted_by(|one, next| one < next));
     assert_eq!(cluster.counters().write_quorum_failures, 1);
     assert_eq!(cluster.counters().write_acks, 0);
+    // This node has stored it, so the others must get it too.
+    let hints = [1, 2].map(|node| cluster.hints().len_for(NodeIx(node)));
+    assert_eq!(hints, [1, 1]);
 }
 
 #[test]

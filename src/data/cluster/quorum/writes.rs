@@ -190,6 +190,15 @@ impl WriteWork {
         inquiry.advance(env, replica, self.answers.stored, self.missed.write(), now)
     }
 
+    /// Keeps hints for the owners that have refused a write which will not be sent again.
+    fn keep_hints(&self, env: &mut Env) {
+        if let Some(write) = self.missed.write() {
+            for (_, owner) in self.targets.among(self.missed.owners) {
+                env.keep_hint(owner, &write);
+            }
+        }
+    }
+
     /// Moves the clock past the ballots that will be stamped while the next version is on its way.
     /// Otherwise a stream of conditional writes would outbid every version.
     fn take_lead(&self, env: &mut Env, now: UnixMs) {
@@ -456,6 +465,8 @@ impl Quorum {
             }
             let outcome = work.targets.shortage(work.level, stored, held);
             env.counters.write_quorum_failures += 1;
+            // Other owners may have stored it all the same.
+            work.keep_hints(env);
             self.finish(env, replica, slot, outcome);
         }
     }
@@ -478,11 +489,7 @@ impl Quorum {
             inquiry.lower_guard(env, replica);
         }
         if work.level == Consistency::One {
-            if let Some(write) = work.missed.write() {
-                for (_, owner) in work.targets.among(work.missed.owners) {
-                    env.keep_hint(owner, &write);
-                }
-            }
+            work.keep_hints(env);
             return self.finish(env, replica, slot, outcome);
         }
         let committed = Committed {
