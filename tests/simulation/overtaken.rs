@@ -4,6 +4,7 @@
 use hypercache_data::cluster::membership::Stage;
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::Consistency;
+use hypercache_data::hash::Placement;
 
 use crate::history::{Done, Kind};
 use crate::scenarios::{at_quorum, isolate, put, run};
@@ -191,7 +192,11 @@ fn owners_change_only_when_one_that_hangs_has_come_along() {
     world.cut.clear();
     world.resume(3);
     settle(&mut world, 30_000).unwrap();
-    assert_eq!(world.nodes[0].membership.epoch(), 2);
+    let waves = match Placement::chosen() {
+        Placement::Hash => 1,
+        Placement::Slots => 3,
+    };
+    assert_eq!(world.nodes[0].membership.epoch(), 1 + waves);
     assert_all_found(&mut world, &[0, 1, 2, 3, 4], &acknowledged);
 }
 

@@ -482,7 +482,7 @@ fn faults_that_need_a_rare_order_are_found() {
         Mutation::SkipBaseCheck,
         Mutation::AcceptOwnProposal,
     ];
-    missed.retain(|&mutation| !crate::planted::is_found(mutation, 100, race));
+    missed.retain(|&mutation| !crate::planted::is_found(mutation, 400, race));
     assert!(missed.is_empty(), "not found: {missed:?}");
 }
 

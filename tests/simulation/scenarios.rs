@@ -303,7 +303,8 @@ fn writes_on_both_sides() -> (World, Done) {
 fn once_the_others_may_have_gone_on_the_smaller_side_of_a_partition_refuses_quorums() {
     let (mut world, by_few) = writes_on_both_sides();
     assert_eq!(by_few, Done::Failed);
-    let (few, _) = sides(&world);
+    // The key has other owners by now.
+    let (few, _) = sides(&start(SPLIT));
     assert_eq!(at_quorum(&mut world, few[1], Kind::Get), Done::Failed);
     world.cut.clear();
     settle(&mut world, 20_000).unwrap();
