@@ -48,6 +48,11 @@ thread_local! {
         Placement::Hash => usize::MAX,
         Placement::Slots => 1,
     });
+    /// The partners that the worlds of this thread are founded with.
+    pub static PARTNERS: Cell<membership::PartnersWish> = Cell::new(match Placement::chosen() {
+        Placement::Hash => membership::PartnersWish::Spread,
+        Placement::Slots => membership::PartnersWish::Auto,
+    });
     /// The results of `crowd_keys`, by the number of partitions and of keys.
     static CROWDED: RefCell<BTreeMap<(usize, usize), Keys>> = RefCell::default();
 }
@@ -584,10 +589,7 @@ impl World {
             fanouts: BTreeMap::new(),
             entered: BTreeMap::new(),
             copies_read: 0,
-            partners: match Placement::chosen() {
-                Placement::Hash => membership::PartnersWish::Spread,
-                Placement::Slots => membership::PartnersWish::Auto,
-            },
+            partners: PARTNERS.get(),
             query_every: 3,
             stale_copy: None,
         };
