@@ -1,7 +1,7 @@
 //! The tag log under loss, partitions and restarts, and beside a release without it.
 
 use hypercache_data::cluster::invalidation::Request;
-use hypercache_data::cluster::membership::{BATCH_TAGS_MAX, Message};
+use hypercache_data::cluster::membership::{BATCH_TAGS_MAX, Message, PartnersWish};
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::Consistency;
 use hypercache_data::namespace::Namespace;
@@ -10,7 +10,7 @@ use hypercache_data::store::{Name, Tag};
 use crate::history::Broken;
 use crate::invalidation::answer;
 use crate::scenarios::{isolate, put, run};
-use crate::world::{MANY_TOMBSTONES, NEVER_MS, What, World, WorldSettings};
+use crate::world::{MANY_TOMBSTONES, NEVER_MS, PARTNERS, What, World, WorldSettings};
 use crate::{seeds, settle};
 
 const SEEDS: u64 = 20;
@@ -144,6 +144,8 @@ fn a_batch_after_a_gap_is_not_confirmed() {
 /// Whether a node has a mark that covers a logged tag for a release without the log, after it has
 /// heard from one.
 fn stands_in_for_an_older_release() -> bool {
+    // A cluster with fixed partners does not listen to such a release.
+    PARTNERS.set(PartnersWish::Spread);
     let mut world = start(1);
     world.clear(0, What::Tagged);
     run(&mut world, 1_000);
