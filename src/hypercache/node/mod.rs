@@ -172,4 +172,10 @@ impl LocalNode {
         };
         Ok((Arc::new(node), inboxes))
     }
+
+    /// The memory of all cores' items, and of their copies.
+    pub fn item_bytes(&self) -> u64 {
+        let cores = self.counters.iter();
+        cores.map(|it| it.bytes.get() + it.copy_bytes.get()).sum()
+    }
 }

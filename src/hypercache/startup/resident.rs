@@ -51,10 +51,9 @@ impl Usage {
         let anonymous = between_large_scripts(runtime::anonymous_bytes)?;
         let connections = node.connections.load(Ordering::Relaxed) as u64;
         let sockets = connections * SOCKET_BYTES;
-        let items = node.counters.iter();
         Some(Self {
             lasting: (anonymous + sockets).saturating_sub(node.buffers.taken() as u64),
-            items: items.map(|it| it.bytes.get() + it.copy_bytes.get()).sum(),
+            items: node.item_bytes(),
             connections,
         })
     }

@@ -25,9 +25,7 @@ impl Core {
     }
 
     fn script_room(&self) -> u64 {
-        let items = self.node.counters.iter();
-        let items: u64 = items.map(|it| it.bytes.get() + it.copy_bytes.get()).sum();
-        let taken = items + self.node.buffers.taken() as u64;
+        let taken = self.node.item_bytes() + self.node.buffers.taken() as u64;
         self.node.memory.usable.get().saturating_sub(taken)
     }
 

@@ -2,7 +2,7 @@
 //! a script on every core.
 //!
 //! So a run may use all of that room, but cores take turns at large runs. A run that outgrows its core's
-//! share blocks its thread until the other core's has ended. That takes no longer than a run of its own.
+//! share blocks its thread until the large runs of other cores have ended, each within its CPU limit.
 
 use std::cell::{Cell, RefCell};
 use std::sync::{Mutex, MutexGuard, PoisonError};
