@@ -750,8 +750,11 @@ fn every_promise_holds_under_every_fault() {
     let copies = setting("HC_SIM_CHANGES")
         .or(setting("HC_SIM_SEED"))
         .is_none();
+    // Only one seed in four reads a copy, so a few arbitrary seeds may read none.
+    let count = seeds(SEEDS).count() as u64;
+    let is_left_to_chance = setting("HC_SIM_FIRST").is_some() && count < 100;
     assert!(
-        !copies || copies_read >= seeds(SEEDS).count() as u64,
+        !copies || is_left_to_chance || copies_read >= count,
         "{copies_read} reads from copies"
     );
 }
