@@ -47,7 +47,7 @@ class Reader:
             (folder / entry.name).symlink_to(entry)
         self.log, self.out, self.errors = (folder.with_suffix(f".{name}") for name in ("log", "out", "err"))
         self.shell = subprocess.Popen(["bash"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
-                                      **self.options())
+                                      start_new_session=True, **self.options())
         self.shell.stdin.write(SHELL)
 
     def options(self):
@@ -154,6 +154,8 @@ def main(node, scratch):
             # What follows on the page builds on it.
             failures.append(f"{command.place}: {command.text}\n    {error}")
             reader.stop(signal.SIGKILL)
+        # Its background jobs would keep the ports of the next page.
+        os.killpg(reader.shell.pid, signal.SIGKILL)
     if failures:
         sys.exit("\n".join(failures))
     print(f"docs: {run} commands do what the pages say; {left_out.total()} are not run:")
