@@ -276,6 +276,8 @@ pub enum Mutation {
     MoveAllAtOnce,
     /// A wave begins before the members have dropped what the last one took from them.
     WaveBeforeDrop,
+    /// A newcomer waits for its own rebalance, although the members can no longer abort theirs.
+    NewcomerKeepsTarget,
     /// Nodes with snapshots found their cluster from the seeds.
     ForgetSavedRoster,
     /// Founders do not wait for the members of the saved roster.

@@ -15,6 +15,7 @@ mod floors;
 mod full;
 mod handover;
 mod invalidation;
+mod joins;
 mod key_events;
 mod leases;
 mod marks;

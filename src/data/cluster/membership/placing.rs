@@ -33,7 +33,9 @@
 //! **Aborting.** A rebalance finishes before the next begins, unless no node can have switched:
 //! either this node has not announced Ready, or another node has changed target and so never
 //! announced it. A node that adopted the rebalance from a peer cannot know what it announced before
-//! a restart, so it does not abort on its own. With two copies, a death in the later stages [seals](super::sealing) it.
+//! a restart, so it does not abort on its own. A newcomer that comes too late for an abort adopts the
+//! running rebalance, and becomes an owner in the next. With two copies, a death in the later stages
+//! [seals](super::sealing) it.
 //!
 //! **Copies** are valid only while the participants stay the same ([`Membership::copying`]). If one
 //! of them changed target or restarted, its writes may have bypassed a new owner. Comparing again
@@ -426,10 +428,29 @@ impl Membership {
             _ if self.is_sealed() && !planted(Mutation::AdoptWhileSealed) => false,
             (Stage::Switched, Stage::Switched) => rank(target) > rank(self.target()),
             (Stage::Switched, _) => true,
+            (Stage::Joint | Stage::Ready, Stage::Joint) if self.must_follow(message, target) => {
+                true
+            }
             // If this node only adopted Joint, it may have been Ready before a restart.
             (Stage::Ready, Stage::Joint) => !own.change.is_turned_here(),
             _ => false,
         }
+    }
+
+    /// Whether this node is a newcomer whose target a member of the old roster knows of, and has not turned
+    /// to. That member may be unable to abort, and would then wait for this node for ever.
+    fn must_follow(&self, message: &Message, target: &Roster) -> bool {
+        let (me, own) = (&self.me, self.target().id);
+        let knows_own_target = message.updates.iter().any(|update| {
+            let Standing { life, target, .. } = update.standing;
+            update.identity.id == me.identity.id && life == me.standing.life && target == own
+        });
+        self.placing.change.is_turned_here()
+            && target.id != own
+            && knows_own_target
+            && self.base().contains(&message.from.id)
+            && !self.base().contains(&me.identity.id)
+            && !planted(Mutation::NewcomerKeepsTarget)
     }
 
     /// A member's roster flags and zones, for an outgoing message.

@@ -7,6 +7,7 @@ use crate::clock::{FOUNDED_AT_MAX, Version};
 mod clearing;
 mod founding;
 mod growth;
+mod joining;
 mod reached;
 mod recovery;
 mod returning;
