@@ -15,6 +15,7 @@ use super::key_requests::expiry;
 use super::render::ItemFields;
 use super::tags;
 use crate::auth::{Identity, Scope};
+use crate::budget::SMALL_BYTES_MAX;
 use crate::clients::keyspace::batch::{COPIES_BYTES_MAX, ITEM_BYTES, Kind, RESPONSE_BYTES_MAX};
 use crate::clients::keyspace::keys::{check_right, stored, value_in};
 use crate::clock::{UnixMs, Version};
@@ -199,8 +200,9 @@ impl Request {
             if out.len() > RESPONSE_BYTES_MAX {
                 return Err(response_too_large());
             }
-            // The body exists twice while it is copied into the response buffer.
-            if !writer.responses.has_room_for(2 * out.len()) {
+            // The body exists twice while it is copied into the response buffer. Only a large one counts so.
+            let copies = if out.len() > SMALL_BYTES_MAX { 2 } else { 1 };
+            if !writer.responses.has_room_for(copies * out.len()) {
                 return Err(ApiError::over_budget());
             }
         }
