@@ -140,6 +140,12 @@ fn full_nodes_outlive_heavy_traffic_in_256_mib() {
     burst(node, 300, |client| vec![set(1_000 + client)]);
     assert!(node.metric("evicted_items_total") > 0);
 
+    // The replies of writes are copies of their values.
+    burst(node, 1, |_| (0..10).map(set).collect());
+    burst(node, 200, |client| {
+        vec![request(["GETEX", &(client % 10).to_string(), "EX", "900"])]
+    });
+
     // Idle connections take more than items leave.
     let idle = Vec::from_iter((0..7_000).map(|_| {
         let mut connection = connect(node);

@@ -175,3 +175,51 @@ fn large_replies_wait_for_memory() {
     let whole = Value::Array(vec![Value::Text(value); 2]);
     assert!(replies.iter().all(|reply| *reply == whole));
 }
+
+/// The requests of a client that count its key `{client}n` up, and return the large value of `{client}v`.
+fn counting_with_large_reply(client: usize) -> Vec<Vec<u8>> {
+    let (count, value) = (&format!("{{{client}}}n"), &format!("{{{client}}}v"));
+    let on_one = "redis.call('incr', KEYS[1]) return ('v'):rep(ARGV[1])";
+    let on_two = "redis.call('incr', KEYS[1]) return redis.call('get', KEYS[2])";
+    let size = &MIB.to_string();
+    let (incr, getex) = (&["INCR", count][..], &["GETEX", value, "EX", "900"][..]);
+    let requests: &[&[&str]] = match client % 6 {
+        0 => &[&["EVAL", on_one, "1", count, size]],
+        1 => &[&["EVAL", on_two, "2", count, value]],
+        2 => &[&["EVAL", "return ('v'):rep(ARGV[1])", "0", size], incr],
+        3 => &[&["MULTI"], incr, getex, &["EXEC"]],
+        4 => &[&["WATCH", value], &["MULTI"], getex, &["EXEC"], incr],
+        _ => &[getex, incr],
+    };
+    requests.iter().map(|words| request(*words)).collect()
+}
+
+#[test]
+#[ignore = "slow"]
+fn large_replies_of_writes_wait_for_memory_and_change_once() {
+    const CLIENTS: usize = 48;
+    let settings = [
+        ("BUFFER_LIMIT", "16MiB"),
+        ("PLACEMENT", "slots"),
+        ("SCRIPT_CPU_LIMIT", "1s"),
+    ];
+    let value = "v".repeat(MIB);
+    let whole = Value::Text(value.clone());
+    for nodes in [1, 4] {
+        let cluster = start(nodes, &settings);
+        let mut other = connect(&cluster, 0).unwrap();
+        for client in 0..CLIENTS {
+            (other.ask(&["SET", &format!("{{{client}}}v"), &value])).unwrap();
+        }
+        let replies = burst(&cluster, CLIENTS, |client| {
+            vec![counting_with_large_reply(client); 2].concat()
+        });
+        assert_eq!(errors(&replies), [&Value::Null; 0]);
+        let is_whole = |reply: &&Value| **reply == whole || reply.elements().contains(&whole);
+        assert_eq!(replies.iter().filter(is_whole).count(), 2 * CLIENTS);
+        for client in 0..CLIENTS {
+            let count = other.ask(&["INCR", &format!("{{{client}}}n")]).unwrap();
+            assert_eq!(count.number(), Some(3), "client {client}");
+        }
+    }
+}

@@ -28,10 +28,14 @@ use crate::commands::schedule::Footprint;
 use crate::commands::{Command, CommandId, Fanout, NotCleared, Outcome, Via};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
+use crate::server::memory_queue::wait_for_memory;
 use crate::server::pipeline::JobPlace;
 use crate::server::{Context, Pipeline};
 use crate::store::{Name, ValueView};
 use crate::telemetry::latency::Operation;
+
+/// A write's reply is held twice at the end: by its decision, and in the responses.
+pub const REPLY_COPIES: usize = 2;
 
 /// A future behind a trait object or a function pointer.
 pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
@@ -170,6 +174,7 @@ impl<F: 'static> Job<F> {
             operation: Some(self.operation),
             via: Via::Local,
             place,
+            weight: self.weight,
             budget,
         };
         steps.update_room();
@@ -190,6 +195,8 @@ pub struct Steps<'a, F> {
     pub via: Via,
     /// `None` if it runs as a barrier.
     pub place: Option<&'a JobPlace>,
+    /// See [`Job::weight`].
+    pub weight: usize,
     budget: &'a Rc<CoreBudget>,
 }
 
@@ -274,6 +281,22 @@ impl<F> Steps<'_, F> {
     /// An account for the memory that the job collects beyond its weight, until it is dropped.
     pub fn memory(&self) -> ConnectionBudget {
         ConnectionBudget::new(Rc::clone(self.budget))
+    }
+
+    /// Waits for the memory of a write's reply, and holds it until the result is dropped. `None` if memory
+    /// is stuck. The job must not be [ahead](Self::is_ahead): earlier requests may need a turn too.
+    pub async fn reserve_reply(&mut self, bytes: usize) -> Option<ConnectionBudget> {
+        let (budget, mut memory) = (self.budget, self.memory());
+        // Idle connections may keep a quarter of the limit, so more might never be free.
+        let needed = (REPLY_COPIES * bytes).min(budget.budget().limit() / 2);
+        self.wait(async {
+            let _turn = wait_for_memory(budget, needed).await;
+            if !budget.queue().is_stuck {
+                memory.hold(needed);
+            }
+        })
+        .await;
+        (memory.held() > 0).then_some(memory)
     }
 
     /// Other connections take and return memory while the job waits.

@@ -210,6 +210,10 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
 
     #[inline]
     fn held(&self) -> usize {
-        self.held
+        // The jobs of a transaction leave replies there.
+        match self.protocol.has_queued() {
+            true => self.protocol.held(),
+            false => self.held,
+        }
     }
 }

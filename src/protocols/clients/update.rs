@@ -6,6 +6,7 @@
 //! updates to the same key.
 
 pub mod ahead;
+pub mod reply_memory;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -15,7 +16,7 @@ use super::job::{self, Job, Steps};
 use crate::cluster::Coordinator;
 use crate::commands::change;
 use crate::commands::schedule::{Access, Footprint};
-use crate::commands::{Action, Change, Command, Condition, Consistency};
+use crate::commands::{Action, Change, Command, Condition, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::server::pipeline::{Format, Replier};
 use crate::server::{Context, Pipeline};
@@ -86,7 +87,8 @@ pub fn job_in_turn<F: 'static>(key: &[u8], decides: impl Decide, weight: usize) 
 /// Runs an update as a step of a job, and writes its response.
 pub async fn run<F>(key: &[u8], decides: &Arc<impl Decide>, steps: &mut Steps<'_, F>) {
     let asked = ahead::ask(key, decides, steps).await;
-    let outcome = job::outcome(&steps.pipeline.fanout, asked);
+    let fanout = &steps.pipeline.fanout;
+    let outcome = asked.map_or(Outcome::OverBudget, |asked| job::outcome(fanout, asked));
     let responses = &mut steps.pipeline.responses;
     decides.reply(key, outcome, responses, &steps.core.context());
 }

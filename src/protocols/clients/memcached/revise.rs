@@ -99,7 +99,15 @@ impl Decide for Revise {
     }
 }
 
-impl RunAhead for Revise {}
+impl RunAhead for Revise {
+    fn reply_bytes(&self) -> usize {
+        self.decided.get().as_ref().map_or(0, |it| it.value.len())
+    }
+
+    fn drop_reply(&self) {
+        *self.decided.get() = None;
+    }
+}
 
 impl Replier for Revise {
     fn reply(

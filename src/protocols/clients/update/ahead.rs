@@ -4,12 +4,14 @@
 //! and is decided again later. That happens in three cases:
 //!
 //! - It must follow all earlier requests, like a script that releases a lock ([`RunAhead`]).
-//! - Its reply is large, and the node has little memory for replies that wait.
+//! - Its reply is large, and the node has little memory for replies that wait, or
+//!   [none for it even in its turn](super::reply_memory).
 //! - The write before it on its key was put off. Writes of one key do not wait for each other's outcomes,
 //!   so that they can share their rounds. Each checks on the key's core that it overtakes none.
 
 use std::sync::Arc;
 
+use super::reply_memory::ReplyMemory;
 use super::{Shared, command};
 use crate::budget::{CopyBudget, CopyGrant};
 use crate::clients::job::{IfOverBudget, Steps};
@@ -27,6 +29,17 @@ pub trait RunAhead: Decide + 'static {
     /// Whether [`RunAhead::may_run_ahead`] has to see each decision, so that no owner can make it instead.
     const IS_JUDGED: bool = false;
 
+    /// Whether it keeps a reply, which may have to wait for memory.
+    const HAS_REPLY: bool = true;
+
+    /// The size of the reply that the last decision has left.
+    fn reply_bytes(&self) -> usize {
+        0
+    }
+
+    /// Frees that reply, because the decision does not count.
+    fn drop_reply(&self) {}
+
     /// Whether the decision that it has just made on `present` may count.
     fn may_run_ahead(&self, _present: Option<Present<'_>>, _made: Option<&Made<'_>>) -> bool {
         true
@@ -43,6 +56,8 @@ enum PutOff {
     /// The write before it is not decided.
     BehindOther,
     UntilTurn,
+    /// Until there is memory for a reply of this size.
+    ForMemory(usize),
 }
 
 /// One attempt at a write.
@@ -51,48 +66,57 @@ struct Attempt<D> {
     change: Arc<D>,
     /// Set while it runs ahead. Pays for what the decision holds for its reply.
     grant: Option<Shared<CopyGrant>>,
+    /// Pays for that in its turn, unless the job has reserved it.
+    memory: Option<Shared<ReplyMemory>>,
     decided: Option<Arc<Decided>>,
     before: Option<Arc<Decided>>,
     put_off: Shared<Option<PutOff>>,
 }
 
-/// Runs a conditional write as a step of a job, as early as it may. Returns its command.
+/// Runs a conditional write as a step of a job, as early as it may. Returns its command; `None` if it has
+/// changed nothing, because there is no memory for its reply.
 pub async fn ask<F, D: RunAhead>(
     key: &[u8],
     change: &Arc<D>,
     steps: &mut Steps<'_, F>,
-) -> CommandId {
-    let Some(place) = steps.place.filter(|it| it.is_ahead() || it.write.is_some()) else {
-        return ask_now(key, Arc::clone(change) as _, steps).await;
-    };
-    let mut attempts_left = ATTEMPTS_AHEAD_MAX;
+) -> Option<CommandId> {
+    let place = steps.place.filter(|it| it.is_ahead() || it.write.is_some());
+    let write = place.and_then(|it| it.write.as_ref());
+    let write_before = place.and_then(|it| it.write_before.as_ref());
+    let (mut attempts_left, mut reserved) = (ATTEMPTS_AHEAD_MAX, None);
     loop {
-        match &place.write_before {
+        match write_before {
             _ if attempts_left == 0 => steps.wait_for_turn().await,
             Some(before) if !before.is_sent() => steps.wait(before.wait_until_sent()).await,
             _ => {}
         }
         let grant = || CopyGrant::new(CopyBudget::of(Arc::clone(steps.budget().budget()))).into();
+        let may_wait = D::HAS_REPLY && !steps.is_ahead() && reserved.is_none();
         let attempt = Arc::new(Attempt {
             change: Arc::clone(change),
-            grant: place.is_ahead().then(grant),
-            decided: place.write.as_ref().map(|it| Arc::clone(&it.decided)),
-            before: (place.write_before.as_ref()).map(|it| Arc::clone(&it.decided)),
+            grant: steps.is_ahead().then(grant),
+            memory: may_wait.then(|| ReplyMemory::new(steps, steps.weight).into()),
+            decided: write.map(|it| Arc::clone(&it.decided)),
+            before: write_before.map(|it| Arc::clone(&it.decided)),
             put_off: Shared::default(),
         });
-        place.write.iter().for_each(|write| write.set_sent(true));
+        write.inspect(|write| write.set_sent(true));
         let asked = ask_now(key, Arc::clone(&attempt) as _, steps).await;
         let put_off = *attempt.put_off.get();
         attempts_left = match (steps.outcome(asked), put_off) {
             (Outcome::Unmet { .. }, Some(PutOff::BehindOther)) => attempts_left - 1,
-            (Outcome::Unmet { .. }, Some(PutOff::UntilTurn)) => 0,
+            (Outcome::Unmet { .. }, Some(PutOff::UntilTurn | PutOff::ForMemory(_))) => 0,
             (Outcome::Stored(_) | Outcome::Deleted(_) | Outcome::Unmet { .. }, None) => {
-                place.write.iter().for_each(|write| write.note_done());
-                return asked;
+                write.inspect(|write| write.note_done());
+                return Some(asked);
             }
-            _ => return asked,
+            _ => return Some(asked),
         };
-        place.write.iter().for_each(|write| write.set_sent(false));
+        write.inspect(|write| write.set_sent(false));
+        if let Some(PutOff::ForMemory(bytes)) = put_off {
+            // Boxed, or each job would pay for its size.
+            reserved = Some(Box::pin(steps.reserve_reply(bytes)).await?);
+        }
     }
 }
 
@@ -119,13 +143,20 @@ impl<D: RunAhead> Attempt<D> {
         }
     }
 
-    fn reserve(&self, bytes: impl FnOnce() -> usize) -> Result<(), PutOff> {
+    fn reserve(&self, bytes: usize) -> Result<(), PutOff> {
+        if self
+            .memory
+            .as_ref()
+            .is_some_and(|it| !it.get().admits(bytes))
+        {
+            return Err(PutOff::ForMemory(bytes));
+        }
         let Some(mut grant) = self.grant.as_ref().map(Shared::get) else {
             return Ok(());
         };
         // Only the last decision counts.
         grant.release();
-        match grant.ask_while_roomy(bytes()) {
+        match grant.ask_while_roomy(bytes) {
             true => Ok(()),
             false => Err(PutOff::UntilTurn),
         }
@@ -145,11 +176,10 @@ impl<D: RunAhead> Attempt<D> {
         if is_judged && !self.change.may_run_ahead(present, made.as_ref().ok()) {
             return Err(PutOff::UntilTurn);
         }
-        // A change that cannot report its reply holds no more than the value.
-        self.reserve(|| {
-            let mut report = Vec::new();
-            self.change.report(&mut report);
-            report.len().max(present.map_or(0, |it| it.value.len()))
+        // A change without a reply of its own holds no more than the value.
+        self.reserve(match D::HAS_REPLY {
+            true => self.change.reply_bytes(),
+            false => present.map_or(0, |it| it.value.len()),
         })?;
         Ok(made)
     }
@@ -157,6 +187,9 @@ impl<D: RunAhead> Attempt<D> {
     /// Tells the job, and the next write of the key, how a decision has ended.
     fn note<T>(&self, tried: Result<T, PutOff>) -> Option<T> {
         *self.put_off.get() = tried.as_ref().err().copied();
+        if tried.is_err() {
+            self.change.drop_reply();
+        }
         if let Some(decided) = &self.decided {
             decided.set(tried.is_ok() && self.change.is_final());
         }
@@ -203,7 +236,7 @@ impl<D: RunAhead> Decide for Attempt<D> {
     }
 
     fn adopt(&self, report: &[u8]) -> bool {
-        let allowed = (self.check_order()).and_then(|()| self.reserve(|| report.len()));
+        let allowed = (self.check_order()).and_then(|()| self.reserve(report.len()));
         let adopted = self.note(allowed.map(|()| self.change.adopt(report)));
         adopted.unwrap_or(false)
     }

@@ -176,9 +176,10 @@ impl Keyspace for OnCluster<'_, '_> {
                     // Data that has left its source must not wait for other requests.
                     let asked = match self.has_written {
                         false => update::ahead::ask(&key, &change, self.steps).await,
-                        true => {
-                            update::ahead::ask_now(&key, Arc::clone(&change) as _, self.steps).await
-                        }
+                        true => Some(
+                            update::ahead::ask_now(&key, Arc::clone(&change) as _, self.steps)
+                                .await,
+                        ),
                     };
                     let outcome = self.steps.outcome(asked);
                     self.has_written |= !matches!(outcome, Outcome::Unmet { .. });

@@ -178,14 +178,13 @@ impl Call<'_, '_> {
             Err(error) => return self.miss(error),
         };
         let work = Work::Command(self.command, OwnedArgs::new(self.args));
-        // A reply that waits may hold a copy of the largest value.
-        let waiting = if self.command.also_reads(self.args) {
-            self.pipeline.repliers()
-        } else {
-            0
+        // A reply may hold a copy of the largest value, and only a job can wait for that memory.
+        let returns_value = self.command.also_reads(self.args);
+        let has_room = !returns_value || {
+            let (budget, cores) = (self.budget.core().budget(), self.cluster.config().cores);
+            let most = Plan::count_with_next() * self.context.settings.value_limit.0 as usize;
+            most <= (budget.limit() / 2).saturating_sub(budget.taken()) / cores.get()
         };
-        let has_room = waiting * self.context.settings.value_limit.0 as usize
-            <= self.pipeline.responses.room / 2;
         let resp = self.session.resp;
         let mut plan = Plan::new(work, self.moment(), resp);
         if self.command.releases_locks || !has_room {
@@ -195,8 +194,11 @@ impl Call<'_, '_> {
                 false => update::job(&key, plan, weight),
             }));
         }
-        if waiting > 0 {
-            plan = plan.within(self.budget.core().budget());
+        if returns_value {
+            plan = plan.counted();
+            if self.pipeline.repliers() > 0 {
+                plan = plan.within(self.budget.core().budget());
+            }
         }
         let format = RedisFormat {
             reply: Reply::Number,

@@ -195,8 +195,10 @@ impl ToRun {
 
     /// Runs the script at once, if that needs no other core or node and overtakes no request.
     fn start(mut self, script: Arc<Script>, call: Call<'_, '_>) -> Called {
-        if lua::last_cpu_time().is_some() || self.declares_one_slot() {
+        let is_crowded = call.budget.core().is_crowded();
+        if lua::last_cpu_time().is_some() || self.declares_one_slot() || is_crowded {
             // A job ends the pass over the pipeline, so other clients get a turn between slow scripts.
+            // It can also wait for the memory of its reply.
             return self.job_for(script, &call);
         }
         let config = call.cluster.config();
@@ -304,7 +306,7 @@ impl ToRun {
         }
         match &key {
             Some(key) => update::run(key, &invocation, steps).await,
-            None => invocation.run_without_keys(&mut steps.pipeline.responses),
+            None => invocation.run_without_keys_in_job(steps).await?,
         }
         finish(invocation, place, steps).await
     }

@@ -42,6 +42,12 @@ pub struct Plan {
     reply: Shared<Vec<u8>>,
     /// Pays for a large reply that waits behind others.
     grant: Option<Shared<CopyGrant>>,
+    _in_batch: Option<Arc<()>>,
+}
+
+thread_local! {
+    /// Has a reference for each plan of this core that is [counted](Plan::counted).
+    static IN_BATCHES: Arc<()> = Arc::new(());
 }
 
 impl Decide for Plan {
@@ -108,7 +114,15 @@ impl Decide for Plan {
     }
 }
 
-impl RunAhead for Plan {}
+impl RunAhead for Plan {
+    fn reply_bytes(&self) -> usize {
+        self.reply.get().len()
+    }
+
+    fn drop_reply(&self) {
+        self.take_reply();
+    }
+}
 
 impl Replier for Plan {
     fn reply(
@@ -133,7 +147,22 @@ impl Plan {
             resp,
             reply: Shared::default(),
             grant: None,
+            _in_batch: None,
         }
+    }
+
+    /// Counts a plan that returns a value from a batch, where it cannot wait for memory.
+    #[must_use]
+    pub fn counted(self) -> Self {
+        Self {
+            _in_batch: Some(IN_BATCHES.with(Arc::clone)),
+            ..self
+        }
+    }
+
+    /// How many of those this core would have with one more.
+    pub fn count_with_next() -> usize {
+        IN_BATCHES.with(Arc::strong_count)
     }
 
     /// Makes the plan fail, and change nothing, if `budget` has no room for its reply.

@@ -65,7 +65,9 @@ impl GuardedChange {
     }
 }
 
-impl RunAhead for GuardedChange {}
+impl RunAhead for GuardedChange {
+    const HAS_REPLY: bool = false;
+}
 
 impl Decide for GuardedChange {
     fn decide(

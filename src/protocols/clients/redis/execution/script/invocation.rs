@@ -12,7 +12,7 @@ use crate::clients::collections::len_of;
 use crate::clients::commit_order::Ticket;
 use crate::clients::redis::execution::delegation::{self, Delegated};
 use crate::clients::redis::execution::draft::Draft;
-use crate::clients::redis::execution::{Command, Table};
+use crate::clients::redis::execution::{Command, Steps, Table};
 use crate::clients::redis::lua::{self, Input, Script};
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::messaging::script_reads::ScriptReads;
@@ -21,13 +21,14 @@ use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
 use crate::clients::update::ahead::RunAhead;
+use crate::clients::update::reply_memory::ReplyMemory;
 use crate::clock::UnixMs;
 use crate::cluster::pubsub::Messages;
 use crate::commands::Outcome;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::hash::KeyHash;
 use crate::server::pipeline::Replier;
-use crate::server::{Context, Responses};
+use crate::server::{ApiError, Context, Responses};
 use crate::store::{Attributes, ValueView};
 
 /// Room for the usual reply, so that it is allocated once.
@@ -301,6 +302,25 @@ impl Invocation {
         self.answer(responses);
     }
 
+    /// The same in a job, which can wait for the memory of the reply.
+    ///
+    /// # Errors
+    ///
+    /// If memory is stuck.
+    pub async fn run_without_keys_in_job(&self, steps: &mut Steps<'_>) -> Result<(), Error> {
+        let _unchanged = self.decide(None, self.moment.now);
+        let (mut memory, bytes) = (ReplyMemory::new(steps, steps.weight), self.reply_bytes());
+        if memory.admits(bytes) {
+            self.answer(&mut steps.pipeline.responses);
+            return Ok(());
+        }
+        self.drop_reply();
+        let reserved = Box::pin(steps.reserve_reply(bytes)).await;
+        let _reserved = reserved.ok_or_else(ApiError::over_budget)?;
+        self.run_without_keys(&mut steps.pipeline.responses);
+        Ok(())
+    }
+
     /// Writes the reply of the last run.
     fn answer(&self, responses: &mut Responses) {
         match &*self.ended.get() {
@@ -406,6 +426,20 @@ impl Decide for Invocation {
 /// A run waits for all earlier requests if it may release a lock, which must follow the writes it guards.
 impl RunAhead for Invocation {
     const IS_JUDGED: bool = true;
+
+    fn reply_bytes(&self) -> usize {
+        match &*self.ended.get() {
+            Ended::Replied(reply, ..) => reply.len(),
+            Ended::Failed(_) | Ended::Stopped(_) | Ended::Restarts(_) => 0,
+        }
+    }
+
+    fn drop_reply(&self) {
+        let mut ended = self.ended.get();
+        if matches!(*ended, Ended::Replied(..)) {
+            *ended = Ended::Replied(Vec::new(), Messages::default(), None);
+        }
+    }
 
     fn may_run_ahead(&self, present: Option<Present<'_>>, made: Option<&Made<'_>>) -> bool {
         // Other publishers must not wait for a ticket that is put off.

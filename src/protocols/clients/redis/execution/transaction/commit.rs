@@ -42,21 +42,20 @@ impl Commit {
         for group in self.groups.iter().filter(|it| it.access == Access::None) {
             end_read(group, None);
         }
-        // Reads and changes do not share a step: one whose reads find no memory is run again.
         let level = read_level(steps.core.context().settings, is_tracked);
-        let large = self
-            .run_groups(steps, |_, group| {
-                (group.access == Access::Read).then(|| Command::new(&group.key, Action::Get, level))
-            })
-            .await;
-        self.run_groups(steps, |index, group| {
-            let changes = matches!(group.access, Access::Change | Access::Watched(_))
-                || large.contains(&index);
-            group
-                .transaction()
-                .or_else(|| changes.then(|| update::command(&group.key, Arc::clone(group) as _)))
-        })
-        .await;
+        let mut reserved;
+        let mut groups = &self.groups[..];
+        loop {
+            read_and_change(groups, level, steps).await;
+            let Some(bytes) = groups.first().and_then(|it| it.lacked_bytes()) else {
+                return;
+            };
+            reserved = groups[0].begin_again(bytes, steps).await;
+            if reserved.is_none() {
+                return;
+            }
+            groups = &groups[..1];
+        }
     }
 
     fn begin(&self, steps: &Steps<'_>) {
@@ -67,7 +66,7 @@ impl Commit {
         for (index, group) in self.groups.iter().enumerate() {
             match index {
                 0 => group.begin_for(steps),
-                _ => group.begin(None),
+                _ => group.begin_within(None, steps),
             }
         }
     }
@@ -93,40 +92,62 @@ impl Commit {
             self.common.scripts.get().insert(hash, text);
         }
     }
+}
 
-    /// Runs the groups for which there is a `command`, and ends them. Returns those that have read only
-    /// the stub of a collection: they have to run where it is, like changes.
-    async fn run_groups(
-        &self,
-        steps: &mut Steps<'_>,
-        command: impl Fn(usize, &Arc<Group>) -> Option<Command<'_>>,
-    ) -> Vec<usize> {
-        let fanout = steps.fanout();
-        let ask = |(index, group)| Some((index, fanout.ask(command(index, group)?)));
-        let asked: Vec<_> = self.groups.iter().enumerate().filter_map(ask).collect();
-        if !asked.is_empty() {
-            steps.run(IfOverBudget::Retry).await;
-        }
-        let mut large = Vec::new();
-        for (index, asked) in asked {
-            let group = &self.groups[index];
-            match steps.outcome(asked) {
-                Outcome::Found(found) if found.present().is_stub() => large.push(index),
-                Outcome::Found(found) => end_read(group, Some(found.present())),
-                Outcome::Missing => end_read(group, None),
-                // It ran ahead, and reads again in its turn.
-                Outcome::OverBudget if index > 0 => {}
-                outcome => {
-                    let failure = group.failure(&outcome);
-                    if failure.is_none() {
-                        group.publish(steps).await;
-                    }
-                    group.end(failure);
+/// Reads and changes do not share a step: one whose reads find no memory is run again.
+async fn read_and_change(groups: &[Arc<Group>], level: Consistency, steps: &mut Steps<'_>) {
+    let large = run_groups(groups, steps, |_, group| {
+        (group.access == Access::Read).then(|| Command::new(&group.key, Action::Get, level))
+    })
+    .await;
+    run_groups(groups, steps, |index, group| {
+        let changes =
+            matches!(group.access, Access::Change | Access::Watched(_)) || large.contains(&index);
+        group
+            .transaction()
+            .or_else(|| changes.then(|| update::command(&group.key, Arc::clone(group) as _)))
+    })
+    .await;
+}
+
+/// Runs the groups for which there is a `command`, and ends them. Returns those that have read only
+/// the stub of a collection: they have to run where it is, like changes.
+async fn run_groups(
+    groups: &[Arc<Group>],
+    steps: &mut Steps<'_>,
+    command: impl Fn(usize, &Arc<Group>) -> Option<Command<'_>>,
+) -> Vec<usize> {
+    let fanout = steps.fanout();
+    let ask = |(index, group)| Some((index, fanout.ask(command(index, group)?)));
+    let asked: Vec<_> = groups.iter().enumerate().filter_map(ask).collect();
+    if !asked.is_empty() {
+        steps.run(IfOverBudget::Retry).await;
+    }
+    let mut large = Vec::new();
+    for (index, asked) in asked {
+        let group = &groups[index];
+        match steps.outcome(asked) {
+            Outcome::Found(found) if found.present().is_stub() => large.push(index),
+            Outcome::Found(found) => {
+                if index == 0 && !steps.is_ahead() {
+                    // The read has waited for the memory of the reply.
+                    group.begin(Some(steps.pipeline.responses.room));
                 }
+                end_read(group, Some(found.present()));
+            }
+            Outcome::Missing => end_read(group, None),
+            // It ran ahead, and reads again in its turn.
+            Outcome::OverBudget if index > 0 => {}
+            outcome => {
+                let failure = group.failure(&outcome);
+                if failure.is_none() {
+                    group.publish(steps).await;
+                }
+                group.end(failure);
             }
         }
-        large
     }
+    large
 }
 
 /// Answers a group that changes nothing.

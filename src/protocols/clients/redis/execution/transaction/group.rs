@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::Requests;
 use super::slot::Slot;
-use crate::budget::RESPONSE_BYTES_ALWAYS;
+use crate::budget::{ConnectionBudget, RESPONSE_BYTES_ALWAYS};
 use crate::clients::commit_order::Ticket;
 use crate::clients::redis::execution::command::Run;
 use crate::clients::redis::execution::dispatch;
@@ -19,6 +19,7 @@ use crate::clients::redis::messaging::script_reads::ScriptReads;
 use crate::clients::redis::reply::{Error, Resp, push_integer};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
+use crate::clients::update::reply_memory::ReplyMemory;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::pubsub::Messages;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
@@ -151,6 +152,14 @@ pub(super) struct Progress {
     room: Option<usize>,
     /// What the last decision took of [`Common::spare_bytes`].
     spare_taken: usize,
+    /// Pays for the replies of the last decision, unless their memory is reserved.
+    memory: Option<ReplyMemory>,
+}
+
+impl Progress {
+    fn lacked_bytes(&self) -> Option<usize> {
+        self.room.and(self.memory.as_ref())?.lacked()
+    }
 }
 
 fn size_of_reply(reply: &PartReply) -> usize {
@@ -198,7 +207,7 @@ impl Group {
     /// Prepares a run. `room` limits the replies if the client waits for this group.
     pub fn begin(&self, room: Option<usize>) {
         let progress = &mut *self.progress.get();
-        (progress.room, progress.spare_taken) = (room, 0);
+        (progress.room, progress.spare_taken, progress.memory) = (room, 0, None);
     }
 
     /// Prepares a run of the group that a job needs next.
@@ -206,7 +215,37 @@ impl Group {
         if steps.is_ahead() {
             (self.common.spare_bytes).fetch_add(AHEAD_BYTES_MAX, Relaxed);
         }
-        self.begin((!steps.is_ahead()).then_some(steps.pipeline.responses.room));
+        self.begin_within(
+            (!steps.is_ahead()).then_some(steps.pipeline.responses.room),
+            steps,
+        );
+    }
+
+    /// Prepares a run that changes nothing if the node has no memory for its replies.
+    pub fn begin_within(&self, room: Option<usize>, steps: &Steps<'_>) {
+        self.begin(room);
+        self.progress.get().memory = Some(ReplyMemory::new(steps, self.common.requests.held()));
+    }
+
+    /// The size of the replies, if the client waits for them and the last run found no memory.
+    pub fn lacked_bytes(&self) -> Option<usize> {
+        self.progress.get().lacked_bytes()
+    }
+
+    /// Waits for that memory, and prepares another run, during which the result must be kept. If memory is
+    /// stuck, it ends the group with an error instead.
+    pub async fn begin_again(
+        &self,
+        bytes: usize,
+        steps: &mut Steps<'_>,
+    ) -> Option<ConnectionBudget> {
+        // Boxed, or each job would pay for its size.
+        let reserved = Box::pin(steps.reserve_reply(bytes)).await;
+        match &reserved {
+            Some(memory) => self.begin(Some(steps.pipeline.responses.room + memory.held())),
+            None => self.end(Some(ApiError::over_budget().into())),
+        }
+        reserved
     }
 
     /// Whether it waits for all earlier requests of its connection: it has a script, releases a lock or
@@ -285,6 +324,8 @@ impl Group {
         let mut replies = std::mem::take(&mut progress.decided);
         let published = std::mem::take(&mut progress.published);
         progress.ticket = None;
+        // From here on, the connection counts the replies.
+        (progress.memory).take_if(|it| failure.is_some() || it.lacked().is_none());
         if failure.is_none() {
             progress.messages.extend(published);
         }
@@ -442,7 +483,17 @@ impl Group {
             .sum::<usize>()
             .saturating_sub(RESPONSE_BYTES_ALWAYS);
         if let Some(room) = progress.room {
-            return bytes <= room;
+            return match &mut progress.memory {
+                Some(memory) if bytes <= room => memory.admits(bytes),
+                Some(memory) => {
+                    memory.put_off(bytes);
+                    false
+                }
+                None => bytes <= room,
+            };
+        }
+        if (progress.memory.as_mut()).is_some_and(|it| !it.admits(bytes)) {
+            return false;
         }
         let spare = &self.common.spare_bytes;
         let left = spare.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(bytes));
@@ -458,6 +509,7 @@ impl Group {
         progress.published.clear();
         progress.ticket = None;
         progress.aborted = None;
+        progress.memory.iter_mut().for_each(ReplyMemory::release);
         let taken = std::mem::take(&mut progress.spare_taken);
         self.common.spare_bytes.fetch_add(taken, Relaxed);
     }
@@ -476,6 +528,10 @@ impl Group {
             Err(error) => error,
         };
         progress.published.clear();
+        if progress.lacked_bytes().is_some() {
+            progress.decided.clear();
+            return false;
+        }
         match progress.room {
             // It ran ahead, and runs again in its turn.
             None => progress.decided.clear(),
