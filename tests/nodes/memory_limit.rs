@@ -147,6 +147,33 @@ fn items_give_way_before_the_container_is_full() {
     });
 }
 
+/// Writes a file of version 2, also where a machine with both versions has it.
+fn set_unified(cgroups: &Folder, name: &str, text: &str) {
+    fs::create_dir_all(cgroups.path("unified")).unwrap();
+    for file in [name.to_owned(), format!("unified/{name}")] {
+        fs::rename(cgroups.file("next", text), cgroups.path(&file)).unwrap();
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn items_give_way_to_the_data_in_sockets() {
+    let cgroups = Folder::new();
+    set_unified(&cgroups, "memory.max", &(256 * MIB).to_string());
+    set_unified(&cgroups, "memory.stat", "anon 1\nsock 0\n");
+    let Some(node) = start_in(&cgroups, &[("HYPERCACHE_MEMORY_LIMIT", "128MiB")]) else {
+        return;
+    };
+    fill(&node, "a");
+    assert!(node.metric("store_bytes") > 70 * MIB);
+    set_unified(&cgroups, "memory.stat", &format!("sock {}\n", 170 * MIB));
+    until("items give way", || node.metric("store_bytes") < 50 * MIB);
+    set_unified(&cgroups, "memory.stat", "sock 0\n");
+    until("the limit is back", || {
+        node.metric("memory_limit_bytes") == 128 * MIB
+    });
+}
+
 #[test]
 #[ignore = "slow"]
 fn memory_between_the_collections_that_stay_is_returned() {

@@ -9,6 +9,7 @@ mod mailbox;
 mod peer_client;
 mod peer_pipelining;
 mod refused;
+mod socket_buffers;
 mod sockets;
 mod support;
 mod tls_memory;

@@ -59,6 +59,11 @@ pub fn peer_answers(settings: &Settings) -> Arc<Budget> {
     Budget::soft(settings.buffer_limit.0 as usize / 2, usize::MAX / 2)
 }
 
+/// What a core's sockets may hold in the kernel, for each direction and for clients and peers each.
+pub fn socket_allowance(settings: &Settings, cores: CoreCount) -> usize {
+    settings.buffer_limit.0 as usize / 4 / cores.get()
+}
+
 pub fn timeouts(settings: &Settings) -> Timeouts {
     Timeouts {
         read: settings.read_timeout,

@@ -60,6 +60,8 @@ pub enum CoreMessage {
     /// Apply these marks, and confirm that all earlier messages were taken in, with the newest
     /// version that this core had before.
     Reached(Box<TagMarks>, oneshot::Sender<Version>),
+    /// The limit for items has fallen: follow it before the next tick.
+    Shrink,
     /// Accept nothing more, and close connections as they become idle.
     Stop,
     /// End now.

@@ -15,10 +15,6 @@ use crate::telemetry::snapshot::MemoryLimits;
 /// How often the limit of the process is read.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often the resident memory is read while it is large. The cores follow at their ticks, which
-/// come as often.
-const ALERT_INTERVAL: Duration = Duration::from_millis(100);
-
 /// Assumed where no memory limit can be read.
 const MEMORY_FALLBACK: u64 = 1 << 30;
 
@@ -102,10 +98,7 @@ impl LimitWatcher {
 
     /// How long until the next [`LimitWatcher::follow`].
     pub(super) fn interval(&self) -> Duration {
-        match self.resident.is_alert() {
-            true => ALERT_INTERVAL,
-            false => LOOK_INTERVAL,
-        }
+        self.resident.interval().unwrap_or(LOOK_INTERVAL)
     }
 
     pub(super) fn follow(&mut self, node: &LocalNode) {

@@ -6,16 +6,26 @@
 //!   collections. Items cannot reuse it, so it is returned to the system.
 //! * **Pressure.** Connections, the tag log and outboxes rarely take much, so no memory is set aside
 //!   for their worst case. When they do, items give way, which costs less than a killed node.
+//! * **Sockets.** What waits in the kernel is pressure too, and arrives at the network's speed. So the
+//!   watcher looks more often while the connections could fill the container that way.
 //! * **Room.** New connections and scripts can take memory faster than items give way. So they get
 //!   only what is left.
 
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::memory::Memory;
 use crate::clients::redis::between_large_scripts;
 use crate::node::LocalNode;
-use crate::runtime;
+use crate::node::messages::CoreMessage;
+use crate::runtime::{self, SOCKET_BYTES_FREE, SocketMemory};
+
+/// How often the watcher looks while memory is large, and while sockets could take all that is left.
+const ALERT_INTERVAL: Duration = Duration::from_millis(100);
+const EXPOSED_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Items take time to give way. So they make room for so many more looks' growth of the sockets.
+const LOOKS_AHEAD: u64 = 2;
 
 /// Malloc is trimmed when uncounted memory has grown by 1/N of the limit for items.
 const HOLES_SHARE: u64 = 32;
@@ -40,7 +50,7 @@ const CONNECTION_GROWTH_BYTES: u64 = 1 << 10;
 /// The memory of the process, in bytes.
 #[derive(Clone, Copy)]
 struct Usage {
-    /// Resident, with sockets, but without requests in flight and files, which the kernel can drop.
+    /// Resident, with idle sockets, but without requests in flight and files, which the kernel can drop.
     lasting: u64,
     items: u64,
     connections: u64,
@@ -74,6 +84,10 @@ pub(super) struct ResidentWatcher {
     /// Whether connections have used over half of the room that the last look has given them.
     has_storm: bool,
     connections: u64,
+    sockets: Option<SocketMemory>,
+    /// What the sockets held at the last look, and whether they could take all that is left.
+    socket_bytes: u64,
+    is_exposed: bool,
 }
 
 impl ResidentWatcher {
@@ -85,12 +99,18 @@ impl ResidentWatcher {
             is_large: false,
             has_storm: false,
             connections: 0,
+            sockets: SocketMemory::find(),
+            socket_bytes: 0,
+            is_exposed: false,
         }
     }
 
-    /// Whether the next look should come soon.
-    pub(super) fn is_alert(&self) -> bool {
-        self.is_large || self.has_holes || self.has_storm
+    /// How long until the next look; `None` if it need not come soon.
+    pub(super) fn interval(&self) -> Option<Duration> {
+        match self.is_exposed {
+            true => Some(EXPOSED_INTERVAL),
+            false => (self.is_large || self.has_holes || self.has_storm).then_some(ALERT_INTERVAL),
+        }
     }
 
     /// `memory` has the limit that items get without pressure.
@@ -100,10 +120,18 @@ impl ResidentWatcher {
         };
         self.is_large = usage.lasting > memory.items.min(memory.process.unwrap_or(u64::MAX)) / 2;
         self.trim_holes(node, usage, memory.items);
+        let usage = self.with_socket_data(usage, memory);
         self.publish_room(node, usage, memory);
         let current = node.memory.items.get();
-        let limit = limit_under_pressure(memory, current, usage);
+        let buffers = node.buffers.taken() as u64;
+        let limit = limit_under_pressure(memory, current, usage, buffers);
         node.memory.items.set(limit);
+        if limit < current {
+            for mailbox in &node.mailboxes {
+                // A core that misses it follows at its tick.
+                let _ = mailbox.try_send(CoreMessage::Shrink);
+            }
+        }
         if limit < current && current == memory.items {
             tracing::warn!(
                 resident_bytes = usage.lasting,
@@ -111,6 +139,19 @@ impl ResidentWatcher {
                 "memory is nearly used up: the limit for items is lowered until there is room again"
             );
         }
+    }
+
+    fn with_socket_data(&mut self, usage: Usage, memory: Memory) -> Usage {
+        let bytes = self.sockets.as_ref().and_then(SocketMemory::bytes);
+        let Some((bytes, process)) = bytes.zip(memory.process) else {
+            return usage;
+        };
+        let growth = bytes.saturating_sub(std::mem::replace(&mut self.socket_bytes, bytes));
+        let lasting = usage.lasting + bytes + LOOKS_AHEAD * growth;
+        let when_full = usage.connections * SOCKET_BYTES_FREE as u64;
+        self.is_exposed =
+            usage.lasting + when_full > process - headroom(process, memory.items) && self.is_large;
+        Usage { lasting, ..usage }
     }
 
     fn publish_room(&mut self, node: &LocalNode, usage: Usage, memory: Memory) {
@@ -159,11 +200,13 @@ fn room_for_connections(process: u64, items_limit: u64, usage: Usage) -> [u64; 2
 }
 
 /// The next limit for items, after `current`.
-fn limit_under_pressure(memory: Memory, current: u64, usage: Usage) -> u64 {
+fn limit_under_pressure(memory: Memory, current: u64, usage: Usage, buffers: u64) -> u64 {
     let Some(process) = memory.process else {
         return memory.items;
     };
-    let ceiling = process - headroom(process, memory.items);
+    let headroom = headroom(process, memory.items);
+    // A burst must not end at the container's limit, where the kernel drops packets.
+    let ceiling = process.saturating_sub(headroom.max(buffers + headroom / 2));
     let limit = match usage.lasting.checked_sub(ceiling) {
         // From what items take, so that looks do not add up while the cores have yet to follow.
         Some(excess) => current.min(usage.items.saturating_sub(excess)),
@@ -190,6 +233,7 @@ mod tests {
                 items,
                 connections: 0,
             },
+            0,
         )
     }
 

@@ -63,6 +63,15 @@ pub(super) fn memory_limit_bytes(files: Files<'_>) -> Option<u64> {
         .min()
 }
 
+/// The memory statistics of the nearest cgroup that has a limit, in version 2.
+pub(super) fn memory_stat_path(files: Files<'_>) -> Option<PathBuf> {
+    let has_limit = |directory: &PathBuf| {
+        files(&directory.join("memory.max")).is_some_and(|text| text.trim() != "max")
+    };
+    let mut directories = directories(files, Version::V2, "memory").into_iter();
+    Some(directories.find(has_limit)?.join("memory.stat"))
+}
+
 /// How the quota of the nearest cgroup that has one has throttled this process.
 pub(super) fn throttling(files: Files<'_>) -> Throttling {
     let stats = read_all(files, "cpu", "cpu.stat", "cpu.stat");

@@ -1,6 +1,6 @@
 //! How much memory this process uses, and may use: its cgroup's limit, else the machine's memory.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::cgroup::{self, Files};
 
@@ -16,6 +16,22 @@ pub fn anonymous_bytes() -> Option<u64> {
     let mut pages = statm.split_whitespace().skip(1).map(str::parse::<u64>);
     let (resident, of_files) = (pages.next()?.ok()?, pages.next()?.ok()?);
     Some(resident.saturating_sub(of_files) * rustix::param::page_size() as u64)
+}
+
+/// What the kernel charges the container for the data in its sockets. Only cgroup v2 does that.
+pub struct SocketMemory(PathBuf);
+
+impl SocketMemory {
+    /// `None` if no limit counts it.
+    pub fn find() -> Option<Self> {
+        cgroup::memory_stat_path(&cgroup::real_files).map(Self)
+    }
+
+    pub fn bytes(&self) -> Option<u64> {
+        let stat = cgroup::real_files(&self.0)?;
+        let bytes = stat.lines().find_map(|line| line.strip_prefix("sock "))?;
+        bytes.parse().ok()
+    }
 }
 
 /// Returns the free pages within malloc's heaps. Other C libraries than glibc do so by themselves.

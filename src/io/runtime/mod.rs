@@ -41,6 +41,7 @@ mod retransmission;
 mod segment;
 #[cfg(all(feature = "monoio", not(feature = "glommio")))]
 mod sleep;
+mod socket_buffers;
 mod sockets;
 pub mod stack_samples;
 mod transport;
@@ -61,7 +62,7 @@ pub use self::cores::{
 };
 pub use self::driver::{DriverChoice, DriverKind, DriverReport};
 pub use self::mailbox::{RECEIVE_BATCH_MAX, Receiver, Sender, TrySendError, mailbox};
-pub use self::memory::{anonymous_bytes, memory_limit_bytes, trim_malloc};
+pub use self::memory::{SocketMemory, anonymous_bytes, memory_limit_bytes, trim_malloc};
 pub use self::neighbours::Neighbours;
 pub use self::orphans::{adopts_orphans, reap_orphans};
 use self::pending::Phase;
@@ -73,6 +74,7 @@ pub use self::process::{
 pub use self::read_ahead::PIPELINE_TOO_LONG;
 pub use self::resolve::resolve;
 pub use self::segment::{Cursor, Segment};
+pub use self::socket_buffers::{Party, SOCKET_BYTES_FREE, set_socket_allowance};
 pub use self::sockets::{
     Aborter, CHOSEN_PORTS, Listener, Steered, Steering, Stream, bind_alone, bind_reuseport,
     connect, steer,

@@ -1,6 +1,5 @@
 //! How soon the kernel sends a lost packet again, and how often it has.
 
-use std::io;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
@@ -22,14 +21,7 @@ impl Aborter {
     pub fn set_rto_min(&self, timeout: Duration) -> bool {
         let set = |timeout: Duration| {
             let micros = libc::c_int::try_from(timeout.as_micros()).unwrap_or(libc::c_int::MAX);
-            let length = size_of_val(&micros) as libc::socklen_t;
-            self.with_socket(|socket| {
-                let (fd, value) = (socket.as_raw_fd(), (&raw const micros).cast());
-                // SAFETY: the descriptor is open, and the kernel reads `length` bytes of `micros`.
-                checked(unsafe {
-                    libc::setsockopt(fd, libc::SOL_TCP, TCP_RTO_MIN_US, value, length)
-                })
-            })
+            self.set_option(libc::SOL_TCP, TCP_RTO_MIN_US, micros)
         };
         set(timeout).is_ok() || set(timeout.max(RTO_MIN_OF_ANY_KERNEL)).is_ok()
     }
@@ -52,17 +44,10 @@ impl Aborter {
         let read = self.with_socket(|socket| {
             let (fd, room) = (socket.as_raw_fd(), info.as_mut_ptr().cast());
             // SAFETY: the descriptor is open, and the kernel writes at most `length` bytes to `info`.
-            checked(unsafe {
+            Ok(unsafe {
                 libc::getsockopt(fd, libc::SOL_TCP, libc::TCP_INFO, room, &raw mut length)
             })
         });
-        read.ok().map(|()| info)
-    }
-}
-
-fn checked(result: libc::c_int) -> io::Result<()> {
-    match result {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
+        matches!(read, Ok(0)).then_some(info)
     }
 }

@@ -30,6 +30,7 @@ use super::pending::PendingIo;
 use super::read_ahead::ReadAhead;
 use super::readable::Readable;
 use super::segment::{Cursor, Segment};
+use super::socket_buffers::Charges;
 use super::transport::Transport;
 
 /// Opens a listening socket that every core may open again on the same address
@@ -88,6 +89,7 @@ struct SharedSocket {
     written: Cell<u64>,
     /// Made when a write first blocks.
     read_ahead: OnceCell<Rc<ReadAhead>>,
+    charges: Charges,
 }
 
 impl Aborter {
@@ -100,6 +102,7 @@ impl Aborter {
     /// Must be called before the socket is closed.
     fn end(&self) {
         self.0.fd.set(None);
+        self.0.charges.release();
     }
 
     pub fn is_alive(&self) -> bool {
@@ -149,6 +152,27 @@ impl Aborter {
         // same thread (`Rc`), so the descriptor is open during this call.
         let fd = unsafe { BorrowedFd::borrow_raw(fd) };
         act(&SockRef::from(&fd))
+    }
+
+    pub(super) fn set_option(
+        &self,
+        level: libc::c_int,
+        name: libc::c_int,
+        value: libc::c_int,
+    ) -> io::Result<()> {
+        self.with_socket(|socket| {
+            let (fd, length) = (socket.as_raw_fd(), size_of_val(&value) as libc::socklen_t);
+            // SAFETY: the descriptor is open, and the kernel reads `length` bytes of `value`.
+            match unsafe { libc::setsockopt(fd, level, name, (&raw const value).cast(), length) } {
+                0 => Ok(()),
+                _ => Err(io::Error::last_os_error()),
+            }
+        })
+    }
+
+    #[inline]
+    pub(super) fn charges(&self) -> &Charges {
+        &self.0.charges
     }
 
     /// How many bytes the stream has received so far.
@@ -233,6 +257,7 @@ impl Aborter {
     #[inline]
     pub(super) fn count_received(&self, bytes: usize) {
         self.0.received.set(self.0.received.get() + bytes as u64);
+        self.charge_read(bytes);
     }
 
     #[inline]
@@ -435,6 +460,9 @@ impl Stream {
     pub fn duplicate(&self) -> io::Result<Self> {
         let writer = Self::from_std(self.fd().try_clone_to_owned()?.into())?;
         writer.raw.ignore_input()?;
+        if let Some(party) = self.aborter.charges().party() {
+            writer.aborter.bound_buffers(party);
+        }
         Ok(writer)
     }
 
@@ -454,10 +482,12 @@ impl Stream {
     /// [`Stream::write_now`]; other writes pace themselves.
     #[inline]
     pub async fn pace(&mut self, bytes: usize) -> usize {
-        match self.allowance.take(bytes) {
+        let bytes = match self.allowance.take(bytes) {
             true => bytes,
             false => self.allowance.take_queued(bytes).await,
-        }
+        };
+        self.aborter.charge_write(bytes);
+        bytes
     }
 
     /// Has the kernel probe the peer while the connection is idle, so that the pending read fails

@@ -25,7 +25,7 @@ use super::address::PeerAddress;
 use super::answer::broken;
 use super::token::PeerToken;
 use crate::http::push_number;
-use crate::runtime::{self, Deadlines, Steering, Stream, Wait, Watch};
+use crate::runtime::{self, Deadlines, Party, Steering, Stream, Wait, Watch};
 use crate::tls::{self, TlsStream};
 use crate::trace_context::Context;
 
@@ -177,6 +177,7 @@ impl Dialer {
     pub(super) async fn dial(&self) -> io::Result<Dialed> {
         let address = self.address.borrow().clone();
         let stream = self.connect(&address).await?;
+        stream.aborter().bound_buffers(Party::Peers);
         if !self.dialing.rto_min.is_zero() {
             stream.aborter().set_rto_min(self.dialing.rto_min);
         }

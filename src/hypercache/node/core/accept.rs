@@ -12,7 +12,9 @@ use crate::clients::{ClientProtocol, memcached, redis};
 use crate::hash::CoreId;
 use crate::node::access::{ListenerKind, Session};
 use crate::node::messages::CoreMessage;
-use crate::runtime::{self, CHOSEN_PORTS, Deadlines, Listener, Stream, Timeouts, Transport, Watch};
+use crate::runtime::{
+    self, CHOSEN_PORTS, Deadlines, Listener, Party, Stream, Timeouts, Transport, Watch,
+};
 use crate::server::http::Http;
 use crate::server::{self, connection};
 use crate::tls;
@@ -133,6 +135,7 @@ impl Core {
             // These connections have no idle timeout that would end a dead one.
             stream.keep_alive();
         }
+        stream.aborter().bound_buffers(Party::Clients);
         let watch = self.deadlines.watch(stream.aborter());
         // At once, because a monitor's first request asks for it.
         self.counters

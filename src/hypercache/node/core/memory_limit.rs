@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use super::Core;
 use crate::clients::redis::set_script_room;
+use crate::cluster::Coordinator;
 use crate::node::limits;
-use crate::store::{Allocator, Shard};
+use crate::store::Allocator;
 use crate::telemetry::work::Work;
 
 /// How many items or pages are freed between two looks at the clock.
@@ -15,12 +16,16 @@ const STEPS: usize = 16;
 const RESIZE_MAX: Duration = Duration::from_millis(50);
 
 impl Core {
+    fn shard_limit(&self, cluster: &Coordinator) -> usize {
+        let items = self.node.memory.items.get() as usize;
+        let share = limits::core_share(items, self.id, self.cores);
+        share.saturating_sub(cluster.config().copies_bytes_max)
+    }
+
     /// The limit that the shard should have; `None` if it has it.
     pub(super) fn new_shard_limit(&self) -> Option<usize> {
-        let items = self.node.memory.items.get() as usize;
         let cluster = self.cluster.borrow();
-        let share = limits::core_share(items, self.id, self.cores);
-        let limit = share.saturating_sub(cluster.config().copies_bytes_max);
+        let limit = self.shard_limit(&cluster);
         cluster.local().shard().needs_resize(limit).then_some(limit)
     }
 
@@ -34,9 +39,14 @@ impl Core {
         if let Some(limit) = self.new_shard_limit() {
             let cache = limits::allocator_cache(&self.node.settings, self.cores, limit);
             Allocator::cache_on_this_thread(cache);
-            let step = |shard: &mut Shard| shard.resize_step(limit, STEPS);
             self.in_slices(Work::Evict, RESIZE_MAX, |cluster| {
-                step(cluster.local_mut().shard_mut())
+                // It can fall again meanwhile.
+                let limit = self.shard_limit(cluster);
+                let shard = cluster.local_mut().shard_mut();
+                let has_more = shard.resize_step(limit, STEPS);
+                // The next limit follows from this, and may come before the next tick.
+                self.counters.bytes.set(shard.touched_bytes() as u64);
+                has_more
             })
             .await;
         }

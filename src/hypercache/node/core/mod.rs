@@ -327,6 +327,7 @@ impl Core {
         peer_listener: Listener,
         mut inbox: Receiver<CoreMessage>,
     ) {
+        runtime::set_socket_allowance(limits::socket_allowance(&self.node.settings, self.cores));
         let closers: Vec<_> = listeners.iter().map(|(_, one)| one.aborter()).collect();
         for (port, listener) in listeners {
             runtime::spawn(Rc::clone(&self).accept(port, listener));
@@ -365,6 +366,10 @@ impl Core {
                         let newest = self.cluster.borrow().local().newest();
                         self.follow_tag_marks(*tag_marks);
                         let _ = told.send(newest);
+                    }
+                    CoreMessage::Shrink => {
+                        let core = Rc::clone(&self);
+                        runtime::spawn(async move { core.follow_memory_limit().await });
                     }
                     CoreMessage::Stop => {
                         closers.iter().for_each(Aborter::shutdown_both);

@@ -33,7 +33,7 @@ use crate::peers::{
     MAP_READS_PATH, MEMBERSHIP_PATH, MESSAGES_PATH, OPERATIONS_PATH, RECEIVER, RELAYS_PATH, SENDER,
     SUBSCRIPTIONS_PATH, address,
 };
-use crate::runtime::{self, Listener, Stream, Transport, Wait, Watch, oneshot};
+use crate::runtime::{self, Listener, Party, Stream, Transport, Wait, Watch, oneshot};
 use crate::server::connection::{self, Service};
 use crate::server::http::{AccessDecision, Form, Http, HttpService, Request};
 use crate::server::memory_queue::wait_for_memory;
@@ -154,6 +154,7 @@ impl PeerService {
 
     async fn serve(self: Rc<Self>, mut stream: Stream, from: IpAddr, watch: Watch) {
         let core = Rc::clone(&self.core);
+        stream.aborter().bound_buffers(Party::Peers);
         if !core.dialing.rto_min.is_zero() {
             stream.aborter().set_rto_min(core.dialing.rto_min);
         }
