@@ -19,6 +19,7 @@ use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, OK};
 use crate::clients::redis::time::Moment;
 use crate::clients::service::Usage;
+use crate::clients::update::reply_memory::BatchedReply;
 use crate::clients::{execute, update, write_level};
 use crate::cluster::Coordinator;
 use crate::commands::schedule::{Access, Footprint};
@@ -178,13 +179,8 @@ impl Call<'_, '_> {
             Err(error) => return self.miss(error),
         };
         let work = Work::Command(self.command, OwnedArgs::new(self.args));
-        // A reply may hold a copy of the largest value, and only a job can wait for that memory.
         let returns_value = self.command.also_reads(self.args);
-        let has_room = !returns_value || {
-            let (budget, cores) = (self.budget.core().budget(), self.cluster.config().cores);
-            let most = Plan::count_with_next() * self.context.settings.value_limit.0 as usize;
-            most <= (budget.limit() / 2).saturating_sub(budget.taken()) / cores.get()
-        };
+        let has_room = !returns_value || self.may_batch_reply();
         let resp = self.session.resp;
         let mut plan = Plan::new(work, self.moment(), resp);
         if self.command.releases_locks || !has_room {
@@ -195,8 +191,8 @@ impl Call<'_, '_> {
             }));
         }
         if returns_value {
-            plan = plan.counted();
-            if self.pipeline.repliers() > 0 {
+            plan = plan.batched();
+            if self.pipeline.repliers() > 0 || !self.batched_replies_fit(self.value_bytes_max()) {
                 plan = plan.within(self.budget.core().budget());
             }
         }
@@ -213,6 +209,24 @@ impl Call<'_, '_> {
             self.context,
         );
         Ok(None)
+    }
+
+    fn value_bytes_max(&self) -> usize {
+        self.context.settings.value_limit.0 as usize
+    }
+
+    /// Whether a write that returns a value can do without waiting for that memory. Each reply that this
+    /// connection waits for may hold a copy of the largest value.
+    fn may_batch_reply(&self) -> bool {
+        self.pipeline.repliers() * self.value_bytes_max() <= self.pipeline.responses.room / 2
+            && self.batched_replies_fit(BatchedReply::likely_bytes())
+    }
+
+    /// Whether the node stays uncrowded if each core has as many of them as this one, of `bytes` each.
+    fn batched_replies_fit(&self, bytes: usize) -> bool {
+        let (budget, cores) = (self.budget.core().budget(), self.cluster.config().cores);
+        let replies = BatchedReply::count_with_next() * cores.get();
+        replies * bytes <= (budget.limit() / 2).saturating_sub(budget.taken())
     }
 
     /// Checks the key count of a multi-key request.

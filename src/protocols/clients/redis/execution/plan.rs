@@ -14,6 +14,7 @@ use crate::clients::redis::reply::{Error, OK, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
 use crate::clients::update::ahead::RunAhead;
+use crate::clients::update::reply_memory::BatchedReply;
 use crate::clock::{UnixMs, Version};
 use crate::commands::Outcome;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
@@ -42,12 +43,7 @@ pub struct Plan {
     reply: Shared<Vec<u8>>,
     /// Pays for a large reply that waits behind others.
     grant: Option<Shared<CopyGrant>>,
-    _in_batch: Option<Arc<()>>,
-}
-
-thread_local! {
-    /// Has a reference for each plan of this core that is [counted](Plan::counted).
-    static IN_BATCHES: Arc<()> = Arc::new(());
+    _batched: Option<BatchedReply>,
 }
 
 impl Decide for Plan {
@@ -134,7 +130,11 @@ impl Replier for Plan {
     ) {
         match Error::of(&outcome, false) {
             Some(error) => error.answer(responses),
-            None => responses.bytes.extend_from_slice(&self.reply.get()),
+            None => {
+                let reply = self.reply.get();
+                BatchedReply::note_size(reply.len());
+                responses.bytes.extend_from_slice(&reply);
+            }
         }
     }
 }
@@ -147,22 +147,17 @@ impl Plan {
             resp,
             reply: Shared::default(),
             grant: None,
-            _in_batch: None,
+            _batched: None,
         }
     }
 
-    /// Counts a plan that returns a value from a batch, where it cannot wait for memory.
+    /// Counts a plan that returns a value from a batch.
     #[must_use]
-    pub fn counted(self) -> Self {
+    pub fn batched(self) -> Self {
         Self {
-            _in_batch: Some(IN_BATCHES.with(Arc::clone)),
+            _batched: Some(BatchedReply::begin()),
             ..self
         }
-    }
-
-    /// How many of those this core would have with one more.
-    pub fn count_with_next() -> usize {
-        IN_BATCHES.with(Arc::strong_count)
     }
 
     /// Makes the plan fail, and change nothing, if `budget` has no room for its reply.
