@@ -89,10 +89,15 @@ impl Charges {
         }
     }
 
+    /// Must be called once the socket has ended.
     pub(super) fn release(&self) {
         self.with_ledger(|ledger, _| {
             ledger.receiving -= self.receiving.take();
             ledger.sending -= self.sending.take();
+            if self.is_listed.take() {
+                // The list would keep what the socket has read ahead.
+                ledger.senders.retain(Aborter::is_alive);
+            }
         });
     }
 }
@@ -184,8 +189,7 @@ impl Aborter {
         let charges = self.charges();
         charges.next_written.set(self.written() + SEND_LOOK_BYTES);
         charges.with_ledger(|ledger, allowance| {
-            // Closed sockets leave the list in a recount.
-            if ledger.sending >= allowance || ledger.senders.len() > allowance / SOCKET_BYTES_FREE {
+            if ledger.sending >= allowance {
                 ledger.recount_senders();
             }
             if ledger.charge_sender(self, bytes) > 0 && !charges.is_listed.replace(true) {

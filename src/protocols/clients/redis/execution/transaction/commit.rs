@@ -39,9 +39,6 @@ impl Commit {
     pub(super) async fn run(&self, is_tracked: bool, steps: &mut Steps<'_>) {
         self.begin(steps);
         self.fetch_scripts(steps).await;
-        for group in self.groups.iter().filter(|it| it.access == Access::None) {
-            end_read(group, None);
-        }
         let level = read_level(steps.core.context().settings, is_tracked);
         let mut reserved;
         let mut groups = &self.groups[..];
@@ -96,6 +93,9 @@ impl Commit {
 
 /// Reads and changes do not share a step: one whose reads find no memory is run again.
 async fn read_and_change(groups: &[Arc<Group>], level: Consistency, steps: &mut Steps<'_>) {
+    for group in groups.iter().filter(|it| it.access == Access::None) {
+        end_read(group, None);
+    }
     let large = run_groups(groups, steps, |_, group| {
         (group.access == Access::Read).then(|| Command::new(&group.key, Action::Get, level))
     })
