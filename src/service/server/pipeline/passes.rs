@@ -10,6 +10,7 @@ use super::{
     Format, Measured, PIPELINE_BYTES_KEPT, PIPELINE_BYTES_MAX, Pipeline, Replier, Responses,
     Waiting, is_large,
 };
+use crate::budget::SMALL_BYTES_MAX;
 use crate::clock::UnixMs;
 use crate::commands::schedule::{Access, EntryId, Footprint, Start};
 use crate::commands::{Batch, Command, Outcome};
@@ -311,7 +312,10 @@ impl<F: Format> Pipeline<F> {
                 || (has_replier || next.format.copies_value()) && is_large(&outcome);
             let is_postponed = schedule.postponed(next.command).is_some();
             let is_skipped = *is_abandoned && (is_postponed || is_built_from_large());
-            let needs_memory = is_postponed || *is_crowded && is_built_from_large();
+            // Memory may have filled since a value was copied or computed.
+            let lacks_room = || !*is_abandoned && lacks_room(&outcome, responses);
+            let needs_memory =
+                is_postponed || *is_crowded && (is_built_from_large() || lacks_room());
             if needs_memory && !has_waited && !is_skipped {
                 cursor.needs_memory = true;
                 return;
@@ -352,4 +356,14 @@ impl<F: Format> Pipeline<F> {
         }
         passes.pop();
     }
+}
+
+/// Whether an outcome has large bytes of its own, for which the responses have no room.
+fn lacks_room(outcome: &Outcome<ValueView<'_>>, responses: &Responses) -> bool {
+    let bytes = match outcome {
+        Outcome::Computed(found) => found.value.bytes().len(),
+        Outcome::Found(found) if !is_large(outcome) => found.value.bytes().len(),
+        _ => 0,
+    };
+    bytes > SMALL_BYTES_MAX && !responses.has_room_for(bytes)
 }
