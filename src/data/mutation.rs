@@ -126,8 +126,6 @@ pub enum Mutation {
     ConfirmOverGap,
     /// A node does not tell that it has retired batches of the tag log.
     RetireBatchesSilently,
-    /// A release without the tag log gets no marks in its place.
-    NoStandIns,
     /// An owner applies a delta to whatever value it has.
     TrustDeltaBase,
     /// Soft-marked items become fresh again when the mark expires.

@@ -3,18 +3,20 @@
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
-use hypercache::cluster::membership::{Action, Identity, Membership, ProcessId, Seed};
+use hypercache::cluster::membership::{
+    Action, Identity, Membership, Message, ProcessId, Seed, State, Update,
+};
 use hypercache::cluster::rng::Rng;
 
 use crate::support::cluster::{Cluster, PEERS, short_timers, until};
 use crate::support::configs::MEMBERSHIP;
-use crate::support::node::{Client, Node, command_of};
+use crate::support::node::{Client, Node};
 
 /// How a ping of format 3 begins: format, kind, joined, id and peer address.
 const OLD_PING: &[u8] = b"\x03\x01\x01\x03\x00old\x0b\x00127.0.0.1:1";
 
-/// A ping of today's format from the same address, with protocol 6.
-fn ping_of_protocol_6() -> Vec<u8> {
+/// A ping of today's format from the same address.
+fn ping_with(change: impl FnOnce(&mut Message)) -> Vec<u8> {
     let me = Identity {
         id: "old".into(),
         peer_address: "127.0.0.1:1".into(),
@@ -30,9 +32,13 @@ fn ping_of_protocol_6() -> Vec<u8> {
         _ => None,
     });
     let (mut ping, mut bytes) = (ping.unwrap(), Vec::new());
-    ping.standing.protocol = 6;
+    change(&mut ping);
     ping.encode(&mut bytes);
     bytes
+}
+
+fn ping_of_0_4_0() -> Vec<u8> {
+    ping_with(|ping| ping.standing.protocol = 9)
 }
 
 fn ping(peer_address: &str, message: &[u8]) {
@@ -66,8 +72,26 @@ fn a_majority_of_seeds_founds_no_cluster_beside_an_incompatible_one() {
 }
 
 #[test]
-fn a_seed_below_protocol_7_is_incompatible() {
-    no_cluster_is_founded_beside("200 OK", ping_of_protocol_6());
+fn a_seed_of_0_4_0_is_incompatible() {
+    no_cluster_is_founded_beside("200 OK", ping_of_0_4_0());
+}
+
+#[test]
+fn a_seed_with_a_member_of_0_4_0_is_incompatible() {
+    let ping = ping_with(|ping| {
+        let mut member = Update {
+            identity: ping.from.clone(),
+            ip: None,
+            state: State::Alive,
+            incarnation: 2,
+            standing: ping.standing,
+            places: ping.places,
+        };
+        member.identity.id = "older".into();
+        member.standing.protocol = 9;
+        ping.updates.push(member);
+    });
+    no_cluster_is_founded_beside("200 OK", ping);
 }
 
 fn no_cluster_is_founded_beside(status: &'static str, body: Vec<u8>) {
@@ -96,12 +120,13 @@ fn no_cluster_is_founded_beside(status: &'static str, body: Vec<u8>) {
 
 #[test]
 fn a_node_without_seeds_is_unready_when_an_incompatible_peer_calls() {
-    for message in [OLD_PING, &ping_of_protocol_6()] {
+    for message in [OLD_PING, &ping_of_0_4_0()] {
         let node = Node::start(&[]);
         ping(node.serving["peer"].as_str().unwrap(), message);
         let health = health(node.connect_management());
         assert_eq!(health, (503, "incompatible peer".to_owned()));
         assert!(node.has_logged_soon("127.0.0.1:1"));
+        assert!(node.has_logged_soon("one release at a time until they run 0.5.0"));
     }
 }
 
@@ -114,57 +139,4 @@ fn a_working_cluster_logs_an_incompatible_peer_and_stays_ready() {
     ping(&cluster.address(0, PEERS), OLD_PING);
     assert!(cluster.node(0).has_logged_soon("incompatible peer"));
     assert_eq!(health(cluster.connect_management(0)).0, 200);
-}
-
-#[test]
-#[ignore = "builds release 0.1.0: ./test upgrade-0.1.0"]
-fn a_rolling_upgrade_from_the_first_release_stops_and_keeps_the_data() {
-    let build = concat!(env!("CARGO_MANIFEST_DIR"), "/perf/build");
-    let built = std::process::Command::new(build)
-        .arg("954beed")
-        .output()
-        .unwrap();
-    assert!(built.status.success(), "{built:?}");
-    let first = format!(
-        "{}/hypercache",
-        String::from_utf8(built.stdout).unwrap().trim()
-    );
-    let mut cluster = Cluster::prepare(3, &short_timers(&[("HYPERCACHE_JOIN_TIMEOUT", "2s")]));
-    (0..3).for_each(|node| cluster.launch_by(node, command_of(&first, &[]), &[]));
-    cluster.settle();
-    let keys = || (0..200).map(|key| format!("/v1/cache/{key}"));
-    let mut client = cluster.connect(0);
-    for key in keys() {
-        let all = "X-Cache-Consistency: ALL\r\n";
-        until("it is stored", || {
-            client.request("PUT", &key, all, b"v").status == 200
-        });
-    }
-
-    // The second makes a majority of the seeds, which would otherwise found a cluster.
-    for node in [2, 1] {
-        cluster.kill(node);
-        cluster.launch(node);
-        assert!(
-            cluster
-                .node(node)
-                .has_logged_soon("waiting for incompatible peers")
-        );
-    }
-    for node in [2, 1] {
-        let health = health(cluster.connect_management(node));
-        assert_eq!(health, (503, "incompatible peer".to_owned()));
-    }
-
-    for node in [2, 1] {
-        cluster.kill(node);
-        cluster.launch_by(node, command_of(&first, &[]), &[]);
-    }
-    cluster.settle();
-    let mut client = cluster.connect(2);
-    for key in keys() {
-        until("it is there after the rollback", || {
-            client.get(&key).status == 200
-        });
-    }
 }

@@ -46,9 +46,6 @@ const CLIENTS: usize = 4;
 /// One history in so many has a restart, which takes as long as all the others.
 const RESTART_ONCE_IN: usize = 20;
 
-/// The protocol of release 0.4.0.
-const WITHOUT_INQUIRIES: u8 = 9;
-
 /// A frame that is in flight from one node to another.
 struct Flight {
     sequence: u64,
@@ -454,9 +451,6 @@ fn race(seed: u64) -> Result<(), Broken> {
     // Without turns, nodes outbid each other far more often. Safety must not depend on them.
     let turn_ms = [0, TURN_MS][seed as usize / 2 % 2];
     let mut race = Race::new(seed, [0, PROMISES_KEPT][seed as usize % 2], turn_ms);
-    if seed % 5 == 4 {
-        race.set_protocol(WITHOUT_INQUIRIES);
-    }
     (0..HISTORIES).try_for_each(|number| race.history(number))
 }
 

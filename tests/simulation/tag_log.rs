@@ -1,7 +1,7 @@
-//! The tag log under loss, partitions and restarts, and beside a release without it.
+//! The tag log under loss, partitions and restarts.
 
-use hypercache_data::cluster::invalidation::Request;
-use hypercache_data::cluster::membership::{BATCH_TAGS_MAX, Message, PartnersWish};
+use hypercache_data::cluster::invalidation::{Ledger, Request};
+use hypercache_data::cluster::membership::{BATCH_TAGS_MAX, Message};
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::Consistency;
 use hypercache_data::namespace::Namespace;
@@ -10,7 +10,7 @@ use hypercache_data::store::{Name, Tag};
 use crate::history::Broken;
 use crate::invalidation::answer;
 use crate::scenarios::{isolate, put, run};
-use crate::world::{MANY_TOMBSTONES, NEVER_MS, PARTNERS, What, World, WorldSettings};
+use crate::world::{MANY_TOMBSTONES, NEVER_MS, What, World, WorldSettings};
 use crate::{seeds, settle};
 
 const SEEDS: u64 = 20;
@@ -141,41 +141,14 @@ fn a_batch_after_a_gap_is_not_confirmed() {
     assert!(!confirms_after_a_gap());
 }
 
-/// Whether a node has a mark that covers a logged tag for a release without the log, after it has
-/// heard from one.
-fn stands_in_for_an_older_release() -> bool {
-    // A cluster with fixed partners does not listen to such a release.
-    PARTNERS.set(PartnersWish::Spread);
-    let mut world = start(1);
-    world.clear(0, What::Tagged);
-    run(&mut world, 1_000);
-    assert!(world.nodes[0].invalidation.ledger().marks().is_empty());
-    world.older.insert(1);
-    run(&mut world, 1_000);
-    let mark =
-        (world.nodes[0].invalidation.ledger().marks()).get(&Name::namespace(&Namespace::DEFAULT));
-    mark.is_some_and(|mark| mark.version >= world.clears[0].version)
-}
-
 #[test]
-fn an_older_release_gets_a_mark_of_the_namespace() {
-    assert!(stands_in_for_an_older_release());
-}
-
-#[test]
-fn a_snapshot_has_stand_ins_only_for_older_readers() {
+fn a_snapshot_keeps_the_log() {
     let mut world = start(1);
     world.request(0, 0, put("untagged"), Consistency::All);
     run(&mut world, 500);
     world.clear(0, What::Tagged);
     run(&mut world, 500);
     let owner = world.owners(0)[0];
-    let (mut bytes, node) = (Vec::new(), &world.nodes[owner]);
-    let checkpoint = node.invalidation.ledger().checkpoint(&node.membership, 0);
-    checkpoint.unwrap().message.encode(&mut bytes);
-    let (name, mark) = &Message::decode(&bytes).unwrap().marks[0];
-    assert_eq!(*name, Name::namespace(&Namespace::DEFAULT));
-    assert_eq!(mark.version, world.clears[0].version);
 
     let files = world.files_of(owner);
     world.restart_with(owner, files);
@@ -184,16 +157,43 @@ fn a_snapshot_has_stand_ins_only_for_older_readers() {
     assert_eq!(world.value(owner, 0).as_deref(), Some(&b"untagged"[..]));
 }
 
+#[test]
+fn the_stand_ins_of_an_older_snapshot_are_dropped() {
+    let mut world = start(1);
+    world.clear(0, What::Tagged);
+    run(&mut world, 500);
+    let (mut bytes, node) = (Vec::new(), &world.nodes[0]);
+    let mut checkpoint = node
+        .invalidation
+        .ledger()
+        .checkpoint(&node.membership, 0)
+        .unwrap();
+    let message = &mut checkpoint.message;
+    message.marks.push((
+        Name::namespace(&Namespace::DEFAULT),
+        message.batches[0].mark,
+    ));
+    message.encode(&mut bytes);
+    // Field 14 counts them.
+    bytes.extend([14, 8, 0]);
+    bytes.extend(1_u64.to_le_bytes());
+    *message = Message::decode(&bytes).unwrap();
+    world.restart(0);
+    let mut ledger = Ledger::default();
+    ledger.return_from(&mut world.nodes[0].membership, 0, 0, checkpoint);
+    assert!(ledger.marks().is_empty());
+    assert_eq!(ledger.tag_log().marks().len(), 1);
+}
+
 #[cfg(feature = "mutations")]
 #[test]
 fn planted_faults_are_found() {
     use hypercache_data::mutation::{Mutation, plant};
-    let checks: [(_, fn() -> bool); 3] = [
+    let checks: [(_, fn() -> bool); 2] = [
         (Mutation::SkipLogGap, || {
             (0..SEEDS).any(|seed| all_learn_every_tag(seed).is_err())
         }),
         (Mutation::ConfirmOverGap, confirms_after_a_gap),
-        (Mutation::NoStandIns, || !stands_in_for_an_older_release()),
     ];
     for (mutation, is_found) in checks {
         plant(Some(mutation));

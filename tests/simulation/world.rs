@@ -361,8 +361,6 @@ pub struct World {
     pub logs_tags: bool,
     /// How many nodes had been away for so long that they started empty.
     pub started_over: usize,
-    /// Nodes that claim protocol 7, which has no tag log.
-    pub older: std::collections::BTreeSet<usize>,
     /// Whether nodes that are started again have the items with which they ended.
     pub keeps_items: bool,
     /// Whether their snapshots name the members, which those of release 0.5.0 do not.
@@ -575,7 +573,6 @@ impl World {
             lists_sent: 0,
             logs_tags: false,
             started_over: 0,
-            older: Default::default(),
             keeps_items: false,
             saves_members: true,
             are_pods: false,
@@ -708,11 +705,8 @@ impl World {
     }
 
     /// What a node says to another, as it is sent.
-    fn encoded(&mut self, from: usize, mut message: membership::Message) -> Vec<u8> {
+    fn encoded(&mut self, message: membership::Message) -> Vec<u8> {
         self.lists_sent += usize::from(!message.marks.is_empty());
-        if self.older.contains(&from) {
-            message.standing.protocol = 7;
-        }
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
         bytes
@@ -847,7 +841,7 @@ impl World {
                     None
                 });
                 if let Some(reply) = reply {
-                    let bytes = self.encoded(target, reply);
+                    let bytes = self.encoded(reply);
                     self.reply(target, from, bytes);
                 }
             }
@@ -891,7 +885,7 @@ impl World {
     }
 
     fn gossip(&mut self, from: Sender, to: &str, message: membership::Message) {
-        let bytes = self.encoded(from.node, message);
+        let bytes = self.encoded(message);
         if let Some(receiver) = self.by_address(to)
             && let Some(delay) = self.passes(from.node, receiver)
         {
@@ -967,9 +961,6 @@ impl World {
                     self.gossip(sender(None), &to, *message)
                 }
                 Member(MemberAction::Changed | MemberAction::Twin { .. }) => {}
-                Member(MemberAction::ProbeCopies(_)) => {
-                    panic!("every simulated node tells its factor")
-                }
                 Member(MemberAction::GiveWay { .. }) => self.nodes[index].up = false,
                 Member(MemberAction::StartOver) => {
                     self.started_over += 1;

@@ -19,7 +19,7 @@ fn shard(bytes_max: usize) -> Shard {
         ..roomy()
     };
     let mut shard = Shard::new(config).unwrap().with_collection_limit(64 << 20);
-    shard.set_rope_rules(Some(ROPE_BYTES_MIN), true);
+    shard.set_rope_rules(ROPE_BYTES_MIN, true);
     shard
 }
 

@@ -305,16 +305,10 @@ impl Coordinator {
             return self.follow_clearing(now);
         }
         self.env.local.set_number(self.env.view.number());
-        let rope_bytes_min = self
-            .env
-            .has_ropes()
-            .then_some(self.env.config.rope_bytes_min);
         let shard = self.env.local.shard_mut();
-        shard.set_rope_rules(rope_bytes_min, !self.env.view.solo());
-        shard.enable_floors(self.env.view.has_floors());
-        shard.share_hits(
-            self.env.view.has_floors() && self.env.view.joined() && !self.env.view.solo(),
-        );
+        shard.set_rope_rules(self.env.config.rope_bytes_min, !self.env.view.solo());
+        shard.enable_floors(true);
+        shard.share_hits(self.env.view.joined() && !self.env.view.solo());
         self.follow_clearing(now);
         if self.env.view.joined() && !old.joined() {
             self.snapshots.complete_restore(&mut self.env, now);

@@ -19,7 +19,6 @@ use super::local::LocalStore;
 use super::rng::Rng;
 use super::view::View;
 use crate::clock::{Origin, SteadyClock, SteadyMs, UnixMs, Version};
-use crate::cluster::Feature;
 use crate::hash::PartitionId;
 use crate::mutation::{Mutation, planted};
 use crate::namespace::NamespaceTtls;
@@ -93,23 +92,6 @@ impl Env {
         partition.core(self.config.cores) == self.config.core
     }
 
-    /// Whether all nodes know patches and stubs.
-    #[inline]
-    pub fn has_ropes(&self) -> bool {
-        self.view.supports(Feature::Ropes)
-    }
-
-    /// Whether all nodes know inquiries and reservations.
-    pub fn has_inquiries(&self) -> bool {
-        self.view.supports(Feature::Inquiries)
-    }
-
-    /// The size up to which a peer needs a rope flat, and not as its stub.
-    #[inline]
-    pub fn flat_bytes_max(&self) -> usize {
-        if self.has_ropes() { 0 } else { usize::MAX }
-    }
-
     /// The retry deadline for an operation that starts now.
     pub fn patience(&self) -> SteadyMs {
         self.steady.now().later(self.config.patience_ms)
@@ -124,7 +106,6 @@ impl Env {
     #[inline]
     pub fn is_late(&self, version: Version, now: UnixMs) -> bool {
         version.later(self.config.ack_window_ms) < Version::at(now)
-            && self.view.has_floors()
             && !planted(Mutation::AckLateWrites)
     }
 }

@@ -94,7 +94,6 @@ use crate::clock::{SteadyClock, UnixMs};
 
 mod away;
 mod beliefs;
-mod copies;
 mod founding;
 mod incompatible;
 mod lease;
@@ -119,7 +118,6 @@ mod watching;
 mod waves;
 
 pub use super::protocol::PROTOCOL;
-pub use copies::CopiesProbe;
 use founding::Founding;
 use lease::{Grants, Lease};
 pub use message::{Kind, Malformed, Message, Update};
@@ -191,7 +189,7 @@ pub struct Config {
     pub stop_window_ms: u64,
     /// How long a mark is remembered.
     pub remember_ms: u64,
-    /// The replication factor that this node asks for. The roster's may differ ([`copies`]).
+    /// The replication factor that this node asks for. The roster takes it once all members do.
     pub replication: usize,
     pub partners: PartnersWish,
     /// Points each member has on the ring.
@@ -279,8 +277,6 @@ pub enum Action {
         /// What to send.
         message: Box<Message>,
     },
-    /// Send the probe's frame, and pass its answer to [`Membership::probe_answered`].
-    ProbeCopies(Box<CopiesProbe>),
     /// Members or their states changed: publish a new view.
     Changed,
     /// Another process is using a live member's id. Consecutive repeats are suppressed.

@@ -138,11 +138,6 @@ impl Paxos {
         // A value derived from a stale value is also stale.
         let shard = env.local.shard_mut();
         shard.heed_soft_marks(command.hash, command.key, now);
-        if !env.has_ropes() {
-            env.local
-                .shard_mut()
-                .flatten(command.hash, command.key, now);
-        }
         let partition = command.hash.partition();
         let targets = Targets::of(&env.view, partition);
         let reads = command.action.reads();

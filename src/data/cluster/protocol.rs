@@ -6,9 +6,8 @@
 /// This release's version of the peer protocol.
 pub const PROTOCOL: u8 = 11;
 
-/// The version of release 0.2.0, the oldest that can be a member. It has conditional operations,
-/// attributes, marks, leases, zones, and versions in key listings.
-pub(super) const OLDEST_PROTOCOL: u8 = 7;
+/// The version of release 0.5.0, the oldest that can be a member.
+pub(super) const OLDEST_PROTOCOL: u8 = 10;
 
 /// Declares [`Feature`] from rows of a name and the first version that has it.
 macro_rules! features {
@@ -34,44 +33,6 @@ macro_rules! features {
 }
 
 features! {
-    // Release 0.3.0
-    /// Floors, shared recency, and room for kept items in promises.
-    Floors = 8,
-    /// A key listing names its receiver.
-    ListingReceiver = 8,
-    /// One scan covers all namespaces.
-    ScanOfAllNamespaces = 8,
-    /// Members tell each other their figures.
-    Figures = 8,
-    /// Collections. An older node keeps their attribute, but takes the value for a string.
-    Collections = 8,
-    /// An item notes the version of its value, so that a touch keeps memcached's CAS number.
-    ValueVersion = 8,
-    /// An owner promises and accepts in one step.
-    Proposals = 8,
-    /// An owner is told that it is behind.
-    Notices = 8,
-    /// The tag log.
-    TagLog = 8,
-    /// A large value travels as its difference from the one before.
-    Deltas = 8,
-    /// Pub/sub and client tracking.
-    Messaging = 8,
-
-    // Release 0.4.0
-    /// An owner computes the reply to a read of a large value.
-    Queries = 9,
-    /// Large collections are ropes, and their writes are patches.
-    Ropes = 9,
-
-    // Release 0.5.0
-    /// Inquiries and reservations.
-    Inquiries = 10,
-    /// The slot map keeps a majority that is behind.
-    MajorityInSlotMap = 10,
-    /// A roster has the replication factor, the partners and the absences.
-    Replication = 10,
-
     // Release 0.6.0
     /// A node records which slot maps it has given to which clients.
     MapReads = 11,

@@ -48,8 +48,7 @@
 //! must not keep them all busy.
 //!
 //! **Full shards** evict to make room for transferred items. An evicted item is below its floor and
-//! is not fetched again, so replicas converge on what the smallest of them keeps. In a cluster with
-//! a release that has no floors, a full shard accepts only kept items and newer versions of its own.
+//! is not fetched again, so replicas converge on what the smallest of them keeps.
 
 pub(super) mod exchange;
 mod floors;
@@ -119,8 +118,6 @@ pub struct SyncCounters {
     pub last_compare_ms: u64,
     /// Duration of the last session's exchange phase, in milliseconds.
     pub last_exchange_ms: u64,
-    /// Items skipped because this shard is full and has no floors, counted each time they are found missing.
-    pub keys_left: u64,
     /// Items evicted to make room for those of other owners.
     pub keys_evicted: u64,
     /// Keys scanned, for this node's sessions and its peers'.
@@ -309,11 +306,6 @@ impl Repair {
     /// Whether the rate limit delays the next request until a later tick.
     fn is_throttled(&self) -> bool {
         self.credit < 0
-    }
-
-    /// Counts items skipped because the shard is full.
-    pub(super) fn leave_keys(&mut self, count: u64) {
-        self.counters.keys_left += count;
     }
 
     fn session(&mut self, node: NodeIx) -> &mut Session {
@@ -634,7 +626,7 @@ impl Repair {
             .sort_by_key(|partition| !is_missing(partition));
         let (steady, interval) = (env.steady.now(), env.config.sync_interval_ms);
         let counts = env.view.copying();
-        let pending_horizon = horizon_of_session(env, now);
+        let pending_horizon = Some(horizon_of_session(env, now));
         let session = self.session(node);
         debug_assert!(
             !session.active && session.is_idle(),

@@ -20,7 +20,6 @@ use super::local::LocalStore;
 use super::message::{Answer, Held, HeldBody, LeaseOp, QueryOp, Refusal, WriteOp};
 use super::view::NodeIx;
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
-use crate::cluster::Feature;
 use crate::commands::{Command, Consistency, LeaseAsk};
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
@@ -256,9 +255,7 @@ impl Replica {
 
     #[inline]
     fn may_be_outdated(&self, env: &Env, hash: KeyHash, key: &[u8]) -> bool {
-        let is_unsure = !self.holds(hash.partition())
-            && env.view.has_floors()
-            && env.local.resident(hash, key).is_some();
+        let is_unsure = !self.holds(hash.partition()) && env.local.resident(hash, key).is_some();
         self.is_behind() || is_unsure || self.is_pulling(hash)
     }
 
@@ -310,10 +307,9 @@ impl Replica {
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
-        let (holding, flat_bytes_max) = (self.holds(hash.partition()), env.flat_bytes_max());
+        let holding = self.holds(hash.partition());
         if value && let Some(item) = env.local.get(hash, key, now) {
-            let value = item.value.flat(flat_bytes_max);
-            let held = Some(shown(item, HeldBody::Value(&value)));
+            let held = Some(shown(item, HeldBody::Value(item.value.bytes())));
             Answer::Read { holding, held }.encode(reply);
             return;
         }
@@ -345,15 +341,11 @@ impl Replica {
             LeaseAnswer::Taken => None,
             LeaseAnswer::Given(token) => Some(token),
         };
-        let flat_bytes_max = env.flat_bytes_max();
         let item = match op.value {
             true => env.local.get(hash, op.key, now),
             false => None,
         };
-        let item = item.map(|item| (item, item.value.flat(flat_bytes_max)));
-        let held = item
-            .as_ref()
-            .map(|(item, value)| shown(*item, HeldBody::Value(value)));
+        let held = item.map(|item| shown(item, HeldBody::Value(item.value.bytes())));
         Answer::Due { lease, held }.encode(reply);
     }
 
@@ -370,9 +362,8 @@ impl Replica {
 
     /// Ends the time behind once the notices have stopped.
     pub fn expire_notice(&mut self, env: &Env) {
-        let (now, knows_notices) = (env.steady.now(), env.view.supports(Feature::Notices));
         self.behind_until
-            .take_if(|until| now >= *until || !knows_notices);
+            .take_if(|until| env.steady.now() >= *until);
     }
 
     /// Whether the local item answers a read at this level.

@@ -41,14 +41,6 @@ impl NodeIx {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Configuration(pub u64);
 
-impl Configuration {
-    /// What [`View::configuration`] returns, from the owners' processes in both rosters.
-    pub(super) fn of(terms: Terms, owners: impl Iterator<Item = ProcessId>) -> Self {
-        let parts = owners.map(|it| it.0).chain([terms.reading.0, terms.also.0]);
-        Self(parts.map(splitmix64).fold(0, u64::wrapping_add).max(1))
-    }
-}
-
 /// Used when indices run out. Such a node is unreachable.
 const NOBODY: NodeIx = NodeIx(u16::MAX);
 /// The place of a second owner that is away.
@@ -561,12 +553,6 @@ impl View {
     #[inline]
     pub fn supports(&self, feature: Feature) -> bool {
         feature.is_in(self.protocol)
-    }
-
-    /// Whether all nodes keep floors and share recency.
-    #[inline]
-    pub fn has_floors(&self) -> bool {
-        self.supports(Feature::Floors)
     }
 
     /// Whether both views have the same processes as members.

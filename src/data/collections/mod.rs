@@ -5,7 +5,7 @@
 //! | file | |
 //! |---|---|
 //! | [`collection`] | reads either form |
-//! | [`packed`] | the flat form: of small collections, snapshots, backups and older peers |
+//! | [`packed`] | the flat form: of small collections, snapshots and backups |
 //! | [`rope`] | the form of large ones, with its `leaves` and its index of `names` |
 //! | [`editor`] | makes the next value from the current one |
 //! | [`patch`] | what it makes of a rope instead, and what travels to the owners |

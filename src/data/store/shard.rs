@@ -580,11 +580,6 @@ impl Shard {
         self.check_rope(write)
     }
 
-    /// Whether a write of a new key asks to be kept from eviction and there is room to keep it.
-    pub fn can_keep(&self, write: &Write<'_>) -> bool {
-        self.keeps_instead(write, None)
-    }
-
     /// The tiers of kept items that have no room left.
     pub fn full_tiers(&self) -> Tiers {
         self.kept.full_tiers()
@@ -595,7 +590,7 @@ impl Shard {
         self.stats.unkept += 1;
     }
 
-    /// Like [`Shard::can_keep`], for a write that overwrites `replaced`.
+    /// Whether a write that overwrites `replaced` asks to be kept from eviction, and there is room to keep it.
     #[inline]
     fn keeps_instead(&self, write: &Write<'_>, replaced: Option<Item<'_>>) -> bool {
         match write.content {

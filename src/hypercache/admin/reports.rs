@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::cluster::Feature;
 use crate::cluster::View;
 use crate::cluster::membership::State;
 use crate::cluster::view::Node;
@@ -46,8 +45,6 @@ enum Reporting {
     /// It has not answered for a while.
     Silent,
     Dead,
-    /// It runs a release that has no reports.
-    Unsupported,
 }
 
 /// The requests to one member on one topic.
@@ -79,8 +76,6 @@ impl Collector {
             let is_own = *node.id == *own_id;
             if !is_own && node.state == State::Dead {
                 return Err(Reporting::Dead);
-            } else if !is_own && !Feature::Figures.is_in(node.protocol) {
-                return Err(Reporting::Unsupported);
             }
             let mut sources = self.sources.borrow_mut();
             let source = sources.entry((Arc::clone(&node.id), topic)).or_default();

@@ -70,14 +70,6 @@ impl Status {
             member.silent = matches!(entry["reporting"].as_str(), Some("late" | "silent"));
             let figures = Figures::deserialize(&entry["report"]).ok();
             member.figures = figures.filter(|_| !member.silent);
-            // Release 0.3.0 has no `unready` in its reports for the dashboard.
-            if let Some(figures) = &mut member.figures
-                && entry["report"]["stats"]["bootstrapping"] == true
-            {
-                figures
-                    .unready
-                    .get_or_insert_with(|| "bootstrapping".into());
-            }
         }
         Ok(status)
     }

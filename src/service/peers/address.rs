@@ -39,8 +39,7 @@ impl PeerAddress {
     pub fn observed_listener(&self) -> Option<SocketAddr> {
         let is_name = self.advertised.parse::<SocketAddr>().is_err();
         let (_, port) = self.advertised.rsplit_once(':')?;
-        // Peers of protocol 7 gossip a sidecar's address.
-        let observed = self.observed.filter(|ip| is_name && *ip != ISTIO_IPV6)?;
+        let observed = self.observed.filter(|_| is_name)?;
         Some(SocketAddr::new(observed, port.parse().ok()?))
     }
 }
@@ -62,11 +61,6 @@ mod tests {
         }
         let peer = ip("10.0.0.2");
         assert_eq!(source(peer, Some(ip("10.0.0.1"))), Some(peer));
-        let gossiped = PeerAddress {
-            observed: Some(ip("::6")),
-            ..PeerAddress::from("node-1:7946")
-        };
-        assert_eq!(gossiped.observed_listener(), None);
     }
 
     #[test]

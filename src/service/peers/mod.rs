@@ -60,11 +60,12 @@ pub const KEYS_PARAMETERS: &[&str] = &[
     "to",
     "max",
     "namespace",
+    // Releases 0.5.0 and 0.6.0 send it. It changes nothing.
     "versions",
     "receiver",
     "type",
 ];
-/// The same as [`RECEIVER`] for a listing, where `to` is a partition. Nodes before protocol 8 reject it.
+/// The same as [`RECEIVER`] for a listing, where `to` is a partition.
 pub const KEYS_RECEIVER: &str = "receiver=";
 
 pub const MESSAGES_PATH: &str = "/peer/v1/messages";

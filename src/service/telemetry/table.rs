@@ -169,7 +169,7 @@ const OTHERS: &[Metric] = &[
     gauge("dist.auto_sync.last_ns", "Duration of the last anti-entropy run", Max(|c| c.cluster.sync.last_ms * NS_PER_MS)).unit(Unit::NS).field("LastAutoSyncNanos"),
     counter("dist.auto_sync.clean", "Anti-entropy runs that transferred no items", Sum(|c| c.cluster.sync.clean)).field("AutoSyncCleanTicks"),
     gauge("dist.auto_sync.backoff_factor", "Backoff multiplier of the anti-entropy interval", Max(|c| c.cluster.sync_backoff)).field("AutoSyncBackoffFactor"),
-    counter("dist.sync.keys_left", "Items not received because a shard was full", Sum(|c| c.cluster.sync.keys_left)).field("SyncKeysLeft"),
+    counter("dist.sync.keys_left", "Always 0: a full shard evicts to make room for the items that it receives", Sum(|_| 0)).field("SyncKeysLeft"),
     counter("dist.sync.keys_scanned", "Keys scanned by anti-entropy", Sum(|c| c.cluster.sync.keys_scanned)).field("SyncKeysScanned"),
     gauge("dist.tombstones.active", "Tombstones kept", Sum(|c| c.counters.tombstones.get())).field("TombstonesActive"),
     counter("dist.tombstones.purged", "Tombstones removed by age or to make room", Sum(|c| c.cluster.tombstones_purged)).field("TombstonesPurged"),

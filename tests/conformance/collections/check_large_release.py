@@ -1,4 +1,4 @@
-"""Large collections between this build and a release: the last one, or 0.3.0, which holds each in one piece."""
+"""Large collections between this build and the last release."""
 
 import itertools
 import os
@@ -6,8 +6,6 @@ import os
 from large import KINDS, NODE, RAISED, Check, Collection
 
 RELEASE = os.environ["RELEASE"]
-# 0.3.0 does not know the limit of collections.
-RAISED_FOR_RELEASE = {"HYPERCACHE_VALUE_LIMIT": "8MiB", "HYPERCACHE_MEMORY_LIMIT": "256MiB"}
 
 
 class Releases(Check):
@@ -69,22 +67,20 @@ class Releases(Check):
         self.restart_full(NODE, RELEASE)
 
     def above_the_value_limit(self, snapshots):
-        """A cluster of this build, with the settings for its rollback."""
         cluster = self.cluster(NODE, 4, snapshots, **RAISED)
         self.fill(cluster, 1300, 4000)
         self.write(cluster, 6)
-        cluster.settings = {name: value for name, value in cluster.settings.items() if name not in RAISED} | RAISED_FOR_RELEASE
         return cluster
 
-    def test_collections_above_the_value_limit_survive_a_rollback_that_raises_it(self):
+    def test_collections_above_the_value_limit_survive_a_rollback(self):
         cluster = self.above_the_value_limit(snapshots=False)
         for number in cluster.processes:
             cluster.replace(number, RELEASE)
             self.write(cluster, 4)
         self.assert_whole(cluster)
 
-    def test_the_release_opens_their_snapshots_and_backups_with_its_value_limit_raised(self):
-        cluster, restored = self.above_the_value_limit(snapshots=True), self.cluster(RELEASE, 1, **RAISED_FOR_RELEASE)
+    def test_the_release_opens_their_snapshots_and_backups(self):
+        cluster, restored = self.above_the_value_limit(snapshots=True), self.cluster(RELEASE, 1, **RAISED)
         self.copy(cluster, restored)
         self.assert_whole(restored)
         self.restart(cluster, RELEASE)

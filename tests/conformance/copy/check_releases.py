@@ -5,7 +5,7 @@ import json
 import os
 from pathlib import Path
 
-from common import NODE, Check, path, url
+from common import Check, path, url
 from nodes import MANAGEMENT, until
 
 FIRST, SECOND = os.environ["FIRST_RELEASE"], os.environ["SECOND_RELEASE"]
@@ -114,19 +114,6 @@ class FromReleases(Check):
             page = self.client(cluster).ask("HEAD", path(b"page"))
             self.assertEqual({name: page.getheader(name) for name in described}, described)
             self.assertGreater(int(page.getheader("X-Cache-Ttl-Ms")), 3_000_000)
-
-    def test_during_a_rolling_upgrade_status_works_and_a_backup_needs_its_namespaces_named(self):
-        cluster = self.cluster(3, SECOND)
-        self.store(cluster, {b"k": b"v"}, "shop")
-        cluster.kill(1)
-        cluster.binary = NODE
-        cluster.start(1)
-        cluster.await_ready(1)
-        self.assertIn("finish the upgrade", self.copy(url(cluster), "/dev/null", exits=3)["error"])
-        self.assertEqual(self.copy(url(cluster), "/dev/null", "-n", "shop")["copied"], 1)
-        for number in 1, 2:
-            members = json.loads(self.hypercache("status", "--json", url(cluster, MANAGEMENT, number)))["members"]
-            self.assertEqual([member["id"] for member in members if member["items"] == 1], [f"n{number}"])
 
     def test_the_other_commands_work_with_the_first_release(self):
         old = self.first_release()

@@ -1,4 +1,4 @@
-"""Scripts beside nodes of a release, through an upgrade and a rollback."""
+"""Scripts beside nodes of the last release, through an upgrade and a rollback."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""What ./run does in a browser: check.py NODE CHROMIUM SCREENSHOTS EARLIER_RELEASE [SCENARIO ...]"""
+"""What ./run does in a browser: check.py NODE CHROMIUM SCREENSHOTS [SCENARIO ...]"""
 
 import re
 import signal
@@ -14,7 +14,7 @@ from protocols import Redis, ask_http
 from playwright.sync_api import expect, sync_playwright
 from surroundings import HOT_KEY, Shop, SteadyShop, port_forward, put, tls_settings
 
-BINARY, CHROMIUM, EARLIER_RELEASE = sys.argv[1], sys.argv[2], sys.argv[4]
+BINARY, CHROMIUM = sys.argv[1], sys.argv[2]
 MARKUP = "<img src=x onerror=alert(1)>"
 
 
@@ -336,8 +336,6 @@ def bears_with_bad_answers(browser, url):
         page.route("**/cluster/debug", lambda route: route.fulfill(status=503, json={"error": "too busy"}))
         expect(region(page, "Hot keys")).to_contain_text("Not available: too busy.")
         expect(page.locator("#fresh")).to_have_text("Live")
-        page.route("**/cluster/stats", lambda route: route.fulfill(json=route.fetch().json() | {"verdict": None}))
-        expect(page.locator("#reasons")).to_contain_text("runs an earlier release")
         page.route("**/cluster/stats", lambda route: route.fulfill(body="{"))
         expect(page.locator("#reasons")).to_contain_text("the response is not JSON")
         page.unroute("**/cluster/stats")
@@ -472,30 +470,11 @@ def stays_live_beside_a_slow_member(page, cluster):
     expect(cell(page, "Members", "n3", "State")).to_have_text("alive")
 
 
-def shows_a_member_of_an_earlier_release(page, cluster):
-    cluster.kill(3)
-    cluster.binary = EARLIER_RELEASE
-    cluster.start(3)
-    expect(cell(page, "Members", "n3", "Version")).to_have_text("earlier")
-    expect(cell(page, "Members", "n3", "State")).to_have_text("alive")
-    expect(page.locator("#reasons")).to_contain_text("n3 is on an earlier release")
-    expect(region(page, "Namespaces")).to_contain_text("From 2 of 3 members.")
-    expect(headline(page)).to_have_text("Healthy")
-    put(cluster, "/v1/cache/k", b"in both releases")
-    look_up(page, "k")
-    expect(region(page, "Value")).to_have_text("in both releases")
-
-
 def beside_a_slow_member(work, browser):
     # The stopped member is not to be found dead.
     with Cluster(BINARY, work, cores=[1] * 3, HYPERCACHE_HEARTBEAT="1m") as cluster:
         with visit(browser, cluster.page()) as (page, _):
             step(stays_live_beside_a_slow_member, page, cluster)
-
-
-def beside_an_earlier_release(work, browser):
-    with Cluster(BINARY, work, cores=[1] * 3) as cluster, visit(browser, cluster.page()) as (page, _):
-        step(shows_a_member_of_an_earlier_release, page, cluster)
 
 
 # Who may see it.
@@ -640,7 +619,7 @@ with tempfile.TemporaryDirectory() as scratch, sync_playwright() as playwright:
     chromium = playwright.chromium.launch(executable_path=CHROMIUM, args=FLAGS)
     try:
         expect.set_options(timeout=GUARD_S * 1000)
-        for scenario in sys.argv[5:] or SCENARIOS:
-            (SCENARIOS | {"picture": poses_for_the_docs, "earlier": beside_an_earlier_release})[scenario](scratch, chromium)
+        for scenario in sys.argv[4:] or SCENARIOS:
+            (SCENARIOS | {"picture": poses_for_the_docs})[scenario](scratch, chromium)
     finally:
         chromium.close()

@@ -135,17 +135,9 @@ fn a_restarted_owner_copies_a_busy_rope_in_pieces() {
 }
 
 #[test]
-fn beside_an_older_release_collections_are_flat() {
-    assert_no_patches_travel(start(), 8);
-}
-
-#[test]
 fn beside_an_older_release_strings_take_no_patches() {
-    assert_no_patches_travel(start_with("string"), 10);
-}
-
-fn assert_no_patches_travel((mut lists, nodes): (Lists, [usize; NODES]), protocol: u8) {
-    lists.race.set_protocol(protocol);
+    let (mut lists, nodes) = start_with("string");
+    lists.race.set_protocol(10);
     for node in nodes {
         lists.change(node, &[0], &[0], None);
         while let Some((&(from, to), flight)) = lists.race.flights.iter().next() {

@@ -7,7 +7,7 @@ use hypercache_data::mutation::Mutation;
 
 use super::lists::Lists;
 use super::serial::KEYS;
-use super::{Delivery, NODES, PROTOCOL, WITHOUT_INQUIRIES};
+use super::{Delivery, NODES};
 
 #[test]
 fn busy_keys_starve_neither_transactions_nor_changes() {
@@ -122,22 +122,19 @@ fn a_patch_outlasts_the_expiry_that_it_removes() -> bool {
 }
 
 fn a_clear_hides_all_keys_or_none() -> bool {
-    // With reservations, the first disagreement of owners makes it ask again too.
-    [PROTOCOL, WITHOUT_INQUIRIES].into_iter().all(|protocol| {
-        (0..3).all(|owner| (0..3).all(|step| reads_during_a_clear(protocol, owner, step)))
-    })
+    (0..3).all(|owner| (0..3).all(|step| reads_during_a_clear(owner, step)))
 }
 
 /// One owner hears of the clear between two promises, as it can if they come in two frames.
-fn reads_during_a_clear(protocol: u8, owner: usize, step: usize) -> bool {
+fn reads_during_a_clear(owner: usize, step: usize) -> bool {
     let mut lists = Lists::new(1, TURN_MS);
-    lists.race.set_protocol(protocol);
     let nodes = lists.nodes();
     lists.change(nodes[0], &[0, 1], &[0, 1], Some(2));
     lists.finish();
     lists.rest(1_000);
     let now = lists.race.now;
-    lists.race.pass(5);
+    // If owners disagree about a recent version, the transaction asks again anyway.
+    lists.rest(6_000);
     lists.change(nodes[3], &[0, 1], &[], Some(2));
     let link = (nodes[3], nodes[owner]);
     let mut flight = lists.race.flights.remove(&link).unwrap();
@@ -180,24 +177,26 @@ fn changes_wait_for_a_live_record() -> bool {
 
 /// A transaction hears from one owner before two plain writes, and from another after them.
 fn a_quorum_is_asked_twice() -> bool {
-    // With reservations, the owners' disagreement makes it ask again too.
-    [PROTOCOL, WITHOUT_INQUIRIES]
-        .into_iter()
-        .all(reads_between_plain_writes)
-}
-
-fn reads_between_plain_writes(protocol: u8) -> bool {
-    let mut lists = Lists::new(1, TURN_MS);
-    lists.race.set_protocol(protocol);
+    let mut lists = Lists::new(1, 0);
     let [first, second, third, reader, writer] = lists.nodes();
+    let lead = |lists: &mut Lists, node: usize, ms| {
+        let local = lists.race.nodes[node].local_mut();
+        let ahead = local.stamp(lists.race.now).later(ms);
+        local.observe(ahead);
+    };
+    // The first plain writes that it meets make it ask again anyway, so these outrun its first ballot.
+    // Without turns, its reservations then hold up no write.
+    lead(&mut lists, writer, 50);
     for key in [0, 1] {
         lists.put(writer, key, 1);
         lists.finish();
     }
-    let local = lists.race.nodes[reader].local_mut();
-    let ahead = local.stamp(lists.race.now).later(100);
-    local.observe(ahead);
     lists.change(reader, &[0, 1], &[], Some(2));
+    lead(&mut lists, reader, 100);
+    for owner in [first, first, second, second, third, third] {
+        lists.race.move_on(reader, owner, Delivery::Arrives);
+        lists.collect();
+    }
     let between = |one, others: [usize; 2]| {
         move |from, to| (from == one && others.contains(&to)).then_some(Delivery::Arrives)
     };

@@ -20,7 +20,7 @@ impl Coordinator {
     ) {
         let PeerAnswer { node, answer, .. } = *peer;
         match (op, answer) {
-            // A full peer may decline an offer, which is not a new write.
+            // A peer with too many keys to pull may decline an offer, which is not a new write.
             (PeerOp::Offer(_), Answer::Refused(Refusal::Full)) => {}
             // A denial of a kept value, which is now in dispute, or a patch that the peer will pull.
             (_, Answer::Refused(Refusal::Busy | Refusal::Pulling)) => {}

@@ -506,8 +506,7 @@ fn attributes_reach_every_owner() {
 
 #[test]
 fn a_write_that_loses_a_tie_is_stamped_again_until_it_is_taken_or_given_up() {
-    // These owners answer no inquiries.
-    let mut cluster = coordinator("n0", &view_where(0, 3, 3, |node| node.protocol = 9));
+    let mut cluster = coordinator("n0", &view_of(0, 3, 3));
     // Before it holds the partition its own copy does not count.
     let _ = start(&mut cluster, put(), Consistency::Quorum);
     let mut stamps = Vec::new();
@@ -517,19 +516,22 @@ fn a_write_that_loses_a_tie_is_stamped_again_until_it_is_taken_or_given_up() {
             .next()
             .unwrap()
             .unwrap();
-        let PeerOp::Write(WriteOp { version, .. }) = PeerOp::decode(body).unwrap() else {
-            panic!("another command");
+        let answer = match PeerOp::decode(body).unwrap() {
+            PeerOp::Write(WriteOp { version, .. }) => {
+                stamps.push(version);
+                // The same version of an origin that comes before ours.
+                Answer::Stale {
+                    holding: true,
+                    version,
+                    origin: Origin(0),
+                }
+            }
+            PeerOp::Inquire(_) => Answer::Refused(Refusal::Reconfigured),
+            other => panic!("{other:?}"),
         };
-        stamps.push(version);
-        // The same version of an origin that comes before ours.
         let mut reply = Vec::new();
         message::begin_answers(&mut reply, cluster.view().terms());
-        Answer::Stale {
-            holding: true,
-            version,
-            origin: Origin(0),
-        }
-        .encode(&mut reply);
+        answer.encode(&mut reply);
         cluster.answered(NodeIx(1), Lane::Data, first, &reply, NOW);
         let (second, _) = cluster.poll(NodeIx(2), Lane::Data).unwrap();
         cluster.answered(NodeIx(2), Lane::Data, second, &reply, NOW);

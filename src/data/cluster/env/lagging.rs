@@ -18,7 +18,6 @@ use super::Env;
 use super::links::{Call, Lane};
 use super::targets::Targets;
 use crate::clock::SteadyMs;
-use crate::cluster::Feature;
 use crate::cluster::latency;
 use crate::cluster::message::{Hashes, PeerOp, WriteOp};
 use crate::cluster::view::NodeIx;
@@ -166,7 +165,6 @@ impl Env {
     /// Judges every peer by its longest wait, and sends the notices. `step_ms` have passed.
     pub fn judge_peers(&mut self, step_ms: u64, waits: &[u64]) {
         let steady = self.steady.now();
-        let knows_notices = self.view.supports(Feature::Notices);
         let late_ms = self.peers.late_ms;
         for node in (0..self.peers.links.len()).map(|index| NodeIx(index as u16)) {
             let waited_ms = waits.get(node.index()).copied();
@@ -181,12 +179,12 @@ impl Env {
             let may_confirm = link.lag.is_responsive(steady) && waited_ms < stall_ms + CONFIRM_MS;
             if waited_ms >= stall_ms && may_confirm {
                 link.lag.warn(steady);
-            } else if waited_ms >= stall_ms || link.lag.is_warned() && !knows_notices {
+            } else if waited_ms >= stall_ms {
                 self.leave_behind(node);
-            } else if waited_ms > 0 && knows_notices {
+            } else if waited_ms > 0 {
                 self.ping(node);
             }
-            if knows_notices && self.peers.links[node.index()].lag.is_due_notice(steady) {
+            if self.peers.links[node.index()].lag.is_due_notice(steady) {
                 self.send_notice(node);
             }
         }

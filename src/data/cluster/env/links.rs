@@ -53,7 +53,7 @@ pub struct PeerAnswer<'a> {
     pub answer: &'a Answer<'a>,
     /// Whether each node writes where the other reads. If not, their quorums may not overlap.
     pub agrees: bool,
-    /// Only present in responses to writes, and not from older releases.
+    /// Only present in responses to writes.
     pub configuration: Option<Configuration>,
 }
 

@@ -64,9 +64,7 @@ impl Env {
 
     /// Tells one owner of a use that the others know of.
     pub fn share_hit(&mut self, owner: NodeIx, hash: KeyHash) {
-        if let Some(link) = self.peers.links.get_mut(owner.index())
-            && self.view.has_floors()
-        {
+        if let Some(link) = self.peers.links.get_mut(owner.index()) {
             put_hash(&mut link.touches.hashes, hash);
         }
     }

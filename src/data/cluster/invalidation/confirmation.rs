@@ -1,7 +1,6 @@
 //! The wire form of a confirmation.
 //!
-//! A node sends one only to a peer that asks for it. Before peer protocol 8, nodes neither ask nor
-//! understand the question, and reply with nothing.
+//! A node sends one only to a peer that asks for it.
 
 use crate::bytes::{Malformed, Reader};
 use crate::clock::Version;

@@ -15,9 +15,6 @@
 //! more until it has caught up. Like marks, that is a condition for joining. Batches expire as
 //! marks do.
 //!
-//! **Release 0.2.0** knows no log. A node that meets it adds a *stand-in* for each namespace in its
-//! log: a mark of the whole namespace. Snapshots carry stand-ins too, for older readers only.
-//!
 //! Versions only grow, so delivery order does not matter. If they have run ahead of the clock, every
 //! message carries the newest. A node that has learned a mark stamps later writes above it. Most
 //! writes on nodes that have not learned it yet fall below it and are invalidated too.
@@ -44,10 +41,9 @@ use std::sync::Arc;
 
 use super::tag_log::TagLog;
 use crate::clock::{UnixMs, Version};
-use crate::cluster::Feature;
 #[cfg(doc)]
 use crate::cluster::membership;
-use crate::cluster::membership::{Checkpoint, Kind, Membership, Message, PROTOCOL, TagBatch, Tags};
+use crate::cluster::membership::{Checkpoint, Kind, Membership, Message, TagBatch, Tags};
 use crate::cluster::rng::Rng;
 use crate::mutation::{Mutation, planted};
 use crate::store::{MARKS_MAX, Mark, Marks, Name};
@@ -83,8 +79,6 @@ pub struct Ledger {
     /// No mark expires before this.
     next_expiry: UnixMs,
     log: TagLog,
-    /// Whether the log has batches that no stand-in covers.
-    needs_stand_ins: bool,
     /// Expiry of the last retired mark.
     retired: UnixMs,
     /// This node is sure to know all marks made up to this time; `None` before joining.
@@ -144,9 +138,7 @@ impl Ledger {
         let mut checkpoint = members.checkpoint(boot_id, self.complete)?;
         let message = &mut checkpoint.message;
         self.tell(members, message);
-        let stand_ins = self.stand_ins(members);
-        message.stand_ins = stand_ins.len() as u64;
-        message.marks = [self.all_marks(), stand_ins].concat();
+        message.marks = self.all_marks();
         message.batches = self.log.after(&[]).cloned().collect();
         Some(checkpoint)
     }
@@ -161,6 +153,7 @@ impl Ledger {
     ) {
         members.return_from(boot_id, boot_ms, &checkpoint);
         let mut message = checkpoint.message;
+        // These marks cover whole namespaces, for a reader without the tag log.
         let stand_ins = usize::try_from(message.stand_ins).unwrap_or(usize::MAX);
         let own = message.marks.len().saturating_sub(stand_ins);
         message.marks.truncate(own);
@@ -201,19 +194,16 @@ impl Ledger {
         version: Version,
     ) -> (Vec<(Name, Mark)>, Vec<TagBatch>) {
         let until = remembered_until(members);
-        let marks = names
-            .into_iter()
-            .map(|name| (name, Mark { version, until }));
-        let mut marks = self.add_new(members, marks.collect());
+        let names = names.into_iter().filter(|_| version > self.cleared);
+        let marks = Vec::from_iter(names.map(|name| (name, Mark { version, until })));
+        for (name, mark) in &marks {
+            self.add(members, name, *mark);
+        }
         let remember_ms = members.config().remember_ms;
         // The log has no digest, so its batches need not expire together.
         let until = UnixMs(members.cluster_time().0.saturating_add(remember_ms));
-        self.needs_stand_ins |= !logged.is_empty();
         let append = |tags| (self.log).append(members.me().process, Mark { version, until }, tags);
         let batches = logged.into_iter().map(append).collect();
-        let live = members.members().filter(|member| member.state.is_probed());
-        let protocol = live.map(|member| member.standing.protocol).min();
-        marks.extend(self.add_stand_ins(members, protocol.unwrap_or(PROTOCOL)));
         (marks, batches)
     }
 
@@ -374,7 +364,6 @@ impl Ledger {
                 self.add(members, name, *mark);
             }
         }
-        self.add_stand_ins(members, message.standing.protocol);
         message.marks_digest != self.marks.digest() && !planted(Mutation::TellClearsOnce)
     }
 
@@ -393,7 +382,6 @@ impl Ledger {
                 false => self.refused += 1,
             }
         }
-        self.needs_stand_ins |= has_advanced;
         let lacks = message.positions.iter().any(|it| log.lacks(it));
         // Being behind on other origins is usual for an announcement: their batches are in flight.
         if lacks && has_advanced && !message.wants_confirmation {
@@ -419,9 +407,6 @@ impl Ledger {
 
     /// The next batches that the sender of `message` lacks.
     fn page_for(&self, members: &Membership, message: &Message) -> Vec<TagBatch> {
-        if !Feature::TagLog.is_in(message.standing.protocol) {
-            return Vec::new();
-        }
         let mut bytes = 0;
         let fits = |batch: &&TagBatch| {
             let had_room = bytes < PAGE_BYTES;
@@ -436,43 +421,6 @@ impl Ledger {
             page.iter_mut().for_each(|batch| batch.mark.until = until);
         }
         page
-    }
-
-    /// Marks that cover all that the log does, for a release without it.
-    fn stand_ins(&self, members: &Membership) -> Vec<(Name, Mark)> {
-        if planted(Mutation::NoStandIns) {
-            return Vec::new();
-        }
-        let until = remembered_until(members);
-        let newest = self.log.newest_by_namespace().into_iter();
-        let marks = newest.filter_map(|((namespace, is_soft), version)| {
-            let name = Name::namespace(&namespace);
-            let name = if is_soft { name.soft()? } else { name };
-            Some((name, Mark { version, until }))
-        });
-        marks.collect()
-    }
-
-    /// Adds stand-ins if a peer of this protocol needs them, and returns them.
-    fn add_stand_ins(&mut self, members: &mut Membership, protocol: u8) -> Vec<(Name, Mark)> {
-        if Feature::TagLog.is_in(protocol) || !std::mem::take(&mut self.needs_stand_ins) {
-            return Vec::new();
-        }
-        let stand_ins = self.stand_ins(members);
-        self.add_new(members, stand_ins)
-    }
-
-    /// Adds the marks that no clear covers, and returns them.
-    fn add_new(
-        &mut self,
-        members: &mut Membership,
-        mut marks: Vec<(Name, Mark)>,
-    ) -> Vec<(Name, Mark)> {
-        marks.retain(|(_, mark)| mark.version > self.cleared);
-        for (name, mark) in &marks {
-            self.add(members, name, *mark);
-        }
-        marks
     }
 
     fn add(&mut self, members: &mut Membership, name: &Name, mark: Mark) {

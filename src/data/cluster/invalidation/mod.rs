@@ -39,10 +39,9 @@ use std::mem::{replace, take};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::membership::{self, Member, Membership, Message, State};
+use super::membership::{self, Membership, Message, State};
 use super::rng::Rng;
 use crate::clock::Version;
-use crate::cluster::Feature;
 use crate::commands::NotCleared;
 use crate::mutation::{Mutation, planted};
 use crate::namespace::Namespace;
@@ -311,8 +310,8 @@ impl<Client, Peer> Invalidation<Client, Peer> {
                 "each announcement is answered once"
             );
             round.awaited = round.awaited.saturating_sub(1);
-            // Before protocol 8, a node replies with nothing. Any other reply asks for what it lacks.
-            round.is_confirmed &= newest.is_some() || reply.is_some_and(<[u8]>::is_empty);
+            // Any other reply asks for what its sender lacks.
+            round.is_confirmed &= newest.is_some();
             round.is_overtaken |= newest > Some(round.version);
         }
         self.go_on(members, now_ms, rng);
@@ -411,10 +410,7 @@ impl<Client, Peer> Invalidation<Client, Peer> {
     /// Answers the waiting requests that are refused, and returns the others.
     fn accept(&mut self, members: &Membership, now_ms: u64) -> Vec<Pending<Client>> {
         (self.busy).retain(|_, last_ms| now_ms.saturating_sub(*last_ms) < BUSY_GAP_MS);
-        let has_log =
-            |it: &Member| it.state == State::Left || Feature::TagLog.is_in(it.standing.protocol);
-        let log_is_open = members.members().all(has_log)
-            && (self.ledger.tag_log().bytes() as u64) < self.limits.tag_log_bytes;
+        let log_is_open = (self.ledger.tag_log().bytes() as u64) < self.limits.tag_log_bytes;
         let mut room = Room::of(self.ledger.marks(), self.limits.marks);
         let mut accepted = Vec::new();
         for pending in take(&mut self.asked) {

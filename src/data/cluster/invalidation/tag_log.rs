@@ -8,10 +8,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::clock::{UnixMs, Version};
+use crate::clock::UnixMs;
 use crate::cluster::membership::{Position, ProcessId, TagBatch, Tags};
 use crate::mutation::{Mutation, planted};
-use crate::namespace::Namespace;
 use crate::store::{Mark, TagMarks};
 
 /// One origin's batches.
@@ -112,16 +111,6 @@ impl TagLog {
             let at = run.batches.partition_point(|batch| batch.sequence < from);
             run.batches.range(at..)
         })
-    }
-
-    /// For each namespace, the newest version of its hard batches, and of its soft ones.
-    pub(super) fn newest_by_namespace(&self) -> BTreeMap<(Namespace, bool), Version> {
-        let mut newest = BTreeMap::new();
-        for TagBatch { mark, tags, .. } in self.runs.values().flat_map(|run| &run.batches) {
-            let version = newest.entry((tags.namespace, tags.is_soft)).or_default();
-            *version = mark.version.max(*version);
-        }
-        newest
     }
 
     /// Whether [`TagLog::retire`] would drop a batch.

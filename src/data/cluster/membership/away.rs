@@ -17,7 +17,6 @@ use std::sync::Arc;
 use super::roster::{Absence, Roster};
 use super::{Member, Membership, Message, State};
 use crate::cluster::Feature;
-use crate::cluster::placement::Partners;
 use crate::mutation::{Mutation, planted};
 
 /// The most members that are away: their ids must fit one field of a message.
@@ -26,11 +25,7 @@ const AWAY_MAX: usize = 200;
 impl Membership {
     /// Whether members of the old roster go away, instead of leaving keys without a quorum.
     pub(super) fn has_failover(&self) -> bool {
-        self.base().copies() < 3 && self.base().members.len() > 2 && self.is_upgraded()
-    }
-
-    pub(super) fn is_upgraded(&self) -> bool {
-        self.all_support(Feature::Replication)
+        self.base().copies() < 3 && self.base().members.len() > 2
     }
 
     /// Whether the running change of the roster is a failover.
@@ -99,36 +94,14 @@ impl Membership {
         member.state.is_probed() && self.serves(member) && !self.drains(member)
     }
 
-    /// Keeps out a process of an older release while the rosters say what it cannot read. If it replaces
-    /// a member that is away, as in a rollback, that one is removed at once.
-    pub(super) fn keeps_out(&mut self, message: &Message) -> bool {
-        let base = &self.base().replication;
-        let is_plain = base.away.is_empty() && *base == self.target().replication;
-        let id = &message.from.id;
+    /// Keeps out a new process of an older release while the rosters have waves, which it cannot read.
+    pub(super) fn keeps_out(&self, message: &Message) -> bool {
         let is_member = |peer: &super::Peer| peer.member.identity == message.from;
-        let protocol = message.standing.protocol;
-        let has_waves = [self.base(), self.target()]
+        [self.base(), self.target()]
             .iter()
-            .any(|it| !it.interim().is_empty());
-        if has_waves
-            && !Feature::Waves.is_in(protocol)
-            && !self.others.get(id).is_some_and(is_member)
-        {
-            return true;
-        }
-        if Feature::Replication.is_in(protocol) {
-            return false;
-        }
-        if base.partners == Partners::Fixed {
-            self.ask_for_compatible_partners();
-        } else if is_plain || self.others.get(id).is_some_and(is_member) {
-            return false;
-        }
-        let is_gone = self.base().absence(id).is_some() && self.state_of(id) == Some(State::Dead);
-        if is_gone && self.sees_majority() {
-            self.declare(id, State::Left);
-        }
-        true
+            .any(|it| !it.interim().is_empty())
+            && !Feature::Waves.is_in(message.standing.protocol)
+            && !self.others.get(&message.from.id).is_some_and(is_member)
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::time::Clocks;
 use super::{
     DEAD_HEARTBEATS, Grants, Identity, Kind, LEFT_MEMORY_MS, MEMBERS_MAX, Member, Membership,
-    Message, Peer, Rumor, SUSPECT_HEARTBEATS, Said, Standing, State, Update, later,
+    Message, Peer, Rumor, SUSPECT_HEARTBEATS, Said, State, Update, later,
 };
 use crate::cluster::rng::Rng;
 use crate::mutation::{Mutation, planted};
@@ -112,19 +112,8 @@ impl Membership {
         if update.identity.process != peer.member.identity.process {
             return;
         }
-        let known = peer.member.standing;
-        // Older releases pass on a standing without the settings, which never change in one process.
-        let merged = Standing {
-            copies: known.copies.max(update.standing.copies),
-            partners: known.partners.max(update.standing.partners),
-            dead_grace_ms: known.dead_grace_ms.max(update.standing.dead_grace_ms),
-            ..match update.standing.is_newer_than(&known) {
-                true => update.standing,
-                false => known,
-            }
-        };
-        if merged != known {
-            peer.member.standing = merged;
+        if update.standing.is_newer_than(&peer.member.standing) {
+            peer.member.standing = update.standing;
             self.spread(Arc::clone(&update.identity.id));
         }
     }

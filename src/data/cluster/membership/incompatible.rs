@@ -7,12 +7,25 @@
 
 use std::sync::Arc;
 
-use super::{MEMBERS_MAX, Membership};
+use super::{MEMBERS_MAX, Membership, Message};
+use crate::cluster::protocol::OLDEST_PROTOCOL;
 
 /// Several times the interval at which any release pings unknown seeds and dead members.
 pub(super) const SILENT_HEARTBEATS: u64 = 60;
 
 impl Membership {
+    /// The address of a peer whose protocol is too old, for which this message must be refused: its sender,
+    /// or another member of the cluster that this node would join.
+    pub fn too_old_peer(&self, message: &Message) -> Option<Arc<str>> {
+        let members = message.updates.iter().filter(|it| {
+            !self.joined && it.state.is_placed() && it.identity.id != self.me.identity.id
+        });
+        std::iter::once((&message.from, &message.standing))
+            .chain(members.map(|it| (&it.identity, &it.standing)))
+            .find(|(_, standing)| standing.protocol < OLDEST_PROTOCOL)
+            .map(|(identity, _)| Arc::clone(&identity.peer_address))
+    }
+
     /// Reports that the peer at `address` sent a message of another format, or rejected ours.
     /// Returns whether that is new.
     pub fn meet_incompatible(&mut self, now_ms: u64, address: Arc<str>) -> bool {

@@ -107,8 +107,7 @@ impl Membership {
         let needs_lease = roster.copies() == 1
             && self.lease.allows_failover
             && roster.grants_needed() > 0
-            && roster.is_present(&self.me.identity.id)
-            && self.is_upgraded();
+            && roster.is_present(&self.me.identity.id);
         if !needs_lease || planted(Mutation::ServeWithoutLease) {
             return FOREVER;
         }

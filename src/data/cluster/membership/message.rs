@@ -16,7 +16,6 @@ use super::{PartnersWish, RedisAddress};
 use crate::bytes::Reader;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::placement::{Interim, Partners};
-use crate::cluster::protocol::OLDEST_PROTOCOL;
 use crate::cluster::zone::{ZONE_BYTES_MAX, Zone};
 use crate::hash::{CoreCount, Placement};
 use crate::store::{Mark, NAME_BYTES_MAX, Name, NamespaceId};
@@ -91,7 +90,7 @@ pub struct Message {
     pub marks_digest: u64,
     /// New marks, or all marks if the digests differed.
     pub marks: Vec<(Name, Mark)>,
-    /// Only in a [`Checkpoint`](super::Checkpoint): how many of the last marks stand in for the tag log.
+    /// Only in a [`Checkpoint`](super::Checkpoint) of 0.3.0 to 0.6.0: how many of the last marks stand in for the tag log.
     pub stand_ins: u64,
     /// Where the sender serves plain Redis clients.
     pub redis_address: Option<RedisAddress>,
@@ -188,7 +187,7 @@ pub enum Kind {
 /// | 10 | follows a field 3: for each of its marks, the namespace id of a tag or 0, u32; left out if all are 0 |
 /// | 11 | in a snapshot only: the number of its files, u64 |
 /// | 12, 13 | positions in the tag log, and one batch ([`tag_log_fields`]); both may repeat |
-/// | 14 | in a snapshot only: how many of the last marks stand in for the tag log, u64 |
+/// | 14 | in a snapshot of 0.3.0 to 0.6.0 only: how many of the last marks stand in for the tag log, u64 |
 /// | 15 | one member's [`ClusterPort`]: 0 for the sender or 1 + its update's index u16, seed u16, cores u16, host text; the field may repeat |
 /// | 16 | for the sender and each update: the replication factor that it asks for u8, its [`PartnersWish`] u8, its grace period in milliseconds u32 |
 /// | 17, 18 | of the old and the new roster: the replication factor u8, whether partners are fixed u8, and for each member that is away an [`Absence`] u8 and its id text |
@@ -251,7 +250,6 @@ impl Message {
             (MEMBERS_DIGEST, self.digest),
             (REMEMBERED_FROM, self.remembered_from.0),
             (SNAPSHOT_FILES, self.snapshot_files),
-            (STAND_INS, self.stand_ins),
             (GRANT, self.grant_ms),
             (SAVED_AT, self.saved_at.0),
         ] {
@@ -328,11 +326,6 @@ impl Message {
         reader.id().ok()?;
         let address = reader.text(ADDRESS_BYTES_MAX).ok()?;
         (theirs != format()).then_some(address)
-    }
-
-    /// Whether the sender is an incompatible peer although its message can be read.
-    pub fn is_too_old(&self) -> bool {
-        self.standing.protocol < OLDEST_PROTOCOL
     }
 
     /// Decodes a message that fills all of `bytes`.

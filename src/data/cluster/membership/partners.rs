@@ -2,24 +2,23 @@
 //!
 //! A new cluster gets fixed partners unless a founder objects, or leaves the choice and has a zone: with
 //! zones, fixed partners move several times as much in each change. The rule stays until all members ask
-//! for the other one. Older releases know only spread partners: such a process is
-//! [kept out](Membership::keeps_out) until the cluster has gone back to those.
+//! for the other one.
 
 use super::{Checkpoint, Member, Membership, Roster, State};
 use crate::cluster::Feature;
 use crate::cluster::placement::Partners;
 
-/// What a node asks for. Within one process it only grows, so gossip keeps the greatest.
+/// What a node asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PartnersWish {
-    /// The node is of an older release, or known only through one.
+    /// The node has not been met.
     #[default]
     Unknown,
     /// Fixed partners for a new cluster without zones, and no change for a running one.
     Auto,
     Fixed,
     Spread,
-    /// The node has met an older release, which waits to join.
+    /// Spread partners at once. A node of 0.5.0 or 0.6.0 asks for this after it has met one of 0.4.0.
     Compatible,
 }
 
@@ -61,22 +60,13 @@ impl Membership {
 
     pub(super) fn wanted_partners(&self) -> Partners {
         let all_ask = |asked: PartnersWish| self.wishes().all(|wish| wish == asked);
-        let has_older =
-            !self.is_upgraded() || self.wishes().any(|wish| wish == PartnersWish::Compatible);
-        if has_older || all_ask(PartnersWish::Spread) {
+        let is_forced = self.wishes().any(|wish| wish == PartnersWish::Compatible);
+        if is_forced || all_ask(PartnersWish::Spread) {
             Partners::Spread
         } else if all_ask(PartnersWish::Fixed) {
             Partners::Fixed
         } else {
             self.base().partners()
-        }
-    }
-
-    /// Has the cluster go back to the rule that older releases know.
-    pub(super) fn ask_for_compatible_partners(&mut self) {
-        if self.config.partners != PartnersWish::Compatible {
-            self.config.partners = PartnersWish::Compatible;
-            self.mark_changed();
         }
     }
 

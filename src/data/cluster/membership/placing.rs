@@ -61,7 +61,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::copies::Probed;
 use super::roll_call::RollCall;
 use super::roster_change::{RosterChange, Stage};
 use super::sealing::SEALED;
@@ -173,8 +172,6 @@ impl Terms {
 pub(super) struct Placing {
     /// See [`Standing::behind`].
     pub(super) is_behind: bool,
-    /// What members of an older release have shown of their replication factor.
-    pub(super) probed: Option<Probed>,
     /// The founding roster, which identifies the cluster.
     pub(super) founding: RosterId,
     pub(super) change: RosterChange,
@@ -345,15 +342,6 @@ impl Membership {
         self.settle(epoch, Roster::new(members, replication).after(self.base()));
     }
 
-    /// Takes the factor that a probe has found. It gives the present rosters the same owners.
-    pub(super) fn correct_copies(&mut self, probed: Probed) {
-        self.placing.probed = Some(probed);
-        if self.joined {
-            self.placing.change.correct_copies(probed.copies);
-            self.changed_here();
-        }
-    }
-
     fn settle(&mut self, epoch: u64, roster: Roster) {
         self.placing.change.settle(epoch, roster);
         self.changed_here();
@@ -372,24 +360,16 @@ impl Membership {
             return;
         }
         let base = message.base_members();
-        let replication = |index: usize| {
-            let mut told = message.replication[index].clone();
-            if told.copies == 0 {
-                told.copies = self.assumed_copies();
-            }
-            told
-        };
+        let [base_replication, target_replication] = message.replication.clone();
         let base = Roster {
             id: message.roster,
-            ..Roster::new(base, replication(0))
+            ..Roster::new(base, base_replication)
         };
         let target = message.marked(TARGET, |places| places.target_zone);
-        let target = Roster::new(target, replication(1)).after(&base);
+        let target = Roster::new(target, target_replication).after(&base);
         let changes = !target.is_like(&base);
-        if base.members.is_empty()
-            || target.members.is_empty()
-            || self.probe_copies(message, &base, &target)
-        {
+        let is_void = |it: &Roster| it.members.is_empty() || it.replication.copies == 0;
+        if is_void(&base) || is_void(&target) {
             return;
         }
         let stage = match changes {
@@ -508,18 +488,14 @@ impl Membership {
         let (epoch, stage, copying) = (self.epoch(), self.stage(), self.copying());
         let target = self.target().id;
         match stage {
-            Stage::Settled if wanted.is_like(self.base()) || !self.may_place(&wanted) => {
-                return false;
-            }
+            Stage::Settled if wanted.is_like(self.base()) => return false,
             Stage::Settled if self.awaits_room(&wanted) => return false,
             Stage::Settled if planted(Mutation::SkipJointStage) => {
                 let roster = wanted.after(self.base());
                 self.placing.change.settle(epoch + 1, roster);
             }
             Stage::Settled => self.placing.change.turn(wanted),
-            Stage::Joint | Stage::Ready
-                if !wanted.is_like(self.target()) && self.may_place(&wanted) && self.may_turn() =>
-            {
+            Stage::Joint | Stage::Ready if !wanted.is_like(self.target()) && self.may_turn() => {
                 self.placing.change.turn(wanted);
             }
             _ if self.is_sealed() => match self.sealed_outcome() {
@@ -785,6 +761,15 @@ impl Membership {
         replication.partners = self.wanted_partners();
         replication.interim = Interim::default();
         Roster::new(members, replication)
+    }
+
+    /// The replication factor that every member asks for.
+    fn agreed_copies(&self) -> Option<u8> {
+        let own = self.me.standing.copies;
+        let mut placed = self.members().filter(|member| member.state.is_placed());
+        placed
+            .all(|member| member.standing.copies == own)
+            .then_some(own)
     }
 
     fn wanted_members(&self) -> Vec<Placed> {

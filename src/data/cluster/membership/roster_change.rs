@@ -136,12 +136,6 @@ impl RosterChange {
         self.enter(stage, target);
     }
 
-    /// Corrects the replication factor of both rosters, which keep their ids.
-    pub(super) fn correct_copies(&mut self, copies: u8) {
-        self.base.replication.copies = copies;
-        self.target.replication.copies = copies;
-    }
-
     fn enter(&mut self, stage: Stage, target: Roster) {
         self.stage = stage;
         self.target = target;

@@ -29,7 +29,7 @@ pub const BATCH_TAGS_MAX: usize = 4096;
 /// Tags of one namespace that are invalidated together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tags {
-    /// Only needed beside a release without the log.
+    /// Their namespace.
     pub namespace: Namespace,
     /// Whether their items become stale, and are not deleted.
     pub is_soft: bool,

@@ -247,7 +247,7 @@ impl Net {
                         message: *message,
                     }),
                     Action::GiveWay { .. } | Action::StartOver => ended.push(Arc::clone(address)),
-                    Action::Changed | Action::Twin { .. } | Action::ProbeCopies(_) => {}
+                    Action::Changed | Action::Twin { .. } => {}
                 }
             }
         }

@@ -8,7 +8,6 @@
 use std::sync::Arc;
 
 use super::{Kind, Member, Membership, Stage, State};
-use crate::cluster::Feature;
 use crate::cluster::rng::Rng;
 use crate::hash::CoreCount;
 
@@ -60,8 +59,7 @@ impl Membership {
         self.spare_ports = count;
     }
 
-    /// How many spare ports follow those of a member's cores. Each member reports its own: as a field of
-    /// [`ClusterPort`], 0.4.0 would drop the number when it relays an identity, and identities would differ.
+    /// How many spare ports follow those of a member's cores. Each member reports its own.
     pub fn spare_ports(&self, member: &Member) -> u8 {
         let peer = self.others.get(&member.identity.id);
         peer.map_or(self.spare_ports, |peer| peer.said.spare_ports)
@@ -93,7 +91,6 @@ impl Membership {
 
     /// Records whether other nodes have left a core of this one behind, and tells them all.
     pub fn set_behind(&mut self, is_behind: bool, rng: &mut Rng) {
-        // Releases without slot placement reject the flag.
         if self.watches() && self.placing.is_behind != is_behind {
             self.placing.is_behind = is_behind;
             self.mark_changed();
@@ -116,9 +113,7 @@ impl Membership {
     fn is_majority_behind(&self) -> bool {
         let alive = || self.members().filter(|member| member.state == State::Alive);
         let behind = alive().filter(|member| member.standing.behind || !is_in_service(member));
-        // Nodes that disagree on this would redirect to each other.
         2 * behind.count() > alive().count()
-            && alive().all(|member| Feature::MajorityInSlotMap.is_in(member.standing.protocol))
     }
 }
 

@@ -29,7 +29,7 @@ pub enum Refusal {
     /// The frame's size or work budget is spent: resend in another frame. Never returned for a
     /// frame's first operation.
     Later = 6,
-    /// The receiver is full and does not have the key.
+    /// The receiver lacks the base of a patch, and already has too many keys to pull.
     Full = 7,
     /// The receiver's configuration differs, or it has no recent promise for this write.
     Reconfigured = 8,
@@ -173,8 +173,6 @@ pub enum Answer<'a> {
         wanted: Hashes<'a>,
         /// Hashes of the receiver's newer items that did not fit and must be fetched.
         left: Hashes<'a>,
-        /// How many items the receiver withheld because the sender is full.
-        kept_back: u32,
         /// The receiver's newer items that did fit.
         items: Items<'a>,
     },
@@ -245,7 +243,7 @@ fn put_floor(out: &mut Vec<u8>, kind: u8, holding: bool, floor: Version, rest: &
     put_body(out, &[&[kind, flags], if_floor(floor, &version), rest]);
 }
 
-/// `bytes` if the floor is above zero. No cluster with an older release has such a floor.
+/// `bytes` if the floor is above zero.
 fn if_floor(floor: Version, bytes: &[u8]) -> &[u8] {
     if floor > Version::ZERO { bytes } else { &[] }
 }
@@ -320,7 +318,6 @@ impl<'a> Answer<'a> {
                 denied,
                 wanted,
                 left,
-                kept_back,
                 items,
             } => {
                 let flags = flag(HOLDING, *holding) | flag(WITH_FLOOR, *floor > Version::ZERO);
@@ -328,7 +325,8 @@ impl<'a> Answer<'a> {
                 let (version, denied_count) =
                     (floor.get().to_le_bytes(), count(denied).to_le_bytes());
                 let denials = [&version[..], &denied_count, denied.0].concat();
-                let counts = [*kept_back, count(wanted), count(left)].map(u32::to_le_bytes);
+                // The first count is unused.
+                let counts = [0, count(wanted), count(left)].map(u32::to_le_bytes);
                 let (denials, counts) = (if_floor(*floor, &denials), counts.as_flattened());
                 put_body(
                     out,
@@ -356,7 +354,7 @@ impl<'a> Answer<'a> {
     }
 
     /// Appends the answer to a [`WriteOp`]. Unless it is a refusal, it ends with the owner's
-    /// configuration, which older releases skip.
+    /// configuration.
     pub fn encode_with(&self, configuration: Configuration, out: &mut Vec<u8>) {
         let start = out.len();
         self.encode(out);
@@ -463,7 +461,7 @@ impl<'a> Answer<'a> {
                     0
                 };
                 let denied = reader.hashes(denied)?;
-                let kept_back = reader.u32()?;
+                let _unused = reader.u32()?;
                 let (wanted, left) = (reader.u32()?, reader.u32()?);
                 Ok(Self::Exchanged {
                     holding,
@@ -471,7 +469,6 @@ impl<'a> Answer<'a> {
                     denied,
                     wanted: reader.hashes(wanted)?,
                     left: reader.hashes(left)?,
-                    kept_back,
                     items: Items(reader.0),
                 })
             }

@@ -24,7 +24,7 @@ pub fn leaf_of(span: Span, hash: KeyHash) -> usize {
 /// Set in a partition's number if the offsets of a span follow.
 const WITH_OFFSETS: u16 = 1 << 15;
 
-/// Encodes a span. A whole partition is only its number, which is all that release 0.3.0 reads.
+/// Encodes a span. A whole partition is only its number.
 pub(super) fn span_bytes(span: Span) -> Vec<u8> {
     let number = span.partition().index() as u16;
     if span.is_whole() {

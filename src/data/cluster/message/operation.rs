@@ -187,10 +187,6 @@ pub struct PullOp<'a> {
 /// Which of the receiver's newer items the sender of an exchange accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Takes {
-    /// All of them.
-    All,
-    /// Only kept items and updates to keys it has: the sender is full, and has no floors.
-    Newer,
     /// None: the sender is no longer an owner.
     Nothing,
     /// All that the sender's floor, this version, does not deny.
@@ -200,8 +196,6 @@ pub enum Takes {
 impl Takes {
     fn code(self) -> u8 {
         match self {
-            Self::All => 0,
-            Self::Newer => 1,
             Self::Nothing => 2,
             Self::Above(_) => 3,
         }
@@ -209,8 +203,6 @@ impl Takes {
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         match reader.u8()? {
-            0 => Ok(Self::All),
-            1 => Ok(Self::Newer),
             2 => Ok(Self::Nothing),
             3 => Ok(Self::Above(reader.version()?)),
             _ => Err(Malformed),

@@ -101,12 +101,7 @@ fn op<'a>(
         3 => PeerOp::Exchange(ExchangeOp {
             span,
             leaves: seed,
-            takes: [
-                Takes::All,
-                Takes::Newer,
-                Takes::Nothing,
-                Takes::Above(write.version),
-            ][seed as usize % 4],
+            takes: [Takes::Nothing, Takes::Above(write.version)][seed as usize % 2],
             entries: Entries(&[7; 60]),
         }),
         4 => PeerOp::Fetch {
@@ -364,7 +359,6 @@ fn the_lists_of_a_comparison_come_back_as_they_were() {
             denied: Hashes(left),
             wanted: Hashes(wanted),
             left: Hashes(&[]),
-            kept_back: 0,
             items: Items(&item_bytes),
         },
         Answer::Exchanged {
@@ -373,7 +367,6 @@ fn the_lists_of_a_comparison_come_back_as_they_were() {
             denied: Hashes(&[]),
             wanted: Hashes(wanted),
             left: Hashes(left),
-            kept_back: 11,
             items: Items(&item_bytes),
         },
         Answer::Fetched {

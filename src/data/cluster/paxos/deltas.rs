@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use super::rounds::ChangeWork;
 use crate::clock::UnixMs;
-use crate::cluster::Feature;
 use crate::cluster::delta;
 use crate::cluster::env::{Call, Env, Lane};
 use crate::cluster::message::{DeltaOp, Frames, PeerOp};
@@ -40,7 +39,7 @@ impl ChangeWork {
         let is_derived = matches!(&command.action, Action::Change(_, it) if it.needs_value());
         let is_large = value.len() >= env.config.delta_bytes_min;
         let may_pay = is_large || value.len() >= UNCHANGED_BYTES_MIN;
-        if !may_pay || !is_derived || !env.view.supports(Feature::Deltas) {
+        if !may_pay || !is_derived {
             return None;
         }
         attributes.patch(value).is_none().then_some(())?;

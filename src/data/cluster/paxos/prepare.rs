@@ -55,7 +55,7 @@ impl ChangeWork {
         let spare = std::mem::take(&mut self.unasked);
         let is_proven = self.suffices(self.votes.done)
             && self.weigh_denials(env, now)
-            && self.suffices(self.proofs(env, now));
+            && self.suffices(self.proofs());
         if is_proven {
             self.targets
                 .among(spare)
@@ -118,7 +118,7 @@ impl ChangeWork {
             ballot,
             queues: false,
             in_transaction: self.in_transaction,
-            is_behind: replica.is_behind() && env.has_ropes(),
+            is_behind: replica.is_behind(),
             reserves: self.reserves && ballot.is_some(),
         };
         let line = self
@@ -261,15 +261,13 @@ impl ChangeWork {
     }
 
     /// The owners that count towards proving the newest item.
-    pub(super) fn proofs(&self, env: &Env, now: UnixMs) -> u32 {
+    pub(super) fn proofs(&self) -> u32 {
         let Some(newest) = &self.seen.newest else {
             return self.seen.absent;
         };
-        match newest.expires_at {
-            _ if newest.is_denial() && planted(Mutation::AbsenceUnconfirmed) => self.votes.done,
-            // Without floors, an expired item leaves no trace, and owners remove it at different times.
-            Some(at) if at <= now && !env.view.has_floors() => self.seen.same | self.seen.absent,
-            _ => self.seen.same,
+        match newest.is_denial() && planted(Mutation::AbsenceUnconfirmed) {
+            true => self.votes.done,
+            false => self.seen.same,
         }
     }
 
@@ -378,8 +376,7 @@ impl ChangeWork {
                 true => Step::Wait,
                 false => {
                     // The withdrawal and the next ballot travel together, so the key stays reserved.
-                    self.has_turn |=
-                        self.votes.is_outrun && self.votes.done != 0 && env.has_inquiries();
+                    self.has_turn |= self.votes.is_outrun && self.votes.done != 0;
                     self.again()
                 }
             };
@@ -423,7 +420,7 @@ impl ChangeWork {
                 self.renews = true;
                 renewed(env, command, newest, now)
             }
-            _ if self.suffices(self.proofs(env, now)) => {
+            _ if self.suffices(self.proofs()) => {
                 self.spread_denial(env, command.key);
                 return self.answer_by_newest(env, command, now);
             }

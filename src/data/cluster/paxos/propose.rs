@@ -19,7 +19,6 @@ use super::group::Request;
 use super::making::content;
 use super::rounds::{ChangeWork, Round, Step};
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::Feature;
 use crate::cluster::env::{Env, Lane, Stamp};
 use crate::cluster::message::{PeerOp, ProposeOp, WriteOp};
 use crate::cluster::replica::Replica;
@@ -40,7 +39,6 @@ impl ChangeWork {
     pub(super) fn may_propose(&self, env: &Env, replica: &Replica, condition: Condition) -> bool {
         let partition = self.hash.partition();
         self.ballot == Version::ZERO
-            && env.view.supports(Feature::Proposals)
             && matches!(env.view.owners(partition).len(), 2 | 3)
             && env.view.owners_also(partition).is_none()
             // A lease also depends on the floors of the other owners.

@@ -333,7 +333,7 @@ impl ChangeWork {
                 return step;
             }
             self.is_contended |= self.votes.refused;
-            let is_outrun = std::mem::take(&mut self.votes.is_outrun) && env.has_inquiries();
+            let is_outrun = std::mem::take(&mut self.votes.is_outrun);
             self.outruns = self.outruns.saturating_add(u8::from(is_outrun));
             // The round is over. An unused promise would make other nodes wait for its timeout.
             self.withdraw(env, replica, command);
@@ -385,7 +385,7 @@ impl ChangeWork {
                 if is_told && !self.weigh_denials(env, now) {
                     return self.await_verdict();
                 }
-                let proofs = self.proofs(env, now);
+                let proofs = self.proofs();
                 if self.suffices(proofs) || is_told && planted(Mutation::AnswerUnproven) {
                     self.spread_denial(env, command.key);
                     return self.answer_by_newest(env, command, now);
@@ -405,7 +405,7 @@ impl ChangeWork {
                 }
             }
             Round::Confirm => {
-                let proofs = self.proofs(env, now);
+                let proofs = self.proofs();
                 match self.is_worth_waiting(env, proofs) {
                     _ if self.suffices(proofs) => self.answer_by_newest(env, command, now),
                     true => Step::Wait,

@@ -310,10 +310,9 @@ impl ChangeWork {
         let is_in_progress = |key: &Key| {
             let newest = key.work.seen.newest.as_ref();
             newest.is_some_and(|it| !it.is_denial() && !env.is_late(it.version, now))
-                && !key.is_proven(env, now)
+                && !key.is_proven()
         };
         if self.outruns == 0
-            && env.has_inquiries()
             && transaction.key_set.keys.iter().any(is_in_progress)
             && !planted(Mutation::AdoptUnreserved)
         {
@@ -427,9 +426,8 @@ impl ChangeWork {
             return Some(Step::Done(Outcome::OverBudget));
         }
         if !planted(Mutation::ReadUnproven) {
-            let is_doubted = |key: &Key| {
-                key.write.is_none() && (key.work.seen.has_doubt || !key.is_proven(env, now))
-            };
+            let is_doubted =
+                |key: &Key| key.write.is_none() && (key.work.seen.has_doubt || !key.is_proven());
             if key_set
                 .keys
                 .iter()
@@ -451,7 +449,7 @@ impl ChangeWork {
                 .write
                 .as_ref()
                 .is_some_and(|it| it.made.patch().is_some());
-            is_patch && !key.is_proven(env, now) && !planted(Mutation::PatchUnproven)
+            is_patch && !key.is_proven() && !planted(Mutation::PatchUnproven)
         };
         self.renews = key_set.keys.iter().any(is_premature);
         if self.renews {

@@ -157,8 +157,8 @@ impl Key {
     }
 
     /// Whether a quorum has the newest item, and no earlier ballot can replace it any more.
-    pub(super) fn is_proven(&self, env: &Env, now: UnixMs) -> bool {
-        self.work.suffices(self.work.proofs(env, now))
+    pub(super) fn is_proven(&self) -> bool {
+        self.work.suffices(self.work.proofs())
     }
 
     pub(super) fn renewed(&self, env: &Env, now: UnixMs) -> Option<Made<'static>> {

@@ -1,7 +1,7 @@
 //! The fate of an *unconfirmed* write: an owner may have stored it, but no quorum is known to.
 //!
 //! An inquiry decides (`cluster::inquiry`), unless the only owner that may have the write has failed,
-//! owners have changed, or one runs an older release. Each accepted write also names its predecessor
+//! or owners have changed. Each accepted write also names its predecessor
 //! (`made_from`), so the proven newest item then decides:
 //!
 //! | that item | the unconfirmed write |
@@ -61,8 +61,7 @@ impl ChangeWork {
 
     /// Whether an inquiry can decide the write of the Accept round.
     pub(super) fn may_inquire(&self, env: &Env) -> bool {
-        env.has_inquiries()
-            && self.unconfirmed.is_none()
+        self.unconfirmed.is_none()
             && (self.votes.done != 0 || self.votes.lost & !env.in_reach(&self.targets) == 0)
     }
 
@@ -158,9 +157,7 @@ impl ChangeWork {
             .is_none_or(|it| it.stamp() < first)
             || self.round == Round::Prepare && planted(Mutation::RepeatOverNewer);
         let cleared = (env.local.shard().kept_from(command.key), Origin(u32::MAX));
-        // Without floors, an evicted item leaves no trace either.
         is_older
-            && env.view.has_floors()
             && !unconfirmed.has_expired(now)
             && (cleared < first || planted(Mutation::RepeatCleared))
     }

@@ -84,7 +84,7 @@ impl Quorum {
         work: &mut ForwardWork,
         call: Call,
     ) -> bool {
-        let (partition, op) = (command.hash.partition(), asking(env, command, true));
+        let (partition, op) = (command.hash.partition(), asking(command, true));
         while let Some((bit, owner, steps_in)) = self.next_owner(env, partition, work) {
             work.tried |= bit;
             if env.push(owner, Lane::Data, call, &op) {

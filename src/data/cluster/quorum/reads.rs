@@ -6,7 +6,6 @@
 
 use super::{Quorum, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs};
-use crate::cluster::Feature;
 use crate::cluster::env::{
     Best, BestBody, COLLECTED_BYTES_MAX, Call, Env, Lane, Link, PeerAnswer, Stamp, Targets, found,
 };
@@ -374,10 +373,10 @@ impl Quorum {
 }
 
 /// The operation that asks an owner for what a read needs of the value.
-pub(super) fn asking<'a>(env: &Env, command: &'a Command<'_>, unless_behind: bool) -> PeerOp<'a> {
+pub(super) fn asking<'a>(command: &'a Command<'_>, unless_behind: bool) -> PeerOp<'a> {
     let key = command.key;
     match &command.action {
-        Action::Query(request) if env.view.supports(Feature::Queries) => PeerOp::Query(QueryOp {
+        Action::Query(request) => PeerOp::Query(QueryOp {
             key,
             request: request.bytes(),
             unless_behind,
@@ -427,7 +426,7 @@ fn collect(
     for &owner in owners {
         let key = command.key;
         let op = match value {
-            true => asking(env, command, false),
+            true => asking(command, false),
             false => PeerOp::Read { key, value },
         };
         if owner != me && env.push(owner, Lane::Data, call, &op) {
@@ -447,7 +446,7 @@ fn still_holds(env: &Env, command: &Command<'_>, best: &Best) -> bool {
 /// Fetches the value from `node`. Responses to earlier calls no longer count.
 fn fetch(env: &mut Env, slot: usize, node: NodeIx, command: &Command<'_>) -> bool {
     let call = env.operations.renew_call(slot);
-    env.push(node, Lane::Data, call, &asking(env, command, false))
+    env.push(node, Lane::Data, call, &asking(command, false))
 }
 
 /// Read repair: sends the newest item to the outdated owners.
@@ -466,7 +465,7 @@ fn repair_owners(
         let has_item = stamp.is_some_and(|(_, origin)| origin != Origin::DENIAL);
         *stamp < Some(best.stamp()) && (has_item || !has_ended)
     };
-    if has_ended && !env.view.has_floors() || !seen.iter().any(|one| is_older(&one)) {
+    if !seen.iter().any(|one| is_older(&one)) {
         return;
     }
     // A copy, because the store is borrowed again below.

@@ -170,7 +170,7 @@ impl WriteWork {
             return Some(Verdict::Void);
         }
         // A write at ONE must not wait for a quorum.
-        if self.level == Consistency::One || !self.learned.is_empty() || !env.has_inquiries() {
+        if self.level == Consistency::One || !self.learned.is_empty() {
             return Some(Verdict::Unknown);
         }
         if self.inquiry.is_none() {

@@ -10,7 +10,6 @@
 use std::collections::VecDeque;
 
 use super::floors::{PeerFloor, adopt_floor, compared_digest};
-use super::pull::flat_bytes_max;
 use super::serve::HANDED_ITEMS_MAX;
 use super::sweep::Outcome;
 use super::{Repair, Session};
@@ -69,10 +68,7 @@ pub(super) struct Fetching {
     holding: bool,
     /// Whether this node refused any item.
     refused: bool,
-    /// Whether all items were requested, including those a full shard skips.
-    takes_all: bool,
-    /// Whether the span must be compared again: hashes were dropped because the shard filled
-    /// up, or the peer forgot an item that a missing partition needs.
+    /// Whether the span must be compared again: the peer forgot an item that a missing partition needs.
     gave_up: bool,
     /// What is still to be fetched.
     hashes: VecDeque<KeyHash>,
@@ -140,7 +136,7 @@ impl Repair {
                         },
                     ) if done > 0 => {
                         let refused = self.pull(env, replica, node, partition, items, now);
-                        let is_missing = self.is_missing(partition) && env.view.has_floors();
+                        let is_missing = self.is_missing(partition);
                         let mut fetching = self.session(node).fetching.iter_mut();
                         if let Some(one) = fetching.find(|one| one.span == span) {
                             // The peer may have lost its data since the exchange.
@@ -305,9 +301,7 @@ impl Repair {
     /// Whether all leaves must be exchanged. A new holder has to inherit the peer's items and
     /// floor from one moment, or it could keep an item that the floor was meant to deny.
     fn needs_whole(&self, env: &Env, span: Span, floor: Version) -> bool {
-        self.is_missing(span.partition())
-            && env.view.has_floors()
-            && floor > env.local.shard().floor(span.partition())
+        self.is_missing(span.partition()) && floor > env.local.shard().floor(span.partition())
     }
 
     /// Stores the peer's newer items, and queues the keys to offer and to fetch.
@@ -327,7 +321,6 @@ impl Repair {
             denied,
             wanted,
             left,
-            kept_back,
             items,
         } = *answer
         else {
@@ -341,7 +334,6 @@ impl Repair {
         let is_whole = op.leaves == u64::MAX;
         let gave_up = !is_whole && self.needs_whole(env, span, floor);
         let refused = self.pull(env, replica, node, partition, items, now);
-        self.leave_keys(u64::from(kept_back));
         let here = |hashes: Hashes<'_>| -> VecDeque<KeyHash> {
             let hashes = hashes.iter();
             hashes.filter(|&hash| span.contains(hash)).collect()
@@ -370,7 +362,6 @@ impl Repair {
             wants: wants || !is_retired,
             holding,
             refused,
-            takes_all: op.takes == Takes::All,
             gave_up,
             hashes: here(left),
             floor: PeerFloor {
@@ -391,20 +382,12 @@ impl Repair {
         span: Span,
         now: UnixMs,
     ) {
-        let shard = env.local.shard();
         let session = self.session(node);
         let mut fetching = session.fetching.iter();
         let Some(at) = fetching.position(|one| one.span == span) else {
             return;
         };
-        let one = &mut session.fetching[at];
-        if one.takes_all && shard.is_full() {
-            let before = one.hashes.len();
-            one.hashes
-                .retain(|&hash| shard.stored_with_hash(hash).next().is_some());
-            one.gave_up |= one.hashes.len() < before;
-        }
-        if !one.hashes.is_empty() {
+        if !session.fetching[at].hashes.is_empty() {
             return session.steps.push_front(Step::Fetch(span));
         }
         let done = session.fetching.swap_remove(at);
@@ -447,7 +430,6 @@ impl Repair {
             }
             match self.take_offered(env, replica, hash, &write, now) {
                 Answer::Stored { .. } => pulled += 1,
-                // A full shard may skip items and still be in sync.
                 Answer::Refused(Refusal::Full) => {}
                 // The key is in dispute, which a quorum decides.
                 Answer::Refused(Refusal::Busy) => {}
@@ -610,11 +592,7 @@ impl Repair {
                     leaves,
                     takes: match replica.retired().contains(partition) {
                         true => Takes::Nothing,
-                        false if env.view.has_floors() => {
-                            Takes::Above(env.local.shard().floor(partition))
-                        }
-                        false if env.local.shard().is_full() => Takes::Newer,
-                        false => Takes::All,
+                        false => Takes::Above(env.local.shard().floor(partition)),
                     },
                     entries: Entries(&bytes),
                 });
@@ -655,7 +633,7 @@ impl Repair {
                 break;
             };
             for item in with_hash(env, hash, now) {
-                encode_stored(item, flat_bytes_max(env), &mut bytes);
+                encode_stored(item, env.config.piece_bytes, &mut bytes);
             }
         }
         self.charge(env, bytes.len());
@@ -711,12 +689,7 @@ impl Repair {
     fn scan(&mut self, env: &Env, span: Span, now: UnixMs, mut visit: impl FnMut(StoredItem<'_>)) {
         let shard = env.local.shard();
         self.counters.keys_scanned += shard.stored_len(span) as u64;
-        let has_floors = env.view.has_floors();
-        shard.scan_stored(span, |item| {
-            if let Some(item) = as_compared(item, has_floors, now) {
-                visit(item);
-            }
-        });
+        shard.scan_stored(span, |item| visit(item.as_of(now)));
     }
 }
 
@@ -734,21 +707,15 @@ pub(in crate::cluster) fn scan_cost(env: &Env, span: Span) -> usize {
     keys.max(table)
 }
 
-/// The items with this key hash, as replicas compare them.
+/// The items with this key hash, as replicas compare them: an expired one counts as a tombstone.
 pub(super) fn with_hash(
     env: &Env,
     hash: KeyHash,
     now: UnixMs,
 ) -> impl Iterator<Item = StoredItem<'_>> {
-    let has_floors = env.view.has_floors();
     let items = env.local.shard().stored_with_hash(hash);
     let items = items.filter(move |item| KeyHash::of(item.key()) == hash);
-    items.filter_map(move |item| as_compared(item, has_floors, now))
-}
-
-/// An expired item counts as a tombstone until a floor covers it. Without floors it is left out.
-fn as_compared(item: StoredItem<'_>, has_floors: bool, now: UnixMs) -> Option<StoredItem<'_>> {
-    (has_floors || item.resident().is_current(now)).then(|| item.as_of(now))
+    items.map(move |item| item.as_of(now))
 }
 
 /// The keys of an exchange that the peer has or wants, sorted.

@@ -96,7 +96,7 @@ pub(super) fn begin_alone(env: &mut Env, partition: PartitionId, old: &View) {
     if stands_in {
         env.local.shard_mut().drop_step(partition, usize::MAX);
     }
-    if (stands_in || env.view.has_predecessor()) && env.view.has_floors() {
+    if stands_in || env.view.has_predecessor() {
         let floor = env.local.newest().max(Version::at(env.steady.told()));
         env.local.raise_floor(partition, floor);
     }
@@ -112,10 +112,9 @@ pub(super) fn compared_digest(env: &Env, span: Span) -> Digest {
 }
 
 /// The horizon that a complete session supports if it starts now.
-pub(super) fn horizon_of_session(env: &Env, now: UnixMs) -> Option<Version> {
+pub(super) fn horizon_of_session(env: &Env, now: UnixMs) -> Version {
     let lag_ms = HORIZON_WINDOWS * env.config.ack_window_ms;
-    let horizon = Version::at(UnixMs(now.0.saturating_sub(lag_ms)));
-    env.view.has_floors().then_some(horizon)
+    Version::at(UnixMs(now.0.saturating_sub(lag_ms)))
 }
 
 /// Drops what a peer denies in a span. If that is a whole partition, raises the floor to the
@@ -131,7 +130,6 @@ pub(super) fn adopt_floor(
     let is_ignored = planted(Mutation::FloorNotInherited) && !replica.holds(partition);
     if peer.floor == Version::ZERO
         || !peer.floor.is_credible(now)
-        || !env.view.has_floors()
         || replica.retired().contains(partition)
         || is_ignored
     {

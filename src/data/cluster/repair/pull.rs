@@ -36,11 +36,6 @@ pub(super) struct Pull {
     not_before: SteadyMs,
 }
 
-/// The size up to which anti-entropy sends a rope flat.
-pub(super) fn flat_bytes_max(env: &Env) -> usize {
-    env.config.piece_bytes.max(env.flat_bytes_max())
-}
-
 /// The next node to ask: a prompt owner if there is one.
 fn source(env: &Env, hash: KeyHash, lack: &Lack) -> Option<NodeIx> {
     let others = env

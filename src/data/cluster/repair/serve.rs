@@ -3,13 +3,12 @@
 use super::Repair;
 use super::exchange::{is_large, scan_cost, with_hash};
 use super::floors::{compared_digest, deny};
-use super::pull::flat_bytes_max;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::Env;
 use crate::cluster::local::LocalStore;
 use crate::cluster::message::{
-    Answer, Entries, Entry, ExchangeOp, Hashes, Items, PartitionDigests, Refusal, Takes, Verdict,
-    Verdicts, WriteOp, pack_verdicts, put_differs, put_hash,
+    Answer, Entries, Entry, ExchangeOp, Hashes, Items, PartitionDigests, Takes, Verdict, Verdicts,
+    WriteOp, pack_verdicts, put_differs, put_hash,
 };
 use crate::cluster::replica::disputes::is_claim;
 use crate::cluster::replica::{Replica, encode_stored};
@@ -49,7 +48,7 @@ impl Budget {
             scanned_keys: SCANNED_KEYS_MAX,
             handed_items: HANDED_ITEMS_MAX,
             handed_bytes: HANDED_BYTES_MAX,
-            flat_bytes_max: flat_bytes_max(env),
+            flat_bytes_max: env.config.piece_bytes,
         }
     }
 
@@ -128,12 +127,12 @@ impl Repair {
             return Answer::Large { holding, floor }.encode(reply);
         }
         let their_floor = match op.takes {
-            Takes::Above(floor) if env.view.has_floors() => floor,
-            _ => Version::ZERO,
+            Takes::Above(floor) => floor,
+            Takes::Nothing => Version::ZERO,
         };
         let mut theirs = Theirs::new(op.entries);
         let (mut wanted, mut left, mut handed) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut kept_back, mut denied_keys) = (0, Vec::new());
+        let mut denied_keys = Vec::new();
         // A holder takes no doubts, so asking for them would never end.
         let wants = |origin: Origin| origin != Origin::DOUBT || !holding;
         self.for_each_entry(env, op.span, op.leaves, now, |entry, item| {
@@ -153,10 +152,6 @@ impl Repair {
                     }
                     is_claim(item, now)
                 }
-                None if op.takes == Takes::Newer && !item.is_kept() => {
-                    kept_back += 1;
-                    false
-                }
                 None => true,
             };
             match hands_over && op.takes != Takes::Nothing {
@@ -167,12 +162,9 @@ impl Repair {
         });
         deny(env, replica, &denied_keys, their_floor, now);
         let mut denied = Vec::new();
-        let takes_new_keys = takes_new_keys(env);
         for entry in theirs.untaken() {
             if floor > Version::ZERO && entry.version <= floor {
                 put_hash(&mut denied, entry.hash);
-            } else if !takes_new_keys {
-                self.leave_keys(1);
             } else if wants(entry.origin) {
                 put_hash(&mut wanted, entry.hash);
             }
@@ -183,7 +175,6 @@ impl Repair {
             denied: Hashes(&denied),
             wanted: Hashes(&wanted),
             left: Hashes(&left),
-            kept_back,
             items: Items(&handed),
         };
         answer.encode(reply);
@@ -198,14 +189,6 @@ impl Repair {
         write: &WriteOp<'_>,
         now: UnixMs,
     ) -> Answer<'static> {
-        let shard = env.local.shard();
-        if !takes_new_keys(env)
-            && shard.resident(hash, write.key).is_none()
-            && !shard.can_keep(&write.for_store(hash))
-        {
-            self.leave_keys(1);
-            return Answer::Refused(Refusal::Full);
-        }
         replica.doubt_if_denied(env, hash, write, now);
         let evicted = env.local.shard().stats().evicted_items;
         let answer = replica.take_in_with(env, LocalStore::apply_copied, hash, write, now);
@@ -267,12 +250,6 @@ pub(in crate::cluster) fn handle_fetch(
         items: Items(&handed),
     };
     answer.encode(reply);
-}
-
-/// Whether anti-entropy may bring new keys. Without floors, two full replicas with different
-/// items would refill each other forever.
-fn takes_new_keys(env: &Env) -> bool {
-    env.view.has_floors() || !env.local.shard().is_full()
 }
 
 /// The peer's entries in an exchange.

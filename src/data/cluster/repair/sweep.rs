@@ -18,7 +18,7 @@ use crate::mutation::{Mutation, planted};
 use crate::store::{POSITIONS_PER_PARTITION, Span};
 
 /// The most keys of a span that is not halved. Under `hash` no partition is much larger than the
-/// others, and a peer may run a release that knows no spans.
+/// others.
 pub fn span_keys_max(placement: Placement) -> usize {
     match placement {
         Placement::Hash => usize::MAX,

@@ -62,7 +62,7 @@ use crate::cluster::view::Configuration;
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
-use crate::store::{Attributes, Tiers};
+use crate::store::Attributes;
 
 /// How long after a promise its write is still accepted.
 pub const ACCEPTED_MS: u64 = 10_000;
@@ -463,10 +463,7 @@ impl Replica {
         let told = Answer::Promised {
             holding,
             sure,
-            full: match env.view.has_floors() {
-                true => env.local.shard().full_tiers(),
-                false => Tiers::NONE,
-            },
+            full: env.local.shard().full_tiers(),
             held: held.map(|held| Held { made_from, ..held }),
         };
         let Some(ballot) = op.ballot else {
@@ -537,11 +534,7 @@ impl Replica {
         let (lines, waiting) = (&mut self.lines, in_line(ballot.1, in_transaction));
         let must_wait = is_taken || queues && !lines.is_next(hash, waiting, now);
         // Also if the ballot is too low, so that the next one is not.
-        if op.reserves
-            && !must_wait
-            && env.has_inquiries()
-            && !planted(Mutation::IgnoreReservations)
-        {
+        if op.reserves && !must_wait && !planted(Mutation::IgnoreReservations) {
             let until = UnixMs(since(env.config.turn_ms).0 + env.config.turn_ms);
             self.reservations.reserve(hash, ballot, until);
         }
@@ -606,14 +599,12 @@ impl Replica {
             return Answer::Refused(Refusal::Behind).encode(reply);
         }
         let mut answer = self.promise(env, hash, op, now);
-        let flat_bytes_max = env.flat_bytes_max();
         let stub = (op.value && op.takes_stub).then(|| {
             env.local.shard_mut().heed_soft_marks(hash, op.key, now);
             let item = env.local.shard().peek(hash, op.key, now)?;
             env.present_here(item).as_patch()
         });
         let stub = stub.flatten();
-        let value;
         if let Answer::Promised { held, .. } = &mut answer {
             *held = held.or_else(|| cleared(env, op.key, now));
             if op.value
@@ -621,8 +612,7 @@ impl Replica {
                 && let Some(held) = held
             {
                 held.attributes = item.attributes;
-                value = item.value.flat(flat_bytes_max);
-                held.body = HeldBody::Value(&value);
+                held.body = HeldBody::Value(item.value.bytes());
                 if let Some(patch) = &stub {
                     held.attributes = Attributes::of(&patch.attributes);
                     held.body = HeldBody::Value(patch.patch().unwrap_or_default());

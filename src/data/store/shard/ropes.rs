@@ -11,7 +11,6 @@ use crate::clock::UnixMs;
 use crate::collections::patch::{self, Head};
 use crate::collections::rope::Remains;
 use crate::collections::{Collection, Kind, Rope};
-use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::store::attributes::Attributes;
 use crate::store::item::{Body, Item, ItemId, NewItem, ValueView};
@@ -97,11 +96,11 @@ impl Shard {
         }
     }
 
-    /// Sets the size from which collections become ropes. Without one, only those above the value
-    /// limit do: no command could work on them otherwise.
-    pub fn set_rope_rules(&mut self, bytes_min: Option<usize>, keeps_logs: bool) {
+    /// Sets the size from which collections become ropes. Those above the value limit always
+    /// do: no command could work on them otherwise.
+    pub fn set_rope_rules(&mut self, bytes_min: usize, keeps_logs: bool) {
         let above_values = self.value_bytes_max.saturating_add(1);
-        self.ropes.bytes_min = above_values.min(bytes_min.unwrap_or(usize::MAX));
+        self.ropes.bytes_min = above_values.min(bytes_min);
         self.ropes.keeps_logs = keeps_logs;
     }
 
@@ -278,17 +277,6 @@ impl Shard {
         };
         rope.set_base((item.version(), item.origin()));
         self.reform(id, &Form::Rope(stored(rope)), now)
-    }
-
-    /// Flattens a key's rope if it is too small to become one now, as beside an older release.
-    #[cold]
-    pub fn flatten(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) {
-        if let Some(id) = self.find(hash, key)
-            && let ValueView::Rope(rope) = self.slab.item(id).value()
-            && rope.size() < self.ropes.bytes_min
-        {
-            self.reform(id, &Form::Flat(rope.flatten()), now);
-        }
     }
 
     fn reform(&mut self, id: ItemId, form: &Form, now: UnixMs) -> ItemId {

@@ -47,8 +47,7 @@ function verdict() {
   if (phase === "locked") return { level: "off", word: "Sign in to see the cluster", reasons: [] };
   const last = model.cluster ? judge(model, model.cluster) : null;
   if (phase !== "lost") return last ?? { level: "off", word: PHASES[phase], reasons: [] };
-  const text = problem.status === 404 ? "The node that answers now runs an earlier release. Reload the page."
-    : `Trying again (${problem.message}).` + (last ? ` The figures below are from ${age()} ago.` : "");
+  const text = `Trying again (${problem.message}).` + (last ? ` The figures below are from ${age()} ago.` : "");
   const word = "No answer from " + (model.cluster?.node ?? location.host);
   return { level: "bad", word, reasons: [{ key: "lost", level: "bad", text }] };
 }
@@ -92,10 +91,8 @@ function draw() {
 async function pollStats(mine) {
   for (let failures = 0; mine === run;) {
     /** @type {Cluster<StatsReport> | Failure} */
-    let cluster = await get("cluster/stats");
+    const cluster = await get("cluster/stats");
     if (mine !== run) return;
-    // Behind a load balancer, a node of release 0.3.0 may answer.
-    if (!(cluster instanceof Failure || cluster.verdict)) cluster = new Failure(404, "no verdict");
     const isFirst = !model.cluster;
     if (cluster instanceof Failure) {
       problem = cluster;

@@ -33,13 +33,12 @@ function countersOf({ stats, metrics, usage }) {
   };
   add("", metrics);
   for (const core of stats.cores) {
-    // Members of earlier releases do not poll.
-    const busy = { busy_us: core.cpu_us - (core.polling_us ?? 0) };
+    const busy = { busy_us: core.cpu_us - core.polling_us };
     for (const prefix of ["", `core ${core.core} `]) add(prefix, { ...core, ...busy });
   }
   for (const namespace of usage.namespaces) add(`namespace ${namespace.name} `, namespace);
   for (const row of usage.commands) for (const prefix of ["command ", `${row.protocol} ${row.command} `]) add(prefix, row);
-  for (const row of usage.refusals ?? []) add(`refusal ${row.reason} `, row);
+  for (const row of usage.refusals) add(`refusal ${row.reason} `, row);
   return counters;
 }
 

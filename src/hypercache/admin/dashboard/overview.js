@@ -121,7 +121,7 @@ function memberRow(model, member) {
     p50: quantile(histograms, 0.5),
     p99: quantile(histograms, 0.99),
     connections: ofCores(reports, "connections"),
-    version: stats?.version ?? (member.reporting === "unsupported" ? "earlier" : UNKNOWN),
+    version: stats?.version ?? UNKNOWN,
     uptime: stats?.uptime_seconds,
   };
 }

@@ -38,7 +38,7 @@ interface Member<R = StatsReport> {
   state: string;
   incarnation: number;
   draining: boolean;
-  reporting: "current" | "late" | "silent" | "dead" | "unsupported";
+  reporting: "current" | "late" | "silent" | "dead";
   report: R | null;
 }
 
@@ -81,8 +81,7 @@ interface StatsReport {
       evictions: number;
     }[];
     commands: { protocol: string; command: string; requests: number; errors: number; refused: number }[];
-    /** Members of release 0.3.0 have none. */
-    refusals?: { reason: string; what: string; setting: string | null; commands: string[]; count: number }[];
+    refusals: { reason: string; what: string; setting: string | null; commands: string[]; count: number }[];
     hit_ratio_curve: {
       reads: number;
       points: { factor: number; memory_bytes: number; hit_ratio: number | null }[];

@@ -80,7 +80,7 @@ const commands = new Table("commands", "Commands", [
 
 /** @param {Model} model */
 const refusalRows = model =>
-  merge(model.reports.flatMap(report => report.usage.refusals ?? []), row => row.reason, row => row.count)
+  merge(model.reports.flatMap(report => report.usage.refusals), row => row.reason, row => row.count)
     .map(row => ({ ...row, rate: model.rate(`refusal ${row.reason} count`) }));
 
 /** @type {Table<ReturnType<typeof refusalRows>[0]>} */

@@ -105,8 +105,4 @@ function addNotes({ members, replication, joining }, because) {
     because("few", "info", `Each key has ${plural(members.length, "replica", "replicas")} instead of ${replication}, ` +
       `because the cluster has only ${plural(members.length, "member", "members")}.`);
   }
-  const earlier = members.filter(member => member.reporting === "unsupported").map(member => member.id);
-  if (earlier.length) {
-    because("earlier" + earlier, "info", are(earlier, "on an earlier release, whose figures are only on its own dashboard"));
-  }
 }

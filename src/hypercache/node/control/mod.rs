@@ -226,8 +226,8 @@ impl Control {
                         // If it is malformed, `reply` is dropped, and the other node gets an error.
                         if let Ok(message) = Gossip::decode(&bytes) {
                             let message = Gossip { ip, ..message };
-                            if message.is_too_old() {
-                                self.meet_incompatible(message.from.peer_address);
+                            if let Some(address) = self.too_old_peer(&message) {
+                                self.meet_incompatible(address);
                             } else if Invalidation::needs_cores(&message) {
                                 self.drive_invalidation(|invalidation, members, now, rng| {
                                     invalidation.queue(message, reply);
@@ -494,7 +494,6 @@ impl Control {
     fn run_member_action(self: &Rc<Self>, action: Action) {
         match action {
             Action::Send { to, ip, message } => self.send(to, ip, &message, None),
-            Action::ProbeCopies(probe) => self.probe_copies(probe),
             Action::Changed => self.renew_view_soon(),
             Action::Twin { member, other } => tracing::warn!(
                 id = %member.id,

@@ -11,10 +11,10 @@ use std::time::Duration;
 use super::Control;
 use crate::cluster::View;
 use crate::cluster::invalidation::RoundId;
-use crate::cluster::membership::{CopiesProbe, Kind, Message as Gossip};
+use crate::cluster::membership::{Kind, Message as Gossip};
+use crate::peers::MEMBERSHIP_PATH;
 use crate::peers::address::PeerAddress;
 use crate::peers::answer::Unreadable;
-use crate::peers::{MEMBERSHIP_PATH, OPERATIONS_PATH};
 use crate::runtime;
 
 /// Messages in flight to one address.
@@ -63,9 +63,9 @@ impl Control {
                 ip: call.client.connected_to(),
                 ..message
             });
-            if reply.as_ref().is_some_and(Gossip::is_too_old) {
+            if let Some(address) = reply.as_ref().and_then(|it| control.too_old_peer(it)) {
                 call.close_all();
-                return control.meet_incompatible(to);
+                return control.meet_incompatible(address);
             }
             // Another member has answered; or this node itself, which gives no reply.
             let is_another = match &reply {
@@ -82,33 +82,6 @@ impl Control {
             control.note_failure(&to, answered.as_ref().err());
             if let Some(reply) = reply {
                 control.receive(&reply);
-            }
-        });
-    }
-
-    pub(super) fn probe_copies(self: &Rc<Self>, probe: Box<CopiesProbe>) {
-        let (advertised, observed) = probe.address();
-        let address = PeerAddress {
-            advertised,
-            observed,
-        };
-        let Some(mut call) = self.report_calls.try_begin(&address, 1) else {
-            return;
-        };
-        let control = Rc::clone(self);
-        runtime::spawn(async move {
-            let frame = probe.frame(control.view().virtual_nodes());
-            // Without a sender, because the peer may not know this process yet.
-            let answer = call
-                .send("POST", &format!("{OPERATIONS_PATH}0/1"), &frame)
-                .await;
-            call.close_all();
-            if let Ok(answer) = answer {
-                control
-                    .membership
-                    .borrow_mut()
-                    .probe_answered(&probe, &answer);
-                control.follow_membership();
             }
         });
     }
@@ -137,12 +110,17 @@ impl Control {
         }
     }
 
+    pub(super) fn too_old_peer(&self, message: &Gossip) -> Option<Arc<str>> {
+        self.membership.borrow().too_old_peer(message)
+    }
+
     pub(super) fn meet_incompatible(self: &Rc<Self>, address: Arc<str>) {
         if self.drive(|membership, now, _| membership.meet_incompatible(now, Arc::clone(&address)))
         {
             tracing::error!(
                 %address,
                 placement = self.node.settings.placement.name(),
+                advice = "upgrade all nodes one release at a time until they run 0.5.0 or later, or move the data with `hypercache copy`",
                 "incompatible peer: it runs a release that cannot form a cluster with this one, or has another HYPERCACHE_PLACEMENT"
             );
         }

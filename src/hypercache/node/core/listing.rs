@@ -14,7 +14,6 @@ use super::peer_links::address_of;
 use crate::clients::job::Awaited;
 use crate::clients::keyspace::scan::{KeyScan, Request};
 use crate::clock::NodeHash;
-use crate::cluster::Feature;
 use crate::cluster::membership::State;
 use crate::cluster::{NodeIx, View};
 use crate::commands::Consistency;
@@ -137,7 +136,7 @@ impl Core {
         gathered.open.borrow_mut().push(ix);
         let (id, gathered, request) = (node.id.to_string(), Rc::clone(gathered), request.clone());
         let call = self.listing_calls.begin(&address_of(node));
-        let receiver = view.supports(Feature::ListingReceiver).then_some(node.hash);
+        let receiver = node.hash;
         runtime::spawn(async move {
             match keys_of(call, receiver, &request).await {
                 Some(scan) => gathered.scans.borrow_mut().push(scan),
@@ -149,11 +148,9 @@ impl Core {
     }
 }
 
-/// The keys of one node; `None` when it does not answer. With `receiver`, no other node answers
-/// in its place.
-async fn keys_of(mut call: Call, receiver: Option<NodeHash>, request: &Request) -> Option<KeyScan> {
-    let receiver = receiver.map_or_else(String::new, |hash| format!("{KEYS_RECEIVER}{hash}&"));
-    let target = format!("{KEYS_PATH}?{receiver}{}", request.query());
+/// The keys of one node; `None` when it does not answer.
+async fn keys_of(mut call: Call, receiver: NodeHash, request: &Request) -> Option<KeyScan> {
+    let target = format!("{KEYS_PATH}?{KEYS_RECEIVER}{receiver}&{}", request.query());
     let body = match call.send("GET", &target, &[]).await {
         // Another node has answered, so the client now tries the peer's other address.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

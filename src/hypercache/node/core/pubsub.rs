@@ -18,7 +18,6 @@ use crate::budget::{ConnectionBudget, CoreBudget};
 use crate::clients::commit_order::Ticket;
 use crate::clients::redis::cluster::scope::CensusScope;
 use crate::clients::redis::messaging::Broker;
-use crate::cluster::Feature;
 use crate::cluster::key_events::Notice;
 use crate::cluster::membership::State;
 use crate::cluster::pubsub::{
@@ -124,10 +123,9 @@ impl PubSub {
     }
 }
 
-/// The other nodes that can have subscribers.
+/// The other nodes.
 fn peers(view: &View) -> impl Iterator<Item = (NodeIx, &Node)> {
-    view.nodes()
-        .filter(|(ix, node)| *ix != view.me() && Feature::Messaging.is_in(node.protocol))
+    view.nodes().filter(|(ix, _)| *ix != view.me())
 }
 
 impl Core {

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use super::Core;
 use crate::budget::CoreBudget;
 use crate::clients::redis::messaging::{Home, Invalidator};
-use crate::cluster::Feature;
 use crate::cluster::tracking::{Changes, POLL_MS, Poll};
 use crate::cluster::{NodeIx, View};
 use crate::node::LocalNode;
@@ -104,10 +103,8 @@ impl Core {
         let piece = self.meter.begin_lightly(Work::Housekeeping);
         let has_clients = polling.invalidator.tick(&view, now_ms);
         self.meter.end(piece);
-        for (node, peer) in view.nodes().filter(|(node, _)| *node != view.me()) {
-            // An older release is never asked, and so counts as silent.
-            if Feature::Messaging.is_in(peer.protocol)
-                && view.reachable(node)
+        for (node, _) in view.nodes().filter(|(node, _)| *node != view.me()) {
+            if view.reachable(node)
                 && let Some(poll) = polling.invalidator.poll(node, now_ms)
                 && polling.in_flight.borrow_mut().insert(node)
             {

@@ -248,13 +248,7 @@ fn respond_otherwise(
                 Operation::Export => {
                     transfer::Request::export(request.body.into_owned(), consistency, caller)
                 }
-                _ => transfer::Request::import(
-                    head.query,
-                    &request.body,
-                    consistency,
-                    caller,
-                    context.view.protocol(),
-                )?,
+                _ => transfer::Request::import(head.query, &request.body, consistency, caller)?,
             };
             return Ok(Some(jobs::transfer(request, form, items_max)));
         }

@@ -15,7 +15,6 @@ use serde::Serialize;
 use crate::auth::{Identity, Scope};
 use crate::clients::keyspace::keys;
 use crate::clients::keyspace::scan::{self, Goal, KeyScan, PAGE_KEYS_MAX, number};
-use crate::cluster::Feature;
 use crate::cluster::{NodeIx, View};
 use crate::commands::Consistency;
 use crate::hash::{PartitionId, Placement};
@@ -86,11 +85,6 @@ impl Request {
             None if caller.is_some_and(|caller| !caller.scopes.contains(Scope::Read)) => {
                 let message = "this identity may not read all namespaces; name a namespace";
                 return Err(ApiError::new(Status::Forbidden, "FORBIDDEN", message));
-            }
-            None if view.joined() && !view.supports(Feature::ScanOfAllNamespaces) => {
-                let message =
-                    "a node runs an earlier release; name a namespace, or finish the upgrade";
-                return Err(ApiError::bad_request(message));
             }
             None => scan.in_all_namespaces(),
         };

@@ -14,7 +14,6 @@ use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys::{self, value_in};
 use crate::clients::keyspace::record::{self, Record, STRING};
 use crate::clock::UnixMs;
-use crate::cluster::Feature;
 use crate::commands::{Action, Command, CommandId, Condition, Consistency, Fanout, Outcome};
 use crate::http::{Query, Status};
 use crate::namespace::{self, Namespace};
@@ -45,8 +44,6 @@ pub struct Request {
     body: Vec<u8>,
     consistency: Consistency,
     caller: Option<Identity>,
-    /// The cluster's peer protocol. Only an import needs it.
-    protocol: u8,
 }
 
 /// The command of each record, or why it has none.
@@ -75,7 +72,6 @@ impl Request {
             body,
             consistency,
             caller: caller.cloned(),
-            protocol: 0,
         }
     }
 
@@ -87,7 +83,6 @@ impl Request {
         body: &[u8],
         consistency: Consistency,
         caller: Option<&Identity>,
-        protocol: u8,
     ) -> Result<Self, ApiError> {
         let condition = match Query::first(query, b"overwrite").as_deref() {
             None | Some(b"false") => Condition::Absent,
@@ -102,7 +97,6 @@ impl Request {
             body: [&head, body].concat(),
             consistency,
             caller: caller.cloned(),
-            protocol,
         })
     }
 
@@ -165,7 +159,7 @@ impl Request {
         let action = match self.kind {
             Kind::Export => Action::get_whole(),
             Kind::Import(condition) => {
-                attributes = stored_attributes(record, self.protocol, now)?;
+                attributes = stored_attributes(record, now)?;
                 let attributes = (!attributes.is_empty()).then(|| ValueIn::Bytes(&attributes));
                 Action::put_if(
                     condition,
@@ -196,7 +190,7 @@ impl Request {
 }
 
 /// Checks a record that is to be stored, and returns the attributes of its item.
-fn stored_attributes(record: &Record<'_>, protocol: u8, now: UnixMs) -> Result<Vec<u8>, ApiError> {
+fn stored_attributes(record: &Record<'_>, now: UnixMs) -> Result<Vec<u8>, ApiError> {
     if record.expires_at.is_some_and(|at| at <= now) {
         return Err(ApiError::bad_request("the item has expired"));
     }
@@ -207,9 +201,6 @@ fn stored_attributes(record: &Record<'_>, protocol: u8, now: UnixMs) -> Result<V
     }
     let why = match CollectionKind::of_number(record.kind) {
         None => "is not supported",
-        Some(_) if !Feature::Collections.is_in(protocol) => {
-            "cannot be stored while a node runs an older release"
-        }
         Some(kind) => match Collection::parse(kind, &record.value) {
             Some(collection) if collection.is_consistent() => {
                 return Ok(attributes.as_collection(record.kind));

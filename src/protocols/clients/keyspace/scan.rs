@@ -67,7 +67,7 @@ const ITEMS_PER_PAGE_KEY: usize = 16;
 /// What each core finds in the range of a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
-    /// All keys, or the smallest if they are too many. Only this is known to release 0.3.0.
+    /// All keys, or the smallest if they are too many.
     All,
     /// The keys from the start of the range on, until there are about so many.
     Page(usize),
@@ -107,7 +107,7 @@ pub struct Request {
     /// The only partitions to scan; `None` for all.
     pub scope: Option<Arc<PartitionSet>>,
     pub goal: Goal,
-    /// The only type to list. Peers before protocol 8 reject it.
+    /// The only type to list.
     pub type_name: Option<&'static str>,
 }
 
@@ -382,7 +382,7 @@ impl Request {
         Self { namespace, ..self }
     }
 
-    /// Lists all namespaces, and finds keys in their stored form. Needs [`Feature::ScanOfAllNamespaces`](crate::cluster::Feature).
+    /// Lists all namespaces, and finds keys in their stored form.
     #[must_use]
     pub fn in_all_namespaces(self) -> Self {
         let namespace = None;
@@ -447,13 +447,10 @@ impl Request {
         if let Some(scope) = &self.scope {
             query.push_str(&format!("&scope={}", scope.encode()));
         }
-        // Without it, releases 0.2.0 and 0.3.0 list bare keys.
-        query.push_str("&versions=1");
         if let Some(name) = self.type_name {
             query.push_str(&format!("&type={name}"));
         }
         match self.namespace {
-            // Releases without namespaces reject the parameter.
             Some(Namespace::DEFAULT) => query,
             Some(namespace) => format!("{query}&namespace={}", namespace.name()),
             None => format!("{query}&namespace=*"),

@@ -6,8 +6,6 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::clock::UnixMs;
-use crate::cluster::Feature;
-use crate::cluster::View;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::{Action, Change, Condition, Found};
 use crate::store::{Attributes, ValueIn, ValueView};
@@ -72,18 +70,7 @@ impl Decide for IfCas {
 /// Changes an item's expiry, and keeps its CAS value.
 #[derive(Clone, Copy, Debug)]
 pub struct Touch {
-    expires_at: Option<UnixMs>,
-    /// False while a node would report the new version as the CAS value.
-    keeps_cas: bool,
-}
-
-impl Touch {
-    pub fn new(expires_at: Option<UnixMs>, view: &View) -> Self {
-        Self {
-            expires_at,
-            keeps_cas: view.supports(Feature::ValueVersion),
-        }
-    }
+    pub expires_at: Option<UnixMs>,
 }
 
 impl Decide for Touch {
@@ -94,14 +81,12 @@ impl Decide for Touch {
     fn decide(&self, present: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
         let known = present.ok_or(Unchanged::Unmet)?;
         let mut made = known.touched(self.expires_at);
-        if self.keeps_cas {
-            let cas = known
-                .attributes
-                .value_version(known.value)
-                .unwrap_or(known.version);
-            let noted = Attributes::of(&made.attributes).with_value_version(cas, known.value);
-            made.attributes = Cow::Owned(noted.get().bytes().to_vec());
-        }
+        let cas = known
+            .attributes
+            .value_version(known.value)
+            .unwrap_or(known.version);
+        let noted = Attributes::of(&made.attributes).with_value_version(cas, known.value);
+        made.attributes = Cow::Owned(noted.get().bytes().to_vec());
         Ok(made)
     }
 }

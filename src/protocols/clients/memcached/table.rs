@@ -73,16 +73,16 @@ pub fn work<'a>(
         }
         // Even an `mg` that asks for no data needs the item, to report whether it is stale.
         Verb::Get => {
-            let touch = Revision::Touch(Touch::new(expires_at, context.view));
+            let touch = Revision::Touch(Touch { expires_at });
             return Work::Revise(Revise::new(touch, Some(expires_at), format));
         }
         // The binary response to a touch has the item's flags and CAS value.
         Verb::Touch if matches!(request.style, Style::Binary(_)) => {
-            let touch = Revision::Touch(Touch::new(expires_at, context.view));
+            let touch = Revision::Touch(Touch { expires_at });
             return Work::Revise(Revise::new(touch, Some(expires_at), format));
         }
         Verb::Touch => {
-            let touch = Arc::new(Touch::new(expires_at, context.view));
+            let touch = Arc::new(Touch { expires_at });
             (Condition::Present, Change::Decided(touch))
         }
         Verb::Add => (Condition::Absent, put()),

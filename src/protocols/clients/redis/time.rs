@@ -3,7 +3,6 @@
 use super::parser::{Args, integer};
 use super::reply::{Error, push_array, push_bulk};
 use crate::clock::UnixMs;
-use crate::cluster::Feature;
 use crate::cluster::membership::PROTOCOL;
 use crate::server::{Calendar, Context};
 use crate::settings::{ScriptCpuLimit, Scripts};
@@ -71,11 +70,6 @@ impl Moment {
             calendar: self.calendar.corrected(),
             ..self
         }
-    }
-
-    /// Whether all nodes know collections.
-    pub fn knows_collections(&self) -> bool {
-        Feature::Collections.is_in(self.protocol)
     }
 
     /// How many bytes one request may copy, replies included. That work blocks its core.

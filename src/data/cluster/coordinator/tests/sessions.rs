@@ -41,15 +41,6 @@ impl Pair {
         Self { nodes, now: NOW }
     }
 
-    /// The same with floors off, as beside a node of the last release.
-    fn without_floors(items_max: [usize; 2]) -> Self {
-        let nodes = [0, 1].map(|me| {
-            let view = view_where(me, 2, 2, |node| node.protocol = 7);
-            coordinator_of_size(&format!("n{me}"), &view, items_max[usize::from(me)])
-        });
-        Self { nodes, now: NOW }
-    }
-
     /// Has a node hold a key, stamped `at` milliseconds after the beginning.
     fn store(&mut self, node: usize, key: &[u8], at: u64, value: &[u8]) {
         let content = Content::Value {
@@ -505,93 +496,6 @@ fn what_either_has_newer_goes_over_once_each_way() {
     let half = KEYS as u64 / 2;
     assert_eq!((counters.keys_pulled, counters.keys_pushed), (half, half));
     assert_eq!(counters.keys_left, 0);
-}
-
-#[test]
-fn without_floors_full_nodes_do_not_fill_each_other_up() {
-    const ITEMS_MAX: u64 = 1_000;
-    const COMMON: u64 = 100;
-    let mut pair = Pair::without_floors([ITEMS_MAX as usize; 2]);
-    for node in [0, 1] {
-        for key in 0..ITEMS_MAX {
-            // Some keys are the same on both, and half of these newer on either.
-            let common = key < COMMON;
-            let name = if common {
-                key
-            } else {
-                key | (node as u64) << 32
-            };
-            let newer = common && key % 2 == node as u64;
-            pair.store(node, &name.to_le_bytes(), u64::from(newer), &[7; 100]);
-        }
-    }
-    let first = pair.session(0);
-    assert_eq!(
-        first.items as u64, COMMON,
-        "newer versions of what either has"
-    );
-    for session in 0..20 {
-        let traffic = pair.session(session % 2);
-        assert_eq!(traffic.items, 0, "session {session}: {traffic:?}");
-        assert!(traffic.bytes < 128 << 10, "session {session}: {traffic:?}");
-    }
-    assert_eq!(pair.evicted(), 0);
-    let left = [0, 1].map(|node| pair.nodes[node].sync().counters().keys_left);
-    assert_eq!(left, [21 * (ITEMS_MAX - COMMON); 2]);
-}
-
-#[test]
-fn without_floors_nodes_that_become_full_meanwhile_evict_nothing() {
-    const ITEMS_MAX: u64 = 4_000;
-    let mut pair = Pair::without_floors([ITEMS_MAX as usize; 2]);
-    for node in [0, 1] {
-        for key in 0..ITEMS_MAX * 3 / 4 {
-            let name = key | (node as u64) << 32;
-            pair.store(node, &name.to_le_bytes(), 0, &[7; 10]);
-        }
-    }
-    let room = 2 * ITEMS_MAX as usize / 4;
-    let mut items = 0;
-    for session in 0..20 {
-        items += pair.session(session % 2).items;
-    }
-    // What was on its way when one became full was sent in vain.
-    assert!((1..=2 * room).contains(&items), "{items} items");
-    assert_eq!(pair.evicted(), 0);
-    assert_eq!(pair.session(0).items, 0);
-}
-
-#[test]
-fn without_floors_a_node_that_becomes_full_fetches_no_more() {
-    let mut pair = Pair::without_floors([300, 0]);
-    for key in keys_of_one_partition(500) {
-        pair.store(1, &key, 0, &[7; 10 << 10]);
-    }
-    let traffic = pair.session(0);
-    assert!((290..=400).contains(&traffic.items), "{traffic:?}");
-    assert_eq!(pair.evicted(), 0);
-    // What was on its way when it became full is found missing once more, when it asks for what is to be kept.
-    let counters = pair.nodes[0].sync().counters();
-    let counted = counters.keys_pulled + counters.keys_left;
-    assert!((500..550).contains(&counted), "{counted}");
-}
-
-#[test]
-fn without_floors_a_node_that_becomes_full_takes_no_more_of_what_it_asked_for() {
-    let mut pair = Pair::without_floors([300, 0]);
-    for key in keys_of_one_partition(500) {
-        pair.store(1, &key, 0, b"v");
-    }
-    let traffic = pair.session(1);
-    assert_eq!(traffic.items, 500);
-    assert_eq!(pair.evicted(), 0);
-    let taken = pair.nodes[0].local().shard().len() as u64;
-    let left = pair.nodes[0].sync().counters().keys_left;
-    assert!(
-        taken > 290 && taken + left == 500,
-        "{taken} taken, {left} left"
-    );
-    assert_eq!(pair.session(1).items, 0);
 }
 
 #[test]

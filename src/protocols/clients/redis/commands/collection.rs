@@ -72,11 +72,6 @@ pub fn holding(lookup: &Lookup<'_>, kind: Kind, value: Option<Vec<u8>>) -> Chang
     let Some(value) = value else {
         return Ok(Some(Made::default()));
     };
-    if !lookup.moment.knows_collections() {
-        return Err(Error::new(
-            "hashes, lists, sets and sorted sets cannot be written while a node runs an older release",
-        ));
-    }
     let bytes = Head::of(&value).map_or(value.len(), |head| head.size);
     let limit = lookup.moment.collection_bytes_max;
     if bytes as u64 > limit && lookup.present.is_none_or(|old| bytes > old.size()) {

@@ -131,7 +131,7 @@ pub fn scan(call: Call<'_, '_>) -> Called {
         pattern,
         count,
         only,
-    } = scan_options(call.args, &call.moment())?;
+    } = scan_options(call.args)?;
     if next == Position::END {
         push_page(&mut call.pipeline.responses.bytes, Position::END, &[]);
         return Ok(None);
@@ -142,7 +142,7 @@ pub fn scan(call: Call<'_, '_>) -> Called {
 }
 
 /// Parses a request for SCAN.
-pub fn scan_options<'a>(args: Args<'a>, moment: &Moment) -> Result<ScanOptions<'a>, Error> {
+pub fn scan_options(args: Args<'_>) -> Result<ScanOptions<'_>, Error> {
     let cursor = std::str::from_utf8(args.get(1)).ok();
     let cursor = cursor.and_then(|cursor| cursor.parse::<u64>().ok());
     let cursor = cursor.ok_or_else(|| Error::new("invalid cursor"))?;
@@ -171,15 +171,6 @@ pub fn scan_options<'a>(args: Args<'a>, moment: &Moment) -> Result<ScanOptions<'
     let next = position_of(usize::try_from(cursor).unwrap_or(usize::MAX));
     let only = type_name.and_then(known_type);
     let is_over = next == Position::END || type_name.is_some() && only.is_none();
-    let only = match only {
-        _ if moment.knows_collections() || is_over => only,
-        None | Some("string") => None,
-        Some(_) => {
-            return Err(Error::new(
-                "SCAN cannot tell types apart while a node runs an older release",
-            ));
-        }
-    };
     Ok(ScanOptions {
         next: if is_over { Position::END } else { next },
         pattern,

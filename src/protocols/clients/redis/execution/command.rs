@@ -33,7 +33,7 @@ pub struct Table {
     pub commands: &'static [Command],
     /// Looks up a command by name, ignoring case.
     pub find: fn(&[u8]) -> Result<&'static Command, Error>,
-    pub scan_options: for<'a> fn(Args<'a>, &Moment) -> Result<ScanOptions<'a>, Error>,
+    pub scan_options: for<'a> fn(Args<'a>) -> Result<ScanOptions<'a>, Error>,
 }
 
 impl Table {

@@ -208,10 +208,7 @@ impl IncrementalScript {
     /// The reply to SCAN or KEYS.
     async fn list(&mut self, request: Args<'_>, steps: &mut Steps<'_>) -> Result<Vec<u8>, Error> {
         let Attempt {
-            invocation,
-            known,
-            moment,
-            ..
+            invocation, known, ..
         } = Arc::make_mut(&mut self.attempt);
         // As outside a script: a right to some keys is none to learn their names.
         let caller = invocation.request.publisher.restricted();
@@ -224,7 +221,7 @@ impl IncrementalScript {
         }
         let is_scan = request.get(0).eq_ignore_ascii_case(b"SCAN");
         let options = match is_scan {
-            true => (invocation.request.table.scan_options)(request, moment),
+            true => (invocation.request.table.scan_options)(request),
             false => Ok(ScanOptions {
                 next: Position::START,
                 pattern: request.get(1),
