@@ -34,6 +34,34 @@ fn draining_node_serves_writes_on_request() {
 }
 
 #[test]
+fn draining_node_serves_the_writes_of_kept_connections_if_set_to() {
+    let mut cluster = Cluster::start(3, &[("HYPERCACHE_DRAIN_WRITES", "serve")]);
+    let writes = [("PUT", KEY), ("DELETE", "/v1/cache/deleted")];
+    let kept = writes.map(|(method, target)| {
+        let mut client = cluster.connect(2);
+        assert_eq!(client.put(target, b"old").status, 200);
+        (client, method, target)
+    });
+    let mut peer = Client::connect(&cluster.peer_address(2));
+    assert_eq!(peer.request("POST", "/dist/drain", "", b"").status, 200);
+    for (mut client, method, target) in kept {
+        let answer = client.request(method, target, "X-Cache-Consistency: ONE\r\n", b"");
+        assert_eq!(
+            (answer.status, answer.header("Connection")),
+            (200, Some("close"))
+        );
+    }
+    cluster.kill(2);
+    let get = |key| {
+        cluster
+            .connect(0)
+            .at("X-Cache-Consistency: QUORUM\r\n", "GET", key, b"")
+    };
+    assert_eq!(get("k").text(), "");
+    assert_eq!(get("deleted").status, 404);
+}
+
+#[test]
 fn starting_node_answers_429_on_request() {
     let mut cluster = Cluster::prepare(2, &[]);
     cluster.launch(0);

@@ -56,7 +56,7 @@ pub struct Context<'a> {
     pub now: UnixMs,
     /// The same for people.
     pub calendar: &'a Calendar,
-    /// Whether this node is about to leave, and refuses writes.
+    /// Whether this node is about to leave.
     pub draining: bool,
     /// Who asks. Endpoints with a scope always have a caller.
     pub caller: Option<&'a Identity>,

@@ -26,7 +26,9 @@ use std::time::Duration;
 
 pub use budgets::PROCESS_BYTES;
 pub use table::{Setting, Settings, TABLE, slow_threshold};
-pub use value::{ByteSize, ListenAddr, MemoryLimit, Pinning, ScriptCpuLimit, ScriptOrder, Scripts};
+pub use value::{
+    ByteSize, DrainWrites, ListenAddr, MemoryLimit, Pinning, ScriptCpuLimit, ScriptOrder, Scripts,
+};
 
 use crate::cluster::hints::HintLimits;
 use crate::duration::GoText;

@@ -222,7 +222,7 @@ settings! {
             "which keys Lua scripts may use; single-key is their first; auto also lets them use one other key instead, list keys, delete or replace any, and use those of one hash tag under slot placement; multi-key allows all, but commits each key on its own, so such scripts are not atomic";
         pub script_order: ScriptOrder = "HYPERCACHE_SCRIPT_ORDER", "connection",
             accepts("connection or key", script_order),
-            "which earlier requests of its connection a script waits for; connection is all of them, so scripts take turns; key is those on its keys, and all only if it may release a lock";
+            "which earlier requests of its connection a script waits for; connection is all of them, so scripts take turns; key is those on its keys, and all only if it may release a lock; with key, only deletions wait for earlier scripts and transactions on other keys";
         pub redis_key_events: EventFlags = "HYPERCACHE_REDIS_KEY_EVENTS", "",
             accepts("letters among KEAg$lshzxetd, such as Egx", EventFlags::parse),
             "which key events Redis subscribers get, as in notify-keyspace-events; a CONFIG SET overrides it in the whole cluster; none if empty";
@@ -276,6 +276,9 @@ settings! {
             "timeout after which an idle connection is closed; for Redis and memcached clients that are logged in, only if this is set";
         pub shutdown_timeout: Duration = "HYPERCACHE_SHUTDOWN_TIMEOUT", "30s", INTERVAL,
             "timeout for graceful shutdown: handing off data, finishing requests and writing the snapshot";
+        pub drain_writes: DrainWrites = "HYPERCACHE_DRAIN_WRITES", "refuse",
+            accepts("refuse or serve", drain_writes),
+            "what a draining node does with HTTP writes; refuse answers 503 unless the request has X-Cache-Draining: serve; serve takes them all, at QUORUM or above";
         // Zero stands for `auto` until [`Settings::complete`].
         pub body_limit: ByteSize = "HYPERCACHE_BODY_LIMIT", "auto",
             accepts(

@@ -390,6 +390,18 @@ pub(super) fn script_order(text: &str) -> Option<ScriptOrder> {
     word(text, &[("connection", Connection), ("key", Key)])
 }
 
+/// What a draining node does with HTTP writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DrainWrites {
+    Refuse,
+    Serve,
+}
+
+pub(super) fn drain_writes(text: &str) -> Option<DrainWrites> {
+    use DrainWrites::{Refuse, Serve};
+    word(text, &[("refuse", Refuse), ("serve", Serve)])
+}
+
 pub(super) fn scripts(text: &str) -> Option<Scripts> {
     use Scripts::{Auto, MultiKey, Off, SingleKey};
     // YAML turns an unquoted `off` into `false`.

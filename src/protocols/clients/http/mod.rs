@@ -113,7 +113,7 @@ fn respond(
     endpoint.check_query(head)?;
     let operation = endpoint.operation;
     if operation.writes() {
-        if context.draining && !proxy::wants_writes_while_draining(&request) {
+        if context.draining && !proxy::serves_write_while_draining(&request, context.settings) {
             return Err(ApiError::draining());
         }
         match operation.is_on_key() {

@@ -9,7 +9,8 @@ info:
     query parameters are ignored, but return 400 if they look like a TTL, a filter or a condition. Like PUT, all single-key and batch operations
     accept the X-Cache-Consistency header, and all single-key writes accept If-Match and If-None-Match. A GET
     returns 304 if If-None-Match matches the current version. Entity tags are versions; they identify the raw value,
-    not its JSON envelope. A draining node refuses a write unless it has the header "X-Cache-Draining: serve". Until a
+    not its JSON envelope. A draining node refuses a write unless it has the header "X-Cache-Draining: serve", or the
+    node has HYPERCACHE_DRAIN_WRITES=serve. Until a
     node is ready, it answers 429 to a request with "X-Cache-Starting: 429", and does nothing else. Raw
     values have "Cache-Control: no-cache"; other JSON that a GET returns, stale values and leases have no-store.
 servers:

@@ -6,11 +6,12 @@
 use super::Request;
 use crate::http::{Status, fields};
 use crate::server::ApiError;
+use crate::settings::{DrainWrites, Settings};
 
 /// Whether a draining node is to serve a write, as it does those of Redis and memcached clients.
 #[cold]
-pub fn wants_writes_while_draining(request: &Request<'_>) -> bool {
-    has(request, "X-Cache-Draining", b"serve")
+pub fn serves_write_while_draining(request: &Request<'_>, settings: &Settings) -> bool {
+    settings.drain_writes == DrainWrites::Serve || has(request, "X-Cache-Draining", b"serve")
 }
 
 /// The answer of a node that is not ready yet, for a proxy without health checks. nginx can retry only a few
