@@ -82,11 +82,12 @@ def claim_network():
 
 class Cluster:
     """Nodes `n1`, `n2`, …, each with as many cores as `cores` says. With `groups`, node n has the group id groups + n.
-    With `redis_cluster`, they open the port for Redis Cluster clients."""
+    With `redis_cluster`, they open the port for Redis Cluster clients. They take turns in `zones`, a letter for each.
+    With `seeds`, only so many of the first nodes are seeds."""
 
-    def __init__(self, binary, work, cores, groups=None, redis_cluster=False, **settings):
+    def __init__(self, binary, work, cores, groups=None, redis_cluster=False, zones="", seeds=None, **settings):
         self.binary, self.work, self.cores, self.groups = binary, work, cores, groups
-        self.redis_cluster, self.settings = redis_cluster, settings
+        self.redis_cluster, self.zone_letters, self.seeds, self.settings = redis_cluster, zones, seeds, settings
         self.network, self.claim = claim_network()
         self.processes = {}
 
@@ -113,7 +114,7 @@ class Cluster:
         return f"http://{self.address(number, MANAGEMENT)}/"
 
     def environment(self, number):
-        seeds = (f"n{seed}@{self.address(seed, PEERS)}" for seed in range(1, len(self.cores) + 1))
+        seeds = (f"n{seed}@{self.address(seed, PEERS)}" for seed in range(1, (self.seeds or len(self.cores)) + 1))
         environment = SETTINGS | self.settings | {
             "HYPERCACHE_NODE_ID": f"n{number}",
             "HYPERCACHE_MEMCACHED_ADDR": self.address(number, MEMCACHED),
@@ -126,6 +127,8 @@ class Cluster:
         }
         if self.redis_cluster:
             environment["HYPERCACHE_REDIS_CLUSTER_ADDR"] = self.address(number, REDIS_CLUSTER)
+        if self.zone_letters:
+            environment["HYPERCACHE_ZONE"] = self.zone_letters[number % len(self.zone_letters)]
         return environment
 
     def start(self, number):

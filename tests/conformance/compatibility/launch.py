@@ -18,9 +18,9 @@ def help_text(binary, *command):
 
 
 class OnOneHost(Cluster):
-    def __init__(self, stack, binary, count, cores=2, zones="", **settings):
+    def __init__(self, stack, binary, count, cores=2, **settings):
         super().__init__(binary, stack.enter_context(tempfile.TemporaryDirectory()), [cores] * count, **settings)
-        self.stack, self.zones, self.ports = stack, zones, {}
+        self.stack, self.ports = stack, {}
         self.lacks = {f"HYPERCACHE_{it}_ADDR" for it in ("REDIS", "MEMCACHED") if f"{it}_ADDR" not in help_text(binary)}
 
     def address(self, number, port):
@@ -34,8 +34,7 @@ class OnOneHost(Cluster):
 
     def environment(self, number):
         left_out = self.lacks | ({"HYPERCACHE_SEEDS"} if len(self.cores) == 1 else set())
-        zone = {"HYPERCACHE_ZONE": self.zones[number % len(self.zones)]} if self.zones else {}
-        return {name: value for name, value in super().environment(number).items() if name not in left_out} | zone
+        return {name: value for name, value in super().environment(number).items() if name not in left_out}
 
 
 class Text(Redis):
@@ -64,6 +63,6 @@ class Node:
 
 @contextlib.contextmanager
 def cluster(binary, count, **settings):
-    """Ready nodes n1, n2, … with every listener that the release has. They take turns in `zones`, a letter for each."""
+    """Ready nodes n1, n2, … with every listener that the release has."""
     with contextlib.ExitStack() as stack, OnOneHost(stack, binary, count, **settings) as nodes:
         yield [Node(nodes, number) for number in nodes.processes]

@@ -19,6 +19,8 @@ CLUSTERS = {
     "snapshot": (NODES, {}),
     "snapshot-slots": (NODES, SLOTS),
     "snapshot-zones": (6, SLOTS | {"zones": "abc"}),
+    # Only the roster in the snapshots names the members that are no seeds.
+    "snapshot-roster": (6, SLOTS | {"zones": "abc", "seeds": 3, "cores": 1}),
     "snapshot-two-copies": (3, {"HYPERCACHE_REPLICATION": "2"}),
     "snapshot-two-copies-slots": (4, SLOTS | {"HYPERCACHE_REPLICATION": "2"}),
 }
@@ -75,6 +77,25 @@ COLLECTIONS = [
     f"ZINCRBY large-sorted 0.5 {MEMBERS[150]}",
     "MSET {tag}a 1 {tag}b 2",
 ]
+BITS = [
+    "SETBIT bitmap 100 1",
+    "BITFIELD bitmap SET u8 8 200",
+    "SETBIT large-bitmap 200000 1",
+    # This reaches the replicas as a patch.
+    "SETBIT large-bitmap 70000 1",
+    "PFADD sparse-counter a b c",
+    "PFADD dense-counter " + " ".join(map(str, range(5000))),
+]
+BIT_KEYS = ["bitmap", "large-bitmap", "sparse-counter", "dense-counter"]
+BIT_READS = [
+    "BITFIELD_RO bitmap GET u8 8",
+    "BITCOUNT large-bitmap",
+    "BITPOS large-bitmap 1",
+    "PFCOUNT sparse-counter",
+    "PFCOUNT dense-counter",
+    "PFADD sparse-counter a",
+    "PFADD dense-counter 7",
+]
 COLLECTION_READS = [
     "HGETALL hash",
     "LRANGE list 0 -1",
@@ -103,8 +124,8 @@ def write(binary, folder, count, backup, **settings):
         assert node.redis("HMSET", "dotnet", "absexp", "-1", "sldexp", "-1", "data", "x") == "OK"
         assert node.redis("SCRIPT", "LOAD", SCRIPT) == hashlib.sha1(SCRIPT.encode()).hexdigest()
         assert node.memcached("set flagged 77 0 2\r\nhi") == ["STORED"]
-        for command in COLLECTIONS:
-            assert not node.redis(*command.split()).startswith("-"), command
+        for command in COLLECTIONS + BITS:
+            assert not str(node.redis(*command.split())).startswith("-"), command
         # The floors of the snapshot are what is left of these.
         for number in range(50):
             assert node.redis("SET", f"expired-{number}", "1", "PX", "1000") == "OK"
@@ -175,6 +196,9 @@ def answers(node, header_names):
             words = node.redis(*command.split())
             found[command] = f"{len(words)} words {hashlib.sha256(' '.join(words).encode()).hexdigest()[:16]}"
         found["MGET of a hash tag"] = node.redis("MGET", "{tag}a", "{tag}b")
+    if node.redis("EXISTS", "bitmap") == "1":
+        found |= {f"GET {key}": get(f"/v1/cache/{key}") for key in BIT_KEYS}
+        found |= {command: node.redis(*command.split()) for command in BIT_READS}
     found["memcached get"] = node.memcached("get flagged")
     found["INCR"] = node.redis("INCR", "counter")
     found["PUT of a held lock"] = node.http("api", "PUT", "/v1/cache/lock", "x", {"If-None-Match": "*"})[0].status

@@ -4,7 +4,7 @@ import os
 import tempfile
 import unittest
 
-from nodes import REDIS, Cluster, until
+from nodes import REDIS, Cluster
 from protocols import Redis
 
 NODE, RELEASE = os.environ["NODE"], os.environ["RELEASE"]
@@ -25,24 +25,23 @@ class Upgrade(unittest.TestCase):
         for number in self.cluster.processes:
             self.assertTrue(self.ask(number, "GET", "large") == b"$%d\r\n%b\r\n" % (SIZE, self.value), f"through n{number}")
 
-    def test_the_commands_wait_for_the_last_node_and_their_bytes_survive_a_rollback(self):
+    def count_everywhere(self):
+        """Adds a member to a HyperLogLog and a bit to a bitmap through each node."""
+        for number in self.cluster.processes:
+            self.count += 1
+            self.assertEqual(self.ask(number, "PFADD", "counter", self.count), b":1\r\n")
+            self.assertEqual(self.ask(number, "SETBIT", "bitmap", self.count * 10_000, 1), b":0\r\n")
+            self.assertEqual({self.ask(number, "PFCOUNT", "counter"), self.ask(number, "BITCOUNT", "bitmap")}, {b":%d\r\n" % self.count})
+        (dump,) = {self.ask(number, "DUMP", "counter") for number in self.cluster.processes}
+        self.assertIn(b"HYLL", dump)
+
+    def test_bits_and_counts_survive_an_upgrade_and_a_rollback(self):
         work = self.enterContext(tempfile.TemporaryDirectory())
         self.cluster = self.enterContext(Cluster(RELEASE, work, [1] * 4, HYPERCACHE_REDIS_CONSISTENCY="QUORUM"))
-        self.value = bytearray(SIZE)
+        self.value, self.count = bytearray(SIZE), 0
         self.ask(1, "SET", "large", bytes(self.value))
-        self.cluster.replace(1, NODE)
-        for request in (["setbit", "k", 1, 1], ["pfadd", "k"], ["dump", "k"]):
-            refusal = f"'{request[0]}' cannot be used while a node runs an older release".encode()
-            self.assertIn(refusal, self.ask(1, *request))
-            self.assertIn(refusal, self.ask(1, "EVAL", "return redis.call(unpack(ARGV))", 1, "k", *request))
-        for number in (2, 3, 4):
-            self.write_everywhere()
-            self.cluster.replace(number, NODE)
-        until("all nodes are upgraded", lambda: all(self.ask(number, "GETBIT", "large", 1) == b":1\r\n" for number in (1, 2, 3, 4)))
-        self.assertEqual(self.ask(1, "PFADD", "counter", "a", "b"), b":1\r\n")
-        counter = self.ask(1, "GET", "counter")
-        for number in (4, 3, 2, 1):
-            self.write_everywhere()
-            self.cluster.replace(number, RELEASE)
-        self.write_everywhere()
-        self.assertEqual(self.ask(1, "GET", "counter"), counter)
+        for binary in NODE, RELEASE:
+            for number in (1, 2, 3, 4):
+                self.cluster.replace(number, binary)
+                self.write_everywhere()
+                self.count_everywhere()
