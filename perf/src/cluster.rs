@@ -31,12 +31,9 @@ fn addresses(node: u16) -> Addresses {
 }
 
 pub fn run(options: &Options) -> io::Result<()> {
-    let placement = std::env::var("HYPERCACHE_PLACEMENT");
-    let script_order = std::env::var("HYPERCACHE_SCRIPT_ORDER");
-    let settings = [
-        ("PLACEMENT", placement.as_deref().unwrap_or("slots")),
-        ("SCRIPT_ORDER", script_order.as_deref().unwrap_or("key")),
-    ];
+    // Each node would otherwise take most of the machine's memory for its own.
+    let memory = std::env::var("HYPERCACHE_MEMORY_LIMIT");
+    let settings = [("MEMORY_LIMIT", memory.as_deref().unwrap_or("70% of 512Mi"))];
     let mut cluster = Cluster::new(options.nodes.into(), EVERY_CPU, &settings)?;
     cluster.addresses = (1..=options.nodes).map(addresses).collect();
     cluster.all_protocols = true;

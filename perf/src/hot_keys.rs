@@ -1,4 +1,4 @@
-//! Runs [`mixed`] writes on five nodes for a while.
+//! Runs [`mixed`] writes on all nodes for a while.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,16 +6,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hypercache_perf::distance::Distance;
+use hypercache_perf::install;
 use hypercache_perf::joined;
 use hypercache_perf::mixed::{self, Round};
-use hypercache_perf::servers::{Addresses, Cluster, EVERY_CPU, this_build};
+use hypercache_perf::servers::{Addresses, this_build};
 
 use crate::cases::seconds;
 use crate::faults::{FAULTY, slow_down};
 use crate::fullness::Fullness;
 use crate::report::Targets;
 
-/// Mixes all kinds of write on a few keys through five nodes, and allows no error reply
+/// Mixes all kinds of write on a few keys through all nodes, and allows no error reply
 #[derive(clap::Args)]
 pub struct Options {
     #[arg(default_value = "60", value_parser = seconds)]
@@ -35,7 +36,7 @@ pub struct Options {
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     options.distance.enter()?;
     let settings = [("PIN_CORES", "false"), ("IO_DRIVER", "epoll")];
-    let mut cluster = Cluster::new(5, EVERY_CPU, &settings)?;
+    let mut cluster = install::cluster(&settings)?;
     cluster.all_protocols = true;
     options.fullness.prepare(&mut cluster);
     let cluster = cluster.launch_all(&this_build()?)?;

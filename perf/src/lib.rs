@@ -9,6 +9,7 @@ pub mod connection;
 pub mod distance;
 pub mod files;
 pub mod http;
+pub mod install;
 pub mod mixed;
 pub mod network;
 pub mod resp;

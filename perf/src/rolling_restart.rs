@@ -1,4 +1,4 @@
-//! Restarts five nodes in turn, as Kubernetes does it for a new image, under a load that checks every
+//! Restarts all nodes in turn, as Kubernetes does it for a new image, under a load that checks every
 //! answer. They may run an older release at first, which is then updated.
 
 use std::io;
@@ -9,13 +9,12 @@ use std::time::{Duration, Instant};
 use hypercache_perf::checked::Workload;
 use hypercache_perf::connection::{Connection, PATIENCE};
 use hypercache_perf::http::request;
-use hypercache_perf::servers::{Cluster, EVERY_CPU, id, this_build};
+use hypercache_perf::install;
+use hypercache_perf::servers::{id, this_build};
 
 use crate::cases::timed;
 use crate::fullness::Fullness;
 use crate::report::{Table, Targets};
-
-const NODES: usize = 5;
 
 /// How long the load runs before the first restart and after the last one.
 const CALM: Duration = Duration::from_secs(2);
@@ -30,7 +29,7 @@ const POLL: Duration = Duration::from_millis(50);
 const RESTART_MAX: f64 = 60.0;
 const ITEMS_MIN: f64 = 300_000.0;
 
-/// Restarts five nodes in turn under a load that checks every answer
+/// Restarts all nodes in turn under a load that checks every answer
 #[derive(clap::Args)]
 pub struct Options {
     #[arg(default_value_t = 1_000_000)]
@@ -48,7 +47,7 @@ pub struct Options {
 
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     let first = options.from.clone().unwrap_or(this_build()?);
-    let mut cluster = Cluster::new(NODES, EVERY_CPU, &[])?;
+    let mut cluster = install::cluster(&[])?;
     options.fullness.prepare(&mut cluster);
     let mut cluster = cluster.launch_all(&first)?;
     let workload = Workload {
@@ -62,7 +61,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     let clients = options.fullness.start(workload, &cluster)?;
     sleep(if options.fullness.full { FILLING } else { CALM });
     let (mut table, began) = (Table::default(), Instant::now());
-    for node in 0..NODES {
+    for node in 0..cluster.nodes.len() {
         table.push(&id(node), "to drain, s", timed(|| cluster.stop(node))?);
         let bootstrap = timed(|| cluster.launch(node))?;
         let items = cluster.metric(node, "items")?;
@@ -88,7 +87,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     targets.at_most("the whole restart, s", took, RESTART_MAX);
     // Few keys give no rate, and in an update it depends on the older release that sends them.
     if options.keys >= 1_000_000 && options.from.is_none() && !options.fullness.full {
-        let rates = (0..NODES).map(|node| table.get(&id(node), "items/s").median());
+        let rates = (0..cluster.nodes.len()).map(|node| table.get(&id(node), "items/s").median());
         let slowest = rates.fold(f64::INFINITY, f64::min);
         targets.at_least("the slowest node, items/s", slowest, ITEMS_MIN);
     }

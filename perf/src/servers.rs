@@ -23,6 +23,7 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 use crate::distance::Hosts;
 use crate::fail;
 use crate::http::ask;
+use crate::install::recommended_variables;
 
 /// How long a server may take to start or to end when it is told to, and a node to find its
 /// cluster and get its data.
@@ -144,7 +145,7 @@ pub struct Cluster {
     pub env: Vec<(String, String)>,
     /// Whether nodes that start from now on serve Redis and memcached too.
     pub all_protocols: bool,
-    /// Whether they place keys by slots, and serve clients of Redis Cluster.
+    /// Whether they have the recommended settings, and serve clients of Redis Cluster.
     pub cluster_mode: bool,
     /// Over how many zones they are spread, in turn; 0 for none.
     pub zones: usize,
@@ -212,8 +213,9 @@ impl Cluster {
                 .env("HYPERCACHE_MEMCACHED_ADDR", &own.memcached);
         }
         if self.cluster_mode {
+            let variables = recommended_variables(command.get_program().as_ref())?;
             command
-                .env("HYPERCACHE_PLACEMENT", "slots")
+                .envs(variables)
                 .env("HYPERCACHE_REDIS_CLUSTER_ADDR", &own.redis_cluster);
         }
         if self.addresses.len() > 1 {

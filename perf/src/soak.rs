@@ -1,4 +1,4 @@
-//! Five nodes under random faults for a given time, and a load that checks every answer: a
+//! A cluster under random faults for a given time, and a load that checks every answer: a
 //! node is killed or told to stop and starts again empty, or hangs for a while, or wall clocks step.
 //!
 //! There is one fault at a time: the next one waits until every node is ready, so that a
@@ -21,15 +21,14 @@ use hypercache_perf::chance::Random;
 use hypercache_perf::checked::{Clients, Workload};
 use hypercache_perf::connection::Connection;
 use hypercache_perf::http::request;
-use hypercache_perf::servers::{Cluster, EVERY_CPU, await_that, id, resident_bytes, this_build};
+use hypercache_perf::install;
+use hypercache_perf::servers::{Cluster, await_that, id, resident_bytes, this_build};
 use rustix::process::Signal;
 
 use crate::fullness::Fullness;
 use crate::hot_keys;
 use crate::report::Targets;
 use crate::wall_clocks::WallClocks;
-
-const NODES: usize = 5;
 
 /// The node that lives as long as the cluster.
 const ELDEST: usize = 0;
@@ -43,7 +42,7 @@ const WRONG_BITS: usize = 31;
 /// Enough keys for every node to own one.
 const PROBE_KEYS: usize = 16;
 
-/// Plants random faults in five nodes under a load that checks every answer
+/// Plants random faults in a cluster under a load that checks every answer
 #[derive(clap::Args)]
 pub struct Options {
     #[arg(default_value_t = 600)]
@@ -68,7 +67,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     println!("HC_SOAK_SEED={seed}");
     let clocks = WallClocks::new();
     // They would all take the first CPU for their own.
-    let mut cluster = Cluster::new(NODES, EVERY_CPU, &[("PIN_CORES", "false")])?;
+    let mut cluster = install::cluster(&[("PIN_CORES", "false")])?;
     let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
     cluster.env.extend(clocks.env().map(owned));
     cluster.all_protocols = true;
@@ -116,7 +115,7 @@ fn disturb(
     random: &mut Random,
     began: Instant,
 ) -> io::Result<()> {
-    let (node, how) = (random.below(NODES), random.below(4));
+    let (node, how) = (random.below(cluster.nodes.len()), random.below(4));
     // Shorter than it takes to be found dead as often as longer.
     let span_ms = 100 << random.below(7);
     let span = Duration::from_millis((span_ms + random.below(span_ms)) as u64);
@@ -135,7 +134,7 @@ fn disturb(
             cluster.launch(node)?;
             format!("{} was told to stop and gone for {span:.0?}", id(node))
         }
-        2 => step_clocks(clocks, node, random),
+        2 => step_clocks(clocks, node, cluster.nodes.len(), random),
         _ => {
             cluster.signal(node, Signal::STOP)?;
             // Who has asked it waits in vain; the others are sent elsewhere, as a load
@@ -175,12 +174,12 @@ fn await_links(cluster: &Cluster) -> io::Result<()> {
     Ok(())
 }
 
-/// Sets the wall clocks of this node or of all: right, or wrong by seconds to years.
-fn step_clocks(clocks: &WallClocks, node: usize, random: &mut Random) -> String {
+/// Sets the wall clocks of this node or of all `count`: right, or wrong by seconds to years.
+fn step_clocks(clocks: &WallClocks, node: usize, count: usize, random: &mut Random) -> String {
     let by_s = 1 << random.below(WRONG_BITS);
     let ahead_s = [0, by_s, -by_s][random.below(3)];
     let (nodes, whose) = match random.below(2) {
-        0 => (0..NODES, "all wall clocks are".to_owned()),
+        0 => (0..count, "all wall clocks are".to_owned()),
         _ => (node..node + 1, format!("{}'s wall clock is", id(node))),
     };
     nodes.for_each(|node| clocks.set(&id(node), ahead_s));

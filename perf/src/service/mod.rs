@@ -266,7 +266,7 @@ fn record(table: &mut Table, row: &str, turn: &Turn, cpu_s: f64) {
 /// Judges one connection to the Service with scripts on it. The targets need scripts on different keys to overlap.
 fn judge(case: &str, style: Style, table: &Table, targets: &mut Targets) {
     let [ours, valkey] = [Server::Service, Server::Valkey].map(|server| name_of(&server));
-    let scripts_overlap = std::env::var("HYPERCACHE_SCRIPT_ORDER").is_ok_and(|it| it == "key");
+    let scripts_overlap = std::env::var_os("HYPERCACHE_SCRIPT_ORDER").is_none_or(|it| it == "key");
     if !(scripts_overlap && table.rows.contains(&ours) && table.rows.contains(&valkey)) {
         return;
     }

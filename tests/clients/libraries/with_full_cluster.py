@@ -1,7 +1,7 @@
-"""Runs a command against five full nodes behind a round-robin proxy: with_full_cluster.py NODE COMMAND ARGUMENT…
+"""Runs a command against full nodes behind a round-robin proxy: with_full_cluster.py NODE COMMAND ARGUMENT…
 
 The nodes are filled to their memory limit first, and evict all the while. They get the HYPERCACHE_ variables of this
-process, and otherwise have default settings. API, REDIS and MEMCACHED give the command the proxy's host:port.
+process, and otherwise those of install.py. API, REDIS and MEMCACHED give the command the proxy's host:port.
 
 A POST to the URL in CRASH kills the next node, waits until the others have given it up, starts it again, and answers
 when it is ready.
@@ -17,11 +17,11 @@ import sys
 import tempfile
 import threading
 
+from install import NODES, OPTIONS
 from nodes import MANAGEMENT, MEMCACHED, until
 from protocols import ask_http, connect, send
 from service import PROXY, behind_proxy, environment
 
-NODES = 5
 MEMORY_LIMIT = "16MiB"
 VALUE = b"v" * 15_000
 # Values per second. The cache turns over in about four minutes.
@@ -92,7 +92,7 @@ class Crash(http.server.BaseHTTPRequestHandler):
 
 
 node, *command = sys.argv[1:]
-settings = {"HYPERCACHE_MEMORY_LIMIT": MEMORY_LIMIT}
+settings = OPTIONS | {"HYPERCACHE_MEMORY_LIMIT": MEMORY_LIMIT}
 settings |= {name: value for name, value in os.environ.items() if name.startswith("HYPERCACHE_")}
 with (
     tempfile.TemporaryDirectory() as work,

@@ -6,6 +6,7 @@ import tempfile
 import unittest
 from collections import Counter
 
+import install
 from nodes import REDIS, Cluster, claim_network, redis_server
 from protocols import Redis
 from sequences import ALL_KEYS, LARGE_WORDS, LEX_KEY, NONSENSE, WORDS, growth, request, shrinkage
@@ -18,7 +19,9 @@ SCRIPTS = {"HYPERCACHE_SCRIPTS": "multi-key"}
 # Each request may go to another node, and only QUORUM promises that it then sees the last write.
 QUORUM = {"HYPERCACHE_REDIS_CONSISTENCY": "QUORUM"}
 TAG = "{tag}"
-FIVE_NODES = [1, 2, 1, 1, 1]
+SLOTS = {"HYPERCACHE_PLACEMENT": "slots"}
+# The cores of each node of a cluster.
+CORES = [1, 2] + [1] * (install.NODES - 2)
 UNORDERED = {"SMEMBERS", "SUNION", "SINTER", "SDIFF"}
 RANDOM = {"SPOP", "SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER"}
 PROPER_KEYS = [*ALL_KEYS, LEX_KEY, "printed"]
@@ -96,27 +99,26 @@ class Comparison(unittest.TestCase):
         self.enterContext(redis_server(os.environ["VALKEY"], self.address, self.work, *options))
 
     def test_one_node_replies_as_valkey_does(self):
-        self.compare_seeds(Cluster(os.environ["NODE"], self.work, [2], **SCRIPTS), 4000)
+        self.compare_seeds([2], SCRIPTS, 4000)
 
-    def test_five_nodes_reply_as_valkey_does(self):
-        self.compare_seeds(Cluster(os.environ["NODE"], self.work, FIVE_NODES, **SCRIPTS, **QUORUM), 800)
+    def test_a_cluster_replies_as_valkey_does(self):
+        self.compare_seeds(CORES, SCRIPTS | QUORUM, 800)
 
     def test_one_node_replies_as_valkey_does_while_collections_grow_and_shrink(self):
-        self.compare_seeds(Cluster(os.environ["NODE"], self.work, [2], **SCRIPTS), 600, large=True)
+        self.compare_seeds([2], SCRIPTS, 600, large=True)
 
-    def test_five_nodes_reply_as_valkey_does_while_collections_grow_and_shrink(self):
-        self.compare_seeds(Cluster(os.environ["NODE"], self.work, FIVE_NODES, **SCRIPTS, **QUORUM), 300, large=True)
+    def test_a_cluster_replies_as_valkey_does_while_collections_grow_and_shrink(self):
+        self.compare_seeds(CORES, SCRIPTS | QUORUM, 300, large=True)
 
     def test_one_node_replies_as_valkey_does_on_one_hash_tag(self):
-        self.compare_seeds(Cluster(os.environ["NODE"], self.work, [2], HYPERCACHE_PLACEMENT="slots"), 1000, tag=TAG)
+        self.compare_seeds([2], SLOTS, 1000, tag=TAG)
 
-    def test_five_nodes_reply_as_valkey_does_on_one_hash_tag(self):
-        cluster = Cluster(os.environ["NODE"], self.work, FIVE_NODES, HYPERCACHE_PLACEMENT="slots", **QUORUM)
-        self.compare_seeds(cluster, 300, large=True, tag=TAG)
+    def test_a_cluster_replies_as_valkey_does_on_one_hash_tag(self):
+        self.compare_seeds(CORES, SLOTS | QUORUM, 300, large=True, tag=TAG)
 
-    def compare_seeds(self, cluster, steps, large=False, tag=""):
+    def compare_seeds(self, cores, settings, steps, large=False, tag=""):
         self.words, self.usable_keys = LARGE_WORDS if large else WORDS, PROPER_KEYS if tag else KEYS
-        with cluster:
+        with Cluster(os.environ["NODE"], self.work, cores, **install.OPTIONS | settings) as cluster:
             for seed in SEEDS:
                 resp = 2 + seed % 2
                 self.valkey = self.enterContext(Client(self.address, resp, tag))

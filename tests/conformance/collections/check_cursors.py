@@ -5,7 +5,8 @@ import random
 import tempfile
 import unittest
 
-from check import FIVE_NODES, QUORUM, Client, leaves
+import install
+from check import CORES, QUORUM, Client, leaves
 from nodes import REDIS, Cluster
 
 LIMITS = {"HYPERCACHE_VALUE_LIMIT": "64KiB", "HYPERCACHE_COLLECTION_LIMIT": "4MiB"}
@@ -25,7 +26,7 @@ class Cursors(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         work = cls.enterClassContext(tempfile.TemporaryDirectory())
-        cluster = cls.enterClassContext(Cluster(os.environ["NODE"], work, FIVE_NODES, **LIMITS, **QUORUM))
+        cluster = cls.enterClassContext(Cluster(os.environ["NODE"], work, CORES, **install.OPTIONS, **LIMITS, **QUORUM))
         cls.nodes = [cls.enterClassContext(Client(cluster.address(n, REDIS), 2 + n % 2)) for n in cluster.processes]
 
     def setUp(self):

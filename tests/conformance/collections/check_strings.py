@@ -6,6 +6,7 @@ import re
 import tempfile
 import unittest
 
+import install
 from check import QUORUM, SEEDS, Client, normal
 from nodes import REDIS, Cluster, claim_network, redis_server
 
@@ -63,7 +64,7 @@ class Strings(unittest.TestCase):
         network, claim = claim_network()
         cls.enterClassContext(claim)
         cls.enterClassContext(redis_server(os.environ["VALKEY"], f"{network}.1:{REDIS}", work))
-        cluster = cls.enterClassContext(Cluster(os.environ["NODE"], work, [1, 2, 1, 1], HYPERCACHE_PLACEMENT="slots", **QUORUM))
+        cluster = cls.enterClassContext(Cluster(os.environ["NODE"], work, [1, 2, 1, 1], **install.RECOMMENDED, **QUORUM))
         cls.valkey = cls.enterClassContext(Client(f"{network}.1:{REDIS}", 2))
         cls.nodes = [cls.enterClassContext(Client(cluster.address(number, REDIS), 2)) for number in cluster.processes]
 

@@ -6,6 +6,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
+import install
 from check import QUORUM, SCRIPTS, Client, normal
 from nodes import REDIS, Cluster, claim_network, redis_server
 
@@ -99,7 +100,7 @@ class Ways(unittest.TestCase):
         self.assertEqual(in_scripts - LEFT_OUT, {request[0] for request in REQUESTS})
 
     def test_on_one_hash_tag(self):
-        self.compare(HYPERCACHE_PLACEMENT="slots")
+        self.compare(**install.RECOMMENDED)
 
     def test_key_by_key(self):
         self.compare(**SCRIPTS)

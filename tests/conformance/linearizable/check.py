@@ -21,15 +21,14 @@ import time
 import unittest
 from pathlib import Path
 
+import install
 from nodes import API, GUARD_S, PEERS, REDIS, Cluster, dies_with_us, running, until
 
 NODE, KEPT, LASTS = os.environ["NODE"], Path(os.environ["KEPT"]), os.environ["LASTS"]
 TAGS_LAST = str(math.ceil(int(LASTS) / 4))
-# Each key has three owners, so there is always a node that is none.
-NODES = 4
-# Five nodes, as a large collection is handled otherwise by those that do not own it. One hash is above the value limit.
-LARGE = {"nodes": 5, "port": REDIS, "HYPERCACHE_COLLECTION_LIMIT": "8MiB", "HYPERCACHE_MEMORY_LIMIT": "256MiB"}
-SLOTS = {"nodes": 5, "port": REDIS, "HYPERCACHE_PLACEMENT": "slots"}
+# One hash is above the value limit.
+LARGE = {"port": REDIS, "HYPERCACHE_COLLECTION_LIMIT": "8MiB", "HYPERCACHE_MEMORY_LIMIT": "256MiB"}
+SLOTS = {"port": REDIS, "HYPERCACHE_PLACEMENT": "slots"}
 # So small that one burst of writes evicts keys that are in use.
 FULL = {"HYPERCACHE_MEMORY_LIMIT": "16MiB", "HYPERCACHE_CAPACITY": "100", "HYPERCACHE_EVICTION": "lru"}
 # How long nodes hang or are cut off: less than it takes the others to find them dead, and more.
@@ -122,11 +121,11 @@ def one_by_one(cluster, faults):
 
 
 class LinearizableTest(unittest.TestCase):
-    def use(self, node, clients, faults=(), port=API, nodes=NODES, **settings):
-        settings |= {"HYPERCACHE_PEER_TIMEOUT": "1s", "HYPERCACHE_HEARTBEAT": "200ms"}
+    def use(self, node, clients, faults=(), port=API, **settings):
+        settings = install.OPTIONS | settings | {"HYPERCACHE_PEER_TIMEOUT": "1s", "HYPERCACHE_HEARTBEAT": "200ms"}
         with (
             tempfile.TemporaryDirectory() as directory,
-            Cluster(node, directory, [1] * nodes, groups=GROUPS, **settings) as cluster,
+            Cluster(node, directory, [1] * install.NODES, groups=GROUPS, **settings) as cluster,
         ):
             addresses = [cluster.address(number, port) for number in cluster.processes]
             return run_clients(self.id(), [*clients, *addresses], one_by_one(cluster, faults))
@@ -137,19 +136,17 @@ class LinearizableTest(unittest.TestCase):
 
     def test_delay_and_loss_keep_the_order(self):
         with bad_network():
-            status, said = self.use(NODE, [KEPT / "linearizable", LASTS, KEPT], FAULTS, nodes=6)
+            status, said = self.use(NODE, [KEPT / "linearizable", LASTS, KEPT], FAULTS)
         self.assertEqual(status, 0, said)
 
     def test_healthy_nodes_make_each_write_once(self):
-        for placement in "hash", "slots":
-            clients = [KEPT / "linearizable", "-healthy", TAGS_LAST, KEPT]
-            status, said = self.use(NODE, clients, nodes=5, HYPERCACHE_PLACEMENT=placement)
-            self.assertEqual(status, 0, said)
+        status, said = self.use(NODE, [KEPT / "linearizable", "-healthy", TAGS_LAST, KEPT])
+        self.assertEqual(status, 0, said)
 
     def test_a_planted_repetition_is_found(self):
         for fault in "RestampBlindly", "IgnoreBases":
             clients = [KEPT / "linearizable", "-healthy", str(GUARD_S), KEPT]
-            status, said = self.use(os.environ["PLANTED"], clients, nodes=5, PLANTED_FAULT=fault)
+            status, said = self.use(os.environ["PLANTED"], clients, PLANTED_FAULT=fault)
             self.assertEqual(status, 1, said)
             self.assertIn("no order explains", said)
 

@@ -8,6 +8,7 @@ import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
+import install
 from nodes import REDIS, Cluster, redis_server
 from protocols import Redis
 
@@ -132,7 +133,7 @@ class OnNodes(Contended):
     @classmethod
     def setUpClass(cls):
         work = cls.enterClassContext(tempfile.TemporaryDirectory())
-        cluster = cls.enterClassContext(Cluster(os.environ["NODE"], work, cls.cores))
+        cluster = cls.enterClassContext(Cluster(os.environ["NODE"], work, cls.cores, **install.OPTIONS))
         cls.addresses = [cluster.address(number, REDIS) for number in cluster.processes]
 
 
@@ -140,5 +141,5 @@ class OnOneNode(OnNodes, unittest.TestCase):
     cores = (2,)
 
 
-class OnFiveNodes(OnNodes, unittest.TestCase):
-    cores = (2,) * 5
+class OnACluster(OnNodes, unittest.TestCase):
+    cores = (2,) * install.NODES

@@ -13,6 +13,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
+import install
 from nodes import REDIS, Cluster, redis_server
 from protocols import Redis
 
@@ -53,7 +54,7 @@ class Compared:
     @classmethod
     def setUpClass(cls):
         work = cls.enterClassContext(tempfile.TemporaryDirectory())
-        settings = dict(cls.settings, HYPERCACHE_REDIS_CONSISTENCY="QUORUM")
+        settings = install.OPTIONS | dict(cls.settings, HYPERCACHE_REDIS_CONSISTENCY="QUORUM")
         cls.cluster = cls.enterClassContext(Cluster(os.environ["NODE"], work, cls.cores, **settings))
         cls.valkey = cls.cluster.address(200, REDIS)
         cls.enterClassContext(redis_server(os.environ["SERVER"], cls.valkey, work))

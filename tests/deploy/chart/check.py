@@ -868,7 +868,7 @@ class Chart(unittest.TestCase):
                 words = shlex.split(command.text)
                 options = [at for at, word in enumerate(words) if word in ("--set", "--values")]
                 given.append([word for at in options for word in words[at : at + 2]])
-                template(given[-1])
+                template(helm.in_chart(given[-1]))
         self.assertGreater(len(given), 2)
 
     def test_the_version_is_that_of_the_node(self):

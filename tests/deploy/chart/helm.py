@@ -76,6 +76,11 @@ def template(arguments=(), release="hyc", namespace="hyc-prod", chart=CHART):
     return by_engine(chart, arguments, release, namespace)
 
 
+def in_chart(arguments):
+    """Arguments as the manual has them, with paths that hold in any folder."""
+    return [word.replace("chart/hypercache", str(CHART)) for word in arguments]
+
+
 def umbrella(folder, values):
     """A chart of somebody's that has this one below it, if `hypercache.enabled`."""
     (folder / "charts").mkdir(parents=True)

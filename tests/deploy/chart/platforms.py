@@ -10,12 +10,13 @@ import subprocess
 import tempfile
 import unittest
 
+import install
 import pages
 import readme
 import yaml
-from helm import CHART, template
+from helm import CHART, in_chart, template
 
-RELEASES = ("954beed", "510ad7c", "1954cdaa", "8ddee2e6", "35537b43")
+RELEASES = ("954beed", "510ad7c", "1954cdaa", "8ddee2e6", "35537b43", "bea34aa3")
 EVERYTHING = (
     "auth.token.value=t,networkPolicy.enabled=true,serviceMonitor.enabled=true,prometheusRule.enabled=true,"
     "grafanaDashboard.enabled=true,autoscaling.enabled=true,snapshots.enabled=true"
@@ -82,7 +83,7 @@ class ReusedValues(unittest.TestCase):
 
 
 class Manual(unittest.TestCase):
-    def test_every_install_has_slots_and_both_redis_ports(self):
+    def test_every_install_begins_with_the_recommended_values(self):
         examples = [it.read_text().replace("\\\n#", "") for it in (CHART / "examples").iterdir()]
         written = [line.removeprefix("#") for text in examples for line in text.splitlines()]
         written += [it.text for page in pages.PAGES for it in pages.commands(page)]
@@ -91,14 +92,24 @@ class Manual(unittest.TestCase):
         for words in installs:
             with self.subTest(" ".join(words)):
                 options = [(name, value) for name, value in zip(words, words[1:], strict=False) if name in ("--set", "--values")]
-                rendered = template([it for name, value in options for it in (name, value.replace("chart/hypercache", str(CHART)))])
+                self.assertEqual(("--values", "chart/hypercache/examples/recommended.yaml"), options[0])
+                rendered = template(in_chart(word for option in options for word in option))
+                self.assertEqual(6, rendered.one("StatefulSet")["spec"]["replicas"])
                 self.assertEqual("slots", rendered.variables["HYPERCACHE_PLACEMENT"])
                 self.assertEqual("key", rendered.variables["HYPERCACHE_SCRIPT_ORDER"])
                 self.assertEqual([8080, 6379, 7000], [it["port"] for it in rendered.one("Service", "hyc-hypercache")["spec"]["ports"]])
 
+    def test_compose_and_the_tests_have_what_the_recommended_values_add(self):
+        defaults, recommended = template().variables, template(["--values", str(install.VALUES)]).variables
+        addresses = {"POD_IP", "HYPERCACHE_REDIS_ADDR", "HYPERCACHE_REDIS_CLUSTER_ADDR", "HYPERCACHE_REDIS_ADVERTISE_HOST"}
+        added = {name: value for name, value in recommended.items() if name not in addresses and defaults.get(name) != value}
+        self.assertEqual(added, install.RECOMMENDED)
+        for service in yaml.safe_load((pages.ROOT / "compose.yaml").read_text())["services"].values():
+            self.assertEqual(added, {name: service["environment"].get(name) for name in added})
+
     def test_every_address_is_a_port_of_the_installed_service(self):
         _, _, release, _, _, namespace, _, *options = pages.helm_install()
-        services = template(options, release, namespace).all("Service")
+        services = template(in_chart(options), release, namespace).all("Service")
         served = {f"{it['metadata']['name']}.{namespace}:{port['port']}" for it in services for port in it["spec"]["ports"]}
         for page in ("README.md", "docs/kubernetes.md", "docs/libraries.md"):
             named = set(re.findall(r"[-\w.]*hypercache[-\w.]*:\d{4,5}", (pages.ROOT / page).read_text().replace(".svc.cluster.local", "")))

@@ -126,9 +126,9 @@ def serves_at_the_manuals_addresses(site):
     """Cluster mode: after the README's command, stock clients work at the manual's addresses, also in a rolling restart."""
     _, *command = pages.helm_install()
     site.namespace = command[command.index("--namespace") + 1]
-    # This machine has no registry, and not ten CPUs to reserve.
+    # This machine has no registry, and not twelve CPUs to reserve.
     site.helm(*command, *set_values(image__repository=IMAGE, image__tag=THIS, cpuPinning__enabled="false", resources__requests__cpu="50m"))
-    site.await_size(5)
+    site.await_size(6)
 
     def address(page, pattern):
         """With the domain that a pod's resolver would add."""
@@ -139,14 +139,14 @@ def serves_at_the_manuals_addresses(site):
     plain = redis.Redis.from_url(f"redis://{host}:{port}/1")
     expect("the plain client's write", plain.set("greeting", "hello"), True)
     cluster = redis.RedisCluster(*address("docs/kubernetes.md", r"Redis Cluster clients \| `(\S+)`"))
-    site.wait("a shard for each core", lambda: cluster.nodes_manager.initialize() or len(cluster.get_primaries()) == 10)
+    site.wait("a shard for each core", lambda: cluster.nodes_manager.initialize() or len(cluster.get_primaries()) == 12)
     with redis.Redis(host, port) as client:
         expect("what a transaction on one hash tag returns", client.pipeline().set("{a}1", 1).incr("{a}2").execute(), [True, 1])
     expect("what the cluster client reads of it", cluster.mget("{a}1", "{a}2"), [b"1", b"1"])
     http = Client(*address("docs/kubernetes.md", r"HTTP \| `http://(\S+)`"), TOKEN)
     expect("what HTTP reads of the plain client", http.ask("GET", "/v1/ns/1/cache/greeting")[2], b"hello")
 
-    seconds = restart_under_load(site, [plain, cluster], 5)
+    seconds = restart_under_load(site, [plain, cluster], 6)
     expect("the first write afterwards", plain.get("greeting"), b"hello")
     return f"{len(seconds)} reads and writes, no error"
 
@@ -221,6 +221,6 @@ def stops_a_rollback(site):
 
 
 WITHOUT_MACHINES = [keeps_its_placement]
-# Its pods reserve 10 GiB.
+# Its pods reserve 12 GiB.
 ONE_AT_A_TIME = [serves_at_the_manuals_addresses]
 SIDE_BY_SIDE = [stops_a_rollback, is_reached_at_pod_addresses, is_reached_by_certified_names]

@@ -65,7 +65,7 @@ def setUpModule():
     start_registry()
     shell("cosign generate-key-pair; publish dist")
     of_release = [it.text for it in commands(ROOT / "docs/start.md") if "published release" in (it.not_run or "")]
-    documented = [text for text in of_release if not text.startswith(("helm", "docker", "sudo"))]
+    documented = [text for text in of_release if not text.startswith(("helm install", "docker", "sudo"))]
     for arch in EMULATORS:
         shell("\n".join([f"arch={arch}; mkdir -p $arch/image; cd $arch; set -x", *documented,
                          "crane export --platform linux/$arch $image:$version - | tar -xC image"]))
@@ -96,6 +96,11 @@ class Artifacts(unittest.TestCase):
         for options, tag in (("", VERSION), ("--set image.tag=other", "other")):
             rendered = shell(f"helm template hyc oci://$image/charts/hypercache --version $version --skip-tests {options}")
             self.assertEqual(re.findall(r'image: "(.*)"', rendered), [f"{IMAGE}:{tag}"])
+
+    def test_the_pulled_chart_has_the_recommended_install(self):
+        rendered = shell("cd amd64; helm template hyc chart/hypercache --values chart/hypercache/examples/recommended.yaml")
+        self.assertIn("replicas: 6", rendered)
+        self.assertIn(f"{IMAGE}:{VERSION}", rendered)
 
     def test_changed_checksums_do_not_verify(self):
         with self.assertRaisesRegex(Failed, "invalid signature"):

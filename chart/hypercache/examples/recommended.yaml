@@ -1,0 +1,19 @@
+# The install that the manual recommends, and that the tests run. The other examples add to it.
+#
+#   helm install hyc chart/hypercache --namespace hyc-prod --create-namespace \
+#     --values chart/hypercache/examples/recommended.yaml
+
+# Two pods in each of three zones. Five would hold only what three do.
+replicaCount: 6
+
+redisCluster:
+  # Cluster mode. A running release cannot change to it.
+  enabled: true
+
+ports:
+  # For Redis clients without cluster support.
+  redis: 6379
+
+settings:
+  # The scripts of one connection overlap unless they share a key.
+  HYPERCACHE_SCRIPT_ORDER: key
