@@ -92,6 +92,20 @@ An entry without `secret` is the pod's service account token and the CA of the A
 {{- if regexMatch "^v?0[.][1-3]([.-]|$)" (include "hypercache.imageTag" .) }}yes{{ end -}}
 {{- end }}
 
+{{/*
+Not empty if the installed StatefulSet has no divisors, which the API server stores as "0". They only keep Argo CD from
+seeing that as a difference, and adding them would replace every pod.
+*/}}
+{{- define "hypercache.lacksDivisor" -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "hypercache.fullname" .) -}}
+{{- range (first .spec.template.spec.containers).env -}}
+{{- if has .name (list "HYPERCACHE_CPU_LIMIT" "CONTAINER_MEMORY") -}}
+{{- if eq (dig "valueFrom" "resourceFieldRef" "divisor" "" .) "0" }}yes{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end }}
+
 {{- define "hypercache.environment" -}}
 - name: HYPERCACHE_NODE_ID
   valueFrom:
@@ -200,19 +214,20 @@ An entry without `secret` is the pod's service account token and the CA of the A
   value: {{ include "hypercache.plain" $value | quote }}
 {{- end }}
 {{- $limits := .Values.resources.limits }}
+{{- $divisor := include "hypercache.lacksDivisor" . | empty | ternary (nindent 6 `divisor: "1"`) "" }}
 {{- if $limits.cpu }}
 - name: HYPERCACHE_CPU_LIMIT
   valueFrom:
     resourceFieldRef:
       resource: limits.cpu
-      divisor: "1"
+      {{- $divisor }}
 {{- end }}
 {{- if $limits.memory }}
 - name: CONTAINER_MEMORY
   valueFrom:
     resourceFieldRef:
       resource: limits.memory
-      divisor: "1"
+      {{- $divisor }}
 - name: HYPERCACHE_MEMORY_LIMIT
   value: "{{ .Values.cluster.memoryShare }}% of $(CONTAINER_MEMORY)"
 {{- else }}

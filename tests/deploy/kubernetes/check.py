@@ -292,6 +292,18 @@ def reuses_the_values_of_each_release(site):
 
 
 @case
+def keeps_the_pods_of_an_earlier_chart(site):
+    """An upgrade from the chart of 0.5.0 or later replaces no pod if the image stays."""
+    site.make_namespace(RESTRICTED)
+    for release in RELEASES[4:]:
+        name = f"of-{release}"
+        site.helm("install", name, site.chart_of(release), "--namespace", site.namespace, "--set", "image.tag=0.5.0")
+        before = site.settled(5, f"{name}-hypercache")["spec"]["template"]
+        site.upgrade("--reset-then-reuse-values", release=name)
+        expect("the pods' template", site.settled(5, f"{name}-hypercache")["spec"]["template"], before)
+
+
+@case
 def raises_the_memory_limit_beside_snapshots(site):
     """With snapshots, the memory limit of the last release can be raised, and then the volume size."""
     site.make_namespace(RESTRICTED)
