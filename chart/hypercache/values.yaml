@@ -226,8 +226,8 @@ probes:
     periodSeconds: 2
     # Timeout of a startup probe in seconds.
     timeoutSeconds: 2
-    # Consecutive failures before the container restarts.
-    failureThreshold: 60
+    # Consecutive failures before the container restarts. Defaults to 60, plus those in the time to load a snapshot.
+    failureThreshold: null
   # Liveness probe: GET /healthz on the client port.
   liveness:
     # Seconds before the first liveness probe.
@@ -282,8 +282,8 @@ autoscaling:
 
 # Seconds that a pod must be ready before a rolling update continues.
 minReadySeconds: 10
-# Seconds that a pod has to stop. The node hands off its data in this time, minus preStopSleepSeconds and 10 seconds.
-terminationGracePeriodSeconds: 45
+# Seconds that a pod has to stop. The node hands off its data in this time, minus preStopSleepSeconds and 10 seconds. Defaults to 45, plus the time to write a snapshot.
+terminationGracePeriodSeconds: null
 # Seconds that a terminating pod keeps serving while Services remove it. Needs Kubernetes 1.30. 0 disables the delay.
 preStopSleepSeconds: 5
 

@@ -42,5 +42,5 @@ topologySpreadConstraints:
 # Create this PriorityClass first, or no pod is created.
 priorityClassName: latency-critical
 
-# A large cache needs more time to hand off its data.
+# A large cache needs more time to hand off its data. With snapshots, remove this: the chart derives a longer time.
 terminationGracePeriodSeconds: 135

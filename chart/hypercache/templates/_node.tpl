@@ -3,11 +3,6 @@ How a node is set up: its environment, the files it reads and how it is probed. 
 that stands here is one of `hypercache --help`; tests have the binary check them.
 */}}
 
-{{/* What a node has to hand over its data and end: the rest of the grace period. */}}
-{{- define "hypercache.shutdownSeconds" -}}
-{{ sub (int64 .Values.terminationGracePeriodSeconds) (add (int64 .Values.preStopSleepSeconds) 10) }}
-{{- end }}
-
 {{/*
 The same list for every pod, of the first pods only: what it says does not depend on how many
 there are besides, and a change of replicaCount beyond them restarts nobody.
@@ -178,6 +173,9 @@ seeing that as a difference, and adding them would replace every pod.
 {{- end -}}
 {{- if .Values.snapshots.enabled -}}
 {{- $set = set $set "HYPERCACHE_SNAPSHOT_DIR" "/var/lib/hypercache" -}}
+{{- with include "hypercache.deadGrace" . -}}
+{{- $set = set $set "HYPERCACHE_DEAD_GRACE" . -}}
+{{- end -}}
 {{- end -}}
 {{- with .Values.auth.oidc -}}
 {{- if .issuer -}}

@@ -116,7 +116,7 @@
 
 {{- define "hypercache.validateTermination" -}}
 {{- if lt (include "hypercache.shutdownSeconds" . | int64) 5 -}}
-{{- fail (printf "terminationGracePeriodSeconds=%d leaves a node no time to hand off its data: set at least %d (preStopSleepSeconds plus 15; 45 is recommended)" (int64 .Values.terminationGracePeriodSeconds) (add (int64 .Values.preStopSleepSeconds) 15)) -}}
+{{- fail (printf "terminationGracePeriodSeconds=%d leaves a node no time to hand off its data: set at least %d (preStopSleepSeconds plus 15; 45 is recommended)" (include "hypercache.terminationSeconds" . | int64) (add (int64 .Values.preStopSleepSeconds) 15)) -}}
 {{- end -}}
 {{- end }}
 

@@ -41,7 +41,7 @@ spec:
       serviceAccountName: {{ include "hypercache.serviceAccountName" . }}
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      terminationGracePeriodSeconds: {{ include "hypercache.terminationSeconds" . }}
       {{- with include "hypercache.pullSecrets" . }}
       {{- . | nindent 6 }}
       {{- end }}
@@ -104,7 +104,8 @@ spec:
             {{- toYaml (merge (dict "requests" (merge $requests $limits)) .Values.resources) | nindent 12 }}
           startupProbe:
             {{- include "hypercache.liveProbe" . | nindent 12 }}
-            {{- toYaml .Values.probes.startup | nindent 12 }}
+            failureThreshold: {{ include "hypercache.startupFailures" . }}
+            {{- toYaml (omit .Values.probes.startup "failureThreshold") | nindent 12 }}
           livenessProbe:
             {{- include "hypercache.liveProbe" . | nindent 12 }}
             {{- toYaml .Values.probes.liveness | nindent 12 }}

@@ -66,8 +66,8 @@ class ReusedValues(unittest.TestCase):
         self.assertEqual(added(readme.values(), yaml.safe_load(values_of(RELEASES[0]))), known)
 
     def test_the_values_of_each_release_give_the_same_objects_as_the_current_ones(self):
-        # These two had other defaults, which are reused too.
-        same = "cluster.capacity=0,service.client.trafficDistribution=auto"
+        # These had other defaults, which are reused too.
+        same = "cluster.capacity=0,service.client.trafficDistribution=auto,terminationGracePeriodSeconds=45,probes.startup.failureThreshold=60"
         for release in RELEASES:
             for values in ([same], [same, EVERYTHING, "ports.redis=6379"], [same, "cluster.zoneLabel="]):
                 with self.subTest(release=release, values=values):
@@ -80,6 +80,29 @@ class ReusedValues(unittest.TestCase):
         for tag, expected in (("0.3.0", set()), ("v0.3.1", set()), ("0.4.0", added), ("0.30.0", added)):
             variables = reusing("1954cdaa", EVERYTHING, f"ports.redis=6379,image.tag={tag}").variables
             self.assertEqual(expected, added & set(variables), tag)
+
+
+class Timeouts(unittest.TestCase):
+    LARGE = "snapshots.enabled=true,resources.limits.memory=10Gi,cluster.memoryShare=80"
+
+    def timeouts(self, *values):
+        found = render(*values)
+        variables = (found.variables.get(f"HYPERCACHE_{name}") for name in ("SHUTDOWN_TIMEOUT", "DEAD_GRACE"))
+        return found.pod["terminationGracePeriodSeconds"], found.container["startupProbe"]["failureThreshold"], *variables
+
+    def test_timeouts_follow_the_memory_only_with_snapshots(self):
+        self.assertEqual((152, 114, "137s", "274s"), self.timeouts(self.LARGE))
+        self.assertEqual((45, 60, "30s", None), self.timeouts(self.LARGE, "snapshots.enabled=false"))
+
+    def test_timeouts_that_are_set_stay(self):
+        given = "terminationGracePeriodSeconds=45,probes.startup.failureThreshold=60"
+        for grace in ("settings.HYPERCACHE_DEAD_GRACE=9s", "extraEnv[0].name=HYPERCACHE_DEAD_GRACE,extraEnv[0].value=9s"):
+            self.assertEqual((45, 60, "30s", "9s"), self.timeouts(self.LARGE, given, grace))
+
+    def test_reused_timeouts_that_are_too_short_get_warnings(self):
+        values = self.LARGE, "resources.limits.memory=20Gi"
+        self.assertEqual(2, reusing("bea34aa3", *values).notes.count("A full pod may need 214 s"))
+        self.assertNotIn("A full pod may need", render(*values).notes)
 
 
 class Manual(unittest.TestCase):
