@@ -9,12 +9,14 @@ import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pages
 import redis
 from controlplane import FOLDER, condition, wait_for
 from helm import RESTRICTED, expect, expect_stayed
 from load import Client
+from nodes import running
 from pods import SCALED, TRIAL
 from running import IMAGE, THIS, TOKEN, manage, set_values
 
@@ -88,6 +90,28 @@ def restart_under_load(site, clients, pods):
         return [it for writer in writers for it in writer.result()]
 
 
+@contextlib.contextmanager
+def http_writers(site, host, port):
+    """Stock clients write over connections that they keep. They retry nothing, and every request must succeed."""
+    sources = Path(__file__).parent / "writers"
+    commands = {
+        "go": [site.server.programs / "writer"],
+        "java": ["java", "-XX:TieredStopAtLevel=1", sources / "Writer.java"],
+        "node": ["node", sources / "writer.mjs"],
+    }
+    counts = {}
+    with contextlib.ExitStack() as stack:
+        processes = [
+            stack.enter_context(running([*command, f"http://{host}:{port}/v1/cache/{name}"], stdout=stack.enter_context(open(site.home / name, "w"))))
+            for name, command in commands.items()
+        ]
+        site.wait("the HTTP clients to write", lambda: all((site.home / name).read_text() for name in commands))
+        yield counts
+        expect("exit codes of the HTTP clients", {it.poll() for it in processes}, {None})
+    counts |= {name: dict(collections.Counter((site.home / name).read_text().splitlines())) for name in commands}
+    expect(f"outcomes of HTTP writes ({counts})", set().union(*counts.values()), {"200"})
+
+
 def serves_through_a_restart(site, **tls):
     clients = [connect(site, **tls) for _ in range(WRITERS)]
     await_direct(site, clients[0])
@@ -146,9 +170,10 @@ def serves_at_the_manuals_addresses(site):
     http = Client(*address("docs/kubernetes.md", r"HTTP \| `http://(\S+)`"), TOKEN)
     expect("what HTTP reads of the plain client", http.ask("GET", "/v1/ns/1/cache/greeting")[2], b"hello")
 
-    seconds = restart_under_load(site, [plain, cluster], 6)
+    with http_writers(site, *http.address) as outcomes:
+        seconds = restart_under_load(site, [plain, cluster], 6)
     expect("the first write afterwards", plain.get("greeting"), b"hello")
-    return f"{len(seconds)} reads and writes, no error"
+    return f"{len(seconds)} reads and writes, no error; HTTP: {outcomes}"
 
 
 def expect_refused(site, options, words):
