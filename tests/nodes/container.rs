@@ -1,9 +1,11 @@
 //! Full nodes outlive heavy traffic in real cgroups of 256 MiB, with no setting on memory.
 //!
 //! The cgroups are made below the test's own, which needs the right to do so and the memory controller.
+//! Otherwise systemd makes them.
 
 use std::fs;
 use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Barrier;
@@ -11,6 +13,7 @@ use std::sync::Barrier;
 use hypercache_perf::connection::Connection;
 use hypercache_perf::in_parallel;
 use hypercache_perf::resp::{Value, request};
+use hypercache_perf::servers::output;
 
 use crate::support::cluster::Cluster;
 use crate::support::node::{GUARD, Node, command};
@@ -40,17 +43,11 @@ impl Cgroup {
         Ok(cgroup)
     }
 
-    fn node_command(&self) -> Command {
-        let node = command(&[]);
-        let settings = node.get_envs();
-        let mut shell = Command::new("setpriv");
-        shell
-            .args(["--pdeathsig=KILL", "sh", "-c"])
-            .arg(r#"echo $$ > "$0/cgroup.procs" && exec "$1""#)
-            .arg(&self.0)
-            .arg(node.get_program())
-            .envs(settings.filter_map(|(name, value)| Some((name, value?))))
-            .stderr(Stdio::piped());
+    /// A command that runs its further arguments in the cgroup.
+    fn launcher(&self) -> Command {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", r#"echo $$ > "$0/cgroup.procs" && exec "$@""#]);
+        shell.arg(&self.0);
         shell
     }
 }
@@ -59,6 +56,28 @@ impl Drop for Cgroup {
     fn drop(&mut self) {
         let _ = fs::remove_dir(&self.0);
     }
+}
+
+/// A command that runs its further arguments in a scope of systemd, which has the same limit.
+fn systemd_launcher() -> Command {
+    let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
+    let mut launcher = Command::new("systemd-run");
+    launcher
+        .arg(if is_root { "--system" } else { "--user" })
+        .args(["--scope", "--quiet", "--property=MemorySwapMax=0"])
+        .arg(format!("--property=MemoryMax={LIMIT_BYTES}"));
+    launcher
+}
+
+fn node_command(mut launcher: Command) -> Command {
+    let node = command(&[]);
+    let settings = node.get_envs();
+    launcher
+        .args(["setpriv", "--pdeathsig=KILL"])
+        .arg(node.get_program())
+        .envs(settings.filter_map(|(name, value)| Some((name, value?))))
+        .stderr(Stdio::piped());
+    launcher
 }
 
 fn connect(node: &Node) -> Connection {
@@ -88,6 +107,11 @@ impl Pods {
     fn full(name: &str, count: usize) -> Option<Self> {
         let cgroups = (0..count).map(|number| Cgroup::new(&format!("{name}-{number}")));
         let cgroups = Result::<Vec<_>, _>::from_iter(cgroups)
+            .or_else(|error| {
+                output(systemd_launcher().arg("true"))
+                    .and(Ok(Vec::new()))
+                    .or(Err(error))
+            })
             .map_err(|error| skip("a real memory limit", &error.to_string()))
             .ok()?;
         let settings = [
@@ -97,9 +121,12 @@ impl Pods {
             ("HYPERCACHE_SCRIPT_CPU_LIMIT", "1s"),
         ];
         let mut cluster = Cluster::prepare(count, &settings);
-        for (node, cgroup) in cgroups.iter().enumerate() {
+        for node in 0..count {
+            let launcher = cgroups
+                .get(node)
+                .map_or_else(systemd_launcher, Cgroup::launcher);
             let zone = ("HYPERCACHE_ZONE", ["a", "b", "c"][node % 3]);
-            cluster.launch_by(node, cgroup.node_command(), &[zone]);
+            cluster.launch_by(node, node_command(launcher), &[zone]);
         }
         cluster.settle();
         let node = cluster.node(0);
