@@ -14,7 +14,9 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [glommio, sanitizers, endurance, kubernetes]
+        # Each stage of the group release has a result of its own, and so has each other group.
+        part: [kubernetes, container, soak, simulate-all-slots, libraries, linearizable, simulate-all, defaults, upgrade-all,
+               glommio, sanitizers, endurance, ecosystem, platforms, speed]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:
@@ -25,9 +27,9 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/prepare
       # As root: some stages install packages, cut networks or run a kubelet.
-      - run: sudo --preserve-env env "PATH=$PATH" HC_NO_SKIPS=1 ./test --long "$GROUP"
+      - run: sudo --preserve-env env "PATH=$PATH" HC_NO_SKIPS=1 ./test --long "$PART"
         env:
-          GROUP: ${{ matrix.group }}
+          PART: ${{ matrix.part }}
 
   advisories:
     runs-on: ubuntu-24.04

@@ -101,17 +101,16 @@ class Stages(unittest.TestCase):
 
     def test_every_group_runs_in_ci_or_weekly(self):
         in_ci = " ".join(re.findall(r"\./test ([a-z ]+)", re.sub("#.*", "", (ROOT / ".ci/run").read_text()))).split()
-        weekly = re.search(r"group: \[(.*)\]", (ROOT / ".github/workflows/weekly.yml").read_text())[1].split(", ")
-        self.assertCountEqual(self.groups, ["quick", *in_ci, *weekly])
+        weekly = re.search(r"part: \[([^]]*)", (ROOT / ".github/workflows/weekly.yml").read_text())[1].replace(",", "").split()
+        of_release = [name for stages in self.groups.pop("release").values() for name in stages]
+        self.assertCountEqual([*self.groups, *of_release], ["quick", *in_ci, *weekly])
 
-    def test_every_linearizability_test_has_a_stage(self):
-        patterns = re.findall(r"-k (\w+)", " ".join(re.findall(r"linearizable/run.*", self.commands)))
-        tests = re.findall(r"def (test_\w+)", (ROOT / "tests/conformance/linearizable/check.py").read_text())
-        self.assertEqual([test for test in tests if not any(pattern in test for pattern in patterns)], [])
+    def test_a_stage_runs_every_linearizability_test(self):
+        self.assertIn("tests/conformance/linearizable/run", self.commands.splitlines())
 
     def test_rust_tests_that_are_chosen_by_name_exist(self):
         sources = "".join(path.read_text() for path in ROOT.glob("tests/**/*.rs"))
-        names = re.findall(r"--(?:skip|ignored) (\w+)", self.commands) + (ROOT / "tests/long-tests.txt").read_text().split()
+        names = re.findall(r"--(?:skip|ignored) ([\w:]+)", self.commands) + (ROOT / "tests/long-tests.txt").read_text().split()
         self.assertEqual([name for name in names if not re.search(rf"fn \w*{name.split('::')[-1]}", sources)], [])
 
 
