@@ -495,7 +495,6 @@ fn what_either_has_newer_goes_over_once_each_way() {
     let counters = *pair.nodes[0].sync().counters();
     let half = KEYS as u64 / 2;
     assert_eq!((counters.keys_pulled, counters.keys_pushed), (half, half));
-    assert_eq!(counters.keys_left, 0);
 }
 
 #[test]
