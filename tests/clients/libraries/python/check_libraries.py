@@ -88,6 +88,8 @@ class Limiters(unittest.TestCase):
         self.assertEqual(statuses(), {200})
         self.assertEqual(other.storage.reset(), 30)
 
+
+class Refusals(unittest.TestCase):
     def test_the_sliding_window_counter_of_limits_is_refused_by_default(self):
         limiter = limiter_of(limits.strategies.SlidingWindowCounterRateLimiter)
         with self.assertRaisesRegex(redis.ResponseError, "HYPERCACHE_SCRIPTS"):
