@@ -3,6 +3,9 @@
 //! The dashboard and `hypercache status` only put a verdict into their own words. The dashboard
 //! gets it in `/cluster/stats`. The command calls [`Verdict::of`], because nodes of earlier releases
 //! send none.
+//!
+//! Programs gate rollouts on the verdict, so a symptom that has harmed no request is only a *note*: a
+//! reason that is [`Health::Healthy`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -204,19 +207,27 @@ fn shortages<'s>(status: &Status, member: &'s Member) -> [Option<Reason<'s>>; 3]
     );
     // The count is up to two seconds old, and must not outlast the copying.
     let is_copying = count > 0 && (status.rebalancing || member.condition() == "bootstrapping");
-    let health = Health::Degraded;
+    let when = |holds: bool, cause, health| holds.then_some(Reason { cause, health });
     [
-        is_copying.then_some(Cause::Copying { id, count }),
-        (buffers >= BUFFERS_PERCENT_MIN).then_some(Cause::BuffersFull {
-            id,
-            percent: buffers,
-        }),
-        (resident >= RESIDENT_PERCENT_MIN).then_some(Cause::MemoryFull {
-            id,
-            percent: resident,
-        }),
+        when(is_copying, Cause::Copying { id, count }, Health::Degraded),
+        // A busy or full member is near these limits while it serves every request.
+        when(
+            buffers >= BUFFERS_PERCENT_MIN,
+            Cause::BuffersFull {
+                id,
+                percent: buffers,
+            },
+            Health::Healthy,
+        ),
+        when(
+            resident >= RESIDENT_PERCENT_MIN,
+            Cause::MemoryFull {
+                id,
+                percent: resident,
+            },
+            Health::Healthy,
+        ),
     ]
-    .map(|cause| cause.map(|cause| Reason { cause, health }))
 }
 
 fn failures(status: &Status) -> [Option<Reason<'_>>; 6] {
@@ -245,22 +256,23 @@ fn failures(status: &Status) -> [Option<Reason<'_>>; 6] {
                 Health::Degraded
             },
         ),
-        any(
-            |it| it.hints_dropped,
-            |count| Cause::HintsDropped { count },
-            Health::Degraded,
-        ),
+        // Reads may have missed acknowledged writes.
         any(
             |it| it.bootstrap_timeouts,
             |count| Cause::BootstrapTimeouts { count },
             Health::Degraded,
         ),
+        // The rest happens between members. A request that fails for it counts as a quorum failure.
+        any(
+            |it| it.hints_dropped,
+            |count| Cause::HintsDropped { count },
+            Health::Healthy,
+        ),
         any(
             |it| it.versions_refused,
             |count| Cause::VersionsRefused { count },
-            Health::Degraded,
+            Health::Healthy,
         ),
-        // Every restart causes these two, and no client notices them.
         any(
             |it| it.hints_queued,
             |count| Cause::HintsQueued { count },
@@ -425,11 +437,7 @@ mod tests {
                 json!({"quorum_failures": 11, "quorum_failures_now": 6, "requests_now": 10}),
                 Health::Critical,
             ),
-            (json!({"hints_dropped": 1}), Health::Degraded),
             (json!({"bootstrap_timeouts": 1}), Health::Degraded),
-            (json!({"versions_refused": 1}), Health::Degraded),
-            (json!({"buffers_percent": 90}), Health::Degraded),
-            (json!({"resident_percent": 95}), Health::Degraded),
             (
                 json!({"buffers_percent": 89, "resident_percent": 94}),
                 Health::Healthy,
@@ -446,6 +454,20 @@ mod tests {
                 "{symptoms}"
             );
         }
+    }
+
+    #[test]
+    fn symptoms_that_harmed_no_request_are_notes() {
+        let symptoms = json!({
+            "hints_dropped": 1, "versions_refused": 1, "buffers_percent": 90, "resident_percent": 95,
+        });
+        let member = json!({"state": "alive", "report": {"symptoms": symptoms}});
+        let status = Status::of(&json!({"members": [member]})).unwrap();
+        let verdict = Verdict::of(&status);
+        assert_eq!(
+            (verdict.health, verdict.reasons.len()),
+            (Health::Healthy, 4)
+        );
     }
 
     #[test]
