@@ -121,7 +121,7 @@ fn seeds_wait_for_the_members_that_their_snapshots_name() {
     nodes
         .into_iter()
         .for_each(|mut node| assert!(node.wait().success()));
-    (0..2).for_each(|node| cluster.launch_with(node, &[("HYPERCACHE_JOIN_TIMEOUT", "500ms")]));
+    (0..2).for_each(|node| cluster.launch_with(node, &[("HYPERCACHE_JOIN_TIMEOUT", "")]));
     assert!(
         cluster
             .node(0)

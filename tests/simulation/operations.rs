@@ -385,6 +385,21 @@ fn a_minority_of_the_saved_roster_starts_in_the_end() {
     pods.settle().unwrap();
 }
 
+#[test]
+fn a_join_timeout_that_was_set_decides_alone() {
+    // Unset, founders wait 3 s for saved members, and 1 s if snapshots name none.
+    for (saves_members, timeout_ms) in [(true, 500), (false, 2_000)] {
+        let mut pods = stopped(SEVEN);
+        pods.world.saves_members = saves_members;
+        pods.world.join_timeout_ms = Some(timeout_ms);
+        (0..6).for_each(|pod| pods.world.restart(pod));
+        pods.work(timeout_ms - HEARTBEAT_MS);
+        assert!(!pods.world.nodes[0].view.joined());
+        pods.work(5 * HEARTBEAT_MS);
+        assert!(pods.world.nodes[0].view.joined());
+    }
+}
+
 fn slow_full_stop(seed: u64) -> Result<(), Broken> {
     // The last pods start after the join timeout.
     let stop = Operation::FullStop {

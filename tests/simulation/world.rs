@@ -367,6 +367,8 @@ pub struct World {
     pub saves_members: bool,
     /// Whether they are pods of a StatefulSet: all have two cores, and each stays in its zone.
     pub are_pods: bool,
+    /// The join timeout that is set on nodes that start from now on.
+    pub join_timeout_ms: Option<u64>,
     /// What the next process finds of its former life.
     files: Vec<Vec<u8>>,
     queue: BinaryHeap<Reverse<Scheduled>>,
@@ -576,6 +578,7 @@ impl World {
             keeps_items: false,
             saves_members: true,
             are_pods: false,
+            join_timeout_ms: None,
             files: Vec::new(),
             queue: BinaryHeap::new(),
             order: 0,
@@ -636,7 +639,8 @@ impl World {
             heartbeat_ms: HEARTBEAT_MS,
             gossip_interval_ms: HEARTBEAT_MS,
             dead_grace_ms: self.settings.dead_grace_ms,
-            join_timeout_ms: 1_000,
+            join_timeout_ms: self.join_timeout_ms.unwrap_or(1_000),
+            is_join_timeout_set: self.join_timeout_ms.is_some(),
             stop_window_ms: if self.keeps_items { STOP_WINDOW_MS } else { 0 },
             remember_ms: self.settings.remember_ms,
             replication: self.settings.replication,

@@ -50,5 +50,6 @@ pub const MEMBERSHIP: membership::Config = membership::Config {
     replication: 3,
     virtual_nodes: 64,
     stop_window_ms: 0,
+    is_join_timeout_set: false,
     zone: Zone::NONE,
 };

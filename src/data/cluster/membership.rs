@@ -185,6 +185,8 @@ pub struct Config {
     pub dead_grace_ms: u64,
     /// How long a node waits for all its seeds before settling for a majority.
     pub join_timeout_ms: u64,
+    /// Whether an operator has chosen it. It then also decides how long founders wait for members with snapshots.
+    pub is_join_timeout_set: bool,
     /// How long a handover of draining members waits for further ones; 0 without snapshots ([`stopping`]).
     pub stop_window_ms: u64,
     /// How long a mark is remembered.

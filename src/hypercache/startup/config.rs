@@ -99,6 +99,7 @@ pub(super) fn membership(
         indirect_probes: settings.indirect_probe_k,
         dead_grace_ms: ms(settings.dead_grace),
         join_timeout_ms: ms(settings.join_timeout),
+        is_join_timeout_set: settings.is_join_timeout_set,
         stop_window_ms: match settings.snapshot_dir {
             Some(_) => ms(settings.shutdown_timeout / STOP_WINDOW_SHARE),
             None => 0,

@@ -357,7 +357,7 @@ settings! {
             accepts("0, or a duration such as 5ms, at most 200ms", |v| duration(v, Duration::ZERO..=Duration::from_millis(200))),
             "shortest TCP retransmission timeout between nodes, on Linux 6.15 and later; 0 keeps the kernel's 200ms";
         pub join_timeout: Duration = "HYPERCACHE_JOIN_TIMEOUT", "3s", INTERVAL,
-            "how long a starting node waits for its seeds before forming a cluster";
+            "how long a starting node waits for its seeds before forming a cluster; if set, also for members with snapshots";
         pub bootstrap_timeout: Duration = "HYPERCACHE_BOOTSTRAP_TIMEOUT", "30s", INTERVAL,
             "how long a starting node waits for the data of its partitions";
         pub dead_grace: Duration = "HYPERCACHE_DEAD_GRACE", "60s", INTERVAL,
@@ -542,6 +542,7 @@ settings! {
         };
         /// Whether the idle timeout also applies to Redis and memcached clients.
         pub closes_all_idle: bool = given.get("HYPERCACHE_IDLE_TIMEOUT", &INTERVAL)?.is_given;
+        pub is_join_timeout_set: bool = given.has("HYPERCACHE_JOIN_TIMEOUT");
         /// What the standard `OTEL_` variables ask for.
         pub telemetry: otlp::Config = otlp::Config::from_env(env.iter().map(|(name, value)| (name, value)));
         /// The value of each setting that is no secret, by its variable.

@@ -34,6 +34,8 @@
 //! | with members, most of whom stay away | the seeds | for that grace period |
 //! | without members | all nodes that are up | until none has arrived for [`ARRIVAL_HEARTBEATS`] |
 //! | any, beside a node of an older release | the seeds, as that node proposes | no longer |
+//!
+//! A join timeout that was set replaces both of these periods.
 
 use std::sync::Arc;
 
@@ -168,16 +170,14 @@ impl Membership {
         let Some(saved) = self.usable_saved_roster() else {
             return false;
         };
-        let last_ms = self.founding.nodes.last_ms;
-        let timeout_ms = self.config.join_timeout_ms.max(self.config.dead_grace_ms);
-        let awaits = match saved.has_members() {
-            true => {
-                self.awaited_members().next().is_some()
-                    && self.now_ms.saturating_sub(last_ms) < timeout_ms
-            }
-            false => !self.heartbeats_passed(ARRIVAL_HEARTBEATS, last_ms),
+        let timeout_ms = match saved.has_members() {
+            true if self.awaited_members().next().is_none() => return false,
+            _ if self.config.is_join_timeout_set => self.config.join_timeout_ms,
+            true => self.config.join_timeout_ms.max(self.config.dead_grace_ms),
+            false => self.config.heartbeat_ms.saturating_mul(ARRIVAL_HEARTBEATS),
         };
-        awaits && !planted(Mutation::FoundWithoutLateMembers)
+        self.now_ms.saturating_sub(self.founding.nodes.last_ms) < timeout_ms
+            && !planted(Mutation::FoundWithoutLateMembers)
     }
 
     /// The first roster that snapshots call for; `None` if it is that of the seeds.

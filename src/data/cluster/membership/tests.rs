@@ -32,6 +32,7 @@ const CONFIG: Config = Config {
     replication: 3,
     virtual_nodes: 64,
     stop_window_ms: 0,
+    is_join_timeout_set: false,
     zone: Zone::NONE,
 };
 /// What a round, a tick and the way of the news may add to a bound.

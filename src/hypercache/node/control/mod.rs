@@ -365,7 +365,7 @@ impl Control {
     async fn tick(self: Rc<Self>) {
         let started = Instant::now();
         let interval = (self.node.settings.heartbeat / 10).clamp(TICK_MIN, TICK_MAX);
-        let mut next_log = self.node.settings.join_timeout;
+        let mut next_log = self.node.settings.join_timeout.min(WAITING_LOG_INTERVAL);
         let (mut last, mut passed_ms) = (started, 0);
         self.follow_membership();
         loop {
