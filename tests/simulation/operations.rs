@@ -227,16 +227,22 @@ impl Pods {
         self.settle()
     }
 
+    fn await_stop(&mut self) -> Result<(), Broken> {
+        let deadline = self.world.now + 12 * HEARTBEAT_MS;
+        self.work_until("stopped", |it| it.up().count() == 0 || it.now >= deadline)?;
+        match self.world.up().count() {
+            0 => Ok(()),
+            left => Err(format!("{left} pods wait in a full stop")),
+        }
+    }
+
     fn stop_and_start(&mut self, gap_ms: u64, late_ms: u64) -> Result<(), Broken> {
         let pods = Vec::from_iter(self.world.up());
         for &pod in &pods {
             self.world.drain(pod);
             self.work(gap_ms);
         }
-        // The shutdown timeout ends a pod that still has retired partitions for owners that have left.
-        let deadline = self.world.now + 24 * HEARTBEAT_MS;
-        self.work_until("stopped", |it| it.up().count() == 0 || it.now >= deadline)?;
-        pods.iter().for_each(|&pod| self.world.kill(pod));
+        self.await_stop()?;
         if pods
             .iter()
             .any(|&pod| self.world.nodes[pod].view.roster().count() < pods.len())
@@ -413,6 +419,25 @@ fn slow_full_stop(seed: u64) -> Result<(), Broken> {
 #[test]
 fn founders_wait_for_the_saved_roster() {
     slow_full_stop(0).unwrap();
+}
+
+#[test]
+fn a_full_stop_waits_for_no_dead_pod() {
+    let mut pods = Pods::started(0, SEVEN, 0).unwrap();
+    pods.world.kill(0);
+    (1..SEVEN.pods).for_each(|pod| pods.world.drain(pod));
+    pods.await_stop().unwrap();
+}
+
+#[test]
+fn a_full_stop_offers_no_retired_partitions() {
+    let mut pods = Pods::started(0, SEVEN, 0).unwrap();
+    pods.fill();
+    pods.world.cannot_repair = vec![0];
+    pods.apply(&Operation::Add(vec![7])).unwrap();
+    assert!(!pods.world.nodes[0].cores[0].retired().is_empty());
+    (0..8).for_each(|pod| pods.world.drain(pod));
+    pods.await_stop().unwrap();
 }
 
 fn loss_in_zones(seed: u64) -> Result<(), Broken> {

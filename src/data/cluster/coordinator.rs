@@ -243,7 +243,7 @@ impl Coordinator {
             .filter(|(_, node)| node.state == State::Alive)
             .map(|(ix, _)| env.peers.hints.len_for(ix));
         let me = env.view.node(env.view.me());
-        let offers = match me.is_some_and(|node| node.draining) {
+        let offers = match me.is_some_and(|node| node.draining) && !env.view.is_full_stop() {
             true => {
                 let shard = env.local.shard();
                 let is_empty = |partition| shard.stored_len(partition) == 0;

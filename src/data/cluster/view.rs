@@ -823,13 +823,21 @@ impl View {
         self.parts.fenced
     }
 
+    /// Whether no other owner stays that could take this node's data. If most are dead without having
+    /// drained, this node may be cut off instead.
+    pub fn is_full_stop(&self) -> bool {
+        let others = self.nodes().filter(|(ix, _)| *ix != self.me());
+        let staying = Vec::from_iter(others.filter(|(_, node)| node.placed && !node.draining));
+        staying.iter().all(|(_, node)| node.state == State::Dead)
+            && 2 * staying.len() <= self.roster().count()
+    }
+
     /// Whether this node can leave without a key losing its quorum or last copy: it owns nothing,
     /// or enough others hold its partitions. Also true if no node could take over.
     pub fn can_spare_me(&self) -> bool {
         let me = self.parts.me;
         let may_stay = |node: &Node| node.placed && !node.draining;
-        let mut others = self.nodes().filter(|(ix, _)| *ix != me);
-        if !self.parts.joined || !others.any(|(_, node)| may_stay(node)) {
+        if !self.parts.joined || self.is_full_stop() {
             return true;
         }
         let is_strong = |node: &Node| may_stay(node) && node.state == State::Alive && node.holding;
