@@ -282,6 +282,8 @@ pub enum Mutation {
     FoundWithoutLateMembers,
     /// Nodes with snapshots hand their data over at once, although all are being stopped.
     HandOverInFullStop,
+    /// Most of the members that have not departed count as a majority.
+    MajorityOfRemaining,
     /// With fewer than three copies, a node becomes Ready on the last word of a member that has crashed.
     ReadyWithoutRollCall,
     /// A rebalance waits for a member that has died in its last stages.

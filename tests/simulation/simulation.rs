@@ -10,6 +10,7 @@
 
 mod copies;
 mod deltas;
+mod departures;
 mod distance;
 mod floors;
 mod full;

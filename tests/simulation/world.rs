@@ -1046,13 +1046,18 @@ impl World {
 
     /// Has a node say goodbye once it has handed over, and end a little later.
     fn end_if_drained(&mut self, index: usize) {
-        let boot_ms = self.boot_ms(index);
-        let node = &mut self.nodes[index];
+        let node = &self.nodes[index];
         let unsent: usize = node.cores.iter().map(Coordinator::unsent).sum();
         let follows = node.view.version() == node.membership.version();
-        if !node.draining || !follows || unsent > 0 || !node.view.can_spare_me() {
-            return;
+        if node.draining && follows && unsent == 0 && node.view.can_spare_me() {
+            self.say_goodbye(index);
         }
+    }
+
+    /// Ends a drain, as its timeout would.
+    pub fn say_goodbye(&mut self, index: usize) {
+        let boot_ms = self.boot_ms(index);
+        let node = &mut self.nodes[index];
         node.draining = false;
         node.membership.leave(boot_ms);
         let life = node.life;

@@ -29,7 +29,7 @@
 //! - Only a member raises its own incarnation. It starts at 1, and after joining is at least the
 //!   process start time, so a restart overrides all gossip about the previous process.
 //! - A Left member is in no future roster. A member becomes Left only by its own goodbye, or when
-//!   removed by a node that sees a strict majority of its roster alive. So at most one side of a
+//!   removed by a node that sees a [majority](Membership::is_majority) of its roster alive. So at most one side of a
 //!   network partition removes the other, unless an operator overrides that ([`recovery`]).
 //! - The same calls with the same seed produce the same actions, byte for byte.
 //!
@@ -490,6 +490,9 @@ struct Said {
     /// Its membership digest; 0 if it sends none.
     digest: u64,
     watch: Watch,
+    /// When this node learned of its goodbye, and whether that is a grace period ago.
+    goodbye_ms: Option<u64>,
+    has_departed: bool,
     redis_address: Option<RedisAddress>,
     spare_ports: u8,
 }

@@ -20,6 +20,9 @@ use crate::node::figures::Figures;
 /// Between the two readings that give the rate of requests.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
+const MAJORITY_CURE: &str =
+    "start the lost nodes again or, if they have stopped for good, use POST /cluster/recover";
+
 const HEADINGS: [&str; 14] = [
     "NODE",
     "ZONE",
@@ -48,6 +51,7 @@ pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
     let problems = explain(&status, &verdict, |health| health != Health::Healthy);
     let mut notes = explain(&status, &verdict, |health| health == Health::Healthy);
     notes.extend(members_behind(&status));
+    notes.extend(status.majority_lost.then(|| MAJORITY_CURE.to_owned()));
     let rates = status.members.iter().map(|member| rate(&before, member));
     let members: Vec<(&Member, Option<f64>)> = status.members.iter().zip(rates).collect();
     let printed = if json {

@@ -87,7 +87,9 @@ fn status_follows_a_cluster_as_it_loses_its_members() {
     cluster.kill(1);
     cluster.await_state(0, 1, "dead");
     cluster.await_state(0, 2, "dead");
-    assert_eq!(status().exits(1).json()["verdict"], "unavailable");
+    let lost = status().exits(1).json();
+    assert_eq!(lost["verdict"], "unavailable");
+    assert!(lost["notes"].to_string().contains("POST /cluster/recover"));
 }
 
 #[test]

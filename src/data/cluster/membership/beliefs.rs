@@ -243,9 +243,26 @@ impl Membership {
         }
     }
 
+    fn note_departures(&mut self) {
+        // A node that is back early from a full stop must wait at least as long as founders would.
+        let wait_ms = self.config.dead_grace_ms.max(self.config.join_timeout_ms);
+        let mut has_news = false;
+        for Peer { member, said, .. } in self.others.values_mut() {
+            if member.standing.gone && !said.has_departed {
+                let since_ms = *said.goodbye_ms.get_or_insert(self.now_ms);
+                said.has_departed = self.now_ms - since_ms >= wait_ms;
+                has_news |= said.has_departed;
+            }
+        }
+        if has_news {
+            self.mark_changed();
+        }
+    }
+
     pub(super) fn run_out_timers(&mut self) {
         let now_ms = self.now_ms;
         self.relayed_pings.retain(|ping| ping.until_ms > now_ms);
+        self.note_departures();
         let may_remove = self.sees_majority();
         let mut verdicts = Vec::new();
         for (id, peer) in &self.others {

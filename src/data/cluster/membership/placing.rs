@@ -30,6 +30,10 @@
 //! because the others may remove it when the period ends. A node whose process stalled that long is
 //! also fenced, until it hears from a majority.
 //!
+//! **Departures.** A member that said goodbye and has stayed away for the grace period has *departed*. The
+//! rest count as a majority however few they are, but only all together: a departed member may have
+//! returned through any one of them, beyond a network partition.
+//!
 //! **Aborting.** A rebalance finishes before the next begins, unless no node can have switched:
 //! either this node has not announced Ready, or another node has changed target and so never
 //! announced it. A node that adopted the rebalance from a peer cannot know what it announced before
@@ -655,13 +659,27 @@ impl Membership {
         never_ready || self.others_needed().any(turned)
     }
 
-    /// Whether more than half of the roster is alive.
+    /// Whether the live members [are a majority](Self::is_majority).
     pub(super) fn sees_majority(&self) -> bool {
+        self.is_majority(|member| member.state == State::Alive)
+    }
+
+    /// Whether the members that `counts` picks are more than half of the roster, or all that have not departed.
+    pub(super) fn is_majority(&self, counts: impl Fn(&Member) -> bool) -> bool {
         let base = self.base();
-        let alive = self
+        let has_place = |member: &Member| base.contains(&member.identity.id);
+        let counted = self
             .members()
-            .filter(|member| member.state == State::Alive && base.contains(&member.identity.id));
-        alive.count() * 2 > base.members.len()
+            .filter(|it| has_place(it) && counts(it))
+            .count();
+        let remaining = || {
+            let departed = self.others.values().filter(|it| it.said.has_departed);
+            let departed = departed.filter(|it| has_place(&it.member) && !counts(&it.member));
+            base.members.len() - departed.count()
+        };
+        counted * 2 > base.members.len()
+            || counted > 0 && counted == remaining()
+            || planted(Mutation::MajorityOfRemaining) && counted * 2 > remaining()
     }
 
     /// Whether this node is in contact with a majority and has recovered from any stall.
@@ -698,15 +716,10 @@ impl Membership {
             || message.updates.iter().any(|update| {
                 update.identity.id == me.identity.id && update.incarnation >= me.incarnation
             });
-        let (base, stalled) = (self.placing.change.base(), &mut self.placing.stalled);
-        if let Some(heard) = stalled
-            && knows_me
-            && base.contains(&message.from.id)
-        {
-            heard.insert(Arc::clone(&message.from.id));
-            if (heard.len() + 1) * 2 > base.members.len() {
-                *stalled = None;
-            }
+        if knows_me && let Some(mut heard) = self.placing.stalled.take() {
+            heard.extend([&message.from.id, &me.identity.id].map(Arc::clone));
+            let is_over = self.is_majority(|member| heard.contains(&member.identity.id));
+            self.placing.stalled = (!is_over).then_some(heard);
         }
     }
 

@@ -46,16 +46,11 @@ pub enum NotRecovered {
 }
 
 impl Membership {
-    /// Whether half or more of the roster is dead, so that owners cannot change.
+    /// Whether the reachable members are no majority, so that owners cannot change.
     pub fn is_majority_lost(&self) -> bool {
-        let roster = self.base();
-        let is_up =
-            |member: &&Member| member.state.is_probed() && roster.contains(&member.identity.id);
         // When a whole cluster shuts down, its last nodes have lost nothing.
         let is_staying = self.me.state == State::Alive && !self.draining();
-        self.joined
-            && is_staying
-            && self.members().filter(is_up).count() * 2 <= roster.members().len()
+        self.joined && is_staying && !self.is_majority(|member| member.state.is_probed())
     }
 
     /// The present and future owners that are dead or have left, in id order.
