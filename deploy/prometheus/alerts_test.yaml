@@ -131,6 +131,33 @@ tests:
               description: "A network partition has split the cluster; the minority side refuses quorum requests."
               runbook: docs/operations.md#split-brain
 
+  - name: a zone is awaited, and then a further node dies
+    interval: 1m
+    input_series:
+      - {series: 'hypercache_dist_members_dead{job="hypercache", instance="a"}', values: '0 2x5 3x3'}
+      - {series: 'hypercache_dist_members_suspect{job="hypercache", instance="a"}', values: '0x10'}
+      - {series: 'hypercache_dist_members_awaited{job="hypercache", instance="a"}', values: '0 0 2x8'}
+      - {series: 'hypercache_dist_full_grace_left_seconds{job="hypercache", instance="a"}', values: '0 0 3540-60x8'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: HypercacheNodeAwaited}
+      - {eval_time: 5m, alertname: HypercacheQuorumsAtRisk}
+      - eval_time: 5m
+        alertname: HypercacheNodeAwaited
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hypercache}
+            exp_annotations:
+              summary: "hypercache waits 56m 0s more for absent nodes, and then evicts keys"
+              description: "Their keys lack a replica, so another failure stops writes. Bring back the nodes that hypercache status names."
+              runbook: docs/operations.md#a-node-is-awaited
+      - eval_time: 9m
+        alertname: HypercacheQuorumsAtRisk
+        exp_alerts:
+          - exp_labels: {severity: critical, job: hypercache}
+            exp_annotations:
+              summary: "3 members of hypercache are dead or suspect at once"
+              description: "With three replicas, some keys have lost their quorum."
+              runbook: docs/operations.md#replica-loss
+
   - name: replica loss, but not for a restart
     interval: 15s
     input_series:

@@ -282,6 +282,12 @@ pub enum Mutation {
     FoundWithoutLateMembers,
     /// Nodes with snapshots hand their data over at once, although all are being stopped.
     HandOverInFullStop,
+    /// A node that is still copying tells how little it has.
+    RoomWhileCopying,
+    /// A dead member is awaited although its keys have lost another owner.
+    AwaitDespiteLoss,
+    /// A node that was cut off removes the members that it has not heard from yet.
+    RemoveOnReturn,
     /// Most of the members that have not departed count as a majority.
     MajorityOfRemaining,
     /// With fewer than three copies, a node becomes Ready on the last word of a member that has crashed.

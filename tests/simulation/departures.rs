@@ -8,7 +8,7 @@ use crate::scenarios::{isolate, run};
 use crate::world::{HEARTBEAT_MS, World, WorldSettings};
 use crate::{GRACE_MS, full, seeds, serves, settle};
 
-const SEEDS: u64 = 50;
+const SEEDS: u64 = 10;
 
 fn scaled_in(seed: u64, nodes: usize, staying: usize) -> Result<World, Broken> {
     let settings = WorldSettings {

@@ -86,8 +86,13 @@ pub fn undo_renewals(world: &mut World) {
     }
 }
 
+/// One step of the clients.
+pub type Operate = fn(&mut Driver, &mut World);
+/// Runs clients through the faults of a seed.
+pub type Drive = fn(u64, Operate) -> Result<World, Broken>;
+
 /// Runs clients and faults, and lets the cluster come to rest.
-fn drive(seed: u64, operate: impl Fn(&mut Driver, &mut World)) -> Result<World, Broken> {
+fn drive(seed: u64, operate: Operate) -> Result<World, Broken> {
     // Every other seed compares the partition span by span.
     SPAN_KEYS_MAX.set([usize::MAX, 1][seed as usize % 2]);
     let mut rng = Rng::new(seed);
@@ -130,7 +135,7 @@ fn evict_somewhere(driver: &mut Driver, world: &mut World) {
     world.evict(node, 1 + driver.rng.below(3));
 }
 
-fn under_pressure(seed: u64) -> Result<(), Broken> {
+pub fn under_pressure(seed: u64, drive: Drive) -> Result<(), Broken> {
     let mut world = drive(seed, |driver, world| match driver.rng.below(4) {
         0 => evict_somewhere(driver, world),
         _ => driver.operate(world),
@@ -145,7 +150,7 @@ fn under_pressure(seed: u64) -> Result<(), Broken> {
 }
 
 /// Values expire and tombstones are few. Some keys are seldom written, so a loss lasts.
-fn without_pressure(seed: u64) -> Result<(), Broken> {
+pub fn without_pressure(seed: u64, drive: Drive) -> Result<(), Broken> {
     let world = drive(seed, |driver, world| {
         let is_seldom = driver.rng.below(20) == 0;
         driver.settings.keys = if is_seldom { SETTINGS.keys } else { 2 };
@@ -166,7 +171,7 @@ fn without_pressure(seed: u64) -> Result<(), Broken> {
 }
 
 /// Locks are taken, extended and released while every other value is evicted.
-fn locks(seed: u64) -> Result<(), Broken> {
+pub fn locks(seed: u64, drive: Drive) -> Result<(), Broken> {
     let world = drive(seed, |driver, world| {
         let node = driver.rng.below(world.nodes.len());
         match driver.rng.below(8) {
@@ -205,9 +210,9 @@ fn use_lock(driver: &mut Driver, world: &mut World, node: usize) {
     world.attempt(node, key, ask);
 }
 
-fn assert_for_all_seeds(name: &str, simulate: fn(u64) -> Result<(), Broken>) {
+fn assert_for_all_seeds(name: &str, simulate: fn(u64, Drive) -> Result<(), Broken>) {
     for seed in seeds(SEEDS) {
-        if let Err(broken) = simulate(seed) {
+        if let Err(broken) = simulate(seed, drive) {
             panic!("{broken}\nreplay it: HC_SIM_SEED={seed} ./perf/simulate full::{name}");
         }
     }

@@ -14,6 +14,7 @@ mod departures;
 mod distance;
 mod floors;
 mod full;
+mod full_grace;
 mod handover;
 mod invalidation;
 mod joins;

@@ -369,6 +369,10 @@ pub struct World {
     pub are_pods: bool,
     /// The join timeout that is set on nodes that start from now on.
     pub join_timeout_ms: Option<u64>,
+    /// Their grace period on a full cluster.
+    pub full_grace_ms: u64,
+    /// Nodes tell that they are at least this full.
+    pub fill_percent_min: u64,
     /// What the next process finds of its former life.
     files: Vec<Vec<u8>>,
     queue: BinaryHeap<Reverse<Scheduled>>,
@@ -579,6 +583,8 @@ impl World {
             saves_members: true,
             are_pods: false,
             join_timeout_ms: None,
+            full_grace_ms: 0,
+            fill_percent_min: 0,
             files: Vec::new(),
             queue: BinaryHeap::new(),
             order: 0,
@@ -639,6 +645,7 @@ impl World {
             heartbeat_ms: HEARTBEAT_MS,
             gossip_interval_ms: HEARTBEAT_MS,
             dead_grace_ms: self.settings.dead_grace_ms,
+            full_grace_ms: self.full_grace_ms,
             join_timeout_ms: self.join_timeout_ms.unwrap_or(1_000),
             is_join_timeout_set: self.join_timeout_ms.is_some(),
             stop_window_ms: if self.keeps_items { STOP_WINDOW_MS } else { 0 },
@@ -1112,6 +1119,9 @@ impl World {
         let holding = !node.cores.iter().any(lacking);
         let version = node.view.version();
         let has_retired = node.cores.iter().any(|core| !core.retired().is_empty());
+        let fills = node.cores.iter().map(Coordinator::fill_percent);
+        node.membership
+            .set_fill_percent(fills.fold(self.fill_percent_min, u64::max));
         node.membership.set_has_retired(has_retired);
         node.membership.follow(boot_ms, &mut rng, version, holding);
         let stores = node.cores.iter().map(|core| core.local());

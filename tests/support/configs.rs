@@ -50,6 +50,7 @@ pub const MEMBERSHIP: membership::Config = membership::Config {
     replication: 3,
     virtual_nodes: 64,
     stop_window_ms: 0,
+    full_grace_ms: 0,
     is_join_timeout_set: false,
     zone: Zone::NONE,
 };

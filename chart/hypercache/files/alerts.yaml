@@ -58,8 +58,20 @@ groups:
           description: "The next failure can stop writes. Bring the nodes back."
           runbook: docs/operations.md#replica-loss
 
+      - alert: HypercacheNodeAwaited
+        expr: min by (job) (hypercache_dist_full_grace_left_seconds > 0)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} waits {{ $value | humanizeDuration }} more for absent nodes, and then evicts keys"
+          description: "Their keys lack a replica, so another failure stops writes. Bring back the nodes that hypercache status names."
+          runbook: docs/operations.md#a-node-is-awaited
+
       - alert: HypercacheQuorumsAtRisk
-        expr: max by (job) (hypercache_dist_members_dead + hypercache_dist_members_suspect) > 1
+        # Members are awaited only while every key has its quorum, as after the loss of one zone.
+        expr: |
+          max by (job) (hypercache_dist_members_dead + hypercache_dist_members_suspect
+            unless hypercache_dist_members_dead + hypercache_dist_members_suspect == hypercache_dist_members_awaited) > 1
         for: 30s
         labels: {severity: critical}
         annotations:

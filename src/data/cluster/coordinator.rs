@@ -89,6 +89,7 @@ use super::view::{NodeIx, View};
 use crate::clock::{SteadyClock, UnixMs, Version};
 use crate::commands::transaction::record_key;
 use crate::hash::PartitionId;
+use crate::mutation::{Mutation, planted};
 use crate::namespace::{NamespaceTtls, is_record};
 use crate::store::{Copies, ShardStats};
 
@@ -252,6 +253,15 @@ impl Coordinator {
             false => 0,
         };
         self.waiting() + hints.sum::<usize>() + offers + env.events.queued()
+    }
+
+    /// How full this core is. Until it has all its partitions, it must expect to become full.
+    pub fn fill_percent(&self) -> u64 {
+        let has_all = self.view().joined() && self.sync().missing() == 0;
+        match has_all || planted(Mutation::RoomWhileCopying) {
+            true => self.local().shard().fill_percent(),
+            false => 100,
+        }
     }
 
     /// Sets the TTL rules for future client writes.

@@ -95,6 +95,7 @@ use crate::clock::{SteadyClock, UnixMs};
 mod away;
 mod beliefs;
 mod founding;
+mod full_grace;
 mod incompatible;
 mod lease;
 mod message;
@@ -119,6 +120,8 @@ mod waves;
 
 pub use super::protocol::PROTOCOL;
 use founding::Founding;
+pub use full_grace::Awaited;
+use full_grace::FullGrace;
 use lease::{Grants, Lease};
 pub use message::{Kind, Malformed, Message, Update};
 pub use partners::PartnersWish;
@@ -183,6 +186,8 @@ pub struct Config {
     pub indirect_probes: usize,
     /// Minimum time a dead member stays in the roster.
     pub dead_grace_ms: u64,
+    /// How long it stays while the others have no room for its keys ([`full_grace`]).
+    pub full_grace_ms: u64,
     /// How long a node waits for all its seeds before settling for a majority.
     pub join_timeout_ms: u64,
     /// Whether an operator has chosen it. It then also decides how long founders wait for members with snapshots.
@@ -439,6 +444,7 @@ pub struct Membership {
     placing: Placing,
     waves: Waves,
     full_stop: FullStop,
+    full_grace: FullGrace,
     remembered: Remembered,
     rounds: u64,
     round_started_ms: u64,
@@ -490,6 +496,8 @@ struct Said {
     /// Its membership digest; 0 if it sends none.
     digest: u64,
     watch: Watch,
+    /// See [`Message::fill_percent`].
+    fill_percent: u64,
     /// When this node learned of its goodbye, and whether that is a grace period ago.
     goodbye_ms: Option<u64>,
     has_departed: bool,
@@ -568,6 +576,7 @@ impl Membership {
             placing: Placing::default(),
             waves: Waves::default(),
             full_stop: FullStop::default(),
+            full_grace: FullGrace::default(),
             remembered: Remembered::default(),
             me: Member::new(me, now_ms),
             others: BTreeMap::new(),

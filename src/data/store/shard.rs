@@ -689,6 +689,12 @@ impl Shard {
         near(self.len, self.items_max) || near(self.bytes(), self.bytes_max)
     }
 
+    /// How much of its nearest limit the shard uses.
+    pub fn fill_percent(&self) -> u64 {
+        let percent = |used: usize, max: usize| used as u64 * 100 / max.max(1) as u64;
+        percent(self.len, self.items_max).max(percent(self.bytes(), self.bytes_max))
+    }
+
     /// The number of values with a TTL.
     pub fn expiring(&self) -> usize {
         self.wheel.len().saturating_sub(self.tombstones())

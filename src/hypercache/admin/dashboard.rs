@@ -154,6 +154,7 @@ mod tests {
         let found: Vec<&str> = headings.filter(named).collect();
         let expected = [
             "Replica loss",
+            "A node is awaited",
             "Split brain",
             "Lost majority",
             "Hint queue overflow",

@@ -198,6 +198,7 @@ impl Admin {
             invalidation: control.invalidation_counts(),
             draining: self.is_draining(),
             bootstrapping: self.node.readiness.bootstrapping(),
+            awaited: control.awaited(),
             clock_offset_ms: control.wall_offset_ms().unsigned_abs(),
         });
         let counters = &self.node.security_counters;

@@ -1,4 +1,4 @@
-//! `POST /cluster/recover?lost=a,b`: the survivors of a lost majority become a cluster.
+//! `POST /cluster/recover?lost=a,b`: the survivors go on without a lost majority, or without awaited members.
 
 use std::rc::Rc;
 

@@ -104,6 +104,7 @@ impl Collector {
             member["report"] = report;
             member
         });
+        let awaited = control.awaited();
         let mut cluster = json!({
             "node": own_id,
             "replication": view.replication(),
@@ -112,6 +113,9 @@ impl Collector {
             "joining": !view.joined(),
             "fenced": view.fenced(),
             "majority_lost": view.majority_lost(),
+            "full_grace_seconds": settings.full_grace.as_secs(),
+            "awaited": Vec::from_iter(awaited.members.iter().map(|id| &**id)),
+            "awaited_seconds_left": awaited.left_ms.div_ceil(1000),
             "rebalancing": view.is_rebalancing(),
             "partitions_without_quorum": partitions_without_quorum(&view),
         });

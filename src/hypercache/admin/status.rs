@@ -20,6 +20,11 @@ pub struct Status {
     pub joining: bool,
     pub fenced: bool,
     pub majority_lost: bool,
+    /// `None` if the release lacks the setting.
+    pub full_grace_seconds: Option<u64>,
+    /// See [`Awaited`](crate::cluster::membership::Awaited).
+    pub awaited: Vec<String>,
+    pub awaited_seconds_left: u64,
     pub rebalancing: bool,
     /// Partitions with too many dead owners for a quorum.
     pub partitions_without_quorum: usize,

@@ -49,6 +49,11 @@ pub enum Cause<'s> {
         condition: &'s str,
     },
     Rebalancing,
+    /// These dead members keep their places for so long, because the others have no room for their keys.
+    Awaited {
+        ids: &'s [String],
+        seconds: u64,
+    },
     /// Members were removed, and those left are too few for all copies or for another failure.
     MembersMissing {
         count: usize,
@@ -81,6 +86,8 @@ pub enum Cause<'s> {
         id: &'s str,
         percent: u64,
     },
+    /// `HYPERCACHE_FULL_GRACE` would put that off.
+    FullGraceUnset,
     /// The members have evicted so many items since their starts, to make room for each other's.
     EvictedForCopies {
         count: u64,
@@ -156,6 +163,12 @@ impl<'s> Verdict<'s> {
             Cause::MembersMissing { count },
             Health::Degraded,
         );
+        let (ids, seconds) = (&status.awaited, status.awaited_seconds_left);
+        let awaited = when(
+            !ids.is_empty(),
+            Cause::Awaited { ids, seconds },
+            Health::Degraded,
+        );
         let crowded = status.members.iter().map(|member| {
             let is_crowded = member
                 .figures
@@ -171,6 +184,7 @@ impl<'s> Verdict<'s> {
             uneven_zones,
             fixed_partners_in_zones,
             loss_would_evict,
+            full_grace_unset,
             evicted_for_copies,
             queued_scripts,
         ];
@@ -180,7 +194,7 @@ impl<'s> Verdict<'s> {
             blocking
                 .into_iter()
                 .chain(members)
-                .chain([moving, missing])
+                .chain([awaited, moving, missing])
                 .chain(crowded)
                 .chain(status.members.iter().flat_map(|it| shortages(status, it)))
                 .chain(failures(status))
@@ -353,6 +367,11 @@ fn loss_would_evict(status: &Status) -> Option<Cause<'_>> {
     });
     let (percent, id) = needs.max()?;
     (percent > 100).then_some(Cause::LossWouldEvict { id, percent })
+}
+
+fn full_grace_unset(status: &Status) -> Option<Cause<'_>> {
+    let would_help = status.replication > 1 && loss_would_evict(status).is_some();
+    (would_help && status.full_grace_seconds == Some(0)).then_some(Cause::FullGraceUnset)
 }
 
 fn evicted_for_copies(status: &Status) -> Option<Cause<'_>> {
@@ -530,6 +549,22 @@ mod tests {
             let status = Status::of(&json!({"replication": copies, "members": members})).unwrap();
             let expected = expected.map(|percent| Cause::LossWouldEvict { id: "n", percent });
             assert_eq!(loss_would_evict(&status), expected, "{zones} at {full}");
+        }
+    }
+
+    #[test]
+    fn a_full_cluster_is_advised_to_set_its_grace() {
+        for (full, grace, expected) in [
+            (99, Some(0), true),
+            (50, Some(0), false),
+            (99, Some(3600), false),
+            (99, None, false),
+        ] {
+            let member = json!({"report": {"memory_bytes": full, "memory_limit_bytes": 100}});
+            let cluster =
+                json!({"replication": 3, "full_grace_seconds": grace, "members": vec![member; 5]});
+            let status = Status::of(&cluster).unwrap();
+            assert_eq!(full_grace_unset(&status).is_some(), expected, "{cluster}");
         }
     }
 

@@ -15,6 +15,7 @@ use super::output::{self, printable};
 use super::server::Server;
 use crate::admin::status::{Member, Status};
 use crate::admin::verdict::{Cause, Health, Verdict};
+use crate::duration::GoText;
 use crate::node::figures::Figures;
 
 /// Between the two readings that give the rate of requests.
@@ -153,6 +154,12 @@ fn explain(status: &Status, verdict: &Verdict<'_>, is_meant: fn(Health) -> bool)
     // The critical reasons come first and mostly have one origin, so one of them is enough.
     reasons
         .dedup_by(|next, last| next.health == Health::Critical && last.health == Health::Critical);
+    let after_grace = match status.full_grace_seconds {
+        Some(seconds @ 1..) if status.replication > 1 => {
+            format!(" after {}", GoText(Duration::from_secs(seconds)))
+        }
+        _ => String::new(),
+    };
     let words = reasons.iter().map(|reason| match reason.cause {
         Cause::Joining => format!("{node} has not joined a cluster yet"),
         Cause::Fenced | Cause::MajorityLost => {
@@ -161,6 +168,11 @@ fn explain(status: &Status, verdict: &Verdict<'_>, is_meant: fn(Health) -> bool)
         Cause::NoQuorum => format!("{partitions} partitions have no quorum"),
         Cause::Member { id, condition } => format!("{id} is {condition}"),
         Cause::Rebalancing => "partitions are moving to new owners".to_owned(),
+        Cause::Awaited { ids, seconds } => format!(
+            "waiting up to {} more for {lost}, whose keys do not fit on the other nodes: those keys lack a replica, so another failure stops their writes (POST /cluster/recover?lost={lost} ends the wait, and evicts)",
+            GoText(Duration::from_secs(seconds)),
+            lost = ids.join(","),
+        ),
         Cause::MembersMissing { count } => format!("only {nodes} of {} nodes are left", nodes + count),
         Cause::ReplicationPending { asked, count } => format!("HYPERCACHE_REPLICATION={asked} is set on {count} of {nodes} nodes, and takes effect once all have it"),
         Cause::SettingDiffers { setting } => format!("{setting} differs between nodes"),
@@ -168,7 +180,8 @@ fn explain(status: &Status, verdict: &Verdict<'_>, is_meant: fn(Health) -> bool)
         Cause::ScriptsQueue { count } => format!("{count} scripts have waited for other requests of their connections: set HYPERCACHE_SCRIPT_ORDER=key"),
         Cause::UnevenZones { usable, even } => format!("zones are uneven, so {nodes} nodes hold what {usable} would: run {even}, as many in each zone"),
         Cause::FixedPartnersInZones => "with HYPERCACHE_PARTNERS=spread, a change of nodes would move less data between zones".to_owned(),
-        Cause::LossWouldEvict { id, percent } => format!("the loss of a node would evict keys: {id} would need about {percent}% of its memory"),
+        Cause::LossWouldEvict { id, percent } => format!("the loss of a node would evict keys{after_grace}: {id} would need about {percent}% of its memory"),
+        Cause::FullGraceUnset => "set HYPERCACHE_FULL_GRACE=1h to keep those keys while a node is replaced".to_owned(),
         Cause::EvictedForCopies { count } => format!("{} items were evicted to make room for copies from other nodes", HumanCount(count)),
         Cause::Copying { id, count } => format!("{id} has {} partitions left to copy", HumanCount(count)),
         Cause::BuffersFull { id, percent } => format!("requests in flight take {percent}% of the buffer limit of {id}"),

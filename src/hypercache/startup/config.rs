@@ -98,6 +98,7 @@ pub(super) fn membership(
         gossip_interval_ms: ms(settings.gossip_interval),
         indirect_probes: settings.indirect_probe_k,
         dead_grace_ms: ms(settings.dead_grace),
+        full_grace_ms: ms(settings.full_grace),
         join_timeout_ms: ms(settings.join_timeout),
         is_join_timeout_set: settings.is_join_timeout_set,
         stop_window_ms: match settings.snapshot_dir {

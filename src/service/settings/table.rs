@@ -362,6 +362,9 @@ settings! {
             "how long a starting node waits for the data of its partitions";
         pub dead_grace: Duration = "HYPERCACHE_DEAD_GRACE", "60s", INTERVAL,
             "how long a dead node keeps its partitions before others take them over";
+        pub full_grace: Duration = "HYPERCACHE_FULL_GRACE", "0",
+            accepts("0, or a duration such as 1h, at most 24h", |v| duration(v, Duration::ZERO..=DAY)),
+            "how long a dead node keeps its partitions if the others would have to evict keys to take them over";
         pub drop_grace: Duration = "HYPERCACHE_DROP_GRACE", "30s", INTERVAL,
             "how long a node keeps the data of partitions that have moved to others";
         pub transfer_rate: ByteSize = "HYPERCACHE_TRANSFER_RATE", "256MiB",

@@ -45,6 +45,8 @@ pub struct ClusterCounts {
     pub peers_slow: u64,
     /// 1 while a peer has left this core behind.
     pub behind: u64,
+    /// See [`Coordinator::fill_percent`].
+    pub fill_percent: u64,
     /// What membership has to know for marks.
     pub known: CoresKnow,
     pub frames_sent: u64,
@@ -75,6 +77,7 @@ impl ClusterCounts {
             touches_dropped: stats.hits_unshared,
             peers_slow: cluster.slow_peers() as u64,
             behind: u64::from(cluster.is_behind()),
+            fill_percent: cluster.fill_percent(),
             known: CoresKnow {
                 removing_since: cluster.local().shard().removing_since(),
                 newest: cluster.local().newest(),

@@ -19,7 +19,7 @@ use super::usage::StoreUsage;
 use crate::budget::Budget;
 use crate::cluster::View;
 use crate::cluster::invalidation;
-use crate::cluster::membership::{Counters, State};
+use crate::cluster::membership::{Awaited, Counters, State};
 use crate::runtime::{CorePlan, ProcessUsage, Throttling, process_usage, throttling};
 
 /// Facts about the process that do not change while it runs.
@@ -58,6 +58,7 @@ pub struct MemoryLimits {
 pub struct NodeState {
     pub view: Arc<View>,
     pub membership: Counters,
+    pub awaited: Awaited,
     pub invalidation: invalidation::Counts,
     pub draining: bool,
     /// Whether this node lacks data that it owns.
@@ -72,6 +73,7 @@ impl NodeState {
         Self {
             view,
             membership: Counters::default(),
+            awaited: Awaited::default(),
             invalidation: invalidation::Counts::default(),
             draining: false,
             bootstrapping: false,

@@ -94,6 +94,46 @@ fn status_follows_a_cluster_as_it_loses_its_members() {
 
 #[test]
 #[ignore = "slow"]
+fn status_names_an_awaited_node_and_the_request_that_removes_it() {
+    let env = [
+        ("HYPERCACHE_CAPACITY", "100"),
+        ("HYPERCACHE_DEAD_GRACE", "1s"),
+        ("HYPERCACHE_FULL_GRACE", "1h"),
+    ];
+    let mut cluster = Cluster::start(4, &short_timers(&env));
+    let mut client = cluster.connect(0);
+    for key in 0..130 {
+        client.put(&format!("/v1/cache/{key}"), b"v").done();
+    }
+    cluster.stop(3);
+    assert!(
+        cluster
+            .node(0)
+            .has_logged_soon("waiting for absent members")
+    );
+    let said = run(&["status", &cluster.address(0, MANAGEMENT)])
+        .exits(1)
+        .out();
+    let request = "/cluster/recover?lost=node-3";
+    assert!(
+        said.contains("waiting up to 59m") && said.contains(request),
+        "{said}"
+    );
+    assert_eq!(cluster.node(0).metric("dist_members_awaited"), 1);
+    assert!(cluster.node(0).metric("dist_full_grace_left_seconds") > 3_500);
+
+    let mut management = cluster.connect_management(0);
+    management
+        .post("/cluster/recover?lost=node-2", "")
+        .expect_error(409, "CONFLICT");
+    assert_eq!(management.post(request, "").status, 200);
+    until("the others take over", || {
+        management.get("/cluster/rebalance").json()["owners"][3].is_null()
+    });
+}
+
+#[test]
+#[ignore = "slow"]
 fn status_does_not_wait_for_a_frozen_member() {
     // It is not found dead, and the command gives up long before a request to it times out.
     let timers = [

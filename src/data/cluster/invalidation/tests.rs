@@ -14,6 +14,7 @@ fn lone(id: &str) -> Membership {
         gossip_interval_ms: 1_000,
         indirect_probes: 0,
         stop_window_ms: 0,
+        full_grace_ms: 0,
         is_join_timeout_set: false,
         virtual_nodes: 64,
         dead_grace_ms: 20_000,

@@ -54,6 +54,7 @@ impl Membership {
         said.watch.hear(self.now_ms);
         said.founding = message.founding;
         said.digest = message.digest;
+        said.fill_percent = message.fill_percent;
         said.knows_me = said.knows_me || knows_me();
         said.reaches_me |= !matches!(message.kind, Kind::Ack | Kind::GossipReply);
         if message.kind == Kind::Ping {
@@ -243,6 +244,13 @@ impl Membership {
         }
     }
 
+    /// Whether a member has been dead for the grace period, and so is fenced if it still runs.
+    pub(super) fn is_overdue(&self, member: &Member) -> bool {
+        // A member with a longer grace period fences itself later.
+        let grace_ms = u64::from(member.standing.dead_grace_ms).max(self.config.dead_grace_ms);
+        member.state == State::Dead && self.now_ms.saturating_sub(member.since_ms) >= grace_ms
+    }
+
     fn note_departures(&mut self) {
         // A node that is back early from a full stop must wait at least as long as founders would.
         let wait_ms = self.config.dead_grace_ms.max(self.config.join_timeout_ms);
@@ -263,15 +271,12 @@ impl Membership {
         let now_ms = self.now_ms;
         self.relayed_pings.retain(|ping| ping.until_ms > now_ms);
         self.note_departures();
+        self.mind_full_grace();
         let may_remove = self.sees_majority();
         let mut verdicts = Vec::new();
         for (id, peer) in &self.others {
             let in_state_ms = now_ms.saturating_sub(peer.member.since_ms);
-            // A member with a longer grace period fences itself later.
-            let grace_ms = self
-                .config
-                .dead_grace_ms
-                .max(peer.member.standing.dead_grace_ms.into());
+            let is_due = self.is_overdue(&peer.member) && !self.extends_grace(id);
             let verdict = match peer.member.state {
                 State::Suspect
                     if now_ms >= peer.refutable_until_ms
@@ -279,10 +284,7 @@ impl Membership {
                 {
                     Some(State::Dead)
                 }
-                State::Dead
-                    if may_remove
-                        && (in_state_ms >= grace_ms || self.blocks_handover(&peer.member)) =>
-                {
+                State::Dead if may_remove && (is_due || self.blocks_handover(&peer.member)) => {
                     Some(State::Left)
                 }
                 State::Left if in_state_ms >= LEFT_MEMORY_MS && !self.may_own(id) => None,

@@ -84,6 +84,8 @@ pub struct Message {
     pub replication: [Replication; 2],
     /// In the answer to a ping: for how long it supports the receiver's [lease](super::lease).
     pub grant_ms: u64,
+    /// How full the sender's fullest core is; 0 unless it has a [longer grace period](super::full_grace) for that.
+    pub fill_percent: u64,
     /// The version up to which everything is cleared.
     pub cleared: Version,
     /// A digest of the marks that the sender knows.
@@ -196,6 +198,7 @@ pub enum Kind {
 /// | 21 | the number of the sender's spare cluster ports, u8; left out if 0 |
 /// | 22, 23 | follow 17 and 18: the roster's [`Interim`] owners, u16 each; the fields may repeat |
 /// | 24 | when the sender's saved roster was in use, u64; left out if it has none |
+/// | 25 | how full the sender is in percent, u64; left out if 0 |
 ///
 /// If the rosters have zones, places are sent only in field 6.
 impl Message {
@@ -251,6 +254,7 @@ impl Message {
             (REMEMBERED_FROM, self.remembered_from.0),
             (SNAPSHOT_FILES, self.snapshot_files),
             (GRANT, self.grant_ms),
+            (FILL_PERCENT, self.fill_percent),
             (SAVED_AT, self.saved_at.0),
         ] {
             if number != 0 {
@@ -354,6 +358,7 @@ impl Message {
             // Tagged fields may set the rest.
             replication: Default::default(),
             grant_ms: 0,
+            fill_percent: 0,
             marks_digest: 0,
             marks: Vec::new(),
             stand_ins: 0,
@@ -402,6 +407,7 @@ impl Message {
                 TARGET_INTERIM => interim[1].extend(field.numbers()?),
                 SAVED_AT => message.saved_at = UnixMs(field.u64()?),
                 GRANT => message.grant_ms = field.u64()?,
+                FILL_PERCENT => message.fill_percent = field.u64()?,
                 MARKS_DIGEST => message.marks_digest = field.u64()?,
                 RETIRED => message.retired = UnixMs(field.u64()?),
                 NEWEST => message.newest = field.version()?,
@@ -527,6 +533,8 @@ const TARGET_INTERIM: u8 = 23;
 const INTERIM_PER_FIELD: usize = u16::MAX as usize / size_of::<u16>();
 /// Field tag: the time of a saved roster.
 const SAVED_AT: u8 = 24;
+/// Field tag: how full the sender is.
+const FILL_PERCENT: u8 = 25;
 /// Name length, version and expiry.
 const MARK_BYTES_MIN: usize = 1 + 8 + 8;
 /// Marks per field, assuming the longest names.

@@ -201,6 +201,7 @@ impl Membership {
             places: self.places(&self.me.identity.id),
             replication: Default::default(),
             grant_ms: 0,
+            fill_percent: self.full_grace.fill_percent,
             cleared: Version::ZERO,
             marks_digest: 0,
             marks: Vec::new(),

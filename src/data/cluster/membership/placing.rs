@@ -808,7 +808,7 @@ impl Membership {
             && self.members().any(leaves)
             && self.members().any(takes_over)
             && self.sees_majority()
-            && !self.awaits_full_stop();
+            && !self.defers_handover();
         let is_wanted = |member: &&Member| match member.state {
             State::Left => false,
             // Without a goodbye, assume the outage is temporary.

@@ -12,6 +12,8 @@
 //!
 //! If the removed members were only cut off, both sides now have a majority of their own roster.
 //! When they meet, the greater epoch wins and the data is merged by version.
+//!
+//! With a majority, the same request only removes members that are [awaited](super::full_grace), which is safe.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -62,7 +64,7 @@ impl Membership {
 
     /// Makes the reachable members a cluster of their own. `lost` must name exactly the
     /// [unreachable owners](Self::unreachable_owners), which shows that the operator and this node
-    /// see the same failure.
+    /// see the same failure. With a majority, it must name the [awaited](Self::awaited) members.
     ///
     /// # Errors
     ///
@@ -74,13 +76,18 @@ impl Membership {
         lost: &[&str],
     ) -> Result<(), NotRecovered> {
         self.advance(now_ms);
+        // An awaited member may have returned since the last tick.
+        self.mind_full_grace();
         let unreachable = self.check_recovery(lost)?;
+        let has_majority = !self.is_majority_lost();
         for id in &unreachable {
             self.declare(id, State::Left);
         }
-        let epochs = self.members().map(|member| member.standing.epoch);
-        let epoch = epochs.fold(self.epoch(), u64::max).saturating_add(1);
-        self.force_roster(epoch, self.survivors());
+        if !has_majority {
+            let epochs = self.members().map(|member| member.standing.epoch);
+            let epoch = epochs.fold(self.epoch(), u64::max).saturating_add(1);
+            self.force_roster(epoch, self.survivors());
+        }
         self.review(rng);
         for id in self.ids_where(State::is_probed) {
             let (address, ip) = self.others[&id].member.address();
@@ -96,10 +103,11 @@ impl Membership {
         if self.draining() || self.me.state != State::Alive {
             return Err(NotRecovered::Draining);
         }
-        if !self.is_majority_lost() {
-            return Err(NotRecovered::HasMajority);
-        }
-        let unreachable = self.unreachable_owners();
+        let unreachable = match &self.awaited().members {
+            _ if self.is_majority_lost() => self.unreachable_owners(),
+            awaited if awaited.is_empty() => return Err(NotRecovered::HasMajority),
+            awaited => awaited.clone(),
+        };
         let named = BTreeSet::from_iter(lost.iter().copied());
         match named.into_iter().eq(unreachable.iter().map(|id| &**id)) {
             true => Ok(unreachable),

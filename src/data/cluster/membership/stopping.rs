@@ -34,7 +34,7 @@ impl Membership {
     }
 
     /// Whether a handover has to wait. One that has begun goes on, also if another member has begun it.
-    pub(super) fn awaits_full_stop(&self) -> bool {
+    pub(super) fn defers_handover(&self) -> bool {
         let is_replaced = |member: &Member| {
             let id = &member.identity.id;
             self.drains(member) && self.base().contains(id) && !self.target().contains(id)
@@ -45,7 +45,7 @@ impl Membership {
                 && standing.stage != Stage::Settled
                 && self.stage() == Stage::Settled
         };
-        self.full_stop.possible_until_ms.is_some()
+        (self.full_stop.possible_until_ms.is_some() || self.can_await_leavers())
             && !self.members().any(is_replaced)
             && !self.others_needed().any(has_turned)
             && !planted(Mutation::HandOverInFullStop)

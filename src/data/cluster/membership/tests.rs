@@ -32,6 +32,7 @@ const CONFIG: Config = Config {
     replication: 3,
     virtual_nodes: 64,
     stop_window_ms: 0,
+    full_grace_ms: 0,
     is_join_timeout_set: false,
     zone: Zone::NONE,
 };
@@ -339,6 +340,7 @@ fn ping(from: Identity, incarnation: u64) -> Message {
         stand_ins: 0,
         redis_address: None,
         spare_ports: 0,
+        fill_percent: 0,
         positions: Vec::new(),
         batches: Vec::new(),
         wants_confirmation: false,
@@ -1517,6 +1519,7 @@ fn any_message() -> impl Strategy<Value = Message> {
             stand_ins: 0,
             redis_address: None,
             spare_ports: 0,
+            fill_percent: 0,
             positions: Vec::new(),
             batches: Vec::new(),
             wants_confirmation: false,

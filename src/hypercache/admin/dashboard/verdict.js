@@ -70,7 +70,7 @@ function explain({ node, members, verdict, majority_lost, partitions_without_quo
 }
 
 /** The text of a reason that has figures, and its runbooks. @param {NodeReason} reason @param {Member[]} members */
-function wordsFor({ cause, id, setting, count: number = 0, asked, usable, even, percent }, members) {
+function wordsFor({ cause, id, ids = [], seconds = 0, setting, count: number = 0, asked, usable, even, percent }, members) {
   const secondsLeft = members.find(member => member.id === id)?.report?.rebalance.secondsLeft;
   const lately = (/** @type {string} */ what) => `${what} in the last minute: ${count(number)}.`;
   return {
@@ -81,6 +81,9 @@ function wordsFor({ cause, id, setting, count: number = 0, asked, usable, even, 
     uneven_zones: [`Zones are uneven, so ${members.length} members hold what ${usable} would. Run ${even}, as many in each zone.`],
     fixed_partners_in_zones: ["With HYPERCACHE_PARTNERS=spread, a change of members would move less data between zones."],
     loss_would_evict: [`The loss of a member would evict keys: ${id} would need about ${percent}% of its memory.`],
+    full_grace_unset: ["Set HYPERCACHE_FULL_GRACE=1h to keep all keys while a member is replaced."],
+    awaited: [`Waiting up to ${duration(seconds)} more for ${ids.join(", ")}, whose keys do not fit on the others. ` +
+      "Another failure stops their writes.", "A node is awaited"],
     evicted_for_copies: [`Items evicted to make room for copies from other members: ${count(number)}.`],
     copying: [`${id} has ${plural(number, "partition", "partitions")} left to copy` +
       (isKnown(secondsLeft) ? `, about ${duration(secondsLeft)}.` : ".")],

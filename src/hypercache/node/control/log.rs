@@ -3,7 +3,7 @@
 use super::Control;
 use crate::clock::UnixMs;
 use crate::cluster::View;
-use crate::cluster::membership::{Stage, State};
+use crate::cluster::membership::{Awaited, Stage, State};
 use crate::runtime::{boot_ms, set_median_wall, wall_time};
 
 impl Control {
@@ -103,6 +103,16 @@ pub(super) fn changes(old: &View, new: &View) {
         ),
         (true, false) => tracing::info!("no longer fenced: serving quorum requests again"),
         _ => {}
+    }
+}
+
+pub(super) fn awaited(old: &Awaited, new: &Awaited) {
+    if new.members != old.members && !new.members.is_empty() {
+        tracing::warn!(
+            members = new.members.join(","),
+            seconds_left = new.left_ms / 1000,
+            "waiting for absent members: the others have no room for their keys"
+        );
     }
 }
 

@@ -380,13 +380,18 @@ impl Control {
             let cores = cores.reduce(CoresKnow::with).unwrap_or_default();
             let mut counts = self.node.cluster_counts.iter();
             let is_behind = counts.any(|counts| counts.read().behind > 0);
+            let counts = self.node.cluster_counts.iter();
+            let fill_percent = counts.map(|it| it.read().fill_percent).fold(0, u64::max);
+            let awaited = self.awaited();
             self.drive_invalidation(|invalidation, membership, now, rng| {
                 membership.set_behind(is_behind, rng);
+                membership.set_fill_percent(fill_percent);
                 membership.tick(now, rng);
                 invalidation.expire(membership, now, cores);
                 membership.set_has_retired(self.node.readiness.has_retired());
                 membership.follow(now, rng, followed, holding);
             });
+            log::awaited(&awaited, &self.awaited());
             self.check_handed_over();
             self.ticked.ring();
             let paused = self.pause(interval).await;

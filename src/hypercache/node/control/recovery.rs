@@ -1,12 +1,16 @@
-//! Carries out an operator's request to go on without a lost majority.
+//! Carries out an operator's request to go on without a lost majority, or without awaited members.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use super::Control;
-use crate::cluster::membership::NotRecovered;
+use crate::cluster::membership::{Awaited, NotRecovered};
 
 impl Control {
+    pub fn awaited(&self) -> Awaited {
+        self.membership.borrow().awaited().clone()
+    }
+
     /// The owners that are dead or have left, in id order.
     pub fn unreachable_owners(&self) -> Vec<Arc<str>> {
         self.membership.borrow().unreachable_owners()

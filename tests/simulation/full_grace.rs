@@ -1,0 +1,368 @@
+//! Six pods in three zones wait for absent ones, whose keys they have no room for.
+//!
+//! An absence outlasts the fence, tombstones, marks and the age limit of snapshots.
+
+use hypercache_data::cluster::rng::Rng;
+use hypercache_data::commands::Consistency;
+use hypercache_data::hash::{KeyHash, PartitionId};
+
+use crate::full::{self, Operate};
+use crate::history::{Broken, Kind};
+use crate::scenarios::{isolate, put, run};
+use crate::world::{HEARTBEAT_MS, What, World, WorldSettings};
+use crate::{Driver, GRACE_MS, quiet, seeds, serves, settle};
+
+const SEEDS: u64 = 20;
+const PODS: usize = 6;
+const ZONE: [usize; 2] = [2, 5];
+const FULL_GRACE_MS: u64 = 20 * GRACE_MS;
+
+/// The pods are about two thirds full.
+const SETTINGS: WorldSettings = WorldSettings {
+    nodes: PODS,
+    spares: 1,
+    dead_grace_ms: GRACE_MS,
+    remember_ms: 2 * GRACE_MS,
+    sync_interval_ms: GRACE_MS,
+    keys: 400,
+    items_max: 150,
+    zones: 3,
+    ..full::SETTINGS
+};
+
+fn started(seed: u64, settings: WorldSettings) -> Result<World, Broken> {
+    let mut world = World::new(settings, Rng::new(seed));
+    (world.are_pods, world.keeps_items) = (true, true);
+    world.full_grace_ms = FULL_GRACE_MS;
+    for pod in 0..PODS {
+        world.nodes[pod].clocks.set_right();
+        world.restart_empty(pod);
+    }
+    settle(&mut world, 20_000)?;
+    Ok(world)
+}
+
+fn filled(seed: u64, settings: WorldSettings) -> Result<World, Broken> {
+    let mut world = started(seed, settings)?;
+    serves(&mut world)?;
+    Ok(world)
+}
+
+fn ensure(holds: bool, otherwise: &str) -> Result<(), Broken> {
+    holds.then_some(()).ok_or_else(|| otherwise.to_owned())
+}
+
+fn awaits(world: &World, count: usize) -> Result<(), Broken> {
+    let awaited = &world.nodes[0].membership.awaited().members;
+    ensure(awaited.len() == count, &format!("{awaited:?} are awaited"))
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Outage {
+    Crash,
+    Stop,
+    Partition,
+    Pause,
+}
+
+impl Outage {
+    const ALL: [Self; 4] = [Self::Crash, Self::Stop, Self::Partition, Self::Pause];
+
+    fn begin(self, world: &mut World, pods: &[usize]) {
+        for &pod in pods {
+            match self {
+                Self::Crash => world.kill(pod),
+                Self::Stop => world.drain(pod),
+                Self::Partition => isolate(world, pods),
+                Self::Pause => world.pause(pod),
+            }
+        }
+    }
+
+    fn end(self, world: &mut World, pod: usize) {
+        match self {
+            Self::Crash => world.restart_empty(pod),
+            Self::Stop => world.restart(pod),
+            Self::Partition => world.cut.clear(),
+            Self::Pause => world.resume(pod),
+        }
+    }
+}
+
+/// The pods of the zone return one after the other.
+fn zone_is_absent(seed: u64, outage: Outage) -> Result<(), Broken> {
+    let mut world = filled(seed, SETTINGS)?;
+    let epoch = world.nodes[0].view.epoch();
+    outage.begin(&mut world, &ZONE);
+    run(&mut world, 2 * GRACE_MS);
+    awaits(&world, ZONE.len())?;
+    world.network.delay_ms_max = 40;
+    for pod in ZONE {
+        outage.end(&mut world, pod);
+        run(&mut world, GRACE_MS / 2);
+    }
+    settle(&mut world, 20_000)?;
+    let mut counters = world.nodes.iter().map(|it| it.membership.counters());
+    ensure(
+        counters.all(|it| it.nodes_removed == 0),
+        "a pod was removed",
+    )?;
+    ensure(world.nodes[0].view.epoch() == epoch, "owners have changed")?;
+    let is_whole = |key| {
+        world
+            .owners(key)
+            .iter()
+            .all(|&it| world.value(it, key).is_some())
+    };
+    ensure((0..SETTINGS.keys).all(is_whole), "keys are lost")
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_absent_zone_costs_no_key() {
+    for seed in seeds(5) {
+        for outage in Outage::ALL {
+            assert_eq!(
+                zone_is_absent(seed, outage),
+                Ok(()),
+                "seed {seed}: {outage:?}"
+            );
+        }
+    }
+}
+
+/// A value is superseded by `write`, or else invalidated. Before the pod returns with it, the others have
+/// evicted the new value or retired the mark, or the tombstone is overdue.
+fn late_return(seed: u64, outage: Outage, write: Option<Kind>) -> Result<(), Broken> {
+    let mut world = started(seed, SETTINGS)?;
+    world.fill_percent_min = 100;
+    let key = (0..SETTINGS.keys)
+        .find(|&it| world.owners(it).contains(&5))
+        .unwrap();
+    world.request(0, key, put("tagged"), Consistency::All);
+    run(&mut world, HEARTBEAT_MS);
+    outage.begin(&mut world, &[5]);
+    run(&mut world, GRACE_MS);
+    if let Some(write) = write {
+        world.request(0, key, write, Consistency::Quorum);
+    } else {
+        world.clear(0, What::Tagged);
+    }
+    run(&mut world, 2 * SETTINGS.remember_ms);
+    (0..5).for_each(|pod| world.evict(pod, 1));
+    awaits(&world, 1)?;
+    assert!(world.nodes[0].view.marks().is_empty() && world.value(5, key).is_some());
+    assert!((0..5).all(|pod| world.value(pod, key).is_none()));
+    outage.end(&mut world, 5);
+    settle(&mut world, 20_000)?;
+    run(&mut world, SETTINGS.sync_interval_ms);
+    ensure(
+        world.up().all(|it| world.value(it, key).is_none()),
+        "the value is back",
+    )
+}
+
+#[test]
+fn a_late_pod_brings_back_nothing() {
+    for outage in [Outage::Stop, Outage::Partition] {
+        for write in [None, Some(Kind::Delete), Some(put("new"))] {
+            assert_eq!(
+                late_return(0, outage, write.clone()),
+                Ok(()),
+                "{outage:?} {write:?}"
+            );
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum End {
+    Newcomer,
+    Request,
+    Drain,
+    Partition,
+    Crash,
+    QuickRestart,
+    /// Like a node of release 0.6.0.
+    PodWithoutSetting,
+    Room,
+    Time,
+}
+
+impl End {
+    /// The first four lose no further data.
+    const ALL: [Self; 9] = [
+        Self::Newcomer,
+        Self::Request,
+        Self::Drain,
+        Self::Partition,
+        Self::Crash,
+        Self::QuickRestart,
+        Self::PodWithoutSetting,
+        Self::Room,
+        Self::Time,
+    ];
+
+    fn happen(self, world: &mut World) {
+        match self {
+            Self::Newcomer => world.restart_empty(PODS),
+            Self::Request => world.drive(0, |_, members, now, rng| {
+                members.recover(now, rng, &["node-5"]).unwrap()
+            }),
+            Self::Drain => world.drain(4),
+            Self::Partition => isolate(world, &[4, 5]),
+            Self::Crash => world.kill(4),
+            Self::QuickRestart => world.restart_empty(4),
+            Self::PodWithoutSetting => {
+                world.full_grace_ms = 0;
+                world.restart_empty(2);
+            }
+            Self::Room => (0..SETTINGS.keys).for_each(|key| {
+                world.request(0, key, Kind::Delete, Consistency::Quorum);
+            }),
+            Self::Time => run(world, FULL_GRACE_MS - 2 * GRACE_MS),
+        }
+    }
+}
+
+fn wait_ends(seed: u64, settings: WorldSettings, end: End) -> Result<(), Broken> {
+    let mut world = filled(seed, settings)?;
+    world.kill(5);
+    run(&mut world, 2 * GRACE_MS);
+    awaits(&world, 1)?;
+    end.happen(&mut world);
+    for _ in 0..3 * GRACE_MS / HEARTBEAT_MS {
+        run(&mut world, HEARTBEAT_MS);
+        if world.nodes[0].view.roster().all(|id| id != "node-5") {
+            return Ok(());
+        }
+    }
+    Err("the wait goes on".into())
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_wait_ends_for_each_of_its_reasons() {
+    let two_copies = WorldSettings {
+        replication: 2,
+        items_max: 85,
+        ..SETTINGS
+    };
+    for seed in seeds(2) {
+        for end in End::ALL {
+            assert_eq!(
+                wait_ends(seed, SETTINGS, end),
+                Ok(()),
+                "seed {seed}: {end:?}"
+            );
+        }
+        for end in [End::Crash, End::Drain] {
+            assert_eq!(
+                wait_ends(seed, two_copies, end),
+                Ok(()),
+                "seed {seed}: {end:?} with two copies"
+            );
+        }
+    }
+}
+
+/// Clients use all pods while one is absent. It returns during the wait, or at any time after its end.
+fn drive(seed: u64, operate: Operate) -> Result<World, Broken> {
+    let settings = WorldSettings {
+        keys: full::SETTINGS.keys,
+        ..SETTINGS
+    };
+    let mut world = started(seed, settings)?;
+    world.fill_percent_min = 100;
+    // The keys share one partition, and so its floor. Both pods that fail own it.
+    let names = (0..).map(|number| format!("key-{number}").into_bytes());
+    let partition = |key: &Vec<u8>| KeyHash::of(key).partition();
+    let view = &world.nodes[0].view;
+    let is_shared =
+        |it: &PartitionId| view.owner_ids(*it).filter(|id| *id >= "node-4").count() == 2;
+    let shared = PartitionId::all().find(is_shared).unwrap();
+    world.keys = names
+        .filter(|it| partition(it) == shared)
+        .take(settings.keys)
+        .collect();
+    let mut driver = Driver {
+        rng: Rng::new(!seed),
+        settings,
+        expires: false,
+        changes: false,
+        clears: false,
+        values: 0,
+        deadline: 0,
+    };
+    let mut work = |world: &mut World, ms: u64| {
+        for _ in 0..ms / 20 {
+            operate(&mut driver, world);
+            run(world, 20);
+        }
+    };
+    work(&mut world, GRACE_MS / 2);
+    let outage = Outage::ALL[seed as usize % 4];
+    outage.begin(&mut world, &[5]);
+    work(&mut world, 3 * GRACE_MS);
+    awaits(&world, 1)?;
+    if let Some(end) = End::ALL[..4].get(seed as usize % 5) {
+        end.happen(&mut world);
+        let ms = world.rng.below(3 * GRACE_MS as usize);
+        work(&mut world, ms as u64);
+    }
+    world.cut.clear();
+    outage.end(&mut world, 5);
+    // Further writes would hide a value that has come back.
+    if seed.is_multiple_of(3) {
+        work(&mut world, GRACE_MS);
+    }
+    settle(&mut world, 60_000)?;
+    quiet(&mut world)?;
+    Ok(world)
+}
+
+#[test]
+fn no_deleted_value_returns() {
+    for seed in seeds(SEEDS) {
+        assert_eq!(full::under_pressure(seed, drive), Ok(()), "seed {seed}");
+        assert_eq!(full::without_pressure(seed, drive), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn no_lock_is_granted_twice() {
+    for seed in seeds(SEEDS) {
+        assert_eq!(full::locks(seed, drive), Ok(()), "seed {seed}");
+    }
+}
+
+#[cfg(feature = "mutations")]
+#[test]
+fn faults_of_the_wait_are_found() {
+    use hypercache_data::mutation::Mutation;
+
+    type Check = fn(u64) -> Result<(), Broken>;
+    let mut missed: Vec<(Mutation, Check)> = vec![
+        (Mutation::RoomWhileCopying, |seed| {
+            zone_is_absent(seed, Outage::Crash)
+        }),
+        (Mutation::RemoveOnReturn, |seed| {
+            zone_is_absent(seed, Outage::Partition)
+        }),
+        (Mutation::AwaitDespiteLoss, |seed| {
+            wait_ends(seed, SETTINGS, End::Crash)
+        }),
+        // These seeds cut off both pods.
+        (Mutation::IgnoreFence, |seed| {
+            full::locks(18 + 20 * seed, drive)
+        }),
+        (Mutation::SyncIgnoresFloor, |seed| {
+            late_return(seed, Outage::Partition, Some(put("new")))
+        }),
+        (Mutation::KeepOutdated, |seed| {
+            late_return(seed, Outage::Stop, None)
+        }),
+    ];
+    missed.retain(|&(mutation, check)| !crate::planted::is_found(mutation, 10, check));
+    assert!(missed.is_empty(), "not found: {missed:?}");
+}
