@@ -729,10 +729,12 @@ impl Membership {
             .others
             .values()
             .map(|peer| &peer.member)
-            .filter(|member| member.state == State::Dead && base.contains(&member.identity.id));
+            .filter(|member| !member.state.is_probed() && base.contains(&member.identity.id));
+        // Members that have left count too: they may have returned on the other side.
+        let is_outnumbered = dead.count() * 2 > base.members.len()
+            && !self.is_majority(|member| member.state.is_probed());
         let now_ms = self.now_ms;
-        let since = (dead.count() * 2 > base.members.len())
-            .then(|| self.placing.majority_dead_since_ms.unwrap_or(now_ms));
+        let since = is_outnumbered.then(|| self.placing.majority_dead_since_ms.unwrap_or(now_ms));
         let is_over = |since| now_ms.saturating_sub(since) >= self.config.dead_grace_ms / 2;
         let stalled = self.placing.stalled.is_some() && base.members.len() > 1;
         let cut_off = since.is_some_and(is_over) && !planted(Mutation::IgnoreFence);
