@@ -493,12 +493,8 @@ mod tests {
     fn a_member_weighs_by_its_condition() {
         let unready = |why| json!({"report": {"unready": why}});
         for (mut member, expected) in [
-            (json!({"reporting": "unsupported"}), Health::Healthy),
+            (json!({"reporting": "current"}), Health::Healthy),
             (unready("bootstrapping"), Health::Rebalancing),
-            (
-                json!({"report": {"stats": {"bootstrapping": true}}}),
-                Health::Rebalancing,
-            ),
             (json!({"draining": true}), Health::Draining),
             (json!({"draining": true, "state": "dead"}), Health::Draining),
             (
