@@ -1,5 +1,5 @@
 # A node as an image of one program: the binary, linked statically, and nothing beside it but
-# licenses. No shell, no package, no user database; nothing is written anywhere.
+# licenses and an empty directory for snapshots. No shell, no package, no user database.
 #
 # The binary is linked with glibc, not musl, whose allocator is slower
 # (perf/method.md). Since version 2.34 glibc looks names up in /etc/hosts and DNS by itself,
@@ -44,7 +44,8 @@ ARG REVISION
 RUN find src -name '*.rs' -exec touch {} + \
     && BUILD_COMMIT="$REVISION" cargo build --profile dist --locked --bin hypercache --target "$(cat /target)" \
     && mv "target/$(cat /target)/dist/hypercache" /hypercache \
-    && /hypercache --version
+    && /hypercache --version \
+    && mkdir /snapshots
 
 # deploy/release/publish builds only this stage, and supplies the files that it copies from `build`.
 FROM scratch
@@ -61,6 +62,8 @@ COPY LICENSE-MIT LICENSE-APACHE THIRD-PARTY.txt /licenses/
 # glibc is part of the static binary.
 COPY --from=build /usr/share/doc/libc6/copyright /licenses/glibc
 COPY --from=build /usr/share/common-licenses/LGPL-2.1 /licenses/LGPL-2.1
+# A new named volume takes the owner of the directory that it is mounted on.
+COPY --from=build --chown=65532:65532 /snapshots /var/lib/hypercache
 COPY --from=build /hypercache /hypercache
 USER 65532:65532
 # Clients, management, peers.

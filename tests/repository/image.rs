@@ -106,7 +106,11 @@ fn the_image_has_the_binary_and_licenses_and_runs_as_nobody_in_particular() {
     };
     assert_eq!(of("FROM"), ["scratch"]);
     let copied = of("COPY");
-    let (binary, licenses) = copied.split_last().unwrap();
+    let (licenses, [snapshots, binary]) = copied.split_last_chunk().unwrap();
+    assert_eq!(
+        *snapshots,
+        "--from=build --chown=65532:65532 /snapshots /var/lib/hypercache"
+    );
     assert_eq!(*binary, "--from=build /hypercache /hypercache");
     assert!(licenses.iter().all(|copy| copy.contains(" /licenses/")));
     for license in [
