@@ -258,9 +258,9 @@ fn few_reads_give_the_real_hit_ratio_and_no_estimate() {
 fn no_size_hits_what_was_cleared() {
     let mut shard = PLAIN.shard(EvictionPolicy::default(), 1.0);
     let keys = Vec::from_iter((0..40_000).map(|number| format!("key{number}").into_bytes()));
-    for key in &keys {
+    for (key, version) in keys.iter().zip(1..) {
         shard
-            .apply(write(key, 1, 1, value(&[0; 200])), NOW)
+            .apply(write(key, version, 1, value(&[0; 200])), NOW)
             .unwrap();
     }
     shard.clear(Version::at(NOW), NOW);

@@ -127,7 +127,7 @@ fn reference_defect_10_tombstones_belong_to_one_shard_and_are_bounded_there() {
         let core = KeyHash::of(&key).partition().core(cores).index();
         routed[core] += 1;
         shards[core]
-            .apply(write(&key, 1, 1, tombstone()), NOW)
+            .apply(write(&key, 1 + u64::from(n), 1, tombstone()), NOW)
             .unwrap();
         assert!(shards.iter().all(|shard| shard.tombstones() <= 10));
     }

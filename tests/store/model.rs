@@ -174,6 +174,8 @@ fn run(ops: &[Op], config: &ShardConfig, exact: bool) -> Result<(), TestCaseErro
             Op::Write(plan) => {
                 let before = model.get(&plan.key).copied();
                 let resident = shard.resident(KeyHash::of(&[plan.key]), &[plan.key]);
+                let resident =
+                    resident.or_else(|| shard.denial(KeyHash::of(&[plan.key]), &[plan.key]));
                 let unkept = shard.stats().unkept;
                 let applied = plan.apply(&mut shard, now);
                 let newer = resident.is_none_or(|resident| {

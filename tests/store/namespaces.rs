@@ -69,7 +69,6 @@ impl Tenants {
 
     /// Makes it an owner in a cluster, which may have missed any write after `horizon`.
     fn join(&mut self, horizon: Version) {
-        self.shard.enable_floors(true);
         PartitionId::all().for_each(|partition| self.shard.set_horizon(partition, Some(horizon)));
     }
 

@@ -123,10 +123,16 @@ fn a_restored_collection_becomes_a_rope_when_it_is_read() {
 fn a_read_makes_no_rope_that_would_evict() {
     let mut shard = shard(4 << 20);
     for number in 0..1000 {
-        set(&mut shard, format!("{number}").as_bytes(), 1, &[0; 10_000]).unwrap();
+        set(
+            &mut shard,
+            format!("{number}").as_bytes(),
+            1 + number,
+            &[0; 10_000],
+        )
+        .unwrap();
     }
     shard
-        .while_flat(|shard| store(shard, 2, &flat(30_000)))
+        .while_flat(|shard| store(shard, 2_000, &flat(30_000)))
         .unwrap();
     let len = shard.len();
     assert!(

@@ -59,14 +59,14 @@ fn the_largest_legal_value_fits_whatever_was_there_before() {
                         1 => kept(b"small", None),
                         _ => value(b"small"),
                     };
-                    let version = round * 2 + 1;
+                    let version = round * 100_000 + 2 * n + 1;
                     shard
                         .apply(write(&n.to_le_bytes(), version, 1, content), NOW)
                         .unwrap();
                 }
                 let key = (round * 10_007).to_le_bytes();
                 assert_eq!(
-                    set(&mut shard, &key, round * 2 + 2, &largest),
+                    set(&mut shard, &key, (round + 1) * 100_000, &largest),
                     Ok(Applied::Stored)
                 );
                 assert_eq!(read(&shard, &key), Some(&largest[..]), "{eviction}");
@@ -280,11 +280,13 @@ fn an_overwrite_moves_or_ends_the_expiry() {
 }
 
 #[test]
-fn an_expired_tombstone_makes_place_for_any_write() {
+fn an_expired_tombstone_leaves_a_floor() {
     let mut shard = Shard::new(roomy()).unwrap();
     shard.apply(write(b"key", 20, 1, tombstone()), NOW).unwrap();
     while shard.reap(UnixMs(LATER.0 + 1000), 10) {}
-    assert_eq!(set(&mut shard, b"key", 10, b"value"), Ok(Applied::Stored));
+    assert_eq!(shard.tombstones(), 0);
+    assert_eq!(set(&mut shard, b"key", 10, b"value"), Ok(Applied::Stale));
+    assert_eq!(set(&mut shard, b"key", 21, b"value"), Ok(Applied::Stored));
 }
 
 #[test]
@@ -296,7 +298,7 @@ fn tombstones_are_purged_when_no_value_is_left_to_evict() {
     .unwrap();
     for n in 0..100_000_u64 {
         shard
-            .apply(write(&n.to_le_bytes(), 1, 1, tombstone()), NOW)
+            .apply(write(&n.to_le_bytes(), 1 + n, 1, tombstone()), NOW)
             .unwrap();
         assert!(shard.bytes() <= 1 << 20);
     }
@@ -681,7 +683,7 @@ fn a_kept_item_stays_whatever_comes_until_it_is_written_again() {
         let mut shard = Shard::new(config).unwrap();
         let fill = |shard: &mut Shard, version: u64| {
             for n in 0..1_000_u64 {
-                set(shard, &n.to_le_bytes(), version, b"value").unwrap();
+                set(shard, &n.to_le_bytes(), version * 1_000 + n, b"value").unwrap();
             }
         };
         set(&mut shard, b"lock", 1, b"ordinary").unwrap();
@@ -727,10 +729,10 @@ fn an_older_value_does_not_come_after_a_kept_item_has_expired() {
     assert_eq!((left.version, left.origin.0), (version(2), 7));
     assert_eq!((left.tombstone, left.expires_at), (true, Some(forgotten)));
     assert_eq!(older(&mut shard, b"lock"), Ok(Applied::Stale));
-    assert_eq!(older(&mut shard, b"other"), Ok(Applied::Stored));
+    assert_eq!(shard.resident(KeyHash::of(b"other"), b"other"), None);
     while shard.reap(UnixMs(forgotten.0 + 1_000), 1) {}
     assert_eq!((shard.tombstones(), shard.kept()), (0, 0));
-    assert_eq!(older(&mut shard, b"lock"), Ok(Applied::Stored));
+    assert_eq!(older(&mut shard, b"lock"), Ok(Applied::Stale));
 }
 
 #[test]
@@ -744,7 +746,10 @@ fn more_than_a_tenth_is_stored_like_others_and_counted() {
         let mut shard = Shard::new(config).unwrap();
         let block = [7; 64];
         let mut put = |n: u64| {
-            let stored = shard.apply(write(&n.to_le_bytes(), 2, 1, kept(&block, None)), NOW);
+            let stored = shard.apply(
+                write(&n.to_le_bytes(), 2 + 2 * n, 1, kept(&block, None)),
+                NOW,
+            );
             assert_eq!(stored, Ok(Applied::Stored));
             (shard.kept(), shard.stats().unkept as usize)
         };
@@ -774,10 +779,12 @@ fn tombstones_of_kept_items_have_their_own_room() {
     let lock = |shard: &mut Shard, n: u64, releases: bool| {
         let key = n.to_le_bytes();
         shard
-            .apply(write(&key, 1, 1, kept(b"mine", None)), NOW)
+            .apply(write(&key, 2 * n + 1, 1, kept(b"mine", None)), NOW)
             .unwrap();
         if releases {
-            shard.apply(write(&key, 2, 1, tombstone()), NOW).unwrap();
+            shard
+                .apply(write(&key, 2 * n + 2, 1, tombstone()), NOW)
+                .unwrap();
             assert!(shard.resident(KeyHash::of(&key), &key).is_some());
         }
     };
@@ -786,7 +793,10 @@ fn tombstones_of_kept_items_have_their_own_room() {
     assert!((10_000..100_000).contains(&tombstones), "{tombstones}");
     for n in 0..1_000_u64 {
         shard
-            .apply(write(&[n as u8, 1, (n >> 8) as u8], 1, 1, tombstone()), NOW)
+            .apply(
+                write(&[n as u8, 1, (n >> 8) as u8], 300_000 + n, 1, tombstone()),
+                NOW,
+            )
             .unwrap();
     }
     assert_eq!(
@@ -850,7 +860,7 @@ fn unread_large_values_evict_no_small_ones_in_use() {
             set(
                 &mut shard,
                 format!("page{page}").as_bytes(),
-                1,
+                1 + page,
                 &[0; 20_000],
             )
             .unwrap();

@@ -317,7 +317,6 @@ impl Coordinator {
         self.env.local.set_number(self.env.view.number());
         let shard = self.env.local.shard_mut();
         shard.set_rope_rules(self.env.config.rope_bytes_min, !self.env.view.solo());
-        shard.enable_floors(true);
         shard.share_hits(self.env.view.joined() && !self.env.view.solo());
         self.follow_clearing(now);
         if self.env.view.joined() && !old.joined() {

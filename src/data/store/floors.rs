@@ -23,16 +23,18 @@ struct Level {
 pub(super) struct Floors {
     levels: Box<[Level]>,
     cores: CoreCount,
-    /// Floors work only if every node keeps them. While they are off, they all read as zero.
-    pub(super) enabled: bool,
 }
 
 impl Floors {
     pub(super) fn new(cores: CoreCount) -> Self {
+        // Until it is told otherwise, a shard is the only owner, and misses no write.
+        let alone = Level {
+            floor: Version::ZERO,
+            horizon: Some(Version::MAX),
+        };
         Self {
-            levels: vec![Level::default(); PARTITION_COUNT.div_ceil(cores.get())].into(),
+            levels: vec![alone; PARTITION_COUNT.div_ceil(cores.get())].into(),
             cores,
-            enabled: false,
         }
     }
 
@@ -44,10 +46,7 @@ impl Floors {
 
     #[inline]
     pub(super) fn floor(&self, partition: PartitionId) -> Version {
-        match self.enabled {
-            true => self.levels[self.place_of(partition)].floor,
-            false => Version::ZERO,
-        }
+        self.levels[self.place_of(partition)].floor
     }
 
     #[inline]

@@ -230,8 +230,7 @@ pub enum PeerOp<'a> {
     Write(WriteOp<'a>),
     /// Stores a hint or repair if it is newer by version, then origin.
     Apply(WriteOp<'a>),
-    /// Like `Apply`, for an item requested in an exchange. A full receiver without floors may
-    /// refuse a new key.
+    /// Like `Apply`, for an item requested in an exchange.
     Offer(WriteOp<'a>),
     /// Reads a key's item, with or without its value.
     Read {

@@ -337,10 +337,7 @@ impl Shard {
                 self.remove(id);
             }
             for (key, (item, until, kept)) in deleted {
-                // Without floors, do not purge another tombstone to make room for this one.
-                if kept || self.floors.enabled || self.tombstones.len() < self.tombstones_max {
-                    self.bury(&key, item, until, kept, now);
-                }
+                self.bury(&key, item, until, kept, now);
             }
             // By key, not id: making room for one item may move or evict another.
             for key in stale {

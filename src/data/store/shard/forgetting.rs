@@ -77,14 +77,6 @@ impl Overdue {
 }
 
 impl Shard {
-    /// Turns floors on or off. Without them, items leave no trace.
-    pub fn enable_floors(&mut self, enabled: bool) {
-        if self.floors.enabled != enabled {
-            self.floors.enabled = enabled;
-            self.overdue.unchecked = self.overdue.list.len();
-        }
-    }
-
     /// The floor of one of this core's partitions.
     #[inline]
     pub fn floor(&self, partition: PartitionId) -> Version {
@@ -206,15 +198,13 @@ impl Shard {
     }
 
     fn is_covered(&self, hash: KeyHash, id: ItemId) -> bool {
-        !self.floors.enabled
-            || self
-                .floors
-                .covers(hash.partition(), self.slab[id].version())
+        self.floors
+            .covers(hash.partition(), self.slab[id].version())
     }
 
     /// Frees an item that is in no list and not in the wheel, and raises its floor.
     pub(super) fn forget_for_good(&mut self, hash: KeyHash, id: ItemId) {
-        if self.floors.enabled && !planted(Mutation::ForgetWithoutFloor) {
+        if !planted(Mutation::ForgetWithoutFloor) {
             self.floors.raise(hash.partition(), self.slab[id].version());
         }
         self.forget(hash, id);

@@ -82,8 +82,7 @@ impl Shard {
     /// is cold, they evict it.
     #[inline]
     pub fn presume_used(&mut self, hash: KeyHash, key: &[u8]) {
-        if self.floors.enabled
-            && self.floors.horizon(hash.partition()).is_none()
+        if self.floors.horizon(hash.partition()).is_none()
             && self.presumed_bytes < self.bytes_max / PRESUMED_SHARE
             && let Some((id, _)) = self.partitions.find(&self.slab, hash, key)
             && self.is_evictable(id)

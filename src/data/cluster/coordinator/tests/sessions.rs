@@ -101,11 +101,6 @@ impl Pair {
     fn keys_scanned(&self) -> [u64; 2] {
         [0, 1].map(|node| self.nodes[node].sync().counters().keys_scanned)
     }
-
-    fn evicted(&self) -> u64 {
-        let stats = self.nodes.iter().map(|node| node.stats().evicted_items);
-        stats.sum()
-    }
 }
 
 impl Traffic {
