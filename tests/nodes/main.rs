@@ -55,6 +55,7 @@ mod reports;
 mod seccomp;
 mod settings;
 mod snapshot;
+mod snapshot_files;
 mod tag_log;
 mod tls;
 mod transfer;

@@ -85,7 +85,7 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
     let mut membership = config::membership(&settings, addresses, cores);
     let cluster_port = config::cluster_port(&settings, addresses, cores);
     let mut ledger = Ledger::default();
-    let snapshot = Snapshot::take(&settings, &mut membership, &mut ledger)?;
+    let snapshot = Snapshot::take(&settings, cores, &mut membership, &mut ledger)?;
     let mut views = Views::new(settings.replication as usize, VIRTUAL_NODES);
     let view = Arc::new(views.of(&membership, &ledger, &mut Placements::default()));
     let boot_ms = runtime::boot_ms();

@@ -2,7 +2,7 @@
 //! `HYPERCACHE_SNAPSHOT_DIR`. [`crate::cluster::snapshot`] describes the format.
 //!
 //! ```text
-//! start   open the files and remove them from the folder ─► each core reads its items, then serves
+//! start   each core reads its items ─► the files are removed ─► all cores serve
 //! stop    tell the other nodes, close connections ─► each core writes its file ─► the process ends
 //! ```
 //!
@@ -12,20 +12,21 @@
 //! **Time.** Writing may take what is left of `HYPERCACHE_SHUTDOWN_TIMEOUT`. Then the process ends. A file that
 //! was cut short is good up to there.
 //!
-//! **Failures** never keep a node from starting or stopping, except a folder that cannot be read, or a
-//! file of the other placement. They are logged as
+//! **Failures** never keep a node from starting or stopping, except a folder that cannot be read, a
+//! file of the other placement, or one that cannot be removed after it was read. They are logged as
 //! errors and counted. A save fails as the process ends, when few scrapes see it, so the next start counts the files
 //! that it finds missing or incomplete.
 //!
-//! **Read once.** A file is removed from the folder before any of it is used. So a start after a crash finds no
-//! old file, and a file that makes a node crash is not read again. Nor does a new file replace a good one.
+//! **Served once.** The files are removed before any core serves, so a start after a crash finds no outdated
+//! file. Until then the node has answered nobody, and a kill leaves them as good as they were. But they may be
+//! what gets it killed, so start number [`STARTS_MAX`] removes them before it reads their items.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Barrier, Mutex, PoisonError};
 use std::time::Instant;
 
 use super::StartError;
@@ -34,11 +35,15 @@ use crate::cluster::Coordinator;
 use crate::cluster::invalidation::Ledger;
 use crate::cluster::membership::{Checkpoint, Identity, Membership};
 use crate::cluster::snapshot::{Restored, Saved, Unusable, placement_of};
+use crate::hash::CoreCount;
 use crate::node::LocalNode;
 use crate::node::core::Core;
 use crate::runtime;
 use crate::settings::Settings;
 use crate::telemetry::counters::SnapshotCounters;
+
+/// How many starts may try to load one snapshot.
+const STARTS_MAX: u64 = 3;
 
 type Reader = Box<dyn Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync>;
 
@@ -48,6 +53,9 @@ pub(super) struct Snapshot {
     files: BTreeMap<u16, Saved<Reader>>,
     /// The cores whose files are missing or unusable.
     lost: BTreeSet<u16>,
+    /// The files to remove once all cores have their items.
+    to_remove: Mutex<Vec<PathBuf>>,
+    all_restored: Barrier,
     is_unwritable: bool,
     began: Instant,
     outcome: Mutex<Outcome>,
@@ -63,31 +71,53 @@ struct Outcome {
 }
 
 impl Snapshot {
-    /// Opens what the last stop has left and removes it from the folder; `membership` and `ledger` go on
-    /// from there.
+    /// Opens what the last stop has left; `membership` and `ledger` go on from there.
     pub(super) fn take(
         settings: &Settings,
+        cores: CoreCount,
         membership: &mut Membership,
         ledger: &mut Ledger,
     ) -> Result<Option<Arc<Self>>, StartError> {
         let Some(folder) = &settings.snapshot_dir else {
             return Ok(None);
         };
-        let paths = files_of(folder, &settings.node_id)?;
+        let mut all = files_in(folder)?;
+        let paths = all.remove(&settings.node_id).unwrap_or_default();
+        if paths.is_empty() && !all.is_empty() {
+            let ids = Vec::from_iter(all.into_keys()).join(",");
+            tracing::warn!(
+                ids,
+                "starting empty: there are only snapshots of other node IDs; keep HYPERCACHE_NODE_ID the same across restarts"
+            );
+        }
         check_placement(&paths, settings)?;
         let probed = probe(folder, &settings.node_id).inspect_err(|error| {
             let directory = folder.display();
             tracing::error!(%directory, %error, "the snapshot directory is not writable: items will be lost at shutdown");
         });
         let (mut files, mut lost) = (BTreeMap::new(), BTreeSet::new());
+        let starts = folder.join(format!("{}.starts", settings.node_id));
+        let keeps_files = !paths.is_empty() && count_start(&starts).is_ok_and(|it| it < STARTS_MAX);
+        let mut to_remove = Vec::new();
         for (core, path) in paths {
-            match open(&path, membership.me()) {
+            let opened = open(&path, membership.me()).and_then(|file| {
+                match keeps_files {
+                    true => to_remove.push(path.clone()),
+                    false => remove(&path).map_err(|error| error.to_string())?,
+                }
+                Ok(file)
+            });
+            match opened {
                 Ok(file) => drop(files.insert(core, file)),
                 Err(problem) => {
                     tracing::error!(file = %path.display(), problem, "snapshot ignored");
                     lost.insert(core);
                 }
             }
+        }
+        match keeps_files {
+            true => to_remove.push(starts),
+            false => drop(fs::remove_file(starts)),
         }
         // One that belongs to another stop was left by a core that this node did not have at the last.
         let checkpoints = files.values().map(|(_, checkpoint)| checkpoint);
@@ -105,14 +135,28 @@ impl Snapshot {
         Ok(Some(Arc::new(Self {
             files: files.collect(),
             lost,
+            to_remove: Mutex::new(to_remove),
+            all_restored: Barrier::new(cores.get()),
             is_unwritable: probed.is_err(),
             began: Instant::now(),
             outcome: Mutex::default(),
         })))
     }
 
-    /// Gives a core its items, before it serves.
-    pub(super) fn restore(&self, core: &mut Coordinator, now: UnixMs) {
+    /// Gives a core its items, and returns once it may serve: all cores have theirs, and the files are gone.
+    pub(super) fn restore(&self, core: &mut Coordinator, now: UnixMs) -> io::Result<()> {
+        self.read_items(core, now);
+        self.all_restored.wait();
+        let mut paths = self
+            .to_remove
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        paths.iter().try_for_each(|path| remove(path))?;
+        paths.clear();
+        Ok(())
+    }
+
+    fn read_items(&self, core: &mut Coordinator, now: UnixMs) {
         let (mut restored, mut incomplete) = (Restored::default(), Vec::new());
         for (&writer, file) in &self.files {
             if let Err(problem) = core.restore(file, now, &mut restored) {
@@ -175,7 +219,8 @@ pub(super) fn check(settings: &Settings) -> Result<Option<String>, StartError> {
     let Some(folder) = &settings.snapshot_dir else {
         return Ok(None);
     };
-    check_placement(&files_of(folder, &settings.node_id)?, settings)?;
+    let paths = files_in(folder)?.remove(&settings.node_id);
+    check_placement(&paths.unwrap_or_default(), settings)?;
     Ok(probe(folder, &settings.node_id).err().map(|error| {
         let folder = folder.display();
         format!("HYPERCACHE_SNAPSHOT_DIR={folder} is not writable, so items will be lost at shutdown: {error}")
@@ -235,29 +280,45 @@ fn name(node_id: &str, core: usize) -> String {
     format!("{node_id}.{core}{ENDING}")
 }
 
-/// The files of a node, whichever cores it had: others may use the same folder.
-fn files_of(folder: &Path, node_id: &str) -> Result<Vec<(u16, PathBuf)>, StartError> {
+/// The files of each node ID, by core: several nodes may use one folder.
+fn files_in(folder: &Path) -> Result<BTreeMap<String, Vec<(u16, PathBuf)>>, StartError> {
     let unreadable = |error| {
         StartError(format!(
             "HYPERCACHE_SNAPSHOT_DIR={}: {error}",
             folder.display()
         ))
     };
-    let is_ours = |name: &str| {
-        let core = name.strip_prefix(node_id)?.strip_prefix('.')?;
-        core.strip_suffix(ENDING)?.parse::<u16>().ok()
+    let parse = |name: &str| {
+        let (id, core) = name.strip_suffix(ENDING)?.rsplit_once('.')?;
+        Some((id.to_owned(), core.parse::<u16>().ok()?))
     };
-    let mut files = Vec::new();
+    let mut files = BTreeMap::<_, Vec<_>>::new();
     for entry in fs::read_dir(folder).map_err(unreadable)? {
         let entry = entry.map_err(unreadable)?;
-        if let Some(core) = entry.file_name().to_str().and_then(is_ours) {
-            files.push((core, entry.path()));
+        if let Some((id, core)) = entry.file_name().to_str().and_then(parse) {
+            files.entry(id).or_default().push((core, entry.path()));
         }
     }
     Ok(files)
 }
 
-/// Opens a file of this node, and removes it.
+/// Adds a byte to the file that counts the starts with one snapshot, and returns their number.
+fn count_start(path: &Path) -> io::Result<u64> {
+    let mut file = OpenOptions::new().append(true).create(true).open(path)?;
+    file.write_all(b"\n")?;
+    Ok(file.metadata()?.len())
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    fs::remove_file(path).map_err(|error| {
+        io::Error::other(format!(
+            "cannot remove the file {}: {error}",
+            path.display()
+        ))
+    })
+}
+
+/// Opens a file of this node.
 fn open(path: &Path, me: &Identity) -> Result<(Saved<Reader>, Checkpoint), String> {
     let opened = File::open(path).and_then(|file| {
         let length = file.metadata()?.len();
@@ -273,7 +334,6 @@ fn open(path: &Path, me: &Identity) -> Result<(Saved<Reader>, Checkpoint), Strin
             from.id, from.peer_address
         ));
     }
-    fs::remove_file(path).map_err(|error| format!("cannot remove the file: {error}"))?;
     Ok((saved, checkpoint))
 }
 

@@ -103,7 +103,7 @@ pub(super) fn start_cores(
                     let clients = clients.collect::<io::Result<Vec<_>>>()?;
                     let peers = Listener::from_std(peers)?;
                     if let Some(snapshot) = snapshot {
-                        snapshot.restore(&mut coordinator, node.clock.now());
+                        snapshot.restore(&mut coordinator, node.clock.now())?;
                     }
                     let _ = node.events.send(Event::Ready(core, report));
                     let core = Core::new(Arc::clone(&node), coordinator, view, security);
