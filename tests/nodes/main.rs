@@ -52,6 +52,7 @@ mod polling;
 mod proxies;
 mod redis;
 mod reports;
+mod reused_addresses;
 mod seccomp;
 mod settings;
 mod snapshot;

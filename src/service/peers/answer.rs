@@ -38,6 +38,17 @@ impl Unreadable {
     }
 }
 
+/// Status 404: the request has reached another node than it was for.
+#[derive(Debug, thiserror::Error)]
+#[error("a node with another ID or name answers there")]
+pub struct Misdirected;
+
+impl Misdirected {
+    pub fn is(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(|inner| inner.is::<Self>())
+    }
+}
+
 /// Reads the head at the start of `bytes`; `None` while it is incomplete.
 ///
 /// # Errors
@@ -57,7 +68,7 @@ pub fn parse_head(bytes: &[u8]) -> io::Result<Option<AnswerHead>> {
         Some(200) => {}
         Some(400) => return Err(io::Error::new(io::ErrorKind::InvalidData, Unreadable)),
         Some(401) => return Err(io::Error::from(io::ErrorKind::PermissionDenied)),
-        Some(404) => return Err(io::Error::from(io::ErrorKind::NotFound)),
+        Some(404) => return Err(io::Error::new(io::ErrorKind::NotFound, Misdirected)),
         _ => return Err(broken("the peer refused the request")),
     }
     let (mut body_len, mut closes) = (None, false);

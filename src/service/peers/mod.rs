@@ -1,6 +1,7 @@
 //! Nodes talking to nodes: HTTP/1.1 over the peer listener.
 //!
 //! * [`address`]: where a peer is reached.
+//! * [`receiver`]: which node a request is for.
 //! * [`dialer`]: opens connections to it.
 //! * [`pipelined`]: a connection with several requests in flight, for the coordinator's frames.
 //! * [`round_trips`]: what those take, and how many may therefore be in flight.
@@ -15,7 +16,7 @@
 //! | request | body | answer |
 //! |---|---|---|
 //! | `POST /peer/v1/operations/{core}/{cores}?to&from` | a frame | the answers to it |
-//! | `POST /peer/v1/membership` | a message | the reply, or nothing |
+//! | `POST /peer/v1/membership?to&name&seed` | a message | the reply, or nothing |
 //! | `GET /peer/v1/keys?q&max&receiver` | | keys of this node |
 //! | `GET /peer/v1/figures` | | its load, memory and latency, in JSON |
 //! | `POST /peer/v1/messages?to&from` | [published messages](crate::cluster::pubsub::Frame) | how many subscribers got each |
@@ -38,6 +39,7 @@ pub mod client;
 pub mod dialer;
 pub mod keys;
 pub mod pipelined;
+pub mod receiver;
 pub mod round_trips;
 pub mod token;
 
@@ -60,13 +62,15 @@ pub const KEYS_PARAMETERS: &[&str] = &[
     "to",
     "max",
     "namespace",
-    // Releases 0.5.0 and 0.6.0 send it. It changes nothing.
     "versions",
     "receiver",
     "type",
 ];
 /// The same as [`RECEIVER`] for a listing, where `to` is a partition.
 pub const KEYS_RECEIVER: &str = "receiver=";
+/// The same as [`receiver::NAME`] for a listing. Releases 0.5.0 and 0.6.0 reject new parameters there, but
+/// ignore the value of this one.
+pub const KEYS_NAME: &str = "versions=name.";
 
 pub const MESSAGES_PATH: &str = "/peer/v1/messages";
 pub const SUBSCRIPTIONS_PATH: &str = "/peer/v1/subscriptions";

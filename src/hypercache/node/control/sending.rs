@@ -12,9 +12,9 @@ use super::Control;
 use crate::cluster::View;
 use crate::cluster::invalidation::RoundId;
 use crate::cluster::membership::{Kind, Message as Gossip};
-use crate::peers::MEMBERSHIP_PATH;
 use crate::peers::address::PeerAddress;
-use crate::peers::answer::Unreadable;
+use crate::peers::answer::{Misdirected, Unreadable};
+use crate::peers::{MEMBERSHIP_PATH, receiver};
 use crate::runtime;
 
 /// Messages in flight to one address.
@@ -45,6 +45,9 @@ impl Control {
             }
             return;
         };
+        let query =
+            receiver::membership_query(&self.membership.borrow(), &self.node.settings.seeds, &to);
+        let target = format!("{MEMBERSHIP_PATH}?{query}");
         let mut body = Vec::new();
         message.encode(&mut body);
         let is_answered = matches!(message.kind, Kind::Ping | Kind::Gossip);
@@ -53,7 +56,7 @@ impl Control {
             if ip.is_none() && !control.view().joined() {
                 call.client.extend_timeout(SEED_TIMEOUT);
             }
-            let answered = call.send("POST", MEMBERSHIP_PATH, &body).await;
+            let answered = call.send("POST", &target, &body).await;
             let reply = answered.as_ref().ok();
             if let Some(round) = round {
                 control.answered(round, reply.map(|reply| &reply[..]));
@@ -75,7 +78,9 @@ impl Control {
             if is_another {
                 call.client.try_other_address();
             }
-            match answered.is_ok() && is_member(&control.view(), &to) {
+            // After a refusal, the client remembers to try the other address.
+            let keeps_client = answered.as_ref().err().is_none_or(Misdirected::is);
+            match keeps_client && is_member(&control.view(), &to) {
                 true => call.end(),
                 false => call.close_all(),
             }
@@ -93,6 +98,9 @@ impl Control {
             return;
         };
         tracing::debug!(address = %to, %error, "a member did not answer");
+        if Misdirected::is(error) {
+            return self.note_misdirected(to);
+        }
         if !self.view().joined() {
             let mut failures = self.failures.borrow_mut();
             failures.insert(Arc::clone(to), error.to_string());
@@ -107,6 +115,19 @@ impl Control {
             }
             _ if Unreadable::is(error) => self.meet_incompatible(Arc::clone(to)),
             _ => {}
+        }
+    }
+
+    /// Warns once, until the peer answers again.
+    fn note_misdirected(&self, to: &Arc<str>) {
+        let (view, seeds) = (self.view(), &self.node.settings.seeds);
+        let (mut failures, why) = (self.failures.borrow_mut(), Misdirected.to_string());
+        if failures.get(to) != Some(&why) {
+            failures.retain(|it, _| {
+                is_member(&view, it) || seeds.iter().any(|seed| seed.address == *it)
+            });
+            failures.insert(Arc::clone(to), why);
+            tracing::warn!(address = %to, "another node answers at a peer's address: it has another ID or name, and is ignored");
         }
     }
 

@@ -19,7 +19,7 @@ use crate::cluster::{NodeIx, View};
 use crate::commands::Consistency;
 use crate::hash::PartitionId;
 use crate::peers::calls::Call;
-use crate::peers::{KEYS_PATH, KEYS_RECEIVER};
+use crate::peers::{KEYS_NAME, KEYS_PATH, KEYS_RECEIVER};
 use crate::runtime::{self, Alarm};
 
 /// The least time that the last nodes get after the others have answered.
@@ -136,9 +136,13 @@ impl Core {
         gathered.open.borrow_mut().push(ix);
         let (id, gathered, request) = (node.id.to_string(), Rc::clone(gathered), request.clone());
         let call = self.listing_calls.begin(&address_of(node));
-        let receiver = node.hash;
+        let (hash, name) = (node.hash, NodeHash::of(&node.peer_address));
+        let target = format!(
+            "{KEYS_PATH}?{KEYS_RECEIVER}{hash}&{KEYS_NAME}{name}&{}",
+            request.query()
+        );
         runtime::spawn(async move {
-            match keys_of(call, receiver, &request).await {
+            match keys_of(call, &target, &request).await {
                 Some(scan) => gathered.scans.borrow_mut().push(scan),
                 None => gathered.silent.borrow_mut().push(id),
             }
@@ -149,12 +153,11 @@ impl Core {
 }
 
 /// The keys of one node; `None` when it does not answer.
-async fn keys_of(mut call: Call, receiver: NodeHash, request: &Request) -> Option<KeyScan> {
-    let target = format!("{KEYS_PATH}?{KEYS_RECEIVER}{receiver}&{}", request.query());
-    let body = match call.send("GET", &target, &[]).await {
+async fn keys_of(mut call: Call, target: &str, request: &Request) -> Option<KeyScan> {
+    let body = match call.send("GET", target, &[]).await {
         // Another node has answered, so the client now tries the peer's other address.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            call.send("GET", &target, &[]).await
+            call.send("GET", target, &[]).await
         }
         answered => answered,
     };

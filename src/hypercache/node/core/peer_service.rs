@@ -28,8 +28,9 @@ use crate::http::{Head, Method, Status};
 use crate::node::access::{ListenerKind, Session};
 use crate::node::figures::{Figures, Topic};
 use crate::node::messages::ControlMessage;
+use crate::peers::receiver::{NAME, SEED, seed_hash};
 use crate::peers::{
-    CHANGES_PATH, DRAIN_PATH, KEYS_PARAMETERS, KEYS_PATH, KEYS_RECEIVER, LISTENERS_PATH,
+    CHANGES_PATH, DRAIN_PATH, KEYS_NAME, KEYS_PARAMETERS, KEYS_PATH, KEYS_RECEIVER, LISTENERS_PATH,
     MAP_READS_PATH, MEMBERSHIP_PATH, MESSAGES_PATH, OPERATIONS_PATH, RECEIVER, RELAYS_PATH, SENDER,
     SUBSCRIPTIONS_PATH, address,
 };
@@ -133,13 +134,16 @@ impl PeerJob {
 
 pub struct PeerService {
     core: Rc<Core>,
-    /// This node's name in requests.
-    me: String,
+    /// This node's ID and its advertised address, as requests name them.
+    me: [String; 2],
 }
 
 impl PeerService {
     pub async fn accept(core: Rc<Core>, listener: Listener) {
-        let me = NodeHash::of(&core.node.settings.node_id).to_string();
+        let view = core.view();
+        let address = view.node(view.me()).map_or("", |me| &me.peer_address);
+        let me = [&*core.node.settings.node_id, address].map(|it| NodeHash::of(it).to_string());
+        drop(view);
         let service = Rc::new(Self { core, me });
         server::accept(listener, "peers", async |stream, from| {
             let core = &service.core;
@@ -224,20 +228,25 @@ impl PeerService {
         });
     }
 
-    /// Fails if the parameter `name` says that the request is for another node.
-    fn check_receiver(&self, query: Option<&[u8]>, name: &str) -> Result<(), ApiError> {
-        match parameter(query, name) {
-            Some(receiver) if receiver != self.me.as_bytes() => {
-                Err(ApiError::not_found("this is another node"))
-            }
-            _ => Ok(()),
+    /// Fails if the parameters for an ID and an advertised address say that the request is for another node.
+    fn check_receiver(&self, query: Option<&[u8]>, names: [&str; 2]) -> Result<(), ApiError> {
+        let is_own = |(name, own): (&&str, &String)| {
+            parameter(query, name).is_none_or(|it| it == own.as_bytes())
+        };
+        let seeds = &self.core.node.settings.seeds;
+        let is_own_seed = |hash| seeds.iter().any(|seed| seed_hash(seed).as_bytes() == hash);
+        match names.iter().zip(&self.me).all(is_own)
+            || parameter(query, SEED).is_some_and(is_own_seed)
+        {
+            true => Ok(()),
+            false => Err(ApiError::not_found("this is another node")),
         }
     }
 
     /// Why a frame is refused: it is for another node, or its sender is no member. The sender may
     /// have lost its place to another process, or this node may not have heard of it yet.
     fn refusal(&self, query: Option<&[u8]>) -> Option<ApiError> {
-        if let Err(error) = self.check_receiver(query, RECEIVER) {
+        if let Err(error) = self.check_receiver(query, [RECEIVER, NAME]) {
             return Some(error);
         }
         let view = self.core.view();
@@ -256,6 +265,9 @@ impl PeerService {
         let head = request.head;
         if head.method == Method::Post {
             checks::write(head)?;
+        }
+        if matches!(request.route, PeerRoute::Membership | PeerRoute::Report(_)) {
+            self.check_receiver(head.query, [RECEIVER, NAME])?;
         }
         let job = match request.route {
             PeerRoute::Frame(sender) => return self.frame(sender, request, pipeline),
@@ -314,7 +326,7 @@ impl PeerService {
             PeerRoute::Report(topic) => PeerJob::Report(topic),
             PeerRoute::Keys => {
                 parameters::check(head.query, KEYS_PARAMETERS, &[Meaning::Any])?;
-                self.check_receiver(head.query, KEYS_RECEIVER)?;
+                self.check_receiver(head.query, [KEYS_RECEIVER, KEYS_NAME])?;
                 PeerJob::Keys(scan::Request::of_peer(head.query)?)
             }
             PeerRoute::Unknown => return Err(ApiError::not_found("no such route")),
