@@ -23,6 +23,7 @@ use crate::hash::PartitionId;
 use crate::node::control::Control;
 use crate::node::core::peer_links::address_of;
 use crate::node::figures::Topic;
+use crate::peers::receiver::query_for;
 use crate::runtime::{self, oneshot};
 use crate::settings::Settings;
 
@@ -181,9 +182,14 @@ impl Source {
 
 async fn ask_peer(control: &Control, node: &Node, topic: Topic) -> Option<Value> {
     let mut call = control.report_calls().begin(&address_of(node));
-    let body = call.send("GET", topic.path(), &[]).await;
+    let target = format!(
+        "{}?{}",
+        topic.path(),
+        query_for(&node.id, &node.peer_address)
+    );
+    let body = call.send("GET", &target, &[]).await;
     let mut report: Option<Value> = body.ok().and_then(|it| serde_json::from_slice(&it).ok());
-    // An address may lead to another node by now.
+    // Releases 0.5.0 and 0.6.0 also answer what was meant for another node.
     if report.take_if(|it| it["node"] != *node.id).is_some() {
         call.client.try_other_address();
     }

@@ -89,7 +89,7 @@ pub struct Control {
     gossip: PeerCalls,
     /// Apart, so that a report never takes the connection of a heartbeat.
     report_calls: PeerCalls,
-    /// Why addresses did not answer, while this node knows no cluster.
+    /// Why addresses did not answer. Once this node has joined, it only adds those that lead to another node.
     failures: RefCell<BTreeMap<Arc<str>, String>>,
 
     // The view, and those who are told of it.
