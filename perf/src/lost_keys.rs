@@ -94,6 +94,8 @@ impl Pods {
             ("IO_DRIVER", "epoll"),
             ("MEMORY_LIMIT", &room),
             ("DEAD_GRACE", "6s"),
+            // This measures what a pod costs that never returns.
+            ("FULL_GRACE", "0"),
         ];
         let mut cluster = Cluster::new(count_max, EVERY_CPU, &settings)?;
         (cluster.all_protocols, cluster.cluster_mode) = (true, true);

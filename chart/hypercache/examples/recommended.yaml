@@ -17,3 +17,7 @@ ports:
 settings:
   # The scripts of one connection overlap unless they share a key.
   HYPERCACHE_SCRIPT_ORDER: key
+  # While a machine is replaced, full pods wait for its pod instead of evicting keys for a third copy.
+  HYPERCACHE_FULL_GRACE: 1h
+  # A stopping pod still takes the HTTP writes of connections that were open.
+  HYPERCACHE_DRAIN_WRITES: serve
