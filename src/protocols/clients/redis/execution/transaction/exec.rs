@@ -295,33 +295,31 @@ impl Exec {
         parts.nth(usize::from(!self.moment.has_looked))?;
         let mut writes = requests().filter(|(command, _)| command.writes());
         let key = writes.find_map(|(command, args)| keys_of(command, args).next())?;
-        // A script without keys publishes in its turn, and the group must not overtake it.
-        let is_on_key = requests().all(|(command, args)| {
-            !command.is_script_without_keys(args) && keys_of(command, args).all(|it| it == key)
-        });
-        // The messages travel as one batch.
-        let publishes = requests().filter(|(command, _)| command.publishes());
-        let bytes: usize = publishes.map(|(_, args)| args.size()).sum();
-        (is_on_key && bytes as u64 <= self.moment.value_bytes_max).then_some(key)
+        let is_on_key =
+            requests().all(|(command, args)| keys_of(command, args).all(|it| it == key));
+        (is_on_key && self.may_publish_at_once(segment.clone())).then_some(key)
+    }
+
+    /// Whether one group can send all messages of a segment. They travel as one batch. A script without
+    /// keys publishes in its turn, and the group must not overtake it.
+    fn may_publish_at_once(&self, segment: Range<usize>) -> bool {
+        let mut requests = segment.map(|index| self.requests.get(index));
+        let messages = requests.clone().filter(|(command, _)| command.publishes());
+        let bytes: usize = messages.map(|(_, args)| args.size()).sum();
+        bytes as u64 <= self.moment.value_bytes_max
+            && !requests.any(|(command, args)| command.is_script_without_keys(args))
     }
 
     /// The requests of a segment that must be part of groups: those with a key that is used twice, or
     /// all that [one key publishes for](Self::publishes_for).
     pub fn to_group(&self, segment: Range<usize>) -> Vec<usize> {
         if self.slot.is_some() {
+            let publishes = self.may_publish_at_once(segment.clone());
             let requests = segment.map(|index| (index, self.requests.get(index)));
-            let messages = requests
-                .clone()
-                .filter(|(_, (command, _))| command.publishes());
-            // The messages travel as one batch.
-            let fit = messages
-                .map(|(_, (_, args))| args.size() as u64)
-                .sum::<u64>()
-                <= self.moment.value_bytes_max;
             let has_keys =
                 |command, args| slot::keys_of(command, args).is_some_and(|it| !it.is_empty());
             let parts = requests.filter(|&(_, (command, args))| {
-                has_keys(command, args) || fit && command.publishes()
+                has_keys(command, args) || publishes && command.publishes()
             });
             return parts.map(|(index, _)| index).collect();
         }
@@ -404,7 +402,10 @@ impl Exec {
         let mut watched = std::mem::take(&mut self.watched);
         let (mut groups, mut parts) = match self.slot {
             Some(number) => {
-                let group = Group::in_slot(number, grouped, watched, *database, &common);
+                let mut group = Group::in_slot(number, grouped, watched, *database, &common);
+                if !self.may_publish_at_once(segment.clone()) {
+                    group.publishes_for = None;
+                }
                 let parts = group.parts.iter().map(|&part| (part, 0)).collect();
                 (vec![group], parts)
             }
