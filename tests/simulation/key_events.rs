@@ -206,6 +206,30 @@ fn a_write_that_finds_its_key_expired_announces_that_first() {
     }
 }
 
+#[test]
+fn an_expiry_of_unknown_outcome_counts_as_dropped() {
+    let mut lost_in_all = 0;
+    for seed in 0..4 {
+        let mut it = Listening::start(seed);
+        let deadline = it.store_all();
+        it.run(deadline - it.world.now);
+        it.world.network.loss_percent = 50;
+        it.run(8_000);
+        it.world.network.loss_percent = 0;
+        it.run(20_000);
+        let lost = (0..KEYS).filter(|&key| it.times(key, Event::Expired).is_empty());
+        let lost = lost.count() as u64;
+        let cores = it.world.nodes.iter().flat_map(|node| &node.cores);
+        let dropped: u64 = cores.map(|core| core.events().dropped()).sum();
+        assert!(
+            lost <= dropped,
+            "seed {seed}: {lost} lost, {dropped} counted"
+        );
+        lost_in_all += lost;
+    }
+    assert!(lost_in_all > 0, "no outcome was unknown");
+}
+
 #[cfg(feature = "mutations")]
 #[test]
 fn planted_faults_are_found() {

@@ -509,6 +509,8 @@ impl Paxos {
             && let Some(unconfirmed) = work.unconfirmed
         {
             outcome = Outcome::Unknown;
+            // If the write has taken effect, nobody announces it. To announce it here could repeat an expiry.
+            env.events.count_dropped(work.events.len() as u64);
             work.group.share(outcome, unconfirmed.members);
             self.complete_followers(env, slot);
         }

@@ -135,7 +135,7 @@ counters! {
     messages_delivered = "pubsub_delivered": Counter "Messages queued for subscribers, counted once for each";
     subscriber_gaps = "pubsub_gap_disconnects": Counter "Subscribers disconnected because messages from another node may have been lost";
     key_events: Counter "Key events that this node has published";
-    key_events_dropped: Counter "Key events that had a subscriber, but were dropped because too many were waiting, or an expiry for too long";
+    key_events_dropped: Counter "Key events that had a subscriber, but were dropped because too many were waiting, an expiry waited too long, or the outcome of their conditional write is unknown";
     tracking_clients: Gauge "Connections with CLIENT TRACKING on; those of one core that redirect to the same connection count once";
     tracked_keys: Gauge "Keys that tracking clients may have cached";
     tracked_keys_displaced: Counter "Tracked keys invalidated because the table was full";
