@@ -71,7 +71,7 @@ impl Map {
         self.0.range(slot_of(key.as_bytes())..).next().unwrap().1
     }
 
-    fn keys_at<'a>(&'a self, shard: &'a str) -> impl Iterator<Item = String> {
+    pub fn keys_at<'a>(&'a self, shard: &'a str) -> impl Iterator<Item = String> {
         let keys = (0..).map(|number| format!("key{number}"));
         keys.filter(move |key| self.shard_of(key) == shard)
     }
@@ -685,7 +685,7 @@ fn expect_failover(nodes: usize, env: &[(&str, &str)], standbys: &[(usize, u16)]
     assert_eq!(before.len(), shards);
     cluster.node(2).signal(libc::SIGTERM);
     until("it has left", || {
-        (0..2).all(|node| {
+        (0..nodes).filter(|&node| node != 2).all(|node| {
             let nodes = ask(&cluster.address(node, 17000), "CLUSTER NODES");
             let is_its = |line: &&str| {
                 [17000, 17001]
@@ -714,13 +714,10 @@ fn expect_failover(nodes: usize, env: &[(&str, &str)], standbys: &[(usize, u16)]
         BTreeSet::from_iter(before.values()),
         BTreeSet::from_iter(after.values())
     );
-    let kept = after.keys().filter(|it| before.contains_key(*it));
-    until("the other shards count each key once", || {
-        let counts = kept
-            .clone()
-            .map(|it| ask(it, "DBSIZE").parse::<usize>().unwrap());
-        counts.sum::<usize>() == 100
-    });
+    let counts = after
+        .keys()
+        .map(|it| ask(it, "DBSIZE").parse::<usize>().unwrap());
+    assert_eq!(counts.sum::<usize>(), 100);
 }
 
 #[test]

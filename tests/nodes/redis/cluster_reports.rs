@@ -34,6 +34,7 @@ fn a_seed_counts_all_keys_whatever_the_client_has_sent() {
         ("CLUSTER NODES", "unnamed"),
         ("CLIENT SETINFO LIB-NAME new", "unknown"),
         ("CLIENT SETINFO LIB-NAME valkey-py", "redis-py"),
+        ("CLIENT SETNAME ioredis-cluster(ssubscriber)", "ioredis"),
     ] {
         let mut client = Client::at(&cluster.address(0, 17000));
         client.ask(first);

@@ -285,6 +285,54 @@ fn each_shard_announces_its_own_slots() {
 }
 
 #[test]
+fn shards_and_standbys_announce_each_key_once_while_a_node_drains() {
+    let cluster = cluster_mode::start(3, &[("HYPERCACHE_REDIS_KEY_EVENTS", "KE$")]);
+    let map = Map::with_shards(cluster.node(0), 6);
+    let like_redisson = |address: &str| {
+        let mut client = Client::at(address);
+        assert_eq!(client.ask("PING"), "PONG");
+        client
+    };
+    let listen = |address: &str| subscriber(like_redisson(address), "__keyevent@0__:*");
+    let mut listeners = Vec::from_iter(map.shards().into_iter().map(listen));
+    let home = cluster.address(2, 17001);
+    let (watched, mut watcher) = (map.keys_at(&home).next().unwrap(), Client::at(&home));
+    watcher.ask(&format!("SUBSCRIBE __keyspace@0__:{watched}"));
+    let mut peer = crate::support::node::Client::connect(&cluster.peer_address(2));
+    assert_eq!(peer.request("POST", "/dist/drain", "", b"").status, 200);
+    (0..3).for_each(|node| _ = Map::with_shards(cluster.node(node), 4));
+    let standbys = [0, 1].map(|node| cluster.address(node, 17000));
+    let mut plain = listen(&standbys[0]);
+    like_redisson(&standbys[0]).ask("CLUSTER NODES");
+    listeners.extend(standbys.iter().map(|it| listen(it)));
+
+    let mut writer = Client::of(cluster.node(0));
+    let mut expected = Vec::from_iter((0..60).map(|key| format!("set key{key}")));
+    for event in &expected {
+        assert_eq!(writer.ask(&format!("{event} v")), "OK");
+        assert_eq!(next_event(&mut plain), *event);
+    }
+    let mut heard = Vec::new();
+    until("all events have come", || {
+        for listener in &mut listeners {
+            listener.send("PING\r\n");
+            let replies = std::iter::repeat_with(|| listener.reply());
+            let events = replies.take_while(|it| it != "[pong ]");
+            heard.extend(events.map(|it| it.rsplit(':').next().unwrap().replace(']', "")));
+        }
+        heard.len() >= expected.len()
+    });
+    heard.sort();
+    expected.sort();
+    assert_eq!(heard, expected);
+    writer.ask(&format!("SET {watched} v"));
+    assert_eq!(
+        watcher.reply(),
+        format!("[message __keyspace@0__:{watched} set]")
+    );
+}
+
+#[test]
 fn the_choice_of_events_outlives_flushes_and_restarts() {
     let mut cluster = Cluster::start(3, &[LISTENS, ALL_EVENTS]);
     let get = |node: &Node| Client::of(node).ask("CONFIG GET notify-*");

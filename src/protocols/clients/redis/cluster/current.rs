@@ -25,6 +25,8 @@ pub struct CurrentMap {
     /// After this time, all nodes have followed a change of the map.
     pub patience: Duration,
     pub(super) map: RefCell<SlotMap>,
+    /// The map [with standbys](SlotMap::as_failovers).
+    failovers: RefCell<Option<Rc<SlotMap>>>,
     /// The partitions that the map sends to this core, which stores them. Unlike the map, it stays in the CPU cache.
     pub(super) direct: RefCell<PartitionSet>,
     generation: Cell<u64>,
@@ -65,6 +67,7 @@ impl CurrentMap {
             layout: Cell::new(map.layout()),
             layout_changes: Cell::new(0),
             reads,
+            failovers: RefCell::new(map.as_failovers().map(Rc::new)),
             map: RefCell::new(map),
             generation: Cell::new(0),
             has_spread: Cell::new(false),
@@ -81,6 +84,8 @@ impl CurrentMap {
         if old == *self.map.borrow() {
             return false;
         }
+        self.failovers
+            .replace(self.map.borrow().as_failovers().map(Rc::new));
         let layout = self.map.borrow().layout();
         if self.layout.replace(layout) != layout {
             self.layout_changes.set(self.layout_changes.get() + 1);
@@ -103,6 +108,10 @@ impl CurrentMap {
     /// cluster may never have, so its maps count as one.
     pub fn generation(&self) -> u64 {
         self.generation.get()
+    }
+
+    pub fn failovers(&self) -> Option<Rc<SlotMap>> {
+        self.failovers.borrow().clone()
     }
 
     pub fn layout(&self) -> u64 {

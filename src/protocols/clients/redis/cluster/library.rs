@@ -1,7 +1,7 @@
 //! What client libraries need of a cluster, where their needs conflict: one row for each library.
 //!
 //! A row follows from the name that a client gives with CLIENT SETINFO. Only Redisson's is a guess, so that
-//! row must change no reply about keys or subscribers.
+//! row alone must change no reply about keys or subscribers.
 
 use crate::clients::connected::Labels;
 
@@ -139,6 +139,10 @@ impl Library {
         // Lettuce names the connections on which it reads the map, also in releases without SETINFO.
         if labels.name.starts_with(b"lettuce#") {
             return &Self::LETTUCE;
+        }
+        // So does ioredis with those on which it subscribes.
+        if labels.name.starts_with(b"ioredis-cluster(ssubscriber)") {
+            return &Self::IOREDIS;
         }
         match (labels.library.is_empty(), labels.began_with_ping) {
             (true, true) => &Self::REDISSON,

@@ -103,6 +103,8 @@ pub struct Entry {
     pub may_redirect: bool,
     /// Whether the map names this node, or would if all were well.
     pub is_own: bool,
+    /// Whether this node's shard sends the partition's key events.
+    pub announces: bool,
     /// Whether the shard is named in place of one that is expected back.
     pub is_stand_in: bool,
     /// Whether an earlier process of this node may have been named in place of another node.
@@ -135,6 +137,7 @@ impl SlotMap {
                 is_stored: true,
                 may_redirect: false,
                 is_own: true,
+                announces: true,
                 is_stand_in: false,
                 was_stand_in: false,
             };
@@ -238,15 +241,13 @@ impl SlotMap {
     }
 
     /// The same map with the slots of each absent shard at one standby. A restart then moves them
-    /// only to addresses that were no primaries, as a failover does.
+    /// only to addresses that were no primaries, as a failover does. `None` if no shard is absent.
     ///
     /// Each core needs its own standby, and keeps its stand-ins if none is left. Two that return from
     /// one port would corrupt Redisson's count of its slots, and it would never drop that port.
-    pub fn as_failovers(&self) -> Self {
-        let mut map = self.clone();
-        if !self.has_stand_ins() {
-            return map;
-        }
+    pub fn as_failovers(&self) -> Option<Self> {
+        let has_stand_ins = self.entries.iter().any(|it| it.is_stand_in);
+        let mut map = has_stand_ins.then(|| self.clone())?;
         let standbys = self.standbys();
         let mut promoted = BTreeMap::new();
         for entry in map.entries.iter_mut().filter(|it| it.is_stand_in) {
@@ -260,11 +261,7 @@ impl SlotMap {
                 map.shards.len() as u16 - 1
             });
         }
-        map
-    }
-
-    fn has_stand_ins(&self) -> bool {
-        self.entries.iter().any(|it| it.is_stand_in)
+        Some(map)
     }
 
     pub fn is_per_core(&self) -> bool {
@@ -411,12 +408,15 @@ impl<'a> Members<'a> {
                 .candidates(run)
                 .take_while(|&it| it != stand_in)
                 .any(|it| it == me);
+        // The clients of a zone's last node do not listen in other zones.
+        let keeps_listeners = self.list[me].is_near && !self.list[named].is_near;
         Entry {
             shard: named as u16,
             stand_in: (!is_passed_over).then_some(stand_in as u16),
             is_stored: view.owns(run),
             may_redirect,
             is_own: named == me || first == Some(me),
+            announces: named == me || first == Some(me) && keeps_listeners,
             is_stand_in,
             was_stand_in: view.has_predecessor()
                 && self.candidates(run).find(|&it| Some(it) != first) == Some(me),

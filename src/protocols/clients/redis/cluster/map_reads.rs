@@ -35,6 +35,11 @@ impl MapRead {
         }
     }
 
+    /// That a client has read the map as Redisson does. No library's name has a space.
+    pub fn with_standbys(client: IpAddr) -> Self {
+        Self::new(client, b"with standbys", 0)
+    }
+
     pub fn encode(self) -> [u8; 8] {
         (u64::from(self.reader) << 32 | u64::from(self.mark)).to_le_bytes()
     }

@@ -36,6 +36,17 @@ pub enum Port {
     Spare,
 }
 
+impl Port {
+    /// Whether this kind of port is no shard's own.
+    pub(super) fn is_replica(self, map: &SlotMap) -> bool {
+        match self {
+            Self::Seed => map.is_per_core(),
+            Self::OfCore => !map.is_per_core(),
+            Self::Spare => true,
+        }
+    }
+}
+
 /// The state of a connection to a cluster port.
 #[derive(Debug)]
 pub struct Routing {
@@ -43,6 +54,8 @@ pub struct Routing {
     pub(super) port: Port,
     /// How often the layout of the map had changed when the client connected.
     pub(super) opened_after: u64,
+    /// The map with standbys at that time. Redisson keeps it for some seconds after the node is back.
+    pub(super) opened_under: Option<Rc<SlotMap>>,
     /// After READONLY. A client at the seed then takes it for a replica.
     pub is_read_only: bool,
     moved: Option<Box<Moved>>,
@@ -67,7 +80,9 @@ pub enum RequestContext {
 
 impl Routing {
     pub fn new(current: Rc<CurrentMap>, port: Port) -> Self {
+        let may_stand_by = port.is_replica(&current.map.borrow());
         Self {
+            opened_under: current.failovers().filter(|_| may_stand_by),
             opened_after: current.layout_changes(),
             current,
             port,
@@ -90,15 +105,6 @@ impl Routing {
         let map = &*self.current.map.borrow();
         let mut shards = map.shards.iter();
         act(map, shards.find(|it| it.has(map.me, self.current.core)))
-    }
-
-    /// Whether this kind of port is no shard's own.
-    fn is_replica_port(&self, map: &SlotMap) -> bool {
-        match self.port {
-            Port::Seed => map.is_per_core(),
-            Port::OfCore => !map.is_per_core(),
-            Port::Spare => true,
-        }
     }
 
     /// Whether to end a client's subscriptions that have moved. Most then ask other nodes for the map.
@@ -174,7 +180,7 @@ impl Routing {
         let (entry, shard) = map.entry(partition);
         let may_stay = || {
             self.is_read_only && self.port == Port::Seed && map.is_per_core()
-                || (self.is_replica_port(map) || shard.is_far)
+                || (self.port.is_replica(map) || shard.is_far)
                     && library().rerouting == Rerouting::Standbys
         };
         if !shard.has(map.me, core) && entry.may_redirect && !may_stay() {

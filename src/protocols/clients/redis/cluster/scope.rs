@@ -1,5 +1,7 @@
 //! Which keys and subscribers a cluster port reports, so that the reports of a map's shards add up.
 
+use std::rc::Rc;
+
 use super::route::Port;
 use super::{CurrentMap, Library, Routing};
 use crate::clients::keyspace::partition_set::PartitionSet;
@@ -16,7 +18,48 @@ pub struct CensusScope {
     pub skipped_nodes: Vec<NodeIx>,
 }
 
+/// A port that Redisson takes for the primary of an absent shard's slots. Their stand-ins count and
+/// announce those keys, so it does that only once the shard is back, until Redisson notices.
+#[derive(Debug)]
+pub struct Standby {
+    current: Rc<CurrentMap>,
+    partitions: Box<PartitionSet>,
+}
+
+impl Standby {
+    pub fn counted(&self) -> PartitionSet {
+        PartitionId::all().filter(|&it| self.covers(it)).collect()
+    }
+
+    pub fn announces(&self, key: &[u8]) -> bool {
+        self.covers(PartitionId::of_slot(slot_of(key)))
+    }
+
+    fn covers(&self, partition: PartitionId) -> bool {
+        self.partitions.contains(partition)
+            && !self.current.map.borrow().entry(partition).0.is_stand_in
+    }
+}
+
 impl Routing {
+    /// What this port, which has that `number`, is in Redisson's map. `None` if it is no standby.
+    pub fn as_standby(&self, number: u16) -> Option<Standby> {
+        let map = self
+            .current
+            .failovers()
+            .or_else(|| self.opened_under.clone());
+        let map = map.filter(|map| self.port.is_replica(map))?;
+        let is_here = |&partition: &PartitionId| {
+            let (_, shard) = map.entry(partition);
+            (shard.node, shard.port) == (map.me, number)
+        };
+        let partitions: PartitionSet = PartitionId::all().filter(is_here).collect();
+        (partitions != PartitionSet::EMPTY).then(|| Standby {
+            current: Rc::clone(&self.current),
+            partitions: Box::new(partitions),
+        })
+    }
+
     /// The partitions that KEYS and SCAN cover; `None` for all. They may repeat another shard's keys,
     /// but must miss none by any map that the client can have.
     pub fn listed(&self) -> Option<PartitionSet> {
@@ -42,11 +85,13 @@ impl Routing {
             .filter(|own| is_new && self.listed().as_ref() != Some(own))
     }
 
-    /// Whether a key's events are sent here. Clients subscribe at every shard.
-    pub fn announces(&self, key: &[u8]) -> bool {
+    /// Whether a key's events are sent here. Clients subscribe at every shard. But a subscription that
+    /// `names_key` may be only at the key's own shard, so it goes on while another stands in.
+    pub fn announces(&self, key: &[u8], names_key: bool) -> bool {
         let partition = PartitionId::of_slot(slot_of(key));
+        let entry = self.current.map.borrow().entry(partition).0;
         !self.is_shard()
-            || self.current.map.borrow().entry(partition).0.is_own && self.has_core_of(partition)
+            || (entry.announces || names_key && entry.is_own) && self.has_core_of(partition)
     }
 
     /// The state of a new connection to the same port.

@@ -9,9 +9,10 @@ use crate::clients::redis::cluster::Routing;
 use crate::clients::redis::cluster::SlotMap;
 use crate::clients::redis::cluster::library::{Replicas, Rerouting};
 use crate::clients::redis::cluster::map::Shard;
-use crate::clients::redis::cluster::map_reads::MapRead;
+use crate::clients::redis::cluster::map_reads::{MapRead, MapsGiven};
+use crate::clients::redis::cluster::scope::Standby;
 use crate::clients::redis::execution::listing::KEYS_AT_ONCE;
-use crate::clients::redis::execution::{Call, Called};
+use crate::clients::redis::execution::{Call, Called, Steps};
 use crate::clients::redis::parser::integer;
 use crate::clients::redis::reply::{
     Error, Resp, push_array, push_bulk, push_integer, push_map, push_pair,
@@ -45,6 +46,13 @@ pub fn cluster(call: Call<'_, '_>) -> Called {
         routing.current.reads.record(read);
     }
     let library = Library::of(&call.session.profile.labels.borrow());
+    let has_standbys = library.rerouting == Rerouting::Standbys && name == b"NODES";
+    if has_standbys && let Ok((client, _)) = (call.endpoint)().socket.addresses() {
+        routing
+            .current
+            .reads
+            .record(MapRead::with_standbys(client.ip()));
+    }
     let replicas = match routing.redirects() {
         true => library.replicas,
         false => Replicas::None,
@@ -56,8 +64,8 @@ pub fn cluster(call: Call<'_, '_>) -> Called {
             (b"SLOTS", 2) => push_slots(out, map, replicas == Replicas::InSlots),
             (b"SHARDS", 2) => push_shards(out, map, resp),
             (b"NODES", 2) => {
-                let failovers = (library.rerouting == Rerouting::Standbys).then(|| map.as_failovers());
-                let map = failovers.as_ref().unwrap_or(map);
+                let failovers = routing.current.failovers().filter(|_| has_standbys);
+                let map = failovers.as_deref().unwrap_or(map);
                 let own = own.map(|shard| Myself { shard, is_replica });
                 push_bulk(out, nodes(map, own, replicas == Replicas::InNodes, view.epoch()).as_bytes());
             }
@@ -94,6 +102,36 @@ pub fn map_read(call: &Call<'_, '_>) -> Option<MapRead> {
     let (client, _) = (call.endpoint)().socket.addresses().ok()?;
     let library = &call.session.profile.labels.borrow().library;
     Some(MapRead::new(client.ip(), library, routing.current.layout()))
+}
+
+/// A connection to a standby from a client that looks like Redisson. A plain client that begins with PING
+/// looks the same and expects all keys, but has never read the map.
+pub struct StandbyGuess {
+    standby: Standby,
+    /// What to ask the other nodes, unless this one has given the map.
+    unconfirmed: Option<MapRead>,
+}
+
+impl StandbyGuess {
+    pub fn of(call: &Call<'_, '_>) -> Option<Self> {
+        let library = Library::of(&call.session.profile.labels.borrow());
+        let routing = call.session.routing.as_ref();
+        let routing = routing.filter(|_| library.rerouting == Rerouting::Standbys)?;
+        let (client, own) = (call.endpoint)().socket.addresses().ok()?;
+        let read = MapRead::with_standbys(client.ip());
+        Some(Self {
+            standby: routing.as_standby(own.port())?,
+            unconfirmed: (routing.current.reads.given(read) != MapsGiven::OnlyThis).then_some(read),
+        })
+    }
+
+    /// The standby, if a node has given Redisson's map to the client's address.
+    pub async fn confirm(self, steps: &mut Steps<'_>) -> Option<Standby> {
+        match self.unconfirmed {
+            Some(read) if steps.core.maps_given(read).await != MapsGiven::OnlyThis => None,
+            _ => Some(self.standby),
+        }
+    }
 }
 
 /// COUNTKEYSINSLOT and GETKEYSINSLOT

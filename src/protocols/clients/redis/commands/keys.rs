@@ -1,6 +1,6 @@
 //! Commands that delete, inspect and list keys, whatever their values.
 
-use super::cluster::map_read;
+use super::cluster::{StandbyGuess, map_read};
 use super::collection::{asks_for_names, is, quoted};
 use crate::clients::collections::known_type;
 use crate::clients::keyspace::scan::position_of;
@@ -72,7 +72,7 @@ pub fn keys(call: Call<'_, '_>) -> Called {
     list(&call, pattern, Position::START, KEYS_AT_ONCE, Listing::all)
 }
 
-/// Begins KEYS or SCAN. A shard leaves out the slots of older maps if the client has been given none of those.
+/// Begins KEYS or SCAN. A client that has only seen the current map gets only this shard's current slots.
 fn list(
     call: &Call<'_, '_>,
     pattern: &[u8],
@@ -101,13 +101,16 @@ fn list(
 
 /// DBSIZE
 pub fn dbsize(call: Call<'_, '_>) -> Called {
-    call.list(
-        Routing::counted,
-        b"*",
-        Position::START,
-        KEYS_AT_ONCE,
-        Listing::count,
-    )
+    let guess = StandbyGuess::of(&call);
+    let count = async move |mut listing: Listing, steps: &mut Steps<'_>| {
+        if let Some(guess) = guess
+            && let Some(standby) = guess.confirm(steps).await
+        {
+            listing.narrow(&standby.counted());
+        }
+        listing.count(steps).await
+    };
+    call.list(Routing::counted, b"*", Position::START, KEYS_AT_ONCE, count)
 }
 
 /// RANDOMKEY

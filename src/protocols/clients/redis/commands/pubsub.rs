@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::cluster::StandbyGuess;
 use super::key_events;
 use super::sentinel::find_primary;
 use crate::clients::redis::cluster::Library;
@@ -107,7 +108,13 @@ pub fn subscribe(mut call: Call<'_, '_>) -> Called {
         call.messaging().broker(),
         any_name(channels::is_for_keyspace_events),
     );
+    let guess = StandbyGuess::of(&call).zip(call.messaging().audience());
     job(Operation::List, 0, async move |steps| {
+        if let Some((guess, audience)) = guess
+            && let Some(standby) = guess.confirm(steps).await
+        {
+            audience.standby.get_or_init(|| standby);
+        }
         let (choice, has_read) = match broker.has_read_choice.get() {
             true => (steps.core.listen(Choice::default()).await, true),
             false => key_events::refresh(steps).await,

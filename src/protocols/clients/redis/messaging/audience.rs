@@ -1,8 +1,13 @@
 //! Which keys a connection may be told of, by key events and by tracking with BCAST.
 
+use std::cell::OnceCell;
+
+use super::channels::KEYSPACE;
 use crate::auth::{Identity, Scope};
 use crate::clients::redis::cluster::Routing;
+use crate::clients::redis::cluster::scope::Standby;
 use crate::cluster::key_events::KeyEvent;
+use crate::cluster::pubsub::Topic;
 use crate::namespace::Namespace;
 
 #[derive(Debug)]
@@ -11,6 +16,8 @@ pub struct Audience {
     pub(super) reader: Identity,
     /// Only on a cluster port.
     pub(super) shard: Option<Routing>,
+    /// Takes the place of the shard.
+    pub standby: OnceCell<Standby>,
 }
 
 impl Audience {
@@ -21,10 +28,18 @@ impl Audience {
     }
 
     /// Whether it gets a message on this channel: an `event`, or else one that a client has published.
-    pub(super) fn hears(&self, channel: &[u8], event: Option<KeyEvent<'_>>) -> bool {
+    pub(super) fn hears(&self, topic: Topic, channel: &[u8], event: Option<KeyEvent<'_>>) -> bool {
         let Some(KeyEvent { database, key, .. }) = event else {
             return self.may_read(0, channel);
         };
-        self.may_read(database, key) && self.shard.as_ref().is_none_or(|it| it.announces(key))
+        let names_key = topic == Topic::Channel && channel.starts_with(KEYSPACE);
+        self.may_read(database, key)
+            && match self.standby.get() {
+                Some(standby) => standby.announces(key),
+                None => self
+                    .shard
+                    .as_ref()
+                    .is_none_or(|it| it.announces(key, names_key)),
+            }
     }
 }

@@ -228,7 +228,13 @@ impl Broker {
         let frame = &mut *self.frame.borrow_mut();
         if let Some(subscribers) = table.get(message.channel) {
             frame.extend_from_slice(head);
-            self.send(subscribers, frame, (message, event), &mut shared, delivery);
+            self.send(
+                (Topic::Channel, subscribers),
+                frame,
+                (message, event),
+                &mut shared,
+                delivery,
+            );
         }
         if !is_sharded {
             delivery.work += VISIT_BYTES;
@@ -237,7 +243,13 @@ impl Broker {
                 if matches_redis(pattern, message.channel) {
                     frame.extend_from_slice(b"4\r\n$8\r\npmessage\r\n");
                     push_bulk(frame, pattern);
-                    self.send(subscribers, frame, (message, event), &mut shared, delivery);
+                    self.send(
+                        (Topic::Pattern, subscribers),
+                        frame,
+                        (message, event),
+                        &mut shared,
+                        delivery,
+                    );
                 }
             });
         }
@@ -246,7 +258,7 @@ impl Broker {
     /// Completes `frame` with the channel and the payload, queues it, and empties it.
     fn send(
         &self,
-        subscribers: &[Subscriber],
+        (topic, subscribers): (Topic, &[Subscriber]),
         frame: &mut Vec<u8>,
         (message, event): (Message<'_>, Option<KeyEvent<'_>>),
         shared: &mut Option<Rc<SharedPayload>>,
@@ -266,7 +278,7 @@ impl Broker {
         let hears = |it: &&Subscriber| {
             it.audience
                 .as_ref()
-                .is_none_or(|it| it.hears(channel, event))
+                .is_none_or(|it| it.hears(topic, channel, event))
         };
         for subscriber in subscribers.iter().filter(hears) {
             let write = |out: &mut Vec<u8>| {

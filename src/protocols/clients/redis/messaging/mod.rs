@@ -148,8 +148,17 @@ impl Messaging {
     pub fn set_audience(&mut self, caller: Option<&Identity>, shard: Option<Routing>) {
         if !self.has_audience() {
             let reader = caller.cloned().unwrap_or_else(Identity::anonymous);
-            (self.audience, self.covered_by) = (Some(Rc::new(Audience { reader, shard })), None);
+            let audience = Audience {
+                reader,
+                shard,
+                standby: Default::default(),
+            };
+            (self.audience, self.covered_by) = (Some(Rc::new(audience)), None);
         }
+    }
+
+    pub fn audience(&self) -> Option<Rc<Audience>> {
+        self.audience.clone()
     }
 
     /// Whether a subscription or a prefix depends on it.
