@@ -201,6 +201,84 @@ fn no_redis_command_but_a_barrier_stops_its_connection() {
     assert_eq!(Vec::from_iter(errors), []);
 }
 
+/// Checks which of the `writes` of the key `lock#` wait for each kind of earlier request on other keys.
+fn assert_writes_wait(env: &[(&str, &str)], writes: &[(&str, bool)]) {
+    let cluster = Cluster::start(3, &[&PATIENT, env, &[SLOTS, AT_QUORUM]].concat());
+    let node = cluster.node(0);
+    let script = format!("EVAL \"{LIMITER}\" 1 a#;@");
+    // Each with the number of its operations.
+    let shapes = [
+        (&*script, 1),
+        ("MSET a# 1 b# 1;@", 2),
+        ("RENAME a# b#;@", 1),
+        ("MULTI;INCR {#}a;INCR {#}b;EXEC;@", 1),
+        ("MULTI;SET a# 1;SET b# 1;EXEC;@", 2),
+        ("MULTI;INCR a#;EXPIRE a# 600;@;EXEC", 1),
+    ];
+    let cases = shapes
+        .iter()
+        .flat_map(|shape| writes.iter().map(move |write| (shape, write)));
+    let prepare = |(number, case)| {
+        let requests = [
+            format!("SET a{number} 1\r\n").into(),
+            request(["EVAL", LIMITER, "1", "warm"]),
+        ];
+        (number, case, pipelining(node, &requests))
+    };
+    let mut cases = Vec::from_iter(cases.enumerate().map(prepare));
+    freeze_peers(&cluster);
+    let mut expected = 0;
+    for (number, ((shape, operations), (write, waits)), client) in &mut cases {
+        // The read waits for nothing, and shows that the node has seen the write.
+        let requests = shape.replace('@', write) + ";GET other#;ECHO 4711;";
+        client.send(
+            requests
+                .replace('#', &number.to_string())
+                .replace(';', "\r\n"),
+        );
+        expected += *operations + u64::from(!*waits) + 1;
+    }
+    until("the reads are under way", || in_flight(node) >= expected);
+    assert_eq!(in_flight(node), expected);
+    signal(&cluster, &[1, 2], libc::SIGCONT);
+    for (_, case, client) in &mut cases {
+        assert_eq!(first_error(client), None, "{case:?}");
+    }
+}
+
+#[test]
+fn a_write_waits_for_scripts_transactions_and_writes_of_several_keys() {
+    let writes = ["DEL lock#", "SET lock# free", "HSET lock# a 1"];
+    assert_writes_wait(&[], &writes.map(|write| (write, true)));
+}
+
+#[test]
+fn by_key_only_a_deletion_waits_for_them() {
+    let writes = [
+        ("DEL lock#", true),
+        ("UNLINK lock# second#", true),
+        ("GETDEL lock#", true),
+        ("ZREM lock# holder", true),
+        ("EXPIRE lock# 0", true),
+        ("EXPIRE lock# 600", false),
+        ("SET lock# free", false),
+    ];
+    assert_writes_wait(&[BY_KEY], &writes);
+}
+
+#[test]
+fn a_transactions_messages_keep_their_order_beside_a_script_without_keys() {
+    let cluster = Cluster::start(2, &[LISTENS, SLOTS]);
+    let [mut client, mut subscriber] = [(); 2].map(|()| Client::of(cluster.node(0)));
+    subscriber.ask("SUBSCRIBE news");
+    let script = |rest| format!("EVAL \"redis.call('publish', 'news', ARGV[1])\" {rest}");
+    let requests = ["INCR k", &script("0 1"), "PUBLISH news 2", &script("1 k 3")];
+    assert_eq!(client.transaction(&requests), "[1 nil 1 nil]");
+    for number in 1..=3 {
+        assert_eq!(subscriber.reply(), format!("[message news {number}]"));
+    }
+}
+
 #[test]
 fn memcached_and_http_requests_overlap() {
     let cluster = Cluster::start(3, &[&PATIENT[..], &[MEMCACHED, AT_QUORUM]].concat());
@@ -228,12 +306,13 @@ fn memcached_and_http_requests_overlap() {
         ("DELETE", "#", ""),
         ("POST", "#/add", ""),
         ("POST", "batch/get", r##"{"keys":["#","#b"]}"##),
+        // It would wait for the batches that store.
+        ("POST", "batch/delete", r##"{"keys":["#"]}"##),
         (
             "POST",
             "batch/put",
             r##"{"items":[{"key":"#","value":"v"}]}"##,
         ),
-        ("POST", "batch/delete", r##"{"keys":["#"]}"##),
     ];
     for (route, (method, target, body)) in routes.iter().enumerate() {
         let own = |number| {
@@ -301,7 +380,7 @@ impl Stuck {
 }
 
 #[test]
-fn a_script_waits_for_earlier_writes_and_holds_up_no_other_key() {
+fn a_script_waits_for_earlier_writes_and_holds_up_later_ones() {
     let stuck = Stuck::prepare(&[]);
     let [mut client, mut observer] = [(); 2].map(|()| Client::of(stuck.cluster.node(0)));
     let [counted, other] = [0, 1].map(|index| &*stuck.free[index]);
@@ -311,11 +390,13 @@ fn a_script_waits_for_earlier_writes_and_holds_up_no_other_key() {
         vec!["INCR", other],
     ];
     stuck.send(&mut client, &requests);
-    until("the other key is written", || {
-        observer.ask_words(["GET", other]) == "1"
+    let node = stuck.cluster.node(0);
+    until("the script waits", || {
+        node.metric("redis_queued_scripts_total") == 1
     });
+    assert_eq!(observer.ask_words(["INCRBY", other, "20"]), "20");
     assert_eq!(observer.ask_words(["INCRBY", counted, "10"]), "10");
-    assert_eq!(stuck.replies(&mut client, 3), "11 12 1");
+    assert_eq!(stuck.replies(&mut client, 3), "11 12 21");
     let queued = stuck.cluster.node(0).metric("redis_queued_scripts_total");
     assert_eq!(queued, 1);
 }

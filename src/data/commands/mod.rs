@@ -13,6 +13,7 @@ mod clearing;
 mod consistency;
 mod events;
 pub mod lease;
+pub mod order;
 pub mod schedule;
 mod series;
 pub mod transaction;

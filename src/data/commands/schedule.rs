@@ -13,6 +13,8 @@
 //!  batch: INCR a, INCR b, GET c, GET d ──► batch: PTTL a, PTTL b ──► job: DEL a b
 //! ```
 //!
+//! A write also waits for its *leaders*: the earlier entries of a lower [rank](super::order).
+//!
 //! A job also learns when it has its *turn*, because all earlier entries have ended. It can wait for
 //! that. An entry only ever waits for earlier ones, so no two wait for each other.
 
@@ -21,6 +23,7 @@ use std::sync::Arc;
 
 use super::batch::{Postponed, Spares};
 use super::claims::{Claim, Claims};
+use super::order::{Order, Rank};
 use super::{Action, Batch, Command, CommandId, Fanout, Outcome, Via};
 use crate::budget::CopyBudget;
 use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId, RoughCores};
@@ -81,11 +84,24 @@ enum Kind {
     Batch,
     Job,
     Message,
+    /// It ends as soon as some leaders have, so that each write after them waits for one entry.
+    Gate,
+}
+
+/// An entry that later writes of other keys wait for.
+#[derive(Clone, Copy, Debug)]
+enum Leader {
+    /// It holds up the higher ranks.
+    Ranked(Rank),
+    /// It stands for all earlier leaders of this rank's writes.
+    GateFor(Rank),
 }
 
 #[derive(Debug)]
 struct Entry {
     kind: Kind,
+    /// The lowest of its requests.
+    rank: Rank,
     stage: Stage,
     /// How many entries it still waits for.
     blockers: usize,
@@ -103,6 +119,11 @@ struct Entry {
 /// The requests of one connection that have not been answered yet. See the [module](self).
 #[derive(Debug)]
 pub struct Schedule {
+    /// The order of the commands that are added next.
+    pub order: Order,
+    /// Whether other writes overtake their leaders.
+    pub only_deletions_wait: bool,
+    leaders: VecDeque<(Leader, EntryId)>,
     cores: CoreCount,
     budget: Arc<CopyBudget>,
     entries: VecDeque<Entry>,
@@ -136,6 +157,9 @@ impl Schedule {
     /// An empty schedule with the cores and the budget of `fanout`.
     pub fn like(fanout: &Fanout) -> Self {
         Self {
+            order: Order::default(),
+            only_deletions_wait: false,
+            leaders: VecDeque::new(),
             cores: fanout.cores,
             budget: Arc::clone(&fanout.budget),
             entries: VecDeque::new(),
@@ -162,6 +186,27 @@ impl Schedule {
     #[inline]
     pub fn uses(&self, hash: KeyHash) -> bool {
         !self.claims.is_empty() && self.is_claimed(hash)
+    }
+
+    /// Like [`Schedule::uses`], for a command that may write.
+    #[inline]
+    pub fn holds_up(&self, command: &Command<'_>) -> bool {
+        !self.claims.is_empty()
+            && (self.is_claimed(command.hash)
+                || !command.action.reads() && self.may_follow(self.order))
+    }
+
+    /// Whether the order of a write outside a transaction matters now.
+    #[inline]
+    pub fn has_leaders(&self) -> bool {
+        !self.leaders.is_empty()
+    }
+
+    #[inline]
+    fn may_follow(&self, order: Order) -> bool {
+        self.has_leaders()
+            && order.rank > Rank::Compound
+            && (order.deletes || !self.only_deletions_wait)
     }
 
     #[inline(never)]
@@ -229,6 +274,9 @@ impl Schedule {
         };
         self.blockers.clear();
         self.find_blockers(claim.hash, claim.access);
+        if self.may_follow(self.order) && !reads {
+            self.follow_leaders(self.order.rank);
+        }
         let newest = self.claims.on(claim.hash).next().map(|(at, it)| (at, *it));
         claim.entry = match (&self.blockers[..], newest) {
             ([], _) => self.open_batch(core),
@@ -246,7 +294,48 @@ impl Schedule {
                 merged.has_remote_read |= claim.has_remote_read;
             }
         }
+        self.lead(claim.entry, self.order.rank);
         self.push_command(claim.entry, command, context)
+    }
+
+    /// Has later writes of higher ranks wait for an entry.
+    #[inline]
+    fn lead(&mut self, id: EntryId, rank: Rank) {
+        if rank < Rank::Plain && rank < self.entry_mut(id).rank {
+            self.entry_mut(id).rank = rank;
+            self.leaders.push_back((Leader::Ranked(rank), id));
+        }
+    }
+
+    /// Adds the leaders of a write to its blockers, as one entry. If that is also the batch before it on its
+    /// key, it is then there twice, and the write does not join it.
+    #[inline(never)]
+    fn follow_leaders(&mut self, rank: Rank) {
+        let on_keys = std::mem::take(&mut self.blockers);
+        for &(leader, id) in self.leaders.iter().rev() {
+            let open = (!self.has_ended(id)).then_some(id);
+            match leader {
+                Leader::Ranked(its) if its < rank => self.blockers.extend(open),
+                Leader::GateFor(its) if its == rank => {
+                    self.blockers.extend(open);
+                    break;
+                }
+                _ => {}
+            }
+        }
+        let mut awaited = self.blockers.first().copied();
+        if self.blockers.len() > 1 {
+            let gate = self.push_entry(Kind::Gate, None);
+            self.leaders.push_back((Leader::GateFor(rank), gate));
+            awaited = Some(gate);
+        }
+        awaited.take_if(|leader| on_keys.iter().any(|&it| self.waits_for(it, *leader)));
+        self.blockers = on_keys;
+        self.blockers.extend(awaited);
+    }
+
+    fn waits_for(&self, id: EntryId, blocker: EntryId) -> bool {
+        (self.entry(blocker)).is_some_and(|it| it.dependents.binary_search(&id).is_ok())
     }
 
     /// Whether a command can go into the batch that has the `newest` claim on its key. A conditional
@@ -278,15 +367,19 @@ impl Schedule {
 
     /// A batch for `core` that waits for the blockers.
     fn blocked_batch(&mut self, core: CoreId) -> EntryId {
+        self.blockers.dedup();
         let waits_for_no_other = |&id: &EntryId| {
             let is_for_core = |it: &Entry| it.batch.as_ref().is_some_and(|it| it.target() == core);
-            let entry = self.entry(id).filter(|it| it.blockers == 1);
-            entry.is_some_and(is_for_core) && self.takes_commands(id)
+            let entry = self
+                .entry(id)
+                .filter(|it| it.blockers == self.blockers.len());
+            entry.is_some_and(is_for_core)
+                && self.takes_commands(id)
+                && self.blockers[1..].iter().all(|&it| self.waits_for(id, it))
         };
-        let shared = match self.blockers[..] {
-            [only] => self.entry(only).map_or(&[][..], |it| &it.dependents),
-            _ => &[],
-        };
+        let shared = self
+            .entry(self.blockers[0])
+            .map_or(&[][..], |it| &it.dependents);
         let shared = shared.iter().copied().rfind(waits_for_no_other);
         shared.unwrap_or_else(|| self.push_batch(core))
     }
@@ -310,6 +403,7 @@ impl Schedule {
         }
         self.entries.push_back(Entry {
             kind,
+            rank: Rank::Plain,
             stage: Stage::Waiting,
             blockers: self.blockers.len(),
             dependents: Vec::new(),
@@ -352,7 +446,7 @@ impl Schedule {
     }
 
     /// Adds a job. With [`Access::Queued`], also returns the job of that kind which it follows.
-    pub fn add_job(&mut self, footprint: &Footprint) -> (EntryId, Option<EntryId>) {
+    pub fn add_job(&mut self, footprint: &Footprint, order: Order) -> (EntryId, Option<EntryId>) {
         self.blockers.clear();
         let (keys, access, partition) = match footprint {
             Footprint::Message => return (self.push_entry(Kind::Message, None), None),
@@ -375,7 +469,11 @@ impl Schedule {
         let newest = queued.and_then(|&hash| self.claims.on(hash).next());
         let follows = newest.filter(|(_, it)| it.access == access && !self.has_ended(it.entry));
         let follows = follows.map(|(_, claim)| claim.entry);
+        if self.may_follow(order) && access != Access::Read {
+            self.follow_leaders(order.rank);
+        }
         let entry = self.push_entry(Kind::Job, None);
+        self.lead(entry, order.rank);
         self.partitions.extend(partition.map(|it| (it, entry)));
         for &hash in keys {
             self.claims.push(Claim {
@@ -507,11 +605,17 @@ impl Schedule {
         let entry = self.entry_mut(id);
         debug_assert_eq!(entry.stage, Stage::Started);
         entry.stage = Stage::Ended;
-        for dependent in std::mem::take(&mut entry.dependents) {
+        let mut dependents = VecDeque::from(std::mem::take(&mut entry.dependents));
+        while let Some(dependent) = dependents.pop_front() {
             let entry = self.entry_mut(dependent);
             entry.blockers -= 1;
-            if entry.blockers == 0 {
-                self.ready.push_back(dependent);
+            match (entry.blockers, entry.kind) {
+                (0, Kind::Gate) => {
+                    entry.stage = Stage::Ended;
+                    dependents.extend(std::mem::take(&mut entry.dependents));
+                }
+                (0, _) => self.ready.push_back(dependent),
+                _ => {}
             }
         }
         while self.oldest < self.end() && self.has_ended(EntryId(self.oldest)) {
@@ -520,6 +624,11 @@ impl Schedule {
         let oldest = EntryId(self.oldest);
         self.claims.trim(|id| id < oldest);
         while self.partitions.pop_front_if(|it| it.1 < oldest).is_some() {}
+        while self.leaders.pop_front_if(|it| it.1 < oldest).is_some() {
+            if self.leaders.is_empty() {
+                self.leaders.shrink_to(ENTRIES_KEPT);
+            }
+        }
     }
 
     /// Whether a command has its outcome.

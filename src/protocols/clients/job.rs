@@ -4,7 +4,8 @@
 //! response. Each of its steps waits for the core, through [`JobService`].
 //!
 //! A job that [names its keys](Job::naming) begins once the connection's earlier requests on those keys
-//! have ended, and only later requests on them wait for it. It may then be [ahead](Steps::is_ahead) of
+//! have ended, and later requests on them wait for it. Its [`Order`] can add to both.
+//! It may then be [ahead](Steps::is_ahead) of
 //! others. Any other job is a *barrier*: it begins after all earlier requests, and the next one waits for its
 //! end. A job runs to that end even if its client has gone.
 
@@ -24,6 +25,7 @@ use crate::clock::{UnixMs, Version};
 use crate::cluster::NodeIx;
 use crate::cluster::key_events::Choice;
 use crate::cluster::pubsub::{Census, Counts, Messages, Question};
+use crate::commands::order::Order;
 use crate::commands::schedule::Footprint;
 use crate::commands::{Command, CommandId, Fanout, NotCleared, Outcome, Via};
 use crate::hash::KeyHash;
@@ -131,6 +133,7 @@ pub struct Job<F> {
     pub weight: usize,
     /// `None` for a barrier.
     pub footprint: Option<Box<Footprint>>,
+    pub order: Order,
     operation: Operation,
     function: Box<Function<F>>,
 }
@@ -148,6 +151,7 @@ impl<F: 'static> Job<F> {
         Self {
             weight,
             footprint: None,
+            order: Order::default(),
             operation,
             function: Box::new(|steps| Box::pin(function(steps))),
         }
@@ -158,6 +162,12 @@ impl<F: 'static> Job<F> {
     pub fn naming(self, footprint: Option<Footprint>) -> Self {
         let footprint = footprint.map(Box::new);
         Self { footprint, ..self }
+    }
+
+    /// Gives the job its place among the requests on other keys.
+    #[must_use]
+    pub fn ordered(self, order: Order) -> Self {
+        Self { order, ..self }
     }
 
     /// Runs the job to its end. Returns its [operation](Steps::operation) and how far it went.

@@ -123,7 +123,7 @@ pub fn execute<F: Format>(
     let is_own = owner == cluster.config().core;
     let now = context.now;
     let outcome = match (is_own, &command.action) {
-        _ if pipeline.schedule.uses(hash) => None,
+        _ if pipeline.schedule.holds_up(command) => None,
         (true, Action::Get) => cluster.get_here(hash, key, consistency, now),
         (true, Action::Lease(ask)) => cluster.get_fresh(command, ask, now),
         (true, _) => cluster.write_here(command, now),

@@ -48,7 +48,7 @@ pub fn execute<F: Format>(
     pipeline.note_key(command.hash, key);
     let owner = command.hash.partition().core(cluster.config().cores);
     if owner == cluster.config().core
-        && !pipeline.schedule.uses(command.hash)
+        && !pipeline.schedule.holds_up(&command)
         && let Some(outcome) = cluster.write_here(&command, context.now)
     {
         let request = pipeline.answering(format, &outcome);

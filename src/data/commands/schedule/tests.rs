@@ -54,11 +54,26 @@ fn chains_on_different_keys_share_their_waves() {
     for key in (0..50).map(|number| number.to_string()) {
         add(&mut schedule, &key, change());
         add(&mut schedule, &key, Action::Get);
-        schedule.add_job(&Footprint::Keys(vec![hash(&key)], Access::Write));
-        schedule.add_job(&Footprint::Message);
+        schedule.add_job(
+            &Footprint::Keys(vec![hash(&key)], Access::Write),
+            Order::default(),
+        );
+        schedule.add_job(&Footprint::Message, Order::default());
     }
     // Three for each key, and one for all messages.
     assert_eq!(waves(&mut schedule), 4);
+}
+
+#[test]
+fn writes_behind_their_leaders_share_one_wave() {
+    let mut schedule = schedule();
+    for key in (0..50).map(|number| number.to_string()) {
+        let footprint = Footprint::Keys(vec![hash(&key)], Access::Write);
+        schedule.add_job(&footprint, Order::compound(false));
+        add(&mut schedule, &format!("lock{key}"), change());
+    }
+    (0..50).for_each(|_| _ = add(&mut schedule, "hot", change()));
+    assert_eq!(waves(&mut schedule), 2);
 }
 
 #[test]
@@ -111,6 +126,7 @@ struct Request {
     access: Access,
     is_change: bool,
     is_message: bool,
+    rank: Rank,
 }
 
 impl Request {
@@ -122,6 +138,9 @@ impl Request {
     fn may_overlap(&self, earlier: &Self) -> bool {
         if self.is_message {
             return earlier.is_message;
+        }
+        if self.access != Access::Read && earlier.rank < self.rank && !earlier.is_message {
+            return false;
         }
         let meets = |one: &Self, other: &Self| one.keys.iter().any(|&key| other.uses(key));
         if !meets(self, earlier) && !meets(earlier, self) {
@@ -153,6 +172,13 @@ fn add_random(schedule: &mut Schedule, random: &mut impl FnMut(usize) -> usize) 
         9 => Some(Action::Delete),
         _ => Some(change()),
     };
+    let ranks = [Rank::Compound, Rank::Group, Rank::InTransaction];
+    let rank = ranks.get(random(12)).copied().unwrap_or_default();
+    let order = Order {
+        rank,
+        deletes: false,
+    };
+    schedule.order = order;
     let command = action.map(|action| {
         let command = Command::new(b"", action, Consistency::One);
         schedule.add(
@@ -165,7 +191,10 @@ fn add_random(schedule: &mut Schedule, random: &mut impl FnMut(usize) -> usize) 
             None,
         )
     });
-    let entry = command.map_or_else(|| schedule.add_job(&footprint).0, |it| EntryId(it.slot));
+    let entry = command.map_or_else(
+        || schedule.add_job(&footprint, order).0,
+        |it| EntryId(it.slot),
+    );
     let (keys, access, partition) = match footprint {
         Footprint::Message => (Vec::new(), Access::Write, None),
         Footprint::Keys(keys, access) => (keys, access, None),
@@ -179,6 +208,7 @@ fn add_random(schedule: &mut Schedule, random: &mut impl FnMut(usize) -> usize) 
         access,
         is_change: kind >= 10,
         is_message: kind == 0,
+        rank,
     }
 }
 

@@ -63,7 +63,7 @@ pub(super) fn schedule<F: Format + 'static>(
         return Some(job);
     };
     let mut own = shared.take_pipeline(service);
-    let place = pipeline.add_job(&footprint, job.weight, &mut own);
+    let place = pipeline.add_job(&footprint, job.order, job.weight, &mut own);
     let mut memory = ConnectionBudget::new(Rc::clone(&shared.budget));
     memory.hold(job.weight + TASK_BYTES);
     let (connection, state) = (Rc::clone(&state.answers), state.fork());

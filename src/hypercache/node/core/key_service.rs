@@ -22,6 +22,7 @@ use crate::server::connection::{self, Next, Service, Shared};
 use crate::server::http::AccessDecision;
 use crate::server::pipeline::Format;
 use crate::server::{ApiError, Context, Pipeline};
+use crate::settings::ScriptOrder;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::trace;
 
@@ -41,7 +42,10 @@ impl<F: Format + 'static> Service for KeyClients<F> {
 
     fn pipeline(&self) -> Pipeline<F> {
         let budget = Arc::clone(&self.core.copy_budget);
-        Pipeline::new(Fanout::within(self.core.cores, budget))
+        let mut pipeline = Pipeline::new(Fanout::within(self.core.cores, budget));
+        pipeline.schedule.only_deletions_wait =
+            self.core.node.settings.script_order == ScriptOrder::Key;
+        pipeline
     }
 
     /// Clients of these protocols expect a connection to stay open. One that still has to log in

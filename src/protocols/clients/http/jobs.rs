@@ -4,8 +4,10 @@ use serde::Serialize;
 
 use super::{HttpFormat, Job, batch, leases, list, scan, transfer};
 use crate::clients::job::{self, Awaited, IfOverBudget};
+use crate::clients::keyspace::batch::Kind;
 use crate::clients::keyspace::scan::{KeyScan, Request as ScanRequest};
 use crate::clock::UnixMs;
+use crate::commands::order::Order;
 use crate::commands::schedule::{Access, Footprint};
 use crate::commands::{Fanout, Outcome, Via};
 use crate::hash::CoreCount;
@@ -54,6 +56,10 @@ pub fn batch(
 ) -> Result<Job, ApiError> {
     let items_max = context.settings.batch_limit;
     let (operation, weight) = (request.kind.operation(), request.weight(items_max));
+    let order = match request.kind {
+        Kind::Get => Order::default(),
+        kind => Order::compound(kind == Kind::Delete),
+    };
     let (mut parsed, mut footprint) = (None, None);
     if pipeline.may_overlap && request.body_bytes() <= PARSED_BYTES_MAX {
         let fanout = &mut pipeline.fanout;
@@ -77,7 +83,7 @@ pub fn batch(
             request.respond(&entries, fanout, writer);
         });
     });
-    Ok(job.naming(footprint))
+    Ok(job.naming(footprint).ordered(order))
 }
 
 /// An export or an import.

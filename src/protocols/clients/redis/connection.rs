@@ -21,10 +21,11 @@ use super::cluster::{Library, RequestContext, Routing};
 use super::commands::{key_events, tracking};
 use super::execution::command::{Group, Run};
 use super::execution::transaction::{Client, Turn};
-use super::execution::{Call, Command, Session, answer, script};
+use super::execution::{Call, Command, Session, answer, order, script};
 use super::messaging::channels;
 use super::parser::{Args, Parsed, Parser, keys_to_prefetch};
 use super::reply::Error;
+use super::time::Moment;
 use super::{Job, RedisFormat, login, pushing, table, unsupported};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
@@ -32,6 +33,7 @@ use crate::clients::ClientProtocol;
 use crate::clients::connected::Profile;
 use crate::clients::requests::{Handled, KeyProtocol};
 use crate::clients::service::KeyService;
+use crate::commands::order::Order;
 use crate::namespace::Namespace;
 use crate::server::connection::{Limits, Next};
 use crate::server::pushes::Pushes;
@@ -471,6 +473,10 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
         if command.writes() {
             session.acknowledged.note(command, args, context);
+            if pipeline.schedule.has_leaders() && session.exec.is_none() {
+                pipeline.schedule.order.deletes =
+                    order::deletes(command, args, Some(&Moment::of(context)));
+            }
         }
         let call = Call {
             command,
@@ -498,7 +504,8 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
             if let Some(Ok(key)) = command.routing_key(args).map(|key| session.stored(key)) {
                 pipeline.note_key_of_job(&key);
             }
-            return Ok(Handled::Job(length, job));
+            let order = order::of(command, args, None, session.exec.is_some());
+            return Ok(Handled::Job(length, job.ordered(order)));
         }
         // Refused here, the connection stays open, and a transaction goes on to its end.
         Ok(Some(_)) => ApiError::over_budget().into(),
@@ -574,7 +581,9 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
                 args,
                 length: 0,
             };
+            pipeline.schedule.order = order::of(command, args, Some(&exec.moment), true);
             let handled = run(service, state, request, session, budget, pipeline);
+            pipeline.schedule.order = Order::default();
             if !matches!(handled, Ok(Handled::Not(_)))
                 && let Some(exec) = &mut session.exec
             {

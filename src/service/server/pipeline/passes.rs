@@ -12,6 +12,7 @@ use super::{
 };
 use crate::budget::SMALL_BYTES_MAX;
 use crate::clock::UnixMs;
+use crate::commands::order::Order;
 use crate::commands::schedule::{Access, EntryId, Footprint, Start};
 use crate::commands::{Batch, Command, Outcome};
 use crate::hash::CoreId;
@@ -161,10 +162,11 @@ impl<F: Format> Pipeline<F> {
     pub fn add_job(
         &mut self,
         footprint: &Footprint,
+        order: Order,
         weight: usize,
         own: &mut Self,
     ) -> Rc<JobPlace> {
-        let (entry, follows) = self.schedule.add_job(footprint);
+        let (entry, follows) = self.schedule.add_job(footprint, order);
         let is_queued = matches!(footprint, Footprint::Keys(_, Access::Queued));
         let before = follows.and_then(|entry| self.passes.job(entry)?.write.clone());
         let place = Rc::new(JobPlace::new(entry, is_queued, before));

@@ -7,7 +7,7 @@
 //!
 //! A script waits for all earlier requests of its connection. With `HYPERCACHE_SCRIPT_ORDER=key` it first
 //! tries to [run ahead](crate::clients::update::ahead) of those on other keys. Later requests wait for it
-//! only if they use a key that it may use.
+//! if they use a key that it may use, or [may release a lock](crate::commands::order).
 
 use std::sync::Arc;
 

@@ -48,6 +48,7 @@ pub mod hash_tag;
 mod job;
 pub mod listing;
 pub mod multi_key;
+pub mod order;
 pub mod plan;
 pub mod procedure;
 pub mod query;

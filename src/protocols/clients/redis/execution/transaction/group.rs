@@ -11,6 +11,7 @@ use crate::clients::commit_order::Ticket;
 use crate::clients::redis::execution::command::Run;
 use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::Draft;
+use crate::clients::redis::execution::order;
 use crate::clients::redis::execution::script::{self, Source};
 use crate::clients::redis::execution::{Steps, Table};
 use crate::clients::redis::lua;
@@ -23,6 +24,7 @@ use crate::clients::update::reply_memory::ReplyMemory;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::pubsub::Messages;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
+use crate::commands::order::{Order, Rank};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::server::ApiError;
@@ -255,6 +257,23 @@ impl Group {
             let (command, _) = self.common.requests.get(part.request);
             command.releases_locks || command.publishes() || matches!(command.run, Run::Script(_))
         })
+    }
+
+    /// Its place among the requests on other keys. To delete a key and fill it again is no deletion.
+    pub fn order(&self) -> Order {
+        let mut requests = (self.parts.iter()).map(|part| self.common.requests.get(part.request));
+        let last_write = requests.rfind(|(command, _)| command.writes());
+        let deletes = last_write.is_some_and(|(command, args)| {
+            order::deletes(command, args, Some(&self.common.moment))
+        });
+        match (self.follows_all(), deletes || self.slot.is_some()) {
+            (true, _) => Order::compound(false),
+            (false, true) => Order::compound(deletes),
+            (false, false) => Order {
+                rank: Rank::Group,
+                deletes,
+            },
+        }
     }
 
     /// See [`Decide::works_on_parts`].

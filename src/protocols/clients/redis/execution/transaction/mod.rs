@@ -1,7 +1,8 @@
 //! MULTI and EXEC. A transaction is atomic for each key, and across keys only if they share a [`slot`].
 //!
 //! EXEC answers the queued requests in order. A request whose keys no other one uses runs as if it
-//! had just arrived, so a transaction that is only a batch costs what a pipeline does. All commands
+//! had just arrived, so a transaction that is only a batch costs what a pipeline does, except that
+//! its deletions [wait](crate::commands::order) for the other commands before them. All commands
 //! on a key that is used repeatedly form a [`group`]. They are applied to one draft and committed
 //! as one write, when the first of them is due. Their replies wait for their turn.
 //!

@@ -204,6 +204,7 @@ impl Segment {
         }
         self.last_run = 0..1;
         let follows_all = groups.iter().any(|group| group.follows_all());
+        let order = groups.iter().map(|it| it.order()).max_by_key(|it| it.rank);
         let has_all_parts = groups.iter().map(|it| it.parts.len()).sum::<usize>() == taken;
         // The jobs of one group take its replies in their order.
         let access = match has_all_parts && groups.iter().all(|it| it.access == Access::Read) {
@@ -228,6 +229,7 @@ impl Segment {
             }
             own.reply_to_all(first..end, is_tracked, steps).await;
         });
+        let job = job.ordered(order.unwrap_or_default());
         Some((job.naming(Some(Footprint::Keys(keys, access))), end - first))
     }
 
