@@ -27,8 +27,13 @@ struct Listening {
 
 impl Listening {
     fn start(seed: u64) -> Self {
+        Self::with_spares(seed, 0)
+    }
+
+    fn with_spares(seed: u64, spares: usize) -> Self {
         let settings = WorldSettings {
             nodes: NODES,
+            spares,
             replication: 3,
             keys: KEYS,
             ..SETTINGS
@@ -37,12 +42,17 @@ impl Listening {
         settle(&mut world, 20_000).unwrap();
         // Wall clocks were wrong when it was founded: until the nodes have agreed on the time.
         run(&mut world, 20_000);
+        let heard = Vec::new();
+        let mut listening = Self { world, heard };
+        listening.subscribe();
+        listening
+    }
+
+    fn subscribe(&mut self) {
         let flags = EventFlags::parse("AE").unwrap();
-        for core in world.nodes.iter_mut().flat_map(|node| &mut node.cores) {
+        for core in self.world.nodes.iter_mut().flat_map(|node| &mut node.cores) {
             core.listen(flags, &Interests::everything(), UnixMs(0));
         }
-        let heard = Vec::new();
-        Self { world, heard }
     }
 
     fn run(&mut self, ms: u64) {
@@ -64,6 +74,16 @@ impl Listening {
     fn times(&self, key: usize, event: Event) -> Vec<u64> {
         let heard = self.heard.iter().filter(|it| (it.0, it.1) == (key, event));
         heard.map(|it| it.2).collect()
+    }
+
+    /// How many keys have had no `expired`, and how many events count as dropped.
+    fn lost_and_dropped(&self) -> (u64, u64) {
+        let lost = (0..KEYS).filter(|&key| self.times(key, Event::Expired).is_empty());
+        let cores = self.world.nodes.iter().flat_map(|node| &node.cores);
+        (
+            lost.count() as u64,
+            cores.map(|core| core.events().dropped()).sum(),
+        )
     }
 
     fn expiry(&self, node: usize, ttl_ms: u64) -> Option<UnixMs> {
@@ -217,10 +237,7 @@ fn an_expiry_of_unknown_outcome_counts_as_dropped() {
         it.run(8_000);
         it.world.network.loss_percent = 0;
         it.run(20_000);
-        let lost = (0..KEYS).filter(|&key| it.times(key, Event::Expired).is_empty());
-        let lost = lost.count() as u64;
-        let cores = it.world.nodes.iter().flat_map(|node| &node.cores);
-        let dropped: u64 = cores.map(|core| core.events().dropped()).sum();
+        let (lost, dropped) = it.lost_and_dropped();
         assert!(
             lost <= dropped,
             "seed {seed}: {lost} lost, {dropped} counted"
@@ -228,6 +245,27 @@ fn an_expiry_of_unknown_outcome_counts_as_dropped() {
         lost_in_all += lost;
     }
     assert!(lost_in_all > 0, "no outcome was unknown");
+}
+
+#[test]
+fn keys_that_expire_while_nodes_join_are_announced_or_counted() {
+    for seed in seeds(8) {
+        let mut it = Listening::with_spares(seed, 2);
+        let deadline = it.store_all();
+        it.run(deadline - it.world.now - seed % 8 * 100);
+        (NODES..NODES + 2).for_each(|node| it.world.restart_empty(node));
+        it.subscribe();
+        it.run(8_000);
+        let (lost, dropped) = it.lost_and_dropped();
+        assert!(
+            lost <= dropped,
+            "seed {seed}: {lost} lost, {dropped} counted"
+        );
+        assert!(
+            (0..KEYS).all(|key| it.times(key, Event::Expired).len() <= 1),
+            "seed {seed}"
+        );
+    }
 }
 
 #[cfg(feature = "mutations")]

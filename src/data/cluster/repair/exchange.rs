@@ -689,7 +689,7 @@ impl Repair {
     fn scan(&mut self, env: &Env, span: Span, now: UnixMs, mut visit: impl FnMut(StoredItem<'_>)) {
         let shard = env.local.shard();
         self.counters.keys_scanned += shard.stored_len(span) as u64;
-        shard.scan_stored(span, |item| visit(item.as_of(now)));
+        shard.scan_stored(span, |item| visit(as_sent(env, item, now)));
     }
 }
 
@@ -707,7 +707,16 @@ pub(in crate::cluster) fn scan_cost(env: &Env, span: Span) -> usize {
     keys.max(table)
 }
 
-/// The items with this key hash, as replicas compare them: an expired one counts as a tombstone.
+/// An item as repair sends it. An expired value goes as a tombstone, unless expiries have a listener: the
+/// tombstone would keep all owners from announcing this one.
+fn as_sent<'a>(env: &Env, item: StoredItem<'a>, now: UnixMs) -> StoredItem<'a> {
+    match env.events.follows_expiries(now) {
+        true => item,
+        false => item.as_of(now),
+    }
+}
+
+/// The items with this key hash, [as they are sent](as_sent).
 pub(super) fn with_hash(
     env: &Env,
     hash: KeyHash,
@@ -715,7 +724,7 @@ pub(super) fn with_hash(
 ) -> impl Iterator<Item = StoredItem<'_>> {
     let items = env.local.shard().stored_with_hash(hash);
     let items = items.filter(move |item| KeyHash::of(item.key()) == hash);
-    items.map(move |item| item.as_of(now))
+    items.map(move |item| as_sent(env, item, now))
 }
 
 /// The keys of an exchange that the peer has or wants, sorted.
