@@ -1119,7 +1119,9 @@ impl World {
         let holding = !node.cores.iter().any(lacking);
         let version = node.view.version();
         let has_retired = node.cores.iter().any(|core| !core.retired().is_empty());
-        let fills = node.cores.iter().map(Coordinator::fill_percent);
+        // A real node can join before its cores have published any count.
+        let joined = node.cores.iter().filter(|core| core.view().joined());
+        let fills = joined.map(Coordinator::fill_percent);
         node.membership
             .set_fill_percent(fills.fold(self.fill_percent_min, u64::max));
         node.membership.set_has_retired(has_retired);

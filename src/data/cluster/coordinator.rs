@@ -255,11 +255,11 @@ impl Coordinator {
         self.waiting() + hints.sum::<usize>() + offers + env.events.queued()
     }
 
-    /// How full this core is. Until it has all its partitions, it must expect to become full.
+    /// How full this core is, and never 0. Until it has all its partitions, it must expect to become full.
     pub fn fill_percent(&self) -> u64 {
         let has_all = self.view().joined() && self.sync().missing() == 0;
         match has_all || planted(Mutation::RoomWhileCopying) {
-            true => self.local().shard().fill_percent(),
+            true => self.local().shard().fill_percent().max(1),
             false => 100,
         }
     }

@@ -81,10 +81,10 @@ impl Heirs {
 }
 
 impl Membership {
-    /// Records how full this node's fullest core is.
+    /// Records how full this node's fullest core is; 0 until a core has told.
     pub fn set_fill_percent(&mut self, percent: u64) {
         if self.has_full_grace() {
-            self.full_grace.fill_percent = percent.max(1);
+            self.full_grace.fill_percent = percent;
         }
     }
 
