@@ -430,7 +430,6 @@ impl Repair {
             }
             match self.take_offered(env, replica, hash, &write, now) {
                 Answer::Stored { .. } => pulled += 1,
-                Answer::Refused(Refusal::Full) => {}
                 // The key is in dispute, which a quorum decides.
                 Answer::Refused(Refusal::Busy) => {}
                 // A busy rope is often a patch ahead. That must not hold back the horizon for good.

@@ -8,6 +8,7 @@ use crate::cluster::message::{
 };
 use crate::cluster::repair::DROPPED_KEYS_MAX;
 use crate::cluster::repair::serve::{HANDED_BYTES_MAX, HANDED_ITEMS_MAX, SCANNED_KEYS_MAX};
+use crate::collections::{Editor, Kind, Value};
 use crate::hash::PARTITION_COUNT;
 use crate::store::{Content, Digest, Write};
 
@@ -111,6 +112,7 @@ impl Traffic {
                 PeerOp::Exchange(op) => self.entries += op.entries.iter().count(),
                 PeerOp::Offer(_) => self.items += 1,
                 PeerOp::CompareMany { .. } | PeerOp::Compare { .. } | PeerOp::Fetch { .. } => {}
+                PeerOp::Pull(_) => {}
                 op => panic!("{op:?}"),
             }
         }
@@ -490,6 +492,34 @@ fn what_either_has_newer_goes_over_once_each_way() {
     let counters = *pair.nodes[0].sync().counters();
     let half = KEYS as u64 / 2;
     assert_eq!((counters.keys_pulled, counters.keys_pushed), (half, half));
+}
+
+#[test]
+fn a_partition_is_not_held_while_a_rope_finds_the_pull_queue_full() {
+    let mut pair = Pair::new(0);
+    let keys = Vec::from_iter((0..200_u32).map(u32::to_le_bytes));
+    let list = Editor::build(Kind::List, (0..70).map(|_| (&[7; 1000][..], Value::None))).unwrap();
+    let attributes = Attributes::NONE.as_collection(Kind::List as u8);
+    for key in &keys {
+        let content = Content::Value {
+            value: ValueIn::Bytes(&list),
+            attributes: Attributes::of(&attributes),
+            expires_at: None,
+        };
+        let write = from_elsewhere(KeyHash::of(key), key, Version::at(NOW), content);
+        pair.nodes[1].local_mut().apply(write, NOW).unwrap();
+    }
+    let queue = pair.nodes[0].replica.outdated_mut();
+    for key in (0..u64::MAX).map(u64::to_le_bytes) {
+        if !queue.add(KeyHash::of(&key), &key, (Version::at(NOW), Origin(1))) {
+            break;
+        }
+    }
+    pair.session(0);
+    let node = &pair.nodes[0];
+    assert_eq!(node.local().shard().len(), 0);
+    let is_held = |key: &&[u8; 4]| node.replica.holds(KeyHash::of(*key).partition());
+    assert_eq!(keys.iter().filter(is_held).count(), 0);
 }
 
 #[test]
