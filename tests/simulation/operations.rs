@@ -434,8 +434,15 @@ fn a_full_stop_offers_no_retired_partitions() {
     let mut pods = Pods::started(0, SEVEN, 0).unwrap();
     pods.fill();
     pods.world.cannot_repair = vec![0];
-    pods.apply(&Operation::Add(vec![7])).unwrap();
-    assert!(!pods.world.nodes[0].cores[0].retired().is_empty());
+    pods.world.restart_empty(7);
+    // It does not settle if a further wave waits for those partitions.
+    let has_retired = |world: &World| {
+        world.nodes[0]
+            .cores
+            .iter()
+            .any(|it| !it.retired().is_empty())
+    };
+    pods.work_until("retired partitions", has_retired).unwrap();
     (0..8).for_each(|pod| pods.world.drain(pod));
     pods.await_stop().unwrap();
 }
