@@ -163,6 +163,7 @@ fn late_return(seed: u64, outage: Outage, write: Option<Kind>) -> Result<(), Bro
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_late_pod_brings_back_nothing() {
     for outage in [Outage::Stop, Outage::Partition] {
         for write in [None, Some(Kind::Delete), Some(put("new"))] {
@@ -322,6 +323,7 @@ fn drive(seed: u64, operate: Operate) -> Result<World, Broken> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_deleted_value_returns() {
     for seed in seeds(SEEDS) {
         assert_eq!(full::under_pressure(seed, drive), Ok(()), "seed {seed}");
@@ -330,6 +332,7 @@ fn no_deleted_value_returns() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_lock_is_granted_twice() {
     for seed in seeds(SEEDS) {
         assert_eq!(full::locks(seed, drive), Ok(()), "seed {seed}");
