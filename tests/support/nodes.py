@@ -1,13 +1,16 @@
 """Real nodes to look at: clusters on loopback addresses of their own, killed when done with."""
 
+import collections
 import contextlib
 import ctypes
 import http.client
+import json
 import os
 import signal
 import socket
 import subprocess
 import time
+import urllib.request
 from pathlib import Path
 
 API, MANAGEMENT, PEERS, REDIS = 18080, 18081, 17946, 16379
@@ -97,6 +100,8 @@ class Cluster:
                 self.start(number)
             for number in self.processes:
                 self.await_ready(number)
+            if self.zone_letters:
+                until("each zone has one copy", lambda: all(map(self.has_settled_in_zones, self.processes)))
         except BaseException:
             self.__exit__()
             raise
@@ -113,6 +118,22 @@ class Cluster:
     def page(self, number=1):
         return f"http://{self.address(number, MANAGEMENT)}/"
 
+    def zone(self, number):
+        return self.zone_letters[number % len(self.zone_letters)]
+
+    def report(self, number, path):
+        token = self.settings.get("HYPERCACHE_AUTH_TOKEN")
+        request = urllib.request.Request(self.page(number) + path, headers={"Authorization": f"Bearer {token}"} if token else {})
+        with urllib.request.urlopen(request, timeout=GUARD_S) as response:
+            return json.load(response)
+
+    def has_settled_in_zones(self, number):
+        """A new cluster is ready before its partitions have moved to their zones, which takes several waves."""
+        partitions, copies = self.report(number, "cluster/partitions"), collections.Counter()
+        for member, owned in zip(partitions["members"], partitions["owned"], strict=True):
+            copies[self.zone(int(member.removeprefix("n")))] += owned["primary"] + owned["replica"]
+        return set(copies.values()) == {partitions["count"]} and self.report(number, "cluster/rebalance")["stage"] == "settled"
+
     def environment(self, number):
         seeds = (f"n{seed}@{self.address(seed, PEERS)}" for seed in range(1, (self.seeds or len(self.cores)) + 1))
         environment = SETTINGS | self.settings | {
@@ -128,7 +149,7 @@ class Cluster:
         if self.redis_cluster:
             environment["HYPERCACHE_REDIS_CLUSTER_ADDR"] = self.address(number, REDIS_CLUSTER)
         if self.zone_letters:
-            environment["HYPERCACHE_ZONE"] = self.zone_letters[number % len(self.zone_letters)]
+            environment["HYPERCACHE_ZONE"] = self.zone(number)
         return environment
 
     def start(self, number):

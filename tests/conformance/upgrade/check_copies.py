@@ -1,10 +1,8 @@
 """Clusters of the last release and this one, with fewer copies than three or with a changed number."""
 
-import json
 import os
 import tempfile
 import unittest
-import urllib.request
 
 from nodes import REDIS, Cluster, until
 from protocols import Redis
@@ -22,15 +20,11 @@ class Copies(unittest.TestCase):
         self.count = 0
         self.count_everywhere()
 
-    def ask(self, number, path):
-        with urllib.request.urlopen(self.cluster.page(number) + path) as response:
-            return json.load(response)
-
     def replace(self, number, binary, asks, has):
         def is_settled(node):
-            found = self.ask(node, "cluster/rebalance")
+            found = self.cluster.report(node, "cluster/rebalance")
             is_whole = (found["stage"], len(found["owners"]), found.get("away", [])) == ("settled", len(self.cluster.cores), [])
-            return is_whole and self.ask(node, "cluster/members")["replication"] == has
+            return is_whole and self.cluster.report(node, "cluster/members")["replication"] == has
 
         self.cluster.settings["HYPERCACHE_REPLICATION"] = str(asks)
         self.cluster.replace(number, binary)
@@ -62,7 +56,7 @@ class Copies(unittest.TestCase):
             self.replace(number, RELEASE, asks=2, has=2)
 
     def await_partners(self, rule, numbers):
-        until(f"partners are {rule}", lambda: all(self.ask(it, "cluster/partitions")["partners"] == rule for it in numbers))
+        until(f"partners are {rule}", lambda: all(self.cluster.report(it, "cluster/partitions")["partners"] == rule for it in numbers))
 
     def test_each_count_survives_an_upgrade_and_a_rollback_with_fixed_partners(self):
         self.start(RELEASE, 4, 3, HYPERCACHE_PARTNERS="auto" if os.environ["HC_PLACEMENT"] == "slots" else "fixed")
