@@ -11,8 +11,8 @@ class LargeTagTest extends TestCase
     private const ENTRIES = 200_000;
     private const WRITERS = 10;
 
-    /** More than five nodes of 128 MiB hold in three copies. */
-    private const OTHER_MEGABYTES = 250;
+    /** More than six nodes of 128 MiB hold in three copies. */
+    private const OTHER_MEGABYTES = 300;
 
     private function storeHalf(int $from): void
     {
