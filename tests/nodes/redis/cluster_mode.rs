@@ -617,6 +617,16 @@ fn sentinels_agree_and_announce_a_switch() {
 }
 
 #[test]
+fn a_cluster_client_waits_for_a_starting_node_to_join() {
+    let mut cluster = Cluster::prepare(2, &[SLOTS, SEED]);
+    cluster.launch(0);
+    let mut client = seed(cluster.node(0));
+    client.send("PING");
+    cluster.launch(1);
+    assert_eq!(client.reply(), "+PONG");
+}
+
+#[test]
 fn a_node_that_has_not_joined_is_no_primary() {
     let mut cluster = Cluster::prepare(3, &[LISTENS]);
     cluster.launch(0);

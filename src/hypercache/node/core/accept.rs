@@ -29,7 +29,10 @@ const OVER_LIMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a new connection waits for items to make room, and how often it looks.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(3);
-const ROOM_CHECK_EVERY: Duration = Duration::from_millis(10);
+const CHECK_EVERY: Duration = Duration::from_millis(10);
+
+/// How long after its start a node lets cluster clients wait for it to join.
+const JOIN_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The response to connections beyond those.
 const TOO_MANY_CONNECTIONS: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
@@ -68,8 +71,16 @@ pub(super) fn over_limit_deadlines(timeouts: Timeouts) -> Rc<Deadlines> {
 
 impl Core {
     pub(super) async fn accept(self: Rc<Self>, port: ClientPort, listener: Listener) {
+        let opened = Instant::now();
         server::accept(listener, port.protocol().name(), async |stream, from| {
             self.wait_for_connection_room().await;
+            // Clients of a restarted node reconnect by their old slot map, and most do not retry LOADING.
+            while matches!(port, ClientPort::Cluster(_))
+                && !self.view().joined()
+                && opened.elapsed() < JOIN_WAIT_MAX
+            {
+                runtime::sleep(CHECK_EVERY).await;
+            }
             self.note_activity();
             let others = self.node.connections.fetch_add(1, Ordering::Relaxed);
             if others >= self.connections_max() {
@@ -107,7 +118,7 @@ impl Core {
         while waiting().contains(&node.connections.load(Ordering::Relaxed))
             && since.elapsed() < ROOM_WAIT_MAX
         {
-            runtime::sleep(ROOM_CHECK_EVERY).await;
+            runtime::sleep(CHECK_EVERY).await;
         }
     }
 
