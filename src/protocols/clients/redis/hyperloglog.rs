@@ -11,7 +11,9 @@
 //! A read stores nothing here, so the cached count is never used, and every write marks it as outdated.
 //! The estimate is the one of Ertl's "New cardinality estimation algorithms for HyperLogLog sketches".
 
+use std::borrow::Cow;
 use std::f64::consts::LOG2_E;
+use std::ops::Range;
 
 /// So many bits of a hash choose the register.
 const INDEX_BITS: u32 = 14;
@@ -29,6 +31,12 @@ const DENSE_BYTES: usize = REGISTERS / 4 * 3;
 /// Redis's default for `hll-sparse-max-bytes`.
 const SPARSE_BYTES_MAX: usize = 3000;
 const SPARSE_RANK_MAX: u8 = 32;
+
+/// More elements are added faster by decoding all registers than by a walk for each.
+const SPARSE_EDITS_MAX: usize = 8;
+
+/// A sparse value whose registers are all zero.
+pub const EMPTY: &[u8] = b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80\x7f\xff";
 
 /// Why a string cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,36 +74,63 @@ impl HyperLogLog {
                 let groups = parsed.registers.as_chunks_mut().0.iter_mut();
                 (groups.zip(body.as_chunks().0)).for_each(|(four, bytes)| *four = unpack(*bytes));
             }
-            (_, body) => parsed.read_runs(body).ok_or(Malformed::Corrupt)?,
+            (_, body) => for_each_run(body, |_, registers, rank| {
+                if rank > 0 {
+                    parsed.registers[registers].fill(rank);
+                }
+            })?,
         }
         Ok(parsed)
     }
 
-    fn read_runs(&mut self, body: &[u8]) -> Option<()> {
-        let (mut bytes, mut filled) = (body.iter().copied(), 0);
-        while let Some(byte) = bytes.next() {
-            let low = usize::from(byte & 0x3f);
-            let (rank, length) = match byte >> 6 {
-                0 => (0, low + 1),
-                1 => (0, (low << 8 | usize::from(bytes.next()?)) + 1),
-                _ => ((byte >> 2 & 0x1f) + 1, low % 4 + 1),
-            };
-            self.registers.get_mut(filled..filled + length)?.fill(rank);
-            filled += length;
+    /// Adds elements to a stored value. Returns the new one, if that has changed a register.
+    ///
+    /// # Errors
+    ///
+    /// If the value is malformed.
+    pub fn add_to<'e>(
+        value: &[u8],
+        elements: impl Iterator<Item = &'e [u8]> + Clone,
+    ) -> Result<Option<Vec<u8>>, Malformed> {
+        let (encoding, body) = encoding_of(value)?;
+        let mut body = Cow::Borrowed(body);
+        let mut is_edited =
+            encoding == DENSE || (1..=SPARSE_EDITS_MAX).contains(&elements.clone().count());
+        let mut places = elements.clone().map(place_of);
+        while is_edited && let Some(place) = places.next() {
+            match encoding {
+                DENSE => raise_dense(&mut body, place),
+                _ => is_edited = raise_sparse(&mut body, place)?,
+            }
         }
-        (filled == REGISTERS).then_some(())
+        if is_edited {
+            return Ok(matches!(body, Cow::Owned(_)).then(|| [&header(encoding), &*body].concat()));
+        }
+        let mut counter = Self::parse(value)?;
+        let is_changed = elements.fold(false, |is, element| counter.add(element) | is);
+        Ok(is_changed.then(|| counter.encode()))
     }
 
-    /// Whether a value is dense, and adding these elements would not change it. That is the usual
-    /// case of a large count, and takes no parsing.
-    pub fn is_dense_with<'e>(value: &[u8], mut elements: impl Iterator<Item = &'e [u8]>) -> bool {
-        let Ok((DENSE, body)) = encoding_of(value) else {
-            return false;
-        };
-        elements.all(|element| {
-            let (index, rank) = place_of(element);
-            unpack(body.as_chunks().0[index / 4])[index % 4] >= rank
-        })
+    /// [`HyperLogLog::count`] of a stored value.
+    ///
+    /// # Errors
+    ///
+    /// If it is malformed.
+    pub fn count_of(value: &[u8]) -> Result<i64, Malformed> {
+        let mut by_rank = [0; 64];
+        match encoding_of(value)? {
+            (DENSE, body) => {
+                for bytes in body.as_chunks().0 {
+                    for rank in unpack(*bytes) {
+                        by_rank[usize::from(rank)] += 1;
+                    }
+                }
+            }
+            (_, body) => for_each_run(body, |_, registers, rank| {
+                by_rank[usize::from(rank)] += registers.len() as u32
+            })?,
+        }
+        Ok(Self::estimate(&by_rank))
     }
 
     /// Returns whether that has changed a register.
@@ -117,6 +152,10 @@ impl HyperLogLog {
         // Six bits can hold more than any rank. Such registers count for nothing.
         let mut by_rank = [0_u32; 64];
         (self.registers.iter()).for_each(|&rank| by_rank[usize::from(rank) % 64] += 1);
+        Self::estimate(&by_rank)
+    }
+
+    fn estimate(by_rank: &[u32; 64]) -> i64 {
         let all = REGISTERS as f64;
         let top = all * tau((all - f64::from(by_rank[RANK_MAX])) / all);
         let middle = by_rank[1..RANK_MAX].iter().rev();
@@ -131,8 +170,7 @@ impl HyperLogLog {
             let mut out = header(DENSE);
             out.reserve_exact(DENSE_BYTES);
             for four in self.registers.as_chunks::<4>().0 {
-                let bits = four.iter().rfold(0, |bits, &it| bits << 6 | u32::from(it));
-                out.extend_from_slice(&bits.to_le_bytes()[..3]);
+                out.extend(pack(*four));
             }
             out
         })
@@ -141,18 +179,95 @@ impl HyperLogLog {
     fn sparse(&self) -> Option<Vec<u8>> {
         let mut out = header(SPARSE);
         for run in self.registers.chunk_by(u8::eq) {
-            match (run[0], run.len() - 1) {
-                (0, more @ ..64) => out.push(more as u8),
-                (0, more) => out.extend((0x4000 | more as u16).to_be_bytes()),
-                (rank @ ..=SPARSE_RANK_MAX, _) => {
-                    let parts = run.chunks(4).map(|part| part.len() as u8 - 1);
-                    out.extend(parts.map(|more| 0x80 | (rank - 1) << 2 | more));
-                }
-                _ => return None,
-            }
+            push_run(&mut out, run[0], run.len())?;
             (out.len() <= SPARSE_BYTES_MAX).then_some(())?;
         }
         Some(out)
+    }
+}
+
+/// Appends a run of equal registers; `None` if their rank needs the dense form.
+fn push_run(out: &mut Vec<u8>, rank: u8, length: usize) -> Option<()> {
+    match (rank, length) {
+        (0, 1..=64) => out.push(length as u8 - 1),
+        (0, 65..) => out.extend((0x4000 | (length - 1) as u16).to_be_bytes()),
+        (..=SPARSE_RANK_MAX, _) => {
+            let parts = (0..length).step_by(4).map(|at| (length - at).min(4) as u8);
+            out.extend(parts.map(|part| 0x80 | (rank - 1) << 2 | (part - 1)));
+        }
+        _ => return None,
+    }
+    Some(())
+}
+
+/// Visits the runs of a sparse body, each with its bytes, its registers and their rank.
+#[inline]
+fn for_each_run(
+    body: &[u8],
+    mut visit: impl FnMut(Range<usize>, Range<usize>, u8),
+) -> Result<(), Malformed> {
+    let (mut at, mut filled) = (0, 0);
+    while let Some(&byte) = body.get(at) {
+        let low = usize::from(byte & 0x3f);
+        let (bytes, rank, more) = match byte >> 6 {
+            0 => (1, 0, low),
+            1 => (
+                2,
+                0,
+                low << 8 | usize::from(*body.get(at + 1).ok_or(Malformed::Corrupt)?),
+            ),
+            _ => (1, (byte >> 2 & 0x1f) + 1, low % 4),
+        };
+        if filled + more >= REGISTERS {
+            return Err(Malformed::Corrupt);
+        }
+        visit(at..at + bytes, filled..filled + more + 1, rank);
+        (at, filled) = (at + bytes, filled + more + 1);
+    }
+    (filled == REGISTERS)
+        .then_some(())
+        .ok_or(Malformed::Corrupt)
+}
+
+/// Raises a register of a sparse body. Returns whether that can stay sparse.
+fn raise_sparse(body: &mut Cow<'_, [u8]>, (index, rank): (usize, u8)) -> Result<bool, Malformed> {
+    // The runs of the register and of its neighbours, with which it may merge.
+    let (mut runs, mut replaced, mut is_raised) = (Vec::new(), body.len()..0, false);
+    for_each_run(body, |bytes, registers, old| {
+        if index + 1 < registers.start || index > registers.end {
+            return;
+        }
+        replaced = replaced.start.min(bytes.start)..bytes.end;
+        if registers.contains(&index) {
+            is_raised = rank > old;
+            runs.extend([
+                (old, index - registers.start),
+                (rank, 1),
+                (old, registers.end - index - 1),
+            ]);
+        } else {
+            runs.push((old, registers.len()));
+        }
+    })?;
+    if !is_raised {
+        return Ok(true);
+    }
+    runs.retain(|&(_, length)| length > 0);
+    let (mut merged, mut new) = (runs.chunk_by(|one, next| one.0 == next.0), Vec::new());
+    let fits =
+        merged.all(|run| push_run(&mut new, run[0].0, run.iter().map(|it| it.1).sum()).is_some());
+    *body = [&body[..replaced.start], &new, &body[replaced.end..]]
+        .concat()
+        .into();
+    Ok(fits && HEADER_BYTES + body.len() <= SPARSE_BYTES_MAX)
+}
+
+/// Raises a register of a dense body.
+fn raise_dense(body: &mut Cow<'_, [u8]>, (index, rank): (usize, u8)) {
+    let mut four = unpack(body.as_chunks().0[index / 4]);
+    if rank > four[index % 4] {
+        four[index % 4] = rank;
+        body.to_mut().as_chunks_mut().0[index / 4] = pack(four);
     }
 }
 
@@ -175,6 +290,12 @@ fn encoding_of(value: &[u8]) -> Result<(u8, &[u8]), Malformed> {
 fn unpack([a, b, c]: [u8; 3]) -> [u8; 4] {
     let bits = u32::from_le_bytes([a, b, c, 0]);
     [0, 6, 12, 18].map(|shift| (bits >> shift) as u8 & 0x3f)
+}
+
+fn pack(four: [u8; 4]) -> [u8; 3] {
+    let bits = four.iter().rfold(0, |bits, &it| bits << 6 | u32::from(it));
+    let [a, b, c, _] = bits.to_le_bytes();
+    [a, b, c]
 }
 
 /// An element's register, and its rank: the place of the lowest 1 among the other bits of its hash.
@@ -266,15 +387,22 @@ mod tests {
     }
 
     #[test]
-    fn a_dense_value_knows_its_elements_unparsed() {
-        let (mut counter, mut known) = (counter(3000), 0);
-        let value = counter.encode();
-        for element in (2900..3100).map(|it| it.to_string()) {
-            let is_known = HyperLogLog::is_dense_with(&value, [element.as_bytes()].into_iter());
-            assert_eq!(is_known, !counter.clone().add(element.as_bytes()));
-            known += usize::from(is_known);
+    fn a_value_edited_in_place_equals_one_encoded_anew() {
+        let (mut counter, mut value) = (counter(0), EMPTY.to_vec());
+        assert_eq!(counter.encode(), value);
+        for first in (0..2400).step_by(4) {
+            let elements = Vec::from_iter((first..first + 1 + first % 11).map(|it| it.to_string()));
+            let elements = elements.iter().map(String::as_bytes);
+            let edited = HyperLogLog::add_to(&value, elements.clone()).unwrap();
+            assert_eq!(
+                edited.is_some(),
+                elements.fold(false, |is, it| counter.add(it) | is)
+            );
+            value = edited.unwrap_or(value);
+            assert_eq!(value, counter.encode());
+            assert_eq!(HyperLogLog::count_of(&value), Ok(counter.count()));
         }
-        assert!((100..200).contains(&known) && !counter.add(b"0"));
+        assert_eq!(value[MAGIC.len()], DENSE);
     }
 
     #[test]
