@@ -378,7 +378,11 @@ impl<V> Change<V> {
 
     /// See [`Decide::works_on_parts`].
     pub fn works_on_parts(&self) -> bool {
-        matches!(self, Self::Decided(decides) if decides.works_on_parts())
+        match self {
+            Self::Decided(decides) => decides.works_on_parts(),
+            Self::Touch { .. } => true,
+            _ => false,
+        }
     }
 
     /// See [`Decide::has_sources`].

@@ -593,13 +593,7 @@ impl<'a> Draft<'a> {
                 (Condition::Any, put)
             }
         };
-        let made = match (&change, present) {
-            // Unlike a change of its own, it keeps a large string as a patch.
-            (Change::Touch { expires_at }, Some(known)) => Ok(known
-                .touched(*expires_at)
-                .or_announcing(None, self.moment.now)),
-            _ => change.make(condition, present, self.moment.now),
-        };
+        let made = change.make(condition, present, self.moment.now);
         let outcome = match &made {
             Ok(made) => change.outcome(Version::ZERO, made.number),
             Err(unchanged) => unchanged.outcome(present.map(|known| known.version)),

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::Command;
+use super::command::{Command, Group};
 use super::delegation::{self, Delegated};
 use super::draft::Draft;
 use crate::budget::{Budget, CopyBudget, CopyGrant};
@@ -56,7 +56,7 @@ impl Decide for Plan {
     }
 
     fn works_on_parts(&self) -> bool {
-        matches!(self.work, Work::Command(command, _) if command.works_on_parts)
+        matches!(self.work, Work::Command(command, _) if command.works_on_parts || command.group == Group::Expiry)
     }
 
     fn delegate(&self, request: &mut Vec<u8>) -> bool {
