@@ -423,7 +423,7 @@ pub fn restore_value(
     match (item.version, item.origin) == (write.version, write.origin) {
         // A duplicate frame.
         true => Some(base.into_owned()),
-        false => delta::apply(&base, write.value?, shard.value_bytes_max()),
+        false => delta::apply(&base, write.value?, shard.value_bytes_max().max(base.len())),
     }
 }
 

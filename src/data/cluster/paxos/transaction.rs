@@ -35,6 +35,7 @@
 
 use std::sync::Arc;
 
+use super::deltas::push_change;
 use super::group::{Request, follower};
 use super::rounds::{ChangeWork, Round, Step, Votes, committed, first_owner};
 use super::transaction_keys::{Key, RunResult, TransactionKeys};
@@ -554,8 +555,13 @@ impl ChangeWork {
             let (op, call) = (work.accept_op(write), env.operations.call(work.slot));
             let targets = work.targets;
             work.unasked = targets.bit(env.view.me());
+            // A record that is committed once more is not sent to the owners that have it.
+            let is_repeated = transaction.renewals.is_some();
+            let delta = is_repeated
+                .then(|| work.delta_of(env, first, &op, now))
+                .flatten();
             for (bit, owner) in targets.among(!work.unasked) {
-                if env.push(owner, Lane::Data, call, &op) {
+                if push_change(env, owner, call, &op, delta.as_ref()) {
                     work.votes.open |= bit;
                 }
             }

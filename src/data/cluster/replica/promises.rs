@@ -78,6 +78,9 @@ pub const PROMISES_MAX: usize = 65_536;
 pub const TURN_MS: u64 = 100;
 /// The same for a proposer that has been left behind.
 pub const BRIEF_TURN_MS: u64 = 5;
+/// The pace at which a busy node finishes an abandoned transaction. The largest takes five seconds.
+const RECOVERED_BYTES_PER_MS: u64 = 4 << 10;
+
 /// Old promises checked for removal per new promise.
 const MAKE_ROOM_STEPS: usize = 8;
 
@@ -544,10 +547,8 @@ impl Replica {
             return Err(newer.map_or(busy, |newer| self.stale(hash, newer)));
         }
         lines.leave_line(hash, waiting);
-        if !planted(Mutation::ForgetPromises)
-            && !self
-                .promises
-                .give(hash, ballot, op, item, since(env.config.turn_ms))
+        let since = UnixMs(since(env.config.turn_ms).0 + recovery_ms(env, hash, key, now));
+        if !planted(Mutation::ForgetPromises) && !self.promises.give(hash, ballot, op, item, since)
         {
             return Err(Answer::Refused(Refusal::Busy));
         }
@@ -751,6 +752,15 @@ impl Replica {
 /// The stamp with which an owner refuses a plain write of a reserved key, if its item is not newer.
 pub fn reserved((version, origin): Stamp) -> Stamp {
     (version.conditional(), origin)
+}
+
+/// How much longer a turn lasts if it has to finish a live record. Otherwise the nodes that try would
+/// keep outbidding each other, and each would send the writes again.
+fn recovery_ms(env: &Env, hash: KeyHash, key: &[u8], now: UnixMs) -> u64 {
+    let record = is_record(key).then(|| env.local.shard().peek(hash, key, now));
+    record.flatten().map_or(0, |it| {
+        it.value.bytes().len() as u64 / RECOVERED_BYTES_PER_MS
+    })
 }
 
 /// Rule 6, for any transaction but that of `ballot`.
