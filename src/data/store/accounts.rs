@@ -10,7 +10,7 @@ use hashbrown::HashTable;
 use super::groups::GroupId;
 use super::item::Item;
 use crate::clock::UnixMs;
-use crate::hash::KeyHash;
+use crate::hash::{CoreCount, KeyHash, Placement};
 use crate::namespace::{self, Namespace};
 
 /// How many namespaces are counted apart, besides the default one.
@@ -118,6 +118,8 @@ impl Counted {
 pub(super) struct Account {
     pub(super) usage: NamespaceUsage,
     pub(super) group: GroupId,
+    /// Under slot placement, how many values each partition of this core has. It grows as needed.
+    pub(super) lens: Vec<u32>,
 }
 
 impl Account {
@@ -125,6 +127,23 @@ impl Account {
         Self {
             usage: NamespaceUsage::of(namespace),
             group,
+            lens: Vec::new(),
+        }
+    }
+
+    /// Counts a value in or out of its partition. Under hash placement, a sample tells enough.
+    #[inline]
+    pub(super) fn count_in_partition(&mut self, key: &[u8], cores: CoreCount, by: i32) {
+        if Placement::chosen() == Placement::Slots
+            && self
+                .usage
+                .namespace
+                .as_ref()
+                .is_some_and(|it| it.key(key).is_some())
+        {
+            let place = KeyHash::of(key).partition().place(cores);
+            self.lens.resize(self.lens.len().max(place + 1), 0);
+            self.lens[place] = self.lens[place].wrapping_add_signed(by);
         }
     }
 
@@ -208,6 +227,16 @@ impl Accounts {
         let hash = KeyHash::of(name).0;
         let found = self.by_name.find(hash, |&at| is_named(at.into()));
         found.map(|&at| at.into())
+    }
+
+    /// A namespace's [`Account::lens`]; `None` if it may share an account.
+    pub(super) fn lens(&self, namespace: Namespace) -> Option<&[u32]> {
+        match (namespace, self.position(namespace.as_bytes())) {
+            (Namespace::DEFAULT, _) => Some(&self.default.lens),
+            (Namespace::SCRIPTS, _) => Some(&self.scripts.lens),
+            (_, Some(at)) => Some(&self.named[at].lens),
+            (_, None) => (self.overflow.usage.items == 0).then_some(&[]),
+        }
     }
 
     /// The group of the account that [`Accounts::of`] returns.

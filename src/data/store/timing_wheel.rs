@@ -48,6 +48,8 @@ pub(super) struct Wheel {
     occupied: [u64; LEVELS],
     first: [[ItemId; SLOTS]; LEVELS],
     len: usize,
+    /// No expired item waits for a later time.
+    postponed_until: UnixMs,
 }
 
 /// A slot and the first tick it stands for.
@@ -69,6 +71,7 @@ impl Wheel {
             occupied: [0; LEVELS],
             first: [[ItemId::NONE; SLOTS]; LEVELS],
             len: 0,
+            postponed_until: UnixMs(0),
         }
     }
 
@@ -89,7 +92,30 @@ impl Wheel {
     /// Takes back an item that was due. It is due again in the tick after `until`, or earlier.
     pub(super) fn postpone(&mut self, slab: &mut Slab, id: ItemId, until: UnixMs) {
         self.len += 1;
+        self.postponed_until = until.max(self.postponed_until);
         self.link(slab, id, until);
+    }
+
+    /// All items that have expired at `now`, and the others of their slots.
+    pub(super) fn possibly_expired(
+        &self,
+        slab: &Slab,
+        now: UnixMs,
+    ) -> impl Iterator<Item = ItemId> {
+        let last = self
+            .current
+            .max(now.max(self.postponed_until).0 >> TICK_BITS);
+        let firsts = (0..LEVELS).flat_map(move |level| {
+            let slots = (0..SLOTS).take_while(move |&slot| self.start_of(level, slot) <= last);
+            slots.map(move |slot| self.first[level][slot].some())
+        });
+        firsts.flat_map(|first| std::iter::successors(first, |&id| slab[id].wheel_links().1.some()))
+    }
+
+    /// The first tick of a slot.
+    fn start_of(&self, level: usize, slot: usize) -> u64 {
+        let above = SLOT_BITS * (level as u32 + 1);
+        self.current >> above << above | (slot as u64) << (above - SLOT_BITS)
     }
 
     /// Removes an item that is in the wheel. A no-op if it never expires.
@@ -158,8 +184,7 @@ impl Wheel {
                 continue;
             }
             let slot = ahead.trailing_zeros() as usize;
-            let above = SLOT_BITS * (level as u32 + 1);
-            let start = self.current >> above << above | (slot as u64) << (above - SLOT_BITS);
+            let start = self.start_of(level, slot);
             return (start < now_tick).then_some(Slot { level, slot, start });
         }
         None

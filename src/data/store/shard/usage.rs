@@ -8,11 +8,14 @@ use super::super::item::{ItemId, ItemView};
 use super::super::span::Span;
 use super::Shard;
 use crate::clock::UnixMs;
-use crate::hash::KeyHash;
-use crate::namespace;
+use crate::hash::{KeyHash, Placement};
+use crate::namespace::{self, Namespace};
 
 /// A slot has 5 bytes, and a table is about two thirds full.
 const TABLE_BYTES_PER_ITEM: usize = 8;
+
+/// A count looks at so many items that may have expired, which takes about a millisecond.
+const UNREAPED_MAX: usize = 16 << 10;
 
 impl Shard {
     /// Starts to estimate hit ratios at other sizes. Call it after [`Shard::with_quotas`].
@@ -63,6 +66,7 @@ impl Shard {
         let item = self.slab.item(id);
         let account = self.accounts.of(item.key());
         self.len += 1;
+        account.count_in_partition(item.key(), self.partitions.cores(), 1);
         let counted = Counted::of(item);
         account.usage.add_item(counted);
         if !item.is_kept() {
@@ -76,6 +80,7 @@ impl Shard {
         let item = self.slab.item(id);
         let account = self.accounts.of(item.key());
         self.len -= 1;
+        account.count_in_partition(item.key(), self.partitions.cores(), -1);
         let counted = Counted::of(item);
         account.usage.remove_item(counted);
         if !item.is_kept() {
@@ -142,6 +147,22 @@ impl Shard {
     pub fn namespaces(&self, copy_hits: u64) -> impl Iterator<Item = NamespaceUsage> {
         let misses = self.stats.gets - self.stats.hits;
         self.accounts.all(self.stats.hits + copy_hits, misses)
+    }
+
+    /// How many visible values of a namespace each partition has, by its place in this core. Those beyond
+    /// the end have none. `None` if only a scan can tell.
+    pub fn visible_lens(&self, namespace: Namespace, now: UnixMs) -> Option<Vec<u32>> {
+        if Placement::chosen() != Placement::Slots || self.removing_since().is_some() {
+            return None;
+        }
+        let mut lens = self.accounts.lens(namespace)?.to_vec();
+        let mut due = self.wheel.possibly_expired(&self.slab, now);
+        for item in due.by_ref().take(UNREAPED_MAX).map(|id| self.slab.item(id)) {
+            if item.resident().is_expired_value(now) && namespace.key(item.key()).is_some() {
+                lens[item.hash().partition().place(self.partitions.cores())] -= 1;
+            }
+        }
+        due.next().is_none().then_some(lens)
     }
 
     /// The counts for the hit ratio curve since the start.

@@ -13,7 +13,7 @@
 //! scan has applied its limits, so a truncated listing can have fewer than `max` keys.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BinaryHeap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use crate::bytes::{Malformed, Reader};
 use crate::clients::collections::{known_type, type_name};
 use crate::clock::{UnixMs, Version};
 use crate::cluster::View;
-use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId, Placement};
+use crate::hash::{CoreCount, CoreId, KeyHash, PARTITION_COUNT, PartitionId, Placement};
 use crate::http::Query;
 use crate::namespace::{self, Namespace};
 use crate::peers::keys::{self as wire, Entry};
@@ -157,7 +157,8 @@ pub struct KeyScan {
     /// The items looked at so far.
     items: usize,
     /// For [`Goal::Count`], the keys of each partition that has any.
-    counts: BTreeMap<PartitionId, u32>,
+    counts: Vec<(PartitionId, u32)>,
+    has_tried_counts: bool,
     /// The smallest matching keys, largest on top.
     found: BinaryHeap<Entry>,
     found_bytes: usize,
@@ -175,6 +176,12 @@ impl KeyScan {
             && !self.is_done()
             && let Some(partition) = self.positions.start.partition()
         {
+            if self.positions.start.offset() == 0
+                && !std::mem::replace(&mut self.has_tried_counts, true)
+                && self.take_counts(shard, core, cores, now).is_some()
+            {
+                break;
+            }
             let is_wanted = partition.core(cores) == core && is_in(&self.scope, partition);
             let step = is_wanted.then(|| shard.step_from(self.positions.start));
             let Some((span, items)) = step.flatten() else {
@@ -199,13 +206,38 @@ impl KeyScan {
                     }
                 }
             });
-            if count > 0 {
-                *self.counts.entry(partition).or_default() += count;
+            match self.counts.last_mut() {
+                Some((last, sum)) if *last == partition => *sum += count,
+                _ => self
+                    .counts
+                    .extend((count > 0).then_some((partition, count))),
             }
             self.items += items;
             self.positions.start = span.end();
         }
         !self.is_done()
+    }
+
+    /// Ends a count of a whole namespace at once, if the shard knows it.
+    fn take_counts(
+        &mut self,
+        shard: &Shard,
+        core: CoreId,
+        cores: CoreCount,
+        now: UnixMs,
+    ) -> Option<()> {
+        let is_all = matches!(&*self.filter, KeyFilter::Redis(pattern) if pattern == b"*")
+            && self.type_name.is_none();
+        (self.goal == Goal::Count && is_all).then_some(())?;
+        let lens = shard.visible_lens(self.namespace?, now)?;
+        let range = self.positions.start.partition_index()..self.positions.end.partition_index();
+        let wanted = range
+            .filter_map(PartitionId::new)
+            .filter(|&it| it.core(cores) == core && is_in(&self.scope, it));
+        let counts = wanted.filter_map(|it| Some((it, *lens.get(it.place(cores))?)));
+        self.counts.extend(counts.filter(|&(_, count)| count > 0));
+        self.positions.start = self.positions.end;
+        Some(())
     }
 
     /// Leaves out some partitions.
@@ -417,7 +449,8 @@ impl Request {
             scope: self.scope.clone(),
             goal: self.goal,
             items: 0,
-            counts: BTreeMap::new(),
+            counts: Vec::new(),
+            has_tried_counts: false,
             found: BinaryHeap::new(),
             found_bytes: 0,
             deletes: BinaryHeap::new(),
@@ -475,7 +508,7 @@ impl Request {
             }
             Goal::Count => {
                 let counts = scans.iter().flat_map(|scan| &scan.counts);
-                body.extend(counts.flat_map(|(partition, &count)| pair(partition.index(), count)));
+                body.extend(counts.flat_map(|&(partition, count)| pair(partition.index(), count)));
                 return body;
             }
         }
@@ -504,7 +537,7 @@ impl Request {
             Goal::Count => {
                 while !reader.0.is_empty() {
                     let partition = PartitionId::new(reader.u16()?.into()).ok_or(Malformed)?;
-                    scan.counts.insert(partition, reader.u32()?);
+                    scan.counts.push((partition, reader.u32()?));
                 }
                 return Ok(scan);
             }
@@ -520,14 +553,25 @@ impl Request {
         reaches.fold(self.positions.end, Position::min)
     }
 
-    /// The result of [`Goal::Count`]. Of each partition, the owner with the most keys counts.
-    pub fn count(scans: &[KeyScan]) -> usize {
-        let mut most = BTreeMap::new();
-        for (partition, &count) in scans.iter().flat_map(|scan| &scan.counts) {
-            let most = most.entry(partition).or_insert(count);
-            *most = count.max(*most);
+    /// The result of [`Goal::Count`] for each partition: the most keys of any owner, and how many owners
+    /// have so many.
+    pub fn counts(scans: &[KeyScan]) -> impl Iterator<Item = (PartitionId, (u32, usize))> {
+        let mut tallies = vec![(0, 0); PARTITION_COUNT];
+        for &(partition, count) in scans.iter().flat_map(|scan| &scan.counts) {
+            let (most, owners) = &mut tallies[partition.index()];
+            if count > *most {
+                (*most, *owners) = (count, 0);
+            }
+            *owners += usize::from(count == *most);
         }
-        most.into_values().map(|count| count as usize).sum()
+        PartitionId::all().zip(tallies)
+    }
+
+    /// Their sum.
+    pub fn count(scans: &[KeyScan]) -> usize {
+        Self::counts(scans)
+            .map(|(_, (most, _))| most as usize)
+            .sum()
     }
 
     fn position_of(&self, found: &[u8]) -> Position {

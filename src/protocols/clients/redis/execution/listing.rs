@@ -40,6 +40,8 @@ pub struct Listing {
     partitions: usize,
     /// The only type to list; `None` for all.
     type_name: Option<&'static str>,
+    /// Whether the owners are likely to know how many keys they have: no clear or rebalance is under way.
+    has_counts: bool,
 }
 
 /// How many keys one core has. A job that has begun cannot ask the core.
@@ -122,6 +124,9 @@ impl Listing {
             next,
             partitions: (keys * own / here.max(1)).clamp(1, PARTITION_COUNT),
             type_name: None,
+            has_counts: goal != Goal::All
+                && shard.removing_since().is_none()
+                && view.owners_also(PartitionId::FIRST).is_none(),
         }
         .within_hash_tag();
         (listing, keys * KEY_BYTES_GUESS * places)
@@ -145,6 +150,7 @@ impl Listing {
             next: options.next,
             partitions,
             type_name: options.only,
+            has_counts: false,
         }
         .within_hash_tag())
     }
@@ -254,7 +260,10 @@ impl Listing {
     /// DBSIZE. It is exact up to [`KEYS_AT_ONCE`]. Under hash placement the rest is extrapolated,
     /// since keys are spread evenly. Under slot placement their owners count them.
     pub async fn count(mut self, steps: &mut Steps<'_>) -> Result<(), Error> {
-        let mut count = 0;
+        let mut count = match self.has_counts {
+            true => self.count_undisputed(steps).await?,
+            false => 0,
+        };
         while self.next < Position::END {
             let round = self.advance(steps).await?;
             count += round.keys.len() + round.count;
@@ -268,6 +277,25 @@ impl Listing {
         let keys = count * PARTITION_COUNT / self.next.partition_index();
         push_integer(&mut steps.pipeline.responses.bytes, keys as i64);
         Ok(())
+    }
+
+    /// Sums the counts that the owners keep. Leaves to the listing the partitions whose owners disagree,
+    /// unless the others have [`KEYS_AT_ONCE`].
+    async fn count_undisputed(&mut self, steps: &mut Steps<'_>) -> Result<usize, Error> {
+        let scans = Self::gather(&self.request(Goal::Count), steps).await?;
+        let (context, mut count, mut disputed) = (steps.core.context(), 0, PartitionSet::EMPTY);
+        for (partition, (most, owners)) in scan::Request::counts(&scans) {
+            match most == 0 || owners >= context.view.owners(partition).len() {
+                true => count += most as usize,
+                false => disputed.insert(partition),
+            }
+        }
+        if count >= KEYS_AT_ONCE || disputed == PartitionSet::EMPTY {
+            self.next = Position::END;
+            return Ok(scan::Request::count(&scans));
+        }
+        self.narrow(&disputed);
+        Ok(count)
     }
 
     /// RANDOMKEY: searches from a random partition on, and then from the start.
@@ -326,9 +354,11 @@ impl Listing {
         }
     }
 
-    async fn round(&self, steps: &mut Steps<'_>) -> Result<Round, Error> {
-        let request = self.request();
-        let (scans, silent) = steps.list(&request, Awaited::Quorum).await;
+    async fn gather(
+        request: &scan::Request,
+        steps: &mut Steps<'_>,
+    ) -> Result<Vec<scan::KeyScan>, Error> {
+        let (scans, silent) = steps.list(request, Awaited::Quorum).await;
         // If fewer than a quorum are silent, every QUORUM write is on a node that answered.
         let owners = steps.core.context().view.fewest_owners();
         if silent.len() >= Consistency::Quorum.needed(owners) {
@@ -337,7 +367,17 @@ impl Listing {
                 format!("cannot list keys: {} nodes did not respond", silent.len()),
             ));
         }
-        let (reach, count) = (request.reach(&scans), scan::Request::count(&scans));
+        Ok(scans)
+    }
+
+    async fn round(&self, steps: &mut Steps<'_>) -> Result<Round, Error> {
+        let request = self.request(self.goal);
+        let scans = Self::gather(&request, steps).await?;
+        let reach = request.reach(&scans);
+        let count = match self.goal {
+            Goal::Count => scan::Request::count(&scans),
+            _ => 0,
+        };
         let (keys, is_truncated) = request.merge(scans);
         Ok(Round {
             keys,
@@ -354,8 +394,8 @@ impl Listing {
     }
 
     /// The next round.
-    fn request(&self) -> scan::Request {
-        let partitions = match self.goal {
+    fn request(&self, goal: Goal) -> scan::Request {
+        let partitions = match goal {
             Goal::Count => PARTITION_COUNT,
             // The rest of a large partition will fill the page.
             _ if self.next.offset() > 0 => 1,
@@ -364,7 +404,7 @@ impl Listing {
         let end = self.left().nth(partitions);
         let end = end.map_or(PARTITION_COUNT, PartitionId::index);
         let mut request = scan::Request::of_partitions(self.next, end, &self.pattern);
-        (request.scope, request.goal) = (self.scope.clone(), self.goal);
+        (request.scope, request.goal) = (self.scope.clone(), goal);
         request.type_name = self.type_name;
         request.within(self.database)
     }
