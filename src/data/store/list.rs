@@ -35,14 +35,6 @@ impl List {
         self.back.some()
     }
 
-    pub(super) fn iter(&self, slab: &Slab) -> impl Iterator<Item = ItemId> {
-        std::iter::successors(self.front(), |&id| slab[id].next().some())
-    }
-
-    pub(super) fn iter_back(&self, slab: &Slab) -> impl Iterator<Item = ItemId> {
-        std::iter::successors(self.back(), |&id| slab[id].prev().some())
-    }
-
     /// Adds an item that is in no list.
     #[inline]
     pub(super) fn push_front(&mut self, slab: &mut Slab, id: ItemId) {
@@ -68,6 +60,15 @@ impl List {
             None => self.front = id,
         }
         self.back = id;
+        self.len += 1;
+    }
+
+    /// Adds an item that is in no list, in front of one that is in this list.
+    pub(super) fn insert_before(&mut self, slab: &mut Slab, id: ItemId, next: ItemId) {
+        let prev = slab[next].prev();
+        slab[id].set_prev(prev);
+        slab[id].set_next(next);
+        self.moved(slab, id);
         self.len += 1;
     }
 

@@ -7,31 +7,18 @@
 //! A hit sets one bit, at most once in a sweep or epoch. The sweep is bounded as `mod.rs` says.
 
 use super::super::item::ItemId;
-use super::super::list::List;
 use super::super::slab::Slab;
 use super::epoch::Epoch;
-use super::{Policy, SWEEP_MAX, Shortage, YOUNG_MAX, young_and_unused};
+use super::queue::Queue;
+use super::{Heat, Policy, SWEEP_MAX, Shortage};
 
 const REFERENCED: u8 = 1;
 
 /// The ring, cut at the hand.
 #[derive(Default)]
 pub(in super::super) struct Clock {
-    ring: List,
+    ring: Queue,
     epoch: Epoch,
-}
-
-impl Clock {
-    /// Puts the young items behind those that a whole sweep has spared, which now look unused too.
-    fn keep_young_last(&mut self, slab: &mut Slab) {
-        let mut next = self.ring.iter_back(slab).nth(SWEEP_MAX + YOUNG_MAX - 1);
-        for _ in 0..YOUNG_MAX {
-            let Some(id) = next else { return };
-            next = slab[id].next().some();
-            self.ring.remove(slab, id);
-            self.ring.push_back(slab, id);
-        }
-    }
 }
 
 impl Policy for Clock {
@@ -46,12 +33,20 @@ impl Policy for Clock {
         self.epoch.stamp(&mut slab[id], REFERENCED)
     }
 
+    fn set_heat(&mut self, slab: &mut Slab, id: ItemId, heat: Heat) {
+        self.remove(slab, id);
+        self.ring.insert_by_age(slab, id);
+        if heat.is_hot() {
+            self.access(slab, id);
+        }
+    }
+
     fn remove(&mut self, slab: &mut Slab, id: ItemId) {
         self.ring.remove(slab, id);
     }
 
-    fn moved(&mut self, slab: &mut Slab, _: ItemId, to: ItemId) {
-        self.ring.moved(slab, to);
+    fn moved(&mut self, slab: &mut Slab, from: ItemId, to: ItemId) {
+        self.ring.moved(slab, from, to);
     }
 
     fn evict(&mut self, slab: &mut Slab, _: Shortage) -> Option<ItemId> {
@@ -61,13 +56,11 @@ impl Policy for Clock {
                 break;
             }
             slab[hand].set_state(0);
-            self.ring.remove(slab, hand);
-            self.ring.push_back(slab, hand);
+            self.ring.requeue(slab, hand);
         }
         let mut victim = self.ring.front()?;
         if slab[victim].state() & REFERENCED != 0 {
-            self.keep_young_last(slab);
-            victim = young_and_unused(slab, self.ring.iter_back(slab)).unwrap_or(victim);
+            victim = self.ring.unused(slab).unwrap_or(victim);
         }
         self.ring.remove(slab, victim);
         Some(victim)

@@ -48,6 +48,9 @@ impl Policy for Lru {
     }
 
     fn set_heat(&mut self, slab: &mut Slab, id: ItemId, heat: Heat) {
+        if heat == Heat::UNKNOWN {
+            return;
+        }
         let age = Heat::MAX.bits() - heat.bits();
         slab[id].set_state(self.epoch.number().wrapping_sub(age));
         if !heat.is_hot() {

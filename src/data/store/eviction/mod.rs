@@ -6,8 +6,8 @@
 //!
 //! Every operation is amortised O(1) and bounded. SIEVE, CLOCK and S3-FIFO give used items a second
 //! chance, so a sweep could pass over every item. Instead it stops after [`SWEEP_MAX`] items, and the
-//! following sweep resumes there. The item under the hand is then likely hot, so a young one that
-//! nobody has used is evicted in its place ([`young_and_unused`]). This differs from the papers only
+//! following sweep resumes there. The item under the hand is then likely hot, so a younger one that
+//! nobody has used is evicted in its place (`Queue::unused`). This differs from the papers only
 //! when more than that many consecutive items were used since the hand last passed.
 //!
 //! Dispatch is by enum: a predictable branch instead of a virtual call.
@@ -16,6 +16,7 @@ mod clock;
 mod epoch;
 mod lfu;
 mod lru;
+mod queue;
 mod s3fifo;
 mod sieve;
 mod volatile;
@@ -35,16 +36,6 @@ use volatile::Volatile;
 
 /// How many items one sweep may spare.
 const SWEEP_MAX: usize = 128;
-
-/// How many of the newest items [`young_and_unused`] looks at.
-const YOUNG_MAX: usize = 2 * SWEEP_MAX;
-
-/// The victim of a sweep that met only used items. The very newest are passed over: their writers
-/// may be about to read them.
-fn young_and_unused(slab: &Slab, newest_first: impl Iterator<Item = ItemId>) -> Option<ItemId> {
-    let mut young = newest_first.take(YOUNG_MAX).skip(YOUNG_MAX / 2);
-    young.find(|&id| slab[id].state() == 0)
-}
 
 /// Which eviction policy a shard runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -175,12 +166,8 @@ pub(super) trait Policy {
         }
     }
 
-    /// Gives a tracked item the standing that this heat stands for.
-    fn set_heat(&mut self, slab: &mut Slab, id: ItemId, heat: Heat) {
-        if heat.is_hot() {
-            self.access(slab, id);
-        }
-    }
+    /// Gives a copy that was just inserted about the standing and the place that it had at its source.
+    fn set_heat(&mut self, slab: &mut Slab, id: ItemId, heat: Heat);
 
     /// Records that another owner has evicted a tracked item, which is about to be removed.
     fn evicted_elsewhere(&mut self, _slab: &Slab, _id: ItemId) {}

@@ -14,11 +14,11 @@
 
 use super::super::block::Block;
 use super::super::item::ItemId;
-use super::super::list::List;
 use super::super::memory::malloc_charge;
 use super::super::slab::Slab;
 use super::epoch::Epoch;
-use super::{Heat, Policy, SWEEP_MAX, Shortage, young_and_unused};
+use super::queue::Queue;
+use super::{Heat, Policy, SWEEP_MAX, Shortage};
 use crate::hash::KeyHash;
 
 const USES: u8 = 0b011;
@@ -32,14 +32,14 @@ fn main_share(items: usize) -> usize {
     items - items / SMALL_SHARE
 }
 
-/// A list that knows the weight of its items.
+/// A queue that knows the weight of its items.
 #[derive(Default)]
-struct Queue {
-    list: List,
+struct WeightedQueue {
+    list: Queue,
     bytes: usize,
 }
 
-impl Queue {
+impl WeightedQueue {
     fn len(&self) -> usize {
         self.list.len()
     }
@@ -61,14 +61,14 @@ impl Queue {
     fn remove(&mut self, slab: &mut Slab, id: ItemId) {
         self.bytes -= slab.weight(id);
         self.list.remove(slab, id);
-        debug_assert_eq!(self.list.is_empty(), self.bytes == 0);
+        debug_assert_eq!(self.len() == 0, self.bytes == 0);
     }
 }
 
 /// The two queues and the ghost.
 pub(in super::super) struct S3Fifo {
-    small: Queue,
-    main: Queue,
+    small: WeightedQueue,
+    main: WeightedQueue,
     ghost: Ghost,
     epoch: Epoch,
 }
@@ -77,8 +77,8 @@ impl S3Fifo {
     /// For a shard that may hold about `items` items.
     pub(in super::super) fn new(items: usize) -> Self {
         Self {
-            small: Queue::default(),
-            main: Queue::default(),
+            small: WeightedQueue::default(),
+            main: WeightedQueue::default(),
             ghost: Ghost::new(main_share(items)),
             epoch: Epoch::default(),
         }
@@ -95,7 +95,7 @@ impl S3Fifo {
         small * SMALL_SHARE >= small + self.main.size(shortage)
     }
 
-    fn queue_of(&mut self, state: u8) -> &mut Queue {
+    fn queue_of(&mut self, state: u8) -> &mut WeightedQueue {
         if state & IN_MAIN != 0 {
             &mut self.main
         } else {
@@ -163,11 +163,13 @@ impl Policy for S3Fifo {
     }
 
     fn set_heat(&mut self, slab: &mut Slab, id: ItemId, heat: Heat) {
+        self.remove(slab, id);
         if heat > self.heat(&slab[id]) {
-            self.remove(slab, id);
             slab[id].set_state(heat.bits());
-            self.queue_of(heat.bits()).push_back(slab, id);
         }
+        let queue = self.queue_of(slab[id].state());
+        queue.bytes += slab.weight(id);
+        queue.list.insert_by_age(slab, id);
     }
 
     fn evicted_elsewhere(&mut self, slab: &Slab, id: ItemId) {
@@ -181,8 +183,8 @@ impl Policy for S3Fifo {
         self.queue_of(slab[id].state()).remove(slab, id);
     }
 
-    fn moved(&mut self, slab: &mut Slab, _: ItemId, to: ItemId) {
-        self.queue_of(slab[to].state()).list.moved(slab, to);
+    fn moved(&mut self, slab: &mut Slab, from: ItemId, to: ItemId) {
+        self.queue_of(slab[to].state()).list.moved(slab, from, to);
     }
 
     fn resized(&mut self, slab: &Slab, id: ItemId, old_weight: usize) {
@@ -197,7 +199,7 @@ impl Policy for S3Fifo {
                 return victim;
             }
         }
-        let Some(id) = young_and_unused(slab, self.small.list.iter_back(slab)) else {
+        let Some(id) = self.small.list.unused(slab) else {
             return self.next_victim(slab, shortage, false);
         };
         self.small.remove(slab, id);

@@ -386,6 +386,25 @@ fn a_long_run_of_used_items_loses_none() {
 }
 
 #[test]
+fn a_long_run_of_used_items_spares_those_just_written() {
+    const USED: u64 = 20_000;
+    // LFU evicts the least used, however young.
+    for policy in EvictionPolicy::ALL
+        .into_iter()
+        .filter(|&it| it != EvictionPolicy::Lfu)
+    {
+        let mut policed = Policed::new(policy);
+        (0..USED).for_each(|number| policed.insert(number));
+        (0..2 * USED).for_each(|number| policed.access(number % USED));
+        (USED..USED + 500).for_each(|number| policed.insert(number));
+        for newest in USED + 500..USED + 600 {
+            assert!(policed.evict().unwrap() < USED, "{policy}");
+            policed.insert(newest);
+        }
+    }
+}
+
+#[test]
 fn an_item_taken_out_and_put_back_keeps_its_standing() {
     let mut policed = Policed::new(EvictionPolicy::Lfu);
     for number in 0..3 {
