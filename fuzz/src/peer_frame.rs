@@ -89,6 +89,7 @@ fn operation(body: &[u8]) {
             assert!(!partitions.is_empty() && partitions.is_sorted_by(|a, b| a < b));
             assert!(partitions.len() * 9 <= body.len());
         }
+        PeerOp::Evicted(entries) => assert!(entries.iter().count() * 20 <= body.len()),
         PeerOp::Exchange(op) => assert!(op.entries.iter().count() * 20 <= body.len()),
         PeerOp::Fetch { hashes, .. } | PeerOp::Touch { hashes } => {
             assert!(hashes.iter().count() * 8 <= body.len())
@@ -149,6 +150,13 @@ fn cut_up(frame: &[u8], bodies: &[&[u8]], cut: &Split, cores: CoreCount) {
                             .all(|hash| hash.partition().core(cores) == *core)
                     );
                 }
+                Ok(PeerOp::Evicted(entries)) => {
+                    assert!(
+                        entries
+                            .iter()
+                            .all(|it| it.hash.partition().core(cores) == *core)
+                    );
+                }
                 Ok(op) => assert_eq!(op.partition().core(cores), *core),
                 Err(_) => assert_eq!(core.index(), 0),
             }
@@ -180,7 +188,9 @@ fn echo(frame: &[u8]) -> Vec<u8> {
     for body in Frames::new(frame).expect("a frame") {
         let body = body.expect("whole");
         match PeerOp::decode(body) {
-            Ok(PeerOp::Touch { .. }) => Answer::Stored { holding: false }.encode(&mut out),
+            Ok(PeerOp::Touch { .. } | PeerOp::Evicted(_)) => {
+                Answer::Stored { holding: false }.encode(&mut out)
+            }
             Ok(PeerOp::CompareMany { digests }) => {
                 let told = digests.iter().map(|(_, digest)| match digest.0 % 3 {
                     0 => hypercache::cluster::message::Verdict::Refused,

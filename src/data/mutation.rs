@@ -154,6 +154,10 @@ pub enum Mutation {
     DropAboveFloor,
     /// A new owner holds a large partition without a sweep under the floor that it has adopted.
     SweepOnce,
+    /// Anti-entropy scans a partition at its first difference.
+    ScanWithoutRecheck,
+    /// An owner does not tell the others what it evicts.
+    EvictSilently,
     /// A new owner adopts the floor that its source had when a sweep began.
     InheritFirstFloor,
     /// An operation reports a key as absent before a quorum has the denial.

@@ -252,8 +252,11 @@ fn a_late_write_is_restamped() -> bool {
     run(&mut world, 300);
     // Only one owner's horizon passes it.
     world.cannot_repair = owners[1..].to_vec();
-    write(&mut world, owners[0], Y, "brief", Some(100));
+    write(&mut world, owners[0], Y, "brief", Some(AT_REST_MS + 500));
     run(&mut world, AT_REST_MS);
+    // Its next session would pass its floor on.
+    world.cannot_repair = owners.clone();
+    run(&mut world, 1_500);
     // The two others answer first.
     world.nodes[owners[0]].slow_ms = 20;
     world.resume(outsider);

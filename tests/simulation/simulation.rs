@@ -31,6 +31,7 @@ mod races;
 mod register;
 mod rounds;
 mod scenarios;
+mod size;
 mod slow;
 mod stops;
 mod tag_log;

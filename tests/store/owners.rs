@@ -95,3 +95,39 @@ fn a_hot_key_is_reported_again_only_after_insertions() {
         assert_eq!(reported(&mut shard), 1, "{eviction}");
     }
 }
+
+#[test]
+fn copies_are_evicted_by_their_age() {
+    use EvictionPolicy::{Clock, S3Fifo, Sieve, VolatileS3Fifo};
+    let mut numbers = Vec::from_iter(1..=ITEMS as u64);
+    numbers.sort_by_key(|number| KeyHash::of(&number.to_le_bytes()));
+    for eviction in [S3Fifo, Sieve, Clock, VolatileS3Fifo] {
+        let mut shard = owner(eviction, ITEMS);
+        for &number in &numbers {
+            let key = number.to_le_bytes();
+            set(&mut shard, &key, number, b"value").unwrap();
+            shard.set_heat(KeyHash::of(&key), &key, Default::default());
+        }
+        shard.evict(ITEMS / 2);
+        let is_gone = |number: &&u64| read(&shard, &number.to_le_bytes()).is_none();
+        let newest = *numbers.iter().filter(is_gone).max().unwrap();
+        assert!(newest < ITEMS as u64 * 6 / 10, "{eviction}: {newest}");
+    }
+}
+
+#[test]
+fn an_owner_follows_an_eviction_unless_it_has_a_newer_write() {
+    let mut owners = [(); 2].map(|()| owner(EvictionPolicy::S3Fifo, ITEMS));
+    for shard in &mut owners {
+        set(shard, b"same", 1, b"value").unwrap();
+        set(shard, b"newer", 2, b"value").unwrap();
+    }
+    let [full, other] = &mut owners;
+    set(other, b"newer", 3, b"value").unwrap();
+    full.evict(2);
+    for (hash, version, origin) in full.take_victims() {
+        other.follow_eviction(hash, (version, origin));
+    }
+    assert!(read(other, b"same").is_none() && read(other, b"newer").is_some());
+    assert!(!other.has_victims());
+}

@@ -474,6 +474,7 @@ impl Coordinator {
             && env.local.records().is_empty()
             && !shard.has_rope_work()
             && !shard.has_hits()
+            && !shard.has_victims()
             && !env.local.leases().is_awaited()
             && env.peers.hints.is_empty()
             && env.activities.is_empty()

@@ -4,7 +4,7 @@
 //! response has the version byte, the receiver's [`Terms`], and one length-prefixed answer per
 //! operation, in order. Each operation concerns one partition, so a node with a different core
 //! count can [`split()`] a frame and [`join`] the answers without interpreting them. The exceptions are
-//! [`PeerOp::CompareMany`] and [`PeerOp::Touch`], which name many partitions and are themselves split, and
+//! [`PeerOp::CompareMany`], [`PeerOp::Touch`] and [`PeerOp::Evicted`], which name many partitions and are themselves split, and
 //! [`PeerOp::Behind`], which goes to every core.
 //!
 //! Numbers are little endian; lengths are LEB128 (one byte up to 127). A receiver refuses any

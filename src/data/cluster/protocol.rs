@@ -4,7 +4,7 @@
 //! Most features need every member: ask [`View::supports`](super::View::supports).
 
 /// This release's version of the peer protocol.
-pub const PROTOCOL: u8 = 11;
+pub const PROTOCOL: u8 = 12;
 
 /// The version of release 0.5.0, the oldest that can be a member.
 pub(super) const OLDEST_PROTOCOL: u8 = 10;
@@ -54,4 +54,8 @@ features! {
     KeyEvents = 11,
     /// Client tracking with REDIRECT and BCAST.
     TrackingModes = 11,
+
+    // Release 0.7.0
+    /// Owners tell each other what they evict, and compare their live items before they scan.
+    LiveDigests = 12,
 }

@@ -14,7 +14,8 @@
 //!                                                 └──► Fetch(hashes) ─────┘
 //! ```
 //!
-//! A partition with too many keys for that is halved until it has not (`sweep`).
+//! Most differences pass by themselves, so a partition is compared again first (`recheck`). One with
+//! too many keys for a scan is halved until it has not (`sweep`).
 //!
 //! A missing partition is copied from one peer at a time. Sessions with other peers work on other
 //! partitions and compare it again afterwards, when usually nothing differs.
@@ -53,6 +54,7 @@
 pub(super) mod exchange;
 mod floors;
 pub(super) mod pull;
+mod recheck;
 mod replay;
 pub(super) mod serve;
 mod sweep;
@@ -161,6 +163,9 @@ struct Session {
     to_compare: VecDeque<PartitionId>,
     /// Whether partitions are being compared.
     comparing: bool,
+    rechecks: recheck::Rechecks,
+    /// Whether the session began because the peer is likely to differ.
+    is_urgent: bool,
     /// Pending steps for partitions that differ.
     steps: VecDeque<Step>,
     exchanges_open: usize,
@@ -199,6 +204,7 @@ impl Session {
         *self = Self {
             to_compare: VecDeque::new(),
             comparing: false,
+            rechecks: recheck::Rechecks::default(),
             steps: VecDeque::new(),
             exchanges_open: 0,
             fetching: Vec::new(),
@@ -215,9 +221,9 @@ impl Session {
         !self.comparing && self.exchanges_open == 0 && self.offers_open == 0
     }
 
-    /// Whether all remaining steps are blocked on sessions with other peers.
-    fn waits_for_others(&self) -> bool {
-        self.active && self.is_idle() && !self.steps.is_empty()
+    /// Whether all remaining steps are blocked on sessions with other peers, or wait for a recheck.
+    fn is_waiting(&self) -> bool {
+        self.active && self.is_idle() && !(self.steps.is_empty() && self.rechecks.is_empty())
     }
 }
 
@@ -508,7 +514,7 @@ impl Repair {
             {
                 self.start_session(env, replica, node, now);
             }
-            if self.session(node).waits_for_others() {
+            if self.session(node).is_waiting() {
                 self.go_on(env, replica, node, now);
             }
         }
@@ -647,6 +653,7 @@ impl Repair {
             backoff: session.backoff.max(1),
             pending_horizon,
             horizon: session.horizon,
+            is_urgent: session.hurried,
             first: session.first || session.next_is_first,
             ..Session::default()
         };

@@ -8,6 +8,7 @@
 //! harmless: the owner has received every acknowledged write up to it. Only memory pressure raises
 //! a floor above its horizon.
 
+use super::digest::Digest;
 use super::memory::malloc_charge;
 use crate::clock::Version;
 use crate::hash::{CoreCount, PARTITION_COUNT, PartitionId};
@@ -15,8 +16,11 @@ use crate::hash::{CoreCount, PARTITION_COUNT, PartitionId};
 #[derive(Clone, Copy, Default)]
 struct Level {
     floor: Version,
-    /// `None` while this node does not hold the partition.
-    horizon: Option<Version>,
+    /// One above the horizon, or 0 while this node does not hold the partition. An `Option` would take
+    /// room that the smallest shards lack.
+    above_horizon: u64,
+    /// The digest of the tombstones that wait for the horizon.
+    overdue: Digest,
 }
 
 /// The floors and horizons of one core's partitions.
@@ -29,8 +33,8 @@ impl Floors {
     pub(super) fn new(cores: CoreCount) -> Self {
         // Until it is told otherwise, a shard is the only owner, and misses no write.
         let alone = Level {
-            floor: Version::ZERO,
-            horizon: Some(Version::MAX),
+            above_horizon: Version::MAX.get() + 1,
+            ..Level::default()
         };
         Self {
             levels: vec![alone; PARTITION_COUNT.div_ceil(cores.get())].into(),
@@ -51,7 +55,19 @@ impl Floors {
 
     #[inline]
     pub(super) fn horizon(&self, partition: PartitionId) -> Option<Version> {
-        self.levels[self.place_of(partition)].horizon
+        Version::new(
+            self.levels[self.place_of(partition)]
+                .above_horizon
+                .checked_sub(1)?,
+        )
+    }
+
+    pub(super) fn overdue(&self, partition: PartitionId) -> Digest {
+        self.levels[self.place_of(partition)].overdue
+    }
+
+    pub(super) fn overdue_mut(&mut self, partition: PartitionId) -> &mut Digest {
+        &mut self.levels[self.place_of(partition)].overdue
     }
 
     #[inline]
@@ -61,18 +77,19 @@ impl Floors {
     }
 
     pub(super) fn set_horizon(&mut self, partition: PartitionId, horizon: Option<Version>) {
-        self.levels[self.place_of(partition)].horizon = horizon;
+        self.levels[self.place_of(partition)].above_horizon = horizon.map_or(0, |it| it.get() + 1);
     }
 
     pub(super) fn reset(&mut self, partition: PartitionId) {
-        self.levels[self.place_of(partition)] = Level::default();
+        self.levels[self.place_of(partition)].floor = Version::ZERO;
+        self.set_horizon(partition, None);
     }
 
     /// Whether forgetting an item of this version can deny no acknowledged write.
     #[inline]
     pub(super) fn covers(&self, partition: PartitionId, version: Version) -> bool {
         let level = self.levels[self.place_of(partition)];
-        version <= level.floor || Some(version) <= level.horizon
+        version <= level.floor || version.get() < level.above_horizon
     }
 
     #[inline]

@@ -192,6 +192,8 @@ pub struct Shard {
     floors: Floors,
     /// Hits that co-owners have yet to hear of; `None` if there are no co-owners to tell.
     hits: Option<Vec<KeyHash>>,
+    /// The values and tombstones that made room, which they have yet to hear of too.
+    victims: Vec<(KeyHash, Version, Origin)>,
     /// What [`Shard::presume_used`] has spent of its share.
     presumed_bytes: usize,
     kept: Kept,
@@ -264,6 +266,7 @@ impl Shard {
             overdue: Overdue::default(),
             floors,
             hits: None,
+            victims: Vec::new(),
             presumed_bytes: 0,
             kept: Kept::new(items_max, bytes_max),
             wheel: Wheel::new(),
@@ -712,7 +715,7 @@ impl Shard {
     }
 
     /// Total memory use, excluding lent values and what has a small fixed bound: permits, noted
-    /// hits, accounts, the curve's sample and the pool's latest idle pages.
+    /// hits and victims, accounts, the curve's sample and the pool's latest idle pages.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.own_bytes + self.partitions.bytes() + self.slab.bytes()

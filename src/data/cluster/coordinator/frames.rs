@@ -159,7 +159,10 @@ impl Coordinator {
         } = self;
         let refusal = match op {
             // These name many partitions, which are checked one by one.
-            PeerOp::CompareMany { .. } | PeerOp::Touch { .. } | PeerOp::Behind => None,
+            PeerOp::CompareMany { .. }
+            | PeerOp::Touch { .. }
+            | PeerOp::Evicted(_)
+            | PeerOp::Behind => None,
             _ if op.key().is_some() => replica.refusal(env, hash.partition()),
             _ => replica.refusal(env, op.partition()),
         };
@@ -232,7 +235,13 @@ impl Coordinator {
                 env.handle_touch(hashes);
                 Answer::Stored { holding: false }.encode(reply);
             }
-            PeerOp::CompareMany { digests } => handle_compare_many(env, replica, digests, reply),
+            PeerOp::Evicted(entries) => {
+                env.handle_evicted(entries);
+                Answer::Stored { holding: false }.encode(reply);
+            }
+            PeerOp::CompareMany { digests } => {
+                handle_compare_many(env, replica, digests, now, reply)
+            }
             PeerOp::Compare { span, digest } => {
                 repair.handle_compare(env, replica, (span, digest), budget, now, reply)
             }

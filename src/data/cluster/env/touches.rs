@@ -1,7 +1,8 @@
-//! Tells co-owners which keys were read here, so that all owners evict the same items.
+//! Tells co-owners which keys were read or evicted here, so that all owners evict the same items.
 //!
 //! One owner's eviction removes an item from all of them, through its floor. Without touches, a key
-//! that is hot on one node would be evicted by an owner that serves no reads of it.
+//! that is hot on one node would be evicted by an owner that serves no reads of it. Without
+//! word of an eviction, anti-entropy would scan the partition to find it.
 //!
 //! Touches wait for a frame of client operations, and go first in it: the evictions that a write
 //! causes must take them into account. If no frame leaves for a whole tick, they get their own.
@@ -9,37 +10,45 @@
 
 use super::Env;
 use super::links::{Call, Lane};
-use crate::cluster::message::{Hashes, PeerOp, put_hash};
+use crate::cluster::message::{Entries, Entry, Hashes, PeerOp, put_entry, put_hash};
 use crate::cluster::outbox::{Delivery, Outbox};
+use crate::cluster::protocol::Feature;
 use crate::cluster::view::NodeIx;
 use crate::hash::KeyHash;
+use crate::mutation::{Mutation, planted};
 use crate::store::PREFETCHED_MAX;
 
-/// The hits that one peer has not been told of: those of two ticks at most.
+/// The hits and victims that one peer has not been told of: those of two ticks at most.
 #[derive(Debug, Default)]
 pub struct Touches {
     hashes: Vec<u8>,
+    victims: Vec<u8>,
     /// Whether the last tick found some of them waiting.
     has_waited: bool,
 }
 
 impl Touches {
     pub fn is_empty(&self) -> bool {
-        self.hashes.is_empty()
+        self.hashes.is_empty() && self.victims.is_empty()
     }
 
     /// Queues them in `outbox`, or drops them if that refuses.
     #[inline]
     pub fn send(&mut self, outbox: &mut Outbox<Call>) {
-        if !self.is_empty() {
+        if !self.hashes.is_empty() {
             let hashes = Hashes(&self.hashes);
             let _ = outbox.push_as(Call::Repair, &PeerOp::Touch { hashes }, Delivery::UNAWAITED);
-            self.clear();
         }
+        if !self.victims.is_empty() {
+            let op = PeerOp::Evicted(Entries(&self.victims));
+            let _ = outbox.push_as(Call::Repair, &op, Delivery::UNAWAITED);
+        }
+        self.clear();
     }
 
     fn clear(&mut self) {
         self.hashes.clear();
+        self.victims.clear();
         self.has_waited = false;
     }
 
@@ -62,6 +71,31 @@ impl Env {
         }
     }
 
+    /// The same for the victims. A former owner does not speak for a key.
+    fn sort_victims(&mut self) {
+        let view = &self.view;
+        for (hash, version, origin) in self.local.shard_mut().take_victims() {
+            if !view.supports(Feature::LiveDigests)
+                || !view.owns(hash.partition())
+                || planted(Mutation::EvictSilently)
+            {
+                continue;
+            }
+            for owner in view.co_owners(hash.partition()) {
+                if let Some(link) = self.peers.links.get_mut(owner.index()) {
+                    put_entry(
+                        &mut link.touches.victims,
+                        Entry {
+                            hash,
+                            version,
+                            origin,
+                        },
+                    );
+                }
+            }
+        }
+    }
+
     /// Tells one owner of a use that the others know of.
     pub fn share_hit(&mut self, owner: NodeIx, hash: KeyHash) {
         if let Some(link) = self.peers.links.get_mut(owner.index()) {
@@ -72,6 +106,7 @@ impl Env {
     /// Sends the touches that no frame has taken along.
     pub fn tick_touches(&mut self) {
         self.sort_hits();
+        self.sort_victims();
         for (index, link) in self.peers.links.iter_mut().enumerate() {
             let node = NodeIx(index as u16);
             if !self.view.reachable(node) {
@@ -88,6 +123,20 @@ impl Env {
     pub fn touch_before_write(&mut self) {
         if self.local.shard().has_hits() {
             self.sort_hits();
+        }
+    }
+
+    /// Gives up what a co-owner has evicted.
+    pub fn handle_evicted(&mut self, entries: Entries<'_>) {
+        for Entry {
+            hash,
+            version,
+            origin,
+        } in entries.iter()
+        {
+            self.local
+                .shard_mut()
+                .follow_eviction(hash, (version, origin));
         }
     }
 

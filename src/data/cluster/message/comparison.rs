@@ -54,6 +54,8 @@ pub(super) fn read_span(reader: &mut Reader<'_>) -> Result<Span, Malformed> {
 pub struct PartitionDigests<'a> {
     pub(super) first: PartitionId,
     pub(super) bytes: &'a [u8],
+    /// If the digests are of live items, the sender's floor of each partition (8 bytes). Otherwise empty.
+    pub(super) floors: &'a [u8],
 }
 
 impl<'a> PartitionDigests<'a> {
@@ -63,7 +65,23 @@ impl<'a> PartitionDigests<'a> {
         while !walk.reader.0.is_empty() {
             walk.next()?;
         }
-        Ok(Self { first, bytes })
+        Ok(Self {
+            first,
+            bytes,
+            floors: &[],
+        })
+    }
+
+    /// Makes them digests of live items, unless `floors` is empty.
+    #[must_use]
+    pub fn with_floors(self, floors: &'a [u8]) -> Self {
+        Self { floors, ..self }
+    }
+
+    /// The floor that comes with each digest of live items, and then `None` forever.
+    pub fn floors(self) -> impl Iterator<Item = Option<Version>> + 'a {
+        let mut reader = Reader(self.floors);
+        std::iter::repeat_with(move || reader.version().ok())
     }
 
     /// Iterates over the partitions and their digests.
@@ -212,7 +230,7 @@ pub struct Entry {
     pub origin: Origin,
 }
 
-const ENTRY_BYTES: usize = 20;
+pub(super) const ENTRY_BYTES: usize = 20;
 
 /// A list of entries, as [`put_entry`] writes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -288,6 +288,8 @@ pub enum PeerOp<'a> {
         /// The hashes of the keys, in any partitions.
         hashes: Hashes<'a>,
     },
+    /// The sender had no room for these writes, in any partitions. Answered [`super::Answer::Stored`].
+    Evicted(Entries<'a>),
     /// Reads a key's value at ONE. A receiver that may lack an acknowledged write refuses. Older
     /// releases take it for a `Read`.
     Get {
@@ -331,6 +333,8 @@ const QUERY: u8 = 17;
 const RUN: u8 = 18;
 const PULL: u8 = 19;
 const INQUIRE: u8 = 20;
+const COMPARE_LIVE: u8 = 21;
+const EVICTED: u8 = 22;
 /// Set in the kind of a write whose value is a patch.
 const PATCH: u8 = 0x40;
 
@@ -345,6 +349,10 @@ impl<'a> PeerOp<'a> {
             }
             Self::Compare { span, .. } | Self::Exchange(ExchangeOp { span, .. }) => {
                 span.partition()
+            }
+            Self::Evicted(entries) => {
+                let first = entries.iter().next();
+                first.map_or(PartitionId::FIRST, |it| it.hash.partition())
             }
             Self::Fetch { partition, .. } => *partition,
             _ => self
@@ -380,6 +388,7 @@ impl<'a> PeerOp<'a> {
             Self::Behind
             | Self::CompareMany { .. }
             | Self::Touch { .. }
+            | Self::Evicted(_)
             | Self::Compare { .. }
             | Self::Exchange(_)
             | Self::Fetch { .. } => None,
@@ -437,7 +446,17 @@ impl<'a> PeerOp<'a> {
             }
             Self::Behind => put_body(out, &[&[BEHIND]]),
             Self::Delta(op) => put_body(out, &[&[DELTA], op.body]),
-            Self::CompareMany { digests } => put_body(out, &[&[COMPARE_MANY], digests.bytes]),
+            Self::CompareMany { digests } if digests.floors.is_empty() => {
+                put_body(out, &[&[COMPARE_MANY], digests.bytes])
+            }
+            Self::CompareMany { digests } => {
+                let length = (digests.floors.len() as u32).to_le_bytes();
+                put_body(
+                    out,
+                    &[&[COMPARE_LIVE], &length, digests.floors, digests.bytes],
+                );
+            }
+            Self::Evicted(entries) => put_body(out, &[&[EVICTED], entries.0]),
             Self::Compare { span, digest } => {
                 let digest = digest.0.to_le_bytes();
                 put_body(out, &[&[COMPARE], &span_bytes(*span), &digest]);
@@ -570,6 +589,12 @@ impl<'a> PeerOp<'a> {
                 let digests = PartitionDigests::parse(reader.0)?;
                 Ok(Self::CompareMany { digests })
             }
+            COMPARE_LIVE => {
+                let floors = reader.part()?;
+                let digests = PartitionDigests::parse(reader.0)?.with_floors(floors);
+                Ok(Self::CompareMany { digests })
+            }
+            EVICTED => Entries::parse(reader.0).map(Self::Evicted),
             COMPARE => {
                 let span = read_span(&mut reader)?;
                 let digest = Digest(reader.u64()?);

@@ -1,13 +1,15 @@
 //! Splits a frame for a node whose core count differs from the sender's, and joins the answers.
 
 use super::codec::put_body;
-use super::comparison::{Hashes, Verdicts, pack_verdicts, put_hash};
+use super::comparison::{ENTRY_BYTES, Entries, HASH_BYTES};
+use super::comparison::{Hashes, Verdicts, pack_verdicts};
 use super::{
     Answer, FORMAT, Frames, PeerOp, Terms, begin_answers, partition_digests, put_partition_digests,
 };
 use crate::bytes::Malformed;
-use crate::hash::{CoreCount, CoreId, PartitionId};
-use crate::store::Digest;
+use crate::hash::{CoreCount, CoreId};
+
+use std::slice::ChunksExact;
 
 /// Where an operation of a frame went.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,40 +45,39 @@ impl Split {
     }
 
     fn cut_compare(&mut self, digests: super::PartitionDigests<'_>, cores: CoreCount) {
-        let mut shares: Vec<(CoreId, Vec<(PartitionId, Digest)>)> = Vec::new();
-        let mut place = Vec::new();
-        for (partition, digest) in digests.iter() {
+        let (mut shares, mut place) = (vec![(Vec::new(), Vec::new()); cores.get()], Vec::new());
+        for ((partition, digest), floor) in digests.iter().zip(digests.floors()) {
             let core = partition.core(cores);
+            let (share, floors) = &mut shares[core.index()];
+            share.push((partition, digest));
+            floors.extend(floor.iter().flat_map(|it| it.get().to_le_bytes()));
             place.push(core);
-            match shares.iter_mut().find(|(owner, _)| *owner == core) {
-                Some((_, share)) => share.push((partition, digest)),
-                None => shares.push((core, vec![(partition, digest)])),
-            }
         }
-        let mut bytes = Vec::new();
-        for (core, share) in shares {
-            bytes.clear();
-            put_partition_digests(&mut bytes, &share);
-            if let Some(digests) = partition_digests(&bytes) {
+        for (core, (share, floors)) in cores.cores().zip(&shares) {
+            let mut bytes = Vec::new();
+            put_partition_digests(&mut bytes, share);
+            if let Some(digests) = partition_digests(&bytes).map(|it| it.with_floors(floors)) {
                 PeerOp::CompareMany { digests }.encode(self.part(core));
             }
         }
         self.order.push(Place::Cut(place));
     }
 
-    fn spread_touches(&mut self, hashes: Hashes<'_>, cores: CoreCount) {
-        let mut shares = vec![Vec::new(); cores.get()];
-        for hash in hashes.iter() {
-            put_hash(&mut shares[hash.partition().core(cores).index()], hash);
+    /// Gives each core its `records` of a list. Each begins with the hash of a key.
+    fn spread(
+        &mut self,
+        records: ChunksExact<'_, u8>,
+        operation: fn(&[u8]) -> PeerOp<'_>,
+        cores: CoreCount,
+    ) {
+        let (mut shares, mut place) = (vec![Vec::new(); cores.get()], Vec::new());
+        for record in records {
+            if let Some(hash) = Hashes(record).iter().next() {
+                shares[hash.partition().core(cores).index()].extend_from_slice(record);
+            }
         }
-        let mut place = Vec::new();
-        for (core, share) in cores
-            .cores()
-            .zip(&shares)
-            .filter(|(_, share)| !share.is_empty())
-        {
-            let hashes = Hashes(share);
-            PeerOp::Touch { hashes }.encode(self.part(core));
+        for (core, share) in cores.cores().zip(&shares).filter(|it| !it.1.is_empty()) {
+            operation(share).encode(self.part(core));
             place.push(core);
         }
         self.order.push(Place::Spread(place));
@@ -98,7 +99,13 @@ pub fn split(frame: &[u8], cores: CoreCount) -> Result<Split, Malformed> {
                 continue;
             }
             Ok(PeerOp::Touch { hashes }) => {
-                split.spread_touches(hashes, cores);
+                let records = hashes.0.chunks_exact(HASH_BYTES);
+                split.spread(records, |it| PeerOp::Touch { hashes: Hashes(it) }, cores);
+                continue;
+            }
+            Ok(PeerOp::Evicted(entries)) => {
+                let records = entries.0.chunks_exact(ENTRY_BYTES);
+                split.spread(records, |it| PeerOp::Evicted(Entries(it)), cores);
                 continue;
             }
             Ok(PeerOp::Behind) => {

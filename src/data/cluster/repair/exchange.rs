@@ -19,6 +19,7 @@ use crate::cluster::message::{
     Answer, Entries, Entry, ExchangeOp, Hashes, Items, LEAVES, PeerOp, Refusal, Takes, Verdict,
     leaf_of, partition_digests, put_entry, put_hash, put_partition_digests,
 };
+use crate::cluster::protocol::Feature;
 use crate::cluster::replica::{Replica, encode_stored};
 use crate::cluster::view::NodeIx;
 use crate::hash::{KeyHash, PartitionId};
@@ -163,7 +164,7 @@ impl Repair {
             // This answer may have unblocked sessions with other peers.
             for index in 0..env.peers.links.len() {
                 let other = NodeIx(index as u16);
-                if self.session(other).waits_for_others() {
+                if self.session(other).is_waiting() {
                     self.go_on(env, replica, other, now);
                 }
             }
@@ -179,13 +180,23 @@ impl Repair {
         verdict: Verdict,
         now: UnixMs,
     ) {
+        // Whoever copies or hands over a partition needs its floor and all its tombstones.
+        let may_recheck = !self.is_missing(partition)
+            && !replica.retired().contains(partition)
+            && env.view.supports(Feature::LiveDigests)
+            && !planted(Mutation::ScanWithoutRecheck);
+        let is_rebalancing = self.missing_count > 0 || !replica.retired().is_empty();
         let session = self.session(node);
+        let is_urgent = is_rebalancing || session.is_urgent || session.hurried;
         match verdict {
-            Verdict::Same { holding } => {
+            Verdict::Same { holding } if may_recheck || !session.rechecks.have_begun() => {
                 let same = Outcome::same(holding, Version::ZERO);
                 self.span_done(env, replica, node, partition.into(), same, now);
             }
-            Verdict::Differs => session.steps.push_back(Step::Compare(partition.into())),
+            Verdict::Differs if may_recheck && session.rechecks.add(partition, is_urgent) => {}
+            Verdict::Differs | Verdict::Same { .. } => {
+                session.steps.push_back(Step::Compare(partition.into()))
+            }
             // The peer does not know yet that it is an owner, or no longer is one.
             Verdict::Refused => session.pending_horizon = None,
         }
@@ -475,7 +486,7 @@ impl Repair {
                 }
                 None if self.is_throttled() => return,
                 None if !self.session(node).is_idle() => return,
-                None if self.session(node).waits_for_others() => return,
+                None if self.session(node).is_waiting() => return,
                 None => self.end_session(env, replica, node),
             }
         }
@@ -512,6 +523,13 @@ impl Repair {
             return None;
         }
         let session = self.session(node);
+        if !session.comparing && session.to_compare.is_empty() {
+            let (steady, interval_ms) = (env.steady.now(), env.config.sync_interval_ms);
+            let due = session
+                .rechecks
+                .take_due(session.compared, steady, interval_ms);
+            session.to_compare.extend(due);
+        }
         if !session.comparing && !session.to_compare.is_empty() {
             session.comparing = true;
             return Some(self.compare_next(env, node, call));
@@ -544,13 +562,20 @@ impl Repair {
         let to_compare = &mut self.session(node).to_compare;
         let next = to_compare.drain(..to_compare.len().min(COMPARES_MAX));
         let mut digests: Vec<_> = next.map(|partition| (partition, Digest(0))).collect();
-        for (partition, digest) in &mut digests {
-            *digest = compared_digest(env, (*partition).into());
-        }
         digests.sort_unstable_by_key(|(partition, _)| *partition);
-        let mut bytes = Vec::new();
+        let is_recheck = self.session(node).rechecks.have_begun();
+        let (shard, mut bytes, mut floors) = (env.local.shard(), Vec::new(), Vec::new());
+        for (partition, digest) in &mut digests {
+            if is_recheck {
+                *digest = shard.live_digest(*partition);
+                floors.extend(shard.floor(*partition).get().to_le_bytes());
+            } else {
+                *digest = compared_digest(env, (*partition).into());
+            }
+        }
         put_partition_digests(&mut bytes, &digests);
         partition_digests(&bytes).is_some_and(|digests| {
+            let digests = digests.with_floors(&floors);
             let op = PeerOp::CompareMany { digests };
             env.push(node, Lane::Bulk, call, &op)
         })

@@ -2,7 +2,7 @@
 
 use super::Repair;
 use super::exchange::{is_large, scan_cost, with_hash};
-use super::floors::{compared_digest, deny};
+use super::floors::{PeerFloor, adopt_floor, compared_digest, deny};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::Env;
 use crate::cluster::local::LocalStore;
@@ -203,19 +203,33 @@ impl Repair {
 }
 
 pub(in crate::cluster) fn handle_compare_many(
-    env: &Env,
-    replica: &Replica,
+    env: &mut Env,
+    replica: &mut Replica,
     digests: PartitionDigests<'_>,
+    now: UnixMs,
     reply: &mut Vec<u8>,
 ) {
-    let packed = pack_verdicts(digests.iter().map(|(partition, digest)| {
+    let compared = digests.iter().zip(digests.floors());
+    let packed = pack_verdicts(compared.map(|((partition, digest), floor)| {
         if replica.refusal(env, partition).is_some() {
-            Verdict::Refused
-        } else if compared_digest(env, partition.into()) != digest {
-            Verdict::Differs
-        } else {
-            let holding = replica.holds(partition);
-            Verdict::Same { holding }
+            return Verdict::Refused;
+        }
+        let holding = replica.holds(partition);
+        let is_same = match floor {
+            None => compared_digest(env, partition.into()) == digest,
+            Some(_) => holding && env.local.shard().live_digest(partition) == digest,
+        };
+        // With the same live items, there is nothing to fetch first, and nothing that the floor denies.
+        if let Some(floor) = floor.filter(|_| is_same) {
+            let peer = PeerFloor {
+                floor,
+                ..PeerFloor::default()
+            };
+            adopt_floor(env, replica, partition.into(), &peer, now);
+        }
+        match is_same {
+            true => Verdict::Same { holding },
+            false => Verdict::Differs,
         }
     }));
     let verdicts = Verdicts(&packed);

@@ -149,14 +149,47 @@ impl Shard {
 
     /// Gives up an expired item or a surplus tombstone, which is in no list and not in the wheel.
     pub(super) fn retire(&mut self, id: ItemId) {
+        self.retire_as(id, self.slab.item(id).origin());
+    }
+
+    fn retire_as(&mut self, id: ItemId, origin: Origin) {
         // In a full shard, a lone overdue tombstone would make way for the next write.
         let is_pressed = self.has_only_paid_overdue() && self.is_full();
-        let origin = self.slab.item(id).origin();
         self.give_up(
             id,
             origin,
             is_pressed || planted(Mutation::ForgetBeforeHorizon),
         );
+    }
+
+    /// Gives up the write for which a co-owner had no room, as if this shard had none. Anti-entropy would
+    /// do the same, but has to scan a partition to find it.
+    pub fn follow_eviction(&mut self, hash: KeyHash, (version, origin): (Version, Origin)) {
+        let is_meant = |&id: &ItemId| {
+            let item = self.slab.item(id);
+            let is_claim = origin == Origin::DOUBT || item.is_kept() && !item.is_tombstone();
+            (item.version(), item.origin()) == (version, origin)
+                && !is_claim
+                && !Overdue::contains(&self.slab, id)
+        };
+        let Some(id) = self.partitions.with_hash(&self.slab, hash).find(is_meant) else {
+            return;
+        };
+        self.note_denied(id);
+        self.unschedule(id);
+        self.unlist(id);
+        match self.slab[id].is_tombstone() {
+            true => self.retire(id),
+            false => self.retire_as(id, Origin::DENIAL),
+        }
+        self.make_room(self.items_max, &mut ItemId::default());
+        self.tidy(1);
+    }
+
+    /// A partition's digest without its overdue tombstones, which owners forget at different moments.
+    pub fn live_digest(&self, partition: PartitionId) -> Digest {
+        self.digest(partition)
+            .without(self.floors.overdue(partition))
     }
 
     /// Gives up an evicted value, which is in no list and not in the wheel.
@@ -175,13 +208,18 @@ impl Shard {
         self.overdue.bytes <= self.groups.paid_overdue_bytes()
     }
 
-    fn list_overdue(&mut self, id: ItemId) {
+    fn list_overdue(&mut self, hash: KeyHash, id: ItemId) {
+        let overdue = self.floors.overdue_mut(hash.partition());
+        *overdue = overdue.with(self.slab.item(id).digest(hash));
         let group = self.group_of(id);
         self.groups[group].overdue_bytes += self.slab.item(id).charge();
         self.overdue.insert(&mut self.slab, id);
     }
 
     pub(super) fn unlist_overdue(&mut self, id: ItemId) {
+        let hash = self.slab[id].hash();
+        let overdue = self.floors.overdue_mut(hash.partition());
+        *overdue = overdue.without(self.slab.item(id).digest(hash));
         let group = self.group_of(id);
         self.groups[group].overdue_bytes -= self.slab.item(id).charge();
         self.overdue.remove(&mut self.slab, id);
@@ -214,7 +252,7 @@ impl Shard {
     fn make_overdue(&mut self, hash: KeyHash, old_id: ItemId, origin: Origin) {
         let old = self.slab.item(old_id);
         if old.is_tombstone() {
-            return self.list_overdue(old_id);
+            return self.list_overdue(hash, old_id);
         }
         let (key, version) = (old.key().to_vec(), old.version());
         let tombstone = NewItem {
@@ -240,7 +278,7 @@ impl Shard {
         if let Some(value) = value {
             self.let_go(hash, value);
         }
-        self.list_overdue(id);
+        self.list_overdue(hash, id);
     }
 
     /// Checks one overdue tombstone against its horizon. Returns false if none is left to check.

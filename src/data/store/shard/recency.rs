@@ -1,4 +1,4 @@
-//! What a shard tells its co-owners about reads, so that all of them evict the same items.
+//! What a shard tells its co-owners about reads and evictions, so that all of them evict the same items.
 //!
 //! A hit is noted if it changes the item's standing with the eviction policy, or is its first in an
 //! epoch of that policy. Few hits of a hot item are either, and a co-owner may take more writes, so a
@@ -7,6 +7,7 @@
 use super::super::eviction::{Heat, Policy};
 use super::super::item::ItemId;
 use super::Shard;
+use crate::clock::{Origin, Version};
 use crate::hash::KeyHash;
 
 /// Maximum hits noted between two calls of [`Shard::take_hits`]. Further ones are dropped.
@@ -41,6 +42,27 @@ impl Shard {
         self.hits.as_ref().is_some_and(|hits| !hits.is_empty())
     }
 
+    /// Notes for the key's co-owners that an item is about to go for lack of room.
+    #[inline]
+    pub(super) fn note_victim(&mut self, id: ItemId) {
+        if self.hits.is_some() && self.victims.len() < HITS_MAX {
+            let item = self.slab.item(id);
+            self.victims
+                .push((item.hash(), item.version(), item.origin()));
+        }
+    }
+
+    /// Whether any was noted since the last [`Shard::take_victims`].
+    #[inline]
+    pub fn has_victims(&self) -> bool {
+        !self.victims.is_empty()
+    }
+
+    /// Takes the key hashes and stamps of the noted victims.
+    pub fn take_victims(&mut self) -> impl Iterator<Item = (KeyHash, Version, Origin)> {
+        self.victims.drain(..)
+    }
+
     /// Takes the noted hits, the oldest first.
     pub fn take_hits(&mut self) -> impl Iterator<Item = KeyHash> {
         self.hits.iter_mut().flat_map(|hits| hits.drain(..))
@@ -66,10 +88,9 @@ impl Shard {
         }
     }
 
-    /// Gives a transferred item the standing that it had at its source.
+    /// Gives a transferred item the standing and the age that it had at its source.
     pub fn set_heat(&mut self, hash: KeyHash, key: &[u8], heat: Heat) {
-        if heat != Heat::UNKNOWN
-            && let Some((id, _)) = self.partitions.find(&self.slab, hash, key)
+        if let Some((id, _)) = self.partitions.find(&self.slab, hash, key)
             && self.is_evictable(id)
         {
             let group = self.group_of(id);

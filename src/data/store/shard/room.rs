@@ -92,6 +92,7 @@ impl Shard {
         let id = self.groups[group].evict(&mut self.slab, shortage)?;
         self.accounts.of(self.slab[id].key()).usage.evictions += 1;
         self.note_eviction(id);
+        self.note_victim(id);
         self.uncount_value(id);
         self.wheel.remove(&mut self.slab, id);
         // Operators take these for lost keys, and for a sign that memory is short.
@@ -123,6 +124,7 @@ impl Shard {
     /// Takes a tombstone out of its queue, which is at its limit.
     pub(super) fn retire_tombstone(&mut self, id: ItemId) {
         self.stats.tombstones_purged += 1;
+        self.note_victim(id);
         self.unschedule(id);
         self.unlist(id);
         self.retire(id);
