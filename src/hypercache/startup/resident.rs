@@ -24,7 +24,8 @@ use crate::runtime::{self, SOCKET_BYTES_FREE, SocketMemory};
 const ALERT_INTERVAL: Duration = Duration::from_millis(100);
 const EXPOSED_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Items take time to give way. So they make room for so many more looks' growth of the sockets.
+/// Items take time to give way. So they make room for so many more looks' growth of the sockets, as
+/// far as it has lasted for two. One step does not show that more will follow.
 const LOOKS_AHEAD: u64 = 2;
 
 /// Malloc is trimmed when uncounted memory has grown by 1/N of the limit for items.
@@ -85,8 +86,9 @@ pub(super) struct ResidentWatcher {
     has_storm: bool,
     connections: u64,
     sockets: Option<SocketMemory>,
-    /// What the sockets held at the last look, and whether they could take all that is left.
+    /// What the sockets held at the last look and had grown by, and whether they could take all that is left.
     socket_bytes: u64,
+    socket_growth: u64,
     is_exposed: bool,
 }
 
@@ -101,6 +103,7 @@ impl ResidentWatcher {
             connections: 0,
             sockets: SocketMemory::find(),
             socket_bytes: 0,
+            socket_growth: 0,
             is_exposed: false,
         }
     }
@@ -147,7 +150,8 @@ impl ResidentWatcher {
             return usage;
         };
         let growth = bytes.saturating_sub(std::mem::replace(&mut self.socket_bytes, bytes));
-        let lasting = usage.lasting + bytes + LOOKS_AHEAD * growth;
+        let steady = growth.min(std::mem::replace(&mut self.socket_growth, growth));
+        let lasting = usage.lasting + bytes + LOOKS_AHEAD * steady;
         let when_full = usage.connections * SOCKET_BYTES_FREE as u64;
         self.is_exposed =
             usage.lasting + when_full > process - headroom(process, memory.items) && self.is_large;

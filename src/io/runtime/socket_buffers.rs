@@ -1,14 +1,14 @@
 //! Bounds what the kernel holds in a core's sockets, which cgroup v2 charges to the container.
 //!
 //! By itself the kernel lets each socket grow to megabytes in both directions. Those fill just when the node is
-//! short of memory: requests wait for their turn, or clients read slowly. So the sockets of a [`Party`] share two
-//! allowances, beyond about 128 KiB that each has anyway.
+//! short of memory: requests wait for their turn, or clients read slowly. So the sockets of a [`Party`] share an
+//! allowance for each direction, beyond about 128 KiB that each has anyway. Only bytes that are queued count, so an
+//! idle socket holds back no other. Once the allowance is used up, sockets are *throttled*:
 //!
-//! * **Receiving.** A window that was advertised cannot be taken back without losing packets. So a buffer is locked
-//!   at its first size. It is unlocked while large reads come and it is small beside what is left of the allowance.
-//!   Its growth is charged until the socket closes. Linux has this lock since 5.15.
-//! * **Sending.** What the other end has yet to acknowledge is charged. Once the allowance is used up, a socket takes
-//!   only a little more than its window lets it send (`TCP_NOTSENT_LOWAT`). That costs wakeups, but no throughput.
+//! * **Receiving.** A buffer is locked at its size, which Linux can do since 5.15. If clients go on to fill the
+//!   buffers that had grown before, those shrink. That is the last resort: it loses packets that were invited.
+//! * **Sending.** A socket takes only a little more than its window lets it send (`TCP_NOTSENT_LOWAT`). That costs
+//!   wakeups, but no throughput.
 
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
@@ -22,20 +22,17 @@ const SOCK_RCVBUF_LOCK: libc::c_int = 2;
 /// What a socket may hold in each direction without a charge: Linux's first receive buffer.
 pub const SOCKET_BYTES_FREE: usize = 128 << 10;
 
-/// Smaller reads do not show that a window is too small.
-const LARGE_READ_BYTES_MIN: usize = 8 << 10;
+/// A queue is measured after so many bytes have passed it.
+const LOOK_BYTES: u64 = 64 << 10;
 
-/// A receive buffer grows while it is below 1/N of what is left.
-const GROWTH_SHARE: usize = 8;
-
-/// A socket's send queue is measured after so many bytes.
-const SEND_LOOK_BYTES: u64 = 64 << 10;
+/// Receive buffers shrink when they hold so many allowances.
+const ALLOWANCES_MAX: usize = 3;
 
 /// The `TCP_NOTSENT_LOWAT` beyond the allowance. A write may exceed it by one packet of 64 KiB.
 const UNSENT_BYTES_MAX: libc::c_int = 32 << 10;
 
-/// How old the charges for sending may be when a socket is throttled for them.
-const RECOUNT_AFTER: Duration = Duration::from_millis(1);
+/// The pause between two measurements of all queues, for each socket. It bounds their share of the CPU.
+const RECOUNT_AFTER: Duration = Duration::from_micros(20);
 
 /// Each has its own allowances, so that clients cannot slow replication.
 #[derive(Clone, Copy, Debug)]
@@ -44,18 +41,26 @@ pub enum Party {
     Peers,
 }
 
+#[derive(Clone, Copy)]
+enum Direction {
+    Receiving,
+    Sending,
+}
+
+/// The sockets of one party, in one direction.
 #[derive(Default)]
 struct Ledger {
-    receiving: usize,
-    sending: usize,
-    /// Each socket that is charged for sending. Nothing tells when its queue has drained.
-    senders: Vec<Aborter>,
+    /// Each socket that has a ceiling. Nothing tells when its queue fills or drains.
+    sockets: Vec<Aborter>,
+    /// The sums of their charges.
+    ceilings: usize,
+    queued: usize,
     recounted: Option<Instant>,
 }
 
 thread_local! {
     static ALLOWANCE: Cell<Option<usize>> = const { Cell::new(None) };
-    static LEDGERS: RefCell<[Ledger; 2]> = RefCell::default();
+    static LEDGERS: RefCell<[[Ledger; 2]; 2]> = RefCell::default();
 }
 
 /// Sets each allowance of this thread. Without one, its sockets are left to the kernel.
@@ -63,18 +68,23 @@ pub fn set_socket_allowance(bytes: usize) {
     ALLOWANCE.set(Some(bytes));
 }
 
+/// One socket's part in a [`Ledger`].
+#[derive(Default)]
+struct Charge {
+    /// What it held at the last look, and the most that it can hold before the next.
+    queued: Cell<usize>,
+    ceiling: Cell<usize>,
+    is_listed: Cell<bool>,
+    is_throttled: Cell<bool>,
+    /// How many bytes had passed at that look.
+    looked_at: Cell<u64>,
+}
+
 /// One socket's part in the allowances.
 #[derive(Default)]
 pub(super) struct Charges {
     party: Cell<Option<Party>>,
-    is_unlocked: Cell<bool>,
-    is_throttled: Cell<bool>,
-    is_listed: Cell<bool>,
-    receiving: Cell<usize>,
-    sending: Cell<usize>,
-    /// After how many bytes in all each direction is measured again.
-    next_received: Cell<u64>,
-    next_written: Cell<u64>,
+    directions: [Charge; 2],
 }
 
 impl Charges {
@@ -83,58 +93,73 @@ impl Charges {
     }
 
     /// Does nothing for a socket without a party, or once its thread has begun to end.
-    fn with_ledger(&self, act: impl FnOnce(&mut Ledger, usize)) {
+    fn with_ledger(&self, direction: Direction, act: impl FnOnce(&mut Ledger, &Charge, usize)) {
         if let Some((party, allowance)) = self.party().zip(ALLOWANCE.get()) {
-            let _ = LEDGERS.try_with(|all| act(&mut all.borrow_mut()[party as usize], allowance));
+            let _ = LEDGERS.try_with(|all| {
+                let ledger = &mut all.borrow_mut()[party as usize][direction as usize];
+                act(ledger, &self.directions[direction as usize], allowance);
+            });
         }
     }
 
     /// Must be called once the socket has ended.
     pub(super) fn release(&self) {
-        self.with_ledger(|ledger, _| {
-            ledger.receiving -= self.receiving.take();
-            ledger.sending -= self.sending.take();
-            if self.is_listed.take() {
-                // The list would keep what the socket has read ahead.
-                ledger.senders.retain(Aborter::is_alive);
-            }
-        });
+        for direction in [Direction::Receiving, Direction::Sending] {
+            self.with_ledger(direction, |ledger, charge, _| {
+                ledger.set(charge, [0, 0]);
+                if charge.is_listed.take() {
+                    // The list would keep what the socket has read ahead.
+                    ledger.sockets.retain(Aborter::is_alive);
+                }
+            });
+        }
     }
 }
 
 impl Ledger {
-    /// Charges what `socket` has queued, and `more` that it is about to.
-    fn charge_sender(&mut self, socket: &Aborter, more: usize) -> usize {
-        let queued = (socket.written() - socket.delivered()) as usize;
-        let charge = (queued + more).saturating_sub(SOCKET_BYTES_FREE);
-        self.sending += charge;
-        self.sending -= socket.charges().sending.replace(charge);
-        charge
+    fn set(&mut self, charge: &Charge, bytes: [usize; 2]) {
+        let [queued, ceiling] = bytes.map(|it| it.saturating_sub(SOCKET_BYTES_FREE));
+        self.queued = self.queued + queued - charge.queued.replace(queued);
+        self.ceilings = self.ceilings + ceiling - charge.ceiling.replace(ceiling);
     }
 
-    fn recount_senders(&mut self) {
-        if (self.recounted).is_some_and(|at| at.elapsed() < RECOUNT_AFTER) {
-            return;
+    /// Charges what `socket` has queued, and `more` that it is about to.
+    fn measure(&mut self, socket: &Aborter, direction: Direction, more: usize) {
+        let charge = socket.charge(direction);
+        self.set(
+            charge,
+            match direction {
+                Direction::Receiving => {
+                    [socket.queued(libc::FIONREAD), socket.receive_buffer_bytes()]
+                }
+                Direction::Sending => [socket.queued(libc::TIOCOUTQ) + more; 2],
+            },
+        );
+        if charge.ceiling.get() > 0 && !charge.is_listed.replace(true) {
+            self.sockets.push(socket.clone());
         }
-        let mut senders = std::mem::take(&mut self.senders);
-        senders.retain(|socket| {
-            let stays = self.charge_sender(socket, 0) > 0;
-            socket.charges().is_listed.set(stays);
-            stays
-        });
-        self.senders = senders;
+    }
+
+    /// Measures all sockets, unless it has just done so. Returns whether it did.
+    fn recount(&mut self, direction: Direction) -> bool {
+        if (self.recounted)
+            .is_some_and(|at| at.elapsed() < RECOUNT_AFTER * self.sockets.len() as u32)
+        {
+            return false;
+        }
+        for socket in std::mem::take(&mut self.sockets) {
+            socket.charge(direction).is_listed.set(false);
+            self.measure(&socket, direction, 0);
+        }
         self.recounted = Some(Instant::now());
+        true
     }
 }
 
 impl Aborter {
     /// Has a new socket share the allowances of `party`.
     pub fn bound_buffers(&self, party: Party) {
-        if ALLOWANCE.get().is_some() {
-            self.charges().party.set(Some(party));
-            self.charges().next_written.set(SEND_LOOK_BYTES);
-            self.lock_receive_buffer(true);
-        }
+        self.charges().party.set(Some(party));
     }
 
     /// The most that the kernel now keeps of what arrives.
@@ -142,65 +167,60 @@ impl Aborter {
         (self.with_socket(socket2::Socket::recv_buffer_size)).unwrap_or(0)
     }
 
-    fn lock_receive_buffer(&self, locks: bool) {
-        let locks = if locks { SOCK_RCVBUF_LOCK } else { 0 };
-        let _ = self.set_option(libc::SOL_SOCKET, SO_BUF_LOCK, locks);
+    #[inline]
+    fn charge(&self, direction: Direction) -> &Charge {
+        &self.charges().directions[direction as usize]
     }
 
     /// Must be called after each read. Only a read makes the kernel enlarge a receive buffer.
     #[inline]
-    pub(super) fn charge_read(&self, bytes: usize) {
-        let (charges, is_large) = (self.charges(), bytes >= LARGE_READ_BYTES_MIN);
-        if (is_large || charges.is_unlocked.get()) && self.received() >= charges.next_received.get()
-        {
-            self.look_at_receive_buffer(is_large);
+    pub(super) fn charge_read(&self) {
+        if self.received() > self.charge(Direction::Receiving).looked_at.get() + LOOK_BYTES {
+            self.look(Direction::Receiving, self.received(), 0);
         }
-    }
-
-    #[cold]
-    fn look_at_receive_buffer(&self, is_needed: bool) {
-        let charges = self.charges();
-        charges.with_ledger(|ledger, allowance| {
-            let size = self.receive_buffer_bytes();
-            ledger.receiving -= charges.receiving.get();
-            let unlocks =
-                is_needed && size < allowance.saturating_sub(ledger.receiving) / GROWTH_SHARE;
-            // An unlocked buffer is likely to double before the next look.
-            let charge = (size << u8::from(unlocks)).saturating_sub(SOCKET_BYTES_FREE);
-            charges.receiving.set(charge);
-            ledger.receiving += charge;
-            charges.next_received.set(self.received() + size as u64 / 2);
-            if charges.is_unlocked.replace(unlocks) != unlocks {
-                self.lock_receive_buffer(!unlocks);
-            }
-        });
     }
 
     /// Must be called before each write.
     #[inline]
     pub(super) fn charge_write(&self, bytes: usize) {
-        if self.written() + bytes as u64 > self.charges().next_written.get() {
-            self.look_at_send_queue(bytes);
+        if self.written() + bytes as u64
+            > self.charge(Direction::Sending).looked_at.get() + LOOK_BYTES
+        {
+            self.look(Direction::Sending, self.written(), bytes);
         }
     }
 
     #[cold]
-    fn look_at_send_queue(&self, bytes: usize) {
-        let charges = self.charges();
-        charges.next_written.set(self.written() + SEND_LOOK_BYTES);
-        charges.with_ledger(|ledger, allowance| {
-            if ledger.sending >= allowance {
-                ledger.recount_senders();
-            }
-            if ledger.charge_sender(self, bytes) > 0 && !charges.is_listed.replace(true) {
-                ledger.senders.push(self.clone());
-            }
-            let throttles = ledger.sending >= allowance;
-            if charges.is_throttled.replace(throttles) != throttles {
-                // 0 stands for the system's setting.
-                let unsent_max = if throttles { UNSENT_BYTES_MAX } else { 0 };
-                let _ = self.set_option(libc::SOL_TCP, libc::TCP_NOTSENT_LOWAT, unsent_max);
-            }
-        });
+    fn look(&self, direction: Direction, passed: u64, more: usize) {
+        self.charge(direction).looked_at.set(passed);
+        self.charges()
+            .with_ledger(direction, |ledger, charge, allowance| {
+                if ledger.ceilings >= allowance
+                    && ledger.recount(direction)
+                    && ledger.queued >= ALLOWANCES_MAX * allowance
+                    && let (Direction::Receiving, Some(Party::Clients)) =
+                        (direction, self.charges().party())
+                {
+                    ledger.sockets.iter().for_each(Self::shrink_receive_buffer);
+                }
+                ledger.measure(self, direction, more);
+                let throttles = ledger.queued >= allowance;
+                if charge.is_throttled.replace(throttles) != throttles {
+                    let (level, name, value) = match direction {
+                        Direction::Receiving => (libc::SOL_SOCKET, SO_BUF_LOCK, SOCK_RCVBUF_LOCK),
+                        Direction::Sending => {
+                            (libc::SOL_TCP, libc::TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+                        }
+                    };
+                    // 0 stands for the system's setting.
+                    let _ = self.set_option(level, name, if throttles { value } else { 0 });
+                }
+            });
+    }
+
+    fn shrink_receive_buffer(&self) {
+        // The kernel doubles the size, and locks it.
+        let _ = self.with_socket(|socket| socket.set_recv_buffer_size(SOCKET_BYTES_FREE / 2));
+        self.charge(Direction::Receiving).is_throttled.set(true);
     }
 }

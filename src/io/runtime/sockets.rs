@@ -198,15 +198,19 @@ impl Aborter {
     /// How many bytes the peer has acknowledged so far. Counting finished writes would not do: the
     /// kernel buffers megabytes, and wakes a writer only when a third of them is gone.
     pub fn delivered(&self) -> u64 {
+        self.written()
+            .saturating_sub(self.queued(libc::TIOCOUTQ) as u64)
+    }
+
+    /// The length of the queue that `FIONREAD` or `TIOCOUTQ` names.
+    pub(super) fn queued(&self, queue: libc::Ioctl) -> usize {
+        assert!(matches!(queue, libc::FIONREAD | libc::TIOCOUTQ));
         let mut queued: libc::c_int = 0;
         let _ = self.with_socket(|socket| {
             // SAFETY: the descriptor is open, and the kernel writes one `int` to `queued`.
-            Ok(unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut queued) })
+            Ok(unsafe { libc::ioctl(socket.as_raw_fd(), queue, &raw mut queued) })
         });
-        self.0
-            .written
-            .get()
-            .saturating_sub(queued.unsigned_abs().into())
+        queued.unsigned_abs() as usize
     }
 
     #[inline]
@@ -257,7 +261,7 @@ impl Aborter {
     #[inline]
     pub(super) fn count_received(&self, bytes: usize) {
         self.0.received.set(self.0.received.get() + bytes as u64);
-        self.charge_read(bytes);
+        self.charge_read();
     }
 
     #[inline]
