@@ -4,13 +4,13 @@
 
 use std::cell::RefCell;
 use std::future::ready;
-use std::marker::PhantomData;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{self, Waker};
 use std::time::Duration;
 
 use hypercache::auth::{Identity, Scope};
-use hypercache::budget::{Budget, CoreBudget};
+use hypercache::budget::{Budget, ConnectionBudget, CoreBudget};
 use hypercache::clients::commit_order::Ticket;
 use hypercache::clients::connected::{Query, Selected};
 use hypercache::clients::expect_keys;
@@ -28,8 +28,8 @@ use hypercache::cluster::{Coordinator, NodeIx, View};
 use hypercache::commands::{Batch, Fanout, NotCleared, ReplyTo, Schedule, Via};
 use hypercache::hash::{CoreCount, CoreId, KeyHash};
 use hypercache::namespace::Namespace;
-use hypercache::server::connection::{Next, Service};
-use hypercache::server::pipeline::Format;
+use hypercache::server::connection::{Next, Service, Shared};
+use hypercache::server::pipeline::{Format, JobPlace};
 use hypercache::server::{ApiError, Calendar, Context, Pipeline};
 use hypercache::settings::Settings;
 use hypercache::store::Name;
@@ -42,6 +42,9 @@ const STEPS_MAX: usize = 10_000;
 
 /// What a core checks of its client. `()` checks nothing.
 pub trait Checks {
+    /// Whether jobs take their places in the schedule, as on a node with peers.
+    const SCHEDULES_JOBS: bool = true;
+
     /// See [`KeyService::admit`].
     fn admit<J>(&self, _: Option<&[u8]>, _: Option<Scope>) -> Result<Option<Next<J>>, ApiError> {
         Ok(None)
@@ -61,7 +64,12 @@ pub trait Checks {
     }
 }
 
-impl Checks for () {}
+impl Checks for () {
+    const SCHEDULES_JOBS: bool = false;
+}
+
+/// A job that has yet to start, with its own pipeline and its place.
+type Scheduled<F> = (Job<F>, Box<Pipeline<F>>, Rc<JobPlace>);
 
 /// See the module's comment.
 pub struct FakeCore<F, C> {
@@ -71,7 +79,7 @@ pub struct FakeCore<F, C> {
     calendar: Calendar,
     counters: [Arc<CoreCounters>; 1],
     checks: C,
-    protocol: PhantomData<F>,
+    jobs: RefCell<Vec<Scheduled<F>>>,
 }
 
 impl<F, C> FakeCore<F, C> {
@@ -90,7 +98,7 @@ impl<F, C> FakeCore<F, C> {
             calendar: Calendar::new(wall, NOW),
             counters: Default::default(),
             checks,
-            protocol: PhantomData,
+            jobs: RefCell::default(),
         }
     }
 
@@ -138,10 +146,62 @@ impl<F: Format + 'static, C: Checks> Service for FakeCore<F, C> {
         self.checks.verify(credentials);
     }
 
+    fn schedule(
+        &self,
+        (): &(),
+        mut job: Job<F>,
+        _: bool,
+        pipeline: &mut Pipeline<F>,
+        _: &Rc<Shared<F>>,
+    ) -> Option<Job<F>> {
+        let Some(footprint) = job.footprint.take_if(|_| C::SCHEDULES_JOBS) else {
+            return Some(job);
+        };
+        let mut own = Box::new(self.pipeline());
+        let place = pipeline.add_job(&footprint, job.order, job.weight, &mut own);
+        self.jobs.borrow_mut().push((job, own, place));
+        None
+    }
+
+    /// Runs all that is scheduled. The latest job goes first, so that it overtakes whatever it may.
     async fn advance(&self, (): &(), pipeline: &mut Pipeline<F>) {
-        while let Some(batch) = pipeline.next_batch() {
-            pipeline.schedule.put_back(self.run_batch(batch));
+        let run = async |(job, mut own, place): Scheduled<F>| {
+            let budget = Rc::new(CoreBudget::new(Budget::unlimited()));
+            let mut runner = Runner {
+                core: self,
+                steps: 0,
+            };
+            place.wait_for_start().await;
+            job.run(&mut runner, &budget, &mut own, Some(&place)).await;
+            place
+                .finish(own.responses, ConnectionBudget::new(budget))
+                .await;
+            place.entry
+        };
+        let mut jobs = Vec::from_iter(
+            self.jobs
+                .take()
+                .into_iter()
+                .rev()
+                .map(|job| Box::pin(run(job))),
+        );
+        for _ in 0..STEPS_MAX {
+            while let Some(batch) = pipeline.next_batch() {
+                pipeline.schedule.put_back(self.run_batch(batch));
+            }
+            if jobs.is_empty() {
+                return;
+            }
+            jobs.retain_mut(|job| {
+                let ended = job
+                    .as_mut()
+                    .poll(&mut task::Context::from_waker(Waker::noop()));
+                ended
+                    .map(|entry| pipeline.schedule.end_job(entry))
+                    .is_pending()
+            });
         }
+        panic!("jobs wait for each other");
     }
 
     async fn complete(&self, (): &(), pipeline: &mut Pipeline<F>) {

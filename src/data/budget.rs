@@ -31,6 +31,9 @@
 //! limit, requests cannot outgrow an idle connection's buffer and responses are capped at
 //! [`RESPONSE_BYTES_ALWAYS`], so small requests are still served.
 //!
+//! **Elastic.** The automatic limit for clients is what a full node can spare. While its shards have room, they
+//! add a *loan* to it. That shrinks as they fill, and items leave alone what is still in use of it.
+//!
 //! **Soft.** The budgets for peers only make them take turns at their limit, and refuse at a higher
 //! *ceiling*. A refused frame would fail the requests of many clients.
 //!
@@ -74,12 +77,16 @@ const CHUNK_SHARE: usize = 256;
 const GRANT_BYTES: usize = 64 << 10;
 
 /// A limit that several cores share. Each request reads it, so it has cache lines of its own.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 #[repr(align(128))]
 pub struct Budget {
-    limit: usize,
-    /// Where refusals begin. The limit, unless that is soft.
-    ceiling: usize,
+    /// The limit without any loan, and the most that loans make of it.
+    base: usize,
+    limit_max: usize,
+    /// How far above the limit refusals begin. 0 unless that is soft.
+    grace: usize,
+    /// What the cores' shards have lent.
+    loans: AtomicUsize,
     taken: AtomicUsize,
     /// The part of `taken` that connections hold which have passed the queue.
     passing: AtomicUsize,
@@ -89,17 +96,23 @@ pub struct Budget {
 
 impl Budget {
     pub fn new(limit: usize) -> Arc<Self> {
-        Self::soft(limit, limit)
+        Self::elastic(limit, limit)
+    }
+
+    pub fn elastic(base: usize, limit_max: usize) -> Arc<Self> {
+        Arc::new(Self {
+            base,
+            limit_max,
+            ..Self::default()
+        })
     }
 
     pub fn soft(limit: usize, ceiling: usize) -> Arc<Self> {
         Arc::new(Self {
-            limit,
-            ceiling,
-            taken: AtomicUsize::new(0),
-            passing: AtomicUsize::new(0),
-            progress: AtomicUsize::new(0),
-            refused: AtomicUsize::new(0),
+            base: limit,
+            limit_max: limit,
+            grace: ceiling - limit,
+            ..Self::default()
         })
     }
 
@@ -107,12 +120,31 @@ impl Budget {
         Self::new(usize::MAX / 2)
     }
 
+    #[inline]
     pub fn limit(&self) -> usize {
-        self.limit
+        (self.base + self.loans.load(Ordering::Relaxed)).min(self.limit_max)
+    }
+
+    /// What is in use beyond the base, if the loans no longer cover it. Items have to leave it alone.
+    pub fn overdraft(&self) -> usize {
+        let taken = self.taken();
+        match self.limit_max > self.base && taken > self.limit() {
+            true => taken - self.base,
+            false => 0,
+        }
+    }
+
+    /// Why a request was refused that needs `bytes` in all. Others always hold some of the limit.
+    pub fn refusal(&self, bytes: usize) -> OverBudget {
+        let ceiling = self.bound(true);
+        match bytes > ceiling - ceiling / KEEPING_SHARE {
+            true => OverBudget::Request,
+            false => OverBudget::Node,
+        }
     }
 
     pub fn is_soft(&self) -> bool {
-        self.ceiling > self.limit
+        self.grace > 0
     }
 
     /// The bytes reserved, in whole chunks.
@@ -131,15 +163,16 @@ impl Budget {
 
     /// The effective limit for a small or a large allocation.
     fn bound(&self, small: bool) -> usize {
+        let ceiling = self.limit() + self.grace;
         if small {
-            self.ceiling
+            ceiling
         } else {
-            self.ceiling - self.ceiling / RESERVE_SHARE
+            ceiling - ceiling / RESERVE_SHARE
         }
     }
 
     fn chunk(&self) -> usize {
-        (self.limit / CHUNK_SHARE).clamp(1, CHUNK_BYTES_MAX)
+        (self.base / CHUNK_SHARE).clamp(1, CHUNK_BYTES_MAX)
     }
 
     fn take(&self, bytes: usize) {
@@ -147,12 +180,19 @@ impl Budget {
     }
 
     fn give_back(&self, bytes: usize) {
-        self.taken.fetch_sub(bytes, Ordering::Relaxed);
+        let taken = self.taken.fetch_sub(bytes, Ordering::Relaxed);
+        debug_assert!(bytes <= taken, "only what was taken is given back");
     }
 
     #[inline]
     fn is_crowded(&self) -> bool {
-        self.taken() > self.limit / 2
+        self.taken() > self.limit() / 2
+    }
+
+    /// Whether `bytes` more may be held that could just as well be freed, or wait.
+    #[inline]
+    pub fn is_roomy_with(&self, bytes: usize) -> bool {
+        self.taken() + bytes <= self.limit() / KEEPING_SHARE
     }
 
     /// The most that a request or a response may take now without a turn.
@@ -162,10 +202,10 @@ impl Budget {
             return usize::MAX;
         }
         let passing = self.passing.load(Ordering::Relaxed);
-        let left = (self.limit / ALL_PASSING_SHARE).saturating_sub(passing);
+        let left = (self.limit() / ALL_PASSING_SHARE).saturating_sub(passing);
         // Only a part of what is left, so that slow readers who pass leave room for smaller requests.
         let part = left / (PASSING_SHARE / ALL_PASSING_SHARE);
-        part.min((self.limit / 16 * 13).saturating_sub(self.taken()))
+        part.min((self.limit() / 16 * 13).saturating_sub(self.taken()))
     }
 
     /// Reserves `bytes`, unless that would use the share set aside for small allocations.
@@ -208,7 +248,7 @@ impl CopyBudget {
 /// Which budget is exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OverBudget {
-    /// The request's budget.
+    /// The request's budget, or all that the node has. A retry does not help.
     Request,
     /// The node's budget.
     Node,
@@ -247,6 +287,10 @@ impl CopyGrant {
             self.take(used - self.taken - SMALL_BYTES_MAX)?;
         }
         self.used = used;
+        debug_assert!(
+            used <= self.taken + SMALL_BYTES_MAX,
+            "all copies are paid for"
+        );
         Ok(())
     }
 
@@ -255,20 +299,14 @@ impl CopyGrant {
     pub fn is_crowded_for(&self, bytes: usize) -> bool {
         let node = &self.budget.budget;
         // The response has a second copy. With both, a few such reads would leave no room for any.
-        let would_crowd = || bytes > node.limit / 16 && node.taken() + 2 * bytes > node.limit / 2;
+        let would_crowd =
+            || bytes > node.limit() / 16 && node.taken() + 2 * bytes > node.limit() / 2;
         let is_crowded = self.used + bytes > self.taken + SMALL_BYTES_MAX
             && (self.used + bytes > node.passing_max() || would_crowd());
         if is_crowded {
             node.refused.fetch_add(1, Ordering::Relaxed);
         }
         is_crowded
-    }
-
-    /// Asks to copy `bytes` more for a request that can just as well wait.
-    pub fn ask_while_roomy(&mut self, bytes: usize) -> bool {
-        let node = &self.budget.budget;
-        let is_free = self.used + bytes <= self.taken + SMALL_BYTES_MAX;
-        (is_free || node.taken() + bytes <= node.limit / KEEPING_SHARE) && self.ask(bytes).is_ok()
     }
 
     #[cold]
@@ -337,6 +375,7 @@ impl MemoryQueue {
 
     /// Removes the first.
     pub fn leave(&mut self) {
+        debug_assert!(!self.waiting.is_empty(), "each ticket leaves once");
         self.waiting.pop_front();
         self.served += 1;
         self.wake_first();
@@ -383,6 +422,8 @@ pub struct CoreBudget {
     granted: Cell<usize>,
     held: Cell<usize>,
     lent: Cell<usize>,
+    /// Its part of [`Budget::loans`].
+    loan: Cell<usize>,
     refused: Cell<u64>,
 }
 
@@ -395,6 +436,7 @@ impl CoreBudget {
             granted: Cell::new(0),
             held: Cell::new(0),
             lent: Cell::new(0),
+            loan: Cell::new(0),
             refused: Cell::new(0),
         }
     }
@@ -424,6 +466,14 @@ impl CoreBudget {
         }
     }
 
+    /// Sets how much of its shard's memory this core adds to an elastic limit.
+    pub fn set_loan(&self, bytes: usize) {
+        let change = bytes.wrapping_sub(self.loan.replace(bytes));
+        if change != 0 {
+            self.budget.loans.fetch_add(change, Ordering::Relaxed);
+        }
+    }
+
     /// The bytes now available for the responses of one socket write: between
     /// [`RESPONSE_BYTES_ALWAYS`] and [`RESPONSES_BYTES_MAX`].
     #[inline]
@@ -448,7 +498,7 @@ impl CoreBudget {
 
     /// Whether the first in the queue may go on, if it is known to need `bytes`.
     pub fn has_room_for_turn(&self, bytes: usize) -> bool {
-        let eighth = self.budget.limit / 8;
+        let eighth = self.budget.limit() / 8;
         self.budget.taken() + bytes.clamp(2 * eighth, 6 * eighth) <= 7 * eighth
     }
 
@@ -464,7 +514,7 @@ impl CoreBudget {
     /// Whether connections may retain large buffers between requests.
     #[inline]
     pub fn is_roomy(&self) -> bool {
-        self.budget.taken() <= self.budget.limit / KEEPING_SHARE
+        self.budget.is_roomy_with(0)
     }
 
     #[inline]
@@ -482,6 +532,8 @@ impl CoreBudget {
         if held > granted || granted - held > 2 * chunk {
             self.take_chunks(held.next_multiple_of(chunk));
         }
+        debug_assert!((held..=held + 2 * chunk).contains(&self.granted.get()));
+        debug_assert!(self.granted.get() <= self.budget.taken());
     }
 
     #[cold]
@@ -497,6 +549,7 @@ impl CoreBudget {
 
 impl Drop for CoreBudget {
     fn drop(&mut self) {
+        debug_assert_eq!(self.held.get(), 0, "all connections have ended");
         self.budget.give_back(self.granted.get());
     }
 }
@@ -568,13 +621,14 @@ impl ConnectionBudget {
     fn count_passing(&mut self, bytes: usize) {
         let node = &self.core.budget;
         let is_passing = (self.passing > 0 || bytes > self.held && bytes / 2 <= node.passing_max())
-            && (SMALL_BYTES_MAX + 1..=node.limit / PASSING_SHARE).contains(&bytes)
+            && (SMALL_BYTES_MAX + 1..=node.limit() / PASSING_SHARE).contains(&bytes)
             && !self.is_reserved()
             && node.is_crowded();
         let passing = if is_passing { bytes } else { 0 };
         if passing != self.passing {
             node.passing.fetch_add(passing, Ordering::Relaxed);
-            node.passing.fetch_sub(self.passing, Ordering::Relaxed);
+            let all = node.passing.fetch_sub(self.passing, Ordering::Relaxed);
+            debug_assert!(self.passing + passing <= all);
             self.passing = passing;
         }
     }
@@ -588,15 +642,19 @@ impl ConnectionBudget {
             && total.max(self.held + more) > self.core.passing_max()
     }
 
-    /// Whether this connection may grow by `more` bytes. If not, counts a refused request.
+    /// Checks that this connection may grow by `more` bytes.
+    ///
+    /// # Errors
+    ///
+    /// If it may not, which counts as a refused request.
     #[inline]
-    pub fn may_grow(&self, more: usize) -> bool {
+    pub fn admit(&self, more: usize) -> Result<(), OverBudget> {
         let small = self.held + more <= SMALL_BYTES_MAX;
-        let granted = more <= self.core.room(small) + self.reserved.saturating_sub(self.held);
-        if !granted {
-            self.core.count_refused(1);
+        if more <= self.core.room(small) + self.reserved.saturating_sub(self.held) {
+            return Ok(());
         }
-        granted
+        self.core.count_refused(1);
+        Err(self.core.budget.refusal(self.held + more))
     }
 }
 
@@ -641,9 +699,9 @@ mod tests {
         let budget = Budget::new(16 * MIB);
         let (one, _idle) = (core(&budget), core(&budget));
         let account = ConnectionBudget::new(one);
-        assert!(account.may_grow(14 * MIB));
+        assert!(account.admit(14 * MIB).is_ok());
         assert!(
-            !account.may_grow(14 * MIB + 1),
+            account.admit(14 * MIB + 1).is_err(),
             "the rest is for small needs"
         );
     }
@@ -655,16 +713,19 @@ mod tests {
         let mut large = ConnectionBudget::new(Rc::clone(&buffers));
         let mut small = ConnectionBudget::new(Rc::clone(&buffers));
         large.hold(14 * MIB);
-        assert!(!large.may_grow(1) && !small.may_grow(SMALL_BYTES_MAX + 1));
-        assert!(small.may_grow(SMALL_BYTES_MAX));
+        assert!(large.admit(1).is_err() && small.admit(SMALL_BYTES_MAX + 1).is_err());
+        assert!(small.admit(SMALL_BYTES_MAX).is_ok());
         assert_eq!(buffers.response_room(), SMALL_BYTES_MAX);
         small.hold(1);
-        assert!(!small.may_grow(SMALL_BYTES_MAX), "together it is not small");
+        assert!(
+            small.admit(SMALL_BYTES_MAX).is_err(),
+            "together it is not small"
+        );
         large.hold(16 * MIB);
-        assert!(!small.may_grow(KIB));
+        assert!(small.admit(KIB).is_err());
         assert_eq!(buffers.response_room(), RESPONSE_BYTES_ALWAYS);
         large.hold(0);
-        assert!(small.may_grow(8 * MIB));
+        assert!(small.admit(8 * MIB).is_ok());
         assert!(buffers.response_room() > 8 * MIB);
     }
 
@@ -709,8 +770,8 @@ mod tests {
         first.reserve(4 * MIB);
         first.hold(MIB);
         others.hold(10 * MIB);
-        assert!(!others.may_grow(MIB));
-        assert!(!first.needs_turn(3 * MIB, 0) && first.may_grow(3 * MIB));
+        assert!(others.admit(MIB).is_err());
+        assert!(!first.needs_turn(3 * MIB, 0) && first.admit(3 * MIB).is_ok());
         drop(first);
         assert_eq!(buffers.held(), 10 * MIB);
     }
@@ -722,9 +783,9 @@ mod tests {
         let account = ConnectionBudget::new(Rc::clone(&buffers));
         buffers.set_lent(14 * MIB);
         assert_eq!(buffers.held(), 14 * MIB);
-        assert!(!account.may_grow(MIB));
+        assert!(account.admit(MIB).is_err());
         buffers.set_lent(0);
-        assert!(account.may_grow(MIB));
+        assert!(account.admit(MIB).is_ok());
     }
 
     #[test]

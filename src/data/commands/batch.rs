@@ -164,6 +164,15 @@ pub struct Batch {
     pub worked_ns: u64,
 }
 
+impl<V> From<OverBudget> for Outcome<V> {
+    fn from(over: OverBudget) -> Self {
+        match over {
+            OverBudget::Request => Self::OverRequestLimit,
+            OverBudget::Node => Self::OverBudget,
+        }
+    }
+}
+
 impl Batch {
     /// The core that owns the keys.
     pub fn target(&self) -> CoreId {
@@ -287,10 +296,7 @@ impl Batch {
                 Ok(Value::Copied(arena.copy(value.bytes())))
             }
         });
-        self.commands[index].outcome = Some(outcome.unwrap_or_else(|over| match over {
-            OverBudget::Request => Outcome::OverRequestLimit,
-            OverBudget::Node => Outcome::OverBudget,
-        }));
+        self.commands[index].outcome = Some(outcome.unwrap_or_else(Outcome::from));
     }
 
     /// The next plain write of a command's key that is not too large.
@@ -606,6 +612,12 @@ impl Fanout {
             context: None,
             repeats: false,
         }
+    }
+
+    /// Why there is no room for a response of `bytes` beside the copied values.
+    pub fn refusal(&self, bytes: usize) -> OverBudget {
+        let copied = self.batches.iter().flatten().map(|it| it.grant.taken());
+        self.budget.budget().refusal(copied.sum::<usize>() + bytes)
     }
 
     /// Allows only `bytes` of values to be copied until the next reset.

@@ -61,6 +61,18 @@ pub enum Footprint {
     Message,
 }
 
+impl Footprint {
+    /// Whether all its keys belong to one core.
+    pub fn is_on(&self, core: CoreId, cores: CoreCount) -> bool {
+        match self {
+            Self::Keys(keys, _) | Self::Partition(keys) => {
+                keys.iter().all(|it| it.partition().core(cores) == core)
+            }
+            Self::Message => cores == CoreCount::ONE,
+        }
+    }
+}
+
 /// What may begin.
 #[derive(Debug)]
 pub enum Start {

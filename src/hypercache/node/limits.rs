@@ -59,9 +59,9 @@ pub fn peer_answers(settings: &Settings) -> Arc<Budget> {
     Budget::soft(settings.buffer_limit.0 as usize / 2, usize::MAX / 2)
 }
 
-/// What a core's sockets may hold in the kernel, for each direction and for clients and peers each.
-pub fn socket_allowance(settings: &Settings, cores: CoreCount) -> usize {
-    settings.buffer_limit.0 as usize / 4 / cores.get()
+/// The most that the limit for the requests and responses of clients can be.
+pub fn buffers_max(settings: &Settings) -> usize {
+    settings.buffer_limit_max.unwrap_or(settings.buffer_limit).0 as usize
 }
 
 pub fn timeouts(settings: &Settings) -> Timeouts {

@@ -148,7 +148,10 @@ impl LocalNode {
             connections: Arc::default(),
             balancer: Balancer::new(cores.get()),
             memory: Arc::default(),
-            buffers: Budget::new(settings.buffer_limit.0 as usize),
+            buffers: Budget::elastic(
+                settings.buffer_limit.0 as usize,
+                limits::buffers_max(&settings),
+            ),
             peer_buffers: limits::peer_buffers(&settings, cores),
             peer_answers: limits::peer_answers(&settings),
             change_logs: cores.cores().map(|_| Arc::default()).collect(),

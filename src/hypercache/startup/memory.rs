@@ -43,7 +43,7 @@ impl Memory {
         limits.items.set(self.items);
         limits.process.set(self.process.unwrap_or(0));
         // Until the next look at the resident memory.
-        limits.usable.set(u64::MAX);
+        limits.usable.set(self.process.unwrap_or(u64::MAX));
         limits.connections_now.set(u64::MAX);
         limits.connections_max.set(u64::MAX);
     }

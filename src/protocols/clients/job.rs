@@ -16,7 +16,8 @@ use std::sync::Arc;
 use super::commit_order::Ticket;
 use super::connected::{Query, Selected};
 use super::keyspace::scan::{self, KeyScan};
-use crate::budget::{ConnectionBudget, CoreBudget, SMALL_BYTES_MAX};
+use super::reply_memory::{NoRoom, REPLY_COPIES, ReplyMemory, ReplyMode};
+use crate::budget::{ConnectionBudget, CoreBudget, OverBudget, SMALL_BYTES_MAX};
 use crate::clients::redis::cluster::map_reads::{MapRead, MapsGiven};
 use crate::clients::redis::cluster::scope::CensusScope;
 use crate::clients::redis::cluster::sentinels::Probe;
@@ -35,9 +36,6 @@ use crate::server::pipeline::JobPlace;
 use crate::server::{Context, Pipeline};
 use crate::store::{Name, ValueView};
 use crate::telemetry::latency::Operation;
-
-/// A write's reply is held twice at the end: by its decision, and in the responses.
-pub const REPLY_COPIES: usize = 2;
 
 /// A future behind a trait object or a function pointer.
 pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
@@ -293,10 +291,44 @@ impl<F> Steps<'_, F> {
         ConnectionBudget::new(Rc::clone(self.budget))
     }
 
-    /// Waits for the memory of a write's reply, and holds it until the result is dropped. `None` if memory
-    /// is stuck. The job must not be [ahead](Self::is_ahead): earlier requests may need a turn too.
-    pub async fn reserve_reply(&mut self, bytes: usize) -> Option<ConnectionBudget> {
+    /// Has `attempt` decide a write until its reply has room: ahead of earlier requests, then in its turn, and
+    /// at last with memory that it has waited for.
+    ///
+    /// # Errors
+    ///
+    /// If the reply can never fit, or memory is stuck. The write has then changed nothing.
+    pub async fn decide<T>(
+        &mut self,
+        request_bytes: usize,
+        mut attempt: impl AsyncFnMut(&mut Self, ReplyMemory) -> Result<T, NoRoom>,
+    ) -> Result<T, OverBudget> {
+        let mut reserved = None;
+        loop {
+            let mode = match reserved {
+                Some((bytes, _)) => ReplyMode::Reserved(bytes),
+                None if self.is_ahead() => ReplyMode::Ahead,
+                None => ReplyMode::InTurn { request_bytes },
+            };
+            match attempt(self, ReplyMemory::new(self.budget.budget(), mode)).await {
+                Ok(decided) => return Ok(decided),
+                Err(NoRoom::Refuse(over)) => return Err(over),
+                Err(NoRoom::Wait(_)) if mode == ReplyMode::Ahead => self.wait_for_turn().await,
+                Err(NoRoom::Wait(bytes)) => {
+                    debug_assert!(reserved.is_none(), "a reply waits for memory once");
+                    // Boxed, or each job would pay for its size.
+                    reserved = Some((bytes, Box::pin(self.reserve_reply(bytes)).await?));
+                }
+            }
+        }
+    }
+
+    /// Waits for the memory of a write's reply, and holds it until the result is dropped.
+    async fn reserve_reply(&mut self, bytes: usize) -> Result<ConnectionBudget, OverBudget> {
+        debug_assert!(!self.is_ahead(), "earlier requests may need a turn too");
         let (budget, mut memory) = (self.budget, self.memory());
+        if bytes > budget.budget().limit() {
+            return Err(OverBudget::Request);
+        }
         // Idle connections may keep a quarter of the limit, so more might never be free.
         let needed = (REPLY_COPIES * bytes).min(budget.budget().limit() / 2);
         self.wait(async {
@@ -306,7 +338,9 @@ impl<F> Steps<'_, F> {
             }
         })
         .await;
-        (memory.held() > 0).then_some(memory)
+        (memory.held() > 0)
+            .then_some(memory)
+            .ok_or(OverBudget::Node)
     }
 
     /// Other connections take and return memory while the job waits.

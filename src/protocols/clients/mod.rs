@@ -33,6 +33,7 @@ pub mod job;
 pub mod keyspace;
 pub mod memcached;
 pub mod redis;
+pub mod reply_memory;
 pub mod requests;
 pub mod service;
 pub mod update;

@@ -2,7 +2,7 @@
 //!
 //! Only its decision shows how large that reply is, and a write cannot be repeated as a read can. So a
 //! decision whose reply finds no room is put off: it changes nothing, and drops the reply. Its job then
-//! [waits for that memory](Steps::reserve_reply), and decides once more.
+//! [waits for that memory](crate::clients::job::Steps::decide), and decides once more.
 //!
 //! A write in a batch costs less than a job, but cannot be put off: later commands on its key may have run.
 //! So a core batches only as many of them as are [likely to fit](BatchedReply).
@@ -10,57 +10,85 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use crate::budget::{Budget, CopyBudget, CopyGrant, SMALL_BYTES_MAX};
-use crate::clients::job::{REPLY_COPIES, Steps};
+use crate::budget::{
+    Budget, CopyBudget, CopyGrant, OverBudget, RESPONSE_BYTES_ALWAYS, SMALL_BYTES_MAX,
+};
+
+/// A write's reply is held twice at the end: by its decision, and in the responses.
+pub const REPLY_COPIES: usize = 2;
+
+/// Where a decision stands among the requests of its connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplyMode {
+    /// Earlier requests have yet to end, and its reply would be held until they have.
+    Ahead,
+    /// Its client waits for it. A reply no larger than the request has room already: if it waited,
+    /// requests could hold all the memory that they wait for.
+    InTurn { request_bytes: usize },
+    /// It cannot be put off, or not again. A reply of so many bytes is paid for.
+    Reserved(usize),
+}
+
+/// Why a decision does not count.
+#[derive(Clone, Copy, Debug)]
+pub enum NoRoom {
+    /// It is to be made again, once there is room for a reply of this size.
+    Wait(usize),
+    Refuse(OverBudget),
+}
 
 /// Pays for the reply of the last decision until it is dropped. It can go to the key's core.
 #[derive(Debug)]
 pub struct ReplyMemory {
     budget: Arc<Budget>,
-    /// A reply of up to this size never waits.
-    free_bytes: usize,
+    mode: ReplyMode,
     grant: Option<CopyGrant>,
-    lacked: Option<usize>,
 }
 
 impl ReplyMemory {
-    /// A reply that is no larger than its request has room already. If it waited, requests could hold
-    /// all the memory that they wait for.
-    pub fn new<F>(steps: &Steps<'_, F>, request_bytes: usize) -> Self {
+    pub fn new(budget: &Arc<Budget>, mode: ReplyMode) -> Self {
         Self {
-            budget: Arc::clone(steps.budget().budget()),
-            free_bytes: request_bytes.max(SMALL_BYTES_MAX),
+            budget: Arc::clone(budget),
+            mode,
             grant: None,
-            lacked: None,
         }
     }
 
-    /// Forgets the last decision.
-    pub fn release(&mut self) {
-        (self.grant, self.lacked) = (None, None);
+    pub fn is_ahead(&self) -> bool {
+        self.mode == ReplyMode::Ahead
     }
 
-    /// Whether a decision with a reply of `bytes` may count.
-    pub fn admits(&mut self, bytes: usize) -> bool {
-        self.release();
-        if bytes > self.free_bytes {
-            let mut grant = CopyGrant::new(CopyBudget::of(Arc::clone(&self.budget)));
-            match !grant.is_crowded_for(bytes) && grant.ask(REPLY_COPIES * bytes).is_ok() {
-                true => self.grant = Some(grant),
-                false => self.put_off(bytes),
+    /// Pays for a reply of `bytes` in place of the last one.
+    ///
+    /// # Errors
+    ///
+    /// If its decision must not count.
+    pub fn admit(&mut self, bytes: usize) -> Result<(), NoRoom> {
+        self.grant = None;
+        let free_bytes = match self.mode {
+            ReplyMode::Ahead => RESPONSE_BYTES_ALWAYS,
+            ReplyMode::InTurn {
+                request_bytes: paid,
             }
+            | ReplyMode::Reserved(paid) => paid.max(SMALL_BYTES_MAX),
+        };
+        if bytes <= free_bytes {
+            return Ok(());
         }
-        self.lacked.is_none()
-    }
-
-    /// Notes that a reply of `bytes` has to wait, for a reason of the caller's.
-    pub fn put_off(&mut self, bytes: usize) {
-        self.lacked = Some(bytes).filter(|&bytes| bytes > self.free_bytes);
-    }
-
-    /// The size of the last decision's reply, if that was put off.
-    pub fn lacked(&self) -> Option<usize> {
-        self.lacked
+        let mut grant = CopyGrant::new(CopyBudget::of(Arc::clone(&self.budget)));
+        let fits = match self.mode {
+            ReplyMode::Ahead => self.budget.is_roomy_with(bytes) && grant.ask(bytes).is_ok(),
+            ReplyMode::InTurn { .. } => {
+                !grant.is_crowded_for(bytes) && grant.ask(REPLY_COPIES * bytes).is_ok()
+            }
+            ReplyMode::Reserved(paid) => grant.ask(bytes - paid).is_ok(),
+        };
+        self.grant = Some(grant);
+        match self.mode {
+            _ if fits => Ok(()),
+            ReplyMode::Reserved(_) => Err(NoRoom::Refuse(self.budget.refusal(bytes))),
+            _ => Err(NoRoom::Wait(bytes)),
+        }
     }
 }
 

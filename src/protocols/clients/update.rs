@@ -6,7 +6,6 @@
 //! updates to the same key.
 
 pub mod ahead;
-pub mod reply_memory;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -88,7 +87,7 @@ pub fn job_in_turn<F: 'static>(key: &[u8], decides: impl Decide, weight: usize) 
 pub async fn run<F>(key: &[u8], decides: &Arc<impl Decide>, steps: &mut Steps<'_, F>) {
     let asked = ahead::ask(key, decides, steps).await;
     let fanout = &steps.pipeline.fanout;
-    let outcome = asked.map_or(Outcome::OverBudget, |asked| job::outcome(fanout, asked));
+    let outcome = asked.map_or_else(Outcome::from, |asked| job::outcome(fanout, asked));
     let responses = &mut steps.pipeline.responses;
     decides.reply(key, outcome, responses, &steps.core.context());
 }

@@ -95,17 +95,13 @@ pub trait Service {
     /// again.
     fn authenticate(&self, state: &Self::State, credentials: Vec<u8>) -> impl Future<Output = ()>;
 
-    /// Whether a connection handles further requests while others wait. That pays if they wait for the network.
-    fn overlaps(&self) -> bool {
-        false
-    }
-
     /// Gives a job [its place](Pipeline::add_job) among the other requests. Returns it if it is a barrier,
-    /// which [runs](Service::run) alone.
+    /// which [runs](Service::run) alone. `is_last` if no further request has arrived.
     fn schedule(
         &self,
         _state: &Self::State,
         job: Self::Job,
+        _is_last: bool,
         _pipeline: &mut Pipeline<Self::Format>,
         _shared: &Rc<Shared<Self::Format>>,
     ) -> Option<Self::Job> {
@@ -358,7 +354,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                 Some(ApiError::request_timeout())
             }
             Read::End => None,
-            Read::OverBudget => Some(ApiError::over_budget()),
+            Read::OverBudget(over) => Some(over.into()),
             Read::PipelineTooLong => Some(ApiError::too_large(
                 "the pipeline exceeds half of HYPERCACHE_BUFFER_LIMIT; this request and those after it \
                  did not run; send shorter pipelines, or read replies while sending",
@@ -371,7 +367,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     fn handle(&mut self, pipeline: &mut Pipeline<S::Format>) -> Next<S::Job> {
         pipeline.begin();
         pipeline.follow(&self.shared.budget);
-        pipeline.may_overlap = self.may_overlap();
+
         let unread = self.input.unread().len();
         let next = self.protocol.respond(
             &self.service,
@@ -399,7 +395,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
             }
             let mut next = self.handle(pipeline);
             // Responses that wait come before whatever is written next.
-            if pipeline.is_waiting() || pipeline.may_overlap && matches!(next, Next::Run(_)) {
+            if pipeline.is_waiting() || matches!(next, Next::Run(_)) {
                 match self.overlap(next, pipeline).await {
                     Some(last) => next = last,
                     None => return false,
@@ -458,9 +454,9 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     /// Does a job, unless memory is over budget; false if no more requests are to be handled.
     async fn run(&mut self, job: S::Job, pipeline: &mut Pipeline<S::Format>) -> bool {
         let weight = self.service.weight(&job);
-        if !self.budget.may_grow(weight) {
+        if let Err(over) = self.budget.admit(weight) {
             // Its request has left the input.
-            let error = ApiError::over_budget();
+            let error = ApiError::from(over);
             self.protocol.refuse(&self.service, &error, &[], pipeline);
             return false;
         }
@@ -539,12 +535,6 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     #[inline]
     fn has_more(&self) -> bool {
         self.input.may_be_whole() || self.protocol.must_finish()
-    }
-
-    /// While memory is crowded, each pass and each job ends before the next begins.
-    #[inline]
-    fn may_overlap(&self) -> bool {
-        self.service.overlaps() && !self.shared.budget.is_crowded()
     }
 
     /// False when the client is gone or too slow.

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use serde::Serialize;
 
 use crate::auth::Refusal;
+use crate::budget::OverBudget;
 use crate::clock::Version;
 use crate::commands::{NotCleared, Outcome};
 use crate::http::{RequestError, Status};
@@ -58,6 +59,18 @@ const BEARER: &str = "Bearer realm=\"hypercache\"";
 /// RFC 7617 section 2.
 const BEARER_OR_BASIC: &str =
     "Bearer realm=\"hypercache\", Basic realm=\"hypercache\", charset=\"UTF-8\"";
+
+impl From<OverBudget> for ApiError {
+    fn from(over: OverBudget) -> Self {
+        match over {
+            OverBudget::Node => Self::over_budget(),
+            OverBudget::Request => Self::too_large(
+                "the request and its response need more memory than this node has for all of its clients; \
+                 split it, or raise HYPERCACHE_BUFFER_LIMIT",
+            ),
+        }
+    }
+}
 
 impl ApiError {
     pub fn new(status: Status, code: &'static str, message: impl Into<Cow<'static, str>>) -> Self {
@@ -222,7 +235,7 @@ impl ApiError {
                 "the key holds a hash, list, set or sorted set, which only Redis commands can use",
             ),
             // The pipeline read too many bytes at once. The client can retry.
-            Outcome::OverRequestLimit => Self::unavailable("too many bytes in one pipelined batch"),
+            Outcome::OverRequestLimit => OverBudget::Request.into(),
             Outcome::OverBudget => Self::over_budget(),
             Outcome::NoRoomForLock => Self::unavailable(
                 "no room to protect this lock from eviction, so nothing was written; see HYPERCACHE_REFUSE_UNKEPT_LOCKS",

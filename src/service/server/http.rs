@@ -299,8 +299,8 @@ impl Http {
         if whole > body.capacity() {
             // By doubling, but not beyond the largest body there can be.
             let wanted = whole.max(2 * body.len()).min(body_max as usize);
-            if !budget.may_grow(wanted.saturating_sub(body.capacity())) {
-                return Some(Next::Refuse(ApiError::over_budget()));
+            if let Err(over) = budget.admit(wanted.saturating_sub(body.capacity())) {
+                return Some(Next::Refuse(over.into()));
             }
             body.reserve_exact(wanted.saturating_sub(body.len()));
         }

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use super::backlog::{LARGE_REQUEST_BYTES_MIN, wait_for_backlog};
 use super::memory_queue::wait_for_memory;
 use super::pushes::Pushes;
-use crate::budget::{ConnectionBudget, SMALL_BYTES_MAX};
+use crate::budget::{ConnectionBudget, OverBudget, SMALL_BYTES_MAX};
 use crate::runtime::{PIPELINE_TOO_LONG, Transport, Wait, Watch};
 
 /// What a connection starts with. Many never send more at once.
@@ -42,7 +42,7 @@ pub(super) enum Read {
     /// The stream has ended.
     End,
     /// Memory is over budget.
-    OverBudget,
+    OverBudget(OverBudget),
     /// The client sent more than may be buffered, and read nothing. The rest is lost.
     PipelineTooLong,
 }
@@ -132,10 +132,17 @@ impl Input {
 
     /// Whether the next read would first wait for the core's [backlog](super::backlog).
     #[inline]
-    pub(super) fn awaits_backlog(&self, budget: &ConnectionBudget) -> bool {
+    fn awaits_backlog(&self, budget: &ConnectionBudget) -> bool {
         self.needed >= LARGE_REQUEST_BYTES_MIN
             && !self.has_entered
             && !budget.core().backlog().is_empty()
+    }
+
+    /// Whether the next read is sure to wait neither for that nor for memory.
+    #[inline]
+    pub(super) fn reads_at_once(&self, budget: &ConnectionBudget) -> bool {
+        let fits_idle_buffer = self.needed.max(2 * self.unread().len()) <= INPUT_BYTES_IDLE;
+        fits_idle_buffer || !budget.core().is_crowded() && !self.awaits_backlog(budget)
     }
 
     /// Reads more, as far as the budget allows. `parsed` is what the protocol holds of the next
@@ -158,7 +165,7 @@ impl Input {
         let is_roomy = budget.core().is_roomy();
         self.compact(is_roomy);
         if was_filled && is_roomy && received < self.pipelined_bytes_max {
-            self.grow(
+            let _optional = self.grow(
                 received.min(self.pipelined_bytes_max - received),
                 budget,
                 parsed,
@@ -181,14 +188,14 @@ impl Input {
         }
         let growth = self.growth();
         if growth > 0 {
-            let has_grown =
+            let grown =
                 match !self.has_waited && budget.needs_turn(growth, REQUEST_COPIES * self.needed) {
                     // Boxed, or each idle connection would reserve memory for it.
                     true => Box::pin(self.grow_in_turn(watch, budget, parsed)).await,
                     false => self.grow(growth, budget, parsed),
                 };
-            if !has_grown {
-                return Read::OverBudget;
+            if let Err(over) = grown {
+                return Read::OverBudget(over);
             }
         }
         if let Some(pushes) = pushes
@@ -205,15 +212,17 @@ impl Input {
         }
     }
 
-    /// False if memory is over budget.
-    fn grow(&mut self, growth: usize, budget: &mut ConnectionBudget, parsed: usize) -> bool {
-        if !budget.may_grow(growth) {
-            return false;
-        }
+    fn grow(
+        &mut self,
+        growth: usize,
+        budget: &mut ConnectionBudget,
+        parsed: usize,
+    ) -> Result<(), OverBudget> {
+        budget.admit(growth)?;
         let spare = self.buffer.capacity() - self.buffer.len();
         self.buffer.reserve_exact(spare + growth);
         budget.hold(self.held() + parsed);
-        true
+        Ok(())
     }
 
     /// The size of the next request with its transaction, as far as it is known.
@@ -287,7 +296,7 @@ impl Input {
         watch: &Watch,
         budget: &mut ConnectionBudget,
         parsed: usize,
-    ) -> bool {
+    ) -> Result<(), OverBudget> {
         let rest = match self.take_turn(watch, budget, parsed).await {
             // Options may follow a value.
             true => (self.needed + INPUT_BYTES_IDLE / 2).saturating_sub(self.buffer.capacity()),

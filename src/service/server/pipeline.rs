@@ -306,8 +306,7 @@ pub struct Pipeline<F> {
     repliers: VecDeque<(usize, Arc<dyn Replier>)>,
     /// The earlier passes.
     passes: Passes<F>,
-    /// Whether the current pass's job can run beside other requests, if it names its keys.
-    pub may_overlap: bool,
+
     /// See [`CoreBudget::is_crowded`].
     is_crowded: bool,
     has_postponed: bool,
@@ -433,7 +432,7 @@ impl<F: Format> Pipeline<F> {
             waiting: Vec::new(),
             repliers: VecDeque::new(),
             passes: Passes::new(),
-            may_overlap: false,
+
             is_crowded: false,
             has_postponed: false,
             is_abandoned: false,

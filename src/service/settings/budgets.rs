@@ -7,7 +7,7 @@ const MIB: u64 = 1 << 20;
 /// What a node takes beside its budgets: code, stacks, tables and the allocator's caches.
 pub const PROCESS_BYTES: u64 = 32 * MIB;
 
-const BUFFERS_MAX: u64 = 256 * MIB;
+pub(super) const BUFFERS_MAX: u64 = 256 * MIB;
 const HINTS_MIN: u64 = 4 * MIB;
 const HINTS_MAX: u64 = 128 * MIB;
 

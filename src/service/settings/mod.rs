@@ -156,6 +156,7 @@ impl Settings {
         let auto = AutoBudgets::of(self.memory_limit, process_bytes);
         if self.buffer_limit.0 == 0 {
             self.buffer_limit.0 = buffers_min.max(auto.buffers.0);
+            self.buffer_limit_max = Some(ByteSize(buffers_min.max(budgets::BUFFERS_MAX)));
         }
         if self.hint_bytes.0 == 0 {
             self.hint_bytes = auto.hints;

@@ -545,6 +545,8 @@ settings! {
         };
         /// Whether the idle timeout also applies to Redis and memcached clients.
         pub closes_all_idle: bool = given.get("HYPERCACHE_IDLE_TIMEOUT", &INTERVAL)?.is_given;
+        /// What an automatic buffer limit can grow to while items leave room; `None` for one that was set.
+        pub buffer_limit_max: Option<ByteSize> = None;
         pub is_join_timeout_set: bool = given.has("HYPERCACHE_JOIN_TIMEOUT");
         /// What the standard `OTEL_` variables ask for.
         pub telemetry: otlp::Config = otlp::Config::from_env(env.iter().map(|(name, value)| (name, value)));

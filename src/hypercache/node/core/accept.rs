@@ -6,11 +6,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::Core;
+use super::key_service::Clients;
 use super::sampling::Source;
 use crate::clients::redis::cluster::{Port, Routing};
 use crate::clients::{ClientProtocol, memcached, redis};
 use crate::hash::CoreId;
 use crate::node::access::{ListenerKind, Session};
+use crate::node::limits;
 use crate::node::messages::CoreMessage;
 use crate::runtime::{
     self, CHOSEN_PORTS, Deadlines, Listener, Party, Stream, Timeouts, Transport, Watch,
@@ -235,7 +237,7 @@ impl Core {
                 };
                 let shared = Rc::clone(&core.redis);
                 let protocol = redis::Connection::new(&shared.limits)
-                    .within(core.node.settings.buffer_limit.0)
+                    .within(limits::buffers_max(&core.node.settings) as u64)
                     .known_as(core.register.profile(&watch))
                     .routed_by(routing);
                 core.serve_keys(protocol, shared, session, stream, watch)
@@ -289,6 +291,7 @@ impl Core {
         ));
         let shared = Rc::clone(&self.clients);
         let protocol = Http::new(&shared.limits);
-        connection::serve(self, state, protocol, shared, stream, watch)
+        let service = Clients::new(self, ClientProtocol::Http, &watch);
+        connection::serve(service, state, protocol, shared, stream, watch)
     }
 }

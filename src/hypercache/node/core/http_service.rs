@@ -6,95 +6,21 @@
 //!                            └─► job (a batch, a listing) ─► run
 //! ```
 
-use std::rc::Rc;
-use std::sync::Arc;
-use std::task::{self, Poll};
-
+use super::key_service::Clients;
 use super::other_cores::ConnectionState;
-use super::{Core, jobs, spans};
+use super::{Core, spans};
 use crate::auth::Scope;
 use crate::clients::counted;
 use crate::clients::http::{self, HttpFormat, Job, Request, Route, prefetch, router};
-use crate::commands::{Fanout, Via};
+use crate::commands::Via;
 use crate::hash::RoughCores;
 use crate::http::{Head, Method};
-use crate::server::connection::{Service, Shared};
 use crate::server::http::{AccessDecision, Form, HttpService};
 use crate::server::{ApiError, Pipeline, ResponseWriter};
 use crate::store::SHARED_VALUE_BYTES;
 use crate::telemetry::commands::CommandIndex;
 
-impl Service for Core {
-    type State = ConnectionState;
-    type Format = HttpFormat;
-    type Job = Job;
-
-    fn pipeline(&self) -> Pipeline<HttpFormat> {
-        Pipeline::new(Fanout::within(self.cores, Arc::clone(&self.copy_budget)))
-    }
-
-    async fn prefetch(&self, received: &[u8]) {
-        self.prefetch_with_others::<HttpFormat>(received).await;
-    }
-
-    async fn authenticate(&self, state: &ConnectionState, credentials: Vec<u8>) {
-        self.access.verify(&state.session, &credentials).await;
-    }
-
-    #[inline]
-    fn overlaps(&self) -> bool {
-        self.has_peers()
-    }
-
-    fn schedule(
-        &self,
-        state: &ConnectionState,
-        job: Job,
-        pipeline: &mut Pipeline<HttpFormat>,
-        shared: &Rc<Shared<HttpFormat>>,
-    ) -> Option<Job> {
-        jobs::schedule(job, self, state, pipeline, shared)
-    }
-
-    async fn advance(&self, state: &ConnectionState, pipeline: &mut Pipeline<HttpFormat>) {
-        self.advance_pipeline(state, pipeline).await;
-    }
-
-    fn poll_returned(&self, state: &ConnectionState, context: &task::Context<'_>) -> Poll<()> {
-        state.answers.poll_any(context)
-    }
-
-    async fn complete(&self, state: &ConnectionState, pipeline: &mut Pipeline<HttpFormat>) {
-        self.complete_pipeline(state, pipeline).await;
-    }
-
-    #[inline]
-    fn handled(&self, state: &ConnectionState, pipeline: &mut Pipeline<HttpFormat>) {
-        self.note_key_events();
-        self.sample_client(state);
-        self.meter.answered_alone(state, pipeline);
-    }
-
-    #[inline]
-    fn answered(&self, state: &ConnectionState, pipeline: &Pipeline<HttpFormat>) {
-        self.sampler.costs.charge(state, pipeline);
-    }
-
-    fn weight(&self, job: &Job) -> usize {
-        job.weight
-    }
-
-    fn run(
-        &self,
-        state: &ConnectionState,
-        job: Job,
-        pipeline: &mut Pipeline<HttpFormat>,
-    ) -> impl Future<Output = ()> {
-        jobs::run(job, state, pipeline, None)
-    }
-}
-
-impl HttpService for Core {
+impl HttpService for Clients<HttpFormat> {
     type Route<'r> = Route<'r>;
 
     #[inline]
@@ -104,14 +30,14 @@ impl HttpService for Core {
 
     #[inline]
     fn admit(&self, state: &ConnectionState, head: &Head<'_>, route: Route<'_>) -> AccessDecision {
-        self.note_activity();
+        self.core.note_activity();
         if state.is_over_limit && !http::is_liveness(route) {
             return AccessDecision::DeniedAndClose(ApiError::too_many_connections());
         }
         let checks_keys =
             matches!(route, Route::Found(endpoint, _) if endpoint.operation.checks_keys());
         let admit = |scope| {
-            let access = &self.access;
+            let access = &self.core.access;
             let shown = head.authorization;
             // For which keys is seen when these are decoded.
             access.admit_to_keys(&state.session, shown, scope, |_, _| checks_keys)
@@ -126,7 +52,7 @@ impl HttpService for Core {
     }
 
     fn closes_connections(&self) -> bool {
-        self.is_draining()
+        self.core.is_draining()
     }
 
     #[inline]
@@ -139,41 +65,45 @@ impl HttpService for Core {
         let events = &mut pipeline.responses.events;
         match counted::of_route(request.route) {
             CommandIndex::OTHER_HTTP => events.refuse(CommandIndex::OTHER_HTTP),
-            command => self.counters.protocols.begin(command, events),
+            command => self.core.counters.protocols.begin(command, events),
         }
-        match self.tracer.begin_request(request.head.traceparent) {
-            None => self.respond(state, request, pipeline),
-            Some(begun) => self.respond_recorded(begun, state, request, pipeline),
+        match self.core.tracer.begin_request(request.head.traceparent) {
+            None => self.core.respond(state, request, pipeline),
+            Some(begun) => self.core.respond_recorded(begun, state, request, pipeline),
         }
     }
 
     fn deny(&self, request: &Request<'_>, error: &ApiError, pipeline: &mut Pipeline<HttpFormat>) {
-        self.counters.requests.add(1);
+        self.core.counters.requests.add(1);
         let command = counted::of_route(request.route);
         pipeline.responses.events.refuse(command);
-        self.respond_error(error, request.form, pipeline);
+        self.core.respond_error(error, request.form, pipeline);
         // Without its `traceparent`: callers that are refused do not decide what is traced.
-        if let Some(begun) = self.tracer.begin_request(None) {
-            pipeline.measured.recording = Some(spans::recorded(self, begun, request));
-            self.end_recording(pipeline, Via::Local);
+        if let Some(begun) = self.core.tracer.begin_request(None) {
+            pipeline.measured.recording = Some(spans::recorded(&self.core, begun, request));
+            self.core.end_recording(pipeline, Via::Local);
         }
     }
 
     fn refuse(&self, error: &ApiError, form: Form, pipeline: &mut Pipeline<HttpFormat>) {
-        self.note_activity();
+        self.core.note_activity();
         // `deny` has counted refused callers.
         let is_malformed = !error.is_about_the_caller();
-        self.counters.requests_refused.add(u64::from(is_malformed));
+        self.core
+            .counters
+            .requests_refused
+            .add(u64::from(is_malformed));
         pipeline.responses.events.refuse(CommandIndex::OTHER_HTTP);
-        self.respond_error(error, form, pipeline);
-        self.end_recording(pipeline, Via::Local);
+        self.core.respond_error(error, form, pipeline);
+        self.core.end_recording(pipeline, Via::Local);
     }
 
     fn prefetch_pipelined(&self, received: &[u8], pipeline: &mut Pipeline<HttpFormat>) {
         if received.is_empty() {
             return pipeline.schedule.expect(RoughCores::default());
         }
-        self.prefetch_keys(prefetch::pipelined_keys(received), &mut pipeline.schedule);
+        self.core
+            .prefetch_keys(prefetch::pipelined_keys(received), &mut pipeline.schedule);
     }
 }
 

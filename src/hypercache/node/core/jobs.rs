@@ -20,6 +20,7 @@ use crate::clock::{UnixMs, Version};
 use crate::cluster::NodeIx;
 use crate::cluster::key_events::Choice;
 use crate::cluster::pubsub::{Census, Counts, Messages, Question};
+use crate::commands::schedule::Footprint;
 use crate::commands::{Fanout, NotCleared, Via};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
@@ -54,16 +55,24 @@ struct Runner<'a> {
 /// See [`Service::schedule`]. The job becomes a task, which waits for its start.
 pub(super) fn schedule<F: Format + 'static>(
     mut job: Job<F>,
+    is_last: bool,
     service: &impl Service<Format = F>,
     state: &ConnectionState,
     pipeline: &mut Pipeline<F>,
     shared: &Rc<Shared<F>>,
 ) -> Option<Job<F>> {
-    let Some(footprint) = job.footprint.take().filter(|_| pipeline.may_overlap) else {
+    let core = &state.core;
+    // Like a command, a job needs no place if it cannot hold up any other request.
+    let ends_at_once = |footprint: &Footprint| {
+        core.view.borrow().solo()
+            && !pipeline.is_waiting()
+            && (is_last || footprint.is_on(core.id, core.cores))
+    };
+    let Some(footprint) = job.footprint.take_if(|it| !ends_at_once(it)) else {
         return Some(job);
     };
     let mut own = shared.take_pipeline(service);
-    let place = pipeline.add_job(&footprint, job.order, job.weight, &mut own);
+    let place = pipeline.add_job(&footprint, job.order, job.weight + TASK_BYTES, &mut own);
     let mut memory = ConnectionBudget::new(Rc::clone(&shared.budget));
     memory.hold(job.weight + TASK_BYTES);
     let (connection, state) = (Rc::clone(&state.answers), state.fork());

@@ -10,6 +10,7 @@ use super::other_cores::ConnectionState;
 use super::sampling::Source;
 use super::{Core, jobs, spans};
 use crate::auth::{Identity, Scope};
+use crate::clients::ClientProtocol;
 use crate::clients::job::Job;
 use crate::clients::redis::messaging::Endpoint;
 use crate::clients::requests::{KeyProtocol, Requests};
@@ -27,15 +28,28 @@ use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::trace;
 
 /// Serves connections of one protocol, with the format `F`.
-pub(super) struct KeyClients<F> {
-    core: Rc<Core>,
+pub(super) struct Clients<F> {
+    pub(super) core: Rc<Core>,
+    is_http: bool,
     socket: Aborter,
     /// Whether the client connected although the node was draining.
     came_late: bool,
     protocol: PhantomData<fn() -> F>,
 }
 
-impl<F: Format + 'static> Service for KeyClients<F> {
+impl<F> Clients<F> {
+    pub(super) fn new(core: Rc<Core>, protocol: ClientProtocol, watch: &Watch) -> Rc<Self> {
+        Rc::new(Self {
+            is_http: protocol == ClientProtocol::Http,
+            socket: watch.socket(),
+            came_late: core.is_draining(),
+            core,
+            protocol: PhantomData,
+        })
+    }
+}
+
+impl<F: Format + 'static> Service for Clients<F> {
     type State = ConnectionState;
     type Format = F;
     type Job = Job<F>;
@@ -44,15 +58,17 @@ impl<F: Format + 'static> Service for KeyClients<F> {
         let budget = Arc::clone(&self.core.copy_budget);
         let mut pipeline = Pipeline::new(Fanout::within(self.core.cores, budget));
         pipeline.schedule.only_deletions_wait =
-            self.core.node.settings.script_order == ScriptOrder::Key;
+            !self.is_http && self.core.node.settings.script_order == ScriptOrder::Key;
         pipeline
     }
 
-    /// Clients of these protocols expect a connection to stay open. One that still has to log in
+    /// Redis and memcached clients expect a connection to stay open. One that still has to log in
     /// must not keep its place for ever.
     #[inline]
     fn may_idle(&self, state: &ConnectionState) -> bool {
-        !self.core.node.settings.closes_all_idle && self.core.access.knows(&state.session)
+        !self.is_http
+            && !self.core.node.settings.closes_all_idle
+            && self.core.access.knows(&state.session)
     }
 
     async fn prefetch(&self, received: &[u8]) {
@@ -64,19 +80,15 @@ impl<F: Format + 'static> Service for KeyClients<F> {
         access.verify(&state.session, &credentials).await;
     }
 
-    #[inline]
-    fn overlaps(&self) -> bool {
-        self.core.has_peers()
-    }
-
     fn schedule(
         &self,
         state: &ConnectionState,
         job: Job<F>,
+        is_last: bool,
         pipeline: &mut Pipeline<F>,
         shared: &Rc<Shared<F>>,
     ) -> Option<Job<F>> {
-        jobs::schedule(job, self, state, pipeline, shared)
+        jobs::schedule(job, is_last, self, state, pipeline, shared)
     }
 
     async fn advance(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
@@ -117,7 +129,7 @@ impl<F: Format + 'static> Service for KeyClients<F> {
     }
 }
 
-impl<F: Format + 'static> KeyService for KeyClients<F> {
+impl<F: Format + 'static> KeyService for Clients<F> {
     #[inline]
     fn admit(
         &self,
@@ -213,7 +225,7 @@ impl<F: Format + 'static> KeyService for KeyClients<F> {
 
 impl Core {
     /// Serves one connection.
-    pub(super) fn serve_keys<F: Format + 'static, P: KeyProtocol<KeyClients<F>>>(
+    pub(super) fn serve_keys<F: Format + 'static, P: KeyProtocol<Clients<F>>>(
         self: Rc<Self>,
         protocol: P,
         shared: Rc<Shared<F>>,
@@ -229,12 +241,7 @@ impl Core {
         ));
         watch.read_ahead_within(&shared.budget);
         let protocol = Requests::new(&shared.limits, protocol);
-        let service = KeyClients {
-            socket: watch.socket(),
-            came_late: self.is_draining(),
-            core: self,
-            protocol: PhantomData,
-        };
-        connection::serve(Rc::new(service), state, protocol, shared, stream, watch)
+        let service = Clients::new(self, P::PROTOCOL, &watch);
+        connection::serve(service, state, protocol, shared, stream, watch)
     }
 }

@@ -1,4 +1,5 @@
-//! Resizes a core's shard when the node's memory limit changes, and gives its scripts the rest.
+//! Resizes a core's shard when the node's memory limit changes, and lends what is free to requests, sockets and
+//! scripts.
 
 use std::time::Duration;
 
@@ -6,6 +7,7 @@ use super::Core;
 use crate::clients::redis::set_script_room;
 use crate::cluster::Coordinator;
 use crate::node::limits;
+use crate::runtime;
 use crate::store::Allocator;
 use crate::telemetry::work::Work;
 
@@ -15,9 +17,51 @@ const STEPS: usize = 16;
 /// How long one tick shrinks the shard at most.
 const RESIZE_MAX: Duration = Duration::from_millis(50);
 
+/// A shard can fill between two ticks, so its loan is renewed whenever it has grown by so much.
+const LOAN_STEP_BYTES: usize = 1 << 20;
+
+/// Requests borrow 1/N of what a shard has free, because they may all become items.
+const LOAN_SHARE: usize = 2;
+
+/// Sockets may hold 1/N of the free memory, for each direction and for clients and peers each.
+const SOCKET_SHARE: usize = 4;
+
 impl Core {
+    #[inline]
+    pub(super) fn follow_shard_size(&self) {
+        if self.cluster.borrow().local().shard().bytes() > self.size_at_loan.get() + LOAN_STEP_BYTES
+        {
+            self.lend_free_memory();
+        }
+    }
+
+    #[cold]
+    pub(super) fn lend_free_memory(&self) {
+        let (node, cores, mut cluster) = (&self.node, self.cores.get(), self.cluster.borrow_mut());
+        let (bytes, base) = (
+            cluster.local().shard().bytes(),
+            node.settings.buffer_limit.0 as usize,
+        );
+        self.size_at_loan.set(bytes);
+        let free = match node.settings.buffer_limit_max {
+            Some(_) => ((node.memory.usable.get() as usize).saturating_sub(base) / cores)
+                .saturating_sub(bytes),
+            None => 0,
+        };
+        let unused = free.min(self.shard_limit(&cluster).saturating_sub(bytes));
+        // Subscriptions last. Within the base, those of a node that has filled up would crowd it for good.
+        let lasting = self.counters.subscription_bytes.get() as usize;
+        self.clients.budget.set_loan(unused / LOAN_SHARE + lasting);
+        runtime::set_socket_allowance(free.max(base / cores) / SOCKET_SHARE);
+        if node.buffers.overdraft() > 0 {
+            let limit = self.shard_limit(&cluster);
+            cluster.local_mut().shard_mut().resize_step(limit, 0);
+        }
+    }
+
     fn shard_limit(&self, cluster: &Coordinator) -> usize {
-        let items = self.node.memory.items.get() as usize;
+        let items =
+            (self.node.memory.items.get() as usize).saturating_sub(self.node.buffers.overdraft());
         let share = limits::core_share(items, self.id, self.cores);
         share.saturating_sub(cluster.config().copies_bytes_max)
     }
@@ -35,6 +79,7 @@ impl Core {
     }
 
     pub(super) async fn follow_memory_limit(&self) {
+        self.lend_free_memory();
         set_script_room(self.script_room() as usize, self.cores.get());
         if let Some(limit) = self.new_shard_limit() {
             let cache = limits::allocator_cache(&self.node.settings, self.cores, limit);

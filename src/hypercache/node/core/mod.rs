@@ -175,6 +175,8 @@ pub struct Core {
     memcached: Rc<Shared<MemcachedFormat>>,
     deadlines: Rc<Deadlines>,
     register: Register,
+    /// The size of the shard when its free memory was last lent.
+    size_at_loan: Cell<usize>,
     /// Only on a node with a cluster port.
     slot_map: Option<Rc<CurrentMap>>,
     /// Of connections above the limit.
@@ -283,6 +285,7 @@ impl Core {
             memcached: Shared::counting(limits::clients(settings), client_budget, &counters),
             deadlines: Deadlines::new(timeouts),
             register: Register::default(),
+            size_at_loan: Cell::new(0),
             slot_map,
             over_limit: accept::over_limit_deadlines(timeouts),
             handshakes: Handshakes::new(handshakes_max),
@@ -327,7 +330,7 @@ impl Core {
         peer_listener: Listener,
         mut inbox: Receiver<CoreMessage>,
     ) {
-        runtime::set_socket_allowance(limits::socket_allowance(&self.node.settings, self.cores));
+        self.lend_free_memory();
         let closers: Vec<_> = listeners.iter().map(|(_, one)| one.aborter()).collect();
         for (port, listener) in listeners {
             runtime::spawn(Rc::clone(&self).accept(port, listener));
@@ -463,6 +466,7 @@ impl Core {
 
     /// Counts the values that the store has dropped and responses still carry.
     fn count_lent(&self) {
+        self.follow_shard_size();
         let lent = self.cluster.borrow().local().shard().lent_bytes();
         self.clients.budget.set_lent(lent);
     }
@@ -524,6 +528,7 @@ impl Core {
             self.peer_links.wake(node, lane);
         }
         self.note_key_events();
+        self.follow_shard_size();
         self.finished.replace(finished);
         self.dirty.replace(dirty);
     }

@@ -12,12 +12,6 @@ use crate::server::memory_queue::{MemoryTurn, wait_for_memory};
 use crate::server::pipeline::Format;
 
 impl Core {
-    /// See [`Service::overlaps`](crate::server::connection::Service::overlaps).
-    #[inline]
-    pub(super) fn has_peers(&self) -> bool {
-        !self.view.borrow().solo()
-    }
-
     /// See [`Service::advance`](crate::server::connection::Service::advance).
     pub(super) async fn advance_pipeline<F: Format>(
         &self,

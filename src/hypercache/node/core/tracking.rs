@@ -50,7 +50,7 @@ impl Polling {
             process: view.process(),
             logs: node.change_logs.clone(),
         };
-        let bytes_max = node.buffers.limit() / TABLE_SHARE / home.logs.len();
+        let bytes_max = node.settings.buffer_limit.0 as usize / TABLE_SHARE / home.logs.len();
         Self {
             invalidator: Rc::new(Invalidator::new(home, bytes_max, budget, counters)),
             began: Cell::new(None),

@@ -203,7 +203,7 @@ impl Request {
             // The body exists twice while it is copied into the response buffer. Only a large one counts so.
             let copies = if out.len() > SMALL_BYTES_MAX { 2 } else { 1 };
             if !writer.responses.has_room_for(copies * out.len()) {
-                return Err(ApiError::over_budget());
+                return Err(fanout.refusal(copies * out.len()).into());
             }
         }
         out.extend_from_slice(b"],\"node\":");
@@ -253,7 +253,7 @@ impl Request {
                 ..self.failed(key, ApiError::of(&outcome, false))
             },
             Outcome::OverRequestLimit => return Err(response_too_large()),
-            Outcome::OverBudget => return Err(ApiError::over_budget()),
+            Outcome::OverBudget => return Err(fanout.refusal(2 * fanout.found_bytes()).into()),
             _ => self.failed(key, ApiError::of(&outcome, self.kind != Kind::Get)),
         })
     }

@@ -61,7 +61,7 @@ pub fn batch(
         kind => Order::compound(kind == Kind::Delete),
     };
     let (mut parsed, mut footprint) = (None, None);
-    if pipeline.may_overlap && request.body_bytes() <= PARSED_BYTES_MAX {
+    if request.body_bytes() <= PARSED_BYTES_MAX {
         let fanout = &mut pipeline.fanout;
         fanout.reset();
         parsed = Some(request.ask(fanout, items_max, context.now)?);

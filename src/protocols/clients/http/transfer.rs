@@ -277,7 +277,11 @@ fn exported(
     }
     // The body exists twice while it is copied into the response buffer.
     if bytes <= COPIED_BYTES_MAX && !writer.responses.has_room_for(2 * bytes) {
-        return Err(ApiError::over_budget());
+        // A backup leaves out a single key that is too large, so only several are ever that.
+        return Err(match is_single {
+            true => ApiError::over_budget(),
+            false => fanout.refusal(2 * bytes).into(),
+        });
     }
     Ok(record::encode_body(writer.context.now, records))
 }

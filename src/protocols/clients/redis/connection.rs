@@ -220,9 +220,9 @@ impl Connection {
             (Ok(Some(next)), _) => return Handled::Not(next),
             (Ok(None), Some(needed))
                 if needed > self.request_bytes_max
-                    && !budget.may_grow(needed.saturating_sub(received.len())) =>
+                    && let Err(over) = budget.admit(needed.saturating_sub(received.len())) =>
             {
-                ApiError::over_budget().into()
+                over.into()
             }
             (Ok(None), Some(needed)) => return Handled::Part(needed),
             (Ok(None), None) => {
@@ -500,15 +500,16 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
     }
     let error = match job {
         Ok(None) => return Ok(Handled::Done(length)),
-        Ok(Some(job)) if budget.may_grow(job.weight) => {
+        // Refused here, the connection stays open, and a transaction goes on to its end.
+        Ok(Some(job)) if let Err(over) = budget.admit(job.weight) => over.into(),
+        Ok(Some(job)) => {
             if let Some(Ok(key)) = command.routing_key(args).map(|key| session.stored(key)) {
                 pipeline.note_key_of_job(&key);
             }
             let order = order::of(command, args, None, session.exec.is_some());
             return Ok(Handled::Job(length, job.ordered(order)));
         }
-        // Refused here, the connection stays open, and a transaction goes on to its end.
-        Ok(Some(_)) => ApiError::over_budget().into(),
+
         Err(error) => error,
     };
     session.refuse(&error, pipeline);
@@ -563,7 +564,7 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
     match exec.turn(client, &mut pipeline.responses.bytes) {
         Turn::Group(segment) => match group(service, state, segment, session, budget) {
             Ok(None) => {
-                if let Some(exec) = session.exec.as_mut().filter(|_| pipeline.may_overlap) {
+                if let Some(exec) = &mut session.exec {
                     exec.overlap(budget.core());
                 }
             }
@@ -600,6 +601,7 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
         Turn::Job(job, requests) => {
             requests.for_each(|index| count(exec.requests.get(index).0, pipeline));
+            session.exec.take_if(|exec| exec.is_done());
             service.begin_span(pipeline, || traced(session, "batch"));
             return Handled::Job(0, job);
         }

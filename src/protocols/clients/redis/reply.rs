@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use crate::budget::OverBudget;
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::commands::Outcome;
 use crate::http::{push_line, push_signed};
@@ -167,9 +168,7 @@ impl Error {
             Outcome::NotANumber => Self::not_an_integer(),
             Outcome::WrongType => Self::wrong_type(),
             Outcome::Unknown => Self::coded("UNKNOWN", error().message),
-            Outcome::OverRequestLimit => {
-                Self::new("the requested values exceed the total size limit; request fewer keys")
-            }
+            Outcome::OverRequestLimit => OverBudget::Request.into(),
             Outcome::TooLarge(_) => Self::from(error()).refused(Refusal::ValueLimit),
             Outcome::OverBudget | Outcome::NoRoomForLock => error().into(),
             Outcome::TooFewOwners { .. } => Self::coded("NOREPLICAS", error().message),
@@ -243,6 +242,16 @@ impl Error {
         let bytes = self.message.bytes();
         out.extend(bytes.map(|byte| if byte < b' ' { b' ' } else { byte }));
         out.extend_from_slice(b"\r\n");
+    }
+}
+
+impl From<OverBudget> for Error {
+    fn from(over: OverBudget) -> Self {
+        let error = Self::from(ApiError::from(over));
+        match over {
+            OverBudget::Node => error,
+            OverBudget::Request => error.refused(Refusal::BufferLimit),
+        }
     }
 }
 

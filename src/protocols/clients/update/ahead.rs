@@ -5,16 +5,16 @@
 //!
 //! - It must follow all earlier requests, like a script that releases a lock ([`RunAhead`]).
 //! - Its reply is large, and the node has little memory for replies that wait, or
-//!   [none for it even in its turn](super::reply_memory).
+//!   [none for it even in its turn](crate::clients::reply_memory).
 //! - The write before it on its key was put off. Writes of one key do not wait for each other's outcomes,
 //!   so that they can share their rounds. Each checks on the key's core that it overtakes none.
 
 use std::sync::Arc;
 
-use super::reply_memory::ReplyMemory;
 use super::{Shared, command};
-use crate::budget::{CopyBudget, CopyGrant};
+use crate::budget::OverBudget;
 use crate::clients::job::{IfOverBudget, Steps};
+use crate::clients::reply_memory::{NoRoom, ReplyMemory};
 use crate::clock::UnixMs;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::{CommandId, Outcome};
@@ -56,68 +56,66 @@ enum PutOff {
     /// The write before it is not decided.
     BehindOther,
     UntilTurn,
-    /// Until there is memory for a reply of this size.
-    ForMemory(usize),
+    ForMemory(NoRoom),
 }
 
 /// One attempt at a write.
 #[derive(Debug)]
 struct Attempt<D> {
     change: Arc<D>,
-    /// Set while it runs ahead. Pays for what the decision holds for its reply.
-    grant: Option<Shared<CopyGrant>>,
-    /// Pays for that in its turn, unless the job has reserved it.
-    memory: Option<Shared<ReplyMemory>>,
+    is_ahead: bool,
+    memory: Shared<ReplyMemory>,
     decided: Option<Arc<Decided>>,
     before: Option<Arc<Decided>>,
     put_off: Shared<Option<PutOff>>,
 }
 
-/// Runs a conditional write as a step of a job, as early as it may. Returns its command; `None` if it has
-/// changed nothing, because there is no memory for its reply.
+/// Runs a conditional write as a step of a job, as early as it may. Returns its command.
+///
+/// # Errors
+///
+/// If there is no memory for its reply. It has then changed nothing.
 pub async fn ask<F, D: RunAhead>(
     key: &[u8],
     change: &Arc<D>,
     steps: &mut Steps<'_, F>,
-) -> Option<CommandId> {
-    let place = steps.place.filter(|it| it.is_ahead() || it.write.is_some());
-    let write = place.and_then(|it| it.write.as_ref());
-    let write_before = place.and_then(|it| it.write_before.as_ref());
-    let (mut attempts_left, mut reserved) = (ATTEMPTS_AHEAD_MAX, None);
-    loop {
-        match write_before {
-            _ if attempts_left == 0 => steps.wait_for_turn().await,
-            Some(before) if !before.is_sent() => steps.wait(before.wait_until_sent()).await,
-            _ => {}
-        }
-        let grant = || CopyGrant::new(CopyBudget::of(Arc::clone(steps.budget().budget()))).into();
-        let may_wait = D::HAS_REPLY && !steps.is_ahead() && reserved.is_none();
+) -> Result<CommandId, OverBudget> {
+    let write = steps.place.and_then(|it| it.write.as_ref());
+    let write_before = steps.place.and_then(|it| it.write_before.as_ref());
+    let attempts = async |steps: &mut Steps<'_, F>, memory: ReplyMemory| {
         let attempt = Arc::new(Attempt {
             change: Arc::clone(change),
-            grant: steps.is_ahead().then(grant),
-            memory: may_wait.then(|| ReplyMemory::new(steps, steps.weight).into()),
+            is_ahead: memory.is_ahead(),
+            memory: memory.into(),
             decided: write.map(|it| Arc::clone(&it.decided)),
             before: write_before.map(|it| Arc::clone(&it.decided)),
             put_off: Shared::default(),
         });
-        write.inspect(|write| write.set_sent(true));
-        let asked = ask_now(key, Arc::clone(&attempt) as _, steps).await;
-        let put_off = *attempt.put_off.get();
-        attempts_left = match (steps.outcome(asked), put_off) {
-            (Outcome::Unmet { .. }, Some(PutOff::BehindOther)) => attempts_left - 1,
-            (Outcome::Unmet { .. }, Some(PutOff::UntilTurn | PutOff::ForMemory(_))) => 0,
-            (Outcome::Stored(_) | Outcome::Deleted(_) | Outcome::Unmet { .. }, None) => {
-                write.inspect(|write| write.note_done());
-                return Some(asked);
+        for _ in 0..ATTEMPTS_AHEAD_MAX {
+            if let Some(before) = write_before.filter(|it| !it.is_sent()) {
+                steps.wait(before.wait_until_sent()).await;
             }
-            _ => return Some(asked),
-        };
-        write.inspect(|write| write.set_sent(false));
-        if let Some(PutOff::ForMemory(bytes)) = put_off {
-            // Boxed, or each job would pay for its size.
-            reserved = Some(Box::pin(steps.reserve_reply(bytes)).await?);
+            write.inspect(|write| write.set_sent(true));
+            let asked = ask_now(key, Arc::clone(&attempt) as _, steps).await;
+            let put_off = match (steps.outcome(asked), attempt.put_off.get().take()) {
+                (Outcome::Unmet { .. }, Some(put_off)) => put_off,
+                (Outcome::Stored(_) | Outcome::Deleted(_) | Outcome::Unmet { .. }, None) => {
+                    write.inspect(|write| write.note_done());
+                    return Ok(asked);
+                }
+                _ => return Ok(asked),
+            };
+            write.inspect(|write| write.set_sent(false));
+            match put_off {
+                PutOff::BehindOther => {}
+                PutOff::UntilTurn => break,
+                PutOff::ForMemory(no_room) => return Err(no_room),
+            }
         }
-    }
+        // It waits for its turn.
+        Err(NoRoom::Wait(0))
+    };
+    steps.decide(steps.weight, attempts).await
 }
 
 /// Runs a conditional write as a step of a job, whatever earlier requests have yet to end.
@@ -132,33 +130,17 @@ pub async fn ask_now<F>(
 }
 
 impl<D: RunAhead> Attempt<D> {
-    fn is_ahead(&self) -> bool {
-        self.grant.is_some()
-    }
-
     fn check_order(&self) -> Result<(), PutOff> {
-        match self.is_ahead() && self.before.as_ref().is_some_and(|it| !it.holds()) {
+        match self.is_ahead && self.before.as_ref().is_some_and(|it| !it.holds()) {
             true => Err(PutOff::BehindOther),
             false => Ok(()),
         }
     }
 
     fn reserve(&self, bytes: usize) -> Result<(), PutOff> {
-        if self
-            .memory
-            .as_ref()
-            .is_some_and(|it| !it.get().admits(bytes))
-        {
-            return Err(PutOff::ForMemory(bytes));
-        }
-        let Some(mut grant) = self.grant.as_ref().map(Shared::get) else {
-            return Ok(());
-        };
-        // Only the last decision counts.
-        grant.release();
-        match grant.ask_while_roomy(bytes) {
-            true => Ok(()),
-            false => Err(PutOff::UntilTurn),
+        match D::HAS_REPLY || self.is_ahead {
+            true => self.memory.get().admit(bytes).map_err(PutOff::ForMemory),
+            false => Ok(()),
         }
     }
 
@@ -168,7 +150,7 @@ impl<D: RunAhead> Attempt<D> {
         now: UnixMs,
     ) -> Result<Result<Made<'static>, Unchanged>, PutOff> {
         self.check_order()?;
-        let is_judged = D::IS_JUDGED && self.is_ahead();
+        let is_judged = D::IS_JUDGED && self.is_ahead;
         if is_judged && present.is_some_and(|it| it.is_stub()) {
             return Err(PutOff::UntilTurn);
         }
@@ -224,7 +206,7 @@ impl<D: RunAhead> Decide for Attempt<D> {
     }
 
     fn needs_elements(&self) -> bool {
-        !(D::IS_JUDGED && self.is_ahead()) && self.change.needs_elements()
+        !(D::IS_JUDGED && self.is_ahead) && self.change.needs_elements()
     }
 
     fn works_on_parts(&self) -> bool {
@@ -232,7 +214,7 @@ impl<D: RunAhead> Decide for Attempt<D> {
     }
 
     fn delegate(&self, request: &mut Vec<u8>) -> bool {
-        !(D::IS_JUDGED && self.is_ahead()) && self.change.delegate(request)
+        !(D::IS_JUDGED && self.is_ahead) && self.change.delegate(request)
     }
 
     fn adopt(&self, report: &[u8]) -> bool {

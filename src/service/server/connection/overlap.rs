@@ -81,11 +81,14 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         pipeline: &mut Pipeline<S::Format>,
     ) -> (Next<S::Job>, bool) {
         match next {
-            Next::Run(job) if self.budget.may_grow(self.service.weight(&job)) => {
-                match self
-                    .service
-                    .schedule(&self.state, job, pipeline, &self.shared)
-                {
+            Next::Run(job) if self.budget.admit(self.service.weight(&job)).is_ok() => {
+                match self.service.schedule(
+                    &self.state,
+                    job,
+                    !self.has_more(),
+                    pipeline,
+                    &self.shared,
+                ) {
                     None => (Next::Write, true),
                     Some(barrier) => (Next::Run(barrier), false),
                 }
@@ -96,12 +99,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
 
     /// Whether more requests may be handled while others wait.
     fn may_go_on(&self, pipeline: &Pipeline<S::Format>) -> bool {
-        self.may_overlap() && !pipeline.closes && self.is_there() && pipeline.has_room()
-    }
-
-    /// False if a read would wait for memory or a backlog, and so hold up the responses.
-    fn may_read_at_once(&self) -> bool {
-        self.may_overlap() && !self.input.awaits_backlog(&self.budget)
+        !pipeline.closes && self.is_there() && pipeline.has_room(&self.shared.budget)
     }
 
     /// Starts requests and writes responses until there are more requests to handle. Returns false
@@ -121,7 +119,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                 continue;
             }
             let may_go_on = self.may_go_on(pipeline);
-            if !pipeline.has_room() && !std::mem::replace(&mut was_full, true) {
+            if !pipeline.has_room(&self.shared.budget) && !std::mem::replace(&mut was_full, true) {
                 self.shared.counters.pipelines_full.add(1);
             }
             if may_go_on && matches!(next, Next::Write) && self.has_more() {
@@ -129,8 +127,10 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                 return true;
             }
             let reads = may_go_on && matches!(next, Next::Read | Next::Write) && !has_ended;
-            let event = self.wait(reads && self.may_read_at_once()).await;
-            if matches!(event, Event::Input) && self.may_read_at_once() {
+            let event = self
+                .wait(reads && self.input.reads_at_once(&self.budget))
+                .await;
+            if matches!(event, Event::Input) && self.input.reads_at_once(&self.budget) {
                 match self.read(Some(self.held_by(pipeline))).await {
                     Ok(()) => return true,
                     Err(Some(error)) => *next = Next::Refuse(error),

@@ -10,7 +10,7 @@ use super::{
     Format, Measured, PIPELINE_BYTES_KEPT, PIPELINE_BYTES_MAX, Pipeline, Replier, Responses,
     Waiting, is_large,
 };
-use crate::budget::SMALL_BYTES_MAX;
+use crate::budget::{CoreBudget, SMALL_BYTES_MAX};
 use crate::clock::UnixMs;
 use crate::commands::order::Order;
 use crate::commands::schedule::{Access, EntryId, Footprint, Start};
@@ -193,12 +193,13 @@ impl<F: Format> Pipeline<F> {
         self.passes.queue.push_back(pass);
     }
 
-    /// Whether a further pass may begin while others wait.
-    pub fn has_room(&self) -> bool {
+    /// Whether a further pass may begin while others wait. While memory is crowded, that window shrinks to what
+    /// may pass its queue.
+    pub fn has_room(&self, budget: &CoreBudget) -> bool {
         let (passes, schedule) = (&self.passes, &self.schedule);
         passes.queue.len() < PASSES_MAX
             && schedule.load() < COMMANDS_MAX
-            && passes.bytes + schedule.bytes() < BYTES_MAX
+            && passes.bytes + schedule.bytes() < BYTES_MAX.min(budget.passing_max())
             && !schedule.has_postponed()
             && !self.has_postponed
     }

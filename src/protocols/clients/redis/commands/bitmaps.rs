@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::collection::{Replied, count_reply, either, integer, is, push_count};
 use crate::clients::redis::execution::effect::Edit;
-use crate::clients::redis::execution::procedure::{Item, Keys, Running};
+use crate::clients::redis::execution::procedure::{Keys, Running};
 use crate::clients::redis::execution::{Effect, Lookup, Translated};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, push_integer};
@@ -175,24 +175,22 @@ impl Operator {
         Ok(found.ok_or_else(Error::syntax)?.0)
     }
 
-    /// Shorter strings are filled up with zeros.
-    fn apply(self, strings: &[&[u8]]) -> Vec<u8> {
-        let length = strings.iter().map(|it| it.len()).max().unwrap_or(0);
+    /// Adds a string to the `result` of those before it. Shorter ones count as padded with zeros.
+    fn apply(self, result: &mut Option<Vec<u8>>, string: &[u8]) {
         let starts_set = matches!(self, Self::And | Self::Not);
-        let mut result = vec![if starts_set { 0xff } else { 0 }; length];
-        for string in strings {
-            let (covered, beyond) = result.split_at_mut(string.len());
-            let pairs = covered.iter_mut().zip(*string);
-            match self {
-                Self::And => {
-                    pairs.for_each(|(byte, other)| *byte &= other);
-                    beyond.fill(0);
-                }
-                Self::Or => pairs.for_each(|(byte, other)| *byte |= other),
-                Self::Xor | Self::Not => pairs.for_each(|(byte, other)| *byte ^= other),
+        let result =
+            result.get_or_insert_with(|| vec![if starts_set { 0xff } else { 0 }; string.len()]);
+        result.resize(result.len().max(string.len()), 0);
+        let (covered, beyond) = result.split_at_mut(string.len());
+        let pairs = covered.iter_mut().zip(string);
+        match self {
+            Self::And => {
+                pairs.for_each(|(byte, other)| *byte &= other);
+                beyond.fill(0);
             }
+            Self::Or => pairs.for_each(|(byte, other)| *byte |= other),
+            Self::Xor | Self::Not => pairs.for_each(|(byte, other)| *byte ^= other),
         }
-        result
     }
 }
 
@@ -206,18 +204,23 @@ pub fn bitop(mut keys: Keys<'_>) -> Running<'_> {
                 "BITOP NOT must be called with a single source key.",
             ));
         }
-        let items = keys.read(3..args.len()).await?;
-        let combine = move |lookup: &Lookup<'_>| {
-            let mut strings = Vec::with_capacity(items.len());
-            for (key, item) in lookup.args.from(3).zip(&items) {
-                // The destination counts as it is when it is written, or a write in between would be lost.
-                let present = match key == lookup.args.get(2) {
-                    true => lookup.present,
-                    false => item.as_ref().map(Item::present),
-                };
-                strings.push(Lookup { present, ..*lookup }.string()?.unwrap_or_default());
+        let mut of_others = None;
+        keys.read_each(3, &mut |key, present| {
+            match present {
+                _ if key == args.get(2) => {}
+                Some(it) if it.attributes.is_collection() => return Err(Error::wrong_type()),
+                _ => operator.apply(&mut of_others, present.map_or(&[], |it| it.value)),
             }
-            let result = operator.apply(&strings);
+            Ok(())
+        })
+        .await?;
+        let combine = move |lookup: &Lookup<'_>| {
+            let mut result = of_others.clone();
+            // The destination counts as it is when it is written, or a write in between would be lost.
+            for _ in lookup.args.from(3).filter(|&key| key == lookup.args.get(2)) {
+                operator.apply(&mut result, lookup.string()?.unwrap_or_default());
+            }
+            let result = result.unwrap_or_default();
             let reply = count_reply(result.len());
             let value: Option<Cow<'_, [u8]>> = (!result.is_empty()).then(|| result.into());
             let is_write = value.is_some() || lookup.present.is_some();

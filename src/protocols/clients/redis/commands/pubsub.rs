@@ -14,7 +14,6 @@ use crate::clients::redis::reply::{Error, push_array, push_bulk, push_integer};
 use crate::cluster::key_events::Choice;
 use crate::cluster::pubsub::{Messages, Question, Selection, Topic};
 use crate::commands::schedule::Footprint;
-use crate::server::ApiError;
 use crate::telemetry::latency::Operation;
 use crate::telemetry::refusals::Refusal;
 
@@ -73,9 +72,7 @@ pub fn subscribe(mut call: Call<'_, '_>) -> Called {
         let library = Library::of(&call.session.profile.labels.borrow());
         routing.admit_subscription(args.get(1), library)?;
     }
-    if !(call.budget).may_grow(args.size() + args.len() * CONFIRMATION_BYTES) {
-        return Err(ApiError::over_budget().into());
-    }
+    (call.budget).admit(args.size() + args.len() * CONFIRMATION_BYTES)?;
     let (caller, budget, cores) = (call.context.caller, call.budget, call.counters);
     call.messaging()
         .admit(topic, args.from(1), caller, budget, cores)?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::command::Command as Row;
 use super::plan::{Plan, Work};
-use super::procedure::{Item, Items, Keys, Keyspace, Procedure, Running};
+use super::procedure::{Item, Items, Keys, Keyspace, Procedure, Running, Visit};
 use super::{Call, Called, Steps, job, query};
 use crate::budget::ConnectionBudget;
 use crate::clients::job::{Boxed, IfOverBudget};
@@ -28,6 +28,9 @@ use sources::{GuardedChange, Source};
 
 /// How often a command starts over because its sources were invalidated.
 const ATTEMPTS_MAX: usize = 16;
+
+/// How many keys [`Keyspace::read_each`] reads before it knows how large they are.
+const FIRST_READS: usize = 8;
 
 /// Runs a command on the cluster.
 pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
@@ -163,6 +166,34 @@ impl Keyspace for OnCluster<'_, '_> {
         })
     }
 
+    fn read_each<'a>(
+        &'a mut self,
+        keys: Vec<&'a [u8]>,
+        visit: Visit<'a>,
+    ) -> Boxed<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let (mut left, mut at_once, mut largest) = (&keys[..], FIRST_READS, 1);
+            while !left.is_empty() {
+                let (next, rest) = left.split_at(at_once.min(left.len()));
+                let items = self.read(next.to_vec(), true).await;
+                if std::mem::take(&mut self.read_bytes) > self.read_bytes_max && next.len() > 1 {
+                    at_once = next.len() / 2;
+                    continue;
+                }
+                for (key, item) in next.iter().zip(items?) {
+                    let present = item.as_ref().map(Item::present);
+                    largest = largest.max(present.map_or(0, |it| it.size()));
+                    visit(key, present)?;
+                }
+                let room = self
+                    .read_bytes_max
+                    .min(self.steps.budget().budget().limit() / 4);
+                (left, at_once) = (rest, (room / largest).max(1));
+            }
+            Ok(())
+        })
+    }
+
     fn change<'a>(
         &'a mut self,
         key: &'a [u8],
@@ -175,11 +206,10 @@ impl Keyspace for OnCluster<'_, '_> {
                     let change = GuardedChange::new(change, &self.sources);
                     // Data that has left its source must not wait for other requests.
                     let asked = match self.has_written {
-                        false => update::ahead::ask(&key, &change, self.steps).await,
-                        true => Some(
-                            update::ahead::ask_now(&key, Arc::clone(&change) as _, self.steps)
-                                .await,
-                        ),
+                        false => update::ahead::ask(&key, &change, self.steps).await?,
+                        true => {
+                            update::ahead::ask_now(&key, Arc::clone(&change) as _, self.steps).await
+                        }
                     };
                     let outcome = self.steps.outcome(asked);
                     self.has_written |= !matches!(outcome, Outcome::Unmet { .. });

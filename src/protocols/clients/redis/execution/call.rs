@@ -18,14 +18,14 @@ use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, OK};
 use crate::clients::redis::time::Moment;
+use crate::clients::reply_memory::BatchedReply;
 use crate::clients::service::Usage;
-use crate::clients::update::reply_memory::BatchedReply;
 use crate::clients::{execute, update, write_level};
 use crate::cluster::Coordinator;
 use crate::commands::schedule::{Access, Footprint};
 use crate::commands::{Action, Command as KeyCommand, Consistency};
 use crate::hash::KeyHash;
-use crate::server::{ApiError, Context, Pipeline};
+use crate::server::{Context, Pipeline};
 use crate::store::Position;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::latency::Operation;
@@ -242,16 +242,13 @@ impl Call<'_, '_> {
                     .refused(Refusal::BatchLimit),
             );
         }
-        match self.budget.may_grow(keys * ITEM_BYTES) {
-            true => Ok(()),
-            false => Err(ApiError::over_budget().into()),
-        }
+        Ok(self.budget.admit(keys * ITEM_BYTES)?)
     }
 
     /// The hashes of some of the request's keys. `None` if it runs alone anyway.
     pub fn hashes<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Option<Vec<KeyHash>> {
         let hash = |key| Some(KeyHash::of(&self.session.stored(key).ok()?));
-        let may_overlap = self.pipeline.may_overlap && self.args.len() <= OVERLAPPED_ARGUMENTS_MAX;
+        let may_overlap = self.args.len() <= OVERLAPPED_ARGUMENTS_MAX;
         may_overlap.then(|| keys.filter_map(hash).collect())
     }
 

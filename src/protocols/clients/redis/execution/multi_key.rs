@@ -20,7 +20,6 @@ use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, push_array};
 use crate::clients::redis::time::Moment;
 use crate::commands::{Action, Command as KeyCommand, Outcome};
-use crate::server::ApiError;
 use crate::store::ValueIn;
 
 /// The most keys that one step writes. More would only queue up, and use up their time to wait.
@@ -49,9 +48,7 @@ pub fn array(call: Call<'_, '_>, translate: Translate) -> Called {
     let count = call.command.key_count(call.args)?;
     let step = count.min(call.context.settings.batch_limit);
     let rest_bytes = if step < count { call.args.held() } else { 0 };
-    if !call.budget.may_grow(step * ITEM_BYTES + rest_bytes) {
-        return Err(ApiError::over_budget().into());
-    }
+    call.budget.admit(step * ITEM_BYTES + rest_bytes)?;
     // A read differs only in its key, so one translation serves all.
     let first = call.command.for_key(call.args, 0);
     let (_, reply) = action(translate, first, &call.moment())?;
@@ -92,9 +89,7 @@ pub fn combined(call: &Call<'_, '_>, translate: Translate, combine: Combine) -> 
         }
     }
     // Ask before the arguments are copied.
-    if !call.budget.may_grow(call.args.held()) {
-        return Err(ApiError::over_budget().into());
-    }
+    call.budget.admit(call.args.held())?;
     let request = OwnedArgs::new(call.args);
     let step_keys = count.min(call.context.settings.batch_limit.min(STEP_KEYS_MAX));
     // The request, and the copies and overhead of one step.

@@ -8,18 +8,18 @@ use std::sync::Arc;
 use super::command::{Command, Group};
 use super::delegation::{self, Delegated};
 use super::draft::Draft;
-use crate::budget::{Budget, CopyBudget, CopyGrant};
+use crate::budget::Budget;
 use crate::clients::redis::parser::OwnedArgs;
 use crate::clients::redis::reply::{Error, OK, Resp};
 use crate::clients::redis::time::Moment;
+use crate::clients::reply_memory::{BatchedReply, NoRoom, ReplyMemory, ReplyMode};
 use crate::clients::update::Shared;
 use crate::clients::update::ahead::RunAhead;
-use crate::clients::update::reply_memory::BatchedReply;
 use crate::clock::{UnixMs, Version};
 use crate::commands::Outcome;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::server::pipeline::Replier;
-use crate::server::{ApiError, Context, Responses};
+use crate::server::{Context, Responses};
 use crate::store::ValueView;
 
 /// The version that WATCH saw: `Some(None)` for a missing key, `None` until WATCH has run.
@@ -42,7 +42,7 @@ pub struct Plan {
     resp: Resp,
     reply: Shared<Vec<u8>>,
     /// Pays for a large reply that waits behind others.
-    grant: Option<Shared<CopyGrant>>,
+    memory: Option<Shared<ReplyMemory>>,
     _batched: Option<BatchedReply>,
 }
 
@@ -146,7 +146,7 @@ impl Plan {
             moment,
             resp,
             reply: Shared::default(),
-            grant: None,
+            memory: None,
             _batched: None,
         }
     }
@@ -163,9 +163,8 @@ impl Plan {
     /// Makes the plan fail, and change nothing, if `budget` has no room for its reply.
     #[must_use]
     pub fn within(self, budget: &Arc<Budget>) -> Self {
-        let grant = CopyGrant::new(CopyBudget::of(Arc::clone(budget)));
         Self {
-            grant: Some(grant.into()),
+            memory: Some(ReplyMemory::new(budget, ReplyMode::Reserved(0)).into()),
             ..self
         }
     }
@@ -176,14 +175,10 @@ impl Plan {
     }
 
     fn reserve(&self, reply_bytes: usize) -> Result<(), Error> {
-        let Some(mut grant) = self.grant.as_ref().map(Shared::get) else {
-            return Ok(());
-        };
-        // Only the last decision counts.
-        grant.release();
-        grant
-            .ask(reply_bytes)
-            .map_err(|_| ApiError::over_budget().into())
+        match self.memory.as_ref().map(|it| it.get().admit(reply_bytes)) {
+            Some(Err(NoRoom::Refuse(over))) => Err(over.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Estimated memory use: the request, plus a value built from it.

@@ -121,10 +121,20 @@ pub fn elsewhere() -> Error {
 
 pub(super) type Items = Result<Vec<Option<Item>>, Error>;
 
+/// Takes a key and what it holds.
+pub type Visit<'a> = &'a mut dyn FnMut(&[u8], Option<Present<'_>>) -> Result<(), Error>;
+
 /// Where a [`Procedure`] finds its keys.
 pub(super) trait Keyspace {
     /// Unless `is_whole`, a rope comes as its stub.
     fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>, is_whole: bool) -> Boxed<'a, Items>;
+
+    /// Reads strings that need not all fit at once.
+    fn read_each<'a>(
+        &'a mut self,
+        keys: Vec<&'a [u8]>,
+        visit: Visit<'a>,
+    ) -> Boxed<'a, Result<(), Error>>;
 
     /// Runs a command on one key, and returns its reply.
     fn run<'a>(
@@ -166,6 +176,12 @@ impl<'a> Keys<'a> {
         let args = self.args();
         let keys = arguments.into_iter().map(|argument| args.get(argument));
         self.keyspace.read(keys.collect(), true).await
+    }
+
+    /// Like [`Keys::read`] for the strings from an argument on, which are not kept after their visit.
+    pub async fn read_each(&mut self, first: usize, visit: Visit<'_>) -> Result<(), Error> {
+        let keys = self.args().from(first);
+        self.keyspace.read_each(keys.collect(), visit).await
     }
 
     /// Like [`Keys::read`], for their types only.

@@ -46,7 +46,6 @@ use crate::clients::connected::Profile;
 use crate::cluster::Prefixes;
 use crate::cluster::pubsub::Topic;
 use crate::runtime::Aborter;
-use crate::server::ApiError;
 use crate::server::pushes::Pushes;
 use crate::telemetry::counters::CoreCounters;
 use audience::Audience;
@@ -190,10 +189,9 @@ impl Messaging {
         let new: BTreeSet<_> = names.filter(|name| !known.contains(*name)).collect();
         let bytes = new.iter().map(|name| SUBSCRIPTION_BYTES + name.len()).sum();
         self.broker.reserve(self.names_bytes, bytes, cores)?;
-        if !budget.may_grow(bytes) {
-            self.broker.release(bytes);
-            return Err(ApiError::over_budget().into());
-        }
+        budget
+            .admit(bytes)
+            .inspect_err(|_| self.broker.release(bytes))?;
         self.names_bytes += bytes;
         // Checking all subscriptions again after each new one would be quadratic.
         let restricted = caller.filter(|caller| !caller.scopes.contains(Scope::Read));

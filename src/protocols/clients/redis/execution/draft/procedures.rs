@@ -1,9 +1,11 @@
 //! Runs a [`Procedure`] on drafts.
 
-use super::Draft;
+use super::{Draft, REQUEST_BYTES};
 use crate::clients::job::Boxed;
 use crate::clients::redis::execution::command::Command as Row;
-use crate::clients::redis::execution::procedure::{Items, Keys, Keyspace, Procedure, Running};
+use crate::clients::redis::execution::procedure::{
+    Items, Keys, Keyspace, Procedure, Running, Visit,
+};
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
@@ -12,6 +14,9 @@ use crate::namespace::Namespace;
 use std::future::ready;
 use std::sync::Arc;
 use std::task::{self, Poll, Waker};
+
+/// Reading bytes in place takes no memory, and costs 1/N of copying them.
+const READS_PER_COPY: usize = 16;
 
 /// The keys that a script or a transaction has at hand.
 pub trait Drafts<'a> {
@@ -55,6 +60,23 @@ impl Keyspace for &mut dyn Drafts<'_> {
     fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>, is_whole: bool) -> Boxed<'a, Items> {
         let copy = |key| self.draft(key)?.copy(is_whole);
         Box::pin(ready(keys.into_iter().map(copy).collect()))
+    }
+
+    fn read_each<'a>(
+        &'a mut self,
+        keys: Vec<&'a [u8]>,
+        visit: Visit<'a>,
+    ) -> Boxed<'a, Result<(), Error>> {
+        let read = |key| {
+            let draft = self.draft(key)?;
+            draft.catch_up();
+            draft.charge(
+                REQUEST_BYTES + draft.present().map_or(0, |it| it.size()) / READS_PER_COPY,
+            )?;
+            let flat = draft.flat_string()?;
+            visit(key, draft.present_or(flat.as_ref()))
+        };
+        Box::pin(ready(keys.into_iter().try_for_each(read)))
     }
 
     fn change<'a>(

@@ -30,7 +30,6 @@ use crate::clients::redis::lua::{Coroutine, Progress};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, push_array, push_bulk};
 use crate::clients::redis::time::Moment;
-use crate::server::ApiError;
 use crate::store::Position;
 use crate::telemetry::refusals::Refusal;
 
@@ -105,9 +104,7 @@ impl IncrementalScript {
                 steps.pipeline.responses.bytes.extend_from_slice(reply);
                 return Ok(());
             }
-            if !self.memory[0].may_grow(PAGE_KEYS * ITEM_BYTES) {
-                return Err(ApiError::over_budget().into());
-            }
+            self.memory[0].admit(PAGE_KEYS * ITEM_BYTES)?;
             self.fetch(&ran.effects, steps).await?;
         }
         Err(Error::new(format!(
@@ -260,7 +257,7 @@ impl IncrementalScript {
             count += keys.len();
             keys.iter().for_each(|key| push_bulk(&mut elements, key));
             self.memory[1].hold(known.held() + elements.len());
-            if elements.len() > KEYS_BYTES_MAX || !self.memory[1].may_grow(elements.len()) {
+            if elements.len() > KEYS_BYTES_MAX || self.memory[1].admit(elements.len()).is_err() {
                 return Err(
                     Error::new("too many matching keys for KEYS in a script; use SCAN")
                         .refused(Refusal::ScriptUnsupported),

@@ -21,14 +21,13 @@ use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
 use crate::clients::update::ahead::RunAhead;
-use crate::clients::update::reply_memory::ReplyMemory;
 use crate::clock::UnixMs;
 use crate::cluster::pubsub::Messages;
 use crate::commands::Outcome;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::hash::KeyHash;
 use crate::server::pipeline::Replier;
-use crate::server::{ApiError, Context, Responses};
+use crate::server::{Context, Responses};
 use crate::store::{Attributes, ValueView};
 
 /// Room for the usual reply, so that it is allocated once.
@@ -308,17 +307,15 @@ impl Invocation {
     ///
     /// If memory is stuck.
     pub async fn run_without_keys_in_job(&self, steps: &mut Steps<'_>) -> Result<(), Error> {
-        let _unchanged = self.decide(None, self.moment.now);
-        let (mut memory, bytes) = (ReplyMemory::new(steps, steps.weight), self.reply_bytes());
-        if memory.admits(bytes) {
+        let decided = steps.decide(steps.weight, async |steps, mut memory| {
+            let _unchanged = self.decide(None, self.moment.now);
+            memory
+                .admit(self.reply_bytes())
+                .inspect_err(|_| self.drop_reply())?;
             self.answer(&mut steps.pipeline.responses);
-            return Ok(());
-        }
-        self.drop_reply();
-        let reserved = Box::pin(steps.reserve_reply(bytes)).await;
-        let _reserved = reserved.ok_or_else(ApiError::over_budget)?;
-        self.run_without_keys(&mut steps.pipeline.responses);
-        Ok(())
+            Ok(())
+        });
+        Ok(decided.await?)
     }
 
     /// Writes the reply of the last run.

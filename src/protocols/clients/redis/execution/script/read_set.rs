@@ -17,7 +17,6 @@ use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::{Action, Change, Command, CommandId, Condition, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
-use crate::server::ApiError;
 use crate::store::{ValueIn, ValueView};
 use crate::telemetry::refusals::Refusal;
 
@@ -206,8 +205,8 @@ impl ReadSet {
             }
             memory.hold(self.held());
             // The budget has let the values of one step in already.
-            if index > 0 && !memory.may_grow(ITEM_BYTES) {
-                return Err(ApiError::over_budget().into());
+            if index > 0 {
+                memory.admit(ITEM_BYTES)?;
             }
         }
         Ok(())

@@ -10,7 +10,6 @@ use crate::clients::redis::execution::transaction::{Watched, slot};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::Error;
 use crate::namespace;
-use crate::server::ApiError;
 use crate::telemetry::refusals::Refusal;
 
 impl Session {
@@ -70,9 +69,7 @@ impl Session {
                 .refused(Refusal::WatchedKeys));
             }
         }
-        if !budget.may_grow(args.size()) {
-            return Err(ApiError::over_budget().into());
-        }
+        budget.admit(args.size())?;
         queue.requests.push(command, args);
         if let Some(scope) = command.scope
             && !queue.scopes.contains(&scope)

@@ -1,7 +1,6 @@
 //! The job that runs some groups of a transaction, each on the core of its key.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use super::group::{Access, Common, Group};
 use crate::clients::job::IfOverBudget;
@@ -9,13 +8,11 @@ use crate::clients::redis::execution::job::read_level;
 use crate::clients::redis::execution::script::{self, script_key};
 use crate::clients::redis::execution::{Job, Steps};
 use crate::clients::redis::reply::Error;
+use crate::clients::reply_memory::{ReplyMemory, ReplyMode};
 use crate::clients::update;
 use crate::commands::change::{Decide, Present};
 use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::telemetry::latency::Operation;
-
-/// The limit on the replies of the groups that run ahead of their turn.
-const SPARE_BYTES_MAX: usize = 16 << 20;
 
 /// A script that a group calls: its SHA-1, and its text if the transaction has that.
 pub type Called = (Vec<u8>, Option<Arc<[u8]>>);
@@ -37,34 +34,23 @@ impl Commit {
     }
 
     pub(super) async fn run(&self, is_tracked: bool, steps: &mut Steps<'_>) {
-        self.begin(steps);
         self.fetch_scripts(steps).await;
         let level = read_level(steps.core.context().settings, is_tracked);
-        let mut reserved;
-        let mut groups = &self.groups[..];
-        loop {
+        let (mut groups, first) = (&self.groups[..], &self.groups[0]);
+        for group in &groups[1..] {
+            group.begin(ReplyMemory::new(steps.budget().budget(), ReplyMode::Ahead));
+        }
+        let decided = steps.decide(self.common.requests.held(), async |steps, memory| {
+            first.begin(memory);
             read_and_change(groups, level, steps).await;
-            let Some(bytes) = groups.first().and_then(|it| it.lacked_bytes()) else {
-                return;
-            };
-            reserved = groups[0].begin_again(bytes, steps).await;
-            if reserved.is_none() {
-                return;
-            }
             groups = &groups[..1];
+            first.release()
+        });
+        if let Err(over) = decided.await {
+            first.end(Some(over.into()));
         }
-    }
-
-    fn begin(&self, steps: &Steps<'_>) {
-        if !steps.is_ahead() {
-            let spare_bytes = (steps.pipeline.responses.room / 2).min(SPARE_BYTES_MAX);
-            self.common.spare_bytes.store(spare_bytes, Relaxed);
-        }
-        for (index, group) in self.groups.iter().enumerate() {
-            match index {
-                0 => group.begin_for(steps),
-                _ => group.begin_within(None, steps),
-            }
+        for group in &self.groups[1..] {
+            let _runs_again_in_its_turn = group.release();
         }
     }
 
@@ -131,7 +117,8 @@ async fn run_groups(
             Outcome::Found(found) => {
                 if index == 0 && !steps.is_ahead() {
                     // The read has waited for the memory of the reply.
-                    group.begin(Some(steps.pipeline.responses.room));
+                    let mode = ReplyMode::Reserved(steps.pipeline.responses.room);
+                    group.begin(ReplyMemory::new(steps.budget().budget(), mode));
                 }
                 end_read(group, Some(found.present()));
             }

@@ -176,7 +176,7 @@ impl Group {
         let mut group = Self::new(b"", access, &common);
         group.parts.extend(parts);
         // The node that has the client finds room for the replies.
-        group.begin(Some(usize::MAX));
+
         Ok(group)
     }
 

@@ -10,7 +10,7 @@ use super::commit::{Called, Commit};
 use super::group::{Aborted, Access, Common, Group, Part};
 use super::segment::{Segment, Step};
 use super::slot::{self, WatchedVersion};
-use crate::budget::{ConnectionBudget, CoreBudget};
+use crate::budget::{ConnectionBudget, CoreBudget, OverBudget};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::command::{Combine, Run};
@@ -27,7 +27,6 @@ use crate::namespace;
 use crate::cluster::pubsub::Messages;
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
-use crate::server::ApiError;
 
 /// A transaction that is running.
 #[derive(Debug)]
@@ -61,7 +60,7 @@ enum Stage {
     Checking,
     Replying,
     /// The node has no memory for this segment's groups, so none of its requests runs.
-    Refusing,
+    Refusing(OverBudget),
 }
 
 /// The state of the connection, which the requests of a transaction can change.
@@ -148,6 +147,11 @@ impl Exec {
         !self.moment.has_looked && !self.segment.as_ref().is_some_and(Segment::has_run_ahead)
     }
 
+    /// Whether all its requests are answered, or have their jobs.
+    pub fn is_done(&self) -> bool {
+        self.next == self.requests.count()
+    }
+
     /// Moves on after a [`Turn::Request`].
     pub fn advance(&mut self) {
         self.next += 1;
@@ -180,7 +184,7 @@ impl Exec {
             }
             _ => {}
         }
-        if self.next == count {
+        if self.is_done() {
             return Turn::Done;
         }
         if self.next == self.end {
@@ -198,8 +202,8 @@ impl Exec {
                 _ => self.end += 1,
             }
         }
-        if self.stage == Stage::Refusing {
-            Error::from(ApiError::over_budget()).write(out);
+        if let Stage::Refusing(over) = self.stage {
+            Error::from(over).write(out);
             self.advance();
             return Turn::Replied(None);
         }
@@ -381,11 +385,11 @@ impl Exec {
                 .sum::<usize>()
         };
         let weight = requests.map(weigh).sum();
-        if !budget.may_grow(weight) {
+        if let Err(over) = budget.admit(weight) {
             if self.is_watching() {
-                return Err(ApiError::over_budget().into());
+                return Err(over.into());
             }
-            self.stage = Stage::Refusing;
+            self.stage = Stage::Refusing(over);
             return Ok(());
         }
         let requests = Arc::clone(&self.requests);

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::Requests;
 use super::slot::Slot;
-use crate::budget::{ConnectionBudget, RESPONSE_BYTES_ALWAYS};
 use crate::clients::commit_order::Ticket;
 use crate::clients::redis::execution::command::Run;
 use crate::clients::redis::execution::dispatch;
@@ -19,19 +18,15 @@ use crate::clients::redis::messaging::channels::{self, Publisher};
 use crate::clients::redis::messaging::script_reads::ScriptReads;
 use crate::clients::redis::reply::{Error, Resp, push_integer};
 use crate::clients::redis::time::Moment;
+use crate::clients::reply_memory::{NoRoom, ReplyMemory};
 use crate::clients::update::Shared;
-use crate::clients::update::reply_memory::ReplyMemory;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::pubsub::Messages;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::order::{Order, Rank};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
-use crate::server::ApiError;
 use crate::telemetry::protocols;
-
-/// The limit on the replies of a job that is ahead of earlier requests. Beyond it, the job waits for those.
-const AHEAD_BYTES_MAX: usize = 64 << 10;
 
 /// What the groups of one segment have in common.
 #[derive(Debug)]
@@ -46,8 +41,7 @@ pub struct Common {
     pub seed: u64,
     pub publisher: Publisher,
     pub reads: ScriptReads,
-    /// How many bytes of replies the groups that run ahead of their turn may still produce.
-    pub spare_bytes: AtomicUsize,
+
     /// The size of the replies that wait for their turn.
     pub waiting_bytes: AtomicUsize,
 }
@@ -69,7 +63,7 @@ impl Common {
             seed: script::fresh_seed(),
             publisher,
             reads: ScriptReads::default(),
-            spare_bytes: 0.into(),
+
             waiting_bytes: 0.into(),
         }
     }
@@ -150,18 +144,10 @@ pub(super) struct Progress {
     /// By request: the error of each script that exceeded a limit, and what its run was charged.
     /// Later decisions do not run it again.
     pub(super) stopped: HashMap<usize, (Error, usize)>,
-    /// The room for replies if the client waits for this group; `None` if it runs ahead.
-    room: Option<usize>,
-    /// What the last decision took of [`Common::spare_bytes`].
-    spare_taken: usize,
-    /// Pays for the replies of the last decision, unless their memory is reserved.
+    /// Pays for the replies of a run. An owner that decides for another node has none.
     memory: Option<ReplyMemory>,
-}
-
-impl Progress {
-    fn lacked_bytes(&self) -> Option<usize> {
-        self.room.and(self.memory.as_ref())?.lacked()
-    }
+    /// Why the last decision does not count.
+    no_room: Option<NoRoom>,
 }
 
 fn size_of_reply(reply: &PartReply) -> usize {
@@ -206,48 +192,20 @@ impl Group {
         self.progress.get().done == 0
     }
 
-    /// Prepares a run. `room` limits the replies if the client waits for this group.
-    pub fn begin(&self, room: Option<usize>) {
+    /// Prepares a run, which changes nothing unless `memory` admits its replies.
+    pub fn begin(&self, memory: ReplyMemory) {
+        self.progress.get().memory = Some(memory);
+    }
+
+    /// Stops paying for the replies of a run, which its connection counts from here on.
+    ///
+    /// # Errors
+    ///
+    /// If they had no room.
+    pub fn release(&self) -> Result<(), NoRoom> {
         let progress = &mut *self.progress.get();
-        (progress.room, progress.spare_taken, progress.memory) = (room, 0, None);
-    }
-
-    /// Prepares a run of the group that a job needs next.
-    pub fn begin_for(&self, steps: &Steps<'_>) {
-        if steps.is_ahead() {
-            (self.common.spare_bytes).fetch_add(AHEAD_BYTES_MAX, Relaxed);
-        }
-        self.begin_within(
-            (!steps.is_ahead()).then_some(steps.pipeline.responses.room),
-            steps,
-        );
-    }
-
-    /// Prepares a run that changes nothing if the node has no memory for its replies.
-    pub fn begin_within(&self, room: Option<usize>, steps: &Steps<'_>) {
-        self.begin(room);
-        self.progress.get().memory = Some(ReplyMemory::new(steps, self.common.requests.held()));
-    }
-
-    /// The size of the replies, if the client waits for them and the last run found no memory.
-    pub fn lacked_bytes(&self) -> Option<usize> {
-        self.progress.get().lacked_bytes()
-    }
-
-    /// Waits for that memory, and prepares another run, during which the result must be kept. If memory is
-    /// stuck, it ends the group with an error instead.
-    pub async fn begin_again(
-        &self,
-        bytes: usize,
-        steps: &mut Steps<'_>,
-    ) -> Option<ConnectionBudget> {
-        // Boxed, or each job would pay for its size.
-        let reserved = Box::pin(steps.reserve_reply(bytes)).await;
-        match &reserved {
-            Some(memory) => self.begin(Some(steps.pipeline.responses.room + memory.held())),
-            None => self.end(Some(ApiError::over_budget().into())),
-        }
-        reserved
+        progress.memory = None;
+        progress.no_room.take().map_or(Ok(()), Err)
     }
 
     /// Whether it waits for all earlier requests of its connection: it has a script, releases a lock or
@@ -343,8 +301,7 @@ impl Group {
         let mut replies = std::mem::take(&mut progress.decided);
         let published = std::mem::take(&mut progress.published);
         progress.ticket = None;
-        // From here on, the connection counts the replies.
-        (progress.memory).take_if(|it| failure.is_some() || it.lacked().is_none());
+        progress.no_room.take_if(|_| failure.is_some());
         if failure.is_none() {
             progress.messages.extend(published);
         }
@@ -493,32 +450,6 @@ impl Group {
         }
         Ok(())
     }
-
-    /// Whether the node has room for the replies of the last decision.
-    fn reserve(&self, progress: &mut Progress) -> bool {
-        let replies = progress.decided.iter().flatten();
-        let bytes = replies
-            .map(|it| it.reply.len())
-            .sum::<usize>()
-            .saturating_sub(RESPONSE_BYTES_ALWAYS);
-        if let Some(room) = progress.room {
-            return match &mut progress.memory {
-                Some(memory) if bytes <= room => memory.admits(bytes),
-                Some(memory) => {
-                    memory.put_off(bytes);
-                    false
-                }
-                None => bytes <= room,
-            };
-        }
-        if (progress.memory.as_mut()).is_some_and(|it| !it.admits(bytes)) {
-            return false;
-        }
-        let spare = &self.common.spare_bytes;
-        let left = spare.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(bytes));
-        progress.spare_taken = if left.is_ok() { bytes } else { 0 };
-        left.is_ok()
-    }
 }
 
 impl Group {
@@ -528,39 +459,37 @@ impl Group {
         progress.published.clear();
         progress.ticket = None;
         progress.aborted = None;
-        progress.memory.iter_mut().for_each(ReplyMemory::release);
-        let taken = std::mem::take(&mut progress.spare_taken);
-        self.common.spare_bytes.fetch_add(taken, Relaxed);
+        progress.no_room = None;
     }
 
     /// Ends a decision in which the parts were `applied`. Returns whether its writes are to be made.
     pub(super) fn end_decision(&self, progress: &mut Progress, applied: Result<(), Error>) -> bool {
-        let error = match applied {
-            Ok(()) if self.reserve(progress) => {
-                let key = self.publishes_for.as_deref();
-                progress.ticket = key
-                    .filter(|_| !progress.published.is_empty())
-                    .map(Ticket::take);
-                return true;
-            }
-            Ok(()) => ApiError::over_budget().into(),
-            Err(error) => error,
-        };
-        progress.published.clear();
-        if progress.lacked_bytes().is_some() {
-            progress.decided.clear();
+        if let Err(error) = applied {
+            let failed = match self.slot {
+                Some(_) => self.parts.len(),
+                None => progress.decided.len(),
+            };
+            progress.decided = vec![Err(error.clone()); failed];
+            progress.aborted = Some(Aborted::Failed(error));
+            progress.published.clear();
             return false;
         }
-        match progress.room {
-            // It ran ahead, and runs again in its turn.
-            None => progress.decided.clear(),
-            Some(_) if self.slot.is_some() => {
-                progress.decided = vec![Err(error.clone()); self.parts.len()]
-            }
-            Some(_) => progress.decided.fill(Err(error.clone())),
+        let bytes = progress
+            .decided
+            .iter()
+            .flatten()
+            .map(|it| it.reply.len())
+            .sum();
+        if let Some(Err(no_room)) = progress.memory.as_mut().map(|it| it.admit(bytes)) {
+            self.begin_decision(progress);
+            progress.no_room = Some(no_room);
+            return false;
         }
-        progress.aborted = Some(Aborted::Failed(error));
-        false
+        let key = self.publishes_for.as_deref();
+        progress.ticket = key
+            .filter(|_| !progress.published.is_empty())
+            .map(Ticket::take);
+        true
     }
 }
 

@@ -1,7 +1,8 @@
 //! The groups of one segment of a transaction, and their replies in the order of the requests.
 //!
-//! Where requests overlap, each run of requests on the same groups becomes a job on their keys, which
-//! commits the groups and replies. Otherwise the connection waits for a [`Commit`] of many groups at once.
+//! Each run of requests on the same groups becomes a job on their keys, which
+//! commits the groups and replies. For a segment that is too large for that, or after WATCH, the connection
+//! waits for a [`Commit`] of many groups at once.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -267,7 +268,7 @@ impl Segment {
                     Step::Replied(messages) => break messages,
                     Step::NeedsMore => unreachable!("the segment of a job is not grouped again"),
                     Step::Run(commit) => {
-                        // Its replies were too large to run ahead, or it needs several writes.
+                        // A group had no room to run ahead, or needs several writes.
                         if std::mem::replace(&mut has_run, true) {
                             steps.wait_for_turn().await;
                         }

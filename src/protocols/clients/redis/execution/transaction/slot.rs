@@ -434,12 +434,8 @@ fn alone(
 
 /// Commits such a group and sends its messages. Returns its reply.
 async fn commit(group: &Arc<Group>, steps: &mut Steps<'_>) -> PartReply {
-    let mut reserved = None;
-    loop {
-        let was_ahead = steps.is_ahead();
-        if reserved.is_none() {
-            group.begin_for(steps);
-        }
+    let decided = steps.decide(group.common.requests.held(), async |steps, memory| {
+        group.begin(memory);
         let mut failure = None;
         if let Some(command) = group.transaction() {
             failure = group.failure(&steps.ask(command).await);
@@ -448,17 +444,12 @@ async fn commit(group: &Arc<Group>, steps: &mut Steps<'_>) -> PartReply {
             group.publish(steps).await;
         }
         group.end(failure);
-        let lacked = group.lacked_bytes();
-        if let Some(bytes) = lacked {
-            reserved = group.begin_again(bytes, steps).await;
-        }
-        match group.take_reply() {
-            Some(reply) => return reply,
-            None if lacked.is_some() => {}
-            None if was_ahead => steps.wait_for_turn().await,
-            None => return Err(Error::new("the change was not decided")),
-        }
-    }
+        group.release()
+    });
+    decided.await?;
+    group
+        .take_reply()
+        .unwrap_or_else(|| Err(Error::new("the change was not decided")))
 }
 
 /// The job for a write of several keys, if they are in one slot.
