@@ -182,24 +182,36 @@ fn explain(status: &Status, verdict: &Verdict<'_>, is_meant: fn(Health) -> bool)
         Cause::FixedPartnersInZones => "with HYPERCACHE_PARTNERS=spread, a change of nodes would move less data between zones".to_owned(),
         Cause::LossWouldEvict { id, percent } => format!("the loss of a node would evict keys{after_grace}: {id} would need about {percent}% of its memory"),
         Cause::FullGraceUnset => "set HYPERCACHE_FULL_GRACE=1h to keep those keys while a node is replaced".to_owned(),
-        Cause::EvictedForCopies { count } => format!("{} items were evicted to make room for copies from other nodes", HumanCount(count)),
-        Cause::Copying { id, count } => format!("{id} has {} partitions left to copy", HumanCount(count)),
+        Cause::EvictedForCopies { count } => format!("{} evicted to make room for copies from other nodes", counted(count, "item was", "items were")),
+        Cause::Copying { id, count } => format!("{id} has {} left to copy", counted(count, "partition", "partitions")),
         Cause::BuffersFull { id, percent } => format!("requests in flight take {percent}% of the buffer limit of {id}"),
         Cause::MemoryFull { id, percent } => format!("{id} uses {percent}% of its container's memory"),
-        Cause::QuorumFailures { count } => format!("{} requests had no quorum in the last minute", HumanCount(count)),
-        Cause::HintsDropped { count } => format!("{} hints were dropped from a full queue in the last minute", HumanCount(count)),
-        Cause::BootstrapTimeouts { count } => format!("{} partitions were put to use before they were fully copied", HumanCount(count)),
-        Cause::VersionsRefused { count } => format!("{} messages were refused in the last minute because clocks differ", HumanCount(count)),
-        Cause::HintsQueued { count } => format!("{} writes are queued for nodes that missed them", HumanCount(count)),
-        Cause::PeerFailures { count } => format!("{} requests between nodes have failed in the last ten seconds", HumanCount(count)),
+        Cause::QuorumFailures { count } => format!("{} had no quorum in the last minute", counted(count, "request", "requests")),
+        Cause::HintsDropped { count } => format!("{} dropped from a full queue in the last minute", counted(count, "hint was", "hints were")),
+        Cause::BootstrapTimeouts { count } => format!("{} fully copied", counted(count, "partition was put to use before it was", "partitions were put to use before they were")),
+        Cause::VersionsRefused { count } => format!("{} refused in the last minute because clocks differ", counted(count, "message was", "messages were")),
+        Cause::HintsQueued { count } => counted(count, "write is queued for a node that missed it", "writes are queued for nodes that missed them"),
+        Cause::PeerFailures { count } => format!("{} failed in the last ten seconds", counted(count, "request between nodes has", "requests between nodes have")),
     });
     words.collect()
+}
+
+fn counted(count: u64, one: &str, several: &str) -> String {
+    format!(
+        "{} {}",
+        HumanCount(count),
+        if count == 1 { one } else { several }
+    )
 }
 
 /// A member that is behind serves all requests, so that is only a note.
 fn members_behind(status: &Status) -> impl Iterator<Item = String> {
     let is_behind = |member: &&Member| status.network_to(member).is_some_and(|it| it.left_behind);
-    let behind = status.members.iter().filter(is_behind);
+    let behind = status
+        .members
+        .iter()
+        .filter(|it| it.figures.is_some())
+        .filter(is_behind);
     behind.map(|member| format!("{} is behind, and forwards its reads", member.id))
 }
 
