@@ -34,10 +34,12 @@ impl Policy for Clock {
     }
 
     fn set_heat(&mut self, slab: &mut Slab, id: ItemId, heat: Heat) {
-        self.remove(slab, id);
-        self.ring.insert_by_age(slab, id);
+        // At its source, the hand has moved a hot item to the back.
         if heat.is_hot() {
             self.access(slab, id);
+        } else {
+            self.remove(slab, id);
+            self.ring.insert_by_age(slab, id);
         }
     }
 
