@@ -28,8 +28,8 @@ use hypercache::cluster::{Coordinator, NodeIx, View};
 use hypercache::commands::{Batch, Fanout, NotCleared, ReplyTo, Schedule, Via};
 use hypercache::hash::{CoreCount, CoreId, KeyHash};
 use hypercache::namespace::Namespace;
-use hypercache::server::connection::{Next, Service, Shared};
-use hypercache::server::pipeline::{Format, JobPlace};
+use hypercache::server::connection::{Next, Service};
+use hypercache::server::pipeline::{FollowUp, Format, JobPlace};
 use hypercache::server::{ApiError, Calendar, Context, Pipeline};
 use hypercache::settings::Settings;
 use hypercache::store::Name;
@@ -152,7 +152,6 @@ impl<F: Format + 'static, C: Checks> Service for FakeCore<F, C> {
         mut job: Job<F>,
         _: bool,
         pipeline: &mut Pipeline<F>,
-        _: &Rc<Shared<F>>,
     ) -> Option<Job<F>> {
         let Some(footprint) = job.footprint.take_if(|_| C::SCHEDULES_JOBS) else {
             return Some(job);
@@ -188,6 +187,12 @@ impl<F: Format + 'static, C: Checks> Service for FakeCore<F, C> {
         for _ in 0..STEPS_MAX {
             while let Some(batch) = pipeline.next_batch() {
                 pipeline.schedule.put_back(self.run_batch(batch));
+            }
+            for FollowUp { job, place, .. } in pipeline.follow_ups.drain(..) {
+                let Ok(job) = job.downcast() else {
+                    panic!("a job of another format")
+                };
+                jobs.push(Box::pin(run((*job, Box::new(self.pipeline()), place))));
             }
             if jobs.is_empty() {
                 return;

@@ -17,12 +17,18 @@ pub fn law(bytes: &[u8]) {
 
 fn check(value: &[u8]) {
     let element = &value[value.len().saturating_sub(11)..];
-    let is_known = HyperLogLog::is_dense_with(value, [element].into_iter());
+    let edited = HyperLogLog::add_to(value, [element].into_iter());
     let Ok(mut counter) = HyperLogLog::parse(value) else {
-        return assert!(!is_known);
+        return assert!(edited.is_err());
     };
     assert!(counter.count() >= 0);
-    assert!(!(counter.add(element) && is_known));
+    assert_eq!(HyperLogLog::count_of(value), Ok(counter.count()));
+    let edited = edited.expect("it is well formed");
+    assert_eq!(edited.is_some(), counter.add(element));
+    assert_eq!(
+        HyperLogLog::parse(edited.as_deref().unwrap_or(value)).as_ref(),
+        Ok(&counter)
+    );
     let mut again = HyperLogLog::parse(&counter.encode()).expect("it reads what it has written");
     assert!(!again.add(element) && again == counter);
 }

@@ -76,6 +76,15 @@ const CHUNK_SHARE: usize = 256;
 /// The minimum that a grant reserves at a time.
 const GRANT_BYTES: usize = 64 << 10;
 
+/// Replaces one part of a sum that cores share.
+#[inline]
+fn set_part(sum: &AtomicUsize, old: usize, new: usize) {
+    if new != old {
+        let before = sum.fetch_add(new.wrapping_sub(old), Ordering::Relaxed);
+        debug_assert!(old <= before, "a sum has all its parts");
+    }
+}
+
 /// A limit that several cores share. Each request reads it, so it has cache lines of its own.
 #[derive(Debug, Default)]
 #[repr(align(128))]
@@ -85,9 +94,12 @@ pub struct Budget {
     limit_max: usize,
     /// How far above the limit refusals begin. 0 unless that is soft.
     grace: usize,
-    /// What the cores' shards have lent.
+    /// What the cores' shards have lent, and how much of that they still have free.
     loans: AtomicUsize,
+    cover: AtomicUsize,
     taken: AtomicUsize,
+    /// The part of `taken` that requests have reserved. They end without waiting again.
+    reserved: AtomicUsize,
     /// The part of `taken` that connections hold which have passed the queue.
     passing: AtomicUsize,
     progress: AtomicUsize,
@@ -125,10 +137,10 @@ impl Budget {
         (self.base + self.loans.load(Ordering::Relaxed)).min(self.limit_max)
     }
 
-    /// What is in use beyond the base, if the loans no longer cover it. Items have to leave it alone.
+    /// What is in use beyond the base, if free memory no longer covers it. Items have to leave it alone.
     pub fn overdraft(&self) -> usize {
         let taken = self.taken();
-        match self.limit_max > self.base && taken > self.limit() {
+        match self.limit_max > self.base && taken > self.base + self.cover.load(Ordering::Relaxed) {
             true => taken - self.base,
             false => 0,
         }
@@ -329,6 +341,10 @@ impl CopyGrant {
         self.taken
     }
 
+    pub fn budget(&self) -> &Budget {
+        &self.budget.budget
+    }
+
     pub fn release(&mut self) {
         if self.taken > 0 {
             self.budget.budget.give_back(self.taken);
@@ -422,8 +438,9 @@ pub struct CoreBudget {
     granted: Cell<usize>,
     held: Cell<usize>,
     lent: Cell<usize>,
-    /// Its part of [`Budget::loans`].
+    /// Its parts of [`Budget::loans`] and of their cover.
     loan: Cell<usize>,
+    cover: Cell<usize>,
     refused: Cell<u64>,
 }
 
@@ -437,6 +454,7 @@ impl CoreBudget {
             held: Cell::new(0),
             lent: Cell::new(0),
             loan: Cell::new(0),
+            cover: Cell::new(0),
             refused: Cell::new(0),
         }
     }
@@ -466,12 +484,17 @@ impl CoreBudget {
         }
     }
 
-    /// Sets how much of its shard's memory this core adds to an elastic limit.
+    /// Sets how much of its shard's memory this core adds to an elastic limit. That falls no further than to
+    /// twice what may be held by those who wait, or their turn would never come.
     pub fn set_loan(&self, bytes: usize) {
-        let change = bytes.wrapping_sub(self.loan.replace(bytes));
-        if change != 0 {
-            self.budget.loans.fetch_add(change, Ordering::Relaxed);
-        }
+        let node = &self.budget;
+        let may_wait = node
+            .taken()
+            .saturating_sub(node.reserved.load(Ordering::Relaxed));
+        let spare = (node.base + node.loans.load(Ordering::Relaxed)).saturating_sub(2 * may_wait);
+        let loan = bytes.max(self.loan.get().saturating_sub(spare));
+        set_part(&node.loans, self.loan.replace(loan), loan);
+        set_part(&node.cover, self.cover.replace(bytes), bytes);
     }
 
     /// The bytes now available for the responses of one socket write: between
@@ -589,7 +612,7 @@ impl ConnectionBudget {
         if bytes == self.held {
             return;
         }
-        if bytes > SMALL_BYTES_MAX || self.passing > 0 {
+        if self.passing > 0 || bytes > SMALL_BYTES_MAX && self.core.is_crowded() {
             self.count_passing(bytes);
         }
         self.count(bytes, self.reserved);
@@ -597,6 +620,7 @@ impl ConnectionBudget {
 
     /// Sets memory aside for a large request, until this is called with 0.
     pub fn reserve(&mut self, bytes: usize) {
+        set_part(&self.core.budget.reserved, self.reserved, bytes);
         self.count(self.held, bytes);
     }
 
@@ -625,12 +649,8 @@ impl ConnectionBudget {
             && !self.is_reserved()
             && node.is_crowded();
         let passing = if is_passing { bytes } else { 0 };
-        if passing != self.passing {
-            node.passing.fetch_add(passing, Ordering::Relaxed);
-            let all = node.passing.fetch_sub(self.passing, Ordering::Relaxed);
-            debug_assert!(self.passing + passing <= all);
-            self.passing = passing;
-        }
+        set_part(&node.passing, self.passing, passing);
+        self.passing = passing;
     }
 
     /// Whether this connection has to wait for its turn before it grows by `more` bytes, for a request
@@ -642,6 +662,12 @@ impl ConnectionBudget {
             && total.max(self.held + more) > self.core.passing_max()
     }
 
+    #[inline]
+    pub fn has_room_for(&self, more: usize) -> bool {
+        let small = self.held + more <= SMALL_BYTES_MAX;
+        more <= self.core.room(small) + self.reserved.saturating_sub(self.held)
+    }
+
     /// Checks that this connection may grow by `more` bytes.
     ///
     /// # Errors
@@ -649,8 +675,7 @@ impl ConnectionBudget {
     /// If it may not, which counts as a refused request.
     #[inline]
     pub fn admit(&self, more: usize) -> Result<(), OverBudget> {
-        let small = self.held + more <= SMALL_BYTES_MAX;
-        if more <= self.core.room(small) + self.reserved.saturating_sub(self.held) {
+        if self.has_room_for(more) {
             return Ok(());
         }
         self.core.count_refused(1);

@@ -1,4 +1,4 @@
-//! Full nodes outlive heavy traffic in real cgroups of 256 MiB, with no setting on memory.
+//! Nodes in real cgroups, with no setting on memory, outlive heavy traffic and serve what the manual promises.
 //!
 //! The cgroups are made below the test's own, which needs the right to do so and the memory controller.
 //! Otherwise systemd makes them.
@@ -11,21 +11,22 @@ use std::process::{Command, Stdio};
 use std::sync::Barrier;
 
 use hypercache_perf::connection::Connection;
+use hypercache_perf::files::Folder;
 use hypercache_perf::in_parallel;
 use hypercache_perf::resp::{Value, request};
 use hypercache_perf::servers::output;
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, until};
 use crate::support::node::{GUARD, Node, command};
 use crate::support::skip::skip;
 
-const LIMIT_BYTES: usize = 256 << 20;
+const MIB: usize = 1 << 20;
 
 /// A memory cgroup. It is removed when dropped, which must come after its node's end.
 struct Cgroup(PathBuf);
 
 impl Cgroup {
-    fn new(name: &str) -> io::Result<Self> {
+    fn new(name: &str, limit_bytes: usize) -> io::Result<Self> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
         let path_after = |marker| {
             own.lines()
@@ -39,7 +40,7 @@ impl Cgroup {
         let folder = Path::new(root).join(path).join(name);
         fs::create_dir(&folder)?;
         let cgroup = Self(folder);
-        fs::write(cgroup.0.join(limit_file), LIMIT_BYTES.to_string())?;
+        fs::write(cgroup.0.join(limit_file), limit_bytes.to_string())?;
         Ok(cgroup)
     }
 
@@ -59,13 +60,13 @@ impl Drop for Cgroup {
 }
 
 /// A command that runs its further arguments in a scope of systemd, which has the same limit.
-fn systemd_launcher() -> Command {
+fn systemd_launcher(limit_bytes: usize) -> Command {
     let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
     let mut launcher = Command::new("systemd-run");
     launcher
         .arg(if is_root { "--system" } else { "--user" })
         .args(["--scope", "--quiet", "--property=MemorySwapMax=0"])
-        .arg(format!("--property=MemoryMax={LIMIT_BYTES}"));
+        .arg(format!("--property=MemoryMax={limit_bytes}"));
     launcher
 }
 
@@ -104,11 +105,12 @@ struct Pods {
 
 impl Pods {
     /// `name` tells the cgroups from those of other tests.
-    fn full(name: &str, count: usize) -> Option<Self> {
-        let cgroups = (0..count).map(|number| Cgroup::new(&format!("{name}-{number}")));
+    fn empty(name: &str, count: usize, limit_bytes: usize) -> Option<Self> {
+        let cgroups =
+            (0..count).map(|number| Cgroup::new(&format!("{name}-{number}"), limit_bytes));
         let cgroups = Result::<Vec<_>, _>::from_iter(cgroups)
             .or_else(|error| {
-                output(systemd_launcher().arg("true"))
+                output(systemd_launcher(limit_bytes).arg("true"))
                     .and(Ok(Vec::new()))
                     .or(Err(error))
             })
@@ -124,7 +126,7 @@ impl Pods {
         for node in 0..count {
             let launcher = cgroups
                 .get(node)
-                .map_or_else(systemd_launcher, Cgroup::launcher);
+                .map_or_else(|| systemd_launcher(limit_bytes), Cgroup::launcher);
             let zone = ("HYPERCACHE_ZONE", ["a", "b", "c"][node % 3]);
             cluster.launch_by(node, node_command(launcher), &[zone]);
         }
@@ -132,18 +134,26 @@ impl Pods {
         let node = cluster.node(0);
         assert_eq!(
             node.metric("process_memory_limit_bytes"),
-            LIMIT_BYTES as u64
+            limit_bytes as u64
         );
-        for round in 0..count.div_ceil(3) {
-            burst(node, 2, |client| {
-                let keys = (0..100).map(|it| 10_000 + 200 * round + 100 * client + it);
-                keys.map(|key| set(key, 1_000_000)).collect()
-            });
-        }
         Some(Self {
             cluster,
             _cgroups: cgroups,
         })
+    }
+
+    fn full(name: &str, count: usize) -> Option<Self> {
+        Self::empty(name, count, 256 * MIB).inspect(|pods| pods.fill(count.div_ceil(3)))
+    }
+
+    /// Writes 200 MB in each round.
+    fn fill(&self, rounds: usize) {
+        for round in 0..rounds {
+            burst(self.cluster.node(0), 2, |client| {
+                let keys = (0..100).map(|it| 10_000 + 200 * round + 100 * client + it);
+                keys.map(|key| set(key, 1_000_000)).collect()
+            });
+        }
     }
 
     fn assert_alive(&self) {
@@ -262,5 +272,122 @@ fn full_nodes_outlive_their_peers_traffic_in_256_mib() {
         keys.map(|key| set(key, 15_000)).collect()
     });
     frozen().for_each(|it| it.signal(libc::SIGCONT));
+    pods.assert_alive();
+}
+
+/// Reads so many MB in one HTTP batch.
+fn read_batch(node: &Node, megabytes: usize) -> (u16, String) {
+    burst(node, 1, |_| vec![set(0, 10_000)]);
+    let keys = serde_json::json!({"keys": vec!["0"; 100 * megabytes]});
+    let answer = node
+        .connect()
+        .post("/v1/cache/batch/get", &keys.to_string());
+    (
+        answer.status,
+        answer
+            .body
+            .iter()
+            .take(200)
+            .map(|&it| char::from(it))
+            .collect(),
+    )
+}
+
+/// What the manual's table of limits says of a pod: MB in a batch, in a transaction and in an MSET, and subscriptions.
+fn assert_serves(node: &Node, [batch, transaction, mset, subscriptions]: [usize; 4]) {
+    let (status, body) = read_batch(node, batch);
+    assert_eq!(status, 200, "{batch} MB: {body}");
+    let writes = (0..transaction).map(|key| set(key, 1_000_000));
+    let queued = Vec::from_iter(
+        [request(["MULTI"])]
+            .into_iter()
+            .chain(writes)
+            .chain([request(["EXEC"])]),
+    );
+    let replies = format!("{:?}", connect(node).ask_all(&queued).unwrap());
+    assert!(!replies.contains("Error"), "{transaction} MB: {replies}");
+    let pairs = (0..mset).flat_map(|key| [key.to_string(), "v".repeat(1_000_000)]);
+    burst(node, 1, |_| {
+        vec![request(
+            ["MSET".to_owned()].into_iter().chain(pairs.clone()),
+        )]
+    });
+    burst(node, 1, |_| {
+        Vec::from_iter((0..subscriptions).map(|it| request(["SUBSCRIBE", &it.to_string()])))
+    });
+    burst(node, 1, |_| {
+        vec![set(0, 4 * MIB), request(["GETEX", "0", "EX", "900"])]
+    });
+}
+
+/// Returns the pod, which is then full.
+fn assert_limits(mebibytes: usize, empty: [usize; 4], full: [usize; 4]) -> Option<Pods> {
+    let pods = Pods::empty(&format!("limits-{mebibytes}"), 1, mebibytes * MIB)?;
+    let node = pods.cluster.node(0);
+    assert_serves(node, empty);
+    assert_eq!(node.metric("evicted_items_total"), 0);
+    pods.fill(mebibytes / 256);
+    until("it is full", || node.metric("evicted_items_total") > 0);
+    assert_serves(node, full);
+    Some(pods)
+}
+
+#[test]
+#[ignore = "slow"]
+fn limits_hold_in_256_mib() {
+    let Some(pods) = assert_limits(256, [20, 40, 20, 40_000], [4, 8, 4, 10_000]) else {
+        return;
+    };
+    let (node, folder) = (pods.cluster.node(0), Folder::new());
+    let (status, body) = read_batch(node, 20);
+    assert!(
+        status == 413 && body.contains("HYPERCACHE_BUFFER_LIMIT"),
+        "{body}"
+    );
+    let source = format!("http://{}", node.connect().stream.peer_addr().unwrap());
+    output(command(&[]).args(["copy", &source, &folder.path("backup")])).unwrap();
+    assert!(fs::metadata(folder.path("backup")).unwrap().len() > 150_000_000);
+}
+
+#[test]
+#[ignore = "slow"]
+fn limits_hold_in_512_mib() {
+    assert_limits(512, [45, 80, 40, 100_000], [12, 24, 12, 30_000]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn limits_hold_in_2_gib() {
+    assert_limits(2048, [48, 100, 60, 150_000], [48, 100, 60, 150_000]);
+}
+
+/// The pool's receive buffers grow while the pod has room, and then all fill at once.
+#[test]
+#[ignore = "slow"]
+fn bursts_fill_an_empty_node_and_its_sockets_in_256_mib() {
+    let Some(pods) = Pods::empty("bursts", 1, 256 * MIB) else {
+        return;
+    };
+    let node = pods.cluster.node(0);
+    let pool = Vec::from_iter((0..100).map(|_| {
+        let mut connection = connect(node);
+        connection
+            .ask_all(&[set(0, 1_000_000), set(0, 1_000_000)])
+            .unwrap();
+        connection
+    }));
+    for round in 0..2 {
+        burst(node, 300, |client| {
+            vec![set(300 * round + client, 1_000_000)]
+        });
+    }
+    let start = Barrier::new(pool.len());
+    let replies = in_parallel(pool.into_iter(), |mut connection| {
+        let write = set(0, 1_000_000);
+        start.wait();
+        connection.ask_all(&[write])
+    });
+    let mut replies = replies.unwrap().into_iter().flatten();
+    assert_eq!(replies.find(|it| matches!(it, Value::Error(_))), None);
     pods.assert_alive();
 }

@@ -113,7 +113,10 @@ fn automatic_budgets_fit_the_container_and_explicit_ones_warn() {
         let Some(mut node) = start_in(&cgroups, &settings) else {
             return;
         };
-        assert_eq!(node.metric("buffer_limit_bytes"), mib * MIB);
+        // An empty node adds a loan to an automatic limit.
+        let loan = node.metric("buffer_limit_bytes") - mib * MIB;
+        assert_eq!(loan > 0, buffers == "auto");
+        assert!(loan <= node.metric("memory_limit_bytes") / 2);
         let shown = &node.connect_management().get("/config").json()["settings"];
         assert_eq!(shown["HYPERCACHE_HINT_BYTES"], "11MiB");
         assert_eq!(shown["HYPERCACHE_CONNECTIONS"], "20000");
@@ -172,6 +175,26 @@ fn items_give_way_to_the_data_in_sockets() {
     until("the limit is back", || {
         node.metric("memory_limit_bytes") == 128 * MIB
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_step_in_socket_memory_costs_items_only_its_size() {
+    let cgroups = Folder::new();
+    set_unified(&cgroups, "memory.max", &(256 * MIB).to_string());
+    set_unified(&cgroups, "memory.stat", "sock 0\n");
+    let Some(node) = start_in(&cgroups, &[("HYPERCACHE_MEMORY_LIMIT", "128MiB")]) else {
+        return;
+    };
+    fill(&node, "a");
+    let free = 224 * MIB - anonymous_bytes(&node);
+    set_unified(
+        &cgroups,
+        "memory.stat",
+        &format!("sock {}\n", free + 5 * MIB),
+    );
+    until("items give way", || node.metric("evicted_items_total") > 0);
+    assert!(node.metric("memory_limit_bytes") > 55 * MIB);
 }
 
 #[test]

@@ -502,6 +502,7 @@ fn random_request(rng: &mut Rng) -> Vec<Vec<u8>> {
 fn assert_pipelines_run_as_if_one_by_one(nodes: usize, env: &[(&str, &str)]) {
     let env = [&PATIENT, env, &[("HYPERCACHE_CORES", "2")]].concat();
     let (cluster, alone) = (Cluster::start(nodes, &env), Node::start(&env));
+    let _uploads = env.contains(&CROWDED[0]).then(|| crowd(cluster.node(0)));
     let [mut client, mut subscriber] = [(); 2].map(|()| Client::of(cluster.node(0)));
     let [mut reference, mut listener] = [(); 2].map(|()| Client::of(&alone));
     assert_eq!(
@@ -609,4 +610,38 @@ fn requests_of_a_client_that_has_gone_end_and_return_their_memory() {
     until("its memory is free", || node.metric("buffered_bytes") == 0);
     let count: u64 = Client::of(node).ask("GET a").parse().unwrap();
     assert!(count >= 256 && count.is_multiple_of(2), "{count}");
+}
+
+/// Fills over half of a buffer limit of 22 MiB with writes that never end.
+fn crowd(node: &Node) -> [Client; 4] {
+    let upload = request(["SET", "upload", &"v".repeat(3 << 20)]);
+    let mut clients = [(); 4].map(|()| Client::of(node));
+    for client in &mut clients {
+        client.send(&upload[..upload.len() - 3]);
+    }
+    until("memory is crowded", || {
+        node.metric("buffered_bytes") > 11 << 20
+    });
+    clients
+}
+
+const CROWDED: [(&str, &str); 2] = [
+    ("HYPERCACHE_BUFFER_LIMIT", "22MiB"),
+    ("HYPERCACHE_READ_TIMEOUT", "10m"),
+];
+
+#[test]
+fn scripts_overlap_while_memory_is_crowded() {
+    let cluster = Cluster::start(3, &[&PATIENT[..], &CROWDED, &[BY_KEY]].concat());
+    let (node, script) = (cluster.node(0), format!("EVAL \"{LIMITER}\" 1 a#"));
+    let (_uploads, mut client) = (crowd(node), node.connect_to("redis"));
+    assert!(client.ask(&["EVAL", LIMITER, "1", "first"]).is_ok());
+    freeze_peers(&cluster);
+    assert_overlap(node, &mut client, &numbered(&script, "k"), b"INCR last\r\n");
+}
+
+#[test]
+#[ignore = "slow"]
+fn random_pipelines_run_as_if_one_by_one_while_crowded() {
+    assert_pipelines_run_as_if_one_by_one(3, &[BY_KEY, SLOTS, CROWDED[0], CROWDED[1]]);
 }

@@ -5,6 +5,7 @@ use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use hypercache::cluster::message::{FORMAT, PeerOp};
 use rustls::ClientConfig;
 use rustls::version::TLS13;
 
@@ -182,6 +183,34 @@ fn the_authority_of_nodes_is_replaced_while_clients_write() {
         });
         assert!(is_served(&cluster.address(0, PEERS), &by_new));
     });
+}
+
+#[test]
+fn a_revoked_token_stops_the_frames_of_an_open_connection() {
+    let folder = Folder::new();
+    let file = folder.secret("token", "old\n");
+    let cluster = Cluster::start(
+        1,
+        &[
+            ("HYPERCACHE_PEER_TOKEN_FILE", &file),
+            ("HYPERCACHE_CORES", "1"),
+            SOON,
+        ],
+    );
+    let mut peer = Client::connect(&cluster.address(0, PEERS));
+    let mut frame = vec![FORMAT];
+    PeerOp::Get { key: b"k" }.encode(&mut frame);
+    let head = format!(
+        "POST /peer/v1/operations/0/1 HTTP/1.1\r\nHost: n\r\nAuthorization: Bearer old\r\nContent-Length: {}\r\n\r\n",
+        frame.len()
+    );
+    let mut status = || {
+        peer.send([head.as_bytes(), &frame].concat());
+        peer.answer().status
+    };
+    assert_eq!([status(), status()], [200, 200]);
+    folder.replace_secret("token", "new\n");
+    until("the same head is refused", || status() == 401);
 }
 
 #[test]

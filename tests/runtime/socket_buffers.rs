@@ -18,19 +18,23 @@ async fn bound_pair(party: Party) -> (Stream, Stream) {
     (here, there)
 }
 
-/// A socket that has received much, and whether its buffer has grown.
-async fn busy_receiver(party: Party) -> (Stream, bool) {
+/// A connection whose first end has received much, and whether its buffer has grown.
+async fn busy_receiver(party: Party) -> ((Stream, Stream), bool) {
     const BYTES: usize = 4 << 20;
     let (mut here, mut there) = bound_pair(party).await;
     let first = here.aborter().receive_buffer_bytes();
-    spawn(async move { there.write_all(vec![1; BYTES]).await.0.unwrap() });
-    read_exactly(&mut here, BYTES).await;
+    let mut left = BYTES;
+    while left > 0 {
+        let sent = there.write_now(&vec![1; BYTES]).unwrap();
+        read_exactly(&mut here, sent).await;
+        left = left.saturating_sub(sent);
+    }
     let has_grown = here.aborter().receive_buffer_bytes() > first;
-    (here, has_grown)
+    ((here, there), has_grown)
 }
 
 /// Whether the kernel enlarges a buffer that it may depends on timing, so this waits for one.
-async fn grown_receiver(party: Party) -> Stream {
+async fn grown_receiver(party: Party) -> (Stream, Stream) {
     loop {
         if let (stream, true) = busy_receiver(party).await {
             return stream;
@@ -41,14 +45,24 @@ async fn grown_receiver(party: Party) -> Stream {
 #[test]
 fn receive_buffers_grow_only_within_the_allowance_of_their_party() {
     on_each_driver(async || {
-        // Any buffer that has grown leaves too little for another.
-        set_socket_allowance(8 * SOCKET_BYTES_FREE + 8);
-        let first = grown_receiver(Party::Clients).await;
+        set_socket_allowance(ALLOWANCE / 8);
+        let (mut pool, mut ceilings) = (Vec::new(), 0);
+        // Idle sockets hold back no other, however large their buffers are.
+        while ceilings < ALLOWANCE {
+            let pair = grown_receiver(Party::Clients).await;
+            ceilings += pair.0.aborter().receive_buffer_bytes() - SOCKET_BYTES_FREE;
+            pool.push(pair);
+        }
+        for (_, there) in &mut pool {
+            fill(there).await;
+        }
+        // All queues are measured only now and then.
+        while busy_receiver(Party::Clients).await.1 {}
         for _ in 0..10 {
             assert!(!busy_receiver(Party::Clients).await.1);
         }
         grown_receiver(Party::Peers).await;
-        drop(first);
+        drop(pool);
         grown_receiver(Party::Clients).await;
     });
 }

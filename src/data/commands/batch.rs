@@ -497,6 +497,21 @@ impl Batch {
         self.grant.release();
     }
 
+    /// Frees the room that its copies have not used, unless there is memory to spare. No grant covers that, so
+    /// connections could hold all the memory that their next responses wait for.
+    #[inline]
+    pub(super) fn trim(&mut self) {
+        let bytes = &mut self.arena.bytes;
+        if self.grant.taken() > 0
+            && !self
+                .grant
+                .budget()
+                .is_roomy_with(bytes.capacity() - bytes.len())
+        {
+            bytes.shrink_to_fit();
+        }
+    }
+
     /// The batch's memory use, excluding bytes charged to its grant.
     #[inline]
     pub(super) fn held(&self) -> usize {

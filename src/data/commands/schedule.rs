@@ -499,6 +499,34 @@ impl Schedule {
         (entry, follows)
     }
 
+    /// Adds a script's write of a key that nothing [uses](Schedule::uses): as a command, and as a job that starts when
+    /// that has returned. Later requests wait for the job, which has nothing to do unless the write was put off.
+    pub fn add_tentative(
+        &mut self,
+        core: CoreId,
+        command: &Command<'_>,
+        access: Access,
+        context: Option<Context>,
+    ) -> (CommandId, EntryId) {
+        debug_assert!(
+            !self.uses(command.hash),
+            "it would overtake a request on its key"
+        );
+        self.blockers.clear();
+        let batch = self.open_batch(core);
+        self.blockers.push(batch);
+        let entry = self.push_entry(Kind::Job, None);
+        self.lead(entry, Rank::Compound);
+        self.claims.push(Claim {
+            hash: command.hash,
+            entry,
+            access,
+            has_change: false,
+            has_remote_read: false,
+        });
+        (self.push_command(batch, command, context), entry)
+    }
+
     /// Adds to the blockers what a new claim has to wait for: the newest claim of another kind, and those
     /// that did not wait for each other with it.
     #[inline]
@@ -583,6 +611,7 @@ impl Schedule {
     pub fn put_back(&mut self, mut batch: Box<Batch>) {
         let id = EntryId(batch.slot);
         let postponed = batch.postpone_reads(|hash| self.may_change_later(hash));
+        batch.trim();
         let held = batch.held();
         let entry = self.entry_mut(id);
         debug_assert!(entry.stage == Stage::Started && entry.batch.is_none());

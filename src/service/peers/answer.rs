@@ -5,6 +5,7 @@
 
 use std::io;
 
+use super::head;
 use crate::http::content_length;
 use crate::runtime::Watch;
 
@@ -57,6 +58,13 @@ impl Misdirected {
 /// another node answers than was meant; [`io::ErrorKind::InvalidData`] for everything else but an
 /// answer of status 200 with a length.
 pub fn parse_head(bytes: &[u8]) -> io::Result<Option<AnswerHead>> {
+    if let Some((len, body_len)) = head::lengths(head::ANSWER, bytes) {
+        return Ok(Some(AnswerHead {
+            len,
+            body_len,
+            closes: false,
+        }));
+    }
     let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
     let mut response = httparse::Response::new(&mut fields);
     let len = match response.parse(bytes) {

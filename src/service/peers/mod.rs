@@ -37,6 +37,7 @@ pub mod answer;
 pub mod calls;
 pub mod client;
 pub mod dialer;
+pub mod head;
 pub mod keys;
 pub mod pipelined;
 pub mod receiver;

@@ -103,7 +103,6 @@ pub trait Service {
         job: Self::Job,
         _is_last: bool,
         _pipeline: &mut Pipeline<Self::Format>,
-        _shared: &Rc<Shared<Self::Format>>,
     ) -> Option<Self::Job> {
         Some(job)
     }

@@ -71,6 +71,18 @@ pub trait HttpService: Service {
         pipeline: &mut Pipeline<Self::Format>,
     ) -> Option<Self::Job>;
 
+    /// Responds to the first request in `received` if it is whole, and repeats a head that this connection has been
+    /// admitted with. Returns its length.
+    #[inline]
+    fn handle_repeated(
+        &self,
+        _state: &Self::State,
+        _received: &[u8],
+        _pipeline: &mut Pipeline<Self::Format>,
+    ) -> Option<usize> {
+        None
+    }
+
     /// Responds to a whole request that was not admitted.
     fn deny(
         &self,
@@ -127,6 +139,13 @@ impl<S: HttpService> Protocol<S> for Http {
                 && let Some(next) = self.receive_chunks(input, budget)
             {
                 return next;
+            }
+            if self.chunked.is_none()
+                && let Some(length) = service.handle_repeated(state, input.unread(), pipeline)
+            {
+                handled += 1;
+                input.consume(length);
+                continue;
             }
             let parsed = self
                 .headers

@@ -12,6 +12,7 @@
 mod blame;
 mod job_place;
 mod passes;
+mod tentative;
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -21,10 +22,12 @@ use std::time::Instant;
 pub use blame::{Heaviest, Shares};
 pub use job_place::{Decided, JobPlace, QueuedWrite};
 use passes::Passes;
+pub use tentative::{FollowUp, Tentative};
 
 use super::Context;
 use crate::budget::CoreBudget;
 use crate::clock::UnixMs;
+use crate::commands::schedule::EntryId;
 use crate::commands::{CommandId, Fanout, Outcome, Schedule};
 use crate::hash::{KeyHash, PartitionId};
 use crate::runtime::Segment;
@@ -272,6 +275,8 @@ struct Waiting<F> {
     /// Its place in [`Responses::bytes`].
     at: usize,
     command: CommandId,
+    /// If the command is [`Tentative`], the entry of its job.
+    job: Option<EntryId>,
     format: F,
     counted_as: CommandIndex,
     /// If the request is traced.
@@ -306,7 +311,8 @@ pub struct Pipeline<F> {
     repliers: VecDeque<(usize, Arc<dyn Replier>)>,
     /// The earlier passes.
     passes: Passes<F>,
-
+    /// The service takes these after [`Pipeline::next_batch`].
+    pub follow_ups: Vec<FollowUp>,
     /// See [`CoreBudget::is_crowded`].
     is_crowded: bool,
     has_postponed: bool,
@@ -432,7 +438,7 @@ impl<F: Format> Pipeline<F> {
             waiting: Vec::new(),
             repliers: VecDeque::new(),
             passes: Passes::new(),
-
+            follow_ups: Vec::new(),
             is_crowded: false,
             has_postponed: false,
             is_abandoned: false,
@@ -552,7 +558,9 @@ impl<F: Format> Pipeline<F> {
     /// Whether to write the responses before more requests are handled.
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.responses.len() > PIPELINE_BYTES_MAX.min(self.responses.room) || self.has_postponed
+        self.responses.len() > PIPELINE_BYTES_MAX.min(self.responses.room)
+            || self.has_postponed
+            || self.is_crowded && self.follows_others() && self.responses.len() > self.passing_max
     }
 
     /// Without shared bodies, and without the large values of commands.
@@ -578,6 +586,7 @@ impl<F: Format> Pipeline<F> {
         self.waiting.push(Waiting {
             at: self.responses.bytes.len(),
             command,
+            job: None,
             format,
             counted_as: self.responses.events.running,
             recording: self.measured.recording.take().map(Box::new),

@@ -310,7 +310,7 @@ settings! {
                 "auto, or bytes such as 256MiB, at least four times HYPERCACHE_BODY_LIMIT",
                 |v| none_if("auto", v, |v| bytes(v, 1 << 20..=1 << 40)).map(Option::unwrap_or_default),
             ),
-            "memory for requests and responses in flight; auto is half of the memory that items and the process leave, at most 256MiB, or four times HYPERCACHE_BODY_LIMIT if that is more";
+            "memory for requests and responses in flight; auto is half of the memory that items and the process leave at the moment, at most 256MiB, or four times HYPERCACHE_BODY_LIMIT if that is more";
         pub pipeline_depth: usize = "HYPERCACHE_PIPELINE_DEPTH", "128",
             accepts("a whole number from 1 to 4096", |v| number(v, 1..=4096)),
             "maximum pipelined requests answered in one write";

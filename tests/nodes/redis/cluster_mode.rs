@@ -621,9 +621,9 @@ fn a_cluster_client_waits_for_a_starting_node_to_join() {
     let mut cluster = Cluster::prepare(2, &[SLOTS, SEED]);
     cluster.launch(0);
     let mut client = seed(cluster.node(0));
-    client.send("PING");
+    client.send("PING\r\n");
     cluster.launch(1);
-    assert_eq!(client.reply(), "+PONG");
+    assert_eq!(client.reply(), "PONG");
 }
 
 #[test]
@@ -795,4 +795,18 @@ fn a_pipeline_of_large_writes_shares_its_frames() {
         (0..24).for_each(|_| assert_eq!(client.reply(), "OK"));
     }
     assert!(frames() - before < 400, "{} frames", frames() - before);
+}
+
+#[test]
+fn dbsize_leaves_out_a_key_as_soon_as_it_has_expired() {
+    let cluster = Cluster::start(4, &[SLOTS, LISTENS]);
+    let mut client = Client::of(cluster.node(0));
+    for database in ["1", "0"] {
+        assert_eq!(client.ask_words(["SELECT", database]), "OK");
+        assert_eq!(client.ask("MSET {t}a 1 {t}b 2 {t}c 3"), "OK");
+        assert_eq!(client.ask("DEL {t}c"), "1");
+        assert_eq!(client.ask("SET brief 1 PX 20"), "OK");
+        until("it has expired", || client.ask("EXISTS brief") == "0");
+        assert_eq!(client.ask("DBSIZE"), "2");
+    }
 }

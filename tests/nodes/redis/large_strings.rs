@@ -126,3 +126,42 @@ fn a_huge_offset_changes_nothing() {
     assert_eq!(client.ask("GETBIT k 4294967295"), "0");
     assert_eq!(client.ask("EXISTS k"), "0");
 }
+
+#[test]
+fn a_new_ttl_through_any_node_leaves_the_value_with_its_owners() {
+    let cluster = Cluster::start(5, &[LISTENS, WAITS, NO_SYNC]);
+    let mut clients = [0, 1, 2, 3, 4].map(|node| Client::of(cluster.node(node)));
+    let session = "s".repeat(500_000);
+    assert_eq!(clients[0].ask_words(["SET", "k", &session]), "OK");
+    let before = peer_bytes(&cluster);
+    for client in &mut clients {
+        for request in ["EXPIRE k 900", "PERSIST k", "EXPIRE k 900 NX"].repeat(10) {
+            assert_eq!(client.ask(request), "1");
+        }
+    }
+    let bytes = peer_bytes(&cluster) - before;
+    assert!(bytes < 150 * 2_000, "{bytes}");
+    for client in &mut clients {
+        assert!(client.ask("GET k") == session && client.ask("TTL k") != "-1");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn bitop_combines_more_bitmaps_than_fit_at_once() {
+    let cluster = Cluster::start(4, &[LISTENS, SLOTS, WAITS]);
+    for tag in ["", "{visits}"] {
+        let (days, mut client) = (
+            (0..30).map(|day| format!(" {tag}{day}")),
+            Client::of(cluster.node(0)),
+        );
+        for (bit, day) in (5_600_000..).zip(days.clone()) {
+            assert_eq!(client.ask(&format!("SETBIT{day} {bit} 1")), "0");
+        }
+        for mut client in (0..4).map(|node| Client::of(cluster.node(node))) {
+            let request = format!("BITOP OR {tag}month{}", String::from_iter(days.clone()));
+            assert_eq!(client.ask(&request), "700004");
+            assert_eq!(client.ask(&format!("BITCOUNT {tag}month")), "30");
+        }
+    }
+}

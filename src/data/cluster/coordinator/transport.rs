@@ -37,6 +37,14 @@ impl Coordinator {
         })
     }
 
+    /// Whether there is a finished batch, an outbox to poll or a reader to wake.
+    #[inline]
+    pub fn has_output(&self) -> bool {
+        !self.env.peers.dirty.is_empty()
+            || !self.env.operations.finished.is_empty()
+            || self.env.local.leases().has_woken()
+    }
+
     /// Takes the outboxes to poll: they may have something to send.
     pub fn take_dirty(&mut self, into: &mut Vec<(NodeIx, Lane)>) {
         into.append(&mut self.env.peers.dirty);
@@ -73,6 +81,11 @@ impl Coordinator {
             link.data.set_window(frames);
             self.env.peers.has_backlog |= link.data.backlog() > Backlog::Short;
         }
+    }
+
+    /// Whether a queued frame may leave now.
+    pub fn may_send(&self, node: NodeIx, lane: Lane) -> bool {
+        self.outbox(node, lane).is_some_and(Outbox::may_send)
     }
 
     /// How long the transport may wait before it polls.
@@ -143,7 +156,9 @@ impl Coordinator {
             Lane::Data => link.latency.ended(steady, self.env.peers.late_ms),
             Lane::Bulk => link.large_write_bytes = 0,
         }
-        self.env.peers.dirty.push((node, lane));
+        if link.lane(lane).may_send() {
+            self.env.peers.dirty.push((node, lane));
+        }
         self.env.counters.peer_bytes_received += answer.len() as u64;
         if link.crosses_zones {
             self.env.counters.peer_bytes_cross_zone += answer.len() as u64;

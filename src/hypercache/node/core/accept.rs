@@ -291,7 +291,7 @@ impl Core {
         ));
         let shared = Rc::clone(&self.clients);
         let protocol = Http::new(&shared.limits);
-        let service = Clients::new(self, ClientProtocol::Http, &watch);
+        let service = Clients::new(self, ClientProtocol::Http, &shared, &watch);
         connection::serve(service, state, protocol, shared, stream, watch)
     }
 }

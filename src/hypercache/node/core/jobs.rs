@@ -26,7 +26,7 @@ use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::runtime;
 use crate::server::connection::{Service, Shared};
-use crate::server::pipeline::{Format, JobPlace};
+use crate::server::pipeline::{FollowUp, Format, JobPlace};
 use crate::server::{Calendar, Context, Pipeline};
 use crate::store::Name;
 use crate::telemetry::work::Work;
@@ -73,6 +73,33 @@ pub(super) fn schedule<F: Format + 'static>(
     };
     let mut own = shared.take_pipeline(service);
     let place = pipeline.add_job(&footprint, job.order, job.weight + TASK_BYTES, &mut own);
+    spawn(job, place, own, state, shared);
+    None
+}
+
+/// Spawns the job that a tentative write has turned into.
+pub(super) fn follow_up<F: Format + 'static>(
+    follow_up: FollowUp,
+    service: &impl Service<Format = F>,
+    state: &ConnectionState,
+    shared: &Rc<Shared<F>>,
+) {
+    let Ok(job) = follow_up.job.downcast::<Job<F>>() else {
+        unreachable!("a protocol makes jobs of its own format")
+    };
+    let mut own = shared.take_pipeline(service);
+    own.begin();
+    own.responses.events.running = follow_up.counted_as;
+    spawn(*job, follow_up.place, own, state, shared);
+}
+
+fn spawn<F: Format + 'static>(
+    job: Job<F>,
+    place: Rc<JobPlace>,
+    mut own: Box<Pipeline<F>>,
+    state: &ConnectionState,
+    shared: &Rc<Shared<F>>,
+) {
     let mut memory = ConnectionBudget::new(Rc::clone(&shared.budget));
     memory.hold(job.weight + TASK_BYTES);
     let (connection, state) = (Rc::clone(&state.answers), state.fork());
@@ -86,7 +113,6 @@ pub(super) fn schedule<F: Format + 'static>(
         place.finish(responses, memory).await;
         connection.job_ended(place.entry, &state.answers);
     });
-    None
 }
 
 /// Runs a job of the connection to its end, and records it.

@@ -1,6 +1,5 @@
 //! Serves Redis and memcached clients: the core's side of [`clients::service`](crate::clients::service).
 
-use std::marker::PhantomData;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{self, Poll};
@@ -34,17 +33,22 @@ pub(super) struct Clients<F> {
     socket: Aborter,
     /// Whether the client connected although the node was draining.
     came_late: bool,
-    protocol: PhantomData<fn() -> F>,
+    shared: Rc<Shared<F>>,
 }
 
 impl<F> Clients<F> {
-    pub(super) fn new(core: Rc<Core>, protocol: ClientProtocol, watch: &Watch) -> Rc<Self> {
+    pub(super) fn new(
+        core: Rc<Core>,
+        protocol: ClientProtocol,
+        shared: &Rc<Shared<F>>,
+        watch: &Watch,
+    ) -> Rc<Self> {
         Rc::new(Self {
             is_http: protocol == ClientProtocol::Http,
             socket: watch.socket(),
             came_late: core.is_draining(),
             core,
-            protocol: PhantomData,
+            shared: Rc::clone(shared),
         })
     }
 }
@@ -86,13 +90,15 @@ impl<F: Format + 'static> Service for Clients<F> {
         job: Job<F>,
         is_last: bool,
         pipeline: &mut Pipeline<F>,
-        shared: &Rc<Shared<F>>,
     ) -> Option<Job<F>> {
-        jobs::schedule(job, is_last, self, state, pipeline, shared)
+        jobs::schedule(job, is_last, self, state, pipeline, &self.shared)
     }
 
     async fn advance(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
         self.core.advance_pipeline(state, pipeline).await;
+        while let Some(follow_up) = pipeline.follow_ups.pop() {
+            jobs::follow_up(follow_up, self, state, &self.shared);
+        }
     }
 
     fn poll_returned(&self, state: &ConnectionState, context: &task::Context<'_>) -> Poll<()> {
@@ -241,7 +247,7 @@ impl Core {
         ));
         watch.read_ahead_within(&shared.budget);
         let protocol = Requests::new(&shared.limits, protocol);
-        let service = Clients::new(self, P::PROTOCOL, &watch);
+        let service = Clients::new(self, P::PROTOCOL, &shared, &watch);
         connection::serve(service, state, protocol, shared, stream, watch)
     }
 }

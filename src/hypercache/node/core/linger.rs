@@ -21,12 +21,18 @@ const AFTER_MESSAGE_MS: u64 = 10_000;
 /// A publisher waits for the frames of a stalled core no more often than this, for a millisecond each time.
 const WAITS_MAX: u32 = 10;
 
+/// After so many frames have waited in vain for further requests, only each [`PROBE_EVERY`]th waits.
+const LONE_FRAMES_MAX: u32 = 8;
+const PROBE_EVERY: u32 = 16;
+
 /// The recent operations of one link.
 #[derive(Debug, Default)]
 pub(super) struct LinkLoad {
     window_end_ms: u64,
     operations: usize,
     busy_until_ms: u64,
+    /// Frames since the last one whose wait has brought requests.
+    lone_frames: u32,
 }
 
 impl LinkLoad {
@@ -37,6 +43,18 @@ impl LinkLoad {
         self.operations += operations;
         if self.operations >= BUSY_OPERATIONS {
             self.busy_until_ms = self.window_end_ms + WINDOW_MS;
+        }
+    }
+
+    /// Whether an awaited frame is worth holding for the next turns. Must be asked once for each.
+    pub(super) fn expects_requests(&mut self) -> bool {
+        self.lone_frames = self.lone_frames.wrapping_add(1);
+        self.lone_frames <= LONE_FRAMES_MAX || self.lone_frames.is_multiple_of(PROBE_EVERY)
+    }
+
+    pub(super) fn note_gathered(&mut self, has_gained: bool) {
+        if has_gained {
+            self.lone_frames = 0;
         }
     }
 

@@ -11,7 +11,7 @@
 //! | [`pipelines`] | runs the commands that a connection's schedule starts |
 //! | [`other_cores`] | sends commands to the cores that own the keys, and carries out theirs |
 //! | [`peer_links`], `peer_frames` | connections to other nodes, and the frames on them |
-//! | [`linger`] | when writes at ONE wait to share a frame |
+//! | [`linger`], `nudges` | when a frame waits for more operations, and when an empty one follows it |
 //! | [`pubsub`] | takes published messages to subscribers |
 //! | [`key_events`] | publishes key events, and tells all nodes which are wanted |
 //! | `topology` | what clients of Redis Cluster and Sentinel are told |
@@ -52,6 +52,7 @@ pub mod linger;
 mod listing;
 pub mod memory_limit;
 mod meter;
+mod nudges;
 mod other_cores;
 mod peer_frames;
 pub mod peer_links;
@@ -194,6 +195,9 @@ pub struct Core {
 
     // Other nodes.
     peer_links: PeerLinks,
+    /// Counts the changes of members and of credentials, after which peers have to be admitted again.
+    peer_terms: Cell<u64>,
+    nudges: nudges::NudgeTimer,
     dirty: Cell<Vec<(NodeIx, Lane)>>,
     dialing: Dialing,
     /// With the timeouts of bulk requests.
@@ -298,6 +302,8 @@ impl Core {
             targets: Targets::default(),
 
             peer_links: PeerLinks::default(),
+            peer_terms: Cell::new(0),
+            nudges: nudges::NudgeTimer::default(),
             dirty: Cell::default(),
             calls: PeerCalls::new(&dialing, steering, IDLE_CALLS_MAX),
             bulk_calls: PeerCalls::new(&bulk_dialing, steering, IDLE_CALLS_MAX),
@@ -340,6 +346,8 @@ impl Core {
         runtime::spawn(Rc::clone(&self).tick());
         runtime::spawn(Rc::clone(&self).cluster_tick());
         runtime::spawn(Rc::clone(&self).busy_poll());
+        let core = Rc::clone(&self);
+        runtime::spawn(async move { core.nudges.run(|now| core.peer_links.nudge(now)).await });
         runtime::spawn(Rc::clone(&self).publish_key_events());
         runtime::spawn(Rc::clone(&self).follow_interests());
         let mut messages = Vec::new();
@@ -479,6 +487,7 @@ impl Core {
         self.cluster
             .borrow_mut()
             .set_view(Arc::clone(&view), self.now());
+        self.peer_terms.update(|it| it + 1);
         self.peer_links.follow(self, &view);
         for calls in [&self.calls, &self.bulk_calls, &self.listing_calls] {
             calls.follow(&view);
@@ -496,6 +505,7 @@ impl Core {
         for dialing in [&self.dialing, &self.bulk_dialing] {
             dialing.auth.replace(security.peer_auth.clone());
         }
+        self.peer_terms.update(|it| it + 1);
         self.access.set_security(security);
     }
 
@@ -503,6 +513,12 @@ impl Core {
     /// wakes connections.
     fn after_cluster(&self) {
         self.has_coordinated.set(true);
+        (self.clients.budget.backlog()).update(self.cluster.borrow().delayed_writes());
+        self.note_key_events();
+        self.follow_shard_size();
+        if !self.cluster.borrow().has_output() {
+            return;
+        }
         let mut finished = self.finished.take();
         let mut dirty = self.dirty.take();
         let mut woken = Vec::new();
@@ -511,7 +527,6 @@ impl Core {
             cluster.take_finished(&mut finished);
             cluster.take_dirty(&mut dirty);
             cluster.leases_mut().take_woken(&mut woken);
-            (self.clients.budget.backlog()).update(cluster.delayed_writes());
         }
         for (batch, reply_to) in finished.drain(..) {
             let task = Task::Batch(batch);
@@ -527,8 +542,6 @@ impl Core {
         for (node, lane) in dirty.drain(..) {
             self.peer_links.wake(node, lane);
         }
-        self.note_key_events();
-        self.follow_shard_size();
         self.finished.replace(finished);
         self.dirty.replace(dirty);
     }

@@ -55,7 +55,15 @@ struct InFlight {
     sequence: u64,
     /// Whether it was sent over an earlier connection too.
     is_repeated: bool,
-    calling: Option<Calling>,
+    calling: Option<Box<Calling>>,
+}
+
+/// When an empty frame follows the last write, if a frame is still in flight by then.
+#[derive(Clone, Copy, PartialEq)]
+enum Nudge {
+    None,
+    At(Instant),
+    Due,
 }
 
 type Tag = Option<InFlight>;
@@ -72,6 +80,9 @@ pub(super) struct PeerLink {
     /// Rings when there may be something to send, or the connection has ended.
     pub(super) alarm: Alarm,
     round_trips: Cell<RoundTrips>,
+    nudge: Cell<Nudge>,
+    /// Whether the sending task waits for the last answers on a connection, in order to close it.
+    is_closing: Cell<bool>,
     connection: RefCell<Weak<Connection<Tag>>>,
     /// Set while a second connection is tried.
     is_redialing: Cell<bool>,
@@ -98,6 +109,8 @@ impl PeerLink {
             is_gone: Cell::new(false),
             alarm: Alarm::default(),
             round_trips: Cell::default(),
+            nudge: Cell::new(Nudge::None),
+            is_closing: Cell::new(false),
             connection: RefCell::default(),
             is_redialing: Cell::new(false),
             redialed_at: Cell::new(None),
@@ -109,7 +122,7 @@ impl PeerLink {
             core: Rc::clone(core),
             link: Rc::clone(&link),
             sender: None,
-            written_at: Instant::now(),
+
             nudges: 0,
             load: LinkLoad::default(),
         };
@@ -121,6 +134,25 @@ impl PeerLink {
     pub(super) fn stop(&self) {
         self.is_gone.set(true);
         self.alarm.ring();
+    }
+
+    /// Wakes the sending task if its nudge is due. Otherwise returns when it will be.
+    pub(super) fn nudge(&self, now: Instant) -> Option<Instant> {
+        match self.nudge.get() {
+            Nudge::At(_) if !self.has_frames_in_flight() => self.nudge.set(Nudge::None),
+            Nudge::At(due) if due > now => return Some(due),
+            Nudge::At(_) => {
+                self.nudge.set(Nudge::Due);
+                self.alarm.ring();
+            }
+            Nudge::None | Nudge::Due => {}
+        }
+        None
+    }
+
+    fn has_frames_in_flight(&self) -> bool {
+        let connection = self.connection.borrow().upgrade();
+        connection.is_some_and(|it| it.awaits(Option::is_some))
     }
 
     pub(super) fn counts(&self) -> PeerCounts {
@@ -225,6 +257,9 @@ impl PeerLink {
         {
             self.take_answer(&core, answer);
             memory.hold(0);
+            if self.is_closing.get() {
+                self.alarm.ring();
+            }
         }
         self.alarm.ring();
     }
@@ -237,7 +272,7 @@ impl PeerLink {
         round_trips.add(answer.round_trip, answer.at);
         self.round_trips.set(round_trips);
         if let Some(calling) = frame.calling {
-            core.end_call(calling, false);
+            core.end_call(*calling, false);
         }
         self.tell(core, |cluster, now| {
             if *lane == Lane::Data {
@@ -256,7 +291,7 @@ impl PeerLink {
             Lane::Data => core.meter.begin_lightly(Work::PeerAnswers),
             Lane::Bulk => core.meter.begin(Work::PeerAnswers),
         };
-        news(&mut core.cluster.borrow_mut(), core.now());
+        news(&mut core.cluster.borrow_mut(), core.meter.began_at(&piece));
         core.after_cluster();
         core.meter.end(piece);
     }
@@ -281,7 +316,7 @@ struct Carrier {
     core: Rc<Core>,
     link: Rc<PeerLink>,
     sender: Option<Sender<Tag>>,
-    written_at: Instant,
+
     /// How many nudges have followed the last frame.
     nudges: u32,
     load: LinkLoad,
@@ -291,7 +326,14 @@ impl Carrier {
     async fn run(mut self) {
         let link = Rc::clone(&self.link);
         loop {
-            gather(&self.core, link.node, link.lane, &link.alarm, &self.load).await;
+            gather(
+                &self.core,
+                link.node,
+                link.lane,
+                &link.alarm,
+                &mut self.load,
+            )
+            .await;
             while let Some(ended) = self.sender.take_if(|it| it.connection().has_ended()) {
                 self.recover(ended).await;
             }
@@ -299,8 +341,9 @@ impl Carrier {
             let is_outdated = self
                 .connection()
                 .is_some_and(|it| !link.dialer.is_current(&it.route));
-            if is_outdated || link.is_gone.get() {
-                if self.has_frames_in_flight() {
+            link.is_closing.set(is_outdated || link.is_gone.get());
+            if link.is_closing.get() {
+                if link.has_frames_in_flight() {
                     self.wait().await;
                     continue;
                 }
@@ -309,10 +352,13 @@ impl Carrier {
                     return;
                 }
             }
-            match self.next_frame() {
-                Some((frame, request)) => self.send(frame, request).await,
-                None => self.wait().await,
+            if let Some((frame, request)) = self.next_frame() {
+                self.send(frame, request).await;
+                if self.core.cluster.borrow().may_send(link.node, link.lane) {
+                    continue;
+                }
             }
+            self.wait().await;
         }
     }
 
@@ -320,18 +366,13 @@ impl Carrier {
         self.sender.as_ref().map(|sender| &**sender.connection())
     }
 
-    fn has_frames_in_flight(&self) -> bool {
-        self.connection()
-            .is_some_and(|it| it.awaits(Option::is_some))
-    }
-
     fn next_frame(&mut self) -> Option<(InFlight, Request)> {
         let (node, lane) = (self.link.node, self.link.lane);
         let mut cluster = self.core.cluster.borrow_mut();
         let (sequence, frame) = cluster.poll(node, lane)?;
         self.load.note_sent(frame.len(), runtime::boot_ms());
-        let calling = self.core.begin_call(node, lane, frame);
-        let request = self.link.request_of(frame, calling.as_ref());
+        let calling = self.core.begin_call(node, lane, frame).map(Box::new);
+        let request = self.link.request_of(frame, calling.as_deref());
         let is_repeated = false;
         Some((
             InFlight {
@@ -356,7 +397,10 @@ impl Carrier {
     async fn write(&mut self, tag: Tag, request: Request) {
         if let Some(sender) = &mut self.sender {
             sender.send(tag, request).await;
-            self.written_at = Instant::now();
+            let after = self.link.round_trips.get().nudge_after(self.nudges);
+            let due = after.map(|after| Instant::now() + after);
+            self.link.nudge.set(due.map_or(Nudge::None, Nudge::At));
+            due.into_iter().for_each(|due| self.core.nudges.set(due));
         }
     }
 
@@ -375,25 +419,20 @@ impl Carrier {
 
     /// Waits for something to do, or sends a nudge if that is due.
     async fn wait(&mut self) {
-        let nudge_after = self.link.round_trips.get().nudge_after(self.nudges);
-        let Some(nudge_after) = nudge_after.filter(|_| self.has_frames_in_flight()) else {
+        if self.link.nudge.get() != Nudge::Due || !self.link.has_frames_in_flight() {
             return self.link.alarm.rung().await;
-        };
-        match nudge_after.checked_sub(self.written_at.elapsed()) {
-            Some(left) => self.link.alarm.pause(left).await,
-            None => {
-                self.nudges += 1;
-                if let Some(connection) = self.sender.as_ref().map(Sender::connection)
-                    && self.nudges == NUDGES_BEFORE_REDIAL
-                    && connection.has_new_losses()
-                {
-                    self.link
-                        .begin_redial(Rc::clone(connection), GRACE_AFTER_LOSS);
-                }
-                self.write(None, self.link.request_of(&Travelling::default(), None))
-                    .await;
-            }
         }
+        self.link.nudge.set(Nudge::None);
+        self.nudges += 1;
+        if let Some(connection) = self.sender.as_ref().map(Sender::connection)
+            && self.nudges == NUDGES_BEFORE_REDIAL
+            && connection.has_new_losses()
+        {
+            self.link
+                .begin_redial(Rc::clone(connection), GRACE_AFTER_LOSS);
+        }
+        self.write(None, self.link.request_of(&Travelling::default(), None))
+            .await;
     }
 
     /// Repeats or fails the frames that a connection has left unanswered.
@@ -428,13 +467,13 @@ impl Carrier {
     fn request_again(&self, frame: &InFlight) -> Option<Request> {
         let cluster = self.core.cluster.borrow();
         let kept = cluster.in_flight(self.link.node, self.link.lane, frame.sequence)?;
-        Some(self.link.request_of(kept, frame.calling.as_ref()))
+        Some(self.link.request_of(kept, frame.calling.as_deref()))
     }
 
     fn fail(&self, frame: InFlight, error: &io::Error) {
         let Self { core, link, .. } = self;
         if let Some(calling) = frame.calling {
-            core.end_call(calling, true);
+            core.end_call(*calling, true);
         }
         tracing::debug!(
             core = core.id.index(),
@@ -449,7 +488,7 @@ impl Carrier {
 }
 
 /// Lets a small frame take more operations, because it costs as much as several of them.
-async fn gather(core: &Core, node: NodeIx, lane: Lane, alarm: &Alarm, load: &LinkLoad) {
+async fn gather(core: &Core, node: NodeIx, lane: Lane, alarm: &Alarm, load: &mut LinkLoad) {
     let leeway = || core.cluster.borrow().leeway(node, lane);
     if leeway() == Leeway::Linger && load.is_busy(runtime::boot_ms()) {
         let until_urgent = async {
@@ -460,11 +499,12 @@ async fn gather(core: &Core, node: NodeIx, lane: Lane, alarm: &Alarm, load: &Lin
         let has_lingered = core.node.lingering.hold(until_urgent).await;
         core.counters.peer_frames_lingered.add(has_lingered.into());
     }
-    if leeway() != Leeway::WhileBusy {
+    // The task was woken behind the others of its turn, so their operations are in the frame already.
+    if leeway() != Leeway::WhileBusy || !load.expects_requests() {
         return;
     }
     let requests = || core.counters.requests.get() + core.counters.operations_for_others.get();
-    let began = Instant::now();
+    let (began, at_first) = (Instant::now(), requests());
     let mut quiet_turns = 0;
     while quiet_turns < QUIET_TURNS && leeway() == Leeway::WhileBusy && began.elapsed() < GATHER {
         let before = requests();
@@ -475,4 +515,5 @@ async fn gather(core: &Core, node: NodeIx, lane: Lane, alarm: &Alarm, load: &Lin
             0
         };
     }
+    load.note_gathered(requests() != at_first);
 }

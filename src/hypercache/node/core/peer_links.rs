@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Instant;
 
 use super::Core;
 use super::peer_frames::PeerLink;
@@ -48,6 +49,17 @@ impl PeerLinks {
         if let Some(Some(lanes)) = self.0.borrow().get(node.index()) {
             lanes[lane as usize].alarm.ring();
         }
+    }
+
+    /// Wakes the links whose nudge is due. Returns when the next one is.
+    pub fn nudge(&self, now: Instant) -> Option<Instant> {
+        let links = self.0.borrow();
+        links
+            .iter()
+            .flatten()
+            .flatten()
+            .filter_map(|link| link.nudge(now))
+            .min()
     }
 
     /// What this core knows of the network to each peer, with its ID.

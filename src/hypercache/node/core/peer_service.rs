@@ -5,6 +5,7 @@
 //! frames are split and forwarded through mailboxes. Membership messages go to the control thread,
 //! and the connection waits for its reply.
 
+use std::cell::RefCell;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use crate::cluster::pubsub::{Frame, Question};
 use crate::cluster::tracking::{Changes, Cursor, Relay};
 use crate::commands::Fanout;
 use crate::hash::{CoreCount, CoreId};
-use crate::http::{Head, Method, Status};
+use crate::http::{Connection, Head, Method, Status};
 use crate::node::access::{ListenerKind, Session};
 use crate::node::figures::{Figures, Topic};
 use crate::node::messages::ControlMessage;
@@ -32,7 +33,7 @@ use crate::peers::receiver::{NAME, SEED, seed_hash};
 use crate::peers::{
     CHANGES_PATH, DRAIN_PATH, KEYS_NAME, KEYS_PARAMETERS, KEYS_PATH, KEYS_RECEIVER, LISTENERS_PATH,
     MAP_READS_PATH, MEMBERSHIP_PATH, MESSAGES_PATH, OPERATIONS_PATH, RECEIVER, RELAYS_PATH, SENDER,
-    SUBSCRIPTIONS_PATH, address,
+    SUBSCRIPTIONS_PATH, address, head,
 };
 use crate::runtime::{self, Listener, Party, Stream, Transport, Wait, Watch, oneshot};
 use crate::server::connection::{self, Service};
@@ -132,10 +133,13 @@ impl PeerJob {
     }
 }
 
+/// Serves one connection.
 pub struct PeerService {
     core: Rc<Core>,
     /// This node's ID and its advertised address, as requests name them.
     me: [String; 2],
+    /// The head of the last frame for this core, up to its length, and the [`Core::peer_terms`] that admitted it.
+    admitted: RefCell<Option<(Vec<u8>, u64)>>,
 }
 
 impl PeerService {
@@ -144,12 +148,17 @@ impl PeerService {
         let address = view.node(view.me()).map_or("", |me| &me.peer_address);
         let me = [&*core.node.settings.node_id, address].map(|it| NodeHash::of(it).to_string());
         drop(view);
-        let service = Rc::new(Self { core, me });
+        let service = || {
+            Rc::new(Self {
+                core: Rc::clone(&core),
+                me: me.clone(),
+                admitted: RefCell::default(),
+            })
+        };
         server::accept(listener, "peers", async |stream, from| {
-            let core = &service.core;
             core.note_activity();
             match server::make_room(&core.peer_connections, CONNECTIONS_MAX, &stream).await {
-                Some(watch) => runtime::spawn(Rc::clone(&service).serve(stream, from.ip(), watch)),
+                Some(watch) => runtime::spawn(service().serve(stream, from.ip(), watch)),
                 None => core.counters.peer_connections_refused.add(1),
             }
         })
@@ -358,25 +367,47 @@ impl PeerService {
             let frame = PeerFrame::new(sent_by, body.into_owned());
             return Ok(Some((PeerJob::Frame(frame), serving)));
         }
-        let mut answer = std::mem::take(&mut pipeline.responses.scratch);
+        let is_plain = form.connection == Connection::KeepAlive
+            && head.traceparent.is_none()
+            && !head.expects_continue;
+        if is_plain && !is_empty {
+            let expected = head::before_length(request.raw_head);
+            self.admitted
+                .replace(expected.map(|it| (it.to_vec(), core.peer_terms.get())));
+        }
+        let answer_len = self.execute(&body, form, pipeline);
+        if let Some(begun) = &serving {
+            core.end_serving(begun, body.len(), answer_len);
+        }
+        Ok(None)
+    }
+
+    /// Carries out a frame for this core, and responds. Returns the length of the answer, unless it was malformed.
+    fn execute(
+        &self,
+        frame: &[u8],
+        form: Form,
+        pipeline: &mut Pipeline<NoFormat>,
+    ) -> Option<usize> {
+        let (core, mut answer) = (&self.core, std::mem::take(&mut pipeline.responses.scratch));
         answer.clear();
         let piece = core.meter.begin_lightly(Work::PeerFrames);
         let now = core.meter.began_at(&piece);
         let served = core
             .cluster
             .borrow_mut()
-            .handle_frame(&body, now, &mut answer);
+            .handle_frame(frame, now, &mut answer);
         core.after_cluster();
-        let served = served.map_err(|_| malformed());
-        let bytes = served.as_ref().map(|()| &answer[..]);
-        self.respond_bytes(pipeline, form, bytes);
-        if let Some(begun) = &serving {
-            let answer = served.is_ok().then_some(answer.len());
-            core.end_serving(begun, body.len(), answer);
+        match (served, form.connection) {
+            (Ok(()), Connection::KeepAlive) => {
+                head::put_answer(&mut pipeline.responses.bytes, &answer)
+            }
+            (Ok(()), _) => self.respond_bytes(pipeline, form, Ok(&answer)),
+            (Err(_), _) => self.respond_bytes(pipeline, form, Err(&malformed())),
         }
         pipeline.responses.scratch = answer;
         core.meter.end(piece);
-        Ok(None)
+        served.is_ok().then_some(pipeline.responses.scratch.len())
     }
 
     /// Whether a frame has to wait for the memory of its answer.
@@ -601,6 +632,34 @@ impl HttpService for PeerService {
                 None
             }
         }
+    }
+
+    #[inline]
+    fn handle_repeated(
+        &self,
+        state: &ConnectionState,
+        received: &[u8],
+        pipeline: &mut Pipeline<NoFormat>,
+    ) -> Option<usize> {
+        let (core, admitted) = (&self.core, self.admitted.borrow());
+        let (expected, _) = admitted
+            .as_ref()
+            .filter(|it| it.1 == core.peer_terms.get())?;
+        let (head_len, body_len) = head::lengths(expected, received)?;
+        let frame = received.get(head_len..head_len + body_len)?;
+        core.note_activity();
+        if core.access.check_certificates(&state.session).is_some() || self.needs_turn(frame) {
+            return None;
+        }
+        core.counters
+            .peer_frames
+            .add(u64::from(frame != [message::FORMAT]));
+        let form = Form {
+            connection: Connection::KeepAlive,
+            head_only: false,
+        };
+        self.execute(frame, form, pipeline);
+        Some(head_len + body_len)
     }
 
     fn refuse(&self, error: &ApiError, form: Form, pipeline: &mut Pipeline<NoFormat>) {

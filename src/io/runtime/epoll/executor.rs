@@ -21,7 +21,7 @@ use slab::Slab;
 use super::reactor::Reactor;
 
 /// Tasks that keep waking each other run so many times before the core looks for I/O again.
-const PASSES_MAX: usize = 8;
+const PASSES_MAX: usize = 16;
 
 thread_local! {
     static CURRENT: RefCell<Option<Rc<Executor>>> = const { RefCell::new(None) };
@@ -142,15 +142,17 @@ impl Executor {
         loop {
             let yielded = self.yielded.borrow().len();
             self.take_events(yielded == 0 && self.ready.borrow().is_empty())?;
-            for resumed in [0, yielded] {
-                self.resumed.set(self.resumed.get() + resumed);
+            let mut ran = self.run_ready(&mut poll_main);
+            if ran.is_pending() && yielded > 0 {
+                self.resumed.set(self.resumed.get() + yielded);
                 self.yielded
                     .borrow_mut()
-                    .drain(..resumed)
+                    .drain(..yielded)
                     .for_each(Waker::wake);
-                if let Poll::Ready(output) = self.run_ready(&mut poll_main) {
-                    return Ok(output);
-                }
+                ran = self.run_ready(&mut poll_main);
+            }
+            if let Poll::Ready(output) = ran {
+                return Ok(output);
             }
         }
     }
@@ -212,10 +214,12 @@ impl Executor {
         }
         self.reactor.poll(is_idle && self.woken.is_empty())?;
         self.remote.is_parked.store(false, Ordering::Relaxed);
-        self.woken
-            .try_iter()
-            .take(self.woken.len())
-            .for_each(|task| self.queue(task));
+        if !self.woken.is_empty() {
+            self.woken
+                .try_iter()
+                .take(self.woken.len())
+                .for_each(|task| self.queue(task));
+        }
         Ok(())
     }
 

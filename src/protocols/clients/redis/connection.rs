@@ -58,6 +58,8 @@ pub struct Connection {
     parser: Parser,
     /// Whether more input had arrived behind the last request.
     is_in_pipeline: bool,
+    /// How many requests of its pipeline came before that one. A job ends a pass, but not this count.
+    position: u16,
     session: Session,
 }
 
@@ -71,6 +73,7 @@ impl Connection {
             multi_key_bytes_max: request_bytes_max,
             parser: Parser::default(),
             is_in_pipeline: false,
+            position: 0,
             session: Session::default(),
         }
     }
@@ -150,7 +153,12 @@ impl Connection {
         session.is_loading &= !is_first;
         pipeline.responses.is_for_lone_request =
             is_first && !has_more && length <= LONE_BYTES_MAX && !pipeline.follows_others();
-        let may_have_more = others.is_multiple_of(PREFETCHED_MAX) && has_more;
+        self.position = if is_first {
+            0
+        } else {
+            self.position.wrapping_add(1)
+        };
+        let may_have_more = usize::from(self.position).is_multiple_of(PREFETCHED_MAX) && has_more;
         // In other databases the stored key differs, so the raw key's hash would be wrong.
         if may_have_more && session.database == Namespace::DEFAULT {
             service.prefetch_keys(keys_to_prefetch(&bytes[length..]), pipeline);

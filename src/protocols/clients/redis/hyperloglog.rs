@@ -35,6 +35,9 @@ const SPARSE_RANK_MAX: u8 = 32;
 /// More elements are added faster by decoding all registers than by a walk for each.
 const SPARSE_EDITS_MAX: usize = 8;
 
+/// How many bytes of a sparse value are passed over at once.
+const STRIDE: usize = 16;
+
 /// A sparse value whose registers are all zero.
 pub const EMPTY: &[u8] = b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80\x7f\xff";
 
@@ -74,7 +77,7 @@ impl HyperLogLog {
                 let groups = parsed.registers.as_chunks_mut().0.iter_mut();
                 (groups.zip(body.as_chunks().0)).for_each(|(four, bytes)| *four = unpack(*bytes));
             }
-            (_, body) => for_each_run(body, |_, registers, rank| {
+            (_, body) => for_each_run(body, 0..REGISTERS, |_, registers, rank| {
                 if rank > 0 {
                     parsed.registers[registers].fill(rank);
                 }
@@ -126,7 +129,7 @@ impl HyperLogLog {
                     }
                 }
             }
-            (_, body) => for_each_run(body, |_, registers, rank| {
+            (_, body) => for_each_run(body, 0..REGISTERS, |_, registers, rank| {
                 by_rank[usize::from(rank)] += registers.len() as u32
             })?,
         }
@@ -200,14 +203,34 @@ fn push_run(out: &mut Vec<u8>, rank: u8, length: usize) -> Option<()> {
     Some(())
 }
 
-/// Visits the runs of a sparse body, each with its bytes, its registers and their rank.
+/// How many registers these bytes have, if each is a run of its own. They are summed all at once.
 #[inline]
+fn registers_in(bytes: &[u8; STRIDE]) -> Option<usize> {
+    let has_long_run = bytes.iter().fold(false, |has, byte| has | (byte >> 6 == 1));
+    let lengths = bytes.map(|byte| byte & if byte < 0x80 { 0x3f } else { 3 });
+    (!has_long_run).then(|| STRIDE + lengths.iter().map(|&it| u32::from(it)).sum::<u32>() as usize)
+}
+
+/// Checks a sparse body, and visits the runs that have `wanted` registers: each with its bytes, its
+/// registers and their rank.
+#[inline(always)]
 fn for_each_run(
     body: &[u8],
+    wanted: Range<usize>,
     mut visit: impl FnMut(Range<usize>, Range<usize>, u8),
 ) -> Result<(), Malformed> {
+    let is_wanted = |first: usize, count: usize| first < wanted.end && first + count > wanted.start;
     let (mut at, mut filled) = (0, 0);
     while let Some(&byte) = body.get(at) {
+        if at % STRIDE == 0
+            && filled < REGISTERS
+            && !wanted.contains(&filled)
+            && let Some(count) = body[at..].first_chunk().and_then(registers_in)
+            && !is_wanted(filled, count)
+        {
+            (at, filled) = (at + STRIDE, filled + count);
+            continue;
+        }
         let low = usize::from(byte & 0x3f);
         let (bytes, rank, more) = match byte >> 6 {
             0 => (1, 0, low),
@@ -221,7 +244,9 @@ fn for_each_run(
         if filled + more >= REGISTERS {
             return Err(Malformed::Corrupt);
         }
-        visit(at..at + bytes, filled..filled + more + 1, rank);
+        if is_wanted(filled, more + 1) {
+            visit(at..at + bytes, filled..filled + more + 1, rank);
+        }
         (at, filled) = (at + bytes, filled + more + 1);
     }
     (filled == REGISTERS)
@@ -233,22 +258,23 @@ fn for_each_run(
 fn raise_sparse(body: &mut Cow<'_, [u8]>, (index, rank): (usize, u8)) -> Result<bool, Malformed> {
     // The runs of the register and of its neighbours, with which it may merge.
     let (mut runs, mut replaced, mut is_raised) = (Vec::new(), body.len()..0, false);
-    for_each_run(body, |bytes, registers, old| {
-        if index + 1 < registers.start || index > registers.end {
-            return;
-        }
-        replaced = replaced.start.min(bytes.start)..bytes.end;
-        if registers.contains(&index) {
-            is_raised = rank > old;
-            runs.extend([
-                (old, index - registers.start),
-                (rank, 1),
-                (old, registers.end - index - 1),
-            ]);
-        } else {
-            runs.push((old, registers.len()));
-        }
-    })?;
+    for_each_run(
+        body,
+        index.saturating_sub(1)..index + 2,
+        |bytes, registers, old| {
+            replaced = replaced.start.min(bytes.start)..bytes.end;
+            if registers.contains(&index) {
+                is_raised = rank > old;
+                runs.extend([
+                    (old, index - registers.start),
+                    (rank, 1),
+                    (old, registers.end - index - 1),
+                ]);
+            } else {
+                runs.push((old, registers.len()));
+            }
+        },
+    )?;
     if !is_raised {
         return Ok(true);
     }

@@ -18,8 +18,8 @@ use crate::clients::reply_memory::{NoRoom, ReplyMemory};
 use crate::clock::UnixMs;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::{CommandId, Outcome};
-use crate::server::pipeline::Decided;
-use crate::store::Shard;
+use crate::server::pipeline::{Decided, QueuedWrite};
+use crate::store::{Shard, ValueView};
 
 /// How often a write tries to follow the one before it on its key. Then it waits for its turn.
 const ATTEMPTS_AHEAD_MAX: usize = 2;
@@ -52,7 +52,7 @@ pub trait RunAhead: Decide + 'static {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum PutOff {
+pub enum PutOff {
     /// The write before it is not decided.
     BehindOther,
     UntilTurn,
@@ -61,8 +61,8 @@ enum PutOff {
 
 /// One attempt at a write.
 #[derive(Debug)]
-struct Attempt<D> {
-    change: Arc<D>,
+pub struct Attempt<D> {
+    pub change: Arc<D>,
     is_ahead: bool,
     memory: Shared<ReplyMemory>,
     decided: Option<Arc<Decided>>,
@@ -80,36 +80,21 @@ pub async fn ask<F, D: RunAhead>(
     change: &Arc<D>,
     steps: &mut Steps<'_, F>,
 ) -> Result<CommandId, OverBudget> {
-    let write = steps.place.and_then(|it| it.write.as_ref());
-    let write_before = steps.place.and_then(|it| it.write_before.as_ref());
+    let write = steps.place.and_then(|it| it.write.as_deref());
+    let write_before = steps.place.and_then(|it| it.write_before.as_deref());
     let attempts = async |steps: &mut Steps<'_, F>, memory: ReplyMemory| {
-        let attempt = Arc::new(Attempt {
-            change: Arc::clone(change),
-            is_ahead: memory.is_ahead(),
-            memory: memory.into(),
-            decided: write.map(|it| Arc::clone(&it.decided)),
-            before: write_before.map(|it| Arc::clone(&it.decided)),
-            put_off: Shared::default(),
-        });
+        let attempt = Attempt::new(Arc::clone(change), memory, [write, write_before]);
         for _ in 0..ATTEMPTS_AHEAD_MAX {
             if let Some(before) = write_before.filter(|it| !it.is_sent()) {
                 steps.wait(before.wait_until_sent()).await;
             }
             write.inspect(|write| write.set_sent(true));
             let asked = ask_now(key, Arc::clone(&attempt) as _, steps).await;
-            let put_off = match (steps.outcome(asked), attempt.put_off.get().take()) {
-                (Outcome::Unmet { .. }, Some(put_off)) => put_off,
-                (Outcome::Stored(_) | Outcome::Deleted(_) | Outcome::Unmet { .. }, None) => {
-                    write.inspect(|write| write.note_done());
-                    return Ok(asked);
-                }
-                _ => return Ok(asked),
-            };
-            write.inspect(|write| write.set_sent(false));
-            match put_off {
-                PutOff::BehindOther => {}
-                PutOff::UntilTurn => break,
-                PutOff::ForMemory(no_room) => return Err(no_room),
+            match attempt.conclude(steps.outcome(asked), write) {
+                None => return Ok(asked),
+                Some(PutOff::BehindOther) => {}
+                Some(PutOff::UntilTurn) => break,
+                Some(PutOff::ForMemory(no_room)) => return Err(no_room),
             }
         }
         // It waits for its turn.
@@ -130,6 +115,40 @@ pub async fn ask_now<F>(
 }
 
 impl<D: RunAhead> Attempt<D> {
+    pub fn new(
+        change: Arc<D>,
+        memory: ReplyMemory,
+        [write, before]: [Option<&QueuedWrite>; 2],
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            change,
+            is_ahead: memory.is_ahead(),
+            memory: memory.into(),
+            decided: write.map(|it| Arc::clone(&it.decided)),
+            before: before.map(|it| Arc::clone(&it.decided)),
+            put_off: Shared::default(),
+        })
+    }
+
+    /// Tells `write` how the attempt has ended. Returns why it was put off, if it was.
+    pub fn conclude(
+        &self,
+        outcome: Outcome<ValueView<'_>>,
+        write: Option<&QueuedWrite>,
+    ) -> Option<PutOff> {
+        match (outcome, self.put_off.get().take()) {
+            (Outcome::Unmet { .. }, Some(put_off)) => {
+                write.inspect(|write| write.set_sent(false));
+                Some(put_off)
+            }
+            (Outcome::Stored(_) | Outcome::Deleted(_) | Outcome::Unmet { .. }, None) => {
+                write.inspect(|write| write.note_done());
+                None
+            }
+            _ => None,
+        }
+    }
+
     fn check_order(&self) -> Result<(), PutOff> {
         match self.is_ahead && self.before.as_ref().is_some_and(|it| !it.holds()) {
             true => Err(PutOff::BehindOther),
@@ -151,7 +170,8 @@ impl<D: RunAhead> Attempt<D> {
     ) -> Result<Result<Made<'static>, Unchanged>, PutOff> {
         self.check_order()?;
         let is_judged = D::IS_JUDGED && self.is_ahead;
-        if is_judged && present.is_some_and(|it| it.is_stub()) {
+        // Scripts share batches. After a slow one, other clients get a turn before each further one.
+        if is_judged && (present.is_some_and(|it| it.is_stub()) || self.change.was_slow()) {
             return Err(PutOff::UntilTurn);
         }
         let made = self.change.decide(present, now);

@@ -81,14 +81,11 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         pipeline: &mut Pipeline<S::Format>,
     ) -> (Next<S::Job>, bool) {
         match next {
-            Next::Run(job) if self.budget.admit(self.service.weight(&job)).is_ok() => {
-                match self.service.schedule(
-                    &self.state,
-                    job,
-                    !self.has_more(),
-                    pipeline,
-                    &self.shared,
-                ) {
+            Next::Run(job) if self.budget.has_room_for(self.service.weight(&job)) => {
+                match self
+                    .service
+                    .schedule(&self.state, job, !self.has_more(), pipeline)
+                {
                     None => (Next::Write, true),
                     Some(barrier) => (Next::Run(barrier), false),
                 }

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Poll, Waker};
 
 use super::Responses;
+use super::tentative::Tried;
 use crate::budget::ConnectionBudget;
 use crate::commands::schedule::EntryId;
 
@@ -34,6 +35,7 @@ pub struct JobPlace {
     /// that of the job before it on its key.
     pub write: Option<Rc<QueuedWrite>>,
     pub write_before: Option<Rc<QueuedWrite>>,
+    pub(super) tried: Option<Tried>,
     /// With the account that pays for it.
     response: RefCell<Option<(Responses, ConnectionBudget)>>,
 }
@@ -86,6 +88,7 @@ impl JobPlace {
             waker: RefCell::new(None),
             write: is_queued.then(|| Rc::new(QueuedWrite::after(write_before.as_deref()))),
             write_before,
+            tried: None,
             response: RefCell::new(None),
         }
     }
@@ -118,8 +121,7 @@ impl JobPlace {
             if !write.is_done.get() {
                 self.wait_for_turn().await;
             }
-            write.decided.at.store(ENDED, Relaxed);
-            write.set_sent(true);
+            write.end();
         }
     }
 
@@ -129,7 +131,12 @@ impl JobPlace {
 }
 
 impl QueuedWrite {
-    fn after(before: Option<&Self>) -> Self {
+    pub(super) fn end(&self) {
+        self.decided.at.store(ENDED, Relaxed);
+        self.set_sent(true);
+    }
+
+    pub fn after(before: Option<&Self>) -> Self {
         let first = || Arc::new(AtomicU64::new(UNDECIDED + 1));
         let epoch = before.map_or_else(first, |it| Arc::clone(&it.decided.epoch));
         let at = AtomicU64::new(UNDECIDED);

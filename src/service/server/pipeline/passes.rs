@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::job_place::{JobPlace, Stage};
+use super::tentative::TENTATIVE_BYTES;
 use super::{
     Format, Measured, PIPELINE_BYTES_KEPT, PIPELINE_BYTES_MAX, Pipeline, Replier, Responses,
     Waiting, is_large,
@@ -108,6 +109,12 @@ impl<F> Passes<F> {
 
     pub(super) fn repliers(&self) -> usize {
         self.repliers
+    }
+
+    pub(super) fn keep_tentative(&mut self, place: JobPlace) {
+        self.jobs.push_back(Rc::new(place));
+        self.held += TENTATIVE_BYTES;
+        self.bytes += TENTATIVE_BYTES;
     }
 
     fn job(&self, entry: EntryId) -> Option<&Rc<JobPlace>> {
@@ -215,6 +222,9 @@ impl<F: Format> Pipeline<F> {
             // A job that has ended ahead of its turn may be gone.
             if let Some(job) = self.passes.job(entry) {
                 job.advance(stage);
+                if stage == Stage::Ahead && job.tried.is_some() {
+                    self.settle(Rc::clone(job));
+                }
             }
         }
     }
@@ -225,7 +235,10 @@ impl<F: Format> Pipeline<F> {
             return false;
         };
         let waiting = pass.waiting[pass.returned..].iter();
-        let returned = waiting.take_while(|it| self.schedule.has_outcome(it.command));
+        let returned = waiting.take_while(|it| match it.job {
+            Some(job) => self.schedule.has_ended(job),
+            None => self.schedule.has_outcome(it.command),
+        });
         pass.returned += returned.count();
         let has_ended = |job: &Rc<JobPlace>| self.schedule.has_ended(job.entry);
         pass.returned == pass.waiting.len() && pass.job.as_ref().is_none_or(has_ended)
@@ -336,6 +349,16 @@ impl<F: Format> Pipeline<F> {
                 responses.bytes.len(),
             );
             match repliers.pop_front_if(|_| has_replier) {
+                _ if let Some(place) =
+                    passes.jobs.pop_front_if(|it| Some(it.entry) == next.job) =>
+                {
+                    passes.held -= TENTATIVE_BYTES;
+                    passes.bytes -= TENTATIVE_BYTES;
+                    match (place.take_response(), &place.tried) {
+                        (None, Some(tried)) => tried.write.reply(key, outcome, responses, context),
+                        (of_job, _) => responses.append(of_job.unwrap_or_default()),
+                    }
+                }
                 _ if is_skipped => {}
                 None => next.format.write(key, outcome, responses, context),
                 Some((_, replier)) => replier.reply(key, outcome, responses, context),

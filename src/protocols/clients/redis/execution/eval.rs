@@ -5,10 +5,15 @@
 //!  EVALSHA: look the script up ────────────────────────┘
 //! ```
 //!
+//! A script that this core knows, and that names one key, skips these steps: it is a
+//! tentative command (`server::pipeline::tentative`).
+//!
 //! A script waits for all earlier requests of its connection. With `HYPERCACHE_SCRIPT_ORDER=key` it first
 //! tries to [run ahead](crate::clients::update::ahead) of those on other keys. Later requests wait for it
 //! if they use a key that it may use, or [may release a lock](crate::commands::order).
 
+use std::any::Any;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use super::listing::Sample;
@@ -19,6 +24,7 @@ use super::script::{
 };
 use super::transaction::slot;
 use super::{Call, Called, Command as Row, Job, Steps, Table};
+use crate::budget::RESPONSE_BYTES_ALWAYS;
 use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::lua::HASH_DIGITS;
 use crate::clients::redis::lua::{self, Script};
@@ -28,10 +34,16 @@ use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
+use crate::clients::reply_memory::{ReplyMemory, ReplyMode};
 use crate::clients::update;
+use crate::clients::update::ahead::Attempt;
+use crate::commands::Outcome;
 use crate::commands::schedule::{Access, Footprint};
 use crate::hash::KeyHash;
+use crate::server::Context;
+use crate::server::pipeline::{QueuedWrite, Replier, Responses, Tentative};
 use crate::settings::{ScriptOrder, Scripts};
+use crate::store::ValueView;
 use crate::telemetry::latency::Operation;
 use crate::telemetry::protocols;
 
@@ -95,6 +107,53 @@ fn finish_job(invocation: Arc<Invocation>, place: Option<Place>) -> Job {
             error.answer(&mut steps.pipeline.responses);
         }
     })
+}
+
+/// A script's run as a command.
+#[derive(Debug)]
+struct FirstRun {
+    attempt: Arc<Attempt<Invocation>>,
+    place: Option<Place>,
+}
+
+impl Replier for FirstRun {
+    fn reply(
+        &self,
+        key: &[u8],
+        outcome: Outcome<ValueView<'_>>,
+        responses: &mut Responses,
+        context: &Context<'_>,
+    ) {
+        self.attempt.change.reply(key, outcome, responses, context);
+    }
+}
+
+impl Tentative for FirstRun {
+    fn follow_up(
+        &self,
+        key: &[u8],
+        outcome: Outcome<ValueView<'_>>,
+        write: Option<&QueuedWrite>,
+    ) -> Option<Box<dyn Any>> {
+        let (invocation, place) = (&self.attempt.change, self.place);
+        let is_put_off = self.attempt.conclude(outcome, write).is_some();
+        (is_put_off || invocation.goes_on() && Error::of(&outcome, false).is_none())
+            .then_some(())?;
+        let (invocation, key) = (Arc::clone(invocation), Box::<[u8]>::from(key));
+        Some(Box::new(Job::new(Operation::Put, 0, async move |steps| {
+            // Its command is counted.
+            steps.operation = None;
+            if is_put_off {
+                steps.wait_for_turn().await;
+                update::run(&key, &invocation, steps).await;
+            } else {
+                invocation.answer(&mut steps.pipeline.responses);
+            }
+            if let Err(error) = finish(invocation, place, steps).await {
+                error.answer(&mut steps.pipeline.responses);
+            }
+        })))
+    }
 }
 
 /// Follows the run on the first key. A script that needs other keys starts over with them.
@@ -193,7 +252,7 @@ impl ToRun {
             .going_on_if(self.place.is_some())
     }
 
-    /// Runs the script at once, if that needs no other core or node and overtakes no request.
+    /// Runs the script at once if that needs no other core or node, or else as a command if that overtakes no request.
     fn start(mut self, script: Arc<Script>, call: Call<'_, '_>) -> Called {
         let is_crowded = call.budget.core().is_crowded();
         if lua::last_cpu_time().is_some() || self.declares_one_slot() || is_crowded {
@@ -208,18 +267,22 @@ impl ToRun {
             invocation.run_without_keys(&mut call.pipeline.responses);
             return Ok(after_first_run(invocation, place));
         }
-        let is_here = |key: &mut Box<[u8]>| {
-            call.context.view.solo()
-                && !call.pipeline.is_waiting()
-                && KeyHash::of(key).partition().core(config.cores) == config.core
-        };
-        let Some(key) = self.key.take_if(is_here) else {
+        let hash = KeyHash::of(self.key.as_deref().unwrap_or_default());
+        let is_here = call.context.view.solo()
+            && !call.pipeline.is_waiting()
+            && hash.partition().core(config.cores) == config.core;
+        let is_command = is_here || self.may_be_tentative(hash, &script, &call);
+        let Some(key) = self.key.take_if(|_| is_command) else {
             return self.job_for(script, &call);
         };
         let format = RedisFormat {
             reply: Reply::Number,
             resp: self.resp,
         };
+        if !is_here {
+            self.add_tentative((&key, hash), script, format, call);
+            return Ok(None);
+        }
         let invocation = Arc::new(self.invocation(script));
         update::execute(
             &key,
@@ -234,6 +297,52 @@ impl ToRun {
         }
         // It runs in the pipeline, and only then is it known what is left.
         Ok(Some(finish_job(invocation, place)))
+    }
+
+    /// Whether it is a small request on one key that need not wait for any other.
+    fn may_be_tentative(&self, hash: KeyHash, script: &Script, call: &Call<'_, '_>) -> bool {
+        let schedule = &call.pipeline.schedule;
+        let has_one_key = |keys: Args<'_>| {
+            keys.len() == 1
+                && matches!(
+                    further_keys(script, keys.get(0), &self.moment, self.table),
+                    FurtherKeys::None
+                )
+        };
+        (self.order == ScriptOrder::Key || !call.pipeline.is_waiting())
+            && !schedule.uses(hash)
+            && !self.reads.is_enabled()
+            && self.weight() <= RESPONSE_BYTES_ALWAYS
+            && declared_keys(call.args).is_ok_and(has_one_key)
+    }
+
+    fn add_tentative(
+        self,
+        (key, hash): (&[u8], KeyHash),
+        script: Arc<Script>,
+        format: RedisFormat,
+        call: Call<'_, '_>,
+    ) {
+        // Behind unwritten replies, its messages would wait for the client, and other publishers for them.
+        let mode = match call.pipeline.is_waiting() {
+            true => ReplyMode::Ahead,
+            false => ReplyMode::InTurn {
+                request_bytes: self.weight(),
+            },
+        };
+        let memory = ReplyMemory::new(call.budget.core().budget(), mode);
+        let queued = (self.order == ScriptOrder::Key).then(|| Rc::new(QueuedWrite::after(None)));
+        let (place, invocation) = (self.place, Arc::new(self.invocation(script)));
+        let attempt = Attempt::new(invocation, memory, [queued.as_deref(), None]);
+        let command = update::command(key, Arc::clone(&attempt) as _);
+        let core = hash.partition().core(call.cluster.config().cores);
+        call.pipeline.note_key(hash, key);
+        call.pipeline.add_tentative(
+            (core, &command),
+            format,
+            Arc::new(FirstRun { attempt, place }),
+            queued,
+        );
     }
 
     /// What requests on other keys may overlap. `None` if the script may use any key, or what it reads has

@@ -425,10 +425,11 @@ mod tests {
             next: Position::START,
             partitions: 2,
             type_name: None,
+            has_counts: false,
         };
         let mut cursors = Vec::new();
         while listing.next < Position::END {
-            let request = listing.request();
+            let request = listing.request(listing.goal);
             assert_eq!(request.scope, listing.scope);
             listing.next = request.reach(&[]);
             cursors.push(listing.next.cursor());

@@ -272,6 +272,14 @@ impl Invocation {
         }
     }
 
+    /// Whether the last run has left messages to send, or needs more than its first key.
+    pub fn goes_on(&self) -> bool {
+        match &*self.ended.get() {
+            Ended::Replied(_, messages, _) => !messages.is_empty(),
+            ended => matches!(ended, Ended::Restarts(_)),
+        }
+    }
+
     /// Takes the messages of the last run. Call it after the reply: a failed write drops them.
     pub fn take_messages(&self) -> Messages {
         match &mut *self.ended.get() {
@@ -319,7 +327,7 @@ impl Invocation {
     }
 
     /// Writes the reply of the last run.
-    fn answer(&self, responses: &mut Responses) {
+    pub fn answer(&self, responses: &mut Responses) {
         match &*self.ended.get() {
             Ended::Replied(reply, ..) => responses.bytes.extend_from_slice(reply),
             Ended::Failed(error) | Ended::Stopped(error) => error.answer(responses),

@@ -1,0 +1,78 @@
+//! The heads of a frame and of its answer, which differ from one to the next only in their length.
+//!
+//! Each end compares a head with the one that it expects. Any other, such as one that a mesh has
+//! rewritten, goes to the parser.
+
+use crate::http::push_number;
+
+const LENGTH_FIELD: &[u8] = b"\r\nContent-Length: ";
+const END: &[u8] = b"\r\n\r\n";
+
+/// The head of an answer, up to its length. Nothing caches the answer to a POST, so it has no date.
+pub const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: ";
+
+/// Lengths below 10 MB are within every limit on frames and answers.
+const DIGITS_MAX: usize = 7;
+
+/// Appends an answer with its head.
+#[inline]
+pub fn put_answer(out: &mut Vec<u8>, body: &[u8]) {
+    out.extend_from_slice(ANSWER);
+    push_number(out, body.len() as u64);
+    out.extend_from_slice(END);
+    out.extend_from_slice(body);
+}
+
+/// A whole head up to its length, if that is its last field.
+pub fn before_length(head: &[u8]) -> Option<&[u8]> {
+    let fields = head.strip_suffix(END)?;
+    let digits = fields.iter().rev().take_while(|it| it.is_ascii_digit());
+    Some(&fields[..fields.len() - digits.count()]).filter(|it| it.ends_with(LENGTH_FIELD))
+}
+
+/// The lengths of the head and of its body, if `received` begins with the `expected` head.
+#[inline]
+pub fn lengths(expected: &[u8], received: &[u8]) -> Option<(usize, usize)> {
+    let rest = received.strip_prefix(expected)?;
+    let digits = rest
+        .iter()
+        .take(DIGITS_MAX)
+        .take_while(|it| it.is_ascii_digit());
+    let (count, length) = digits.fold((0, 0), |(count, length), digit| {
+        (count + 1, 10 * length + usize::from(digit - b'0'))
+    });
+    (count > 0 && rest[count..].starts_with(END))
+        .then_some((expected.len() + count + END.len(), length))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_is_recognised_by_its_head() {
+        let mut answer = Vec::new();
+        put_answer(&mut answer, b"0123456789");
+        let head_len = answer.len() - 10;
+        assert_eq!(lengths(ANSWER, &answer), Some((head_len, 10)));
+        assert_eq!(before_length(&answer[..head_len]), Some(ANSWER));
+    }
+
+    #[test]
+    fn any_other_head_is_left_to_the_parser() {
+        for rest in [
+            "\r\n\r\n",
+            "1\r\n",
+            "+1\r\n\r\n",
+            "1 \r\n\r\n",
+            "12345678\r\n\r\n",
+            "1\r\nA: 2\r\n\r\n",
+        ] {
+            assert_eq!(lengths(ANSWER, &[ANSWER, rest.as_bytes()].concat()), None);
+        }
+        assert_eq!(
+            before_length(&[ANSWER, b"1\r\nX-Content-Length: 2\r\n\r\n"].concat()),
+            None
+        );
+    }
+}
