@@ -38,6 +38,7 @@ mod round_trip;
 mod scripts;
 mod service;
 mod shapes;
+mod size;
 mod slots;
 mod snapshot;
 mod soak;
@@ -116,6 +117,7 @@ enum Command {
     AtRest(at_rest::Options),
     Memory(memory::Options),
     Full(full::Options),
+    Size(size::Options),
     RollingRestart(rolling_restart::Options),
     Snapshot(snapshot::Options),
     Copy(copy::Options),
@@ -184,6 +186,7 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Members(options) => members::run(&options, targets),
         Command::Tls(options) => tls::run(&options, targets),
         Command::Stalls(options) => stalls::run(&options, targets),
+        Command::Size(options) => size::run(&options, targets),
         Command::Stampede => stampede::run(targets),
         Command::AtRest(options) => at_rest::run(&options, targets),
         Command::Memory(options) => memory::run(&options, targets),

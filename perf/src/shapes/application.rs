@@ -16,7 +16,7 @@ use rustix::event::epoll::{self, EventData, EventFlags};
 use super::CONNECTIONS;
 use super::deployment::Deployment;
 use super::traces::Trace;
-use crate::faults::System;
+
 use crate::report::Rounds;
 use crate::slots::{Slots, slot};
 
@@ -70,8 +70,7 @@ impl<'a> Application<'a> {
     pub fn connect(deployment: &'a Deployment, trace: &'a Trace) -> io::Result<Self> {
         let seeds = &deployment.addresses;
         let mut shards = Vec::new();
-        let slots =
-            (deployment.system != System::Hypercache).then(|| Slots::ask(&seeds[0], &mut shards));
+        let slots = (!deployment.is_plain).then(|| Slots::ask(&seeds[0], &mut shards));
         let slots = slots.transpose()?;
         let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let thread = |number: usize| {

@@ -2,12 +2,15 @@
 
 use std::io;
 use std::path::Path;
+use std::process::Command;
 
+use hypercache_perf::connection::Connection;
 use hypercache_perf::servers::{Cluster, EVERY_CPU, await_that, this_build};
 
 use crate::faults::{System, check_full};
 use crate::files::Folder;
 use crate::load::{Awareness, Load};
+use crate::peer::like_redis;
 use crate::protocol::Protocol;
 use crate::redis_commands::RedisCommand;
 use crate::slots::Slots;
@@ -49,6 +52,8 @@ pub struct Blueprint<'a> {
     pub copies: usize,
     /// See [`Cluster::zones`].
     pub zones: usize,
+    /// Whether its clients ignore slots. They then reach Valkey through a proxy in each zone.
+    pub is_plain: bool,
     /// The memory for items of each node, if it is to be full.
     pub room: Option<usize>,
     pub settings: &'a [(&'a str, &'a str)],
@@ -64,6 +69,7 @@ impl Blueprint<'_> {
             cores: 1,
             copies: COPIES,
             zones: 0,
+            is_plain: system == System::Hypercache,
             room: None,
             settings: &[],
             build: None,
@@ -74,6 +80,7 @@ impl Blueprint<'_> {
 /// A running cluster.
 pub struct Deployment {
     pub system: System,
+    pub is_plain: bool,
     pub cluster: Cluster,
     /// Where its Redis clients connect.
     pub addresses: Vec<String>,
@@ -94,6 +101,7 @@ impl Deployment {
 
     pub fn empty(blueprint: &Blueprint<'_>) -> io::Result<Self> {
         match blueprint.system {
+            System::Valkey if blueprint.is_plain => Self::proxied(blueprint),
             System::Valkey => Self::valkey(blueprint),
             _ => Self::hypercache(blueprint),
         }
@@ -117,15 +125,18 @@ impl Deployment {
         cluster.cluster_mode = system == System::HypercacheCluster;
         let cluster = cluster.launch_all(blueprint.build.unwrap_or(&this_build()?))?;
         cluster.await_rebalance(0.0)?;
-        let addresses = Vec::from_iter(cluster.addresses.iter().map(|node| match system {
-            System::HypercacheCluster => node.redis_cluster.clone(),
-            _ => node.redis.clone(),
-        }));
-        if cluster.cluster_mode {
+        let addresses = Vec::from_iter(cluster.addresses.iter().map(
+            |node| match blueprint.is_plain {
+                false => node.redis_cluster.clone(),
+                true => node.redis.clone(),
+            },
+        ));
+        if !blueprint.is_plain {
             await_map(&addresses)?;
         }
         Ok(Self {
             system,
+            is_plain: blueprint.is_plain,
             cluster,
             addresses,
             _files: Folder::new(),
@@ -150,8 +161,54 @@ impl Deployment {
         }
         Ok(Self {
             system: System::Valkey,
+            is_plain: false,
             cluster,
             addresses,
+            _files: files,
+        })
+    }
+
+    /// Primaries that know nothing of each other, behind nutcracker.
+    fn proxied(blueprint: &Blueprint<'_>) -> io::Result<Self> {
+        let (servers, files) = (blueprint.copies * blueprint.nodes, Folder::new());
+        let mut cluster = Cluster::new(servers + blueprint.zones.max(1), EVERY_CPU, &[])?;
+        let all = cluster.targets();
+        let primaries = &all[..blueprint.nodes];
+        for (node, address) in all[..servers].iter().enumerate() {
+            let mut valkey = like_redis("valkey-server", address);
+            valkey.args(["--maxmemory-policy", "allkeys-lru"]);
+            if node >= primaries.len() {
+                valkey
+                    .arg("--replicaof")
+                    .args(primaries[node % primaries.len()].split(':'));
+            }
+            cluster.spawn(node, &mut valkey)?;
+        }
+        for primary in primaries {
+            await_that("its replicas are online", || {
+                let info = Connection::open(primary)?.ask_text(&["INFO", "replication"])?;
+                Ok(info.matches("state=online").count() == blueprint.copies - 1)
+            })?;
+            if let Some(room) = blueprint.room {
+                valkey_cluster::limit(primary, room / blueprint.copies)?;
+            }
+        }
+        let pool = String::from_iter(primaries.iter().map(|it| format!("   - {it}:1\n")));
+        for (node, address) in all.iter().enumerate().skip(servers) {
+            let config = format!(
+                "cache:\n  listen: {address}\n  redis: true\n  hash: murmur\n  servers:\n{pool}"
+            );
+            let mut proxy = Command::new("nutcracker");
+            proxy
+                .args(["-o", "/dev/null", "-c", &files.file(address, &config), "-a"])
+                .args(address.split(':').next());
+            cluster.spawn(node, &mut proxy)?;
+        }
+        Ok(Self {
+            system: System::Valkey,
+            is_plain: true,
+            cluster,
+            addresses: all[servers..].to_vec(),
             _files: files,
         })
     }
@@ -181,9 +238,9 @@ impl Deployment {
             pids: self.cluster.pids(),
             targets: self.addresses.clone(),
             protocol: Protocol::Resp,
-            awareness: match self.system {
-                System::Hypercache => Awareness::None,
-                System::HypercacheCluster | System::Valkey => Awareness::Slots,
+            awareness: match self.is_plain {
+                true => Awareness::None,
+                false => Awareness::Slots,
             },
             ..load.clone()
         }

@@ -38,7 +38,10 @@ pub struct MixOptions {
     /// The nodes' HYPERCACHE_IO_DRIVER for mixes
     #[arg(long, default_value = "epoll")]
     driver: String,
-    /// Also measure this binary, like the first of --servers
+    /// How many zones the nodes are in
+    #[arg(long, default_value_t = 0)]
+    zones: usize,
+    /// Also measure this binary, like each hypercache among --servers
     #[arg(long, requires = "mixes")]
     baseline: Option<PathBuf>,
 }
@@ -142,11 +145,8 @@ fn start(options: &super::Options, running: &mut Vec<Deployment>) -> io::Result<
         .servers
         .iter()
         .filter(|&&it| it != Server::HypercacheHttp);
-    let baseline = options
-        .mix
-        .baseline
-        .as_deref()
-        .map(|build| (options.servers[0], Some(build)));
+    let ours = servers.clone().filter(|it| it.system() != System::Valkey);
+    let baseline = ours.filter_map(|&it| Some((it, Some(options.mix.baseline.as_deref()?))));
     let mut contenders = Vec::new();
     for (server, build) in servers.map(|&it| (it, None)).chain(baseline) {
         let mut settings = vec![("IO_DRIVER", &*options.mix.driver)];
@@ -155,17 +155,27 @@ fn start(options: &super::Options, running: &mut Vec<Deployment>) -> io::Result<
             cores: options.cores[0].into(),
             room: options.full.then_some(FULL_BYTES),
             settings: &settings,
+            zones: options.mix.zones,
+            is_plain: matches!(
+                server,
+                Server::HypercacheRedis | Server::HypercacheService | Server::ValkeyProxy
+            ),
             build,
             ..Blueprint::new(server.system(), options.nodes[0].into())
         };
-        let is_shared =
-            |it: &Deployment| it.system == System::Valkey && server.system() == it.system;
+        let is_shared = |it: &Deployment| {
+            it.system == System::Valkey
+                && (blueprint.system, blueprint.is_plain) == (it.system, it.is_plain)
+        };
         let deployment = running.iter().position(is_shared).unwrap_or(running.len());
         if deployment == running.len() {
             running.push(Deployment::empty(&blueprint)?);
         }
         contenders.push(Contender {
-            name: build.map_or_else(|| name_of(&server), |_| BASELINE.into()),
+            name: build.map_or_else(
+                || name_of(&server),
+                |_| format!("{BASELINE} {}", name_of(&server)),
+            ),
             deployment,
             waits: server == Server::ValkeyWait,
         });
@@ -211,7 +221,9 @@ fn measure(
             let tally = application.replay(&keys, options.mix.rate, options.seconds)?;
             match warm_up.errors + tally.errors {
                 0 => {}
-                count if name == BASELINE => eprintln!("the baseline gave {count} errors"),
+                count if name.starts_with(BASELINE) => {
+                    eprintln!("the baseline gave {count} errors")
+                }
                 count => *errors += count,
             }
             table.push(name, CPU_US, tally.cpu_us);

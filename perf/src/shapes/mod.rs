@@ -118,6 +118,8 @@ enum Server {
     HypercacheCluster,
     /// The same with writes at ONE; only for mixes
     HypercacheOne,
+    /// Slot placement, and plain clients spread over the nodes, as by the Service; only for mixes
+    HypercacheService,
     /// The default placement, and plain Redis clients spread over the nodes
     HypercacheRedis,
     /// The same nodes, and HTTP clients
@@ -126,15 +128,26 @@ enum Server {
     Valkey,
     /// The same servers, and WAIT 2 behind each pipeline of writes
     ValkeyWait,
+    /// Valkey with as many replicas behind nutcracker, and plain clients; only for mixes
+    ValkeyProxy,
 }
 
 impl Server {
     fn system(self) -> System {
         match self {
-            Self::HypercacheCluster | Self::HypercacheOne => System::HypercacheCluster,
+            Self::HypercacheCluster | Self::HypercacheOne | Self::HypercacheService => {
+                System::HypercacheCluster
+            }
             Self::HypercacheRedis | Self::HypercacheHttp => System::Hypercache,
-            Self::Valkey | Self::ValkeyWait => System::Valkey,
+            Self::Valkey | Self::ValkeyWait | Self::ValkeyProxy => System::Valkey,
         }
+    }
+
+    fn is_only_for_mixes(self) -> bool {
+        matches!(
+            self,
+            Self::HypercacheOne | Self::HypercacheService | Self::ValkeyProxy
+        )
     }
 
     /// Its name in the picture.
@@ -144,6 +157,8 @@ impl Server {
             Self::HypercacheOne => "hypercache, writes at ONE",
             Self::HypercacheRedis => "hypercache, plain clients",
             Self::HypercacheHttp => "hypercache, HTTP",
+            Self::HypercacheService => "hypercache, through the Service",
+            Self::ValkeyProxy => "Valkey behind nutcracker",
             Self::Valkey => "Valkey Cluster",
             Self::ValkeyWait => "Valkey Cluster, WAIT 2",
         }
@@ -157,7 +172,7 @@ impl Server {
             Self::HypercacheHttp => {
                 (load.protocol, load.targets) = (Protocol::Http, deployment.cluster.targets());
             }
-            Self::HypercacheOne => return None,
+            _ if self.is_only_for_mixes() => return None,
             Self::ValkeyWait if load.put_percent < 100 => return None,
             Self::ValkeyWait => load.protocol = Protocol::RespWait(COPIES - 1),
             _ => {}
@@ -460,7 +475,7 @@ fn picture(all: &[Measured], shape: Shape, options: &Options) -> String {
         for server in options
             .servers
             .iter()
-            .filter(|&&it| it != Server::HypercacheOne)
+            .filter(|&&it| !it.is_only_for_mixes())
         {
             let median = table
                 .ratio(&name_of(server), &name_of(&Server::Valkey), CPU_US)
