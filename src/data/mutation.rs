@@ -158,6 +158,8 @@ pub enum Mutation {
     ScanWithoutRecheck,
     /// An owner does not tell the others what it evicts.
     EvictSilently,
+    /// A node that finishes a large transaction of another has only the usual turn.
+    OutbidRecovery,
     /// A new owner adopts the floor that its source had when a sweep began.
     InheritFirstFloor,
     /// An operation reports a key as absent before a quorum has the denial.

@@ -366,7 +366,6 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     fn handle(&mut self, pipeline: &mut Pipeline<S::Format>) -> Next<S::Job> {
         pipeline.begin();
         pipeline.follow(&self.shared.budget);
-
         let unread = self.input.unread().len();
         let next = self.protocol.respond(
             &self.service,

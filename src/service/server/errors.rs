@@ -234,7 +234,6 @@ impl ApiError {
                 "CONFLICT",
                 "the key holds a hash, list, set or sorted set, which only Redis commands can use",
             ),
-            // The pipeline read too many bytes at once. The client can retry.
             Outcome::OverRequestLimit => OverBudget::Request.into(),
             Outcome::OverBudget => Self::over_budget(),
             Outcome::NoRoomForLock => Self::unavailable(

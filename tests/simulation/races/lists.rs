@@ -27,6 +27,10 @@ use crate::seeds;
 
 pub const ROPE_BYTES_MIN: usize = 40;
 pub const PIECE_BYTES: usize = 24;
+/// A kind of strings in which each number takes so many bytes.
+pub const BULKY: &str = "string-bulky";
+pub const BULKY_BYTES: usize = 60 << 10;
+
 const HISTORIES: usize = 30;
 const OPERATIONS: usize = 12;
 const CLIENTS: usize = 4;
@@ -74,7 +78,12 @@ fn appended(present: Option<Present<'_>>, bytes: &[u8]) -> Made<'static> {
 fn pushed(key: &[u8], present: Option<Present<'_>>, numbers: &[u8]) -> Made<'static> {
     let names = Vec::from_iter(numbers.iter().map(|&number| [number; 4]));
     if is_string(key) {
-        return appended(present, names.as_flattened());
+        let times = if key.starts_with(BULKY.as_bytes()) {
+            BULKY_BYTES / 4
+        } else {
+            1
+        };
+        return appended(present, &names.as_flattened().repeat(times));
     }
     let mut editor = Editor::new(present.map_or(Collection::empty(Kind::List), elements));
     names.iter().for_each(|name| editor.push(name, Value::None));

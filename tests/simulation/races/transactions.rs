@@ -5,7 +5,7 @@ use hypercache_data::cluster::message::{FORMAT, Frames, PeerOp};
 use hypercache_data::cluster::promises::{BRIEF_TURN_MS, TURN_MS};
 use hypercache_data::mutation::Mutation;
 
-use super::lists::Lists;
+use super::lists::{BULKY, BULKY_BYTES, Lists};
 use super::serial::KEYS;
 use super::{Delivery, NODES};
 
@@ -95,6 +95,32 @@ fn full_owners_finish_an_abandoned_transaction() -> bool {
         [0, 1].map(|key| lists.stored(owner, key)) == [Some(vec![0]), Some(vec![0])]
             && lists.race.nodes[owner].local().records().is_empty()
     })
+}
+
+/// Each round trip takes longer than a turn.
+fn slow_owners_send_an_abandoned_transaction_only_a_few_times() -> bool {
+    let mut lists = Lists::new(1, BRIEF_TURN_MS);
+    lists.kind = BULKY;
+    lists.choose_keys(1);
+    let mut lists = commit_record_on(lists, 3);
+    lists.restart(lists.nodes()[3]);
+    let mut bytes = 0;
+    for step in 0..1_000 {
+        // Clients of all owners go on using the slot.
+        if step < 150 && step % 3 == 0 {
+            lists.change(lists.nodes()[step / 3 % 3], &[2, 2], &[], Some(2));
+        }
+        lists.race.pass(BRIEF_TURN_MS * 3 / 5);
+        lists.collect();
+        for link in Vec::from_iter(lists.race.flights.keys().copied()) {
+            bytes += lists.race.flights[&link].bytes.len();
+            lists.race.move_on(link.0, link.1, Delivery::Arrives);
+        }
+    }
+    bytes < 4 * 2 * BULKY_BYTES
+        && lists.nodes()[..3].iter().all(|&owner| {
+            lists.stored(owner, 1).is_some() && lists.race.nodes[owner].local().records().is_empty()
+        })
 }
 
 /// The coordinator pauses before or after the commit, or dies.
@@ -261,10 +287,14 @@ fn horizons_wait_for_the_record() -> bool {
 }
 
 /// Each with the fault that it finds.
-const SCENARIOS: [(fn() -> bool, Mutation); 7] = [
+const SCENARIOS: [(fn() -> bool, Mutation); 8] = [
     (
         full_owners_finish_an_abandoned_transaction,
         Mutation::EvictRecord,
+    ),
+    (
+        slow_owners_send_an_abandoned_transaction_only_a_few_times,
+        Mutation::OutbidRecovery,
     ),
     (changes_wait_for_a_live_record, Mutation::IgnoreLiveRecord),
     (a_quorum_is_asked_twice, Mutation::SkipValidation),

@@ -757,7 +757,8 @@ pub fn reserved((version, origin): Stamp) -> Stamp {
 /// How much longer a turn lasts if it has to finish a live record. Otherwise the nodes that try would
 /// keep outbidding each other, and each would send the writes again.
 fn recovery_ms(env: &Env, hash: KeyHash, key: &[u8], now: UnixMs) -> u64 {
-    let record = is_record(key).then(|| env.local.shard().peek(hash, key, now));
+    let record = (is_record(key) && !planted(Mutation::OutbidRecovery))
+        .then(|| env.local.shard().peek(hash, key, now));
     record.flatten().map_or(0, |it| {
         it.value.bytes().len() as u64 / RECOVERED_BYTES_PER_MS
     })

@@ -111,6 +111,7 @@ impl<F: Format + 'static> Service for Clients<F> {
 
     #[inline]
     fn handled(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
+        self.core.follow_shard_size();
         self.core.note_key_events();
         self.core.sample_client(state);
         self.core.meter.answered_alone(state, pipeline);

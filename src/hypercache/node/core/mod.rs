@@ -474,7 +474,6 @@ impl Core {
 
     /// Counts the values that the store has dropped and responses still carry.
     fn count_lent(&self) {
-        self.follow_shard_size();
         let lent = self.cluster.borrow().local().shard().lent_bytes();
         self.clients.budget.set_lent(lent);
     }

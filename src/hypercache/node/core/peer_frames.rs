@@ -122,7 +122,6 @@ impl PeerLink {
             core: Rc::clone(core),
             link: Rc::clone(&link),
             sender: None,
-
             nudges: 0,
             load: LinkLoad::default(),
         };
@@ -316,7 +315,6 @@ struct Carrier {
     core: Rc<Core>,
     link: Rc<PeerLink>,
     sender: Option<Sender<Tag>>,
-
     /// How many nudges have followed the last frame.
     nudges: u32,
     load: LinkLoad,

@@ -517,7 +517,6 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
             let order = order::of(command, args, None, session.exec.is_some());
             return Ok(Handled::Job(length, job.ordered(order)));
         }
-
         Err(error) => error,
     };
     session.refuse(&error, pipeline);

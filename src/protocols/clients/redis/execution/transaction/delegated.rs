@@ -176,7 +176,6 @@ impl Group {
         let mut group = Self::new(b"", access, &common);
         group.parts.extend(parts);
         // The node that has the client finds room for the replies.
-
         Ok(group)
     }
 

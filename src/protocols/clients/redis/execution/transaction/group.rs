@@ -41,7 +41,6 @@ pub struct Common {
     pub seed: u64,
     pub publisher: Publisher,
     pub reads: ScriptReads,
-
     /// The size of the replies that wait for their turn.
     pub waiting_bytes: AtomicUsize,
 }
@@ -63,7 +62,6 @@ impl Common {
             seed: script::fresh_seed(),
             publisher,
             reads: ScriptReads::default(),
-
             waiting_bytes: 0.into(),
         }
     }
