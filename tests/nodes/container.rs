@@ -361,11 +361,12 @@ fn limits_hold_in_2_gib() {
     assert_limits(2048, [48, 100, 60, 150_000], [48, 100, 60, 150_000]);
 }
 
-/// The pool's receive buffers grow while the pod has room, and all fill at once after bursts have filled the pod.
-/// Returns the pool's errors.
-fn errors_of_a_pool_after_bursts(name: &str) -> Vec<String> {
-    let Some(pods) = Pods::empty(name, 1, 256 * MIB) else {
-        return Vec::new();
+/// The pool's receive buffers grow while the pod has room, and then all fill at once.
+#[test]
+#[ignore = "slow"]
+fn bursts_fill_an_empty_node_and_its_sockets_in_256_mib() {
+    let Some(pods) = Pods::empty("bursts", 1, 256 * MIB) else {
+        return;
     };
     let node = pods.cluster.node(0);
     let pool = Vec::from_iter((0..100).map(|_| {
@@ -386,29 +387,7 @@ fn errors_of_a_pool_after_bursts(name: &str) -> Vec<String> {
         start.wait();
         connection.ask_all(&[write])
     });
+    let mut replies = replies.unwrap().into_iter().flatten();
+    assert_eq!(replies.find(|it| matches!(it, Value::Error(_))), None);
     pods.assert_alive();
-    let replies = replies.unwrap().into_iter().flatten();
-    replies
-        .filter_map(|it| match it {
-            Value::Error(error) => Some(error),
-            _ => None,
-        })
-        .collect()
-}
-
-#[test]
-#[ignore = "slow"]
-fn bursts_fill_an_empty_node_and_its_sockets_in_256_mib() {
-    assert_eq!(errors_of_a_pool_after_bursts("bursts"), [""; 0]);
-}
-
-/// An emulated node reads so slowly that the pool's data would exceed its free memory. It drops packets to stay alive.
-#[test]
-#[ignore = "slow"]
-fn a_slow_node_outlives_its_sockets_in_256_mib() {
-    let errors = errors_of_a_pool_after_bursts("sockets");
-    assert!(
-        errors.iter().all(|it| it.contains("TRYAGAIN")),
-        "{errors:?}"
-    );
 }

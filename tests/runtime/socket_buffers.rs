@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 
 use hypercache::runtime::{
-    Party, SOCKET_BYTES_FREE, Stream, Transport, set_socket_allowance, spawn,
+    Party, SOCKET_BYTES_FREE, Stream, Transport, limit_socket_ceilings, set_socket_allowance, spawn,
 };
 
 use crate::support::{on_each_driver, pair, read_exactly};
@@ -63,6 +63,20 @@ fn receive_buffers_grow_only_within_the_allowance_of_their_party() {
         }
         grown_receiver(Party::Peers).await;
         drop(pool);
+        grown_receiver(Party::Clients).await;
+    });
+}
+
+#[test]
+fn empty_receive_buffers_grow_only_as_far_as_items_could_give_way() {
+    on_each_driver(async || {
+        set_socket_allowance(ALLOWANCE);
+        limit_socket_ceilings(1);
+        let first = grown_receiver(Party::Clients).await;
+        for _ in 0..10 {
+            assert!(!busy_receiver(Party::Clients).await.1);
+        }
+        drop(first);
         grown_receiver(Party::Clients).await;
     });
 }

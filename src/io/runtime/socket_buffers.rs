@@ -5,12 +5,14 @@
 //! allowance for each direction, beyond about 128 KiB that each has anyway. Only bytes that are queued count, so an
 //! idle socket holds back no other. Once the allowance is used up, sockets are *throttled*:
 //!
-//! * **Receiving.** A buffer is locked at its size, which Linux can do since 5.15. If clients go on to fill the
-//!   buffers that had grown before, those shrink. That is the last resort: it loses packets that were invited.
+//! * **Receiving.** A buffer is locked at its size, which Linux can do since 5.15. It never shrinks: that would lose
+//!   packets that were invited, and their senders would back off for seconds. Items give way to such packets instead. So
+//!   buffers are also locked once their sizes, the *ceilings*, add up to all that items could give.
 //! * **Sending.** A socket takes only a little more than its window lets it send (`TCP_NOTSENT_LOWAT`). That costs
 //!   wakeups, but no throughput.
 
 use std::cell::{Cell, RefCell};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use super::Aborter;
@@ -24,9 +26,6 @@ pub const SOCKET_BYTES_FREE: usize = 128 << 10;
 
 /// A queue is measured after so many bytes have passed it.
 const LOOK_BYTES: u64 = 64 << 10;
-
-/// Receive buffers shrink when they hold so many allowances.
-const ALLOWANCES_MAX: usize = 3;
 
 /// The `TCP_NOTSENT_LOWAT` beyond the allowance. A write may exceed it by one packet of 64 KiB.
 const UNSENT_BYTES_MAX: libc::c_int = 32 << 10;
@@ -60,7 +59,21 @@ struct Ledger {
 
 thread_local! {
     static ALLOWANCE: Cell<Option<usize>> = const { Cell::new(None) };
+    static CEILINGS_MAX: Cell<usize> = const { Cell::new(usize::MAX) };
     static LEDGERS: RefCell<[[Ledger; 2]; 2]> = RefCell::default();
+}
+
+/// The sum of the ceilings of all threads.
+static CEILINGS: AtomicUsize = AtomicUsize::new(0);
+
+/// What the sockets of the process could come to hold, beyond [`SOCKET_BYTES_FREE`] for each.
+pub fn socket_ceilings() -> usize {
+    CEILINGS.load(Ordering::Relaxed)
+}
+
+/// Sets how far the buffers of each party on this thread may grow in all, even while they are empty.
+pub fn limit_socket_ceilings(bytes: usize) {
+    CEILINGS_MAX.set(bytes);
 }
 
 /// Sets each allowance of this thread. Without one, its sockets are left to the kernel.
@@ -120,7 +133,11 @@ impl Ledger {
     fn set(&mut self, charge: &Charge, bytes: [usize; 2]) {
         let [queued, ceiling] = bytes.map(|it| it.saturating_sub(SOCKET_BYTES_FREE));
         self.queued = self.queued + queued - charge.queued.replace(queued);
-        self.ceilings = self.ceilings + ceiling - charge.ceiling.replace(ceiling);
+        let before = charge.ceiling.replace(ceiling);
+        if ceiling != before {
+            self.ceilings = self.ceilings + ceiling - before;
+            CEILINGS.fetch_add(ceiling.wrapping_sub(before), Ordering::Relaxed);
+        }
     }
 
     /// Charges what `socket` has queued, and `more` that it is about to.
@@ -140,19 +157,18 @@ impl Ledger {
         }
     }
 
-    /// Measures all sockets, unless it has just done so. Returns whether it did.
-    fn recount(&mut self, direction: Direction) -> bool {
+    /// Measures all sockets, unless it has just done so.
+    fn recount(&mut self, direction: Direction) {
         if (self.recounted)
             .is_some_and(|at| at.elapsed() < RECOUNT_AFTER * self.sockets.len() as u32)
         {
-            return false;
+            return;
         }
         for socket in std::mem::take(&mut self.sockets) {
             socket.charge(direction).is_listed.set(false);
             self.measure(&socket, direction, 0);
         }
         self.recounted = Some(Instant::now());
-        true
     }
 }
 
@@ -195,16 +211,11 @@ impl Aborter {
         self.charge(direction).looked_at.set(passed);
         self.charges()
             .with_ledger(direction, |ledger, charge, allowance| {
-                if ledger.ceilings >= allowance
-                    && ledger.recount(direction)
-                    && ledger.queued >= ALLOWANCES_MAX * allowance
-                    && let (Direction::Receiving, Some(Party::Clients)) =
-                        (direction, self.charges().party())
-                {
-                    ledger.sockets.iter().for_each(Self::shrink_receive_buffer);
+                if ledger.ceilings >= allowance {
+                    ledger.recount(direction);
                 }
                 ledger.measure(self, direction, more);
-                let throttles = ledger.queued >= allowance;
+                let throttles = ledger.queued >= allowance || ledger.ceilings >= CEILINGS_MAX.get();
                 if charge.is_throttled.replace(throttles) != throttles {
                     let (level, name, value) = match direction {
                         Direction::Receiving => (libc::SOL_SOCKET, SO_BUF_LOCK, SOCK_RCVBUF_LOCK),
@@ -216,11 +227,5 @@ impl Aborter {
                     let _ = self.set_option(level, name, if throttles { value } else { 0 });
                 }
             });
-    }
-
-    fn shrink_receive_buffer(&self) {
-        // The kernel doubles the size, and locks it.
-        let _ = self.with_socket(|socket| socket.set_recv_buffer_size(SOCKET_BYTES_FREE / 2));
-        self.charge(Direction::Receiving).is_throttled.set(true);
     }
 }

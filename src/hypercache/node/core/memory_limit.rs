@@ -43,9 +43,9 @@ impl Core {
             node.settings.buffer_limit.0 as usize,
         );
         self.size_at_loan.set(bytes);
+        let usable = (node.memory.usable.get() as usize).saturating_sub(base) / cores;
         let free = match node.settings.buffer_limit_max {
-            Some(_) => ((node.memory.usable.get() as usize).saturating_sub(base) / cores)
-                .saturating_sub(bytes),
+            Some(_) => usable.saturating_sub(bytes),
             None => 0,
         };
         let unused = free.min(self.shard_limit(&cluster).saturating_sub(bytes));
@@ -53,6 +53,9 @@ impl Core {
         let lasting = self.counters.subscription_bytes.get() as usize;
         self.clients.budget.set_loan(unused / LOAN_SHARE + lasting);
         runtime::set_socket_allowance(free.max(base / cores) / SOCKET_SHARE);
+        runtime::limit_socket_ceilings(
+            (usable - usable / SOCKET_SHARE).max(base / cores / SOCKET_SHARE),
+        );
         if node.buffers.overdraft() > 0 {
             let limit = self.shard_limit(&cluster);
             cluster.local_mut().shard_mut().resize_step(limit, 0);
