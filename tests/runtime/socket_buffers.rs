@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 
 use hypercache::runtime::{
-    Party, SOCKET_BYTES_FREE, Stream, Transport, limit_socket_ceilings, set_socket_allowance, spawn,
+    Party, SOCKET_BYTES_FREE, Stream, Transport, set_socket_allowance, set_socket_reserve, spawn,
 };
 
 use crate::support::{on_each_driver, pair, read_exactly};
@@ -68,10 +68,10 @@ fn receive_buffers_grow_only_within_the_allowance_of_their_party() {
 }
 
 #[test]
-fn empty_receive_buffers_grow_only_as_far_as_items_could_give_way() {
+fn empty_receive_buffers_grow_only_within_the_reserve() {
     on_each_driver(async || {
         set_socket_allowance(ALLOWANCE);
-        limit_socket_ceilings(1);
+        set_socket_reserve(1);
         let first = grown_receiver(Party::Clients).await;
         for _ in 0..10 {
             assert!(!busy_receiver(Party::Clients).await.1);

@@ -152,8 +152,7 @@ impl ResidentWatcher {
         let growth = bytes.saturating_sub(std::mem::replace(&mut self.socket_bytes, bytes));
         let steady = growth.min(std::mem::replace(&mut self.socket_growth, growth));
         let lasting = usage.lasting + bytes + LOOKS_AHEAD * steady;
-        let when_full =
-            usage.connections * SOCKET_BYTES_FREE as u64 + runtime::socket_ceilings() as u64;
+        let when_full = usage.connections * SOCKET_BYTES_FREE as u64;
         self.is_exposed =
             usage.lasting + when_full > process - headroom(process, memory.items) && self.is_large;
         Usage { lasting, ..usage }

@@ -2,17 +2,18 @@
 //!
 //! By itself the kernel lets each socket grow to megabytes in both directions. Those fill just when the node is
 //! short of memory: requests wait for their turn, or clients read slowly. So the sockets of a [`Party`] share an
-//! allowance for each direction, beyond about 128 KiB that each has anyway. Only bytes that are queued count, so an
-//! idle socket holds back no other. Once the allowance is used up, sockets are *throttled*:
+//! allowance for each direction, beyond about 128 KiB that each has anyway. Only bytes that are queued count.
+//! Once the allowance is used up, sockets are *throttled*:
 //!
-//! * **Receiving.** A buffer is locked at its size, which Linux can do since 5.15. It never shrinks: that would lose
-//!   packets that were invited, and their senders would back off for seconds. Items give way to such packets instead. So
-//!   buffers are also locked once their sizes, the *ceilings*, add up to all that items could give.
+//! * **Receiving.** A buffer is locked at its size, which Linux can do since 5.15.
 //! * **Sending.** A socket takes only a little more than its window lets it send (`TCP_NOTSENT_LOWAT`). That costs
 //!   wakeups, but no throughput.
+//!
+//! A window cannot be taken back without losing packets, whose senders then back off for seconds. And it can fill faster
+//! than items give way. So the sizes of the buffers, their *ceilings*, may only add up to the *reserve* that even
+//! a full node has free. One step of growth can be megabytes, so a buffer is unlocked only while large reads come.
 
 use std::cell::{Cell, RefCell};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use super::Aborter;
@@ -23,6 +24,9 @@ const SOCK_RCVBUF_LOCK: libc::c_int = 2;
 
 /// What a socket may hold in each direction without a charge: Linux's first receive buffer.
 pub const SOCKET_BYTES_FREE: usize = 128 << 10;
+
+/// Smaller reads do not show that a window is too small.
+const LARGE_READ_BYTES_MIN: usize = 8 << 10;
 
 /// A queue is measured after so many bytes have passed it.
 const LOOK_BYTES: u64 = 64 << 10;
@@ -59,21 +63,13 @@ struct Ledger {
 
 thread_local! {
     static ALLOWANCE: Cell<Option<usize>> = const { Cell::new(None) };
-    static CEILINGS_MAX: Cell<usize> = const { Cell::new(usize::MAX) };
+    static RESERVE: Cell<usize> = const { Cell::new(usize::MAX) };
     static LEDGERS: RefCell<[[Ledger; 2]; 2]> = RefCell::default();
 }
 
-/// The sum of the ceilings of all threads.
-static CEILINGS: AtomicUsize = AtomicUsize::new(0);
-
-/// What the sockets of the process could come to hold, beyond [`SOCKET_BYTES_FREE`] for each.
-pub fn socket_ceilings() -> usize {
-    CEILINGS.load(Ordering::Relaxed)
-}
-
-/// Sets how far the buffers of each party on this thread may grow in all, even while they are empty.
-pub fn limit_socket_ceilings(bytes: usize) {
-    CEILINGS_MAX.set(bytes);
+/// Sets this thread's share of the reserve.
+pub fn set_socket_reserve(bytes: usize) {
+    RESERVE.set(bytes);
 }
 
 /// Sets each allowance of this thread. Without one, its sockets are left to the kernel.
@@ -133,11 +129,7 @@ impl Ledger {
     fn set(&mut self, charge: &Charge, bytes: [usize; 2]) {
         let [queued, ceiling] = bytes.map(|it| it.saturating_sub(SOCKET_BYTES_FREE));
         self.queued = self.queued + queued - charge.queued.replace(queued);
-        let before = charge.ceiling.replace(ceiling);
-        if ceiling != before {
-            self.ceilings = self.ceilings + ceiling - before;
-            CEILINGS.fetch_add(ceiling.wrapping_sub(before), Ordering::Relaxed);
-        }
+        self.ceilings = self.ceilings + ceiling - charge.ceiling.replace(ceiling);
     }
 
     /// Charges what `socket` has queued, and `more` that it is about to.
@@ -176,6 +168,7 @@ impl Aborter {
     /// Has a new socket share the allowances of `party`.
     pub fn bound_buffers(&self, party: Party) {
         self.charges().party.set(Some(party));
+        self.throttle(Direction::Receiving, ALLOWANCE.get().is_some());
     }
 
     /// The most that the kernel now keeps of what arrives.
@@ -190,42 +183,49 @@ impl Aborter {
 
     /// Must be called after each read. Only a read makes the kernel enlarge a receive buffer.
     #[inline]
-    pub(super) fn charge_read(&self) {
-        if self.received() > self.charge(Direction::Receiving).looked_at.get() + LOOK_BYTES {
-            self.look(Direction::Receiving, self.received(), 0);
+    pub(super) fn charge_read(&self, bytes: usize) {
+        let charge = self.charge(Direction::Receiving);
+        let is_large = bytes >= LARGE_READ_BYTES_MIN;
+        if (is_large || !charge.is_throttled.get())
+            && self.received() > charge.looked_at.get() + LOOK_BYTES
+        {
+            charge.looked_at.set(self.received());
+            self.look(Direction::Receiving, 0, |ledger| {
+                is_large && ledger.ceilings < RESERVE.get()
+            });
         }
     }
 
     /// Must be called before each write.
     #[inline]
     pub(super) fn charge_write(&self, bytes: usize) {
-        if self.written() + bytes as u64
-            > self.charge(Direction::Sending).looked_at.get() + LOOK_BYTES
-        {
-            self.look(Direction::Sending, self.written(), bytes);
+        let charge = self.charge(Direction::Sending);
+        if self.written() + bytes as u64 > charge.looked_at.get() + LOOK_BYTES {
+            charge.looked_at.set(self.written());
+            self.look(Direction::Sending, bytes, |_| true);
         }
     }
 
     #[cold]
-    fn look(&self, direction: Direction, passed: u64, more: usize) {
-        self.charge(direction).looked_at.set(passed);
+    fn look(&self, direction: Direction, more: usize, may_grow: impl FnOnce(&Ledger) -> bool) {
         self.charges()
-            .with_ledger(direction, |ledger, charge, allowance| {
+            .with_ledger(direction, |ledger, _, allowance| {
                 if ledger.ceilings >= allowance {
                     ledger.recount(direction);
                 }
                 ledger.measure(self, direction, more);
-                let throttles = ledger.queued >= allowance || ledger.ceilings >= CEILINGS_MAX.get();
-                if charge.is_throttled.replace(throttles) != throttles {
-                    let (level, name, value) = match direction {
-                        Direction::Receiving => (libc::SOL_SOCKET, SO_BUF_LOCK, SOCK_RCVBUF_LOCK),
-                        Direction::Sending => {
-                            (libc::SOL_TCP, libc::TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
-                        }
-                    };
-                    // 0 stands for the system's setting.
-                    let _ = self.set_option(level, name, if throttles { value } else { 0 });
-                }
+                self.throttle(direction, ledger.queued >= allowance || !may_grow(ledger));
             });
+    }
+
+    fn throttle(&self, direction: Direction, throttles: bool) {
+        if self.charge(direction).is_throttled.replace(throttles) != throttles {
+            let (level, name, value) = match direction {
+                Direction::Receiving => (libc::SOL_SOCKET, SO_BUF_LOCK, SOCK_RCVBUF_LOCK),
+                Direction::Sending => (libc::SOL_TCP, libc::TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX),
+            };
+            // 0 stands for the system's setting.
+            let _ = self.set_option(level, name, if throttles { value } else { 0 });
+        }
     }
 }

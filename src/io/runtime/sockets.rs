@@ -261,7 +261,7 @@ impl Aborter {
     #[inline]
     pub(super) fn count_received(&self, bytes: usize) {
         self.0.received.set(self.0.received.get() + bytes as u64);
-        self.charge_read();
+        self.charge_read(bytes);
     }
 
     #[inline]

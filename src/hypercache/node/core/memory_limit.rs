@@ -8,6 +8,7 @@ use crate::clients::redis::set_script_room;
 use crate::cluster::Coordinator;
 use crate::node::limits;
 use crate::runtime;
+use crate::settings::PROCESS_BYTES;
 use crate::store::Allocator;
 use crate::telemetry::work::Work;
 
@@ -43,9 +44,9 @@ impl Core {
             node.settings.buffer_limit.0 as usize,
         );
         self.size_at_loan.set(bytes);
-        let usable = (node.memory.usable.get() as usize).saturating_sub(base) / cores;
         let free = match node.settings.buffer_limit_max {
-            Some(_) => usable.saturating_sub(bytes),
+            Some(_) => ((node.memory.usable.get() as usize).saturating_sub(base) / cores)
+                .saturating_sub(bytes),
             None => 0,
         };
         let unused = free.min(self.shard_limit(&cluster).saturating_sub(bytes));
@@ -53,9 +54,12 @@ impl Core {
         let lasting = self.counters.subscription_bytes.get() as usize;
         self.clients.budget.set_loan(unused / LOAN_SHARE + lasting);
         runtime::set_socket_allowance(free.max(base / cores) / SOCKET_SHARE);
-        runtime::limit_socket_ceilings(
-            (usable - usable / SOCKET_SHARE).max(base / cores / SOCKET_SHARE),
-        );
+        if let process @ 1.. = node.memory.process.get() {
+            let spare = process.saturating_sub(node.memory.items.get() + PROCESS_BYTES) as usize;
+            runtime::set_socket_reserve(
+                spare.saturating_sub(base).max(base / SOCKET_SHARE) / cores,
+            );
+        }
         if node.buffers.overdraft() > 0 {
             let limit = self.shard_limit(&cluster);
             cluster.local_mut().shard_mut().resize_step(limit, 0);
