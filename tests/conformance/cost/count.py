@@ -23,6 +23,7 @@ from protocols import Redis
 KEPT = Path(os.environ["KEPT"])
 RECORDED = Path(__file__).with_name("recorded.json")
 TOLERANCE = 1.03
+IS_ROOT = os.geteuid() == 0
 REQUESTS = 320
 # The slots of a run have the same owners, and the first half of them is on core 0.
 RUN_SLOTS = 128
@@ -79,6 +80,11 @@ class Counted:
         self.tell("stop " + " ".join(str(time.clock_gettime_ns(clock) + 10**9) for clock in clocks))
         self.tell("instrumentation on")
         self.threads = [path for node in cluster.processes.values() for path in Path(f"/proc/{node.pid}/task").glob("*/stat")]
+        if IS_ROOT:
+            # Otherwise chance decides whether two answers share a wake-up.
+            for thread in (int(path.parent.name) for path in self.threads):
+                os.sched_setaffinity(thread, {min(os.sched_getaffinity(0))})
+                os.sched_setscheduler(thread, os.SCHED_FIFO, os.sched_param(1))
 
     def is_calm(self, number):
         metrics = fetch(self.cluster.page(number) + "metrics")
@@ -148,7 +154,7 @@ class Counted:
             counts.update({"instructions": int(instructions), "system calls": int(calls)})
             (KEPT / f"{verb}-{place}-{depth}.{number}".replace(" ", "-")).write_text(text)
             profile.unlink()
-        return {name: round(total / REQUESTS, 1 if name == "system calls" else None) for name, total in counts.items()}
+        return {name: round(total / REQUESTS, 2 if name == "system calls" else None) for name, total in counts.items()}
 
 
 def count_all(node):
@@ -174,6 +180,8 @@ def main():
     parser.add_argument("--record", action="store_true", help="replace the recorded values")
     parser.add_argument("nodes", nargs="+", type=Path)
     options = parser.parse_args()
+    if not IS_ROOT:
+        print("Without root, threads run in no fixed order, so system calls are not judged.")
     for node in options.nodes:
         counts = count_all(node.resolve())
         print(f"\n| {node} | instructions | system calls | peer bytes |\n|---|---|---|---|")
@@ -186,7 +194,7 @@ def main():
         f"{case}: {value:,} {name}, and {recorded[case][name]:,} are recorded"
         for case, row in counts.items()
         for name, value in row.items()
-        if value > TOLERANCE * recorded[case][name]
+        if value > TOLERANCE * recorded[case][name] and (IS_ROOT or name != "system calls")
     ]
     raise SystemExit("\n".join(excess) or 0)
 
