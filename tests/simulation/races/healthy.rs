@@ -39,7 +39,9 @@ fn history(lists: &mut Lists, number: usize, transacts: bool) -> Result<(), Brok
         }
     }
     lists.operations.iter_mut().for_each(|it| it.is_once = true);
-    lists.check(evicts)
+    lists.check(evicts).map_err(|broken| {
+        format!("history {number}, evicts: {evicts}, transacts: {transacts}: {broken}")
+    })
 }
 
 fn race(seed: u64, transacts: bool) -> Result<(), Broken> {
