@@ -72,12 +72,12 @@ impl Queue {
     /// Adds an item near those that were written at the same time.
     pub(super) fn insert_by_age(&mut self, slab: &mut Slab, id: ItemId) {
         let version = slab[id].version();
-        let at = self.versions.partition_point(|&other| other < version);
+        let at = self.versions.partition_point(|&other| other <= version);
         let first = match at.checked_sub(1) {
             Some(older) => slab[self.milestones[older]].next().some(),
             None => self.front(),
         };
-        let newer = first.filter(|&first| slab[first].version() >= version);
+        let newer = first.filter(|&first| slab[first].version() > version);
         match newer.or(self.milestones.get(at).copied()) {
             Some(next) => self.list.insert_before(slab, id, next),
             None => self.list.push_back(slab, id),

@@ -535,6 +535,10 @@ fn full_nodes_converge_and_then_exchange_nothing() {
     // Horizons must pass the tombstones of what was evicted while partitions were copied.
     for session in 0..12 {
         pair.session(session % 2);
+        // Overdue tombstones are not exchanged, but forgotten.
+        for node in &mut pair.nodes {
+            while node.reap(pair.now, 100) {}
+        }
     }
     assert!(pair.in_step());
     assert!(!pair.nodes[0].local().shard().is_empty());
