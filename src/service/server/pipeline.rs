@@ -313,6 +313,8 @@ pub struct Pipeline<F> {
     passes: Passes<F>,
     /// The service takes these after [`Pipeline::next_batch`].
     pub follow_ups: Vec<FollowUp>,
+    /// Whether the node has no peers.
+    pub is_solo: bool,
     /// See [`CoreBudget::is_crowded`].
     is_crowded: bool,
     has_postponed: bool,
@@ -439,6 +441,7 @@ impl<F: Format> Pipeline<F> {
             repliers: VecDeque::new(),
             passes: Passes::new(),
             follow_ups: Vec::new(),
+            is_solo: false,
             is_crowded: false,
             has_postponed: false,
             is_abandoned: false,

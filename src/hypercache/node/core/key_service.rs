@@ -95,6 +95,7 @@ impl<F: Format + 'static> Service for Clients<F> {
     }
 
     async fn advance(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
+        pipeline.is_solo = self.core.view.borrow().solo();
         self.core.advance_pipeline(state, pipeline).await;
         while let Some(follow_up) = pipeline.follow_ups.pop() {
             jobs::follow_up(follow_up, self, state, &self.shared);

@@ -27,6 +27,9 @@ const PASSES_MAX: usize = 256;
 /// The same for its commands, or the keys of its jobs.
 const COMMANDS_MAX: usize = 1024;
 
+/// A single node has no round trip to hide, so more would only hold more copies of values.
+const SOLO_COMMANDS_MAX: usize = 64;
+
 /// The same for the size of its requests, and of the responses behind them. That is what 16 Gbit/s
 /// carry in a round trip of 2 ms.
 const BYTES_MAX: usize = 4 << 20;
@@ -205,7 +208,12 @@ impl<F: Format> Pipeline<F> {
     pub fn has_room(&self, budget: &CoreBudget) -> bool {
         let (passes, schedule) = (&self.passes, &self.schedule);
         passes.queue.len() < PASSES_MAX
-            && schedule.load() < COMMANDS_MAX
+            && schedule.load()
+                < if self.is_solo {
+                    SOLO_COMMANDS_MAX
+                } else {
+                    COMMANDS_MAX
+                }
             && passes.bytes + schedule.bytes() < BYTES_MAX.min(budget.passing_max())
             && !schedule.has_postponed()
             && !self.has_postponed
