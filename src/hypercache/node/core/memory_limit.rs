@@ -44,6 +44,10 @@ impl Core {
             node.settings.buffer_limit.0 as usize,
         );
         self.size_at_loan.set(bytes);
+        self.counters
+            .bytes
+            .set(cluster.local().shard().touched_bytes() as u64);
+        set_script_room(self.script_room() as usize, cores);
         let free = match node.settings.buffer_limit_max {
             Some(_) => ((node.memory.usable.get() as usize).saturating_sub(base) / cores)
                 .saturating_sub(bytes),
@@ -87,7 +91,6 @@ impl Core {
 
     pub(super) async fn follow_memory_limit(&self) {
         self.lend_free_memory();
-        set_script_room(self.script_room() as usize, self.cores.get());
         if let Some(limit) = self.new_shard_limit() {
             let cache = limits::allocator_cache(&self.node.settings, self.cores, limit);
             Allocator::cache_on_this_thread(cache);
