@@ -869,7 +869,7 @@ fn the_page_lists_every_variable_with_its_default_and_every_attribute() {
     }
     let sources = [
         include_str!("../../src/service/telemetry/otlp/spans.rs"),
-        include_str!("../../src/hypercache/node/core/spans.rs"),
+        include_str!("../../src/hypercache/node/core/observation/spans.rs"),
     ];
     let literals = sources
         .iter()

@@ -18,7 +18,7 @@
 //!    forwards the command to the key's core, and keeps responses in request order. A request
 //!    of several steps is a [`job`], which must name its keys, or it stops its connection.
 //! 5. **Listen.** Add a variant to [`ClientProtocol`], and fix the compile errors in its setting,
-//!    its sockets and `node::core::accept`. [`service`] provides limits, timeouts, memory budgets,
+//!    its sockets and `node::core::serving::accept`. [`service`] provides limits, timeouts, memory budgets,
 //!    TLS, authentication and draining.
 //!
 //! Commands are the only way to access data. If a protocol needs something that no [`Command`]

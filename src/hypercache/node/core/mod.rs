@@ -36,38 +36,64 @@
 //! When the last is gone the core reports [`Event::Drained`], and goes on serving the other cores until
 //! [`CoreMessage::Exit`].
 
+#[path = "serving/accept.rs"]
 mod accept;
 pub mod admin;
+#[path = "serving/balance.rs"]
 pub mod balance;
 mod busy_poll;
+#[path = "serving/clearing.rs"]
 mod clearing;
+#[path = "observation/costs.rs"]
 pub mod costs;
+#[path = "serving/http_service.rs"]
 mod http_service;
+#[path = "env/idle.rs"]
 mod idle;
 pub mod inspect;
+#[path = "serving/jobs.rs"]
 mod jobs;
+#[path = "messaging/key_events.rs"]
 mod key_events;
+#[path = "serving/key_service.rs"]
 mod key_service;
+#[path = "peers/linger.rs"]
 pub mod linger;
+#[path = "serving/listing.rs"]
 mod listing;
+#[path = "env/memory_limit.rs"]
 pub mod memory_limit;
+#[path = "observation/meter.rs"]
 mod meter;
+#[path = "peers/nudges.rs"]
 mod nudges;
 mod other_cores;
+#[path = "peers/frames.rs"]
 mod peer_frames;
+#[path = "peers/links.rs"]
 pub mod peer_links;
 pub mod peer_service;
+#[path = "serving/pipelines.rs"]
 mod pipelines;
+#[path = "serving/prefetch.rs"]
 mod prefetch;
+#[path = "messaging/pubsub.rs"]
 pub mod pubsub;
+#[path = "messaging/redirects.rs"]
 mod redirects;
 pub mod register;
+#[path = "observation/sampling.rs"]
 pub mod sampling;
+#[path = "env/slices.rs"]
 mod slices;
+#[path = "observation/spans.rs"]
 mod spans;
+#[path = "observation/stalls.rs"]
 mod stalls;
 mod ticks;
+#[path = "serving/topology.rs"]
 mod topology;
+#[path = "messaging/tracking.rs"]
 mod tracking;
 
 pub use accept::{ClientPort, OVER_LIMIT_MAX};
