@@ -160,6 +160,10 @@ pub enum Mutation {
     EvictSilently,
     /// A node that finishes a large transaction of another has only the usual turn.
     OutbidRecovery,
+    /// The guard of an inquiry has only the usual turn.
+    GuardForOneTurn,
+    /// The first of two inquiries that withdraws their guard lowers it for both.
+    LowerSharedGuard,
     /// A new owner adopts the floor that its source had when a sweep began.
     InheritFirstFloor,
     /// An operation reports a key as absent before a quorum has the denial.

@@ -6,6 +6,7 @@
 //! those that write.
 //! Coordinators and stores are real; there is no membership protocol. Each history must be linearizable.
 
+mod guards;
 mod healthy;
 mod lists;
 mod overload;

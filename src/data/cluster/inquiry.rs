@@ -60,6 +60,9 @@ pub struct SplitWrite {
 
 /// A ballot that takes a turn on the key and writes nothing. It keeps conditional writes from building on
 /// a plain write until that has its next version.
+///
+/// Its turn lasts two peer timeouts: one for the testimonies, and one for that version to arrive. So only a
+/// fault ends it early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Guard {
     Unused,
@@ -115,6 +118,11 @@ impl Inquiry {
         self.has_written_back
     }
 
+    /// Whether conditional writes wait for [`Inquiry::lower_guard`].
+    pub fn is_guarded(&self) -> bool {
+        self.guard == Guard::Raised
+    }
+
     /// Records an owner's answer, or the failure of the call (`None`).
     pub fn note_answer(&mut self, node: NodeIx, peer: Option<&PeerAnswer<'_>>) {
         let answer = peer.filter(|peer| peer.agrees).map(|peer| peer.answer);
@@ -127,8 +135,7 @@ impl Inquiry {
         match answer {
             // Its next item will be our next version, or a newer one.
             Some(Answer::Testimony(testimony))
-                if self.guard == Guard::Raised
-                    && testimony.promised == guard_above(self.write.stamp) =>
+                if self.is_guarded() && testimony.promised == guard_above(self.write.stamp) =>
             {
                 let guarded = Testimony {
                     is_taken: false,
@@ -308,7 +315,7 @@ impl Inquiry {
             ballot: Some(guard_above(self.write.stamp)),
             queues: false,
             in_transaction: false,
-            is_behind: replica.is_behind(),
+            is_behind: false,
             reserves: false,
         };
         for (_, owner) in self.write.targets.among(!self.lost) {
@@ -320,9 +327,9 @@ impl Inquiry {
         }
     }
 
-    /// Lets conditional writes go on, because no new version of the write follows.
+    /// Lets conditional writes go on, because the next version of the write is stored, or none follows.
     pub fn lower_guard(&mut self, env: &mut Env, replica: &mut Replica) {
-        if self.guard != Guard::Raised {
+        if !self.is_guarded() {
             return;
         }
         self.guard = Guard::Lowered;

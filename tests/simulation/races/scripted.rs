@@ -22,23 +22,23 @@ impl Race {
         (race, owners)
     }
 
-    fn hash(&self) -> KeyHash {
+    pub(super) fn hash(&self) -> KeyHash {
         KeyHash::of(&self.key)
     }
 
-    fn start(&mut self, node: usize, ask: Ask) -> usize {
+    pub(super) fn start(&mut self, node: usize, ask: Ask) -> usize {
         self.begin_at(node, ask);
         self.collect();
         self.attempts.len() - 1
     }
 
     /// Moves the frame between two nodes, or its answer, one step on.
-    fn hop(&mut self, from: usize, to: usize, delivery: Delivery) {
+    pub(super) fn hop(&mut self, from: usize, to: usize, delivery: Delivery) {
         self.move_on(from, to, delivery);
         self.collect();
     }
 
-    fn round_trip(&mut self, from: usize, to: usize) {
+    pub(super) fn round_trip(&mut self, from: usize, to: usize) {
         self.hop(from, to, Delivery::Arrives);
         self.hop(from, to, Delivery::Arrives);
     }
@@ -60,7 +60,7 @@ impl Race {
         (0..100).for_each(|_| self.repair());
     }
 
-    fn value(&self, node: usize) -> String {
+    pub(super) fn value(&self, node: usize) -> String {
         let shard = self.nodes[node].local().shard();
         let item = shard.peek(self.hash(), &self.key, self.now);
         item.map_or_else(String::new, |item| {
@@ -70,8 +70,15 @@ impl Race {
 
     /// Has an owner promise a ballot to a stranger, or hear that it is withdrawn.
     fn set_taken(&mut self, owner: usize, is_taken: bool) {
-        let (key, ballot) = (self.key.clone(), Version::at(self.now).previous());
-        let ballot = (ballot, Origin(7));
+        self.set_promised(
+            owner,
+            (Version::at(self.now).previous(), Origin(7)),
+            is_taken,
+        );
+    }
+
+    pub(super) fn set_promised(&mut self, owner: usize, ballot: (Version, Origin), is_taken: bool) {
+        let key = self.key.clone();
         let op = match is_taken {
             true => PeerOp::Prepare(PrepareOp {
                 configuration: self.nodes[owner]
@@ -141,11 +148,11 @@ impl Race {
     }
 }
 
-fn put(value: &str) -> Ask {
+pub(super) fn put(value: &str) -> Ask {
     Ask::Put(value.to_owned(), Consistency::Quorum)
 }
 
-fn append(more: &str) -> Ask {
+pub(super) fn append(more: &str) -> Ask {
     Ask::Append(more.to_owned())
 }
 

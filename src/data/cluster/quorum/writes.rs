@@ -70,6 +70,8 @@ pub(super) struct WriteWork {
     learned: Vec<(Configuration, Version)>,
     /// Set while it is not known whether this version has had an effect.
     inquiry: Option<Box<Inquiry>>,
+    /// The inquiry of an earlier version, whose guard stays until the write is acknowledged.
+    guarded: Option<Box<Inquiry>>,
 }
 
 /// The owners' responses to a write.
@@ -264,6 +266,7 @@ impl Quorum {
             configuration: env.view.configuration(partition),
             learned: Vec::new(),
             inquiry: None,
+            guarded: None,
         };
         if work.is_met() {
             env.operations.abandon_call();
@@ -485,7 +488,7 @@ impl Quorum {
         }
         let outcome = written(deletes, work.version);
         env.counters.write_acks += 1;
-        if let Some(inquiry) = &mut work.inquiry {
+        for inquiry in [&mut work.guarded, &mut work.inquiry].into_iter().flatten() {
             inquiry.lower_guard(env, replica);
         }
         if work.level == Consistency::One {
@@ -530,7 +533,9 @@ impl Quorum {
             return;
         };
         (work.version, work.missed) = (version, Missed::default());
-        work.inquiry = None;
+        if let Some(inquiry) = work.inquiry.take().filter(|it| it.is_guarded()) {
+            work.guarded = Some(inquiry);
+        }
         let (batch_slot, index) = env.operations.place(slot);
         // Take the batch out so it can be read while the write is sent.
         let Some(held) = env.operations.batches[batch_slot].take() else {

@@ -91,6 +91,8 @@ struct Promise {
     ballot: Stamp,
     /// Whether nothing will be written under `ballot`.
     is_withdrawn: bool,
+    /// How many further inquiries have `ballot` as their guard, because their writes tie.
+    sharers: u8,
     /// Whether `ballot` is a transaction's, and whether `earlier` is.
     in_transaction: (bool, bool),
     /// Whether `ballot` is that of a transaction which may build on an item that is not proven.
@@ -294,7 +296,7 @@ impl Promises {
                 let known = known.get_mut();
                 debug_assert!(ballot.0 > known.ballot.0, "a key's promises only rise");
                 known.log_pending_votes(&mut self.votes);
-                known.may_adopt = may_adopt;
+                (known.may_adopt, known.sharers) = (may_adopt, 0);
                 if item >= known.binding() {
                     known.told = item;
                 }
@@ -308,6 +310,7 @@ impl Promises {
                     hash,
                     ballot,
                     is_withdrawn: false,
+                    sharers: 0,
                     in_transaction: (in_transaction, false),
                     may_adopt,
                     earlier: NO_BALLOT,
@@ -322,10 +325,24 @@ impl Promises {
         true
     }
 
+    /// Renews a guard for one more inquiry. Returns false unless it is raised.
+    fn share_guard(&mut self, hash: KeyHash, guard: Stamp, since: UnixMs) -> bool {
+        let is_raised = |it: &Promise| it.hash == hash && it.ballot == guard && !it.is_withdrawn;
+        let Some(promise) = self.table.find_mut(hash.for_table(), is_raised) else {
+            return false;
+        };
+        (promise.sharers, promise.since) = (promise.sharers.saturating_add(1), since);
+        true
+    }
+
     /// Records that nothing will be written under `ballot`.
     pub(super) fn withdraw(&mut self, hash: KeyHash, ballot: Stamp) {
         let same = |promise: &Promise| promise.hash == hash && promise.ballot == ballot;
         if let Some(promise) = self.table.find_mut(hash.for_table(), same) {
+            if promise.sharers > 0 && !planted(Mutation::LowerSharedGuard) {
+                promise.sharers -= 1;
+                return;
+            }
             promise.may_adopt = false;
             promise.log_pending_votes(&mut self.votes);
             promise.is_withdrawn = true;
@@ -518,6 +535,15 @@ impl Replica {
             // version: its writes must be cleared too until it knows.
             return Err(Answer::Refused(Refusal::Skewed));
         }
+        let is_guard = ballot.1 == Origin::DOUBT;
+        let longer_ms = match is_guard && !planted(Mutation::GuardForOneTurn) {
+            true => 2 * env.config.patience_ms,
+            false => recovery_ms(env, hash, key, now),
+        };
+        let turn_since = UnixMs(since(env.config.turn_ms).0 + longer_ms);
+        if is_guard && self.promises.share_guard(hash, ballot, turn_since) {
+            return Ok(());
+        }
         self.forget_promises(env, MAKE_ROOM_STEPS, now);
         let floor = (self.promises.floor, Origin(u32::MAX));
         let promised = self.promises.get(hash);
@@ -531,7 +557,8 @@ impl Replica {
                 || other.is_adopting()
                 || is_record(key)
                     && env.local.records().version(hash.partition()) == Some(other.ballot.0);
-            let is_own = other.ballot.1 == ballot.1 && other.in_transaction.0 == in_transaction;
+            let is_own =
+                !is_guard && other.ballot.1 == ballot.1 && other.in_transaction.0 == in_transaction;
             is_open && !is_own && other.is_recent(env, now)
         });
         let (lines, waiting) = (&mut self.lines, in_line(ballot.1, in_transaction));
@@ -547,8 +574,8 @@ impl Replica {
             return Err(newer.map_or(busy, |newer| self.stale(hash, newer)));
         }
         lines.leave_line(hash, waiting);
-        let since = UnixMs(since(env.config.turn_ms).0 + recovery_ms(env, hash, key, now));
-        if !planted(Mutation::ForgetPromises) && !self.promises.give(hash, ballot, op, item, since)
+        if !planted(Mutation::ForgetPromises)
+            && !self.promises.give(hash, ballot, op, item, turn_since)
         {
             return Err(Answer::Refused(Refusal::Busy));
         }
