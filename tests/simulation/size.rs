@@ -3,6 +3,7 @@
 use hypercache_data::cluster::repair::BACKOFF_MAX;
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::Consistency;
+use hypercache_data::hash::KeyHash;
 
 use crate::full::SETTINGS;
 use crate::history::Kind;
@@ -24,7 +25,10 @@ fn scanned(tombstones_max: usize, operate: fn(&mut World, usize)) -> u64 {
         ..SETTINGS
     };
     let mut world = World::new(settings, Rng::new(1));
-    world.crowd_keys(64);
+    // Under slot placement, neighbouring partitions have the same owners, which would forget in step.
+    let names = (0..).map(|number| format!("key-{number}").into_bytes());
+    let crowded = names.filter(|key| KeyHash::of(key).partition().index().is_multiple_of(65));
+    world.keys = crowded.take(settings.keys).collect();
     settle(&mut world, 20_000).unwrap();
     for key in 0..RESTING {
         world.request(key % 5, key, put("resting"), Consistency::All);
@@ -60,9 +64,10 @@ fn evictions() -> u64 {
 }
 
 fn surplus_tombstones() -> u64 {
-    scanned(20, |world, key| {
+    let delete = |world: &mut World, key| {
         world.request(0, key, Kind::Delete, Consistency::Quorum);
-    })
+    };
+    scanned(20, delete) + scanned(80, delete)
 }
 
 #[test]
