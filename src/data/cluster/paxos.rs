@@ -391,6 +391,10 @@ impl Paxos {
         env.operations.batches[batch] = held;
         let work = self.changes[slot].insert(work);
         if work.queued && matches!(step, Step::Found | Step::Committed(_) | Step::Unchanged(_)) {
+            debug_assert!(
+                self.queues.is_first(work.hash, slot),
+                "a key's changes are decided in the order of their arrival"
+            );
             self.queues.note_progress(work.hash, env.patience());
         }
         match step {

@@ -1,6 +1,7 @@
 //! Starts clients' commands, each in the part that runs it.
 
 use super::Coordinator;
+use super::order::overtakes;
 use crate::clock::UnixMs;
 use crate::cluster::env::{HeldBatch, found};
 use crate::cluster::outbox::Backlog;
@@ -39,6 +40,10 @@ impl Coordinator {
             return;
         };
         let deferred = std::mem::take(&mut held.deferred);
+        debug_assert!(
+            held.open == 0 && deferred.is_sorted(),
+            "deferred commands start in their order, after the writes before them"
+        );
         // This call counts as an operation, so that it finishes the batch if no other waits.
         held.open = 1;
         self.start_each(&mut held, slot, deferred.into_iter(), now);
@@ -80,6 +85,10 @@ impl Coordinator {
                 held.deferred.push(index);
                 continue;
             }
+            debug_assert!(
+                !overtakes(batch, index, &held.deferred),
+                "it would overtake a command on its key"
+            );
             let is_plain_write = matches!(command.action, Action::Put { .. } | Action::Delete);
             let delayed = self.env.counters.writes_delayed;
             self.env.operations.context = batch.context(index);

@@ -8,7 +8,7 @@
 //!   before it (`quorum::writes`).
 //! - A read that this core answers from the item that the write has just stored.
 
-use crate::commands::{Action, Command, Consistency};
+use crate::commands::{Action, Batch, Command, Consistency};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 
@@ -62,4 +62,18 @@ impl KeyOrder {
         self.deferred.extend(defers.then_some(command.hash));
         defers
     }
+}
+
+/// Whether a command may not start yet, judged by its batch alone. It looks only a few commands back.
+pub(super) fn overtakes(batch: &Batch, index: usize, deferred: &[usize]) -> bool {
+    const LOOKED_AT: usize = 8;
+    let command = batch.command(index);
+    let changes = matches!(command.action, Action::Change(..));
+    let mut open = (index.saturating_sub(LOOKED_AT)..index).filter(|&it| !batch.is_finished(it));
+    let is_overtaken = |earlier: usize| {
+        let Command { hash, action, .. } = batch.command(earlier);
+        let may_be_restamped = matches!(action, Action::Put { .. } | Action::Delete);
+        hash == command.hash && (changes && may_be_restamped || deferred.contains(&earlier))
+    };
+    !planted(Mutation::OvertakeWrite) && open.any(is_overtaken)
 }

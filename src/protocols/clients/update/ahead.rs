@@ -188,6 +188,10 @@ impl<D: RunAhead> Attempt<D> {
 
     /// Tells the job, and the next write of the key, how a decision has ended.
     fn note<T>(&self, tried: Result<T, PutOff>) -> Option<T> {
+        debug_assert!(
+            tried.is_err() || self.check_order().is_ok(),
+            "it would overtake a write that was put off"
+        );
         *self.put_off.get() = tried.as_ref().err().copied();
         if tried.is_err() {
             self.change.drop_reply();
