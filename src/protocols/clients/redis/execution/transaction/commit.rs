@@ -15,14 +15,14 @@ use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::telemetry::latency::Operation;
 
 /// A script that a group calls: its SHA-1, and its text if the transaction has that.
-pub type Called = (Vec<u8>, Option<Arc<[u8]>>);
+pub type CalledScript = (Vec<u8>, Option<Arc<[u8]>>);
 
 /// Runs groups concurrently. The client waits for the first; the others run ahead.
 #[derive(Debug)]
 pub struct Commit {
     pub(super) common: Arc<Common>,
     pub(super) groups: Vec<Arc<Group>>,
-    pub(super) scripts: Vec<Called>,
+    pub(super) scripts: Vec<CalledScript>,
 }
 
 impl Commit {
@@ -60,7 +60,7 @@ impl Commit {
             return;
         }
         let fanout = steps.fanout();
-        let ask = |(hash, text): &Called| {
+        let ask = |(hash, text): &CalledScript| {
             let action = text.as_deref().map_or(Action::Get, script::put_if_missing);
             fanout.ask(Command::new(&script_key(hash), action, Consistency::Quorum))
         };

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::Requests;
-use super::commit::{Called, Commit};
+use super::commit::{CalledScript, Commit};
 use super::group::{Aborted, Access, Common, Group, Part};
 use super::segment::{Segment, Step};
 use super::slot::{self, WatchedVersion};
@@ -487,7 +487,7 @@ fn group_by_key(
 }
 
 /// The scripts that the `grouped` requests run, each once.
-fn scripts_of(common: &Common, segment: Range<usize>, grouped: &[usize]) -> Vec<Called> {
+fn scripts_of(common: &Common, segment: Range<usize>, grouped: &[usize]) -> Vec<CalledScript> {
     let source = |index| match common.requests.get(index) {
         (
             Command {

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::commit::{Called, Commit};
+use super::commit::{CalledScript, Commit};
 use super::group::{Access, Common, Group, Part};
 use crate::budget::{ConnectionBudget, CoreBudget};
 use crate::clients::keyspace::batch::ITEM_BYTES;
@@ -39,7 +39,7 @@ pub(super) struct Segment {
     /// The parts that are not answered yet, in order, each with its group.
     parts: VecDeque<(Part, usize)>,
     /// The scripts to store or fetch before the first group runs.
-    scripts: Vec<Called>,
+    scripts: Vec<CalledScript>,
     /// The groups that the last job took.
     last_run: Range<usize>,
     /// What the keys of the next request have replied so far, if it has several.
@@ -64,7 +64,7 @@ impl Segment {
         common: Arc<Common>,
         groups: Vec<Arc<Group>>,
         parts: VecDeque<(Part, usize)>,
-        scripts: Vec<Called>,
+        scripts: Vec<CalledScript>,
         weight: usize,
     ) -> Self {
         Self {
