@@ -468,6 +468,16 @@ fn only_admins_profile_and_change_settings() {
     client.ask(r#"EVAL "redis.log(redis.LOG_WARNING, 'from a script')" 1 key"#);
     assert!(node.has_logged_soon("from a script"));
     assert!(client.ask("SLOWLOG GET").contains("[eval key "));
+    for keys in ["0", "1 key", "2 {a}1 {a}2"] {
+        client.ask("SLOWLOG RESET");
+        assert!(
+            client
+                .ask(&format!(r#"EVAL "while true do end" {keys}"#))
+                .starts_with('-')
+        );
+        let log = client.ask("SLOWLOG GET");
+        assert!(log.contains("[eval ") && !log.contains("[put "), "{log}");
+    }
     assert_eq!(post("log_level=warn&slow_request=0", "admin").status, 200);
     assert_eq!(
         client.ask("CONFIG GET loglevel slowlog-log*"),

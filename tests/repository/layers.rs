@@ -20,6 +20,10 @@ const LAYERS: &[(&str, &str)] = &[
 /// The state machines in `src/data/cluster`, from the top to the bottom.
 const PARTS: &str = "coordinator paxos quorum inquiry repair replica env invalidation membership";
 
+/// The parts of `src/hypercache/node/core`, from the top to the bottom.
+const CORE: &str =
+    "serving peer_service messaging peers other_cores register env observation connection";
+
 /// The modules in `src/protocols/clients/redis/execution`, from the top to the bottom.
 const EXECUTION: &str = "answer eval across multi_key flush query call session delegated_change transaction script listing
     array plan dispatch draft procedure delegation combined acknowledged order command effect hash_tag job";
@@ -147,4 +151,39 @@ fn the_modules_that_run_redis_commands_form_no_cycle() {
     // A row names the types of its functions.
     let allowed = ["command imports call", "command imports procedure"];
     assert_eq!(Vec::from_iter(upwards), allowed);
+}
+
+#[test]
+fn the_parts_of_a_core_form_no_cycle() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/hypercache/node/core");
+    let parts: Vec<&str> = CORE.split(' ').collect();
+    let place = |module: &str| parts.iter().position(|part| *part == module);
+    let (mut upwards, mut own_work) = (BTreeSet::new(), BTreeSet::new());
+    for source in sources(&root) {
+        let importer = module(&root, &source);
+        let Some(own) = place(&importer) else {
+            own_work.insert(importer);
+            continue;
+        };
+        let text = fs::read_to_string(&source).unwrap();
+        let mut code = text
+            .split("#[cfg(test)]\nmod")
+            .next()
+            .unwrap()
+            .replace("super::super::", "node::core::");
+        if source.parent() == Some(&root) || source.ends_with("mod.rs") {
+            code = code.replace("super::", "node::core::");
+        }
+        for path in code.split("node::core::").skip(1) {
+            let name = path.split([':', ';']).next().unwrap();
+            if place(name).is_none_or(|other| other < own) {
+                upwards.insert(format!("{} imports {name}", source.display()));
+            }
+        }
+    }
+    assert_eq!(upwards, BTreeSet::new());
+    assert_eq!(
+        Vec::from_iter(own_work),
+        ["admin", "busy_poll", "inspect", "mod", "ticks"]
+    );
 }

@@ -13,7 +13,7 @@ use crate::runtime::{self, Aborter};
 use crate::server::ApiError;
 use crate::telemetry::profile::Profile;
 
-/// As in Go.
+/// The default of Go's `net/http/pprof`.
 const SECONDS_DEFAULT: u64 = 30;
 pub const SECONDS_MAX: u64 = 120;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -21,7 +21,7 @@ use crate::cluster::view::Node;
 use crate::commands::Consistency;
 use crate::hash::PartitionId;
 use crate::node::control::Control;
-use crate::node::core::peer_links::address_of;
+use crate::node::core::address_of;
 use crate::node::figures::Topic;
 use crate::peers::receiver::query_for;
 use crate::runtime::{self, oneshot};

@@ -7,8 +7,6 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use crate::clients::keyspace::{keys, scan};
@@ -16,14 +14,16 @@ use crate::hash::{PARTITION_COUNT, PartitionId, Placement};
 use crate::http::Query;
 use crate::namespace::{self, Namespace};
 use crate::node::LocalNode;
+use crate::node::core::Samples;
 use crate::node::core::admin::{ADMIN_REQUESTS_MAX, AdminRequest, PartitionDigest};
 use crate::node::core::inspect::Inspection;
-use crate::node::core::sampling::Samples;
 use crate::node::messages::CoreMessage;
 use crate::runtime::{self, oneshot};
 use crate::server::ApiError;
 use crate::server::response::as_text;
 use crate::store::{HOT_KEYS_SAMPLE, HotKey, Position};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 
 /// How many of them callers with the scope read may have: they must not keep others from controls.
 const READERS_MAX: usize = ADMIN_REQUESTS_MAX / 2;

@@ -2,21 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::{Admin, prefixes};
 use crate::hash::Placement;
 use crate::namespace::{self, Namespace};
-use crate::node::core::costs::CostShares;
-use crate::node::core::sampling::Client;
-use crate::node::core::sampling::{CLIENTS_SAMPLE, Samples};
+use crate::node::core::{CLIENTS_SAMPLE, Client, CostShares, Samples};
 use crate::node::usage::Report;
 use crate::server::ApiError;
 use crate::server::response::as_text;
 use crate::slot::hash_tag;
 use crate::store::HOT_KEYS_SAMPLE;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 
 /// How many rows each list has at most.
 const ROWS_MAX: usize = 20;

@@ -8,14 +8,11 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::Arc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 
-use super::core::ClientPort;
 use super::core::admin::AdminRequest;
 use super::core::peer_service::PeerFrame;
-use super::core::pubsub::Exchange;
-use super::core::register::Visit;
+use super::core::{ClientPort, Exchange, Visit};
 use super::figures::Topic;
 use super::security::Security;
 use crate::clients::keyspace::scan::KeyScan;

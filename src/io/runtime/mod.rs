@@ -134,6 +134,14 @@ pub async fn timeout<F: Future>(limit: Duration, future: F) -> Option<F::Output>
     .await
 }
 
+/// Checks a condition each millisecond until it holds, for at most `limit`.
+pub async fn wait_until(limit: Duration, mut holds: impl FnMut() -> bool) {
+    let began = std::time::Instant::now();
+    while !holds() && began.elapsed() < limit {
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
 /// Lets this core have one whole turn before going on: I/O completions, timers, wake-ups
 /// from other cores, and the tasks they make ready, sleeping ones a turn later at the latest.
 /// Returns at once off a core, and never on one that has ended: there are no more turns, and a

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::Core;
 use super::inspect::Inspection;
-use super::sampling::Samples;
+use super::observation::sampling::{Samples, own_partitions};
 use crate::cluster::Coordinator;
 use crate::hash::{PartitionId, Placement};
 use crate::runtime::{self, oneshot};
@@ -70,12 +70,17 @@ impl Core {
                 let _ = done.send(());
             }),
             AdminRequest::HotKeys(told) => {
-                let cluster = self.cluster.borrow();
+                let cluster = self.env.cluster.borrow();
                 let hot = cluster.local().hot_keys();
                 let _ = told.send((hot.looked_at(), hot.hottest()));
             }
             AdminRequest::Samples(told) => runtime::spawn(async move {
-                let _ = told.send(core.samples().await);
+                let _ = told.send(
+                    core.env
+                        .sampler
+                        .samples(&core.env.cluster, &core.env.meter)
+                        .await,
+                );
             }),
             AdminRequest::Keys(from, wanted, told) => runtime::spawn(async move {
                 let _ = told.send(core.keys_from(from, wanted).await);
@@ -91,29 +96,32 @@ impl Core {
 
     async fn evict(&self) {
         let started = Instant::now();
-        let shard_len = self.cluster.borrow().local().shard().len();
+        let shard_len = self.env.cluster.borrow().local().shard().len();
         let mut left = shard_len.div_ceil(EVICTED_SHARE);
         let evict = |cluster: &mut Coordinator| {
             let evicted = cluster.local_mut().shard_mut().evict(left.min(STEPS));
             left -= evicted;
             left > 0 && evicted > 0
         };
-        self.in_slices(Work::Evict, Duration::MAX, evict).await;
+        self.env.in_slices(Work::Evict, Duration::MAX, evict).await;
         let took = started.elapsed().as_nanos() as u64;
-        self.counters.evictions.record(took, 1);
+        self.env.counters.evictions.record(took, 1);
     }
 
     /// Removes expired items for at most `limit`.
     pub(super) async fn reap(&self, limit: Duration) {
-        let now = self.now();
-        let reaping = self.in_slices(Work::Expire, limit, |cluster| cluster.reap(now, STEPS));
+        let now = self.env.now();
+        let reaping = self
+            .env
+            .in_slices(Work::Expire, limit, |cluster| cluster.reap(now, STEPS));
         let has_more = reaping.await;
-        if self.cluster.borrow().events().is_on() {
+        if self.env.cluster.borrow().events().is_on() {
             // Expiries have become events, or writes to send.
-            self.after_cluster();
+            self.env.after_cluster();
         }
         if has_more {
-            self.cluster
+            self.env
+                .cluster
                 .borrow()
                 .local()
                 .shard()
@@ -121,19 +129,13 @@ impl Core {
         }
     }
 
-    pub(super) fn own_partitions(&self, from: PartitionId) -> impl Iterator<Item = PartitionId> {
-        let (core, cores) = (self.id, self.cores);
-        PartitionId::all()
-            .skip(from.index())
-            .filter(move |partition| partition.core(cores) == core)
-    }
-
     async fn keys_from(&self, mut next: Position, wanted: usize) -> KeysFrom {
         let mut found = KeysFrom::default();
         let mut keys_len = 0;
         while let Some((span, items)) = self.step_from(next) {
             let may_end = next.offset() == 0 || Placement::chosen() == Placement::Slots;
-            if keys_len >= wanted && may_end && span.partition().core(self.cores) == self.id {
+            if keys_len >= wanted && may_end && span.partition().core(self.env.cores) == self.env.id
+            {
                 found.next = Some(next);
                 break;
             }
@@ -141,9 +143,9 @@ impl Core {
             if items == 0 {
                 continue;
             }
-            let piece = self.meter.begin(Work::Scan);
+            let piece = self.env.meter.begin(Work::Scan);
             let keys = self.keys_of(span);
-            self.meter.end(piece);
+            self.env.meter.end(piece);
             keys_len += keys.len();
             found.spans.push((span, keys));
             runtime::yield_to_io().await;
@@ -152,24 +154,24 @@ impl Core {
     }
 
     fn step_from(&self, start: Position) -> Option<(Span, usize)> {
-        self.cluster.borrow().local().shard().step_from(start)
+        self.env.cluster.borrow().local().shard().step_from(start)
     }
 
     fn keys_of(&self, span: Span) -> Vec<Box<[u8]>> {
         let mut keys = Vec::new();
-        let cluster = self.cluster.borrow();
+        let cluster = self.env.cluster.borrow();
         let shard = cluster.local().shard();
-        let now = self.now();
+        let now = self.env.now();
         shard.scan(span, now, |item| keys.push(Box::from(item.key)));
         keys
     }
 
     fn digests(&self, from: PartitionId, count: usize) -> Vec<PartitionDigest> {
-        let cluster = self.cluster.borrow();
+        let cluster = self.env.cluster.borrow();
         let shard = cluster.local().shard();
         let end = from.index() + count;
-        let partitions = self.own_partitions(from);
-        partitions
+        own_partitions(&cluster)
+            .skip_while(|partition| partition.index() < from.index())
             .take_while(|partition| partition.index() < end)
             .map(|partition| PartitionDigest {
                 partition,

@@ -126,7 +126,7 @@ impl Core {
         while !self.busy_poll_limit().is_zero() {
             let operations = self.operations();
             while self.operations() == operations {
-                self.idle.next_activity().await;
+                self.env.idle.next_activity().await;
             }
             if let Some(rest) = self.poll_turns().await {
                 runtime::sleep(rest.min(REST_MAX)).await;
@@ -143,7 +143,7 @@ impl Core {
         while !self.busy_poll_limit().is_zero() {
             runtime::yield_to_io().await;
             let before = std::mem::replace(&mut operations, self.operations());
-            let has_worked = self.idle.take_activity() | self.has_coordinated.take();
+            let has_worked = self.env.idle.take_activity() | self.env.output.has_coordinated.take();
             let turn = match (operations != before, has_worked) {
                 (true, _) => Turn::Operations,
                 (false, true) => Turn::OtherWork,
@@ -155,7 +155,7 @@ impl Core {
                 Verdict::Saturated { rest } => return Some(rest),
                 Verdict::Working => {}
                 Verdict::Empty => {
-                    self.meter.polled(now - began);
+                    self.env.meter.polled(now - began);
                     if now >= next_yield {
                         next_yield = now + YIELD_INTERVAL;
                         std::thread::yield_now();
@@ -171,12 +171,12 @@ impl Core {
     }
 
     fn busy_poll_limit(&self) -> Duration {
-        Duration::from_micros(self.node.busy_poll_us.load(Ordering::Relaxed))
+        Duration::from_micros(self.env.node.busy_poll_us.load(Ordering::Relaxed))
     }
 
     /// A number that changes whenever this core reads, writes or passes on a key or a message.
     fn operations(&self) -> u64 {
-        let cluster = self.cluster.borrow();
+        let cluster = self.env.cluster.borrow();
         let (store, coordinator) = (cluster.stats(), cluster.counters());
         let counts = [
             store.gets,
@@ -186,10 +186,10 @@ impl Core {
             coordinator.forward_get,
             coordinator.write_attempts,
             coordinator.changes,
-            self.counters.batches_sent.get(),
-            self.counters.operations_for_others.get(),
-            self.counters.messages_published.get(),
-            self.counters.messages_delivered.get(),
+            self.env.counters.batches_sent.get(),
+            self.env.counters.operations_for_others.get(),
+            self.env.counters.messages_published.get(),
+            self.env.counters.messages_delivered.get(),
         ];
         counts.into_iter().fold(0, u64::wrapping_add)
     }

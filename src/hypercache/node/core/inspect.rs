@@ -11,8 +11,7 @@ use crate::collections::patch::HEAD_BYTES;
 use crate::commands::{Action, Command, Fanout, Outcome};
 use crate::node::access::{ListenerKind, Session};
 use crate::server::ApiError;
-use crate::store::Attributes;
-use crate::store::ValueIn;
+use crate::store::{Attributes, ValueIn};
 
 /// How much of a value is shown.
 const VALUE_BYTES_MAX: usize = 16 << 10;
@@ -57,16 +56,17 @@ pub type Inspection = Result<Option<Inspected>, ApiError>;
 impl Core {
     /// Reads a key, given in stored form, from its owners.
     pub(super) async fn inspect(self: &Rc<Self>, key: &[u8]) -> Inspection {
-        let state = self.connection(Session::in_the_clear(ListenerKind::Management));
-        let mut fanout = Fanout::within(self.cores, Arc::clone(&self.copy_budget));
-        let consistency = self.node.settings.read_consistency;
+        let session = Session::in_the_clear(ListenerKind::Management);
+        let state = self.env.connections.open(session);
+        let mut fanout = Fanout::within(self.env.cores, Arc::clone(&self.env.copy_budget));
+        let consistency = self.env.node.settings.read_consistency;
         let request = up_to(0);
         let asked = fanout.ask(Command::new(
             key,
             Action::Query(ValueIn::Bytes(&request)),
             consistency,
         ));
-        self.run_job(&state, &mut fanout).await;
+        self.other_cores.run_job(&state, &mut fanout).await;
         match fanout.outcome(asked) {
             Some((_, Outcome::Missing)) => Ok(None),
             Some((_, Outcome::Found(found) | Outcome::Computed(found))) => {
@@ -86,7 +86,7 @@ impl Core {
                     version: found.version,
                     origin: found.origin,
                     expires_at: found.expires_at,
-                    read_at: self.now(),
+                    read_at: self.env.now(),
                 }))
             }
             Some((_, failed)) => Err(ApiError::of(&failed, false)),

@@ -9,12 +9,13 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use super::Core;
+use super::env::Env;
 use crate::auth::Scope;
 use crate::clients::ClientProtocol;
 use crate::clients::connected::{Action, Client, Profile, Query, Selected};
 use crate::node::access::Session;
-use crate::runtime::{self, Aborter, Watch};
+use crate::node::limits;
+use crate::runtime::{self, Aborter, Deadlines, Watch};
 use crate::telemetry::work::Work;
 
 /// How many connections a query visits before other tasks run. Each may take two system calls.
@@ -24,9 +25,12 @@ const VISITS_PER_TURN: usize = 64;
 /// room within the 53 bits that JavaScript keeps.
 static NEXT_ID: LazyLock<AtomicU64> = LazyLock::new(|| (1 + (runtime::random() >> 12)).into());
 
-/// Indexed by [`Watch::slot`].
-#[derive(Default)]
-pub(super) struct Register(RefCell<Vec<Option<Entry>>>);
+pub struct Register {
+    env: Rc<Env>,
+    /// Indexed by [`Watch::slot`].
+    entries: RefCell<Vec<Option<Entry>>>,
+    pub(super) deadlines: Rc<Deadlines>,
+}
 
 struct Entry {
     protocol: ClientProtocol,
@@ -44,9 +48,17 @@ pub struct Visit {
 }
 
 impl Register {
+    pub(super) fn new(env: &Rc<Env>) -> Rc<Self> {
+        Rc::new(Self {
+            env: Rc::clone(env),
+            entries: RefCell::default(),
+            deadlines: Deadlines::new(limits::timeouts(&env.node.settings)),
+        })
+    }
+
     /// Enters a connection until its slot is [removed](Self::remove).
     pub(super) fn add(&self, protocol: ClientProtocol, session: &Rc<Session>, watch: &Watch) {
-        let mut entries = self.0.borrow_mut();
+        let mut entries = self.entries.borrow_mut();
         if entries.len() <= watch.slot() {
             entries.resize_with(watch.slot() + 1, || None);
         }
@@ -60,36 +72,34 @@ impl Register {
     }
 
     pub(super) fn profile(&self, watch: &Watch) -> Rc<Profile> {
-        let entries = self.0.borrow();
+        let entries = self.entries.borrow();
         let entry = entries.get(watch.slot()).and_then(Option::as_ref);
         entry.map_or_else(Rc::default, |entry| Rc::clone(&entry.profile))
     }
 
     /// The profile of a connection, if it still has this slot.
     pub(super) fn profile_at(&self, slot: usize, id: u64) -> Option<Rc<Profile>> {
-        let entries = self.0.borrow();
+        let entries = self.entries.borrow();
         let entry = entries.get(slot)?.as_ref()?;
         (entry.profile.id == id).then(|| Rc::clone(&entry.profile))
     }
 
     /// Closes a connection, if it still has this slot. Returns whether it had.
     pub(super) fn close(&self, slot: usize, id: u64) -> bool {
-        let mut entries = self.0.borrow_mut();
+        let mut entries = self.entries.borrow_mut();
         let entry = (entries.get_mut(slot)).and_then(|it| it.take_if(|it| it.profile.id == id));
         entry.inspect(|it| it.socket.shutdown_both()).is_some()
     }
 
     pub(super) fn remove(&self, slot: usize) {
-        if let Some(entry) = self.0.borrow_mut().get_mut(slot) {
+        if let Some(entry) = self.entries.borrow_mut().get_mut(slot) {
             *entry = None;
         }
     }
-}
 
-impl Core {
     /// The slot of the Redis connection with this ID and identity, if it is on this core.
     pub(super) fn find_redis_client(&self, id: u64, user: &[u8]) -> Option<usize> {
-        let entries = self.register.0.borrow();
+        let entries = self.entries.borrow();
         let mut all = (0..)
             .zip(entries.iter())
             .filter_map(|(slot, it)| Some((slot, it.as_ref()?)));
@@ -101,7 +111,7 @@ impl Core {
         ) = all.find(|(_, it)| it.profile.id == id)?;
         if session.caller().identity().is_none() {
             // A certificate is looked at only once a request needs a scope.
-            let _ = (self.access).admit_to_keys(session, None, Some(Scope::Read), |_, _| true);
+            let _ = (self.env.access).admit_to_keys(session, None, Some(Scope::Read), |_, _| true);
         }
         let is_same = (session.caller().identity()).is_some_and(|it| it.id.as_bytes() == user);
         (is_same && *protocol == ClientProtocol::Redis).then_some(slot)
@@ -110,20 +120,20 @@ impl Core {
     /// Runs a query on the connections of this core.
     pub(super) async fn visit_clients(&self, query: &Query) -> Vec<Selected> {
         let mut selected = Vec::new();
-        let slots = self.register.0.borrow().len();
+        let slots = self.entries.borrow().len();
         let mut candidates = (0..slots).filter(|&slot| {
-            let entries = self.register.0.borrow();
+            let entries = self.entries.borrow();
             let entry = entries[slot].as_ref();
             entry.is_some_and(|entry| query.filter.matches_id(entry.profile.id))
         });
         loop {
-            let piece = self.meter.begin(Work::Scan);
+            let piece = self.env.meter.begin(Work::Scan);
             let mut visited = 0;
             for slot in candidates.by_ref().take(VISITS_PER_TURN) {
                 selected.extend(self.visit_client(slot, query));
                 visited += 1;
             }
-            self.meter.end(piece);
+            self.env.meter.end(piece);
             if visited < VISITS_PER_TURN {
                 return selected;
             }
@@ -132,7 +142,7 @@ impl Core {
     }
 
     fn visit_client(&self, slot: usize, query: &Query) -> Option<Selected> {
-        let mut entries = self.register.0.borrow_mut();
+        let mut entries = self.entries.borrow_mut();
         let entry = entries[slot].as_ref()?;
         // A connection that was reset has no addresses, and is about to end.
         let (address, local_address) = entry.socket.addresses().ok()?;

@@ -1,14 +1,13 @@
 //! A core's periodic work: the date, timeouts, expiry, cluster maintenance and publishing counters.
 //!
-//! An idle core does not tick ([`super::idle`]). Any input wakes it ([`Core::note_activity`]),
+//! An idle core does not tick ([`super::env::idle`]). Any input wakes it (`Env::note_activity`),
 //! except membership messages, which it only forwards.
 
-use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::Core;
-use super::idle::IDLE_MAX;
+use super::env::idle::IDLE_MAX;
 use crate::clock::UnixMs;
 use crate::node::readiness::CoreReport;
 use crate::runtime::{self, Deadlines, Wait};
@@ -28,11 +27,17 @@ const REAP_MAX: Duration = Duration::from_millis(50);
 /// How often a core looks after its peers: retries, hints, overdue answers.
 const CLUSTER_TICK: Duration = Duration::from_millis(20);
 
+/// How many cleared items are removed between two looks at the clock.
+const REMOVE_STEPS: usize = 128;
+
+/// How long one tick removes them at most.
+const REMOVE_MAX: Duration = Duration::from_millis(10);
+
 impl Core {
     pub(super) async fn cluster_tick(self: Rc<Self>) {
         let mut expected = Instant::now() + CLUSTER_TICK;
         loop {
-            if self.idle.is_idle() {
+            if self.env.idle.is_idle() {
                 self.peers_alarm.rung().await;
                 expected = Instant::now();
             } else {
@@ -44,58 +49,46 @@ impl Core {
         }
     }
 
+    async fn remove_cleared(&self) {
+        let now = self.env.now();
+        self.env
+            .in_slices(Work::Clear, REMOVE_MAX, |cluster| {
+                let shard = cluster.local_mut().shard_mut();
+                shard.clear_step(REMOVE_STEPS, now)
+            })
+            .await;
+    }
+
     fn tick_peers(&self, expected: Instant) {
-        let piece = self.meter.begin(Work::Peers);
-        self.meter.note_late_piece(&piece, expected);
+        let piece = self.env.meter.begin(Work::Peers);
+        self.env.meter.note_late_piece(&piece, expected);
         // Needed even without peers: a request to one that left may still wait for its deadline.
-        let now = self.now();
-        let elapsed_ms = self.started.elapsed().as_millis() as u64;
-        self.dialing.deadlines.sweep(elapsed_ms);
-        self.bulk_dialing.deadlines.sweep(elapsed_ms);
-        self.cluster.borrow_mut().tick(now);
-        self.peer_links.tick(&self.cluster.borrow());
-        self.after_cluster();
-        self.record_activities();
+        let now = self.env.now();
+        for deadlines in self.peers.deadlines() {
+            deadlines.sweep(self.env.uptime_ms());
+        }
+        self.env.cluster.borrow_mut().tick(now);
+        self.peers.tick();
+        self.env.after_cluster();
+        self.env
+            .spans
+            .record_activities(&mut self.env.cluster.borrow_mut());
         self.report_readiness();
-        if self.is_draining() {
+        if self.env.is_draining() {
             // The control thread waits for this core to have nothing left to send.
             self.publish();
         }
-        self.meter.end(piece);
-    }
-
-    /// Must be called when something comes in, before anything reads the time that ticks keep.
-    #[inline]
-    pub(super) fn note_activity(&self) {
-        if self.idle.ends_now() {
-            self.catch_up();
-        }
-    }
-
-    pub(super) fn update_calendar(&self, now: UnixMs) {
-        let wall = runtime::wall_time();
-        let calendar = self.calendar.get().moved_on(wall, now);
-        let skew_ms = runtime::wall_skew_ms(wall);
-        self.calendar.set(calendar.with_skew(skew_ms));
-        self.access.set_now(wall);
-    }
-
-    #[cold]
-    fn catch_up(&self) {
-        let now = self.now();
-        self.meter.catch_up();
-        self.update_calendar(now);
-        self.cluster.borrow_mut().catch_up(now);
+        self.env.meter.end(piece);
     }
 
     /// How long there is nothing to do unless something comes in; `None` while something is in
     /// progress.
     fn due(&self, now: UnixMs) -> Option<Duration> {
-        let cluster = self.cluster.borrow();
+        let cluster = self.env.cluster.borrow();
         let shard = cluster.local().shard();
-        let is_quiet = !self.is_draining()
-            && !self.deadlines.stopping()
-            && self.new_shard_limit().is_none()
+        let is_quiet = !self.env.is_draining()
+            && !self.register.deadlines.stopping()
+            && self.env.new_shard_limit().is_none()
             && shard.lent_bytes() == 0
             && shard.permits().0 == 0
             && cluster.copies().is_empty()
@@ -112,17 +105,18 @@ impl Core {
     }
 
     fn all_deadlines(&self) -> [&Rc<Deadlines>; 5] {
+        let [data, bulk] = self.peers.deadlines();
         [
-            &self.deadlines,
-            &self.over_limit,
-            &self.peer_connections,
-            &self.dialing.deadlines,
-            &self.bulk_dialing.deadlines,
+            &self.register.deadlines,
+            &self.serving.over_limit,
+            &self.peer_listener.deadlines,
+            data,
+            bulk,
         ]
     }
 
     fn report_readiness(&self) {
-        let cluster = self.cluster.borrow();
+        let cluster = self.env.cluster.borrow();
         let view = cluster.view();
         let report = CoreReport {
             version: view.version(),
@@ -130,7 +124,7 @@ impl Core {
             stuck: cluster.is_stuck(),
             has_retired: !cluster.retired().is_empty(),
         };
-        self.node.readiness.report(self.id.index(), report);
+        self.env.node.readiness.report(self.env.id.index(), report);
     }
 
     pub(super) async fn tick(self: Rc<Self>) {
@@ -143,38 +137,46 @@ impl Core {
             match idle {
                 None => runtime::sleep(TICK).await,
                 Some(idle) => {
-                    self.idle.alarm.pause(idle).await;
-                    self.idle.end();
+                    self.env.idle.alarm.pause(idle).await;
+                    self.env.idle.end();
                     self.all_deadlines().iter().for_each(|all| all.end_pause());
                     self.tick_peers(expected);
                 }
             }
-            let piece = self.meter.begin(Work::Housekeeping);
+            let piece = self.env.meter.begin(Work::Housekeeping);
             let now = Instant::now();
             let late = now.saturating_duration_since(expected);
-            let time = self.now();
-            self.meter.tick(now, late);
-            self.update_calendar(time);
+            let time = self.env.now();
+            self.env.meter.tick(now, late);
+            self.env.update_calendar(time);
             let passed = now.duration_since(last);
             let passed = passed.min(idle.unwrap_or_default() + BUSY_TICK_MAX);
             clients_ms += passed.as_millis() as u64;
             last = now;
-            for deadlines in [&self.deadlines, &self.over_limit, &self.peer_connections] {
+            for deadlines in [
+                &self.register.deadlines,
+                &self.serving.over_limit,
+                &self.peer_listener.deadlines,
+            ] {
                 deadlines.sweep(clients_ms);
             }
-            self.age_samples(now);
+            self.env
+                .sampler
+                .age(&mut self.env.cluster.borrow_mut(), now);
             self.collect_lent();
-            self.cluster.borrow_mut().tick_copies(time);
-            self.node.change_logs[self.id.index()].names.tick(time);
+            self.env.cluster.borrow_mut().tick_copies(time);
+            self.env.node.change_logs[self.env.id.index()]
+                .names
+                .tick(time);
             self.publish();
-            self.meter.end(piece);
+            self.env.meter.end(piece);
             self.reap(REAP_MAX).await;
-            self.follow_memory_limit().await;
+            self.env.follow_memory_limit().await;
             let was_idle = idle.is_some();
-            idle = self.idle.begin(|| self.due(time));
+            idle = self.env.idle.begin(|| self.due(time));
             if let Some(idle) = idle {
                 let all = self.all_deadlines().into_iter();
-                all.for_each(|deadlines| deadlines.pause(idle, &self.idle.alarm));
+                all.for_each(|deadlines| deadlines.pause(idle, &self.env.idle.alarm));
             } else if was_idle {
                 // `cluster_tick` waits while the core is idle.
                 self.peers_alarm.ring();
@@ -185,7 +187,7 @@ impl Core {
 
     /// Frees values that the shard has dropped and no response carries any more.
     fn collect_lent(&self) {
-        let mut cluster = self.cluster.borrow_mut();
+        let mut cluster = self.env.cluster.borrow_mut();
         let shard = cluster.local_mut().shard_mut();
         if shard.lent_bytes() > 0 {
             shard.collect_lent();
@@ -194,20 +196,21 @@ impl Core {
 
     /// Copies the counts of this core to where other threads may read them.
     pub(super) fn publish(&self) {
-        let cluster = self.cluster.borrow();
+        let cluster = self.env.cluster.borrow();
         let counts = ClusterCounts::of(&cluster);
-        self.node.cluster_counts[self.id.index()].publish(&counts);
-        let peers = self.peer_links.counts(&cluster);
-        self.node.peer_counts.publish(self.id.index(), peers);
-        self.publish_usage(&cluster);
+        self.env.node.cluster_counts[self.env.id.index()].publish(&counts);
+        self.peers.publish();
+        self.env.sampler.publish_usage(&cluster, &self.env.counters);
         let shard = cluster.local().shard();
         let stats = shard.stats();
-        let counters = &self.counters;
-        self.meter.publish_cpu();
-        let uptime_ms = self.started.elapsed().as_millis() as u64;
+        let counters = &self.env.counters;
+        self.env.meter.publish_cpu();
+        let uptime_ms = self.env.uptime_ms();
         (counters.protocols.rate).sample(counters.requests.get(), uptime_ms);
-        counters.connections_open.set(self.deadlines.open() as u64);
-        let expired = |wait| self.deadlines.expired(wait);
+        counters
+            .connections_open
+            .set(self.register.deadlines.open() as u64);
+        let expired = |wait| self.register.deadlines.expired(wait);
         let (idle, request) = (expired(Wait::Idle), expired(Wait::Request));
         let (write, handshake) = (expired(Wait::Write), expired(Wait::Handshake));
         counters
@@ -216,18 +219,21 @@ impl Core {
         counters.connections_expired_idle.set(idle);
         counters.connections_expired_request.set(request);
         counters.connections_expired_write.set(write);
-        let displaced = self.peer_connections.displaced();
+        let displaced = self.peer_listener.deadlines.displaced();
         counters.peer_connections_displaced.set(displaced);
-        let budget = &self.clients.budget;
+        let budget = &self.env.budget;
         budget.set_lent(shard.lent_bytes());
         counters.buffered_bytes.set(budget.held() as u64);
         counters.requests_over_budget.set(budget.refused());
         counters.memory_waits.set(budget.queue().entered());
-        let refused = self.access.refused();
+        let refused = self.env.access.refused();
         counters.requests_unauthorized.set(refused.unauthorized);
         counters.requests_forbidden.set(refused.forbidden);
         counters.verifications_refused.set(refused.busy);
-        let (clients, peers) = (self.handshakes.counts(), self.peer_handshakes.counts());
+        let (clients, peers) = (
+            self.serving.handshakes.counts(),
+            self.peer_listener.handshakes.counts(),
+        );
         counters.handshakes.set(clients.completed + peers.completed);
         counters
             .handshakes_failed
@@ -254,13 +260,7 @@ impl Core {
         counters.permits_revoked.set(permits_revoked);
         counters.gets.set(stats.gets + copies.counts().hits);
         counters.hits.set(stats.hits + copies.counts().hits);
-        let stale = [
-            &self.clients.stale,
-            &self.redis.stale,
-            &self.memcached.stale,
-        ];
-        let stale = stale.into_iter().map(Cell::get);
-        counters.stale_answers.set(stale.sum());
+        counters.stale_answers.set(self.serving.stale_answers());
         counters.sets.set(stats.sets);
         counters.removes.set(stats.removes);
         counters.evicted.set(stats.evicted_items);

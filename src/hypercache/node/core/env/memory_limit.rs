@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::Core;
+use super::Env;
 use crate::clients::redis::set_script_room;
 use crate::cluster::Coordinator;
 use crate::node::limits;
@@ -27,9 +27,9 @@ const LOAN_SHARE: usize = 2;
 /// Sockets may hold 1/N of the free memory, for each direction and for clients and peers each.
 const SOCKET_SHARE: usize = 4;
 
-impl Core {
+impl Env {
     #[inline]
-    pub(super) fn follow_shard_size(&self) {
+    pub fn follow_shard_size(&self) {
         if self.cluster.borrow().local().shard().bytes() > self.size_at_loan.get() + LOAN_STEP_BYTES
         {
             self.lend_free_memory();
@@ -37,7 +37,7 @@ impl Core {
     }
 
     #[cold]
-    pub(super) fn lend_free_memory(&self) {
+    pub fn lend_free_memory(&self) {
         let (node, cores, mut cluster) = (&self.node, self.cores.get(), self.cluster.borrow_mut());
         let (bytes, base) = (
             cluster.local().shard().bytes(),
@@ -56,7 +56,7 @@ impl Core {
         let unused = free.min(self.shard_limit(&cluster).saturating_sub(bytes));
         // Subscriptions last. Within the base, those of a node that has filled up would crowd it for good.
         let lasting = self.counters.subscription_bytes.get() as usize;
-        self.clients.budget.set_loan(unused / LOAN_SHARE + lasting);
+        self.budget.set_loan(unused / LOAN_SHARE + lasting);
         runtime::set_socket_allowance(free.max(base / cores) / SOCKET_SHARE);
         if let process @ 1.. = node.memory.process.get() {
             let spare = process.saturating_sub(node.memory.items.get() + PROCESS_BYTES) as usize;
@@ -78,7 +78,7 @@ impl Core {
     }
 
     /// The limit that the shard should have; `None` if it has it.
-    pub(super) fn new_shard_limit(&self) -> Option<usize> {
+    pub fn new_shard_limit(&self) -> Option<usize> {
         let cluster = self.cluster.borrow();
         let limit = self.shard_limit(&cluster);
         cluster.local().shard().needs_resize(limit).then_some(limit)
@@ -89,7 +89,7 @@ impl Core {
         self.node.memory.usable.get().saturating_sub(taken)
     }
 
-    pub(super) async fn follow_memory_limit(&self) {
+    pub async fn follow_memory_limit(&self) {
         self.lend_free_memory();
         if let Some(limit) = self.new_shard_limit() {
             let cache = limits::allocator_cache(&self.node.settings, self.cores, limit);

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::Core;
+use super::Env;
 use crate::cluster::Coordinator;
 use crate::runtime;
 use crate::telemetry::work::Work;
@@ -14,10 +14,10 @@ use crate::telemetry::work::Work;
 /// How long a slice takes, give or take a step.
 const SLICE: Duration = Duration::from_micros(100);
 
-impl Core {
+impl Env {
     /// Repeats `step` until it has nothing more to do, or for at most `limit`. Returns whether
     /// there may be more.
-    pub(super) async fn in_slices(
+    pub async fn in_slices(
         &self,
         work: Work,
         limit: Duration,

@@ -5,19 +5,18 @@
 //! subscribers are asked. [`cluster::pubsub`](crate::cluster::pubsub) has the protocol between nodes.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashSet;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use super::Core;
-use super::other_cores::{ConnectionState, Credits};
-use crate::budget::{ConnectionBudget, CoreBudget};
+use super::Messaging;
+use crate::budget::ConnectionBudget;
 use crate::clients::commit_order::Ticket;
 use crate::clients::redis::cluster::scope::CensusScope;
 use crate::clients::redis::messaging::Broker;
+use crate::cluster::coordinator::Lane;
 use crate::cluster::key_events::Notice;
 use crate::cluster::membership::State;
 use crate::cluster::pubsub::{
@@ -27,13 +26,15 @@ use crate::cluster::pubsub::{
 use crate::cluster::tracking::Relay;
 use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
-use crate::hash::{CoreCount, CoreId};
+use crate::hash::CoreId;
 use crate::node::access::{ListenerKind, Session};
+use crate::node::core::connection::ConnectionState;
+use crate::node::core::env::Env;
+use crate::node::core::other_cores::Credits;
+use crate::node::core::peers::PeerTasks;
 use crate::node::messages::Task;
 use crate::peers::{LISTENERS_PATH, MESSAGES_PATH, RELAYS_PATH, SUBSCRIPTIONS_PATH};
-use crate::runtime::{self, oneshot};
-use crate::settings::Settings;
-use crate::telemetry::counters::CoreCounters;
+use crate::runtime;
 
 /// A publisher waits for a node for 1/N of the peer timeout.
 const WAIT_SHARE: u32 = 10;
@@ -64,15 +65,15 @@ pub enum Request {
 /// The answer of one core, or the sum of several.
 #[derive(Debug, Default)]
 pub struct Tally {
-    pub(super) counts: Counts,
-    pub(super) census: Census,
+    pub counts: Counts,
+    pub census: Census,
 }
 
 /// A request on its way to another core, and back with the answer.
 #[derive(Debug)]
 pub struct Exchange {
-    pub(super) request: Request,
-    pub(super) tally: Tally,
+    pub request: Request,
+    pub tally: Tally,
 }
 
 /// The pub/sub state of one core.
@@ -85,32 +86,27 @@ pub(super) struct PubSub {
     turn: Credits,
     broadcast: RefCell<Broadcast>,
     log_budget: RefCell<ConnectionBudget>,
-    /// The nodes for which a task is sending frames.
-    sending: RefCell<HashSet<NodeIx>>,
+    sending: PeerTasks,
     /// Publishers that wait for other nodes.
     waiting: RefCell<Vec<Waker>>,
     was_fenced: Cell<bool>,
 }
 
 impl PubSub {
-    pub(super) fn new(
-        (stream, cores): (StreamId, CoreCount),
-        settings: &Settings,
-        budget: &Rc<CoreBudget>,
-        counters: &Arc<CoreCounters>,
-    ) -> Self {
+    pub(super) fn new(env: &Env, stream: StreamId) -> Self {
+        let settings = &env.node.settings;
         let limits = BroadcastLimits {
             wait_ms: (settings.peer_timeout / WAIT_SHARE).as_millis().max(1) as u64,
-            bytes_max: settings.buffer_limit.0 as usize / LOG_SHARE / cores.get(),
+            bytes_max: settings.buffer_limit.0 as usize / LOG_SHARE / env.cores.get(),
         };
         Self {
             stream,
-            broker: Rc::new(Broker::new(budget, counters)),
+            broker: Rc::new(Broker::new(&env.budget, &env.counters)),
             streams: RefCell::default(),
             turn: Credits::new(1),
             broadcast: RefCell::new(Broadcast::new(stream, limits)),
-            log_budget: RefCell::new(ConnectionBudget::new(Rc::clone(budget))),
-            sending: RefCell::default(),
+            log_budget: RefCell::new(ConnectionBudget::new(Rc::clone(&env.budget))),
+            sending: PeerTasks::default(),
             waiting: RefCell::default(),
             was_fenced: Cell::new(false),
         }
@@ -128,20 +124,18 @@ fn peers(view: &View) -> impl Iterator<Item = (NodeIx, &Node)> {
     view.nodes().filter(|(ix, _)| *ix != view.me())
 }
 
-impl Core {
-    fn uptime_ms(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
-    }
-
+impl Messaging {
     /// The state with which a task that serves no connection asks other cores.
-    pub(super) fn own_connection(self: &Rc<Self>) -> ConnectionState {
-        self.connection(Session::in_the_clear(ListenerKind::Peer))
+    pub(super) fn own_connection(&self) -> ConnectionState {
+        self.env
+            .connections
+            .open(Session::in_the_clear(ListenerKind::Peer))
     }
 
     /// Has all cores of a node, which may be this one, carry out a [`Request::Hear`] or [`Request::Relay`].
     /// Returns whether any counted it; `None` if the node did not answer.
     pub(super) async fn ask_node(self: &Rc<Self>, node: NodeIx, request: Request) -> Option<bool> {
-        let counts = if node == self.view().me() {
+        let counts = if node == self.env.view().me() {
             let state = self.own_connection();
             self.ask_subscribed_cores(&state, request).await.counts
         } else {
@@ -150,16 +144,16 @@ impl Core {
                 Request::Relay(relay) => (RELAYS_PATH, relay.encode()),
                 _ => return None,
             };
-            let answer = self.post(&self.calls, node, path, &body).await;
+            let answer = self.peers.post(Lane::Data, node, path, &body).await;
             Counts::decode(&answer.ok()?).ok()?
         };
         Some(counts.0.iter().any(|&count| count > 0))
     }
 
-    pub(super) fn follow_subscribers(self: &Rc<Self>, view: &View) {
+    pub fn follow_subscribers(self: &Rc<Self>, view: &View) {
         let pubsub = &self.pubsub;
         let processes = peers(view).map(|(ix, node)| (ix, node.process));
-        (pubsub.broadcast.borrow_mut()).follow(processes, self.uptime_ms());
+        (pubsub.broadcast.borrow_mut()).follow(processes, self.env.uptime_ms());
         (pubsub.streams.borrow_mut()).retain(|process| view.knows(process));
         if !pubsub.was_fenced.replace(view.fenced()) && view.fenced() {
             // The other nodes could report the loss only once they reach this one again.
@@ -169,23 +163,23 @@ impl Core {
     }
 
     /// Publishes messages, and returns how many subscribers got each.
-    pub(super) async fn send_messages(
+    pub async fn send_messages(
         self: &Rc<Self>,
         state: &ConnectionState,
         messages: Arc<Messages>,
         mut ticket: Option<Ticket>,
     ) -> Counts {
         if let Some(ticket) = &mut ticket {
-            ticket.wait(self.id).await;
+            ticket.wait(self.env.id).await;
         }
-        self.node.lingering.flush().await;
-        let batch = (self.pubsub.broadcast.borrow_mut()).publish(&messages, self.uptime_ms());
+        self.env.node.lingering.flush().await;
+        let batch = (self.pubsub.broadcast.borrow_mut()).publish(&messages, self.env.uptime_ms());
         if batch.is_some() {
             self.send_frames();
         }
         let here = self.ask_subscribed_cores(state, Request::Deliver(messages));
         let mut counts = here.await.counts;
-        let _until_other_nodes_have_them = ticket.map(|ticket| ticket.delivered(self.id));
+        let _until_other_nodes_have_them = ticket.map(|ticket| ticket.delivered(self.env.id));
         if let Some(batch) = batch {
             counts.add(&self.counts_elsewhere(batch).await.0);
         }
@@ -194,7 +188,7 @@ impl Core {
 
     async fn counts_elsewhere(&self, batch: Sequence) -> Counts {
         loop {
-            let now_ms = self.uptime_ms();
+            let now_ms = self.env.uptime_ms();
             let polled = (self.pubsub.broadcast.borrow_mut()).poll_counts(batch, now_ms);
             let until_ms = match polled {
                 Ok(counts) => return counts,
@@ -216,34 +210,36 @@ impl Core {
     fn send_frames(self: &Rc<Self>) {
         self.pubsub.account();
         for node in self.pubsub.broadcast.borrow().behind() {
-            if self.pubsub.sending.borrow_mut().insert(node) {
-                let core = Rc::clone(self);
-                runtime::spawn(async move {
-                    // Lets the publishers of this turn share a frame.
-                    runtime::yield_to_io().await;
-                    while core.send_frame(node).await {}
-                    core.pubsub.sending.borrow_mut().remove(&node);
-                });
-            }
+            let messaging = Rc::clone(self);
+            self.pubsub.sending.start(node, async move {
+                // Lets the publishers of this turn share a frame.
+                runtime::yield_to_io().await;
+                while messaging.send_frame(node).await {}
+            });
         }
     }
 
     /// False if the node is not behind.
     async fn send_frame(&self, node: NodeIx) -> bool {
         let pubsub = &self.pubsub;
-        let polled = pubsub.broadcast.borrow().poll_frame(node, self.uptime_ms());
+        let polled = pubsub
+            .broadcast
+            .borrow()
+            .poll_frame(node, self.env.uptime_ms());
         let Some((ticket, frame)) = polled else {
             return false;
         };
-        let calls = &self.bulk_calls;
-        let answer = self.post(calls, node, MESSAGES_PATH, &frame).await;
+        let answer = self
+            .peers
+            .post(Lane::Bulk, node, MESSAGES_PATH, &frame)
+            .await;
         drop(frame);
         let counts = answer.ok().and_then(|it| Counts::decode(&it).ok());
         match &counts {
             Some(counts) => {
-                (pubsub.broadcast.borrow_mut()).answered(&ticket, counts, self.uptime_ms());
+                (pubsub.broadcast.borrow_mut()).answered(&ticket, counts, self.env.uptime_ms());
             }
-            None => (pubsub.broadcast.borrow_mut()).failed(&ticket, self.uptime_ms()),
+            None => (pubsub.broadcast.borrow_mut()).failed(&ticket, self.env.uptime_ms()),
         }
         pubsub.account();
         pubsub.waiting.take().into_iter().for_each(Waker::wake);
@@ -254,34 +250,27 @@ impl Core {
     }
 
     /// Counts the subscribers in a scope: of this node, and of the live nodes that answer in time.
-    pub(super) async fn census(
+    pub async fn census(
         self: &Rc<Self>,
         state: &ConnectionState,
         question: Arc<Question>,
         scope: CensusScope,
     ) -> Census {
-        let (view, body) = (self.view(), Rc::new(question.encode()));
+        let view = self.env.view();
         let live = peers(&view)
             .filter(|(ix, node)| node.state == State::Alive && !scope.skipped_nodes.contains(ix));
-        let ask = |(node, _)| {
-            let (core, body) = (Rc::clone(self), Rc::clone(&body));
-            let (reply, answer) = oneshot::channel();
-            runtime::spawn(async move {
-                let _ = reply.send(
-                    core.post(&core.calls, node, SUBSCRIPTIONS_PATH, &body)
-                        .await,
-                );
-            });
-            answer
-        };
-        let answers: Vec<_> = live.map(ask).collect();
+        let mut answers = self.peers.ask_each(
+            live.map(|(ix, _)| ix),
+            SUBSCRIPTIONS_PATH,
+            &question.encode(),
+        );
         let request = Request::Count(question);
         let mut census = match scope.skips_other_cores {
             true => self.serve_subscribers(&request).await.census,
             false => self.ask_subscribed_cores(state, request).await.census,
         };
-        for answer in answers {
-            if let Ok(Ok(bytes)) = answer.await {
+        while let Some(answer) = answers.next().await {
+            if let Ok(bytes) = answer {
                 census.add(Census::decode(&bytes).unwrap_or_default());
             }
         }
@@ -289,20 +278,20 @@ impl Core {
     }
 
     /// Has each core of this node that has subscribers carry out a request.
-    pub(super) async fn ask_subscribed_cores(
+    pub async fn ask_subscribed_cores(
         self: &Rc<Self>,
         state: &ConnectionState,
         request: Request,
     ) -> Tally {
         // A client learns of a subscription through sockets, which order this load after its store.
         let has_subscribers =
-            |core: CoreId| self.node.counters[core.index()].subscriptions.get() > 0;
+            |core: CoreId| self.env.node.counters[core.index()].subscriptions.get() > 0;
         let is_for_all = matches!(request, Request::Hear(_) | Request::Relay(_));
-        for core in self.cores.cores() {
-            if core != self.id && (is_for_all || has_subscribers(core)) {
+        for core in self.env.cores.cores() {
+            if core != self.env.id && (is_for_all || has_subscribers(core)) {
                 let (request, tally) = (request.clone(), Tally::default());
                 let task = Task::Subscribers(Box::new(Exchange { request, tally }));
-                self.ask(state, core, task).await;
+                self.other_cores.ask(state, core, task).await;
             }
         }
         let mut total = self.serve_subscribers(&request).await;
@@ -316,7 +305,7 @@ impl Core {
     }
 
     /// Carries out a request on this core.
-    pub(super) async fn serve_subscribers(self: &Rc<Self>, request: &Request) -> Tally {
+    pub async fn serve_subscribers(self: &Rc<Self>, request: &Request) -> Tally {
         let (pubsub, mut tally) = (&self.pubsub, Tally::default());
         pubsub.turn.acquire().await;
         match request {
@@ -330,7 +319,7 @@ impl Core {
             Request::Receive(frame) => {
                 let accepted = pubsub.streams.borrow_mut().accept(frame);
                 if let Some(age) = accepted.loss_age_ms.map(Duration::from_millis)
-                    && let Some(published) = self.started.elapsed().checked_sub(age)
+                    && let Some(published) = self.env.started.elapsed().checked_sub(age)
                 {
                     pubsub.broker.disconnect(published);
                 }
@@ -345,7 +334,7 @@ impl Core {
     /// Returns `total` counts, of which the last are those of `batches`.
     async fn deliver_messages(&self, batches: &[Messages], total: usize) -> Counts {
         let mut counts = Counts::zeros(total);
-        if self.counters.subscriptions.get() == 0 {
+        if self.env.counters.subscriptions.get() == 0 {
             return counts;
         }
         let repeated = total - batches.iter().map(Messages::len).sum::<usize>();

@@ -12,13 +12,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::Core;
+use super::Messaging;
 use super::pubsub::Request;
 use crate::clients::redis::messaging::{Link, LinkState, WRITE_MS_MAX, receive_redirected};
 use crate::cluster::NodeIx;
 use crate::cluster::pubsub::StreamId;
 use crate::cluster::tracking::Relay;
-use crate::runtime::{self, Alarm};
+use crate::node::core::peers::Replies;
+use crate::runtime;
 use crate::server::pushes::NotQueued;
 
 /// How often a link without keys shows that it is there, and its target looks at the lease.
@@ -37,13 +38,13 @@ struct Lease {
     renewed: Cell<Instant>,
 }
 
-impl Core {
+impl Messaging {
     fn lease_time(&self) -> Duration {
-        self.node.settings.peer_timeout + LEASE_MARGIN
+        self.env.node.settings.peer_timeout + LEASE_MARGIN
     }
 
     /// See [`JobService::open_link`](crate::clients::job::JobService::open_link).
-    pub(super) async fn open_link(self: &Rc<Self>, link: &Rc<Link>) {
+    pub async fn open_link(self: &Rc<Self>, link: &Rc<Link>) {
         if link.state.get() == LinkState::New {
             link.state.set(LinkState::Searching);
             if let Some(node) = self.find_target(link).await.filter(|_| !link.has_ended()) {
@@ -52,9 +53,7 @@ impl Core {
             }
             link.end();
         }
-        while link.state.get() == LinkState::Searching {
-            runtime::sleep(Duration::from_millis(1)).await;
-        }
+        runtime::wait_until(Duration::MAX, || link.state.get() != LinkState::Searching).await;
     }
 
     /// Asks all nodes at once, and waits for no other than the one that has the target.
@@ -63,27 +62,17 @@ impl Core {
             user: Some(link.user.as_bytes().into()),
             ..self.relay_of(link, Vec::new())
         });
-        let view = self.view();
-        let nodes = view.nodes().map(|(node, _)| node);
-        let nodes = Vec::from_iter(nodes.filter(|&node| view.reachable(node)));
+        let (view, mut replies) = (self.env.view(), Replies::new());
+        for (node, _) in view.nodes().filter(|(node, _)| view.reachable(*node)) {
+            let (messaging, request) = (Rc::clone(self), Request::Relay(Arc::clone(&relay)));
+            replies.ask(async move { (node, messaging.ask_node(node, request).await) });
+        }
         drop(view);
-        let search = Rc::new((Cell::new(None), Cell::new(nodes.len()), Alarm::default()));
-        for node in nodes {
-            let (core, relay, search) = (Rc::clone(self), Arc::clone(&relay), Rc::clone(&search));
-            runtime::spawn(async move {
-                let (found, open, alarm) = &*search;
-                if core.ask_node(node, Request::Relay(relay)).await == Some(true) {
-                    found.set(Some(node));
-                }
-                open.set(open.get() - 1);
-                alarm.ring();
-            });
+        loop {
+            if let (node, Some(true)) = replies.next().await? {
+                return Some(node);
+            }
         }
-        let (found, open, alarm) = &*search;
-        while found.get().is_none() && open.get() > 0 {
-            alarm.rung().await;
-        }
-        found.get()
     }
 
     fn relay_of(&self, link: &Link, keys: Vec<Box<[u8]>>) -> Relay {
@@ -124,17 +113,15 @@ impl Core {
 
     /// Waits until the link's clients have got the replies to their reads so far, or are disconnected.
     async fn await_replies(&self, link: &Link) {
-        let (mut marks, began) = (link.mark_readers(), Instant::now());
+        let mut marks = link.mark_readers();
         runtime::yield_to_io().await;
-        loop {
+        let have_replies = || {
             marks.retain(|(pushes, mark)| !pushes.has_written(*mark) && link.has_reader(pushes));
-            if marks.is_empty() || began.elapsed() > Duration::from_millis(WRITE_MS_MAX) {
-                break;
-            }
-            runtime::sleep(Duration::from_millis(1)).await;
-        }
+            marks.is_empty()
+        };
+        runtime::wait_until(Duration::from_millis(WRITE_MS_MAX), have_replies).await;
         for (pushes, _) in marks {
-            self.counters.slow_receivers.add(pushes.close().into());
+            self.env.counters.slow_receivers.add(pushes.close().into());
         }
     }
 
@@ -143,7 +130,7 @@ impl Core {
         let name = (relay.target, relay.from);
         let known = self.targets.0.borrow().get(&name).cloned();
         let lease = match &relay.user {
-            Some(user) => (self.find_redis_client(relay.target, user))
+            Some(user) => (self.register.find_redis_client(relay.target, user))
                 .map(|slot| known.unwrap_or_else(|| self.grant_lease(name, slot))),
             None => known,
         };
@@ -156,7 +143,7 @@ impl Core {
         lease.renewed.set(Instant::now());
         let queued = (relay.keys.iter()).try_for_each(|key| receive_redirected(&target, key));
         if let Err(why) = queued {
-            (self.counters.slow_receivers).add((why == NotQueued::TooSlow).into());
+            (self.env.counters.slow_receivers).add((why == NotQueued::TooSlow).into());
             self.register.close(lease.slot, relay.target);
         }
         queued.is_ok()
@@ -166,16 +153,16 @@ impl Core {
         let renewed = Cell::new(Instant::now());
         let lease = Rc::new(Lease { slot, renewed });
         self.targets.0.borrow_mut().insert(name, Rc::clone(&lease));
-        let (core, watched, target) = (Rc::clone(self), Rc::clone(&lease), name.0);
+        let (messaging, watched, target) = (Rc::clone(self), Rc::clone(&lease), name.0);
         runtime::spawn(async move {
-            while core.register.profile_at(slot, target).is_some()
-                && watched.renewed.get().elapsed() < core.lease_time()
+            while messaging.register.profile_at(slot, target).is_some()
+                && watched.renewed.get().elapsed() < messaging.lease_time()
             {
                 runtime::sleep(HEARTBEAT).await;
             }
-            core.targets.0.borrow_mut().remove(&name);
-            let was_open = core.register.close(slot, target);
-            core.counters.subscriber_gaps.add(was_open.into());
+            messaging.targets.0.borrow_mut().remove(&name);
+            let was_open = messaging.register.close(slot, target);
+            messaging.env.counters.subscriber_gaps.add(was_open.into());
         });
         lease
     }

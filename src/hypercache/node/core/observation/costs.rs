@@ -4,9 +4,9 @@
 
 use std::cell::{Cell, RefCell};
 
-use super::other_cores::ConnectionState;
 use super::sampling::Client;
 use crate::hash::{KeyHash, splitmix64};
+use crate::node::core::connection::ConnectionState;
 use crate::runtime;
 use crate::server::Pipeline;
 use crate::server::pipeline::Measured;
@@ -15,13 +15,13 @@ use crate::store::{HotKey, HotKeys};
 const NANOS_PER_SAMPLE: u64 = 200_000;
 const BYTES_PER_SAMPLE: u64 = 128 << 10;
 
-pub(super) struct Costs {
-    pub(super) nanos: CostSampler,
-    pub(super) bytes: CostSampler,
+pub struct Costs {
+    pub nanos: CostSampler,
+    pub bytes: CostSampler,
 }
 
 impl Costs {
-    pub(super) fn new() -> Self {
+    pub fn new() -> Self {
         Self {
             nanos: CostSampler::new(NANOS_PER_SAMPLE),
             bytes: CostSampler::new(BYTES_PER_SAMPLE),
@@ -30,14 +30,14 @@ impl Costs {
 
     /// Charges the requests of one pass to their client, and to their key if they have only one.
     #[inline]
-    pub(super) fn charge<F>(&self, state: &ConnectionState, pipeline: &Pipeline<F>) {
+    pub fn charge<F>(&self, state: &ConnectionState, pipeline: &Pipeline<F>) {
         let measured = &pipeline.measured;
         self.nanos.charge(measured.worked_ns, state, measured);
         let response = (pipeline.responses.len()).saturating_sub(measured.response_at);
         (self.bytes).charge((measured.bytes + response) as u64, state, measured);
     }
 
-    pub(super) fn age(&self) {
+    pub fn age(&self) {
         for sampler in [&self.nanos, &self.bytes] {
             sampler.clients.borrow_mut().age();
             sampler.keys.borrow_mut().age();
@@ -53,7 +53,7 @@ pub struct CostShares {
     pub total: u64,
 }
 
-pub(super) struct CostSampler {
+pub struct CostSampler {
     per_sample: u64,
     until_sample: Cell<i64>,
     random: Cell<u64>,
@@ -103,7 +103,7 @@ impl CostSampler {
         }
     }
 
-    pub(super) fn shares(&self) -> CostShares {
+    pub fn shares(&self) -> CostShares {
         let clients = self.clients.borrow();
         // A count includes what its counter had before; only the rest is certain.
         let amount = |hot: HotKey| (hot.key, (hot.count - hot.error) * self.per_sample);

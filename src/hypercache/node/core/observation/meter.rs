@@ -13,12 +13,11 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::other_cores::ConnectionState;
-use super::sampling::Source;
 use super::stalls::{Length, SUSPICIOUS, StallWatch};
 use crate::clock::UnixMs;
 use crate::commands::Via;
 use crate::hash::CoreId;
+use crate::node::core::connection::{ConnectionState, Source};
 use crate::runtime::{self, ClusterClock};
 use crate::server::Pipeline;
 use crate::server::pipeline::Format;

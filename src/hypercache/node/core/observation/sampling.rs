@@ -1,24 +1,20 @@
 //! What a core samples of its use: the busiest clients, the hottest keys and the sizes of items.
 //! Also keeps the period that the hit ratio curve covers.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::rc::Rc;
+use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-use super::Core;
 use super::costs::{CostShares, Costs};
-use super::other_cores::ConnectionState;
-use crate::bytes::Excerpt;
+use super::meter::Meter;
 use crate::clients::ClientProtocol;
-use crate::clients::connected::Profile;
 use crate::cluster::Coordinator;
-use crate::hash::Placement;
-use crate::hash::{KeyHash, PartitionId, splitmix64};
-use crate::runtime::{self, Aborter};
-use crate::store::{CurveCounts, HotKey, HotKeys, Position};
-use crate::store::{Misses, Shard};
+use crate::hash::{KeyHash, PartitionId, Placement, splitmix64};
+use crate::node::core::connection::{ConnectionState, Source};
+use crate::runtime;
+use crate::store::{CurveCounts, HotKey, HotKeys, Misses, Position};
+use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::work::Work;
 
 /// The client of one request in N is sampled, on average.
@@ -84,44 +80,6 @@ impl SampledItem {
     }
 }
 
-/// Where a client connects from.
-#[derive(Clone)]
-pub(super) struct Source {
-    pub(super) protocol: ClientProtocol,
-    profile: Rc<Profile>,
-    socket: Aborter,
-    /// Looked up only if the client is sampled.
-    address: OnceCell<Option<SocketAddr>>,
-}
-
-impl Source {
-    pub(super) fn new(protocol: ClientProtocol, socket: Aborter, profile: Rc<Profile>) -> Self {
-        Self {
-            protocol,
-            socket,
-            profile,
-            address: OnceCell::new(),
-        }
-    }
-
-    pub(super) fn address(&self) -> Option<SocketAddr> {
-        let look_up = || {
-            self.socket
-                .addresses()
-                .ok()
-                .map(|(peer, _)| SocketAddr::new(peer.ip().to_canonical(), peer.port()))
-        };
-        *self.address.get_or_init(look_up)
-    }
-
-    /// What the client calls itself.
-    pub(super) fn name(&self) -> Excerpt {
-        let mut name = Excerpt::default();
-        name.set(&self.profile.labels.borrow().name);
-        name
-    }
-}
-
 /// A client, as far as the sample tells clients apart.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Client {
@@ -145,12 +103,7 @@ impl Client {
     }
 
     /// Adds samples of a connection's client. `key` is a spare buffer.
-    pub(super) fn count(
-        state: &ConnectionState,
-        key: &mut Vec<u8>,
-        clients: &mut HotKeys,
-        samples: u64,
-    ) {
+    pub fn count(state: &ConnectionState, key: &mut Vec<u8>, clients: &mut HotKeys, samples: u64) {
         if let Some(source) = &state.source {
             let identity = state.session.caller().identity();
             Self::encode(source, identity.as_ref().map_or("", |it| &it.id), key);
@@ -158,7 +111,7 @@ impl Client {
         }
     }
 
-    pub(super) fn decode(key: &[u8]) -> Option<Self> {
+    pub fn decode(key: &[u8]) -> Option<Self> {
         let (&number, rest) = key.split_first()?;
         let (&ip, identity) = rest.split_first_chunk::<16>()?;
         let protocol = ClientProtocol::ALL
@@ -173,13 +126,13 @@ impl Client {
 }
 
 /// A core's state of sampling.
-pub(super) struct Sampler {
+pub struct Sampler {
     /// The number of the next request to sample.
     next: Cell<u64>,
     random: Cell<u64>,
     clients: RefCell<HotKeys>,
     key: RefCell<Vec<u8>>,
-    pub(super) costs: Costs,
+    pub costs: Costs,
     aged_at: Cell<Instant>,
     /// The period that the counts stood for then.
     aged_period: Cell<Duration>,
@@ -188,7 +141,7 @@ pub(super) struct Sampler {
 }
 
 impl Sampler {
-    pub(super) fn new() -> Self {
+    pub fn new() -> Self {
         Self {
             next: Cell::new(CLIENTS_SAMPLE),
             random: Cell::new(runtime::random()),
@@ -202,7 +155,7 @@ impl Sampler {
     }
 
     #[cold]
-    fn sample_client(&self, requests: u64, state: &ConnectionState) {
+    fn count_client(&self, requests: u64, state: &ConnectionState) {
         let mut samples = 0;
         while self.next.get() <= requests {
             // A random gap avoids aliasing with clients that take turns.
@@ -229,68 +182,53 @@ impl Sampler {
         counts.add(&self.faded.get(), -1.0);
         counts
     }
-}
 
-impl Core {
     /// Samples the requests that were counted since the last call, which are all this client's.
     #[inline]
-    pub(super) fn sample_client(&self, state: &ConnectionState) {
-        let requests = self.counters.requests.get();
-        if requests >= self.sampler.next.get() {
-            self.sampler.sample_client(requests, state);
+    pub fn sample_client(&self, requests: u64, state: &ConnectionState) {
+        if requests >= self.next.get() {
+            self.count_client(requests, state);
         }
     }
 
     /// Lets old samples fade, if it is time.
-    pub(super) fn age_samples(&self, now: Instant) {
-        let sampler = &self.sampler;
-        if now.saturating_duration_since(sampler.aged_at.get()) < AGE_EVERY {
+    pub fn age(&self, cluster: &mut Coordinator, now: Instant) {
+        if now.saturating_duration_since(self.aged_at.get()) < AGE_EVERY {
             return;
         }
-        sampler.aged_period.set(sampler.period() / 2);
-        sampler.aged_at.set(now);
-        sampler.clients.borrow_mut().age();
-        let mut cluster = self.cluster.borrow_mut();
+        self.aged_period.set(self.period() / 2);
+        self.aged_at.set(now);
+        self.clients.borrow_mut().age();
+
         cluster.local_mut().hot_keys_mut().age();
         cluster.local_mut().misses.age();
-        sampler.costs.age();
-        let mut faded = sampler.faded.get();
-        faded.add(&sampler.recent_curve(&cluster), CURVE_FADE);
-        sampler.faded.set(faded);
+        self.costs.age();
+        let mut faded = self.faded.get();
+        faded.add(&self.recent_curve(cluster), CURVE_FADE);
+        self.faded.set(faded);
     }
 
     /// Copies the figures of namespaces and of the curve to where other threads may read them.
-    pub(super) fn publish_usage(&self, cluster: &Coordinator) {
+    pub fn publish_usage(&self, cluster: &Coordinator, counters: &CoreCounters) {
         let (shard, copy_hits) = (cluster.local().shard(), cluster.copies().counts().hits);
-        self.counters.usage.publish(|usage| {
+        counters.usage.publish(|usage| {
             usage.namespaces.clear();
             usage.namespaces.extend(shard.namespaces(copy_hits));
-            usage.curve = self.sampler.recent_curve(cluster);
+            usage.curve = self.recent_curve(cluster);
             usage.sampled_keys = shard.sampled_keys() as u64;
-            usage.crowded_core = self.is_crowded(shard).then_some(self.id.index());
+            usage.crowded_core = is_crowded(cluster).then_some(cluster.config().core.index());
         });
     }
 
-    /// Whether one hash tag makes this core evict.
-    fn is_crowded(&self, shard: &Shard) -> bool {
-        let stored = shard.len() + shard.tombstones() + shard.overdue_tombstones();
-        let least = (stored / CROWDED_SHARE).max(CROWDED_ITEMS_MIN);
-        Placement::chosen() == Placement::Slots
-            && shard.is_full()
-            && self
-                .own_partitions(PartitionId::FIRST)
-                .any(|it| shard.stored_len(it) >= least)
-    }
-
-    pub(super) async fn samples(&self) -> Samples {
-        let mut items = self.sample_items().await;
-        let largest = self.sample_large_items(&mut items).await;
-        let (cluster, clients) = (self.cluster.borrow(), self.sampler.clients.borrow());
+    pub async fn samples(&self, cluster: &RefCell<Coordinator>, meter: &Meter) -> Samples {
+        let mut items = sample_items(cluster, meter).await;
+        let largest = sample_large_items(cluster, &mut items).await;
+        let (cluster, clients) = (cluster.borrow(), self.clients.borrow());
         let keys = cluster.local().hot_keys();
         // A count includes what its counter had before; only the rest is certain.
         let client = |hot: HotKey| Some((Client::decode(&hot.key)?, hot.count - hot.error));
         Samples {
-            period: self.sampler.period(),
+            period: self.period(),
             keys: keys.hottest(),
             key_samples: keys.looked_at(),
             clients: clients.hottest().into_iter().filter_map(client).collect(),
@@ -298,82 +236,99 @@ impl Core {
             items,
             largest,
             misses: cluster.local().misses.clone(),
-            nanos: self.sampler.costs.nanos.shares(),
-            bytes: self.sampler.costs.bytes.shares(),
+            nanos: self.costs.nanos.shares(),
+            bytes: self.costs.bytes.shares(),
         }
     }
+}
 
-    /// Samples large values by their bytes, because a few can outweigh all others. Returns the largest.
-    async fn sample_large_items(&self, items: &mut Vec<SampledItem>) -> Vec<(Vec<u8>, usize)> {
-        let bytes_per_sample =
-            1 + self.cluster.borrow().local().shard().large_bytes() / ITEMS_SAMPLED_MIN;
-        let mut largest = BTreeSet::new();
-        let mut passed_bytes = 0;
-        for from in (0..).step_by(ITEMS_PER_TURN) {
-            runtime::yield_to_io().await;
-            let cluster = self.cluster.borrow();
+pub fn own_partitions(cluster: &Coordinator) -> impl Iterator<Item = PartitionId> {
+    let config = cluster.config();
+    PartitionId::all().filter(|partition| partition.core(config.cores) == config.core)
+}
+
+/// Whether one hash tag makes this core evict.
+fn is_crowded(cluster: &Coordinator) -> bool {
+    let shard = cluster.local().shard();
+    let stored = shard.len() + shard.tombstones() + shard.overdue_tombstones();
+    let least = (stored / CROWDED_SHARE).max(CROWDED_ITEMS_MIN);
+    Placement::chosen() == Placement::Slots
+        && shard.is_full()
+        && own_partitions(cluster).any(|it| shard.stored_len(it) >= least)
+}
+
+/// Samples large values by their bytes, because a few can outweigh all others. Returns the largest.
+async fn sample_large_items(
+    cluster: &RefCell<Coordinator>,
+    items: &mut Vec<SampledItem>,
+) -> Vec<(Vec<u8>, usize)> {
+    let bytes_per_sample = 1 + cluster.borrow().local().shard().large_bytes() / ITEMS_SAMPLED_MIN;
+    let mut largest = BTreeSet::new();
+    let mut passed_bytes = 0;
+    for from in (0..).step_by(ITEMS_PER_TURN) {
+        runtime::yield_to_io().await;
+        let cluster = cluster.borrow();
+        let shard = cluster.local().shard();
+        if shard.large_sizes(from).next().is_none() {
+            break;
+        }
+        for (hash, bytes) in shard.large_sizes(from).take(ITEMS_PER_TURN).flatten() {
+            largest.insert((bytes, hash));
+            if largest.len() > LARGEST_MAX {
+                largest.pop_first();
+            }
+            passed_bytes += bytes.min(bytes_per_sample);
+            if passed_bytes >= bytes_per_sample {
+                passed_bytes -= bytes_per_sample;
+                let weight = (bytes_per_sample as f64 / bytes as f64).max(1.0);
+                items.extend(
+                    shard
+                        .large_item(hash)
+                        .map(|item| SampledItem::new(item, weight)),
+                );
+            }
+        }
+    }
+    let cluster = cluster.borrow();
+    let found = largest
+        .iter()
+        .filter_map(|&(_, hash)| cluster.local().shard().large_item(hash));
+    found.map(|(key, bytes)| (key.to_vec(), bytes)).collect()
+}
+
+/// Reads the same share of each table, because a hash tag puts similar keys together.
+async fn sample_items(cluster: &RefCell<Coordinator>, meter: &Meter) -> Vec<SampledItem> {
+    let wanted = (ITEMS_SAMPLED / cluster.borrow().config().cores.get()).max(ITEMS_SAMPLED_MIN);
+    let stored: usize = {
+        let cluster = cluster.borrow();
+        let partitions = own_partitions(&cluster);
+        partitions
+            .map(|one| cluster.local().shard().stored_len(one))
+            .sum()
+    };
+    let (mut items, mut passed, mut read) = (Vec::new(), 0, 0);
+    let mut next = Position::START;
+    while next < Position::END {
+        let piece = meter.begin(Work::Scan);
+        let turn_ends = read + ITEMS_PER_TURN;
+        while read < turn_ends {
+            let cluster = cluster.borrow();
             let shard = cluster.local().shard();
-            if shard.large_sizes(from).next().is_none() {
+            let Some((span, len)) = shard.step_from(next) else {
                 break;
-            }
-            for (hash, bytes) in shard.large_sizes(from).take(ITEMS_PER_TURN).flatten() {
-                largest.insert((bytes, hash));
-                if largest.len() > LARGEST_MAX {
-                    largest.pop_first();
-                }
-                passed_bytes += bytes.min(bytes_per_sample);
-                if passed_bytes >= bytes_per_sample {
-                    passed_bytes -= bytes_per_sample;
-                    let weight = (bytes_per_sample as f64 / bytes as f64).max(1.0);
-                    items.extend(
-                        shard
-                            .large_item(hash)
-                            .map(|item| SampledItem::new(item, weight)),
-                    );
-                }
+            };
+            (next, passed) = (span.end(), passed + len);
+            let due = (passed * wanted / stored.max(wanted)).min(wanted);
+            for item in shard.sizes(span).take(due - read) {
+                read += 1;
+                items.extend(item.map(|item| SampledItem::new(item, 1.0)));
             }
         }
-        let cluster = self.cluster.borrow();
-        let found = largest
-            .iter()
-            .filter_map(|&(_, hash)| cluster.local().shard().large_item(hash));
-        found.map(|(key, bytes)| (key.to_vec(), bytes)).collect()
+        meter.end(piece);
+        runtime::yield_to_io().await;
     }
-
-    /// Reads the same share of each table, because a hash tag puts similar keys together.
-    async fn sample_items(&self) -> Vec<SampledItem> {
-        let wanted = (ITEMS_SAMPLED / self.cores.get()).max(ITEMS_SAMPLED_MIN);
-        let stored: usize = {
-            let cluster = self.cluster.borrow();
-            let partitions = self.own_partitions(PartitionId::FIRST);
-            partitions
-                .map(|one| cluster.local().shard().stored_len(one))
-                .sum()
-        };
-        let (mut items, mut passed, mut read) = (Vec::new(), 0, 0);
-        let mut next = Position::START;
-        while next < Position::END {
-            let piece = self.meter.begin(Work::Scan);
-            let turn_ends = read + ITEMS_PER_TURN;
-            while read < turn_ends {
-                let cluster = self.cluster.borrow();
-                let shard = cluster.local().shard();
-                let Some((span, len)) = shard.step_from(next) else {
-                    break;
-                };
-                (next, passed) = (span.end(), passed + len);
-                let due = (passed * wanted / stored.max(wanted)).min(wanted);
-                for item in shard.sizes(span).take(due - read) {
-                    read += 1;
-                    items.extend(item.map(|item| SampledItem::new(item, 1.0)));
-                }
-            }
-            self.meter.end(piece);
-            runtime::yield_to_io().await;
-        }
-        items
-            .iter_mut()
-            .for_each(|it| it.weight = stored as f64 / read as f64);
-        items
-    }
+    items
+        .iter_mut()
+        .for_each(|it| it.weight = stored as f64 / read as f64);
+    items
 }

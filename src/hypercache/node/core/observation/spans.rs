@@ -5,53 +5,36 @@
 
 use std::sync::Arc;
 
-use super::Core;
-use super::other_cores::ConnectionState;
 use crate::clients::http::router::Operation as Asked;
-use crate::clients::http::{HttpFormat, Job, Request, Route};
+use crate::clients::http::{Request, Route};
 use crate::cluster::activity::{Activity, Done};
 use crate::cluster::coordinator::{Lane, Travelling};
-use crate::cluster::{NodeIx, View};
+use crate::cluster::{Coordinator, NodeIx, View};
 use crate::commands::Via;
 use crate::http::Method;
-use crate::node::access::ListenerKind;
+use crate::node::access::{AccessControl, ListenerKind};
 use crate::server::Pipeline;
 use crate::server::pipeline::{Format, Recorded};
 use crate::telemetry::latency::Operation;
-use crate::telemetry::trace::{self, ActiveSpan, Background, PeerCall, Span, Subject};
+use crate::telemetry::trace::{self, ActiveSpan, Background, PeerCall, Span, Subject, Tracer};
 use crate::trace_context::Context;
 
 /// The span of a call to another node.
-pub(super) struct Calling {
-    pub(super) begun: ActiveSpan,
+pub struct Calling {
+    pub begun: ActiveSpan,
     /// Further traces that the call serves, besides its parent.
     links: Vec<Context>,
     call: PeerCall,
 }
 
-impl Core {
-    /// As [`Core::respond`], for a traced request.
-    #[cold]
-    pub(super) fn respond_recorded(
-        &self,
-        begun: ActiveSpan,
-        state: &ConnectionState,
-        request: Request<'_>,
-        pipeline: &mut Pipeline<HttpFormat>,
-    ) -> Option<Job> {
-        pipeline.measured.recording = Some(recorded(self, begun, &request));
-        pipeline.fanout.context = Some(begun.context);
-        let job = self.respond(state, request, pipeline);
-        pipeline.fanout.context = None;
-        if job.is_none() {
-            self.end_recording(pipeline, Via::Local);
-        }
-        job
-    }
+pub struct Spans {
+    pub tracer: Tracer,
+}
 
+impl Spans {
     /// Ends the span of the request that was being handled, unless its response waits for other
     /// cores.
-    pub(super) fn end_recording<F: Format>(&self, pipeline: &mut Pipeline<F>, via: Via) {
+    pub fn end_recording<F: Format>(&self, pipeline: &mut Pipeline<F>, via: Via) {
         if let Some(mut recorded) = pipeline.measured.recording.take() {
             recorded.note_response::<F>(via, &pipeline.responses);
             self.end_request(&recorded);
@@ -59,7 +42,7 @@ impl Core {
     }
 
     /// Ends the spans of requests whose responses have waited for other cores.
-    pub(super) fn end_recorded<F: Format>(&self, pipeline: &mut Pipeline<F>) {
+    pub fn end_recorded<F: Format>(&self, pipeline: &mut Pipeline<F>) {
         for recorded in pipeline.measured.answered.drain(..) {
             self.end_request(&recorded);
         }
@@ -72,15 +55,16 @@ impl Core {
     }
 
     /// Begins the span of a call to another node, if it serves a traced request.
-    pub(super) fn begin_call(
+    pub fn begin_call(
         &self,
+        view: &View,
         node: NodeIx,
         lane: Lane,
         frame: &Travelling,
     ) -> Option<Calling> {
         let (parent, links) = frame.contexts().split_first()?;
         let begun = self.tracer.begin_part_of(parent)?;
-        let peer = name_of(&self.view(), node).unwrap_or_default();
+        let peer = name_of(view, node).unwrap_or_default();
         let lane = match lane {
             Lane::Data => "data",
             Lane::Bulk => "bulk",
@@ -97,14 +81,14 @@ impl Core {
         })
     }
 
-    pub(super) fn end_call(&self, calling: Calling, failed: bool) {
+    pub fn end_call(&self, calling: Calling, failed: bool) {
         let Calling { begun, links, call } = calling;
         let span = begun.ended(Subject::PeerCall(call), failed);
         self.tracer.record(Span { links, ..span });
     }
 
     /// Ends the span of a frame that another node has sent.
-    pub(super) fn end_serving(&self, begun: &ActiveSpan, bytes: usize, answer: Option<usize>) {
+    pub fn end_serving(&self, begun: &ActiveSpan, bytes: usize, answer: Option<usize>) {
         let subject = Subject::PeerServe {
             bytes: bytes as u64,
             answer_bytes: answer.unwrap_or(0) as u64,
@@ -113,21 +97,20 @@ impl Core {
     }
 
     /// Records what this core did by itself since the last call.
-    pub(super) fn record_activities(&self) {
-        let activities = self.cluster.borrow_mut().take_activities();
-        for activity in activities {
+    pub fn record_activities(&self, cluster: &mut Coordinator) {
+        for activity in cluster.take_activities() {
             if let Some(root) = self.tracer.begin_root() {
-                self.record_activity(&root, activity);
+                self.record_activity(cluster, &root, activity);
             }
         }
     }
 
-    fn record_activity(&self, root: &ActiveSpan, activity: Activity) {
+    fn record_activity(&self, cluster: &Coordinator, root: &ActiveSpan, activity: Activity) {
         let record = |begun: &ActiveSpan, name, counts| {
             let background = Background {
                 name,
-                peer: activity.node.and_then(|node| name_of(&self.view(), node)),
-                core: self.id.index() as u64,
+                peer: activity.node.and_then(|node| name_of(cluster.view(), node)),
+                core: cluster.config().core.index() as u64,
                 counts,
             };
             let mut span = begun.ended(Subject::Background(background), activity.failed);
@@ -179,7 +162,7 @@ fn name_of(view: &View, node: NodeIx) -> Option<Arc<str>> {
 
 /// The span of a request, with what its head tells.
 #[cold]
-pub(super) fn recorded(core: &Core, begun: ActiveSpan, request: &Request<'_>) -> Recorded {
+pub fn recorded(access: &AccessControl, begun: ActiveSpan, request: &Request<'_>) -> Recorded {
     let operation = match request.route {
         Route::Found(endpoint, _) => kind_of(endpoint.operation),
         Route::WrongMethod(_) | Route::Unknown => None,
@@ -188,7 +171,7 @@ pub(super) fn recorded(core: &Core, begun: ActiveSpan, request: &Request<'_>) ->
         Method::Other => "_OTHER",
         method => method.name(),
     };
-    let is_encrypted = core.access.security().tls(ListenerKind::Client).is_some();
+    let is_encrypted = access.security().tls(ListenerKind::Client).is_some();
     let request = trace::Request {
         route: request.route.path(),
         operation,
@@ -203,11 +186,7 @@ pub(super) fn recorded(core: &Core, begun: ActiveSpan, request: &Request<'_>) ->
 
 /// Begins the span of a Redis or memcached command.
 #[cold]
-pub(super) fn record_command<F>(
-    begun: ActiveSpan,
-    request: trace::Request,
-    pipeline: &mut Pipeline<F>,
-) {
+pub fn record_command<F>(begun: ActiveSpan, request: trace::Request, pipeline: &mut Pipeline<F>) {
     pipeline.fanout.context = Some(begun.context);
     pipeline.measured.recording = Some(Recorded {
         begun,

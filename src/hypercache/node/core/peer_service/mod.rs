@@ -1,65 +1,51 @@
 //! Handles requests on the peer listener.
 //!
-//! Connections are steered to the core with the sender's core number ([`runtime::steer`]). If both
+//! Connections are steered to the core with the sender's core number (`runtime::steer`). If both
 //! nodes have the same core count, the whole frame belongs to this core and runs immediately. Other
 //! frames are split and forwarded through mailboxes. Membership messages go to the control thread,
 //! and the connection waits for its reply.
 
+mod listener;
+mod routes;
+
+pub use listener::{CONNECTIONS_MAX, PeerListener};
+
 use std::cell::RefCell;
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::other_cores::ConnectionState;
-use super::{Core, pubsub};
+use super::connection::ConnectionState;
+use super::env::Env;
+use super::messaging::pubsub;
 use crate::auth::Scope;
 use crate::clients::keyspace::scan;
-use crate::clients::redis::cluster::map_reads::MapRead;
-use crate::clock::{NodeHash, UnixMs};
-use crate::cluster::Coordinator;
-use crate::cluster::key_events::Notice;
+use crate::clock::UnixMs;
 use crate::cluster::membership::ProcessId;
-use crate::cluster::message;
-use crate::cluster::pubsub::{Frame, Question};
-use crate::cluster::tracking::{Changes, Cursor, Relay};
+use crate::cluster::{Coordinator, message};
 use crate::commands::Fanout;
 use crate::hash::{CoreCount, CoreId};
 use crate::http::{Connection, Head, Method, Status};
-use crate::node::access::{ListenerKind, Session};
 use crate::node::figures::{Figures, Topic};
-use crate::node::messages::ControlMessage;
+use crate::node::messages::{ControlMessage, Task};
 use crate::peers::receiver::{NAME, SEED, seed_hash};
-use crate::peers::{
-    CHANGES_PATH, DRAIN_PATH, KEYS_NAME, KEYS_PARAMETERS, KEYS_PATH, KEYS_RECEIVER, LISTENERS_PATH,
-    MAP_READS_PATH, MEMBERSHIP_PATH, MESSAGES_PATH, OPERATIONS_PATH, RECEIVER, RELAYS_PATH, SENDER,
-    SUBSCRIPTIONS_PATH, address, head,
-};
-use crate::runtime::{self, Listener, Party, Stream, Transport, Wait, Watch, oneshot};
-use crate::server::connection::{self, Service};
-use crate::server::http::{AccessDecision, Form, Http, HttpService, Request};
+use crate::peers::{KEYS_NAME, KEYS_PARAMETERS, KEYS_RECEIVER, RECEIVER, SENDER, head};
+use crate::runtime::oneshot;
+use crate::server::connection::Service;
+use crate::server::http::{AccessDecision, Form, HttpService, Request};
 use crate::server::memory_queue::wait_for_memory;
 use crate::server::parameters::{self, Meaning};
 use crate::server::pipeline::NoFormat;
-use crate::server::{self, ApiError, Pipeline, ResponseWriter, checks};
+use crate::server::{ApiError, Pipeline, ResponseWriter, checks};
 use crate::telemetry::trace::ActiveSpan;
 use crate::telemetry::work::Work;
-use crate::tls;
-
-/// Peer connections of one core: one with each node of the largest cluster. For another one, the
-/// longest idle is closed.
-pub const CONNECTIONS_MAX: usize = 1024;
+use routes::PeerRoute;
 
 /// How many bytes of keys a node lists for another.
 const KEYS_BYTES_MAX: usize = 32 << 20;
 
 /// While memory is crowded, a frame that reads so large a value takes a turn.
 const LARGE_ANSWER_BYTES_MIN: usize = 256 << 10;
-
-/// The first byte of a TLS connection (RFC 8446, section 5.1), which no HTTP request begins with.
-const TLS_HANDSHAKE: u8 = 22;
-/// Kubelets ask for it, without credentials.
-const HEALTH_PATH: &[u8] = b"/health";
 
 /// Operations of another node for one core, and the answer to them.
 #[derive(Debug)]
@@ -85,25 +71,6 @@ impl PeerFrame {
             .handle_frame(&self.bytes, now, &mut self.answer)
             .is_err();
     }
-}
-
-#[derive(Clone, Copy)]
-pub enum PeerRoute {
-    Health,
-    /// A frame of operations, from this core of a node with so many. `None` if the path does not
-    /// say so.
-    Frame(Option<(CoreId, CoreCount)>),
-    Membership,
-    Keys,
-    Messages,
-    Subscriptions,
-    Listeners,
-    Relays,
-    Changes,
-    MapReads,
-    Report(Topic),
-    Drain,
-    Unknown,
 }
 
 pub enum PeerJob {
@@ -134,89 +101,21 @@ impl PeerJob {
 }
 
 /// Serves one connection.
-pub struct PeerService {
-    core: Rc<Core>,
-    /// This node's ID and its advertised address, as requests name them.
-    me: [String; 2],
-    /// The head of the last frame for this core, up to its length, and the [`Core::peer_terms`] that admitted it.
+struct PeerService {
+    env: Rc<Env>,
+    listener: Rc<PeerListener>,
+    /// The head of the last frame for this core, up to its length, and the [`PeerListener::terms`] that admitted it.
     admitted: RefCell<Option<(Vec<u8>, u64)>>,
 }
 
 impl PeerService {
-    pub async fn accept(core: Rc<Core>, listener: Listener) {
-        let view = core.view();
-        let address = view.node(view.me()).map_or("", |me| &me.peer_address);
-        let me = [&*core.node.settings.node_id, address].map(|it| NodeHash::of(it).to_string());
-        drop(view);
-        let service = || {
-            Rc::new(Self {
-                core: Rc::clone(&core),
-                me: me.clone(),
-                admitted: RefCell::default(),
-            })
-        };
-        server::accept(listener, "peers", async |stream, from| {
-            core.note_activity();
-            match server::make_room(&core.peer_connections, CONNECTIONS_MAX, &stream).await {
-                Some(watch) => runtime::spawn(service().serve(stream, from.ip(), watch)),
-                None => core.counters.peer_connections_refused.add(1),
-            }
-        })
-        .await;
-    }
-
-    async fn serve(self: Rc<Self>, mut stream: Stream, from: IpAddr, watch: Watch) {
-        let core = Rc::clone(&self.core);
-        stream.aborter().bound_buffers(Party::Peers);
-        if !core.dialing.rto_min.is_zero() {
-            stream.aborter().set_rto_min(core.dialing.rto_min);
-        }
-        let ip = address::source(from, stream.local_addr().ok().map(|local| local.ip()));
-        let security = core.access.security();
-        let in_the_clear = Session::in_the_clear(ListenerKind::Peer);
-        let Some(tls) = security.tls(ListenerKind::Peer) else {
-            return self.serve_http(in_the_clear, ip, stream, watch).await;
-        };
-        if security.peers_in_the_clear {
-            watch.wait_for(Wait::Idle);
-            let first = stream.peek().await;
-            watch.wait_for(Wait::Nothing);
-            match first {
-                Ok(Some(TLS_HANDSHAKE)) => {}
-                Ok(Some(_)) => return self.serve_http(in_the_clear, ip, stream, watch).await,
-                Ok(None) | Err(_) => return,
-            }
-        }
-        match tls::accept(stream, tls, &core.peer_handshakes, &watch).await {
-            Ok(stream) => {
-                let session = Session::over_tls(ListenerKind::Peer, &stream, &security);
-                self.serve_http(session, ip, stream, watch).await;
-            }
-            Err(error) => tracing::debug!(%error, "a handshake of a peer failed"),
-        }
-    }
-
-    fn serve_http(
-        self: Rc<Self>,
-        session: Session,
-        ip: Option<IpAddr>,
-        stream: impl Transport,
-        watch: Watch,
-    ) -> impl Future<Output = ()> {
-        let mut state = self.core.connection(session);
-        state.ip = ip;
-        let shared = Rc::clone(&self.core.peers);
-        let protocol = Http::new(&shared.limits);
-        connection::serve(self, state, protocol, shared, stream, watch)
-    }
-
     fn respond(
         &self,
         pipeline: &mut Pipeline<NoFormat>,
         form: Form,
         respond: impl FnOnce(&mut ResponseWriter<'_>),
     ) {
-        self.core.with_context(self.core.now(), |context| {
+        self.env.with_context(self.env.now(), |context| {
             respond(&mut ResponseWriter::new(
                 &mut pipeline.responses,
                 context,
@@ -242,9 +141,9 @@ impl PeerService {
         let is_own = |(name, own): (&&str, &String)| {
             parameter(query, name).is_none_or(|it| it == own.as_bytes())
         };
-        let seeds = &self.core.node.settings.seeds;
+        let seeds = &self.env.node.settings.seeds;
         let is_own_seed = |hash| seeds.iter().any(|seed| seed_hash(seed).as_bytes() == hash);
-        match names.iter().zip(&self.me).all(is_own)
+        match names.iter().zip(&self.listener.me).all(is_own)
             || parameter(query, SEED).is_some_and(is_own_seed)
         {
             true => Ok(()),
@@ -258,7 +157,7 @@ impl PeerService {
         if let Err(error) = self.check_receiver(query, [RECEIVER, NAME]) {
             return Some(error);
         }
-        let view = self.core.view();
+        let view = self.env.view();
         let is_member = |sender| process(sender).is_some_and(|sender| view.knows(sender));
         let is_stranger = parameter(query, SENDER).is_some_and(|sender| !is_member(sender));
         is_stranger.then(|| ApiError::unavailable("no member is known by this process"))
@@ -281,54 +180,28 @@ impl PeerService {
         let job = match request.route {
             PeerRoute::Frame(sender) => return self.frame(sender, request, pipeline),
             PeerRoute::Health => {
-                let core = &self.core;
-                let unready = core.node.readiness.unready(core.is_draining());
+                let env = &self.env;
+                let unready = env.node.readiness.unready(env.is_draining());
                 self.respond(pipeline, request.form, |writer| writer.health(unready));
                 return Ok(None);
             }
             PeerRoute::Report(Topic::Figures) => {
-                let figures = Figures::of(&self.core.node, self.core.is_draining());
+                let figures = Figures::of(&self.env.node, self.env.is_draining());
                 self.respond(pipeline, request.form, |writer| {
                     writer.json(Status::Ok, &figures)
                 });
                 return Ok(None);
             }
             PeerRoute::Membership => PeerJob::Membership(request.body.into_owned(), state.ip),
-            PeerRoute::Messages
-            | PeerRoute::Subscriptions
-            | PeerRoute::Listeners
-            | PeerRoute::Relays => {
+            PeerRoute::Subscribers(decode) => {
                 self.refusal(head.query).map_or(Ok(()), Err)?;
-                let body = &request.body;
-                let decoded = match request.route {
-                    PeerRoute::Messages => Frame::decode(body)
-                        .map(Arc::new)
-                        .map(pubsub::Request::Receive),
-                    PeerRoute::Listeners => Notice::decode(body)
-                        .map(Arc::new)
-                        .map(pubsub::Request::Hear),
-                    PeerRoute::Relays => Relay::decode(body)
-                        .map(Arc::new)
-                        .map(pubsub::Request::Relay),
-                    _ => Question::decode(body)
-                        .map(Arc::new)
-                        .map(pubsub::Request::Count),
-                };
-                PeerJob::Subscribers(decoded.map_err(|_| malformed())?, body.len())
+                let decoded = decode(&request.body).ok_or_else(malformed)?;
+                PeerJob::Subscribers(decoded, request.body.len())
             }
-            PeerRoute::Changes => {
+            PeerRoute::Question(answer) => {
                 self.refusal(head.query).map_or(Ok(()), Err)?;
-                let cursor = Cursor::decode(&request.body).map_err(|_| malformed())?;
-                let (process, logs) = (self.core.view().process(), &self.core.node.change_logs);
-                let changes = Changes::since(&cursor, process, logs).encode();
-                self.respond_bytes(pipeline, request.form, Ok(&changes));
-                return Ok(None);
-            }
-            PeerRoute::MapReads => {
-                self.refusal(head.query).map_or(Ok(()), Err)?;
-                let read = MapRead::decode(&request.body).ok_or_else(malformed)?;
-                let given = self.core.node.map_reads.given(read).encode();
-                self.respond_bytes(pipeline, request.form, Ok(&given));
+                let answer = answer(&self.env, &request.body).ok_or_else(malformed)?;
+                self.respond_bytes(pipeline, request.form, Ok(&answer));
                 return Ok(None);
             }
             PeerRoute::Drain => PeerJob::Drain,
@@ -350,20 +223,20 @@ impl PeerService {
         request: Request<'_, PeerRoute>,
         pipeline: &mut Pipeline<NoFormat>,
     ) -> Result<Option<(PeerJob, Option<ActiveSpan>)>, ApiError> {
-        let core = &self.core;
+        let env = &self.env;
         let (head, body, form) = (request.head, request.body, request.form);
         if let Some(error) = self.refusal(head.query) {
             return Err(error);
         }
         // A probe or a nudge has no operations, so any core can answer it.
         let is_empty = *body == [message::FORMAT];
-        core.counters.peer_frames.add(u64::from(!is_empty));
-        let serving = core.tracer.begin_remote_part(head.traceparent);
+        env.counters.peer_frames.add(u64::from(!is_empty));
+        let serving = env.spans.tracer.begin_remote_part(head.traceparent);
         let (sent_by, cores) = sender.ok_or_else(malformed)?;
-        if cores != core.cores && !is_empty {
+        if cores != env.cores && !is_empty {
             return Ok(Some((PeerJob::Split(body.into_owned()), serving)));
         }
-        if sent_by != core.id && !is_empty || self.needs_turn(&body) {
+        if sent_by != env.id && !is_empty || self.needs_turn(&body) {
             let frame = PeerFrame::new(sent_by, body.into_owned());
             return Ok(Some((PeerJob::Frame(frame), serving)));
         }
@@ -373,11 +246,11 @@ impl PeerService {
         if is_plain && !is_empty {
             let expected = head::before_length(request.raw_head);
             self.admitted
-                .replace(expected.map(|it| (it.to_vec(), core.peer_terms.get())));
+                .replace(expected.map(|it| (it.to_vec(), self.listener.terms.get())));
         }
         let answer_len = self.execute(&body, form, pipeline);
         if let Some(begun) = &serving {
-            core.end_serving(begun, body.len(), answer_len);
+            env.spans.end_serving(begun, body.len(), answer_len);
         }
         Ok(None)
     }
@@ -389,15 +262,15 @@ impl PeerService {
         form: Form,
         pipeline: &mut Pipeline<NoFormat>,
     ) -> Option<usize> {
-        let (core, mut answer) = (&self.core, std::mem::take(&mut pipeline.responses.scratch));
+        let (env, mut answer) = (&self.env, std::mem::take(&mut pipeline.responses.scratch));
         answer.clear();
-        let piece = core.meter.begin_lightly(Work::PeerFrames);
-        let now = core.meter.began_at(&piece);
-        let served = core
+        let piece = env.meter.begin_lightly(Work::PeerFrames);
+        let now = env.meter.began_at(&piece);
+        let served = env
             .cluster
             .borrow_mut()
             .handle_frame(frame, now, &mut answer);
-        core.after_cluster();
+        env.after_cluster();
         match (served, form.connection) {
             (Ok(()), Connection::KeepAlive) => {
                 head::put_answer(&mut pipeline.responses.bytes, &answer)
@@ -406,37 +279,55 @@ impl PeerService {
             (Err(_), _) => self.respond_bytes(pipeline, form, Err(&malformed())),
         }
         pipeline.responses.scratch = answer;
-        core.meter.end(piece);
+        env.meter.end(piece);
         served.is_ok().then_some(pipeline.responses.scratch.len())
     }
 
     /// Whether a frame has to wait for the memory of its answer.
     fn needs_turn(&self, frame: &[u8]) -> bool {
-        let core = &self.core;
-        core.peers.budget.is_crowded()
-            && (core.cluster.borrow()).reads_large_value(frame, LARGE_ANSWER_BYTES_MIN, core.now())
+        let env = &self.env;
+        self.listener.shared.budget.is_crowded()
+            && (env.cluster.borrow()).reads_large_value(frame, LARGE_ANSWER_BYTES_MIN, env.now())
     }
 
-    /// Has other cores carry out frames, and returns them with their answers.
+    /// Has other cores carry out frames, and returns them with their answers, in no order.
     async fn elsewhere(
         &self,
         state: &ConnectionState,
         frames: Vec<PeerFrame>,
     ) -> Result<Vec<PeerFrame>, ApiError> {
-        self.core.counters.peer_frames_hopped.add(1);
-        let frames = self.core.execute_frames(state, frames).await;
-        match frames.iter().any(|frame| frame.malformed) {
+        self.env.counters.peer_frames_hopped.add(1);
+        let mut served = Vec::new();
+        for mut frame in frames {
+            if frame.core == self.env.id {
+                frame.execute(&mut self.env.cluster.borrow_mut(), self.env.now());
+                self.env.after_cluster();
+                served.push(frame);
+            } else {
+                let core = frame.core;
+                self.listener
+                    .other_cores
+                    .ask(state, core, Task::Frame(Box::new(frame)))
+                    .await;
+            }
+        }
+        let done = state.answers.take().await.into_iter();
+        served.extend(done.filter_map(|task| match task {
+            Task::Frame(frame) => Some(*frame),
+            _ => None,
+        }));
+        match served.iter().any(|frame| frame.malformed) {
             true => Err(malformed()),
-            false => Ok(frames),
+            false => Ok(served),
         }
     }
 
     /// Does a job, and returns the body of the response.
     async fn answer(&self, state: &ConnectionState, job: PeerJob) -> Result<Vec<u8>, ApiError> {
-        let core = &self.core;
+        let env = &self.env;
         match job {
             PeerJob::Split(frame) => {
-                let split = message::split(&frame, core.cores).map_err(|_| malformed())?;
+                let split = message::split(&frame, env.cores).map_err(|_| malformed())?;
                 let parts = split.parts.into_iter();
                 let parts = parts.map(|(core, bytes)| PeerFrame::new(core, bytes));
                 let frames = self.elsewhere(state, parts.collect()).await?;
@@ -445,7 +336,7 @@ impl PeerService {
             }
             PeerJob::Frame(frame) => {
                 if self.needs_turn(&frame.bytes) {
-                    wait_for_memory(&core.peers.budget, 0).await;
+                    wait_for_memory(&self.listener.shared.budget, 0).await;
                 }
                 let frames = self.elsewhere(state, vec![frame]).await?;
                 Ok(frames.into_iter().flat_map(|frame| frame.answer).collect())
@@ -453,13 +344,17 @@ impl PeerService {
             PeerJob::Membership(message, ip) => {
                 let (reply, answer) = oneshot::channel();
                 let message = ControlMessage::Membership(message, ip, reply);
-                let _ = core.node.control.send(message).await;
+                let _ = env.node.control.send(message).await;
                 let malformed = |_| ApiError::bad_request("malformed membership message");
                 answer.await.map_err(malformed)
             }
             PeerJob::Subscribers(request, _) => {
                 let is_question = matches!(request, pubsub::Request::Count(_));
-                let tally = core.ask_subscribed_cores(state, request).await;
+                let tally = self
+                    .listener
+                    .messaging
+                    .ask_subscribed_cores(state, request)
+                    .await;
                 Ok(match is_question {
                     true => tally.census.encode(),
                     false => tally.counts.encode(),
@@ -467,7 +362,7 @@ impl PeerService {
             }
             PeerJob::Report(topic) => {
                 let (reply, answer) = oneshot::channel();
-                let _ = core
+                let _ = env
                     .node
                     .control
                     .try_send(ControlMessage::Report(topic, reply));
@@ -476,27 +371,19 @@ impl PeerService {
             }
             PeerJob::Drain => {
                 tracing::info!("drain requested");
-                core.node.draining.store(true, Ordering::Relaxed);
-                let _ = core.node.control.send(ControlMessage::Drain).await;
+                env.node.draining.store(true, Ordering::Relaxed);
+                let _ = env.node.control.send(ControlMessage::Drain).await;
                 Ok(b"draining".to_vec())
             }
             PeerJob::Keys(request) => {
-                core.peer_listings.acquire().await;
-                let scans = core.list_here(state, &request).await;
+                self.listener.listings.acquire().await;
+                let scans = self.listener.other_cores.list_here(state, &request).await;
                 let body = request.answer(scans, KEYS_BYTES_MAX);
-                core.peer_listings.release();
+                self.listener.listings.release();
                 Ok(body)
             }
         }
     }
-}
-
-/// The sender's core and how many it has, as they follow [`OPERATIONS_PATH`].
-fn sender(path: &[u8]) -> Option<(CoreId, CoreCount)> {
-    let (core, cores) = std::str::from_utf8(path).ok()?.split_once('/')?;
-    let cores = CoreCount::new(cores.parse().ok()?)?;
-    let core: u16 = core.parse().ok()?;
-    (usize::from(core) < cores.get()).then(|| (CoreId::new(core), cores))
 }
 
 /// The value of a query parameter.
@@ -525,7 +412,7 @@ impl Service for PeerService {
     }
 
     async fn authenticate(&self, state: &ConnectionState, credentials: Vec<u8>) {
-        self.core.access.verify(&state.session, &credentials).await;
+        self.env.access.verify(&state.session, &credentials).await;
     }
 
     /// The frame again for the cores it goes to, and their answers.
@@ -533,7 +420,7 @@ impl Service for PeerService {
         match job {
             PeerJob::Split(_) | PeerJob::Frame(_) => 3 * job.frame_len(),
             PeerJob::Membership(message, _) => message.len(),
-            PeerJob::Keys(request) => request.weight() * self.core.cores.get(),
+            PeerJob::Keys(request) => request.weight() * self.env.cores.get(),
             PeerJob::Subscribers(_, bytes) => *bytes,
             PeerJob::Report(_) | PeerJob::Drain => 0,
         }
@@ -555,7 +442,7 @@ impl Service for PeerService {
         }
         if let Some(begun) = &serving {
             let answer = body.as_ref().ok().map(Vec::len);
-            self.core.end_serving(begun, frame_len, answer);
+            self.env.spans.end_serving(begun, frame_len, answer);
         }
     }
 }
@@ -564,47 +451,27 @@ impl HttpService for PeerService {
     type Route<'r> = PeerRoute;
 
     fn route(&self, method: Method, path: &[u8]) -> PeerRoute {
-        let frame = path.strip_prefix(OPERATIONS_PATH.as_bytes());
-        match (method, frame) {
-            (Method::Post, Some(from)) => PeerRoute::Frame(sender(from)),
-            (Method::Get | Method::Head, _) if path == HEALTH_PATH => PeerRoute::Health,
-            (Method::Post, _) if path == MEMBERSHIP_PATH.as_bytes() => PeerRoute::Membership,
-            (Method::Post, _) if path == MESSAGES_PATH.as_bytes() => PeerRoute::Messages,
-            (Method::Post, _) if path == SUBSCRIPTIONS_PATH.as_bytes() => PeerRoute::Subscriptions,
-            (Method::Post, _) if path == LISTENERS_PATH.as_bytes() => PeerRoute::Listeners,
-            (Method::Post, _) if path == RELAYS_PATH.as_bytes() => PeerRoute::Relays,
-            (Method::Post, _) if path == CHANGES_PATH.as_bytes() => PeerRoute::Changes,
-            (Method::Post, _) if path == MAP_READS_PATH.as_bytes() => PeerRoute::MapReads,
-            (Method::Post, _) if path == DRAIN_PATH.as_bytes() => PeerRoute::Drain,
-            (Method::Get, _) if path == KEYS_PATH.as_bytes() => PeerRoute::Keys,
-            (Method::Get, _) => {
-                let mut topics = Topic::ALL.into_iter();
-                let topic = topics.find(|topic| path == topic.path().as_bytes());
-                topic.map_or(PeerRoute::Unknown, PeerRoute::Report)
-            }
-            _ => PeerRoute::Unknown,
-        }
+        routes::route(method, path)
     }
 
     /// Nodes show the peer token or a certificate. People may drain with credentials of their own.
     fn admit(&self, state: &ConnectionState, head: &Head<'_>, route: PeerRoute) -> AccessDecision {
-        let core = &self.core;
+        let env = &self.env;
         if !matches!(route, PeerRoute::Membership) {
-            core.note_activity();
+            env.note_activity();
         }
-        if let Some(expelled) = core.access.check_certificates(&state.session) {
+        if let Some(expelled) = env.access.check_certificates(&state.session) {
             return expelled;
         }
         if matches!(route, PeerRoute::Health) {
             return AccessDecision::Open;
         }
-        let token = &core.dialing.auth.borrow().token;
+        let security = env.access.security();
+        let token = &security.peer_auth.token;
         let is_peer = match token.is_set() {
             true => token.admits(head.authorization),
             // A node has shown its certificate, or nobody needs credentials here.
-            false => {
-                state.session.is_encrypted() || !core.access.security().refuses_unknown_peers()
-            }
+            false => state.session.is_encrypted() || !security.refuses_unknown_peers(),
         };
         let drains = matches!(route, PeerRoute::Drain);
         if is_peer && (token.is_set() || !drains) {
@@ -612,9 +479,9 @@ impl HttpService for PeerService {
         }
         if drains {
             let admin = Some(Scope::Admin);
-            return core.access.admit(&state.session, head.authorization, admin);
+            return env.access.admit(&state.session, head.authorization, admin);
         }
-        core.counters.peer_unauthorized.add(1);
+        env.counters.peer_unauthorized.add(1);
         AccessDecision::Denied(ApiError::unauthorized())
     }
 
@@ -641,17 +508,17 @@ impl HttpService for PeerService {
         received: &[u8],
         pipeline: &mut Pipeline<NoFormat>,
     ) -> Option<usize> {
-        let (core, admitted) = (&self.core, self.admitted.borrow());
+        let (env, admitted) = (&self.env, self.admitted.borrow());
         let (expected, _) = admitted
             .as_ref()
-            .filter(|it| it.1 == core.peer_terms.get())?;
+            .filter(|it| it.1 == self.listener.terms.get())?;
         let (head_len, body_len) = head::lengths(expected, received)?;
         let frame = received.get(head_len..head_len + body_len)?;
-        core.note_activity();
-        if core.access.check_certificates(&state.session).is_some() || self.needs_turn(frame) {
+        env.note_activity();
+        if env.access.check_certificates(&state.session).is_some() || self.needs_turn(frame) {
             return None;
         }
-        core.counters
+        env.counters
             .peer_frames
             .add(u64::from(frame != [message::FORMAT]));
         let form = Form {

@@ -17,14 +17,15 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::Core;
+use super::Peers;
 use super::linger::LinkLoad;
-use super::spans::Calling;
 use crate::budget::ConnectionBudget;
 use crate::clock::UnixMs;
 use crate::cluster::NodeIx;
 use crate::cluster::coordinator::{Coordinator, Lane, Travelling};
 use crate::cluster::outbox::Leeway;
+use crate::node::core::env::Env;
+use crate::node::core::observation::spans::Calling;
 use crate::peers::client::HEAD_BYTES;
 use crate::peers::dialer::Dialer;
 use crate::peers::pipelined::{self, Answer, Connection, Receiver, Request, Sender};
@@ -78,7 +79,7 @@ pub(super) struct PeerLink {
     pub(super) dialer: Dialer,
     is_gone: Cell<bool>,
     /// Rings when there may be something to send, or the connection has ended.
-    pub(super) alarm: Alarm,
+    pub(super) alarm: Rc<Alarm>,
     round_trips: Cell<RoundTrips>,
     nudge: Cell<Nudge>,
     /// Whether the sending task waits for the last answers on a connection, in order to close it.
@@ -95,7 +96,7 @@ pub(super) struct PeerLink {
 
 impl PeerLink {
     pub(super) fn start(
-        core: &Rc<Core>,
+        peers: &Rc<Peers>,
         node: NodeIx,
         lane: Lane,
         target: String,
@@ -107,7 +108,7 @@ impl PeerLink {
             target,
             dialer,
             is_gone: Cell::new(false),
-            alarm: Alarm::default(),
+            alarm: peers.env.output.watch_outbox(node, lane),
             round_trips: Cell::default(),
             nudge: Cell::new(Nudge::None),
             is_closing: Cell::new(false),
@@ -119,7 +120,7 @@ impl PeerLink {
             redials: Cell::new(0),
         });
         let carrier = Carrier {
-            core: Rc::clone(core),
+            peers: Rc::clone(peers),
             link: Rc::clone(&link),
             sender: None,
             nudges: 0,
@@ -248,13 +249,13 @@ impl PeerLink {
     }
 
     /// Hands the answers of one connection to the coordinator.
-    async fn receive(self: Rc<Self>, core: Rc<Core>, mut receiver: Receiver<Tag>) {
-        let mut memory = ConnectionBudget::new(Rc::clone(&core.peer_answers));
+    async fn receive(self: Rc<Self>, peers: Rc<Peers>, mut receiver: Receiver<Tag>) {
+        let mut memory = ConnectionBudget::new(Rc::clone(&peers.answer_budget));
         while let Some(answer) = receiver
             .receive_within(async |bytes| hold_in_turn(&mut memory, bytes).await)
             .await
         {
-            self.take_answer(&core, answer);
+            self.take_answer(&peers.env, answer);
             memory.hold(0);
             if self.is_closing.get() {
                 self.alarm.ring();
@@ -263,7 +264,7 @@ impl PeerLink {
         self.alarm.ring();
     }
 
-    fn take_answer(&self, core: &Core, answer: Answer<'_, Tag>) {
+    fn take_answer(&self, env: &Env, answer: Answer<'_, Tag>) {
         let (Self { node, lane, .. }, Some(frame)) = (self, answer.tag) else {
             return;
         };
@@ -271,9 +272,9 @@ impl PeerLink {
         round_trips.add(answer.round_trip, answer.at);
         self.round_trips.set(round_trips);
         if let Some(calling) = frame.calling {
-            core.end_call(*calling, false);
+            env.spans.end_call(*calling, false);
         }
-        self.tell(core, |cluster, now| {
+        self.tell(env, |cluster, now| {
             if *lane == Lane::Data {
                 cluster.set_window(*node, round_trips.window());
             }
@@ -285,14 +286,14 @@ impl PeerLink {
     }
 
     /// Gives the coordinator news of a frame, and carries out what follows.
-    fn tell(&self, core: &Core, news: impl FnOnce(&mut Coordinator, UnixMs)) {
+    fn tell(&self, env: &Env, news: impl FnOnce(&mut Coordinator, UnixMs)) {
         let piece = match self.lane {
-            Lane::Data => core.meter.begin_lightly(Work::PeerAnswers),
-            Lane::Bulk => core.meter.begin(Work::PeerAnswers),
+            Lane::Data => env.meter.begin_lightly(Work::PeerAnswers),
+            Lane::Bulk => env.meter.begin(Work::PeerAnswers),
         };
-        news(&mut core.cluster.borrow_mut(), core.meter.began_at(&piece));
-        core.after_cluster();
-        core.meter.end(piece);
+        news(&mut env.cluster.borrow_mut(), env.meter.began_at(&piece));
+        env.after_cluster();
+        env.meter.end(piece);
     }
 }
 
@@ -312,7 +313,7 @@ fn may_repeat(connection: &Connection<Tag>) -> bool {
 
 /// The task that sends.
 struct Carrier {
-    core: Rc<Core>,
+    peers: Rc<Peers>,
     link: Rc<PeerLink>,
     sender: Option<Sender<Tag>>,
     /// How many nudges have followed the last frame.
@@ -322,16 +323,9 @@ struct Carrier {
 
 impl Carrier {
     async fn run(mut self) {
-        let link = Rc::clone(&self.link);
+        let (env, link) = (Rc::clone(&self.peers.env), Rc::clone(&self.link));
         loop {
-            gather(
-                &self.core,
-                link.node,
-                link.lane,
-                &link.alarm,
-                &mut self.load,
-            )
-            .await;
+            gather(&env, link.node, link.lane, &link.alarm, &mut self.load).await;
             while let Some(ended) = self.sender.take_if(|it| it.connection().has_ended()) {
                 self.recover(ended).await;
             }
@@ -352,7 +346,7 @@ impl Carrier {
             }
             if let Some((frame, request)) = self.next_frame() {
                 self.send(frame, request).await;
-                if self.core.cluster.borrow().may_send(link.node, link.lane) {
+                if env.cluster.borrow().may_send(link.node, link.lane) {
                     continue;
                 }
             }
@@ -365,11 +359,12 @@ impl Carrier {
     }
 
     fn next_frame(&mut self) -> Option<(InFlight, Request)> {
-        let (node, lane) = (self.link.node, self.link.lane);
-        let mut cluster = self.core.cluster.borrow_mut();
+        let (env, node, lane) = (&self.peers.env, self.link.node, self.link.lane);
+        let mut cluster = env.cluster.borrow_mut();
         let (sequence, frame) = cluster.poll(node, lane)?;
         self.load.note_sent(frame.len(), runtime::boot_ms());
-        let calling = self.core.begin_call(node, lane, frame).map(Box::new);
+        let calling = env.spans.begin_call(&env.view.borrow(), node, lane, frame);
+        let calling = calling.map(Box::new);
         let request = self.link.request_of(frame, calling.as_deref());
         let is_repeated = false;
         Some((
@@ -398,7 +393,7 @@ impl Carrier {
             let after = self.link.round_trips.get().nudge_after(self.nudges);
             let due = after.map(|after| Instant::now() + after);
             self.link.nudge.set(due.map_or(Nudge::None, Nudge::At));
-            due.into_iter().for_each(|due| self.core.nudges.set(due));
+            due.into_iter().for_each(|due| self.peers.nudges.set(due));
         }
     }
 
@@ -407,7 +402,7 @@ impl Carrier {
             Some(halves) => halves,
             None => pipelined::open(&self.link.dialer).await?,
         };
-        runtime::spawn(Rc::clone(&self.link).receive(Rc::clone(&self.core), receiver));
+        runtime::spawn(Rc::clone(&self.link).receive(Rc::clone(&self.peers), receiver));
         self.link
             .connection
             .replace(Rc::downgrade(sender.connection()));
@@ -463,45 +458,45 @@ impl Carrier {
 
     /// `None` if the frame has failed meanwhile.
     fn request_again(&self, frame: &InFlight) -> Option<Request> {
-        let cluster = self.core.cluster.borrow();
+        let cluster = self.peers.env.cluster.borrow();
         let kept = cluster.in_flight(self.link.node, self.link.lane, frame.sequence)?;
         Some(self.link.request_of(kept, frame.calling.as_deref()))
     }
 
     fn fail(&self, frame: InFlight, error: &io::Error) {
-        let Self { core, link, .. } = self;
+        let Self { peers, link, .. } = self;
         if let Some(calling) = frame.calling {
-            core.end_call(*calling, true);
+            peers.env.spans.end_call(*calling, true);
         }
         tracing::debug!(
-            core = core.id.index(),
+            core = peers.env.id.index(),
             address = %link.dialer.address(),
             %error,
             "a request to a peer failed"
         );
-        link.tell(core, |cluster, now| {
+        link.tell(&peers.env, |cluster, now| {
             cluster.failed(link.node, link.lane, frame.sequence, now)
         });
     }
 }
 
 /// Lets a small frame take more operations, because it costs as much as several of them.
-async fn gather(core: &Core, node: NodeIx, lane: Lane, alarm: &Alarm, load: &mut LinkLoad) {
-    let leeway = || core.cluster.borrow().leeway(node, lane);
+async fn gather(env: &Env, node: NodeIx, lane: Lane, alarm: &Alarm, load: &mut LinkLoad) {
+    let leeway = || env.cluster.borrow().leeway(node, lane);
     if leeway() == Leeway::Linger && load.is_busy(runtime::boot_ms()) {
         let until_urgent = async {
             while leeway() == Leeway::Linger {
                 alarm.rung().await;
             }
         };
-        let has_lingered = core.node.lingering.hold(until_urgent).await;
-        core.counters.peer_frames_lingered.add(has_lingered.into());
+        let has_lingered = env.node.lingering.hold(until_urgent).await;
+        env.counters.peer_frames_lingered.add(has_lingered.into());
     }
     // The task was woken behind the others of its turn, so their operations are in the frame already.
     if leeway() != Leeway::WhileBusy || !load.expects_requests() {
         return;
     }
-    let requests = || core.counters.requests.get() + core.counters.operations_for_others.get();
+    let requests = || env.counters.requests.get() + env.counters.operations_for_others.get();
     let (began, at_first) = (Instant::now(), requests());
     let mut quiet_turns = 0;
     while quiet_turns < QUIET_TURNS && leeway() == Leeway::WhileBusy && began.elapsed() < GATHER {

@@ -88,7 +88,7 @@ impl Lingering {
     }
 
     /// Lets the frames that linger leave before a message, and keeps later ones from lingering.
-    pub(super) async fn flush(&self) {
+    pub async fn flush(&self) {
         let until_ms = runtime::boot_ms() + AFTER_MESSAGE_MS;
         if self.forbidden_until_ms.load(SeqCst) < until_ms {
             self.forbidden_until_ms.store(until_ms, SeqCst);

@@ -1,22 +1,20 @@
 //! The connections that a core keeps to other nodes.
 //!
 //! Each node and [`Lane`] has a [`PeerLink`] for the coordinator's frames, until the node leaves. Other
-//! requests borrow a connection from [`PeerCalls`].
+//! requests borrow a connection from `PeerCalls`.
 
 use std::cell::RefCell;
-use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::Core;
-use super::peer_frames::PeerLink;
+use super::Peers;
+use super::frames::PeerLink;
 use crate::cluster::coordinator::{Coordinator, Lane};
 use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
 use crate::hash::{CoreCount, CoreId};
 use crate::peers::address::PeerAddress;
-use crate::peers::calls::PeerCalls;
 use crate::peers::dialer::Dialer;
 use crate::peers::{OPERATIONS_PATH, RECEIVER, SENDER};
 use crate::runtime::Steering;
@@ -27,13 +25,13 @@ pub struct PeerLinks(RefCell<Vec<Option<[Rc<PeerLink>; 2]>>>);
 
 impl PeerLinks {
     /// Starts the links of each new node of the view, and stops those of nodes that left.
-    pub fn follow(&self, core: &Rc<Core>, view: &View) {
+    pub fn follow(&self, peers: &Rc<Peers>, view: &View) {
         let mut links = self.0.borrow_mut();
         for (ix, node) in view.nodes().filter(|(ix, _)| *ix != view.me()) {
             if links.len() <= ix.index() {
                 links.resize_with(ix.index() + 1, || None);
             }
-            let start = || Lane::ALL.map(|lane| start_link(core, view, (ix, node), lane));
+            let start = || Lane::ALL.map(|lane| start_link(peers, view, (ix, node), lane));
             for link in links[ix.index()].get_or_insert_with(start) {
                 link.dialer.set_address(&address_of(node));
             }
@@ -41,13 +39,6 @@ impl PeerLinks {
         for (index, lanes) in links.iter_mut().enumerate() {
             let left = lanes.take_if(|_| view.node(NodeIx(index as u16)).is_none());
             left.iter().flatten().for_each(|link| link.stop());
-        }
-    }
-
-    /// Has a link look for something to send.
-    pub fn wake(&self, node: NodeIx, lane: Lane) {
-        if let Some(Some(lanes)) = self.0.borrow().get(node.index()) {
-            lanes[lane as usize].alarm.ring();
         }
     }
 
@@ -90,24 +81,24 @@ impl PeerLinks {
 }
 
 fn start_link(
-    core: &Rc<Core>,
+    peers: &Rc<Peers>,
     view: &View,
     (ix, node): (NodeIx, &Node),
     lane: Lane,
 ) -> Rc<PeerLink> {
-    let (own, cores) = (core.id.index(), core.cores.get());
+    let (own, cores) = (peers.env.id.index(), peers.env.cores.get());
     let (hash, me) = (node.hash, view.process());
     let target = format!("{OPERATIONS_PATH}{own}/{cores}?{RECEIVER}{hash}&{SENDER}{me}");
     let dialing = match lane {
-        Lane::Data => core.dialing.clone(),
-        Lane::Bulk => core.bulk_dialing.clone(),
+        Lane::Data => peers.dialing.clone(),
+        Lane::Bulk => peers.bulk_dialing.clone(),
     };
     let dialer = Dialer::new(
         dialing,
         address_of(node),
-        Some(steering(core.id, core.cores)),
+        Some(steering(peers.env.id, peers.env.cores)),
     );
-    PeerLink::start(core, ix, lane, target, dialer)
+    PeerLink::start(peers, ix, lane, target, dialer)
 }
 
 pub fn address_of(node: &Node) -> PeerAddress {
@@ -122,28 +113,5 @@ pub(super) fn steering(core: CoreId, cores: CoreCount) -> Steering {
     Steering {
         listener: core.index() as u16,
         listeners: cores.get() as u16,
-    }
-}
-
-impl Core {
-    /// Posts `body` to `path`, and returns the body of the answer. The node may get it twice.
-    pub(super) async fn post(
-        &self,
-        calls: &PeerCalls,
-        node: NodeIx,
-        path: &str,
-        body: &[u8],
-    ) -> io::Result<Vec<u8>> {
-        // An idle core would not time the request out.
-        self.note_activity();
-        let view = self.view();
-        let peer = view.node(node).ok_or(io::ErrorKind::NotFound)?;
-        let target = format!("{path}?{RECEIVER}{}&{SENDER}{}", peer.hash, view.process());
-        let mut call = calls.begin(&address_of(peer));
-        // Held for the whole call, it could be left to this core to free.
-        drop(view);
-        let answer = call.send("POST", &target, body).await;
-        call.end();
-        answer
     }
 }

@@ -5,13 +5,13 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::Core;
+use super::Serving;
 use super::key_service::Clients;
-use super::sampling::Source;
 use crate::clients::redis::cluster::{Port, Routing};
 use crate::clients::{ClientProtocol, memcached, redis};
 use crate::hash::CoreId;
 use crate::node::access::{ListenerKind, Session};
+use crate::node::core::connection::Source;
 use crate::node::limits;
 use crate::node::messages::CoreMessage;
 use crate::runtime::{
@@ -71,26 +71,26 @@ pub(super) fn over_limit_deadlines(timeouts: Timeouts) -> Rc<Deadlines> {
     })
 }
 
-impl Core {
-    pub(super) async fn accept(self: Rc<Self>, port: ClientPort, listener: Listener) {
+impl Serving {
+    pub async fn accept(self: Rc<Self>, port: ClientPort, listener: Listener) {
         let opened = Instant::now();
         server::accept(listener, port.protocol().name(), async |stream, from| {
             self.wait_for_connection_room().await;
             // Clients of a restarted node reconnect by their old slot map, and most do not retry LOADING.
             while matches!(port, ClientPort::Cluster(_))
-                && !self.view().joined()
+                && !self.env.view().joined()
                 && opened.elapsed() < JOIN_WAIT_MAX
             {
                 runtime::sleep(CHECK_EVERY).await;
             }
-            self.note_activity();
-            let others = self.node.connections.fetch_add(1, Ordering::Relaxed);
+            self.env.note_activity();
+            let others = self.env.node.connections.fetch_add(1, Ordering::Relaxed);
             if others >= self.connections_max() {
-                self.node.connections.fetch_sub(1, Ordering::Relaxed);
-                self.counters.connections_refused.add(1);
+                self.env.node.connections.fetch_sub(1, Ordering::Relaxed);
+                self.env.counters.connections_refused.add(1);
                 return self.serve_over_limit(port, stream);
             }
-            self.counters.connections_accepted.add(1);
+            self.env.counters.connections_accepted.add(1);
             let of_core = ClientPort::Cluster(Port::OfCore);
             // Where a node is one shard, the ports of its cores are replicas of it.
             let port = match &self.slot_map {
@@ -100,8 +100,8 @@ impl Core {
                 _ => port,
             };
             let is_chosen = port == of_core || CHOSEN_PORTS.contains(&from.port());
-            match self.node.balancer.place(self.id, is_chosen) {
-                core if core == self.id => self.open_connection(port, stream),
+            match self.env.node.balancer.place(self.env.id, is_chosen) {
+                core if core == self.env.id => self.open_connection(port, stream),
                 core => self.pass_on(port, stream, core),
             }
         })
@@ -109,13 +109,13 @@ impl Core {
     }
 
     fn connections_max(&self) -> usize {
-        let fitting = self.node.memory.connections_max.get() as usize;
-        self.node.settings.connections.min(fitting)
+        let fitting = self.env.node.memory.connections_max.get() as usize;
+        self.env.node.settings.connections.min(fitting)
     }
 
     /// Slows a storm of connections to the pace at which items give way. The kernel queues the rest.
     async fn wait_for_connection_room(&self) {
-        let (node, since) = (&self.node, Instant::now());
+        let (node, since) = (&self.env.node, Instant::now());
         let waiting = || node.memory.connections_now.get() as usize..self.connections_max();
         while waiting().contains(&node.connections.load(Ordering::Relaxed))
             && since.elapsed() < ROOM_WAIT_MAX
@@ -127,10 +127,11 @@ impl Core {
     /// Serves a connection above the limit for a moment, if it may be a liveness probe. Else closes
     /// it.
     fn serve_over_limit(self: &Rc<Self>, port: ClientPort, mut stream: Stream) {
+        let security = self.env.access.security();
         if port == ClientPort::Http && self.over_limit.open() < OVER_LIMIT_MAX {
             let watch = self.over_limit.watch(stream.aborter());
             self.serve(port, stream, watch, true);
-        } else if self.access.security().tls(ListenerKind::Client).is_none() {
+        } else if security.tls(ListenerKind::Client).is_none() {
             // Without TLS the reason can be sent without waiting.
             stream.discard_now();
             let _ = stream.write_now(match port.protocol() {
@@ -149,11 +150,12 @@ impl Core {
             stream.keep_alive();
         }
         stream.aborter().bound_buffers(Party::Clients);
-        let watch = self.deadlines.watch(stream.aborter());
+        let watch = self.register.deadlines.watch(stream.aborter());
         // At once, because a monitor's first request asks for it.
-        self.counters
+        self.env
+            .counters
             .connections_open
-            .set(self.deadlines.open() as u64);
+            .set(self.register.deadlines.open() as u64);
         self.serve(port, stream, watch, false);
     }
 
@@ -161,52 +163,52 @@ impl Core {
     fn pass_on(&self, port: ClientPort, stream: Stream, core: CoreId) {
         match stream.into_std() {
             Ok(stream) => {
-                self.counters.connections_moved.add(1);
-                self.send(core, CoreMessage::Adopt(port, stream));
+                self.env.counters.connections_moved.add(1);
+                self.env.send(core, CoreMessage::Adopt(port, stream));
             }
             // There are too many open files.
             Err(error) => {
                 tracing::warn!(%error, "accept failed");
-                self.node.balancer.arrived(core);
+                self.env.node.balancer.arrived(core);
                 self.end_counted(core);
             }
         }
     }
 
     /// Takes over a connection that another core has accepted.
-    pub(super) fn adopt(self: &Rc<Self>, port: ClientPort, stream: std::net::TcpStream) {
-        self.node.balancer.arrived(self.id);
+    pub fn adopt(self: &Rc<Self>, port: ClientPort, stream: std::net::TcpStream) {
+        self.env.node.balancer.arrived(self.env.id);
         match Stream::from_std(stream) {
             // Unless the listener has closed meanwhile.
-            Ok(stream) if !self.deadlines.stopping() => self.open_connection(port, stream),
-            _ => self.end_counted(self.id),
+            Ok(stream) if !self.register.deadlines.stopping() => self.open_connection(port, stream),
+            _ => self.end_counted(self.env.id),
         }
     }
 
     /// A connection counted to a core has ended.
     fn end_counted(&self, core: CoreId) {
-        self.note_activity();
-        self.node.connections.fetch_sub(1, Ordering::Relaxed);
-        self.node.balancer.ended(core);
+        self.env.note_activity();
+        self.env.node.connections.fetch_sub(1, Ordering::Relaxed);
+        self.env.node.balancer.ended(core);
     }
 
     /// A task keeps the memory of its largest state for life. So the handshake has a task of its
     /// own, and so has each pair of protocol and transport.
     fn serve(self: &Rc<Self>, port: ClientPort, stream: Stream, watch: Watch, is_over_limit: bool) {
-        let security = self.access.security();
+        let security = self.env.access.security();
         let Some(tls) = security.tls(ListenerKind::Client).cloned() else {
             let session = Session::in_the_clear(ListenerKind::Client);
             return self.speak(port, session, stream, watch, is_over_limit);
         };
-        let core = Rc::clone(self);
+        let serving = Rc::clone(self);
         runtime::spawn(async move {
             // `handshakes` counts failures.
-            let Ok(stream) = tls::accept(stream, &tls, &core.handshakes, &watch).await else {
+            let Ok(stream) = tls::accept(stream, &tls, &serving.handshakes, &watch).await else {
                 drop(watch);
-                return core.closed(is_over_limit);
+                return serving.closed(is_over_limit);
             };
             let session = Session::over_tls(ListenerKind::Client, &stream, &security);
-            core.speak(port, session, stream, watch, is_over_limit);
+            serving.speak(port, session, stream, watch, is_over_limit);
         });
     }
 
@@ -225,27 +227,27 @@ impl Core {
             self.register.add(port.protocol(), &session, &watch);
         }
         match port.protocol() {
-            ClientProtocol::Http => self.spawn_connection(slot, move |core| {
-                core.serve_http(session, stream, watch, is_over_limit)
+            ClientProtocol::Http => self.spawn_connection(slot, move |serving| {
+                serving.serve_http(session, stream, watch, is_over_limit)
             }),
-            ClientProtocol::Redis => self.spawn_connection(slot, move |core| {
-                let routing = match (&core.slot_map, port) {
+            ClientProtocol::Redis => self.spawn_connection(slot, move |serving| {
+                let routing = match (&serving.slot_map, port) {
                     (Some(map), ClientPort::Cluster(port)) => {
                         Some(Routing::new(Rc::clone(map), port))
                     }
                     _ => None,
                 };
-                let shared = Rc::clone(&core.redis);
+                let shared = Rc::clone(&serving.redis);
                 let protocol = redis::Connection::new(&shared.limits)
-                    .within(limits::buffers_max(&core.node.settings) as u64)
-                    .known_as(core.register.profile(&watch))
+                    .within(limits::buffers_max(&serving.env.node.settings) as u64)
+                    .known_as(serving.register.profile(&watch))
                     .routed_by(routing);
-                core.serve_keys(protocol, shared, session, stream, watch)
+                serving.serve_keys(protocol, shared, session, stream, watch)
             }),
-            ClientProtocol::Memcached => self.spawn_connection(slot, |core| {
-                let shared = Rc::clone(&core.memcached);
+            ClientProtocol::Memcached => self.spawn_connection(slot, |serving| {
+                let shared = Rc::clone(&serving.memcached);
                 let protocol = memcached::Connection::new(&shared.limits);
-                core.serve_keys(protocol, shared, session, stream, watch)
+                serving.serve_keys(protocol, shared, session, stream, watch)
             }),
         }
     }
@@ -257,20 +259,20 @@ impl Core {
         slot: Option<usize>,
         serve: impl FnOnce(Rc<Self>) -> F + 'static,
     ) {
-        let core = Rc::clone(self);
+        let serving = Rc::clone(self);
         runtime::spawn(async move {
-            serve(Rc::clone(&core)).await;
+            serve(Rc::clone(&serving)).await;
             if let Some(slot) = slot {
-                core.register.remove(slot);
+                serving.register.remove(slot);
             }
-            core.closed(slot.is_none());
+            serving.closed(slot.is_none());
         });
     }
 
     /// A connection of this core has ended, and its [`Watch`] is gone.
     fn closed(&self, is_over_limit: bool) {
         if !is_over_limit {
-            self.end_counted(self.id);
+            self.end_counted(self.env.id);
             self.report_if_drained();
         }
     }
@@ -282,14 +284,14 @@ impl Core {
         watch: Watch,
         is_over_limit: bool,
     ) -> impl Future<Output = ()> {
-        let mut state = self.connection(session);
+        let mut state = self.env.connections.open(session);
         state.is_over_limit = is_over_limit;
         state.source = Some(Source::new(
             ClientProtocol::Http,
             watch.socket(),
             self.register.profile(&watch),
         ));
-        let shared = Rc::clone(&self.clients);
+        let shared = Rc::clone(&self.http);
         let protocol = Http::new(&shared.limits);
         let service = Clients::new(self, ClientProtocol::Http, &shared, &watch);
         connection::serve(service, state, protocol, shared, stream, watch)

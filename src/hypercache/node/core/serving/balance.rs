@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::hash::CoreId;
 
 /// Connections in the mailbox of one core at most.
-pub(super) const MOVING_MAX: usize = 64;
+pub const MOVING_MAX: usize = 64;
 
 /// A core keeps a connection unless it has an eighth more than the core with the fewest.
 const TOLERATED_SHARE: usize = 8;

@@ -7,18 +7,19 @@
 //! ```
 
 use super::key_service::Clients;
-use super::other_cores::ConnectionState;
-use super::{Core, spans};
 use crate::auth::Scope;
 use crate::clients::counted;
 use crate::clients::http::{self, HttpFormat, Job, Request, Route, prefetch, router};
 use crate::commands::Via;
 use crate::hash::RoughCores;
 use crate::http::{Head, Method};
+use crate::node::core::connection::ConnectionState;
+use crate::node::core::observation::spans;
 use crate::server::http::{AccessDecision, Form, HttpService};
 use crate::server::{ApiError, Pipeline, ResponseWriter};
 use crate::store::SHARED_VALUE_BYTES;
 use crate::telemetry::commands::CommandIndex;
+use crate::telemetry::trace::ActiveSpan;
 
 impl HttpService for Clients<HttpFormat> {
     type Route<'r> = Route<'r>;
@@ -30,14 +31,14 @@ impl HttpService for Clients<HttpFormat> {
 
     #[inline]
     fn admit(&self, state: &ConnectionState, head: &Head<'_>, route: Route<'_>) -> AccessDecision {
-        self.core.note_activity();
+        self.env.note_activity();
         if state.is_over_limit && !http::is_liveness(route) {
             return AccessDecision::DeniedAndClose(ApiError::too_many_connections());
         }
         let checks_keys =
             matches!(route, Route::Found(endpoint, _) if endpoint.operation.checks_keys());
         let admit = |scope| {
-            let access = &self.core.access;
+            let access = &self.env.access;
             let shown = head.authorization;
             // For which keys is seen when these are decoded.
             access.admit_to_keys(&state.session, shown, scope, |_, _| checks_keys)
@@ -52,7 +53,7 @@ impl HttpService for Clients<HttpFormat> {
     }
 
     fn closes_connections(&self) -> bool {
-        self.core.is_draining()
+        self.env.is_draining()
     }
 
     #[inline]
@@ -65,58 +66,59 @@ impl HttpService for Clients<HttpFormat> {
         let events = &mut pipeline.responses.events;
         match counted::of_route(request.route) {
             CommandIndex::OTHER_HTTP => events.refuse(CommandIndex::OTHER_HTTP),
-            command => self.core.counters.protocols.begin(command, events),
+            command => self.env.counters.protocols.begin(command, events),
         }
-        match self.core.tracer.begin_request(request.head.traceparent) {
-            None => self.core.respond(state, request, pipeline),
-            Some(begun) => self.core.respond_recorded(begun, state, request, pipeline),
+        let tracer = &self.env.spans.tracer;
+        match tracer.begin_request(request.head.traceparent) {
+            None => self.respond(state, request, pipeline),
+            Some(begun) => self.respond_recorded(begun, state, request, pipeline),
         }
     }
 
     fn deny(&self, request: &Request<'_>, error: &ApiError, pipeline: &mut Pipeline<HttpFormat>) {
-        self.core.counters.requests.add(1);
+        self.env.counters.requests.add(1);
         let command = counted::of_route(request.route);
         pipeline.responses.events.refuse(command);
-        self.core.respond_error(error, request.form, pipeline);
+        self.respond_error(error, request.form, pipeline);
         // Without its `traceparent`: callers that are refused do not decide what is traced.
-        if let Some(begun) = self.core.tracer.begin_request(None) {
-            pipeline.measured.recording = Some(spans::recorded(&self.core, begun, request));
-            self.core.end_recording(pipeline, Via::Local);
+        if let Some(begun) = self.env.spans.tracer.begin_request(None) {
+            pipeline.measured.recording = Some(spans::recorded(&self.env.access, begun, request));
+            self.env.spans.end_recording(pipeline, Via::Local);
         }
     }
 
     fn refuse(&self, error: &ApiError, form: Form, pipeline: &mut Pipeline<HttpFormat>) {
-        self.core.note_activity();
+        self.env.note_activity();
         // `deny` has counted refused callers.
         let is_malformed = !error.is_about_the_caller();
-        self.core
+        self.env
             .counters
             .requests_refused
             .add(u64::from(is_malformed));
         pipeline.responses.events.refuse(CommandIndex::OTHER_HTTP);
-        self.core.respond_error(error, form, pipeline);
-        self.core.end_recording(pipeline, Via::Local);
+        self.respond_error(error, form, pipeline);
+        self.env.spans.end_recording(pipeline, Via::Local);
     }
 
     fn prefetch_pipelined(&self, received: &[u8], pipeline: &mut Pipeline<HttpFormat>) {
         if received.is_empty() {
             return pipeline.schedule.expect(RoughCores::default());
         }
-        self.core
+        self.serving
             .prefetch_keys(prefetch::pipelined_keys(received), &mut pipeline.schedule);
     }
 }
 
-impl Core {
+impl Clients<HttpFormat> {
     /// Responds to a request, or returns the job that it takes.
     #[inline]
-    pub(super) fn respond(
+    fn respond(
         &self,
         state: &ConnectionState,
         request: Request<'_>,
         pipeline: &mut Pipeline<HttpFormat>,
     ) -> Option<Job> {
-        if self.node.readiness.bootstrapping()
+        if self.env.node.readiness.bootstrapping()
             && let Some(error) = http::proxy::refusal_while_starting(&request)
         {
             self.respond_error(&error, request.form, pipeline);
@@ -124,20 +126,39 @@ impl Core {
         }
         let is_large = request.body.len() >= SHARED_VALUE_BYTES;
         let writes = request.head.method != Method::Get;
-        let job = self.with_cluster(state, pipeline, |cluster, pipeline, context| {
+        let job = self.handle_counted(state, pipeline, |cluster, pipeline, context| {
             http::handle(request, cluster, pipeline, context)
         });
         if is_large {
-            self.count_lent();
+            self.env.count_lent();
         }
-        if writes && self.cluster.borrow().leases().has_woken() {
-            self.after_cluster();
+        if writes && self.env.cluster.borrow().leases().has_woken() {
+            self.env.after_cluster();
+        }
+        job
+    }
+
+    /// As [`Self::respond`], for a traced request.
+    #[cold]
+    fn respond_recorded(
+        &self,
+        begun: ActiveSpan,
+        state: &ConnectionState,
+        request: Request<'_>,
+        pipeline: &mut Pipeline<HttpFormat>,
+    ) -> Option<Job> {
+        pipeline.measured.recording = Some(spans::recorded(&self.env.access, begun, &request));
+        pipeline.fanout.context = Some(begun.context);
+        let job = self.respond(state, request, pipeline);
+        pipeline.fanout.context = None;
+        if job.is_none() {
+            self.env.spans.end_recording(pipeline, Via::Local);
         }
         job
     }
 
     fn respond_error(&self, error: &ApiError, form: Form, pipeline: &mut Pipeline<HttpFormat>) {
-        self.with_context(self.now(), |context| {
+        self.env.with_context(self.env.now(), |context| {
             ResponseWriter::new(&mut pipeline.responses, context, form).error(error);
         });
     }

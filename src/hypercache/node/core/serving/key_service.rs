@@ -1,13 +1,11 @@
-//! Serves Redis and memcached clients: the core's side of [`clients::service`](crate::clients::service).
+//! Serves the connection of a client: the core's side of [`clients::service`](crate::clients::service).
 
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::Duration;
 
-use super::other_cores::ConnectionState;
-use super::sampling::Source;
-use super::{Core, jobs, spans};
+use super::{Serving, jobs};
 use crate::auth::{Identity, Scope};
 use crate::clients::ClientProtocol;
 use crate::clients::job::Job;
@@ -17,6 +15,9 @@ use crate::clients::service::{KeyService, Usage};
 use crate::cluster::Coordinator;
 use crate::commands::{Fanout, Via};
 use crate::node::access::Session;
+use crate::node::core::connection::{ConnectionState, Source};
+use crate::node::core::env::Env;
+use crate::node::core::observation::spans;
 use crate::runtime::{self, Aborter, Transport, Watch};
 use crate::server::connection::{self, Next, Service, Shared};
 use crate::server::http::AccessDecision;
@@ -28,17 +29,18 @@ use crate::telemetry::trace;
 
 /// Serves connections of one protocol, with the format `F`.
 pub(super) struct Clients<F> {
-    pub(super) core: Rc<Core>,
+    pub(super) env: Rc<Env>,
+    pub(super) serving: Rc<Serving>,
     is_http: bool,
     socket: Aborter,
     /// Whether the client connected although the node was draining.
     came_late: bool,
-    shared: Rc<Shared<F>>,
+    pub(super) shared: Rc<Shared<F>>,
 }
 
-impl<F> Clients<F> {
+impl<F: Format> Clients<F> {
     pub(super) fn new(
-        core: Rc<Core>,
+        serving: Rc<Serving>,
         protocol: ClientProtocol,
         shared: &Rc<Shared<F>>,
         watch: &Watch,
@@ -46,9 +48,28 @@ impl<F> Clients<F> {
         Rc::new(Self {
             is_http: protocol == ClientProtocol::Http,
             socket: watch.socket(),
-            came_late: core.is_draining(),
-            core,
+            came_late: serving.env.is_draining(),
+            env: Rc::clone(&serving.env),
+            serving,
             shared: Rc::clone(shared),
+        })
+    }
+
+    /// Counts a client's request, and calls `handle` with what it needs.
+    #[inline]
+    pub(super) fn handle_counted<R>(
+        &self,
+        state: &ConnectionState,
+        pipeline: &mut Pipeline<F>,
+        handle: impl FnOnce(&mut Coordinator, &mut Pipeline<F>, &Context<'_>) -> R,
+    ) -> R {
+        self.env.counters.requests.add(1);
+        let now = pipeline.began.get_or_insert_with(|| self.env.meter.now()).1;
+        let caller = state.session.caller().identity();
+        let caller = caller.as_deref().map(|caller| &**caller);
+        self.env.with_context(now, |context| {
+            let context = Context { caller, ..*context };
+            handle(&mut self.env.cluster.borrow_mut(), pipeline, &context)
         })
     }
 }
@@ -59,10 +80,10 @@ impl<F: Format + 'static> Service for Clients<F> {
     type Job = Job<F>;
 
     fn pipeline(&self) -> Pipeline<F> {
-        let budget = Arc::clone(&self.core.copy_budget);
-        let mut pipeline = Pipeline::new(Fanout::within(self.core.cores, budget));
+        let budget = Arc::clone(&self.env.copy_budget);
+        let mut pipeline = Pipeline::new(Fanout::within(self.env.cores, budget));
         pipeline.schedule.only_deletions_wait =
-            !self.is_http && self.core.node.settings.script_order == ScriptOrder::Key;
+            !self.is_http && self.env.node.settings.script_order == ScriptOrder::Key;
         pipeline
     }
 
@@ -71,16 +92,16 @@ impl<F: Format + 'static> Service for Clients<F> {
     #[inline]
     fn may_idle(&self, state: &ConnectionState) -> bool {
         !self.is_http
-            && !self.core.node.settings.closes_all_idle
-            && self.core.access.knows(&state.session)
+            && !self.env.node.settings.closes_all_idle
+            && self.env.access.knows(&state.session)
     }
 
     async fn prefetch(&self, received: &[u8]) {
-        self.core.prefetch_with_others::<F>(received).await;
+        self.serving.prefetch_with_others::<F>(received).await;
     }
 
     async fn authenticate(&self, state: &ConnectionState, credentials: Vec<u8>) {
-        let access = &self.core.access;
+        let access = &self.env.access;
         access.verify(&state.session, &credentials).await;
     }
 
@@ -91,14 +112,14 @@ impl<F: Format + 'static> Service for Clients<F> {
         is_last: bool,
         pipeline: &mut Pipeline<F>,
     ) -> Option<Job<F>> {
-        jobs::schedule(job, is_last, self, state, pipeline, &self.shared)
+        jobs::schedule(job, is_last, self, state, pipeline)
     }
 
     async fn advance(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
-        pipeline.is_solo = self.core.view.borrow().solo();
-        self.core.advance_pipeline(state, pipeline).await;
+        pipeline.is_solo = self.env.view.borrow().solo();
+        self.serving.advance_pipeline(state, pipeline).await;
         while let Some(follow_up) = pipeline.follow_ups.pop() {
-            jobs::follow_up(follow_up, self, state, &self.shared);
+            jobs::follow_up(follow_up, self, state);
         }
     }
 
@@ -107,20 +128,22 @@ impl<F: Format + 'static> Service for Clients<F> {
     }
 
     async fn complete(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
-        self.core.complete_pipeline(state, pipeline).await;
+        self.serving.complete_pipeline(state, pipeline).await;
     }
 
     #[inline]
     fn handled(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
-        self.core.follow_shard_size();
-        self.core.note_key_events();
-        self.core.sample_client(state);
-        self.core.meter.answered_alone(state, pipeline);
+        self.env.follow_shard_size();
+        self.env.note_key_events();
+        self.env
+            .sampler
+            .sample_client(self.env.counters.requests.get(), state);
+        self.env.meter.answered_alone(state, pipeline);
     }
 
     #[inline]
     fn answered(&self, state: &ConnectionState, pipeline: &Pipeline<F>) {
-        self.core.sampler.costs.charge(state, pipeline);
+        self.env.sampler.costs.charge(state, pipeline);
     }
 
     fn weight(&self, job: &Job<F>) -> usize {
@@ -133,7 +156,7 @@ impl<F: Format + 'static> Service for Clients<F> {
         job: Job<F>,
         pipeline: &mut Pipeline<F>,
     ) -> impl Future<Output = ()> {
-        jobs::run(job, state, pipeline, None)
+        jobs::run(&self.serving, job, state, pipeline, None)
     }
 }
 
@@ -146,8 +169,8 @@ impl<F: Format + 'static> KeyService for Clients<F> {
         scope: Option<Scope>,
         is_within: impl FnOnce(&Identity, Scope) -> bool,
     ) -> Result<Option<Next<Job<F>>>, ApiError> {
-        self.core.note_activity();
-        let access = &self.core.access;
+        self.env.note_activity();
+        let access = &self.env.access;
         match access.admit_to_keys(&state.session, shown, scope, is_within) {
             AccessDecision::Granted | AccessDecision::Open => Ok(None),
             AccessDecision::Denied(error) => Err(error),
@@ -165,49 +188,49 @@ impl<F: Format + 'static> KeyService for Clients<F> {
         pipeline: &mut Pipeline<F>,
         handle: impl FnOnce(&mut Coordinator, &mut Pipeline<F>, &Context<'_>) -> R,
     ) -> R {
-        let handled = self.core.with_cluster(state, pipeline, handle);
-        self.core.count_lent();
+        let handled = self.handle_counted(state, pipeline, handle);
+        self.env.count_lent();
         handled
     }
 
     #[inline]
     fn begin_span(&self, pipeline: &mut Pipeline<F>, describe: impl FnOnce() -> trace::Request) {
-        if let Some(begun) = self.core.tracer.begin_root() {
+        if let Some(begun) = self.env.spans.tracer.begin_root() {
             spans::record_command(begun, describe(), pipeline);
         }
     }
 
     fn end_span(&self, pipeline: &mut Pipeline<F>) {
-        self.core.end_recording(pipeline, Via::Local);
+        self.env.spans.end_recording(pipeline, Via::Local);
     }
 
     /// A draining node sends each client away once. One that comes back has nowhere else to go,
     /// and may stay until the node stops.
     #[inline]
     fn closes_connections(&self) -> bool {
-        self.core.is_draining()
-            && (!self.came_late || self.core.deadlines.stopping())
+        self.env.is_draining()
+            && (!self.came_late || self.serving.register.deadlines.stopping())
             && self.socket.prepare_to_close()
     }
 
     fn uptime(&self) -> Duration {
-        self.core.started.elapsed()
+        self.env.started.elapsed()
     }
 
     fn counters(&self) -> &[Arc<CoreCounters>] {
-        &self.core.node.counters
+        &self.env.node.counters
     }
 
     #[inline]
     fn core_index(&self) -> usize {
-        self.core.id.index()
+        self.env.id.index()
     }
 
     fn endpoint(&self, state: &ConnectionState) -> Endpoint {
         Endpoint {
-            invalidator: Rc::clone(&self.core.polling.invalidator),
-            is_anonymous: !self.core.access.knows(&state.session),
-            broker: Rc::clone(&self.core.pubsub.broker),
+            invalidator: self.serving.messaging.invalidator(),
+            is_anonymous: !self.env.access.knows(&state.session),
+            broker: self.serving.messaging.broker(),
             socket: self.socket.clone(),
         }
     }
@@ -219,7 +242,7 @@ impl<F: Format + 'static> KeyService for Clients<F> {
     fn usage(&self) -> Usage {
         let process = runtime::cpu_and_memory_usage();
         Usage {
-            memory_limit_bytes: self.core.node.memory.items.get(),
+            memory_limit_bytes: self.env.node.memory.items.get(),
             resident_bytes: process.resident_bytes,
             user_cpu: Duration::from_millis(process.cpu_ms.saturating_sub(process.system_ms)),
             system_cpu: Duration::from_millis(process.system_ms),
@@ -227,11 +250,11 @@ impl<F: Format + 'static> KeyService for Clients<F> {
     }
 
     fn prefetch_keys<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, pipeline: &mut Pipeline<F>) {
-        self.core.prefetch_keys(keys, &mut pipeline.schedule);
+        self.serving.prefetch_keys(keys, &mut pipeline.schedule);
     }
 }
 
-impl Core {
+impl Serving {
     /// Serves one connection.
     pub(super) fn serve_keys<F: Format + 'static, P: KeyProtocol<Clients<F>>>(
         self: Rc<Self>,
@@ -241,7 +264,7 @@ impl Core {
         stream: impl Transport,
         watch: Watch,
     ) -> impl Future<Output = ()> {
-        let mut state = self.connection(session);
+        let mut state = self.env.connections.open(session);
         state.source = Some(Source::new(
             P::PROTOCOL,
             watch.socket(),

@@ -8,9 +8,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use super::Core;
-use super::other_cores::ConnectionState;
-use super::peer_links::address_of;
+use super::Serving;
 use crate::clients::job::Awaited;
 use crate::clients::keyspace::scan::{KeyScan, Request};
 use crate::clock::NodeHash;
@@ -18,6 +16,8 @@ use crate::cluster::membership::State;
 use crate::cluster::{NodeIx, View};
 use crate::commands::Consistency;
 use crate::hash::PartitionId;
+use crate::node::core::connection::ConnectionState;
+use crate::node::core::peers::address_of;
 use crate::peers::calls::Call;
 use crate::peers::{KEYS_NAME, KEYS_PATH, KEYS_RECEIVER};
 use crate::runtime::{self, Alarm};
@@ -56,7 +56,7 @@ impl Gathered {
     }
 }
 
-impl Core {
+impl Serving {
     /// The keys of the cluster, and the ids of the nodes that are dead or have failed to answer.
     pub(super) async fn list_everywhere(
         &self,
@@ -65,7 +65,7 @@ impl Core {
         awaited: Awaited,
     ) -> (Vec<KeyScan>, Vec<String>) {
         self.listings.acquire().await;
-        let (view, began) = (self.view(), Instant::now());
+        let (view, began) = (self.env.view(), Instant::now());
         let spare = match awaited {
             Awaited::All => 0,
             Awaited::Quorum => spare_nodes(&view),
@@ -82,11 +82,11 @@ impl Core {
         for (ix, node) in others {
             match node.state {
                 State::Dead => gathered.silent.borrow_mut().push(node.id.to_string()),
-                _ if self.cluster.borrow().is_slow(ix) => unasked.push(ix),
+                _ if self.env.cluster.borrow().is_slow(ix) => unasked.push(ix),
                 _ => self.ask_for_keys(&view, ix, request, &gathered),
             }
         }
-        let mut scans = self.list_here(state, request).await;
+        let mut scans = self.other_cores.list_here(state, request).await;
         while !gathered.suffices(&unasked, spare) {
             let is_needed = gathered.gaps_without(&unasked) > spare;
             match unasked.pop_if(|_| is_needed) {
@@ -110,18 +110,18 @@ impl Core {
             gathered.answered.pause(left).await;
         }
         for &node in gathered.open.borrow().iter() {
-            self.cluster.borrow_mut().note_slow(node);
+            self.env.cluster.borrow_mut().note_slow(node);
         }
         self.listings.release();
         scans.append(&mut gathered.scans.take());
         for scan in &mut scans {
-            scan.drop_cleared(self.cluster.borrow().local().shard());
+            scan.drop_cleared(self.env.cluster.borrow().local().shard());
         }
         (scans, gathered.silent.take())
     }
 
     fn awaits_prompt_node(&self, gathered: &Gathered) -> bool {
-        let cluster = self.cluster.borrow();
+        let cluster = self.env.cluster.borrow();
         gathered
             .open
             .borrow()
@@ -135,7 +135,7 @@ impl Core {
         };
         gathered.open.borrow_mut().push(ix);
         let (id, gathered, request) = (node.id.to_string(), Rc::clone(gathered), request.clone());
-        let call = self.listing_calls.begin(&address_of(node));
+        let call = self.peers.listing_calls.begin(&address_of(node));
         let (hash, name) = (node.hash, NodeHash::of(&node.peer_address));
         let target = format!(
             "{KEYS_PATH}?{KEYS_RECEIVER}{hash}&{KEYS_NAME}{name}&{}",

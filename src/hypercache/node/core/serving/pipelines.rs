@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 
-use super::Core;
-use super::other_cores::ConnectionState;
+use super::Serving;
 use crate::commands::{Batch, CommandId, Fanout};
+use crate::node::core::connection::ConnectionState;
 use crate::node::messages::Task;
 use crate::server::Pipeline;
 use crate::server::memory_queue::{MemoryTurn, wait_for_memory};
 use crate::server::pipeline::Format;
 
-impl Core {
+impl Serving {
     /// See [`Service::advance`](crate::server::connection::Service::advance).
     pub(super) async fn advance_pipeline<F: Format>(
         &self,
@@ -29,14 +29,14 @@ impl Core {
         let mut has_started = false;
         while let Some(batch) = pipeline.next_batch() {
             has_started = true;
-            if let Some(batch) = self.start_batch(state, batch).await {
+            if let Some(batch) = self.other_cores.start_batch(state, batch).await {
                 self.put_back(state, pipeline, batch);
             }
         }
         if has_started {
             // The core may have become idle while the client read earlier responses.
-            self.note_activity();
-            self.after_cluster();
+            self.env.note_activity();
+            self.env.after_cluster();
         }
     }
 
@@ -50,7 +50,7 @@ impl Core {
         if batch.has_failed_write() {
             state.answers.has_failed_write.set(true);
         }
-        self.cluster.borrow_mut().keep_copies(&mut batch);
+        self.env.cluster.borrow_mut().keep_copies(&mut batch);
         pipeline.schedule.put_back(batch);
     }
 
@@ -62,25 +62,27 @@ impl Core {
     ) {
         let (mut _turn, mut repeated) = (None, None);
         if pipeline.needs_memory() {
-            self.meter.resumed(pipeline);
+            self.env.meter.resumed(pipeline);
             // Boxed, or each idle connection would reserve memory for it.
             let (turn, read) = Box::pin(self.read_in_turn(state, pipeline)).await;
             (_turn, repeated) = (Some(turn), read);
         } else if pipeline.is_completing() {
-            self.meter.resumed(pipeline);
+            self.env.meter.resumed(pipeline);
         } else {
             pipeline.begin_completing();
             let worked_ns = state.worked_ns.take();
             pipeline.shares.nanos = worked_ns;
             pipeline.measured.worked_ns += worked_ns;
         }
-        pipeline.follow(&self.clients.budget);
-        let (began, now) = self.meter.now();
+        pipeline.follow(&self.env.budget);
+        let (began, now) = self.env.meter.now();
         let repeated = repeated.as_deref();
         let repeated = repeated.and_then(|(fanout, asked)| fanout.outcome(*asked));
-        self.with_context(now, |context| pipeline.complete(self.id, context, repeated));
-        self.meter.completed(state, pipeline, began);
-        self.end_recorded(pipeline);
+        self.env.with_context(now, |context| {
+            pipeline.complete(self.env.id, context, repeated)
+        });
+        self.env.meter.completed(state, pipeline, began);
+        self.env.spans.end_recorded(pipeline);
     }
 
     /// Waits for the memory of a pipeline's next response, and reads its value again if need be.
@@ -89,14 +91,16 @@ impl Core {
         state: &ConnectionState,
         pipeline: &Pipeline<F>,
     ) -> (MemoryTurn<'_>, Option<Box<(Fanout, CommandId)>>) {
-        let turn = wait_for_memory(&self.clients.budget, 0).await;
+        let turn = wait_for_memory(&self.env.budget, 0).await;
         let Some(read) = pipeline.postponed_read() else {
             return (turn, None);
         };
-        let mut fanout = Fanout::within(self.cores, Arc::clone(&self.copy_budget));
+        let mut fanout = Fanout::within(self.env.cores, Arc::clone(&self.env.copy_budget));
         let asked = fanout.ask(read);
         // Other batches of the connection may return meanwhile.
-        self.run_in_turn(&state.fork(), &mut fanout, &turn, 1).await;
+        self.other_cores
+            .run_in_turn(&state.fork(), &mut fanout, &turn, 1)
+            .await;
         (turn, Some(Box::new((fanout, asked))))
     }
 }

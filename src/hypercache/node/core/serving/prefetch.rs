@@ -29,13 +29,15 @@ use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::mem;
+use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-use super::Core;
+use super::Serving;
 use crate::clients;
 use crate::commands::Schedule;
 use crate::hash::KeyHash;
 use crate::server::pipeline::Format;
+use crate::store::PREFETCHED_MAX;
 
 /// After a request that was alone, so many do not join.
 const ALONE: u32 = 15;
@@ -99,7 +101,18 @@ impl Prefetcher {
     }
 }
 
-impl Core {
+impl Serving {
+    pub async fn prefetch_for_all(self: Rc<Self>) {
+        let run = self.prefetcher.run(|hashes| {
+            let cluster = self.env.cluster.borrow();
+            let shard = cluster.local().shard();
+            hashes
+                .chunks(PREFETCHED_MAX)
+                .for_each(|hashes| shard.prefetch(hashes));
+        });
+        match run.await {}
+    }
+
     /// Has the item of the request that begins here prefetched together with those of other
     /// connections.
     #[inline]
@@ -111,7 +124,7 @@ impl Core {
             return;
         }
         let hash = KeyHash::of(key);
-        if hash.partition().core(self.cores) == self.id {
+        if hash.partition().core(self.env.cores) == self.env.id {
             self.prefetcher.join(hash).await;
         }
     }
@@ -122,7 +135,7 @@ impl Core {
         keys: impl Iterator<Item = &'k [u8]>,
         schedule: &mut Schedule,
     ) {
-        clients::expect_keys(keys, &self.cluster.borrow(), schedule);
+        clients::expect_keys(keys, &self.env.cluster.borrow(), schedule);
     }
 }
 

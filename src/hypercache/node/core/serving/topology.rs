@@ -1,17 +1,18 @@
 //! Keeps what clients of Redis Cluster and Sentinel are told in step with the view, and with the other nodes.
 
-use std::cell::Cell;
 use std::rc::Rc;
 
-use super::Core;
+use super::Serving;
 use crate::clients::redis::cluster::SlotMap;
 use crate::clients::redis::cluster::map_reads::{MapRead, MapsGiven};
 use crate::clients::redis::cluster::sentinels::{Probe, Sentinels};
+use crate::cluster::coordinator::Lane;
 use crate::cluster::membership::State;
 use crate::cluster::pubsub::{Question, Selection, Topic};
 use crate::cluster::{Feature, NodeIx, View};
+use crate::node::core::peers::Replies;
 use crate::peers::{MAP_READS_PATH, SUBSCRIPTIONS_PATH};
-use crate::runtime::{self, Alarm, oneshot};
+use crate::runtime;
 
 /// A listing waits for the records of other nodes for 1/N of the peer timeout.
 const MAP_READS_SHARE: u32 = 10;
@@ -24,17 +25,18 @@ const PROBE_SHARE: u32 = 25;
 /// An empty cluster is still being founded for so long, and its maps are not remembered.
 const FOUNDING_HEARTBEATS: u32 = 10;
 
-impl Core {
-    pub(super) fn follow_topology(&self, old: &View, view: &View) {
-        let settings = &self.node.settings;
-        let broker = Rc::clone(&self.pubsub.broker);
+impl Serving {
+    pub fn follow_topology(&self, old: &View, view: &View) {
+        let settings = &self.env.node.settings;
+        let broker = self.messaging.broker();
         broker.set_sentinels(Sentinels::of(view));
-        let (Some(current), Some(own)) = (self.slot_map.clone(), &self.node.cluster_port) else {
+        let (Some(current), Some(own)) = (self.slot_map.clone(), &self.env.node.cluster_port)
+        else {
             return;
         };
-        let is_founded = !self.cluster.borrow().local().shard().is_empty()
-            || self.counters.subscriptions.get() > 0
-            || self.started.elapsed() > settings.heartbeat * FOUNDING_HEARTBEATS;
+        let is_founded = !self.env.cluster.borrow().local().shard().is_empty()
+            || self.env.counters.subscriptions.get() > 0
+            || self.env.started.elapsed() > settings.heartbeat * FOUNDING_HEARTBEATS;
         let is_new_generation =
             current.set(SlotMap::of(view, own, settings), old.joined() && is_founded);
         // The maps of a draining node are one generation, and only a later one may have a shard to send clients to.
@@ -53,56 +55,47 @@ impl Core {
     }
 
     /// Asks a node for the subscribers of no channel, which every release with Sentinel answers.
-    pub(super) async fn probe(self: &Rc<Self>, node: NodeIx) -> Probe {
+    pub(super) async fn probe(&self, node: NodeIx) -> Probe {
         let question = Question {
             topic: Topic::Channel,
             selection: Selection::Named(Vec::new()),
         };
-        let (result, ended) = (Rc::new(Cell::new(Probe::Silent)), Rc::new(Alarm::default()));
+        let mut answers = Replies::new();
         for _ in 0..PROBES {
-            let (core, body) = (Rc::clone(self), question.encode());
-            let (found, alarm) = (Rc::clone(&result), Rc::clone(&ended));
-            runtime::spawn(async move {
-                let answer = core
-                    .post(&core.calls, node, SUBSCRIPTIONS_PATH, &body)
-                    .await;
-                found.set(answer.map_or(Probe::Refused, |_| Probe::Answered));
-                alarm.ring();
+            let (peers, body) = (Rc::clone(&self.peers), question.encode());
+            answers.ask(async move {
+                peers
+                    .post(Lane::Data, node, SUBSCRIPTIONS_PATH, &body)
+                    .await
             });
-            runtime::timeout(self.node.settings.peer_timeout / PROBE_SHARE, ended.rung()).await;
-            if result.get() != Probe::Silent {
-                break;
+            let limit = self.env.node.settings.peer_timeout / PROBE_SHARE;
+            if let Some(answer) = runtime::timeout(limit, answers.next()).await.flatten() {
+                return answer.map_or(Probe::Refused, |_| Probe::Answered);
             }
         }
-        result.get()
+        Probe::Silent
     }
 
     /// Which maps this node and the other live ones have given to a reader.
-    pub(super) async fn maps_given(self: &Rc<Self>, read: MapRead) -> MapsGiven {
-        let (view, mut given) = (self.view(), self.node.map_reads.given(read));
+    pub(super) async fn maps_given(&self, read: MapRead) -> MapsGiven {
+        let (view, mut given) = (self.env.view(), self.env.node.map_reads.given(read));
         if given == MapsGiven::Another || !view.supports(Feature::MapReads) {
             return MapsGiven::Another;
         }
         let others = view.nodes().filter(|(ix, node)| {
             *ix != view.me() && node.cluster_port.is_some() && node.state != State::Dead
         });
-        let answers = Vec::from_iter(others.map(|(node, _)| {
-            let (core, (reply, answer)) = (Rc::clone(self), oneshot::channel());
-            runtime::spawn(async move {
-                let body = read.encode();
-                let answer = core.post(&core.calls, node, MAP_READS_PATH, &body).await;
-                let _ = reply.send(MapsGiven::decode(&answer.unwrap_or_default()));
-            });
-            answer
-        }));
+        let mut answers =
+            self.peers
+                .ask_each(others.map(|(ix, _)| ix), MAP_READS_PATH, &read.encode());
         drop(view);
         let of_all = async {
-            for answer in answers {
-                given = given.max(answer.await.unwrap_or(MapsGiven::Another));
+            while let Some(answer) = answers.next().await {
+                given = given.max(MapsGiven::decode(&answer.unwrap_or_default()));
             }
             given
         };
-        let limit = self.node.settings.peer_timeout / MAP_READS_SHARE;
+        let limit = self.env.node.settings.peer_timeout / MAP_READS_SHARE;
         let of_all = runtime::timeout(limit, of_all).await;
         of_all.unwrap_or(MapsGiven::Another)
     }

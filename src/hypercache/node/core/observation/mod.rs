@@ -1,0 +1,7 @@
+//! Measures a core: latency, stalls, samples of its use, and traces. Nothing here changes a response.
+
+pub mod costs;
+pub mod meter;
+pub mod sampling;
+pub mod spans;
+mod stalls;

@@ -1,0 +1,166 @@
+//! Sends to other nodes: the coordinator's frames over [`links`], and other requests as calls.
+
+mod frames;
+pub mod linger;
+mod links;
+mod nudges;
+mod tasks;
+
+pub use links::address_of;
+pub use tasks::{PeerTasks, Replies};
+
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::env::Env;
+use crate::budget::CoreBudget;
+use crate::cluster::coordinator::Lane;
+use crate::cluster::{NodeIx, View};
+use crate::node::security::Security;
+use crate::peers::calls::PeerCalls;
+use crate::peers::dialer::Dialing;
+use crate::peers::{RECEIVER, SENDER};
+use crate::runtime::{Deadlines, Timeouts};
+use links::PeerLinks;
+use nudges::NudgeTimer;
+
+/// Hints, repair and listings may take so many times as long as requests of clients.
+const BULK_TIMEOUTS: u32 = 5;
+
+/// How many idle connections to each node are kept for calls.
+const IDLE_CALLS_MAX: usize = 2;
+
+/// A TLS handshake with a peer may take this long, even if requests may not. It waits for its turn
+/// there; nodes under load that gave up early would begin again and again, and lose each other.
+const PEER_HANDSHAKE: Duration = Duration::from_secs(2);
+
+/// How one thread connects to other nodes.
+pub fn dialing(
+    connect: Duration,
+    exchange: Duration,
+    rto_min: Duration,
+    security: &Security,
+) -> Dialing {
+    Dialing {
+        deadlines: Deadlines::new(Timeouts {
+            read: exchange.max(PEER_HANDSHAKE),
+            write: exchange,
+            idle: exchange,
+            exchange,
+        }),
+        timeout: connect,
+        rto_min,
+        auth: Rc::new(RefCell::new(security.peer_auth.clone())),
+    }
+}
+
+pub struct Peers {
+    env: Rc<Env>,
+    links: PeerLinks,
+    nudges: NudgeTimer,
+    dialing: Dialing,
+    /// With the timeouts of bulk requests.
+    bulk_dialing: Dialing,
+    calls: PeerCalls,
+    bulk_calls: PeerCalls,
+    /// Keeps no connections: a new one tells sooner that a machine is gone.
+    pub listing_calls: PeerCalls,
+    answer_budget: Rc<CoreBudget>,
+}
+
+impl Peers {
+    pub fn new(env: &Rc<Env>) -> Rc<Self> {
+        let (settings, security) = (&env.node.settings, env.access.security());
+        let (timeout, rto_min) = (settings.peer_timeout, settings.peer_rto_min);
+        let bulk_dialing = dialing(timeout, BULK_TIMEOUTS * timeout, rto_min, &security);
+        let dialing = dialing(timeout, timeout, rto_min, &security);
+        let steering = Some(links::steering(env.id, env.cores));
+        Rc::new(Self {
+            env: Rc::clone(env),
+            links: PeerLinks::default(),
+            nudges: NudgeTimer::default(),
+            calls: PeerCalls::new(&dialing, steering, IDLE_CALLS_MAX),
+            bulk_calls: PeerCalls::new(&bulk_dialing, steering, IDLE_CALLS_MAX),
+            listing_calls: PeerCalls::new(&bulk_dialing, None, 0),
+            dialing,
+            bulk_dialing,
+            answer_budget: Rc::new(CoreBudget::new(Arc::clone(&env.node.peer_answers))),
+        })
+    }
+
+    pub async fn send_nudges(self: Rc<Self>) {
+        self.nudges.run(|now| self.links.nudge(now)).await;
+    }
+
+    pub fn follow(self: &Rc<Self>, view: &View) {
+        self.links.follow(self, view);
+        for calls in [&self.calls, &self.bulk_calls, &self.listing_calls] {
+            calls.follow(view);
+        }
+    }
+
+    pub fn set_security(&self, security: &Security) {
+        for dialing in [&self.dialing, &self.bulk_dialing] {
+            dialing.auth.replace(security.peer_auth.clone());
+        }
+    }
+
+    pub fn deadlines(&self) -> [&Rc<Deadlines>; 2] {
+        [&self.dialing.deadlines, &self.bulk_dialing.deadlines]
+    }
+
+    pub fn tick(&self) {
+        self.links.tick(&self.env.cluster.borrow());
+    }
+
+    pub fn publish(&self) {
+        let counts = self.links.counts(&self.env.cluster.borrow());
+        self.env
+            .node
+            .peer_counts
+            .publish(self.env.id.index(), counts);
+    }
+
+    /// Posts the same to several nodes at once.
+    pub fn ask_each(
+        self: &Rc<Self>,
+        nodes: impl Iterator<Item = NodeIx>,
+        path: &'static str,
+        body: &[u8],
+    ) -> Replies<io::Result<Vec<u8>>> {
+        let (mut replies, body) = (Replies::new(), Rc::<[u8]>::from(body));
+        for node in nodes {
+            let (peers, body) = (Rc::clone(self), Rc::clone(&body));
+            replies.ask(async move { peers.post(Lane::Data, node, path, &body).await });
+        }
+        replies
+    }
+
+    /// Posts `body` to `path`, and returns the body of the answer. The node may get it twice.
+    pub async fn post(
+        &self,
+        lane: Lane,
+        node: NodeIx,
+        path: &str,
+        body: &[u8],
+    ) -> io::Result<Vec<u8>> {
+        // An idle core would not time the request out.
+        self.env.note_activity();
+        let view = self.env.view();
+        let peer = view.node(node).ok_or(io::ErrorKind::NotFound)?;
+        let target = format!("{path}?{RECEIVER}{}&{SENDER}{}", peer.hash, view.process());
+        let calls = match lane {
+            Lane::Data => &self.calls,
+            Lane::Bulk => &self.bulk_calls,
+        };
+        let mut call = calls.begin(&address_of(peer));
+        // Held for the whole call, it could be left to this core to free.
+        drop(view);
+        let answer = call.send("POST", &target, body).await;
+        call.end();
+        answer
+    }
+}

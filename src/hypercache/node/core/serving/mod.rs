@@ -1,0 +1,166 @@
+//! Serves clients over HTTP, Redis and memcached.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`accept`] | accepts clients |
+//! | [`key_service`] | serves a connection of any protocol; [`http_service`] adds the steps of HTTP |
+//! | [`pipelines`] | runs the commands that a connection's schedule starts |
+//! | [`jobs`] | runs requests of several steps, with [`listing`] and [`clearing`] |
+//! | [`topology`] | keeps what clients of Redis Cluster and Sentinel are told |
+//! | [`prefetch`], [`balance`] | for speed only: skip them at first |
+
+pub mod accept;
+pub mod balance;
+mod clearing;
+mod http_service;
+mod jobs;
+mod key_service;
+mod listing;
+mod pipelines;
+mod prefetch;
+mod topology;
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use super::connection::ConnectionState;
+use super::env::Env;
+use super::messaging::Messaging;
+use super::other_cores::{Credits, OtherCores, SCANS_MAX};
+use super::peers::Peers;
+use super::register::{Register, Visit};
+use crate::clients::connected::{Query, Selected};
+use crate::clients::http::HttpFormat;
+use crate::clients::memcached::MemcachedFormat;
+use crate::clients::redis::RedisFormat;
+use crate::clients::redis::cluster::{CurrentMap, SlotMap};
+use crate::clock::UnixMs;
+use crate::hash::{CoreId, KeyHash};
+use crate::node::limits;
+use crate::node::messages::{Event, Task};
+use crate::runtime::Deadlines;
+use crate::server::connection::Shared;
+use crate::server::pipeline::Format;
+use crate::tls::Handshakes;
+use prefetch::Prefetcher;
+
+pub struct Serving {
+    env: Rc<Env>,
+    other_cores: Rc<OtherCores>,
+    peers: Rc<Peers>,
+    register: Rc<Register>,
+    messaging: Rc<Messaging>,
+    http: Rc<Shared<HttpFormat>>,
+    redis: Rc<Shared<RedisFormat>>,
+    memcached: Rc<Shared<MemcachedFormat>>,
+    /// Only on a node with a cluster port.
+    slot_map: Option<Rc<CurrentMap>>,
+    /// Listings in progress.
+    listings: Credits,
+    prefetcher: Prefetcher,
+    /// Of connections above the limit.
+    pub over_limit: Rc<Deadlines>,
+    pub handshakes: Rc<Handshakes>,
+}
+
+impl Serving {
+    pub fn new(
+        env: &Rc<Env>,
+        other_cores: &Rc<OtherCores>,
+        peers: &Rc<Peers>,
+        register: &Rc<Register>,
+        messaging: &Rc<Messaging>,
+    ) -> Rc<Self> {
+        let settings = &env.node.settings;
+        let slot_map = env.node.cluster_port.as_ref().map(|own| {
+            let (map, reads) = (SlotMap::of(&env.view(), own, settings), &env.node.map_reads);
+            CurrentMap::new(
+                env.id,
+                env.cores,
+                settings.heartbeat,
+                map,
+                Arc::clone(reads),
+            )
+        });
+        Rc::new(Self {
+            env: Rc::clone(env),
+            other_cores: Rc::clone(other_cores),
+            peers: Rc::clone(peers),
+            register: Rc::clone(register),
+            messaging: Rc::clone(messaging),
+            http: shared(env),
+            redis: shared(env),
+            memcached: shared(env),
+            slot_map,
+            listings: Credits::new(SCANS_MAX),
+            prefetcher: Prefetcher::default(),
+            over_limit: accept::over_limit_deadlines(limits::timeouts(settings)),
+            handshakes: env.handshakes(),
+        })
+    }
+
+    /// Closes connections after their next response.
+    pub fn stop(&self) {
+        self.register.deadlines.stop();
+        self.over_limit.stop();
+        self.env.cluster.borrow_mut().leases_mut().wake_everybody();
+        self.report_if_drained();
+    }
+
+    fn report_if_drained(&self) {
+        if self.register.deadlines.stopping() && self.register.deadlines.open() == 0 {
+            let _ = self.env.node.events.send(Event::Drained(self.env.id));
+        }
+    }
+
+    pub fn stale_answers(&self) -> u64 {
+        self.http.stale.get() + self.redis.stale.get() + self.memcached.stale.get()
+    }
+
+    /// Runs a query on the connections of every core.
+    pub(super) async fn query_clients(
+        &self,
+        state: &ConnectionState,
+        query: &Query,
+    ) -> Vec<Selected> {
+        let is_needed = |&core: &CoreId| core != self.env.id && !query.is_about_asker();
+        for core in self.env.cores.cores().filter(is_needed) {
+            let (query, selected) = (query.clone(), Vec::new());
+            let visit = Box::new(Visit { query, selected });
+            self.other_cores
+                .ask(state, core, Task::Clients(visit))
+                .await;
+        }
+        let mut selected = self.register.visit_clients(query).await;
+        for task in state.answers.take().await {
+            if let Task::Clients(visit) = task {
+                selected.extend(visit.selected);
+            }
+        }
+        selected.sort_unstable_by_key(|client| client.id);
+        selected
+    }
+
+    /// Waits until the key may have a value, and no longer than `until`. `again` if this request
+    /// has waited for it before.
+    pub(super) async fn wait_for_value(
+        &self,
+        state: &ConnectionState,
+        hash: KeyHash,
+        until: UnixMs,
+        again: bool,
+    ) {
+        state.answers.expect_one();
+        self.env
+            .cluster
+            .borrow_mut()
+            .leases_mut()
+            .wait(hash, state.index, until, again);
+        state.answers.all().await;
+    }
+}
+
+fn shared<F: Format>(env: &Env) -> Rc<Shared<F>> {
+    let limits = limits::clients(&env.node.settings);
+    Shared::counting(limits, Rc::clone(&env.budget), &env.counters)
+}
