@@ -12,8 +12,9 @@ use hypercache_perf::{fail, in_parallel};
 
 use crate::cases::Timing;
 use crate::load::Load;
-use crate::quorum::QUORUM;
 use crate::report::{Table, Targets};
+
+const QUORUM: &str = "X-Cache-Consistency: QUORUM\r\n";
 
 const LINEARIZABLE: &str = "X-Cache-Consistency: LINEARIZABLE\r\n";
 const IF_MATCH: &str = "If-Match: *\r\n";

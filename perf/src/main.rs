@@ -9,7 +9,6 @@ mod collections;
 mod compare;
 mod conditional;
 mod copy;
-mod cores;
 mod curve;
 mod faults;
 mod floor;
@@ -30,7 +29,6 @@ mod peers;
 mod profile;
 mod protocol;
 mod pubsub;
-mod quorum;
 mod redis_commands;
 mod report;
 mod rolling_restart;
@@ -97,9 +95,6 @@ enum Command {
     Curve(curve::Options),
     /// Measures what it costs that a key belongs to another core
     Hop(Timing),
-    Cores(cores::Options),
-    /// Measures reads and writes at ONE and QUORUM on three nodes
-    Quorum(Timing),
     /// Measures conditional writes, linearizable reads and a contended counter
     Conditional(Timing),
     Collections(collections::Options),
@@ -175,8 +170,6 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::LostKeys => lost_keys::run(targets),
         Command::Overload(options) => overload::run(&options, targets),
         Command::Hop(timing) => hop::run(timing, targets),
-        Command::Cores(options) => cores::run(&options, targets),
-        Command::Quorum(timing) => quorum::run(timing, targets),
         Command::Conditional(timing) => conditional::run(timing, targets),
         Command::Collections(options) => collections::run(&options, targets),
         Command::LargeCollections(options) => large_collections::run(&options, targets),
