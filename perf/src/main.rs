@@ -4,6 +4,7 @@
 mod at_rest;
 mod cases;
 mod chart;
+mod client;
 mod cluster;
 mod collections;
 mod compare;

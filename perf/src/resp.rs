@@ -80,7 +80,9 @@ pub fn parse(bytes: &[u8]) -> Parsed<Value> {
                 return Ok(None);
             };
             length += line.len();
-            Value::Text(String::from_utf8_lossy(&line[..size as usize]).into_owned())
+            // The strict check is many times faster.
+            let text = String::from_utf8(line[..size as usize].to_vec());
+            Value::Text(text.unwrap_or_else(|it| String::from_utf8_lossy(it.as_bytes()).into()))
         }
         ("*" | "~" | "%" | ">", Ok(count @ 0..)) => {
             let mut elements = Vec::new();

@@ -11,9 +11,10 @@ use hypercache_perf::servers::{ALL_THREADS, resident_bytes, usage};
 use hypercache_perf::{fail, in_parallel, joined};
 
 use crate::cases::seconds;
+use crate::client::Routing;
 use crate::faults::{Fault, FullCluster, System};
 use crate::report::{Table, Targets};
-use crate::tail::client::{Client, Command, Routing, Schedule};
+use crate::tail::client::{Command, OpenLoop, Schedule};
 use crate::tail::latencies::{Latencies, TIMEOUT};
 
 /// Connections that invalidate. Each waits for its response, so they must outnumber those in flight.
@@ -186,7 +187,7 @@ fn measure(full: &FullCluster, row: &str, load: Load, table: &mut Table) -> io::
     let cpu_s = || usage(&pids).map(|threads| threads[ALL_THREADS].ran_s);
     let routing = Routing::RoundRobin((0..full.addresses.len()).collect());
     let before = cpu_s()?;
-    let report = Client::new(full.addresses.clone(), routing, schedule).run()?;
+    let report = OpenLoop::new(full.addresses.clone(), routing, schedule)?.run()?;
     let cpus = (cpu_s()? - before) / schedule.start.elapsed().as_secs_f64();
     let gets = &report.latencies[Command::Get as usize];
     let mib = |bytes: f64| bytes / f64::from(1 << 20);

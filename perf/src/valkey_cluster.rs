@@ -33,15 +33,21 @@ pub fn server(address: &str, files: &Folder) -> io::Result<Command> {
     let (host, _) = address.split_once(':').unwrap_or_default();
     let folder = files.path(host);
     std::fs::create_dir_all(&folder)?;
-    let mut command = like_redis(PROGRAM, address);
+    let mut command = standalone(address);
     command.args(["--dir", &folder, "--cluster-enabled", "yes"]);
     command.args(["--cluster-announce-ip", host]);
+    Ok(command)
+}
+
+/// One server that knows of no cluster.
+pub fn standalone(address: &str) -> Command {
+    let mut command = like_redis(PROGRAM, address);
     command.args(["--maxmemory-policy", "allkeys-lru"]);
-    if host.starts_with(NETWORK) {
+    if address.starts_with(NETWORK) {
         // By default it serves only loopback. Nothing but this program reaches that network.
         command.args(["--protected-mode", "no"]);
     }
-    Ok(command)
+    command
 }
 
 /// Makes the first servers primaries, and deals out the others to them as replicas.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use hypercache_perf::connection::Connection;
 use hypercache_perf::{fail, joined};
 
-use super::client::Entry;
+use crate::client::Entry;
 use crate::resp::{Value, request};
 use crate::shapes::deployment::Deployment;
 use crate::slots::{Slots, slot};

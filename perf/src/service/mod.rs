@@ -14,12 +14,13 @@ use hypercache_perf::servers::{ALL_THREADS, usage};
 use rustix::thread::set_current_timer_slack;
 
 use crate::cases::{name_of, seconds};
+use crate::client::Entry;
 use crate::faults::System;
 use crate::report::{CPU_US, PER_S, Table, Targets};
 use crate::shapes::deployment::{Blueprint, COPIES, Deployment};
 use crate::valkey_cluster;
 use background::{KeysAtRest, beside_large_writes};
-use client::{Client, Entry, Pace, Turn};
+use client::{Pace, Process, Turn};
 use mixes::Mix;
 
 const NODES: usize = 6;
@@ -52,7 +53,7 @@ pub struct Options {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "service,cluster,valkey,valkey-wait"
+        default_value = "service,cluster,valkey,valkey-wait,valkey-proxy"
     )]
     servers: Vec<Server>,
     #[arg(long, value_delimiter = ',', default_value = "cache,web")]
@@ -87,6 +88,8 @@ enum Server {
     Valkey,
     /// The same, with WAIT for both replicas after each write
     ValkeyWait,
+    /// As many primaries and replicas, behind a nutcracker in each zone
+    ValkeyProxy,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -113,24 +116,24 @@ impl Row {
             server,
             entry: match server {
                 Server::Service => Entry::Service(nodes.map(|it| it.redis.clone()).collect()),
+                Server::ValkeyProxy => Entry::Service(deployment.addresses.clone()),
                 _ => Entry::Cluster(deployment.addresses[0].clone()),
             },
             pids: deployment.cluster.pids(),
         }
     }
 
-    fn connect(&self, style: Style) -> io::Result<Client> {
+    fn connect(&self, style: Style) -> io::Result<Process> {
         let connections = if style == Style::Pooled {
             POOL_CONNECTIONS
         } else {
             1
         };
-        let replicas = if self.server == Server::ValkeyWait {
-            COPIES - 1
-        } else {
-            0
-        };
-        Client::connect(&self.entry, connections, replicas)
+        Process::connect(
+            self.entry.clone(),
+            connections,
+            self.server == Server::ValkeyWait,
+        )
     }
 }
 
@@ -141,13 +144,14 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
         ..options.distance
     }
     .enter()?;
-    let ours = start(System::HypercacheCluster, &options.servers)?;
-    let valkey = start(System::Valkey, &options.servers)?;
+    let ours = start(Server::Cluster, &options.servers)?;
+    let valkey = start(Server::Valkey, &options.servers)?;
+    let proxied = start(Server::ValkeyProxy, &options.servers)?;
     let rows = Vec::from_iter(options.servers.iter().filter_map(|&server| {
-        let deployment = if server.system() == System::Valkey {
-            &valkey
-        } else {
-            &ours
+        let deployment = match server.deployed_as() {
+            Server::Valkey => &valkey,
+            Server::ValkeyProxy => &proxied,
+            _ => &ours,
         };
         Some(Row::of(server, deployment.as_ref()?))
     }));
@@ -184,19 +188,28 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
 }
 
 impl Server {
-    fn system(self) -> System {
+    /// The server whose processes it shares.
+    fn deployed_as(self) -> Self {
         match self {
-            Self::Service | Self::Cluster => System::HypercacheCluster,
-            Self::Valkey | Self::ValkeyWait => System::Valkey,
+            Self::Service => Self::Cluster,
+            Self::ValkeyWait => Self::Valkey,
+            _ => self,
         }
     }
 }
 
 /// Starts a cluster if one of the `servers` needs it.
-fn start(system: System, servers: &[Server]) -> io::Result<Option<Deployment>> {
-    if !servers.iter().any(|server| server.system() == system) {
+fn start(deployed: Server, servers: &[Server]) -> io::Result<Option<Deployment>> {
+    if !servers
+        .iter()
+        .any(|server| server.deployed_as() == deployed)
+    {
         return Ok(None);
     }
+    let system = match deployed {
+        Server::Cluster => System::HypercacheCluster,
+        _ => System::Valkey,
+    };
     if system == System::Valkey {
         valkey_cluster::check_installed()?;
     }
@@ -204,6 +217,7 @@ fn start(system: System, servers: &[Server]) -> io::Result<Option<Deployment>> {
     let blueprint = Blueprint {
         cores: CORES,
         zones: ZONES,
+        is_plain: deployed == Server::ValkeyProxy,
         room: (system != System::Valkey).then_some(ROOM_BYTES),
         settings: &[("IO_DRIVER", driver.as_deref().unwrap_or("epoll"))],
         ..Blueprint::new(system, NODES)

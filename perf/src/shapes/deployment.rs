@@ -10,7 +10,6 @@ use hypercache_perf::servers::{Cluster, EVERY_CPU, await_that, this_build};
 use crate::faults::{System, check_full};
 use crate::files::Folder;
 use crate::load::{Awareness, Load};
-use crate::peer::like_redis;
 use crate::protocol::Protocol;
 use crate::redis_commands::RedisCommand;
 use crate::slots::Slots;
@@ -175,8 +174,7 @@ impl Deployment {
         let all = cluster.targets();
         let primaries = &all[..blueprint.nodes];
         for (node, address) in all[..servers].iter().enumerate() {
-            let mut valkey = like_redis("valkey-server", address);
-            valkey.args(["--maxmemory-policy", "allkeys-lru"]);
+            let mut valkey = valkey_cluster::standalone(address);
             if node >= primaries.len() {
                 valkey
                     .arg("--replicaof")

@@ -117,7 +117,7 @@ pub fn run(options: &super::Options, targets: &mut Targets) -> io::Result<()> {
 /// The servers in the picture: those whose writes wait for their replicas.
 const DRAWN: [Server; 3] = [
     Server::HypercacheCluster,
-    Server::HypercacheRedis,
+    Server::HypercacheService,
     Server::ValkeyWait,
 ];
 

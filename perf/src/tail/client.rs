@@ -1,21 +1,19 @@
-//! An open-loop client of a cluster.
+//! An open loop of requests to a cluster.
 //!
 //! Requests are due at a fixed rate, whatever the servers do, and each latency counts from then.
 //! As a cluster client it follows `MOVED`, reloads the slots, and sends a request
 //! again when its connection breaks.
 
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind, Write};
+use std::io;
 use std::time::{Duration, Instant};
 
 use hypercache_perf::chance::{Random, Zipf};
-use hypercache_perf::connection::Connection;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::latencies::{Latencies, TIMEOUT};
+use crate::client::{Client, Request, Routing};
 use crate::faults::{FAULTY, KEYS, VALUE_BYTES, key};
-use crate::resp::{Value, parse, request};
-use crate::slots::{Slots, slot};
+use crate::resp::{Value, request};
 
 /// Connections to each server. A request waits behind another only if all of them are busy.
 const POOL: usize = 16;
@@ -84,14 +82,6 @@ impl Mix {
     }
 }
 
-/// Which server gets a request.
-pub enum Routing {
-    /// Each of these in turn.
-    RoundRobin(Vec<usize>),
-    /// The primary of its key. The first server is asked for the slots, so it must stay healthy.
-    BySlot(Slots),
-}
-
 /// When requests are due.
 #[derive(Clone, Copy)]
 pub struct Schedule {
@@ -118,7 +108,7 @@ pub struct Report {
 
 impl Report {
     /// Where a request counts: among all, and in its part.
-    fn places(&mut self, request: &Request) -> [&mut Latencies; 2] {
+    fn places(&mut self, request: &Asked) -> [&mut Latencies; 2] {
         let part = match request.first_server {
             Some(FAULTY) => &mut self.through_faulty,
             _ => &mut self.through_others,
@@ -127,7 +117,7 @@ impl Report {
     }
 }
 
-struct Request {
+struct Asked {
     command: Command,
     first_server: Option<usize>,
     due: Instant,
@@ -136,50 +126,34 @@ struct Request {
     has_error: bool,
 }
 
-/// What goes to one server: a request, or one key of an MGET that spans slots.
-struct Part {
-    /// `None` for `CLUSTER SLOTS`.
-    request: Option<usize>,
-    slot: usize,
-    bytes: Vec<u8>,
-}
+/// What goes to one server: a request, or one key of an MGET that spans slots. Its tag is the request's number,
+/// or `None` for `CLUSTER SLOTS`. The first server is asked for those, so it must stay healthy.
+type Part = Request<Option<usize>>;
 
-#[derive(Default)]
-struct Link {
-    connection: Option<Connection>,
-    unwritten: Vec<u8>,
-    awaited: VecDeque<Part>,
-}
-
-pub struct Client {
-    servers: Vec<String>,
-    routing: Routing,
+pub struct OpenLoop {
+    client: Client<Option<usize>>,
     schedule: Schedule,
     /// Chooses the requests.
     pub seed: u64,
-    /// [`POOL`] for each server that was asked, and for those before it.
-    links: Vec<Link>,
-    requests: Vec<Request>,
+
+    requests: Vec<Asked>,
     open_requests: usize,
     retries: VecDeque<(Instant, Part)>,
-    turn: usize,
+
     report: Report,
 }
 
-impl Client {
-    pub fn new(servers: Vec<String>, routing: Routing, schedule: Schedule) -> Self {
-        Self {
-            links: Vec::new(),
+impl OpenLoop {
+    pub fn new(servers: Vec<String>, routing: Routing, schedule: Schedule) -> io::Result<Self> {
+        Ok(Self {
+            client: Client::new(servers, routing, POOL)?,
             seed: 0,
-            servers,
-            routing,
             schedule,
             requests: Vec::new(),
             open_requests: 0,
             retries: VecDeque::new(),
-            turn: 0,
             report: Report::default(),
-        }
+        })
     }
 
     /// Sends all requests, and waits until each has its reply or has timed out.
@@ -198,32 +172,33 @@ impl Client {
             if due >= end && (self.open_requests == 0 || now >= end + TIMEOUT) {
                 return Ok(self.finish());
             }
-            if now >= reload && matches!(self.routing, Routing::BySlot(_)) {
+            if now >= reload && matches!(self.client.routing, Routing::BySlot(_)) {
                 reload = now + RELOAD;
-                self.send(Part {
-                    request: None,
-                    slot: 0,
-                    bytes: request(["CLUSTER", "SLOTS"]),
-                });
+                self.send(Part::new(None, None, request(["CLUSTER", "SLOTS"])));
             }
             while let Some((_, part)) = self.retries.pop_front_if(|(at, _)| *at <= now) {
                 self.send(part);
             }
-            self.exchange(if due < end { due } else { now + RETRY })?;
+            for part in self
+                .client
+                .exchange(if due < end { due } else { now + RETRY })?
+            {
+                self.take(part)?;
+            }
         }
     }
 
     fn begin(&mut self, (command, words): (Command, Vec<String>), due: Instant) {
-        let parts = match (&self.routing, command) {
+        let parts = match (&self.client.routing, command) {
             // Valkey Cluster refuses an MGET across slots, so cluster clients ask for each key.
             (Routing::BySlot(_), Command::Mget) => {
                 let keys = words[1..].iter();
-                Vec::from_iter(keys.map(|key| (slot(key), request(["GET", key]))))
+                Vec::from_iter(keys.map(|key| (key, request(["GET", key]))))
             }
-            _ => vec![(slot(&words[1]), request(&words))],
+            _ => vec![(&words[1], request(&words))],
         };
         let request = Some(self.requests.len());
-        self.requests.push(Request {
+        self.requests.push(Asked {
             command,
             first_server: None,
             due,
@@ -231,96 +206,41 @@ impl Client {
             has_error: false,
         });
         self.open_requests += 1;
-        for (slot, bytes) in parts {
-            self.send(Part {
-                request,
-                slot,
-                bytes,
-            });
+        for (key, bytes) in parts {
+            self.send(Part::new(request, Some(key), bytes));
         }
         if due >= self.schedule.measured_from {
             self.report.sent_late.record(due.elapsed());
         }
     }
 
-    /// Queues a part on a connection to its server, unless its request has timed out.
+    /// Queues a part, unless its request has timed out.
     fn send(&mut self, part: Part) {
-        self.turn += 1;
-        let server = match (&self.routing, part.request) {
-            (_, None) => 0,
-            (Routing::RoundRobin(servers), _) => servers[self.turn % servers.len()],
-            (Routing::BySlot(slots), _) => slots.server(part.slot),
+        match part.tag.map(|number| &mut self.requests[number]) {
+            Some(request) if request.first_server.is_none() => {
+                request.first_server = Some(self.client.send(part, None))
+            }
+            Some(request) if request.due.elapsed() > TIMEOUT => {}
+            _ => _ = self.client.send(part, None),
+        }
+    }
+
+    fn take(&mut self, mut part: Part) -> io::Result<()> {
+        let Some(reply) = part.reply.take() else {
+            self.retries.push_back((Instant::now() + RETRY, part));
+            return Ok(());
         };
-        if let Some(request) = part.request {
-            let request = &mut self.requests[request];
-            request.first_server.get_or_insert(server);
-            if request.due.elapsed() > TIMEOUT {
-                return;
-            }
-        }
-        let links = self.links.len().max((server + 1) * POOL);
-        self.links.resize_with(links, Link::default);
-        // The parts of one request share a connection, as a pipeline.
-        let waits_behind = |index: &usize| match self.links[*index].awaited.back() {
-            Some(last) if last.request == part.request => 0,
-            _ => self.links[*index].awaited.len(),
-        };
-        let pool = server * POOL..(server + 1) * POOL;
-        let index = pool.min_by_key(waits_behind).unwrap_or_default();
-        let link = &mut self.links[index];
-        link.unwritten.extend_from_slice(&part.bytes);
-        link.awaited.push_back(part);
-    }
-
-    /// Writes what is queued, and takes the replies that come first, by `deadline` at the latest.
-    fn exchange(&mut self, deadline: Instant) -> io::Result<()> {
-        for index in 0..self.links.len() {
-            if self.links[index]
-                .write(&self.servers[index / POOL])
-                .is_err()
-            {
-                self.close(index);
-            }
-        }
-        let open = self.links.iter().enumerate().filter_map(|(index, link)| {
-            let stream = &link.connection.as_ref()?.stream;
-            Some((index, PollFd::new(stream, PollFlags::IN)))
-        });
-        let (indices, mut sockets): (Vec<_>, Vec<_>) = open.unzip();
-        let timeout = deadline.saturating_duration_since(Instant::now());
-        let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;
-        rustix::io::retry_on_intr(|| poll(&mut sockets, Some(&timeout)))?;
-        let ready = indices.into_iter().zip(sockets);
-        let ready = ready.filter(|(_, socket)| !socket.revents().is_empty());
-        for index in Vec::from_iter(ready.map(|(index, _)| index)) {
-            match self.links[index].read() {
-                Ok(replies) => (replies.into_iter()).try_for_each(|reply| self.take(reply))?,
-                Err(_) => self.close(index),
-            }
-        }
-        Ok(())
-    }
-
-    /// Drops a broken connection. What it awaited is sent again.
-    fn close(&mut self, index: usize) {
-        let parts = std::mem::take(&mut self.links[index]).awaited;
-        let at = Instant::now() + RETRY;
-        self.retries
-            .extend(parts.into_iter().map(|part| (at, part)));
-    }
-
-    fn take(&mut self, (part, reply): (Part, Value)) -> io::Result<()> {
-        if let Routing::BySlot(slots) = &mut self.routing {
+        if let Routing::BySlot(slots) = &mut self.client.routing {
             match &reply {
-                _ if part.request.is_none() => return slots.update(&reply, &mut self.servers),
-                Value::Error(error) if slots.follow(error, &mut self.servers)? => {
-                    self.send(part);
+                _ if part.tag.is_none() => return slots.update(&reply, &mut self.client.servers),
+                Value::Error(error) if slots.follow(error, &mut self.client.servers)? => {
+                    self.send(part.again());
                     return Ok(());
                 }
                 _ => {}
             }
         }
-        let request = &mut self.requests[part.request.unwrap_or_default()];
+        let request = &mut self.requests[part.tag.unwrap_or_default()];
         let is_measured = request.due >= self.schedule.measured_from;
         if !request.command.accepts(&reply) {
             request.has_error = true;
@@ -354,49 +274,14 @@ impl Client {
     }
 }
 
-impl Link {
-    /// Connects if need be, and writes as much as the socket takes.
-    fn write(&mut self, address: &str) -> io::Result<()> {
-        if self.unwritten.is_empty() {
-            return Ok(());
-        }
-        let connection = match &mut self.connection {
-            Some(connection) => connection,
-            None => {
-                let connection = Connection::open(address)?;
-                connection.stream.set_nonblocking(true)?;
-                self.connection.insert(connection)
-            }
-        };
-        match connection.stream.write(&self.unwritten) {
-            Ok(count) => drop(self.unwritten.drain(..count)),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            Err(error) => return Err(error),
-        }
-        Ok(())
-    }
-
-    /// Reads once, and returns the parts that have their reply now.
-    fn read(&mut self) -> io::Result<Vec<(Part, Value)>> {
-        let mut replies = Vec::new();
-        if let Some(connection) = &mut self.connection {
-            if !connection.receive()? {
-                return Err(ErrorKind::UnexpectedEof.into());
-            }
-            while let Some(reply) = connection.take(parse)? {
-                replies.extend(self.awaited.pop_front().map(|part| (part, reply)));
-            }
-        }
-        Ok(replies)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
     use std::thread;
 
     use super::*;
+    use hypercache_perf::connection::Connection;
+    use std::io::Write;
 
     /// Starts a server that gives each request the reply of `answer`, or closes the connection.
     fn server(answer: impl Fn(&str) -> Option<String> + Clone + Send + 'static) -> String {
@@ -435,7 +320,10 @@ mod tests {
             measured_from: start,
             end,
         };
-        Client::new(servers, routing, schedule).run().unwrap()
+        OpenLoop::new(servers, routing, schedule)
+            .unwrap()
+            .run()
+            .unwrap()
     }
 
     fn total(report: &Report, count: impl Fn(&Latencies) -> usize) -> usize {

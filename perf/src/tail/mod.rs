@@ -14,11 +14,12 @@ use hypercache_perf::connection::Connection;
 use hypercache_perf::{in_parallel, joined};
 
 use crate::cases::{name_of, seconds};
+use crate::client::Routing;
 use crate::faults::{Fault, FullCluster, System};
 use crate::report::{Rounds, Table, Targets, figure};
 use crate::resp::{Value, request};
 use crate::valkey_cluster;
-use client::{Client, Command, Mix, Report, Routing, Schedule};
+use client::{Command, Mix, OpenLoop, Report, Schedule};
 use latencies::Latencies;
 
 /// How long the load runs before the fault and the measurement begin.
@@ -183,7 +184,7 @@ fn measure(
         measured_from: start + WARM_UP,
         end: start + WARM_UP + options.seconds,
     };
-    let mut client = Client::new(servers, routing, schedule);
+    let mut client = OpenLoop::new(servers, routing, schedule)?;
     // A cluster that got the same requests before would have all their keys, and evict nothing.
     client.seed = fault as u64;
     let report = thread::scope(|scope| {
