@@ -9,7 +9,7 @@ use crate::fail;
 use crate::network::{self, Link, Network};
 
 /// How many servers can run at once.
-const HOSTS: usize = 32;
+const HOSTS: usize = 48;
 
 static NETWORK: OnceLock<Network> = OnceLock::new();
 /// The hosts of that network on which no server runs.

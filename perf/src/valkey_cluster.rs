@@ -1,12 +1,14 @@
 //! Valkey Cluster: how its servers start, and how they become one cluster.
 
 use std::io;
+use std::net::TcpStream;
 use std::process::Command;
 
 use hypercache_perf::connection::Connection;
 use hypercache_perf::fail;
 use hypercache_perf::network::NETWORK;
 use hypercache_perf::servers::{await_that, number_after};
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
 use crate::files::Folder;
 use crate::peer::{is_installed, like_redis};
@@ -95,6 +97,26 @@ pub fn form(addresses: &[String], primary_count: usize) -> io::Result<()> {
     }
     let mut nodes = nodes.iter_mut();
     nodes.try_for_each(|node| node.ask(&["CONFIG", "SET", PING_INTERVAL, "0"]).map(drop))
+}
+
+/// Sets `TCP_NODELAY` on a server's sockets. Without it, a replica's answer to `WAIT` can wait 40 ms for a delayed ACK.
+pub fn turn_off_nagle(pid: u32) -> io::Result<()> {
+    let process = Pid::from_raw(pid as i32).ok_or(io::ErrorKind::NotFound)?;
+    let process = pidfd_open(process, PidfdFlags::empty())?;
+    for entry in std::fs::read_dir(format!("/proc/{pid}/fd"))? {
+        let number = entry?
+            .file_name()
+            .to_string_lossy()
+            .parse()
+            .map_err(io::Error::other)?;
+        match pidfd_getfd(&process, number, PidfdGetfdFlags::empty()) {
+            // It fails on what is no socket.
+            Ok(file) => drop(TcpStream::from(file).set_nodelay(true)),
+            Err(rustix::io::Errno::BADF) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
 }
 
 /// Gives an empty primary so many bytes for items.

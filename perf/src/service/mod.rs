@@ -70,6 +70,9 @@ pub struct Options {
     /// Have another client store a value of so many bytes each second
     #[arg(long, value_name = "BYTES")]
     large_writes: Option<usize>,
+    /// Turn off Nagle's algorithm in Valkey Cluster's replicas, which have no setting for that. Needs root
+    #[arg(long)]
+    no_nagle: bool,
     /// How often to measure each case
     #[arg(long, default_value = "3")]
     rounds: NonZero<usize>,
@@ -146,6 +149,13 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     .enter()?;
     let ours = start(Server::Cluster, &options.servers)?;
     let valkey = start(Server::Valkey, &options.servers)?;
+    if let Some(valkey) = valkey.as_ref().filter(|_| options.no_nagle) {
+        valkey
+            .cluster
+            .pids()
+            .into_iter()
+            .try_for_each(valkey_cluster::turn_off_nagle)?;
+    }
     let proxied = start(Server::ValkeyProxy, &options.servers)?;
     let rows = Vec::from_iter(options.servers.iter().filter_map(|&server| {
         let deployment = match server.deployed_as() {
