@@ -208,10 +208,13 @@ impl FullCluster {
     }
 }
 
-/// Fails unless each node of hypercache has evicted.
+/// Fails unless each node of hypercache has evicted. One with a smaller share may only follow the evictions of others.
 pub fn check_full(cluster: &Cluster) -> io::Result<()> {
     for (node, addresses) in cluster.addresses.iter().enumerate() {
-        if cluster.metric(node, "evicted_items_total")? == 0.0 {
+        if cluster.metric(node, "evicted_items_total")?
+            + cluster.metric(node, "dist_denied_total")?
+            == 0.0
+        {
             return fail(format!("{} is not full", addresses.api));
         }
     }
