@@ -135,11 +135,9 @@ pub struct OpenLoop {
     schedule: Schedule,
     /// Chooses the requests.
     pub seed: u64,
-
     requests: Vec<Asked>,
     open_requests: usize,
     retries: VecDeque<(Instant, Part)>,
-
     report: Report,
 }
 
@@ -179,10 +177,8 @@ impl OpenLoop {
             while let Some((_, part)) = self.retries.pop_front_if(|(at, _)| *at <= now) {
                 self.send(part);
             }
-            for part in self
-                .client
-                .exchange(if due < end { due } else { now + RETRY })?
-            {
+            let deadline = if due < end { due } else { now + RETRY };
+            for part in self.client.exchange(deadline)? {
                 self.take(part)?;
             }
         }

@@ -75,12 +75,8 @@ impl Core {
                 let _ = told.send((hot.looked_at(), hot.hottest()));
             }
             AdminRequest::Samples(told) => runtime::spawn(async move {
-                let _ = told.send(
-                    core.env
-                        .sampler
-                        .samples(&core.env.cluster, &core.env.meter)
-                        .await,
-                );
+                let env = &core.env;
+                let _ = told.send(env.sampler.samples(&env.cluster, &env.meter).await);
             }),
             AdminRequest::Keys(from, wanted, told) => runtime::spawn(async move {
                 let _ = told.send(core.keys_from(from, wanted).await);
