@@ -72,6 +72,8 @@ pub enum Mutation {
     LeaveUnannounced,
     /// A node that was cut off for a long time ignores its fence.
     IgnoreFence,
+    /// Such a node serves again as soon as members are alive, before it knows their rosters.
+    UnfenceOnPing,
     /// An overwrite does not revoke the item's copy permit.
     KeepCopyPermits,
     /// Cluster time follows this machine's wall clock.

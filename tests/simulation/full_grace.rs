@@ -267,6 +267,38 @@ fn the_wait_ends_for_each_of_its_reasons() {
     }
 }
 
+/// Two pods that were removed during a partition are a quorum of their old roster.
+fn removed_pods_return(seed: u64) -> Result<(), Broken> {
+    let mut world = started(seed, SETTINGS)?;
+    let epoch = world.nodes[0].view.epoch();
+    isolate(&mut world, &[4, 5]);
+    run(&mut world, 3 * GRACE_MS);
+    assert!(world.nodes[0].view.epoch() > epoch);
+    world.network.delay_ms_max = 40;
+    world.cut.clear();
+    for _ in 0..GRACE_MS {
+        run(&mut world, 1);
+        let mut views = world.nodes[4..PODS].iter().map(|pod| &pod.view);
+        ensure(
+            views.all(|view| view.fenced() || view.epoch() > epoch),
+            "a pod serves under its old roster",
+        )?;
+    }
+    settle(&mut world, 20_000)?;
+    ensure(
+        world.up().all(|pod| !world.nodes[pod].view.fenced()),
+        "a pod stays fenced",
+    )
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_fence_stays_until_the_new_roster_is_known() {
+    for seed in seeds(10) {
+        assert_eq!(removed_pods_return(seed), Ok(()), "seed {seed}");
+    }
+}
+
 /// Clients use all pods while one is absent. It returns during the wait, or at any time after its end.
 fn drive(seed: u64, operate: Operate) -> Result<World, Broken> {
     let settings = WorldSettings {
@@ -355,6 +387,7 @@ fn faults_of_the_wait_are_found() {
         (Mutation::AwaitDespiteLoss, |seed| {
             wait_ends(seed, SETTINGS, End::Crash)
         }),
+        (Mutation::UnfenceOnPing, removed_pods_return),
         // These seeds cut off both pods.
         (Mutation::IgnoreFence, |seed| {
             full::locks(18 + 20 * seed, drive)

@@ -483,6 +483,8 @@ struct Peer {
 struct Said {
     /// When it last sent a message, or answered through a relay.
     heard_ms: u64,
+    /// When it last sent its full state, or the same digest as this node's.
+    rosters_ms: u64,
     /// When it last pinged this node.
     pinged_ms: Option<u64>,
     /// Its first observed source IP.

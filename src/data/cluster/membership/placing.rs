@@ -28,7 +28,7 @@
 //! old roster, so at most one side of a network partition changes owners. A node that sees a
 //! majority of the roster dead for half the grace period is *fenced*: it stops serving quorums,
 //! because the others may remove it when the period ends. A node whose process stalled that long is
-//! also fenced, until it hears from a majority.
+//! also fenced. Either fence stays until enough members have told their rosters.
 //!
 //! **Departures.** A member that said goodbye and has stayed away for the grace period has *departed*. The
 //! rest count as a majority however few they are, but only all together: a departed member may have
@@ -709,8 +709,11 @@ impl Membership {
         parts.iter().fold(0, |sum, part| splitmix64(sum ^ part))
     }
 
-    /// Counts a member's full state or matching digest towards recovery from a stall.
+    /// Counts a member's full state or matching digest towards recovery from a stall or a partition.
     pub(super) fn heard_all(&mut self, message: &Message, knows_the_same: bool) {
+        if let Some(peer) = self.others.get_mut(&message.from.id) {
+            peer.said.rosters_ms = self.now_ms;
+        }
         let me = &self.me;
         let knows_me = knows_the_same
             || message.updates.iter().any(|update| {
@@ -725,17 +728,23 @@ impl Membership {
 
     fn mind_the_fence(&mut self) {
         let base = self.base();
-        let dead = self
-            .others
-            .values()
-            .map(|peer| &peer.member)
-            .filter(|member| !member.state.is_probed() && base.contains(&member.identity.id));
-        // Members that have left count too: they may have returned on the other side.
-        let is_outnumbered = dead.count() * 2 > base.members.len()
-            && !self.is_majority(|member| member.state.is_probed());
         let now_ms = self.now_ms;
-        let since = is_outnumbered.then(|| self.placing.majority_dead_since_ms.unwrap_or(now_ms));
         let is_over = |since| now_ms.saturating_sub(since) >= self.config.dead_grace_ms / 2;
+        // A sign of life does not tell whether the others have removed this node meanwhile.
+        let needs_rosters = self.placing.majority_dead_since_ms.is_some_and(is_over)
+            && !planted(Mutation::UnfenceOnPing);
+        let has_told_rosters = |member: &Member| {
+            let peer = self.others.get(&member.identity.id);
+            peer.is_none_or(|peer| peer.said.rosters_ms >= member.since_ms)
+        };
+        let is_there =
+            |it: &Member| it.state.is_probed() && (!needs_rosters || has_told_rosters(it));
+        // Members that have left count too: they may have returned on the other side.
+        let absent = self
+            .members()
+            .filter(|it| !is_there(it) && base.contains(&it.identity.id));
+        let is_outnumbered = absent.count() * 2 > base.members.len() && !self.is_majority(is_there);
+        let since = is_outnumbered.then(|| self.placing.majority_dead_since_ms.unwrap_or(now_ms));
         let stalled = self.placing.stalled.is_some() && base.members.len() > 1;
         let cut_off = since.is_some_and(is_over) && !planted(Mutation::IgnoreFence);
         let fenced = cut_off || stalled;
