@@ -117,9 +117,7 @@ fn limits_are_those_of_the_code() {
     assert!(limits.len() > 20, "the page is read: {limits:?}");
     for cells in limits {
         let (file, name) = cells[2].trim_matches('`').split_once("::").unwrap();
-        let is_named = |path: &&std::path::PathBuf| {
-            path.ends_with(format!("{file}.rs")) || path.ends_with(format!("{file}/mod.rs"))
-        };
+        let is_named = |path: &&std::path::PathBuf| path.ends_with(format!("{file}.rs"));
         let value = sources.iter().filter(is_named).find_map(|path| {
             let text = fs::read_to_string(path).unwrap();
             let (_, rest) = text.split_once(&format!("const {name}:"))?;
