@@ -27,6 +27,9 @@ pub struct Options {
     /// Make one node slow, and use only the others
     #[arg(long)]
     slow: bool,
+    /// Begin while the new cluster still spreads its keys over the zones
+    #[arg(long)]
+    rebalancing: bool,
     #[command(flatten)]
     fullness: Fullness,
     #[command(flatten)]
@@ -40,6 +43,9 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     cluster.all_protocols = true;
     options.fullness.prepare(&mut cluster);
     let cluster = cluster.launch_all(&this_build()?)?;
+    if !options.rebalancing {
+        cluster.await_rebalance(0.0)?;
+    }
     let mut nodes = cluster.addresses.clone();
     if options.slow {
         nodes.remove(FAULTY);
