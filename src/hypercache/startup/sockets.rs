@@ -133,6 +133,12 @@ fn bind_after_seed(
         host: seed.host.clone(),
         port,
     };
+    // If the system chooses the seed, no predecessor had these ports, and another choice is quicker than a wait.
+    let (retries, grace) = match seed.port {
+        0 => (SEED_CHOICES_MAX, Duration::ZERO),
+        _ => (0, PREDECESSOR_GRACE),
+    };
+    let bind_one = |setting: &str, port| Ok(bind_within(grace, setting, &at(port), 1)?.1.remove(0));
     let listen = || {
         let (free, _) = bind(CLUSTER_ADDR, seed, 0)?;
         let of_core = |core: usize| {
@@ -141,23 +147,19 @@ fn bind_after_seed(
                     "{CLUSTER_ADDR}={seed}: expected {cores} more ports after it, one for each core"
                 )
             })?;
-            let setting = format!("core {core}'s port after {CLUSTER_ADDR}");
-            Ok(bind(&setting, &at(port), 1)?.1.remove(0))
+            bind_one(&format!("core {core}'s port after {CLUSTER_ADDR}"), port)
         };
         let spare = |index: usize| {
             let port =
                 u16::try_from(usize::from(free.port()) + 1 + cores + index).map_err(|_| {
                     format!("{SPARE_PORTS}={spares}: only {index} ports follow those of the cores")
                 })?;
-            Ok(bind(&format!("one of {SPARE_PORTS}"), &at(port), 1)?
-                .1
-                .remove(0))
+            bind_one(&format!("one of {SPARE_PORTS}"), port)
         };
         let listeners = (0..cores).map(of_core).chain((0..spares).map(spare));
         let listeners = listeners.collect::<Result<_, StartError>>()?;
         Ok((at(free.port()), listeners))
     };
-    let retries = if seed.port == 0 { SEED_CHOICES_MAX } else { 0 };
     (0..retries).fold(listen(), |bound, _| bound.or_else(|_| listen()))
 }
 
@@ -169,8 +171,18 @@ fn bind(
     address: &ListenAddr,
     count: usize,
 ) -> Result<(SocketAddr, Vec<TcpListener>), StartError> {
+    bind_within(PREDECESSOR_GRACE, setting, address, count)
+}
+
+/// Like [`bind`], but waits for `grace` if the address is in use.
+fn bind_within(
+    grace: Duration,
+    setting: &str,
+    address: &ListenAddr,
+    count: usize,
+) -> Result<(SocketAddr, Vec<TcpListener>), StartError> {
     let listen = || {
-        let free = free_address(resolve(address)?)?;
+        let free = free_address(resolve(address)?, grace)?;
         let listeners = (0..count).map(|_| runtime::bind_reuseport(free, LISTEN_BACKLOG));
         Ok((free, listeners.collect::<io::Result<_>>()?))
     };
@@ -183,8 +195,8 @@ fn bind(
 ///
 /// The kernel ends a killed process before it has let go of the sockets its rings
 /// were using; its successor waits that long.
-fn free_address(wanted: SocketAddr) -> io::Result<SocketAddr> {
-    let deadline = Instant::now() + PREDECESSOR_GRACE;
+fn free_address(wanted: SocketAddr, grace: Duration) -> io::Result<SocketAddr> {
+    let deadline = Instant::now() + grace;
     loop {
         match runtime::bind_alone(wanted) {
             Ok(alone) => return alone.local_addr(),
@@ -241,6 +253,23 @@ pub(super) fn raise_descriptor_limit(client_connections: usize, cores: CoreCount
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_ephemeral_seed_port_waits_for_no_predecessor() {
+        let (host, cores) = ("127.255.0.1", 200);
+        let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap();
+        let range = Vec::from_iter(range.split_whitespace().map(|it| it.parse().unwrap()));
+        // No gap between these is wide enough, so every choice meets one.
+        let ports = (range[0]..range[1]).step_by(cores).chain([range[1]]);
+        let _taken = Vec::from_iter(ports.map(|port: u16| TcpListener::bind((host, port))));
+        let seed = ListenAddr {
+            host: Some(host.to_owned()),
+            port: 0,
+        };
+        let started = Instant::now();
+        assert!(bind_after_seed(&seed, 2 * cores, 0).is_err());
+        assert!(started.elapsed() < PREDECESSOR_GRACE * SEED_CHOICES_MAX as u32);
+    }
 
     #[test]
     fn more_cores_may_have_more_descriptors_open_than_clients_have_connections() {
