@@ -8,9 +8,9 @@
 # time zones.
 
 FROM rust:1.95-slim AS build
-# Luau, which runs the scripts of Redis clients, is C++.
+# Luau, which runs the scripts of Redis clients, is C++. Python trains the guided build.
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends g++ \
+    && apt-get install --yes --no-install-recommends g++ python3 \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /build
 ENV RUSTFLAGS="-C target-feature=+crt-static"
@@ -39,10 +39,19 @@ RUN sed -i -E '/^\[\[(test|bench)/,/^$/d' Cargo.toml \
 COPY docs/operations.md docs/operations.md
 COPY build.rs build.rs
 COPY src src
+COPY deploy/release/guided deploy/release/rustc-wrapper deploy/release/train deploy/release/
+COPY chart/hypercache/examples/recommended.yaml chart/hypercache/examples/
+# With false, the node is compiled once and not trained. It then takes about a tenth more CPU.
+ARG GUIDED=true
 # The commit that --version names.
 ARG REVISION
 RUN find src -name '*.rs' -exec touch {} + \
-    && BUILD_COMMIT="$REVISION" cargo build --profile dist --locked --bin hypercache --target "$(cat /target)" \
+    && export BUILD_COMMIT="$REVISION" \
+    && case "$GUIDED" in \
+        true) rustup component add llvm-tools && deploy/release/guided "$(cat /target)" ;; \
+        false) cargo build --profile dist --locked --bin hypercache --target "$(cat /target)" ;; \
+        *) echo "GUIDED must be true or false" >&2 && false ;; \
+    esac \
     && mv "target/$(cat /target)/dist/hypercache" /hypercache \
     && /hypercache --version \
     && mkdir /snapshots

@@ -47,7 +47,8 @@ x-environment: &environment
 services:
   n1:
     <<: *node
-    build: .
+    # Five nodes for trying things need no profile-guided build.
+    build: {context: ., args: {GUIDED: "false"}}
     pull_policy: build
     environment: {<<: *environment, HYPERCACHE_NODE_ID: n1, HYPERCACHE_REDIS_CLUSTER_ADDR: ":17100",
                   HYPERCACHE_REDIS_ADVERTISE_PORT: "6381"}

@@ -150,7 +150,7 @@ fn the_labels_say_what_the_manifest_says() {
     label("version", "${VERSION}");
     label("revision", "${REVISION}");
     let version = format!("VERSION={}", manifest("version"));
-    assert_eq!(all("ARG"), ["REVISION", "SOURCE", "REVISION", &version]);
+    assert_eq!(all("ARG"), ["GUIDED=true", "REVISION", "SOURCE", "REVISION", &version]);
 }
 
 /// Whether the build gets this file: the last pattern that fits it, or a folder it is in,
@@ -313,7 +313,8 @@ fn compose_gives_nodes_no_more_than_they_need() {
             "n1" => (Some("."), "build"),
             _ => (None, "never"),
         };
-        assert_eq!(service.get("build").map(text), build, "{name}");
+        let context = service.get("build").map(|it| text(&it["context"]));
+        assert_eq!(context, build, "{name}");
         assert_eq!(text(&service["pull_policy"]), pull, "{name}");
         assert_eq!(service["read_only"], Value::Bool(true), "{name}");
         assert_eq!(service["cap_drop"][0], "ALL", "{name}");
