@@ -14,4 +14,5 @@ mod owners;
 mod resize;
 mod ropes;
 mod shard;
+mod sweeps;
 mod volatile;

@@ -121,6 +121,11 @@ impl Group {
         self.policy.evict(slab, shortage)
     }
 
+    /// The memory of its values.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// How many more bytes the group may have.
     pub(super) fn room_in_quota(&self) -> usize {
         let used = self.bytes + self.paid_overdue_bytes();

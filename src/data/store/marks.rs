@@ -290,6 +290,14 @@ impl Marks {
         self.marks.iter().map(|(name, mark)| (name, *mark))
     }
 
+    /// Whether a mark that `earlier` lacks expires before `time`.
+    pub(super) fn adds_expiring(&self, earlier: &Self, time: UnixMs) -> bool {
+        // Both are in name order, so one pass is enough.
+        let mut known = earlier.iter();
+        let mut expiring = self.iter().filter(|(_, mark)| mark.until < time);
+        !expiring.all(|entry| known.any(|it| it == entry))
+    }
+
     /// The mark of a name.
     pub fn get(&self, name: &Name) -> Option<Mark> {
         self.marks.get(name).copied()

@@ -37,6 +37,7 @@
 
 mod changes;
 mod clearing;
+mod deferral;
 mod evictions;
 mod forgetting;
 mod lending;
@@ -165,6 +166,8 @@ pub struct ShardStats {
     pub tombstones_purged: u64,
     /// Writes refused as too large.
     pub too_large: u64,
+    /// Items that sweeps and their samples have checked against clears and marks.
+    pub swept: u64,
 }
 
 /// What a new item replaces.
@@ -679,6 +682,11 @@ impl Shard {
     #[inline]
     pub fn len(&self) -> usize {
         self.len
+    }
+
+    /// The number of values and of all tombstones.
+    pub fn stored_total(&self) -> usize {
+        self.len + self.tombstones() + self.overdue_tombstones()
     }
 
     /// Whether the shard has no values; it may still have tombstones.

@@ -1,9 +1,12 @@
 //! The tables of a large partition.
 
 use hypercache_data::hash::{KeyHash, PartitionId};
-use hypercache_data::store::{Digest, Position, Shard, ShardConfig, Span, TABLE_ITEMS_MAX};
+use hypercache_data::namespace::Namespace;
+use hypercache_data::store::{
+    Digest, Mark, Name, Position, Shard, ShardConfig, Span, TABLE_ITEMS_MAX, Tag,
+};
 
-use crate::support::{NOW, digest_by_scan, read, roomy, set, version};
+use crate::support::{LATER, NOW, digest_by_scan, read, roomy, set, version};
 use crate::tagged;
 
 const KEYS: usize = 60_000;
@@ -131,6 +134,26 @@ fn a_round_of_clearing_looks_at_one_table_in_a_step() {
     shard.clear(version(0), NOW);
     let steps = (0..).take_while(|_| shard.clear_step(16, NOW)).count();
     assert!(steps >= KEYS / STEP_ITEMS_MAX, "{steps}");
+}
+
+#[test]
+fn a_count_that_must_scan_brings_the_next_round_forward() {
+    let mut shard = filled(&tagged(KEYS).0);
+    let names = [Name::tag(Tag::of(&Namespace::DEFAULT, b"unused"))];
+    for at in [1, 2] {
+        shard.mark(
+            &names,
+            Mark {
+                version: version(at),
+                until: LATER,
+            },
+            NOW,
+        );
+        while shard.clear_step(1_000, NOW) {}
+    }
+    assert_eq!(shard.visible_lens(Namespace::DEFAULT, NOW), None);
+    while shard.clear_step(1_000, NOW) {}
+    assert!(shard.visible_lens(Namespace::DEFAULT, NOW).is_some());
 }
 
 #[test]

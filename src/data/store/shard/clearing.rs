@@ -9,6 +9,7 @@ use super::super::marks::{Fate, Mark, Marks, Name};
 use super::super::span::Position;
 use super::super::tag_marks::TagMarks;
 use super::super::write::{Content, Write};
+use super::deferral::{Deferral, SAMPLE_FINDS_MIN, SAMPLE_ITEMS};
 use super::{Replaces, Shard};
 use crate::clock::{UnixMs, Version};
 use crate::hash::KeyHash;
@@ -45,6 +46,8 @@ pub(super) struct Rounds {
     pub(super) rests_until: UnixMs,
     /// The same if only tag marks wait for it.
     tags_wait_until: UnixMs,
+    /// Makes tag marks wait longer while rounds find little.
+    pub(super) deferral: Deferral,
     /// Whether a clear, or a mark of something other than a tag, waits for it.
     is_urgent: bool,
     /// Arrival time of the oldest clear or mark that the current round applies.
@@ -58,11 +61,12 @@ impl Rounds {
         self.next.is_none()
             && self.waits.is_some()
             && now >= self.rests_until
-            && (self.is_urgent || now >= self.tags_wait_until)
+            && (self.is_urgent || now >= self.tags_wait_until && !self.deferral.holds(now))
     }
 
     pub(super) fn begin_if_due(&mut self, now: UnixMs) {
         if self.is_due(now) {
+            self.deferral = Deferral::new(now.0.saturating_sub(self.began.0));
             (self.next, self.began) = (Some(Position::START), now);
             (self.covers, self.is_urgent) = (self.waits.take(), false);
         }
@@ -235,6 +239,12 @@ impl Shard {
                 true => Scope::Tagged,
                 false => Scope::Any,
             };
+            // The ledger renews an unapplied mark only after three quarters of its life. One that
+            // arrives with less left could expire during a deferral, and its items would return.
+            let renewed_at = UnixMs(now.0.saturating_add(self.tombstone_ttl_ms / 4 * 3));
+            if marks.adds_expiring(&self.marks, renewed_at) {
+                self.rounds.deferral.end();
+            }
             self.marks = Arc::clone(marks);
             self.drop_known_marks();
             self.begin_clearing(scope, now);
@@ -247,6 +257,8 @@ impl Shard {
         self.tag_marks = marks;
         self.drop_known_marks();
         if has_grown {
+            // These marks do not say when each expires, so they wait only for their own period.
+            self.rounds.deferral.end();
             self.begin_clearing(Scope::Tagged, now);
         }
     }
@@ -280,6 +292,7 @@ impl Shard {
             Scope::Tagged => {
                 self.revoke_tagged_permits();
                 self.log_tagged_reads();
+                self.rounds.deferral.note_mark();
             }
             Scope::Any => {
                 self.permits.revoke_all();
@@ -303,11 +316,31 @@ impl Shard {
         }
     }
 
+    /// Counts the marked items in a sample. It has the same share of each table, because a hash tag
+    /// puts similar keys together.
+    fn sample_marked(&mut self) -> usize {
+        let stored = self.stored_total().max(SAMPLE_ITEMS);
+        let (mut next, mut passed, mut sampled, mut marked) = (Position::START, 0, 0, 0);
+        while let Some((span, len)) = self.step_from(next) {
+            (next, passed) = (span.end(), passed + len);
+            let due = passed * SAMPLE_ITEMS / stored;
+            for id in self.ids(span).take(due - sampled) {
+                marked += usize::from(self.fate_of(&self.slab[id]) != Fate::Kept);
+            }
+            sampled = due;
+        }
+        self.stats.swept += sampled as u64;
+        marked
+    }
+
     /// Applies clears and marks: removes, or flags as stale, at most `steps_max` items. Scans about
-    /// as many, give or take a table.
+    /// as many, give or take a table and a sample.
     ///
     /// Returns whether there is more to do.
     pub fn clear_step(&mut self, steps_max: usize, now: UnixMs) -> bool {
+        if self.rounds.deferral.take_due_sample(now) && self.sample_marked() >= SAMPLE_FINDS_MIN {
+            self.rounds.deferral.end();
+        }
         self.rounds.begin_if_due(now);
         let mut left = steps_max;
         while left > 0
@@ -344,11 +377,19 @@ impl Shard {
                 self.heed_soft_marks(KeyHash::of(&key), &key, now);
             }
             self.tidy(marked.len());
+            self.rounds.deferral.note_finds(marked.len());
             // The span may have more marked items, so the next step revisits it.
             if marked.len() == left {
                 return true;
             }
             self.rounds.go_on(span.end(), now, self.round_period_ms());
+            if self.rounds.next.is_none() {
+                let (items, life_ms) = (self.stored_total(), self.tombstone_ttl_ms);
+                self.rounds
+                    .deferral
+                    .begin(self.rounds.began, items, life_ms);
+            }
+            self.stats.swept += looked_at as u64;
             left = left.saturating_sub(looked_at);
         }
         self.rounds.next.is_some()

@@ -99,7 +99,12 @@ impl Shard {
         if !self.groups[group].is_for_scripts {
             self.stats.evicted_items += 1;
             self.stats.evicted_persistent += u64::from(self.slab[id].is_persistent());
-            self.stats.evicted_bytes += self.slab.item(id).charge() as u64;
+            let charge = self.slab.item(id).charge();
+            self.stats.evicted_bytes += charge as u64;
+            if self.rounds.waits.is_some() {
+                let group_bytes = self.groups[group].bytes() + charge;
+                self.rounds.deferral.note_eviction(charge, group_bytes);
+            }
         }
         Some(id)
     }

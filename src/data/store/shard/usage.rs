@@ -152,7 +152,12 @@ impl Shard {
     /// How many visible values of a namespace each partition has, by its place in this core. Those beyond
     /// the end have none. `None` if only a scan can tell.
     pub fn visible_lens(&self, namespace: Namespace, now: UnixMs) -> Option<Vec<u32>> {
-        if Placement::chosen() != Placement::Slots || self.removing_since().is_some() {
+        if Placement::chosen() != Placement::Slots {
+            return None;
+        }
+        if self.removing_since().is_some() {
+            // The caller's scan costs as much as the round, which spares later counts theirs.
+            self.rounds.deferral.end();
             return None;
         }
         let mut lens = self.accounts.lens(namespace)?.to_vec();
