@@ -139,6 +139,8 @@ fn check_invariants(shard: &Shard, config: &ShardConfig) -> Result<(), TestCaseE
         }
     }
     prop_assert_eq!((shard.len(), shard.tombstones()), (values, tombstones));
+    let lens = (0_u8..24).map(|key| shard.stored_len(KeyHash::of(&[key]).partition()));
+    prop_assert_eq!(Some(shard.largest_partition_len()), lens.max());
     for key in 0_u8..24 {
         let partition = KeyHash::of(&[key]).partition();
         prop_assert_eq!(shard.digest(partition), digest_by_scan(shard, partition));

@@ -3,6 +3,7 @@
 //! The caller must route each key to its core. A hash of another core's partition trips a debug
 //! assertion; in release builds it is still memory-safe.
 
+use std::cell::Cell;
 use std::mem::size_of;
 
 use super::digest::Digest;
@@ -20,6 +21,8 @@ pub(super) struct Partitions {
     cores: CoreCount,
     core: CoreId,
     table_bytes: usize,
+    /// The items of the largest partition; `None` from when it shrinks until somebody asks.
+    largest_len: Cell<Option<usize>>,
 }
 
 impl Partitions {
@@ -32,6 +35,7 @@ impl Partitions {
             cores,
             core,
             table_bytes: 0,
+            largest_len: Cell::new(None),
         }
     }
 
@@ -68,6 +72,9 @@ impl Partitions {
     pub(super) fn insert(&mut self, slab: &Slab, hash: KeyHash, id: ItemId) {
         let at = self.place_for(hash);
         self.tables[at].insert(slab, hash, id, &mut self.table_bytes);
+        if let Some(largest) = self.largest_len.get_mut() {
+            *largest = self.tables[at].len().max(*largest);
+        }
         self.update_digests(at, hash, Digest::default(), slab.item(id).digest(hash));
     }
 
@@ -75,6 +82,8 @@ impl Partitions {
     pub(super) fn remove(&mut self, slab: &Slab, hash: KeyHash, id: ItemId) {
         let at = self.place_for(hash);
         self.update_digests(at, hash, slab.item(id).digest(hash), Digest::default());
+        let largest = self.largest_len.get_mut();
+        largest.take_if(|len| *len == self.tables[at].len());
         self.tables[at].remove(slab, hash, id, &mut self.table_bytes);
     }
 
@@ -125,6 +134,15 @@ impl Partitions {
             false => ids_in(slab, span, &part).count(),
         });
         lens.sum()
+    }
+
+    /// How many items the largest partition holds. Walks the partitions only after that has shrunk.
+    pub(super) fn largest_len(&self) -> usize {
+        let walk = || self.tables.iter().map(Tables::len).max().unwrap_or(0);
+        let len = self.largest_len.get().unwrap_or_else(walk);
+        debug_assert_eq!(len, walk());
+        self.largest_len.set(Some(len));
+        len
     }
 
     /// The span from a position to the end of its table, and how many items that table has.

@@ -667,6 +667,11 @@ impl Shard {
         self.partitions.len(&self.slab, span.into())
     }
 
+    /// The greatest [`Shard::stored_len`] of a partition. Cheap enough for every tick.
+    pub fn largest_partition_len(&self) -> usize {
+        self.partitions.largest_len()
+    }
+
     fn ids(&self, span: impl Into<Span>) -> impl Iterator<Item = ItemId> {
         self.partitions.ids(&self.slab, span.into())
     }

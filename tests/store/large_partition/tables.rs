@@ -40,6 +40,7 @@ fn assert_small_tables(shard: &Shard, partition: PartitionId) {
         .map(|(_, len)| len)
         .max();
     assert!(largest <= Some(STEP_ITEMS_MAX), "{largest:?}");
+    assert_eq!(shard.largest_partition_len(), shard.stored_len(partition));
 }
 
 #[test]

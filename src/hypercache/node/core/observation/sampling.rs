@@ -250,11 +250,10 @@ pub fn own_partitions(cluster: &Coordinator) -> impl Iterator<Item = PartitionId
 /// Whether one hash tag makes this core evict.
 fn is_crowded(cluster: &Coordinator) -> bool {
     let shard = cluster.local().shard();
-    let stored = shard.len() + shard.tombstones() + shard.overdue_tombstones();
-    let least = (stored / CROWDED_SHARE).max(CROWDED_ITEMS_MIN);
+    let least = (shard.stored_total() / CROWDED_SHARE).max(CROWDED_ITEMS_MIN);
     Placement::chosen() == Placement::Slots
         && shard.is_full()
-        && own_partitions(cluster).any(|it| shard.stored_len(it) >= least)
+        && shard.largest_partition_len() >= least
 }
 
 /// Samples large values by their bytes, because a few can outweigh all others. Returns the largest.
@@ -299,13 +298,7 @@ async fn sample_large_items(
 /// Reads the same share of each table, because a hash tag puts similar keys together.
 async fn sample_items(cluster: &RefCell<Coordinator>, meter: &Meter) -> Vec<SampledItem> {
     let wanted = (ITEMS_SAMPLED / cluster.borrow().config().cores.get()).max(ITEMS_SAMPLED_MIN);
-    let stored: usize = {
-        let cluster = cluster.borrow();
-        let partitions = own_partitions(&cluster);
-        partitions
-            .map(|one| cluster.local().shard().stored_len(one))
-            .sum()
-    };
+    let stored = cluster.borrow().local().shard().stored_total();
     let (mut items, mut passed, mut read) = (Vec::new(), 0, 0);
     let mut next = Position::START;
     while next < Position::END {
