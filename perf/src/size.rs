@@ -21,6 +21,9 @@ const COST_MAX: f64 = 1.2;
 const PIPELINES: usize = 100;
 const WRITES: usize = 5;
 
+/// The longest period of the sweeps for tags. The median of shorter rounds would leave them out.
+const SWEEP_PERIOD_S: usize = 131;
+
 const KEYS_PER_MSET: usize = 5_000;
 const COLUMNS: [&str; 3] = ["CPU ms/s", "peer KB/s", "keys scanned/s"];
 
@@ -34,13 +37,13 @@ pub struct Options {
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "long-ttls,short-ttls,deletes,tags"
+        default_value = "long-ttls,short-ttls,deletes,tags,tags-and-dbsize"
     )]
     traffic: Vec<Traffic>,
     /// Rounds for each traffic, after one in which it takes effect
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// The length of a round
+    /// The length of a round. With `tags`, it is at least the period of the sweeps
     #[arg(long, default_value_t = 30)]
     seconds: usize,
 }
@@ -53,8 +56,10 @@ enum Traffic {
     ShortTtls,
     /// Each key is deleted a second later
     Deletes,
-    /// Each second, a tagged key is written and its tag invalidated
+    /// Each second, a tagged key is written and its tag invalidated. The monitor sends only INFO
     Tags,
+    /// The same with DBSIZE, which looks at every key while a sweep is pending. Its CPU has no target
+    TagsAndDbsize,
 }
 
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
@@ -69,9 +74,13 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     for &traffic in &options.traffic {
         let row = |cluster: &(String, _)| format!("{traffic:?}, {}", cluster.0);
         for round in 0..=options.rounds {
+            let seconds = match traffic {
+                Traffic::Tags if round > 0 => options.seconds.max(SWEEP_PERIOD_S),
+                _ => options.seconds,
+            };
             // All at once, so that they share the machine's noise.
             let costs = in_parallel(clusters.iter(), |it| {
-                measure(&it.1, traffic, round, options.seconds)
+                measure(&it.1, traffic, round, seconds)
             })?;
             for (cluster, costs) in clusters.iter().zip(costs).filter(|_| round > 0) {
                 for (column, cost) in COLUMNS.into_iter().zip(costs) {
@@ -79,8 +88,12 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
                 }
             }
         }
+        let with_target = match traffic {
+            Traffic::TagsAndDbsize => &COLUMNS[1..2],
+            _ => &COLUMNS[..2],
+        };
         for [small, large] in clusters.as_chunks().0 {
-            for column in &COLUMNS[..2] {
+            for column in with_target {
                 let ratio = table.ratio(&row(large), &row(small), column).median();
                 targets.at_most(&format!("{}: {column}", row(large)), ratio, COST_MAX);
             }
@@ -140,11 +153,14 @@ fn measure(
             requests.extend(keys(earlier).map(|key| request(["DEL", &key])));
         }
         if turn.is_multiple_of(5 * PIPELINES) {
-            requests.extend([request(["DBSIZE"]), request(["INFO"])]);
+            requests.extend((traffic != Traffic::Tags).then(|| request(["DBSIZE"])));
+            requests.push(request(["INFO"]));
         }
         succeeded(redis.ask_all(&requests)?)?;
-        if traffic == Traffic::Tags && turn.is_multiple_of(PIPELINES) {
-            let tag = format!("t{round}.{turn}");
+        if matches!(traffic, Traffic::Tags | Traffic::TagsAndDbsize)
+            && turn.is_multiple_of(PIPELINES)
+        {
+            let tag = format!("{traffic:?}.{round}.{turn}");
             web.exchange(&http::request(
                 "PUT",
                 &format!("/v1/cache/{tag}"),
