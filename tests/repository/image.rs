@@ -150,7 +150,10 @@ fn the_labels_say_what_the_manifest_says() {
     label("version", "${VERSION}");
     label("revision", "${REVISION}");
     let version = format!("VERSION={}", manifest("version"));
-    assert_eq!(all("ARG"), ["GUIDED=true", "REVISION", "SOURCE", "REVISION", &version]);
+    assert_eq!(
+        all("ARG"),
+        ["GUIDED=true", "REVISION", "SOURCE", "REVISION", &version]
+    );
 }
 
 /// Whether the build gets this file: the last pattern that fits it, or a folder it is in,

@@ -37,6 +37,8 @@ pub(super) struct PeerFloor {
 impl Repair {
     /// Advances the horizons of the partitions shared with `node`, after a complete session.
     pub(super) fn advance_horizons(&mut self, env: &mut Env, replica: &Replica, node: NodeIx) {
+        // While an owner is absent, no horizon advances, but floors still rise.
+        env.local.shard_mut().recheck_overdue();
         for partition in env.own_partitions() {
             let is_shared =
                 env.view.takes(env.view.me(), partition) && env.view.takes(node, partition);

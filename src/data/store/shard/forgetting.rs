@@ -37,7 +37,7 @@ pub type Spare<'a> = &'a mut dyn FnMut(StoredItem<'_>) -> Option<UnixMs>;
 pub(super) struct Overdue {
     list: List,
     bytes: usize,
-    /// How many have not been checked since a horizon last advanced.
+    /// How many have not been checked since [`Shard::recheck_overdue`].
     unchecked: usize,
 }
 
@@ -91,9 +91,14 @@ impl Shard {
     /// Records up to which version a partition has every acknowledged write.
     pub fn set_horizon(&mut self, partition: PartitionId, horizon: Option<Version>) {
         if horizon > self.floors.horizon(partition) {
-            self.overdue.unchecked = self.overdue.list.len();
+            self.recheck_overdue();
         }
         self.floors.set_horizon(partition, horizon);
+    }
+
+    /// Has [`Shard::reap`] forget the overdue tombstones that a floor or a horizon covers by now.
+    pub fn recheck_overdue(&mut self) {
+        self.overdue.unchecked = self.overdue.list.len();
     }
 
     /// Raises a partition's floor. Its items stay.
