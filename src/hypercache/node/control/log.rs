@@ -106,9 +106,16 @@ pub(super) fn changes(old: &View, new: &View) {
     }
 }
 
-pub(super) fn awaited(old: &Awaited, new: &Awaited) {
+pub(super) fn awaited(old: &Awaited, new: &Awaited, view: &View) {
     if new.members != old.members && !new.members.is_empty() {
+        let advice = match view.roster().count() <= view.replication() {
+            true => {
+                "every node has every key, so nothing is evicted: start the members, or add a node"
+            }
+            false => "start the members within seconds_left, or the others evict keys",
+        };
         tracing::warn!(
+            advice,
             members = new.members.join(","),
             seconds_left = new.left_ms / 1000,
             "waiting for absent members: the others have no room for their keys"

@@ -41,6 +41,7 @@ use crate::cluster::view::{Placements, Views};
 use crate::peers::calls::PeerCalls;
 use crate::peers::dialer::Dialing;
 use crate::runtime::{self, Alarm, Deadlines, Receiver, boot_ms, wall_time};
+use crate::settings::DrainWrites;
 use crate::telemetry::cluster::SharedCounts;
 
 /// Views that may wait in the mailbox of one core: the rest of its room belongs to the holders of
@@ -286,7 +287,14 @@ impl Control {
 
     fn drain(self: &Rc<Self>) {
         if !self.membership.borrow().draining() {
-            tracing::info!("draining: refusing writes and handing off data");
+            let http_writes = match self.node.settings.drain_writes {
+                DrainWrites::Refuse => "refused",
+                DrainWrites::Serve => "served",
+            };
+            tracing::info!(
+                http_writes,
+                "draining: refusing writes and handing off data"
+            );
             self.drain_began_ms.set(boot_ms());
             let mut cores = self.node.counters.iter();
             let has_subscribers = cores.any(|core| core.subscriptions.get() > 0);
@@ -329,7 +337,11 @@ impl Control {
                 );
             }
             true => tracing::info!("drained: there is no other node, so all items are lost"),
-            false => tracing::info!("drained: all data is replicated on other nodes"),
+            false => {
+                let caveat = "all nodes are stopping, so items survive only in snapshots";
+                let caveat = self.view().is_full_stop().then_some(caveat);
+                tracing::info!(caveat, "drained: all data is replicated on other nodes");
+            }
         }
         let _ = self.node.events.send(Event::HandedOver);
     }
@@ -408,7 +420,7 @@ impl Control {
                 }
                 membership.follow(now, rng, followed, holding);
             });
-            log::awaited(&awaited, &self.awaited());
+            log::awaited(&awaited, &self.awaited(), &self.view());
             self.check_handed_over();
             self.ticked.ring();
             let paused = self.pause(interval).await;
