@@ -773,7 +773,6 @@ fn faults_with_fewer_copies_are_found() {
         (Mutation::GrantFromLaterEpoch, one),
         (Mutation::EmptyOwnerWithoutFloor, hint_after_restart),
         (Mutation::BothOwnersAway, both_owners_cut_off),
-        (Mutation::LaterEpochIsConsent, |seed| run(seed, 2, 2)),
         (Mutation::OwnReplicationFactor, change),
         (Mutation::ShrinkWithoutSync, shrink_after_missed_write),
         (Mutation::ReadyWithoutRollCall, crash_during_join),

@@ -20,7 +20,6 @@ fn first_seed(fault: Mutation) -> u64 {
         Mutation::ForgetUnsettled => 6,
         Mutation::GrantFromLaterEpoch => 9,
         Mutation::KeepCopyPermits => 9,
-        Mutation::LaterEpochIsConsent => 132,
         Mutation::PatchUnproven => 4,
         Mutation::RepeatUnknown => 14,
         Mutation::RunOnAnyBase => 5,

@@ -136,6 +136,32 @@ fn return_beside(seed: u64, requests: usize) -> Result<(), Broken> {
     trial.check(false)
 }
 
+/// A node sleeps through the failover that ends its rebalance, and first hears only of the others' epochs.
+fn return_after_failover(seed: u64) -> Result<(), Broken> {
+    let (mut trial, ready) = join_until(seed, 5, (1, Stage::Ready))?;
+    let sleeper = ready[0];
+    let epoch = trial.world.nodes[sleeper].membership.epoch();
+    trial.isolate(&[sleeper]);
+    trial.world.pause(sleeper);
+    trial.wait_until("failed over", |world| {
+        (0..NODES).all(|it| it == sleeper || world.nodes[it].membership.epoch() > epoch)
+    })?;
+    trial.world.network.delay_ms_max = 60;
+    trial.world.cut.clear();
+    trial.world.resume(sleeper);
+    let mut record = Record::default();
+    for _ in 0..10 * HEARTBEAT_MS {
+        record.check(&trial.world)?;
+        trial.pass(1);
+    }
+    trial.check(false)
+}
+
+#[test]
+fn a_node_that_missed_a_failover_follows_it() {
+    for_seeds(10, return_after_failover);
+}
+
 #[test]
 fn a_node_that_returns_to_a_sealed_rebalance_breaks_nothing() {
     for_seeds(40, return_while_sealed);
@@ -193,6 +219,7 @@ fn faults_of_sealing_are_found() {
         (Mutation::NeverSeal, crash as Check),
         (Mutation::ServeWhileSealed, read_at_old_owners),
         (Mutation::AdoptWhileSealed, return_while_sealed),
+        (Mutation::LaterEpochIsConsent, return_after_failover),
         (Mutation::AbortIsConsent, |seed| return_beside(seed, 0)),
     ];
     missed.retain(|&(mutation, check)| !crate::planted::is_found(mutation, 60, check));
