@@ -37,7 +37,8 @@ const CONTEXTS_MAX: usize = 32;
 const QUEUED_BYTES_MAX: usize = 16 << 20;
 
 const BACKOFF_MS_MIN: u64 = 50;
-const BACKOFF_MS_MAX: u64 = 2_000;
+/// While another owner is absent, writes fail until the next probe, also after the link has healed.
+const BACKOFF_MS_MAX: u64 = 800;
 
 /// Larger buffers are freed instead of reused.
 const BYTES_KEPT: usize = 64 << 10;
