@@ -844,14 +844,19 @@ impl Repair {
             false => env.config.drop_grace_ms,
         };
         let before = SteadyMs(now.0.saturating_sub(grace));
+        if replica.retired().are_all_after(before) {
+            return;
+        }
         let mut left = DROPPED_KEYS_MAX;
         for partition in env.own_partitions() {
             if left == 0 {
                 return;
             }
-            let is_empty = env.local.shard().stored_len(partition) == 0;
+            let is_empty = || env.local.shard().stored_len(partition) == 0;
             let retired = replica.retired();
-            if !retired.may_be_dropped(partition, is_empty, &env.view, before) {
+            if !retired.contains(partition)
+                || !retired.may_be_dropped(partition, is_empty(), &env.view, before)
+            {
                 continue;
             }
             // What is left of the partition no longer says which keys are absent.

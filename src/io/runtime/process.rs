@@ -1,7 +1,7 @@
 //! The resource usage of this process, from `/proc`. Values that a sandbox hides are reported as 0.
 
 use std::fs::File;
-use std::io::Read;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -79,10 +79,14 @@ pub fn thread_cpu() -> Duration {
 
 /// How long the calling thread was ready to run and waited for a CPU.
 pub fn thread_waited() -> Duration {
+    thread_local! {
+        /// Kept open, because finding it costs more than reading it.
+        static SCHEDSTAT: Option<File> = File::open("/proc/thread-self/schedstat").ok();
+    }
     // Three numbers, on the stack: a core reads them at every tick, and allocates nothing for a GET.
     let mut bytes = [0; 64];
-    let file = File::open("/proc/thread-self/schedstat");
-    let length = file.and_then(|mut file| file.read(&mut bytes)).unwrap_or(0);
+    let length = SCHEDSTAT.with(|file| file.as_ref()?.read_at(&mut bytes, 0).ok());
+    let length = length.unwrap_or(0);
     let schedstat = std::str::from_utf8(&bytes[..length]).unwrap_or_default();
     Duration::from_nanos(waited_ns(schedstat).unwrap_or(0))
 }

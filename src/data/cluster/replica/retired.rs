@@ -22,6 +22,8 @@ use crate::hash::{PARTITION_COUNT, PartitionId};
 pub struct Retired {
     partitions: Vec<Option<Retirement>>,
     count: usize,
+    /// No partition was retired before this.
+    earliest: SteadyMs,
     dropped: u64,
     writes: u64,
 }
@@ -40,6 +42,7 @@ impl Retired {
         Self {
             partitions: vec![None; PARTITION_COUNT],
             count: 0,
+            earliest: SteadyMs::default(),
             dropped: 0,
             writes: 0,
         }
@@ -53,6 +56,11 @@ impl Retired {
     /// Whether no partition is retired.
     pub fn is_empty(&self) -> bool {
         self.count == 0
+    }
+
+    /// Whether all partitions are known to have been retired after `time`.
+    pub(in crate::cluster) fn are_all_after(&self, time: SteadyMs) -> bool {
+        self.earliest > time
     }
 
     /// Partitions dropped since startup.
@@ -75,6 +83,9 @@ impl Retired {
                 in_step,
                 written: self.writes,
             });
+            if self.count == 0 || since < self.earliest {
+                self.earliest = since;
+            }
             self.count += 1;
         }
     }
