@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use crate::http::{HttpDate, push_number};
+use crate::http::HttpDate;
 
 const LENGTH_FIELD: &[u8] = b"\r\nContent-Length: ";
 const END: &[u8] = b"\r\n\r\n";
@@ -17,15 +17,40 @@ const DATE: Range<usize> = b"HTTP/1.1 200 OK\r\nDate: ".len()..ANSWER.len() - LE
 /// Lengths below 10 MB are within every limit on frames and answers.
 const DIGITS_MAX: usize = 7;
 
-/// Appends an answer with its head.
+/// A body of this size stays where it was written, and its length gets leading zeros (RFC 9110, section 8.6).
+const PADDED_BYTES_MIN: usize = 16 << 10;
+
+/// Appends an answer whose body `put_body` appends, and returns the length of that.
+///
+/// # Errors
+///
+/// That of `put_body`. Nothing is appended then.
 #[inline]
-pub fn put_answer(out: &mut Vec<u8>, date: &HttpDate, body: &[u8]) {
+pub fn put_answer<E>(
+    out: &mut Vec<u8>,
+    date: &HttpDate,
+    put_body: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
+) -> Result<usize, E> {
     let start = out.len();
     out.extend_from_slice(ANSWER);
     out[start..][DATE].copy_from_slice(date.as_bytes());
-    push_number(out, body.len() as u64);
+    let field = out.len()..out.len() + DIGITS_MAX;
+    out.extend_from_slice(&[b'0'; DIGITS_MAX]);
     out.extend_from_slice(END);
-    out.extend_from_slice(body);
+    put_body(out).inspect_err(|_| out.truncate(start))?;
+    let body_len = out.len() - field.end - END.len();
+    let mut rest = body_len;
+    for digit in out[field.clone()].iter_mut().rev() {
+        *digit += (rest % 10) as u8;
+        rest /= 10;
+    }
+    if body_len < PADDED_BYTES_MIN {
+        let digits = body_len.max(1).ilog10() as usize + 1;
+        out.drain(field.start..field.end - digits);
+    } else if rest > 0 {
+        out.splice(field.start..field.start, rest.to_string().bytes());
+    }
+    Ok(body_len)
 }
 
 /// A whole head up to its length, if that is its last field.
@@ -69,12 +94,52 @@ pub fn answer_lengths(received: &[u8]) -> Option<(usize, usize)> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+
     use super::*;
+    use crate::peers::answer::parse_head;
+
+    fn answer_with(body: &[u8]) -> Vec<u8> {
+        let mut out = b"earlier".to_vec();
+        let put = put_answer(&mut out, &HttpDate::at(784_111_777), |out| {
+            out.write_all(body)
+        });
+        assert_eq!(put.unwrap(), body.len());
+        out.strip_prefix(b"earlier").unwrap().to_vec()
+    }
+
+    #[test]
+    fn answers_of_any_size_state_their_length() {
+        for len in [
+            0,
+            9,
+            10,
+            PADDED_BYTES_MIN - 1,
+            PADDED_BYTES_MIN,
+            9_999_999,
+            10_000_001,
+        ] {
+            let body = vec![b'v'; len];
+            let answer = answer_with(&body);
+            let head = parse_head(&answer).unwrap().unwrap();
+            assert_eq!(head.body_len, len);
+            assert!(answer[head.len..] == body, "{len}");
+        }
+    }
+
+    #[test]
+    fn a_failed_body_leaves_no_answer() {
+        let mut out = b"earlier".to_vec();
+        let put = put_answer(&mut out, &HttpDate::at(0), |out| {
+            out.push(1);
+            Err(())
+        });
+        assert_eq!((put, &*out), (Err(()), &b"earlier"[..]));
+    }
 
     #[test]
     fn an_answer_is_recognised_by_its_head() {
-        let mut answer = Vec::new();
-        put_answer(&mut answer, &HttpDate::at(784_111_777), b"0123456789");
+        let answer = answer_with(b"0123456789");
         let head_len = answer.len() - 10;
         assert_eq!(answer_lengths(&answer), Some((head_len, 10)));
         let head = b"HTTP/1.1 200 OK\r\nDate: Sun, 06 Nov 1994 08:49:37 GMT\r\nContent-Length: ";

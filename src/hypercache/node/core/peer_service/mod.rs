@@ -264,27 +264,29 @@ impl PeerService {
         form: Form,
         pipeline: &mut Pipeline<NoFormat>,
     ) -> Option<usize> {
-        let (env, mut answer) = (&self.env, std::mem::take(&mut pipeline.responses.scratch));
-        answer.clear();
+        let env = &self.env;
         let piece = env.meter.begin_lightly(Work::PeerFrames);
         let now = env.meter.began_at(&piece);
-        let served = env
-            .cluster
-            .borrow_mut()
-            .handle_frame(frame, now, &mut answer);
-        env.after_cluster();
-        match (served, form.connection) {
-            (Ok(()), Connection::KeepAlive) => head::put_answer(
+        let serve = |out: &mut Vec<u8>| env.cluster.borrow_mut().handle_frame(frame, now, out);
+        let served = if form.connection == Connection::KeepAlive {
+            head::put_answer(
                 &mut pipeline.responses.bytes,
                 &env.calendar.get().date,
-                &answer,
-            ),
-            (Ok(()), _) => self.respond_bytes(pipeline, form, Ok(&answer)),
-            (Err(_), _) => self.respond_bytes(pipeline, form, Err(&malformed())),
+                serve,
+            )
+        } else {
+            let mut answer = Vec::new();
+            serve(&mut answer).map(|()| {
+                self.respond_bytes(pipeline, form, Ok(&answer));
+                answer.len()
+            })
+        };
+        env.after_cluster();
+        if served.is_err() {
+            self.respond_bytes(pipeline, form, Err(&malformed()));
         }
-        pipeline.responses.scratch = answer;
         env.meter.end(piece);
-        served.is_ok().then_some(pipeline.responses.scratch.len())
+        served.ok()
     }
 
     /// Whether a frame has to wait for the memory of its answer.
