@@ -14,7 +14,7 @@ const HOSTS: usize = 48;
 /// Where the clients are, once servers are [placed](Hosts::place) in zones.
 pub const CLIENTS_ZONE: usize = 0;
 
-static NETWORK: OnceLock<Network> = OnceLock::new();
+static NETWORK: OnceLock<(Network, Distance)> = OnceLock::new();
 /// The hosts of that network on which no server runs.
 static FREE: Mutex<Vec<usize>> = Mutex::new(Vec::new());
 
@@ -53,20 +53,25 @@ impl Distance {
             [self.round_trip, self.loss].map(Option::unwrap_or_default);
         let network = network::isolate().and_then(|()| Network::between(hosts));
         let network = network.map_err(io::Error::other)?;
-        let link = Link {
-            delay: Duration::from_secs_f64(round_trip_ms / 2e3),
-            loss_percent,
-            ..Link::default()
-        };
-        network.set_all(link);
-        let (servers, rate) = (Vec::from_iter(0..hosts), self.mbit.map(|it| it * 1_000_000));
-        network.set_between(&servers, &servers, Link { rate, ..link });
-        NETWORK.get_or_init(|| network);
+        self.link(&network, &Vec::from_iter(0..hosts));
+        NETWORK.get_or_init(|| (network, self));
         free_hosts().extend(0..hosts);
         println!(
             "every link: a round trip of {round_trip_ms} ms, {loss_percent} % of packets lost"
         );
         Ok(())
+    }
+
+    /// Sets the links of these servers to each other and to the clients.
+    fn link(self, network: &Network, servers: &[usize]) {
+        let link = Link {
+            delay: Duration::from_secs_f64(self.round_trip.unwrap_or_default() / 2e3),
+            loss_percent: self.loss.unwrap_or_default(),
+            ..Link::default()
+        };
+        network.set_between(servers, &[network.clients()], link);
+        let rate = self.mbit.map(|it| it * 1_000_000);
+        network.set_between(servers, servers, Link { rate, ..link });
     }
 }
 
@@ -85,7 +90,7 @@ pub struct Hosts {
 impl Hosts {
     /// `None` if this process has entered no network.
     pub fn claim(count: usize) -> io::Result<Option<Self>> {
-        let (Some(network), mut free) = (NETWORK.get(), free_hosts()) else {
+        let (Some((network, distance)), mut free) = (NETWORK.get(), free_hosts()) else {
             return Ok(None);
         };
         if free.len() < count {
@@ -94,7 +99,9 @@ impl Hosts {
                 free.len()
             ));
         }
-        let numbers = free.drain(..count).collect();
+        let numbers = Vec::from_iter(free.drain(..count));
+        // An earlier cluster may have changed their links.
+        distance.link(network, &numbers);
         Ok(Some(Self {
             network,
             numbers,
@@ -115,6 +122,15 @@ impl Hosts {
                 }
             }
         }
+    }
+
+    /// Loses all packets between one host and the others. Clients still reach it.
+    pub fn cut_off(&self, node: usize) {
+        let cut = Link {
+            loss_percent: 100.0,
+            ..Link::default()
+        };
+        (self.network).set_between(&[self.numbers[node]], &self.numbers, cut);
     }
 
     /// What these hosts and their clients have sent to other zones. `None` unless they are placed.
@@ -139,9 +155,6 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        // Another cluster would inherit the short links of placed hosts.
-        if self.between_zones.is_none() {
-            free_hosts().append(&mut self.numbers);
-        }
+        free_hosts().append(&mut self.numbers);
     }
 }

@@ -2,6 +2,7 @@
 
 mod background;
 mod client;
+mod crash;
 mod mixes;
 mod servers;
 mod staleness;
@@ -94,6 +95,9 @@ pub struct Options {
     /// Turn off Nagle's algorithm in Valkey Cluster's replicas, which have no setting for that. Needs root
     #[arg(long)]
     no_nagle: bool,
+    /// Instead of the mixes, kill a server under writes. Measure for how long they fail, and how many are lost
+    #[arg(long, requires = "zones", conflicts_with_all = ["servers", "mixes", "clients", "rates", "baseline", "seconds"])]
+    crash: bool,
     /// How often to measure each case
     #[arg(long, default_value = "3")]
     rounds: NonZero<usize>,
@@ -179,6 +183,9 @@ impl Row {
 }
 
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
+    if options.crash {
+        return crash::run(options, targets);
+    }
     let rows = servers::start(options)?;
     if options.zones {
         println!("except within a zone, where links have no delay, loss or limit");

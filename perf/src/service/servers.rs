@@ -106,7 +106,7 @@ pub fn clusters(rows: &[Row]) -> impl Iterator<Item = &Row> {
         .map(|rows| &rows[0])
 }
 
-fn deploy(server: Server, build: Option<&Path>, options: &Options) -> io::Result<Deployment> {
+pub fn deploy(server: Server, build: Option<&Path>, options: &Options) -> io::Result<Deployment> {
     let system = match server.is_ours() {
         true => System::HypercacheCluster,
         false => valkey_cluster::check_installed().map(|()| System::Valkey)?,
