@@ -18,13 +18,23 @@ const MONITORING: &str = include_str!("../../docs/monitoring.md");
 const LOG_LINES: &str = include_str!("../../docs/reference/log-lines.md");
 const ROUTES: &str = include_str!("../../docs/reference/routes.md");
 const SECURITY: &str = include_str!("../../docs/security.md");
+const STATISTICS: &str = include_str!("../../docs/reference/statistics.md");
+const CREDENTIALS: &str = include_str!("../../docs/reference/credentials.md");
 const ALERTS: &str = include_str!("../../deploy/prometheus/alerts.yaml");
 const ALERT_TESTS: &str = include_str!("../../deploy/prometheus/alerts_test.yaml");
 const DASHBOARD: &str = include_str!("../../deploy/grafana/hypercache.json");
 
 /// What stands between backticks on any of the pages.
 fn words() -> Vec<String> {
-    let pages = [OPERATIONS, MONITORING, SECURITY, LOG_LINES, ROUTES];
+    let pages = [
+        OPERATIONS,
+        MONITORING,
+        STATISTICS,
+        SECURITY,
+        CREDENTIALS,
+        LOG_LINES,
+        ROUTES,
+    ];
     pages.into_iter().flat_map(quoted).collect()
 }
 

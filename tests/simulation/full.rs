@@ -6,6 +6,7 @@
 use hypercache_data::clock::Origin;
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::Consistency;
+use hypercache_data::hash::{CoreCount, KeyHash};
 use hypercache_data::store::{Attributes, Resident};
 
 use crate::history::{self, Broken, Done, Kind, Request};
@@ -231,4 +232,26 @@ fn without_pressure_no_acknowledged_write_is_lost() {
 #[test]
 fn locks_stay_linearizable_under_pressure() {
     assert_for_all_seeds("locks", locks);
+}
+
+#[test]
+fn covered_tombstones_go_while_an_owner_is_absent() {
+    let mut world = World::new(SETTINGS, Rng::new(1));
+    world.crowd_keys(1);
+    settle(&mut world, 20_000).unwrap();
+    world.kill(2);
+    quiet(&mut world).unwrap();
+    for key in 0..SETTINGS.keys {
+        world.request(0, key, Kind::Delete, Consistency::Quorum);
+    }
+    quiet(&mut world).unwrap();
+    let deleted = world.resident(1, 0).unwrap().version;
+    let partition = KeyHash::of(&world.keys[0]).partition();
+    let cores = &mut world.nodes[0].cores;
+    let core = partition.core(CoreCount::new(cores.len()).unwrap());
+    cores[core.index()]
+        .local_mut()
+        .raise_floor(partition, deleted);
+    quiet(&mut world).unwrap();
+    assert_eq!([0, 1].map(|node| world.resident(node, 0)), [None, None]);
 }

@@ -61,7 +61,7 @@ fn race(seed: u64, transacts: bool) -> Result<(), Broken> {
 
 #[test]
 fn healthy_writes_take_effect_exactly_once() {
-    for seed in seeds(10) {
+    for seed in seeds(30) {
         if let Err(broken) = race(seed, false).and_then(|()| race(seed, true)) {
             panic!("{broken}\nreplay it: HC_SIM_SEED={seed} ./perf/simulate healthy_writes");
         }
