@@ -124,6 +124,12 @@ impl Partitions {
             .flat_map(move |part| ids_in(slab, span, &part))
     }
 
+    /// Loads the keys of a span's tables into the CPU cache.
+    pub(super) fn fetch_keys(&self, slab: &Slab, span: Span) {
+        self.parts(span)
+            .for_each(|part| part.table.fetch_keys(slab));
+    }
+
     /// How many items a span holds. Reads only the items of tables that are partly in it.
     pub(super) fn len(&self, slab: &Slab, span: Span) -> usize {
         if span.is_whole() {

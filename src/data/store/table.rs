@@ -82,10 +82,10 @@ impl Table {
         self.ids.insert_unique(spread(hash), id.0, hasher);
     }
 
-    /// Prefetches all keys before a rehash. The CPU overlaps many cache misses in this loop, but
-    /// only one or two while hashing.
+    /// Prefetches all keys before a rehash or a sweep. The CPU overlaps many cache misses in this loop, but
+    /// only one or two while it works on each item.
     #[cold]
-    fn fetch_keys(&self, slab: &Slab) {
+    pub(super) fn fetch_keys(&self, slab: &Slab) {
         let last = |&id: &u32| slab[ItemId(id)].key().last().copied().unwrap_or(0);
         black_box(self.ids.iter().map(last).fold(0, u8::wrapping_add));
     }

@@ -346,6 +346,7 @@ impl Shard {
         while left > 0
             && let Some((span, looked_at)) = self.rounds.next.and_then(|next| self.step_from(next))
         {
+            self.partitions.fetch_keys(&self.slab, span);
             let ids = self.ids(span);
             let fates = ids.map(|id| (id, self.fate_of(&self.slab[id])));
             let marked = fates.filter(|(_, fate)| *fate != Fate::Kept && !is_left_out(*fate));
