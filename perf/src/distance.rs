@@ -3,6 +3,7 @@
 use std::io;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::fail;
@@ -145,6 +146,15 @@ impl Hosts {
 
     pub fn address(&self, node: usize) -> String {
         Network::address(self.numbers[node])
+    }
+
+    /// Runs a client on the host of a node.
+    pub fn spawn_on<T: Send + 'static>(
+        &self,
+        node: usize,
+        client: impl FnOnce() -> T + Send + 'static,
+    ) -> JoinHandle<T> {
+        self.network.spawn_in(self.numbers[node], client)
     }
 
     /// Makes the command of a node run on its host.

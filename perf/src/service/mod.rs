@@ -3,6 +3,7 @@
 mod background;
 mod client;
 mod crash;
+mod hot_counter;
 mod mixes;
 mod servers;
 mod staleness;
@@ -98,6 +99,9 @@ pub struct Options {
     /// Instead of the mixes, kill a server under writes. Measure for how long they fail, and how many are lost
     #[arg(long, requires = "zones", conflicts_with_all = ["servers", "mixes", "clients", "rates", "baseline", "seconds"])]
     crash: bool,
+    /// Instead of the mixes, have cluster clients in all zones change one counter
+    #[arg(long, requires = "zones", conflicts_with_all = ["servers", "mixes", "clients", "rates", "baseline", "crash"])]
+    hot_counter: bool,
     /// How often to measure each case
     #[arg(long, default_value = "3")]
     rounds: NonZero<usize>,
@@ -185,6 +189,9 @@ impl Row {
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     if options.crash {
         return crash::run(options, targets);
+    }
+    if options.hot_counter {
+        return hot_counter::run(options);
     }
     let rows = servers::start(options)?;
     if options.zones {

@@ -1,0 +1,65 @@
+//! What a slot map for each zone costs a counter that clients in all zones change.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use hypercache_perf::connection::Connection;
+use hypercache_perf::{fail, joined};
+
+use super::Options;
+use super::servers::{Server, ZONES, deploy};
+use crate::cases::name_of;
+use crate::report::{PER_S, Table};
+use crate::slots::{Slots, slot};
+use crate::tail::latencies::Latencies;
+
+const KEY: &str = "counter";
+const CLIENTS: usize = 4 * ZONES;
+
+pub fn run(options: &Options) -> io::Result<()> {
+    options.distance().enter()?;
+    let mut running = Vec::new();
+    for server in [Server::Cluster, Server::ClusterLocal, Server::Valkey] {
+        running.push((name_of(&server), deploy(server, None, options)?));
+    }
+    let mut table = Table::default();
+    for (name, deployment) in (0..options.rounds.get()).flat_map(|_| &running) {
+        let Some(hosts) = &deployment.cluster.hosts else {
+            return fail("the servers have no zones");
+        };
+        // The first servers are one in each zone.
+        let clients = Vec::from_iter((0..ZONES).cycle().take(CLIENTS).map(|node| {
+            let (seed, lasts) = (deployment.addresses[node].clone(), options.seconds);
+            hosts.spawn_on(node, move || increment(&seed, lasts))
+        }));
+        let mut latencies = Latencies::default();
+        for client in clients {
+            for latency in joined(client.join())? {
+                latencies.record(latency);
+            }
+        }
+        table.push(name, "INCR p50 ms", latencies.ms(50.0));
+        table.push(name, "INCR p99 ms", latencies.ms(99.0));
+        table.push(
+            name,
+            PER_S,
+            latencies.count() as f64 / options.seconds.as_secs_f64(),
+        );
+    }
+    print!("{table}");
+    Ok(())
+}
+
+/// Sends one `INCR` after the other to the shard that the seed names, and returns how long each took.
+fn increment(seed: &str, lasts: Duration) -> io::Result<Vec<Duration>> {
+    let mut shards = Vec::new();
+    let shard = Slots::ask(seed, &mut shards)?.server(slot(KEY));
+    let mut connection = Connection::open(&shards[shard])?;
+    let (began, mut latencies) = (Instant::now(), Vec::new());
+    while began.elapsed() < lasts {
+        let sent = Instant::now();
+        connection.ask(&["INCR", KEY])?;
+        latencies.push(sent.elapsed());
+    }
+    Ok(latencies)
+}
