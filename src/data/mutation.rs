@@ -254,6 +254,10 @@ pub enum Mutation {
     ReapAwaitedBase,
     /// A transaction reads some keys from before a clear, and others from after it.
     TearByClear,
+    /// A record that no quorum can decide is dropped, and its keys stay.
+    DropUndecidable,
+    /// Kept keys are evicted with such a record.
+    EvictUndecidedLock,
     /// The rewrite that supersedes an unconfirmed write is taken for that write.
     RenewalIsChange,
     /// An owner accepts a proposal below its promise, because a repair has brought the item.

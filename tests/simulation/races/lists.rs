@@ -244,6 +244,8 @@ pub struct Lists {
     pub keys: [Vec<u8>; KEYS],
     /// How their names begin: with `list`, or with `string`.
     pub kind: &'static str,
+    /// Whether plain writes ask for their lists to be kept.
+    pub keeps: bool,
     pub operations: Vec<Operation>,
     open: BTreeMap<usize, Open>,
     /// The answers on the bulk lane that are still on their way.
@@ -263,6 +265,7 @@ impl Lists {
             race,
             keys: Default::default(),
             kind: "list",
+            keeps: false,
             operations: Vec::new(),
             open: BTreeMap::new(),
             answers: BTreeMap::new(),
@@ -407,12 +410,13 @@ impl Lists {
             vec![self.operations.len() as u8; len],
         );
         let made = pushed(&name, None, &list);
+        let attributes = Attributes::of(&made.attributes).with_kept(self.keeps);
         let action = made
             .value
             .as_ref()
             .map_or(Action::Delete, |value| Action::Put {
                 value: ValueIn::Bytes(value),
-                attributes: Some(ValueIn::Bytes(&made.attributes)),
+                attributes: Some(ValueIn::Bytes(&attributes)),
                 expires_at,
             });
         let put = Some((key, (len > 0).then_some(list)));

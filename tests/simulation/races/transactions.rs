@@ -286,8 +286,59 @@ fn horizons_wait_for_the_record() -> bool {
     local.shard().horizon(partition) < Some(local.records().version(partition).unwrap())
 }
 
+/// One owner has the record and one of its writes, the second restarts, and the floor of the third denies it.
+fn leave_an_undecidable_record(lists: &mut Lists) {
+    let [first, second, third, coordinator, _] = lists.nodes();
+    lists.change(coordinator, &[0, 1], &[0, 1], Some(2));
+    let partition = lists.partition();
+    let record = |lists: &Lists, node: usize| {
+        let records = lists.race.nodes[node].local().records();
+        records.version(partition)
+    };
+    let before = lists.stored(second, 0);
+    while lists.stored(second, 0) == before {
+        for owner in [first, second, third] {
+            let is_late = record(lists, first).is_some() && owner == third;
+            let is_installing = record(lists, first).is_some() && owner == first;
+            let flight = lists.race.flights.get(&(coordinator, owner));
+            if flight.is_some_and(|it| it.is_served || !is_late && !is_installing) {
+                lists.race.move_on(coordinator, owner, Delivery::Arrives);
+            }
+        }
+        lists.collect();
+    }
+    lists.copy(second, first, 0);
+    lists.restart(coordinator);
+    assert_eq!(record(lists, third), None);
+    let version = record(lists, first).unwrap();
+    let denier = lists.race.nodes[third].local_mut();
+    denier.raise_floor(partition, version);
+    lists.restart(second);
+    lists.race.bootstrap();
+}
+
+fn an_undecidable_record_costs_only_its_keys() -> bool {
+    let mut lists = Lists::new(1, TURN_MS);
+    for key in 0..KEYS {
+        lists.put(0, key, 1);
+        lists.finish();
+    }
+    leave_an_undecidable_record(&mut lists);
+    lists.check(true).is_ok() && lists.operations.last().unwrap().saw[2].1.is_some()
+}
+
+fn an_undecidable_record_frees_no_lock() -> bool {
+    let mut lists = Lists::new(1, TURN_MS);
+    lists.keeps = true;
+    lists.put(0, 1, 1);
+    lists.finish();
+    leave_an_undecidable_record(&mut lists);
+    (0..20).for_each(|_| lists.rest(100));
+    lists.stored(lists.nodes()[0], 1) == Some(vec![0])
+}
+
 /// Each with the fault that it finds.
-const SCENARIOS: [(fn() -> bool, Mutation); 8] = [
+const SCENARIOS: [(fn() -> bool, Mutation); 10] = [
     (
         full_owners_finish_an_abandoned_transaction,
         Mutation::EvictRecord,
@@ -308,6 +359,14 @@ const SCENARIOS: [(fn() -> bool, Mutation); 8] = [
     ),
     (a_clear_hides_all_keys_or_none, Mutation::TearByClear),
     (horizons_wait_for_the_record, Mutation::HorizonPassesRecord),
+    (
+        an_undecidable_record_costs_only_its_keys,
+        Mutation::DropUndecidable,
+    ),
+    (
+        an_undecidable_record_frees_no_lock,
+        Mutation::EvictUndecidedLock,
+    ),
 ];
 
 #[test]

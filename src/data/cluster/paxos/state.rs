@@ -111,6 +111,8 @@ pub(super) struct Survey {
     pub(super) absent: OwnerSet,
     /// The floors that owners reported in place of an item.
     pub(super) denials: Vec<Denial>,
+    /// Whether the newest item is in a dispute that all owners together cannot decide.
+    pub(super) is_undecidable: bool,
     /// The tiers in which an owner has no room to keep an item.
     pub(super) full: Tiers,
 }

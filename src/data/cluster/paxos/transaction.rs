@@ -302,6 +302,9 @@ impl ChangeWork {
         if has_grown || !is_valid && !planted(Mutation::SkipValidation) {
             return None;
         }
+        if self.survey.is_undecidable {
+            return Some(self.evict_keys_of(env, transaction, entries, now));
+        }
         let is_awaited = |entry: WriteOp<'_>| {
             key_set
                 .position(entry.key)

@@ -11,6 +11,7 @@ use crate::commands::change::{Made, Present};
 use crate::commands::transaction::Writes;
 use crate::commands::{Action, Change, Command, Condition, Consistency, Outcome, Series, Transact};
 use crate::hash::KeyHash;
+use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, TooLarge, ValueView};
 
 /// A record may take 1/N of a shard: its keys take as much again.
@@ -212,6 +213,21 @@ impl TransactionKeys {
             has_grown |= is_more;
         });
         (positions, has_grown)
+    }
+
+    /// Deletes the key of a record's write, unless a quorum has that write or a later one. Returns false if
+    /// it may be a lock, which must not look free.
+    pub(super) fn evict(&mut self, env: &Env, entry: &WriteOp<'_>, now: UnixMs) -> bool {
+        let key = self.position(entry.key).map(|at| &mut self.keys[at]);
+        let Some(key) = key.filter(|key| !key.is_proven() || key.awaits(env, entry)) else {
+            return true;
+        };
+        let is_kept = key.newest(now).is_some_and(|it| it.is_kept_value(now));
+        if (is_kept || entry.attributes.is_kept()) && !planted(Mutation::EvictUndecidedLock) {
+            return false;
+        }
+        key.push(env, Made::default(), now);
+        true
     }
 
     /// Whether some keys were reported before a clear, and others may have been reported after it.
