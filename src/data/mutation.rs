@@ -176,6 +176,8 @@ pub enum Mutation {
     SweepOnce,
     /// Anti-entropy scans a partition at its first difference.
     ScanWithoutRecheck,
+    /// Anti-entropy leaves out overdue tombstones also while an absent owner makes them last.
+    OverdueNeverCompared,
     /// An owner does not tell the others what it evicts.
     EvictSilently,
     /// A node that finishes a large transaction of another has only the usual turn.

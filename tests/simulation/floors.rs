@@ -290,6 +290,22 @@ fn a_full_newcomer_still_copies() -> bool {
     copies(&world) == 3
 }
 
+rule!(overdue_tombstones_are_copied_while_an_owner_is_absent, broken by OverdueNeverCompared);
+/// No horizon advances without the third owner, so the other two keep their surplus tombstones.
+fn overdue_tombstones_are_copied_while_an_owner_is_absent() -> bool {
+    let mut world = start_without_repair();
+    world.kill(2);
+    reconnect(&mut world, &[1]);
+    world.request(0, X, Kind::Delete, Consistency::One);
+    run(&mut world, 300);
+    reconnect(&mut world, &[]);
+    world.request(0, Y, Kind::Delete, Consistency::Quorum);
+    run(&mut world, 300);
+    assert_eq!(world.resident(1, X), None);
+    repair(&mut world);
+    world.resident(0, X).is_some() && world.resident(1, X) == world.resident(0, X)
+}
+
 fn take_lock(world: &mut World, node: usize, holder: &str) -> bool {
     matches!(
         attempt(world, node, Ask::Create(holder.into())),

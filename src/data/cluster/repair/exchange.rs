@@ -9,7 +9,7 @@
 
 use std::collections::VecDeque;
 
-use super::floors::{PeerFloor, adopt_floor, compared_digest};
+use super::floors::{PeerFloor, adopt_floor, compared_digest, rechecked_digest};
 use super::serve::HANDED_ITEMS_MAX;
 use super::sweep::Outcome;
 use super::{Repair, Session};
@@ -567,7 +567,7 @@ impl Repair {
         let (shard, mut bytes, mut floors) = (env.local.shard(), Vec::new(), Vec::new());
         for (partition, digest) in &mut digests {
             if is_recheck {
-                *digest = shard.live_digest(*partition);
+                *digest = rechecked_digest(env, *partition);
                 floors.extend(shard.floor(*partition).get().to_le_bytes());
             } else {
                 *digest = compared_digest(env, (*partition).into());

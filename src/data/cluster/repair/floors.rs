@@ -113,6 +113,17 @@ pub(super) fn compared_digest(env: &Env, span: Span) -> Digest {
     }
 }
 
+/// The digest for a partition's second comparison. It leaves out overdue tombstones, which owners soon forget. While
+/// an owner is absent and memory lasts, they stay, and so are compared like any item.
+pub(super) fn rechecked_digest(env: &Env, partition: PartitionId) -> Digest {
+    let (shard, view) = (env.local.shard(), &env.view);
+    let forgets = shard.is_full() || view.co_owners(partition).all(|it| view.reachable(it));
+    match forgets || planted(Mutation::OverdueNeverCompared) {
+        true => shard.live_digest(partition),
+        false => shard.digest(partition),
+    }
+}
+
 /// The horizon that a complete session supports if it starts now.
 pub(super) fn horizon_of_session(env: &Env, now: UnixMs) -> Version {
     let lag_ms = HORIZON_WINDOWS * env.config.ack_window_ms;

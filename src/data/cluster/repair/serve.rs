@@ -215,9 +215,12 @@ pub(in crate::cluster) fn handle_compare_many(
             return Verdict::Refused;
         }
         let holding = replica.holds(partition);
+        let shard = env.local.shard();
         let is_same = match floor {
             None => compared_digest(env, partition.into()) == digest,
-            Some(_) => holding && env.local.shard().live_digest(partition) == digest,
+            Some(_) => {
+                holding && [shard.live_digest(partition), shard.digest(partition)].contains(&digest)
+            }
         };
         // With the same live items, there is nothing to fetch first, and nothing that the floor denies.
         if let Some(floor) = floor.filter(|_| is_same) {
