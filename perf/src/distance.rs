@@ -54,7 +54,6 @@ impl Distance {
             [self.round_trip, self.loss].map(Option::unwrap_or_default);
         let network = network::isolate().and_then(|()| Network::between(hosts));
         let network = network.map_err(io::Error::other)?;
-        self.link(&network, &Vec::from_iter(0..hosts));
         NETWORK.get_or_init(|| (network, self));
         free_hosts().extend(0..hosts);
         println!(
@@ -101,7 +100,6 @@ impl Hosts {
             ));
         }
         let numbers = Vec::from_iter(free.drain(..count));
-        // An earlier cluster may have changed their links.
         distance.link(network, &numbers);
         Ok(Some(Self {
             network,
