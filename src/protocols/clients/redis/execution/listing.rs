@@ -23,6 +23,9 @@ use crate::store::Position;
 /// The target number of keys per round for KEYS and DBSIZE, and the upper bound for COUNT.
 pub const KEYS_AT_ONCE: usize = 10_000;
 
+/// The target number of keys per round of a DBSIZE that has to scan. A round must end within the peer timeout.
+const KEYS_COUNTED_AT_ONCE: usize = 100_000;
+
 /// A key listing in progress.
 #[derive(Debug)]
 pub struct Listing {
@@ -35,6 +38,8 @@ pub struct Listing {
     next: Position,
     /// The number of partitions per round.
     partitions: usize,
+    /// The same for rounds that only count.
+    partitions_counted: usize,
     /// The only type to list; `None` for all.
     type_name: Option<&'static str>,
     /// Whether the owners are likely to know how many keys they have: no clear or rebalance is under way.
@@ -62,8 +67,13 @@ impl Sample {
     pub fn partitions_for(self, keys: usize, view: &View) -> usize {
         let is_own = |&one: &PartitionId| one.core(self.cores) == self.core && view.owns(one);
         let own = PartitionId::all().filter(is_own).count();
-        (keys * own / self.keys.max(1)).clamp(1, PARTITION_COUNT)
+        partitions_for(keys, own, self.keys)
     }
+}
+
+/// How many partitions have about `wanted` keys, if so many `partitions` have so many `keys`.
+fn partitions_for(wanted: usize, partitions: usize, keys: usize) -> usize {
+    (wanted * partitions / keys.max(1)).clamp(1, PARTITION_COUNT)
 }
 
 /// What the cores and nodes have found in one round.
@@ -118,7 +128,8 @@ impl Listing {
             scope: scope.map(Arc::new),
             goal,
             next,
-            partitions: (keys * own / here.max(1)).clamp(1, PARTITION_COUNT),
+            partitions: partitions_for(keys, own, here),
+            partitions_counted: partitions_for(KEYS_COUNTED_AT_ONCE, own, shard.len()),
             type_name: None,
             has_counts: goal != Goal::All
                 && shard.removing_since().is_none()
@@ -145,6 +156,7 @@ impl Listing {
             goal: Goal::resumable(Placement::chosen(), options.count),
             next: options.next,
             partitions,
+            partitions_counted: partitions,
             type_name: options.only,
             has_counts: false,
         }
@@ -257,7 +269,8 @@ impl Listing {
     /// since keys are spread evenly. Under slot placement their owners count them.
     pub async fn count(mut self, steps: &mut Steps<'_>) -> Result<(), Error> {
         let mut count = match self.has_counts {
-            true => self.count_undisputed(steps).await?,
+            // Owners that are still sweeping have to scan, and may answer only the shorter rounds in time.
+            true => self.count_undisputed(steps).await.unwrap_or(0),
             false => 0,
         };
         while self.next < Position::END {
@@ -278,7 +291,8 @@ impl Listing {
     /// Sums the counts that the owners keep. Leaves to the listing the partitions whose owners disagree,
     /// unless the others have [`KEYS_AT_ONCE`].
     async fn count_undisputed(&mut self, steps: &mut Steps<'_>) -> Result<usize, Error> {
-        let matches = Self::gather(&self.request(Goal::Count), steps).await?;
+        let request = self.request_of(Goal::Count, PARTITION_COUNT);
+        let matches = Self::gather(&request, steps).await?;
         let (context, mut count, mut disputed) = (steps.core.context(), 0, PartitionSet::EMPTY);
         for (partition, (most, owners)) in matches.counts() {
             match most == 0 || owners >= context.view.owners(partition).len() {
@@ -364,7 +378,7 @@ impl Listing {
     }
 
     async fn round(&self, steps: &mut Steps<'_>) -> Result<Round, Error> {
-        let matches = Self::gather(&self.request(self.goal), steps).await?;
+        let matches = Self::gather(&self.request(), steps).await?;
         let (reach, count) = (matches.reach(), matches.count());
         let (keys, is_truncated) = matches.into_keys();
         Ok(Round {
@@ -382,13 +396,17 @@ impl Listing {
     }
 
     /// The next round.
-    fn request(&self, goal: Goal) -> scan::Request {
-        let partitions = match goal {
-            Goal::Count => PARTITION_COUNT,
+    fn request(&self) -> scan::Request {
+        let partitions = match self.goal {
+            Goal::Count => self.partitions_counted,
             // The rest of a large partition will fill the page.
             _ if self.next.offset() > 0 => 1,
             _ => self.partitions,
         };
+        self.request_of(self.goal, partitions)
+    }
+
+    fn request_of(&self, goal: Goal, partitions: usize) -> scan::Request {
         let end = self.left().nth(partitions);
         let end = end.map_or(PARTITION_COUNT, PartitionId::index);
         let mut request = scan::Request::of_partitions(self.next, end, &self.pattern);
@@ -402,26 +420,37 @@ impl Listing {
 mod tests {
     use super::*;
 
-    #[test]
-    fn rounds_count_only_partitions_in_scope() {
+    /// Where each round ends. Pages take two partitions at a time, and counts three.
+    fn cursors(goal: Goal) -> Vec<Option<usize>> {
         let scope = [5, 900, 901, 3000].into_iter().filter_map(PartitionId::new);
         let mut listing = Listing {
             database: Namespace::DEFAULT,
             pattern: Box::from(*b"*"),
             scope: Some(Arc::new(scope.collect())),
-            goal: Goal::Page(100),
+            goal,
             next: Position::START,
             partitions: 2,
+            partitions_counted: 3,
             type_name: None,
             has_counts: false,
         };
         let mut cursors = Vec::new();
         while listing.next < Position::END {
-            let request = listing.request(listing.goal);
+            let request = listing.request();
             assert_eq!(request.scope, listing.scope);
             listing.next = Matches::new(&request, 0).reach();
             cursors.push(listing.next.cursor());
         }
-        assert_eq!(cursors, [Some(901), None]);
+        cursors
+    }
+
+    #[test]
+    fn rounds_count_only_partitions_in_scope() {
+        assert_eq!(cursors(Goal::Page(100)), [Some(901), None]);
+    }
+
+    #[test]
+    fn a_count_that_scans_takes_rounds() {
+        assert_eq!(cursors(Goal::Count), [Some(3000), None]);
     }
 }
