@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from browser import FAILED, FLAGS, REFUSED, SHOTS, UNREACHED, is_legible, tab_through, until, visit
+from install import NODES, OPTIONS
 from nodes import GUARD_S, MANAGEMENT, PEERS, REDIS, Cluster
 from protocols import Redis, ask_http
 from playwright.sync_api import expect, sync_playwright
@@ -585,9 +586,9 @@ def with_tokens_and_tls(work, browser):
 
 
 def poses_for_the_docs(work, browser):
-    """Five nodes under a steady load, for the minute that the charts show."""
+    """The recommended install under a steady load, for the minute that the charts show."""
     settings = {"HYPERCACHE_MEMORY_LIMIT": "32MiB", "HYPERCACHE_NAMESPACE_QUOTA": "search=4MiB", "HYPERCACHE_PIN_CORES": "false"}
-    with Cluster(BINARY, work, cores=[1] * 5, **settings) as cluster, ExitStack() as shops:
+    with Cluster(BINARY, work, cores=[1] * NODES, **OPTIONS, **settings) as cluster, ExitStack() as shops:
         for name, size in (("sitemap", 400_000), ("report:daily", 250_000), ("feed:front", 60_000)):
             put(cluster, f"/v1/cache/{name}", b"v" * size)
         for node in cluster.processes:
