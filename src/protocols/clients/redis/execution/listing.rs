@@ -40,6 +40,8 @@ pub struct Listing {
     partitions: usize,
     /// The same for rounds that only count.
     partitions_counted: usize,
+    /// Up to here, pages take the place of those rounds.
+    paged_until: Position,
     /// The only type to list; `None` for all.
     type_name: Option<&'static str>,
     /// Whether the owners are likely to know how many keys they have: no clear or rebalance is under way.
@@ -130,6 +132,7 @@ impl Listing {
             next,
             partitions: partitions_for(keys, own, here),
             partitions_counted: partitions_for(KEYS_COUNTED_AT_ONCE, own, shard.len()),
+            paged_until: Position::START,
             type_name: None,
             has_counts: goal != Goal::All
                 && shard.removing_since().is_none()
@@ -157,6 +160,7 @@ impl Listing {
             next: options.next,
             partitions,
             partitions_counted: partitions,
+            paged_until: Position::START,
             type_name: options.only,
             has_counts: false,
         }
@@ -274,7 +278,10 @@ impl Listing {
             false => 0,
         };
         while self.next < Position::END {
-            let round = self.advance(steps).await?;
+            let round = match self.advance(steps).await {
+                Err(_) if self.fall_back_to_pages() => continue,
+                round => round?,
+            };
             count += round.keys.len() + round.count;
             match (count < KEYS_AT_ONCE, self.goal) {
                 // The range was sized from all databases, and this one has fewer keys.
@@ -286,6 +293,14 @@ impl Listing {
         let keys = count * PARTITION_COUNT / self.next.partition_index();
         push_integer(&mut steps.pipeline.responses.bytes, keys as i64);
         Ok(())
+    }
+
+    /// Has pages repeat a round that failed to count, because one partition can have more keys than its owners
+    /// count in time. Returns `false` for any other round.
+    fn fall_back_to_pages(&mut self) -> bool {
+        let was_count = self.request().goal == Goal::Count;
+        self.paged_until = Position::of_partition(self.end_of(self.partitions_counted));
+        was_count
     }
 
     /// Sums the counts that the owners keep. Leaves to the listing the partitions whose owners disagree,
@@ -397,18 +412,27 @@ impl Listing {
 
     /// The next round.
     fn request(&self) -> scan::Request {
-        let partitions = match self.goal {
+        let goal = match self.goal {
+            Goal::Count if self.next < self.paged_until => Goal::Page(scan::PAGE_KEYS_MAX),
+            goal => goal,
+        };
+        let partitions = match goal {
             Goal::Count => self.partitions_counted,
             // The rest of a large partition will fill the page.
             _ if self.next.offset() > 0 => 1,
             _ => self.partitions,
         };
-        self.request_of(self.goal, partitions)
+        self.request_of(goal, partitions)
+    }
+
+    /// The index of the partition that follows a round of so many.
+    fn end_of(&self, partitions: usize) -> usize {
+        let end = self.left().nth(partitions);
+        end.map_or(PARTITION_COUNT, PartitionId::index)
     }
 
     fn request_of(&self, goal: Goal, partitions: usize) -> scan::Request {
-        let end = self.left().nth(partitions);
-        let end = end.map_or(PARTITION_COUNT, PartitionId::index);
+        let end = self.end_of(partitions);
         let mut request = scan::Request::of_partitions(self.next, end, &self.pattern);
         (request.scope, request.goal) = (self.scope.clone(), goal);
         request.type_name = self.type_name;
@@ -420,10 +444,10 @@ impl Listing {
 mod tests {
     use super::*;
 
-    /// Where each round ends. Pages take two partitions at a time, and counts three.
-    fn cursors(goal: Goal) -> Vec<Option<usize>> {
+    /// Pages take two partitions at a time, and counts three.
+    fn listing(goal: Goal) -> Listing {
         let scope = [5, 900, 901, 3000].into_iter().filter_map(PartitionId::new);
-        let mut listing = Listing {
+        Listing {
             database: Namespace::DEFAULT,
             pattern: Box::from(*b"*"),
             scope: Some(Arc::new(scope.collect())),
@@ -431,10 +455,15 @@ mod tests {
             next: Position::START,
             partitions: 2,
             partitions_counted: 3,
+            paged_until: Position::START,
             type_name: None,
             has_counts: false,
-        };
-        let mut cursors = Vec::new();
+        }
+    }
+
+    /// Where each round ends.
+    fn cursors(goal: Goal) -> Vec<Option<usize>> {
+        let (mut listing, mut cursors) = (listing(goal), Vec::new());
         while listing.next < Position::END {
             let request = listing.request();
             assert_eq!(request.scope, listing.scope);
@@ -452,5 +481,24 @@ mod tests {
     #[test]
     fn a_count_that_scans_takes_rounds() {
         assert_eq!(cursors(Goal::Count), [Some(3000), None]);
+    }
+
+    #[test]
+    fn pages_repeat_only_the_range_that_a_count_failed_on() {
+        let mut listing = listing(Goal::Count);
+        assert!(listing.fall_back_to_pages());
+        for next in [Position::START, Position::of_partition(901).at_offset(7)] {
+            listing.next = next;
+            assert_eq!(listing.request().goal, Goal::Page(scan::PAGE_KEYS_MAX));
+        }
+        listing.next = Position::of_partition(3000);
+        assert_eq!(listing.request().goal, Goal::Count);
+    }
+
+    #[test]
+    fn a_page_that_fails_ends_the_count() {
+        let mut listing = listing(Goal::Count);
+        assert!(listing.fall_back_to_pages());
+        assert!(!listing.fall_back_to_pages());
     }
 }
