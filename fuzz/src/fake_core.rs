@@ -43,7 +43,7 @@ const STEPS_MAX: usize = 10_000;
 /// What a core checks of its client. `()` checks nothing.
 pub trait Checks {
     /// Whether jobs take their places in the schedule, as on a node with peers.
-    const SCHEDULES_JOBS: bool = true;
+    fn schedules_jobs(&self) -> bool;
 
     /// See [`KeyService::admit`].
     fn admit<J>(&self, _: Option<&[u8]>, _: Option<Scope>) -> Result<Option<Next<J>>, ApiError> {
@@ -65,7 +65,9 @@ pub trait Checks {
 }
 
 impl Checks for () {
-    const SCHEDULES_JOBS: bool = false;
+    fn schedules_jobs(&self) -> bool {
+        false
+    }
 }
 
 /// A job that has yet to start, with its own pipeline and its place.
@@ -153,7 +155,7 @@ impl<F: Format + 'static, C: Checks> Service for FakeCore<F, C> {
         _: bool,
         pipeline: &mut Pipeline<F>,
     ) -> Option<Job<F>> {
-        let Some(footprint) = job.footprint.take_if(|_| C::SCHEDULES_JOBS) else {
+        let Some(footprint) = job.footprint.take_if(|_| self.checks.schedules_jobs()) else {
             return Some(job);
         };
         let mut own = Box::new(self.pipeline());

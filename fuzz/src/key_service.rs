@@ -90,8 +90,8 @@ pub fn serve_client<F: Format + 'static, P: KeyProtocol<Core<F>>>(
 /// The core, and what it thinks of its clients.
 pub type Core<F> = FakeCore<F, Judged>;
 
-/// A core that holds nothing.
-pub fn judging<F>(judge: fn(Option<&[u8]>) -> Shown) -> Core<F> {
+/// A core that holds nothing. If it `schedules_jobs`, requests on different keys overtake each other.
+pub fn judging<F>(schedules_jobs: bool, judge: fn(Option<&[u8]>) -> Shown) -> Core<F> {
     // They are the same each time, and take most of the time to make.
     thread_local! {
         static SETTINGS: Rc<Settings> = {
@@ -103,6 +103,7 @@ pub fn judging<F>(judge: fn(Option<&[u8]>) -> Shown) -> Core<F> {
         };
     }
     let judged = Judged {
+        schedules_jobs,
         judge,
         verified: RefCell::default(),
         is_denied: Cell::default(),
@@ -119,6 +120,7 @@ pub fn judging<F>(judge: fn(Option<&[u8]>) -> Shown) -> Core<F> {
 
 /// What a core knows of its client.
 pub struct Judged {
+    schedules_jobs: bool,
     judge: fn(Option<&[u8]>) -> Shown,
     verified: RefCell<Vec<Vec<u8>>>,
     /// Whether the last request was denied.
@@ -126,6 +128,10 @@ pub struct Judged {
 }
 
 impl Checks for Judged {
+    fn schedules_jobs(&self) -> bool {
+        self.schedules_jobs
+    }
+
     fn admit<J>(
         &self,
         shown: Option<&[u8]>,

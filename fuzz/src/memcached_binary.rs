@@ -1,16 +1,21 @@
 //! A whole connection that speaks memcached's binary protocol, to a core with a store.
 //!
-//! * The same bytes, whole or in any pieces, give the same responses.
+//! * The same bytes, whole or in any pieces, give the same responses, apart from [which numbers are CAS values](CasRanks).
 //! * Every response is a whole packet, and responses come in the order of their requests.
 //! * A client that has to log in and has not is told nothing about keys.
 //! * What the connection keeps in memory is bounded by the limits, not by the client.
 //!
 //! Random lengths rarely fit together, so the input is also read as a list of packets' parts.
 
+use std::ops::Range;
+
 use hypercache::clients::memcached::binary::{HEADER_BYTES, REQUEST_MAGIC, RESPONSE_MAGIC};
 
 use super::cuts::Cuts;
-use super::memcached::responses;
+use super::memcached::{CasRanks, responses};
+
+/// Where a packet has its CAS value.
+const CAS: Range<usize> = 16..HEADER_BYTES;
 
 /// `quit`, `noop`, `version` and the list of SASL mechanisms.
 const OPEN_TO_ALL: [u8; 4] = [0x07, 0x0a, 0x0b, 0x20];
@@ -26,20 +31,30 @@ pub fn law(bytes: &[u8]) {
 /// Checks one connection's bytes, and returns the responses of a core that needs no login.
 fn check(bytes: &[u8]) -> Vec<u8> {
     let [open, locked] = [false, true].map(|locked| {
-        let whole = responses(bytes, locked, std::iter::repeat(usize::MAX));
+        let whole = ranked(responses(bytes, locked, std::iter::repeat(usize::MAX)));
         for (salt, longest) in [(0, 8), (1, 200)] {
             let pieces = Cuts::of(bytes, salt, longest);
-            assert_eq!(responses(bytes, locked, pieces), whole);
+            assert_eq!(ranked(responses(bytes, locked, pieces)), whole);
         }
         whole.0
     });
-    packets(&open);
     let logs_in = bytes.windows(10).any(|part| part == b"\0user\0pass");
     for packet in packets(&locked) {
         let is_refusal = matches!(packet[7], 0x04 | 0x20 | 0x81);
         assert!(logs_in || is_refusal || OPEN_TO_ALL.contains(&packet[1]));
     }
     open
+}
+
+/// Replaces each CAS value by its rank.
+fn ranked((sent, closed): (Vec<u8>, bool)) -> (Vec<u8>, bool) {
+    let mut ranks = CasRanks::default();
+    let packets = packets(&sent).into_iter().flat_map(|packet| {
+        let cas = u64::from_be_bytes(packet[CAS].try_into().expect("eight bytes"));
+        let rank = ranks.of(cas).unwrap_or(cas).to_be_bytes();
+        [&packet[..CAS.start], &rank, &packet[CAS.end..]].concat()
+    });
+    (packets.collect(), closed)
 }
 
 /// Splits responses as a client would.

@@ -70,12 +70,16 @@ fn behind_reply(bytes: &[u8], depth: usize) -> &[u8] {
 
 /// Sends `bytes` in `pieces` to a node that holds nothing: its replies, and whether it has closed the connection.
 pub fn talk(bytes: &[u8], pieces: impl Iterator<Item = usize>) -> (Vec<u8>, bool) {
-    converse(core(), Connection::new, LIMITS, bytes, pieces)
+    // A key's version seeds a random pick, and depends on the writes of other keys that went first.
+    let mut words = bytes.windows(4).map(<[u8]>::to_ascii_uppercase);
+    let picks_at_random = words.any(|word| word == b"SPOP" || word == b"RAND");
+    let core = core(!picks_at_random);
+    converse(core, Connection::new, LIMITS, bytes, pieces)
 }
 
 /// A node that holds nothing.
-pub fn core() -> Core<RedisFormat> {
-    judging(|shown| match shown {
+fn core(schedules_jobs: bool) -> Core<RedisFormat> {
+    judging(schedules_jobs, |shown| match shown {
         Some(b"Bearer no") => Shown::Bad,
         Some([b'B', b'e', b'a', b'r', b'e', b'r', b' ', b'v', ..]) => Shown::Unverified(true),
         _ => Shown::Good,
