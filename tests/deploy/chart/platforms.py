@@ -16,7 +16,7 @@ import readme
 import yaml
 from helm import CHART, in_chart, template
 
-RELEASES = ("954beed", "510ad7c", "1954cdaa", "8ddee2e6", "35537b43", "bea34aa3", "4c10de1c")
+RELEASES = ("954beed", "510ad7c", "1954cdaa", "8ddee2e6", "35537b43", "bea34aa3", "4c10de1c", "40036f20")
 THREE_PODS = "chart/hypercache/examples/three-pods.yaml"
 EVERYTHING = (
     "auth.token.value=t,networkPolicy.enabled=true,serviceMonitor.enabled=true,prometheusRule.enabled=true,"
