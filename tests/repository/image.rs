@@ -355,3 +355,19 @@ fn compose_gives_each_node_settings_that_it_takes() {
         assert!(output.status.success(), "{name}: {output:?}");
     }
 }
+
+/// Git for Windows converts line endings by default.
+#[test]
+fn a_checkout_keeps_the_line_endings_that_the_build_needs() {
+    let folder = hypercache_perf::files::Folder::new();
+    let script = r#"git init --quiet && cp "$0/.gitattributes" "$0/Cargo.toml" "$0/deploy/release/guided" . &&
+        git add . && git -c core.autocrlf=true checkout-index --all --prefix=out/ && cat out/*"#;
+    let mut shell = Command::new("sh");
+    let output = shell
+        .args(["-c", script, ROOT])
+        .current_dir(folder.path(""))
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert!(!output.stdout.contains(&b'\r'));
+}
