@@ -6,7 +6,7 @@ use crate::support::files::Folder;
 use crate::support::issuer::{
     self, AUDIENCE, Issuer, Mood, Signer, now_unix_s, token_under_secret,
 };
-use crate::support::node::{Answer, Client, Node, bearer, metric_in, refusal};
+use crate::support::node::{Answer, Client, MEMCACHED, Node, bearer, metric_in, refusal};
 use crate::support::until;
 
 const SETTING_ISSUER: &str = "HYPERCACHE_OIDC_ISSUER";
@@ -347,4 +347,31 @@ fn an_issuer_that_cannot_be_right_stops_the_start_with_one_line() {
         let told = refusal(env);
         assert!(told.contains(named), "{env:?}: {told}");
     }
+}
+
+#[test]
+fn logins_before_the_issuers_keys_are_refused_in_every_protocol() {
+    let signer = Signer::eddsa("k");
+    let issuer = Issuer::start(&[&signer]);
+    // The node does not trust the issuer's certificate, so it never gets the keys.
+    let ca_pem = &Issuer::start(&[&signer]).ca_pem;
+    let listeners = [MEMCACHED, ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0")];
+    let trusting = Trusting::vouched_for_by(&issuer, ca_pem, &listeners);
+    let token = signer.token(&issuer.claims());
+    for (listener, login, refusal) in [
+        ("redis", format!("AUTH {token}"), "-"),
+        ("redis", format!("HELLO 3 AUTH default {token}"), "-"),
+        (
+            "memcached",
+            format!("set login 0 0 {}\r\n{token}", token.len()),
+            "SERVER_ERROR",
+        ),
+    ] {
+        let mut client = trusting.node.connect_to(listener);
+        client.send(format!("{login}\r\n").repeat(2));
+        for reply in [client.line(), client.line()] {
+            assert!(reply.starts_with(refusal), "{listener}: {reply}");
+        }
+    }
+    assert_eq!(trusting.node.connect().get_as("/v1/me", &token).status, 503);
 }

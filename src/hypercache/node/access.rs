@@ -13,7 +13,7 @@ use super::verifying::{Verifiers, Verifying};
 use crate::auth::{Authenticator, Caller, Decision, Identity, Refusal, Scope};
 use crate::clock::UnixMs;
 use crate::namespace::Namespace;
-use crate::runtime::wall_time;
+use crate::runtime::{wall_time, yield_to_io};
 use crate::server::ApiError;
 use crate::server::http::AccessDecision;
 use crate::tls::CertificateNames;
@@ -290,6 +290,8 @@ impl AccessControl {
 
     /// Has credentials verified, so that the next [`AccessControl::admit`] knows them.
     pub async fn verify(&self, session: &Session, authorization: &[u8]) {
+        // Some outcomes are known at once, and the connection then goes on without having waited.
+        yield_to_io().await;
         let token_verifier = self.security.borrow().token_verifier.clone();
         let (authenticator, caller) = (&self.authenticator, &session.caller);
         self.verifying

@@ -105,6 +105,8 @@ struct Remembered {
     until_s: u64,
     /// When an identity of this connection has last expired.
     expired_s: u64,
+    /// Whether a check could not be made. Only the refusal clears it, because a login may first look up the
+    /// connection's former credentials, and would otherwise ask for the same check for ever.
     busy: bool,
 }
 
@@ -316,7 +318,6 @@ impl Authenticator {
         remembered.identity = identity;
         remembered.in_the_clear = in_the_clear;
         remembered.until_s = until_s;
-        remembered.busy = false;
         true
     }
 
