@@ -45,6 +45,7 @@ mod namespaces;
 mod oidc;
 mod openapi;
 mod operations_doc;
+mod optional_credentials;
 mod otlp;
 mod overlap;
 mod peer_security;

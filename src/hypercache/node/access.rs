@@ -214,9 +214,14 @@ impl AccessControl {
     /// Whether the client has logged in, has shown a certificate, or needs to do neither.
     #[inline]
     pub fn knows(&self, session: &Session) -> bool {
-        self.authenticator.is_open()
+        self.authenticator.admits_anonymous()
             || session.caller.identity().is_some()
             || !session.certificates.is_empty()
+    }
+
+    /// See [`Authenticator::identity_of`].
+    pub fn identity_of(&self, session: &Session) -> Option<Arc<Identity>> {
+        self.authenticator.identity_of(&session.caller)
     }
 
     /// The refusal of a client whose certificate has expired or is not trusted any more.

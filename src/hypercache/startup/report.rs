@@ -139,6 +139,11 @@ fn warn_of_open_access(settings: &Settings, security: &Security) {
         tracing::warn!(
             "no authentication is configured: every client may read and write everything"
         );
+    } else if policy.admits_anonymous() {
+        tracing::warn!(
+            advice = "once all clients have credentials, remove HYPERCACHE_AUTH_MODE=accept and the policy's allow_anonymous",
+            "credentials are optional: every client may read and write everything"
+        );
     }
     if security.serves_plain_peers() {
         if security.refuses_unknown_peers() {

@@ -196,6 +196,7 @@ pub struct Authenticator {
     policy: RefCell<Arc<Policy>>,
     number: Cell<u64>,
     open: Cell<bool>,
+    admits_anonymous: Cell<bool>,
     checked: RefCell<Checked>,
     now_s: Cell<u64>,
 }
@@ -207,6 +208,7 @@ impl Authenticator {
         Self {
             number: Cell::new(number),
             open: Cell::new(policy.is_open()),
+            admits_anonymous: Cell::new(policy.admits_anonymous()),
             policy: RefCell::new(policy),
             checked: RefCell::default(),
             now_s: Cell::new(now_s),
@@ -216,6 +218,7 @@ impl Authenticator {
     /// Uses another policy from now on, and forgets what followed from the former one.
     pub fn set_policy(&self, policy: Arc<Policy>, number: u64) {
         self.open.set(policy.is_open());
+        self.admits_anonymous.set(policy.admits_anonymous());
         self.policy.replace(policy);
         self.number.set(number);
         self.checked.take();
@@ -273,8 +276,17 @@ impl Authenticator {
 
     /// Whether callers need no credentials.
     #[inline]
-    pub fn is_open(&self) -> bool {
-        self.open.get()
+    pub fn admits_anonymous(&self) -> bool {
+        self.admits_anonymous.get()
+    }
+
+    /// Who a caller is. Where credentials are optional, one that has shown none is anonymous even before its
+    /// first request for a key.
+    pub fn identity_of(&self, caller: &Caller) -> Option<Arc<Identity>> {
+        if caller.identity().is_none() && self.admits_anonymous() && !self.open.get() {
+            self.admit(caller, None, Some(Scope::Read));
+        }
+        caller.identity().as_deref().cloned()
     }
 
     /// Whether the last request of this caller would be granted this scope now, without a

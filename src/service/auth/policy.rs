@@ -279,9 +279,14 @@ impl Policy {
         self
     }
 
+    /// Whether callers need no credentials.
+    pub fn admits_anonymous(&self) -> bool {
+        self.anonymous.is_some()
+    }
+
     /// Whether every caller is anonymous: no credentials are required, and none are known.
     pub fn is_open(&self) -> bool {
-        self.anonymous.is_some() && self.knows_nobody() && !self.identity_tokens
+        self.admits_anonymous() && self.knows_nobody() && !self.identity_tokens
     }
 
     fn knows_nobody(&self) -> bool {

@@ -142,7 +142,8 @@ fn the_kernel_probes_an_idle_redis_connection() {
 fn by_default_only_clients_that_have_not_logged_in_are_closed_when_idle() {
     let open = Node::start(&[LISTENS, MEMCACHED]);
     let guarded = Node::start(&[LISTENS, ("HYPERCACHE_AUTH_TOKEN", "a-token-for-this-test")]);
-    let mut unused = Client::of(&open);
+    let accepting = crate::optional_credentials::accepting();
+    let (mut unused, mut accepted) = (Client::of(&open), Client::of(&accepting));
     let mut memcached = open.connect_to("memcached");
     let mut member = Client::of(&guarded);
     assert_eq!(member.ask("AUTH a-token-for-this-test"), "OK");
@@ -153,6 +154,7 @@ fn by_default_only_clients_that_have_not_logged_in_are_closed_when_idle() {
     assert_eq!(http.read(&mut [0]).unwrap(), 0);
 
     assert_eq!(unused.ask("PING"), "PONG");
+    assert_eq!(accepted.ask("PING"), "PONG");
     assert_eq!(member.ask("PING"), "PONG");
     memcached.send(b"mn\r\n");
     assert_eq!(memcached.line(), "MN");

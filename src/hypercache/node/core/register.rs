@@ -170,7 +170,7 @@ impl Register {
         let entry = entries[slot].as_ref()?;
         // A connection that was reset has no addresses, and is about to end.
         let (address, local_address) = entry.socket.addresses().ok()?;
-        let identity = entry.session.caller().identity().as_deref().cloned();
+        let identity = self.env.access.identity_of(&entry.session);
         let client = Client {
             profile: &entry.profile,
             protocol: entry.protocol,
