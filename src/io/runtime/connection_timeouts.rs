@@ -17,7 +17,8 @@
 //! deadline reads the clock, because the time of the last sweep is too old.
 //!
 //! Shutdown uses the same mechanism. Idle connections are immediately shut down for reading, and
-//! requests that have already arrived are still answered. TLS handshakes are aborted.
+//! requests that have already arrived are still answered. TLS handshakes are aborted. Lingering
+//! connections keep their time.
 //!
 //! At a connection limit, [`Deadlines::make_room`] closes the longest-idle connection the same way.
 
@@ -88,6 +89,7 @@ struct Entry {
     read_ahead_budget: Option<Rc<CoreBudget>>,
     /// Whether the pending write has no timeout while that budget has room.
     may_pause: bool,
+    is_exempt_from_stop: bool,
     aborter: Aborter,
 }
 
@@ -181,6 +183,7 @@ impl Deadlines {
             moved: None,
             read_ahead_budget: None,
             may_pause: false,
+            is_exempt_from_stop: false,
             aborter,
         };
         let mut entries = self.entries.borrow_mut();
@@ -210,9 +213,27 @@ impl Deadlines {
         self.expired[wait as usize].get()
     }
 
-    /// Whether the connection in this [slot](Watch::slot) is waiting for a request.
-    pub fn is_idle(&self, slot: usize) -> bool {
-        (self.entries.borrow().get(slot)).is_some_and(|entry| entry.wait == Wait::Idle)
+    /// If the connection in this [slot](Watch::slot) is waiting for a request, a number that no other wait has.
+    pub fn idle_turn(&self, slot: usize) -> Option<u64> {
+        let entries = self.entries.borrow();
+        let idle = entries.get(slot).filter(|entry| entry.wait == Wait::Idle);
+        idle.map(|entry| entry.idle_turn)
+    }
+
+    /// Closes our side of an idle connection, and lets its read go on until [`LINGER`] after its last response.
+    /// A socket that does not read on answers input with a reset, and the client then drops what it has not read.
+    pub fn linger(&self, slot: usize) {
+        let entry = &mut self.entries.borrow_mut()[slot];
+        debug_assert_eq!(entry.wait, Wait::Idle);
+        entry.aborter.shutdown_write();
+        entry.wait = Wait::Linger;
+        entry.deadline_ms = entry.idle_since_ms + LINGER.as_millis() as u64;
+        self.wake_for(entry.deadline_ms);
+    }
+
+    /// Leaves it to the caller to close this connection after a [stop](Self::stop).
+    pub fn exempt_from_stop(&self, slot: usize) {
+        self.entries.borrow_mut()[slot].is_exempt_from_stop = true;
     }
 
     /// How long the connection in this [slot](Watch::slot) has been waiting for a request.
@@ -328,7 +349,7 @@ impl Deadlines {
     pub fn stop(&self) {
         self.stopping.set(true);
         for entry in self.entries.borrow_mut().iter_mut() {
-            if matches!(entry.wait, Wait::Handshake | Wait::Idle | Wait::Linger) {
+            if matches!(entry.wait, Wait::Handshake | Wait::Idle) && !entry.is_exempt_from_stop {
                 cut(entry);
             }
         }
@@ -385,7 +406,10 @@ impl Watch {
             self.deadlines.now_ms().saturating_add(limit_ms)
         });
         self.deadlines.wake_for(entry.deadline_ms);
-        if self.deadlines.stopping.get() && matches!(wait, Wait::Handshake | Wait::Idle) {
+        if self.deadlines.stopping.get()
+            && matches!(wait, Wait::Handshake | Wait::Idle)
+            && !entry.is_exempt_from_stop
+        {
             cut(entry);
         }
     }

@@ -115,6 +115,11 @@ impl Aborter {
         self.shutdown(Shutdown::Read);
     }
 
+    /// The peer reads what was written and then the end. Reading goes on.
+    pub(super) fn shutdown_write(&self) {
+        self.shutdown(Shutdown::Write);
+    }
+
     /// As [`Aborter::shutdown_read`], and the pending write, and each later one, fails. A listener
     /// stops listening: accepting fails, and queued connections are reset.
     pub fn shutdown_both(&self) {

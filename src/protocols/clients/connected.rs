@@ -35,8 +35,18 @@ pub enum Closing {
     #[default]
     NotYet,
     AfterReply,
+    /// After a reply, even if it [must stay open](Profile::must_stay_open), because the node stops.
+    AfterAnyReply,
     /// No further request runs.
     Now,
+}
+
+impl Closing {
+    /// Whether the connection closes after the replies so far.
+    #[inline]
+    pub fn is_due(self, must_stay_open: bool) -> bool {
+        self != Self::NotYet && (self != Self::AfterReply || !must_stay_open)
+    }
 }
 
 impl Profile {

@@ -577,16 +577,12 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         self.budget.hold(0);
         // With TLS, closing writes something.
         self.watch.wait_for(Wait::Write);
-        if self.stream.shutdown_write().await.is_err() {
-            return;
-        }
+        // That fails if a dismissal has closed our side already. If the client is gone, the read fails too.
+        let _ = self.stream.shutdown_write().await;
         self.watch.wait_for(Wait::Linger);
         let mut discarded = 0;
         let mut buffer = Vec::with_capacity(INPUT_BYTES_IDLE);
-        while discarded < LINGER_BYTES_MAX
-            && self.watch.expired().is_none()
-            && !self.watch.stopping()
-        {
+        while discarded < LINGER_BYTES_MAX && self.watch.expired().is_none() {
             buffer.clear();
             let (read, returned) = self.stream.read(buffer).await;
             buffer = returned;

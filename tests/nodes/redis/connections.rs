@@ -242,6 +242,28 @@ fn a_draining_node_closes_a_busy_connection_and_runs_only_what_it_answers() {
     assert_eq!(Client::of(&node).ask("GET n"), last);
 }
 
+/// Like Node.js, many clients drop their unread replies when a write fails.
+#[test]
+fn a_stopping_node_fails_no_write_of_a_client_that_has_yet_to_read() {
+    for comes_late in [false, true] {
+        let mut node = Node::start(&[LISTENS]);
+        if comes_late {
+            drain(&node);
+        }
+        let mut client = node::connect(node.address("redis"));
+        client.write_all(b"INCR n\r\n").unwrap();
+        client.peek(&mut [0]).unwrap();
+        node.signal(libc::SIGTERM);
+        let mut replies = String::new();
+        client.read_to_string(&mut replies).unwrap();
+        assert_eq!(replies, ":1\r\n");
+        // A reset would answer the first of these, and fail the next.
+        (0..20).for_each(|_| client.write_all(b"INCR n\r\n").unwrap());
+        drop(client);
+        assert!(node.wait().success());
+    }
+}
+
 #[test]
 fn a_draining_node_closes_redis_py_with_a_reply() {
     let node = Node::start(&[LISTENS, ONE_CORE]);

@@ -14,7 +14,7 @@ use std::time::Instant;
 use super::env::Env;
 use crate::auth::Scope;
 use crate::clients::ClientProtocol;
-use crate::clients::connected::{Action, Client, Closing, Profile, Query, Selected};
+use crate::clients::connected::{Action, Client, Profile, Query, Selected};
 use crate::node::access::Session;
 use crate::node::limits;
 use crate::runtime::{self, Aborter, Deadlines, Watch};
@@ -112,13 +112,9 @@ impl Register {
     }
 
     /// Closes idle connections, and all others after their next response.
-    pub(super) fn stop(&self) {
+    pub(super) fn stop(self: &Rc<Self>) {
+        dismissal::finish(self);
         self.deadlines.stop();
-        for entry in self.entries.borrow().iter().flatten() {
-            if entry.profile.closing.get() == Closing::NotYet {
-                entry.profile.closing.set(Closing::AfterReply);
-            }
-        }
     }
 
     /// The slot of the Redis connection with this ID and identity, if it is on this core.

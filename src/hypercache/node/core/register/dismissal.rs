@@ -6,12 +6,15 @@
 //! never pauses is closed after a reply.
 //!
 //! Each client is sent away once. One that comes back has nowhere else to go, and may stay until the node stops.
+//!
+//! What looks like a pause may be a client that is too busy to read. So a close only ends the node's side, and
+//! [lingers](crate::runtime::Deadlines::linger).
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::{Register, VISITS_PER_TURN};
+use super::{Entry, Register, VISITS_PER_TURN};
 use crate::clients::ClientProtocol;
 use crate::clients::connected::{Closing, Profile};
 use crate::clients::redis::cluster::Library;
@@ -26,7 +29,7 @@ struct Candidate {
     slot: usize,
     profile: Rc<Profile>,
     socket: Aborter,
-    /// How many bytes it had received at the last look, if it was idle then.
+    /// Its [idle turn](crate::runtime::Deadlines::idle_turn) at the last look, if it had no input then.
     idle_at: Option<u64>,
 }
 
@@ -37,25 +40,33 @@ impl Candidate {
         if register.profile_at(self.slot, profile.id).is_none() {
             return false;
         }
-        if Library::of(&profile.labels.borrow()).needs_close_with_reply {
-            profile.closing.set(Closing::AfterReply);
+        let is_stopping = register.deadlines.stopping();
+        if !is_stopping && Library::of(&profile.labels.borrow()).needs_close_with_reply {
+            self.close_after_reply();
             return false;
         }
-        let is_idle = register.deadlines.is_idle(self.slot) && !profile.must_stay_open.get();
-        let before = std::mem::replace(&mut self.idle_at, is_idle.then(|| self.socket.received()));
-        let has_paused = is_idle && before == self.idle_at && !self.socket.has_unread_input();
+        let may_close = is_stopping || !profile.must_stay_open.get();
+        let turn = register.deadlines.idle_turn(self.slot);
+        let turn = turn.filter(|_| may_close && !self.socket.has_unread_input());
+        let has_paused = std::mem::replace(&mut self.idle_at, turn) == turn && turn.is_some();
         if has_paused {
             profile.closing.set(Closing::Now);
-            self.socket.shutdown_read();
+            register.deadlines.linger(self.slot);
         }
         !has_paused
+    }
+
+    fn close_after_reply(&self) {
+        if self.profile.closing.get() == Closing::NotYet {
+            self.profile.closing.set(Closing::AfterReply);
+        }
     }
 }
 
 pub(super) async fn run(register: Rc<Register>) {
     let (node, began) = (&register.env.node, Instant::now());
     let share = TIME_MAX.min(node.settings.shutdown_timeout / 2) / PAUSES_MS.len() as u32;
-    let mut waiting = candidates(&register);
+    let mut waiting = candidates(&register, |entry| !entry.came_late);
     let mut has_reported = false;
     let mut let_node_leave = || {
         if !std::mem::replace(&mut has_reported, true) {
@@ -74,17 +85,33 @@ pub(super) async fn run(register: Rc<Register>) {
         }
     }
     for candidate in waiting {
-        candidate.profile.closing.set(Closing::AfterReply);
+        candidate.close_after_reply();
     }
     let_node_leave();
 }
 
-fn candidates(register: &Register) -> Vec<Candidate> {
+/// Closes the connections that are left when the node stops, each after its next reply or in the shortest pause.
+pub(super) fn finish(register: &Rc<Register>) {
+    let mut waiting = candidates(register, |it| it.profile.closing.get() != Closing::Now);
+    for candidate in &waiting {
+        candidate.profile.closing.set(Closing::AfterAnyReply);
+        register.deadlines.exempt_from_stop(candidate.slot);
+    }
+    let register = Rc::clone(register);
+    runtime::spawn(async move {
+        while !waiting.is_empty() {
+            look_at_all(&mut waiting, &register).await;
+            runtime::sleep(Duration::from_millis(1)).await;
+        }
+    });
+}
+
+fn candidates(register: &Register, is_wanted: fn(&Entry) -> bool) -> Vec<Candidate> {
     let entries = register.entries.borrow();
     let open = (0..).zip(entries.iter());
     open.filter_map(|(slot, entry)| Some((slot, entry.as_ref()?)))
         // HTTP announces the close in a response.
-        .filter(|(_, entry)| entry.protocol != ClientProtocol::Http && !entry.came_late)
+        .filter(|(_, entry)| entry.protocol != ClientProtocol::Http && is_wanted(entry))
         .map(|(slot, entry)| Candidate {
             slot,
             profile: Rc::clone(&entry.profile),
@@ -95,6 +122,8 @@ fn candidates(register: &Register) -> Vec<Candidate> {
 }
 
 async fn look_at_all(waiting: &mut Vec<Candidate>, register: &Register) {
+    // A connection that owes replies also counts as idle while it reads. Such a read ends within a turn.
+    runtime::yield_to_io().await;
     for (visited, mut candidate) in (1_usize..).zip(std::mem::take(waiting)) {
         if candidate.look(register) {
             waiting.push(candidate);

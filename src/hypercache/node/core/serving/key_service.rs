@@ -211,9 +211,7 @@ impl<F: Format + 'static> KeyService for Clients<F> {
     #[inline]
     fn closes_after_reply(&self, must_stay_open: bool) -> bool {
         self.profile.must_stay_open.set(must_stay_open);
-        self.profile.closing.get() == Closing::AfterReply
-            && !must_stay_open
-            && self.socket.prepare_to_close()
+        self.profile.closing.get().is_due(must_stay_open) && self.socket.prepare_to_close()
     }
 
     #[inline]
