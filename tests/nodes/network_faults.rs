@@ -37,6 +37,8 @@ const CASES: &[(&str, fn())] = cases![
     a_node_is_reached_where_it_is_although_its_name_leads_to_where_it_was,
     a_node_that_another_cannot_connect_to_is_not_ready,
     a_node_says_which_names_of_its_seeds_do_not_resolve,
+    nodes_change_their_names_one_at_a_time,
+    a_single_seed_with_another_name_is_a_stranger_unless_aliases_are_allowed,
     all_keys_are_listed_behind_sidecars_that_connect_from_the_own_address,
 ];
 
@@ -461,6 +463,61 @@ fn a_node_says_which_names_of_its_seeds_do_not_resolve() {
     network.enter(0, &mut command);
     let node = node::Node::spawn(command);
     assert!(node.has_logged_soon("nowhere.test:7946: the name does not resolve: "));
+}
+
+/// Starts a node of three that all have their names in `domain`.
+fn launch_in_domain(cluster: &mut Cluster, node: usize, domain: &str, env: &[(&str, &str)]) {
+    let address = |node| format!("node-{node}.{domain}:{}", cluster::PEERS);
+    let seeds = [0, 1, 2]
+        .map(|it| format!("node-{it}@{}", address(it)))
+        .join(",");
+    let names = [
+        ("HYPERCACHE_DIST_ADDR", &*address(node)),
+        ("HYPERCACHE_SEEDS", &*seeds),
+    ];
+    cluster.launch_with(node, &[&names, env].concat());
+}
+
+/// From IP addresses to names, and then to other names.
+fn nodes_change_their_names_one_at_a_time() {
+    let ((network, mut cluster), names) = (start(3, &[]), NameServer::get());
+    cluster.connect(0).at(ALL, "PUT", "a", b"v").done();
+    for domain in ["old.test", "new.test"] {
+        (0..3).for_each(|it| names.set(&format!("node-{it}.{domain}"), &network.peer_host(it)));
+        for node in 0..3 {
+            cluster.stop(node);
+            launch_in_domain(&mut cluster, node, domain, &[]);
+            cluster.settle();
+        }
+    }
+    assert_eq!(cluster.connect(0).at(QUORUM, "GET", "a", b"").body, b"v");
+}
+
+fn a_single_seed_with_another_name_is_a_stranger_unless_aliases_are_allowed() {
+    let (network, names) = (Arc::new(Network::between(2).unwrap()), NameServer::get());
+    for (name, node) in [
+        ("node-0.shop.test", 0),
+        ("node-0.stage.test", 0),
+        ("node-1.stage.test", 1),
+    ] {
+        names.set(name, &network.peer_host(node));
+    }
+    let mut cluster = Cluster::prepare_in(network, 2, &short_timers(&[]));
+    launch_in_domain(&mut cluster, 0, "shop.test", &[("HYPERCACHE_SEEDS", "")]);
+    launch_in_domain(&mut cluster, 1, "stage.test", &[]);
+    let has_joined = || cluster.connect_management(1).get("/health").status == 200;
+    until("it has asked", || {
+        cluster.node(1).has_logged("another node answers") || has_joined()
+    });
+    assert!(!has_joined());
+    cluster.kill(1);
+    launch_in_domain(
+        &mut cluster,
+        1,
+        "stage.test",
+        &[("HYPERCACHE_SEED_ALIASES", "true")],
+    );
+    cluster.settle();
 }
 
 /// Takes connections in the namespace `front`, and passes them to a node from the node's own

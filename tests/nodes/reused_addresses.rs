@@ -104,6 +104,20 @@ fn a_seed_may_be_named_by_an_alias() {
 }
 
 #[test]
+fn a_running_cluster_takes_no_node_with_other_seeds_for_its_own() {
+    let mut cluster = Cluster::prepare(3, &short_timers(&[("HYPERCACHE_JOIN_TIMEOUT", "1s")]));
+    (0..2).for_each(|node| cluster.launch(node));
+    (0..2).for_each(|node| cluster.node(node).await_ready());
+    let mut other = Cluster::prepare(3, &short_timers(&[]));
+    other.launch(2);
+    forward(&cluster.address(2, PEERS), other.address(2, PEERS));
+    until("it has been asked", || {
+        cluster.node(0).has_logged(LOGGED) || members(&other, 2) > 1
+    });
+    assert_eq!(members(&other, 2), 1);
+}
+
+#[test]
 fn nodes_that_share_a_list_of_seeds_meet_whatever_ids_it_has() {
     let mut cluster = Cluster::prepare(2, &short_timers(&[]));
     cluster.launch_with(0, &[("HYPERCACHE_NODE_ID", "a")]);
@@ -112,11 +126,15 @@ fn nodes_that_share_a_list_of_seeds_meet_whatever_ids_it_has() {
 }
 
 #[test]
-fn only_a_pod_refuses_to_be_a_seed_under_another_name() {
+fn only_a_node_without_a_domain_is_a_seed_under_another_name() {
     let query = query_for("node-0", "node-0.hyc.shop.svc:7946");
     let target = format!("{MEMBERSHIP_PATH}?{query}&{SEED}0");
     // The empty message is malformed, which only its receiver finds out.
-    for (name, status) in [("node-0.cache.test", 400), ("node-0.hyc.trial.svc", 404)] {
+    for (name, status) in [
+        ("127.0.0.1", 400),
+        ("node-0.cache.test", 404),
+        ("node-0.hyc.trial.svc", 404),
+    ] {
         let address = format!("{name}:0");
         let node = Node::start(&[
             ("HYPERCACHE_NODE_ID", "node-0"),

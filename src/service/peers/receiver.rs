@@ -8,18 +8,26 @@
 //! |---|---|
 //! | a member | its ID and its advertised address |
 //! | a seed with an ID | that ID, or the same seed in its own list |
-//! | such a seed in the sender's own StatefulSet | also that advertised address, if it has the name of a pod too |
+//! | such a seed in the sender's own domain | also that advertised address, if it advertises a name in a domain |
+//! | such a seed of a sender that has a cluster | also that advertised address, if it has seeds of its own |
 //! | a seed without an ID | any ID |
 //! | another process with the sender's ID | that ID and that advertised address |
+//!
+//! A sender that [trusts aliases](trusts_aliases) asks for a seed's advertised address only within its StatefulSet.
+
+use std::net::SocketAddr;
 
 use super::RECEIVER;
 use crate::clock::NodeHash;
 use crate::cluster::membership::{Membership, Seed, State};
+use crate::settings::Settings;
 
 /// The parameter with the receiver's advertised address.
 pub const NAME: &str = "name=";
 /// The parameter with the entry of the sender's seeds that has led to the receiver.
 pub const SEED: &str = "seed=";
+/// The parameter with that seed's address, if the sender has a cluster already. Releases before 0.9.0 ignore it.
+pub const SOUGHT: &str = "sought=";
 
 /// The query of a request for the node with this ID and this advertised address.
 pub fn query_for(id: &str, address: &str) -> String {
@@ -36,9 +44,14 @@ pub fn seed_hash(seed: &Seed) -> String {
     NodeHash::of(&format!("{id}@{}", seed.address)).to_string()
 }
 
-/// The query of a membership message to `address`.
-pub fn membership_query(membership: &Membership, seeds: &[Seed], address: &str) -> String {
-    let me = membership.me();
+/// The query of a membership message to `address`. `has_refused` tells at which addresses another node has answered.
+pub fn membership_query(
+    membership: &Membership,
+    settings: &Settings,
+    address: &str,
+    has_refused: impl Fn(&str) -> bool,
+) -> String {
+    let (me, seeds) = (membership.me(), &settings.seeds);
     let seed = seeds.iter().find(|seed| *seed.address == *address);
     // Several members have one address if a node has come back under another ID.
     let member = membership
@@ -50,17 +63,42 @@ pub fn membership_query(membership: &Membership, seeds: &[Seed], address: &str) 
     match (member, seed) {
         (Some(_), _) if has_any_id => format!("{NAME}{}", NodeHash::of(address)),
         (Some(member), _) => query_for(&member.identity.id, address),
-        (None, Some(seed)) => seed_query(seed, &me.peer_address),
+        (None, Some(seed)) => {
+            let trusts_aliases = trusts_aliases(membership, settings, has_refused);
+            let query = seed_query(seed, &me.peer_address, trusts_aliases);
+            match membership.joined() && !trusts_aliases && !has_any_id {
+                true => format!("{query}&{SOUGHT}{}", NodeHash::of(address)),
+                false => query,
+            }
+        }
         (None, None) => query_for(&me.id, address),
     }
 }
 
-fn seed_query(seed: &Seed, own_address: &str) -> String {
+/// Whether seeds may advertise other names. One such seed may be a stranger at a reused address. If a starting node
+/// finds several, and they are most of its seeds, its cluster is being renamed or its list has aliases.
+fn trusts_aliases(
+    membership: &Membership,
+    settings: &Settings,
+    has_refused: impl Fn(&str) -> bool,
+) -> bool {
+    let seeds = &settings.seeds;
+    let is_other = |seed: &&Seed| seed.id.as_ref() != Some(&membership.me().id);
+    let refusals = seeds
+        .iter()
+        .filter(is_other)
+        .filter(|it| has_refused(&it.address))
+        .count();
+    settings.seed_aliases || !membership.joined() && refusals > (seeds.len() / 2).max(1)
+}
+
+fn seed_query(seed: &Seed, own_address: &str, trusts_aliases: bool) -> String {
     let Some(id) = &seed.id else {
         return String::new();
     };
-    let is_advertised =
-        pod_domain(own_address).is_some_and(|own| Some(own) == pod_domain(&seed.address));
+    let is_advertised = domain(own_address).is_some_and(|own| {
+        Some(own) == domain(&seed.address) && (!trusts_aliases || is_of_pods(own))
+    });
     let expected = match is_advertised {
         true => query_for(id, &seed.address),
         false => format!("{RECEIVER}{}", NodeHash::of(id)),
@@ -68,11 +106,16 @@ fn seed_query(seed: &Seed, own_address: &str) -> String {
     format!("{expected}&{SEED}{}", seed_hash(seed))
 }
 
-/// What follows the pod in an address of the form `pod.service.namespace.svc…`. Releases in several
-/// namespaces have the same IDs, and take each other's IP addresses.
-pub fn pod_domain(address: &str) -> Option<&str> {
+/// What follows the first label of a host name, with the port.
+pub fn domain(address: &str) -> Option<&str> {
     let (_, domain) = address.split_once('.')?;
-    (domain.split(['.', ':']).nth(2) == Some("svc")).then_some(domain)
+    address.parse::<SocketAddr>().is_err().then_some(domain)
+}
+
+/// Whether a domain is `service.namespace.svc…`. Releases in several namespaces have the same IDs, and take
+/// each other's IP addresses.
+fn is_of_pods(domain: &str) -> bool {
+    domain.split(['.', ':']).nth(2) == Some("svc")
 }
 
 #[cfg(test)]
@@ -80,18 +123,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_pod_of_the_own_service_must_advertise_its_address() {
+    fn only_a_seed_in_the_own_domain_must_advertise_its_address() {
         for (own, seed, must) in [
-            ("hyc-5.hyc.shop.svc:7946", "hyc-0.hyc.shop.svc:7946", true),
-            ("hyc-5.hyc.shop.svc:7946", "hyc-0.hyc:7946", false),
-            ("10.0.0.1:7946", "11.0.0.1:7946", false),
-            ("hyc-5.hyc.shop.svc.k8s:1", "hyc-0.hyc.shop.svc.k8s:1", true),
-            ("hyc-5.cache.test:7946", "hyc-0.cache.test:7946", false),
-            ("b:7946", "a:7946", false),
+            (
+                "hyc-5.hyc.shop.svc:7946",
+                "hyc-0.hyc.shop.svc:7946",
+                [true; 2],
+            ),
+            ("hyc-5.hyc.shop.svc:7946", "hyc-0.hyc:7946", [false; 2]),
+            ("10.0.0.1:7946", "11.0.0.1:7946", [false; 2]),
+            (
+                "hyc-5.hyc.shop.svc.k8s:1",
+                "hyc-0.hyc.shop.svc.k8s:1",
+                [true; 2],
+            ),
+            (
+                "hyc-5.cache.test:7946",
+                "hyc-0.cache.test:7946",
+                [true, false],
+            ),
+            ("b:7946", "a:7946", [false; 2]),
         ] {
             let (id, address) = (Some("hyc-0".into()), seed.into());
-            let query = seed_query(&Seed { id, address }, own);
-            assert_eq!(query.contains(NAME), must, "{seed}");
+            let entry = Seed { id, address };
+            let has_name = |trusts_aliases| seed_query(&entry, own, trusts_aliases).contains(NAME);
+            assert_eq!([false, true].map(has_name), must, "{seed}");
         }
     }
 }

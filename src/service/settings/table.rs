@@ -143,6 +143,8 @@ settings! {
         pub seeds: Vec<Seed> = "HYPERCACHE_SEEDS", "",
             accepts("a comma list of host:port or id@host:port", seeds).list(),
             "nodes of the cluster to join";
+        pub seed_aliases: bool = "HYPERCACHE_SEED_ALIASES", "false", BOOLEAN,
+            "accept even a single seed that has the right ID but advertises another name; then only a peer token keeps out another cluster with the same IDs";
     }
 
     "Items" {

@@ -45,8 +45,14 @@ impl Control {
             }
             return;
         };
-        let query =
-            receiver::membership_query(&self.membership.borrow(), &self.node.settings.seeds, &to);
+        let has_refused =
+            |it: &str| self.failures.borrow().get(it) == Some(&Misdirected.to_string());
+        let query = receiver::membership_query(
+            &self.membership.borrow(),
+            &self.node.settings,
+            &to,
+            has_refused,
+        );
         let target = format!("{MEMBERSHIP_PATH}?{query}");
         let mut body = Vec::new();
         message.encode(&mut body);
@@ -135,7 +141,11 @@ impl Control {
                 is_member(&view, it) || seeds.iter().any(|seed| seed.address == *it)
             });
             failures.insert(Arc::clone(to), why);
-            tracing::warn!(address = %to, "another node answers at a peer's address: it has another ID or name, and is ignored");
+            tracing::warn!(
+                address = %to,
+                advice = "if this is a seed that advertises another name, set HYPERCACHE_SEED_ALIASES=true",
+                "another node answers at a peer's address: it has another ID or name, and is ignored"
+            );
         }
     }
 

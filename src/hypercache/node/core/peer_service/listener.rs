@@ -14,7 +14,7 @@ use crate::node::core::messaging::Messaging;
 use crate::node::core::other_cores::{Credits, OtherCores, SCANS_MAX};
 use crate::node::limits;
 use crate::peers::address;
-use crate::peers::receiver::pod_domain;
+use crate::peers::receiver::domain;
 use crate::runtime::{self, Deadlines, Listener, Party, Stream, Transport, Wait, Watch};
 use crate::server;
 use crate::server::connection::{self, Shared};
@@ -35,8 +35,8 @@ pub struct PeerListener {
     pub(super) messaging: Rc<Messaging>,
     /// This node's ID and its advertised address, as requests name them.
     pub(super) me: [String; 2],
-    /// Whether it advertises the name of a pod, and so is a seed under no other name.
-    pub(super) is_pod: bool,
+    /// Whether it advertises a name in a domain. If not, such a name may be its next one.
+    pub(super) has_domain: bool,
     /// Counts the changes of members and of credentials.
     pub(super) terms: Cell<u64>,
     pub(super) shared: Rc<Shared<NoFormat>>,
@@ -57,7 +57,7 @@ impl PeerListener {
             other_cores: Rc::clone(other_cores),
             messaging: Rc::clone(messaging),
             me: [&*settings.node_id, address].map(|it| NodeHash::of(it).to_string()),
-            is_pod: pod_domain(address).is_some(),
+            has_domain: domain(address).is_some(),
             terms: Cell::new(0),
             shared: Shared::new(limits::peers(settings), budget),
             listings: Credits::new(SCANS_MAX),

@@ -29,7 +29,7 @@ use crate::hash::{CoreCount, CoreId};
 use crate::http::{Connection, Head, Method, Status};
 use crate::node::figures::{Figures, Topic};
 use crate::node::messages::{ControlMessage, Task};
-use crate::peers::receiver::{NAME, SEED, seed_hash};
+use crate::peers::receiver::{NAME, SEED, SOUGHT, seed_hash};
 use crate::peers::{KEYS_NAME, KEYS_PARAMETERS, KEYS_RECEIVER, RECEIVER, SENDER, head};
 use crate::runtime::oneshot;
 use crate::server::connection::Service;
@@ -146,8 +146,10 @@ impl PeerService {
         let is_own_seed = |hash| seeds.iter().any(|seed| seed_hash(seed).as_bytes() == hash);
         let seed = parameter(query, SEED);
         let [has_id, has_name] = [0, 1].map(|at| is_own(names[at], &self.listener.me[at]));
-        let may_be_alias = seed.is_some() && !self.listener.is_pod;
-        match has_id && (has_name || may_be_alias) || seed.is_some_and(is_own_seed) {
+        let may_be_alias = seed.is_some() && !self.listener.has_domain;
+        // A node with seeds finds its cluster by itself, so no other cluster may take it for an alias.
+        let is_sought = seed.is_none() || seeds.is_empty() || is_own(SOUGHT, &self.listener.me[1]);
+        match has_id && (has_name || may_be_alias) && is_sought || seed.is_some_and(is_own_seed) {
             true => Ok(()),
             false => Err(ApiError::not_found("this is another node")),
         }
