@@ -752,3 +752,26 @@ fn per_core(cluster: &Cluster, node: usize, name: &str) -> Vec<u64> {
     let samples = samples_of(&cluster.node(node).metrics(), name);
     Vec::from_iter(samples.iter().map(|&(_, count)| count as u64))
 }
+
+#[test]
+#[ignore = "slow"]
+fn requests_at_all_resume_while_one_of_three_nodes_is_awaited() {
+    let settings = [
+        ("HYPERCACHE_DEAD_GRACE", "3s"),
+        ("HYPERCACHE_FULL_GRACE", "1h"),
+        ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
+        ("HYPERCACHE_REDIS_CONSISTENCY", "ALL"),
+    ];
+    let mut cluster = Cluster::start(3, &short_timers(&settings));
+    cluster.stop(2);
+    until("a write succeeds", || {
+        cluster.connect(0).at(ALL, "PUT", "a", b"1").status == 200
+    });
+    assert_eq!(cluster.node(0).metric("dist_members_awaited"), 1);
+    let mut redis = cluster.node(0).connect_to("redis");
+    redis.send("SET a 2\r\nWAIT 2 1\r\nINCR a\r\nEXISTS a\r\nDEL a\r\n");
+    assert_eq!(
+        [(); 5].map(|()| redis.line()),
+        ["+OK", ":1", ":3", ":1", ":1"]
+    );
+}

@@ -7,7 +7,7 @@ use hypercache_data::commands::Consistency;
 use hypercache_data::hash::{KeyHash, PartitionId};
 
 use crate::full::{self, Operate};
-use crate::history::{Broken, Kind};
+use crate::history::{Broken, Done, Kind};
 use crate::scenarios::{isolate, put, run};
 use crate::world::{HEARTBEAT_MS, What, World, WorldSettings};
 use crate::{Driver, GRACE_MS, quiet, seeds, serves, settle};
@@ -40,7 +40,7 @@ fn started(seed: u64, settings: WorldSettings) -> Result<World, Broken> {
     let mut world = World::new(settings, Rng::new(seed));
     (world.are_pods, world.keeps_items) = (true, true);
     world.full_grace_ms = FULL_GRACE_MS;
-    for pod in 0..PODS {
+    for pod in 0..settings.nodes {
         world.nodes[pod].clocks.set_right();
         world.restart_empty(pod);
     }
@@ -147,6 +147,44 @@ fn with_two_copies_the_pods_of_a_zone_may_return_in_turn() {
             Ok(()),
             "seed {seed}"
         );
+    }
+}
+
+/// Whether a write and a read at ALL succeed.
+fn serves_at_all(world: &mut World) -> [bool; 2] {
+    [put("v"), Kind::Get].map(|kind| {
+        let number = world.request(0, 0, kind, Consistency::All);
+        run(world, 2 * HEARTBEAT_MS);
+        matches!(
+            world.requests[number].result,
+            Some(Done::Written(_) | Done::Found(..))
+        )
+    })
+}
+
+#[test]
+fn requests_at_all_resume_after_the_grace_period_where_every_pod_has_every_key() {
+    for seed in seeds(3) {
+        for (outage, nodes) in Outage::ALL.into_iter().flat_map(|it| [(it, 3), (it, 5)]) {
+            let settings = WorldSettings {
+                nodes,
+                replication: nodes,
+                ..SETTINGS
+            };
+            let mut world = started(seed, settings).unwrap();
+            let case = format!("seed {seed}: {outage:?} among {nodes}");
+            outage.begin(&mut world, &[2]);
+            run(&mut world, GRACE_MS / 2);
+            assert_eq!(serves_at_all(&mut world), [false; 2], "{case}");
+            run(&mut world, 2 * GRACE_MS);
+            assert_eq!(awaits(&world, usize::from(nodes == 3)), Ok(()), "{case}");
+            assert_eq!(serves_at_all(&mut world), [true; 2], "{case}");
+            outage.end(&mut world, 2);
+            settle(&mut world, 20_000).unwrap();
+            assert!(world.value(2, 0).is_some(), "{case}");
+            world.kill(1);
+            assert_eq!(serves_at_all(&mut world), [false; 2], "{case}");
+        }
     }
 }
 

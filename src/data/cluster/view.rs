@@ -695,6 +695,28 @@ impl View {
         if roster.has_absences() { 1 } else { *copies }
     }
 
+    /// The level at which a request at `asked` runs.
+    ///
+    /// Where every member has every key, a dead one is awaited only to keep its vote. That must fail no
+    /// request that its removal would allow, so ALL means the others, who are just a quorum.
+    #[inline]
+    pub fn level_for(&self, asked: Consistency) -> Consistency {
+        match asked {
+            Consistency::All if self.awaits_all_but_a_quorum() => Consistency::Quorum,
+            _ => asked,
+        }
+    }
+
+    #[cold]
+    fn awaits_all_but_a_quorum(&self) -> bool {
+        let (members, awaited) = (self.roster().count(), self.parts.reading.roster.awaited());
+        let is_absent = |node: &Node| node.state == State::Dead && awaited.contains(&node.id);
+        let absent = self.nodes().filter(|(_, node)| is_absent(node)).count();
+        absent > 0
+            && members <= self.replication()
+            && members == absent + Consistency::Quorum.needed(members)
+    }
+
     /// Whether this node owns everything alone.
     #[inline]
     pub fn solo(&self) -> bool {

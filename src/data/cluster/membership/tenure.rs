@@ -182,8 +182,11 @@ impl Tenure<'_> {
         if !keeps_writes || !is_understood {
             return false;
         }
-        // Where every member has every key, nobody could make a further copy.
-        if !self.is_at_rest(places) || places.len() <= base.copies() {
+        // Where every member has every key, nobody could make a further copy. If the rest are just a quorum,
+        // a member that returns can restore it, and requests at ALL go on meanwhile (`View::level_for`).
+        let keeps_spare_vote = places.len() <= base.copies()
+            && without(places, overdue).len() <= Consistency::Quorum.needed(places.len());
+        if !self.is_at_rest(places) || keeps_spare_vote {
             return true;
         }
         let dead = ids(situation.owners().filter(|it| it.state == State::Dead));

@@ -399,7 +399,7 @@ fn collect(
     let is_lenient = command.consistency == Consistency::One;
     let level = match is_lenient {
         true => Consistency::Quorum,
-        false => command.consistency,
+        false => env.view.level_for(command.consistency),
     };
     let mut work = CollectWork {
         needed: level.needed(owners.len()),

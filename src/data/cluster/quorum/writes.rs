@@ -359,9 +359,13 @@ impl Quorum {
             return Some(write_alone(env, command, now));
         }
         let in_reach = env.in_reach(&targets);
-        if !targets.suffice(command.consistency, in_reach, in_reach) {
-            // The write cannot succeed, so fail without sending it.
-            return Some(targets.none_reached(command.consistency));
+        let mut level = command.consistency;
+        if !targets.suffice(level, in_reach, in_reach) {
+            level = env.view.level_for(level);
+            if !targets.suffice(level, in_reach, in_reach) {
+                // The write cannot succeed, so fail without sending it.
+                return Some(targets.none_reached(level));
+            }
         }
         let deletes = matches!(command.action, Action::Delete);
         if targets.bit(env.view.me()).is_empty() {
@@ -385,7 +389,7 @@ impl Quorum {
         let (view, configuration) = (env.operations.view(), env.view.configuration(partition));
         let work = WriteWork {
             version,
-            level: command.consistency,
+            level,
             targets,
             answers,
             missed: Missed::default(),

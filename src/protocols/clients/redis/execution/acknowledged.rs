@@ -31,7 +31,7 @@ struct Counts {
 
 impl Counts {
     fn of(level: Consistency, view: &View) -> Self {
-        let owners = level.needed(view.fewest_owners()) as u16;
+        let owners = view.level_for(level).needed(view.fewest_owners()) as u16;
         let with_losses = losses(view).map(|lost| lost.saturating_add(owners));
         Self {
             owners,
