@@ -552,3 +552,56 @@ fn a_long_grace_period_keeps_the_rate_of_invalidations() {
     });
     assert_eq!(statuses, [200, 200, 200, 200, 409]);
 }
+
+/// How many requests for new tags, and for new prefixes, a node takes before it has no room.
+fn fill_room(node: &Node, round: usize) -> [usize; 2] {
+    let mut client = node.connect();
+    let tags = |name| serde_json::json!({"tags": Vec::from_iter((0..100).map(|it| format!("{name}{it}")))});
+    [tags, |name: String| serde_json::json!({"prefix": name})].map(|body| {
+        let bodies = (0..).map(|number| body(format!("{round}:{number}:")).to_string());
+        bodies
+            .take_while(|it| client.post("/v1/invalidate", it).status == 200)
+            .count()
+    })
+}
+
+const LITTLE_ROOM: [(&str, &str); 2] = [("HYPERCACHE_MARKS", "4"), ("HYPERCACHE_TAG_LOG", "64KiB")];
+
+#[test]
+fn snapshots_keep_the_rate_of_a_set_tag_log() {
+    let folder = crate::support::files::Folder::new();
+    let [without, with] = ["", &folder.path("")].map(|snapshots| {
+        let settings = [
+            ("HYPERCACHE_DEAD_GRACE", "5m"),
+            ("HYPERCACHE_SNAPSHOT_DIR", snapshots),
+        ];
+        fill_room(&Node::start(&[LITTLE_ROOM, settings].concat()), 0)[0]
+    });
+    // Tags last twice as long. The last request may exceed the limit.
+    assert!(
+        with >= 2 * (without - 1) && with > without,
+        "{without}, {with}"
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn invalidations_that_a_restart_has_renewed_leave_room_for_new_ones() {
+    let folder = crate::support::files::Folder::new();
+    let periods = [
+        ("HYPERCACHE_TOMBSTONE_TTL", "6s"),
+        ("HYPERCACHE_HINT_TTL", "1s"),
+        ("HYPERCACHE_DEAD_GRACE", "3s"),
+        ("HYPERCACHE_HEARTBEAT", "100ms"),
+        ("HYPERCACHE_SNAPSHOT_DIR", &folder.path("")),
+    ];
+    let settings = [&LITTLE_ROOM[..], &periods].concat();
+    let mut node = Node::start(&settings);
+    let [tags, prefixes] = fill_room(&node, 0);
+    node.stop();
+    // The downtime under test: one period.
+    std::thread::sleep(std::time::Duration::from_secs(6));
+    let again = fill_room(&Node::start(&settings), 1);
+    assert!(again[0] + 2 >= tags && again[0] > 0, "{tags}, {again:?}");
+    assert_eq!(again[1], prefixes);
+}

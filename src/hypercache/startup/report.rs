@@ -173,7 +173,9 @@ fn warn_of_open_access(settings: &Settings, security: &Security) {
 pub(super) fn warn_of_too_little_memory(settings: &Settings, items: u64, process: u64) {
     let [requests, hints] = [settings.buffer_limit.0, settings.hint_bytes.0];
     // The automatic tag log is small, and items give way to it.
-    let tag_log = settings.tag_log.map_or(0, |limit| 2 * limit.0);
+    let tag_log = settings
+        .tag_log
+        .map_or(0, |limit| 2 * settings.for_snapshots(limit.0));
     let needed = items.saturating_add(requests + hints + tag_log + PROCESS_BYTES);
     if process > 0 && needed > process {
         tracing::warn!(

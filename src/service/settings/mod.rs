@@ -253,6 +253,12 @@ impl Settings {
         (room as f64 * self.retention().div_duration_f64(self.tombstone_ttl)) as u64
     }
 
+    /// Widens room by as much as snapshots lengthen the [retention](Self::retention), which is at most twofold.
+    pub fn for_snapshots(&self, room: u64) -> u64 {
+        let without = self.tombstone_ttl.max(self.dead_grace);
+        (room as f64 * self.retention().div_duration_f64(without)) as u64
+    }
+
     /// How many members the cluster should have at least: a named seed for each copy, and for a majority
     /// that outlives one failure.
     pub fn members_min(&self) -> usize {

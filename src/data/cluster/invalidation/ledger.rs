@@ -51,9 +51,9 @@ use crate::store::{MARKS_MAX, Mark, Marks, Name};
 /// The highest configurable size of the log.
 pub const TAG_LOG_BYTES_MAX: usize = 1 << 30;
 
-/// A log of this size takes no more from peers. It is above every limit for clients, because
+/// A log of this size takes no more from peers. It is above all [room](TagLog::has_room) for clients, because
 /// refusing a peer's batch delays an invalidation.
-const HEARD_BYTES_MAX: usize = 2 * TAG_LOG_BYTES_MAX;
+const HEARD_BYTES_MAX: usize = 3 * TAG_LOG_BYTES_MAX;
 
 /// A message takes batches until they have this size in memory.
 const PAGE_BYTES: usize = 512 << 10;
@@ -450,6 +450,12 @@ impl Ledger {
 /// A version above all that nodes in recent contact stamp by their clocks.
 fn ahead_of_clock(members: &Membership) -> Version {
     Version::at(members.cluster_time()).later(STAMPS_APART_MS)
+}
+
+/// The version of a mark that was made one retention period ago.
+pub(super) fn outlived(members: &Membership) -> Version {
+    let then = (members.cluster_time().0).saturating_sub(members.config().remember_ms);
+    Version::at(UnixMs(then)).later(STAMPS_APART_MS)
 }
 
 /// The expiry for a mark made now.

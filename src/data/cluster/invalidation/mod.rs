@@ -410,8 +410,9 @@ impl<Client, Peer> Invalidation<Client, Peer> {
     /// Answers the waiting requests that are refused, and returns the others.
     fn accept(&mut self, members: &Membership, now_ms: u64) -> Vec<Pending<Client>> {
         (self.busy).retain(|_, last_ms| now_ms.saturating_sub(*last_ms) < BUSY_GAP_MS);
-        let log_is_open = (self.ledger.tag_log().bytes() as u64) < self.limits.tag_log_bytes;
-        let mut room = Room::of(self.ledger.marks(), self.limits.marks);
+        let outlived = ledger::outlived(members);
+        let log_is_open = (self.ledger.tag_log()).has_room(self.limits.tag_log_bytes, outlived);
+        let mut room = Room::of(self.ledger.marks(), self.limits.marks, outlived);
         let mut accepted = Vec::new();
         for pending in take(&mut self.asked) {
             let request = &pending.request;

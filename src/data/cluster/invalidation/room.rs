@@ -13,9 +13,13 @@
 //!
 //! A name that is already in the table needs no room. Tags are counted apart from prefixes, because
 //! they have the tag log besides and must not shut prefixes out.
+//!
+//! A restart from a snapshot, or a node that was cut off, renews all marks. That must not lower the rate of
+//! new ones, so a mark that has outlived its period counts only against the table's bounds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::clock::Version;
 use crate::commands::NotCleared;
 use crate::namespace::{DATABASES, Namespace};
 use crate::store::{Allotment, MARKS_MAX, Marks, Name};
@@ -34,6 +38,10 @@ const FLUSHES_MAX: usize = 2 * MARKS_MAX - 4096;
 pub(super) struct Room<'m> {
     marks: &'m Marks,
     namespace_max: usize,
+    /// Marks up to this version have outlived their period.
+    outlived: Version,
+    /// How many those are, for each allotment that has reached its limit.
+    outlived_counts: BTreeMap<Allotment, usize>,
     /// The marks of each allotment that `taken` has added to.
     counts: BTreeMap<Allotment, usize>,
     /// The new names of accepted requests.
@@ -42,10 +50,12 @@ pub(super) struct Room<'m> {
 
 impl<'m> Room<'m> {
     /// Each namespace may have `namespace_max` tags and as many prefixes.
-    pub(super) fn of(marks: &'m Marks, namespace_max: usize) -> Self {
+    pub(super) fn of(marks: &'m Marks, namespace_max: usize, outlived: Version) -> Self {
         Self {
             marks,
             namespace_max,
+            outlived,
+            outlived_counts: BTreeMap::new(),
             counts: BTreeMap::new(),
             taken: BTreeSet::new(),
         }
@@ -70,7 +80,11 @@ impl<'m> Room<'m> {
             };
             let count = counts.entry(allotment).or_insert(self.count(allotment));
             *count += 1;
-            self.check(*count, total)?;
+            let current = match *count > self.namespace_max {
+                true => *count - self.count_outlived(allotment),
+                false => *count,
+            };
+            self.check(current, total)?;
         }
         self.counts.extend(counts);
         self.taken.extend(new);
@@ -86,6 +100,18 @@ impl<'m> Room<'m> {
     fn count(&self, allotment: Allotment) -> usize {
         let changed = self.counts.get(&allotment).copied();
         changed.unwrap_or_else(|| self.marks.count(allotment))
+    }
+
+    fn count_outlived(&mut self, allotment: Allotment) -> usize {
+        *self.outlived_counts.entry(allotment).or_insert_with(|| {
+            let outlived = self
+                .marks
+                .iter()
+                .filter(|(_, it)| it.version <= self.outlived);
+            outlived
+                .filter(|(name, _)| name.allotment() == Some(allotment))
+                .count()
+        })
     }
 
     /// Whether a namespace may have `count` tags or prefixes in a table of `total` marks.
@@ -117,7 +143,7 @@ mod tests {
     use std::ops::Range;
 
     use super::*;
-    use crate::clock::{UnixMs, Version};
+    use crate::clock::UnixMs;
     use crate::store::{Mark, Tag};
 
     fn tenant(number: usize) -> Namespace {
@@ -145,7 +171,7 @@ mod tests {
             let prefix = Name::prefix(&namespace, b"p").unwrap();
             let marks = marked([tag.soft().unwrap(), prefix.soft().unwrap(), tag, prefix]);
             let other = |text: &str| [Name::prefix(&namespace, text.as_bytes()).unwrap()];
-            let mut room = Room::of(&marks, 3);
+            let mut room = Room::of(&marks, 3, Version::ZERO);
             assert_eq!(room.take(&tags(namespace, 1..2)), Ok(()));
             assert_eq!(room.take(&tags(namespace, 2..3)), Err(NotCleared::TooMany));
             assert_eq!(room.take(&other("q")), Ok(()), "tags leave it room");
@@ -160,7 +186,7 @@ mod tests {
     #[test]
     fn a_refused_request_takes_no_room() {
         let marks = Marks::default();
-        let mut room = Room::of(&marks, 4);
+        let mut room = Room::of(&marks, 4, Version::ZERO);
         assert_eq!(room.take(&tags(tenant(1), 0..3)), Ok(()));
         assert_eq!(room.take(&tags(tenant(1), 3..5)), Err(NotCleared::TooMany));
         assert_eq!(room.take(&tags(tenant(1), 5..6)), Ok(()));
@@ -170,7 +196,7 @@ mod tests {
     fn busy_namespaces_leave_room_for_quiet_ones_and_those_for_flushes() {
         const LIMIT: usize = 200;
         let marks = Marks::default();
-        let mut room = Room::of(&marks, LIMIT);
+        let mut room = Room::of(&marks, LIMIT, Version::ZERO);
         let mut tenants = (0..).map(tenant);
         let mut fill = |room: &mut Room<'_>, count| {
             let fits = |tenant: &Namespace| room.take(&tags(*tenant, 0..count)).is_ok();
@@ -186,7 +212,7 @@ mod tests {
     #[test]
     fn databases_can_be_flushed_however_many_namespaces_were() {
         let marks = marked((0..FLUSHES_MAX).map(|number| Name::namespace(&tenant(number))));
-        let mut room = Room::of(&marks, MARKS_MAX);
+        let mut room = Room::of(&marks, MARKS_MAX, Version::ZERO);
         let mut flush = |namespace| room.take(&[Name::namespace(&namespace)]);
         assert_eq!(flush(tenant(FLUSHES_MAX)), Err(NotCleared::TableFull));
         assert_eq!(flush(Namespace::DEFAULT), Ok(()));

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::clock::UnixMs;
+use crate::clock::{UnixMs, Version};
 use crate::cluster::membership::{Position, ProcessId, TagBatch, Tags};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Mark, TagMarks};
@@ -43,6 +43,20 @@ impl TagLog {
     /// The memory of the batches and their marks.
     pub fn bytes(&self) -> usize {
         self.batch_bytes + self.marks.bytes()
+    }
+
+    /// Whether clients may add to a log of `limit` bytes. Renewed batches, which are those up to `outlived`,
+    /// may take as much again, so that a renewal does not lower the rate of new ones.
+    pub(super) fn has_room(&self, limit: u64, outlived: Version) -> bool {
+        let bytes = self.bytes() as u64;
+        let outlived_bytes = || {
+            let is_outlived = |batch: &&TagBatch| batch.mark.version <= outlived;
+            let batches =
+                (self.runs.values()).flat_map(|run| run.batches.iter().take_while(is_outlived));
+            let share: usize = batches.map(|batch| batch.tags.bytes()).sum();
+            bytes * share as u64 / self.batch_bytes.max(1) as u64
+        };
+        bytes < limit || bytes < limit + outlived_bytes().min(limit)
     }
 
     pub(super) fn positions(&self) -> Vec<Position> {

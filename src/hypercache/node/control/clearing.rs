@@ -97,16 +97,15 @@ impl Control {
 
     fn ask(self: &Rc<Self>, clears: impl IntoIterator<Item = Clear>) {
         let settings = &self.node.settings;
-        let auto_bytes =
-            (settings.for_retention(AUTO_BYTES_MAX)).min(invalidation::TAG_LOG_BYTES_MAX as u64);
+        let auto_bytes = settings.for_retention(AUTO_BYTES_MAX);
         let tag_log_bytes = match (settings.tag_log, self.node.memory.process.get()) {
-            (Some(limit), _) => limit.0,
+            (Some(limit), _) => settings.for_snapshots(limit.0),
             (None, 0) => auto_bytes,
-            (None, process) => auto_bytes.min(process / AUTO_SHARE),
+            (None, process) => auto_bytes.min(settings.for_snapshots(process / AUTO_SHARE)),
         };
         let limits = Limits {
             marks: MARKS_MAX.min(settings.for_retention(settings.marks as u64) as usize),
-            tag_log_bytes,
+            tag_log_bytes: tag_log_bytes.min(invalidation::TAG_LOG_BYTES_MAX as u64),
         };
         self.drive_invalidation(|invalidation, members, now, rng| {
             for (request, done) in clears {
