@@ -73,3 +73,20 @@ fn a_cluster_with_few_buffers_is_listed_and_backed_up() {
         assert_lists_all_keys(cluster.node(0));
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_listing_of_long_keys_is_whole() {
+    let node = Node::start(&[
+        ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
+        ("HYPERCACHE_BUFFER_LIMIT", "32MiB"),
+    ]);
+    let mut redis = node.connect_to("redis");
+    let writes =
+        Vec::from_iter((0..20_000).map(|it| request(["SET", &format!("{it:01000}"), "v"])));
+    for some in writes.chunks(500) {
+        redis.ask_all(some).unwrap();
+    }
+    let listed = node.connect().get("/v1/cache/keys?max=50000").json();
+    assert_eq!(listed["total_matched"], writes.len());
+}

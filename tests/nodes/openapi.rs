@@ -444,11 +444,13 @@ fn check_transfers(client: &mut Client, checker: &mut Checker) {
     // Long keys and small buffers reach the limit of a scan soonest.
     let crowded = Node::start(&[
         ("HYPERCACHE_CORES", "1"),
-        ("HYPERCACHE_BUFFER_LIMIT", "32MiB"),
+        ("HYPERCACHE_BODY_LIMIT", "1MiB"),
+        ("HYPERCACHE_VALUE_LIMIT", "1MiB"),
+        ("HYPERCACHE_BUFFER_LIMIT", "12MiB"),
     ]);
     let mut client = crowded.connect();
     let keys = Vec::from_iter((0..18_000).map(|number| format!("{number:01000}")));
-    for keys in keys.chunks(3000) {
+    for keys in keys.chunks(900) {
         let records = keys
             .iter()
             .map(|key| Record::of_key(Namespace::DEFAULT, key.as_bytes()));

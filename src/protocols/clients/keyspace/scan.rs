@@ -40,7 +40,7 @@ use crate::store::{Position, Resident, Shard, ValueView};
 const MATCHES_DEFAULT: usize = 10_000;
 const MATCHES_MAX: usize = 50_000;
 
-/// The memory limit for the keys of one listing, unless half of the buffer limit is larger. Beyond it, the
+/// The memory limit for the keys of one listing, unless [the buffer limit allows more](Request::matches). Beyond it, the
 /// listing is reported as truncated.
 pub const SCAN_BYTES_MAX: usize = 16 << 20;
 
@@ -430,8 +430,11 @@ impl Request {
     }
 
     /// Creates what its scans are merged into. `buffer_limit` includes what items lend.
+    ///
+    /// Long keys get [`SCAN_BYTES_MAX`] for each time that as many typical keys fit the buffer limit.
     pub fn matches(&self, buffer_limit: usize) -> Matches {
-        Matches::new(self, SCAN_BYTES_MAX.max(buffer_limit / 2))
+        let times = buffer_limit / ((self.matches_max + DELETES_MAX) * KEY_BYTES_GUESS);
+        Matches::new(self, SCAN_BYTES_MAX.saturating_mul(times.max(1)))
     }
 
     /// Creates the scan for one core.
