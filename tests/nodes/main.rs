@@ -25,6 +25,7 @@ mod hostile;
 mod http_api;
 mod http_framing;
 mod http_smuggling;
+mod hung_cores;
 mod identity;
 mod incidents;
 mod incompatible;

@@ -210,13 +210,13 @@ fn operations(document: &Value) -> Vec<((&str, &str), &Value)> {
 }
 
 /// Checks real answers and remembers which of the documented ones were seen.
-struct Checker {
+pub struct Checker {
     document: Value,
     unseen: BTreeSet<(String, String)>,
 }
 
 impl Checker {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let document = document();
         let mut unseen = BTreeSet::new();
         for ((_, path), operation) in operations(&document) {
@@ -232,7 +232,7 @@ impl Checker {
         Self { document, unseen }
     }
 
-    fn check(&mut self, id: &str, answer: &Answer) {
+    pub fn check(&mut self, id: &str, answer: &Answer) {
         let operations = operations(&self.document);
         let (_, operation) = operations
             .iter()
@@ -577,6 +577,8 @@ fn real_answers_are_as_documented() {
     );
 
     checker.check_refusals();
+    // It takes ten seconds and a debugger's rights, so `hung_cores` checks it.
+    checker.unseen.remove(&("getHealthz".into(), "503".into()));
 
     assert!(
         checker.unseen.is_empty(),

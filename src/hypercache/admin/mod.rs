@@ -261,6 +261,7 @@ impl Admin {
                     "permissive_modes": self.node.settings.security.permissive_modes(),
                     "credential_mismatches": self.node.credential_mismatches.read(),
                     "crowded_core": StoreUsage::of(&self.node.counters).crowded_core,
+                    "hung_core": crate::telemetry::hung_cores::first(),
                     "queued_scripts": crate::telemetry::protocols::queued_scripts(),
                     "memory_bytes": snapshot.sum(|core| core.bytes.get()),
                     "memory_limit_bytes": snapshot.memory().items.get(),
@@ -384,7 +385,7 @@ impl Admin {
                 let readiness = &self.node.readiness;
                 writer.health(readiness.unready(self.is_draining()));
             }
-            Operation::Liveness => writer.liveness(),
+            Operation::Liveness => writer.liveness(&[]),
             Operation::Members => writer.json(Status::Ok, &Members::of(view)),
             Operation::Ring => writer.json(Status::Ok, &cluster::ring(view)),
             Operation::Heartbeat => writer.json(Status::Ok, &self.heartbeat()),

@@ -48,6 +48,11 @@ pub enum Cause<'s> {
         id: &'s str,
         condition: &'s str,
     },
+    /// A core of this member is [hung](crate::telemetry::hung_cores).
+    HungCore {
+        id: &'s str,
+        core: usize,
+    },
     Rebalancing,
     /// These dead members keep their places for so long, because the others have no room for their keys.
     Awaited {
@@ -469,6 +474,10 @@ fn uneven_zones(status: &Status) -> Option<Cause<'_>> {
 
 fn reason_of(member: &Member) -> Option<Reason<'_>> {
     let (id, condition) = (&*member.id, member.condition());
+    if let Some(core) = member.figures.as_ref().and_then(|it| it.hung_core) {
+        let (cause, health) = (Cause::HungCore { id, core }, Health::Degraded);
+        return Some(Reason { cause, health });
+    }
     let health = match condition {
         "alive" => return None,
         "bootstrapping" => Health::Rebalancing,

@@ -35,6 +35,7 @@ pub fn describe(status: &Status, cause: Cause<'_>) -> String {
         }
         Cause::NoQuorum => format!("{partitions} partitions have no quorum"),
         Cause::Member { id, condition } => format!("{id} is {condition}"),
+        Cause::HungCore { id, core } => format!("core {core} of {id} is hung: restart that node"),
         Cause::Rebalancing => "partitions are moving to new owners".to_owned(),
         Cause::Misplaced { id } => format!(
             "{id} runs in another zone than its keys belong to: move it back, or keys are evicted{after_grace}"

@@ -10,8 +10,8 @@ use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::histogram::Counts;
 use crate::telemetry::latency::{Operation, Via};
 use crate::telemetry::peers::PeerCounts;
-use crate::telemetry::protocols;
 use crate::telemetry::usage::StoreUsage;
+use crate::telemetry::{hung_cores, protocols};
 
 /// A report that a node makes for any member that asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -71,6 +71,8 @@ pub struct Figures {
     pub credential_mismatches: BTreeMap<String, Vec<String>>,
     /// See [`StoreUsage::crowded_core`].
     pub crowded_core: Option<usize>,
+    /// See [`hung_cores`].
+    pub hung_core: Option<usize>,
     /// Scripts that have waited for requests on other keys.
     pub queued_scripts: u64,
     pub symptoms: Symptoms,
@@ -109,6 +111,7 @@ impl Figures {
             permissive_modes: node.settings.security.permissive_modes(),
             credential_mismatches: node.credential_mismatches.read(),
             crowded_core: StoreUsage::of(&node.counters).crowded_core,
+            hung_core: hung_cores::first(),
             queued_scripts: protocols::queued_scripts(),
             symptoms: node.symptoms.read(),
             peers: node.peer_counts.read_without_waiting(),

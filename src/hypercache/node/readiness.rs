@@ -3,6 +3,8 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use crate::telemetry::hung_cores;
+
 /// What each core has reported, in a word of its own, so that no thread waits.
 ///
 /// A node becomes ready once. If it lacks data later, because members came or went, it reads from
@@ -115,6 +117,7 @@ impl Readiness {
     pub fn unready(&self, draining: bool) -> Option<&'static str> {
         match (draining, self.bootstrapping()) {
             (true, _) => Some("draining"),
+            _ if hung_cores::first().is_some() => Some("hung"),
             _ if self.incompatible_peer.load(Ordering::Acquire) => Some("incompatible peer"),
             (false, true) => Some("bootstrapping"),
             (false, false) => None,

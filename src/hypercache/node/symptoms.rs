@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::LocalNode;
 use crate::runtime;
 use crate::telemetry::cluster::{ClusterCounts, SharedCounts};
+use crate::telemetry::counters::CoreCounters;
+use crate::telemetry::hung_cores::Watchdog;
 
 const READING_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -96,16 +98,27 @@ impl Reading {
     }
 }
 
-/// The readings of the last minute and the one before them, the oldest first.
+/// See [`Watchdog::watch`].
+fn progress(core: &CoreCounters) -> Option<u64> {
+    let ticks = core.ticks.get();
+    (ticks > 0).then(|| ticks + core.received_bytes.get() + core.sent_bytes.get())
+}
+
 #[derive(Debug, Default)]
-pub struct History(VecDeque<(Instant, Reading)>);
+pub struct History {
+    /// Those of the last minute and the one before them, the oldest first.
+    readings: VecDeque<(Instant, Reading)>,
+    watchdog: Watchdog,
+}
 
 impl History {
     /// Publishes the node's symptoms, if a reading is due.
     pub fn update(&mut self, node: &LocalNode, now: Instant) {
-        if (self.0.back()).is_some_and(|&(at, _)| now < at + READING_INTERVAL) {
+        if (self.readings.back()).is_some_and(|&(at, _)| now < at + READING_INTERVAL) {
             return;
         }
+        let cores = node.counters.iter().map(|it| progress(it));
+        self.watchdog.watch(&Vec::from_iter(cores));
         let percent =
             |used: u64, limit: u64| used.saturating_mul(100).checked_div(limit).unwrap_or(0);
         let buffered = node.counters.iter().map(|it| it.buffered_bytes.get()).sum();
@@ -121,12 +134,12 @@ impl History {
     }
 
     fn add(&mut self, reading: Reading, now: Instant) -> Symptoms {
-        self.0.push_back((now, reading));
-        while (self.0.get(1)).is_some_and(|&(at, _)| at + LAST_MINUTE <= now) {
-            self.0.pop_front();
+        self.readings.push_back((now, reading));
+        while (self.readings.get(1)).is_some_and(|&(at, _)| at + LAST_MINUTE <= now) {
+            self.readings.pop_front();
         }
         let growth = |period: Duration, read: fn(&Reading) -> u64| {
-            let before = self.0.iter().rfind(|&&(at, _)| at + period <= now);
+            let before = self.readings.iter().rfind(|&&(at, _)| at + period <= now);
             read(&reading).saturating_sub(before.map_or(0, |(_, then)| read(then)))
         };
         let hints_grow = growth(LAST_MINUTE, |it| it.hints_kept) > 0;
@@ -161,7 +174,7 @@ mod tests {
             let during = |seconds: std::ops::Range<u64>| 11 * u64::from(seconds.contains(&second));
             assert_eq!(symptoms.quorum_failures_now, during(5..15), "{second}");
             assert_eq!(symptoms.quorum_failures, during(5..65), "{second}");
-            assert!(history.0.len() <= 61);
+            assert!(history.readings.len() <= 61);
         }
     }
 }

@@ -8,6 +8,7 @@ use super::http::Form;
 use super::pipeline::PIPELINE_BYTES_KEPT;
 use super::{ApiError, Context, Responses, errors};
 use crate::http::{NO_STORE, ResponseHead, Status};
+use crate::telemetry::hung_cores;
 
 /// Writes the response to one request.
 pub struct ResponseWriter<'a> {
@@ -40,9 +41,18 @@ impl<'a> ResponseWriter<'a> {
         }
     }
 
-    /// Writes that the process is alive.
-    pub fn liveness(&mut self) {
-        self.respond(Status::Ok, "text/plain", b"ok", &[NO_STORE]);
+    /// Writes whether all cores run: `ok`, or 503 and one that does not.
+    pub fn liveness(&mut self, extra: &[(&str, &[u8])]) {
+        let (status, text) = match hung_cores::first() {
+            None => (Status::Ok, "ok"),
+            Some(core) => (Status::ServiceUnavailable, &*format!("core {core} is hung")),
+        };
+        self.respond(
+            status,
+            "text/plain",
+            text.as_bytes(),
+            &[&[NO_STORE], extra].concat(),
+        );
     }
 
     /// Writes whether the node is ready: `ok`, or 503 and why not.

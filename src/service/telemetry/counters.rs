@@ -181,6 +181,8 @@ counters! {
     {
         /// How long requests took.
         pub latencies: Latencies,
+        /// How often it has ticked; 0 before and after it serves.
+        pub ticks: LocalCounter,
         /// How long eviction cycles took that were asked for.
         pub evictions: Histogram,
         /// How long it worked in one piece.

@@ -35,6 +35,7 @@ pub mod cluster;
 pub mod commands;
 pub mod counters;
 pub mod histogram;
+pub mod hung_cores;
 pub mod latency;
 pub mod live;
 pub mod logs;

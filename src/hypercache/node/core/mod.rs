@@ -176,7 +176,7 @@ impl Core {
                         closers.iter().for_each(Aborter::shutdown_both);
                         self.serving.stop();
                     }
-                    CoreMessage::Exit => return,
+                    CoreMessage::Exit => return self.env.counters.ticks.set(0),
                 }
             }
             self.env.after_cluster();

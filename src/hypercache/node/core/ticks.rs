@@ -73,6 +73,7 @@ impl Core {
         self.env
             .spans
             .record_activities(&mut self.env.cluster.borrow_mut());
+        self.env.counters.ticks.add(1);
         self.report_readiness();
         if self.env.is_draining() {
             self.register.dismiss();

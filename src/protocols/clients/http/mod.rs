@@ -48,7 +48,7 @@ use crate::clients::keyspace::keys;
 use crate::cluster::Coordinator;
 use crate::commands::{Action, Command};
 use crate::hash::Placement;
-use crate::http::{Head, NO_STORE, Status};
+use crate::http::{Head, Status};
 use crate::namespace::Namespace;
 use crate::server::owners;
 use crate::server::{ApiError, Context, Pipeline, ResponseWriter, checks, http, routes};
@@ -270,13 +270,12 @@ fn respond_otherwise(
             let config = cluster.config();
             let core = config.core.index().to_string();
             let cores = config.cores.get().to_string();
-            let extra: [(&str, &[u8]); 4] = [
-                NO_STORE,
+            let extra: [(&str, &[u8]); 3] = [
                 ("X-Cache-Core", core.as_bytes()),
                 ("X-Cache-Cores", cores.as_bytes()),
                 ("X-Cache-Placement", Placement::chosen().name().as_bytes()),
             ];
-            writer.respond(Status::Ok, "text/plain", b"ok", &extra);
+            writer.liveness(&extra);
         }
     }
     Ok(None)

@@ -44,6 +44,7 @@ paths:
       summary: Liveness check; needs no credentials.
       responses:
         "200": { description: alive, content: { text/plain: { schema: { type: string, const: ok } } } }
+        "503": { description: a core is hung, content: { text/plain: { schema: { type: string } } } }
   /v1/openapi.yaml:
     get:
       operationId: getOpenAPISpec
