@@ -18,34 +18,10 @@ spec:
   dnsNames: [hyc-hypercache-mgmt.hyc-prod.svc.cluster.local, hyc-hypercache-mgmt.hyc-prod.svc]
 ---
 apiVersion: cert-manager.io/v1
-kind: Issuer
-metadata: {name: hyc-self-signed, namespace: hyc-prod}
-spec: {selfSigned: {}}
----
-# A CA only for this cluster's peers.
-apiVersion: cert-manager.io/v1
-kind: Certificate
-metadata: {name: hyc-peer-ca, namespace: hyc-prod}
-spec:
-  secretName: hyc-peer-ca
-  issuerRef: {name: hyc-self-signed, kind: Issuer}
-  isCA: true
-  commonName: hyc-peers
-  duration: 87600h
-  # A renewed Secret reaches each pod at another time. With a new key, the pods would refuse each other meanwhile.
-  privateKey: {algorithm: ECDSA, rotationPolicy: Never}
----
-apiVersion: cert-manager.io/v1
-kind: Issuer
-metadata: {name: hyc-peers, namespace: hyc-prod}
-spec:
-  ca: {secretName: hyc-peer-ca}
----
-apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata: {name: hyc-peer, namespace: hyc-prod}
 spec:
   secretName: hyc-peer-tls
-  issuerRef: {name: hyc-peers, kind: Issuer}
+  issuerRef: {name: hyc-peers, kind: Issuer}     # your own, or that of peer-ca.yaml
   dnsNames: ["*.hyc-hypercache-headless.hyc-prod.svc.cluster.local"]
   usages: [digital signature, server auth, client auth]

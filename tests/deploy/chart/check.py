@@ -897,6 +897,8 @@ class Chart(unittest.TestCase):
 
     def test_no_renewal_of_the_examples_credentials_splits_the_peers(self):
         objects = list(helm.yaml.safe_load_all((pages.ROOT / "examples/certificates.yaml").read_text()))
+        self.assertEqual({"Certificate"}, {it["kind"] for it in objects}, "it would replace an Issuer of the user's")
+        objects += helm.yaml.safe_load_all((pages.ROOT / "examples/peer-ca.yaml").read_text())
         issuers = {it["metadata"]["name"]: it["spec"] for it in objects if it["kind"] == "Issuer"}
         secrets = {it["spec"]["secretName"]: it["spec"] for it in objects if it["kind"] == "Certificate"}
         values = helm.yaml.safe_load((CHART / "examples/secured.yaml").read_text())
