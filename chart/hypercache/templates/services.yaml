@@ -1,10 +1,23 @@
 {{- include "hypercache.defaults" . -}}
 {{- $selector := include "hypercache.selectorLabels" . }}
 {{- $ports := include "hypercache.protocolPorts" . | fromYamlArray }}
+{{- $clientPorts := list }}
+{{- range $ports }}{{ if not .ofCore }}{{ $clientPorts = append $clientPorts . }}{{ end }}{{ end }}
 {{- define "hypercache.servicePort" -}}
 - name: {{ .name }}
   port: {{ .port }}
   targetPort: {{ .name }}
+{{- end }}
+{{- /* Linkerd needs the pods' opaque ports on each Service that has an address. Takes the root and the Service's ports. */}}
+{{- define "hypercache.meshAnnotations" -}}
+{{- $root := first . -}}
+{{- $name := "config.linkerd.io/opaque-ports" -}}
+{{- $ofPods := include "hypercache.opaquePorts" $root | splitList "," -}}
+{{- $ports := list -}}
+{{- range last . }}{{ if has (toString (int .port)) $ofPods }}{{ $ports = append $ports (int .port) }}{{ end }}{{ end -}}
+{{- if and $ports (not (hasKey ($root.Values.commonAnnotations | default dict) $name)) -}}
+{{ $name }}: {{ join "," $ports | quote }}
+{{- end -}}
 {{- end }}
 {{- define "hypercache.ipFamilies" -}}
 {{- with .Values.service.ipFamilyPolicy -}}
@@ -51,7 +64,8 @@ kind: Service
 metadata:
   name: {{ include "hypercache.fullname" . }}
   namespace: {{ .Release.Namespace }}
-  {{- include "hypercache.metadata" (list $ (dict "app.kubernetes.io/component" "client") .Values.service.client.annotations) | nindent 2 }}
+  {{- $annotations := include "hypercache.meshAnnotations" (list $ $clientPorts) | fromYaml | merge dict (.Values.service.client.annotations | default dict) }}
+  {{- include "hypercache.metadata" (list $ (dict "app.kubernetes.io/component" "client") $annotations) | nindent 2 }}
 spec:
   {{- with .Values.service.client }}
   type: {{ .type }}
@@ -86,10 +100,8 @@ spec:
       {{- with .Values.service.client.nodePort }}
       nodePort: {{ . }}
       {{- end }}
-    {{- range $ports }}
-    {{- if not .ofCore }}
+    {{- range $clientPorts }}
     {{- include "hypercache.servicePort" . | nindent 4 }}
-    {{- end }}
     {{- end }}
 ---
 apiVersion: v1
@@ -113,6 +125,9 @@ spec:
       nodePort: {{ . }}
       {{- end }}
 {{- if include "hypercache.hasPodServices" . }}
+{{- $podPorts := list }}
+{{- range include "hypercache.reachablePorts" . | fromYamlArray }}{{ if hasPrefix "redis" .name }}{{ $podPorts = append $podPorts . }}{{ end }}{{ end }}
+{{- $podAnnotations := include "hypercache.meshAnnotations" (list $ $podPorts) | fromYaml }}
 {{- range until (int (include "hypercache.podServices" .)) }}
 {{- $pod := printf "%s-%d" (include "hypercache.fullname" $) . }}
 ---
@@ -122,7 +137,7 @@ kind: Service
 metadata:
   name: {{ $pod }}-redis
   namespace: {{ $.Release.Namespace }}
-  {{- include "hypercache.metadata" (list $ (dict "app.kubernetes.io/component" "shard")) | nindent 2 }}
+  {{- include "hypercache.metadata" (list $ (dict "app.kubernetes.io/component" "shard") $podAnnotations) | nindent 2 }}
 spec:
   publishNotReadyAddresses: true
   {{- with include "hypercache.ipFamilies" $ }}
@@ -132,10 +147,8 @@ spec:
     {{- $selector | nindent 4 }}
     statefulset.kubernetes.io/pod-name: {{ $pod }}
   ports:
-    {{- range include "hypercache.reachablePorts" $ | fromYamlArray }}
-    {{- if hasPrefix "redis" .name }}
+    {{- range $podPorts }}
     {{- include "hypercache.servicePort" . | nindent 4 }}
-    {{- end }}
     {{- end }}
 {{- end }}
 {{- end }}

@@ -511,6 +511,18 @@ class Chart(unittest.TestCase):
         self.assertEqual("7900,6379,11211", opaque_ports("ports.dist=7900,ports.redis=6379,ports.memcached=11211"))
         self.assertEqual("7000-8000", opaque_ports(r"podAnnotations.config\.linkerd\.io/opaque-ports=7000-8000"))
 
+    def test_linkerd_takes_the_same_ports_of_services_for_tcp(self) -> None:
+        def opaque_ports(name: str, values: str) -> str | None:
+            metadata = template(["--set", values]).one("Service", name)["metadata"]
+            return metadata.get("annotations", {}).get("config.linkerd.io/opaque-ports")
+
+        cluster_mode = "redisCluster.enabled=true,ports.redis=6379,tls.client.existingSecret=tls"
+        self.assertEqual("6379,7000", opaque_ports("hyc-hypercache", cluster_mode))
+        self.assertRegex(opaque_ports("hyc-hypercache-0-redis", cluster_mode), "^6379,7000,7001,")
+        self.assertIsNone(opaque_ports("hyc-hypercache", "podAnnotations=null"))
+        for own in ("service.client.annotations", "commonAnnotations"):
+            self.assertEqual("1-9", opaque_ports("hyc-hypercache", rf"{cluster_mode},{own}.config\.linkerd\.io/opaque-ports=1-9"))
+
     def test_a_rolling_update_waits_for_each_pod(self):
         stateful = self.defaults.one("StatefulSet")["spec"]
         self.assertEqual(10, stateful["minReadySeconds"])
