@@ -79,7 +79,7 @@ impl Placement {
     /// The hash of a stored key.
     #[inline]
     pub fn hash(self, key: &[u8]) -> KeyHash {
-        let hash = xxhash_rust::xxh3::xxh3_64(key);
+        let hash = checksum(key);
         KeyHash(match self {
             Self::Hash => hash,
             Self::Slots => with_slot(hash, key),
@@ -103,6 +103,12 @@ impl Placement {
             Self::Slots => partition.index() * cores.get() % PARTITION_COUNT / cores.get(),
         }
     }
+}
+
+/// The hash of bytes that are no key, and so need no slot. Its low 52 bits are those of a [`KeyHash`].
+#[inline]
+pub fn checksum(bytes: &[u8]) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(bytes)
 }
 
 /// `hash` with the partition of the key's slot in its top bits.

@@ -28,7 +28,12 @@ static REMAINDERS: [[u16; 256]; STRIDE] = {
 /// The slot of a client's key: from the CRC of its hash tag, or of the whole key if it has none.
 #[inline]
 pub fn slot_of(key: &[u8]) -> u16 {
-    crc16(hash_tag(key).unwrap_or(key)) % SLOT_COUNT
+    crc16_unless(key, has_brace).unwrap_or_else(|| crc16_of_tag(key)) % SLOT_COUNT
+}
+
+#[inline(never)]
+fn crc16_of_tag(key: &[u8]) -> u16 {
+    crc16(hash_tag(key).unwrap_or(key))
 }
 
 /// The slot of all keys that match a pattern, if it has a hash tag before any wildcard.
@@ -44,17 +49,39 @@ pub fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     Some(&rest[..memchr::memchr(b'}', rest)?]).filter(|tag| !tag.is_empty())
 }
 
+/// Whether one of eight bytes is `{`.
+#[inline]
+fn has_brace(word: u64) -> bool {
+    let repeated = |byte: u8| u64::from_le_bytes([byte; STRIDE]);
+    let zero_if_brace = word ^ repeated(b'{');
+    zero_if_brace.wrapping_sub(repeated(1)) & !zero_if_brace & repeated(0x80) != 0
+}
+
 #[inline]
 fn crc16(bytes: &[u8]) -> u16 {
-    let (strides, rest) = bytes.as_chunks::<STRIDE>();
-    let crc = strides.iter().fold(0, |crc: u16, stride| {
-        let word = u64::from_le_bytes(*stride) ^ u64::from(crc.swap_bytes());
-        let terms = word.to_le_bytes().into_iter().zip(REMAINDERS.iter().rev());
-        terms.fold(0, |sum, (byte, table)| sum ^ table[usize::from(byte)])
-    });
-    rest.iter().fold(crc, |crc, &byte| {
-        (crc << 8) ^ REMAINDERS[0][usize::from((crc >> 8) as u8 ^ byte)]
-    })
+    crc16_unless(bytes, |_| false).unwrap_or_default()
+}
+
+/// The CRC, unless it `stops` at one of the strides. So a key without a tag is read only once.
+#[inline(always)]
+fn crc16_unless(bytes: &[u8], stops: impl Fn(u64) -> bool) -> Option<u16> {
+    // Leading zeros do not change this CRC, so they fill up the first stride.
+    let (head, strides) = bytes.as_rchunks::<STRIDE>();
+    let mut word = match bytes.first_chunk() {
+        Some(first) => u64::from_le_bytes(*first).unbounded_shl(8 * (STRIDE - head.len()) as u32),
+        None => (head.iter()).fold(0, |word, &byte| word >> 8 | u64::from(byte) << 56),
+    };
+    let (mut crc, mut strides) = (0_u16, strides.iter());
+    while !stops(word) {
+        let bytes = (word ^ u64::from(crc.swap_bytes())).to_le_bytes();
+        let terms = bytes.into_iter().zip(REMAINDERS.iter().rev());
+        crc = terms.fold(0, |sum, (byte, table)| sum ^ table[usize::from(byte)]);
+        match strides.next() {
+            Some(stride) => word = u64::from_le_bytes(*stride),
+            None => return Some(crc),
+        }
+    }
+    None
 }
 
 #[cfg(test)]
@@ -91,5 +118,13 @@ mod tests {
         assert_eq!(slot_of(b"a{foo}{bar}"), 12182);
         assert_eq!(slot_of(b"a{{foo}}"), slot_of(b"{foo"));
         assert_eq!(slot_of(b"{}{foo}"), crc16(b"{}{foo}") % SLOT_COUNT);
+    }
+
+    #[test]
+    fn a_tag_is_found_at_any_offset() {
+        for (before, behind) in (0..20).flat_map(|before| (0..20).map(move |it| (before, it))) {
+            let key = [&vec![0xFB; before][..], b"{foo}", &vec![b'z'; behind]].concat();
+            assert_eq!(slot_of(&key), 12182, "{before} and {behind} bytes");
+        }
     }
 }

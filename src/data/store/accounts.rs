@@ -10,7 +10,7 @@ use hashbrown::HashTable;
 use super::groups::GroupId;
 use super::item::Item;
 use crate::clock::UnixMs;
-use crate::hash::{CoreCount, KeyHash, Placement};
+use crate::hash::{CoreCount, KeyHash, Placement, checksum};
 use crate::namespace::{self, Namespace};
 
 /// How many namespaces are counted apart, besides the default one.
@@ -132,17 +132,22 @@ impl Account {
     }
 
     /// Counts a value in or out of its partition. Under hash placement, a sample tells enough.
-    #[inline]
-    pub(super) fn count_in_partition(&mut self, key: &[u8], cores: CoreCount, by: i32) {
+    #[inline(always)]
+    pub(super) fn count_in_partition(
+        &mut self,
+        hash: KeyHash,
+        key: &[u8],
+        cores: CoreCount,
+        by: i32,
+    ) {
+        let is_own = |it: &Namespace| !namespace::may_be_named(key) || it.key(key).is_some();
         if Placement::chosen() == Placement::Slots
-            && self
-                .usage
-                .namespace
-                .as_ref()
-                .is_some_and(|it| it.key(key).is_some())
+            && self.usage.namespace.as_ref().is_some_and(is_own)
         {
-            let place = KeyHash::of(key).partition().place(cores);
-            self.lens.resize(self.lens.len().max(place + 1), 0);
+            let place = hash.partition().place(cores);
+            if place >= self.lens.len() {
+                self.lens.resize(place + 1, 0);
+            }
             self.lens[place] = self.lens[place].wrapping_add_signed(by);
         }
     }
@@ -224,7 +229,7 @@ impl Accounts {
         if is_named(self.recent) {
             return Some(self.recent);
         }
-        let hash = KeyHash::of(name).0;
+        let hash = checksum(name);
         let found = self.by_name.find(hash, |&at| is_named(at.into()));
         found.map(|&at| at.into())
     }
@@ -274,7 +279,7 @@ impl Accounts {
     }
 
     fn index(&mut self, at: usize) {
-        let hash = |&at: &u8| KeyHash::of(self.named[usize::from(at)].name()).0;
+        let hash = |&at: &u8| checksum(self.named[usize::from(at)].name());
         let at = at as u8;
         self.by_name.insert_unique(hash(&at), at, hash);
     }

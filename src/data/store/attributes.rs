@@ -17,7 +17,7 @@ use super::write::{TooLarge, ValueIn};
 use crate::bytes::Reader;
 use crate::clock::{UnixMs, Version};
 use crate::collections::patch::Head;
-use crate::hash::KeyHash;
+use crate::hash::checksum;
 
 /// Maximum encoded size of an item's attributes. The length must fit in one byte.
 pub const ATTRIBUTES_BYTES_MAX: usize = u8::MAX as usize;
@@ -389,7 +389,7 @@ impl<'a> Attributes<'a> {
 }
 
 fn checksum_of(value: &[u8]) -> [u8; 4] {
-    (KeyHash::of(value).0 as u32).to_le_bytes()
+    (checksum(value) as u32).to_le_bytes()
 }
 
 /// A builder for [`Attributes`]. Set each attribute at most once.

@@ -763,7 +763,7 @@ impl Shard {
     fn insert(&mut self, hash: KeyHash, item: &NewItem<'_>, now: UnixMs) -> ItemId {
         let id = self.slab.insert(item);
         self.partitions.insert(&self.slab, hash, id);
-        self.make_room_and_link(id, now)
+        self.make_room_and_link(hash, id, now)
     }
 
     fn replace(
@@ -790,7 +790,7 @@ impl Shard {
             && self.groups[group].policy.is_volatile();
         let keeps_place = keeps_state && !changes_class;
         if !keeps_place {
-            self.unlist(old_id);
+            self.unlist(hash, old_id);
             if !keeps_state {
                 self.slab[old_id].set_state(0);
             }
@@ -823,16 +823,17 @@ impl Shard {
                 }
                 return id;
             }
-            self.unlist(id);
+            self.unlist(hash, id);
         }
-        self.make_room_and_link(id, now)
+        self.make_room_and_link(hash, id, now)
     }
 
     /// Takes an item out of its list and the wheel, and frees it without raising its floor.
     fn remove(&mut self, id: ItemId) {
+        let hash = self.slab[id].hash();
         self.unschedule(id);
-        self.unlist(id);
-        self.forget(self.slab[id].hash(), id);
+        self.unlist(hash, id);
+        self.forget(hash, id);
     }
 
     /// Takes an item out of the wheel, if it is there.
@@ -844,18 +845,15 @@ impl Shard {
     }
 
     /// Unlinks an item from its list.
-    fn unlist(&mut self, id: ItemId) {
+    fn unlist(&mut self, hash: KeyHash, id: ItemId) {
         let item = &self.slab[id];
         let (is_kept, is_tombstone) = (item.is_kept(), item.is_tombstone());
-        if !is_tombstone {
-            self.uncount_value(id);
-        }
-        let group = self.group_of(id);
-        match (is_kept, is_tombstone) {
-            _ if Overdue::contains(&self.slab, id) => self.unlist_overdue(id),
-            (true, _) => self.kept.remove(&mut self.slab, id),
-            (_, true) => self.tombstones.remove(&mut self.slab, id),
-            _ => self.groups[group].policy.remove(&mut self.slab, id),
+        let group = (!is_tombstone).then(|| self.uncount_value(hash, id));
+        match group {
+            None if Overdue::contains(&self.slab, id) => self.unlist_overdue(hash, id),
+            _ if is_kept => self.kept.remove(&mut self.slab, id),
+            None => self.tombstones.remove(&mut self.slab, id),
+            Some(group) => self.groups[group].policy.remove(&mut self.slab, id),
         }
     }
 

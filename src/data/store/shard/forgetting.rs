@@ -153,14 +153,15 @@ impl Shard {
     }
 
     /// Gives up an expired item or a surplus tombstone, which is in no list and not in the wheel.
-    pub(super) fn retire(&mut self, id: ItemId) {
-        self.retire_as(id, self.slab.item(id).origin());
+    pub(super) fn retire(&mut self, hash: KeyHash, id: ItemId) {
+        self.retire_as(hash, id, self.slab.item(id).origin());
     }
 
-    fn retire_as(&mut self, id: ItemId, origin: Origin) {
+    fn retire_as(&mut self, hash: KeyHash, id: ItemId, origin: Origin) {
         // In a full shard, a lone overdue tombstone would make way for the next write.
         let is_pressed = self.has_only_paid_overdue() && self.is_full();
         self.give_up(
+            hash,
             id,
             origin,
             is_pressed || planted(Mutation::ForgetBeforeHorizon),
@@ -180,12 +181,14 @@ impl Shard {
         let Some(id) = self.partitions.with_hash(&self.slab, hash).find(is_meant) else {
             return;
         };
+        // A peer names only a part of the hash.
+        let hash = self.slab[id].hash();
         self.note_denied(id);
         self.unschedule(id);
-        self.unlist(id);
+        self.unlist(hash, id);
         match self.slab[id].is_tombstone() {
-            true => self.retire(id),
-            false => self.retire_as(id, Origin::DENIAL),
+            true => self.retire(hash, id),
+            false => self.retire_as(hash, id, Origin::DENIAL),
         }
         self.make_room(self.items_max, &mut ItemId::default());
         self.tidy(1);
@@ -198,14 +201,14 @@ impl Shard {
     }
 
     /// Gives up an evicted value, which is in no list and not in the wheel.
-    pub(super) fn retire_evicted(&mut self, id: ItemId) {
+    pub(super) fn retire_evicted(&mut self, hash: KeyHash, id: ItemId) {
         // Other owners have the value under its own origin, so its tombstone must outrank that.
-        self.give_up(id, Origin::DENIAL, true);
+        self.give_up(hash, id, Origin::DENIAL, true);
     }
 
     /// Gives up a value that was evicted for its namespace's quota. See [`super::quotas`].
-    pub(super) fn retire_over_quota(&mut self, id: ItemId) {
-        self.give_up(id, Origin::DENIAL, false);
+    pub(super) fn retire_over_quota(&mut self, hash: KeyHash, id: ItemId) {
+        self.give_up(hash, id, Origin::DENIAL, false);
     }
 
     /// Whether quotas pay for all overdue tombstones, if there are any.
@@ -221,8 +224,7 @@ impl Shard {
         self.overdue.insert(&mut self.slab, id);
     }
 
-    pub(super) fn unlist_overdue(&mut self, id: ItemId) {
-        let hash = self.slab[id].hash();
+    pub(super) fn unlist_overdue(&mut self, hash: KeyHash, id: ItemId) {
         let overdue = self.floors.overdue_mut(hash.partition());
         *overdue = overdue.without(self.slab.item(id).digest(hash));
         let group = self.group_of(id);
@@ -230,8 +232,7 @@ impl Shard {
         self.overdue.remove(&mut self.slab, id);
     }
 
-    fn give_up(&mut self, id: ItemId, origin: Origin, is_pressed: bool) {
-        let hash = self.slab[id].hash();
+    fn give_up(&mut self, hash: KeyHash, id: ItemId, origin: Origin, is_pressed: bool) {
         let is_held = self.floors.horizon(hash.partition()).is_some();
         let must_go = is_pressed && (is_held || planted(Mutation::UnheldRaisesFloor));
         match must_go || self.is_covered(hash, id) {
@@ -300,7 +301,7 @@ impl Shard {
         self.overdue.unchecked -= 1;
         let hash = self.slab[id].hash();
         if self.is_covered(hash, id) {
-            self.unlist_overdue(id);
+            self.unlist_overdue(hash, id);
             self.forget_for_good(hash, id);
             self.tidy(1);
         } else {
@@ -325,7 +326,7 @@ impl Shard {
             self.overdue.move_to_back(&mut self.slab, id);
             return false;
         }
-        self.unlist_overdue(id);
+        self.unlist_overdue(hash, id);
         self.forget_for_good(hash, id);
         true
     }
@@ -385,20 +386,20 @@ impl Shard {
     /// Removes an expired item that has already left the wheel.
     fn expire(&mut self, id: ItemId, now: UnixMs) {
         let item = self.slab.item(id);
-        let known = item.resident();
+        let (hash, known) = (item.hash(), item.resident());
         match known.tombstone {
             true => self.stats.tombstones_expired += 1,
             false => self.stats.expired += 1,
         }
         let kept_key = (item.is_kept() && !known.tombstone).then(|| item.key().to_vec());
-        self.unlist(id);
+        self.unlist(hash, id);
         if let Some(key) = kept_key {
             // A released lock stays on record as long as a delete; see [`super::super::kept`].
-            self.forget(KeyHash::of(&key), id);
+            self.forget(hash, id);
             let expires_at = self.tombstone_expiry(known.expires_at.unwrap_or(now));
             self.bury(&key, known, expires_at, true, now);
         } else {
-            self.retire(id);
+            self.retire(hash, id);
             self.make_room(self.items_max, &mut ItemId::default());
         }
         self.tidy(1);

@@ -114,11 +114,11 @@ impl Shard {
         }
         let charge = self.slab.item(id).charge();
         while self.groups[group].exceeds_quota(charge)
-            && let Some(victim) = self.take_victim(group, Shortage::Bytes)
+            && let Some((hash, victim)) = self.take_victim(group, Shortage::Bytes)
         {
             let account = self.accounts.of(self.slab[victim].key());
             account.usage.quota_evictions += 1;
-            self.retire_over_quota(victim);
+            self.retire_over_quota(hash, victim);
         }
     }
 }

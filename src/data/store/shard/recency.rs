@@ -44,11 +44,10 @@ impl Shard {
 
     /// Notes for the key's co-owners that an item is about to go for lack of room.
     #[inline]
-    pub(super) fn note_victim(&mut self, id: ItemId) {
+    pub(super) fn note_victim(&mut self, hash: KeyHash, id: ItemId) {
         if self.hits.is_some() && self.victims.len() < HITS_MAX {
             let item = self.slab.item(id);
-            self.victims
-                .push((item.hash(), item.version(), item.origin()));
+            self.victims.push((hash, item.version(), item.origin()));
         }
     }
 

@@ -6,6 +6,7 @@ use super::super::item::ItemId;
 use super::super::pool::Size;
 use super::{Overdue, Shard};
 use crate::clock::UnixMs;
+use crate::hash::KeyHash;
 
 impl Shard {
     /// Evicts up to `count` values, never kept ones. Returns the number evicted.
@@ -19,7 +20,12 @@ impl Shard {
     }
 
     /// Makes room for an unlisted item, then links it into its list and the wheel.
-    pub(super) fn make_room_and_link(&mut self, mut id: ItemId, now: UnixMs) -> ItemId {
+    pub(super) fn make_room_and_link(
+        &mut self,
+        hash: KeyHash,
+        mut id: ItemId,
+        now: UnixMs,
+    ) -> ItemId {
         let item = self.slab.item(id);
         let (is_kept, is_tombstone) = (item.is_kept(), item.is_tombstone());
         match (is_kept, is_tombstone) {
@@ -40,14 +46,10 @@ impl Shard {
             (true, false) => {}
         }
         self.make_room(self.items_max - usize::from(!is_tombstone), &mut id);
-        if !is_tombstone {
-            self.count_value(id);
-        }
-        let group = self.group_of(id);
-        match (is_kept, is_tombstone) {
-            (true, _) => self.kept.insert(&mut self.slab, id),
-            (_, true) => self.tombstones.push_back(&mut self.slab, id),
-            _ => self.groups[group].policy.insert(&mut self.slab, id),
+        match (!is_tombstone).then(|| self.count_value(hash, id)) {
+            _ if is_kept => self.kept.insert(&mut self.slab, id),
+            None => self.tombstones.push_back(&mut self.slab, id),
+            Some(group) => self.groups[group].policy.insert(&mut self.slab, id),
         }
         self.wheel.insert(&mut self.slab, id, now);
         id
@@ -84,16 +86,23 @@ impl Shard {
 
     pub(super) fn evict_one(&mut self, shortage: Shortage) -> bool {
         let victim = self.take_victim(self.groups.to_evict_from(shortage), shortage);
-        victim.inspect(|&id| self.retire_evicted(id)).is_some()
+        victim
+            .inspect(|&(hash, id)| self.retire_evicted(hash, id))
+            .is_some()
     }
 
     /// Takes a group's next victim out of its list and the wheel, and counts its eviction.
-    pub(super) fn take_victim(&mut self, group: GroupId, shortage: Shortage) -> Option<ItemId> {
+    pub(super) fn take_victim(
+        &mut self,
+        group: GroupId,
+        shortage: Shortage,
+    ) -> Option<(KeyHash, ItemId)> {
         let id = self.groups[group].evict(&mut self.slab, shortage)?;
+        let hash = self.slab[id].hash();
         self.accounts.of(self.slab[id].key()).usage.evictions += 1;
         self.note_eviction(id);
-        self.note_victim(id);
-        self.uncount_value(id);
+        self.note_victim(hash, id);
+        self.uncount_value(hash, id);
         self.wheel.remove(&mut self.slab, id);
         // Operators take these for lost keys, and for a sign that memory is short.
         if !self.groups[group].is_for_scripts {
@@ -106,7 +115,7 @@ impl Shard {
                 self.rounds.deferral.note_eviction(charge, group_bytes);
             }
         }
-        Some(id)
+        Some((hash, id))
     }
 
     /// Drops the oldest tombstone or, if there is none, the oldest kept item. The latter happens
@@ -117,22 +126,24 @@ impl Shard {
     }
 
     pub(super) fn purge(&mut self, id: ItemId) {
+        let hash = self.slab[id].hash();
         match self.slab[id].is_tombstone() {
             true => self.stats.tombstones_purged += 1,
             false => self.stats.unkept += 1,
         }
         self.unschedule(id);
-        self.unlist(id);
-        self.forget_for_good(self.slab[id].hash(), id);
+        self.unlist(hash, id);
+        self.forget_for_good(hash, id);
     }
 
     /// Takes a tombstone out of its queue, which is at its limit.
     pub(super) fn retire_tombstone(&mut self, id: ItemId) {
+        let hash = self.slab[id].hash();
         self.stats.tombstones_purged += 1;
-        self.note_victim(id);
+        self.note_victim(hash, id);
         self.unschedule(id);
-        self.unlist(id);
-        self.retire(id);
+        self.unlist(hash, id);
+        self.retire(hash, id);
     }
 
     /// Compacts fragmented size classes: at most one page for each item `removed`.

@@ -214,13 +214,14 @@ impl Shard {
 
     /// Evicts the item that the received rope will replace. It is no longer served, unlike the others.
     fn evict_outdated(&mut self, key: &[u8]) {
-        if let Some(id) = self.find(KeyHash::of(key), key)
+        let hash = KeyHash::of(key);
+        if let Some(id) = self.find(hash, key)
             && self.slab.item(id).large().is_some()
             && !self.slab[id].is_kept()
         {
             self.unschedule(id);
-            self.unlist(id);
-            self.retire_over_quota(id);
+            self.unlist(hash, id);
+            self.retire_over_quota(hash, id);
         }
     }
 

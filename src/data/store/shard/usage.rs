@@ -4,6 +4,7 @@
 use super::super::accounts::{Counted, NamespaceUsage};
 use super::super::curve::{Curve, CurveCounts, Room, Value};
 use super::super::eviction::Policy;
+use super::super::groups::GroupId;
 use super::super::item::{ItemId, ItemView};
 use super::super::span::Span;
 use super::Shard;
@@ -60,32 +61,34 @@ impl Shard {
         }
     }
 
-    /// Counts a value that enters its list.
+    /// Counts a value that enters its list, and returns its group.
     #[inline]
-    pub(super) fn count_value(&mut self, id: ItemId) {
+    pub(super) fn count_value(&mut self, hash: KeyHash, id: ItemId) -> GroupId {
         let item = self.slab.item(id);
         let account = self.accounts.of(item.key());
         self.len += 1;
-        account.count_in_partition(item.key(), self.partitions.cores(), 1);
+        account.count_in_partition(hash, item.key(), self.partitions.cores(), 1);
         let counted = Counted::of(item);
         account.usage.add_item(counted);
         if !item.is_kept() {
             self.groups[account.group].add(counted.charge, counted.is_persistent());
         }
+        account.group
     }
 
     /// Undoes [`Shard::count_value`].
     #[inline]
-    pub(super) fn uncount_value(&mut self, id: ItemId) {
+    pub(super) fn uncount_value(&mut self, hash: KeyHash, id: ItemId) -> GroupId {
         let item = self.slab.item(id);
         let account = self.accounts.of(item.key());
         self.len -= 1;
-        account.count_in_partition(item.key(), self.partitions.cores(), -1);
+        account.count_in_partition(hash, item.key(), self.partitions.cores(), -1);
         let counted = Counted::of(item);
         account.usage.remove_item(counted);
         if !item.is_kept() {
             self.groups[account.group].remove(counted.charge, counted.is_persistent());
         }
+        account.group
     }
 
     /// Counts an evictable value in place of the one that it has overwritten.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::clients::update::Shared;
 use crate::commands::change::Present;
-use crate::hash::{KeyHash, splitmix64};
+use crate::hash::{checksum, splitmix64};
 
 /// Stands for an item's value and expiry. A version would not do: the changes of a group share one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub struct Fingerprint(u64);
 impl Fingerprint {
     pub fn of(item: Option<Present<'_>>) -> Self {
         Self(item.map_or(0, |item| {
-            KeyHash::of(item.value).0 ^ splitmix64(item.expires_at.map_or(0, |at| at.0))
+            checksum(item.value) ^ splitmix64(item.expires_at.map_or(0, |at| at.0))
         }))
     }
 }

@@ -25,7 +25,7 @@ use crate::clock::UnixMs;
 use crate::cluster::pubsub::Messages;
 use crate::commands::Outcome;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
-use crate::hash::KeyHash;
+use crate::hash::splitmix64;
 use crate::server::pipeline::Replier;
 use crate::server::{Context, Responses};
 use crate::store::{Attributes, ValueView};
@@ -53,7 +53,7 @@ pub fn fresh_seed() -> u64 {
         static COUNT: Cell<u64> = Cell::new(RandomState::new().hash_one(()));
     }
     COUNT.set(COUNT.get().wrapping_add(1));
-    KeyHash::of(&COUNT.get().to_le_bytes()).0
+    splitmix64(COUNT.get())
 }
 
 impl Request {

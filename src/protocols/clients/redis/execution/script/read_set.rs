@@ -15,7 +15,7 @@ use crate::clients::write_level;
 use crate::clock::UnixMs;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::{Action, Change, Command, CommandId, Condition, Consistency, Outcome};
-use crate::hash::KeyHash;
+use crate::hash::checksum;
 use crate::namespace::Namespace;
 use crate::store::{ValueIn, ValueView};
 use crate::telemetry::refusals::Refusal;
@@ -131,13 +131,13 @@ impl ReadSet {
     }
 
     pub fn exists(&self, name: &[u8]) -> Option<bool> {
-        self.existence.get(&KeyHash::of(name).0).copied()
+        self.existence.get(&checksum(name)).copied()
     }
 
     pub fn note_existence(&mut self, name: &[u8], exists: Option<bool>) {
         match exists {
-            Some(exists) => self.existence.insert(KeyHash::of(name).0, exists),
-            None => self.existence.remove(&KeyHash::of(name).0),
+            Some(exists) => self.existence.insert(checksum(name), exists),
+            None => self.existence.remove(&checksum(name)),
         };
     }
 

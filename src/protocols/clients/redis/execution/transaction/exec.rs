@@ -25,7 +25,7 @@ use crate::clients::redis::time::Moment;
 use crate::namespace;
 
 use crate::cluster::pubsub::Messages;
-use crate::hash::KeyHash;
+use crate::hash::checksum;
 use crate::namespace::Namespace;
 
 /// A transaction that is running.
@@ -329,7 +329,7 @@ impl Exec {
         }
         let hashes = |index| {
             let (command, args) = self.requests.get(index);
-            keys_of(command, args).map(|key| KeyHash::of(key).0)
+            keys_of(command, args).map(checksum)
         };
         let publishes = self.publishes_for(segment.clone()).is_some();
         if publishes || self.stage == Stage::Watching {
