@@ -434,6 +434,7 @@ impl LocalStore {
         Ok(applied)
     }
 
+    #[inline(always)]
     fn apply_with(
         &mut self,
         apply: impl FnOnce(&mut Shard, Write<'_>, UnixMs) -> Result<Applied, TooLarge>,

@@ -90,6 +90,11 @@ impl NamespaceUsage {
             self.expiries_ms -= u128::from(at.0);
         }
     }
+
+    #[inline]
+    pub(super) fn move_expiry(&mut self, from: UnixMs, to: UnixMs) {
+        self.expiries_ms = self.expiries_ms + u128::from(to.0) - u128::from(from.0);
+    }
 }
 
 /// What an account counts of a value.

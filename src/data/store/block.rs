@@ -105,6 +105,14 @@ impl Form {
         let origin = origins.acquire(new.origin)?;
         Some(Self::Short { origin, life_ms })
     }
+
+    #[inline]
+    pub(super) fn origin_number(self) -> Option<OriginNumber> {
+        match self {
+            Self::Short { origin, .. } => Some(origin),
+            Self::Long => None,
+        }
+    }
 }
 
 /// The properties that determine an item's size.
@@ -120,7 +128,7 @@ pub(super) struct Shape {
 impl Shape {
     /// An upper bound on the item's memory, including a shared value. Exact for kept items, which
     /// use the long form.
-    #[inline]
+    #[inline(always)]
     pub(super) fn charge(self) -> usize {
         let shared = if self.shared {
             shared_charge(self.value_len)

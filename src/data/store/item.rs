@@ -291,7 +291,7 @@ impl Deref for Item<'_> {
 
 impl<'a> Item<'a> {
     /// The item's memory use, including a shared value.
-    #[inline]
+    #[inline(always)]
     pub(super) fn charge(self) -> usize {
         self.bytes().len() + self.large().map_or(0, Large::charge)
     }
@@ -330,7 +330,7 @@ impl<'a> Item<'a> {
     }
 
     /// The metadata for last-writer-wins.
-    #[inline]
+    #[inline(always)]
     pub(super) fn resident(self) -> Resident {
         Resident {
             version: self.version(),
@@ -341,7 +341,7 @@ impl<'a> Item<'a> {
     }
 
     /// The item's contribution to its partition's digest. `hash` must be its key's hash.
-    #[inline]
+    #[inline(always)]
     pub(super) fn digest(self, hash: KeyHash) -> Digest {
         Digest::of(hash, self.version(), self.origin(), self.is_tombstone())
     }

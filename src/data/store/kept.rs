@@ -116,7 +116,7 @@ impl Tiers {
 
 /// The lists of [`Kept`], in the order in which they give way as a last resort.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Pool {
+pub(super) enum Pool {
     Tombstones,
     Lasting,
     /// Each stands for a kept value of another owner, which bounds their number.
@@ -127,7 +127,8 @@ enum Pool {
 }
 
 impl Pool {
-    fn of(item: Item<'_>) -> Self {
+    #[inline(always)]
+    pub(super) fn of(item: Item<'_>) -> Self {
         match item.is_tombstone() {
             true if item.origin() == Origin::DOUBT => Self::Doubts,
             true => Self::Tombstones,
@@ -241,6 +242,14 @@ impl Kept {
         let group = self.group_of(slab.item(id));
         group.bytes -= slab.item(id).charge();
         group.list.remove(slab, id);
+    }
+
+    /// Makes an item of the pool `from` the newest, after it was overwritten in its block.
+    pub(super) fn renew(&mut self, slab: &mut Slab, id: ItemId, from: Pool) {
+        let group = &mut self.groups[from as usize];
+        group.bytes -= slab.item(id).charge();
+        group.list.remove(slab, id);
+        self.insert(slab, id);
     }
 
     /// Relinks an item that has moved to `id`.

@@ -87,7 +87,7 @@ impl List {
     }
 
     /// Unlinks an item, which must be in this list.
-    #[inline]
+    #[inline(always)]
     pub(super) fn remove(&mut self, slab: &mut Slab, id: ItemId) {
         let (prev, next) = (slab[id].prev(), slab[id].next());
         match prev.some() {

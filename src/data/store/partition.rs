@@ -88,6 +88,7 @@ impl Partitions {
     }
 
     /// Updates the digests after an overwrite.
+    #[inline(always)]
     pub(super) fn replaced(&mut self, hash: KeyHash, old: Digest, new: Digest) {
         self.update_digests(self.place_for(hash), hash, old, new);
     }

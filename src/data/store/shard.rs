@@ -63,7 +63,7 @@ use super::eviction::{EvictionPolicy, Evictor, Heat, Policy};
 use super::floors::Floors;
 use super::groups::{GroupConfig, GroupId, Groups, ITEM_BYTES_GUESS};
 use super::item::{Body, Item, ItemId, ItemView, NewItem, Resident, StoredItem};
-use super::kept::{Kept, Tiers};
+use super::kept::{self, Kept, Tiers};
 use super::list::List;
 use super::marks::{Fate, Marks};
 use super::partition::Partitions;
@@ -385,7 +385,7 @@ impl Shard {
     }
 
     /// The key's item, even if it is deleted or expired. Its heat is not looked up.
-    #[inline]
+    #[inline(always)]
     pub fn entry(&self, hash: KeyHash, key: &[u8]) -> Option<StoredItem<'_>> {
         let (_, item) = self.partitions.find(&self.slab, hash, key)?;
         self.stored_with(item, || Heat::UNKNOWN)
@@ -422,14 +422,14 @@ impl Shard {
     ///
     /// The greatest (version, origin) wins. A duplicate is stale, so writes may arrive late, twice
     /// and in any order. An absent key counts as deleted at its floor.
-    #[inline]
+    #[inline(always)]
     pub fn apply(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
         self.apply_within(write, false, now)
     }
 
     /// Like [`Shard::apply`], for a write that another node or an earlier run has admitted under a
     /// value limit of its own. It only has to fit.
-    #[inline]
+    #[inline(always)]
     pub fn apply_admitted(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
         self.apply_within(write, true, now)
     }
@@ -546,6 +546,7 @@ impl Shard {
         self.check_size(write, false)
     }
 
+    #[inline(always)]
     fn check_size(&self, write: &Write<'_>, is_admitted: bool) -> Result<(), TooLarge> {
         let check = |bytes, bytes_max| {
             if bytes > bytes_max {
@@ -597,7 +598,7 @@ impl Shard {
     }
 
     /// Whether a write that overwrites `replaced` asks to be kept from eviction, and there is room to keep it.
-    #[inline]
+    #[inline(always)]
     fn keeps_instead(&self, write: &Write<'_>, replaced: Option<Item<'_>>) -> bool {
         match write.content {
             Content::Value { attributes, .. } => {
@@ -783,9 +784,14 @@ impl Shard {
         self.partitions.replaced(hash, old.digest(hash), digest);
         // Only an evictable value that replaces another inherits its standing with the policy.
         let keeps_state = !(old.is_tombstone() || old.is_kept() || is_tombstone || item.kept);
-        let counted = Counted::of(old);
+        let (counted, old_pool) = (Counted::of(old), (item.kept).then(|| kept::Pool::of(old)));
+        let old_expiry = old.expires_at();
+        if replaces == Replaces::Another && !is_tombstone && self.slab.overwrite(old_id, item) {
+            self.follow_overwrite(old_id, item, old_expiry, old_pool);
+            return old_id;
+        }
         self.unschedule(old_id);
-        let group = self.group_of(old_id);
+        let group = self.group_of_key(item.key);
         let changes_class = counted.is_persistent() != item.expires_at.is_none()
             && self.groups[group].policy.is_volatile();
         let keeps_place = keeps_state && !changes_class;
@@ -826,6 +832,26 @@ impl Shard {
             self.unlist(hash, id);
         }
         self.make_room_and_link(hash, id, now)
+    }
+
+    /// Updates the wheel and the lists for a value that took the block of the old one, and so needs no room.
+    #[inline(always)]
+    fn follow_overwrite(
+        &mut self,
+        id: ItemId,
+        item: &NewItem<'_>,
+        old_expiry: Option<UnixMs>,
+        old_pool: Option<kept::Pool>,
+    ) {
+        let account = self.accounts.of(item.key);
+        if let Some((from, to)) = old_expiry.zip(item.expires_at) {
+            account.usage.move_expiry(from, to);
+            self.wheel.reschedule(&mut self.slab, id, from, to);
+        }
+        match old_pool {
+            Some(pool) => self.kept.renew(&mut self.slab, id, pool),
+            None => _ = self.groups[account.group].policy.access(&mut self.slab, id),
+        }
     }
 
     /// Takes an item out of its list and the wheel, and frees it without raising its floor.

@@ -38,7 +38,7 @@ impl Slab {
     }
 
     /// The bytes that an eviction policy counts for an item.
-    #[inline]
+    #[inline(always)]
     pub(super) fn weight(&self, id: ItemId) -> usize {
         match self.is_miniature {
             false => self.item(id).charge(),
@@ -91,6 +91,34 @@ impl Slab {
         block.set_next(next);
         block.set_state(state);
         (id, shared)
+    }
+
+    /// Writes a small value over one of the same layout, so that all links stay valid. Returns false,
+    /// and changes nothing, if the layouts differ.
+    #[inline(always)]
+    pub(super) fn overwrite(&mut self, id: ItemId, new: &NewItem<'_>) -> bool {
+        let block = Block::of_mut(self.pool.block_mut(id));
+        let is_alike = !block.is_tombstone()
+            && block.shared_number().is_none()
+            && block.is_kept() == new.kept
+            && block.is_persistent() == new.expires_at.is_none();
+        let (Body::Inline(value), true) = (&new.body, is_alike) else {
+            return false;
+        };
+        let form = Form::short(new, &mut self.origins).unwrap_or(Form::Long);
+        let mut unused = form.origin_number();
+        let fits = unused.is_some() == block.origin_number().is_some()
+            && block_bytes(new.shape().bytes(form)) == block.bytes().len();
+        if fits {
+            unused = block.origin_number();
+            let state = block.state();
+            block.fill(new, form, value);
+            block.set_state(state);
+        }
+        if let Some(number) = unused {
+            self.origins.release(number);
+        }
+        fits
     }
 
     /// An item's large value, to change in place. The item must be replaced afterwards.

@@ -89,6 +89,16 @@ impl Wheel {
         self.link(slab, id, at);
     }
 
+    /// Follows the new expiry of an item that is in the wheel. If its slot stays, no other item is touched.
+    #[inline]
+    pub(super) fn reschedule(&mut self, slab: &mut Slab, id: ItemId, from: UnixMs, to: UnixMs) {
+        let may_be_postponed = from.0 >> TICK_BITS <= self.current;
+        if may_be_postponed || from != to && self.slot_for(from) != self.slot_for(to) {
+            self.unlink(slab, id);
+            self.link(slab, id, to);
+        }
+    }
+
     /// Takes back an item that was due. It is due again in the tick after `until`, or earlier.
     pub(super) fn postpone(&mut self, slab: &mut Slab, id: ItemId, until: UnixMs) {
         self.len += 1;
@@ -190,12 +200,19 @@ impl Wheel {
         None
     }
 
-    fn link(&mut self, slab: &mut Slab, id: ItemId, at: UnixMs) {
+    /// The level and the slot for a time.
+    #[inline]
+    fn slot_for(&self, at: UnixMs) -> (usize, usize) {
         // An already expired item goes into the current tick.
         let tick = (at.0 >> TICK_BITS).max(self.current);
         let highest_differing = (tick ^ self.current).checked_ilog2().unwrap_or(0);
         let level = (highest_differing / SLOT_BITS) as usize;
-        let slot = digit(tick, level);
+        (level, digit(tick, level))
+    }
+
+    #[inline(always)]
+    fn link(&mut self, slab: &mut Slab, id: ItemId, at: UnixMs) {
+        let (level, slot) = self.slot_for(at);
         let next = self.first[level][slot];
         if let Some(next) = next.some() {
             slab[next].set_wheel_prev(id);
@@ -207,6 +224,7 @@ impl Wheel {
         self.occupied[level] |= 1 << slot;
     }
 
+    #[inline(always)]
     fn unlink(&mut self, slab: &mut Slab, id: ItemId) {
         let (prev, next) = slab[id].wheel_links();
         if let Some(next) = next.some() {

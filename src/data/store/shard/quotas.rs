@@ -89,7 +89,7 @@ impl Shard {
     }
 
     #[inline]
-    fn group_of_key(&self, key: &[u8]) -> GroupId {
+    pub(super) fn group_of_key(&self, key: &[u8]) -> GroupId {
         match namespace::may_be_named(key) {
             false => GroupId::DEFAULT,
             true => self.accounts.group_of(key),

@@ -102,8 +102,14 @@ impl Shard {
     /// is cold, they evict it.
     #[inline]
     pub fn presume_used(&mut self, hash: KeyHash, key: &[u8]) {
-        if self.floors.horizon(hash.partition()).is_none()
-            && self.presumed_bytes < self.bytes_max / PRESUMED_SHARE
+        if self.floors.horizon(hash.partition()).is_none() {
+            self.presume_used_in_copy(hash, key);
+        }
+    }
+
+    #[cold]
+    fn presume_used_in_copy(&mut self, hash: KeyHash, key: &[u8]) {
+        if self.presumed_bytes < self.bytes_max / PRESUMED_SHARE
             && let Some((id, _)) = self.partitions.find(&self.slab, hash, key)
             && self.is_evictable(id)
             && self.heat(id) == Heat::UNKNOWN

@@ -45,7 +45,10 @@ impl Shard {
             (false, false) => self.make_room_in_quota(id),
             (true, false) => {}
         }
-        self.make_room(self.items_max - usize::from(!is_tombstone), &mut id);
+        let len_max = self.items_max - usize::from(!is_tombstone);
+        if self.is_over(len_max) {
+            self.make_room(len_max, &mut id);
+        }
         match (!is_tombstone).then(|| self.count_value(hash, id)) {
             _ if is_kept => self.kept.insert(&mut self.slab, id),
             None => self.tombstones.push_back(&mut self.slab, id),
@@ -55,9 +58,14 @@ impl Shard {
         id
     }
 
+    #[inline(always)]
+    fn is_over(&self, len_max: usize) -> bool {
+        self.len > len_max || self.bytes() > self.bytes_max
+    }
+
     /// Evicts until at most `len_max` values are listed and the byte bound holds.
     pub(super) fn make_room(&mut self, len_max: usize, unlisted: &mut ItemId) {
-        while self.len > len_max || self.bytes() > self.bytes_max {
+        while self.is_over(len_max) {
             // If only bytes are over the limit, try compaction before eviction.
             if self.len <= len_max && (self.shrink(unlisted) || self.purge_overdue(false)) {
                 continue;

@@ -62,7 +62,7 @@ impl Shard {
     }
 
     /// Counts a value that enters its list, and returns its group.
-    #[inline]
+    #[inline(always)]
     pub(super) fn count_value(&mut self, hash: KeyHash, id: ItemId) -> GroupId {
         let item = self.slab.item(id);
         let account = self.accounts.of(item.key());
@@ -77,7 +77,7 @@ impl Shard {
     }
 
     /// Undoes [`Shard::count_value`].
-    #[inline]
+    #[inline(always)]
     pub(super) fn uncount_value(&mut self, hash: KeyHash, id: ItemId) -> GroupId {
         let item = self.slab.item(id);
         let account = self.accounts.of(item.key());
