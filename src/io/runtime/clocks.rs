@@ -60,7 +60,36 @@ pub fn boot_ms() -> u64 {
     since.tv_sec as u64 * 1000 + since.tv_nsec as u64 / 1_000_000
 }
 
+/// A reading of the boot clock in nanoseconds. Requests are timed with it: it also gives cluster time, and a
+/// difference is one subtraction, unlike that of two `Instant`s.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BootNs(pub u64);
+
+impl BootNs {
+    #[inline]
+    pub fn now() -> Self {
+        let since = boot_time();
+        Self(since.tv_sec as u64 * 1_000_000_000 + since.tv_nsec as u64)
+    }
+
+    #[inline]
+    pub fn as_ms(self) -> u64 {
+        self.0 / 1_000_000
+    }
+
+    #[inline]
+    pub fn ns_since(self, earlier: Self) -> u64 {
+        self.0.saturating_sub(earlier.0)
+    }
+
+    #[inline]
+    pub fn elapsed_ns(self) -> u64 {
+        Self::now().ns_since(self)
+    }
+}
+
 /// Through libc: in a static binary rustix does not find the vDSO, and makes a system call.
+#[inline]
 fn boot_time() -> libc::timespec {
     let mut time = libc::timespec {
         tv_sec: 0,

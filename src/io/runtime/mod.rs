@@ -53,7 +53,8 @@ use self::glommio as backend;
 
 pub use self::alarm::Alarm;
 pub use self::clocks::{
-    ClusterClock, boot_id, boot_ms, corrected_wall_micros, set_median_wall, wall_skew_ms, wall_time,
+    BootNs, ClusterClock, boot_id, boot_ms, corrected_wall_micros, set_median_wall, wall_skew_ms,
+    wall_time,
 };
 pub use self::connection_timeouts::{CUT_MAX, Deadlines, Timeouts, Wait, Watch};
 pub use self::cores::{

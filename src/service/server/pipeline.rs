@@ -17,7 +17,6 @@ mod tentative;
 use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::sync::Arc;
-use std::time::Instant;
 
 pub use blame::{Heaviest, Shares};
 pub use job_place::{Decided, JobPlace, QueuedWrite};
@@ -30,7 +29,7 @@ use crate::clock::UnixMs;
 use crate::commands::schedule::EntryId;
 use crate::commands::{CommandId, Fanout, Outcome, Schedule};
 use crate::hash::{KeyHash, PartitionId};
-use crate::runtime::Segment;
+use crate::runtime::{BootNs, Segment};
 use crate::store::ValueView;
 use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::latency::{Operation, Tally, Via};
@@ -327,9 +326,9 @@ pub struct Pipeline<F> {
     /// Whether the last response goes on without an end.
     pub streams: bool,
     /// When its requests began to be handled, and that in cluster time. Read once.
-    pub began: Option<(Instant, UnixMs)>,
+    pub began: Option<(BootNs, UnixMs)>,
     /// For measuring only.
-    pub measured: Measured,
+    pub measured: Box<Measured>,
     /// For measuring only: of the pass that is being completed.
     pub shares: Shares,
 }
@@ -337,7 +336,7 @@ pub struct Pipeline<F> {
 #[derive(Debug, Default)]
 pub struct Measured {
     /// When writing began, if the rest of the responses is put together after that.
-    pub paused: Option<Instant>,
+    pub paused: Option<BootNs>,
     /// The requests on keys that are not yet recorded.
     pub tally: Tally,
     /// The key of the request, if there was only one.
@@ -449,7 +448,7 @@ impl<F: Format> Pipeline<F> {
             passing_max: usize::MAX,
             streams: false,
             began: None,
-            measured: Measured::default(),
+            measured: Box::default(),
             shares: Shares::default(),
         }
     }

@@ -64,7 +64,7 @@ impl Tally {
     }
 
     /// Records all that went this way as having taken this long, and forgets them.
-    #[inline]
+    #[inline(always)]
     pub fn record(&mut self, latencies: &Latencies, via: Via, nanos: u64) {
         let of_via = &mut self.0[via as usize];
         while of_via.any != 0 {

@@ -63,35 +63,42 @@ const EVENTS: usize = REDIS_ERROR_CODES.len() + MemcachedResult::ALL.len();
 
 /// Something that is counted as its reply is written.
 #[derive(Clone, Copy, Debug)]
-pub struct Event(usize);
+pub struct Event(u8);
 
 impl Event {
     pub fn redis_error(code: &str) -> Self {
         let index = REDIS_ERROR_CODES.iter().position(|known| *known == code);
-        Self(index.unwrap_or(0))
+        Self(index.unwrap_or(0) as u8)
     }
 
     pub fn memcached(result: MemcachedResult) -> Self {
-        Self(REDIS_ERROR_CODES.len() + result as usize)
+        Self(REDIS_ERROR_CODES.len() as u8 + result as u8)
     }
 }
 
 /// The events of replies that are not sent yet.
 #[derive(Debug, Default)]
 pub struct Events {
-    counts: [u32; EVENTS],
     /// The command whose reply is being written.
     pub running: CommandIndex,
-    failed: Vec<CommandIndex>,
-    refused: Vec<CommandIndex>,
-    has_any: bool,
+    pending: Vec<Pending>,
 }
+
+/// An increment of one counter.
+#[derive(Clone, Copy, Debug)]
+enum Pending {
+    Event(Event),
+    Failed(CommandIndex),
+    Refused(CommandIndex),
+}
+
+/// Room for so many is kept for the next replies.
+const PENDING_KEPT: usize = 256;
 
 impl Events {
     #[inline]
     pub fn add(&mut self, event: Event) {
-        self.counts[event.0] += 1;
-        self.has_any = true;
+        self.pending.push(Pending::Event(event));
     }
 
     /// Counts an error of the running command, unless it has one already.
@@ -99,20 +106,16 @@ impl Events {
     pub fn fail(&mut self) {
         let command = std::mem::take(&mut self.running);
         if command != CommandIndex::NONE {
-            self.failed.push(command);
-            self.has_any = true;
+            self.pending.push(Pending::Failed(command));
         }
     }
 
     /// Takes over the events of `other`, but not its running command.
     #[inline]
     pub fn append(&mut self, other: &mut Self) {
-        if std::mem::take(&mut other.has_any) {
-            let counts = self.counts.iter_mut().zip(&mut other.counts);
-            counts.for_each(|(own, other)| *own += std::mem::take(other));
-            self.failed.append(&mut other.failed);
-            self.refused.append(&mut other.refused);
-            self.has_any = true;
+        if !other.pending.is_empty() {
+            self.pending.append(&mut other.pending);
+            other.pending.shrink_to(PENDING_KEPT);
         }
     }
 
@@ -120,8 +123,7 @@ impl Events {
     #[cold]
     pub fn refuse(&mut self, command: CommandIndex) {
         self.running = CommandIndex::NONE;
-        self.refused.push(command);
-        self.has_any = true;
+        self.pending.push(Pending::Refused(command));
     }
 }
 
@@ -245,27 +247,24 @@ impl ProtocolCounters {
     /// Moves pending events into the counters.
     #[inline]
     pub fn take(&self, events: &mut Events) {
-        if events.has_any {
+        if !events.pending.is_empty() {
             self.take_all(events);
         }
     }
 
     fn take_all(&self, events: &mut Events) {
-        let taken = std::mem::take(events);
-        events.running = taken.running;
-        for (counter, count) in self.events.iter().zip(taken.counts) {
-            counter.add(count.into());
+        for pending in events.pending.drain(..) {
+            match pending {
+                Pending::Event(event) => self.event(event).add(1),
+                Pending::Failed(command) => self.commands[command.get()].failed.add(1),
+                Pending::Refused(command) => self.commands[command.get()].refused.add(1),
+            }
         }
-        for command in taken.failed {
-            self.commands[command.get()].failed.add(1);
-        }
-        for command in taken.refused {
-            self.commands[command.get()].refused.add(1);
-        }
+        events.pending.shrink_to(PENDING_KEPT);
     }
 
     pub fn event(&self, event: Event) -> &LocalCounter {
-        &self.events[event.0]
+        &self.events[usize::from(event.0)]
     }
 }
 

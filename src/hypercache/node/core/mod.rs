@@ -53,7 +53,6 @@ pub use serving::balance::Balancer;
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
 
 use super::LocalNode;
 use super::messages::{CoreMessage, Task};
@@ -61,11 +60,10 @@ use super::security::Security;
 use crate::clock::UnixMs;
 use crate::cluster::membership::Checkpoint;
 use crate::cluster::{Coordinator, View};
-use crate::commands::ReplyTo;
+use crate::commands::{Batch, ReplyTo};
 use crate::hash::CoreId;
-use crate::runtime::{self, Aborter, Alarm, Listener, Receiver};
+use crate::runtime::{self, Aborter, Alarm, BootNs, Listener, Receiver};
 use crate::store::TagMarks;
-use crate::telemetry::trace::nanos;
 use crate::telemetry::work::Work;
 use admin::ADMIN_REQUESTS_MAX;
 use env::Env;
@@ -143,10 +141,14 @@ impl Core {
             inbox.recv_many(&mut messages).await;
             self.env.note_activity();
             let piece = self.env.meter.begin_lightly(Work::Mailbox);
+            // A batch begins when the one before it has ended, so each reads the clock once.
+            let mut last_end = Some(piece.began);
             for message in messages.drain(..) {
+                let began = last_end.take();
                 match message {
                     CoreMessage::Ask(task, reply_to) => {
-                        self.run_for(task, reply_to, self.env.meter.began_at(&piece));
+                        last_end =
+                            self.run_for(task, reply_to, began, self.env.meter.began_at(&piece));
                     }
                     CoreMessage::Done(task, reply_to) => {
                         self.other_cores.task_returned(task, reply_to)
@@ -205,31 +207,28 @@ impl Core {
             .save(checkpoint, self.env.now(), write)
     }
 
-    /// Carries out a task of another core, and sends it back.
-    fn run_for(self: &Rc<Self>, task: Task, reply_to: ReplyTo, now: UnixMs) {
-        let done = match task {
+    /// Carries out a task of another core, and sends it back. Returns when it has ended, if that was read.
+    fn run_for(
+        self: &Rc<Self>,
+        task: Task,
+        reply_to: ReplyTo,
+        began: Option<BootNs>,
+        now: UnixMs,
+    ) -> Option<BootNs> {
+        match task {
             Task::Batch(batch) => {
-                self.env
-                    .counters
-                    .operations_for_others
-                    .add(batch.len() as u64);
-                let began = Instant::now();
-                match self.env.cluster.borrow_mut().run(batch, reply_to, now) {
-                    Some(mut batch) => {
-                        batch.worked_ns = nanos(began.elapsed());
-                        Task::Batch(batch)
-                    }
-                    // It waits for other nodes; `after_cluster` will send it back.
-                    None => return,
-                }
+                return self.run_batch_for(batch, reply_to, began.unwrap_or_else(BootNs::now), now);
             }
             Task::Frame(mut frame) => {
                 frame.execute(&mut self.env.cluster.borrow_mut(), self.env.now());
-                Task::Frame(frame)
+                self.env.send(
+                    reply_to.core,
+                    CoreMessage::Done(Task::Frame(frame), reply_to),
+                );
             }
             Task::Subscribers(mut exchange) => {
                 let core = Rc::clone(self);
-                return runtime::spawn(async move {
+                runtime::spawn(async move {
                     exchange.tally = core.messaging.serve_subscribers(&exchange.request).await;
                     let done = CoreMessage::Done(Task::Subscribers(exchange), reply_to);
                     core.env.send(reply_to.core, done);
@@ -237,7 +236,7 @@ impl Core {
             }
             Task::Clients(mut visit) => {
                 let core = Rc::clone(self);
-                return runtime::spawn(async move {
+                runtime::spawn(async move {
                     visit.selected = core.register.visit_clients(&visit.query).await;
                     let done = CoreMessage::Done(Task::Clients(visit), reply_to);
                     core.env.send(reply_to.core, done);
@@ -245,7 +244,7 @@ impl Core {
             }
             Task::Scan(id, mut scan) => {
                 let core = Rc::clone(self);
-                return runtime::spawn(async move {
+                runtime::spawn(async move {
                     core.other_cores.scan(&mut scan).await;
                     core.env.send(
                         reply_to.core,
@@ -253,9 +252,29 @@ impl Core {
                     );
                 });
             }
-        };
-        self.env
-            .send(reply_to.core, CoreMessage::Done(done, reply_to));
+        }
+        None
+    }
+
+    #[inline]
+    fn run_batch_for(
+        &self,
+        batch: Box<Batch>,
+        reply_to: ReplyTo,
+        began: BootNs,
+        now: UnixMs,
+    ) -> Option<BootNs> {
+        let env = &self.env;
+        env.counters.operations_for_others.add(batch.len() as u64);
+        // If it waits for other nodes, `after_cluster` will send it back.
+        let mut batch = env.cluster.borrow_mut().run(batch, reply_to, now)?;
+        let ended = BootNs::now();
+        batch.worked_ns = ended.ns_since(began);
+        env.send(
+            reply_to.core,
+            CoreMessage::Done(Task::Batch(batch), reply_to),
+        );
+        Some(ended)
     }
 
     fn follow_tag_marks(&self, marks: TagMarks) {

@@ -61,7 +61,7 @@ impl Core {
 
     fn tick_peers(&self, expected: Instant) {
         let piece = self.env.meter.begin(Work::Peers);
-        self.env.meter.note_late_piece(&piece, expected);
+        self.env.meter.note_late_piece(expected);
         // Needed even without peers: a request to one that left may still wait for its deadline.
         let now = self.env.now();
         for deadlines in self.peers.deadlines() {

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
 
 use super::job_place::{JobPlace, Stage};
 use super::tentative::TENTATIVE_BYTES;
@@ -17,6 +16,7 @@ use crate::commands::order::Order;
 use crate::commands::schedule::{Access, EntryId, Footprint, Start};
 use crate::commands::{Batch, Command, Outcome};
 use crate::hash::CoreId;
+use crate::runtime::BootNs;
 use crate::server::Context;
 use crate::server::pushes::Position;
 use crate::store::ValueView;
@@ -52,8 +52,8 @@ struct Pass<F> {
     /// Its part of [`Passes::held`] and of [`Passes::bytes`].
     held: usize,
     bytes: usize,
-    began: Option<(Instant, UnixMs)>,
-    measured: Measured,
+    began: Option<(BootNs, UnixMs)>,
+    measured: Box<Measured>,
 }
 
 /// How far [`Pipeline::complete`] has come in the oldest pass.
@@ -138,7 +138,7 @@ impl<F> Passes<F> {
                 held: 0,
                 bytes: 0,
                 began: None,
-                measured: Measured::default(),
+                measured: Box::default(),
             })
         })
     }
@@ -195,7 +195,7 @@ impl<F: Format> Pipeline<F> {
         std::mem::swap(&mut pass.measured, &mut self.measured);
         let (job, weight) = self.passes.job.take().unzip();
         (pass.job, pass.began, pass.pushes, pass.returned) = (job, self.began, pushes, 0);
-        pass.held = pass.responses.held() + size_of::<Pass<F>>();
+        pass.held = pass.responses.held() + size_of::<(Pass<F>, Measured)>();
         pass.bytes = pass.responses.len() + weight.unwrap_or(0);
         self.passes.held += pass.held;
         self.passes.bytes += pass.bytes;

@@ -2,8 +2,7 @@
 //! pieces of work block it ([`super::stalls`]).
 //!
 //! The clock is read per pipeline, not per request: at the first request, after the local
-//! responses, and after the remaining ones. Cluster time is derived from the same reading, with an
-//! offset that each tick refreshes.
+//! responses, and after the remaining ones. Cluster time is derived from the same reading.
 //!
 //! All slow requests are counted. Logging is limited to `HYPERCACHE_SLOW_REQUEST_LOGS` lines per
 //! second per core, because it would make a slow node slower. Each line reports how many were
@@ -18,7 +17,7 @@ use crate::clock::UnixMs;
 use crate::commands::Via;
 use crate::hash::CoreId;
 use crate::node::core::connection::{ConnectionState, Source};
-use crate::runtime::{self, ClusterClock};
+use crate::runtime::{self, BootNs, ClusterClock};
 use crate::server::Pipeline;
 use crate::server::pipeline::Format;
 use crate::settings::Settings;
@@ -26,7 +25,6 @@ use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::latency::Operation;
 use crate::telemetry::live;
 use crate::telemetry::slow_log::SlowRequest;
-use crate::telemetry::trace::nanos;
 use crate::telemetry::work::Work;
 
 /// Pieces of work with more CPU time are logged.
@@ -38,7 +36,7 @@ const BLOCKED_LOGS_PER_SECOND: u32 = 1;
 #[derive(Clone, Copy, Debug)]
 pub struct Piece {
     work: Work,
-    began: Instant,
+    pub began: BootNs,
     /// The thread's CPU time when it began, if that was read.
     cpu: Option<Duration>,
 }
@@ -47,8 +45,6 @@ pub struct Meter {
     core: CoreId,
     counters: Arc<CoreCounters>,
     clock: ClusterClock,
-    /// One moment, by the steady clock and by the boot clock.
-    clocks: Cell<(Instant, u64)>,
     slow_logs: RefCell<LogLimit>,
     watch: StallWatch,
     blocked_logs: RefCell<LogLimit>,
@@ -72,7 +68,6 @@ impl Meter {
         Self {
             core,
             counters,
-            clocks: Cell::new(read_together(runtime::boot_ms)),
             clock,
             slow_logs: RefCell::new(LogLimit::new(settings.slow_request_logs, now)),
             watch: StallWatch::new(now),
@@ -83,30 +78,20 @@ impl Meter {
         }
     }
 
-    /// The steady clock, and cluster time.
+    /// The boot clock, and cluster time.
     #[inline]
-    pub fn now(&self) -> (Instant, UnixMs) {
-        let now = Instant::now();
-        (now, self.time_at(now))
+    pub fn now(&self) -> (BootNs, UnixMs) {
+        let now = BootNs::now();
+        (now, self.clock.at_boot_ms(now.as_ms()))
     }
 
-    #[inline]
-    fn time_at(&self, now: Instant) -> UnixMs {
-        let (then, boot_ms) = self.clocks.get();
-        let passed = now.saturating_duration_since(then).as_millis() as u64;
-        // Not a cached cluster time: that steps when the node joins, and TTLs count from it.
-        self.clock.at_boot_ms(boot_ms.saturating_add(passed))
-    }
-
-    /// Sets the clocks after a long time without work.
+    /// Call it after a long time without work.
     pub fn catch_up(&self) {
-        self.clocks.set(read_together(runtime::boot_ms));
         self.waited.set(runtime::thread_waited());
     }
 
-    /// Sets the clocks, and records that housekeeping came `late`.
+    /// Records that housekeeping came `late`.
     pub fn tick(&self, now: Instant, late: Duration) {
-        self.clocks.set(read_together(runtime::boot_ms));
         self.counters.stall_us.add(late.as_micros() as u64);
         self.note_late(late);
         self.watch.tick(now, &self.counters.work);
@@ -139,11 +124,11 @@ impl Meter {
         self.counters.stall_us_max.set(worst.as_micros() as u64);
     }
 
-    /// Records how late a piece of work has begun. Must be called some ten times a second while
+    /// Records how late a piece of work begins. Must be called some ten times a second while
     /// there is work.
-    pub fn note_late_piece(&self, piece: &Piece, expected: Instant) {
+    pub fn note_late_piece(&self, expected: Instant) {
+        self.note_late(expected.elapsed());
         self.waited.set(runtime::thread_waited());
-        self.note_late(piece.began.saturating_duration_since(expected));
     }
 
     /// Begins a piece of work that is rare or long: its CPU time is measured exactly.
@@ -152,7 +137,7 @@ impl Meter {
         self.cpu.set(cpu);
         Piece {
             work,
-            began: Instant::now(),
+            began: BootNs::now(),
             cpu: Some(cpu),
         }
     }
@@ -162,7 +147,7 @@ impl Meter {
     pub fn begin_lightly(&self, work: Work) -> Piece {
         Piece {
             work,
-            began: Instant::now(),
+            began: BootNs::now(),
             cpu: None,
         }
     }
@@ -170,24 +155,25 @@ impl Meter {
     /// Cluster time when a piece of work began.
     #[inline]
     pub fn began_at(&self, piece: &Piece) -> UnixMs {
-        self.time_at(piece.began)
+        self.clock.at_boot_ms(piece.began.as_ms())
     }
 
     /// Ends a piece of work: other tasks can run.
     #[inline]
     pub fn end(&self, piece: Piece) {
-        self.worked(piece, piece.began.elapsed());
+        self.worked(piece, piece.began.elapsed_ns());
     }
 
     /// Like [`Meter::end`], and returns its nanoseconds.
     pub fn end_timed(&self, piece: Piece) -> u64 {
-        let wall = piece.began.elapsed();
+        let wall = piece.began.elapsed_ns();
         self.worked(piece, wall);
-        nanos(wall)
+        wall
     }
 
     #[inline]
-    fn worked(&self, piece: Piece, wall: Duration) {
+    fn worked(&self, piece: Piece, wall_ns: u64) {
+        let wall = Duration::from_nanos(wall_ns);
         if self.watch.is_notable(piece.work, wall) {
             self.note_work(piece, wall);
         }
@@ -232,7 +218,7 @@ impl Meter {
         if let Some((began, took)) = self.answered(state, pipeline, &[Via::Local]) {
             let cpu = None;
             let work = Work::Requests;
-            pipeline.measured.worked_ns += nanos(took);
+            pipeline.measured.worked_ns += took;
             self.worked(Piece { work, began, cpu }, took);
         }
     }
@@ -242,7 +228,7 @@ impl Meter {
     pub fn resumed<F: Format>(&self, pipeline: &mut Pipeline<F>) {
         let paused = pipeline.measured.paused.take();
         if let (Some(paused), Some((started, _))) = (paused, &mut pipeline.began) {
-            *started += paused.elapsed();
+            started.0 += paused.elapsed_ns();
         }
     }
 
@@ -252,22 +238,22 @@ impl Meter {
         &self,
         state: &ConnectionState,
         pipeline: &mut Pipeline<F>,
-        began: Instant,
+        began: BootNs,
     ) {
         if let Some((started, took)) = self.answered(state, pipeline, &Via::ALL) {
-            let waited = began.saturating_duration_since(started);
+            let waited = began.ns_since(started);
             let (work, cpu) = (Work::Answers, None);
             let piece = Piece { work, began, cpu };
             let worked = took.saturating_sub(waited);
             self.worked(piece, worked);
-            pipeline.measured.worked_ns += nanos(worked);
-            pipeline.shares.nanos += nanos(worked);
+            pipeline.measured.worked_ns += worked;
+            pipeline.shares.nanos += worked;
         }
         if !pipeline.is_completing() {
             let shares = pipeline.shares.take();
             shares.for_each(|(command, nanos)| self.counters.protocols.add_time(command, nanos));
         }
-        pipeline.measured.paused = pipeline.is_completing().then(Instant::now);
+        pipeline.measured.paused = pipeline.is_completing().then(BootNs::now);
     }
 
     /// Records the requests of a pipeline that went one of these `ways`: when they began and how
@@ -278,13 +264,12 @@ impl Meter {
         state: &ConnectionState,
         pipeline: &mut Pipeline<F>,
         ways: &[Via],
-    ) -> Option<(Instant, Duration)> {
+    ) -> Option<(BootNs, u64)> {
         if !ways.iter().any(|&via| pipeline.measured.tally.has(via)) {
             return None;
         }
         let (started, _) = pipeline.began?;
-        let elapsed = started.elapsed();
-        let took = nanos(elapsed);
+        let took = started.elapsed_ns();
         if live::is_slow(took) {
             self.note_slow_pass(state, pipeline, ways, took);
         }
@@ -292,7 +277,7 @@ impl Meter {
             let tally = &mut pipeline.measured.tally;
             tally.record(&self.counters.latencies, via, took);
         }
-        Some((started, elapsed))
+        Some((started, took))
     }
 
     /// Records a job.
@@ -302,9 +287,9 @@ impl Meter {
         pipeline: &Pipeline<F>,
         operation: Operation,
         via: Via,
-        started: Instant,
+        started: BootNs,
     ) {
-        let took = nanos(started.elapsed());
+        let took = started.elapsed_ns();
         self.counters.latencies.record(operation, via, took, 1);
         if live::is_slow(took) {
             self.counters.slow_requests.add(1);
@@ -387,19 +372,6 @@ impl Meter {
     }
 }
 
-/// Reads the steady clock and another at the same moment. If the thread loses its CPU between
-/// the two, it reads again: the pause would otherwise shift this core's time, and every TTL with it.
-fn read_together<T: PartialEq>(mut other: impl FnMut() -> T) -> (Instant, T) {
-    const RETRIES_MAX: usize = 3;
-    for _ in 0..RETRIES_MAX {
-        let (time, now) = (other(), Instant::now());
-        if other() == time {
-            return (now, time);
-        }
-    }
-    (Instant::now(), other())
-}
-
 /// Lets a number of log lines through in each second, and counts the others.
 #[derive(Debug)]
 struct LogLimit {
@@ -437,13 +409,6 @@ impl LogLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn clocks_are_read_again_after_a_pause_between_them() {
-        let mut readings = [100, 157, 157, 157].map(UnixMs).into_iter();
-        let (_, time) = read_together(|| readings.next().unwrap());
-        assert_eq!(time, UnixMs(157));
-    }
 
     #[test]
     fn a_sample_says_how_many_it_stands_for() {

@@ -26,7 +26,6 @@ use crate::node::messages::{CoreMessage, Task};
 use crate::runtime;
 use crate::server::memory_queue::{MemoryTurn, wait_for_memory};
 use crate::store::Shard;
-use crate::telemetry::trace::nanos;
 use crate::telemetry::work::Work;
 
 /// How many listings for clients one core has in progress at another, and itself; and as many for
@@ -143,7 +142,7 @@ impl OtherCores {
         if finished.is_none() {
             state.answers.expect_one();
         }
-        state.add_work(nanos(began.elapsed()));
+        state.add_work(began.elapsed_ns());
         finished
     }
 

@@ -2,7 +2,6 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
 
 use super::Serving;
 use super::key_service::Clients;
@@ -26,7 +25,7 @@ use crate::namespace::Namespace;
 use crate::node::core::connection::ConnectionState;
 use crate::node::core::env::{Env, LocalView};
 use crate::node::core::observation::meter::Piece;
-use crate::runtime;
+use crate::runtime::{self, BootNs};
 use crate::server::pipeline::{FollowUp, Format, JobPlace};
 use crate::server::{Calendar, Context, Pipeline};
 use crate::store::Name;
@@ -45,7 +44,7 @@ struct Runner<'a> {
     state: &'a ConnectionState,
     steps: u64,
     /// Where the job's latency counts from.
-    started: Instant,
+    started: BootNs,
     /// The job's own work since its last step.
     piece: Piece,
     /// `None` after a step, until the job asks for it.
@@ -296,17 +295,17 @@ impl JobService for Runner<'_> {
             }
             (self.step(|| serving.wait_for_value(state, hash, until, again))).await;
             // The time that another client took to compute the value does not count.
-            self.started = Instant::now();
+            self.started = BootNs::now();
             true
         })
     }
 
     fn wait<'a>(&'a mut self, until: Boxed<'a, ()>) -> Boxed<'a, ()> {
         Box::pin(async move {
-            let began = Instant::now();
+            let began = BootNs::now();
             self.state.add_work(self.env.meter.end_timed(self.piece));
             until.await;
-            self.started += began.elapsed();
+            self.started.0 += began.elapsed_ns();
             (self.piece, self.now) = (self.env.meter.begin_lightly(Work::Jobs), None);
         })
     }
