@@ -168,6 +168,7 @@ impl Budget {
     }
 
     /// The bytes reserved, in whole chunks.
+    #[inline]
     pub fn taken(&self) -> usize {
         self.taken.load(Ordering::Relaxed)
     }
@@ -182,6 +183,7 @@ impl Budget {
     }
 
     /// The effective limit for a small or a large allocation.
+    #[inline]
     fn bound(&self, small: bool) -> usize {
         let ceiling = self.limit() + self.grace;
         if small {
@@ -191,6 +193,7 @@ impl Budget {
         }
     }
 
+    #[inline]
     fn chunk(&self) -> usize {
         (self.base / CHUNK_SHARE).clamp(1, CHUNK_BYTES_MAX)
     }
@@ -271,6 +274,7 @@ impl CopyBudget {
         Self::new(budget, usize::MAX / 2)
     }
 
+    #[inline]
     pub fn budget(&self) -> &Arc<Budget> {
         &self.budget
     }
@@ -356,6 +360,7 @@ impl CopyGrant {
         Ok(())
     }
 
+    #[inline]
     pub fn taken(&self) -> usize {
         self.taken
     }
@@ -485,6 +490,7 @@ impl CoreBudget {
     }
 
     /// Bytes held by connections, and lent by the store.
+    #[inline]
     pub fn held(&self) -> usize {
         self.held.get() + self.lent.get()
     }
@@ -499,6 +505,7 @@ impl CoreBudget {
     }
 
     /// Sets the size of the values that the store has dropped but responses still hold.
+    #[inline]
     pub fn set_lent(&self, bytes: usize) {
         if self.lent.replace(bytes) != bytes {
             self.adjust();

@@ -11,8 +11,10 @@
 //! does not fit is answered with [`Outcome::OverRequestLimit`] or [`Outcome::OverBudget`].
 
 use std::ops::Range;
+use std::rc::Rc;
 use std::sync::Arc;
 
+use super::BatchPool;
 use super::{AnswerQuery, Found};
 use super::{Command, Consistency, KeyAction, LeaseAsk, LeaseToken, Outcome, Via};
 use crate::budget::{Budget, CopyBudget, CopyGrant, OverBudget};
@@ -24,16 +26,11 @@ use crate::trace_context::Context;
 /// amortise a wake-up.
 pub const COMMANDS_PER_BATCH: usize = 256;
 
-/// Arenas larger than this are given back to the allocator between uses.
-const ARENA_BYTES_KEPT: usize = 64 << 10;
-
-/// The memory limit for all of a fanout's spare batches, regardless of the core count.
-const SPARE_BYTES_MAX: usize = 256 << 10;
-
 /// A batch of up to so many commands and bytes is small.
 const SMALL_COMMANDS_MAX: usize = 8;
 const SMALL_ARENA_BYTES_MAX: usize = 4 << 10;
 
+#[inline]
 fn key_bit(hash: KeyHash) -> u64 {
     1 << (hash.for_table() % 64)
 }
@@ -58,6 +55,7 @@ struct Span {
 }
 
 impl Arena {
+    #[inline]
     fn copy(&mut self, bytes: &[u8]) -> Span {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(bytes);
@@ -66,6 +64,7 @@ impl Arena {
     }
 
     /// Copies a small value, and shares a large one.
+    #[inline]
     fn add(&mut self, value: &ValueIn<'_>) -> Value {
         match value {
             ValueIn::Bytes(bytes) => Value::Copied(self.copy(bytes)),
@@ -78,10 +77,12 @@ impl Arena {
         Value::Shared(self.shared.len() - 1)
     }
 
+    #[inline]
     fn bytes(&self, Span { start, end }: Span) -> &[u8] {
         &self.bytes[start..end]
     }
 
+    #[inline]
     fn value(&self, value: Value) -> ValueView<'_> {
         match value {
             Value::Copied(span) => ValueView::Bytes(self.bytes(span)),
@@ -89,6 +90,7 @@ impl Arena {
         }
     }
 
+    #[inline]
     fn value_in(&self, value: Value) -> ValueIn<'_> {
         match value {
             Value::Copied(span) => ValueIn::Bytes(self.bytes(span)),
@@ -121,6 +123,7 @@ struct StoredCommand {
 }
 
 impl StoredCommand {
+    #[inline]
     fn is_plain_read(&self) -> bool {
         matches!(self.action, KeyAction::Get | KeyAction::Query(_))
     }
@@ -144,14 +147,14 @@ pub struct ReplyTo {
 /// Commands for one core, and afterwards their outcomes.
 #[derive(Debug)]
 pub struct Batch {
-    target: CoreId,
+    pub(super) target: CoreId,
     /// Where its sender puts it back.
     pub(super) slot: u64,
     arena: Arena,
     commands: Vec<StoredCommand>,
     /// The arena's lengths before any outcome was added.
     asked: (usize, usize),
-    grant: CopyGrant,
+    pub(super) grant: CopyGrant,
     /// The keys whose reads can be repeated after a wait for memory, as bits of [`key_bit`].
     repeatable: u64,
     /// Which commands belong to traced requests.
@@ -174,11 +177,31 @@ impl<V> From<OverBudget> for Outcome<V> {
 }
 
 impl Batch {
+    /// An empty batch. It has room for one command, because most get no more.
+    #[cold]
+    pub(super) fn new(budget: &Arc<CopyBudget>) -> Box<Self> {
+        Box::new(Self {
+            target: CoreId::new(0),
+            slot: 0,
+            arena: Arena::default(),
+            commands: Vec::with_capacity(1),
+            asked: (0, 0),
+            grant: CopyGrant::new(Arc::clone(budget)),
+            repeatable: 0,
+            contexts: Vec::new(),
+            copies_wanted: Vec::new(),
+            permits: Vec::new(),
+            worked_ns: 0,
+        })
+    }
+
     /// The core that owns the keys.
+    #[inline]
     pub fn target(&self) -> CoreId {
         self.target
     }
 
+    #[inline]
     pub fn len(&self) -> usize {
         self.commands.len()
     }
@@ -195,6 +218,7 @@ impl Batch {
     }
 
     /// The command at `index`, which must be below [`Batch::len`].
+    #[inline(always)]
     pub fn command(&self, index: usize) -> Command<'_> {
         let command = &self.commands[index];
         Command {
@@ -286,16 +310,19 @@ impl Batch {
         let (arena, grant) = (&mut self.arena, &mut self.grant);
         let command = &self.commands[index];
         let can_wait = || command.is_plain_read() && self.repeatable & key_bit(command.hash) != 0;
-        let outcome = outcome.try_map(|value| match value {
-            ValueView::Shared(bytes) => Ok(arena.refer(Arc::clone(bytes))),
-            value if can_wait() && grant.is_crowded_for(value.bytes().len()) => {
-                Err(OverBudget::Node)
-            }
-            value => {
-                grant.ask(value.bytes().len())?;
-                Ok(Value::Copied(arena.copy(value.bytes())))
-            }
-        });
+        let outcome = outcome.try_map(
+            #[inline(always)]
+            |value| match value {
+                ValueView::Shared(bytes) => Ok(arena.refer(Arc::clone(bytes))),
+                value if can_wait() && grant.is_crowded_for(value.bytes().len()) => {
+                    Err(OverBudget::Node)
+                }
+                value => {
+                    grant.ask(value.bytes().len())?;
+                    Ok(Value::Copied(arena.copy(value.bytes())))
+                }
+            },
+        );
         self.commands[index].outcome = Some(outcome.unwrap_or_else(Outcome::from));
     }
 
@@ -353,7 +380,7 @@ impl Batch {
     }
 
     /// Adds a command, copying its key and, if small, its value.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, command: &Command<'_>, context: Option<Context>) -> CommandId {
         let key = self.arena.copy(command.key);
         let action = command.action.map(|value| self.arena.add(value));
@@ -374,12 +401,14 @@ impl Batch {
         CommandId { slot, index }
     }
 
+    #[inline]
     pub(super) fn is_full(&self) -> bool {
         self.len() == COMMANDS_PER_BATCH
     }
 
     /// Ends the adding of commands. If its sender `repeats` reads, large ones give way while memory is
     /// crowded. That excludes keys which the batch writes: the second read would see a later write.
+    #[inline]
     pub(super) fn close(&mut self, repeats: bool) {
         self.asked = self.arena.lengths();
         let writes = self.commands.iter().filter(|it| !it.is_plain_read());
@@ -390,10 +419,12 @@ impl Batch {
     }
 
     /// The size of the large values that it carries by reference, from number `first` on.
+    #[inline]
     pub(super) fn shared_bytes(&self, first: usize) -> usize {
         self.arena.shared[first..].iter().map(|it| it.len()).sum()
     }
 
+    #[inline]
     pub(super) fn shared_count(&self) -> usize {
         self.arena.shared.len()
     }
@@ -404,6 +435,7 @@ impl Batch {
     }
 
     /// Takes the permits that came back, each with the index of its read.
+    #[inline]
     pub fn take_permits(&mut self) -> Vec<(usize, CopyPermit)> {
         std::mem::take(&mut self.permits)
     }
@@ -415,7 +447,7 @@ impl Batch {
     }
 
     /// The key and the outcome of a command.
-    #[inline]
+    #[inline(always)]
     pub fn outcome(&self, index: usize) -> Option<(&[u8], Outcome<ValueView<'_>>)> {
         let command = self.commands.get(index)?;
         let outcome = command.outcome?.map(|value| self.arena.value(value));
@@ -423,6 +455,7 @@ impl Batch {
     }
 
     /// Whether a write may have reached fewer owners than it needed.
+    #[inline]
     pub fn has_failed_write(&self) -> bool {
         self.commands.iter().any(|command| {
             command.outcome.as_ref().is_some_and(Outcome::lacks_owners) && !command.is_plain_read()
@@ -474,6 +507,7 @@ impl Batch {
         self.via(self.commands[index].forwarded, from)
     }
 
+    #[inline]
     fn via(&self, forwarded: bool, from: CoreId) -> Via {
         match forwarded {
             true => Via::Forwarded,
@@ -492,7 +526,8 @@ impl Batch {
         }
     }
 
-    fn clear(&mut self) {
+    #[inline]
+    pub(super) fn clear(&mut self) {
         self.commands.clear();
         self.contexts.clear();
         self.copies_wanted.clear();
@@ -543,56 +578,6 @@ pub struct CommandId {
     pub(super) index: u32,
 }
 
-/// Empty batches, kept for the next commands.
-#[derive(Debug, Default)]
-pub(super) struct Spares {
-    #[allow(clippy::vec_box, reason = "the boxes travel between cores as they are")]
-    batches: Vec<Box<Batch>>,
-    /// Their memory. Cached: every request reads it, and the batches grow in number with the cores.
-    pub(super) bytes: usize,
-}
-
-impl Spares {
-    /// An empty batch for `target`, which charges the values that it copies to `budget`.
-    pub(super) fn take(
-        &mut self,
-        target: CoreId,
-        slot: u64,
-        budget: &Arc<CopyBudget>,
-    ) -> Box<Batch> {
-        let Some(mut batch) = self.batches.pop() else {
-            return Box::new(Batch {
-                target,
-                slot,
-                arena: Arena::default(),
-                commands: Vec::new(),
-                asked: (0, 0),
-                grant: CopyGrant::new(Arc::clone(budget)),
-                repeatable: 0,
-                contexts: Vec::new(),
-                copies_wanted: Vec::new(),
-                permits: Vec::new(),
-                worked_ns: 0,
-            });
-        };
-        self.bytes -= batch.held();
-        (batch.target, batch.slot) = (target, slot);
-        batch.grant.renew(budget);
-        batch
-    }
-
-    /// Keeps a small batch, unless there are `count_max` already.
-    pub(super) fn keep(&mut self, mut batch: Box<Batch>, count_max: usize) {
-        batch.clear();
-        let bytes = self.bytes + batch.held();
-        let is_small = batch.arena.bytes.capacity() <= ARENA_BYTES_KEPT && bytes <= SPARE_BYTES_MAX;
-        if is_small && self.batches.len() < count_max {
-            self.bytes = bytes;
-            self.batches.push(batch);
-        }
-    }
-}
-
 /// The commands of one step of a job, sorted into batches.
 ///
 /// Usage: add commands, take and send all batches, put each back when it returns, read the outcomes,
@@ -603,8 +588,7 @@ pub struct Fanout {
     /// For each core, the batch that takes its next command.
     open: Vec<Option<u32>>,
     batches: Vec<Option<Box<Batch>>>,
-    spares: Spares,
-    pub(super) budget: Arc<CopyBudget>,
+    pub(super) pool: Rc<BatchPool>,
     /// The current request's own budget, if it has one.
     own_budget: Option<Arc<CopyBudget>>,
     /// The traced request that commands are added for.
@@ -616,17 +600,16 @@ pub struct Fanout {
 impl Fanout {
     /// Creates a fanout without a memory limit.
     pub fn new(cores: CoreCount) -> Self {
-        Self::within(cores, CopyBudget::of(Budget::unlimited()))
+        Self::within(cores, BatchPool::new(Budget::unlimited()))
     }
 
-    /// Creates a fanout whose batches charge copied values to `budget`.
-    pub fn within(cores: CoreCount, budget: Arc<CopyBudget>) -> Self {
+    /// Creates a fanout with the batches and the budget of `pool`.
+    pub fn within(cores: CoreCount, pool: Rc<BatchPool>) -> Self {
         Self {
             cores,
             open: vec![None; cores.get()],
             batches: Vec::new(),
-            spares: Spares::default(),
-            budget,
+            pool,
             own_budget: None,
             context: None,
             repeats: false,
@@ -636,19 +619,20 @@ impl Fanout {
     /// Why there is no room for a response of `bytes` beside the copied values.
     pub fn refusal(&self, bytes: usize) -> OverBudget {
         let copied = self.batches.iter().flatten().map(|it| it.grant.taken());
-        self.budget.budget().refusal(copied.sum::<usize>() + bytes)
+        self.pool.budget().refusal(copied.sum::<usize>() + bytes)
     }
 
     /// Allows only `bytes` of values to be copied until the next reset.
     pub fn limit_copies(&mut self, bytes: usize) {
-        let budget = Arc::clone(self.budget.budget());
+        let budget = Arc::clone(self.pool.budget());
         self.own_budget = Some(CopyBudget::new(budget, bytes));
     }
 
     /// The fanout's memory use, excluding batches in flight and bytes charged to grants.
+    #[inline]
     pub fn held(&self) -> usize {
         let here = self.batches.iter().flatten();
-        self.spares.bytes + here.map(|batch| batch.held()).sum::<usize>()
+        here.map(|batch| batch.held()).sum()
     }
 
     #[inline]
@@ -669,8 +653,10 @@ impl Fanout {
     pub fn add(&mut self, core: CoreId, command: Command<'_>) -> CommandId {
         let slot = *self.open[core.index()].get_or_insert_with(|| {
             let slot = self.batches.len() as u32;
-            let budget = self.own_budget.as_ref().unwrap_or(&self.budget);
-            let batch = self.spares.take(core, slot.into(), budget);
+            let mut batch = self.pool.take(core, slot.into());
+            if let Some(budget) = &self.own_budget {
+                batch.grant.renew(budget);
+            }
             self.batches.push(Some(batch));
             slot
         });
@@ -760,44 +746,13 @@ impl Fanout {
         }
     }
 
-    /// Forgets all commands; keeps small batches for the next ones.
+    /// Forgets all commands, and returns their batches to the pool.
     pub fn reset(&mut self) {
         self.own_budget = None;
         self.repeats = false;
         for batch in self.batches.drain(..).flatten() {
             self.open[batch.target.index()] = None;
-            self.spares.keep(batch, self.open.len());
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::commands::Action;
-
-    #[test]
-    fn what_is_kept_between_requests_does_not_grow_with_cores() {
-        let key = [b'k'; 8 << 10];
-        for cores in [2, 64, 1024].map(|count| CoreCount::new(count).unwrap()) {
-            let mut fanout = Fanout::new(cores);
-            // The second time, spare batches are used.
-            for _ in 0..2 {
-                for core in cores.cores() {
-                    let read = Command {
-                        hash: KeyHash(0),
-                        key: &key,
-                        action: Action::Get,
-                        consistency: Consistency::One,
-                    };
-                    fanout.add(core, read);
-                }
-                assert_eq!(fanout.batch_count(), cores.get());
-                fanout.reset();
-                let kept: usize = fanout.spares.batches.iter().map(|batch| batch.held()).sum();
-                assert_eq!(fanout.held(), kept);
-                assert!((1..=SPARE_BYTES_MAX).contains(&kept), "{kept}");
-            }
+            self.pool.keep(batch);
         }
     }
 }

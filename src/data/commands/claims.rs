@@ -42,10 +42,12 @@ impl Claims {
         self.log.is_empty()
     }
 
+    #[inline]
     pub(super) fn len(&self) -> usize {
         self.log.len()
     }
 
+    #[inline]
     pub(super) fn held(&self) -> usize {
         self.log.capacity() * size_of::<(Claim, u64)>() + size_of_val(&self.buckets[..])
     }

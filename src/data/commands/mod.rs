@@ -7,6 +7,7 @@
 //! [`Coordinator`]: crate::cluster::Coordinator
 
 pub mod batch;
+mod batch_pool;
 pub mod change;
 mod claims;
 mod clearing;
@@ -19,6 +20,7 @@ mod series;
 pub mod transaction;
 
 pub use batch::{Batch, CommandId, Fanout, ReplyTo};
+pub use batch_pool::BatchPool;
 pub use change::{Addition, Beyond, Change, Condition};
 pub use clearing::NotCleared;
 pub use consistency::Consistency;
@@ -111,7 +113,7 @@ impl<V> KeyAction<V> {
     }
 
     /// Converts the values to another representation.
-    #[inline]
+    #[inline(always)]
     pub fn map<'v, W>(&'v self, mut value_of: impl FnMut(&'v V) -> W) -> KeyAction<W> {
         match self {
             Self::Get => KeyAction::Get,
@@ -226,12 +228,14 @@ impl<V> Outcome<V> {
     }
 
     /// Converts the value to another representation.
+    #[inline(always)]
     pub fn map<W>(self, mut form: impl FnMut(V) -> W) -> Outcome<W> {
         let Ok(mapped) = self.try_map(|value| Ok::<_, Infallible>(form(value)));
         mapped
     }
 
     /// Like [`Outcome::map`], with a fallible conversion.
+    #[inline(always)]
     pub fn try_map<W, E>(self, form: impl FnMut(V) -> Result<W, E>) -> Result<Outcome<W>, E> {
         Ok(match self {
             Self::Found(found) => Outcome::Found(found.try_map(form)?),
@@ -270,6 +274,7 @@ pub struct Found<V> {
 }
 
 impl<V> Found<V> {
+    #[inline(always)]
     fn try_map<W, E>(self, mut form: impl FnMut(V) -> Result<W, E>) -> Result<Found<W>, E> {
         Ok(Found {
             value: form(self.value)?,

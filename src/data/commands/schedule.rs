@@ -19,19 +19,15 @@
 //! that. An entry only ever waits for earlier ones, so no two wait for each other.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::rc::Rc;
 
-use super::batch::{Postponed, Spares};
+use super::batch::Postponed;
 use super::claims::{Claim, Claims};
 use super::order::{Order, Rank};
-use super::{Action, Batch, Command, CommandId, Fanout, Outcome, Via};
-use crate::budget::CopyBudget;
+use super::{Action, Batch, BatchPool, Command, CommandId, Fanout, Outcome, Via};
 use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId, RoughCores};
 use crate::store::ValueView;
 use crate::trace_context::Context;
-
-/// How many empty batches are kept, besides one for each core.
-const SPARES_MAX: usize = 4;
 
 /// An idle schedule keeps room for so many entries.
 const ENTRIES_KEPT: usize = 64;
@@ -136,8 +132,7 @@ pub struct Schedule {
     /// Whether other writes overtake their leaders.
     pub only_deletions_wait: bool,
     leaders: VecDeque<(Leader, EntryId)>,
-    cores: CoreCount,
-    budget: Arc<CopyBudget>,
+    pool: Rc<BatchPool>,
     entries: VecDeque<Entry>,
     /// The number of the first of `entries`.
     first: u64,
@@ -156,7 +151,6 @@ pub struct Schedule {
     oldest_but_messages: u64,
     /// The entries that the request being added waits for.
     blockers: Vec<EntryId>,
-    spares: Spares,
     unanswered: usize,
     postponed: usize,
     batch_bytes: usize,
@@ -166,25 +160,25 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// An empty schedule with the cores and the budget of `fanout`.
+    /// An empty schedule with the cores and the pool of `fanout`.
     pub fn like(fanout: &Fanout) -> Self {
         Self {
             order: Order::default(),
             only_deletions_wait: false,
             leaders: VecDeque::new(),
-            cores: fanout.cores,
-            budget: Arc::clone(&fanout.budget),
+
+            pool: Rc::clone(&fanout.pool),
             entries: VecDeque::new(),
             first: 0,
             claims: Claims::default(),
             partitions: VecDeque::new(),
-            open: Vec::new(),
+            open: vec![None; fanout.cores.get()],
             ready: VecDeque::new(),
             oldest: 0,
             next_turn: 0,
             oldest_but_messages: 0,
             blockers: Vec::new(),
-            spares: Spares::default(),
+
             unanswered: 0,
             postponed: 0,
             batch_bytes: 0,
@@ -228,6 +222,7 @@ impl Schedule {
     }
 
     /// Sets the cores that are likely to get commands.
+    #[inline]
     pub fn expect(&mut self, cores: RoughCores) {
         self.expected = cores;
     }
@@ -239,12 +234,14 @@ impl Schedule {
     }
 
     /// How many commands lack their response, or keys are claimed if those are more.
+    #[inline]
     pub fn load(&self) -> usize {
         self.unanswered.max(self.claims.len())
     }
 
     /// Whether a read waits for memory. No request may be added before it is answered: its second
     /// attempt would see a later write.
+    #[inline]
     pub fn has_postponed(&self) -> bool {
         self.postponed > 0
     }
@@ -252,10 +249,11 @@ impl Schedule {
     /// Its memory use, without bytes charged to grants and without [`Schedule::value_bytes`].
     #[inline]
     pub fn held(&self) -> usize {
-        self.spares.bytes + self.batch_bytes + self.claims.held()
+        self.batch_bytes + self.claims.held()
     }
 
     /// The size of its commands.
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.batch_bytes + self.value_bytes
     }
@@ -285,11 +283,13 @@ impl Schedule {
             has_remote_read: reads && is_remote,
         };
         self.blockers.clear();
-        self.find_blockers(claim.hash, claim.access);
+        let newest = self.claims.on(claim.hash).next().map(|(at, it)| (at, *it));
+        if newest.is_some() || !self.partitions.is_empty() {
+            self.find_blockers(claim.hash, claim.access);
+        }
         if self.may_follow(self.order) && !reads {
             self.follow_leaders(self.order.rank);
         }
-        let newest = self.claims.on(claim.hash).next().map(|(at, it)| (at, *it));
         claim.entry = match (&self.blockers[..], newest) {
             ([], _) => self.open_batch(core),
             (&[only], Some((_, newest))) if newest.entry == only && self.joins(&claim, &newest) => {
@@ -366,9 +366,8 @@ impl Schedule {
     }
 
     /// A batch for `core` that waits for nothing.
-    #[inline]
+    #[inline(always)]
     fn open_batch(&mut self, core: CoreId) -> EntryId {
-        self.open.resize(self.cores.get(), None);
         if let Some(open) = self.open[core.index()].filter(|&id| self.takes_commands(id)) {
             return open;
         }
@@ -397,7 +396,7 @@ impl Schedule {
     }
 
     fn push_batch(&mut self, core: CoreId) -> EntryId {
-        let batch = self.spares.take(core, self.end(), &self.budget);
+        let batch = self.pool.take(core, self.end());
         self.push_entry(Kind::Batch, Some(batch))
     }
 
@@ -679,7 +678,7 @@ impl Schedule {
     }
 
     /// The key and the outcome of such a command.
-    #[inline]
+    #[inline(always)]
     pub fn outcome(&self, id: CommandId) -> Option<(&[u8], Outcome<ValueView<'_>>)> {
         self.batch(id)?.outcome(id.index as usize)
     }
@@ -709,7 +708,7 @@ impl Schedule {
             self.batch_bytes -= entry.batch_bytes;
             self.value_bytes -= entry.value_bytes;
             if let Some(batch) = entry.batch.take() {
-                self.spares.keep(batch, self.cores.get() + SPARES_MAX);
+                self.pool.keep(batch);
             }
             self.trim();
         }

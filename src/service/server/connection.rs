@@ -67,6 +67,9 @@ impl Limits {
 /// How many pipelines are kept for the next connections.
 const PIPELINES_KEPT: usize = 32;
 
+/// Up to so many are kept if their buffers are small, as those of jobs and of short pipelines are.
+const SMALL_PIPELINES_KEPT: usize = 256;
+
 /// How much a client may send after its last response before it is cut off.
 const LINGER_BYTES_MAX: usize = 8 << 20;
 
@@ -257,7 +260,9 @@ impl<F: Format> Shared<F> {
     pub fn keep_pipeline(&self, mut pipeline: Box<Pipeline<F>>) {
         pipeline.closes = false;
         let mut pipelines = self.pipelines.borrow_mut();
-        if pipelines.len() < PIPELINES_KEPT {
+        let is_small = || pipeline.held() <= SMALL_BYTES_MAX;
+        if pipelines.len() < PIPELINES_KEPT || pipelines.len() < SMALL_PIPELINES_KEPT && is_small()
+        {
             pipelines.push(pipeline);
         }
     }

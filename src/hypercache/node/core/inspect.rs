@@ -1,14 +1,13 @@
 //! Reads one item for the management listener.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use super::Core;
 use crate::clients::collections::{Collection, Kind, score, type_name};
 use crate::clients::redis::up_to;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::collections::patch::HEAD_BYTES;
-use crate::commands::{Action, Command, Fanout, Outcome};
+use crate::commands::{Action, Command, Outcome};
 use crate::node::access::{ListenerKind, Session};
 use crate::server::ApiError;
 use crate::store::{Attributes, ValueIn};
@@ -58,7 +57,7 @@ impl Core {
     pub(super) async fn inspect(self: &Rc<Self>, key: &[u8]) -> Inspection {
         let session = Session::in_the_clear(ListenerKind::Management);
         let state = self.env.connections.open(session);
-        let mut fanout = Fanout::within(self.env.cores, Arc::clone(&self.env.copy_budget));
+        let mut fanout = self.env.fanout();
         let consistency = self.env.node.settings.read_consistency;
         let request = up_to(0);
         let asked = fanout.ask(Command::new(

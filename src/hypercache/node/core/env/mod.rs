@@ -15,9 +15,10 @@ use super::connection::Connections;
 use super::observation::meter::Meter;
 use super::observation::sampling::Sampler;
 use super::observation::spans::Spans;
-use crate::budget::{CopyBudget, CoreBudget};
+use crate::budget::CoreBudget;
 use crate::clock::UnixMs;
 use crate::cluster::{Coordinator, View};
+use crate::commands::{BatchPool, Fanout};
 use crate::hash::{CoreCount, CoreId};
 use crate::node::LocalNode;
 use crate::node::access::AccessControl;
@@ -47,8 +48,7 @@ pub struct Env {
     pub connections: Rc<Connections>,
     /// For the requests and responses of clients.
     pub budget: Rc<CoreBudget>,
-    /// For what other cores and nodes copy for requests.
-    pub copy_budget: Arc<CopyBudget>,
+    batches: Rc<BatchPool>,
     /// The size of the shard when its free memory was last lent.
     size_at_loan: Cell<usize>,
     pub counters: Arc<CoreCounters>,
@@ -80,7 +80,7 @@ impl Env {
             access: AccessControl::new(security, node.verifiers.clone(), wall),
             connections: Rc::default(),
             budget: Rc::new(CoreBudget::new(Arc::clone(&node.buffers))),
-            copy_budget: CopyBudget::of(Arc::clone(&node.buffers)),
+            batches: BatchPool::new(Arc::clone(&node.buffers)),
             size_at_loan: Cell::new(0),
             meter: Meter::new(
                 id,
@@ -107,6 +107,10 @@ impl Env {
 
     pub fn view(&self) -> LocalView {
         Rc::clone(&self.view.borrow())
+    }
+
+    pub fn fanout(&self) -> Fanout {
+        Fanout::within(self.cores, Rc::clone(&self.batches))
     }
 
     pub fn is_draining(&self) -> bool {

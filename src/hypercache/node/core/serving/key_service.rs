@@ -14,7 +14,7 @@ use crate::clients::redis::messaging::Endpoint;
 use crate::clients::requests::{KeyProtocol, Requests};
 use crate::clients::service::{KeyService, Usage};
 use crate::cluster::Coordinator;
-use crate::commands::{Fanout, Via};
+use crate::commands::Via;
 use crate::node::access::Session;
 use crate::node::core::connection::{ConnectionState, Source};
 use crate::node::core::env::Env;
@@ -80,8 +80,7 @@ impl<F: Format + 'static> Service for Clients<F> {
     type Job = Job<F>;
 
     fn pipeline(&self) -> Pipeline<F> {
-        let budget = Arc::clone(&self.env.copy_budget);
-        let mut pipeline = Pipeline::new(Fanout::within(self.env.cores, budget));
+        let mut pipeline = Pipeline::new(self.env.fanout());
         pipeline.schedule.only_deletions_wait =
             !self.is_http && self.env.node.settings.script_order == ScriptOrder::Key;
         pipeline

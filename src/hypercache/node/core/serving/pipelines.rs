@@ -1,8 +1,6 @@
 //! Carries out what a connection's [`Schedule`](crate::commands::Schedule) starts, and puts the responses
 //! together.
 
-use std::sync::Arc;
-
 use super::Serving;
 use crate::commands::{Batch, CommandId, Fanout};
 use crate::node::core::connection::ConnectionState;
@@ -95,7 +93,7 @@ impl Serving {
         let Some(read) = pipeline.postponed_read() else {
             return (turn, None);
         };
-        let mut fanout = Fanout::within(self.env.cores, Arc::clone(&self.env.copy_budget));
+        let mut fanout = self.env.fanout();
         let asked = fanout.ask(read);
         // Other batches of the connection may return meanwhile.
         self.other_cores
