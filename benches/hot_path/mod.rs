@@ -247,7 +247,7 @@ impl HttpPath {
         }
         from.1.try_drain(&mut self.arrived);
         for batch in self.arrived.drain(..) {
-            self.pipeline.schedule.put_back(batch);
+            self.pipeline.schedule().put_back(batch);
         }
         let context = context(&self.settings, &self.view, &self.calendar);
         if self.pipeline.can_complete() {

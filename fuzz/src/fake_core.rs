@@ -29,7 +29,7 @@ use hypercache::commands::{Batch, Fanout, NotCleared, ReplyTo, Schedule, Via};
 use hypercache::hash::{CoreCount, CoreId, KeyHash};
 use hypercache::namespace::Namespace;
 use hypercache::server::connection::{Next, Service};
-use hypercache::server::pipeline::{FollowUp, Format, JobPlace};
+use hypercache::server::pipeline::{FollowUp, Format, JobPlace, Lone};
 use hypercache::server::{ApiError, Calendar, Context, Pipeline};
 use hypercache::settings::Settings;
 use hypercache::store::Name;
@@ -82,6 +82,8 @@ pub struct FakeCore<F, C> {
     counters: [Arc<CoreCounters>; 1],
     checks: C,
     jobs: RefCell<Vec<Scheduled<F>>>,
+    /// The batch of a lone request.
+    returned: RefCell<Option<Box<Batch>>>,
 }
 
 impl<F, C> FakeCore<F, C> {
@@ -101,6 +103,7 @@ impl<F, C> FakeCore<F, C> {
             counters: Default::default(),
             checks,
             jobs: RefCell::default(),
+            returned: RefCell::default(),
         }
     }
 
@@ -164,6 +167,17 @@ impl<F: Format + 'static, C: Checks> Service for FakeCore<F, C> {
         None
     }
 
+    async fn start_lone(&self, (): &(), batch: Box<Batch>) {
+        self.returned.replace(Some(self.run_batch(batch)));
+    }
+
+    fn complete_lone(&self, (): &(), lone: Lone<F>, pipeline: &mut Pipeline<F>) {
+        let Some(batch) = self.returned.take() else {
+            panic!("a lone request has not started")
+        };
+        pipeline.complete_lone(lone, batch, CoreId::new(0), &self.context());
+    }
+
     /// Runs all that is scheduled. The latest job goes first, so that it overtakes whatever it may.
     async fn advance(&self, (): &(), pipeline: &mut Pipeline<F>) {
         let run = async |(job, mut own, place): Scheduled<F>| {
@@ -188,7 +202,7 @@ impl<F: Format + 'static, C: Checks> Service for FakeCore<F, C> {
         );
         for _ in 0..STEPS_MAX {
             while let Some(batch) = pipeline.next_batch() {
-                pipeline.schedule.put_back(self.run_batch(batch));
+                pipeline.schedule().put_back(self.run_batch(batch));
             }
             for FollowUp { job, place, .. } in pipeline.follow_ups.drain(..) {
                 let Ok(job) = job.downcast() else {
@@ -204,7 +218,7 @@ impl<F: Format + 'static, C: Checks> Service for FakeCore<F, C> {
                     .as_mut()
                     .poll(&mut task::Context::from_waker(Waker::noop()));
                 ended
-                    .map(|entry| pipeline.schedule.end_job(entry))
+                    .map(|entry| pipeline.schedule().end_job(entry))
                     .is_pending()
             });
         }
@@ -258,7 +272,7 @@ impl<F: Format + 'static, C: Checks> KeyService for FakeCore<F, C> {
     }
 
     fn prefetch_keys<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, pipeline: &mut Pipeline<F>) {
-        C::prefetch(keys, &self.cluster.borrow(), &mut pipeline.schedule);
+        C::prefetch(keys, &self.cluster.borrow(), pipeline.schedule());
     }
 }
 

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use super::schedule::{Access, EntryId};
+use super::{Action, Command};
 use crate::hash::KeyHash;
 
 /// How many buckets there are at first. They double with the log.
@@ -24,6 +25,21 @@ pub(super) struct Claim {
     pub(super) has_change: bool,
     /// Whether its batch has a read of the key that may wait for other nodes.
     pub(super) has_remote_read: bool,
+}
+
+impl Claim {
+    /// The claim of a command, for the first entry. `is_remote` if it may wait for other nodes.
+    #[inline]
+    pub(super) fn of(command: &Command<'_>, is_remote: bool) -> Self {
+        let reads = command.action.reads();
+        Self {
+            hash: command.hash,
+            entry: EntryId::default(),
+            access: if reads { Access::Read } else { Access::Write },
+            has_change: matches!(command.action, Action::Change(..)),
+            has_remote_read: reads && is_remote,
+        }
+    }
 }
 
 #[derive(Debug, Default)]

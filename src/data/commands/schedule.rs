@@ -18,13 +18,17 @@
 //! A job also learns when it has its *turn*, because all earlier entries have ended. It can wait for
 //! that. An entry only ever waits for earlier ones, so no two wait for each other.
 
+mod lone;
+
+pub use lone::Packed;
+
 use std::collections::VecDeque;
 use std::rc::Rc;
 
 use super::batch::Postponed;
 use super::claims::{Claim, Claims};
 use super::order::{Order, Rank};
-use super::{Action, Batch, BatchPool, Command, CommandId, Fanout, Outcome, Via};
+use super::{Batch, BatchPool, Command, CommandId, Fanout, Outcome, Via};
 use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId, RoughCores};
 use crate::store::ValueView;
 use crate::trace_context::Context;
@@ -275,13 +279,7 @@ impl Schedule {
         context: Option<Context>,
     ) -> CommandId {
         let reads = command.action.reads();
-        let mut claim = Claim {
-            hash: command.hash,
-            entry: EntryId::default(),
-            access: if reads { Access::Read } else { Access::Write },
-            has_change: matches!(command.action, Action::Change(..)),
-            has_remote_read: reads && is_remote,
-        };
+        let mut claim = Claim::of(command, is_remote);
         self.blockers.clear();
         let newest = self.claims.on(claim.hash).next().map(|(at, it)| (at, *it));
         if newest.is_some() || !self.partitions.is_empty() {
@@ -498,13 +496,13 @@ impl Schedule {
         (entry, follows)
     }
 
-    /// Adds a script's write of a key that nothing [uses](Schedule::uses): as a command, and as a job that starts when
-    /// that has returned. Later requests wait for the job, which has nothing to do unless the write was put off.
+    /// Adds a write that waits for nothing: as a command, and as a job that starts when that has returned. Later
+    /// requests wait for the job, which has nothing to do unless the write was put off.
     pub fn add_tentative(
         &mut self,
         core: CoreId,
         command: &Command<'_>,
-        access: Access,
+        (access, rank): (Access, Rank),
         context: Option<Context>,
     ) -> (CommandId, EntryId) {
         debug_assert!(
@@ -513,17 +511,28 @@ impl Schedule {
         );
         self.blockers.clear();
         let batch = self.open_batch(core);
+        let entry = self.push_follow_up(batch, command.hash, (access, rank));
+        (self.push_command(batch, command, context), entry)
+    }
+
+    /// Adds the job of a tentative write in `batch`.
+    fn push_follow_up(
+        &mut self,
+        batch: EntryId,
+        hash: KeyHash,
+        (access, rank): (Access, Rank),
+    ) -> EntryId {
         self.blockers.push(batch);
         let entry = self.push_entry(Kind::Job, None);
-        self.lead(entry, Rank::Compound);
+        self.lead(entry, rank);
         self.claims.push(Claim {
-            hash: command.hash,
+            hash,
             entry,
             access,
             has_change: false,
             has_remote_read: false,
         });
-        (self.push_command(batch, command, context), entry)
+        entry
     }
 
     /// Adds to the blockers what a new claim has to wait for: the newest claim of another kind, and those

@@ -41,12 +41,11 @@ pub mod update;
 use std::sync::Arc;
 
 use crate::cluster::Coordinator;
-use crate::commands::{Action, Command, CommandId, Consistency, Outcome, Schedule};
+use crate::commands::{Action, Command, Consistency, Outcome, Schedule};
 use crate::hash::{CoreId, KeyHash, RoughCores};
-use crate::server::pipeline::{Format, Replier};
+use crate::server::pipeline::{Destination, Format, Replier};
 use crate::server::{Context, Pipeline, Responses};
 use crate::store::{PREFETCHED_MAX, ValueIn, ValueView};
-use crate::trace_context;
 
 /// A client protocol. Each has its own listener on every core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,13 +123,13 @@ pub fn execute<F: Format>(
     let is_own = owner == cluster.config().core;
     let now = context.now;
     let outcome = match (is_own, &command.action) {
-        _ if pipeline.schedule.holds_up(command) => None,
+        _ if pipeline.schedule().holds_up(command) => None,
         (true, Action::Get) => cluster.get_here(hash, key, consistency, now),
         (true, Action::Lease(ask)) => cluster.get_fresh(command, ask, now),
         (true, _) => cluster.write_here(command, now),
         // If a batch goes to the owning core anyway, one more read there is cheaper than a CPU cache
         // miss on the copy.
-        (false, _) if pipeline.schedule.asks(owner) => None,
+        (false, _) if pipeline.schedule().asks(owner) => None,
         (false, Action::Get) => cluster.get_copy(hash, key, consistency, now),
         (false, Action::Lease(ask)) => {
             let copy = cluster.get_copy(hash, key, consistency, now);
@@ -149,7 +148,7 @@ pub fn execute<F: Format>(
         pipeline.answered(request, format, key);
         return;
     }
-    defer(command, owner, format, cluster, pipeline);
+    defer(command, owner, format, None, cluster, pipeline);
 }
 
 /// How the response to a [`read`] is made.
@@ -180,9 +179,9 @@ pub fn read<F: Format>(
     pipeline.note_key(hash, key);
     let owner = hash.partition().core(cluster.config().cores);
     let outcome = match owner == cluster.config().core {
-        _ if pipeline.schedule.uses(hash) => None,
+        _ if pipeline.schedule().uses(hash) => None,
         true => cluster.get_here(hash, key, consistency, context.now),
-        false if pipeline.schedule.asks(owner) => None,
+        false if pipeline.schedule().asks(owner) => None,
         false => cluster.get_copy(hash, key, consistency, context.now),
     };
     if let Some(outcome) = outcome
@@ -196,59 +195,44 @@ pub fn read<F: Format>(
         pipeline.answered(request, format, key);
         return;
     }
-    let request = &mut pipeline.responses.scratch;
+    let mut request = std::mem::take(&mut pipeline.responses.scratch);
     request.clear();
-    (read.request)(request);
-    let action = Action::Query(ValueIn::Bytes(request));
-    let command = Command { action, ..*command };
-    let asked = ask(
-        &command,
+    (read.request)(&mut request);
+    let action = Action::Query(ValueIn::Bytes(&request));
+    defer(
+        &Command { action, ..*command },
         owner,
+        format,
+        (read.replier)(),
         cluster,
-        &mut pipeline.schedule,
-        pipeline.fanout.context,
+        pipeline,
     );
-    match (read.replier)() {
-        Some(replier) => pipeline.wait_for_replier(asked, format, replier),
-        None => pipeline.wait_for(asked, format),
-    }
+    pipeline.responses.scratch = request;
 }
 
-/// Queues a command for the key's core, and reserves a slot for its response.
+/// Queues a command for the key's core, and reserves a slot for its response. A read of a hot key also asks for
+/// a copy.
 #[inline(never)]
 fn defer<F: Format>(
     command: &Command<'_>,
-    owner: CoreId,
+    core: CoreId,
     format: F,
+    replier: Option<Arc<dyn Replier>>,
     cluster: &mut Coordinator,
     pipeline: &mut Pipeline<F>,
 ) {
-    let asked = ask(
+    let (is_own, is_remote) = (core == cluster.config().core, !cluster.view().solo());
+    let may_copy =
+        command.action.reads() && (command.consistency == Consistency::One || !is_remote);
+    let wants_copy = may_copy && !is_own && cluster.wants_copy(command.hash);
+    pipeline.defer(
         command,
-        owner,
-        cluster,
-        &mut pipeline.schedule,
-        pipeline.fanout.context,
+        Destination {
+            core,
+            is_remote,
+            wants_copy,
+        },
+        format,
+        replier,
     );
-    pipeline.wait_for(asked, format);
-}
-
-/// Queues a command for the key's core. A read of a hot key also asks for a copy.
-#[inline]
-fn ask(
-    command: &Command<'_>,
-    owner: CoreId,
-    cluster: &mut Coordinator,
-    schedule: &mut Schedule,
-    trace: Option<trace_context::Context>,
-) -> CommandId {
-    let is_own = owner == cluster.config().core;
-    let (reads, is_solo) = (command.action.reads(), cluster.view().solo());
-    let may_copy = command.consistency == Consistency::One || is_solo;
-    let wants_copy = reads && !is_own && may_copy && cluster.wants_copy(command.hash);
-    let asked = schedule.add(owner, command, !is_solo, trace);
-    if wants_copy {
-        schedule.want_copy(asked);
-    }
-    asked
 }

@@ -29,8 +29,17 @@ impl<D: RunAhead + Replier> Decide for D {}
 /// The command that has the key's core decide.
 #[inline]
 pub fn command(key: &[u8], decides: Arc<dyn change::Decide>) -> Command<'_> {
-    let action = Action::Change(Condition::Any, Change::Decided(decides));
-    Command::new(key, action, Consistency::Linearizable)
+    hashed_command((key, KeyHash::of(key)), decides)
+}
+
+#[inline]
+fn hashed_command((key, hash): (&[u8], KeyHash), decides: Arc<dyn change::Decide>) -> Command<'_> {
+    Command {
+        hash,
+        key,
+        action: Action::Change(Condition::Any, Change::Decided(decides)),
+        consistency: Consistency::Linearizable,
+    }
 }
 
 /// Runs an update as part of the pipeline, like [`execute`](super::execute): concurrently with the
@@ -47,7 +56,7 @@ pub fn execute<F: Format>(
     pipeline.note_key(command.hash, key);
     let owner = command.hash.partition().core(cluster.config().cores);
     if owner == cluster.config().core
-        && !pipeline.schedule.holds_up(&command)
+        && !pipeline.schedule().holds_up(&command)
         && let Some(outcome) = cluster.write_here(&command, context.now)
     {
         let request = pipeline.answering(format, &outcome);
@@ -55,9 +64,7 @@ pub fn execute<F: Format>(
         pipeline.answered(request, format, key);
         return;
     }
-    let trace = pipeline.fanout.context;
-    let asked = pipeline.schedule.add(owner, &command, true, trace);
-    pipeline.wait_for_replier(asked, format, decides);
+    super::defer(&command, owner, format, Some(decides), cluster, pipeline);
 }
 
 /// Runs an update as a job. Unlike one in a batch, that can wait for the memory of a large reply.

@@ -5,7 +5,8 @@
 //!   ▼                                                                       │
 //!  read ─► respond to each whole request ─────────────────────────► write once
 //!   │               │
-//!   │               ├─ responses wait for other cores or nodes: read on meanwhile (`overlap`)
+//!   │               ├─ one response waits for another core or node: wait for it (`wait_alone`)
+//!   │               ├─ several wait: read on meanwhile (`overlap`)
 //!   │               ├─ credentials not seen before: write, authenticate, go on
 //!   │               └─ an error that ends the connection: write, linger, close
 //!   └─ end of file, or idle for too long: close
@@ -15,7 +16,7 @@
 //! the [`Input`], and a [`Service`] handles them. To add a protocol, see `clients`.
 //!
 //! A connection owns its [`Input`]. It borrows a [`Pipeline`] from its listener's pool only while
-//! it has requests to answer. Responses are flushed after at most [`Limits::pipeline_depth`]
+//! it handles requests, or several of them wait. Responses are flushed after at most [`Limits::pipeline_depth`]
 //! requests, which applies backpressure to a client that does not read, unless its [`Watch`] reads
 //! ahead. The watch also times out slow and idle clients.
 //!
@@ -36,13 +37,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use super::input::{INPUT_BYTES_IDLE, Input, Read};
-use super::pipeline::{Format, PIPELINE_BYTES_KEPT};
+use super::pipeline::{Format, Lone, PIPELINE_BYTES_KEPT};
 use super::pushes::Pushes;
 use super::{ApiError, Pipeline, Responses};
 use crate::budget::{ConnectionBudget, CoreBudget, RESPONSES_BYTES_MAX, SMALL_BYTES_MAX};
+use crate::commands::Batch;
 use crate::http;
 use crate::runtime::{self, Transport, Wait, Watch};
 use crate::telemetry::counters::CoreCounters;
+use overlap::Event;
 
 #[derive(Clone, Debug)]
 pub struct Limits {
@@ -108,6 +111,21 @@ pub trait Service {
         _pipeline: &mut Pipeline<Self::Format>,
     ) -> Option<Self::Job> {
         Some(job)
+    }
+
+    /// Hands the batch of a [`Lone`] request to its core.
+    fn start_lone(&self, _state: &Self::State, _batch: Box<Batch>) -> impl Future<Output = ()> {
+        ready(())
+    }
+
+    /// [Completes](Pipeline::complete_lone) that request, once its batch has returned.
+    fn complete_lone(
+        &self,
+        _state: &Self::State,
+        lone: Lone<Self::Format>,
+        pipeline: &mut Pipeline<Self::Format>,
+    ) {
+        pipeline.resume(lone);
     }
 
     /// Tells the pipeline's schedule what has returned, and starts all that may start.
@@ -251,12 +269,17 @@ impl<F: Format> Shared<F> {
         })
     }
 
+    #[inline]
     pub fn take_pipeline(&self, service: &impl Service<Format = F>) -> Box<Pipeline<F>> {
         let kept = self.pipelines.borrow_mut().pop();
-        kept.unwrap_or_else(|| Box::new(service.pipeline()))
+        kept.unwrap_or_else(
+            #[cold]
+            || Box::new(service.pipeline()),
+        )
     }
 
     /// Keeps a pipeline whose responses were written.
+    #[inline]
     pub fn keep_pipeline(&self, mut pipeline: Box<Pipeline<F>>) {
         pipeline.closes = false;
         let mut pipelines = self.pipelines.borrow_mut();
@@ -288,6 +311,7 @@ pub fn serve<S: Service, P: Protocol<S>>(
         watch,
         is_gone: false,
         is_pipelining: false,
+        has_input: false,
     };
     async move { while connection.read_and_respond().await {} }
 }
@@ -305,6 +329,8 @@ struct Connection<S: Service, P, T> {
     is_gone: bool,
     /// Whether the client has been seen to send a request before it had the last response.
     is_pipelining: bool,
+    /// Whether the socket is known to have input.
+    has_input: bool,
 }
 
 impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
@@ -313,22 +339,23 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         let error = match self.read(None).await {
             Ok(()) => None,
             Err(None) => return false,
-            Err(error) => error,
+            // Boxed, or each idle connection would reserve memory for it.
+            Err(error) => error.map(Box::new),
         };
         if error.is_none() {
             self.service.prefetch(self.input.unseen()).await;
         }
         let mut pipeline = self.shared.take_pipeline(&*self.service);
-        let is_there = match error {
-            None => self.respond(&mut pipeline).await,
+        let pipeline = match error {
+            None => self.respond(pipeline).await,
             Some(error) => {
                 self.refuse(&error, &mut pipeline);
-                self.write(&mut pipeline).await
+                self.write(&mut pipeline).await.then_some(pipeline)
             }
         };
-        if !is_there {
+        let Some(pipeline) = pipeline else {
             return false;
-        }
+        };
         let closes = pipeline.closes;
         self.shared.keep_pipeline(pipeline);
         if closes {
@@ -341,6 +368,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     /// pipeline whose responses wait; the read must then not wait.
     #[inline(always)]
     async fn read(&mut self, waiting: Option<usize>) -> Result<(), Option<ApiError>> {
+        self.has_input = false;
         let parsed = self.protocol.held() + waiting.unwrap_or(0);
         let pushes = self.protocol.pushes();
         self.watch.may_idle = self.service.may_idle(&self.state) || pushes.is_some();
@@ -388,8 +416,11 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         next
     }
 
-    /// Responds to each whole request; false when the client is gone.
-    async fn respond(&mut self, pipeline: &mut Pipeline<S::Format>) -> bool {
+    /// Responds to each whole request. Returns an empty pipeline, unless the client is gone.
+    async fn respond(
+        &mut self,
+        mut borrowed: Box<Pipeline<S::Format>>,
+    ) -> Option<Box<Pipeline<S::Format>>> {
         loop {
             if !self.try_reserve() {
                 let parsed = self.protocol.held();
@@ -400,13 +431,14 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                 )
                 .await;
             }
-            let mut next = self.handle(pipeline);
+            let mut next = self.handle(&mut borrowed);
+            if borrowed.has_lone() && matches!(next, Next::Read) && self.is_between_requests() {
+                borrowed = self.wait_alone(borrowed).await;
+            }
+            let pipeline = &mut *borrowed;
             // Responses that wait come before whatever is written next.
             if pipeline.is_waiting() || matches!(next, Next::Run(_)) {
-                match self.overlap(next, pipeline).await {
-                    Some(last) => next = last,
-                    None => return false,
-                }
+                next = self.overlap(next, pipeline).await?;
             }
             let may_have_more = match next {
                 Next::Read => false,
@@ -424,7 +456,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                     self.release();
                     // Authentication may take a while, so earlier responses are written first.
                     if !self.write(pipeline).await {
-                        return false;
+                        return None;
                     }
                     self.input.timed = false;
                     self.watch.wait_for(Wait::Nothing);
@@ -440,22 +472,54 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                 self.input.timed = false;
             }
             if !self.write(pipeline).await {
-                return false;
+                return None;
             }
             while pipeline.streams {
                 self.service.next_part(&self.state, pipeline).await;
                 if self.watch.stopping() || !self.write(pipeline).await {
-                    return false;
+                    return None;
                 }
             }
             if pipeline.closes || !may_have_more {
-                return true;
+                return Some(borrowed);
             }
             if self.has_more() {
                 // With epoll or glommio, a write that the socket takes at once lets no other task run.
                 runtime::yield_to_io().await;
             }
         }
+    }
+
+    /// Whether it has nothing to do until the client sends again.
+    #[inline]
+    fn is_between_requests(&self) -> bool {
+        self.input.unread().is_empty() && self.protocol.pushes().is_none() && !self.is_gone
+    }
+
+    /// Gives the pipeline back while its lone request waits. Returns one that has the response, or else has the
+    /// request as its current pass.
+    async fn wait_alone(
+        &mut self,
+        mut pipeline: Box<Pipeline<S::Format>>,
+    ) -> Box<Pipeline<S::Format>> {
+        self.count(&mut pipeline.responses);
+        let Some((lone, batch)) = pipeline.take_lone() else {
+            return pipeline;
+        };
+        self.shared.keep_pipeline(pipeline);
+        let held = self.input.held().max(lone.value_bytes()) + lone.held();
+        self.budget.hold(held + self.protocol.held());
+        self.release();
+        self.service.start_lone(&self.state, batch).await;
+        let event = self.wait(true).await;
+        let mut pipeline = self.shared.take_pipeline(&*self.service);
+        pipeline.follow(&self.shared.budget);
+        match event {
+            Event::Returned => self.service.complete_lone(&self.state, lone, &mut pipeline),
+            Event::Input => pipeline.resume(lone),
+        }
+        self.hold(&pipeline, 0);
+        pipeline
     }
 
     /// Does a job, unless memory is over budget; false if no more requests are to be handled.
@@ -510,13 +574,25 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     /// The input's buffer stands for the latest large values, which have come through it.
     #[inline(always)]
     fn held_by(&self, pipeline: &Pipeline<S::Format>) -> usize {
-        let values = pipeline.schedule.value_bytes();
+        let values = pipeline.value_bytes();
         pipeline.held() + values.saturating_sub(self.input.held())
     }
 
     /// Writes the responses; false when the client is gone or too slow, and nothing is left to finish.
     async fn write(&mut self, pipeline: &mut Pipeline<S::Format>) -> bool {
         let responses = &mut pipeline.responses;
+        self.count(responses);
+        if self.is_gone {
+            responses.clear(PIPELINE_BYTES_KEPT);
+        } else if !responses.is_empty() {
+            self.is_gone = !self.send(responses).await;
+        }
+        self.is_there()
+    }
+
+    /// Moves what the responses have counted to the counters.
+    #[inline]
+    fn count(&self, responses: &mut Responses) {
         let refused = std::mem::take(&mut responses.over_budget);
         if refused > 0 {
             self.shared.budget.count_refused(refused);
@@ -524,12 +600,6 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         let stale = &self.shared.stale;
         stale.set(stale.get() + std::mem::take(&mut responses.stale));
         self.shared.counters.protocols.take(&mut responses.events);
-        if self.is_gone {
-            responses.clear(PIPELINE_BYTES_KEPT);
-        } else if !responses.is_empty() {
-            self.is_gone = !self.send(responses).await;
-        }
-        self.is_there()
     }
 
     /// False when the client is gone or too slow, and nothing is left to finish.

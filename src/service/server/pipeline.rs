@@ -4,13 +4,14 @@
 //! responses go directly into [`Responses`], and if all are local, no bytes are moved. A command that needs
 //! another core or node goes into the [`Schedule`], and leaves a place for its response. The pass then joins
 //! a queue ([`passes`]), and the next one can begin. Once the oldest has all its outcomes,
-//! [`Pipeline::complete`] merges its responses in order.
+//! [`Pipeline::complete`] merges its responses in order. A [`lone`] request needs none of that.
 //!
 //! Small bodies are copied into the response bytes; large ones (those the store
 //! keeps by reference) are only referenced, and written from where they are.
 
 mod blame;
 mod job_place;
+mod lone;
 mod passes;
 mod tentative;
 
@@ -20,15 +21,17 @@ use std::sync::Arc;
 
 pub use blame::{Heaviest, Shares};
 pub use job_place::{Decided, JobPlace, QueuedWrite};
+use lone::{First, Writer};
+pub use lone::{Lone, LoneAnswer};
 use passes::Passes;
-pub use tentative::{FollowUp, Tentative};
+pub use tentative::{FollowUp, Tentative, Trial};
 
 use super::Context;
 use crate::budget::CoreBudget;
 use crate::clock::UnixMs;
 use crate::commands::schedule::EntryId;
-use crate::commands::{CommandId, Fanout, Outcome, Schedule};
-use crate::hash::{KeyHash, PartitionId};
+use crate::commands::{Batch, Command, CommandId, Fanout, Outcome, Schedule};
+use crate::hash::{CoreId, KeyHash, PartitionId};
 use crate::runtime::{BootNs, Segment};
 use crate::store::ValueView;
 use crate::telemetry::commands::CommandIndex;
@@ -217,6 +220,7 @@ impl Responses {
     }
 
     /// Keeps buffers of at most `capacity_kept`.
+    #[inline]
     pub fn clear(&mut self, capacity_kept: usize) {
         self.shared.clear();
         self.shared_bytes = 0;
@@ -282,7 +286,18 @@ struct Waiting<F> {
     recording: Option<Box<Recorded>>,
 }
 
+/// Where a command goes that cannot be answered at once.
+#[derive(Clone, Copy, Debug)]
+pub struct Destination {
+    pub core: CoreId,
+    /// Whether it may wait for other nodes there.
+    pub is_remote: bool,
+    /// Whether it is a read that asks for a copy permit.
+    pub wants_copy: bool,
+}
+
 /// Whether a read has found a value that is too large to be copied without asking.
+#[inline]
 fn is_large(outcome: &Outcome<ValueView<'_>>) -> bool {
     matches!(outcome, Outcome::Found(found) if !matches!(found.value, ValueView::Bytes(_)))
 }
@@ -300,8 +315,9 @@ fn fits(outcome: &Outcome<ValueView<'_>>, bytes: usize) -> bool {
 pub struct Pipeline<F> {
     /// Those that are ready. The ones that wait are left out.
     pub responses: Responses,
-    /// The commands and jobs of all passes.
-    pub schedule: Schedule,
+    /// It lacks `first`, unlike [`Pipeline::schedule`].
+    schedule: Schedule,
+    first: Option<(First<F>, Box<Batch>)>,
     /// The commands of a job's step.
     pub fanout: Fanout,
     /// The places that the current pass has left.
@@ -367,9 +383,20 @@ impl Measured {
     #[inline]
     fn weigh(&mut self, command: CommandIndex, key: &[u8], via: Via, weight: u64) {
         match self.keyed {
+            // A lone request was resumed without its key.
+            0 => self.note_first_key(command, key),
             // It is the heaviest already, so its key is not copied again.
             1 => self.heaviest.set_weight(weight),
             _ => self.heaviest.weigh(command, key, via, weight),
+        }
+    }
+
+    #[inline]
+    fn note_first_key(&mut self, command: CommandIndex, key: &[u8]) {
+        self.keyed = 1;
+        self.heaviest.begin_with(command, key);
+        if self.heaviest.key.get().len() < key.len() {
+            key.clone_into(&mut self.long_key);
         }
     }
 
@@ -435,6 +462,7 @@ impl<F: Format> Pipeline<F> {
         Self {
             responses: Responses::default(),
             schedule: Schedule::like(&fanout),
+            first: None,
             fanout,
             waiting: Vec::new(),
             repliers: VecDeque::new(),
@@ -492,17 +520,12 @@ impl<F: Format> Pipeline<F> {
                 partition: hash.partition(),
                 key_bytes: key.len() as u16,
             });
-            measured
-                .heaviest
-                .begin_with(self.responses.events.running, key);
-            if measured.heaviest.key.get().len() < key.len() {
-                key.clone_into(&mut measured.long_key);
-            }
+            measured.note_first_key(self.responses.events.running, key);
         }
     }
 
     /// Call this before writing the response to a request that needs no other core.
-    #[inline]
+    #[inline(always)]
     pub fn answering(&self, format: F, outcome: &Outcome<ValueView<'_>>) -> Answering {
         Answering {
             command: self.responses.events.running,
@@ -512,7 +535,7 @@ impl<F: Format> Pipeline<F> {
     }
 
     /// Counts that request, once its response is written.
-    #[inline]
+    #[inline(always)]
     pub fn answered(&mut self, request: Answering, format: F, key: &[u8]) {
         let response = self
             .responses
@@ -568,13 +591,25 @@ impl<F: Format> Pipeline<F> {
     /// Without shared bodies, and without the large values of commands.
     #[inline]
     pub fn held(&self) -> usize {
-        self.responses.held() + self.passes.held() + self.schedule.held() + self.fanout.held()
+        let first = self.first.as_ref().map_or(0, |it| it.0.held());
+        self.responses.held()
+            + first
+            + self.passes.held()
+            + self.schedule.held()
+            + self.fanout.held()
+    }
+
+    /// The size of those large values.
+    #[inline]
+    pub fn value_bytes(&self) -> usize {
+        let first = self.first.as_ref().map_or(0, |it| it.0.packed.value_bytes);
+        first + self.schedule.value_bytes()
     }
 
     /// Whether some responses wait, in this pass or an earlier one.
     #[inline]
     pub fn is_waiting(&self) -> bool {
-        !self.waiting.is_empty() || self.follows_others()
+        self.first.is_some() || !self.waiting.is_empty() || self.follows_others()
     }
 
     /// Whether responses of earlier passes wait.
@@ -584,26 +619,54 @@ impl<F: Format> Pipeline<F> {
     }
 
     /// Leaves a place for the response to a command of the schedule.
-    pub fn wait_for(&mut self, command: CommandId, format: F) {
+    #[inline(always)]
+    fn wait_for(&mut self, command: CommandId, job: Option<EntryId>, format: F) {
         self.waiting.push(Waiting {
             at: self.responses.bytes.len(),
             command,
-            job: None,
+            job,
             format,
             counted_as: self.responses.events.running,
             recording: self.measured.recording.take().map(Box::new),
         });
     }
 
-    /// Like [`Pipeline::wait_for`], but `replier` writes the response.
-    pub fn wait_for_replier(&mut self, command: CommandId, format: F, replier: Arc<dyn Replier>) {
-        self.repliers.push_back((self.waiting.len(), replier));
-        self.wait_for(command, format);
+    /// Queues a command for its core, and leaves a place for its response. The format writes that, unless there
+    /// is a `replier`.
+    #[inline(always)]
+    pub fn defer(
+        &mut self,
+        command: &Command<'_>,
+        to: Destination,
+        format: F,
+        replier: Option<Arc<dyn Replier>>,
+    ) {
+        if self.may_be_lone() {
+            let mut packed = self.schedule.pack(to.core, command, to.is_remote);
+            if to.wants_copy {
+                packed.0.want_copy(0);
+            }
+            return self.hold_first(
+                packed,
+                format,
+                replier.map_or(Writer::Format, Writer::Replier),
+            );
+        }
+        let trace = self.fanout.context;
+        let asked = self.schedule().add(to.core, command, to.is_remote, trace);
+        if to.wants_copy {
+            self.schedule.want_copy(asked);
+        }
+        if let Some(replier) = replier {
+            self.repliers.push_back((self.waiting.len(), replier));
+        }
+        self.wait_for(asked, None, format);
     }
 
     /// How many responses wait for a [`Replier`].
     pub fn repliers(&self) -> usize {
-        self.repliers.len() + self.passes.repliers()
+        let first = (self.first.iter()).filter(|it| matches!(it.0.writer, Writer::Replier(_)));
+        first.count() + self.repliers.len() + self.passes.repliers()
     }
 }
 

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::commands::{Change, Condition, Consistency};
+use crate::commands::{Action, Change, Condition, Consistency};
 use crate::hash::splitmix64;
 
 const CORE: CoreId = CoreId::new(0);

@@ -44,6 +44,7 @@ impl Connections {
     }
 
     /// Ends one wait of a connection: for this task, or else for a value.
+    #[inline]
     pub fn deliver(&self, connection: usize, task: Option<Task>) {
         if let Some(Some(answers)) = self.slots.borrow().get(connection) {
             answers.arrived(task);
@@ -60,19 +61,23 @@ pub(super) struct Answers {
     ended: RefCell<Vec<EntryId>>,
     /// Whether one of its writes has missed its consistency level.
     pub(super) has_failed_write: Cell<bool>,
+    is_awaited: Cell<bool>,
+    /// Kept after a wake-up, because the same task waits again, and a clone is an atomic operation.
     waker: RefCell<Option<Waker>>,
 }
 
 impl Answers {
+    #[inline]
     pub(super) fn expect_one(&self) {
         self.outstanding.set(self.outstanding.get() + 1);
     }
 
     /// An outstanding task has come back, or never will.
+    #[inline]
     pub(super) fn arrived(&self, task: Option<Task>) {
         self.done.borrow_mut().extend(task);
         self.outstanding.set(self.outstanding.get() - 1);
-        self.waker.take().into_iter().for_each(Waker::wake);
+        self.wake();
     }
 
     /// A job of the connection, which had `own` answers, has ended.
@@ -81,9 +86,10 @@ impl Answers {
         if own.has_failed_write.get() {
             self.has_failed_write.set(true);
         }
-        self.waker.take().into_iter().for_each(Waker::wake);
+        self.wake();
     }
 
+    #[inline]
     pub(super) fn take_one(&self) -> Option<Task> {
         self.done.borrow_mut().pop()
     }
@@ -93,11 +99,12 @@ impl Answers {
     }
 
     /// Ready if there is a task or an ended job to take.
+    #[inline]
     pub(super) fn poll_any(&self, context: &Context<'_>) -> Poll<()> {
         if !self.done.borrow().is_empty() || !self.ended.borrow().is_empty() {
             return Poll::Ready(());
         }
-        self.waker.replace(Some(context.waker().clone()));
+        self.await_in(context);
         Poll::Pending
     }
 
@@ -112,10 +119,26 @@ impl Answers {
             if self.outstanding.get() == 0 {
                 return Poll::Ready(());
             }
-            *self.waker.borrow_mut() = Some(context.waker().clone());
+            self.await_in(context);
             Poll::Pending
         })
         .await;
+    }
+
+    #[inline]
+    fn await_in(&self, context: &Context<'_>) {
+        self.is_awaited.set(true);
+        match &mut *self.waker.borrow_mut() {
+            Some(waker) => waker.clone_from(context.waker()),
+            none => *none = Some(context.waker().clone()),
+        }
+    }
+
+    #[inline]
+    fn wake(&self) {
+        if self.is_awaited.take() {
+            self.waker.borrow().iter().for_each(Waker::wake_by_ref);
+        }
     }
 }
 
@@ -155,6 +178,7 @@ impl ConnectionState {
         fork
     }
 
+    #[inline]
     pub(super) fn reply_to(&self, core: CoreId, served_by: CoreId) -> ReplyTo {
         ReplyTo {
             core,

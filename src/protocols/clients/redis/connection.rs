@@ -480,8 +480,8 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
         if command.writes() {
             session.acknowledged.note(command, args, context);
-            if pipeline.schedule.has_leaders() && session.exec.is_none() {
-                pipeline.schedule.order.deletes =
+            if pipeline.schedule().has_leaders() && session.exec.is_none() {
+                pipeline.schedule().order.deletes =
                     order::deletes(command, args, Some(&Moment::of(context)));
             }
         }
@@ -588,9 +588,9 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
                 args,
                 length: 0,
             };
-            pipeline.schedule.order = order::of(command, args, Some(&exec.moment), true);
+            pipeline.schedule().order = order::of(command, args, Some(&exec.moment), true);
             let handled = run(service, state, request, session, budget, pipeline);
-            pipeline.schedule.order = Order::default();
+            pipeline.schedule().order = Order::default();
             if !matches!(handled, Ok(Handled::Not(_)))
                 && let Some(exec) = &mut session.exec
             {

@@ -9,16 +9,19 @@
 //! - The write before it on its key was put off. Writes of one key do not wait for each other's outcomes,
 //!   so that they can share their rounds. Each checks on the key's core that it overtakes none.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
-use super::{Shared, command};
-use crate::budget::OverBudget;
+use super::{Shared, command, hashed_command};
+use crate::budget::{CoreBudget, OverBudget};
 use crate::clients::job::{IfOverBudget, Steps};
-use crate::clients::reply_memory::{NoRoom, ReplyMemory};
+use crate::clients::reply_memory::{NoRoom, ReplyMemory, ReplyMode};
 use crate::clock::UnixMs;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
+use crate::commands::order::Rank;
 use crate::commands::{CommandId, Outcome};
-use crate::server::pipeline::{Decided, QueuedWrite};
+use crate::hash::{CoreCount, KeyHash};
+use crate::server::pipeline::{Decided, Format, Pipeline, QueuedWrite, Tentative, Trial};
 use crate::store::{Shard, ValueView};
 
 /// How often a write tries to follow the one before it on its key. Then it waits for its turn.
@@ -114,6 +117,55 @@ pub async fn ask_now<F>(
     asked
 }
 
+/// A write whose first attempt is a [tentative](Tentative) command, because it waits for no other request.
+pub struct FirstAttempt<'a, D> {
+    pub key: (&'a [u8], KeyHash),
+    pub change: Arc<D>,
+    pub request_bytes: usize,
+    /// Whether later writes of its key may share its rounds.
+    pub is_queued: bool,
+    pub rank: Rank,
+}
+
+impl<D: RunAhead> FirstAttempt<'_, D> {
+    /// Adds the command to the pipeline. `tentative` makes what answers it.
+    #[inline]
+    pub fn send<F: Format, T: Tentative + 'static>(
+        self,
+        format: F,
+        (cores, budget): (CoreCount, &CoreBudget),
+        pipeline: &mut Pipeline<F>,
+        tentative: impl FnOnce(Arc<Attempt<D>>) -> T,
+    ) {
+        // Behind unwritten replies, its messages would wait for the client, and other publishers for them.
+        let mode = match pipeline.is_waiting() {
+            true => ReplyMode::Ahead,
+            false => ReplyMode::InTurn {
+                request_bytes: self.request_bytes,
+            },
+        };
+        // A write that arrives after this one has left comes too late for its rounds.
+        let may_share = self.is_queued && !pipeline.responses.is_for_lone_request;
+        let queued = may_share.then(|| Rc::new(QueuedWrite::after(None)));
+        let memory = ReplyMemory::new(budget.budget(), mode);
+        let attempt = Attempt::new(self.change, memory, [queued.as_deref(), None]);
+        let command = hashed_command(self.key, Arc::clone(&attempt) as _);
+        let (write, rank) = (Arc::new(tentative(attempt)), self.rank);
+        pipeline.note_key(command.hash, command.key);
+        let core = command.hash.partition().core(cores);
+        pipeline.add_tentative(
+            core,
+            &command,
+            format,
+            Trial {
+                write,
+                queued,
+                rank,
+            },
+        );
+    }
+}
+
 impl<D: RunAhead> Attempt<D> {
     pub fn new(
         change: Arc<D>,
@@ -147,6 +199,11 @@ impl<D: RunAhead> Attempt<D> {
             }
             _ => None,
         }
+    }
+
+    /// Whether its last decision was put off. Ask before it is [concluded](Self::conclude).
+    pub fn is_put_off(&self) -> bool {
+        self.put_off.get().is_some()
     }
 
     fn check_order(&self) -> Result<(), PutOff> {

@@ -23,7 +23,7 @@ use crate::server::pushes::Pushes;
 const PASSES_GATHERED: usize = 32;
 
 /// What ends a wait.
-enum Event {
+pub(super) enum Event {
     Returned,
     Input,
 }
@@ -141,18 +141,19 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     }
 
     /// Waits until a batch returns or a job ends, and if it `reads`, for input.
-    async fn wait(&mut self, reads: bool) -> Event {
+    #[inline]
+    pub(super) fn wait(&mut self, reads: bool) -> impl Future<Output = Event> {
         let reads = reads && self.stream.watch_input(self.is_pipelining);
-        poll_fn(|context| {
+        poll_fn(move |context| {
             if self.service.poll_returned(&self.state, context).is_ready() {
                 Poll::Ready(Event::Returned)
-            } else if reads {
-                self.stream.poll_input(context).map(|()| Event::Input)
+            } else if reads && (self.has_input || self.stream.poll_input(context).is_ready()) {
+                self.has_input = true;
+                Poll::Ready(Event::Input)
             } else {
                 Poll::Pending
             }
         })
-        .await
     }
 
     /// Completes the oldest passes, as many as one write takes, and writes them. Returns false instead

@@ -176,7 +176,7 @@ impl<F: Format> Pipeline<F> {
         weight: usize,
         own: &mut Self,
     ) -> Rc<JobPlace> {
-        let (entry, follows) = self.schedule.add_job(footprint, order);
+        let (entry, follows) = self.schedule().add_job(footprint, order);
         let is_queued = matches!(footprint, Footprint::Keys(_, Access::Queued));
         let before = follows.and_then(|entry| self.passes.job(entry)?.write.clone());
         let place = Rc::new(JobPlace::new(entry, is_queued, before));
@@ -188,6 +188,7 @@ impl<F: Format> Pipeline<F> {
 
     /// Queues the current pass. `pushes` is the end of those that have been taken.
     pub fn end_pass(&mut self, pushes: Position) {
+        self.schedule();
         let mut pass = self.passes.take_spare();
         std::mem::swap(&mut pass.responses, &mut self.responses);
         std::mem::swap(&mut pass.waiting, &mut self.waiting);
@@ -321,7 +322,9 @@ impl<F: Format> Pipeline<F> {
             if responses.len() > PIPELINE_BYTES_MAX {
                 return;
             }
-            responses.append_from(between, cursor.at, next.at, &mut cursor.shared);
+            if cursor.at < next.at || between.has_shared() {
+                responses.append_from(between, cursor.at, next.at, &mut cursor.shared);
+            }
             cursor.at = next.at;
             // Every batch comes back with all its outcomes.
             let nothing = Outcome::TooFewOwners {

@@ -8,8 +8,10 @@ use std::any::Any;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::lone::Writer;
 use super::{Format, JobPlace, Pipeline, QueuedWrite, Replier};
-use crate::commands::schedule::Access;
+use crate::commands::order::Rank;
+use crate::commands::schedule::{Access, EntryId};
 use crate::commands::{Command, CommandId, Outcome};
 use crate::hash::CoreId;
 use crate::store::ValueView;
@@ -20,13 +22,52 @@ pub(super) const TENTATIVE_BYTES: usize = 4 << 10;
 
 /// A write that may leave something to do.
 pub trait Tentative: Replier {
-    /// The job for that, which then writes the response. Its type is the service's.
+    /// Once it has returned: whether it is sure to have no follow-up.
+    fn is_done(&self) -> bool;
+
+    /// The job for what is left, which then writes the response. Its type is the service's.
     fn follow_up(
         &self,
         key: &[u8],
         outcome: Outcome<ValueView<'_>>,
         write: Option<&QueuedWrite>,
     ) -> Option<Box<dyn Any>>;
+}
+
+/// A tentative write, and how later requests follow it.
+#[derive(Debug)]
+pub struct Trial {
+    pub write: Arc<dyn Tentative>,
+    /// With this, later jobs on its key may share its rounds.
+    pub queued: Option<Rc<QueuedWrite>>,
+    pub rank: Rank,
+}
+
+impl Trial {
+    pub(super) fn claim(&self) -> (Access, Rank) {
+        (
+            self.queued
+                .as_ref()
+                .map_or(Access::Write, |_| Access::Queued),
+            self.rank,
+        )
+    }
+
+    pub(super) fn place(
+        self,
+        command: CommandId,
+        job: EntryId,
+        counted_as: CommandIndex,
+    ) -> JobPlace {
+        let mut place = JobPlace::new(job, false, None);
+        place.write = self.queued.inspect(|it| it.set_sent(true));
+        place.tried = Some(Tried {
+            write: self.write,
+            command,
+            counted_as,
+        });
+        place
+    }
 }
 
 /// What a [`JobPlace`] keeps of a tentative write.
@@ -46,32 +87,19 @@ pub struct FollowUp {
 }
 
 impl<F: Format> Pipeline<F> {
-    /// See [`Schedule::add_tentative`](crate::commands::Schedule::add_tentative). Later jobs on its key may share the
-    /// rounds of a `queued` one.
-    pub fn add_tentative(
-        &mut self,
-        (core, command): (CoreId, &Command<'_>),
-        format: F,
-        write: Arc<dyn Tentative>,
-        queued: Option<Rc<QueuedWrite>>,
-    ) {
-        let access = queued.as_ref().map_or(Access::Write, |_| Access::Queued);
-        let (command, entry) =
-            self.schedule
-                .add_tentative(core, command, access, self.fanout.context);
-        let counted_as = self.responses.events.running;
-        let mut place = JobPlace::new(entry, false, None);
-        place.write = queued.inspect(|it| it.set_sent(true));
-        place.tried = Some(Tried {
-            write,
-            command,
-            counted_as,
-        });
-        self.passes.keep_tentative(place);
-        self.wait_for(command, format);
-        if let Some(waiting) = self.waiting.last_mut() {
-            waiting.job = Some(entry);
+    /// See [`Schedule::add_tentative`](crate::commands::Schedule::add_tentative).
+    pub fn add_tentative(&mut self, core: CoreId, command: &Command<'_>, format: F, trial: Trial) {
+        if self.may_be_lone() {
+            let packed = self.schedule.pack(core, command, true);
+            return self.hold_first(packed, format, Writer::Tentative(trial));
         }
+        let (trace, counted_as) = (self.fanout.context, self.responses.events.running);
+        let (command, job) = self
+            .schedule()
+            .add_tentative(core, command, trial.claim(), trace);
+        self.passes
+            .keep_tentative(trial.place(command, job, counted_as));
+        self.wait_for(command, Some(job), format);
     }
 
     /// Ends a tentative write whose command has returned, or has its job spawned.

@@ -19,7 +19,7 @@ use crate::hash::CoreId;
 use crate::node::core::connection::{ConnectionState, Source};
 use crate::runtime::{self, BootNs, ClusterClock};
 use crate::server::Pipeline;
-use crate::server::pipeline::Format;
+use crate::server::pipeline::{Format, LoneAnswer};
 use crate::settings::Settings;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::latency::Operation;
@@ -256,6 +256,29 @@ impl Meter {
         pipeline.measured.paused = pipeline.is_completing().then(BootNs::now);
     }
 
+    /// Like [`Meter::completed`], for a lone request.
+    #[inline]
+    pub fn completed_lone<F: Format>(
+        &self,
+        state: &ConnectionState,
+        pipeline: &mut Pipeline<F>,
+        answer: LoneAnswer,
+        began: BootNs,
+    ) {
+        let (work, cpu) = (Work::Answers, None);
+        let writing_ns = match answer.is_brief {
+            true => 0,
+            false => self.end_timed(Piece { work, began, cpu }),
+        };
+        let worked_ns = state.worked_ns.take() + writing_ns;
+        pipeline.measured.worked_ns += worked_ns;
+        self.counters.protocols.add_time(answer.command, worked_ns);
+        if let Some((started, _)) = pipeline.began {
+            let took = began.ns_since(started) + writing_ns;
+            self.done(state, pipeline, answer.operation, answer.via, took);
+        }
+    }
+
     /// Records the requests of a pipeline that went one of these `ways`: when they began and how
     /// long they took, if there were any.
     #[inline]
@@ -280,16 +303,16 @@ impl Meter {
         Some((started, took))
     }
 
-    /// Records a job.
+    /// Records one request that `took` so many nanoseconds.
+    #[inline]
     pub fn done<F: Format>(
         &self,
         state: &ConnectionState,
         pipeline: &Pipeline<F>,
         operation: Operation,
         via: Via,
-        started: BootNs,
+        took: u64,
     ) {
-        let took = started.elapsed_ns();
         self.counters.latencies.record(operation, via, took, 1);
         if live::is_slow(took) {
             self.counters.slow_requests.add(1);

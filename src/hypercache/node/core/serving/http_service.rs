@@ -102,10 +102,10 @@ impl HttpService for Clients<HttpFormat> {
 
     fn prefetch_pipelined(&self, received: &[u8], pipeline: &mut Pipeline<HttpFormat>) {
         if received.is_empty() {
-            return pipeline.schedule.expect(RoughCores::default());
+            return pipeline.schedule().expect(RoughCores::default());
         }
         self.serving
-            .prefetch_keys(prefetch::pipelined_keys(received), &mut pipeline.schedule);
+            .prefetch_keys(prefetch::pipelined_keys(received), pipeline.schedule());
     }
 }
 

@@ -151,7 +151,7 @@ pub(super) async fn run<F: Format + 'static>(
     env.counters.protocols.add_time(command, worked_ns);
     if let Some(operation) = operation {
         env.meter
-            .done(state, pipeline, operation, via, runner.started);
+            .done(state, pipeline, operation, via, runner.started.elapsed_ns());
     }
     pipeline.fanout.context = None;
     env.spans.end_recording(pipeline, via);

@@ -14,7 +14,7 @@ use crate::clients::redis::messaging::Endpoint;
 use crate::clients::requests::{KeyProtocol, Requests};
 use crate::clients::service::{KeyService, Usage};
 use crate::cluster::Coordinator;
-use crate::commands::Via;
+use crate::commands::{Batch, Via};
 use crate::node::access::Session;
 use crate::node::core::connection::{ConnectionState, Source};
 use crate::node::core::env::Env;
@@ -22,7 +22,7 @@ use crate::node::core::observation::spans;
 use crate::runtime::{self, Aborter, Transport, Watch};
 use crate::server::connection::{self, Next, Service, Shared};
 use crate::server::http::AccessDecision;
-use crate::server::pipeline::Format;
+use crate::server::pipeline::{Format, Lone};
 use crate::server::{ApiError, Context, Pipeline};
 use crate::settings::ScriptOrder;
 use crate::telemetry::counters::CoreCounters;
@@ -81,7 +81,7 @@ impl<F: Format + 'static> Service for Clients<F> {
 
     fn pipeline(&self) -> Pipeline<F> {
         let mut pipeline = Pipeline::new(self.env.fanout());
-        pipeline.schedule.only_deletions_wait =
+        pipeline.schedule().only_deletions_wait =
             !self.is_http && self.env.node.settings.script_order == ScriptOrder::Key;
         pipeline
     }
@@ -114,6 +114,16 @@ impl<F: Format + 'static> Service for Clients<F> {
         jobs::schedule(job, is_last, self, state, pipeline)
     }
 
+    #[inline]
+    fn start_lone(&self, state: &ConnectionState, batch: Box<Batch>) -> impl Future<Output = ()> {
+        self.serving.start_lone(state, batch)
+    }
+
+    #[inline]
+    fn complete_lone(&self, state: &ConnectionState, lone: Lone<F>, pipeline: &mut Pipeline<F>) {
+        self.serving.complete_lone(state, lone, pipeline);
+    }
+
     async fn advance(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
         pipeline.is_solo = self.env.view.borrow().solo();
         self.serving.advance_pipeline(state, pipeline).await;
@@ -122,6 +132,7 @@ impl<F: Format + 'static> Service for Clients<F> {
         }
     }
 
+    #[inline]
     fn poll_returned(&self, state: &ConnectionState, context: &task::Context<'_>) -> Poll<()> {
         state.answers.poll_any(context)
     }
@@ -255,7 +266,7 @@ impl<F: Format + 'static> KeyService for Clients<F> {
     }
 
     fn prefetch_keys<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, pipeline: &mut Pipeline<F>) {
-        self.serving.prefetch_keys(keys, &mut pipeline.schedule);
+        self.serving.prefetch_keys(keys, pipeline.schedule());
     }
 }
 

@@ -7,9 +7,43 @@ use crate::node::core::connection::ConnectionState;
 use crate::node::messages::Task;
 use crate::server::Pipeline;
 use crate::server::memory_queue::{MemoryTurn, wait_for_memory};
-use crate::server::pipeline::Format;
+use crate::server::pipeline::{Format, Lone};
 
 impl Serving {
+    /// See [`Service::start_lone`](crate::server::connection::Service::start_lone).
+    pub(super) async fn start_lone(&self, state: &ConnectionState, batch: Box<Batch>) {
+        let is_own = batch.target() == self.env.id;
+        if let Some(batch) = self.other_cores.start_batch(state, batch).await {
+            state.answers.expect_one();
+            state.answers.arrived(Some(Task::Batch(batch)));
+        }
+        if is_own {
+            self.env.after_cluster();
+        }
+    }
+
+    /// See [`Service::complete_lone`](crate::server::connection::Service::complete_lone).
+    #[inline]
+    pub(super) fn complete_lone<F: Format>(
+        &self,
+        state: &ConnectionState,
+        lone: Lone<F>,
+        pipeline: &mut Pipeline<F>,
+    ) {
+        let Some(Task::Batch(mut batch)) = state.answers.take_one() else {
+            unreachable!("a lone request waits for its batch alone")
+        };
+        self.note_returned(state, &mut batch);
+        let (began, now) = self.env.meter.now();
+        let (view, calendar) = (self.env.view.borrow(), self.env.calendar.get());
+        let context = self.env.context(&view, &calendar, now);
+        if let Some(answer) = pipeline.complete_lone(lone, batch, self.env.id, &context) {
+            self.env
+                .meter
+                .completed_lone(state, pipeline, answer, began);
+        }
+    }
+
     /// See [`Service::advance`](crate::server::connection::Service::advance).
     pub(super) async fn advance_pipeline<F: Format>(
         &self,
@@ -22,7 +56,7 @@ impl Serving {
             }
         }
         while let Some(job) = state.answers.take_ended_job() {
-            pipeline.schedule.end_job(job);
+            pipeline.schedule().end_job(job);
         }
         let mut has_started = false;
         while let Some(batch) = pipeline.next_batch() {
@@ -38,18 +72,23 @@ impl Serving {
         }
     }
 
-    fn put_back<F>(
+    fn put_back<F: Format>(
         &self,
         state: &ConnectionState,
         pipeline: &mut Pipeline<F>,
         mut batch: Box<Batch>,
     ) {
+        self.note_returned(state, &mut batch);
+        pipeline.schedule().put_back(batch);
+    }
+
+    #[inline]
+    fn note_returned(&self, state: &ConnectionState, batch: &mut Batch) {
         state.add_work(std::mem::take(&mut batch.worked_ns));
         if batch.has_failed_write() {
             state.answers.has_failed_write.set(true);
         }
-        self.env.cluster.borrow_mut().keep_copies(&mut batch);
-        pipeline.schedule.put_back(batch);
+        self.env.cluster.borrow_mut().keep_copies(batch);
     }
 
     /// See [`Service::complete`](crate::server::connection::Service::complete).

@@ -45,7 +45,7 @@ impl Reads {
                 return;
             }
             let mut sorted = hashes;
-            expect(&mut sorted[..count], cluster, &mut pipeline.schedule);
+            expect(&mut sorted[..count], cluster, pipeline.schedule());
             for (&hash, key) in hashes[..count].iter().zip(&ahead) {
                 if key.is_empty() {
                     push_null(&mut pipeline.responses.bytes, self.format.resp);

@@ -13,7 +13,6 @@
 //! if they use a key that it may use, or [may release a lock](crate::commands::order).
 
 use std::any::Any;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use super::listing::Sample;
@@ -34,10 +33,10 @@ use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
-use crate::clients::reply_memory::{ReplyMemory, ReplyMode};
 use crate::clients::update;
-use crate::clients::update::ahead::Attempt;
+use crate::clients::update::ahead::{Attempt, FirstAttempt};
 use crate::commands::Outcome;
+use crate::commands::order::Rank;
 use crate::commands::schedule::{Access, Footprint};
 use crate::hash::KeyHash;
 use crate::server::Context;
@@ -129,6 +128,10 @@ impl Replier for FirstRun {
 }
 
 impl Tentative for FirstRun {
+    fn is_done(&self) -> bool {
+        !self.attempt.is_put_off() && !self.attempt.change.goes_on()
+    }
+
     fn follow_up(
         &self,
         key: &[u8],
@@ -271,7 +274,8 @@ impl ToRun {
         let is_here = call.context.view.solo()
             && !call.pipeline.is_waiting()
             && hash.partition().core(config.cores) == config.core;
-        let is_command = is_here || self.may_be_tentative(hash, &script, &call);
+        let is_command = is_here
+            || !call.pipeline.schedule().uses(hash) && self.may_be_tentative(&script, &call);
         let Some(key) = self.key.take_if(|_| is_command) else {
             return self.job_for(script, &call);
         };
@@ -299,9 +303,8 @@ impl ToRun {
         Ok(Some(finish_job(invocation, place)))
     }
 
-    /// Whether it is a small request on one key that need not wait for any other.
-    fn may_be_tentative(&self, hash: KeyHash, script: &Script, call: &Call<'_, '_>) -> bool {
-        let schedule = &call.pipeline.schedule;
+    /// Whether it is a small request on one key that need not wait for requests on others.
+    fn may_be_tentative(&self, script: &Script, call: &Call<'_, '_>) -> bool {
         let has_one_key = |keys: Args<'_>| {
             keys.len() == 1
                 && matches!(
@@ -310,7 +313,6 @@ impl ToRun {
                 )
         };
         (self.order == ScriptOrder::Key || !call.pipeline.is_waiting())
-            && !schedule.uses(hash)
             && !self.reads.is_enabled()
             && self.weight() <= RESPONSE_BYTES_ALWAYS
             && declared_keys(call.args).is_ok_and(has_one_key)
@@ -318,31 +320,24 @@ impl ToRun {
 
     fn add_tentative(
         self,
-        (key, hash): (&[u8], KeyHash),
+        key: (&[u8], KeyHash),
         script: Arc<Script>,
         format: RedisFormat,
         call: Call<'_, '_>,
     ) {
-        // Behind unwritten replies, its messages would wait for the client, and other publishers for them.
-        let mode = match call.pipeline.is_waiting() {
-            true => ReplyMode::Ahead,
-            false => ReplyMode::InTurn {
-                request_bytes: self.weight(),
-            },
+        let place = self.place;
+        let first = FirstAttempt {
+            key,
+            request_bytes: self.weight(),
+            is_queued: self.order == ScriptOrder::Key,
+            rank: Rank::Compound,
+            change: Arc::new(self.invocation(script)),
         };
-        let memory = ReplyMemory::new(call.budget.core().budget(), mode);
-        let queued = (self.order == ScriptOrder::Key).then(|| Rc::new(QueuedWrite::after(None)));
-        let (place, invocation) = (self.place, Arc::new(self.invocation(script)));
-        let attempt = Attempt::new(invocation, memory, [queued.as_deref(), None]);
-        let command = update::command(key, Arc::clone(&attempt) as _);
-        let core = hash.partition().core(call.cluster.config().cores);
-        call.pipeline.note_key(hash, key);
-        call.pipeline.add_tentative(
-            (core, &command),
-            format,
-            Arc::new(FirstRun { attempt, place }),
-            queued,
-        );
+        let core = (call.cluster.config().cores, &**call.budget.core());
+        first.send(format, core, call.pipeline, |attempt| FirstRun {
+            attempt,
+            place,
+        });
     }
 
     /// What requests on other keys may overlap. `None` if the script may use any key, or what it reads has

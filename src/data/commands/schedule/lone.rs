@@ -1,0 +1,110 @@
+//! The first command of a connection that has no other in progress.
+//!
+//! There is no order to keep, so it leaves without an entry or a claim. If a second request comes before it is
+//! answered, a schedule *adopts* it. That need not be the schedule that packed it.
+
+use super::{Access, Claim, EntryId, Kind, Rank, Schedule, Stage};
+use crate::commands::{Batch, Command, CommandId, Outcome, Via};
+use crate::hash::CoreId;
+use crate::store::ValueView;
+
+/// What a schedule needs to adopt a command whose batch may be away.
+#[derive(Clone, Copy, Debug)]
+pub struct Packed {
+    claim: Claim,
+    /// Its part of [`Schedule::held`] and of [`Schedule::value_bytes`].
+    pub batch_bytes: usize,
+    pub value_bytes: usize,
+}
+
+impl Batch {
+    /// Prepares the batch of a [packed](Schedule::pack) command for leaving on its own.
+    #[inline]
+    pub fn close_lone(&mut self) {
+        self.close(true);
+    }
+
+    /// The key and the outcome of that command, and how far it went `from` its core.
+    #[inline(always)]
+    pub fn lone_outcome(&self, from: CoreId) -> Option<(&[u8], Outcome<ValueView<'_>>, Via)> {
+        let (key, outcome) = self.outcome(0)?;
+        Some((key, outcome, self.via_of(0, from)))
+    }
+}
+
+impl Schedule {
+    /// Like [`Schedule::add`], but the schedule keeps nothing of the command.
+    #[inline]
+    pub fn pack(
+        &self,
+        core: CoreId,
+        command: &Command<'_>,
+        is_remote: bool,
+    ) -> (Box<Batch>, Packed) {
+        let mut batch = self.pool.take(core, 0);
+        batch.push(command, None);
+        let packed = Packed {
+            claim: Claim::of(command, is_remote),
+            batch_bytes: batch.held(),
+            value_bytes: batch.shared_bytes(0),
+        };
+        (batch, packed)
+    }
+
+    /// Takes the batch of a packed command that was answered without being adopted.
+    #[inline]
+    pub fn recycle(&self, batch: Box<Batch>) {
+        self.pool.keep(batch);
+    }
+
+    /// Makes a packed command the first of an empty schedule. `batch` is `None` if it has left already. All
+    /// earlier [`EntryId`]s lose their meaning.
+    pub fn adopt(&mut self, packed: Packed, batch: Option<Box<Batch>>) -> CommandId {
+        let id = self.adopt_batch(packed, batch);
+        self.claims.push(packed.claim);
+        id
+    }
+
+    /// Like [`Schedule::adopt`], with the result of [`Schedule::add_tentative`].
+    pub fn adopt_tentative(
+        &mut self,
+        packed: Packed,
+        batch: Option<Box<Batch>>,
+        (access, rank): (Access, Rank),
+    ) -> (CommandId, EntryId) {
+        let id = self.adopt_batch(packed, batch);
+        (
+            id,
+            self.push_follow_up(EntryId(id.slot), packed.claim.hash, (access, rank)),
+        )
+    }
+
+    fn adopt_batch(&mut self, packed: Packed, batch: Option<Box<Batch>>) -> CommandId {
+        debug_assert!(self.entries.is_empty(), "it would overtake other requests");
+        // Its batch carries the number 0.
+        (
+            self.first,
+            self.oldest,
+            self.next_turn,
+            self.oldest_but_messages,
+        ) = (0, 0, 0, 0);
+        self.blockers.clear();
+        let core = batch.as_ref().map(|it| it.target());
+        let id = self.push_entry(Kind::Batch, batch);
+        match core {
+            Some(core) => self.open[core.index()] = Some(id),
+            None => {
+                self.ready.clear();
+                self.entry_mut(id).stage = Stage::Started;
+            }
+        }
+        let counts = (1, packed.batch_bytes, packed.value_bytes);
+        let entry = self.entry_mut(id);
+        (entry.unanswered, entry.batch_bytes, entry.value_bytes) = counts;
+        (self.unanswered, self.batch_bytes, self.value_bytes) = counts;
+        CommandId {
+            slot: id.0,
+            index: 0,
+        }
+    }
+}
