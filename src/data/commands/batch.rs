@@ -646,7 +646,12 @@ impl Fanout {
 
     /// Adds a command for the core that owns its key.
     pub fn ask(&mut self, command: Command<'_>) -> CommandId {
-        self.add(command.hash.partition().core(self.cores), command)
+        self.add(self.core_of(command.hash), command)
+    }
+
+    #[inline]
+    pub fn core_of(&self, hash: KeyHash) -> CoreId {
+        hash.partition().core(self.cores)
     }
 
     /// Adds a command for `core`.

@@ -206,6 +206,12 @@ impl Schedule {
                 || !command.action.reads() && self.may_follow(self.order))
     }
 
+    /// The same for a write that has an order of its own.
+    #[inline]
+    pub fn holds_up_write(&self, hash: KeyHash, order: Order) -> bool {
+        self.uses(hash) || self.may_follow(order)
+    }
+
     /// Whether the order of a write outside a transaction matters now.
     #[inline]
     pub fn has_leaders(&self) -> bool {

@@ -551,17 +551,14 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
     budget: &ConnectionBudget,
     pipeline: &mut Pipeline<RedisFormat>,
 ) -> Handled<Job> {
+    if let Some(handled) = exec_on_one_key(service, state, session, budget, pipeline) {
+        return handled;
+    }
     let is_tracked = session.is_tracked();
     let Some(exec) = &mut session.exec else {
         return Handled::Done(0);
     };
-    let count = |command, pipeline: &mut _| {
-        if let Some(core) = service.counters().get(service.core_index()) {
-            let counters = &core.protocols.commands[table::position(command)];
-            counters.calls.add(1);
-        }
-        service.with_cluster(state, pipeline, |_, _, _| ());
-    };
+    let count = |command, pipeline: &mut _| count_grouped(service, state, command, pipeline);
     let client = Client {
         resp: session.resp,
         database: &session.database,
@@ -620,6 +617,45 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
         Turn::Done => session.exec = None,
     }
     Handled::Done(0)
+}
+
+/// Counts a request that runs in a group.
+fn count_grouped<S: KeyService>(
+    service: &S,
+    state: &S::State,
+    command: &Command,
+    pipeline: &mut Pipeline<S::Format>,
+) {
+    if let Some(core) = service.counters().get(service.core_index()) {
+        core.protocols.commands[table::position(command)]
+            .calls
+            .add(1);
+    }
+    service.with_cluster(state, pipeline, |_, _, _| ());
+}
+
+/// Starts the whole transaction, if it changes one key and all its requests are still authorized.
+fn exec_on_one_key<S: KeyService<Format = RedisFormat, Job = Job>>(
+    service: &S,
+    state: &S::State,
+    session: &mut Session,
+    budget: &ConnectionBudget,
+    pipeline: &mut Pipeline<RedisFormat>,
+) -> Option<Handled<Job>> {
+    let exec = session.exec.as_ref()?;
+    let whole = exec.as_one_key(&session.database, session.resp, budget)?;
+    for (command, args) in exec.requests.iter() {
+        if let Some(next) = authorize(service, state, command, args, session).ok()? {
+            return Some(Handled::Not(next));
+        }
+    }
+    for (command, _) in exec.requests.iter() {
+        count_grouped(service, state, command, pipeline);
+    }
+    session.exec = None;
+    service.begin_span(pipeline, || traced(session, "batch"));
+    let job = whole.begin(budget.core(), pipeline);
+    Some(job.map_or(Handled::Done(0), |job| Handled::Job(0, job)))
 }
 
 /// Groups a segment of the transaction. Grouped requests are authorized now, because they run

@@ -20,7 +20,7 @@ use crate::clock::UnixMs;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::order::Rank;
 use crate::commands::{CommandId, Outcome};
-use crate::hash::{CoreCount, KeyHash};
+use crate::hash::KeyHash;
 use crate::server::pipeline::{Decided, Format, Pipeline, QueuedWrite, Tentative, Trial};
 use crate::store::{Shard, ValueView};
 
@@ -133,7 +133,7 @@ impl<D: RunAhead> FirstAttempt<'_, D> {
     pub fn send<F: Format, T: Tentative + 'static>(
         self,
         format: F,
-        (cores, budget): (CoreCount, &CoreBudget),
+        budget: &CoreBudget,
         pipeline: &mut Pipeline<F>,
         tentative: impl FnOnce(Arc<Attempt<D>>) -> T,
     ) {
@@ -152,9 +152,8 @@ impl<D: RunAhead> FirstAttempt<'_, D> {
         let command = hashed_command(self.key, Arc::clone(&attempt) as _);
         let (write, rank) = (Arc::new(tentative(attempt)), self.rank);
         pipeline.note_key(command.hash, command.key);
-        let core = command.hash.partition().core(cores);
+
         pipeline.add_tentative(
-            core,
             &command,
             format,
             Trial {

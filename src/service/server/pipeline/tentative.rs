@@ -13,7 +13,6 @@ use super::{Format, JobPlace, Pipeline, QueuedWrite, Replier};
 use crate::commands::order::Rank;
 use crate::commands::schedule::{Access, EntryId};
 use crate::commands::{Command, CommandId, Outcome};
-use crate::hash::CoreId;
 use crate::store::ValueView;
 use crate::telemetry::commands::CommandIndex;
 
@@ -88,7 +87,8 @@ pub struct FollowUp {
 
 impl<F: Format> Pipeline<F> {
     /// See [`Schedule::add_tentative`](crate::commands::Schedule::add_tentative).
-    pub fn add_tentative(&mut self, core: CoreId, command: &Command<'_>, format: F, trial: Trial) {
+    pub fn add_tentative(&mut self, command: &Command<'_>, format: F, trial: Trial) {
+        let core = self.fanout.core_of(command.hash);
         if self.may_be_lone() {
             let packed = self.schedule.pack(core, command, true);
             return self.hold_first(packed, format, Writer::Tentative(trial));

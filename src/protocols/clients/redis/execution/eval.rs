@@ -333,10 +333,9 @@ impl ToRun {
             rank: Rank::Compound,
             change: Arc::new(self.invocation(script)),
         };
-        let core = (call.cluster.config().cores, &**call.budget.core());
-        first.send(format, core, call.pipeline, |attempt| FirstRun {
-            attempt,
-            place,
+
+        first.send(format, call.budget.core(), call.pipeline, |attempt| {
+            FirstRun { attempt, place }
         });
     }
 

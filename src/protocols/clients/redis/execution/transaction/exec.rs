@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::Requests;
 use super::commit::{CalledScript, Commit};
 use super::group::{Aborted, Access, Common, Group, Part};
+use super::one_key::{self, OneKey};
 use super::segment::{Segment, Step};
 use super::slot::{self, WatchedVersion};
 use crate::budget::{ConnectionBudget, CoreBudget, OverBudget};
@@ -155,6 +156,29 @@ impl Exec {
     /// Moves on after a [`Turn::Request`].
     pub fn advance(&mut self) {
         self.next += 1;
+    }
+
+    /// The whole transaction, if it has not begun, changes one key, and fits the budget.
+    pub fn as_one_key(
+        &self,
+        database: &Namespace,
+        resp: Resp,
+        budget: &ConnectionBudget,
+    ) -> Option<OneKey> {
+        if self.end > 0 || self.stage != Stage::Replying {
+            return None;
+        }
+        let key = keys::stored(database, one_key::key_of(&self.requests)?).ok()?;
+        let weight = one_key::weight(&self.requests);
+        (budget.has_room_for(weight)).then(|| OneKey::new(&key, self.common(resp), weight))
+    }
+
+    fn common(&self, resp: Resp) -> Common {
+        let (requests, publisher) = (Arc::clone(&self.requests), self.publisher.clone());
+        Common {
+            reads: self.reads.clone(),
+            ..Common::new(requests, self.table, self.moment, resp, publisher)
+        }
     }
 
     /// Says what to do next. Replies that are ready go to `out`.
@@ -392,17 +416,7 @@ impl Exec {
             self.stage = Stage::Refusing(over);
             return Ok(());
         }
-        let requests = Arc::clone(&self.requests);
-        let common = Arc::new(Common {
-            reads: self.reads.clone(),
-            ..Common::new(
-                requests,
-                self.table,
-                self.moment,
-                resp,
-                self.publisher.clone(),
-            )
-        });
+        let common = Arc::new(self.common(resp));
         let mut watched = std::mem::take(&mut self.watched);
         let (mut groups, mut parts) = match self.slot {
             Some(number) => {

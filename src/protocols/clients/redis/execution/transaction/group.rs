@@ -148,6 +148,12 @@ pub(super) struct Progress {
     no_room: Option<NoRoom>,
 }
 
+impl Progress {
+    pub(super) fn decided_bytes(&self) -> usize {
+        self.decided.iter().flatten().map(|it| it.reply.len()).sum()
+    }
+}
+
 fn size_of_reply(reply: &PartReply) -> usize {
     size_of::<PartReply>() + reply.as_ref().map_or(0, |it| it.reply.len())
 }
@@ -315,7 +321,10 @@ impl Group {
             note_split(self.parts.len(), replies.len());
         }
         progress.done += replies.len();
-        progress.replies.extend(replies);
+        match progress.replies.is_empty() {
+            true => progress.replies = replies.into(),
+            false => progress.replies.extend(replies),
+        }
     }
 
     /// The next reply; `None` if the group has to run first.
@@ -472,12 +481,7 @@ impl Group {
             progress.published.clear();
             return false;
         }
-        let bytes = progress
-            .decided
-            .iter()
-            .flatten()
-            .map(|it| it.reply.len())
-            .sum();
+        let bytes = progress.decided_bytes();
         if let Some(Err(no_room)) = progress.memory.as_mut().map(|it| it.admit(bytes)) {
             self.begin_decision(progress);
             progress.no_room = Some(no_room);

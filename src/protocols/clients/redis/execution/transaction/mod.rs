@@ -25,6 +25,7 @@
 //! | [`exec`] | finds the segments and their groups |
 //! | [`segment`] | writes the replies of groups in order |
 //! | [`group`] | the commands on one key, as one conditional write |
+//! | [`one_key`] | a transaction that is one such group |
 //! | [`slot`] | the commands on several keys of one slot, as one group |
 //! | [`delegated`] | a group that an owner runs for this node |
 //! | [`commit`] | the job that runs groups |
@@ -33,6 +34,7 @@ mod commit;
 mod delegated;
 mod exec;
 mod group;
+mod one_key;
 mod queue;
 mod segment;
 pub mod slot;

@@ -28,13 +28,19 @@ impl Requests {
         self.args.push(args);
     }
 
+    #[inline]
     pub fn count(&self) -> usize {
         self.commands.len()
     }
 
     /// The request at `index`, which must be below [`Requests::count`].
+    #[inline]
     pub fn get(&self, index: usize) -> (&'static Command, Args<'_>) {
         (self.commands[index], self.args.get(index))
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&'static Command, Args<'_>)> {
+        (0..self.count()).map(|index| self.get(index))
     }
 
     /// Memory use in bytes.

@@ -28,7 +28,7 @@ use crate::telemetry::latency::Operation;
 const GROUPS_AT_ONCE: usize = 256;
 
 /// How many values one job may return. Its response is written only as a whole.
-const VALUES_MAX: usize = 16;
+pub(super) const VALUES_MAX: usize = 16;
 
 /// A segment that has groups.
 #[derive(Debug)]
@@ -77,6 +77,18 @@ impl Segment {
             weight,
             waiting: None,
         }
+    }
+
+    /// The segment that consists of one group without scripts.
+    pub(super) fn of(group: &Arc<Group>) -> Self {
+        let parts = group.parts.iter().map(|&part| (part, 0)).collect();
+        Self::new(
+            Arc::clone(&group.common),
+            vec![Arc::clone(group)],
+            parts,
+            Vec::new(),
+            0,
+        )
     }
 
     /// Memory use in bytes.
@@ -228,7 +240,9 @@ impl Segment {
             if follows_all {
                 steps.wait_for_turn().await;
             }
-            own.reply_to_all(first..end, is_tracked, steps).await;
+            if !own.reply_to_all(first..end, is_tracked, steps).await {
+                steps.operation = None;
+            }
         });
         let job = job.ordered(order.unwrap_or_default());
         Some((job.naming(Some(Footprint::Keys(keys, access))), end - first))
@@ -255,12 +269,13 @@ impl Segment {
         (taken, end)
     }
 
-    async fn reply_to_all(
+    /// Returns whether a group had to run.
+    pub(super) async fn reply_to_all(
         &mut self,
         requests: Range<usize>,
         is_tracked: bool,
         steps: &mut Steps<'_>,
-    ) {
+    ) -> bool {
         let mut has_run = false;
         for request in requests {
             let messages = loop {
@@ -278,11 +293,10 @@ impl Segment {
             };
             script::publish(messages.unwrap_or_default(), None, steps).await;
         }
-        if !has_run {
-            steps.operation = None;
-        }
+
         if let Some(memory) = &self.waiting {
             (memory.borrow_mut()).hold(self.common.waiting_bytes.load(Relaxed));
         }
+        has_run
     }
 }
