@@ -59,6 +59,21 @@ pub fn put_part(out: &mut Vec<u8>, part: &[u8]) {
     out.extend_from_slice(part);
 }
 
+/// Parses a decimal integer with an optional minus sign.
+#[inline]
+pub fn decimal(text: &[u8]) -> Option<i128> {
+    // So many digits cannot overflow, and take a fraction of the instructions this way.
+    if (1..=18).contains(&text.len()) && text[0] != b'-' {
+        let add = |sum: u64, byte: &u8| {
+            byte.is_ascii_digit()
+                .then(|| 10 * sum + u64::from(byte - b'0'))
+        };
+        return text.iter().try_fold(0, add).map(i128::from);
+    }
+    let text = std::str::from_utf8(text).ok()?;
+    text.parse().ok().filter(|_| !text.starts_with('+'))
+}
+
 /// The beginning of a key or a name, held without an allocation.
 #[derive(Clone, Copy, Debug)]
 pub struct Excerpt {
@@ -83,6 +98,7 @@ impl Excerpt {
         self.len = len as u8;
     }
 
+    #[inline]
     pub fn get(&self) -> &[u8] {
         &self.bytes[..self.len.into()]
     }

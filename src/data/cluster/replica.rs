@@ -90,7 +90,7 @@ impl Replica {
 
     /// Whether this owner casts votes. All inquiries must find the same, so it casts none that one of them would
     /// not ask for.
-    #[inline]
+    #[inline(always)]
     fn votes(&self, env: &Env, partition: PartitionId) -> bool {
         let view = &env.view;
         if view.has_learners(partition) && !view.owns(partition) {
@@ -388,7 +388,7 @@ impl Replica {
     }
 
     /// Whether the local item answers a read at this level.
-    #[inline]
+    #[inline(always)]
     pub fn answers_alone(&self, env: &Env, hash: KeyHash, consistency: Consistency) -> bool {
         if env.view.solo() {
             return env.view.joined();

@@ -813,6 +813,7 @@ impl View {
     /// Whether a partition moves, and only the owners that serve its reads vote. The others are *learners*: a write
     /// needs them too, but an inquiry could not decide one that has the votes of just one roster.
     /// Quorums of different sizes rule that out, because one roster's votes could pass for a majority of the other.
+    #[inline]
     pub fn has_learners(&self, partition: PartitionId) -> bool {
         self.owners_also(partition).is_some_and(|also| {
             let owners = self.owners(partition);

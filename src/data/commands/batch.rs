@@ -434,6 +434,11 @@ impl Batch {
         self.copies_wanted.push(index);
     }
 
+    #[inline]
+    pub fn has_permits(&self) -> bool {
+        !self.permits.is_empty()
+    }
+
     /// Takes the permits that came back, each with the index of its read.
     #[inline]
     pub fn take_permits(&mut self) -> Vec<(usize, CopyPermit)> {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::lease::LeaseToken;
 use super::{Event, Events, Outcome, Transact};
+use crate::bytes::decimal;
 use crate::clock::{UnixMs, Version};
 use crate::collections::Rope;
 use crate::collections::pages::{Base, PagedString};
@@ -536,7 +537,10 @@ fn is_collection(present: Option<Present<'_>>) -> bool {
 /// The attributes that a new value inherits from the current one.
 fn carried(present: Option<Present<'_>>) -> Cow<'static, [u8]> {
     let attributes = present.map_or(Attributes::NONE, |known| known.attributes);
-    Cow::Owned(attributes.for_another_value().get().bytes().to_vec())
+    match attributes.is_empty() {
+        true => Cow::Borrowed(&[]),
+        false => Cow::Owned(attributes.for_another_value().get().bytes().to_vec()),
+    }
 }
 
 impl Addition {
@@ -583,11 +587,8 @@ impl Addition {
 /// The longest value that is read as a number.
 const NUMBER_BYTES_MAX: usize = 64;
 
-/// Parses a decimal integer with an optional minus sign.
 fn number(value: &[u8]) -> Option<i128> {
-    let value = (value.len() <= NUMBER_BYTES_MAX).then_some(value)?;
-    let text = std::str::from_utf8(value).ok()?;
-    text.parse().ok().filter(|_| !text.starts_with('+'))
+    decimal((value.len() <= NUMBER_BYTES_MAX).then_some(value)?)
 }
 
 #[cfg(test)]

@@ -376,7 +376,7 @@ pub struct Watch {
 
 impl Watch {
     /// Sets what the connection waits for from now on.
-    #[inline]
+    #[inline(always)]
     pub fn wait_for(&self, wait: Wait) {
         let timeouts = &self.deadlines.timeouts;
         let limit = match wait {

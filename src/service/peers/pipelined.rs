@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use super::answer::AnswerBuffer;
 use super::dialer::{Channel, Dialed, Dialer, Route};
+use crate::budget::SMALL_BYTES_MAX;
 use crate::runtime::{Aborter, Segment, Stream, Transport, Wait, Watch};
 use crate::tls::halves::{self, TlsReader, TlsWriter};
 
@@ -68,6 +69,8 @@ pub struct Progress {
 
 pub struct Sender<T> {
     half: Half<TlsWriter>,
+    /// The buffer of the last request, for the next one.
+    spare: Vec<u8>,
     connection: Rc<Connection<T>>,
 }
 
@@ -121,6 +124,7 @@ pub async fn open<T>(dialer: &Dialer) -> io::Result<(Sender<T>, Receiver<T>)> {
     });
     let sender = Sender {
         half: writer,
+        spare: Vec::new(),
         connection: Rc::clone(&connection),
     };
     let receiver = Receiver {
@@ -237,17 +241,26 @@ impl<T> Sender<T> {
     /// Writes a request. If that fails, the connection ends.
     pub async fn send(&mut self, tag: T, request: Request) {
         self.connection.note_sent(tag, request.len());
-        let written = match (&mut self.half, request) {
-            (Half::Plain(stream), Request::Whole(bytes)) => stream.write_all(bytes).await.0,
+        let (written, bytes) = match (&mut self.half, request) {
+            (Half::Plain(stream), Request::Whole(bytes)) => stream.write_all(bytes).await,
             (Half::Plain(stream), Request::Parts(parts)) => {
-                stream.write_vectored_all(parts).await.0
+                (stream.write_vectored_all(parts).await.0, Vec::new())
             }
-            (Half::Tls(stream), Request::Whole(bytes)) => stream.write(&[bytes]).await,
-            (Half::Tls(stream), Request::Parts(parts)) => stream.write(&parts).await,
+            (Half::Tls(stream), Request::Whole(bytes)) => (stream.write(&[&bytes]).await, bytes),
+            (Half::Tls(stream), Request::Parts(parts)) => (stream.write(&parts).await, Vec::new()),
         };
+        if bytes.capacity() <= SMALL_BYTES_MAX {
+            self.spare = bytes;
+        }
         if let Err(error) = written {
             self.connection.end(error);
         }
+    }
+
+    /// An empty buffer for the next request.
+    pub fn take_buffer(&mut self) -> Vec<u8> {
+        self.spare.clear();
+        std::mem::take(&mut self.spare)
     }
 }
 

@@ -328,6 +328,7 @@ impl Input {
     }
 
     /// Drops what was handled, and a buffer that is far larger than the rest.
+    #[inline]
     fn compact(&mut self, is_roomy: bool) {
         if !is_roomy {
             self.proven = 0;

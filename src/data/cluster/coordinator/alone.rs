@@ -67,7 +67,14 @@ impl Coordinator {
     }
 
     /// Stores the copies returned with a batch's outcomes.
+    #[inline]
     pub fn keep_copies(&mut self, batch: &mut Batch) {
+        if batch.has_permits() {
+            self.insert_copies(batch);
+        }
+    }
+
+    fn insert_copies(&mut self, batch: &mut Batch) {
         for (index, permit) in batch.take_permits() {
             if let Some((key, Outcome::Found(found))) = batch.outcome(index) {
                 let item = ItemView {
@@ -78,7 +85,7 @@ impl Coordinator {
                     origin: found.origin,
                     expires_at: found.expires_at,
                 };
-                self.copies.insert(KeyHash::of(key), item, permit);
+                self.copies.insert(batch.command(index).hash, item, permit);
             }
         }
     }

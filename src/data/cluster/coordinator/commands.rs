@@ -202,6 +202,7 @@ impl Coordinator {
         }
     }
 
+    #[inline(always)]
     fn start_read(
         &mut self,
         command: &Command<'_>,

@@ -27,12 +27,18 @@ thread_local! {
     static CURRENT: RefCell<Option<Rc<Executor>>> = const { RefCell::new(None) };
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 struct TaskId {
     index: usize,
     /// Tells the task from earlier ones at its index, whose wakers may still exist.
     serial: u64,
 }
+
+/// The first task of an executor.
+const MAIN: TaskId = TaskId {
+    index: 0,
+    serial: 0,
+};
 
 struct Task {
     serial: u64,
@@ -49,6 +55,9 @@ struct Body {
 /// How other threads wake a core's tasks.
 struct Remote {
     woken: Sender<TaskId>,
+    /// The main future reads the core's mailbox, and so gets nearly all wake-ups. A flag spares them the
+    /// allocations of the queue.
+    is_main_woken: AtomicBool,
     /// The thread that clears it signals the event.
     is_parked: AtomicBool,
     event: OwnedFd,
@@ -56,8 +65,12 @@ struct Remote {
 
 impl Remote {
     fn wake(&self, task: TaskId) {
-        // It fails only if the core has ended.
-        let _ = self.woken.send(task);
+        if task == MAIN {
+            self.is_main_woken.swap(true, Ordering::Release);
+        } else {
+            // It fails only if the core has ended.
+            let _ = self.woken.send(task);
+        }
         // Pairs with the fence in `take_events`: the core sees the task, or this thread sees it parked.
         fence(Ordering::SeqCst);
         if self.is_parked.swap(false, Ordering::Relaxed) {
@@ -117,6 +130,7 @@ impl Executor {
             reactor: Reactor::new(event.as_fd())?,
             remote: Arc::new(Remote {
                 woken: sender,
+                is_main_woken: AtomicBool::new(false),
                 is_parked: AtomicBool::new(false),
                 event,
             }),
@@ -212,8 +226,13 @@ impl Executor {
             self.remote.is_parked.store(true, Ordering::Relaxed);
             fence(Ordering::SeqCst);
         }
-        self.reactor.poll(is_idle && self.woken.is_empty())?;
+        let is_main_woken = || self.remote.is_main_woken.load(Ordering::Relaxed);
+        self.reactor
+            .poll(is_idle && !is_main_woken() && self.woken.is_empty())?;
         self.remote.is_parked.store(false, Ordering::Relaxed);
+        if is_main_woken() && self.remote.is_main_woken.swap(false, Ordering::Acquire) {
+            self.queue(MAIN);
+        }
         if !self.woken.is_empty() {
             self.woken
                 .try_iter()

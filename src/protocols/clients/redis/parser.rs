@@ -12,6 +12,7 @@
 //! An oversized request can be [skipped](Parser::pass_over), because arguments are length-prefixed.
 
 use super::reply::Error;
+use crate::bytes::decimal;
 
 /// How many arguments a request may have, its name included.
 pub const ARGUMENTS_MAX: usize = 1 << 24;
@@ -193,9 +194,7 @@ impl ArgsList {
 ///
 /// If it is malformed or out of range.
 pub fn integer(text: &[u8]) -> Result<i64, Error> {
-    let text = std::str::from_utf8(text).ok();
-    let number = text.filter(|text| !text.starts_with('+'));
-    let number = number.and_then(|text| text.parse().ok());
+    let number = decimal(text).and_then(|it| it.try_into().ok());
     number.ok_or_else(Error::not_an_integer)
 }
 

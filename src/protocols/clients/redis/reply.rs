@@ -287,6 +287,9 @@ pub fn push_length(out: &mut Vec<u8>, kind: u8, length: usize) {
 
 #[inline]
 pub fn push_integer(out: &mut Vec<u8>, number: i64) {
+    if let Ok(number) = number.try_into() {
+        return push_length(out, b':', number);
+    }
     out.push(b':');
     push_signed(out, number);
     out.extend_from_slice(b"\r\n");

@@ -205,7 +205,10 @@ impl PeerLink {
         let progress = silent.progress();
         if let Ok((mut sender, mut receiver)) = pipelined::open(&self.dialer).await {
             sender
-                .send(None, self.request_of(&Travelling::default(), None))
+                .send(
+                    None,
+                    self.request_of(&Travelling::default(), None, Vec::new()),
+                )
                 .await;
             let is_answered = receiver.receive().await.is_some();
             runtime::sleep(grace).await;
@@ -219,11 +222,16 @@ impl PeerLink {
         self.is_redialing.set(false);
     }
 
-    /// The request that carries a frame. Large values are not copied.
-    fn request_of(&self, frame: &Travelling, calling: Option<&Calling>) -> Request {
+    /// The request that carries a frame, built in the empty buffer `pending`. Large values are not copied.
+    fn request_of(
+        &self,
+        frame: &Travelling,
+        calling: Option<&Calling>,
+        mut pending: Vec<u8>,
+    ) -> Request {
         let (bytes, values) = frame.parts();
         let within = calling.map(|calling| &calling.begun.context);
-        let mut pending = Vec::with_capacity(HEAD_BYTES + bytes.len());
+        pending.reserve_exact(HEAD_BYTES + bytes.len());
         self.dialer.put_head(
             &mut pending,
             within,
@@ -356,7 +364,10 @@ impl Carrier {
         self.load.note_sent(frame.len(), runtime::boot_ms());
         let calling = env.spans.begin_call(&env.view.borrow(), node, lane, frame);
         let calling = calling.map(Box::new);
-        let request = self.link.request_of(frame, calling.as_deref());
+        let buffer = self.sender.as_mut().map(Sender::take_buffer);
+        let request = self
+            .link
+            .request_of(frame, calling.as_deref(), buffer.unwrap_or_default());
         let is_repeated = false;
         Some((
             InFlight {
@@ -415,8 +426,12 @@ impl Carrier {
             self.link
                 .begin_redial(Rc::clone(connection), GRACE_AFTER_LOSS);
         }
-        self.write(None, self.link.request_of(&Travelling::default(), None))
-            .await;
+        self.write(
+            None,
+            self.link
+                .request_of(&Travelling::default(), None, Vec::new()),
+        )
+        .await;
     }
 
     /// Repeats or fails the frames that a connection has left unanswered.
@@ -451,7 +466,10 @@ impl Carrier {
     fn request_again(&self, frame: &InFlight) -> Option<Request> {
         let cluster = self.peers.env.cluster.borrow();
         let kept = cluster.in_flight(self.link.node, self.link.lane, frame.sequence)?;
-        Some(self.link.request_of(kept, frame.calling.as_deref()))
+        Some(
+            self.link
+                .request_of(kept, frame.calling.as_deref(), Vec::new()),
+        )
     }
 
     fn fail(&self, frame: InFlight, error: &io::Error) {

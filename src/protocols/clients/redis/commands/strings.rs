@@ -67,17 +67,18 @@ impl<'a> SetOptions<'a> {
             let (option, next) = (args.get(index), args.get(index + 1));
             let has_next = index + 1 < args.len();
             index += 1;
-            match (option.to_ascii_uppercase().as_slice(), when) {
-                (b"GET", _) => returns_former = true,
-                (b"NX", When::Always | When::Absent) => when = When::Absent,
-                (b"XX", When::Always | When::Present) => when = When::Present,
-                (b"IFEQ", When::Always) if has_next => {
+            let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
+            match when {
+                _ if is("GET") => returns_former = true,
+                When::Always | When::Absent if is("NX") => when = When::Absent,
+                When::Always | When::Present if is("XX") => when = When::Present,
+                When::Always if is("IFEQ") && has_next => {
                     (when, index) = (When::Equals(next), index + 1)
                 }
-                (b"IFNE", When::Always) if has_next => {
+                When::Always if is("IFNE") && has_next => {
                     (when, index) = (When::Differs(next), index + 1)
                 }
-                (b"KEEPTTL", _) => ExpiryOption::Plain.choose(&mut expiry)?,
+                _ if is("KEEPTTL") => ExpiryOption::Plain.choose(&mut expiry)?,
                 _ => {
                     ExpiryOption::timed(args, index - 1)?.choose(&mut expiry)?;
                     index += 1;

@@ -150,6 +150,7 @@ impl Session {
         }));
     }
 
+    #[inline]
     pub fn held(&self) -> usize {
         let told = self.profile.labels.borrow().held()
             + self.authorization.as_ref().map_or(0, |shown| shown.len());
