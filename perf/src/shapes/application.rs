@@ -1,5 +1,5 @@
-//! The threads of an application. Each has one request in flight, and as a cluster client a connection to
-//! every shard.
+//! The threads of an application. Each has one request or pipeline in flight, and as a cluster client a
+//! connection to every shard.
 
 use std::io::{self};
 use std::time::{Duration, Instant};
@@ -65,8 +65,9 @@ pub struct Application<'a> {
     trace: &'a Trace,
     /// Whether `WAIT 2` follows each write.
     pub waits: bool,
-    /// The share of a CPU that the servers take anyway, and that requests are not billed.
-    pub idle_share: f64,
+    /// How many requests a thread sends at once.
+    pub pipeline: usize,
+    threads: usize,
     /// For each of [`PREFIXES`], the numbers in the names of the keys, if all must be on one shard.
     numbers: Option<[Vec<usize>; 2]>,
     client: Client<Asked>,
@@ -87,7 +88,11 @@ impl<'a> Application<'a> {
     }
 
     /// Has all threads enter at one node or proxy, or as cluster clients at one shard.
-    pub fn at_one_entry(deployment: &'a Deployment, trace: &'a Trace) -> io::Result<Self> {
+    pub fn at_one_entry(
+        deployment: &'a Deployment,
+        trace: &'a Trace,
+        threads: usize,
+    ) -> io::Result<Self> {
         let (mut address, mut numbers) = (deployment.addresses[0].clone(), None);
         if !deployment.is_plain {
             let mut shards = Vec::new();
@@ -96,8 +101,9 @@ impl<'a> Application<'a> {
             numbers = Some(PREFIXES.map(|prefix| numbers_on_shard(prefix, trace, has)));
             address = shards.swap_remove(0);
         }
-        let client = Client::connect(&Entry::Service(vec![address]), |_| CONNECTIONS)?;
+        let client = Client::connect(&Entry::Service(vec![address]), |_| threads)?;
         Ok(Self {
+            threads,
             numbers,
             ..Self::over(client, deployment, trace)
         })
@@ -108,7 +114,8 @@ impl<'a> Application<'a> {
             deployment,
             trace,
             waits: false,
-            idle_share: 0.0,
+            pipeline: 1,
+            threads: CONNECTIONS,
             numbers: None,
             client,
             random: Random::new(1),
@@ -136,33 +143,43 @@ impl<'a> Application<'a> {
         rate: Option<u32>,
         mut next: impl FnMut(&mut Random) -> Option<(Verb, usize)>,
     ) -> io::Result<Tally> {
-        let (before, began) = (self.deployment.ran_s()?, Instant::now());
+        let before = self.deployment.ran_s()?;
         let mut tally = Tally::default();
-        let mut idle = Vec::from_iter(0..CONNECTIONS);
+        let mut idle = Vec::from_iter(0..self.threads);
+        let mut in_flight = vec![0; self.threads];
+        let mut drawn = Vec::new();
         let mut due = Instant::now();
         let mut progressed = due;
         let mut is_over = false;
-        while !is_over || idle.len() < CONNECTIONS {
+        while !is_over || idle.len() < self.threads {
             while !is_over && !idle.is_empty() && due <= Instant::now() {
-                let Some((verb, key)) = next(&mut self.random) else {
+                let Some(first) = next(&mut self.random) else {
                     is_over = true;
                     break;
                 };
                 let thread = idle.swap_remove(self.random.below(idle.len()));
-                self.send(thread, verb, key, rate.map_or_else(Instant::now, |_| due));
-                due += rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate);
+                let began = rate.map_or_else(Instant::now, |_| due);
+                drawn.push(first);
+                drawn.extend((1..self.pipeline).map_while(|_| next(&mut self.random)));
+                in_flight[thread] = drawn.len();
+                for (verb, key) in drawn.drain(..) {
+                    self.send(thread, verb, key, began);
+                    due += rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate);
+                }
                 progressed = Instant::now();
             }
             for request in self.client.exchange(Instant::now())? {
-                idle.extend(self.take(request.answered()?, &mut tally));
+                if let Some(thread) = self.take(request.answered()?, &mut tally) {
+                    in_flight[thread] -= 1;
+                    idle.extend((in_flight[thread] == 0).then_some(thread));
+                }
             }
             if progressed.elapsed() > PATIENCE {
                 return fail("a request was not answered");
             }
         }
         let ran_s = self.deployment.ran_s()? - before;
-        let idle_s = self.idle_share * began.elapsed().as_secs_f64();
-        tally.cpu_us = (ran_s - idle_s) * 1e6 / tally.latencies_us.0.len() as f64;
+        tally.cpu_us = ran_s * 1e6 / tally.latencies_us.0.len() as f64;
         Ok(tally)
     }
 
@@ -196,7 +213,7 @@ impl<'a> Application<'a> {
         );
     }
 
-    /// Counts a reply. Returns its thread, if that is idle now.
+    /// Counts a reply. Returns its thread, unless that has sent another request in its place.
     fn take(&mut self, (asked, reply): (Asked, Value), tally: &mut Tally) -> Option<usize> {
         tally
             .latencies_us

@@ -9,12 +9,13 @@ use hypercache_perf::servers::pin;
 use super::application::{Application, Verb};
 use super::deployment::{Blueprint, Deployment, FULL_BYTES, keys_to_fill};
 use super::traces::{TWITTER, Trace};
-use super::{IDLE, LOAD_CPU, SERVERS_CPU, Server, WARM_UP, idle_shares};
+use super::{CONNECTIONS, LOAD_CPU, SERVERS_CPU, Server, WARM_UP};
 use crate::cases::name_of;
 use crate::chart;
 use crate::faults::System;
 use crate::report::{CPU_US, Table, Targets};
 
+const P50: &str = "p50 us";
 const P99: &str = "p99 us";
 const MEAN: &str = "geometric mean";
 const BASELINE: &str = "baseline";
@@ -27,8 +28,8 @@ const TARGETS: [(Server, f64); 3] = [
 ];
 const LARGE_SET_MAX: f64 = 1.2;
 
-/// How often idle clusters are watched. The median leaves out the work that follows their start.
-const IDLE_ROUNDS: usize = 5;
+/// Keys are stored in pipelines, or millions would take minutes.
+const FILL_PIPELINE: usize = 16;
 
 /// The targets of a run. Those at one entry are for the profile-guided build.
 fn bounds(options: &super::Options) -> &'static [(Server, f64)] {
@@ -57,10 +58,16 @@ pub struct MixOptions {
     /// How many zones the nodes are in
     #[arg(long, default_value_t = 0)]
     zones: usize,
-    /// Send all load to one shard, node or proxy, and subtract the CPU time that idle servers take
+    /// Send all load to one shard, node or proxy, with 50 connections for each of its cores
     #[arg(long, requires = "mixes", conflicts_with = "full")]
     one_entry: bool,
-    /// Also measure this binary, like each hypercache among --servers
+    /// Give each entry so many connections instead, whatever its cores
+    #[arg(long, requires = "one_entry", value_parser = clap::value_parser!(u16).range(1..))]
+    connections: Option<u16>,
+    /// How many requests of a mix each client sends at once
+    #[arg(long, requires = "mixes", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    pipeline: u16,
+    /// Also measure this binary, like each hypercache among --servers, and print the ratios to it
     #[arg(long, requires = "mixes")]
     baseline: Option<PathBuf>,
 }
@@ -71,24 +78,22 @@ struct Contender {
     /// Its place among the deployments.
     deployment: usize,
     waits: bool,
-    /// See [`Application::idle_share`].
-    idle_share: f64,
+    /// How many cores share the connections of one entry.
+    entry_cores: usize,
 }
 
 pub fn run(options: &super::Options, targets: &mut Targets) -> io::Result<()> {
     let mut running = Vec::new();
-    let mut contenders = start(options, &mut running)?;
+    let contenders = start(options, &mut running)?;
     running
         .iter()
         .try_for_each(|it| it.cluster.move_to(SERVERS_CPU))?;
     pin(LOAD_CPU)?;
-    if options.mix.one_entry {
-        measure_idle(&mut contenders, &running)?;
-    }
-    let [mut cpu, mut p99, mut ratios]: [Table; 3] = Default::default();
+    let [mut cpu, mut p99, mut ratios, mut to_baseline]: [Table; 4] = Default::default();
     let mut errors = 0;
     for trace in &options.mix.mixes {
-        let rounds = measure(trace, &contenders, &running, options, &mut errors)?;
+        let trace = trace.with_keys(options.keys.map(|keys| keys as usize));
+        let rounds = measure(&trace, &contenders, &running, options, &mut errors)?;
         for Contender { name, .. } in &contenders {
             cpu.push(trace.name, name, rounds.get(name, CPU_US).median());
             p99.push(trace.name, name, rounds.get(name, P99).median());
@@ -99,19 +104,16 @@ pub fn run(options: &super::Options, targets: &mut Targets) -> io::Result<()> {
                     .ratio(name, &name_of(&Server::Valkey), CPU_US)
                     .median(),
             );
+            for (column, title) in [(CPU_US, "CPU"), (P50, "p50"), (P99, "p99")] {
+                let ratio = rounds.ratio(name, &format!("{BASELINE} {name}"), column);
+                if !ratio.0.is_empty() {
+                    *to_baseline.figure(trace.name, &format!("{name}: {title}")) = ratio;
+                }
+            }
         }
     }
-    for Contender { name, .. } in &contenders {
-        let logarithms = cpu
-            .rows
-            .iter()
-            .map(|row| ratios.get(row, name).median().ln());
-        ratios.push(
-            MEAN,
-            name,
-            (logarithms.sum::<f64>() / cpu.rows.len() as f64).exp(),
-        );
-    }
+    add_means(&mut ratios);
+    add_means(&mut to_baseline);
     print!("\n**{CPU_US}**\n{cpu}");
     if options.mix.rate.is_some() {
         print!("\n**{P99}**\n{p99}");
@@ -119,6 +121,9 @@ pub fn run(options: &super::Options, targets: &mut Targets) -> io::Result<()> {
     targets.at_most("error replies", errors as f64, 0.0);
     if options.servers.contains(&Server::Valkey) {
         print!("\n**CPU per request, to Valkey**\n{ratios}");
+    }
+    if options.mix.baseline.is_some() {
+        print!("\n**To the {BASELINE}**\n{to_baseline}");
     }
     if let Some(path) = &options.picture {
         std::fs::write(path, picture(&ratios, options))?;
@@ -138,20 +143,16 @@ pub fn run(options: &super::Options, targets: &mut Targets) -> io::Result<()> {
     Ok(())
 }
 
-/// Watches the clusters while they are empty, so that requests are billed all the work that their keys cause.
-fn measure_idle(contenders: &mut [Contender], running: &[Deployment]) -> io::Result<()> {
-    let mut table = Table::default();
-    for _ in 0..IDLE_ROUNDS {
-        let shares = idle_shares(running)?;
-        for it in contenders.iter() {
-            table.push(&it.name, IDLE, 100.0 * shares[it.deployment]);
-        }
+/// Adds a row with the geometric mean of each column's medians.
+fn add_means(ratios: &mut Table) {
+    let rows = ratios.rows.clone();
+    for column in ratios.columns.clone() {
+        let logarithms = rows
+            .iter()
+            .map(|row| ratios.get(row, &column).median().ln());
+        let mean = (logarithms.sum::<f64>() / rows.len() as f64).exp();
+        ratios.push(MEAN, &column, mean);
     }
-    for it in contenders {
-        it.idle_share = table.get(&it.name, IDLE).median() / 100.0;
-    }
-    print!("\n**All load at one entry, less this**\n{table}");
-    Ok(())
 }
 
 /// The servers in the picture: those whose writes wait for their replicas.
@@ -174,7 +175,7 @@ fn picture(ratios: &Table, options: &super::Options) -> String {
         }
     }
     let entry = if options.mix.one_entry {
-        "\nAll load has one entry, and idle CPU time is subtracted."
+        "\nAll load has one entry."
     } else {
         ""
     };
@@ -223,7 +224,10 @@ fn start(options: &super::Options, running: &mut Vec<Deployment>) -> io::Result<
             ),
             deployment,
             waits: server == Server::ValkeyWait,
-            idle_share: 0.0,
+            entry_cores: match server {
+                Server::HypercacheRedis | Server::HypercacheService => blueprint.cores,
+                _ => 1,
+            },
         });
     }
     for deployment in running.iter().filter(|_| options.full) {
@@ -243,19 +247,24 @@ fn measure(
     errors: &mut usize,
 ) -> io::Result<Table> {
     let keys = Zipf::new(trace.zipf, trace.keys());
-    let connect = |deployment| match options.mix.one_entry {
-        true => Application::at_one_entry(deployment, trace),
+    let connect = |deployment, threads| match options.mix.one_entry {
+        true => Application::at_one_entry(deployment, trace, threads),
         false => Application::connect(deployment, trace),
     };
     for deployment in running {
-        *errors += connect(deployment)?
-            .for_each_key(Verb::Set, trace.keys())?
-            .errors;
+        let mut filler = connect(deployment, CONNECTIONS)?;
+        filler.pipeline = FILL_PIPELINE;
+        *errors += filler.for_each_key(Verb::Set, trace.keys())?.errors;
     }
-    let mut applications = contenders
-        .iter()
-        .map(|it| connect(&running[it.deployment]))
-        .collect::<io::Result<Vec<_>>>()?;
+    let mut applications = Vec::new();
+    for contender in contenders {
+        let chosen = options.mix.connections.map(usize::from);
+        let threads = chosen.unwrap_or(CONNECTIONS * contender.entry_cores);
+        let mut application = connect(&running[contender.deployment], threads)?;
+        application.waits = contender.waits;
+        application.pipeline = options.mix.pipeline.into();
+        applications.push(application);
+    }
     let mut table = Table::default();
     for round in 0..usize::from(options.rounds) {
         for place in (0..contenders.len())
@@ -263,15 +272,7 @@ fn measure(
             .skip(round)
             .take(contenders.len())
         {
-            let Contender {
-                name,
-                waits,
-                idle_share,
-                ..
-            } = &contenders[place];
-            let application = &mut applications[place];
-            application.waits = *waits;
-            application.idle_share = *idle_share;
+            let (name, application) = (&contenders[place].name, &mut applications[place]);
             let warm_up = application.replay(&keys, options.mix.rate, WARM_UP)?;
             let tally = application.replay(&keys, options.mix.rate, options.seconds)?;
             match warm_up.errors + tally.errors {
@@ -282,6 +283,7 @@ fn measure(
                 count => *errors += count,
             }
             table.push(name, CPU_US, tally.cpu_us);
+            table.push(name, P50, tally.latencies_us.median());
             table.push(name, P99, tally.latencies_us.quantile(0.99));
         }
     }

@@ -35,6 +35,8 @@ const LOAD_CPU: &[usize] = &[1];
 /// As many as valkey-benchmark opens.
 const CONNECTIONS: usize = 50;
 
+const KEYS: u32 = 100_000;
+
 /// How long a cluster that has waited for its turn runs before it is measured.
 const WARM_UP: Duration = Duration::from_millis(30);
 
@@ -94,8 +96,9 @@ pub struct Options {
     scenarios: Vec<String>,
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
     value_bytes: u16,
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1_000..))]
-    keys: u32,
+    /// How many keys there are; by default 100,000, or up to 20,000 in a mix
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1_000..))]
+    keys: Option<u32>,
     /// Give each node 16 MiB, and use twice as many keys as fit
     #[arg(long, conflicts_with = "keys")]
     full: bool,
@@ -188,7 +191,7 @@ impl Options {
         let value_bytes = self.value_bytes.into();
         let keys = match self.full {
             true => keys_to_fill(nodes, value_bytes),
-            false => self.keys as usize,
+            false => self.keys.unwrap_or(KEYS) as usize,
         };
         let values = Load {
             keys: 0..keys,

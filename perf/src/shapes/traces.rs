@@ -8,6 +8,7 @@ use hypercache_perf::chance::Random;
 
 use super::application::Verb::{self, Add, Delete, Incr, Set};
 
+#[derive(Clone, Copy)]
 pub struct Trace {
     pub name: &'static str,
     pub value_bytes: usize,
@@ -16,6 +17,8 @@ pub struct Trace {
     writes: &'static [(Verb, usize)],
     /// Whether a miss is followed by a `SET`.
     pub fills: bool,
+    /// How many keys it has, if not as many as suit its values.
+    keys: Option<usize>,
 }
 
 pub const TWITTER: &str = "4,12,14,19,22,23,25,29,37,52";
@@ -36,6 +39,7 @@ pub static TRACES: &[Trace] = &[
         ..Trace::new("aside", 1_000, 0.99, &[(Delete, 10)])
     },
     Trace::new("get", 100, 0.0, &[]),
+    Trace::new("get-set", 100, 0.0, &[(Set, 10)]),
     Trace::new("set", 100, 0.0, &[(Set, 100)]),
     Trace::new("set-500k", 500_000, 0.0, &[(Set, 100)]),
     Trace::new("add-del", 100, 0.0, &[(Add, 50), (Delete, 50)]),
@@ -54,6 +58,7 @@ impl Trace {
             zipf,
             writes,
             fills: false,
+            keys: None,
         }
     }
 
@@ -71,8 +76,13 @@ impl Trace {
         )
     }
 
+    pub fn with_keys(self, keys: Option<usize>) -> Self {
+        Self { keys, ..self }
+    }
+
     pub fn keys(&self) -> usize {
-        ((32 << 20) / self.value_bytes).min(20_000)
+        self.keys
+            .unwrap_or(((32 << 20) / self.value_bytes).min(20_000))
     }
 
     pub fn verb(&self, random: &mut Random) -> Verb {
