@@ -95,8 +95,9 @@ impl<F: Format + 'static> Service for Clients<F> {
             && self.env.access.knows(&state.session)
     }
 
-    async fn prefetch(&self, received: &[u8]) {
-        self.serving.prefetch_with_others::<F>(received).await;
+    #[inline]
+    fn prefetch(&self, received: &[u8]) -> impl Future<Output = ()> {
+        self.serving.prefetch_with_others::<F>(received)
     }
 
     async fn authenticate(&self, state: &ConnectionState, credentials: Vec<u8>) {

@@ -21,6 +21,8 @@
 //! A request that was alone in its turn has waited in vain: then the next [`ALONE`] do not join, nor
 //! are their keys hashed.
 //!
+//! A small shard stays in the caches anyway, so its requests never join.
+//!
 //! Only keys of this core join. There are no more entries than connections, and at most
 //! [`TOGETHER_MAX`] keys are prefetched, which takes some ten microseconds. The latency that is
 //! measured of a request does not include this wait.
@@ -41,6 +43,10 @@ use crate::store::PREFETCHED_MAX;
 
 /// After a request that was alone, so many do not join.
 const ALONE: u32 = 15;
+
+/// Joining takes about 900 instructions. That saved 4 % of the CPU time with two million items, and nothing with
+/// 5,000. About so many outgrow the cache of a core.
+const ITEMS_MIN: usize = 32 << 10;
 
 /// More keys would push each other out of the caches again.
 const TOGETHER_MAX: usize = 512;
@@ -117,6 +123,9 @@ impl Serving {
     /// connections.
     #[inline]
     pub(super) async fn prefetch_with_others<F: Format>(&self, received: &[u8]) {
+        if self.env.cluster.borrow().local().shard().len() < ITEMS_MIN {
+            return;
+        }
         let Some(key) = F::first_key(received) else {
             return;
         };
