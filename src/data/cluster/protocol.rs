@@ -4,7 +4,7 @@
 //! Most features need every member: ask [`View::supports`](super::View::supports).
 
 /// This release's version of the peer protocol.
-pub const PROTOCOL: u8 = 13;
+pub const PROTOCOL: u8 = 14;
 
 /// The version of release 0.6.0, the oldest that can be a member.
 pub(super) const OLDEST_PROTOCOL: u8 = 11;
@@ -42,8 +42,12 @@ features! {
     AwaitedInRoster = 13,
     /// An owner is told that hints for it were lost.
     LostHints = 13,
-/// Inquiries go on across planned changes, in which an old roster and a leaving member first stop voting.
-Continuity = 13,
-/// Founders that know the zones of all seeds put them into the first roster.
-ZonedFounding = 13,
+    /// Inquiries go on across planned changes, in which an old roster and a leaving member first stop voting.
+    Continuity = 13,
+    /// Founders that know the zones of all seeds put them into the first roster.
+    ZonedFounding = 13,
+
+    // Release 0.9.0
+    /// The checksum of a delta need not have a slot in its top bits.
+    PlainChecksums = 14,
 }
