@@ -42,6 +42,8 @@ const BACKOFF_MS_MAX: u64 = 800;
 
 /// Larger buffers are freed instead of reused.
 const BYTES_KEPT: usize = 64 << 10;
+/// So many frames are kept: the widest window, and the one that gathers operations.
+const SPARES_MAX: usize = 9;
 /// A larger frame gains little from more operations.
 const LINGERING_BYTES_MAX: usize = 32 << 10;
 
@@ -233,7 +235,8 @@ pub struct Outbox<C> {
     /// When to probe a peer that is down; `None` while it is up.
     retry_at: Option<SteadyMs>,
     failures: u32,
-    spare: Option<Frame<C>>,
+    /// Empty frames for the next ones, with at most [`BYTES_KEPT`] in all.
+    spares: Vec<Frame<C>>,
     /// Frames sent, excluding probes.
     pub frames_sent: u64,
     /// Operations sent.
@@ -252,7 +255,7 @@ impl<C> Default for Outbox<C> {
             sequence: 0,
             retry_at: None,
             failures: 0,
-            spare: None,
+            spares: Vec::new(),
             frames_sent: 0,
             operations_sent: 0,
         }
@@ -327,7 +330,7 @@ impl<C> Outbox<C> {
             return false;
         }
         if !self.queue.back().is_some_and(Frame::is_open) {
-            self.queue.push_back(self.spare.take().unwrap_or_default());
+            self.queue.push_back(self.spares.pop().unwrap_or_default());
         }
         if let Some(frame) = self.queue.back_mut() {
             let before = frame.encoded_len();
@@ -458,9 +461,10 @@ impl<C> Outbox<C> {
 
     /// Keeps a finished frame's buffers for reuse.
     pub fn recycle(&mut self, mut frame: Frame<C>) {
-        if frame.bytes.capacity() <= BYTES_KEPT {
+        let kept: usize = self.spares.iter().map(|it| it.bytes.capacity()).sum();
+        if kept + frame.bytes.capacity() <= BYTES_KEPT && self.spares.len() < SPARES_MAX {
             frame.clear();
-            self.spare = Some(frame);
+            self.spares.push(frame);
         }
     }
 }
