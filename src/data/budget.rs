@@ -329,6 +329,12 @@ impl CopyGrant {
         Ok(())
     }
 
+    /// Like [`CopyGrant::ask`], but false if `bytes` would need a further reservation.
+    #[inline]
+    pub fn take_free(&mut self, bytes: usize) -> bool {
+        self.used + bytes <= self.taken + SMALL_BYTES_MAX && self.ask(bytes).is_ok()
+    }
+
     /// Whether a read that can wait for its turn should, instead of copying `bytes` more.
     #[inline]
     pub fn is_crowded_for(&self, bytes: usize) -> bool {

@@ -28,7 +28,8 @@ static REMAINDERS: [[u16; 256]; STRIDE] = {
 /// The slot of a client's key: from the CRC of its hash tag, or of the whole key if it has none.
 #[inline]
 pub fn slot_of(key: &[u8]) -> u16 {
-    crc16_unless(key, has_brace).unwrap_or_else(|| crc16_of_tag(key)) % SLOT_COUNT
+    crc16_unless(key, |word| matches_of(b'{', word) != 0).unwrap_or_else(|| crc16_of_tag(key))
+        % SLOT_COUNT
 }
 
 #[inline(never)]
@@ -45,16 +46,29 @@ pub fn slot_of_pattern(pattern: &[u8]) -> Option<u16> {
 /// What stands between the first `{` and the next `}`, unless that is nothing.
 #[inline]
 pub fn hash_tag(key: &[u8]) -> Option<&[u8]> {
-    let rest = &key[memchr::memchr(b'{', key)? + 1..];
-    Some(&rest[..memchr::memchr(b'}', rest)?]).filter(|tag| !tag.is_empty())
+    let rest = &key[position(b'{', key)? + 1..];
+    Some(&rest[..position(b'}', rest)?]).filter(|tag| !tag.is_empty())
 }
 
-/// Whether one of eight bytes is `{`.
+/// Sets the top bit of the lowest byte that is `wanted`, if there is one, and no bit below it.
 #[inline]
-fn has_brace(word: u64) -> bool {
+fn matches_of(wanted: u8, word: u64) -> u64 {
     let repeated = |byte: u8| u64::from_le_bytes([byte; STRIDE]);
-    let zero_if_brace = word ^ repeated(b'{');
-    zero_if_brace.wrapping_sub(repeated(1)) & !zero_if_brace & repeated(0x80) != 0
+    let zero_if_wanted = word ^ repeated(wanted);
+    zero_if_wanted.wrapping_sub(repeated(1)) & !zero_if_wanted & repeated(0x80)
+}
+
+/// Keys are short, so this has ended before `memchr` has chosen its method.
+#[inline(always)]
+fn position(wanted: u8, bytes: &[u8]) -> Option<usize> {
+    let (strides, rest) = bytes.as_chunks::<STRIDE>();
+    for (index, stride) in strides.iter().enumerate() {
+        let matches = matches_of(wanted, u64::from_le_bytes(*stride));
+        if matches != 0 {
+            return Some(index * STRIDE + matches.trailing_zeros() as usize / 8);
+        }
+    }
+    Some(strides.len() * STRIDE + rest.iter().position(|&it| it == wanted)?)
 }
 
 #[inline]

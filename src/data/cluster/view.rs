@@ -320,7 +320,7 @@ impl Shares {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn owners(&self, partition: PartitionId) -> &[NodeIx] {
         debug_assert_eq!(self.owners.len(), PARTITION_COUNT * self.copies);
         // The table repeats after the first partition of each run, and that part stays in the CPU cache.

@@ -55,7 +55,7 @@ struct Span {
 }
 
 impl Arena {
-    #[inline]
+    #[inline(always)]
     fn copy(&mut self, bytes: &[u8]) -> Span {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(bytes);
@@ -271,7 +271,7 @@ impl Batch {
 
     /// [`Batch::finish`] for an outcome that may have a rope. That stays on its core, so a query is
     /// answered here.
-    #[inline]
+    #[inline(always)]
     pub fn finish_read(
         &mut self,
         index: usize,
@@ -279,6 +279,23 @@ impl Batch {
         answer: AnswerQuery,
     ) {
         match outcome {
+            // The usual hit is too small for any budget.
+            Outcome::Found(Found {
+                value: ValueView::Bytes(bytes),
+                attributes: None,
+                version,
+                origin,
+                expires_at,
+            }) if self.grant.take_free(bytes.len()) => {
+                let (value, attributes) = (Value::Copied(self.arena.copy(bytes)), None);
+                self.commands[index].outcome = Some(Outcome::Found(Found {
+                    value,
+                    attributes,
+                    version,
+                    origin,
+                    expires_at,
+                }));
+            }
             Outcome::Found(found) if found.value.rope().is_some() => {
                 self.finish_with_rope(index, found, answer)
             }

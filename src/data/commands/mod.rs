@@ -230,7 +230,10 @@ impl<V> Outcome<V> {
     /// Converts the value to another representation.
     #[inline(always)]
     pub fn map<W>(self, mut form: impl FnMut(V) -> W) -> Outcome<W> {
-        let Ok(mapped) = self.try_map(|value| Ok::<_, Infallible>(form(value)));
+        let Ok(mapped) = self.try_map(
+            #[inline(always)]
+            |value| Ok::<_, Infallible>(form(value)),
+        );
         mapped
     }
 

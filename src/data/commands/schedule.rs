@@ -430,7 +430,7 @@ impl Schedule {
         id
     }
 
-    #[inline]
+    #[inline(always)]
     fn push_command(
         &mut self,
         id: EntryId,
@@ -707,15 +707,22 @@ impl Schedule {
     /// The command, if it is a read that has found no memory for its value, and has to be repeated.
     #[inline]
     pub fn postponed(&self, id: CommandId) -> Option<Command<'_>> {
-        let batch = self.batch(id).filter(|_| self.has_postponed())?;
-        let index = id.index as usize;
-        batch.is_postponed(index).then(|| batch.command(index))
+        let batch = self.batch(id).filter(|_| self.is_postponed(id))?;
+        Some(batch.command(id.index as usize))
+    }
+
+    #[inline(always)]
+    pub fn is_postponed(&self, id: CommandId) -> bool {
+        self.has_postponed()
+            && self
+                .batch(id)
+                .is_some_and(|it| it.is_postponed(id.index as usize))
     }
 
     /// Forgets a command whose response is written.
     #[inline]
     pub fn answered(&mut self, id: CommandId) {
-        self.postponed -= usize::from(self.postponed(id).is_some());
+        self.postponed -= usize::from(self.is_postponed(id));
         self.unanswered -= 1;
         let entry = &mut self.entries[(id.slot - self.first) as usize];
         entry.unanswered -= 1;

@@ -123,13 +123,13 @@ pub fn execute<F: Format>(
     let is_own = owner == cluster.config().core;
     let now = context.now;
     let outcome = match (is_own, &command.action) {
+        // If a batch goes to the owning core anyway, one more read there is cheaper than a CPU cache
+        // miss on the copy.
+        (false, _) if pipeline.schedule().asks(owner) => None,
         _ if pipeline.schedule().holds_up(command) => None,
         (true, Action::Get) => cluster.get_here(hash, key, consistency, now),
         (true, Action::Lease(ask)) => cluster.get_fresh(command, ask, now),
         (true, _) => cluster.write_here(command, now),
-        // If a batch goes to the owning core anyway, one more read there is cheaper than a CPU cache
-        // miss on the copy.
-        (false, _) if pipeline.schedule().asks(owner) => None,
         (false, Action::Get) => cluster.get_copy(hash, key, consistency, now),
         (false, Action::Lease(ask)) => {
             let copy = cluster.get_copy(hash, key, consistency, now);

@@ -112,13 +112,9 @@ impl Coordinator {
         })
     }
 
-    /// Grants a copy permit for the item just read, if the batch wants one and this core served the
+    /// Grants a copy permit for the item just read, if this core served the
     /// read alone. Must run before the next operation, which may write the same key.
-    #[inline]
     pub(super) fn lend(&mut self, batch: &mut Batch, index: usize, now: UnixMs) {
-        if !batch.wants_copy(index) {
-            return;
-        }
         let command = batch.command(index);
         let (hash, consistency) = (command.hash, command.consistency);
         if !self.replica.answers_alone(&self.env, hash, consistency) {

@@ -96,7 +96,9 @@ impl Coordinator {
             match self.start(command, (slot, index), now) {
                 Some(outcome) => {
                     batch.finish_read(index, outcome, answer);
-                    self.lend(batch, index, now);
+                    if batch.wants_copy(index) {
+                        self.lend(batch, index, now);
+                    }
                 }
                 None => {
                     batch.forwarded(index);

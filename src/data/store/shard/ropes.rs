@@ -250,7 +250,7 @@ impl Shard {
     }
 
     /// Whether an item that is being read may have to become a rope.
-    #[inline]
+    #[inline(always)]
     pub(super) fn is_due_rope(&self, item: Item<'_>) -> bool {
         !item.attributes().is_empty()
             && matches!(item.value(), ValueView::Shared(flat) if flat.len() >= self.ropes.bytes_min)

@@ -34,6 +34,9 @@ const SOLO_COMMANDS_MAX: usize = 64;
 /// carry in a round trip of 2 ms.
 const BYTES_MAX: usize = 4 << 20;
 
+/// A pass copies so many bytes of responses, and takes the buffer of more.
+const COPIED_BYTES_MAX: usize = 256;
+
 /// How many empty passes are kept for the next ones.
 const SPARES_MAX: usize = 4;
 
@@ -191,6 +194,11 @@ impl<F: Format> Pipeline<F> {
         self.schedule();
         let mut pass = self.passes.take_spare();
         std::mem::swap(&mut pass.responses, &mut self.responses);
+        if pass.responses.bytes.len() <= COPIED_BYTES_MAX {
+            // The buffer that has grown for whole responses stays, or both would grow.
+            std::mem::swap(&mut pass.responses.bytes, &mut self.responses.bytes);
+            pass.responses.bytes.append(&mut self.responses.bytes);
+        }
         std::mem::swap(&mut pass.waiting, &mut self.waiting);
         std::mem::swap(&mut pass.repliers, &mut self.repliers);
         std::mem::swap(&mut pass.measured, &mut self.measured);
@@ -331,13 +339,16 @@ impl<F: Format> Pipeline<F> {
                 reached: 0,
                 needed: 1,
             };
-            let outcome = repeated.take().or_else(|| schedule.outcome(next.command));
+            let outcome = match repeated {
+                None => schedule.outcome(next.command),
+                Some(_) => repeated.take(),
+            };
             let (key, outcome) = outcome.unwrap_or((&[], nothing));
             let has_waited = std::mem::take(&mut cursor.needs_memory);
             let has_replier = repliers.front().is_some_and(|it| it.0 == cursor.waiting);
             let is_built_from_large =
                 || (has_replier || next.format.copies_value()) && is_large(&outcome);
-            let is_postponed = schedule.postponed(next.command).is_some();
+            let is_postponed = schedule.is_postponed(next.command);
             let is_skipped = *is_abandoned && (is_postponed || is_built_from_large());
             // Memory may have filled since a value was copied or computed.
             let lacks_room = || !*is_abandoned && lacks_room(&outcome, responses);
