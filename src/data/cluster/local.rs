@@ -404,6 +404,7 @@ impl LocalStore {
     /// # Errors
     ///
     /// [`TooLarge`] if the write does not fit. The old item stays.
+    #[inline(always)]
     pub fn apply_admitted(&mut self, write: Write<'_>, now: UnixMs) -> Result<Applied, TooLarge> {
         self.apply_as_used(Shard::apply_admitted, write, now)
     }

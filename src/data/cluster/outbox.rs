@@ -325,6 +325,7 @@ impl<C> Outbox<C> {
 
     /// The same, with a choice of delivery.
     #[must_use]
+    #[inline(always)]
     pub fn push_as(&mut self, call: C, op: &PeerOp<'_>, delivery: Delivery<'_>) -> bool {
         if !self.is_up() || self.queued_bytes > self.queued_bytes_max {
             return false;

@@ -790,7 +790,9 @@ impl Shard {
             self.follow_overwrite(old_id, item, old_expiry, old_pool);
             return old_id;
         }
-        self.unschedule(old_id);
+        if old_expiry.is_some() {
+            self.unschedule(old_id);
+        }
         let group = self.group_of_key(item.key);
         let changes_class = counted.is_persistent() != item.expires_at.is_none()
             && self.groups[group].policy.is_volatile();
@@ -871,6 +873,7 @@ impl Shard {
     }
 
     /// Unlinks an item from its list.
+    #[inline(always)]
     fn unlist(&mut self, hash: KeyHash, id: ItemId) {
         let item = &self.slab[id];
         let (is_kept, is_tombstone) = (item.is_kept(), item.is_tombstone());

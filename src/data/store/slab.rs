@@ -75,6 +75,7 @@ impl Slab {
 
     /// Replaces an item, in its own block if that has the right size. The new item takes over the
     /// list links and the eviction state. Returns its id, and the old value if that was shared.
+    #[inline(always)]
     pub(super) fn replace(&mut self, mut id: ItemId, new: &NewItem<'_>) -> (ItemId, Option<Large>) {
         let old = &self[id];
         let (prev, next, state, old_bytes) =

@@ -76,7 +76,7 @@ impl Wheel {
     }
 
     /// Adds an item that is not in the wheel. A no-op if it never expires.
-    #[inline]
+    #[inline(always)]
     pub(super) fn insert(&mut self, slab: &mut Slab, id: ItemId, now: UnixMs) {
         let Some(at) = slab[id].expires_at() else {
             return;
@@ -129,9 +129,9 @@ impl Wheel {
     }
 
     /// Removes an item that is in the wheel. A no-op if it never expires.
-    #[inline]
+    #[inline(always)]
     pub(super) fn remove(&mut self, slab: &mut Slab, id: ItemId) {
-        if slab[id].expires_at().is_some() {
+        if !slab[id].is_persistent() {
             self.len -= 1;
             self.unlink(slab, id);
         }

@@ -111,6 +111,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The inverse of [`WriteOp::encode_body`]. Also returns the flags.
+    #[inline(always)]
     pub(super) fn write(
         &mut self,
         attributes: Attributes<'a>,

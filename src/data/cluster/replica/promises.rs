@@ -386,12 +386,9 @@ impl Promises {
         newest: impl Fn(KeyHash) -> Option<Stamp>,
     ) {
         for _ in 0..steps.min(self.order.len()) {
-            let Some(&(hash, noted)) = self.order.front() else {
+            let Some((hash, noted)) = self.next_to_forget(kept, now) else {
                 return;
             };
-            if self.len() <= kept && now.0.saturating_sub(noted.0) < KEPT_MS {
-                return;
-            }
             self.order.pop_front();
             let Ok(found) = self
                 .table
@@ -417,6 +414,13 @@ impl Promises {
             promise.log_pending_votes(&mut self.votes);
             found.remove();
         }
+    }
+
+    /// The oldest promise and when it was queued, if it is due for a check.
+    #[inline]
+    fn next_to_forget(&self, kept: usize, now: UnixMs) -> Option<(KeyHash, UnixMs)> {
+        let oldest = self.order.front().copied();
+        oldest.filter(|(_, noted)| self.len() > kept || now.0.saturating_sub(noted.0) >= KEPT_MS)
     }
 }
 
@@ -548,7 +552,13 @@ impl Replica {
         if is_guard && self.promises.share_guard(hash, ballot, turn_since) {
             return Ok(());
         }
-        self.forget_promises(env, MAKE_ROOM_STEPS, now);
+        if self
+            .promises
+            .next_to_forget(env.config.promises_kept, now)
+            .is_some()
+        {
+            self.forget_promises(env, MAKE_ROOM_STEPS, now);
+        }
         let floor = (self.promises.floor, Origin(u32::MAX));
         let promised = self.promises.get(hash);
         let known = item.max(promised.map(|promise| promise.ballot));
