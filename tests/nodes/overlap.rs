@@ -334,6 +334,58 @@ fn memcached_and_http_requests_overlap() {
     }
 }
 
+#[test]
+fn a_lone_request_keeps_its_order_and_its_key_when_a_second_one_arrives() {
+    let cluster = Cluster::start(3, &[&PATIENT[..], &[BY_KEY]].concat());
+    let node = cluster.node(0);
+    let script = format!("EVAL \"{LIMITER}\" 1 #");
+    let cases = [
+        ("SET # 5", "OK 6"),
+        ("INCR #", "1 2"),
+        ("INCRBYFLOAT # 2", "2 3"),
+        (&script, "1 2"),
+        (
+            "MULTI\r\nINCR #\r\nINCR #\r\nEXEC",
+            "OK QUEUED QUEUED [1 2] 3",
+        ),
+    ];
+    let mut client = pipelining(node, &numbered(&script, "warm"));
+    assert_eq!(client.ask("CONFIG SET slowlog-log-slower-than 1"), "OK");
+    for (number, (first, replies)) in cases.into_iter().enumerate() {
+        let key = format!("lone{number}");
+        freeze_peers(&cluster);
+        client.send(first.replace('#', &key) + "\r\n");
+        until(first, || in_flight(node) == 1);
+        client.send(format!("INCRBY {key} 1\r\nSET other 1\r\n"));
+        until(first, || in_flight(node) > 1);
+        assert_eq!(in_flight(node), 2, "INCRBY waits for {first}");
+        signal(&cluster, &[1, 2], libc::SIGCONT);
+        let got = Vec::from_iter((0..first.lines().count() + 2).map(|_| client.reply()));
+        assert_eq!(got.join(" "), format!("{replies} OK"));
+        let name = first.lines().last().unwrap().split(' ').next().unwrap();
+        let logged = client.ask("SLOWLOG GET 128").to_lowercase();
+        assert!(
+            logged.contains(&format!("[{} {key}", name.to_lowercase())),
+            "{first}: {logged}"
+        );
+    }
+}
+
+#[test]
+fn transactions_on_one_key_do_not_wait_for_each_other() {
+    let cluster = Cluster::start(3, &PATIENT);
+    let node = cluster.node(0);
+    let mut client = pipelining(node, &numbered("DEL #", "warm"));
+    freeze_peers(&cluster);
+    client.send("MULTI\r\nINCR user\r\nEXPIRE user 600\r\nEXEC\r\n".repeat(50));
+    until("all are under way", || in_flight(node) == 50);
+    signal(&cluster, &[1, 2], libc::SIGCONT);
+    for count in 1..=50 {
+        let replies = [(); 4].map(|()| client.reply()).join(" ");
+        assert_eq!(replies, format!("OK QUEUED QUEUED [{count} 1]"));
+    }
+}
+
 /// Five nodes, of which two are frozen. A write of `guarded` cannot end, and one of the `free` keys can.
 struct Stuck {
     cluster: Cluster,
@@ -465,7 +517,7 @@ fn random_request(rng: &mut Rng) -> Vec<Vec<u8>> {
     let sibling = "return redis.call('incr', string.sub(KEYS[1], 1, 4) .. '0')";
     let cleaner = "return redis.call('del', ARGV[1])";
     let one = |words: &[&str]| vec![request(words)];
-    match rng.below(26) {
+    match rng.below(29) {
         0..=3 => one(&["GET", &a]),
         4 | 5 => one(&["SET", &a, &number]),
         6 | 7 => one(&["INCR", &a]),
@@ -483,6 +535,16 @@ fn random_request(rng: &mut Rng) -> Vec<Vec<u8>> {
         21 => one(&["RPOPLPUSH", &list, &other_list]),
         22 => one(&["LRANGE", &list, "0", "-1"]),
         23 => one(&["PUBLISH", "news", &number]),
+        24..=26 => {
+            let last = ["GET", "DEL", "INCR", "GETDEL", "LLEN"][rng.below(5)];
+            [
+                one(&["MULTI"]),
+                one(&["INCR", &a]),
+                one(&[last, &a]),
+                one(&["EXEC"]),
+            ]
+            .concat()
+        }
         _ => {
             let inner = Vec::from_iter((0..1 + rng.below(4)).map(|_| random_request(rng)));
             // A script's reach in a transaction depends on its company.

@@ -146,6 +146,21 @@ fn a_transaction_with_more_work_than_one_write_takes_goes_on_in_another() {
 }
 
 #[test]
+fn a_split_transaction_is_not_overtaken_by_the_next_on_its_key() {
+    let cluster =
+        crate::support::cluster::Cluster::start(3, &[LISTENS, ("HYPERCACHE_VALUE_LIMIT", "1MiB")]);
+    let mut client = Client::of(cluster.node(0));
+    let value = "x".repeat(1_000_000);
+    assert_eq!(client.ask_words(["SET", "k", &value]), "OK");
+    // Few bytes of requests, whose replies are more work than one write takes.
+    let split = format!("MULTI\r\n{}SET k 1\r\nEXEC\r\n", "GET k\r\n".repeat(6));
+    client.send(split + "MULTI\r\nINCR k\r\nINCR k\r\nEXEC\r\n");
+    let replies = [(); 13].map(|()| client.reply().replace(&value, "x"));
+    assert_eq!([&replies[8], &replies[12]], ["[x x x x x x OK]", "[2 3]"]);
+    assert_eq!(cluster.node(0).metric("redis_split_transactions_total"), 1);
+}
+
+#[test]
 fn a_transaction_returns_more_than_the_node_may_buffer() {
     let limits = [
         ("HYPERCACHE_BUFFER_LIMIT", "4MiB"),
