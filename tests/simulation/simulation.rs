@@ -72,8 +72,6 @@ static CHOOSE_PLACEMENT: extern "C" fn() = {
 };
 
 const SEEDS: u64 = 1_000;
-/// The share of its seeds that each test runs: in `perf/simulate`, and in `cargo test`.
-const DEFAULT_PERCENT: u64 = if cfg!(feature = "mutations") { 100 } else { 2 };
 /// How long the dead keep their places where they lose them at all.
 const GRACE_MS: u64 = 2_000;
 /// While fewer milliseconds have passed since a clear, what nodes stamp that have not heard of it is forgotten as well.
@@ -716,7 +714,7 @@ fn seeds(all: u64) -> Range<u64> {
     let count = match (setting("HC_SIM_FOREVER"), setting("HC_SIM_SEEDS")) {
         (Some(_), _) => u64::MAX,
         (_, Some(count)) => count,
-        _ => (all * setting("HC_SIM_PERCENT").unwrap_or(DEFAULT_PERCENT)).div_ceil(100),
+        _ => (all * setting("HC_SIM_PERCENT").unwrap_or(100)).div_ceil(100),
     };
     let first = setting("HC_SIM_FIRST").unwrap_or(0);
     first..first.saturating_add(count)
