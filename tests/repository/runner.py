@@ -1,5 +1,6 @@
 """./test itself, in a repository with stages of its own; and the stages of this one."""
 
+import fnmatch
 import os
 import re
 import shutil
@@ -16,6 +17,7 @@ STAGES = """
 quick.serial.a = 'eval "$a"'
 quick.parallel.b = 'eval "$b"'
 slow.parallel.c = 'eval "$c"'
+irrelevant = [{stages = ["[bc]"], paths = ["*.md", "tests/stages.toml"]}]
 """
 
 
@@ -60,12 +62,26 @@ class Runner(unittest.TestCase):
         self.ran("b", b="false", status=1)
         self.assertEqual(self.ran("--long"), "b")
 
-    def test_passes_count_only_for_their_commit(self):
+    def test_passes_count_only_for_their_inputs(self):
         self.ran("--long")
         (self.tree / "new").touch()
         self.assertEqual(self.ran("--long"), "abc")
         self.commit()
         self.assertEqual(self.ran("--long"), "abc")
+
+    def test_irrelevant_changes_keep_a_pass(self) -> None:
+        self.ran("--long")
+        (self.tree / "tests/README.md").touch()
+        self.assertEqual(self.ran("--long"), "a")
+        self.commit()
+        self.assertEqual(self.ran("--long"), "a")
+        self.commit()
+        self.assertEqual(self.ran("--long"), "")
+
+    def test_another_command_cancels_a_pass(self) -> None:
+        self.ran("--long")
+        (self.tree / "tests/stages.toml").write_text(STAGES.replace("$c", "$d"))
+        self.assertEqual(self.ran("--long"), "ac")
 
     def test_list_shows_the_last_pass_on_any_commit(self):
         commits = []
@@ -73,6 +89,7 @@ class Runner(unittest.TestCase):
             commits.append(self.call("git", "rev-parse", "HEAD").stdout[:8])
             for stage in stages:
                 self.ran(stage)
+            (self.tree / commits[-1]).touch()
             self.commit()
         listed = self.call(sys.executable, "test", "--list").stdout
         self.assertRegex(listed, rf"\A- +[-\d]{{10}} {commits[0]} +quick +a .*\n- +[-\d]{{10}} {commits[1]} +quick +b .*\n- +never +slow +c ")
@@ -88,12 +105,17 @@ class Runner(unittest.TestCase):
 class Stages(unittest.TestCase):
     def setUp(self):
         self.groups = tomllib.loads((ROOT / "tests/stages.toml").read_text())
+        self.rules = self.groups.pop("irrelevant")
         self.stages = [stage for modes in self.groups.values() for stages in modes.values() for stage in stages.items()]
         self.commands = "\n".join(command for _, command in self.stages)
 
     def test_names_are_unique(self):
         names = [*self.groups, *(name for name, _ in self.stages)]
         self.assertCountEqual(names, set(names))
+
+    def test_rules_name_stages_that_exist(self) -> None:
+        names = [name for name, _ in self.stages]
+        self.assertEqual([it for rule in self.rules for it in rule["stages"] if not fnmatch.filter(names, it)], [])
 
     def test_every_suite_has_a_stage(self):
         suites = {str(path.relative_to(ROOT)) for path in ROOT.glob("tests/*/*/run")}
@@ -103,7 +125,7 @@ class Stages(unittest.TestCase):
         in_ci = " ".join(re.findall(r"\./test ([a-z ]+)", re.sub("#.*", "", (ROOT / ".ci/run").read_text()))).split()
         weekly = re.search(r"part: \[([^]]*)", (ROOT / ".github/workflows/weekly.yml").read_text())[1].replace(",", "").split()
         of_release = [name for stages in self.groups.pop("release").values() for name in stages]
-        self.assertCountEqual([*self.groups, *of_release], ["quick", *in_ci, *weekly])
+        self.assertCountEqual([*self.groups, *of_release], ["quick", *(it for it in in_ci if it != "build"), *weekly])
 
     def test_a_stage_runs_every_linearizability_test(self):
         self.assertIn("tests/conformance/linearizable/run", self.commands.splitlines())

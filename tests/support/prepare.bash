@@ -20,8 +20,9 @@ mkdir -p "$kept"
 
 # Builds the node, the measuring program and the examples. With any other choice of targets cargo
 # would pick other features than for `cargo test --workspace`, and compile most crates again.
+# HC_BUILT says that the stage `build` has just run. Even with nothing to do, cargo would wait for any other build.
 build_programs() {
-    cargo build --quiet --workspace --bins --examples
+    [[ -n ${HC_BUILT:-} ]] || cargo build --quiet --workspace --bins --examples
 }
 
 # Prints where the node is: the binary named, or a debug build of this tree.
