@@ -99,6 +99,27 @@ impl<'a> Editor<'a> {
         self.edit(element.at, element.end(), None);
     }
 
+    /// Removes the elements with these names, which may repeat, and returns their number.
+    #[inline]
+    pub fn remove_named<'n>(&mut self, names: impl Iterator<Item = &'n [u8]> + Clone) -> usize {
+        let mut count = 0;
+        if let Collection::Rope(span) = self.base {
+            // Neighbours make one edit, because a request can name millions.
+            for range in span.ranges_of(names) {
+                self.edit(range.start, range.end, None);
+                count += range.end.index - range.start.index;
+            }
+            return count;
+        }
+        for (index, located) in self.base.locate(names).into_iter().enumerate() {
+            if let Some(element) = located.element.filter(|_| located.first == index) {
+                self.remove(element);
+                count += 1;
+            }
+        }
+        count
+    }
+
     /// Removes a slice of the collection.
     pub fn remove_all(&mut self, run: Collection<'_>) {
         if !run.is_empty() {

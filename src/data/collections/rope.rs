@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::leaves::{Branch, LEAF_BYTES_MAX, Leaves, Place, concat, parse};
 use super::names::{Names, Tables, hash_of_name};
-use super::packed::{Element, Packed, Position, Shape, width_of};
+use super::packed::{Element, Elements, Packed, Position, Shape, width_of};
 use super::patch::{HEAD_BYTES, Head, Splice};
 use super::{Collection, Editor, Kind, Value};
 use crate::bytes::Reader;
@@ -327,6 +327,49 @@ impl<'a> Span<'a> {
         }
         let mut addresses = names.addresses_of(hash_of_name(name));
         addresses.find_map(|address| self.part_of(leaves.place_at(address)?).find(name))
+    }
+
+    /// Where the elements with these names are: ranges in ascending order, none of which touch.
+    pub(super) fn ranges_of<'n>(
+        &self,
+        names: impl Iterator<Item = &'n [u8]>,
+    ) -> Vec<Range<Position>> {
+        let mut ranges: Vec<Range<Position>> = Vec::new();
+        // Clients name members in the order in which they read them. So after two neighbours, the
+        // rest of their leaf is tried before the index.
+        let mut following: Option<Elements<'a>> = None;
+        for name in names {
+            let next = following.as_mut().and_then(Iterator::next);
+            let next = next.filter(|it| it.name == name);
+            if next.is_none() {
+                following = None;
+            }
+            let Some(element) = next.or_else(|| self.find(name)) else {
+                continue;
+            };
+            match ranges.last_mut() {
+                Some(last) if last.end == element.at => {
+                    last.end = element.end();
+                    following.get_or_insert_with(|| self.rest_of_leaf(element).iter());
+                }
+                _ => ranges.push(element.at..element.end()),
+            }
+        }
+        ranges.sort_unstable_by_key(|range| range.start.index);
+        ranges.dedup_by(|next, last| {
+            let touches = next.start.index <= last.end.index;
+            if touches && next.end.index > last.end.index {
+                last.end = next.end;
+            }
+            touches
+        });
+        ranges
+    }
+
+    /// What follows an element in its leaf.
+    fn rest_of_leaf(&self, element: Element<'_>) -> Packed<'a> {
+        let run = self.part_of(self.rope.leaves.place_of(element.at.index));
+        run.split_at(element.end().index - run.start().index).1
     }
 
     /// The runs that may have names with these hashes.

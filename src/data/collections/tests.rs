@@ -112,6 +112,47 @@ proptest! {
     }
 }
 
+/// A hash whose fields are these numbers.
+fn numbered(numbers: impl Iterator<Item = u16>) -> Option<Vec<u8>> {
+    encode(&Vec::from_iter(numbers.map(|it| {
+        (it.to_le_bytes().to_vec(), vec![7; usize::from(it % 5)])
+    })))
+}
+
+fn remove_numbers(base: Collection<'_>, numbers: &[u16]) -> (usize, Option<Vec<u8>>) {
+    let names = Vec::from_iter(numbers.iter().map(|it| it.to_le_bytes()));
+    let mut editor = Editor::new(base);
+    let count = editor.remove_named(names.iter().map(|it| &it[..]));
+    (count, editor.finish())
+}
+
+proptest! {
+    #[test]
+    fn names_are_removed_once_in_any_order(runs in prop::collection::vec((0..520_u16, prop_oneof![1..4_u16, 1..300_u16]), 1..8)) {
+        let numbers = Vec::from_iter(runs.into_iter().flat_map(|(start, len)| start..start + len));
+        let removed = BTreeSet::from_iter(numbers.iter().copied().filter(|&it| it < 500));
+        let wanted = (removed.len(), numbered((0..500).filter(|it| !removed.contains(it))));
+        let flat = numbered(0..500).unwrap();
+        prop_assert_eq!(&remove_numbers(Collection::parse(Kind::Hash, &flat).unwrap(), &numbers), &wanted);
+        let mut rope = Rope::of(Kind::Hash, &flat).unwrap();
+        let (count, patch) = remove_numbers(rope.whole(), &numbers);
+        let left = patch.map(|patch| {
+            assert!(patch::fits(&patch, 500, true));
+            rope.apply(patch::steps(&patch));
+            rope.flatten()
+        });
+        prop_assert_eq!((count, left), wanted);
+    }
+}
+
+#[test]
+fn removing_neighbours_makes_as_small_a_patch_as_removing_one() {
+    let rope = Rope::of(Kind::Hash, &numbered(0..5000).unwrap()).unwrap();
+    let bytes = |numbers: &[u16]| remove_numbers(rope.whole(), numbers).1.unwrap().len();
+    assert_eq!(bytes(&Vec::from_iter(1..5000)), bytes(&[1]));
+    assert_eq!(bytes(&Vec::from_iter((1..5000).rev())), bytes(&[1]));
+}
+
 /// One command's edits: a few, or very many; at an end, or anywhere.
 fn edit(base: Collection<'_>, grows: bool, seed: u64, names: &[[u8; 8]]) -> Option<Vec<u8>> {
     static VALUES: [u8; 70_000] = [7; _];

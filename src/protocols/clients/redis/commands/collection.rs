@@ -341,14 +341,8 @@ pub fn push_each<'a>(
 
 /// Removes the elements that the arguments after the key name, and replies with their number.
 pub fn remove<'a>(args: Args<'_>, collection: Collection<'a>, out: &mut Vec<u8>) -> Editor<'a> {
-    let (mut editor, mut count) = (Editor::new(collection), 0);
-    for (index, located) in collection.locate(args.from(2)).into_iter().enumerate() {
-        if let Some(element) = located.element.filter(|_| located.first == index) {
-            editor.remove(element);
-            count += 1;
-        }
-    }
-    push_count(out, count);
+    let mut editor = Editor::new(collection);
+    push_count(out, editor.remove_named(args.from(2)));
     editor
 }
 
