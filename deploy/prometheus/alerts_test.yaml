@@ -383,6 +383,22 @@ tests:
               runbook: docs/operations.md#refused-requests
       - {eval_time: 75m, alertname: HypercacheRequestsRefused}
 
+  - name: the alert on a full collection leads to its key
+    interval: 1m
+    input_series:
+      - {series: 'hypercache_redis_refusals_total{job="hypercache", instance="a", reason="collection_limit", setting="HYPERCACHE_COLLECTION_LIMIT"}', values: '0 1'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: HypercacheRequestsRefused
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hypercache, reason: collection_limit, setting: HYPERCACHE_COLLECTION_LIMIT}
+            exp_annotations:
+              summary: "hypercache has refused Redis requests in the last hour: collection_limit"
+              description: >-
+                The application may hide the error. The setting that allows them is HYPERCACHE_COLLECTION_LIMIT.
+                To find the collection, see the largest keys in `hypercache top`.
+              runbook: docs/operations.md#refused-requests
+
   - name: a refusal before the first scrape, also after a restart that leaves the counter at 1
     interval: 1m
     input_series:

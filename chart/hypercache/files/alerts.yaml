@@ -244,6 +244,7 @@ groups:
           description: >-
             The application may hide the error.
             {{ if eq $labels.setting "none" }}No setting allows such requests.{{ else }}The setting that allows them is {{ $labels.setting }}.{{ end }}
+            {{- if eq $labels.reason "collection_limit" }} To find the collection, see the largest keys in `hypercache top`.{{ end }}
           runbook: docs/operations.md#refused-requests
 
       - alert: HypercacheCertificateEnds

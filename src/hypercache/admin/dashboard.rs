@@ -162,6 +162,7 @@ mod tests {
             "Slow requests",
             "Memory",
             "A hash tag fills a core",
+            "Refused requests",
             "Nobody gets in",
             "Clocks apart",
         ];

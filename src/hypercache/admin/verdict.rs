@@ -129,7 +129,7 @@ pub enum Cause<'s> {
         id: &'s str,
         percent: u64,
     },
-    /// This and the next three count what has happened on all members in the last minute.
+    /// This and the next four count what has happened on all members in the last minute.
     QuorumFailures {
         count: u64,
     },
@@ -140,6 +140,9 @@ pub enum Cause<'s> {
         count: u64,
     },
     VersionsRefused {
+        count: u64,
+    },
+    CollectionWritesRefused {
         count: u64,
     },
     /// Writes for members that cannot be reached are piling up.
@@ -274,7 +277,7 @@ fn shortages<'s>(status: &Status, member: &'s Member) -> [Option<Reason<'s>>; 3]
     ]
 }
 
-fn failures(status: &Status) -> [Option<Reason<'_>>; 6] {
+fn failures(status: &Status) -> [Option<Reason<'_>>; 7] {
     let total = |read: fn(&Symptoms) -> u64| {
         let figures = status.members.iter().flat_map(|member| &member.figures);
         figures
@@ -305,6 +308,12 @@ fn failures(status: &Status) -> [Option<Reason<'_>>; 6] {
             |it| it.bootstrap_timeouts,
             |count| Cause::BootstrapTimeouts { count },
             Health::Degraded,
+        ),
+        // Only a note, or one client could stop the very rollout that raises the limit.
+        any(
+            |it| it.collection_writes_refused,
+            |count| Cause::CollectionWritesRefused { count },
+            Health::Healthy,
         ),
         // The rest happens between members. A request that fails for it counts as a quorum failure.
         any(

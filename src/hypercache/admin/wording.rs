@@ -125,6 +125,10 @@ pub fn describe(status: &Status, cause: Cause<'_>) -> String {
             "{} refused in the last minute because clocks differ",
             counted(count, "message was", "messages were")
         ),
+        Cause::CollectionWritesRefused { count } => format!(
+            "{} refused in the last minute because a collection would exceed HYPERCACHE_COLLECTION_LIMIT: `hypercache top` names the largest keys",
+            counted(count, "write was", "writes were")
+        ),
         Cause::HintsQueued { count } => counted(
             count,
             "write is queued for a node that missed it, and no client waits for it",

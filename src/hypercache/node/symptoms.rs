@@ -14,6 +14,7 @@ use crate::runtime;
 use crate::telemetry::cluster::{ClusterCounts, SharedCounts};
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::hung_cores::Watchdog;
+use crate::telemetry::refusals::Refusal;
 
 const READING_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -50,11 +51,12 @@ macro_rules! symptoms {
 }
 
 symptoms! {
-    /// This and the next three count the last minute.
+    /// This and the next four count the last minute.
     quorum_failures,
     hints_dropped,
     bootstrap_timeouts,
     versions_refused,
+    collection_writes_refused,
     /// This and the next two count the last ten seconds.
     requests_now,
     quorum_failures_now,
@@ -77,6 +79,7 @@ struct Reading {
     hints_kept: u64,
     bootstrap_timeouts: u64,
     versions_refused: u64,
+    collection_writes_refused: u64,
     peer_failures: u64,
     partitions_missing: u64,
 }
@@ -92,6 +95,7 @@ impl Reading {
             hints_kept: sum(|it| it.hints_kept),
             bootstrap_timeouts: sum(|it| it.sync.bootstrap_timeouts),
             versions_refused: sum(|it| it.coordinator.versions_refused),
+            collection_writes_refused: Refusal::CollectionLimit.count(),
             peer_failures: sum(|it| it.coordinator.peer_failures),
             partitions_missing: sum(|it| it.partitions_missing),
         }
@@ -148,6 +152,7 @@ impl History {
             hints_dropped: growth(LAST_MINUTE, |it| it.hints_dropped),
             bootstrap_timeouts: growth(LAST_MINUTE, |it| it.bootstrap_timeouts),
             versions_refused: growth(LAST_MINUTE, |it| it.versions_refused),
+            collection_writes_refused: growth(LAST_MINUTE, |it| it.collection_writes_refused),
             requests_now: growth(JUST_NOW, |it| it.requests),
             quorum_failures_now: growth(JUST_NOW, |it| it.quorum_failures),
             peer_failures_now: growth(JUST_NOW, |it| it.peer_failures),

@@ -81,7 +81,8 @@ impl Refusal {
         }
     }
 
-    fn count(self) -> u64 {
+    /// How often it has occurred since the node started.
+    pub fn count(self) -> u64 {
         let counts = COUNTS[self as usize].iter();
         counts.map(|count| count.load(Relaxed)).sum()
     }

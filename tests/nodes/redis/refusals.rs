@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::client::{Client, LISTENS, request};
+use crate::support::eventually;
 use crate::support::files::Folder;
 use crate::support::node::Node;
 
@@ -95,6 +96,31 @@ fn a_refusal_counts_inside_a_transaction() {
         "watched_keys",
         &["WATCH a", "MULTI", "INCR b", "EXEC"],
     );
+}
+
+#[test]
+fn the_verdict_notes_writes_to_a_full_collection_and_leads_to_its_key() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_COLLECTION_LIMIT", "32KiB")]);
+    let mut client = Client::of(&node);
+    client.send(request(["SADD", "index", &"a".repeat(32_700)]));
+    assert_eq!(client.reply(), "1");
+    let add = format!("SADD index {}", "b".repeat(100));
+    let script = r#"EVAL "redis.pcall('sadd', KEYS[1], string.rep('b', 100))" 1 index"#;
+    for requests in [&[&*add][..], &["MULTI", "SET a 1", &add, "EXEC"], &[script]] {
+        assert_counts(&node, "collection_limit", requests);
+    }
+    let report = |route| node.connect_management().get(route).json();
+    let verdict = eventually(
+        || report("/cluster/stats")["verdict"].take(),
+        |verdict| verdict["reasons"][0]["count"] == 3,
+    );
+    assert_eq!(verdict["health"], "healthy");
+    assert_eq!(
+        verdict["reasons"][0]["text"],
+        "3 writes were refused in the last minute because a collection would exceed \
+         HYPERCACHE_COLLECTION_LIMIT: `hypercache top` names the largest keys"
+    );
+    assert_eq!(report("/debug/usage")["largest_keys"][0]["key"], "index");
 }
 
 #[test]

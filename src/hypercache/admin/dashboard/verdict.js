@@ -21,7 +21,7 @@ const RUNBOOKS = {
   majority_lost: ["Lost majority", "Split brain"], fenced: ["Split brain"], no_quorum: ["Replica loss"],
   members_missing: ["Replica loss"], credential_refused: ["Nobody gets in"], awaited: ["A node is awaited"],
   misplaced: ["A node is in the wrong zone"], memory_full: ["Memory"], hints_dropped: ["Hint queue overflow"],
-  versions_refused: ["Clocks apart"],
+  versions_refused: ["Clocks apart"], collection_writes_refused: ["Refused requests"],
 };
 
 /** @param {Model} model @param {Cluster<StatsReport>} cluster @returns {Verdict} */
