@@ -64,6 +64,8 @@ cluster:
   capacity: 0
   # Percentage of the memory limit for items. The rest is for request buffers, hints and the process.
   memoryShare: 70
+  # Let the size limit of hashes, lists, sets and sorted sets follow the memory limit, up to 64MiB. If false, it is 4MiB.
+  largeCollections: false
   # Number of pods in the seed list. Other pods join through them.
   seedPods: 5
   # Interval between probes of other nodes. A silent node is suspect after 3 intervals and dead after 6.

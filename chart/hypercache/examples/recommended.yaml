@@ -6,6 +6,10 @@
 # Two pods in each of three zones. Five would hold only what three do.
 replicaCount: 6
 
+cluster:
+  # Applications that note all their keys in one hash or set outgrow 4 MiB. Pods of 2Gi allow 32 MiB, and those of 4Gi 64.
+  largeCollections: true
+
 redisCluster:
   # Cluster mode. A running release cannot change to it.
   enabled: true

@@ -207,6 +207,9 @@ seeing that as a difference, and adding them would replace every pod.
 {{- $set = set $set "HYPERCACHE_PEER_TLS_SERVER_NAME" .Values.tls.peer.serverName -}}
 {{- end -}}
 {{- end -}}
+{{- range $name, $value := include "hypercache.collectionLimits" . | fromYaml -}}
+{{- $set = set $set $name $value -}}
+{{- end -}}
 {{- range $name, $value := .Values.settings -}}
 {{- $set = set $set $name $value -}}
 {{- end -}}

@@ -852,7 +852,8 @@ class Chart(unittest.TestCase):
         given = {"HYPERCACHE_EVICTION", "HYPERCACHE_CONNECTIONS", "HYPERCACHE_BUFFER_LIMIT",
                  "HYPERCACHE_HINT_BYTES", "HYPERCACHE_OIDC_CA", "HYPERCACHE_OIDC_JWKS_URL",
                  "HYPERCACHE_OIDC_TOKEN_FILE", "HYPERCACHE_BUSY_POLL", "HYPERCACHE_REDIS_ADVERTISE_HOST",
-                 "HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS", "HYPERCACHE_DEAD_GRACE"}
+                 "HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS", "HYPERCACHE_DEAD_GRACE", "HYPERCACHE_COLLECTION_LIMIT",
+                 "HYPERCACHE_BODY_LIMIT"}
         given |= helm.yaml.safe_load((CHART / "examples/recommended.yaml").read_text())["settings"].keys()
         self.assertLessEqual(given, owned)
         expected = set(settings()) - (owned - given) - NO_VALUES

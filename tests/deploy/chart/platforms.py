@@ -106,6 +106,51 @@ class Timeouts(unittest.TestCase):
         self.assertNotIn("A full pod may need", render(*values).notes)
 
 
+class LargeCollections(unittest.TestCase):
+    def limits(self, *values, files=()):
+        """Those of collections and of requests, on the recommended install."""
+        options = [("--values", str(it)) for it in (install.VALUES, *in_chart(files))] + [("--set", it) for it in values]
+        variables = template([word for option in options for word in option]).variables
+        return variables.get("HYPERCACHE_COLLECTION_LIMIT"), variables.get("HYPERCACHE_BODY_LIMIT")
+
+    def test_the_limits_follow_the_memory_that_items_leave(self):
+        self.assertEqual(("32MiB", "64MiB"), self.limits())
+        self.assertEqual(("64MiB", "128MiB"), self.limits(files=[THREE_PODS]))
+        for values, expected in {
+            "resources.limits.memory=512Mi": (None, None),
+            "resources.limits.memory=1Gi": ("16MiB", "32MiB"),
+            "resources.limits.memory=4Gi": ("64MiB", "128MiB"),
+            "resources.limits.memory=64Gi": ("64MiB", "128MiB"),
+            "cluster.memoryShare=90": ("8MiB", "16MiB"),
+            "resources.limits.cpu=16": ("8MiB", "16MiB"),
+            "cluster.largeCollections=false": (None, None),
+            "image.tag=0.3.0": (None, None),
+        }.items():
+            self.assertEqual(expected, self.limits(values), values)
+
+    def test_limits_that_are_set_stay(self):
+        for setting, size, expected in (
+            ("COLLECTION", "2MiB", ("2MiB", None)),
+            ("BODY", "5MiB", ("32MiB", "5MiB")),
+            ("BUFFER", "128mb", ("16MiB", "32MiB")),
+            ("BUFFER", "128M", ("8MiB", "16MiB")),
+            ("BUFFER", "auto", ("32MiB", "64MiB")),
+            ("VALUE", "1MiB", (None, None)),
+            ("VALUE", "8MiB", ("32MiB", "64MiB")),
+            ("VALUE", "0.5GiB", (None, None)),
+        ):
+            name = f"HYPERCACHE_{setting}_LIMIT"
+            for values in f"settings.{name}={size}", f"extraEnv[0].name={name},extraEnv[0].value={size}":
+                self.assertEqual(expected, self.limits(values), values)
+        self.assertEqual(("8MiB", "16MiB"), self.limits("settings.HYPERCACHE_BUFFER_LIMIT=67108864"))
+
+    def test_a_limit_that_the_chart_cannot_read_turns_them_off(self):
+        source = "extraEnv[0].valueFrom.configMapKeyRef"
+        for setting in "COLLECTION", "BUFFER", "VALUE":
+            values = f"extraEnv[0].name=HYPERCACHE_{setting}_LIMIT,{source}.name=sizes,{source}.key=limit"
+            self.assertEqual((None, None), self.limits(values), setting)
+
+
 class Manual(unittest.TestCase):
     def test_every_install_begins_with_the_recommended_values(self):
         examples = [it.read_text().replace("\\\n#", "") for it in (CHART / "examples").iterdir()]
@@ -124,7 +169,9 @@ class Manual(unittest.TestCase):
                 self.assertEqual([8080, 6379, 7000], [it["port"] for it in rendered.one("Service", "hyc-hypercache")["spec"]["ports"]])
 
     def test_compose_and_the_tests_have_what_the_recommended_values_add(self):
-        defaults, recommended = template().variables, template(["--values", str(install.VALUES)]).variables
+        # Some limits follow the memory, and Compose gives a node this much.
+        small = ["--set", "resources.limits.memory=512Mi"]
+        defaults, recommended = template(small).variables, template(["--values", str(install.VALUES), *small]).variables
         addresses = {"POD_IP", "HYPERCACHE_REDIS_ADDR", "HYPERCACHE_REDIS_CLUSTER_ADDR", "HYPERCACHE_REDIS_ADVERTISE_HOST"}
         added = {name: value for name, value in recommended.items() if name not in addresses and defaults.get(name) != value}
         self.assertEqual(added, install.RECOMMENDED)
