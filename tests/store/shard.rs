@@ -868,3 +868,28 @@ fn unread_large_values_evict_no_small_ones_in_use() {
         assert!(shard.stats().evicted_items > 500);
     }
 }
+
+#[test]
+fn small_values_soon_replace_large_ones_that_nobody_reads() {
+    let config = ShardConfig {
+        bytes_max: 24 << 20,
+        eviction: EvictionPolicy::S3Fifo,
+        ..roomy()
+    };
+    let (mut shard, mut step) = (Shard::new(config).unwrap(), 0_u64);
+    let mut percent_of_hits = |bytes: usize, keys: u64| {
+        let before = shard.stats().hits;
+        for _ in 0..keys {
+            step += 1;
+            let random = KeyHash::of(&step.to_le_bytes()).0;
+            let key = format!("{bytes}:{}", random % keys).into_bytes();
+            if shard.get(KeyHash::of(&key), &key, NOW).is_none() {
+                set(&mut shard, &key, step, &vec![0; bytes]).unwrap();
+            }
+        }
+        100 * (shard.stats().hits - before) / keys
+    };
+    let [_, rounds] = [(100_000, 300), (3_000, 5_300)]
+        .map(|(bytes, keys)| [(); 4].map(|()| percent_of_hits(bytes, keys)));
+    assert!(rounds[3] >= 80, "{rounds:?}");
+}

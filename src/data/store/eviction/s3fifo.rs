@@ -11,6 +11,9 @@
 //! with fewer, larger items uses proportionally fewer sets, because an oversized ghost lets rarely
 //! used keys crowd out hot ones. A lookup searches one set. A false positive (one in 268 million)
 //! only promotes an item early.
+//!
+//! When new items are far smaller than the old ones, the ghost follows their size. Otherwise it would
+//! forget them before they return, and the old items would keep the main queue.
 
 use super::super::block::Block;
 use super::super::item::ItemId;
@@ -26,6 +29,11 @@ const USES_MAX: u8 = 3;
 const IN_MAIN: u8 = 0b100;
 /// The small queue's target size is 1/N of both queues.
 const SMALL_SHARE: usize = 10;
+/// New items size the ghost if they are over N times smaller than the average. A steady mix of sizes
+/// varies by less, and each resizing empties the ghost.
+const SIZE_CHANGE_MIN: usize = 2;
+/// The ghost's size is checked once for so many keys that enter it.
+const KEYS_PER_FIT: u8 = 16;
 
 /// The main queue's share of `items`.
 fn main_share(items: usize) -> usize {
@@ -70,6 +78,7 @@ pub(in super::super) struct S3Fifo {
     small: WeightedQueue,
     main: WeightedQueue,
     ghost: Ghost,
+    keys_until_fit: u8,
     epoch: Epoch,
 }
 
@@ -80,12 +89,14 @@ impl S3Fifo {
             small: WeightedQueue::default(),
             main: WeightedQueue::default(),
             ghost: Ghost::new(main_share(items)),
+            keys_until_fit: 0,
             epoch: Epoch::default(),
         }
     }
 
     pub(super) fn scale_down(&mut self, items: usize) {
         let sets = main_share(items).div_ceil(WAYS);
+        self.keys_until_fit = 0;
         self.ghost.used_min = 1;
         self.ghost.used_max = sets.clamp(1, self.ghost.sets.len());
     }
@@ -109,9 +120,23 @@ impl S3Fifo {
     }
 
     fn remember(&mut self, hash: KeyHash) {
-        let items = self.small.len() + self.main.len();
-        self.ghost.fit(main_share(items));
+        if self.keys_until_fit == 0 {
+            self.fit_ghost();
+        }
+        self.keys_until_fit -= 1;
         self.ghost.remember(hash);
+    }
+
+    #[cold]
+    fn fit_ghost(&mut self) {
+        let items = self.small.len() + self.main.len();
+        let bytes = self.small.bytes + self.main.bytes;
+        // A few items in a nearly empty queue say little about those to come.
+        let small_bytes = self.small.bytes.max(bytes / SMALL_SHARE);
+        let new_item_bytes = small_bytes / self.small.len().max(1);
+        let expected = bytes / (SIZE_CHANGE_MIN * new_item_bytes).max(1);
+        self.ghost.fit(main_share(items.max(expected)));
+        self.keys_until_fit = KEYS_PER_FIT;
     }
 
     /// Returns the next candidate, or requeues it if `spare` is set and it was used enough.
