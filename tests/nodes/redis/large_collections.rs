@@ -321,3 +321,60 @@ tokens:
         assert_eq!(eval(&mut client, count, &keys), MEMBERS.to_string());
     }
 }
+
+#[test]
+fn algebra_with_a_small_set_leaves_a_large_one_where_it_is() {
+    let cluster = Cluster::start(4, &[LISTENS, WAITS, NO_SYNC]);
+    let mut client = Client::of(cluster.node(0));
+    fill(&mut client, "SADD", "large");
+    assert_eq!(client.ask("ZUNIONSTORE sorted 1 large WEIGHTS 2"), "10000");
+    let (early, late) = (member(7), member(9_000));
+    assert_eq!(client.ask(&format!("SADD small {late} own {early}")), "3");
+    let before = peer_bytes(&cluster);
+    for node in 0..4 {
+        let mut client = Client::of(cluster.node(node));
+        for (request, reply) in [
+            ("SINTER small large", &*format!("[{late} {early}]")),
+            ("SINTER large small", &format!("[{early} {late}]")),
+            ("SINTER large none", "[]"),
+            ("SINTERCARD 2 large small", "2"),
+            ("SINTERSTORE result large small", "2"),
+            ("SDIFF small large", "[own]"),
+            ("ZDIFFSTORE result 2 small sorted", "1"),
+            ("ZINTERCARD 2 sorted small", "2"),
+            (
+                "ZINTER 3 sorted small large WITHSCORES",
+                &format!("[{early} 4 {late} 4]"),
+            ),
+        ] {
+            assert_eq!(client.ask(request), reply, "{request}");
+        }
+        assert!(client.ask("SINTER none sorted").starts_with("-WRONGTYPE"));
+    }
+    let bytes = peer_bytes(&cluster) - before;
+    assert!(bytes < 400_000, "{bytes}");
+}
+
+#[test]
+fn an_intersection_adds_the_scores_of_its_largest_set_last() {
+    let node = Node::start(&[LISTENS]);
+    let (mut client, shared) = (Client::of(&node), member(7));
+    fill(&mut client, "SADD", "large");
+    assert_eq!(client.ask(&format!("SADD small a b c {shared}")), "4");
+    assert_eq!(
+        client.ask("ZINTER 3 large small small WEIGHTS 1 1e30 -1e30 WITHSCORES"),
+        format!("[{shared} 1]")
+    );
+}
+
+#[test]
+fn intersections_in_a_transaction_copy_no_large_set() {
+    let slots = ("HYPERCACHE_PLACEMENT", "slots");
+    let node = Node::start(&[LISTENS, SMALL_VALUES, LARGE_COLLECTIONS, slots]);
+    let mut client = Client::of(&node);
+    fill(&mut client, "SADD", "{t}large");
+    // Four copies would exceed the work limit.
+    let mut requests = vec!["SADD {t}small a b", "SADD {t}large a"];
+    requests.extend(["SINTER {t}large {t}small"; 4]);
+    assert_eq!(client.transaction(&requests), "[2 1 [a] [a] [a] [a]]");
+}

@@ -119,45 +119,6 @@ pub async fn with_sources<T>(
     ))
 }
 
-/// Replaces whatever the first key holds by what `combine` makes of the keys in the arguments
-/// `sources`. Returns the reply: the result's number of elements.
-pub async fn store<F>(
-    keys: &mut Keys<'_>,
-    kind: Kind,
-    sources: Vec<usize>,
-    combine: F,
-) -> Result<Vec<u8>, Error>
-where
-    F: Fn(Args<'_>, &Sources<'_>) -> Result<Option<Vec<u8>>, Error> + Send + Sync + 'static,
-{
-    let replace = move |lookup: &Lookup<'_>, value: Option<Vec<u8>>| {
-        let result = value.as_ref().and_then(|it| Collection::parse(kind, it));
-        let reply = count_reply(result.map_or(0, |result| result.len()));
-        if value.is_none() {
-            let delete = |_| Made::default().announcing(Event::Del);
-            return Ok((lookup.present.map(delete), reply));
-        }
-        let present = None;
-        Ok((holding(&Lookup { present, ..*lookup }, kind, value)?, reply))
-    };
-    let args = keys.args();
-    let is_destination = Vec::from_iter(sources.iter().map(|&it| args.get(it) == args.get(1)));
-    if !is_destination.contains(&true) {
-        let value = with_sources(keys, sources, |sources| combine(args, sources)).await?;
-        return keys.change(1, move |it| replace(it, value.clone())).await;
-    }
-    // The destination counts as it is when it is written, or a write in between would be lost.
-    let items = keys.read(sources).await?;
-    let recombine = move |lookup: &Lookup<'_>| {
-        let sources = items.iter().zip(&is_destination).map(|it| match it {
-            (_, true) => lookup.present,
-            (item, false) => item.as_ref().map(Item::present),
-        });
-        replace(lookup, combine(lookup.args, &Vec::from_iter(sources))?)
-    };
-    keys.change(1, recombine).await
-}
-
 /// Parses an integer. Like Redis, it refuses leading zeros.
 pub fn integer(text: &[u8]) -> Result<i64, Error> {
     match text {

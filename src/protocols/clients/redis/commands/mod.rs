@@ -1,5 +1,6 @@
 //! The function of each command, by family. The [`table`](super::table) has their rows.
 
+mod algebra;
 pub mod bit_fields;
 pub mod bitmaps;
 pub mod client;

@@ -1,12 +1,12 @@
 //! Commands on sets.
 
-use std::collections::HashSet;
 use std::ops::Range;
 
+use super::algebra::{self, Operator, with_operands};
 use super::collection::check_type;
 use super::collection::{
-    self, Changed, Draw, Replied, Sources, at_least, count_reply, distinct, edited, is, open,
-    open_key, pop_count, push_count, push_each, push_optional, push_set, sample, with_sources,
+    self, Changed, Draw, Replied, Sources, at_least, count_reply, edited, is, open, open_key,
+    pop_count, push_count, push_each, push_optional, push_set, sample,
 };
 use crate::clients::collections::{Collection, Editor, Kind, Value};
 use crate::clients::redis::execution::Lookup;
@@ -116,60 +116,6 @@ pub fn smove(mut keys: Keys<'_>) -> Running<'_> {
     })
 }
 
-/// How several sets or sorted sets become one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operator {
-    Union,
-    Intersection,
-    Difference,
-}
-
-impl Operator {
-    /// Reads it from a command name such as SUNION or ZDIFFSTORE.
-    pub fn of(command: &[u8]) -> Self {
-        match command.get(1) {
-            Some(b'U' | b'u') => Self::Union,
-            Some(b'I' | b'i') => Self::Intersection,
-            _ => Self::Difference,
-        }
-    }
-
-    /// The arguments among `sources` that matter to the members of the result.
-    pub fn operands(self, args: Args<'_>, sources: Range<usize>) -> Vec<usize> {
-        match self {
-            // A set that is taken from itself leaves nothing.
-            Self::Difference => {
-                let others = distinct(args, sources.start + 1..sources.end);
-                [sources.start].into_iter().chain(others).collect()
-            }
-            _ => distinct(args, sources),
-        }
-    }
-
-    /// The members of the result, in the order in which they first occur.
-    pub fn members<'a>(self, sets: &[Collection<'a>]) -> Vec<&'a [u8]> {
-        let names = |set: &Collection<'a>| set.iter().map(|member| member.name);
-        let Some((first, others)) = sets.split_first().filter(|_| self != Self::Union) else {
-            let mut seen = HashSet::new();
-            let all = sets.iter().flat_map(names);
-            return all.filter(|name| seen.insert(*name)).collect();
-        };
-        let mut members = Vec::from_iter(names(first));
-        // Searching a set costs the members that are left, too. In an intersection those are at most
-        // as many as the set before had. In a difference all may stay, so small sets are taken as one.
-        let is_small =
-            |other: &&Collection<'a>| self == Self::Difference && other.len() < first.len();
-        let excluded: HashSet<_> = others.iter().filter(is_small).flat_map(names).collect();
-        members.retain(|name| !excluded.contains(name));
-        for other in others.iter().filter(|other| !is_small(other)) {
-            let mut located = other.locate(members.iter().copied()).into_iter();
-            let mut is_in_other = || located.next().is_some_and(|it| it.element.is_some());
-            members.retain(|_| is_in_other() == (self == Self::Intersection));
-        }
-        members
-    }
-}
-
 fn sets<'a>(sources: &Sources<'a>) -> Result<Vec<Collection<'a>>, Error> {
     sources.iter().map(|&it| open(it, Kind::Set)).collect()
 }
@@ -182,7 +128,10 @@ async fn combined<T>(
 ) -> Result<T, Error> {
     let operator = Operator::of(keys.args().get(0));
     let operands = operator.operands(keys.args(), sources);
-    with_sources(keys, operands, |it| Ok(run(operator.members(&sets(it)?)))).await
+    with_operands(keys, operator, operands, |it, _| {
+        Ok(run(operator.members(&sets(it)?)))
+    })
+    .await
 }
 
 /// SUNION, SINTER and SDIFF
@@ -204,14 +153,14 @@ pub fn store(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
         let (args, operator) = (keys.args(), Operator::of(keys.args().get(0)));
         let operands = operator.operands(args, 2..args.len());
-        let encode = move |_: Args<'_>, sources: &Sources<'_>| {
+        let encode = move |_: Args<'_>, sources: &Sources<'_>, _: &[usize]| {
             let members = operator.members(&sets(sources)?).into_iter();
             Ok(Editor::build(
                 Kind::Set,
                 members.map(|it| (it, Value::None)),
             ))
         };
-        collection::store(&mut keys, Kind::Set, operands, encode).await
+        algebra::store(&mut keys, Kind::Set, operator, operands, encode).await
     })
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::command::Command as Row;
 use super::plan::{Plan, Work};
-use super::procedure::{Item, Items, Keys, Keyspace, Procedure, Running, Visit};
+use super::procedure::{Extent, Item, Items, Keys, Keyspace, Procedure, Running, Visit};
 use super::{Call, Called, Steps, job, query};
 use crate::budget::ConnectionBudget;
 use crate::clients::job::{Boxed, IfOverBudget};
@@ -122,18 +122,21 @@ impl Keyspace for OnCluster<'_, '_> {
         })
     }
 
-    fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>, is_whole: bool) -> Boxed<'a, Items> {
+    fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>, extent: Extent<'a>) -> Boxed<'a, Items> {
         Box::pin(async move {
-            let whole = query::up_to(self.read_bytes_max);
+            let request = match extent {
+                Extent::Type | Extent::Stub => None,
+                Extent::Members(names) => Some(query::members(names, self.read_bytes_max)),
+                Extent::Whole => Some(query::up_to(self.read_bytes_max)),
+            };
             // A key that is named again is fetched only once.
             let (fanout, mut known) = (self.steps.fanout(), HashMap::new());
             let ask = |key| {
                 *known.entry(key).or_insert_with(|| {
                     let key = keys::stored(&self.database, key).ok()?;
-                    let action = if is_whole {
-                        Action::Query(ValueIn::Bytes(&whole))
-                    } else {
-                        Action::Get
+                    let action = match &request {
+                        Some(request) => Action::Query(ValueIn::Bytes(request)),
+                        None => Action::Get,
                     };
                     Some(fanout.ask(Command::new(&key, action, self.level)))
                 })
@@ -141,9 +144,16 @@ impl Keyspace for OnCluster<'_, '_> {
             let asked: Vec<_> = keys.iter().copied().map(ask).collect();
             self.steps.run(IfOverBudget::Retry).await;
             let bytes_max = self.read_bytes_max;
+            let too_large = || {
+                Error::new(format!(
+                    "the keys hold more than {bytes_max} bytes in all; name fewer of them"
+                ))
+            };
             let item = |(asked, key)| {
                 let outcome = self.steps.outcome(asked);
-                if let Outcome::Found(found) = &outcome {
+                if let Outcome::Found(found) | Outcome::Computed(found) = &outcome
+                    && !found.present().is_stub()
+                {
                     self.read_bytes += found.value.bytes().len();
                     let Present {
                         version,
@@ -151,13 +161,14 @@ impl Keyspace for OnCluster<'_, '_> {
                         ..
                     } = found.present();
                     let source = || Source::new(&self.database.stored(key), version, attributes);
-                    self.sources.extend(is_whole.then(source));
+                    self.sources.extend((extent != Extent::Type).then(source));
                 }
-                match self.read_bytes <= bytes_max && !matches!(outcome, Outcome::Computed(_)) {
-                    true => Item::read(outcome),
-                    false => Err(Error::new(format!(
-                        "the keys hold more than {bytes_max} bytes in all; name fewer of them"
-                    ))),
+                match outcome {
+                    _ if self.read_bytes > bytes_max => Err(too_large()),
+                    Outcome::Computed(reply) => {
+                        query::read_excerpt(reply).map(Some).ok_or_else(too_large)
+                    }
+                    _ => Item::read(outcome),
                 }
             };
             let items = asked.into_iter().zip(keys).map(item).collect();
@@ -175,7 +186,7 @@ impl Keyspace for OnCluster<'_, '_> {
             let (mut left, mut at_once, mut largest) = (&keys[..], FIRST_READS, 1);
             while !left.is_empty() {
                 let (next, rest) = left.split_at(at_once.min(left.len()));
-                let items = self.read(next.to_vec(), true).await;
+                let items = self.read(next.to_vec(), Extent::Whole).await;
                 if std::mem::take(&mut self.read_bytes) > self.read_bytes_max && next.len() > 1 {
                     at_once = next.len() / 2;
                     continue;

@@ -5,6 +5,7 @@
 
 use super::command::Command as Row;
 use super::{Decision, Lookup};
+use crate::clients::collections::{Editor, Kind, Rope, Value};
 use crate::clients::job::Boxed;
 use crate::clients::redis::parser::ArgsBuffer;
 use crate::clients::redis::parser::{Args, OwnedArgs};
@@ -42,6 +43,32 @@ impl From<usize> for Key {
     }
 }
 
+/// How much of a rope a read copies. Other values always come whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent<'a> {
+    /// Its stub, and the command uses nothing but the type of any value.
+    Type,
+    /// Its stub, after which the command reads it again.
+    Stub,
+    /// At least the [`excerpt`] for these names.
+    Members(&'a [&'a [u8]]),
+    Whole,
+}
+
+/// The members of a set or a sorted set that have these names, as a flat value in their own order, and how
+/// many it omits. The first member is always among them, because no collection is empty.
+pub fn excerpt<'n>(rope: &Rope, names: impl Iterator<Item = &'n [u8]>) -> Option<(Vec<u8>, usize)> {
+    let set = matches!(rope.kind(), Kind::Set | Kind::SortedSet).then(|| rope.whole())?;
+    let mut members = Vec::from_iter(names.filter_map(|name| set.find(name)).chain(set.get(0)));
+    members.sort_unstable_by_key(|member| member.at.index);
+    members.dedup_by_key(|member| member.at.index);
+    let elements = members.iter().map(|it| (it.name, Value::Bytes(it.value)));
+    Some((
+        Editor::build(set.kind(), elements)?,
+        set.len() - members.len(),
+    ))
+}
+
 /// A copy of what a key holds.
 #[derive(Clone, Debug)]
 pub struct Item {
@@ -49,6 +76,8 @@ pub struct Item {
     value: Arc<[u8]>,
     attributes: Box<[u8]>,
     expires_at: Option<UnixMs>,
+    /// How many members the value lacks, if it is an [`excerpt`].
+    pub omitted: usize,
 }
 
 impl Item {
@@ -60,7 +89,19 @@ impl Item {
                 .map_or_else(|| present.value.into(), |rope| rope.flatten().into()),
             attributes: present.attributes.bytes().into(),
             expires_at: present.expires_at,
+            omitted: 0,
         }
+    }
+
+    /// An item with a stub or an [`excerpt`] in place of its value.
+    pub fn partial(present: Present<'_>, value: &[u8], omitted: usize) -> Self {
+        let rope = None;
+        let item = Self::of(Present {
+            value,
+            rope,
+            ..present
+        });
+        Self { omitted, ..item }
     }
 
     /// [`Item::of`] for an item that is to be stored again.
@@ -126,8 +167,7 @@ pub type Visit<'a> = &'a mut dyn FnMut(&[u8], Option<Present<'_>>) -> Result<(),
 
 /// Where a [`Procedure`] finds its keys.
 pub(super) trait Keyspace {
-    /// Unless `is_whole`, a rope comes as its stub.
-    fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>, is_whole: bool) -> Boxed<'a, Items>;
+    fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>, extent: Extent<'a>) -> Boxed<'a, Items>;
 
     /// Reads strings that need not all fit at once.
     fn read_each<'a>(
@@ -173,9 +213,18 @@ impl<'a> Keys<'a> {
 
     /// Reads the keys in these arguments, each on its own.
     pub async fn read(&mut self, arguments: impl IntoIterator<Item = usize>) -> Items {
+        self.read_to(Extent::Whole, arguments).await
+    }
+
+    /// Like [`Keys::read`], for perhaps only a part of each rope.
+    pub async fn read_to(
+        &mut self,
+        extent: Extent<'_>,
+        arguments: impl IntoIterator<Item = usize>,
+    ) -> Items {
         let args = self.args();
         let keys = arguments.into_iter().map(|argument| args.get(argument));
-        self.keyspace.read(keys.collect(), true).await
+        self.keyspace.read(keys.collect(), extent).await
     }
 
     /// Like [`Keys::read`] for the strings from an argument on, which are not kept after their visit.
@@ -186,8 +235,7 @@ impl<'a> Keys<'a> {
 
     /// Like [`Keys::read`], for their types only.
     pub async fn look_at(&mut self, arguments: Range<usize>) -> Items {
-        let keys = self.args().first(arguments.end).from(arguments.start);
-        self.keyspace.read(keys.collect(), false).await
+        self.read_to(Extent::Type, arguments).await
     }
 
     /// Runs another command on one key atomically, and returns its reply. Unlike a [change](Keys::change),

@@ -7,14 +7,16 @@
 //! request   whether RESP3 u8, seed u64, value limit u64; the arguments
 //! ```
 //!
-//! An empty request asks for nothing of the value, and has an empty reply. [`up_to`] makes another kind.
+//! An empty request asks for nothing of the value, and has an empty reply. [`up_to`] and [`members`] make
+//! another kind.
 
 use std::sync::Arc;
 
 use super::delegation::{put_args, read_args};
 use super::effect::Query;
+use super::procedure::{Item, excerpt};
 use super::{Call, Called, Effect, Lookup, Table};
-use crate::bytes::Reader;
+use crate::bytes::{Reader, put_part};
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply, computed, over_budget};
 use crate::clients::redis::reply::{Error, Resp};
@@ -106,12 +108,36 @@ pub fn up_to(bytes_max: usize) -> Vec<u8> {
     [&[UP_TO][..], &(bytes_max as u64).to_le_bytes()].concat()
 }
 
-fn start_of_large(item: Found<ValueView<'_>>, bytes_max: u64) -> Option<Vec<u8>> {
-    let rope = item
-        .value
-        .rope()
-        .filter(|rope| rope.size() as u64 > bytes_max)?;
-    Some([rope.stub(), &rope.piece(0, START_BYTES).0].concat())
+/// The request for an [`excerpt`] of a rope. The reply is its value, and then the number that it omits, u32.
+/// Releases up to 0.8.0 ignore the names, and answer as to [`up_to`].
+pub fn members(names: &[&[u8]], bytes_max: usize) -> Vec<u8> {
+    let mut request = up_to(bytes_max);
+    request.extend((names.len() as u32).to_le_bytes());
+    names.iter().for_each(|name| put_part(&mut request, name));
+    request
+}
+
+/// Decodes the reply to [`members`]. `None` if it is the start of a rope that is too large.
+pub fn read_excerpt(reply: Found<ValueView<'_>>) -> Option<Item> {
+    let present = Some(reply.present()).filter(|it| !it.is_stub())?;
+    let (value, omitted) = present.value.split_last_chunk()?;
+    Some(Item::partial(
+        present,
+        value,
+        u32::from_le_bytes(*omitted) as usize,
+    ))
+}
+
+/// Answers [`up_to`] and [`members`].
+fn part_of_rope(item: Found<ValueView<'_>>, mut request: Reader<'_>) -> Option<Vec<u8>> {
+    let (rope, bytes_max) = (item.value.rope()?, request.u64().ok()?);
+    if let Ok(names) = read_args(&mut request)
+        && let Some((mut reply, omitted)) = excerpt(rope, names.get().from(0))
+    {
+        reply.extend((omitted as u32).to_le_bytes());
+        return Some(reply);
+    }
+    (rope.size() as u64 > bytes_max).then(|| [rope.stub(), &rope.piece(0, START_BYTES).0].concat())
 }
 
 /// Computes the reply to another node's request.
@@ -125,7 +151,7 @@ pub fn answer_peer(
     let resp = match reader.u8() {
         Ok(0) => Resp::V2,
         Ok(1) => Resp::V3,
-        Ok(UP_TO) => return start_of_large(item, reader.u64().ok()?),
+        Ok(UP_TO) => return part_of_rope(item, reader),
         Ok(_) => return None,
         Err(_) => return Some(reply),
     };

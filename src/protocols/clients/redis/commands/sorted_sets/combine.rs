@@ -4,10 +4,9 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use crate::clients::collections::{Collection, Editor, Kind, Value, score};
-use crate::clients::redis::commands::collection::{
-    self, Layout, Sources, count_reply, integer, is, open, with_sources,
-};
-use crate::clients::redis::commands::sets::{Operator, cardinality_limit};
+use crate::clients::redis::commands::algebra::{self, Operator, open_either, with_operands};
+use crate::clients::redis::commands::collection::{Layout, Sources, count_reply, integer, is};
+use crate::clients::redis::commands::sets::cardinality_limit;
 use crate::clients::redis::execution::procedure::{Keys, Running};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, push_array};
@@ -29,8 +28,7 @@ fn source_arguments(args: Args<'_>, counter: usize) -> Result<Range<usize>, Erro
 }
 
 fn sets<'a>(sources: &Sources<'a>) -> Result<Vec<Collection<'a>>, Error> {
-    let either = |&present| open(present, Kind::SortedSet).or_else(|_| open(present, Kind::Set));
-    sources.iter().map(either).collect()
+    sources.iter().copied().map(open_either).collect()
 }
 
 /// How the scores of one member become one.
@@ -90,16 +88,16 @@ impl Options {
     }
 
     /// The encoded result.
-    fn apply(&self, sources: &[Collection<'_>]) -> Option<Vec<u8>> {
+    fn apply(&self, sources: &[Collection<'_>], omitted: &[usize]) -> Option<Vec<u8>> {
         let members = self.operator.members(sources).into_iter();
         let mut scores: HashMap<&[u8], Option<f64>> = members.map(|name| (name, None)).collect();
-        let mut weighted = Vec::from_iter(sources.iter().zip(&self.weights));
+        let mut weighted = Vec::from_iter(sources.iter().zip(&self.weights).zip(omitted));
         if self.operator == Operator::Difference {
             weighted.truncate(1);
         }
         // Redis begins with the smallest set, and the order affects how sums are rounded.
-        weighted.sort_by_key(|(source, _)| source.len());
-        for (source, weight) in weighted {
+        weighted.sort_by_key(|&((source, _), omitted)| source.len() + omitted);
+        for ((source, weight), _) in weighted {
             for member in source.iter() {
                 let Some(total) = scores.get_mut(member.name) else {
                     continue;
@@ -147,12 +145,13 @@ fn operands(args: Args<'_>, stores: bool) -> Result<Vec<usize>, Error> {
 fn combined(
     args: Args<'_>,
     sources: &Sources<'_>,
+    omitted: &[usize],
     stores: bool,
 ) -> Result<(Options, Option<Vec<u8>>), Error> {
     let sets = sets(sources)?;
     let arguments = source_arguments(args, 1 + usize::from(stores))?;
     let options = Options::parse(args, &arguments, stores)?;
-    let value = options.apply(&sets);
+    let value = options.apply(&sets, omitted);
     Ok((options, value))
 }
 
@@ -160,8 +159,9 @@ fn combined(
 pub fn reply(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
         let args = keys.args();
-        let combine = |sources: &Sources<'_>| combined(args, sources, false);
-        let (options, value) = with_sources(&mut keys, operands(args, false)?, combine).await?;
+        let combine = |it: &Sources<'_>, omitted: &[usize]| combined(args, it, omitted, false);
+        let (operator, operands) = (Operator::of(args.get(0)), operands(args, false)?);
+        let (options, value) = with_operands(&mut keys, operator, operands, combine).await?;
         let (layout, mut out) = (Layout::of(options.with_scores, keys.resp), Vec::new());
         match (value.as_ref()).and_then(|value| Collection::parse(Kind::SortedSet, value)) {
             Some(result) => layout.push_all(&mut out, result, false, keys.resp),
@@ -175,8 +175,11 @@ pub fn reply(mut keys: Keys<'_>) -> Running<'_> {
 pub fn store(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
         let operands = operands(keys.args(), true)?;
-        let combine = |args: Args<'_>, sources: &Sources<'_>| Ok(combined(args, sources, true)?.1);
-        collection::store(&mut keys, Kind::SortedSet, operands, combine).await
+        let combine = |args: Args<'_>, sources: &Sources<'_>, omitted: &[usize]| {
+            Ok(combined(args, sources, omitted, true)?.1)
+        };
+        let operator = Operator::of(keys.args().get(0));
+        algebra::store(&mut keys, Kind::SortedSet, operator, operands, combine).await
     })
 }
 
@@ -184,9 +187,10 @@ pub fn store(mut keys: Keys<'_>) -> Running<'_> {
 pub fn zintercard(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
         let arguments = source_arguments(keys.args(), 1)?;
-        let operands = Operator::Intersection.operands(keys.args(), arguments.clone());
-        let count = |it: &Sources<'_>| Ok(Operator::Intersection.members(&sets(it)?).len());
-        let count = with_sources(&mut keys, operands, count).await?;
+        let operator = Operator::Intersection;
+        let operands = operator.operands(keys.args(), arguments.clone());
+        let count = |it: &Sources<'_>, _: &[usize]| Ok(operator.members(&sets(it)?).len());
+        let count = with_operands(&mut keys, operator, operands, count).await?;
         let limit = cardinality_limit(keys.args().from(arguments.end))?;
         Ok(count_reply(count.min(limit)))
     })

@@ -2,8 +2,9 @@
 
 use super::sorted_set;
 use crate::clients::collections::{Collection, Editor, Kind, Value, score};
+use crate::clients::redis::commands::algebra::{self, Operator};
 use crate::clients::redis::commands::collection::{
-    self, Changed, Layout, Replied, Sources, edited, indexes, integer, is, open, push_count,
+    Changed, Layout, Replied, Sources, edited, indexes, integer, is, open, push_count,
 };
 use crate::clients::redis::execution::Lookup;
 use crate::clients::redis::execution::procedure::{Keys, Running};
@@ -199,13 +200,13 @@ pub fn range(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
 pub fn store(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
         Selection::parse(keys.args().get(0), keys.args().without(3))?;
-        let select = |args: Args<'_>, sources: &Sources<'_>| {
+        let select = |args: Args<'_>, sources: &Sources<'_>, _: &[usize]| {
             let selection = Selection::parse(args.get(0), args.without(3))?;
             let members = selection.select(open(sources[0], Kind::SortedSet)?).iter();
             let members = members.map(|member| (member.name, Value::Bytes(member.value)));
             Ok(Editor::build(Kind::SortedSet, members))
         };
-        collection::store(&mut keys, Kind::SortedSet, vec![2], select).await
+        algebra::store(&mut keys, Kind::SortedSet, Operator::Union, vec![2], select).await
     })
 }
 

@@ -4,7 +4,7 @@ use super::{Draft, REQUEST_BYTES};
 use crate::clients::job::Boxed;
 use crate::clients::redis::execution::command::Command as Row;
 use crate::clients::redis::execution::procedure::{
-    Items, Keys, Keyspace, Procedure, Running, Visit,
+    Extent, Item, Items, Keys, Keyspace, Procedure, Running, Visit, excerpt,
 };
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::reply::{Error, Resp};
@@ -17,6 +17,9 @@ use std::task::{self, Poll, Waker};
 
 /// Reading bytes in place takes no memory, and costs 1/N of copying them.
 const READS_PER_COPY: usize = 16;
+
+/// Finding a member of a rope costs about as much as copying so many bytes.
+const LOOKUP_BYTES: usize = 256;
 
 /// The keys that a script or a transaction has at hand.
 pub trait Drafts<'a> {
@@ -57,8 +60,8 @@ impl Keyspace for &mut dyn Drafts<'_> {
         })
     }
 
-    fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>, is_whole: bool) -> Boxed<'a, Items> {
-        let copy = |key| self.draft(key)?.copy(is_whole);
+    fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>, extent: Extent<'a>) -> Boxed<'a, Items> {
+        let copy = |key| copy_to(extent, self.draft(key)?);
         Box::pin(ready(keys.into_iter().map(copy).collect()))
     }
 
@@ -87,6 +90,26 @@ impl Keyspace for &mut dyn Drafts<'_> {
     ) -> Boxed<'a, Result<(), Error>> {
         Box::pin(async move { self.draft(key)?.change(&*change) })
     }
+}
+
+/// Copies what a draft holds. A stub and the read after it are charged no more than one whole copy.
+fn copy_to(extent: Extent<'_>, draft: &mut Draft<'_>) -> Result<Option<Item>, Error> {
+    draft.catch_up();
+    if let Some(present) = draft.present()
+        && let Some(rope) = present.rope
+    {
+        if extent == Extent::Stub {
+            return Ok(Some(Item::partial(present, rope.stub(), 0)));
+        }
+        if let Extent::Members(names) = extent
+            && let Some((value, omitted)) = excerpt(rope, names.iter().copied())
+        {
+            let item = Item::partial(present, &value, omitted);
+            let bytes = rope.size().min(value.len() + names.len() * LOOKUP_BYTES);
+            return draft.charge(REQUEST_BYTES + bytes).map(|()| Some(item));
+        }
+    }
+    draft.copy(extent != Extent::Type)
 }
 
 /// Runs a command on drafts, and returns its reply.
