@@ -112,7 +112,8 @@ impl Namespace {
     }
 
     /// The stored name; empty for the default namespace.
-    pub(crate) fn as_bytes(&self) -> &[u8] {
+    #[inline]
+    pub fn as_bytes(&self) -> &[u8] {
         &self.name[..usize::from(self.length)]
     }
 

@@ -1,4 +1,5 @@
 //! Every way to list keys works with the few buffers of a full, small pod, however many cores and nodes it asks.
+//! A scan for a few keys takes few calls.
 
 use hypercache_perf::files::Folder;
 use hypercache_perf::resp::request;
@@ -89,4 +90,57 @@ fn a_listing_of_long_keys_is_whole() {
     }
     let listed = node.connect().get("/v1/cache/keys?max=50000").json();
     assert_eq!(listed["total_matched"], writes.len());
+}
+
+/// Stores 20 keys in a database, beside 10,000 others in database 0. Returns how many calls of SCAN list them.
+fn calls_to_scan(placement: &str, database: &str) -> usize {
+    let settings = [
+        ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
+        ("HYPERCACHE_PLACEMENT", placement),
+    ];
+    let cluster = Cluster::start(4, &settings);
+    let mut redis = cluster.node(0).connect_to("redis");
+    let wanted = Vec::from_iter((10..30).map(|it| format!("page:{it}")));
+    let mut writes = Vec::from_iter((0..10_000).map(|it| request(["SET", &key(it), "v"])));
+    writes.push(request(["SELECT", database]));
+    writes.extend(wanted.iter().map(|key| request(["SET", key, "v"])));
+    writes.extend([request(["SET", "page:0", "v"]), request(["DEL", "page:0"])]);
+    for some in writes.chunks(500) {
+        redis.ask_all(some).unwrap();
+    }
+    let listed = redis.ask(&["KEYS", "page:*"]).unwrap();
+    assert_eq!(listed.elements().len(), wanted.len());
+    let (mut cursor, mut found, mut calls) = (None, Vec::new(), 0);
+    while cursor != Some(0) {
+        let from = cursor.unwrap_or(0).to_string();
+        let page = redis
+            .ask(&["SCAN", &from, "MATCH", "page:*", "COUNT", "100"])
+            .unwrap();
+        cursor = page.elements()[0].number();
+        found.extend(
+            page.elements()[1]
+                .elements()
+                .iter()
+                .map(|it| it.to_string()),
+        );
+        calls += 1;
+    }
+    found.sort();
+    assert_eq!(found, wanted);
+    calls
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_scan_for_a_rare_prefix_takes_few_calls() {
+    for placement in ["hash", "slots"] {
+        let calls = calls_to_scan(placement, "0");
+        assert!((2..=10).contains(&calls), "{placement}: {calls}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_scan_of_a_small_database_skips_the_partitions_of_others() {
+    assert_eq!(calls_to_scan("slots", "1"), 1);
 }

@@ -50,4 +50,6 @@ features! {
     // Release 0.9.0
     /// The checksum of a delta need not have a slot in its top bits.
     PlainChecksums = 14,
+    /// A listing can ask which partitions have keys of its namespace.
+    Occupancy = 14,
 }

@@ -663,6 +663,20 @@ impl Shard {
         }
     }
 
+    /// Like [`Shard::scan_stored`], but reads only the key of an item that `is_wanted` rejects.
+    #[inline]
+    pub fn stored_by_key(
+        &self,
+        span: Span,
+        mut is_wanted: impl FnMut(&[u8]) -> bool,
+    ) -> impl Iterator<Item = StoredItem<'_>> {
+        self.partitions.fetch_keys(&self.slab, span);
+        let wanted = self
+            .ids(span)
+            .filter(move |&id| is_wanted(self.slab[id].key()));
+        wanted.filter_map(|id| self.stored(id))
+    }
+
     /// How many items a span stores. [`Shard::scan_stored`] visits all but the cleared ones.
     pub fn stored_len(&self, span: impl Into<Span>) -> usize {
         self.partitions.len(&self.slab, span.into())

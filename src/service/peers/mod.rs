@@ -59,6 +59,7 @@ pub const KEYS_PARAMETERS: &[&str] = &[
     "offset",
     "page",
     "count",
+    "occupancy",
     "scope",
     "to",
     "max",

@@ -152,6 +152,12 @@ impl Shard {
         self.accounts.all(self.stats.hits + copy_hits, misses)
     }
 
+    /// Like [`Shard::visible_lens`], but includes expired and cleared values, and so takes no time.
+    pub fn stored_lens(&self, namespace: Namespace) -> Option<&[u32]> {
+        let is_counted = Placement::chosen() == Placement::Slots;
+        self.accounts.lens(namespace).filter(|_| is_counted)
+    }
+
     /// How many visible values of a namespace each partition has, by its place in this core. Those beyond
     /// the end have none. `None` if only a scan can tell.
     pub fn visible_lens(&self, namespace: Namespace, now: UnixMs) -> Option<Vec<u32>> {

@@ -68,7 +68,7 @@ const COMPARISONS_PER_ITEM: usize = 256;
 pub const PAGE_KEYS_MAX: usize = 1024;
 
 /// A page with few matches ends after so many items for each key that it was to have.
-const ITEMS_PER_PAGE_KEY: usize = 16;
+pub const ITEMS_PER_PAGE_KEY: usize = 16;
 
 /// What each core finds in the range of a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +79,8 @@ pub enum Goal {
     Page(usize),
     /// How many keys each partition has.
     Count,
+    /// How many keys each partition has at most, whatever the pattern. This looks at no item.
+    Occupancy,
 }
 
 impl Goal {
@@ -169,7 +171,7 @@ pub struct KeyScan {
     goal: Goal,
     /// The items looked at so far.
     items: usize,
-    /// For [`Goal::Count`], the keys of each partition that has any.
+    /// For [`Goal::Count`] and [`Goal::Occupancy`], the keys of each partition that has any.
     counts: Vec<(PartitionId, u32)>,
     has_tried_counts: bool,
     /// The matching keys since the last [merge](Matches::merge).
@@ -184,7 +186,11 @@ impl KeyScan {
     /// Scans the next few tables of `core`. Returns whether there is more to do before a
     /// [merge](Matches::merge).
     pub fn step(&mut self, shard: &Shard, core: CoreId, cores: CoreCount, now: UnixMs) -> bool {
-        let mut looked_at = 0;
+        if self.goal == Goal::Occupancy {
+            self.take_occupancy(shard, core, cores);
+        }
+        let (namespace, filter) = (self.namespace, Arc::clone(&self.filter));
+        let (pattern_len, mut looked_at) = (self.pattern_len, 0);
         while looked_at < ITEMS_PER_STEP
             && self.may_go_on()
             && let Some(partition) = self.positions.start.partition()
@@ -195,7 +201,7 @@ impl KeyScan {
             {
                 break;
             }
-            let is_wanted = partition.core(cores) == core && is_in(&self.scope, partition);
+            let is_wanted = is_in(&self.scope, partition) && partition.core(cores) == core;
             let step = is_wanted.then(|| shard.step_from(self.positions.start));
             let Some((span, items)) = step.flatten() else {
                 self.positions.start = Position::of_partition(partition.index() + 1);
@@ -204,21 +210,23 @@ impl KeyScan {
             // Flushed items are never visited, but skipping them takes time until they are freed.
             looked_at += 1 + items;
             let mut count = 0;
-            shard.scan_stored(span, |item| {
-                looked_at += item.key().len() * self.pattern_len / COMPARISONS_PER_ITEM;
-                if let Some(key) = self.select(item.key()) {
-                    let mut write = item.resident();
-                    // A value of another type hides an older one on a lagging replica.
-                    write.tombstone |= self.type_name.is_some_and(|wanted| {
-                        let value = item.value().map_or(&[][..], ValueView::bytes);
-                        type_name(item.attributes(), value) != wanted
-                    });
-                    match self.goal {
-                        Goal::Count => count += u32::from(!is_deleted(write, now)),
-                        Goal::All | Goal::Page(_) => self.add(key, write, now),
-                    }
+            let is_wanted = |stored: &[u8]| {
+                looked_at += stored.len() * pattern_len / COMPARISONS_PER_ITEM;
+                is_listed(stored, namespace.as_ref(), &filter)
+            };
+            for item in shard.stored_by_key(span, is_wanted) {
+                let mut write = item.resident();
+                // A value of another type hides an older one on a lagging replica.
+                write.tombstone |= self.type_name.is_some_and(|wanted| {
+                    let value = item.value().map_or(&[][..], ValueView::bytes);
+                    type_name(item.attributes(), value) != wanted
+                });
+                match (self.goal, &namespace) {
+                    (Goal::Count, _) => count += u32::from(!is_deleted(write, now)),
+                    (_, Some(_)) => self.add(namespace::split(item.key()).1, write, now),
+                    (_, None) => self.add(item.key(), write, now),
                 }
-            });
+            }
             match self.counts.last_mut() {
                 Some((last, sum)) if *last == partition => *sum += count,
                 _ => self
@@ -243,14 +251,31 @@ impl KeyScan {
             && self.type_name.is_none();
         (self.goal == Goal::Count && is_all).then_some(())?;
         let lens = shard.visible_lens(self.namespace?, now)?;
+        self.end_with_counts(core, cores, |it| lens.get(it.place(cores)).copied());
+        Some(())
+    }
+
+    fn take_occupancy(&mut self, shard: &Shard, core: CoreId, cores: CoreCount) {
+        let lens = self.namespace.and_then(|it| shard.stored_lens(it));
+        self.end_with_counts(core, cores, |partition| match lens {
+            Some(lens) => lens.get(partition.place(cores)).copied(),
+            None => Some(shard.stored_len(partition) as u32),
+        });
+    }
+
+    fn end_with_counts(
+        &mut self,
+        core: CoreId,
+        cores: CoreCount,
+        count_of: impl Fn(PartitionId) -> Option<u32>,
+    ) {
         let range = self.positions.start.partition_index()..self.positions.end.partition_index();
         let wanted = range
             .filter_map(PartitionId::new)
             .filter(|&it| it.core(cores) == core && is_in(&self.scope, it));
-        let counts = wanted.filter_map(|it| Some((it, *lens.get(it.place(cores))?)));
+        let counts = wanted.filter_map(|it| Some((it, count_of(it)?)));
         self.counts.extend(counts.filter(|&(_, count)| count > 0));
         self.positions.start = self.positions.end;
-        Some(())
     }
 
     /// Leaves out some partitions.
@@ -268,16 +293,6 @@ impl KeyScan {
             || matches!(self.goal, Goal::Page(keys)
                 if self.found.len() + self.deletes.len() >= keys
                     || self.items >= keys * ITEMS_PER_PAGE_KEY)
-    }
-
-    /// The form in which a stored key is reported, if it is wanted.
-    fn select<'k>(&self, stored: &'k [u8]) -> Option<&'k [u8]> {
-        match &self.namespace {
-            Some(namespace) => namespace.key(stored).filter(|key| self.filter.matches(key)),
-            None => (self.filter.matches(namespace::split(stored).1)
-                && !namespace::is_record(stored))
-            .then_some(stored),
-        }
     }
 
     fn add(&mut self, key: &[u8], write: Resident, now: UnixMs) {
@@ -301,6 +316,18 @@ impl KeyScan {
             *oldest = Reverse((write.version, entry()));
         }
     }
+}
+
+/// Whether a listing wants a stored key.
+#[inline]
+fn is_listed(stored: &[u8], namespace: Option<&Namespace>, filter: &KeyFilter) -> bool {
+    let (name, key) = namespace::split(stored);
+    let is_within = match namespace {
+        // Most names are empty or short, and a call of memcmp would cost more than the rest.
+        Some(namespace) => name.iter().eq(namespace.as_bytes()),
+        None => !namespace::is_record(stored),
+    };
+    is_within && filter.matches(key)
 }
 
 fn is_deleted(write: Resident, now: UnixMs) -> bool {
@@ -374,6 +401,7 @@ impl Request {
                 }
                 b"page" => request.goal = Goal::Page(number("page", &value, 1)?.min(PAGE_KEYS_MAX)),
                 b"count" => request.goal = Goal::Count,
+                b"occupancy" => request.goal = Goal::Occupancy,
                 b"scope" => {
                     let scope = PartitionSet::decode(&value);
                     let scope = scope.ok_or_else(|| ApiError::bad_request("malformed scope"))?;
@@ -472,6 +500,7 @@ impl Request {
             Goal::All => {}
             Goal::Page(keys) => query.push_str(&format!("&page={keys}")),
             Goal::Count => query.push_str("&count=1"),
+            Goal::Occupancy => query.push_str("&occupancy=1"),
         }
         if let offset @ 1.. = self.positions.start.offset() {
             query.push_str(&format!("&offset={offset}"));
@@ -507,7 +536,7 @@ impl Request {
                 }
                 scan.positions.end = scan.positions.start;
             }
-            Goal::Count => {
+            Goal::Count | Goal::Occupancy => {
                 while !reader.0.is_empty() {
                     let partition = PartitionId::new(reader.u16()?.into()).ok_or(Malformed)?;
                     scan.counts.push((partition, reader.u32()?));
@@ -651,6 +680,14 @@ mod tests {
         assert!(keys.iter().all(|key| is_in_scope(key)));
         asked.goal = Goal::Count;
         assert_eq!(merged(&asked, [ask_peer(&asked, &store).0]).count(), stored);
+    }
+
+    #[test]
+    fn occupancy_without_counts_of_namespaces_leaves_no_key_out() {
+        let mut asked = Request::of_partitions(Position::START, PARTITION_COUNT, b"1*");
+        asked.goal = Goal::Occupancy;
+        let (scan, looked_at) = ask_peer(&asked, &filled(500));
+        assert_eq!((merged(&asked, [scan]).count(), looked_at), (500, 0));
     }
 
     #[test]

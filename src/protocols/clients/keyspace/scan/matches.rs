@@ -73,7 +73,7 @@ impl Matches {
             is_truncated: false,
             reach: request.positions.end,
             tallies: match request.goal {
-                Goal::Count => vec![(0, 0); PARTITION_COUNT],
+                Goal::Count | Goal::Occupancy => vec![(0, 0); PARTITION_COUNT],
                 Goal::All | Goal::Page(_) => Vec::new(),
             },
         }
@@ -165,8 +165,8 @@ impl Matches {
         self.reach
     }
 
-    /// The result of [`Goal::Count`] for each partition: the most keys of any owner, and how many owners
-    /// have so many.
+    /// The result of [`Goal::Count`] or [`Goal::Occupancy`] for each partition: the most keys of any owner,
+    /// and how many owners have so many.
     pub fn counts(&self) -> impl Iterator<Item = (PartitionId, (u32, usize))> {
         PartitionId::all().zip(self.tallies.iter().copied())
     }
@@ -195,7 +195,7 @@ impl Matches {
         match self.request.goal {
             Goal::All => {}
             Goal::Page(_) => body.extend(pair(self.reach.partition_index(), self.reach.offset())),
-            Goal::Count => {
+            Goal::Count | Goal::Occupancy => {
                 let counts = self.counts().filter(|&(_, (count, _))| count > 0);
                 body.extend(counts.flat_map(|(it, (count, _))| pair(it.index(), count)));
                 return body;

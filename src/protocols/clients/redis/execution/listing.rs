@@ -4,6 +4,10 @@
 //! The range is sized from this core's key count. A SCAN cursor is a [`Position`]: a partition
 //! number, or under slot placement also a place in a large partition. Keys never change position, so
 //! a scan returns every key that exists throughout it.
+//!
+//! A round costs more than the items that it looks at, so KEYS and SCAN widen the range after a round
+//! with few matches. In a small database they first ask which partitions have any of its keys. No owner may
+//! skip a partition by itself, because its deletes there hide the keys of an owner that lags.
 
 use std::sync::Arc;
 
@@ -13,7 +17,7 @@ use crate::clients::job::Awaited;
 use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::keyspace::scan::{self, Goal, Matches, is_in};
 use crate::clients::redis::reply::{Error, Resp, push_array, push_bulk, push_integer, push_null};
-use crate::cluster::{Coordinator, View};
+use crate::cluster::{Coordinator, Feature, View};
 use crate::commands::Consistency;
 use crate::hash::{CoreCount, CoreId, PARTITION_COUNT, PartitionId, Placement};
 use crate::namespace::Namespace;
@@ -25,6 +29,9 @@ pub const KEYS_AT_ONCE: usize = 10_000;
 
 /// The target number of keys per round of a DBSIZE that has to scan. A round must end within the peer timeout.
 const KEYS_COUNTED_AT_ONCE: usize = 100_000;
+
+/// A round is widened to about so many keys at most, matching or not.
+const KEYS_SEARCHED_AT_ONCE: usize = scan::PAGE_KEYS_MAX * scan::ITEMS_PER_PAGE_KEY;
 
 /// A key listing in progress.
 #[derive(Debug)]
@@ -40,6 +47,12 @@ pub struct Listing {
     partitions: usize,
     /// The same for rounds that only count.
     partitions_counted: usize,
+    /// About how many keys a round of `partitions` has, matching or not.
+    keys: usize,
+    /// The next round takes so many times as many partitions.
+    widening: usize,
+    /// Whether to ask for [`Goal::Occupancy`], because most partitions seem to have only keys of other databases.
+    is_sparse: bool,
     /// Up to here, pages take the place of those rounds.
     paged_until: Position,
     /// The only type to list; `None` for all.
@@ -124,13 +137,23 @@ impl Listing {
             }
             _ => (keys, own.count(), shard.len()),
         };
+        let partitions = partitions_for(keys, own, here);
+        let is_sparse = |lens: &[u32]| {
+            let occupied = lens.iter().filter(|&&len| len > 0).count();
+            let values: usize = lens.iter().map(|&len| len as usize).sum();
+            2 * occupied < own && 2 * values < shard.stored_total()
+        };
         let listing = Self {
             database,
             pattern,
             scope: scope.map(Arc::new),
             goal,
             next,
-            partitions: partitions_for(keys, own, here),
+            partitions,
+            keys,
+            widening: 1,
+            is_sparse: view.supports(Feature::Occupancy)
+                && shard.stored_lens(database).is_some_and(is_sparse),
             partitions_counted: partitions_for(KEYS_COUNTED_AT_ONCE, own, shard.len()),
             paged_until: Position::START,
             type_name: None,
@@ -160,6 +183,9 @@ impl Listing {
             next: options.next,
             partitions,
             partitions_counted: partitions,
+            keys: options.count,
+            widening: 1,
+            is_sparse: false,
             paged_until: Position::START,
             type_name: options.only,
             has_counts: false,
@@ -207,6 +233,24 @@ impl Listing {
         }
     }
 
+    /// The keys of the next round, which also sizes the round after it.
+    async fn search(&mut self, steps: &mut Steps<'_>) -> Result<Vec<Box<[u8]>>, Error> {
+        let is_at_partition = self.next.offset() == 0;
+        if self.is_sparse && is_at_partition && self.end_of(self.partitions) < PARTITION_COUNT {
+            let request = self.request_of(Goal::Occupancy, PARTITION_COUNT);
+            let matches = Self::gather(&request, steps).await?;
+            let occupied = matches.counts().filter(|&(_, (most, _))| most > 0);
+            self.scope = Some(Arc::new(occupied.map(|(it, _)| it).collect()));
+            self.is_sparse = false;
+        }
+        let keys = self.advance(steps).await?.keys;
+        // Aim at half a round's keys, so that two rounds make one page.
+        let wanted = self.widening * self.keys / (2 * keys.len() + 1);
+        let most = scan::ITEMS_PER_PAGE_KEY.min(KEYS_SEARCHED_AT_ONCE / self.keys.max(1));
+        self.widening = wanted.min(most).max(1);
+        Ok(keys)
+    }
+
     /// SCAN: one page and the next cursor, perhaps only of one type.
     pub async fn page(
         mut self,
@@ -214,8 +258,12 @@ impl Listing {
         steps: &mut Steps<'_>,
     ) -> Result<(), Error> {
         self.type_name = only;
-        let round = self.advance(steps).await?;
-        push_page(&mut steps.pipeline.responses.bytes, self.next, &round.keys);
+        let mut keys = self.search(steps).await?;
+        if self.widening > 1 && self.next < Position::END {
+            keys.append(&mut self.search(steps).await?);
+            keys.sort();
+        }
+        push_page(&mut steps.pipeline.responses.bytes, self.next, &keys);
         Ok(())
     }
 
@@ -251,9 +299,8 @@ impl Listing {
         steps: &mut Steps<'_>,
     ) -> Result<(), Error> {
         let (mut replies, mut count, mut memory) = (Vec::new(), 0, steps.memory());
-        while count < wanted
-            && let Some(mut keys) = self.next_keys(steps).await?
-        {
+        while count < wanted && self.next < Position::END {
+            let mut keys = self.search(steps).await?;
             keys.retain(|key| is_meant(key));
             keys.truncate(wanted - count);
             count += keys.len();
@@ -371,6 +418,9 @@ impl Listing {
                 self.next = round.reach;
                 return Ok(round);
             }
+            if std::mem::replace(&mut self.widening, 1) > 1 {
+                continue;
+            }
             if self.partitions == 1 {
                 return Err(Error::new("there are too many keys to list them"));
             }
@@ -420,7 +470,7 @@ impl Listing {
             Goal::Count => self.partitions_counted,
             // The rest of a large partition will fill the page.
             _ if self.next.offset() > 0 => 1,
-            _ => self.partitions,
+            _ => self.partitions * self.widening,
         };
         self.request_of(goal, partitions)
     }
@@ -455,6 +505,9 @@ mod tests {
             next: Position::START,
             partitions: 2,
             partitions_counted: 3,
+            keys: 100,
+            widening: 1,
+            is_sparse: false,
             paged_until: Position::START,
             type_name: None,
             has_counts: false,
