@@ -6,13 +6,15 @@ use hypercache::peers::MEMBERSHIP_PATH;
 use hypercache::peers::receiver::{SEED, query_for};
 
 use crate::support::cluster::{Cluster, PEERS, short_timers, until};
+use crate::support::eventually;
 use crate::support::node::Node;
 
 const LOGGED: &str = "another node answers at a peer's address";
 
 /// Has the address `from` lead to `to`.
 fn forward(from: &str, to: String) {
-    let listener = TcpListener::bind(from).unwrap();
+    // With io_uring, the kernel closes the listeners of a killed node after the process has ended.
+    let listener = eventually(|| TcpListener::bind(from), Result::is_ok).unwrap();
     std::thread::spawn(move || {
         for near in listener.incoming().flatten() {
             let Ok(far) = TcpStream::connect(&to) else {
