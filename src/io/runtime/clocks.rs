@@ -56,8 +56,7 @@ pub fn corrected_wall_micros() -> u64 {
 
 /// Milliseconds since the machine started, suspended ones included. Nobody can set this clock.
 pub fn boot_ms() -> u64 {
-    let since = boot_time();
-    since.tv_sec as u64 * 1000 + since.tv_nsec as u64 / 1_000_000
+    BootNs::now().as_ms()
 }
 
 /// A reading of the boot clock in nanoseconds. Requests are timed with it: it also gives cluster time, and a
