@@ -306,6 +306,12 @@ impl CopyGrant {
         }
     }
 
+    /// An empty grant of the same budget.
+    #[must_use]
+    pub fn sibling(&self) -> Self {
+        Self::new(Arc::clone(&self.budget))
+    }
+
     /// Releases the reservation and switches to `budget`.
     pub fn renew(&mut self, budget: &Arc<CopyBudget>) {
         self.release();

@@ -284,6 +284,12 @@ pub enum Mutation {
     AdoptUnreserved,
     /// A pipeline's command does not wait for the plain write of its key before it.
     OvertakeWrite,
+    /// A pipeline's write does not wait for the read of its key before it.
+    OvertakeRead,
+    /// A read whose shared rounds have failed starts over, although a later write may have been made.
+    RepeatOvertakenRead,
+    /// A change joins a group whose ballot is older than an invalidation.
+    JoinAcrossInvalidation,
     /// A plain write is restamped above the next one of its pipeline.
     RestampOverwritten,
     /// Writes do not wait for room in the outboxes.

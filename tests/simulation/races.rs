@@ -10,12 +10,14 @@ mod guards;
 mod healthy;
 mod lists;
 mod overload;
+mod pipelines;
 mod planned;
 mod pods;
 mod ropes;
 mod scripted;
 mod serial;
 mod transactions;
+mod turns;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -59,7 +61,7 @@ struct Flight {
     slowness: usize,
 }
 
-#[derive(PartialEq)]
+#[derive(Clone, Copy, PartialEq)]
 enum Delivery {
     Arrives,
     Lost,

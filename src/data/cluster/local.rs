@@ -29,6 +29,7 @@ pub struct LocalStore {
     leases: Leases,
     scripts: StoredScripts,
     records: Records,
+    invalidations: u32,
 }
 
 impl LocalStore {
@@ -43,6 +44,7 @@ impl LocalStore {
             leases: Leases::default(),
             scripts: StoredScripts::default(),
             records: Records::default(),
+            invalidations: 0,
         }
     }
 
@@ -191,6 +193,16 @@ impl LocalStore {
         self.clock.observe(seen);
     }
 
+    fn observe_invalidation(&mut self, version: Version) {
+        self.clock.observe(version);
+        self.invalidations = self.invalidations.wrapping_add(1);
+    }
+
+    /// A number that changes whenever this core may have learned of a clear or a mark.
+    pub fn invalidations(&self) -> u32 {
+        self.invalidations
+    }
+
     /// When a tombstone written now expires.
     pub fn tombstone_expiry(&self, now: UnixMs) -> UnixMs {
         self.shard.tombstone_expiry(now)
@@ -199,7 +211,7 @@ impl LocalStore {
     /// Clears everything written up to `version`, except scripts. Such writes that arrive later are
     /// stale.
     pub fn clear(&mut self, version: Version, now: UnixMs) {
-        self.clock.observe(version);
+        self.observe_invalidation(version);
         if !self.shard.has_cleared(version)
             && self.scripts.carry_over(&mut self.shard, version, now)
         {
@@ -212,7 +224,7 @@ impl LocalStore {
     /// conditional write can read an invalidated item and get a newer version.
     pub fn forget(&mut self, what: &Forget, now: UnixMs) -> Version {
         let version = self.clock.stamp(now).max(what.mark.version);
-        self.clock.observe(version);
+        self.observe_invalidation(version);
         if what.everything {
             self.clear(version, now);
         }
@@ -226,13 +238,13 @@ impl LocalStore {
 
     /// Applies the cluster's marks; see [`Shard::follow_marks`].
     pub fn follow_marks(&mut self, marks: &Arc<Marks>, now: UnixMs) {
-        self.clock.observe(marks.newest());
+        self.observe_invalidation(marks.newest());
         self.shard.follow_marks(marks, now);
     }
 
     /// Applies the marks of the cluster's tag log.
     pub fn follow_tag_marks(&mut self, marks: TagMarks, now: UnixMs) {
-        self.clock.observe(marks.newest());
+        self.observe_invalidation(marks.newest());
         self.shard.follow_tag_marks(marks, now);
     }
 

@@ -54,4 +54,5 @@ pub use prefixes::Prefixes;
 pub use protocol::Feature;
 pub use replica::promises;
 pub use replica::retired::Retired;
+pub use replica::runs::delegate_change;
 pub use view::{NodeIx, View};

@@ -172,6 +172,8 @@ impl Paxos {
         let slot = env.operations.wait(place, Runner::Paxos);
         let work = self.new_change(env, slot, command.hash, &targets);
         work.op.queued = !reads;
+        work.op.is_queued_read =
+            matches!(&command.action, Action::Change(_, Change::Decided(it)) if it.is_read());
         work.op.allowed = env.operations.allowed;
         if is_transaction {
             work.transaction = Some(Box::default());
@@ -456,7 +458,7 @@ impl Paxos {
         now: UnixMs,
     ) {
         let followers = self.finish_followers(env, slot);
-        count_change(env, &outcome);
+        self.count_change(env, slot, &outcome);
         if let Some(work) = &mut self.changes[slot] {
             env.events.commit(&work.op.events);
             let committed = Committed {
@@ -492,7 +494,7 @@ impl Paxos {
             if let Some(work) = &mut self.changes[follower] {
                 work.op.queued = false;
             }
-            count_change(env, &outcome);
+            self.count_change(env, follower, &outcome);
             self.drop_change(env, follower);
             if let Some((batch, index)) = env.operations.release(follower)
                 && let Some(held) = &mut env.operations.batches[batch]
@@ -528,7 +530,7 @@ impl Paxos {
             work.ballot.group.share(outcome, unconfirmed.members);
             self.complete_followers(env, slot);
         }
-        count_change(env, &outcome);
+        self.count_change(env, slot, &outcome);
         self.drop_change(env, slot);
         quorum.finish(env, replica, slot, outcome);
     }
@@ -568,16 +570,24 @@ impl Paxos {
             self.changes[slot] = Some(work);
         }
     }
-}
 
-fn count_change(env: &mut Env, outcome: &Outcome<ValueView<'static>>) {
-    let counter = match outcome {
-        Outcome::Unmet { .. } | Outcome::NotANumber | Outcome::WrongType => {
-            &mut env.counters.changes_unmet
+    fn count_change(&self, env: &mut Env, slot: usize, outcome: &Outcome<ValueView<'static>>) {
+        if self.changes[slot]
+            .as_ref()
+            .is_some_and(|it| it.op.is_queued_read)
+        {
+            return;
         }
-        Outcome::Unknown => &mut env.counters.changes_unknown,
-        Outcome::TooFewOwners { .. } | Outcome::NoRoomForLock => &mut env.counters.changes_refused,
-        _ => &mut env.counters.changes,
-    };
-    *counter += 1;
+        let counter = match outcome {
+            Outcome::Unmet { .. } | Outcome::NotANumber | Outcome::WrongType => {
+                &mut env.counters.changes_unmet
+            }
+            Outcome::Unknown => &mut env.counters.changes_unknown,
+            Outcome::TooFewOwners { .. } | Outcome::NoRoomForLock => {
+                &mut env.counters.changes_refused
+            }
+            _ => &mut env.counters.changes,
+        };
+        *counter += 1;
+    }
 }

@@ -52,4 +52,6 @@ features! {
     PlainChecksums = 14,
     /// A listing can ask which partitions have keys of its namespace.
     Occupancy = 14,
+    /// An owner runs the reads among the changes that it computes for another node.
+    QueuedReads = 14,
 }

@@ -21,6 +21,7 @@ use super::membership::Abstention;
 use super::message::{Answer, Held, HeldBody, LeaseOp, QueryOp, Refusal, WriteOp};
 use super::view::NodeIx;
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
+use crate::commands::Found;
 use crate::commands::{Command, Consistency, LeaseAsk};
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
@@ -300,7 +301,7 @@ impl Replica {
         let bytes = item.attributes.size_of(item.value.bytes());
         // A small value costs no more than a reply, and a quorum read can repair with it.
         let computed = (bytes >= env.config.delta_bytes_min)
-            .then(|| (env.config.answer_query)(op.request, op.key, item.into()))
+            .then(|| (env.config.answer_query)(op.request, op.key, Found::from(item).present()))
             .flatten()
             .filter(|computed| computed.len() <= bytes.max(REPLY_BYTES_MAX));
         let (flat, before) = (

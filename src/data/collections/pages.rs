@@ -10,6 +10,7 @@
 
 use std::borrow::Cow;
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::patch::{self, HEAD_BYTES, Head};
 use crate::clock::{Origin, Version};
@@ -25,6 +26,8 @@ type Page = [u8; NUMBER_BYTES + PAGE_BYTES];
 pub struct Base<'a> {
     pub stamp: (Version, Origin),
     pub bytes: &'a [u8],
+    /// The handle of those bytes, if they are the store's.
+    pub shared: Option<&'a Arc<[u8]>>,
 }
 
 impl Base<'_> {
@@ -172,7 +175,11 @@ mod tests {
 
     fn base(bytes: &[u8]) -> Base<'_> {
         let stamp = (Version::ZERO.next(), Origin(1));
-        Base { stamp, bytes }
+        Base {
+            stamp,
+            bytes,
+            shared: None,
+        }
     }
 
     proptest! {

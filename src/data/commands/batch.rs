@@ -10,6 +10,10 @@
 //! [`COMMANDS_PER_BATCH`] commands, and copies values out only as far as its [`CopyGrant`] goes. What
 //! does not fit is answered with [`Outcome::OverRequestLimit`] or [`Outcome::OverBudget`].
 
+mod sharing;
+
+pub use sharing::Sharing;
+
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -309,7 +313,7 @@ impl Batch {
         let KeyAction::Query(request) = &command.action else {
             return self.finish(index, Outcome::Found(found));
         };
-        match answer(request.bytes(), command.key, found) {
+        match answer(request.bytes(), command.key, found.present()) {
             Some(reply) => {
                 let value = ValueView::Bytes(&reply);
                 self.finish(index, Outcome::Computed(Found { value, ..found }));
@@ -424,15 +428,18 @@ impl Batch {
     }
 
     /// Ends the adding of commands. If its sender `repeats` reads, large ones give way while memory is
-    /// crowded. That excludes keys which the batch writes: the second read would see a later write.
+    /// crowded. That excludes keys which the batch writes after a read: the second read would see that write.
     #[inline]
     pub(super) fn close(&mut self, repeats: bool) {
         self.asked = self.arena.lengths();
-        let writes = self.commands.iter().filter(|it| !it.is_plain_read());
-        self.repeatable = match repeats {
-            true => !writes.fold(0, |bits, it| bits | key_bit(it.hash)),
-            false => 0,
-        };
+        let (mut read, mut overwritten) = (0, 0);
+        for command in &self.commands {
+            match command.is_plain_read() {
+                true => read |= key_bit(command.hash),
+                false => overwritten |= read & key_bit(command.hash),
+            }
+        }
+        self.repeatable = if repeats { !overwritten } else { 0 };
     }
 
     /// The size of the large values that it carries by reference, from number `first` on.
@@ -491,17 +498,18 @@ impl Batch {
         commands.filter_map(|(index, it)| it.outcome.as_ref()?.lacks_owners().then_some(index))
     }
 
-    /// Postpones the reads that have found no memory, and whose keys the batch does not write. Those
+    /// Postpones the reads that have found no memory, and whose keys the batch does not write later. Those
     /// whose key `is_urgent` lose their outcomes instead, once: the batch is then to be sent again.
     pub(super) fn postpone_reads(&mut self, is_urgent: impl Fn(KeyHash) -> bool) -> Postponed {
         let commands = &mut self.commands;
         if !commands.iter().any(StoredCommand::is_over_budget) {
             return Postponed::Reads(0);
         }
-        let writes = |hash| (commands.iter()).any(|it| it.hash == hash && !it.is_plain_read());
+
         let may_repeat = |&index: &usize| {
             let read = &commands[index];
-            read.is_over_budget() && read.is_plain_read() && !writes(read.hash)
+            let writes = |it: &StoredCommand| it.hash == read.hash && !it.is_plain_read();
+            read.is_over_budget() && !commands[index..].iter().any(writes)
         };
         let (urgent, later): (Vec<_>, Vec<_>) = (0..commands.len())
             .filter(may_repeat)

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::lease::LeaseToken;
 use super::{Event, Events, Outcome, Transact};
 use crate::bytes::decimal;
-use crate::clock::{UnixMs, Version};
+use crate::clock::{Origin, UnixMs, Version};
 use crate::collections::Rope;
 use crate::collections::pages::{Base, PagedString};
 use crate::store::Shard;
@@ -72,8 +72,13 @@ pub trait Decide: fmt::Debug + Send + Sync {
     fn decide(&self, present: Option<Present<'_>>, now: UnixMs)
     -> Result<Made<'static>, Unchanged>;
 
-    /// Whether the decision may depend on [`Present::version`]. If not, it can share a write with
-    /// the changes queued before it.
+    /// Whether it stands for a read, and so counts as no conditional write.
+    fn is_read(&self) -> bool {
+        false
+    }
+
+    /// Whether [`Present::version`] must be that of a stored item. If not, it can share a write with the changes
+    /// queued before it. It then sees a version that no client knows yet, and that is final only if it writes.
     fn needs_version(&self) -> bool {
         true
     }
@@ -152,6 +157,8 @@ pub enum Beyond {
 #[derive(Clone, Copy, Debug)]
 pub struct Present<'a> {
     pub version: Version,
+    /// `None` for a value that is not stored yet.
+    pub origin: Option<Origin>,
     /// May be empty unless [`Change::needs_value`] is true.
     pub value: &'a [u8],
     /// The elements, if `value` is the stub of a rope on this core.
@@ -280,6 +287,7 @@ impl Made<'_> {
         let is_current = self.expires_at.is_none_or(|at| at > now);
         Some(Present {
             version,
+            origin: None,
             value: self.value.as_deref().filter(|_| is_current)?,
             rope: None,
             base: None,
@@ -350,10 +358,10 @@ impl<V> Change<V> {
         !matches!(self, Self::Put { .. } | Self::Delete)
     }
 
-    /// Whether the change, under this condition, depends on the current value's version.
+    /// Whether the change, under this condition, needs [the version of a stored item](Decide::needs_version).
     pub fn needs_version(&self, condition: Condition) -> bool {
         match (self, condition) {
-            (_, Condition::Version(_) | Condition::Lease(_) | Condition::Expired) => true,
+            (_, Condition::Lease(_) | Condition::Expired) => true,
             (Self::Decided(decides), _) => decides.needs_version(),
             _ => false,
         }
@@ -603,6 +611,7 @@ mod tests {
             rope: None,
             base: None,
             version: VERSION,
+            origin: None,
             value,
             attributes: Attributes::of(b"carried"),
             expires_at: Some(UnixMs(7)),

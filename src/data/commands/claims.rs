@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 
+use super::Command;
 use super::schedule::{Access, EntryId};
-use super::{Action, Command};
 use crate::hash::KeyHash;
 
 /// How many buckets there are at first. They double with the log.
@@ -21,23 +21,20 @@ pub(super) struct Claim {
     pub(super) hash: KeyHash,
     pub(super) entry: EntryId,
     pub(super) access: Access,
-    /// Whether its batch has a conditional write of the key.
-    pub(super) has_change: bool,
-    /// Whether its batch has a read of the key that may wait for other nodes.
-    pub(super) has_remote_read: bool,
+    /// For a command that follows jobs in their queue: how many have done so since the last job, with itself.
+    pub(super) followers: u8,
 }
 
 impl Claim {
-    /// The claim of a command, for the first entry. `is_remote` if it may wait for other nodes.
+    /// The claim of a command, for the first entry.
     #[inline]
-    pub(super) fn of(command: &Command<'_>, is_remote: bool) -> Self {
+    pub(super) fn of(command: &Command<'_>) -> Self {
         let reads = command.action.reads();
         Self {
             hash: command.hash,
             entry: EntryId::default(),
             access: if reads { Access::Read } else { Access::Write },
-            has_change: matches!(command.action, Action::Change(..)),
-            has_remote_read: reads && is_remote,
+            followers: 0,
         }
     }
 }

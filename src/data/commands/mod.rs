@@ -15,6 +15,7 @@ mod consistency;
 mod events;
 pub mod lease;
 pub mod order;
+pub mod queued_read;
 pub mod schedule;
 mod series;
 pub mod transaction;
@@ -26,6 +27,7 @@ pub use clearing::NotCleared;
 pub use consistency::Consistency;
 pub use events::{Event, EventFlags, Events};
 pub use lease::{LeaseAsk, LeaseToken, Refresh};
+pub use queued_read::QueuedRead;
 pub use schedule::Schedule;
 pub use series::Series;
 pub use transaction::Transact;
@@ -107,6 +109,28 @@ impl<V> KeyAction<V> {
         Self::Change(condition, put)
     }
 
+    /// A write as a change. `None` for a read.
+    #[inline]
+    pub fn into_change(self) -> Option<(Condition, Change<V>)> {
+        match self {
+            Self::Get | Self::Query(_) | Self::Lease(_) => None,
+            Self::Put {
+                value,
+                attributes,
+                expires_at,
+            } => Some((
+                Condition::Any,
+                Change::Put {
+                    value,
+                    attributes,
+                    expires_at,
+                },
+            )),
+            Self::Delete => Some((Condition::Any, Change::Delete)),
+            Self::Change(condition, change) => Some((condition, change)),
+        }
+    }
+
     #[inline]
     pub fn reads(&self) -> bool {
         matches!(self, Self::Get | Self::Query(_) | Self::Lease(_))
@@ -146,7 +170,7 @@ impl Action<'_> {
 
 /// Computes the reply to the request of an [`Action::Query`] from the key and its item. `None` if
 /// it does not know the request, or if that fails: the asking node then gets the value.
-pub type AnswerQuery = fn(request: &[u8], key: &[u8], Found<ValueView<'_>>) -> Option<Vec<u8>>;
+pub type AnswerQuery = fn(request: &[u8], key: &[u8], change::Present<'_>) -> Option<Vec<u8>>;
 
 /// Rebuilds a change from what [`change::Decide::delegate`] wrote on another node.
 pub type ReadChange = fn(&[u8]) -> Option<Change<ValueIn<'static>>>;
@@ -224,6 +248,18 @@ impl<V> Outcome<V> {
             | Self::OverRequestLimit
             | Self::OverBudget
             | Self::Joining => false,
+        }
+    }
+
+    /// The outcome of a read or a plain write that has run as a change. Their clients know no [`Outcome::Unknown`].
+    #[must_use]
+    pub fn of_plain_command(self, quorum: usize) -> Self {
+        match self {
+            Self::Unknown => Self::TooFewOwners {
+                reached: 1,
+                needed: quorum,
+            },
+            known => known,
         }
     }
 
@@ -312,6 +348,7 @@ impl<'a> Found<ValueView<'a>> {
     pub fn present(&self) -> change::Present<'a> {
         change::Present {
             version: self.version,
+            origin: Some(self.origin),
             value: self.value.bytes(),
             rope: self.value.rope(),
             base: None,

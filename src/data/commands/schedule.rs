@@ -4,13 +4,13 @@
 //! wait for reads. So a pipeline takes as long as its longest chain on one key.
 //!
 //! What starts and ends as a whole is an *entry*: a [`Batch`] of commands for one core, or a job. A
-//! command joins the batch of the command before it on its key, if the coordinator keeps the order of
-//! the two. Otherwise it joins a batch that follows that one, with others that wait for the same.
+//! command joins the batch of the command before it on its key, because the coordinator keeps the order of
+//! the two. If that batch has left, it joins a batch that follows that one, with others that wait for the same.
 //!
 //! ```text
-//!  INCR a   INCR b   PTTL a   GET c   PTTL b   DEL a b   GET d
+//!  INCR a   INCR b   PTTL a   DEL a b   GET c   GET a
 //!
-//!  batch: INCR a, INCR b, GET c, GET d ──► batch: PTTL a, PTTL b ──► job: DEL a b
+//!  batch: INCR a, INCR b, PTTL a, GET c ──► job: DEL a b ──► batch: GET a
 //! ```
 //!
 //! A write also waits for its *leaders*: the earlier entries of a lower [rank](super::order).
@@ -19,6 +19,7 @@
 //! that. An entry only ever waits for earlier ones, so no two wait for each other.
 
 mod lone;
+mod queues;
 
 pub use lone::Packed;
 
@@ -80,6 +81,8 @@ pub enum Start {
     Batch(Box<Batch>),
     /// To be run, and [ended](Schedule::end_job).
     Job(EntryId),
+    /// All entries before a job that has started have ended, except those of its own [queue](queues).
+    QueueTurn(EntryId),
     /// A job that has started has its turn.
     Turn(EntryId),
 }
@@ -112,6 +115,8 @@ enum Leader {
 #[derive(Debug)]
 struct Entry {
     kind: Kind,
+    /// The key of a job with [`Access::Queued`].
+    queue: Option<KeyHash>,
     /// The lowest of its requests.
     rank: Rank,
     stage: Stage,
@@ -151,6 +156,8 @@ pub struct Schedule {
     oldest: u64,
     /// The entries before this have been told of their turn, or need not be.
     next_turn: u64,
+    /// The same for their queue's turn.
+    next_queue_turn: u64,
     /// The entries before this have ended, or are messages.
     oldest_but_messages: u64,
     /// The entries that the request being added waits for.
@@ -180,6 +187,7 @@ impl Schedule {
             ready: VecDeque::new(),
             oldest: 0,
             next_turn: 0,
+            next_queue_turn: 0,
             oldest_but_messages: 0,
             blockers: Vec::new(),
 
@@ -274,18 +282,15 @@ impl Schedule {
         self.value_bytes
     }
 
-    /// Adds a command for `core`. `is_remote` if it may wait for other nodes. A read would then see a
-    /// later write of its batch, because it can be put off, repeated at another owner, or answered from
-    /// the local item.
+    /// Adds a command for `core`.
     pub fn add(
         &mut self,
         core: CoreId,
         command: &Command<'_>,
-        is_remote: bool,
         context: Option<Context>,
     ) -> CommandId {
         let reads = command.action.reads();
-        let mut claim = Claim::of(command, is_remote);
+        let mut claim = Claim::of(command);
         self.blockers.clear();
         let newest = self.claims.on(claim.hash).next().map(|(at, it)| (at, *it));
         if newest.is_some() || !self.partitions.is_empty() {
@@ -296,7 +301,7 @@ impl Schedule {
         }
         claim.entry = match (&self.blockers[..], newest) {
             ([], _) => self.open_batch(core),
-            (&[only], Some((_, newest))) if newest.entry == only && self.joins(&claim, &newest) => {
+            (&[only], Some((_, newest))) if newest.entry == only && self.takes_commands(only) => {
                 only
             }
             _ => self.blocked_batch(core),
@@ -306,8 +311,6 @@ impl Schedule {
             Some((position, _)) => {
                 let merged = self.claims.at(position);
                 merged.access = if reads { merged.access } else { Access::Write };
-                merged.has_change |= claim.has_change;
-                merged.has_remote_read |= claim.has_remote_read;
             }
         }
         self.lead(claim.entry, self.order.rank);
@@ -352,14 +355,6 @@ impl Schedule {
 
     fn waits_for(&self, id: EntryId, blocker: EntryId) -> bool {
         (self.entry(blocker)).is_some_and(|it| it.dependents.binary_search(&id).is_ok())
-    }
-
-    /// Whether a command can go into the batch that has the `newest` claim on its key. A conditional
-    /// write consults other nodes first, so only another one, which queues behind it, cannot overtake it.
-    fn joins(&self, claim: &Claim, newest: &Claim) -> bool {
-        self.takes_commands(newest.entry)
-            && (claim.has_change || !newest.has_change)
-            && (claim.access == Access::Read || !newest.has_remote_read)
     }
 
     fn takes_commands(&self, id: EntryId) -> bool {
@@ -418,6 +413,7 @@ impl Schedule {
         }
         self.entries.push_back(Entry {
             kind,
+            queue: None,
             rank: Rank::Plain,
             stage: Stage::Waiting,
             blockers: self.blockers.len(),
@@ -462,6 +458,16 @@ impl Schedule {
 
     /// Adds a job. With [`Access::Queued`], also returns the job of that kind which it follows.
     pub fn add_job(&mut self, footprint: &Footprint, order: Order) -> (EntryId, Option<EntryId>) {
+        let reads = matches!(footprint, Footprint::Keys(_, Access::Read));
+        self.push_job(footprint, order, !reads)
+    }
+
+    fn push_job(
+        &mut self,
+        footprint: &Footprint,
+        order: Order,
+        writes: bool,
+    ) -> (EntryId, Option<EntryId>) {
         self.blockers.clear();
         let (keys, access, partition) = match footprint {
             Footprint::Message => return (self.push_entry(Kind::Message, None), None),
@@ -484,10 +490,14 @@ impl Schedule {
         let newest = queued.and_then(|&hash| self.claims.on(hash).next());
         let follows = newest.filter(|(_, it)| it.access == access && !self.has_ended(it.entry));
         let follows = follows.map(|(_, claim)| claim.entry);
-        if self.may_follow(order) && access != Access::Read {
-            self.follow_leaders(order.rank);
+        if self.may_follow(order) && writes {
+            match follows.and(queued) {
+                Some(&hash) => self.follow_other_leaders(order.rank, hash),
+                None => self.follow_leaders(order.rank),
+            }
         }
         let entry = self.push_entry(Kind::Job, None);
+        self.entry_mut(entry).queue = queued.copied();
         self.lead(entry, order.rank);
         self.partitions.extend(partition.map(|it| (it, entry)));
         for &hash in keys {
@@ -495,8 +505,7 @@ impl Schedule {
                 hash,
                 entry,
                 access,
-                has_change: false,
-                has_remote_read: false,
+                followers: 0,
             });
         }
         (entry, follows)
@@ -530,13 +539,13 @@ impl Schedule {
     ) -> EntryId {
         self.blockers.push(batch);
         let entry = self.push_entry(Kind::Job, None);
+        self.entry_mut(entry).queue = (access == Access::Queued).then_some(hash);
         self.lead(entry, rank);
         self.claims.push(Claim {
             hash,
             entry,
             access,
-            has_change: false,
-            has_remote_read: false,
+            followers: 0,
         });
         entry
     }
@@ -583,7 +592,8 @@ impl Schedule {
         self.expected = RoughCores::default();
         self.release_messages();
         let Some(id) = self.ready.pop_front() else {
-            return self.next_turn().map(Start::Turn);
+            let turn = self.next_turn().map(Start::Turn);
+            return turn.or_else(|| self.next_in_queue_turn().map(Start::QueueTurn));
         };
         let entry = self.entry_mut(id);
         let is_new = std::mem::replace(&mut entry.stage, Stage::Started) == Stage::Waiting;
@@ -624,7 +634,7 @@ impl Schedule {
     /// Takes back a batch that has returned.
     pub fn put_back(&mut self, mut batch: Box<Batch>) {
         let id = EntryId(batch.slot);
-        let postponed = batch.postpone_reads(|hash| self.may_change_later(hash));
+        let postponed = batch.postpone_reads(|hash| self.may_change_later(hash, id));
         batch.trim();
         let held = batch.held();
         let entry = self.entry_mut(id);
@@ -643,10 +653,10 @@ impl Schedule {
 
     /// Whether a read that is repeated later could see what a later request has done, or come after
     /// the release of its lock.
-    fn may_change_later(&self, hash: KeyHash) -> bool {
+    fn may_change_later(&self, hash: KeyHash, batch: EntryId) -> bool {
         let mut claims = self.claims.on(hash).map(|(_, claim)| claim);
         let mut entries = self.entries.iter();
-        claims.any(|it| it.access != Access::Read && !self.has_ended(it.entry))
+        claims.any(|it| it.access != Access::Read && it.entry != batch && !self.has_ended(it.entry))
             || entries.any(|it| it.kind != Kind::Batch && it.stage != Stage::Ended)
     }
 
@@ -698,10 +708,10 @@ impl Schedule {
         self.batch(id)?.outcome(id.index as usize)
     }
 
-    /// How far it went from this core.
+    /// How far it went from this core. A follower has no batch here, and has asked other nodes.
     #[inline]
     pub fn via(&self, id: CommandId, from: CoreId) -> Via {
-        (self.batch(id)).map_or(Via::Local, |it| it.via_of(id.index as usize, from))
+        (self.batch(id)).map_or(Via::Forwarded, |it| it.via_of(id.index as usize, from))
     }
 
     /// The command, if it is a read that has found no memory for its value, and has to be repeated.

@@ -62,6 +62,14 @@ pub enum ValueIn<'a> {
 }
 
 impl ValueIn<'_> {
+    /// The bytes behind a handle, which copies them unless they have one.
+    pub fn to_shared(&self) -> Arc<[u8]> {
+        match self {
+            Self::Bytes(bytes) => Arc::from(*bytes),
+            Self::Shared(bytes) => Arc::clone(bytes),
+        }
+    }
+
     /// The value's bytes.
     pub fn bytes(&self) -> &[u8] {
         match self {

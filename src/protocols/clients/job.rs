@@ -103,6 +103,9 @@ pub trait JobService {
         until
     }
 
+    /// See [`Coordinator::count_read`](crate::cluster::Coordinator::count_read).
+    fn count_read(&mut self, _key: &[u8], _outcome: &Outcome<ValueView<'_>>) {}
+
     /// Ends the wait of all other requests for this key's value.
     fn wake_waiting(&mut self, hash: KeyHash);
 }
@@ -241,6 +244,13 @@ impl<F> Steps<'_, F> {
     pub async fn wait_for_turn(&mut self) {
         if let Some(place) = self.place.filter(|it| it.is_ahead()) {
             self.wait(place.wait_for_turn()).await;
+        }
+    }
+
+    /// Waits until those have ended that are not in its key's queue.
+    pub async fn wait_for_queue_turn(&mut self) {
+        if let Some(place) = self.place.filter(|it| it.overtakes()) {
+            self.wait(place.wait_for_queue_turn()).await;
         }
     }
 

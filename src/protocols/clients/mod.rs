@@ -221,18 +221,13 @@ fn defer<F: Format>(
     cluster: &mut Coordinator,
     pipeline: &mut Pipeline<F>,
 ) {
+    if pipeline.takes_follower(command.hash) && !cluster.view().solo() && cluster.may_queue(command)
+    {
+        return update::follower::add(command, (format, replier), cluster, pipeline);
+    }
     let (is_own, is_remote) = (core == cluster.config().core, !cluster.view().solo());
     let may_copy =
         command.action.reads() && (command.consistency == Consistency::One || !is_remote);
     let wants_copy = may_copy && !is_own && cluster.wants_copy(command.hash);
-    pipeline.defer(
-        command,
-        Destination {
-            core,
-            is_remote,
-            wants_copy,
-        },
-        format,
-        replier,
-    );
+    pipeline.defer(command, Destination { core, wants_copy }, format, replier);
 }

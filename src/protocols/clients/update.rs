@@ -6,6 +6,7 @@
 //! updates to the same key.
 
 pub mod ahead;
+pub mod follower;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -78,13 +79,13 @@ pub fn job<F: 'static>(key: &[u8], decides: impl Decide, weight: usize) -> Job<F
     .naming(Some(footprint))
 }
 
-/// Runs an update as a job that waits for all earlier requests of its connection.
+/// Runs an update as a job that takes effect after all earlier requests of its connection.
 #[inline(never)]
 pub fn job_in_turn<F: 'static>(key: &[u8], decides: impl Decide, weight: usize) -> Job<F> {
-    let footprint = Footprint::Keys(vec![KeyHash::of(key)], Access::Write);
+    let footprint = Footprint::Keys(vec![KeyHash::of(key)], Access::Queued);
     let (key, decides) = (Box::<[u8]>::from(key), Arc::new(decides));
     Job::new(Operation::Put, weight, async move |steps| {
-        steps.wait_for_turn().await;
+        steps.wait_for_queue_turn().await;
         run(&key, &decides, steps).await;
     })
     .naming(Some(footprint))

@@ -47,7 +47,7 @@ const PIPELINE_BYTES_MAX: usize = 256 << 10;
 pub const PIPELINE_BYTES_KEPT: usize = 64 << 10;
 
 /// How the outcome of a command becomes a response. Each client protocol has one.
-pub trait Format: Copy {
+pub trait Format: Copy + 'static {
     /// The command, as latency metrics name it.
     fn operation(self) -> Operation;
 
@@ -278,7 +278,7 @@ struct Waiting<F> {
     /// Its place in [`Responses::bytes`].
     at: usize,
     command: CommandId,
-    /// If the command is [`Tentative`], the entry of its job.
+    /// If the command is [`Tentative`] or a follower, the entry of its job.
     job: Option<EntryId>,
     format: F,
     counted_as: CommandIndex,
@@ -290,8 +290,6 @@ struct Waiting<F> {
 #[derive(Clone, Copy, Debug)]
 pub struct Destination {
     pub core: CoreId,
-    /// Whether it may wait for other nodes there.
-    pub is_remote: bool,
     /// Whether it is a read that asks for a copy permit.
     pub wants_copy: bool,
 }
@@ -642,7 +640,7 @@ impl<F: Format> Pipeline<F> {
         replier: Option<Arc<dyn Replier>>,
     ) {
         if self.may_be_lone() {
-            let mut packed = self.schedule.pack(to.core, command, to.is_remote);
+            let mut packed = self.schedule.pack(to.core, command);
             if to.wants_copy {
                 packed.0.want_copy(0);
             }
@@ -653,7 +651,7 @@ impl<F: Format> Pipeline<F> {
             );
         }
         let trace = self.fanout.context;
-        let asked = self.schedule().add(to.core, command, to.is_remote, trace);
+        let asked = self.schedule().add(to.core, command, trace);
         if to.wants_copy {
             self.schedule.want_copy(asked);
         }

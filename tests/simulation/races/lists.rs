@@ -94,8 +94,8 @@ fn pushed(key: &[u8], present: Option<Present<'_>>, numbers: &[u8]) -> Made<'sta
     }
 }
 
-pub fn answer_query(request: &[u8], _: &[u8], item: Found<ValueView<'_>>) -> Option<Vec<u8>> {
-    (request != WHOLE).then(|| numbers(item.present()))
+pub fn answer_query(request: &[u8], _: &[u8], item: Present<'_>) -> Option<Vec<u8>> {
+    (request != WHOLE).then(|| numbers(item))
 }
 
 pub fn read_change(request: &[u8]) -> Option<Change<ValueIn<'static>>> {

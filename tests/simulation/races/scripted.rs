@@ -350,6 +350,21 @@ fn a_follower_gets_no_answer_from_before_it_began() -> bool {
     !matches!(race.attempts[second].came, Came::Unmet(_)) || race.value(a) == "first"
 }
 
+fn a_follower_outlives_the_clear_before_it() -> bool {
+    let (mut race, owners) = Race::with_value();
+    let node = (0..NODES).find(|node| !owners.contains(node)).unwrap();
+    race.start(node, append("+1"));
+    for owner in owners {
+        race.hop(node, owner, Delivery::Arrives);
+    }
+    let (now, version) = (race.now, Version::at(race.now).later(1));
+    race.nodes[node].local_mut().clear(version, now);
+    race.start(node, append("+2"));
+    race.come_to_rest();
+    race.nodes[owners[0]].local_mut().clear(version, now);
+    race.value(owners[0]).ends_with("+2")
+}
+
 fn an_owner_that_refused_has_the_write_before_the_reply() -> bool {
     [append("+1"), put("v+1")].into_iter().all(|ask| {
         [0, 1].into_iter().all(|refuses_first| {
@@ -380,8 +395,8 @@ fn queued_changes_share_a_write_and_keep_their_order() {
     let changes: Vec<_> = asks.map(|ask| race.start(node, ask)).collect();
     race.drain();
     assert_eq!(race.value(owners[0]), "vabcd");
-    // Two writes of two rounds, each with three owners.
-    assert_eq!(race.nodes[node].sent().1 - before, 12);
+    // One write of two rounds, each with three owners.
+    assert_eq!(race.nodes[node].sent().1 - before, 6);
     let came: Vec<_> = changes
         .iter()
         .map(|&change| race.attempts[change].came.clone())
@@ -405,7 +420,11 @@ fn queued_changes_share_a_write_and_keep_their_order() {
 
 type Scenario = fn() -> bool;
 
-const SCENARIOS: [(&str, Scenario); 11] = [
+const SCENARIOS: [(&str, Scenario); 12] = [
+    (
+        "JoinAcrossInvalidation",
+        a_follower_outlives_the_clear_before_it,
+    ),
     ("ForgetRefusals", a_refused_proposal_stays_refused),
     ("HintUncommitted", a_refused_proposal_leaves_no_hint),
     ("AcceptWhileCopying", an_empty_owner_accepts_no_proposal),
@@ -442,6 +461,7 @@ fn every_scenario_holds() {
 fn every_scenario_finds_its_fault() {
     use hypercache_data::mutation::{Mutation, plant};
     let faults = [
+        Mutation::JoinAcrossInvalidation,
         Mutation::ForgetRefusals,
         Mutation::HintUncommitted,
         Mutation::AcceptWhileCopying,

@@ -117,7 +117,7 @@ impl Coordinator {
     pub(super) fn lend(&mut self, batch: &mut Batch, index: usize, now: UnixMs) {
         let command = batch.command(index);
         let (hash, consistency) = (command.hash, command.consistency);
-        if !self.replica.answers_alone(&self.env, hash, consistency) {
+        if !command.action.reads() || !self.replica.answers_alone(&self.env, hash, consistency) {
             return;
         }
         let any_level = self.env.view.solo();

@@ -1,7 +1,7 @@
 //! Starts clients' commands, each in the part that runs it.
 
 use super::Coordinator;
-use super::order::overtakes;
+use super::order::{Admission, may_queue, overtakes};
 use crate::clock::UnixMs;
 use crate::cluster::env::{HeldBatch, found};
 use crate::cluster::outbox::Backlog;
@@ -35,11 +35,12 @@ impl Coordinator {
         None
     }
 
-    /// Starts the commands of a batch that have waited for its plain writes.
+    /// Starts the commands of a batch that have waited for earlier ones on their keys.
     pub(super) fn start_deferred(&mut self, slot: usize, now: UnixMs) {
         let Some(mut held) = self.env.operations.batches[slot].take() else {
             return;
         };
+        self.end_sharing(&mut held);
         let deferred = std::mem::take(&mut held.deferred);
         debug_assert!(
             held.open == 0 && deferred.is_sorted(),
@@ -52,6 +53,65 @@ impl Coordinator {
         self.env.operations.count_completed(slot);
     }
 
+    /// Concludes the commands that have shared the round trips of others. Defers those that have to start over.
+    fn end_sharing(&mut self, held: &mut HeldBatch) {
+        while let Some(sharing) = held.sharing.pop() {
+            let index = sharing.index;
+            let quorum = self.quorum_of(held.batch.command(index).hash);
+            held.batch
+                .end_sharing(sharing, self.env.local.origin(), quorum);
+            match held.batch.outcome(index) {
+                Some((key, outcome)) => self.count_read(key, &outcome),
+                None => held.deferred.push(index),
+            }
+        }
+        held.deferred.sort_unstable();
+    }
+
+    /// Counts the hit or the miss of a read that the writes around it have answered.
+    pub fn count_read(&mut self, key: &[u8], outcome: &Outcome<ValueView<'_>>) {
+        let is_hit = matches!(outcome, Outcome::Found(_) | Outcome::Computed(_));
+        if is_hit || matches!(outcome, Outcome::Missing) {
+            self.env.local.shard_mut().count_read(key, is_hit);
+        }
+    }
+
+    /// How many owners a change of a key needs.
+    pub fn quorum_of(&self, hash: KeyHash) -> usize {
+        Consistency::Quorum.needed(self.env.view.owners(hash.partition()).len())
+    }
+
+    /// Whether a command keeps its meaning as a change that follows others in its key's queue.
+    pub fn may_queue(&self, command: &Command<'_>) -> bool {
+        may_queue(&self.env, command)
+    }
+
+    /// Keeps a command behind the earlier ones on its key. Returns whether it starts now.
+    #[inline(never)]
+    fn admit(&mut self, held: &mut HeldBatch, index: usize, now: UnixMs) -> bool {
+        let (env, command) = (&self.env, held.batch.command(index));
+        let reads_locally = || {
+            self.replica
+                .answers_alone(env, command.hash, command.consistency)
+        };
+        let admission = self
+            .order
+            .admit(env, (&held.batch, index), &command, reads_locally);
+        match admission {
+            Admission::Start => {}
+            Admission::StartAsChange => held
+                .sharing
+                .push(held.batch.make_change(index, env.config.answer_query)),
+            Admission::ReadFromWrite(write) => {
+                let end_of = |expires_at| env.end_of(command.key, expires_at, now);
+                held.sharing
+                    .push(held.batch.read_from_write((index, write), end_of, now));
+            }
+            Admission::Defer => held.deferred.push(index),
+        }
+        matches!(admission, Admission::Start | Admission::StartAsChange)
+    }
+
     #[inline]
     fn start_each(
         &mut self,
@@ -61,39 +121,32 @@ impl Coordinator {
         now: UnixMs,
     ) {
         let answer = self.env.config.answer_query;
-        let batch = &mut *held.batch;
         self.order.clear();
-        self.env.operations.allowed = match batch.is_small() {
+        self.env.operations.allowed = match held.batch.is_small() {
             true => Backlog::Long,
             false => Backlog::Short,
         };
         for index in indices {
+            let batch = &*held.batch;
             if index.is_multiple_of(PREFETCHED_MAX) && index + 1 < batch.len() {
                 let mut hashes = [KeyHash(0); PREFETCHED_MAX];
                 let count = batch.hashes_from(index, &mut hashes);
                 self.env.local.shard().prefetch(&hashes[..count]);
                 self.replica.promises().prefetch(&hashes[..count]);
             }
-            if batch.is_finished(index) {
+            if batch.is_finished(index) || self.order.is_waiting() && !self.admit(held, index, now)
+            {
                 continue;
             }
-            let command = batch.command(index);
-            let Command {
-                hash, consistency, ..
-            } = command;
-            let reads_locally = || self.replica.answers_alone(&self.env, hash, consistency);
-            if self.order.defers(&command, reads_locally) {
-                held.deferred.push(index);
-                continue;
-            }
+            let batch = &mut *held.batch;
             debug_assert!(
                 !overtakes(batch, index, &held.deferred),
                 "it would overtake a command on its key"
             );
-            let is_plain_write = matches!(command.action, Action::Put { .. } | Action::Delete);
+            let command = batch.command(index);
             let delayed = self.env.counters.writes_delayed;
             self.env.operations.context = batch.context(index);
-            match self.start(command, (slot, index), now) {
+            match self.start(&command, (slot, index), now) {
                 Some(outcome) => {
                     batch.finish_read(index, outcome, answer);
                     if batch.wants_copy(index) {
@@ -101,12 +154,12 @@ impl Coordinator {
                     }
                 }
                 None => {
+                    if index + 1 < batch.len() {
+                        self.order
+                            .note(&command, self.env.counters.writes_delayed == delayed);
+                    }
                     batch.forwarded(index);
                     held.open += 1;
-                    if is_plain_write {
-                        let is_sent = self.env.counters.writes_delayed == delayed;
-                        self.order.note_write(hash, consistency, is_sent);
-                    }
                 }
             }
         }
@@ -158,7 +211,7 @@ impl Coordinator {
 
     fn start(
         &mut self,
-        command: Command<'_>,
+        command: &Command<'_>,
         place: (usize, usize),
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
@@ -166,7 +219,7 @@ impl Coordinator {
             return Some(Outcome::Joining);
         }
         let (partition, level) = (command.hash.partition(), command.consistency);
-        if self.is_fenced(&command, now) {
+        if self.is_fenced(command, now) {
             if level == Consistency::One && matches!(command.action, Action::Get | Action::Query(_))
             {
                 self.env.counters.ownerless_misses += 1;
@@ -177,29 +230,29 @@ impl Coordinator {
             return Some(Outcome::TooFewOwners { reached: 0, needed });
         }
         match command.action {
-            Action::Get | Action::Query(_) => self.start_read(&command, place, now),
+            Action::Get | Action::Query(_) => self.start_read(command, place, now),
             Action::Lease(ask)
                 if level == Consistency::One
                     || self.replica.answers_alone(&self.env, command.hash, level) =>
             {
                 self.quorum
-                    .start_lease(&mut self.env, &self.replica, &command, ask, place, now)
+                    .start_lease(&mut self.env, &self.replica, command, ask, place, now)
             }
             // The lease is requested when the read has ended.
-            Action::Lease(ask) => match self.start_read(&command, place, now)? {
+            Action::Lease(ask) => match self.start_read(command, place, now)? {
                 Outcome::TooFewOwners { reached, needed } => {
                     Some(Outcome::TooFewOwners { reached, needed })
                 }
                 // This node is the only owner.
-                _ => Some(lease_here(&mut self.env, &command, ask, now)),
+                _ => Some(lease_here(&mut self.env, command, ask, now)),
             },
             Action::Put { .. } | Action::Delete => {
                 self.quorum
-                    .start_write(&mut self.env, &self.replica, &command, place, now)
+                    .start_write(&mut self.env, &self.replica, command, place, now)
             }
             Action::Change(..) => {
                 self.paxos
-                    .start_change(&mut self.env, &self.replica, &command, place, now)
+                    .start_change(&mut self.env, &self.replica, command, place, now)
             }
         }
     }

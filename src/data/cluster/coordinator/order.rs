@@ -1,23 +1,46 @@
-//! Keeps a batch's commands on one key in their order.
+//! Keeps a batch's commands on one key in their order, and lets them share round trips.
 //!
-//! A plain write can be restamped, which would put it after the commands that follow it: `SET` and
-//! `EXPIRE` would leave a key without its TTL. So those are deferred until the write has ended. Two kinds
-//! need not be:
+//! | behind | a read | a plain write | a change |
+//! |---|---|---|---|
+//! | a read that waits for other nodes | starts | is deferred | is deferred |
+//! | a plain write | starts if this core answers it, or else shares | starts if it has the same level | is deferred |
+//! | a change | shares | shares | starts |
 //!
-//! - A plain write at the same level. The earlier one is then never sent again, and takes effect just
-//!   before it (`quorum::writes`).
-//! - A read that this core answers from the item that the write has just stored.
+//! A deferred command starts once all that have started have ended. Otherwise a read that is repeated would see a later
+//! write. And a plain write can be restamped, which would put it after the commands that follow it: `SET` and
+//! `EXPIRE` would leave a key without its TTL. One that another plain write follows is never sent again, and takes effect
+//! just before that one (`quorum::writes`).
+//!
+//! A command [shares](crate::commands::batch::Sharing) only if a later write of its key would have to wait for it. The
+//! last ones are deferred, which costs less CPU.
 
+use crate::cluster::env::Env;
+use crate::cluster::protocol::Feature;
+use crate::cluster::quorum::writes::attributes_of;
 use crate::commands::{Action, Batch, Command, Consistency};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 
+/// How a command keeps its place behind the earlier ones on its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    Start,
+    StartAsChange,
+    /// It returns the value of the plain write with this index.
+    ReadFromWrite(usize),
+    Defer,
+}
+
 /// The keys of one batch that later commands may have to wait for.
 #[derive(Debug, Default)]
 pub(super) struct KeyOrder {
-    /// The keys with a plain write in progress.
+    /// Whether any command is in progress.
+    is_waiting: bool,
+    /// The keys with a read, a plain write or a change in progress.
+    reading: Vec<KeyHash>,
     writing: Vec<KeyHash>,
-    /// The level of those writes, if they all have the same.
+    changing: Vec<KeyHash>,
+    /// The level of those plain writes, if they all have the same.
     level: Option<Consistency>,
     /// Whether one of them has not been sent yet.
     has_unsent: bool,
@@ -26,42 +49,119 @@ pub(super) struct KeyOrder {
 }
 
 impl KeyOrder {
+    #[inline]
     pub(super) fn clear(&mut self) {
-        self.writing.clear();
-        self.deferred.clear();
-        self.has_unsent = false;
+        if std::mem::take(&mut self.is_waiting) {
+            let lists = [
+                &mut self.reading,
+                &mut self.writing,
+                &mut self.changing,
+                &mut self.deferred,
+            ];
+            lists.into_iter().for_each(Vec::clear);
+            self.has_unsent = false;
+        }
     }
 
-    /// Records a plain write that waits.
-    #[inline]
-    pub(super) fn note_write(&mut self, hash: KeyHash, level: Consistency, is_sent: bool) {
-        self.level = (self.writing.is_empty() || self.level == Some(level)).then_some(level);
-        self.has_unsent |= !is_sent;
-        self.writing.push(hash);
+    /// Records a command that waits.
+    pub(super) fn note(&mut self, command: &Command<'_>, is_sent: bool) {
+        self.is_waiting = true;
+        let keys = match command.action {
+            Action::Get | Action::Query(_) | Action::Lease(_) => &mut self.reading,
+            Action::Change(..) => &mut self.changing,
+            Action::Put { .. } | Action::Delete => {
+                let level = Some(command.consistency);
+                self.level = level.filter(|_| self.writing.is_empty() || self.level == level);
+                self.has_unsent |= !is_sent;
+                &mut self.writing
+            }
+        };
+        keys.push(command.hash);
     }
 
-    /// Whether the next command has to be deferred. `reads_locally` says if this core would answer a read.
+    /// Whether the next command has to be [admitted](Self::admit).
     #[inline]
-    pub(super) fn defers(
+    pub(super) fn is_waiting(&self) -> bool {
+        self.is_waiting
+    }
+
+    /// Decides how the command at `index` begins. `reads_locally` says if this core would answer a read.
+    pub(super) fn admit(
         &mut self,
+        env: &Env,
+        (batch, index): (&Batch, usize),
         command: &Command<'_>,
         reads_locally: impl Fn() -> bool,
-    ) -> bool {
-        if self.writing.is_empty() || planted(Mutation::OvertakeWrite) {
-            return false;
+    ) -> Admission {
+        let Command {
+            hash,
+            ref action,
+            consistency,
+            ..
+        } = *command;
+        if self.deferred.contains(&hash) {
+            return Admission::Defer;
         }
-        if self.deferred.contains(&command.hash) {
-            return true;
-        }
-        let may_follow = match command.action {
-            Action::Put { .. } | Action::Delete => self.level == Some(command.consistency),
-            Action::Get | Action::Query(_) => !self.has_unsent && reads_locally(),
-            Action::Lease(_) | Action::Change(..) => false,
+        let is_writing = || self.writing.contains(&hash) && !planted(Mutation::OvertakeWrite);
+        let admission = match action {
+            _ if !action.reads()
+                && self.reading.contains(&hash)
+                && !planted(Mutation::OvertakeRead) =>
+            {
+                Admission::Defer
+            }
+            Action::Change(..) if is_writing() => Admission::Defer,
+            Action::Change(..) => Admission::Start,
+            _ if self.changing.contains(&hash) => {
+                match may_queue(env, command) && batch.is_written_later(index) {
+                    true => Admission::StartAsChange,
+                    false => Admission::Defer,
+                }
+            }
+            Action::Put { .. } | Action::Delete if self.level == Some(consistency) => {
+                Admission::Start
+            }
+            _ if !is_writing() => Admission::Start,
+            Action::Get | Action::Query(_) if !self.has_unsent && reads_locally() => {
+                Admission::Start
+            }
+            Action::Get | Action::Query(_) if batch.is_written_later(index) => {
+                let write = batch.previous_write(index);
+                let write = write.filter(|&it| answers(&batch.command(it), consistency));
+                write.map_or(Admission::Defer, Admission::ReadFromWrite)
+            }
+            _ => Admission::Defer,
         };
-        let defers = !may_follow && self.writing.contains(&command.hash);
-        self.deferred.extend(defers.then_some(command.hash));
-        defers
+        self.deferred
+            .extend((admission == Admission::Defer).then_some(hash));
+        admission
     }
+}
+
+/// Whether a command keeps its meaning as a change that follows others in its key's queue.
+pub(super) fn may_queue(env: &Env, command: &Command<'_>) -> bool {
+    let level = command.consistency;
+    env.view.supports(Feature::QueuedReads)
+        && match &command.action {
+            Action::Get | Action::Query(_) => level != Consistency::All,
+            Action::Lease(_) => false,
+            // As a change, it could be refused for lack of room among the kept items.
+            Action::Put { attributes, .. } if attributes_of(attributes).is_kept() => false,
+            Action::Put { .. } | Action::Delete => {
+                matches!(level, Consistency::Quorum | Consistency::Linearizable)
+            }
+            Action::Change(condition, change) => !change.needs_version(*condition),
+        }
+}
+
+/// Whether a command is a plain write that reaches the owners which a read at `level` needs.
+fn answers(write: &Command<'_>, level: Consistency) -> bool {
+    matches!(write.action, Action::Put { .. } | Action::Delete)
+        && match write.consistency {
+            Consistency::One => level == Consistency::One,
+            Consistency::Quorum | Consistency::Linearizable => level != Consistency::All,
+            Consistency::All => true,
+        }
 }
 
 /// Whether a command may not start yet, judged by its batch alone. It looks only a few commands back.

@@ -130,11 +130,20 @@ impl Env {
         let bytes = value.bytes();
         let takes_patches =
             bytes.len() >= self.config.rope_bytes_min && attributes.allow_string_patch();
+        let shared = match value {
+            ValueView::Shared(shared) => Some(shared),
+            _ => None,
+        };
         Present {
             version: stamp.0,
+            origin: Some(stamp.1),
             value: bytes,
             rope: value.rope(),
-            base: takes_patches.then_some(Base { stamp, bytes }),
+            base: takes_patches.then_some(Base {
+                stamp,
+                bytes,
+                shared,
+            }),
             attributes,
             expires_at,
         }

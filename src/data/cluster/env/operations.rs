@@ -8,6 +8,7 @@ use super::links::Call;
 use crate::clock::{SteadyMs, UnixMs};
 use crate::cluster::outbox::Backlog;
 use crate::commands::AnswerQuery;
+use crate::commands::batch::Sharing;
 use crate::commands::{Batch, LeaseAsk, Outcome, ReplyTo};
 use crate::store::{ItemView, ValueView};
 use crate::trace_context::Context;
@@ -23,8 +24,10 @@ pub struct HeldBatch {
     /// `None` if this core started the operation itself.
     pub reply_to: Option<ReplyTo>,
     pub open: usize,
-    /// Commands that start once none is open, because they follow a plain write of their key.
+    /// Commands that start once none is open, because they follow another on their key.
     pub deferred: Vec<usize>,
+    /// Commands that get their outcomes just before that.
+    pub sharing: Vec<Sharing>,
     /// Plain writes that share the outcome of a later command, each with that command.
     overwritten: Vec<(usize, usize)>,
 }
@@ -36,6 +39,7 @@ impl HeldBatch {
             reply_to,
             open,
             deferred: Vec::new(),
+            sharing: Vec::new(),
             overwritten: Vec::new(),
         }
     }
@@ -275,7 +279,7 @@ impl Operations {
             return;
         }
         held.finish_overwritten();
-        if !held.deferred.is_empty() {
+        if !held.deferred.is_empty() || !held.sharing.is_empty() {
             self.resumable.push(slot);
         } else if let Some(held) = self.batches[slot].take() {
             self.batches_free.push(slot);

@@ -53,6 +53,7 @@ impl ChangeWork {
         now: UnixMs,
     ) -> Option<Result<Made<'a>, Unchanged>> {
         match self.delegated(env, command) {
+            None if self.delegates_for_followers(env, command, now) => None,
             None => make(env, command, self.survey.newest.as_ref(), now),
             decided => decided,
         }

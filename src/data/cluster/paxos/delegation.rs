@@ -19,7 +19,7 @@ use crate::cluster::replica::runs::{Decision, put_change, read_result};
 use crate::cluster::view::NodeIx;
 use crate::collections::patch::{HEAD_BYTES, Head};
 use crate::commands::change::{Made, Unchanged};
-use crate::commands::{Action, Change, Transact, WHOLE};
+use crate::commands::{Action, Change, Command, Transact, WHOLE};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, Heat};
 
@@ -29,6 +29,7 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 impl ChangeWork {
     /// The first change's decision, if an owner has computed it from the newest item.
     pub(super) fn delegated(&mut self, env: &Env, first: &Request<'_>) -> Option<Decision> {
+        let count = self.count_followers(first);
         let delegation = self.round.delegation.as_mut()?;
         let newest = self.survey.newest.as_ref().map(Best::stamp);
         let answer = delegation.answer.as_ref();
@@ -40,7 +41,7 @@ impl ChangeWork {
         };
         // A reply counts only with the write of the same run, so both are taken over in one step.
         let (mut reader, mut decisions) = (Reader(results), VecDeque::new());
-        let followers = (0..self.survey.followers).map_while(|at| follower(env, first, at));
+        let followers = (0..count).map_while(|at| follower(env, first, at));
         let actions = followers.map(|command| command.action);
         for action in [first.action.map(Clone::clone)].into_iter().chain(actions) {
             let Ok((decision, report)) = read_result(&mut reader) else {
@@ -55,6 +56,26 @@ impl ChangeWork {
         }
         delegation.decisions = Some(decisions);
         delegation.next()
+    }
+
+    /// Whether an owner should compute a change that could do with a stub, because its followers cannot.
+    pub(super) fn delegates_for_followers(
+        &self,
+        env: &Env,
+        first: &Request<'_>,
+        now: UnixMs,
+    ) -> bool {
+        let is_stub = |it: &Best| it.is_stub() && it.is_visible(now);
+        let may_delegate = |command: &Command<'_>| {
+            matches!(&command.action, Action::Change(condition, change)
+                if !change.has_sources() && put_change(&mut Vec::new(), *condition, change))
+        };
+        let needs_elements = |command: Command<'_>| matches!(command.action, Action::Change(_, Change::Decided(it)) if it.needs_elements());
+        self.survey.newest.as_ref().is_some_and(is_stub)
+            && (0..self.count_followers(first))
+                .map_while(|at| follower(env, first, at).filter(may_delegate))
+                .any(needs_elements)
+            && may_delegate(first)
     }
 
     /// Gets what the operation needs of the newest item's value, which is on other nodes.
@@ -83,7 +104,8 @@ impl ChangeWork {
         let op = match &first.action {
             Action::Query(request) => PeerOp::Query(op(request.bytes())),
             Action::Change(condition, change) if put_change(&mut request, *condition, change) => {
-                for follower in (0..self.survey.followers).map_while(|at| follower(env, first, at))
+                for follower in
+                    (0..self.count_followers(first)).map_while(|at| follower(env, first, at))
                 {
                     let has_room = request.len() < REQUEST_BYTES_MAX;
                     if !matches!(&follower.action, Action::Change(condition, change) if has_room && put_change(&mut request, *condition, change))

@@ -9,21 +9,27 @@
 //!   even those that changed nothing. Otherwise nothing was written, and each gets its own turn.
 //! - If the first change finds its condition unmet, so may its followers, on the same proven item.
 //!   They must have been queued before the owners were asked.
-//! - A change that depends on the item's version ends the group: that version is not known yet.
-//!   So does a slow script.
+//! - A write also takes *late* followers, which were queued during its Prepare round. It takes effect after they
+//!   began, and a quorum that has stored a newer write meanwhile refuses it. But an invalidation meanwhile would cover them.
+//! - A change that needs the version of a stored item ends the group. So does a slow script.
 
 use super::making::{content, make};
 use super::protection::protect;
-use super::state::{Ballot, ChangeWork, Group, Request};
+use super::state::{Ballot, ChangeWork, Request};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::Env;
+use crate::cluster::replica::promises::TURN_MS;
 use crate::commands::change::{Made, Present, Unchanged};
 use crate::commands::{Action, Command, Outcome, Series};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Resident, ValueView};
 
 /// Maximum followers of one change.
-const FOLLOWERS_MAX: usize = 64;
+const FOLLOWERS_MAX: usize = 128;
+/// The same for a transaction on several keys.
+const TRANSACTION_FOLLOWERS_MAX: usize = 64;
+/// A contended key's ballot is often just above its item. So it leaves versions for this many late followers.
+const LATE_VERSIONS: usize = 8;
 /// Maximum bytes of values that a group's followers work on. It bounds how long they hold the core.
 const WORKED_BYTES_MAX: usize = 4 << 20;
 
@@ -31,33 +37,50 @@ impl ChangeWork {
     /// How many of the changes that are queued by now may join the group.
     pub(super) fn count_followers(&self, first: &Request<'_>) -> usize {
         match self.op.queued {
+            true if self.transaction.is_some() => first
+                .queues
+                .followers(self.hash)
+                .min(TRANSACTION_FOLLOWERS_MAX),
             true => first.queues.followers(self.hash).min(FOLLOWERS_MAX),
             false => 0,
         }
     }
 
-    /// Stamps the versions of the group's changes, and then the ballot.
-    pub(super) fn stamp_ballot(&mut self, env: &mut Env, now: UnixMs) {
+    /// How many followers a write may take now, with the late ones.
+    fn count_followers_of_write(&self, env: &Env, first: &Request<'_>, now: UnixMs) -> usize {
+        let is_valid = self.survey.invalidations == env.local.invalidations()
+            || planted(Mutation::JoinAcrossInvalidation);
+        // Leases rely on a write's version being close to the time when it began.
+        let is_recent = || self.ballot.version.later(TURN_MS) >= Version::at(now);
+        match self.count_followers(first) {
+            queued if queued > self.survey.followers && is_valid && is_recent() => queued,
+            _ => self.survey.followers,
+        }
+    }
+
+    /// Stamps the ballot, and leaves versions below it for the group's changes.
+    pub(super) fn stamp_ballot(&mut self, env: &mut Env, has_rivals: bool, now: UnixMs) {
         env.local.observe(self.op.outbid_by);
         debug_assert!(
             self.ballot.promised.is_empty(),
             "the last ballot is used or withdrawn"
         );
-        let mut group = Group::default();
-        if self.survey.followers > 0 {
+        if let count @ 1.. = self.survey.followers + LATE_VERSIONS * usize::from(has_rivals) {
             // Use adjacent versions: a stamp each would exhaust a millisecond's versions after a clear.
             let first = env.local.stamp_conditional(now);
-            let versions = std::iter::successors(Some(first), |it| Some(it.next().conditional()));
-            group.versions.extend(versions.take(self.survey.followers));
-        }
-        if let Some(&last) = group.versions.last() {
-            env.local.observe(last);
+            let last = Version::new(first.get() + 2 * (count as u64 - 1));
+            env.local.observe(last.unwrap_or(first));
         }
         self.ballot = Ballot {
             version: env.local.stamp_conditional(now),
-            group,
             ..Ballot::default()
         };
+    }
+
+    /// The conditional version that lies `count` such versions below the ballot.
+    pub(super) fn version_before_ballot(&self, count: usize) -> Version {
+        let version = self.ballot.version.get().saturating_sub(2 * count as u64);
+        Version::new(version).unwrap_or_default()
     }
 
     /// Runs the followers on the first change's result, and returns the item to write.
@@ -68,15 +91,15 @@ impl ChangeWork {
         made: Made<'a>,
         now: UnixMs,
     ) -> Made<'a> {
-        let old = self.survey.newest.as_ref().map(|newest| newest.version);
-        let (versions, size) = (&self.ballot.group.versions, self.survey.followers);
-        let versions = versions.iter().copied().filter(|&new| Some(new) > old);
-        let mut versions = versions.chain([self.ballot.version]).peekable();
-        let (Action::Change(_, change), Some(mut version), 1..) =
-            (&first.action, versions.next(), size)
-        else {
+        let size = self.count_followers_of_write(env, first, now);
+        let (Action::Change(_, change), 1..) = (&first.action, size) else {
             return made;
         };
+        let old = self.survey.newest.as_ref().map(|newest| newest.version);
+        let versions = (1..=size).rev().map(|it| self.version_before_ballot(it));
+        let versions = Vec::from_iter(versions.filter(|&new| Some(new) > old));
+        let mut versions = versions.into_iter().chain([self.ballot.version]).peekable();
+        let mut version = versions.next().unwrap_or(self.ballot.version);
         let mut outcomes = vec![change.outcome(version, made.number)];
         let (mut worked_bytes, mut was_slow) = (0, change.was_slow());
         let mut delegation = self.round.delegation.as_mut().filter(|it| it.has_decided());

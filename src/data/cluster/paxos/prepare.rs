@@ -50,6 +50,7 @@ impl ChangeWork {
             unasked: targets.all(),
             since: env.peers.wait_clock.now(),
             followers: self.count_followers(command),
+            invalidations: env.local.invalidations(),
             ..Survey::default()
         };
     }

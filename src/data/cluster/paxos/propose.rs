@@ -49,7 +49,7 @@ impl ChangeWork {
     ) -> Step {
         let (hash, key) = (request.hash, request.key);
         self.begin_asking(env, request);
-        self.stamp_ballot(env, now);
+        self.stamp_ballot(env, false, now);
         self.round.phase = Phase::Prepare;
         let me = self.survey.targets.bit(env.view.me());
         self.ask_to_promise(env, replica, request, me, now);
@@ -66,11 +66,7 @@ impl ChangeWork {
         }
         let newest = self.survey.newest.as_ref();
         // Absence is not proven up to any particular floor, so claim it for all older versions.
-        let absent = self
-            .ballot
-            .group
-            .first_version(self.ballot.version)
-            .previous();
+        let absent = self.version_before_ballot(self.survey.followers).previous();
         let op = ProposeOp {
             configuration: self.survey.configuration,
             base: newest.map_or((absent, Origin::DENIAL), |newest| newest.stamp()),

@@ -318,8 +318,8 @@ impl ChangeWork {
             first &= !self.spare_owner(env, command);
         }
         if round == Phase::Prepare {
-            self.stamp_ballot(env, now);
             let has_rivals = replica.lines().is_contended(self.hash);
+            self.stamp_ballot(env, has_rivals, now);
             // While nobody competes, the line would only cost a round trip.
             let skips_line = self.transaction.is_none() && !self.op.is_contended && !has_rivals;
             if !std::mem::take(&mut self.op.has_turn) && !skips_line {

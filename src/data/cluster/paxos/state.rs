@@ -67,6 +67,8 @@ pub(super) struct Operation {
     pub(super) works_on_parts: bool,
     /// The operation that this transaction clears the way for.
     pub(super) resumes: Option<Call>,
+    /// Whether it is a change that [stands for a read](crate::commands::QueuedRead).
+    pub(super) is_queued_read: bool,
     /// Whether it exists to announce an expiry.
     pub(super) is_expiry: bool,
     /// The key events of its last decision, to announce once that is committed.
@@ -98,6 +100,8 @@ pub(super) struct Survey {
     pub(super) since: SteadyMs,
     /// How many followers were queued then.
     pub(super) followers: usize,
+    /// The count of [invalidations](crate::cluster::LocalStore::invalidations) then.
+    pub(super) invalidations: u32,
     pub(super) newest: Option<Best>,
     /// Owners that hold the partition.
     pub(super) held: OwnerSet,
@@ -270,18 +274,11 @@ impl Delegation {
 /// A change's followers.
 #[derive(Debug, Default)]
 pub(super) struct Group {
-    /// Stamped just before the ballot, one for each follower.
-    pub(super) versions: Vec<Version>,
     /// The outcome of every member, the first change included. Empty if it has no followers.
     pub(super) outcomes: Vec<Outcome<ValueView<'static>>>,
 }
 
 impl Group {
-    /// The lowest version that the group's write gives to a change.
-    pub(super) fn first_version(&self, ballot: Version) -> Version {
-        self.versions.first().copied().unwrap_or(ballot)
-    }
-
     /// How many changes share the write. 0 if the first is alone.
     pub(super) fn members(&self) -> usize {
         self.outcomes.len()

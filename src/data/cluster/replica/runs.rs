@@ -20,6 +20,7 @@
 //! What varies in length follows a u32. An expiry of `u64::MAX` is none.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use super::{Replica, shown};
 use crate::bytes::{Malformed, Reader, put_part};
@@ -27,6 +28,7 @@ use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::{Env, Stamp};
 use crate::cluster::message::{Answer, Held, HeldBody, QueryOp};
 use crate::commands::change::{Made, Unchanged};
+use crate::commands::queued_read::{DELEGATED_READ, QueuedRead};
 use crate::commands::transaction::Writes;
 use crate::commands::{Change, Condition, Event, Series};
 use crate::hash::KeyHash;
@@ -39,6 +41,9 @@ const RESULTS_BYTES_MAX: usize = 1 << 20;
 
 /// In the first byte of a result.
 const HAS_EVENTS: u8 = 128;
+
+/// The first byte of a change's own request that only sets an expiry. No protocol's change begins with it.
+const DELEGATED_TOUCH: u8 = DELEGATED_READ - 1;
 
 /// What a change has made of its key.
 pub type Decision = Result<Made<'static>, Unchanged>;
@@ -74,13 +79,39 @@ pub fn put_change(out: &mut Vec<u8>, condition: Condition, change: &Change<Value
     true
 }
 
-fn read_change(env: &Env, reader: &mut Reader<'_>) -> Option<Change<ValueIn<'static>>> {
-    Some(match reader.u8().ok()? {
-        0 => (env.config.read_change)(reader.part().ok()?)?,
-        _ => Change::Touch {
-            expires_at: reader.optional_time().ok()?,
-        },
-    })
+/// [`Decide::delegate`](crate::commands::change::Decide::delegate) for a decision that only makes `change`.
+pub fn delegate_change(
+    out: &mut Vec<u8>,
+    condition: Condition,
+    change: &Change<ValueIn<'_>>,
+) -> bool {
+    match (condition, change) {
+        (Condition::Any, Change::Decided(decides)) => decides.delegate(out),
+        (Condition::Present, Change::Touch { expires_at }) => {
+            out.push(DELEGATED_TOUCH);
+            put_expiry(out, *expires_at);
+            true
+        }
+        _ => false,
+    }
+}
+
+fn read_change(env: &Env, key: &[u8], reader: &mut Reader<'_>) -> Option<Change<ValueIn<'static>>> {
+    if reader.u8().ok()? != 0 {
+        let expires_at = reader.optional_time().ok()?;
+        return Some(Change::Touch { expires_at });
+    }
+    match reader.part().ok()? {
+        [DELEGATED_READ, request @ ..] => {
+            let read = QueuedRead::delegated(key, request, env.config.answer_query);
+            Some(Change::Decided(Arc::new(read)))
+        }
+        [DELEGATED_TOUCH, expiry @ ..] => {
+            let expires_at = Reader(expiry).optional_time().ok()?;
+            Some(Change::Touch { expires_at })
+        }
+        request => (env.config.read_change)(request),
+    }
 }
 
 fn put_result(out: &mut Vec<u8>, decision: Option<&Made<'_>>, report: &[u8], has_events: bool) {
@@ -272,7 +303,7 @@ impl Replica {
         let stored = env.present_here(item);
         while !was_slow
             && results.len() < RESULTS_BYTES_MAX
-            && let Some(change) = read_change(env, &mut reader)
+            && let Some(change) = read_change(env, op.key, &mut reader)
         {
             series.iter_mut().for_each(Series::catch_up);
             let present = match &series {

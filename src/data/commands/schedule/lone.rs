@@ -35,16 +35,11 @@ impl Batch {
 impl Schedule {
     /// Like [`Schedule::add`], but the schedule keeps nothing of the command.
     #[inline]
-    pub fn pack(
-        &self,
-        core: CoreId,
-        command: &Command<'_>,
-        is_remote: bool,
-    ) -> (Box<Batch>, Packed) {
+    pub fn pack(&self, core: CoreId, command: &Command<'_>) -> (Box<Batch>, Packed) {
         let mut batch = self.pool.take(core, 0);
         batch.push(command, None);
         let packed = Packed {
-            claim: Claim::of(command, is_remote),
+            claim: Claim::of(command),
             batch_bytes: batch.held(),
             value_bytes: batch.shared_bytes(0),
         };
@@ -86,8 +81,9 @@ impl Schedule {
             self.first,
             self.oldest,
             self.next_turn,
+            self.next_queue_turn,
             self.oldest_but_messages,
-        ) = (0, 0, 0, 0);
+        ) = (0, 0, 0, 0, 0);
         self.blockers.clear();
         let core = batch.as_ref().map(|it| it.target());
         let id = self.push_entry(Kind::Batch, batch);

@@ -16,7 +16,7 @@ fn change() -> Action<'static> {
 
 fn add(schedule: &mut Schedule, key: &str, action: Action<'_>) -> CommandId {
     let command = Command::new(key.as_bytes(), action, Consistency::One);
-    schedule.add(CORE, &command, true, None)
+    schedule.add(CORE, &command, None)
 }
 
 fn hash(key: &str) -> KeyHash {
@@ -34,7 +34,7 @@ fn waves(schedule: &mut Schedule) -> usize {
             match start {
                 Start::Batch(batch) => schedule.put_back(batch),
                 Start::Job(job) => schedule.end_job(job),
-                Start::Turn(_) => {}
+                Start::Turn(_) | Start::QueueTurn(_) => {}
             }
         }
     }
@@ -60,8 +60,8 @@ fn chains_on_different_keys_share_their_waves() {
         );
         schedule.add_job(&Footprint::Message, Order::default());
     }
-    // Three for each key, and one for all messages.
-    assert_eq!(waves(&mut schedule), 4);
+    // Two for each key, and one for all messages.
+    assert_eq!(waves(&mut schedule), 3);
 }
 
 #[test]
@@ -87,6 +87,26 @@ fn changes_of_a_busy_key_share_the_next_batch() {
     }
     schedule.put_back(first);
     assert_eq!(take_batch(&mut schedule).len(), 100);
+}
+
+#[test]
+fn commands_follow_a_busy_queue_and_then_return_to_batches() {
+    let mut schedule = schedule();
+    let footprint = Footprint::Keys(vec![hash("hot")], Access::Queued);
+    for _ in 0..2 {
+        assert!(!schedule.takes_follower(hash("hot")));
+        schedule.add_job(&footprint, Order::compound(false));
+    }
+    let (delete, mut followers) = (
+        Command::new(b"hot", change(), Consistency::Quorum),
+        Vec::new(),
+    );
+    while schedule.takes_follower(delete.hash) {
+        followers.push(schedule.add_follower(&delete, 10).0);
+    }
+    assert_eq!((followers.len(), waves(&mut schedule)), (64, 1));
+    followers.into_iter().for_each(|it| schedule.answered(it));
+    assert!(schedule.entries.is_empty() && schedule.bytes() == 0);
 }
 
 #[test]
@@ -124,7 +144,6 @@ struct Request {
     keys: Vec<KeyHash>,
     partition: Option<PartitionId>,
     access: Access,
-    is_change: bool,
     is_message: bool,
     rank: Rank,
 }
@@ -134,10 +153,17 @@ impl Request {
         self.keys.contains(&hash) || self.partition == Some(hash.partition())
     }
 
+    fn shares_queue_with(&self, other: &Self) -> bool {
+        [self.access, other.access] == [Access::Queued; 2] && self.keys == other.keys
+    }
+
     /// Whether it may start before `earlier` has ended.
     fn may_overlap(&self, earlier: &Self) -> bool {
         if self.is_message {
             return earlier.is_message;
+        }
+        if self.shares_queue_with(earlier) {
+            return true;
         }
         if self.access != Access::Read && earlier.rank < self.rank && !earlier.is_message {
             return false;
@@ -146,10 +172,8 @@ impl Request {
         if !meets(self, earlier) && !meets(earlier, self) {
             return true;
         }
-        // The coordinator keeps these orders within a batch.
-        let is_kept = (self.is_change || !earlier.is_change) && earlier.access == Access::Write;
-        self.access == earlier.access && self.access != Access::Write
-            || self.entry == earlier.entry && is_kept
+        // The coordinator keeps the order within a batch.
+        self.access == earlier.access && self.access != Access::Write || self.entry == earlier.entry
     }
 }
 
@@ -187,7 +211,6 @@ fn add_random(schedule: &mut Schedule, random: &mut impl FnMut(usize) -> usize) 
                 hash: first,
                 ..command
             },
-            true,
             None,
         )
     });
@@ -206,7 +229,6 @@ fn add_random(schedule: &mut Schedule, random: &mut impl FnMut(usize) -> usize) 
         keys,
         partition,
         access,
-        is_change: kind >= 10,
         is_message: kind == 0,
         rank,
     }
@@ -239,6 +261,17 @@ fn random_requests_keep_their_orders_and_all_end() {
                     Start::Batch(batch) => (EntryId(batch.slot), Some(batch), false),
                     Start::Job(job) => (job, None, false),
                     Start::Turn(job) => (job, None, true),
+                    Start::QueueTurn(job) => {
+                        let index = requests.iter().position(|it| it.entry == job).unwrap();
+                        let mut open = requests[..index]
+                            .iter()
+                            .filter(|it| !ended.contains(&it.entry));
+                        assert!(
+                            open.all(|it| it.shares_queue_with(&requests[index])),
+                            "{name}"
+                        );
+                        continue;
+                    }
                 };
                 for (index, request) in requests.iter().enumerate().filter(|it| it.1.entry == entry)
                 {

@@ -53,6 +53,17 @@ impl Shard {
         found.map(|(id, _)| self.slab.item(id).view())
     }
 
+    /// Counts a read that the writes around it have answered.
+    pub fn count_read(&mut self, key: &[u8], is_hit: bool) {
+        self.stats.gets += 1;
+        self.stats.hits += u64::from(is_hit);
+        if namespace::may_be_named(key) {
+            let usage = &mut self.accounts.of(key).usage;
+            usage.hits += u64::from(is_hit);
+            usage.misses += u64::from(!is_hit);
+        }
+    }
+
     /// Counts a read that this core answered from its copy of another core's item.
     #[inline]
     pub fn count_copy_hit(&mut self, key: &[u8]) {

@@ -34,10 +34,7 @@ pub fn action(condition: Condition, change: Change<ValueIn<'_>>) -> Action<'_> {
     let Condition::Version(_) = condition else {
         return Action::Change(condition, change);
     };
-    let change = change.map(|value| match value {
-        ValueIn::Bytes(bytes) => Arc::from(*bytes),
-        ValueIn::Shared(bytes) => Arc::clone(bytes),
-    });
+    let change = change.map(ValueIn::to_shared);
     Action::Change(
         Condition::Any,
         Change::Decided(Arc::new(IfCas { condition, change })),
@@ -52,6 +49,10 @@ struct IfCas {
 }
 
 impl Decide for IfCas {
+    fn needs_version(&self) -> bool {
+        false
+    }
+
     fn needs_elements(&self) -> bool {
         false
     }
@@ -74,6 +75,10 @@ pub struct Touch {
 }
 
 impl Decide for Touch {
+    fn needs_version(&self) -> bool {
+        false
+    }
+
     fn needs_elements(&self) -> bool {
         false
     }

@@ -61,6 +61,10 @@ impl Revise {
 }
 
 impl Decide for Revise {
+    fn needs_version(&self) -> bool {
+        false
+    }
+
     fn needs_elements(&self) -> bool {
         false
     }

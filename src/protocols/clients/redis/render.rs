@@ -8,6 +8,8 @@ use super::reply::{
 };
 use super::time::{ExpiryUnit, Moment};
 use crate::clients::collections::type_name;
+use crate::clock::Origin;
+use crate::commands::change::Present;
 use crate::commands::{Found, LeaseToken, Outcome};
 use crate::server::pipeline::Format;
 use crate::server::{ApiError, Context, Responses};
@@ -162,6 +164,17 @@ pub fn over_budget(responses: &mut Responses) {
     Error::from(ApiError::over_budget()).answer(responses);
 }
 
+fn found(present: Present<'_>) -> Outcome<ValueView<'_>> {
+    Outcome::Found(Found {
+        value: ValueView::Bytes(present.value),
+        attributes: Some(ValueView::Bytes(present.attributes.bytes())),
+        version: present.version,
+        // A placeholder: no reply includes the origin.
+        origin: Origin(0),
+        expires_at: present.expires_at,
+    })
+}
+
 impl RedisFormat {
     /// Appends the reply to a command inside a script or transaction.
     pub fn push(
@@ -175,6 +188,23 @@ impl RedisFormat {
         std::mem::swap(&mut responses.bytes, out);
         self.write_rare(key, outcome, &mut responses, moment);
         *out = responses.bytes;
+    }
+
+    /// Like [`RedisFormat::push`], for a read of an item that a change would get.
+    pub fn push_read(
+        self,
+        key: &[u8],
+        present: Option<Present<'_>>,
+        moment: &Moment,
+        out: &mut Vec<u8>,
+    ) {
+        match (present.and_then(|it| it.string()), self.reply) {
+            (Some(string), Reply::Length) => push_integer(out, string.size() as i64),
+            (Some(string), Reply::Part { first, last }) => {
+                push_bulk(out, &string.read(part(string.size(), first, last)));
+            }
+            _ => self.push(key, present.map_or(Outcome::Missing, found), moment, out),
+        }
     }
 
     fn write_rare(

@@ -3,7 +3,8 @@
 //! Only its decision shows whether that is allowed. If not, the write is *put off*: it changes nothing,
 //! and is decided again later. That happens in three cases:
 //!
-//! - It must follow all earlier requests, like a script that releases a lock ([`RunAhead`]).
+//! - It must follow all earlier requests, like a script that releases a lock ([`RunAhead`]). That script need not wait
+//!   for those in its key's queue, because it takes effect after them anyway.
 //! - Its reply is large, and the node has little memory for replies that wait, or
 //!   [none for it even in its turn](crate::clients::reply_memory).
 //! - The write before it on its key was put off. Writes of one key do not wait for each other's outcomes,
@@ -11,6 +12,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::{Shared, command, hashed_command};
 use crate::budget::{CoreBudget, OverBudget};
@@ -21,10 +23,10 @@ use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::order::Rank;
 use crate::commands::{CommandId, Outcome};
 use crate::hash::KeyHash;
-use crate::server::pipeline::{Decided, Format, Pipeline, QueuedWrite, Tentative, Trial};
+use crate::server::pipeline::{Decided, Format, JobPlace, Pipeline, QueuedWrite, Tentative, Trial};
 use crate::store::{Shard, ValueView};
 
-/// How often a write tries to follow the one before it on its key. Then it waits for its turn.
+/// How often a write tries to follow the one before it on its key. Then it tries in its queue's turn, and at last in its own.
 const ATTEMPTS_AHEAD_MAX: usize = 2;
 
 /// A conditional write that a job can try ahead of its turn.
@@ -43,7 +45,7 @@ pub trait RunAhead: Decide + 'static {
     /// Frees that reply, because the decision does not count.
     fn drop_reply(&self) {}
 
-    /// Whether the decision that it has just made on `present` may count.
+    /// Whether the decision that it has just made on `present` may count. It gets neither item if it overtakes no request.
     fn may_run_ahead(&self, _present: Option<Present<'_>>, _made: Option<&Made<'_>>) -> bool {
         true
     }
@@ -67,6 +69,8 @@ pub enum PutOff {
 pub struct Attempt<D> {
     pub change: Arc<D>,
     is_ahead: bool,
+    /// Whether it is ahead of requests outside its key's queue.
+    overtakes: AtomicBool,
     memory: Shared<ReplyMemory>,
     decided: Option<Arc<Decided>>,
     before: Option<Arc<Decided>>,
@@ -87,16 +91,26 @@ pub async fn ask<F, D: RunAhead>(
     let write_before = steps.place.and_then(|it| it.write_before.as_deref());
     let attempts = async |steps: &mut Steps<'_, F>, memory: ReplyMemory| {
         let attempt = Attempt::new(Arc::clone(change), memory, [write, write_before]);
-        for _ in 0..ATTEMPTS_AHEAD_MAX {
+        let mut attempts_left = ATTEMPTS_AHEAD_MAX;
+        loop {
+            if attempts_left == 0 {
+                steps.wait_for_queue_turn().await;
+                if !steps.is_ahead() {
+                    break;
+                }
+            }
             if let Some(before) = write_before.filter(|it| !it.is_sent()) {
                 steps.wait(before.wait_until_sent()).await;
             }
+            let overtakes = steps.place.is_some_and(JobPlace::overtakes);
+            attempt.overtakes.store(overtakes, Relaxed);
             write.inspect(|write| write.set_sent(true));
             let asked = ask_now(key, Arc::clone(&attempt) as _, steps).await;
             match attempt.conclude(steps.outcome(asked), write) {
                 None => return Ok(asked),
-                Some(PutOff::BehindOther) => {}
-                Some(PutOff::UntilTurn) => break,
+                Some(PutOff::BehindOther) if attempts_left > 0 => attempts_left -= 1,
+                Some(PutOff::UntilTurn) if overtakes => attempts_left = 0,
+                Some(PutOff::BehindOther | PutOff::UntilTurn) => break,
                 Some(PutOff::ForMemory(no_room)) => return Err(no_room),
             }
         }
@@ -174,6 +188,7 @@ impl<D: RunAhead> Attempt<D> {
         Arc::new(Self {
             change,
             is_ahead: memory.is_ahead(),
+            overtakes: memory.is_ahead().into(),
             memory: memory.into(),
             decided: write.map(|it| Arc::clone(&it.decided)),
             before: before.map(|it| Arc::clone(&it.decided)),
@@ -205,9 +220,21 @@ impl<D: RunAhead> Attempt<D> {
         self.put_off.get().is_some()
     }
 
+    /// Whether it is judged by what it makes of the item, so that no owner can decide for it.
+    fn is_judged_by_item(&self) -> bool {
+        D::IS_JUDGED && self.overtakes.load(Relaxed)
+    }
+
     fn check_order(&self) -> Result<(), PutOff> {
         match self.is_ahead && self.before.as_ref().is_some_and(|it| !it.holds()) {
             true => Err(PutOff::BehindOther),
+            false => Ok(()),
+        }
+    }
+
+    fn judge(&self, present: Option<Present<'_>>, made: Option<&Made<'_>>) -> Result<(), PutOff> {
+        match D::IS_JUDGED && self.is_ahead && !self.change.may_run_ahead(present, made) {
+            true => Err(PutOff::UntilTurn),
             false => Ok(()),
         }
     }
@@ -231,8 +258,9 @@ impl<D: RunAhead> Attempt<D> {
             return Err(PutOff::UntilTurn);
         }
         let made = self.change.decide(present, now);
-        if is_judged && !self.change.may_run_ahead(present, made.as_ref().ok()) {
-            return Err(PutOff::UntilTurn);
+        match self.is_judged_by_item() {
+            true => self.judge(present, made.as_ref().ok())?,
+            false => self.judge(None, None)?,
         }
         // A change without a reply of its own holds no more than the value.
         self.reserve(match D::HAS_REPLY {
@@ -269,6 +297,10 @@ impl<D: RunAhead> Decide for Attempt<D> {
         made.unwrap_or(Err(Unchanged::Unmet))
     }
 
+    fn is_read(&self) -> bool {
+        self.change.is_read()
+    }
+
     fn needs_version(&self) -> bool {
         self.change.needs_version()
     }
@@ -286,7 +318,7 @@ impl<D: RunAhead> Decide for Attempt<D> {
     }
 
     fn needs_elements(&self) -> bool {
-        !(D::IS_JUDGED && self.is_ahead) && self.change.needs_elements()
+        !self.is_judged_by_item() && self.change.needs_elements()
     }
 
     fn works_on_parts(&self) -> bool {
@@ -294,12 +326,13 @@ impl<D: RunAhead> Decide for Attempt<D> {
     }
 
     fn delegate(&self, request: &mut Vec<u8>) -> bool {
-        !(D::IS_JUDGED && self.is_ahead) && self.change.delegate(request)
+        !self.is_judged_by_item() && self.change.delegate(request)
     }
 
     fn adopt(&self, report: &[u8]) -> bool {
         let allowed = (self.check_order()).and_then(|()| self.reserve(report.len()));
-        let adopted = self.note(allowed.map(|()| self.change.adopt(report)));
-        adopted.unwrap_or(false)
+        let adopted = allowed.map(|()| self.change.adopt(report));
+        let judged = adopted.and_then(|adopted| self.judge(None, None).map(|()| adopted));
+        self.note(judged).unwrap_or(false)
     }
 }

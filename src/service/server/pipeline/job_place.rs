@@ -21,6 +21,8 @@ pub(super) enum Stage {
     Blocked,
     /// It runs ahead of earlier requests on other keys.
     Ahead,
+    /// The earlier requests that have yet to end are all in its key's queue.
+    InQueueTurn,
     /// All earlier requests have ended.
     InTurn,
 }
@@ -102,6 +104,15 @@ impl JobPlace {
     /// Whether earlier requests have yet to end.
     pub fn is_ahead(&self) -> bool {
         self.stage.get() < Stage::InTurn
+    }
+
+    /// Whether some of those are outside its key's queue.
+    pub fn overtakes(&self) -> bool {
+        self.stage.get() < Stage::InQueueTurn
+    }
+
+    pub async fn wait_for_queue_turn(&self) {
+        wait_until(&self.waker, || !self.overtakes()).await;
     }
 
     pub async fn wait_for_start(&self) {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::job_place::{JobPlace, Stage};
+use super::job_place::{JobPlace, QueuedWrite, Stage};
 use super::tentative::TENTATIVE_BYTES;
 use super::{
     Format, Measured, PIPELINE_BYTES_KEPT, PIPELINE_BYTES_MAX, Pipeline, Replier, Responses,
@@ -117,10 +117,16 @@ impl<F> Passes<F> {
         self.repliers
     }
 
-    pub(super) fn keep_tentative(&mut self, place: JobPlace) {
-        self.jobs.push_back(Rc::new(place));
+    pub(super) fn keep_tentative(&mut self, place: JobPlace) -> &Rc<JobPlace> {
         self.held += TENTATIVE_BYTES;
         self.bytes += TENTATIVE_BYTES;
+        self.jobs.push_back(Rc::new(place));
+        &self.jobs[self.jobs.len() - 1]
+    }
+
+    /// The write of a job in a queue.
+    pub(super) fn write_of(&self, entry: Option<EntryId>) -> Option<Rc<QueuedWrite>> {
+        self.job(entry?)?.write.clone()
     }
 
     fn job(&self, entry: EntryId) -> Option<&Rc<JobPlace>> {
@@ -181,7 +187,7 @@ impl<F: Format> Pipeline<F> {
     ) -> Rc<JobPlace> {
         let (entry, follows) = self.schedule().add_job(footprint, order);
         let is_queued = matches!(footprint, Footprint::Keys(_, Access::Queued));
-        let before = follows.and_then(|entry| self.passes.job(entry)?.write.clone());
+        let before = self.passes.write_of(follows);
         let place = Rc::new(JobPlace::new(entry, is_queued, before));
         self.passes.jobs.push_back(Rc::clone(&place));
         self.passes.job = Some((Rc::clone(&place), weight));
@@ -234,6 +240,7 @@ impl<F: Format> Pipeline<F> {
             let (entry, stage) = match self.schedule.next_start()? {
                 Start::Batch(batch) => return Some(batch),
                 Start::Job(entry) => (entry, Stage::Ahead),
+                Start::QueueTurn(entry) => (entry, Stage::InQueueTurn),
                 Start::Turn(entry) => (entry, Stage::InTurn),
             };
             // A job that has ended ahead of its turn may be gone.

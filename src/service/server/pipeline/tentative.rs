@@ -13,6 +13,7 @@ use super::{Format, JobPlace, Pipeline, QueuedWrite, Replier};
 use crate::commands::order::Rank;
 use crate::commands::schedule::{Access, EntryId};
 use crate::commands::{Command, CommandId, Outcome};
+use crate::hash::KeyHash;
 use crate::store::ValueView;
 use crate::telemetry::commands::CommandIndex;
 
@@ -77,7 +78,7 @@ pub(super) struct Tried {
     counted_as: CommandIndex,
 }
 
-/// A job that a tentative write has turned into, and that has yet to be spawned.
+/// A job that a tentative write or a follower has turned into, and that has yet to be spawned.
 #[derive(Debug)]
 pub struct FollowUp {
     pub job: Box<dyn Any>,
@@ -90,7 +91,7 @@ impl<F: Format> Pipeline<F> {
     pub fn add_tentative(&mut self, command: &Command<'_>, format: F, trial: Trial) {
         let core = self.fanout.core_of(command.hash);
         if self.may_be_lone() {
-            let packed = self.schedule.pack(core, command, true);
+            let packed = self.schedule.pack(core, command);
             return self.hold_first(packed, format, Writer::Tentative(trial));
         }
         let (trace, counted_as) = (self.fanout.context, self.responses.events.running);
@@ -100,6 +101,30 @@ impl<F: Format> Pipeline<F> {
         self.passes
             .keep_tentative(trial.place(command, job, counted_as));
         self.wait_for(command, Some(job), format);
+    }
+
+    /// See [`Schedule::takes_follower`](crate::commands::Schedule::takes_follower).
+    #[inline]
+    pub fn takes_follower(&self, hash: KeyHash) -> bool {
+        self.follows_others() && !self.is_crowded && self.schedule.takes_follower(hash)
+    }
+
+    /// Leaves a place for the response of `job`, which stands for a command of `bytes`. It ends no pass either.
+    pub fn add_follower(
+        &mut self,
+        command: &Command<'_>,
+        bytes: usize,
+        format: F,
+        job: Box<dyn Any>,
+    ) {
+        let (command, entry, follows) = self.schedule().add_follower(command, bytes);
+        let place = JobPlace::new(entry, true, self.passes.write_of(follows));
+        self.follow_ups.push(FollowUp {
+            job,
+            place: Rc::clone(self.passes.keep_tentative(place)),
+            counted_as: self.responses.events.running,
+        });
+        self.wait_for(command, Some(entry), format);
     }
 
     /// Ends a tentative write whose command has returned, or has its job spawned.

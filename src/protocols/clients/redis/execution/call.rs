@@ -181,7 +181,8 @@ impl Call<'_, '_> {
         };
         let work = Work::Command(self.command, OwnedArgs::new(self.args));
         let returns_value = self.command.also_reads(self.args);
-        let has_room = !returns_value || self.may_batch_reply();
+        let has_room = !returns_value
+            || self.may_batch_reply() && !self.pipeline.takes_follower(KeyHash::of(&key));
         let resp = self.session.resp;
         let mut plan = Plan::new(work, self.moment(), resp);
         if self.command.releases_locks || !has_room {

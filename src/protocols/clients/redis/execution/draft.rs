@@ -14,15 +14,15 @@ use super::procedure::Item;
 use super::{Command, Effect, Lookup};
 use crate::clients::collections::{Entry, Kind, Rope, patch};
 use crate::clients::redis::parser::Args;
-use crate::clients::redis::render::{RedisFormat, Reply, part};
-use crate::clients::redis::reply::{Error, Resp, push_bulk, push_integer};
+use crate::clients::redis::render::{RedisFormat, Reply};
+use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
-use crate::clock::{Origin, UnixMs, Version};
-use crate::commands::change::{Change, Condition, Decide, LOCK_BYTES_MAX, Made, Present};
-use crate::commands::{Action, Found, Outcome};
+use crate::clock::{UnixMs, Version};
+use crate::commands::change::{Decide, LOCK_BYTES_MAX, Made, Present};
+use crate::commands::{Action, Outcome};
 use crate::hash::splitmix64;
 use crate::server::ApiError;
-use crate::store::{Attributes, TooLarge, ValueView};
+use crate::store::{Attributes, TooLarge};
 use crate::telemetry::refusals::Refusal;
 
 /// The fixed cost charged per request, even if it fails.
@@ -564,34 +564,9 @@ impl<'a> Draft<'a> {
             reply: returns,
             resp: self.resp,
         };
-        let (condition, change) = match action {
-            Action::Get | Action::Query(_) | Action::Lease(_) => {
-                match (present.and_then(|it| it.string()), returns) {
-                    (Some(string), Reply::Length) => push_integer(reply, string.size() as i64),
-                    (Some(string), Reply::Part { first, last }) => {
-                        push_bulk(reply, &string.read(part(string.size(), first, last)));
-                    }
-                    _ => {
-                        let outcome = present.map_or(Outcome::Missing, found);
-                        format.push(key, outcome, &self.moment, reply);
-                    }
-                }
-                return Ok(None);
-            }
-            Action::Delete => (Condition::Any, Change::Delete),
-            Action::Change(condition, change) => (condition, change),
-            Action::Put {
-                value,
-                attributes,
-                expires_at,
-            } => {
-                let put = Change::Put {
-                    value,
-                    attributes,
-                    expires_at,
-                };
-                (Condition::Any, put)
-            }
+        let Some((condition, change)) = action.into_change() else {
+            format.push_read(key, present, &self.moment, reply);
+            return Ok(None);
         };
         let made = change.make(condition, present, self.moment.now);
         let outcome = match &made {
@@ -604,17 +579,6 @@ impl<'a> Draft<'a> {
         format.push(key, outcome, &self.moment, reply);
         Ok(made.ok().map(Made::into_owned))
     }
-}
-
-fn found(present: Present<'_>) -> Outcome<ValueView<'_>> {
-    Outcome::Found(Found {
-        value: ValueView::Bytes(present.value),
-        attributes: Some(ValueView::Bytes(present.attributes.bytes())),
-        version: present.version,
-        // A placeholder: no reply includes the origin.
-        origin: Origin(0),
-        expires_at: present.expires_at,
-    })
 }
 
 #[cfg(test)]

@@ -134,6 +134,7 @@ impl Item {
     pub fn present(&self) -> Present<'_> {
         Present {
             version: self.version,
+            origin: None,
             value: &self.value,
             rope: None,
             base: None,

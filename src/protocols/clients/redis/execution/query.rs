@@ -22,6 +22,7 @@ use crate::clients::redis::render::{RedisFormat, Reply, computed, over_budget};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::{self, Read};
+use crate::commands::change::Present;
 use crate::commands::{Action, Command, Found, Outcome};
 use crate::server::pipeline::{Format, Replier};
 use crate::server::{Context, Responses};
@@ -129,8 +130,8 @@ pub fn read_excerpt(reply: Found<ValueView<'_>>) -> Option<Item> {
 }
 
 /// Answers [`up_to`] and [`members`].
-fn part_of_rope(item: Found<ValueView<'_>>, mut request: Reader<'_>) -> Option<Vec<u8>> {
-    let (rope, bytes_max) = (item.value.rope()?, request.u64().ok()?);
+fn part_of_rope(item: Present<'_>, mut request: Reader<'_>) -> Option<Vec<u8>> {
+    let (rope, bytes_max) = (item.rope?, request.u64().ok()?);
     if let Ok(names) = read_args(&mut request)
         && let Some((mut reply, omitted)) = excerpt(rope, names.get().from(0))
     {
@@ -145,7 +146,7 @@ pub fn answer_peer(
     table: &Table,
     request: &[u8],
     key: &[u8],
-    item: Found<ValueView<'_>>,
+    item: Present<'_>,
 ) -> Option<Vec<u8>> {
     let (mut reader, mut reply) = (Reader(request), Vec::new());
     let resp = match reader.u8() {
@@ -159,11 +160,13 @@ pub fn answer_peer(
     let moment = Moment::timeless(reader.u64().ok()?);
     let args = read_args(&mut reader).ok()?;
     let args = args.get();
-    match (table.find)(args.get(0)).ok()?.part(args, &moment).ok()? {
+    let command = (table.find)(args.get(0)).ok()?;
+    (command.works_on_parts || !item.attributes.is_string_patch()).then_some(())?;
+    match command.part(args, &moment).ok()? {
         Effect::Queried(query) => {
             let lookup = Lookup {
                 args,
-                present: Some(item.present()),
+                present: Some(item),
 
                 moment,
                 resp,
@@ -179,10 +182,7 @@ pub fn answer_peer(
                 reply: returns,
                 resp,
             };
-            // Without shared bodies, which only a connection can write.
-            let value = ValueView::Bytes(item.value.bytes());
-            let outcome = Outcome::Found(Found { value, ..item });
-            format.push(key, outcome, &moment, &mut reply);
+            format.push_read(key, Some(item), &moment, &mut reply);
         }
         _ => return None,
     }

@@ -132,6 +132,7 @@ mod tests {
         let pop = GuardedChange::new(Arc::new(Delete), &[]);
         let list = Present {
             version: pushed,
+            origin: None,
             value: b"old",
             rope: None,
             base: None,

@@ -159,6 +159,7 @@ fn patches_give_the_replies_and_bytes_of_flat_strings() {
     let base = Base {
         stamp: (Version::ZERO.next(), Origin(1)),
         bytes: &stored,
+        shared: None,
     };
     let flat = Made {
         value: Some(stored.clone().into()),
@@ -208,9 +209,11 @@ fn ten_thousand_bits_fit_on_the_largest_string() {
     let base = Base {
         stamp: (Version::ZERO.next(), Origin(1)),
         bytes: &stored,
+        shared: None,
     };
     let present = Present {
         version: base.stamp.0,
+        origin: None,
         value: &stored,
         rope: None,
         base: Some(base),
