@@ -29,7 +29,8 @@ SHELL = "set -u -o pipefail; shopt -s failglob\n"
 CARGO = """#!/usr/bin/env bash
 case "$*" in
 "run --release") exec hypercache ;;
-"run --quiet --release -p hypercache-perf -- "*) exec {perf} --no-build "${{@:7}}" ;;
+"build --release --bin hypercache") exit ;;
+"metadata "*) exec echo '{{"target_directory":"{target}"}}' ;;
 esac
 echo "no build stands in for: cargo $*" >&2
 exit 1
@@ -115,13 +116,13 @@ def check_programs(text):
 
 def prepare(node, scratch):
     """The environment of a reader who has built this tree."""
-    home, programs = scratch / "home", scratch / "bin"
+    home, programs = scratch / "home", scratch / "release"
     home.mkdir()
     programs.mkdir()
     # An answer that is an error is one for curl, too.
     (home / ".curlrc").write_text("fail\nsilent\nshow-error\n")
     (programs / "hypercache").symlink_to(node)
-    (programs / "cargo").write_text(CARGO.format(perf=os.environ["PERF"]))
+    (programs / "cargo").write_text(CARGO.format(target=scratch))
     # It prints to a file as it does to a terminal.
     (programs / "redis-cli").write_text(f'#!/bin/sh\nexec {shutil.which("redis-cli")} --no-raw "$@"\n')
     for program in ("cargo", "redis-cli"):
