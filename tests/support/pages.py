@@ -61,9 +61,9 @@ def words(command):
     return shlex.split(command.replace("\\\n", ""))
 
 
-def helm_install():
-    """The words of the README's command."""
-    (found,) = (words(it.text) for it in commands(ROOT / "README.md") if it.text.startswith("helm install"))
+def helm_install(page="README.md", example="trial.yaml"):
+    """The words of the page's one command that installs this example of the chart."""
+    (found,) = (words(it.text) for it in commands(ROOT / page) if it.text.startswith("helm install") and example in it.text)
     return found
 
 

@@ -18,6 +18,7 @@ from helm import CHART, in_chart, template
 
 RELEASES = ("954beed", "510ad7c", "1954cdaa", "8ddee2e6", "35537b43", "bea34aa3", "4c10de1c", "40036f20")
 THREE_PODS = "chart/hypercache/examples/three-pods.yaml"
+TRIAL = "chart/hypercache/examples/trial.yaml"
 EVERYTHING = (
     "auth.token.value=t,networkPolicy.enabled=true,serviceMonitor.enabled=true,prometheusRule.enabled=true,"
     "grafanaDashboard.enabled=true,autoscaling.enabled=true,snapshots.enabled=true"
@@ -163,10 +164,23 @@ class Manual(unittest.TestCase):
                 options = [(name, value) for name, value in zip(words, words[1:], strict=False) if name in ("--set", "--values")]
                 self.assertEqual(("--values", "chart/hypercache/examples/recommended.yaml"), options[0])
                 rendered = template(in_chart(word for option in options for word in option))
-                self.assertEqual(3 if THREE_PODS in words else 6, rendered.one("StatefulSet")["spec"]["replicas"])
+                self.assertEqual(3 if THREE_PODS in words or TRIAL in words else 6, rendered.one("StatefulSet")["spec"]["replicas"])
                 self.assertEqual("slots", rendered.variables["HYPERCACHE_PLACEMENT"])
                 self.assertEqual("key", rendered.variables["HYPERCACHE_SCRIPT_ORDER"])
                 self.assertEqual([8080, 6379, 7000], [it["port"] for it in rendered.one("Service", "hyc-hypercache")["spec"]["ports"]])
+
+    def test_the_readme_builds_and_delivers_each_image_that_it_installs(self):
+        built, delivered, installed = [], [], []
+        for words in (pages.words(it.text) for it in pages.commands(pages.ROOT / "README.md")):
+            match words:
+                case ["docker", "build", *_, "--tag", image, "."]:
+                    built.append(image)
+                case ["docker", "push", image] | ["kind", "load", "docker-image", image]:
+                    delivered.append(image)
+                case ["helm", "install", *_]:
+                    installed.append(template(in_chart(words[words.index("--values") :])).container["image"])
+        self.assertTrue(installed)
+        self.assertEqual((installed, installed), (built, delivered))
 
     def test_compose_and_the_tests_have_what_the_recommended_values_add(self):
         # Some limits follow the memory, and Compose gives a node this much.
@@ -179,7 +193,7 @@ class Manual(unittest.TestCase):
             self.assertEqual(added, {name: service["environment"].get(name) for name in added})
 
     def test_every_address_is_a_port_of_the_installed_service(self):
-        _, _, release, _, _, namespace, _, *options = pages.helm_install()
+        _, _, release, _, _, namespace, _, *options = pages.helm_install(example=THREE_PODS)
         services = template(in_chart(options), release, namespace).all("Service")
         served = {f"{it['metadata']['name']}.{namespace}:{port['port']}" for it in services for port in it["spec"]["ports"]}
         for page in ("README.md", "docs/kubernetes.md", "docs/libraries.md"):

@@ -150,8 +150,8 @@ def is_reached_by_certified_names(site):
 
 
 def serves_at_the_manuals_addresses(site):
-    """Cluster mode: after the README's command, stock clients work at the manual's addresses, also in a rolling restart."""
-    _, *command = pages.helm_install()
+    """Cluster mode: after the manual's install of six pods, stock clients work at the manual's addresses, also in a rolling restart."""
+    _, *command = pages.helm_install("docs/start.md", "recommended.yaml")
     site.namespace = command[command.index("--namespace") + 1]
     # This machine has no registry, and not twelve CPUs to reserve.
     site.helm(*command, *set_values(image__repository=IMAGE, image__tag=THIS, cpuPinning__enabled="false", resources__requests__cpu="50m"))
