@@ -182,6 +182,14 @@ class Manual(unittest.TestCase):
         self.assertTrue(installed)
         self.assertEqual((installed, installed), (built, delivered))
 
+    def test_the_move_from_the_go_server_keeps_its_values_and_replaces_its_image(self):
+        (words,) = (pages.words(it.text) for it in pages.commands(pages.ROOT / "docs/moving-from-go.md") if "helm install" in it.text)
+        options = in_chart(words[words.index("--values") :])
+        options[options.index("values.yaml")] = str(pathlib.Path(__file__).with_name("go-server-values.yaml"))
+        rendered = template(options)
+        self.assertEqual(f"registry.example/{render().container['image']}", rendered.container["image"])
+        self.assertEqual("100000", rendered.variables["HYPERCACHE_CAPACITY"])
+
     def test_compose_and_the_tests_have_what_the_recommended_values_add(self):
         # Some limits follow the memory, and Compose gives a node this much.
         small = ["--set", "resources.limits.memory=512Mi"]
