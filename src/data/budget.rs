@@ -40,6 +40,9 @@
 //!
 //! **Invariant.** The bytes reserved from a budget cover the bytes held. They exceed the limit by
 //! at most one response and one chunk per core, plus [`RESPONSE_BYTES_ALWAYS`] per connection.
+//!
+//! **Not counted** are the empty batches and pipelines that a core keeps for the next requests. Their pools
+//! have fixed bounds.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;

@@ -7,6 +7,10 @@
 //!
 //! The pages are in ascending order, so a patch also serves to read the string. Bytes that neither
 //! it nor the base has are zero. A later patch of the same base contains the earlier one.
+//!
+//! Only a change that works on parts makes or meets such a patch, and only for it do owners report a stub. For
+//! other changes a stub would cost a round trip and save nothing. On its way, a patch has the attribute of a
+//! collection with the type 0, which the store removes.
 
 use std::borrow::Cow;
 use std::ops::Range;

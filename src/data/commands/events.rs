@@ -1,5 +1,8 @@
 //! What can happen to a key, in the words of Redis's keyspace notifications.
 //! [`cluster::key_events`](crate::cluster::key_events) announces them.
+//!
+//! A change lists its events in the item that it makes. They follow that item through drafts, groups and
+//! delegation, so a discarded run takes them along.
 
 use std::fmt;
 

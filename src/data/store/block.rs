@@ -23,6 +23,17 @@
 //!
 //! The key's hash is not stored. Lookups supply it, and rehashing a short key takes a few
 //! nanoseconds.
+//!
+//! | part of a small item | bytes | what a saving would cost |
+//! |---|---|---|
+//! | version, flags and eviction state | 8 | versions relative to a page save 2, but an old item then fits only some pages |
+//! | links in the order of eviction | 8 | without them, the policies become approximations |
+//! | lengths and origin | 3 | |
+//! | rounding to 4 bytes, and to at least 32 | 1.5 | four times as many partly filled pages |
+//! | slot in a hash table | 5.7 to 11.4 | tables that grow by a quarter save 2, but rehash three times as much |
+//! | links in the timing wheel, if it expires | 8 | expired items would wait for a sweep, also on idle cores |
+//!
+//! `cargo test -p hypercache-data --test store memory:: -- --nocapture` prints what a shard counts.
 
 use super::attributes::{ATTRIBUTES_BYTES_MAX, Attributes};
 use super::item::{Body, ItemId, NewItem};

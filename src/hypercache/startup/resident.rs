@@ -10,6 +10,8 @@
 //!   watcher looks more often while the connections could fill the container that way.
 //! * **Room.** New connections and scripts can take memory faster than items give way. So they get
 //!   only what is left.
+//!
+//! Returning holes locks a core's heap, which is the one lock that a core may wait for at length.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

@@ -2,6 +2,9 @@
 //!
 //! Each end compares a head with the one that it expects. Any other, such as one that a mesh has
 //! rewritten, goes to the parser.
+//!
+//! The receiver parses and authorizes the first head of a connection, and does so again when its credentials
+//! or its view have changed.
 
 use std::ops::Range;
 

@@ -10,6 +10,9 @@
 //!
 //! It stops handling requests at a *barrier*: anything but [`Next::Read`], [`Next::Write`] and a job that
 //! names its keys. It always waits for all that it has begun, also if its client has gone.
+//!
+//! It reads on by asking whether its socket has input, because a pending read cannot be given up. On io_uring
+//! that takes a second descriptor, so only a client that has been seen to pipeline gets it.
 
 use std::future::poll_fn;
 use std::task::Poll;

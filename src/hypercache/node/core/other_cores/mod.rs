@@ -8,6 +8,9 @@
 //! with the task. A mailbox has room for the tasks of all credits and for those that return, so no core
 //! ever waits to send. A connection that waits is not read. A core divides its credits among the others
 //! ([`share`]): otherwise each mailbox would grow with the cores, and fall out of the processor's caches.
+//!
+//! Once all credits between two cores wait for a hung peer, other operations between them are delayed.
+//! Clients wait for a lease on their own core, so that they hold no credit.
 
 mod credits;
 

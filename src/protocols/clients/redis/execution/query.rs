@@ -9,6 +9,8 @@
 //!
 //! An empty request asks for nothing of the value, and has an empty reply. [`up_to`] and [`members`] make
 //! another kind.
+//!
+//! A query stores nothing, so it is hedged like any read.
 
 use std::sync::Arc;
 
