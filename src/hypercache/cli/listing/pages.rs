@@ -36,7 +36,7 @@ impl Page {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct Members {
     replication: usize,
     members: Vec<Member>,
@@ -80,9 +80,12 @@ impl<'a> Lister<'a> {
         filter: &'a Filter,
         observer: &'a mut dyn Observer,
     ) -> Result<Self, Failure> {
-        let cluster: Members = server
-            .send_retrying("GET", "/cluster/members", &[], &[])?
-            .json()?;
+        let cluster: Members = match server.send_retrying("GET", "/cluster/members", &[], &[])? {
+            // The Go server has this route only on its management port. The number of owners is
+            // then unknown, so every node must answer a listing.
+            response if response.status == 404 => Members::default(),
+            response => response.json()?,
+        };
         Ok(Self {
             server,
             filter,
