@@ -240,6 +240,12 @@ impl<F> Steps<'_, F> {
         self.place.is_some_and(JobPlace::is_ahead)
     }
 
+    /// Whether later writes in its key's queue may have been made, although its own has failed.
+    pub fn may_be_overtaken(&self) -> bool {
+        let write = self.place.and_then(|place| place.write.as_ref());
+        write.is_some_and(|it| it.decided.holds())
+    }
+
     /// Waits until they have.
     pub async fn wait_for_turn(&mut self) {
         if let Some(place) = self.place.filter(|it| it.is_ahead()) {

@@ -14,16 +14,17 @@ const FOLLOWERS_MAX: u8 = 64;
 const LEADERS_MAX: usize = 16;
 
 impl Schedule {
-    /// Whether a command on this key should [follow](Schedule::add_follower) its queue. That pays only on a busy key,
-    /// whose last job does not come alone.
+    /// The access of the last request on a key, if the key is so busy that a [follower](Schedule::add_follower) pays: an
+    /// earlier request has yet to end too.
     #[inline]
-    pub fn takes_follower(&self, hash: KeyHash) -> bool {
-        let mut claims = self.claims.on(hash).map(|(_, claim)| claim);
-        let last = claims
-            .next()
-            .filter(|it| it.access == Access::Queued && it.followers < FOLLOWERS_MAX);
-        last.is_some_and(|it| !self.has_ended(it.entry))
-            && claims.next().is_some_and(|it| !self.has_ended(it.entry))
+    pub fn access_to_follow(&self, hash: KeyHash) -> Option<Access> {
+        let mut open = self
+            .claims
+            .on(hash)
+            .map(|(_, claim)| claim)
+            .take_while(|it| !self.has_ended(it.entry));
+        let last = open.next().filter(|it| it.followers < FOLLOWERS_MAX)?;
+        open.next().map(|_| last.access)
     }
 
     /// Adds a job that stands for a command of `bytes`, and has to be [answered](Schedule::answered) like one.

@@ -94,14 +94,14 @@ fn commands_follow_a_busy_queue_and_then_return_to_batches() {
     let mut schedule = schedule();
     let footprint = Footprint::Keys(vec![hash("hot")], Access::Queued);
     for _ in 0..2 {
-        assert!(!schedule.takes_follower(hash("hot")));
+        assert!(schedule.access_to_follow(hash("hot")).is_none());
         schedule.add_job(&footprint, Order::compound(false));
     }
     let (delete, mut followers) = (
         Command::new(b"hot", change(), Consistency::Quorum),
         Vec::new(),
     );
-    while schedule.takes_follower(delete.hash) {
+    while schedule.access_to_follow(delete.hash) == Some(Access::Queued) {
         followers.push(schedule.add_follower(&delete, 10).0);
     }
     assert_eq!((followers.len(), waves(&mut schedule)), (64, 1));

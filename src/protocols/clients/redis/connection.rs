@@ -34,6 +34,8 @@ use crate::clients::connected::Profile;
 use crate::clients::requests::{Handled, KeyProtocol};
 use crate::clients::service::KeyService;
 use crate::commands::order::Order;
+use crate::commands::schedule::Access;
+use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::server::connection::{Limits, Next};
 use crate::server::pushes::Pushes;
@@ -634,7 +636,7 @@ fn count_grouped<S: KeyService>(
     service.with_cluster(state, pipeline, |_, _, _| ());
 }
 
-/// Starts the whole transaction, if it changes one key and all its requests are still authorized.
+/// Starts the whole transaction, if it uses one key and all its requests are still authorized.
 fn exec_on_one_key<S: KeyService<Format = RedisFormat, Job = Job>>(
     service: &S,
     state: &S::State,
@@ -643,7 +645,13 @@ fn exec_on_one_key<S: KeyService<Format = RedisFormat, Job = Job>>(
     pipeline: &mut Pipeline<RedisFormat>,
 ) -> Option<Handled<Job>> {
     let exec = session.exec.as_ref()?;
-    let whole = exec.as_one_key(&session.database, session.resp, budget)?;
+    let follow_writes = |key: &[u8]| {
+        !session.is_tracked()
+            && pipeline
+                .access_to_follow(KeyHash::of(key))
+                .is_some_and(|it| it != Access::Read)
+    };
+    let whole = exec.as_one_key(&session.database, session.resp, budget, follow_writes)?;
     for (command, args) in exec.requests.iter() {
         if let Some(next) = authorize(service, state, command, args, session).ok()? {
             return Some(Handled::Not(next));

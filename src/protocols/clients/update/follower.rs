@@ -92,11 +92,11 @@ impl<F: Format> Request<F> {
             other if matches!(self.action, KeyAction::Change(..)) => other,
             other => other.of_plain_command(self.quorum),
         };
-        let write = steps.place.and_then(|place| place.write.as_ref());
-        let may_be_overtaken = write.is_some_and(|it| it.decided.holds());
         match &follower.read {
             None => self.respond(outcome, steps),
-            Some(_) if outcome.lacks_owners() && !may_be_overtaken => self.read_alone(steps).await,
+            Some(_) if outcome.lacks_owners() && !steps.may_be_overtaken() => {
+                self.read_alone(steps).await
+            }
             Some(read) => read.conclude(outcome, self.origin, |outcome| {
                 steps.core.count_read(&self.key, &outcome);
                 self.respond(outcome, steps);

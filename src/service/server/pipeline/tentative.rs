@@ -103,10 +103,17 @@ impl<F: Format> Pipeline<F> {
         self.wait_for(command, Some(job), format);
     }
 
-    /// See [`Schedule::takes_follower`](crate::commands::Schedule::takes_follower).
+    /// See [`Schedule::access_to_follow`](crate::commands::Schedule::access_to_follow).
+    #[inline]
+    pub fn access_to_follow(&self, hash: KeyHash) -> Option<Access> {
+        let may_follow = self.follows_others() && !self.is_solo && !self.is_crowded;
+        may_follow.then(|| self.schedule.access_to_follow(hash))?
+    }
+
+    /// Whether a command should follow the jobs on its key as one of them.
     #[inline]
     pub fn takes_follower(&self, hash: KeyHash) -> bool {
-        self.follows_others() && !self.is_crowded && self.schedule.takes_follower(hash)
+        self.access_to_follow(hash) == Some(Access::Queued)
     }
 
     /// Leaves a place for the response of `job`, which stands for a command of `bytes`. It ends no pass either.

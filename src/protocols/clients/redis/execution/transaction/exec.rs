@@ -158,19 +158,26 @@ impl Exec {
         self.next += 1;
     }
 
-    /// The whole transaction, if it has not begun, changes one key, and fits the budget.
+    /// The whole transaction, if it has not begun, uses one key, and fits the budget. One that only reads must also
+    /// `follow_writes` of that key.
     pub fn as_one_key(
         &self,
         database: &Namespace,
         resp: Resp,
         budget: &ConnectionBudget,
+        follow_writes: impl FnOnce(&[u8]) -> bool,
     ) -> Option<OneKey> {
         if self.end > 0 || self.stage != Stage::Replying {
             return None;
         }
-        let key = keys::stored(database, one_key::key_of(&self.requests)?).ok()?;
+        let (key, writes) = one_key::key_of(&self.requests)?;
+        let key = keys::stored(database, key).ok()?;
+        let access = match writes {
+            true => Access::Change,
+            false => follow_writes(&key).then_some(Access::Read)?,
+        };
         let weight = one_key::weight(&self.requests);
-        (budget.has_room_for(weight)).then(|| OneKey::new(&key, self.common(resp), weight))
+        (budget.has_room_for(weight)).then(|| OneKey::new(&key, access, self.common(resp), weight))
     }
 
     fn common(&self, resp: Resp) -> Common {

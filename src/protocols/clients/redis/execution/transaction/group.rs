@@ -501,7 +501,8 @@ impl Decide for Group {
     }
 
     fn was_slow(&self) -> bool {
-        lua::last_cpu_time().is_some()
+        // Without a script of its own, the last run is another request's.
+        lua::last_cpu_time().is_some() && self.follows_all()
     }
 
     fn works_on_parts(&self) -> bool {

@@ -1,7 +1,8 @@
 //! A transaction that changes one key and uses no other, such as `MULTI; INCR; EXPIRE; EXEC`.
 //!
 //! It is one [`Group`], and travels as a script does: as a tentative command, or behind other requests on its key
-//! as a job that [shares their rounds](crate::clients::update::ahead).
+//! as a job that [shares their rounds](crate::clients::update::ahead). One that only reads does so too, but only
+//! as a [follower](crate::clients::update::follower) of the writes of a busy key.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -12,19 +13,21 @@ use super::segment::{Segment, Step, VALUES_MAX};
 use crate::budget::{CoreBudget, RESPONSE_BYTES_ALWAYS};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::redis::execution::command::Run;
+use crate::clients::redis::execution::job::read_level;
 use crate::clients::redis::execution::{Job, Steps};
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::update::ahead::{self, Attempt, FirstAttempt, RunAhead};
-use crate::commands::Outcome;
+use crate::commands::order::Order;
 use crate::commands::schedule::{self, Footprint};
+use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::server::pipeline::{QueuedWrite, Replier, Tentative};
 use crate::server::{Context, Pipeline, Responses};
 use crate::store::ValueView;
 use crate::telemetry::latency::Operation;
 
-/// The key of such a transaction. A script or the release of a lock would have to wait for other keys too.
-pub(super) fn key_of(requests: &Requests) -> Option<&[u8]> {
+/// The key of such a transaction, and whether it writes. A script or the release of a lock would have to wait for other keys too.
+pub(super) fn key_of(requests: &Requests) -> Option<(&[u8], bool)> {
     let (mut only, mut writes, mut values) = (None, false, 0);
     for (command, args) in requests.iter() {
         let key = command.key(args);
@@ -38,7 +41,7 @@ pub(super) fn key_of(requests: &Requests) -> Option<&[u8]> {
         writes |= command.writes();
         values += usize::from(command.returns_values(args));
     }
-    only.filter(|_| writes && values <= VALUES_MAX && requests.count() > 1)
+    (values <= VALUES_MAX && requests.count() > 1).then_some((only?, writes))
 }
 
 /// See [`Job::weight`](crate::clients::job::Job::weight).
@@ -56,9 +59,9 @@ pub struct OneKey {
 }
 
 impl OneKey {
-    pub(super) fn new(stored_key: &[u8], common: Common, weight: usize) -> Self {
+    pub(super) fn new(stored_key: &[u8], access: Access, common: Common, weight: usize) -> Self {
         let parts = (0..common.requests.count()).map(|request| Part { request, key: 0 });
-        let mut group = Group::new(stored_key, Access::Change, &Arc::new(common));
+        let mut group = Group::new(stored_key, access, &Arc::new(common));
         group.parts.extend(parts);
         Self {
             group: Arc::new(group),
@@ -70,6 +73,10 @@ impl OneKey {
     pub fn begin(self, budget: &CoreBudget, pipeline: &mut Pipeline<RedisFormat>) -> Option<Job> {
         let Self { group, weight } = self;
         let (hash, order) = (KeyHash::of(&group.key), group.order());
+        if group.access == Access::Read {
+            follow_writes(group, weight, pipeline);
+            return None;
+        }
         if weight > RESPONSE_BYTES_ALWAYS
             || budget.is_crowded()
             || pipeline.schedule().holds_up_write(hash, order)
@@ -92,6 +99,34 @@ impl OneKey {
         first.send(RedisFormat { reply, resp }, budget, pipeline, FirstWrite);
         None
     }
+}
+
+/// Adds a transaction that only reads to the queue of its key.
+fn follow_writes(group: Arc<Group>, weight: usize, pipeline: &mut Pipeline<RedisFormat>) {
+    let own = Arc::clone(&group);
+    let job = Job::new(Operation::Put, 0, async move |steps| {
+        // Its pass counts it.
+        steps.operation = None;
+        if read_level(steps.core.context().settings, false) == Consistency::All {
+            return finish(&own, steps).await;
+        }
+        match ahead::ask(&own.key, &own, steps)
+            .await
+            .map(|it| steps.outcome(it))
+        {
+            // It is left to an ordinary read, which may need no quorum.
+            Ok(outcome) if outcome.lacks_owners() && !steps.may_be_overtaken() => own.drop_reply(),
+            Ok(outcome) => own.end(own.failure(&outcome)),
+            Err(over) => own.end(Some(over.into())),
+        }
+        finish(&own, steps).await;
+    });
+    let (reply, resp) = (Reply::Number, group.common.resp);
+    let read = Command::new(&group.key, Action::Get, Consistency::Linearizable);
+    pipeline.note_key(read.hash, read.key);
+    pipeline.schedule().order = group.order();
+    pipeline.add_follower(&read, weight, RedisFormat { reply, resp }, Box::new(job));
+    pipeline.schedule().order = Order::default();
 }
 
 /// Makes the group's first write, as early as it may.
