@@ -112,6 +112,11 @@ pub trait Decide: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Whether a node that lacks such a string should get only its stub, and have an owner decide.
+    fn takes_stub(&self) -> bool {
+        self.works_on_parts()
+    }
+
     /// Appends the input of [`ReadChange`](super::ReadChange), so that an owner can decide in place of
     /// a node that lacks the elements. Returns false if that is not possible.
     fn delegate(&self, _request: &mut Vec<u8>) -> bool {

@@ -59,6 +59,18 @@ impl Large {
             Self::Patched(string, _) => ValueView::Shared(&string.bytes),
         }
     }
+
+    /// The string in the form that takes patches, with its bytes and its charge as they are.
+    pub(super) fn make_patched(&mut self) -> Option<&mut Arc<PatchedString>> {
+        if let Self::Bytes(bytes) = self {
+            let (bytes, log) = (Arc::clone(bytes), PatchLog::default());
+            *self = Self::Patched(Arc::new(PatchedString { bytes, log }), self.charge());
+        }
+        match self {
+            Self::Patched(string, _) => Some(string),
+            _ => None,
+        }
+    }
 }
 
 /// The shared values of a shard, by the numbers that their items store.

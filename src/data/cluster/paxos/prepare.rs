@@ -9,7 +9,7 @@ use crate::cluster::env::{
 use crate::cluster::message::{Answer, HeldBody, PeerOp, PrepareOp, Refusal};
 use crate::cluster::replica::Replica;
 use crate::cluster::view::NodeIx;
-use crate::commands::{Action, Command};
+use crate::commands::{Action, Change, Command};
 use crate::mutation::{Mutation, planted};
 
 impl ChangeWork {
@@ -127,11 +127,12 @@ impl ChangeWork {
             sources = whom & !me;
         }
         self.round.votes.sources |= sources;
-        let works_on_parts = || match &command.action {
+        let wants_stub = || match &command.action {
+            Action::Change(_, Change::Decided(decides)) => decides.takes_stub(),
             Action::Change(_, change) => change.works_on_parts(),
             _ => self.op.works_on_parts,
         };
-        let takes_stub = sources.any() && works_on_parts();
+        let takes_stub = sources.any() && wants_stub();
         let mut op = PrepareOp {
             configuration: self.survey.configuration,
             key,

@@ -7,9 +7,9 @@ use super::Shard;
 use super::ropes::{Form, LOG_BYTES_MIN, LOG_SHARE};
 use crate::clock::UnixMs;
 use crate::collections::pages::{PagedString, apply_in_place};
-use crate::collections::patch::Head;
+use crate::collections::patch::{self, Head};
 use crate::mutation::{Mutation, planted};
-use crate::store::item::ItemId;
+use crate::store::item::{ItemId, ValueView};
 use crate::store::patch_log::{LoggedPatch, PatchLog};
 use crate::store::shared::{Large, PatchedString};
 use crate::store::write::Write;
@@ -30,8 +30,13 @@ impl Shard {
             return None;
         }
         let result = PagedString::checked(item.value().bytes(), patch)?;
-        let is_in_place = matches!(item.large(), Some(Large::Patched(string, _))
-            if Arc::strong_count(&string.bytes) == 1 && string.bytes.len() == head.size);
+        let (is_alone, size) = match item.value() {
+            ValueView::Shared(bytes) => (Arc::strong_count(bytes) == 1, Some(bytes.len())),
+            _ => (false, None),
+        };
+        // A patch that only sets an expiry leaves the bytes to their readers.
+        let has_pages = !patch::steps(patch).is_empty();
+        let is_in_place = size == Some(head.size) && (is_alone || !has_pages);
         let copy = (!is_in_place).then(|| Arc::<[u8]>::from(result.whole()));
         let log_bytes_max = self.string_log_bytes_max(write.key, head.size);
         let logged = LoggedPatch::new(
@@ -42,7 +47,7 @@ impl Shard {
         );
         let attributes = write.attributes().without_patch_mark();
 
-        let Some(Large::Patched(stored, _)) = self.slab.large_mut(old) else {
+        let Some(stored) = self.slab.large_mut(old).and_then(Large::make_patched) else {
             let (bytes, mut log) = (copy?, PatchLog::default());
             log.push(logged, log_bytes_max);
             let string = Arc::new(PatchedString { bytes, log });
@@ -50,7 +55,7 @@ impl Shard {
         };
         let string = Arc::get_mut(stored)?;
         let replaced = copy.map(|copy| std::mem::replace(&mut string.bytes, copy));
-        if is_in_place {
+        if is_in_place && has_pages {
             apply_in_place(Arc::get_mut(&mut string.bytes)?, patch);
         }
         string.log.push(logged, log_bytes_max);

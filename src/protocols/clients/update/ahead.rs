@@ -325,6 +325,10 @@ impl<D: RunAhead> Decide for Attempt<D> {
         self.change.works_on_parts()
     }
 
+    fn takes_stub(&self) -> bool {
+        self.change.takes_stub()
+    }
+
     fn delegate(&self, request: &mut Vec<u8>) -> bool {
         !self.is_judged_by_item() && self.change.delegate(request)
     }

@@ -320,6 +320,11 @@ impl Command {
         self
     }
 
+    /// Whether it can read the patch of a large string, and writes one itself.
+    pub fn takes_patches(&self) -> bool {
+        self.works_on_parts || self.group == Group::Expiry || self.name == "getex"
+    }
+
     pub const fn announces(mut self, event: Event) -> Self {
         self.event = Some(event);
         self

@@ -17,6 +17,9 @@ use crate::commands::change::{Made, Present};
 use crate::store::Attributes;
 use crate::telemetry::refusals::Refusal;
 
+/// What a bulk string has besides its bytes.
+const FRAMING_BYTES_MAX: usize = 16;
+
 /// What a request does with its key.
 pub enum Effect<'a> {
     /// An action, and how to reply to its outcome.
@@ -122,8 +125,13 @@ impl<'a> Lookup<'a> {
     ///
     /// If it is a collection.
     pub fn push_string(&self, reply: &mut Vec<u8>) -> Result<(), Error> {
-        match self.string()? {
-            Some(value) => push_bulk(reply, value),
+        match self.present {
+            Some(_) => {
+                let value = self.paged_string()?.whole();
+                // Or the end of the line would double a large buffer, and copy it.
+                reply.reserve(value.len() + FRAMING_BYTES_MAX);
+                push_bulk(reply, &value);
+            }
             None => push_null(reply, self.resp),
         }
         Ok(())

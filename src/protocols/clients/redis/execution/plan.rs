@@ -56,6 +56,10 @@ impl Decide for Plan {
     }
 
     fn works_on_parts(&self) -> bool {
+        matches!(self.work, Work::Command(command, _) if command.takes_patches())
+    }
+
+    fn takes_stub(&self) -> bool {
         matches!(self.work, Work::Command(command, _) if command.works_on_parts || command.group == Group::Expiry)
     }
 

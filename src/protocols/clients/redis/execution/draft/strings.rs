@@ -19,7 +19,7 @@ const PATCH_BYTES_MAX: usize = 128 << 10;
 /// Whether a command needs a string in one piece, and cannot do with its patch.
 pub(super) fn needs_flat(command: &Command, effect: &Effect<'_>) -> bool {
     match effect {
-        _ if command.works_on_parts || command.group == Group::Expiry => false,
+        _ if command.takes_patches() => false,
         Effect::Action(Action::Get, Reply::IsThere) => false,
         Effect::Action(Action::Put { .. } | Action::Change(_, Change::Delete), _) => false,
         _ => true,
