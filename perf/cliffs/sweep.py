@@ -1,0 +1,213 @@
+"""Measures the CPU time of each Redis data command on a large value, as a multiple of Valkey's."""
+
+import argparse
+import collections
+import contextlib
+import itertools
+import re
+import socket
+import statistics
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from nodes import GUARD_S, until  # type: ignore[import-not-found]
+
+from .servers import Servers, pods, valkey
+from .sweep_cases import CASES, LARGE_STRING, MEMBERS, READ_SCRIPT, VALUES, WRITE_SCRIPT, Case, member, uncovered_rows
+
+# In a wave, each connection sends one request. A round has as many waves as fit in this CPU time.
+ROUND_US = 40_000
+WAVES_MAX = 25
+KEY = re.compile(r"(@@?)(\w+)")
+
+Commands = list[list[str]]
+
+
+def encode(commands: Commands) -> bytes:
+    return "".join(f"*{len(it)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in it) for it in commands).encode()
+
+
+class Connection:
+    """A client that skips the contents of replies, because parsing them would take longer than serving them."""
+
+    def __init__(self, address: str) -> None:
+        host, port = address.split(":")
+        self.socket = socket.create_connection((host, int(port)), GUARD_S)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.replies = self.socket.makefile("rb", 1 << 16)
+
+    def skip_reply(self) -> bytes:
+        """Returns the reply's first line: its type, and its number or length."""
+        line = self.replies.readline()
+        if line[:1] in (b"", b"-"):
+            raise SystemExit(f"a request failed: {line.decode() or 'the connection was closed'}")
+        length = int(line[1:]) if line[:1] in b"$*" else -1
+        if line[:1] == b"$" and length >= 0:
+            self.replies.read(length + 2)
+        elif length >= 100:
+            # Every long array here has strings without line breaks.
+            collections.deque(itertools.islice(self.replies, 2 * length), maxlen=0)
+        else:
+            for _ in range(length):
+                self.skip_reply()
+        return line
+
+    def run(self, commands: Commands) -> None:
+        self.socket.sendall(encode(commands))
+        for _ in commands:
+            self.skip_reply()
+
+    def scan(self, command: list[str]) -> bytes:
+        """Returns how many items all pages had."""
+        cursor, items = "", 0
+        while cursor != "0":
+            self.socket.sendall(encode([[word.replace("<cursor>", cursor or "0") for word in command]]))
+            if (line := self.replies.readline()) != b"*2\r\n":
+                raise SystemExit(f"a scan failed: {line!r}")
+            self.replies.readline()
+            cursor = self.replies.readline().decode().strip()
+            items += int(self.skip_reply()[1:])
+        return b"%d" % items
+
+
+def expand(request: str, connection: int, number: int) -> Commands:
+    """The commands of a request, with the words replaced that `sweep_cases` describes."""
+    request = KEY.sub(lambda it: f"{{{connection}}}{it[2]}" if it[1] == "@@" else f"{it[2]}:{connection}", request)
+    if "<100" in request:
+        keys = [f"batch:{connection}:{number}:{index}" for index in range(100)]
+        request = request.replace("<100keys>", " ".join(keys))
+        request = request.replace("<100pairs>", " ".join(f"{key} {LARGE_STRING[:100]}" for key in keys))
+    rank = MEMBERS // 2 + number
+    request = request.replace("<old>", member(rank)).replace("<score>", str(rank)).replace("<n>", str(number))
+    # Each string differs from the last throughout, so that it cannot travel as a small delta.
+    large = LARGE_STRING[number:] + LARGE_STRING[:number]
+    return [[large if word == "<100KB>" else word for word in it.split()] for it in request.split(";") if it]
+
+
+class Side:
+    """Servers, and the connections to the first of them."""
+
+    def __init__(self, servers: Servers) -> None:
+        self.pids = servers.pids
+        self.connections = [Connection(servers.addresses[0]) for _ in range(max(case.connections for case in CASES))]
+        self.loader = Connection(servers.addresses[0])
+        self.loader.run([["SCRIPT", "LOAD", script] for script in (READ_SCRIPT, WRITE_SCRIPT)])
+        for name, (command, arguments) in VALUES.items():
+            self.loader.run([[command, name, *arguments[at : at + 1000]] for at in range(0, len(arguments), 1000)])
+        self.unchanged_keys: set[str] = set()
+        self.is_crowded = False
+
+    def crowd(self) -> None:
+        for database, prefix, count in ((1, "page", 100), (0, "page", 2000), (0, "other", 200_000)):
+            self.loader.run([["SELECT", str(database)]])
+            for first in range(0, count, 100):
+                pairs = ((f"{prefix}:{number}", LARGE_STRING[:100]) for number in range(first, first + 100))
+                self.loader.run([["MSET", *itertools.chain(*pairs)]])
+        self.is_crowded = True
+
+    def restore_values(self, case: Case) -> None:
+        for found, connection in itertools.product(KEY.finditer(case.request), range(case.connections)):
+            [[key]] = expand(found[0], connection, 0)
+            if key not in self.unchanged_keys:
+                self.loader.run([["COPY", found[2], key, "REPLACE"] if found[2] in VALUES else ["DEL", key]])
+            if case.writes:
+                self.unchanged_keys.discard(key)
+            else:
+                self.unchanged_keys.add(key)
+
+    def prepare(self, case: Case) -> None:
+        if case.crowded and not self.is_crowded:
+            self.crowd()
+        self.restore_values(case)
+        for connection in self.connections[: case.connections]:
+            connection.run([["SELECT", str(case.database)]])
+
+    def threads(self, file: str) -> Iterator[str]:
+        for pid in self.pids:
+            for thread in Path(f"/proc/{pid}/task").iterdir():
+                with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                    yield (thread / file).read_text()
+
+    def cpu_us(self) -> float:
+        """Waits until no thread runs, because replicas and threads that free memory work on after the reply."""
+        until("the servers rest", lambda: not any(") R " in stat for stat in self.threads("stat")), pause_s=0.001)
+        return sum(int(stat.split()[0]) for stat in self.threads("schedstat")) / 1000
+
+    def run_round(self, case: Case, numbers: range) -> tuple[float, list[bytes]]:
+        """Returns the CPU time of a request, and the first line of each reply."""
+        connections = self.connections[: case.connections]
+        if case.consumes:
+            self.restore_values(case)
+        for index, connection in enumerate(connections):
+            connection.run(expand(case.before, index, numbers[0]))
+        waves = [[expand(case.request, index, number) for index in range(case.connections)] for number in numbers]
+        encoded = [[encode(request) for request in wave] for wave in waves]
+        replies = []
+        began_us = self.cpu_us()
+        for wave, requests in zip(waves, encoded, strict=True):
+            if "<cursor>" in case.request:
+                replies += [connection.scan(it[0]) for connection, it in zip(connections, wave, strict=True)]
+                continue
+            for connection, request in zip(connections, requests, strict=True):
+                connection.socket.sendall(request)
+            replies += [connection.skip_reply() for connection in connections for _ in wave[0]]
+        return (self.cpu_us() - began_us) / len(numbers) / case.connections, replies
+
+
+class Cost(NamedTuple):
+    ratio: float
+    ours_us: float
+    valkey_us: float
+
+
+def compare_round(case: Case, sides: list[Side], numbers: range) -> Cost:
+    (ours_us, replies), (valkey_us, expected) = (side.run_round(case, numbers) for side in sides)
+    for reply, wanted in zip(replies, expected, strict=True):
+        if reply != wanted and not case.varies:
+            raise SystemExit(f"{case.name}: the reply begins {reply!r}, but Valkey's {wanted!r}")
+    return Cost(ours_us / valkey_us, ours_us, valkey_us)
+
+
+def measure(case: Case, sides: list[Side], rounds: int) -> Cost:
+    """The medians of interleaved rounds."""
+    for side in sides:
+        side.prepare(case)
+    warm_up = compare_round(case, sides, range(1, 2))
+    fitting = int(ROUND_US / max(warm_up.ours_us, warm_up.valkey_us) / case.connections)
+    waves = 1 if case.consumes or case.before else max(1, min(fitting, WAVES_MAX))
+    costs = [compare_round(case, sides, range(first, first + waves)) for first in range(2, 2 + rounds * waves, waves)]
+    return Cost(*map(statistics.median, zip(*costs, strict=True)))
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser("perf/sweep", description=__doc__)
+    parser.add_argument("node", help="a release build of hypercache")
+    parser.add_argument("patterns", nargs="*", default=[""], help="regular expressions that choose cases, such as ^ZINTER")
+    parser.add_argument("--rounds", type=int, default=3, choices=range(1, 31), metavar="1..30")
+    parser.add_argument("--cores", type=int, default=2, help="of each pod")
+    options = parser.parse_intermixed_args()
+    if uncovered := uncovered_rows():
+        raise SystemExit(f"perf/cliffs/sweep_cases.py has neither a case nor a reason for {', '.join(uncovered)}")
+    chosen = [case for case in CASES if any(re.search(pattern, case.name) for pattern in options.patterns)]
+    if not chosen:
+        parser.error("no case matches")
+
+    costs = []
+    with pods(options.node, 3, options.cores) as ours, valkey() as theirs:
+        sides = [Side(ours), Side(theirs)]
+        for case in sorted(chosen, key=lambda case: case.crowded):
+            print(case.name, end=": ", file=sys.stderr, flush=True)
+            began = time.monotonic()
+            cost = measure(case, sides, options.rounds)
+            print(f"{cost.ratio:.1f} times, measured in {time.monotonic() - began:.1f} s", file=sys.stderr)
+            costs.append((cost, case.name))
+    print("| request | times Valkey's CPU | hypercache, us | Valkey, us |\n|---|---|---|---|")
+    for cost, name in sorted(costs, reverse=True):
+        print(f"| `{name}` | {cost.ratio:.1f} | {cost.ours_us:,.0f} | {cost.valkey_us:,.0f} |")
+
+
+if __name__ == "__main__":
+    main()
