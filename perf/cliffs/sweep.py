@@ -2,18 +2,16 @@
 
 import argparse
 import collections
-import contextlib
 import itertools
 import re
 import socket
 import statistics
 import sys
 import time
-from collections.abc import Iterator
-from pathlib import Path
 from typing import NamedTuple
 
-from nodes import GUARD_S, until  # type: ignore[import-not-found]
+from nodes import GUARD_S  # type: ignore[import-not-found]
+from threads import Threads  # type: ignore[import-not-found]
 
 from .servers import Servers, pods, valkey
 from .sweep_cases import CASES, LARGE_STRING, MEMBERS, READ_SCRIPT, VALUES, WRITE_SCRIPT, Case, member, uncovered_rows
@@ -91,7 +89,7 @@ class Side:
     """Servers, and the connections to the first of them."""
 
     def __init__(self, servers: Servers) -> None:
-        self.pids = servers.pids
+        self.threads = Threads(servers.pids)
         self.connections = [Connection(servers.addresses[0]) for _ in range(max(case.connections for case in CASES))]
         self.loader = Connection(servers.addresses[0])
         self.loader.run([["SCRIPT", "LOAD", script] for script in (READ_SCRIPT, WRITE_SCRIPT)])
@@ -125,16 +123,10 @@ class Side:
         for connection in self.connections[: case.connections]:
             connection.run([["SELECT", str(case.database)]])
 
-    def threads(self, file: str) -> Iterator[str]:
-        for pid in self.pids:
-            for thread in Path(f"/proc/{pid}/task").iterdir():
-                with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-                    yield (thread / file).read_text()
-
     def cpu_us(self) -> float:
         """Waits until no thread runs, because replicas and threads that free memory work on after the reply."""
-        until("the servers rest", lambda: not any(") R " in stat for stat in self.threads("stat")), pause_s=0.001)
-        return sum(int(stat.split()[0]) for stat in self.threads("schedstat")) / 1000
+        self.threads.await_idle()
+        return float(self.threads.cpu_ns()) / 1000
 
     def run_round(self, case: Case, numbers: range) -> tuple[float, list[bytes]]:
         """Returns the CPU time of a request, and the first line of each reply."""
