@@ -208,6 +208,16 @@ impl<'a> Present<'a> {
         })
     }
 
+    /// A copy of the string in one piece. `None` for a collection or a stub.
+    pub fn flat_copy(self) -> Option<Made<'static>> {
+        Some(Made {
+            value: Some(self.string()?.whole().into_owned().into()),
+            attributes: self.attributes.without_patch_mark().into(),
+            expires_at: self.expires_at,
+            ..Made::default()
+        })
+    }
+
     /// The size of the value; of a rope or its stub, that of the flat form.
     #[inline]
     pub fn size(&self) -> usize {
@@ -378,14 +388,16 @@ impl<V> Change<V> {
         let Some(present) = present.filter(|it| !it.attributes.is_empty()) else {
             return false;
         };
+        let may_flatten = || present.base.is_some() && present.size() <= FLATTENED_BYTES_MAX;
+        matches!(self, Self::Decided(decides) if present.is_stub() && decides.needs_elements())
+            || present.attributes.is_string_patch() && self.needs_flat() && !may_flatten()
+    }
+
+    /// Whether the change needs a string in one piece, and cannot do with its patch.
+    fn needs_flat(&self) -> bool {
         match self {
-            Self::Decided(decides) => {
-                present.is_stub() && decides.needs_elements()
-                    || present.attributes.is_string_patch() && !decides.works_on_parts()
-            }
-            Self::Append(_) | Self::Prepend(_) | Self::Add(_) => {
-                present.attributes.is_string_patch()
-            }
+            Self::Decided(decides) => !decides.works_on_parts(),
+            Self::Append(_) | Self::Prepend(_) | Self::Add(_) => true,
             _ => false,
         }
     }
@@ -445,6 +457,13 @@ impl Change<ValueIn<'_>> {
         present: Option<Present<'_>>,
         now: UnixMs,
     ) -> Result<Made<'_>, Unchanged> {
+        if let Some(patched) =
+            present.filter(|it| it.base.is_some() && it.attributes.is_string_patch())
+            && self.needs_flat()
+            && let Some(flat) = patched.flat_copy()
+        {
+            return self.make(condition, flat.present(patched.version, now), now);
+        }
         let present = present.map(|it| it.for_change(|| self.works_on_parts()));
         if let (Self::Delete, Condition::Present, None) = (self, condition, present) {
             // The tombstone is written anyway: an owner outside the quorum may still have a value,
@@ -527,6 +546,9 @@ impl Change<ValueIn<'_>> {
         }
     }
 }
+
+/// Up to this size, a copy of a patched string costs less than waiting for the patch to be stored.
+const FLATTENED_BYTES_MAX: usize = 256 << 10;
 
 /// The longest value that is taken for a lock.
 pub const LOCK_BYTES_MAX: usize = 256;

@@ -1,5 +1,6 @@
 //! What a change does with the newest item that the owners have reported.
 
+use super::group::Outcomes;
 use super::making::{make, renewed};
 use super::protection::{NoRoom, protect};
 use super::state::{ChangeWork, Phase, Request, Step};
@@ -65,7 +66,7 @@ impl ChangeWork {
         &mut self,
         env: &mut Env,
         request: &Request<'_>,
-        mut made: Made<'a>,
+        (mut made, before): (Made<'a>, Outcomes),
         now: UnixMs,
     ) -> Result<Made<'a>, NoRoom> {
         let newest = self.survey.newest.as_ref();
@@ -81,7 +82,7 @@ impl ChangeWork {
         self.op.events = Messages::default();
         let replaced = (request.key, || newest.map(Best::resident));
         env.events.stage(&mut self.op.events, replaced, &made, now);
-        Ok(self.add_followers(env, request, made, now))
+        Ok(self.add_followers(env, request, (made, before), now))
     }
 
     /// Whether an owner knows of a recent invalidation that this node does not. It may cover the change's sources.
@@ -142,11 +143,23 @@ impl ChangeWork {
             return Step::Pause;
         }
         let decided = self.make(env, command, now);
+        let of_follower = match decided {
+            Some(Err(unchanged)) if self.op.unconfirmed.is_none() => {
+                self.write_of_follower(env, command, unchanged, now)
+            }
+            _ => None,
+        };
+        // A follower's lock that has no room fails alone, in its own turn.
+        let of_follower = of_follower.and_then(|it| self.complete(env, command, it, now).ok());
         let newest = self.survey.newest.as_ref();
         let made = match decided {
+            _ if of_follower.is_some() => {
+                self.op.renews = false;
+                of_follower
+            }
             Some(Ok(made)) => {
                 self.op.renews = false;
-                match self.complete(env, command, made, now) {
+                match self.complete(env, command, (made, Vec::new()), now) {
                     Ok(made) => Some(made),
                     Err(NoRoom) => return Step::Done(Outcome::NoRoomForLock),
                 }

@@ -8,7 +8,8 @@
 //! - Followers stay queued until the write has an outcome, and share it if it is success or unknown,
 //!   even those that changed nothing. Otherwise nothing was written, and each gets its own turn.
 //! - If the first change finds its condition unmet, so may its followers, on the same proven item.
-//!   They must have been queued before the owners were asked.
+//!   They must have been queued before the owners were asked. If it has promises already, the first follower that
+//!   writes uses them, and the members before it take effect just before that write.
 //! - A write also takes *late* followers, which were queued during its Prepare round. It takes effect after they
 //!   began, and a quorum that has stored a newer write meanwhile refuses it. But an invalidation meanwhile would cover them.
 //! - A change that needs the version of a stored item ends the group. So does a slow script.
@@ -33,6 +34,9 @@ const LATE_VERSIONS: usize = 8;
 /// Maximum bytes of values that a group's followers work on. It bounds how long they hold the core.
 const WORKED_BYTES_MAX: usize = 4 << 20;
 
+/// The outcomes of a group's members, in their order.
+pub(super) type Outcomes = Vec<Outcome<ValueView<'static>>>;
+
 impl ChangeWork {
     /// How many of the changes that are queued by now may join the group.
     pub(super) fn count_followers(&self, first: &Request<'_>) -> usize {
@@ -44,6 +48,13 @@ impl ChangeWork {
             true => first.queues.followers(self.hash).min(FOLLOWERS_MAX),
             false => 0,
         }
+    }
+
+    /// Whether one of those would need all of a large string, so that a stub is of no use.
+    pub(super) fn has_follower_on_whole(&self, env: &Env, first: &Request<'_>) -> bool {
+        (0..self.survey.followers).map_while(|at| follower(env, first, at)).any(|it| {
+            matches!(it.action, Action::Change(_, change) if change.needs_value() && !change.works_on_parts())
+        })
     }
 
     /// How many followers a write may take now, with the late ones.
@@ -83,16 +94,23 @@ impl ChangeWork {
         Version::new(version).unwrap_or_default()
     }
 
-    /// Runs the followers on the first change's result, and returns the item to write.
+    /// Runs the further followers on the group's first result, and returns the item to write. `outcomes` are those of
+    /// the members before the one that has `made` it.
     pub(super) fn add_followers<'a>(
         &mut self,
         env: &mut Env,
         first: &Request<'_>,
-        made: Made<'a>,
+        (made, mut outcomes): (Made<'a>, Outcomes),
         now: UnixMs,
     ) -> Made<'a> {
         let size = self.count_followers_of_write(env, first, now);
-        let (Action::Change(_, change), 1..) = (&first.action, size) else {
+        if size == 0 {
+            return made;
+        }
+        let done = outcomes.len();
+        let writer = done.checked_sub(1).and_then(|at| follower(env, first, at));
+        let Action::Change(_, change) = writer.as_ref().map_or(&first.action, |it| &it.action)
+        else {
             return made;
         };
         let old = self.survey.newest.as_ref().map(|newest| newest.version);
@@ -100,7 +118,7 @@ impl ChangeWork {
         let versions = Vec::from_iter(versions.filter(|&new| Some(new) > old));
         let mut versions = versions.into_iter().chain([self.ballot.version]).peekable();
         let mut version = versions.next().unwrap_or(self.ballot.version);
-        let mut outcomes = vec![change.outcome(version, made.number)];
+        outcomes.push(change.outcome(version, made.number));
         let (mut worked_bytes, mut was_slow) = (0, change.was_slow());
         let mut delegation = self.round.delegation.as_mut().filter(|it| it.has_decided());
         let base = self
@@ -110,7 +128,7 @@ impl ChangeWork {
             .filter(|_| made.patch().is_some());
         let base = base.and_then(|newest| env.value_of(first, newest, now));
         let mut series = Series::new(made, base.and_then(|(value, _)| value.rope()));
-        for position in 0..size {
+        for position in done..size {
             let Some(&next) = versions.peek() else { break };
             series.made.expires_at = env.end_of(first.key, series.made.expires_at, now);
             series.catch_up();
@@ -119,18 +137,15 @@ impl ChangeWork {
             let present = series.present(base, version, now);
             worked_bytes += series.made.value.as_ref().map_or(0, |value| value.len());
             let follower = follower(env, first, position);
-            let Some(Action::Change(condition, change)) = follower
-                .filter(|_| worked_bytes <= WORKED_BYTES_MAX && !was_slow || delegation.is_some())
-                .map(|command| command.action)
+            let Some(Action::Change(condition, change)) = follower.map(|command| command.action)
             else {
                 break;
             };
-            let after = match &mut delegation {
-                Some(delegation) => delegation.next(),
-                None => {
-                    (!change.lacks_elements(present)).then(|| change.make(condition, present, now))
-                }
-            };
+            let may_work = worked_bytes <= WORKED_BYTES_MAX && !was_slow;
+            let after = delegation.as_mut().and_then(|it| it.next()).or_else(|| {
+                (may_work && !change.lacks_elements(present))
+                    .then(|| change.make(condition, present, now))
+            });
             let Some(after) = after else { break };
             was_slow = change.was_slow();
             let (mut after, outcome) = match after {
@@ -145,9 +160,7 @@ impl ChangeWork {
             };
             // A follower that cannot be stored fails alone, in its own turn.
             let kept = present.and_then(as_kept);
-            let content = content(env, first.key, &after, now);
-            let write = env.local.own_write(first.hash, first.key, next, content);
-            if env.local.shard().accepts(&write).is_err()
+            if !fits(env, first, &after, now)
                 || protect(env, first.key, &mut after, kept, self.survey.full, now).is_err()
             {
                 break;
@@ -174,27 +187,50 @@ impl ChangeWork {
         unchanged: Unchanged,
         now: UnixMs,
     ) -> Outcome<ValueView<'static>> {
+        let size = match planted(Mutation::AnswerLateFollowers) {
+            true => self.count_followers(first),
+            false => self.survey.followers,
+        };
+        (self.ballot.group.outcomes, _) = self.run_until_write(env, first, unchanged, size, now);
+        self.ballot.group.outcomes[0]
+    }
+
+    /// What the first follower that writes makes of the newest item, and the outcomes of the members before it.
+    pub(super) fn write_of_follower(
+        &mut self,
+        env: &Env,
+        first: &Request<'_>,
+        unchanged: Unchanged,
+        now: UnixMs,
+    ) -> Option<(Made<'static>, Outcomes)> {
+        let size = Some(self.count_followers_of_write(env, first, now)).filter(|&it| it > 0)?;
+        let (outcomes, made) = self.run_until_write(env, first, unchanged, size, now);
+        Some((made.filter(|it| fits(env, first, it, now))?, outcomes))
+    }
+
+    fn run_until_write(
+        &mut self,
+        env: &Env,
+        first: &Request<'_>,
+        unchanged: Unchanged,
+        size: usize,
+        now: UnixMs,
+    ) -> (Outcomes, Option<Made<'static>>) {
         let newest = self.survey.newest.as_ref();
         let present = newest.filter(|newest| newest.is_visible(now));
         let present = present.map(|newest| newest.version);
-        let size = match planted(Mutation::AnswerLateFollowers) {
-            true => first.queues.followers(self.hash) * usize::from(self.op.queued),
-            false => self.survey.followers,
-        };
-        let mut goes_on = !was_slow(first);
+        let (mut outcomes, mut goes_on) = (vec![unchanged.outcome(present)], !was_slow(first));
         let mut delegation = self.round.delegation.as_mut().filter(|it| it.has_decided());
-        let followers = (0..size).map_while(|position| {
-            if let Some(delegation) = &mut delegation {
-                return delegation.next()?.err();
+        for follower in (0..size).map_while(|position| follower(env, first, position)) {
+            let delegated = delegation.as_mut().and_then(|it| it.next());
+            match delegated.or_else(|| goes_on.then(|| make(env, &follower, newest, now))?) {
+                Some(Err(unchanged)) => outcomes.push(unchanged.outcome(present)),
+                Some(Ok(made)) => return (outcomes, Some(made.into_owned())),
+                None => break,
             }
-            let follower = follower(env, first, position).filter(|_| goes_on)?;
-            let unchanged = make(env, &follower, newest, now)?.err();
             goes_on = !was_slow(&follower);
-            unchanged
-        });
-        let all = std::iter::once(unchanged).chain(followers);
-        self.ballot.group.outcomes = all.map(|unchanged| unchanged.outcome(present)).collect();
-        unchanged.outcome(present)
+        }
+        (outcomes, None)
     }
 }
 
@@ -215,6 +251,15 @@ pub(super) fn follower<'a>(
     };
     // Keys with the same hash share a queue.
     (joins && command.key == first.key).then_some(command)
+}
+
+/// Whether the store would take a follower's write.
+fn fits(env: &Env, first: &Request<'_>, made: &Made<'_>, now: UnixMs) -> bool {
+    let content = content(env, first.key, made, now);
+    let write = env
+        .local
+        .own_write(first.hash, first.key, Version::at(now), content);
+    env.local.shard().accepts(&write).is_ok()
 }
 
 fn was_slow(command: &Command<'_>) -> bool {

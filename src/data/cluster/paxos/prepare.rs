@@ -132,7 +132,7 @@ impl ChangeWork {
             Action::Change(_, change) => change.works_on_parts(),
             _ => self.op.works_on_parts,
         };
-        let takes_stub = sources.any() && wants_stub();
+        let takes_stub = sources.any() && !self.survey.needs_whole && wants_stub();
         let mut op = PrepareOp {
             configuration: self.survey.configuration,
             key,

@@ -56,7 +56,7 @@ impl ChangeWork {
         if self.survey.held != me {
             return Step::Ask(Phase::Prepare);
         }
-        let Ok(made) = self.complete(env, request, made, now) else {
+        let Ok(made) = self.complete(env, request, (made, Vec::new()), now) else {
             return Step::Done(Outcome::NoRoomForLock);
         };
         let content = content(env, key, &made, now);

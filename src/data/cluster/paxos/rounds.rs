@@ -313,6 +313,7 @@ impl ChangeWork {
             return self.confirm(env, replica, command, now);
         }
         self.begin_asking(env, command);
+        self.survey.needs_whole = self.has_follower_on_whole(env, command);
         let mut first = self.survey.unasked;
         if round == Phase::Look {
             first &= !self.spare_owner(env, command);

@@ -100,6 +100,8 @@ pub(super) struct Survey {
     pub(super) since: SteadyMs,
     /// How many followers were queued then.
     pub(super) followers: usize,
+    /// Whether one of them needs all of a large string.
+    pub(super) needs_whole: bool,
     /// The count of [invalidations](crate::cluster::LocalStore::invalidations) then.
     pub(super) invalidations: u32,
     pub(super) newest: Option<Best>,

@@ -26,16 +26,6 @@ pub(super) fn needs_flat(command: &Command, effect: &Effect<'_>) -> bool {
     }
 }
 
-/// A copy of a string in one piece. `None` for a collection or a stub.
-fn flat_copy(present: Present<'_>) -> Option<Made<'static>> {
-    Some(Made {
-        value: Some(present.string()?.whole().into_owned().into()),
-        attributes: present.attributes.without_patch_mark().into(),
-        expires_at: present.expires_at,
-        ..Made::default()
-    })
-}
-
 impl Draft<'_> {
     /// A flat copy of the item, if it is a patched string. The draft keeps its patch.
     #[inline]
@@ -48,7 +38,7 @@ impl Draft<'_> {
             return Ok(None);
         };
         self.charge(size)?;
-        Ok(self.present().and_then(flat_copy))
+        Ok(self.present().and_then(Present::flat_copy))
     }
 
     /// The item, or its `flat` copy if there is one.
@@ -92,7 +82,7 @@ impl Draft<'_> {
                 if takes_patch {
                     it.as_patch()
                 } else {
-                    flat_copy(it)
+                    it.flat_copy()
                 }
             };
             self.replace_made(self.present().and_then(copy).unwrap_or_default());
