@@ -113,6 +113,9 @@ class Pods:
         node = self.choose_node(key, through_owner, dice)
         other = dice.choice([number for number in self.numbers if number != node])
         address, witness = self.cluster.address(node, port), self.cluster.address(other, port)
+        # Programs repeat their scripts. Only the first use of one has to store it.
+        if scripts := sorted(set(re.findall(r'EVAL\S* ("[^"]*")', " ".join(requests)))):
+            send_at_once(kind, address, [f"SCRIPT LOAD {it}" for it in scripts])
         got = transcript(kind, key, requests, self.send_in_lockstep, address, witness)
         if reference := REFERENCES.get(port):
             expected = transcript(kind, key, requests, send_at_once, reference, reference)

@@ -12,6 +12,8 @@ from protocols import Reply, send
 
 def shown(reply: Reply, command: str) -> str:
     """A reply without the time that has passed, and without an order that Redis leaves open."""
+    if command == "PING":
+        return "the slow script has ended, or was stopped"
     if isinstance(reply.contents, list):
         items = [shown(item, "") for item in reply.contents]
         if command == "HGETALL":
@@ -153,11 +155,18 @@ def kinds_of(name: str, value: Value) -> Iterator[Kind]:
     })
 
 
+def after_slow_script(source: Source) -> Source:
+    """The slow one has no key, so it runs on the connection's core, which may not be the key's."""
+    slow = "EVAL \"for _ = 1, 2e7 do end return redis.pcall('PING')\" 0"
+    return lambda dice, place: source(dice, place) if place else slow
+
+
 WINDOW = ["ZREMRANGEBYSCORE <key> -inf <i-9>", "ZADD <key> <i> m<i>", "ZCARD <key>", "EXPIRE <key> 100000"]
 INCR, EXPIRE, ABSENT = one_of("INCR <key>"), one_of("EXPIRE <key> 100000"), "EXISTS <key>"
 KINDS = [
     Kind(RESP, "limiter: transaction", ABSENT, in_turn("MULTI; INCR <key>; EXPIRE <key> 100000; EXEC")),
     Kind(RESP, "limiter: script", ABSENT, script(INCR, EXPIRE)),
+    *(Kind(RESP, f"limiter: script after a slow one, key {number}", ABSENT, after_slow_script(script(INCR, EXPIRE))) for number in range(4)),
     Kind(RESP, "limiter: INCR and PTTL", "SET <key> 0 EX 100000", in_turn("INCR <key> | PTTL <key>")),
     Kind(RESP, "session: GET and EXPIRE", STRING.setup, in_turn("GET <key> | EXPIRE <key> 100000")),
     Kind(RESP, "session: SET and GET", ABSENT, in_turn("SET <key> <i> | GET <key>")),
@@ -165,7 +174,7 @@ KINDS = [
     Kind(RESP, "sliding window: transaction", ABSENT, in_turn("; ".join(["MULTI", *WINDOW, "EXEC"]))),
     Kind(RESP, "sliding window: script", ABSENT, script(*map(one_of, WINDOW))),
     Kind(RESP, "lock: SET NX and DELIFEQ", ABSENT, in_turn("SET <key> v<n> NX EX <ttl> | DELIFEQ <key> v<n>")),
-    Kind(RESP, "counter: scripts in transactions", ABSENT, transaction(mixed(INCR, script(INCR)))),
+    Kind(RESP, "counter: scripts in transactions", ABSENT, transaction(mixed(INCR, script(INCR))), "such a transaction takes its turn"),
     Kind(RESP, "counter: WATCH", ABSENT, mixed(INCR, transaction(INCR, "WATCH <key>; MULTI")), "WATCH runs alone"),
     *(kind for name, value in VALUES.items() for kind in kinds_of(name, value)),
 ]

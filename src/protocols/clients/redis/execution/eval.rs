@@ -398,9 +398,7 @@ impl ToRun {
         if self.order == ScriptOrder::Connection && steps.is_ahead() {
             protocols::count_queued_script();
         }
-        // After a slow script, other clients get a turn before each further one.
-        let is_slow = lua::last_cpu_time().is_some();
-        if self.order == ScriptOrder::Connection || key.is_none() || is_in_slot || is_slow {
+        if self.order == ScriptOrder::Connection || key.is_none() || is_in_slot {
             steps.wait_for_turn().await;
         }
         let invocation = Arc::new(self.invocation(script));
