@@ -20,8 +20,12 @@ const LAYERS: &[(&str, &str)] = &[
 /// The state machines in `src/data/cluster`, from the top to the bottom.
 const PARTS: &str = "coordinator paxos quorum inquiry repair replica env invalidation membership";
 
-/// The parts of `src/data/cluster/membership`, from the top to the bottom. Its other files combine them, or have types.
-const MEMBERSHIP: &str = "tenure waits room abstention founding placing roll_call waves fence sealing away situation probing partners members";
+/// The files of `src/data/cluster/membership` that add methods to `Membership`, and so combine its parts.
+const MEMBERSHIP_METHODS: &str = "beliefs incompatible joining lease news reach recovery redis_address returning review time twins watching";
+
+/// All its other files, from the top to the bottom.
+const MEMBERSHIP: &str = "tenure waits room abstention founding saved placing roll_call waves fence sealing away situation
+    probing partners members grants clocks watch message tag_log_fields member standing roster_change roster";
 
 /// The files of `src/data/cluster/paxos`, from the top to the bottom.
 const PAXOS: &str = "rounds propose decision transaction unconfirmed delegation accept prepare withdrawal group denials
@@ -127,13 +131,32 @@ fn the_parts_of_the_cluster_form_no_cycle() {
 #[test]
 fn the_parts_of_membership_form_no_cycle() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/data/cluster/membership");
-    let mut above = vec!["Membership".to_owned()];
-    for part in MEMBERSHIP.split_whitespace() {
-        let text = fs::read_to_string(root.join(part).with_extension("rs")).unwrap();
-        for line in text.lines().filter(|it| !it.trim_start().starts_with("//")) {
-            assert!(!above.iter().any(|it| line.contains(it)), "{part}: {line}");
+    let files = || {
+        MEMBERSHIP_METHODS
+            .split_whitespace()
+            .chain(MEMBERSHIP.split_whitespace())
+    };
+    assert_eq!(
+        BTreeSet::from_iter(sources(&root).iter().map(|it| module(&root, it))),
+        BTreeSet::from_iter(files().chain(["tests"]).map(str::to_owned))
+    );
+    let is_separator = |it: char| !it.is_alphanumeric() && it != '_';
+    let mut above = BTreeSet::from(["Membership".to_owned()]);
+    for file in files() {
+        let text = fs::read_to_string(root.join(file).with_extension("rs")).unwrap();
+        let code = String::from_iter(text.lines().filter(|it| !it.trim_start().starts_with("//")));
+        if MEMBERSHIP.split_whitespace().any(|part| part == file) {
+            for path in code.split("super::").skip(1) {
+                let mut names = path.split(';').next().unwrap().split(is_separator);
+                assert_eq!(names.find(|it| above.contains(*it)), None, "in {file}");
+            }
         }
-        above.push(format!("super::{part}::"));
+        above.insert(file.to_owned());
+        // The parent exports these, so an import need not name their file.
+        for keyword in ["pub struct ", "pub enum "] {
+            let types = code.split(keyword).skip(1);
+            above.extend(types.map(|it| it.split(is_separator).next().unwrap().to_owned()));
+        }
     }
 }
 

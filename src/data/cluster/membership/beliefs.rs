@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::member::{ProcessId, State};
+use super::clocks::Clocks;
+use super::member::{ProcessId, State, Update};
 use super::members::Peer;
-use super::message::{Kind, Message, Update};
-use super::time::Clocks;
+use super::message::{Kind, Message};
 use super::{DEAD_HEARTBEATS, LEFT_MEMORY_MS, Membership};
 use crate::cluster::rng::Rng;
 use crate::mutation::{Mutation, planted};

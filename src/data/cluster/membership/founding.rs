@@ -42,9 +42,9 @@
 
 use std::sync::Arc;
 
-use super::member::{Member, State};
+use super::member::{Member, State, Update};
 use super::members::Members;
-use super::message::{Kind, Message, Update};
+use super::message::{Kind, Message};
 use super::roster::{Roster, RosterId};
 use super::saved::SavedRoster;
 use super::standing::{Places, Standing};

@@ -3,10 +3,9 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::message::Update;
 use super::standing::{Places, Standing};
-use super::watching::ClusterPort;
 use crate::clock::UnixMs;
+use crate::hash::CoreCount;
 
 /// Identifies a process, even among those with the same node id. A smaller value most likely
 /// started earlier.
@@ -26,6 +25,23 @@ impl std::fmt::Display for ProcessId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:x}", self.0)
     }
+}
+
+/// Where a node serves clients of Redis Cluster, under slot placement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClusterPort {
+    /// A name or an IP address, without brackets.
+    pub host: Arc<str>,
+    /// The port that all cores share. Core `i` also listens on `seed + 1 + i`.
+    pub seed: u16,
+    pub cores: CoreCount,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RedisAddress {
+    /// A name or an IP address, without brackets.
+    pub host: Arc<str>,
+    pub port: u16,
 }
 
 /// A node's id, addresses and process.
@@ -134,6 +150,43 @@ impl Member {
             incarnation: self.incarnation,
             standing: self.standing,
             places: Places::default(),
+        }
+    }
+}
+
+/// The sender's record of one member.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Update {
+    /// The member.
+    pub identity: Identity,
+    /// Its observed source IP.
+    pub ip: Option<IpAddr>,
+    /// Its liveness.
+    pub state: State,
+    /// The incarnation `state` applies to.
+    pub incarnation: u64,
+    /// Its last known rebalance status.
+    pub standing: Standing,
+    /// Its role in the sender's rosters.
+    pub places: Places,
+}
+
+impl Update {
+    /// A placeholder for a roster member not met yet. Any real update overrides it.
+    pub(super) fn of_nobody(id: Arc<str>, address: Arc<str>, places: Places) -> Self {
+        Self {
+            identity: Identity {
+                id,
+                peer_address: address,
+                client_address: Arc::from(""),
+                cluster_port: None,
+                process: ProcessId::default(),
+            },
+            ip: None,
+            state: State::Left,
+            incarnation: 0,
+            standing: Standing::default(),
+            places,
         }
     }
 }

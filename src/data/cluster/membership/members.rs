@@ -6,13 +6,12 @@ use std::net::IpAddr;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
-use super::lease::Grants;
-use super::member::{Identity, Member, State};
-use super::message::{Kind, Update};
-use super::redis_address::RedisAddress;
+use super::clocks::Clocks;
+use super::grants::Grants;
+use super::member::{Identity, Member, RedisAddress, State, Update};
+use super::message::Kind;
 use super::roster::RosterId;
-use super::time::Clocks;
-use super::watching::Watch;
+use super::watch::Watch;
 use super::{Config, Counters, MEMBERS_MAX, SUSPECT_HEARTBEATS, Seed, later};
 use crate::cluster::protocol::Feature;
 use crate::mutation::{Mutation, planted};

@@ -5,59 +5,20 @@ use std::sync::Arc;
 
 #[cfg(doc)]
 use super::PROTOCOL;
+use super::member::{ClusterPort, Identity, ProcessId, RedisAddress, State, Update};
 use super::roster::{Absence, Replication, RosterId};
 use super::roster_change::Stage;
-use super::standing::{Abstention, MARKS, Places, Progress, Standing};
+use super::standing::{Abstention, BASE, MARKS, PartnersWish, Places, Progress, Standing};
 use super::tag_log_fields::{self, BATCH, POSITIONS, Position, TagBatch};
-use super::{
-    ADDRESS_BYTES_MAX, ClusterPort, ID_BYTES_MAX, Identity, ProcessId, State, UPDATES_MAX,
-};
-use super::{PartnersWish, RedisAddress};
+use super::{ADDRESS_BYTES_MAX, ID_BYTES_MAX, UPDATES_MAX};
 use crate::bytes::Reader;
 use crate::clock::{UnixMs, Version};
-use crate::cluster::placement::{Interim, Partners};
+use crate::cluster::placement::{Interim, Partners, Placed};
 use crate::cluster::zone::{ZONE_BYTES_MAX, Zone};
 use crate::hash::{CoreCount, Placement};
 use crate::store::{Mark, NAME_BYTES_MAX, Name, NamespaceId};
 
 pub use crate::bytes::Malformed;
-
-/// The sender's record of one member.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Update {
-    /// The member.
-    pub identity: Identity,
-    /// Its observed source IP.
-    pub ip: Option<IpAddr>,
-    /// Its liveness.
-    pub state: State,
-    /// The incarnation `state` applies to.
-    pub incarnation: u64,
-    /// Its last known rebalance status.
-    pub standing: Standing,
-    /// Its role in the sender's rosters.
-    pub places: Places,
-}
-
-impl Update {
-    /// A placeholder for a roster member not met yet. Any real update overrides it.
-    pub(super) fn of_nobody(id: Arc<str>, address: Arc<str>, places: Places) -> Self {
-        Self {
-            identity: Identity {
-                id,
-                peer_address: address,
-                client_address: Arc::from(""),
-                cluster_port: None,
-                process: ProcessId::default(),
-            },
-            ip: None,
-            state: State::Left,
-            incarnation: 0,
-            standing: Standing::default(),
-            places,
-        }
-    }
-}
 
 /// A membership message.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -124,6 +85,28 @@ pub struct Message {
     pub kind: Kind,
     /// Piggybacked updates.
     pub updates: Vec<Update>,
+}
+
+impl Message {
+    /// The members of the sender's old roster, as far as the message mentions them.
+    pub(super) fn base_members(&self) -> impl Iterator<Item = Placed> {
+        self.marked(BASE, |places| places.base_zone)
+    }
+
+    pub(super) fn marked(
+        &self,
+        mark: u8,
+        zone: fn(&Places) -> Zone,
+    ) -> impl Iterator<Item = Placed> {
+        let updates = self.updates.iter();
+        let others = updates.map(|update| (&update.identity.id, &update.places));
+        let all = std::iter::once((&self.from.id, &self.places)).chain(others);
+        let marked = all.filter(move |(_, places)| places.marks & mark != 0);
+        marked.map(move |(id, places)| Placed {
+            id: Arc::clone(id),
+            zone: zone(places),
+        })
+    }
 }
 
 /// What a message is for.

@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::member::{Member, State};
+use super::member::{Member, State, Update};
 use super::members::{Peer, Unsent};
-use super::message::{Kind, Message, Update};
+use super::message::{Kind, Message};
 use super::{ACTIONS_MAX, Action, Membership, PIGGYBACK_MAX, STRANGER_HEARTBEATS};
 use crate::clock::{UnixMs, Version};
 use crate::cluster::rng::Rng;

@@ -7,32 +7,8 @@
 use super::member::{Member, State};
 use super::members::Members;
 use super::roster::Roster;
+use super::standing::PartnersWish;
 use crate::cluster::placement::Partners;
-
-/// What a node asks for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PartnersWish {
-    /// The node has not been met.
-    #[default]
-    Unknown,
-    /// Fixed partners for a new cluster without zones, and no change for a running one.
-    Auto,
-    Fixed,
-    Spread,
-    /// Spread partners at once. A node of 0.6.0 asks for this after it has met one of 0.4.0.
-    Compatible,
-}
-
-impl PartnersWish {
-    /// By their codes on the wire.
-    pub(super) const ALL: [Self; 5] = [
-        Self::Unknown,
-        Self::Auto,
-        Self::Fixed,
-        Self::Spread,
-        Self::Compatible,
-    ];
-}
 
 impl Members {
     fn wishes(&self) -> impl Iterator<Item = PartnersWish> {

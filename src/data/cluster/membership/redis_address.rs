@@ -2,16 +2,8 @@
 //!
 //! A node tells its own address in each message, once it has joined. Nobody relays it.
 
-use std::sync::Arc;
-
-use super::{Member, Membership};
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RedisAddress {
-    /// A name or an IP address, without brackets.
-    pub host: Arc<str>,
-    pub port: u16,
-}
+use super::Membership;
+use super::member::{Member, RedisAddress};
 
 impl Membership {
     pub fn set_redis_address(&mut self, address: Option<RedisAddress>) {

@@ -21,8 +21,8 @@
 
 use super::Membership;
 use super::message::{Kind, Message};
-use super::partners::PartnersWish;
 use super::saved::SavedRoster;
+use super::standing::PartnersWish;
 use crate::clock::{FOUNDED_AT_MAX, UnixMs};
 use crate::cluster::placement::Partners;
 use crate::mutation::{Mutation, planted};

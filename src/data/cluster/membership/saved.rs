@@ -6,7 +6,8 @@
 
 use std::sync::Arc;
 
-use super::message::{Message, Update};
+use super::member::Update;
+use super::message::Message;
 use super::roster::{Replication, Roster};
 use super::standing::Places;
 use crate::clock::UnixMs;

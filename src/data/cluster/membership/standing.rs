@@ -1,12 +1,7 @@
 //! What a node tells others about its rosters and its progress between them.
 
-use std::sync::Arc;
-
-use super::message::Message;
-use super::partners::PartnersWish;
 use super::roster::RosterId;
 use super::roster_change::Stage;
-use crate::cluster::placement::Placed;
 use crate::cluster::zone::Zone;
 
 /// The status a node gossips about itself, so that others know when to advance.
@@ -49,6 +44,31 @@ pub struct Standing {
     pub gone: bool,
     /// A hash of the members it knows are draining; see [`Membership::leavers_agreed`].
     pub leavers: u64,
+}
+
+/// What a node asks for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PartnersWish {
+    /// The node has not been met.
+    #[default]
+    Unknown,
+    /// Fixed partners for a new cluster without zones, and no change for a running one.
+    Auto,
+    Fixed,
+    Spread,
+    /// Spread partners at once. A node of 0.6.0 asks for this after it has met one of 0.4.0.
+    Compatible,
+}
+
+impl PartnersWish {
+    /// By their codes on the wire.
+    pub(super) const ALL: [Self; 5] = [
+        Self::Unknown,
+        Self::Auto,
+        Self::Fixed,
+        Self::Spread,
+        Self::Compatible,
+    ];
 }
 
 /// How far a leaving member has [stopped voting](super::abstention). It still stores writes, and tells its votes.
@@ -166,25 +186,3 @@ pub(super) const SWITCHED: u8 = 4;
 pub(super) const READY: u8 = 8;
 /// All valid flags.
 pub(super) const MARKS: u8 = BASE | TARGET | SWITCHED | READY;
-
-impl Message {
-    /// The members of the sender's old roster, as far as the message mentions them.
-    pub(super) fn base_members(&self) -> impl Iterator<Item = Placed> {
-        self.marked(BASE, |places| places.base_zone)
-    }
-
-    pub(super) fn marked(
-        &self,
-        mark: u8,
-        zone: fn(&Places) -> Zone,
-    ) -> impl Iterator<Item = Placed> {
-        let updates = self.updates.iter();
-        let others = updates.map(|update| (&update.identity.id, &update.places));
-        let all = std::iter::once((&self.from.id, &self.places)).chain(others);
-        let marked = all.filter(move |(_, places)| places.marks & mark != 0);
-        marked.map(move |(id, places)| Placed {
-            id: Arc::clone(id),
-            zone: zone(places),
-        })
-    }
-}

@@ -17,7 +17,6 @@
 //! Wall clocks are compared too, to warn operators of a wrong one.
 
 use super::Membership;
-use super::message::Message;
 use crate::clock::{FOUNDED_AT_MAX, UnixMs};
 use crate::mutation::{Mutation, planted};
 
@@ -25,24 +24,6 @@ use crate::mutation::{Mutation, planted};
 const AHEAD_MS_MAX: i64 = 1_000;
 /// Heartbeats a larger lead must last before the node steps back.
 const AHEAD_HEARTBEATS: u64 = 10;
-
-/// A node's clocks, as millisecond offsets from this machine's boot clock.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Clocks {
-    cluster: i64,
-    wall: i64,
-}
-
-impl Clocks {
-    /// The sender's offsets, from a message received at `boot_ms`.
-    pub(super) fn told(message: &Message, boot_ms: u64) -> Self {
-        let ahead = |time: UnixMs| (time.0 as i64).wrapping_sub(boot_ms as i64);
-        Self {
-            cluster: ahead(message.time),
-            wall: ahead(message.wall),
-        }
-    }
-}
 
 impl Membership {
     /// The cluster time when this machine's boot clock reads `boot_ms`.

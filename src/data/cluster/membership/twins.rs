@@ -32,8 +32,8 @@
 
 use std::net::IpAddr;
 
-use super::member::{Identity, ProcessId};
-use super::message::{Kind, Message, Update};
+use super::member::{Identity, ProcessId, Update};
+use super::message::{Kind, Message};
 use super::{Action, Membership};
 use crate::cluster::rng::Rng;
 use crate::mutation::{Mutation, planted};

@@ -1,7 +1,7 @@
 //! Tells which members clients of Redis Cluster should be sent to.
 //!
 //! Such a client sends a share of its requests to every node of its map, so a silent node must leave
-//! the map long before it is suspect. Nodes with a [`ClusterPort`] therefore ping each other after
+//! the map long before it is suspect. Nodes with a [`ClusterPort`](super::ClusterPort) therefore ping each other after
 //! half a heartbeat of silence. The verdict is local and changes no member's state: a wrong one costs
 //! only hops. Unlike probing, this costs each node messages in proportion to the cluster's size.
 
@@ -12,50 +12,6 @@ use super::member::{Member, State};
 use super::message::Kind;
 use super::roster_change::Stage;
 use crate::cluster::rng::Rng;
-use crate::hash::CoreCount;
-
-/// After so many half heartbeats of silence a member is unresponsive. It has missed two pings then.
-const SILENT_HALVES: u64 = 3;
-
-/// Where a node serves clients of Redis Cluster, under slot placement.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterPort {
-    /// A name or an IP address, without brackets.
-    pub host: Arc<str>,
-    /// The port that all cores share. Core `i` also listens on `seed + 1 + i`.
-    pub seed: u16,
-    pub cores: CoreCount,
-}
-
-/// What this node has heard of one process.
-#[derive(Debug, Default)]
-pub(super) struct Watch {
-    heard_ms: Option<u64>,
-    pinged_ms: u64,
-    is_responsive: bool,
-}
-
-impl Watch {
-    pub(super) fn hear(&mut self, now_ms: u64) {
-        self.heard_ms = Some(now_ms);
-    }
-
-    /// Returns whether the verdict has changed.
-    fn judge(&mut self, now_ms: u64, half_ms: u64) -> bool {
-        let is_recent = |heard_ms| now_ms.saturating_sub(heard_ms) < SILENT_HALVES * half_ms;
-        let is_responsive = self.heard_ms.is_some_and(is_recent);
-        std::mem::replace(&mut self.is_responsive, is_responsive) != is_responsive
-    }
-
-    fn takes_ping(&mut self, now_ms: u64, half_ms: u64) -> bool {
-        let last_ms = self.pinged_ms.max(self.heard_ms.unwrap_or(0));
-        let is_due = now_ms.saturating_sub(last_ms) >= half_ms;
-        if is_due {
-            self.pinged_ms = now_ms;
-        }
-        is_due
-    }
-}
 
 impl Membership {
     pub fn set_spare_ports(&mut self, count: u8) {
