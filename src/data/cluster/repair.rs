@@ -148,11 +148,40 @@ impl Missing {
     }
 }
 
+/// Why a session is needed, besides its interval.
+#[derive(Clone, Copy, Debug, Default)]
+struct Needs {
+    /// The peer is likely to differ, so the session starts at once.
+    is_hurried: bool,
+    /// This node has missed writes, which the session has to fetch.
+    catches_up: bool,
+    /// No session was completed since the peer started.
+    is_first: bool,
+}
+
+/// What outlasts the sessions with one peer.
+#[derive(Debug, Default)]
+struct PeerSync {
+    /// How many sessions have begun.
+    sessions: u32,
+    /// When the next session starts.
+    due: SteadyMs,
+    /// The interval multiplier.
+    backoff: u64,
+    /// The horizon that the last complete session supports, unless the members changed since.
+    horizon: Option<Version>,
+    next: Needs,
+    running: Option<Box<Session>>,
+}
+
+/// One comparison with a peer, from its first request to its last answer.
 #[derive(Debug, Default)]
 struct Session {
+    node: NodeIx,
     /// Distinguishes this session's answers from earlier sessions'.
     number: u32,
-    active: bool,
+    /// If it fails, they go back to [`PeerSync::next`].
+    needs: Needs,
     failed: bool,
     /// Whether this session counts towards holding partitions of the new roster.
     counts: bool,
@@ -164,8 +193,6 @@ struct Session {
     /// Whether partitions are being compared.
     comparing: bool,
     rechecks: recheck::Rechecks,
-    /// Whether the session began because the peer is likely to differ.
-    is_urgent: bool,
     /// Pending steps for partitions that differ.
     steps: VecDeque<Step>,
     exchanges_open: usize,
@@ -178,47 +205,15 @@ struct Session {
     started: SteadyMs,
     /// When the last batch of partition digests was answered.
     compared: SteadyMs,
-    /// When the next session starts.
-    due: SteadyMs,
-    /// The interval multiplier.
-    backoff: u64,
-    /// Whether the next session starts at once.
-    hurried: bool,
-    /// Whether this node has missed writes, which the next session has to fetch; and the same for this session.
-    next_catches_up: bool,
-    catches_up: bool,
-    /// Whether no session was completed since the other node started.
-    first: bool,
-    /// Whether the other node has started since this session began.
-    next_is_first: bool,
     /// Whether this session left a partition for the other node to copy.
     skipped: bool,
     /// The peer's floors for spans whose leaves were compared and are not exchanged yet.
     floors: Vec<(Span, Version)>,
     /// The horizon that this session will support; `None` once it has left anything out.
     pending_horizon: Option<Version>,
-    /// The horizon that the last complete session supports, unless the members changed since.
-    horizon: Option<Version>,
 }
 
 impl Session {
-    /// Discards all pending work.
-    fn stop(&mut self) {
-        *self = Self {
-            to_compare: VecDeque::new(),
-            comparing: false,
-            rechecks: recheck::Rechecks::default(),
-            steps: VecDeque::new(),
-            exchanges_open: 0,
-            fetching: Vec::new(),
-            sweeps: Sweeps::default(),
-            floors: Vec::new(),
-            wanted: VecDeque::new(),
-            offers_open: 0,
-            ..*self
-        };
-    }
-
     /// Whether no request is in flight.
     fn is_idle(&self) -> bool {
         !self.comparing && self.exchanges_open == 0 && self.offers_open == 0
@@ -226,7 +221,7 @@ impl Session {
 
     /// Whether all remaining steps are blocked on sessions with other peers, or wait for a recheck.
     fn is_waiting(&self) -> bool {
-        self.active && self.is_idle() && !(self.steps.is_empty() && self.rechecks.is_empty())
+        self.is_idle() && !(self.steps.is_empty() && self.rechecks.is_empty())
     }
 }
 
@@ -235,7 +230,8 @@ impl Session {
 pub struct Repair {
     missing: Vec<Option<Missing>>,
     missing_count: usize,
-    sessions: Vec<Session>,
+    /// By [`NodeIx`].
+    peers: Vec<PeerSync>,
     /// Bytes that may be transferred now. Sessions pause while it is negative.
     credit: i64,
     credited: SteadyMs,
@@ -259,7 +255,7 @@ impl Repair {
         Self {
             missing: vec![None; PARTITION_COUNT],
             missing_count: 0,
-            sessions: Vec::new(),
+            peers: Vec::new(),
             credit: 0,
             credited: SteadyMs(0),
             progressed: SteadyMs(0),
@@ -294,16 +290,16 @@ impl Repair {
 
     /// The largest current interval multiplier of any peer.
     pub fn backoff(&self) -> u64 {
-        let backoffs = self.sessions.iter().map(|session| session.backoff);
+        let backoffs = self.peers.iter().map(|peer| peer.backoff);
         backoffs.max().unwrap_or(0).max(1)
     }
 
     /// Makes the next session with `node` due at once.
     pub(super) fn hurry(&mut self, node: NodeIx) {
-        let session = self.session(node);
-        session.due = SteadyMs(0);
-        session.backoff = 1;
-        session.hurried = true;
+        let peer = self.peer(node);
+        peer.due = SteadyMs(0);
+        peer.backoff = 1;
+        peer.next.is_hurried = true;
     }
 
     /// Has this core serve no read alone until it has synced with every co-owner. No hint will bring what it has missed.
@@ -314,21 +310,22 @@ impl Repair {
         replica.handle_notice(env);
         for (node, _) in env.view.nodes().filter(|(node, _)| *node != env.view.me()) {
             self.hurry(node);
-            self.session(node).next_catches_up = true;
+            self.peer(node).next.catches_up = true;
         }
     }
 
     pub(super) fn is_catching_up(&self, env: &Env) -> bool {
-        let mut sessions = (0..).map(NodeIx).zip(&self.sessions);
-        sessions.any(|(node, it)| {
-            (it.next_catches_up || it.active && it.catches_up) && env.view.reachable(node)
+        let mut peers = (0..).map(NodeIx).zip(&self.peers);
+        peers.any(|(node, peer)| {
+            let is_running = peer.running.as_ref().is_some_and(|it| it.needs.catches_up);
+            (peer.next.catches_up || is_running) && env.view.reachable(node)
         })
     }
 
     /// Records that `node` started or restarted.
     pub(super) fn started(&mut self, node: NodeIx) {
         self.hurry(node);
-        self.session(node).next_is_first = true;
+        self.peer(node).next.is_first = true;
     }
 
     /// Whether the rate limit delays the next request until a later tick.
@@ -336,12 +333,20 @@ impl Repair {
         self.credit < 0
     }
 
-    fn session(&mut self, node: NodeIx) -> &mut Session {
-        if self.sessions.len() <= node.index() {
-            self.sessions
-                .resize_with(node.index() + 1, Session::default);
+    fn peer(&mut self, node: NodeIx) -> &mut PeerSync {
+        if self.peers.len() <= node.index() {
+            self.peers.resize_with(node.index() + 1, PeerSync::default);
         }
-        &mut self.sessions[node.index()]
+        &mut self.peers[node.index()]
+    }
+
+    /// Takes the running session with `node` out, if it is `wanted`. [`Self::go_on`] puts it back.
+    fn take_session(
+        &mut self,
+        node: NodeIx,
+        wanted: impl FnOnce(&Session) -> bool,
+    ) -> Option<Box<Session>> {
+        self.peer(node).running.take_if(|it| wanted(it))
     }
 
     /// Marks a partition as needing sync, even if it is held.
@@ -394,15 +399,15 @@ fn in_step_needed(owners: usize, others: usize) -> usize {
 }
 
 impl Repair {
-    /// Whether to let a newly started `node` pull a partition itself, because this node needs
+    /// Whether to let a newly started peer pull a partition itself, because this node needs
     /// nothing from the exchange.
     fn leaves_copying_to(
-        &mut self,
+        &self,
         replica: &Replica,
-        node: NodeIx,
+        session: &Session,
         partition: PartitionId,
     ) -> bool {
-        self.session(node).first
+        session.needs.is_first
             && self.missing[partition.index()].is_none()
             && !replica.retired().contains(partition)
     }
@@ -433,7 +438,7 @@ impl Repair {
                 missing.in_step_with.clear();
             }
         }
-        for session in &mut self.sessions {
+        for session in self.peers.iter_mut().flat_map(|it| &mut it.running) {
             session.counts = false;
             session.void |= all;
         }
@@ -495,8 +500,11 @@ impl Repair {
             .for_each(|partition| self.follow_holding(env, replica, partition));
         if view.rosters() != old.rosters() || !view.has_same_processes(old) {
             // A write may have moved from an owner not yet asked to one that was.
-            for session in &mut self.sessions {
-                (session.pending_horizon, session.horizon) = (None, None);
+            for peer in &mut self.peers {
+                peer.horizon = None;
+                if let Some(session) = &mut peer.running {
+                    session.pending_horizon = None;
+                }
             }
         }
         if view.rosters() != old.rosters() || recopies {
@@ -535,16 +543,16 @@ impl Repair {
         for index in 0..env.peers.links.len() {
             let node = NodeIx(index as u16);
             let due = env.steady.now();
-            let session = self.session(node);
+            let peer = self.peer(node);
             if node != env.view.me()
-                && !session.active
-                && session.due <= due
+                && peer.running.is_none()
+                && peer.due <= due
                 && env.view.reachable(node)
             {
                 self.start_session(env, replica, node, now);
             }
-            if self.session(node).is_waiting() {
-                self.go_on(env, replica, node, now);
+            if let Some(session) = self.take_session(node, Session::is_waiting) {
+                self.go_on(env, replica, session, now);
             }
         }
     }
@@ -564,8 +572,11 @@ impl Repair {
             if node == env.view.me() || !env.view.reachable(node) {
                 continue;
             }
-            let session = self.sessions.get(index).filter(|session| !session.active)?;
-            next = next.min(session.due.since(env.steady.now()));
+            let peer = self
+                .peers
+                .get(index)
+                .filter(|peer| peer.running.is_none())?;
+            next = next.min(peer.due.since(env.steady.now()));
         }
         let unnoticed_ms = now.0.saturating_sub(env.steady.told().0);
         is_quiet.then_some(next.saturating_sub(unnoticed_ms))
@@ -612,7 +623,9 @@ impl Repair {
         self.credit = self.credit.saturating_add(due).min(due);
         if waited && self.credit >= 0 {
             for index in 0..env.peers.links.len() {
-                self.go_on(env, replica, NodeIx(index as u16), now);
+                if let Some(session) = self.take_session(NodeIx(index as u16), |_| true) {
+                    self.go_on(env, replica, session, now);
+                }
             }
         }
     }
@@ -659,18 +672,22 @@ impl Repair {
         to_compare
             .make_contiguous()
             .sort_by_key(|partition| !is_missing(partition));
-        let (steady, interval) = (env.steady.now(), env.config.sync_interval_ms);
-        let counts = env.view.copying();
-        let pending_horizon = Some(horizon_of_session(env, now));
-        let session = self.session(node);
-        debug_assert!(
-            !session.active && session.is_idle(),
-            "one session at a time with a peer"
-        );
-        *session = Session {
-            number: session.number.wrapping_add(1),
-            active: !to_compare.is_empty(),
-            counts,
+        let steady = env.steady.now();
+        let peer = self.peer(node);
+        debug_assert!(peer.running.is_none(), "one session at a time with a peer");
+        peer.sessions = peer.sessions.wrapping_add(1);
+        peer.due = steady.later(env.config.sync_interval_ms);
+        peer.backoff = peer.backoff.max(1);
+        let needs = std::mem::take(&mut peer.next);
+        if to_compare.is_empty() {
+            peer.next.is_first = needs.is_first;
+            return;
+        }
+        let session = Session {
+            node,
+            number: peer.sessions,
+            needs,
+            counts: env.view.copying(),
             told: Told {
                 partitions: to_compare.len() as u64,
                 ..Told::default()
@@ -678,16 +695,10 @@ impl Repair {
             to_compare,
             started: steady,
             compared: steady,
-            due: steady.later(interval),
-            backoff: session.backoff.max(1),
-            pending_horizon,
-            horizon: session.horizon,
-            is_urgent: session.hurried || session.next_catches_up,
-            catches_up: session.next_catches_up,
-            first: session.first || session.next_is_first,
+            pending_horizon: Some(horizon_of_session(env, now)),
             ..Session::default()
         };
-        self.go_on(env, replica, node, now);
+        self.go_on(env, replica, Box::new(session), now);
     }
 
     pub(super) fn sync_failed(
@@ -697,15 +708,14 @@ impl Repair {
         node: NodeIx,
         number: u32,
     ) {
-        let session = self.session(node);
-        if session.active && session.number == number {
+        if let Some(mut session) = self.take_session(node, |it| it.number == number) {
             session.failed = true;
-            self.end_session(env, replica, node);
+            self.end_session(env, replica, &session);
         }
     }
 
-    fn end_session(&mut self, env: &mut Env, replica: &Replica, node: NodeIx) {
-        let now = env.steady.now();
+    fn end_session(&mut self, env: &mut Env, replica: &Replica, session: &Session) {
+        let (node, now) = (session.node, env.steady.now());
         let interval = env.config.sync_interval_ms;
         let longest = env.config.sync_interval_ms_max;
         let jitter = env.rng.below(interval as usize / 4 + 1) as u64;
@@ -714,34 +724,37 @@ impl Repair {
         let awaited = self.is_awaited(env, node) || holds_up_wave;
         let peers = env.view.nodes().skip(1).count() as u64;
         self.copy_no_more_from(node);
-        let session = self.session(node);
         if !session.failed && !session.skipped && session.pending_horizon.is_some() {
-            session.horizon = session.pending_horizon;
+            self.peer(node).horizon = session.pending_horizon;
             self.advance_horizons(env, replica, node);
         }
         // Overdue tombstones wait for the next sessions.
         let is_due = env.local.shard().overdue_tombstones() > 0;
-        let session = self.session(node);
-        session.active = false;
-        let (started, compared) = (session.started, session.compared);
-        session.stop();
-        let told = session.told;
-        let (failed, moved, took) = (session.failed, told.moved(), now.since(session.started));
-        session.first &= failed;
-        session.next_catches_up |= failed && session.catches_up;
-        let skipped = session.skipped;
-        session.backoff = match moved {
-            0 if !failed && !skipped && !session.hurried && !is_due => {
-                (session.backoff * 2).min(BACKOFF_MAX)
+        let Session {
+            started,
+            compared,
+            told,
+            failed,
+            skipped,
+            needs,
+            ..
+        } = *session;
+        let (moved, took) = (told.moved(), now.since(started));
+        let peer = self.peer(node);
+        peer.next.is_first |= failed && needs.is_first;
+        peer.next.catches_up |= failed && needs.catches_up;
+        peer.backoff = match moved {
+            0 if !failed && !skipped && !peer.next.is_hurried && !is_due => {
+                (peer.backoff * 2).min(BACKOFF_MAX)
             }
             _ => 1,
         };
-        let stretch = match session.backoff {
+        let stretch = match peer.backoff {
             1 => 1,
             backoff => backoff * (peers / PEERS_PER_INTERVAL).max(1),
         };
-        session.due = now.later(match session.hurried {
-            _ if failed || awaited => env.config.rebalance_interval_ms * session.backoff,
+        peer.due = now.later(match peer.next.is_hurried {
+            _ if failed || awaited => env.config.rebalance_interval_ms * peer.backoff,
             true => 0,
             // If the peer cannot pull, push its items before its bootstrap times out.
             false if skipped => interval.min(env.config.bootstrap_timeout_ms / 3),
@@ -778,16 +791,16 @@ impl Repair {
                 })
     }
 
-    /// Records that this node has all of `node`'s data for a partition.
+    /// Records that this node has all of the peer's data for a partition.
     fn in_step(
         &mut self,
         env: &mut Env,
         replica: &mut Replica,
         partition: PartitionId,
-        node: NodeIx,
+        session: &mut Session,
         holding: bool,
     ) {
-        let session = self.session(node);
+        let node = session.node;
         session.pending_horizon.take_if(|_| !holding);
         // A current owner recovering lost data need not wait for writes to the new roster.
         let (counts, void) = (session.counts, session.void);

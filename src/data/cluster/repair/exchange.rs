@@ -87,10 +87,10 @@ impl Repair {
         now: UnixMs,
     ) {
         let PeerAnswer { node, answer, .. } = *peer;
-        let session = self.session(node);
-        if !session.active || session.number != number {
+        let Some(mut running) = self.take_session(node, |it| it.number == number) else {
             return;
-        }
+        };
+        let session = &mut *running;
         let later = *answer == Answer::Refused(Refusal::Later);
         match *op {
             PeerOp::CompareMany { digests } => {
@@ -98,7 +98,7 @@ impl Repair {
                 session.compared = env.steady.now();
                 if let Answer::Compared { verdicts } = *answer {
                     for ((partition, _), verdict) in digests.iter().zip(verdicts.iter()) {
-                        self.compared(env, replica, node, partition, verdict, now);
+                        self.compared(env, replica, session, partition, verdict, now);
                     }
                 } else {
                     session.failed = true;
@@ -109,15 +109,17 @@ impl Repair {
                 if later {
                     session.steps.push_front(Step::Compare(span));
                 } else {
-                    self.span_compared(env, replica, node, span, answer, now);
+                    self.span_compared(env, replica, session, span, answer, now);
                 }
             }
             PeerOp::Exchange(op) => {
                 session.exchanges_open -= 1;
                 match *answer {
                     _ if later => session.steps.push_front(Step::Exchange(op.span, op.leaves)),
-                    Answer::Large { floor, .. } => self.halve(env, replica, node, op.span, floor),
-                    _ => self.exchanged(env, replica, node, &op, answer, now),
+                    Answer::Large { floor, .. } => {
+                        Self::halve(env, replica, session, op.span, floor)
+                    }
+                    _ => self.exchanged(env, replica, session, &op, answer, now),
                 }
             }
             PeerOp::Fetch { partition, hashes } => {
@@ -136,9 +138,9 @@ impl Repair {
                             items,
                         },
                     ) if done > 0 => {
-                        let refused = self.pull(env, replica, node, partition, items, now);
+                        let refused = self.pull(env, replica, session, partition, items, now);
                         let is_missing = self.is_missing(partition);
-                        let mut fetching = self.session(node).fetching.iter_mut();
+                        let mut fetching = session.fetching.iter_mut();
                         if let Some(one) = fetching.find(|one| one.span == span) {
                             // The peer may have lost its data since the exchange.
                             one.holding &= holding;
@@ -147,11 +149,11 @@ impl Repair {
                             one.gave_up |= is_missing && items.iter().count() < done as usize;
                             one.hashes.drain(..one.hashes.len().min(done as usize));
                         }
-                        self.fetch_more(env, replica, node, span, now);
+                        self.fetch_more(env, replica, session, span, now);
                     }
                     _ => {
                         session.failed = true;
-                        self.copied(partition, node);
+                        self.copied(partition, session.node);
                     }
                 }
             }
@@ -159,12 +161,11 @@ impl Repair {
             // A session sends nothing else.
             _ => {}
         }
-        self.go_on(env, replica, node, now);
+        self.go_on(env, replica, running, now);
         if self.missing_count > 0 {
             // This answer may have unblocked sessions with other peers.
             for index in 0..env.peers.links.len() {
-                let other = NodeIx(index as u16);
-                if self.session(other).is_waiting() {
+                if let Some(other) = self.take_session(NodeIx(index as u16), Session::is_waiting) {
                     self.go_on(env, replica, other, now);
                 }
             }
@@ -175,7 +176,7 @@ impl Repair {
         &mut self,
         env: &mut Env,
         replica: &mut Replica,
-        node: NodeIx,
+        session: &mut Session,
         partition: PartitionId,
         verdict: Verdict,
         now: UnixMs,
@@ -186,12 +187,14 @@ impl Repair {
             && env.view.supports(Feature::LiveDigests)
             && !planted(Mutation::ScanWithoutRecheck);
         let is_rebalancing = self.missing_count > 0 || !replica.retired().is_empty();
-        let session = self.session(node);
-        let is_urgent = is_rebalancing || session.is_urgent || session.hurried;
+        let is_urgent = is_rebalancing
+            || session.needs.is_hurried
+            || session.needs.catches_up
+            || self.peer(session.node).next.is_hurried;
         match verdict {
             Verdict::Same { holding } if may_recheck || !session.rechecks.have_begun() => {
                 let same = Outcome::same(holding, Version::ZERO);
-                self.span_done(env, replica, node, partition.into(), same, now);
+                self.span_done(env, replica, session, partition.into(), same, now);
             }
             Verdict::Differs if may_recheck && session.rechecks.add(partition, is_urgent) => {}
             Verdict::Differs | Verdict::Same { .. } => {
@@ -206,42 +209,54 @@ impl Repair {
         &mut self,
         env: &mut Env,
         replica: &mut Replica,
-        node: NodeIx,
+        session: &mut Session,
         span: Span,
         answer: &Answer<'_>,
         now: UnixMs,
     ) {
         match *answer {
-            Answer::Same { holding, floor } => {
-                self.span_done(env, replica, node, span, Outcome::same(holding, floor), now)
-            }
+            Answer::Same { holding, floor } => self.span_done(
+                env,
+                replica,
+                session,
+                span,
+                Outcome::same(holding, floor),
+                now,
+            ),
             Answer::Differs { holding: false, .. } | Answer::Large { holding: false, .. }
-                if span.is_whole() && self.leaves_copying_to(replica, node, span.partition()) =>
+                if span.is_whole()
+                    && self.leaves_copying_to(replica, session, span.partition()) =>
             {
-                self.session(node).skipped = true;
+                session.skipped = true;
             }
-            Answer::Large { floor, .. } => self.halve(env, replica, node, span, floor),
+            Answer::Large { floor, .. } => Self::halve(env, replica, session, span, floor),
             Answer::Differs { floor, .. } if is_large(env, span) => {
-                self.halve(env, replica, node, span, floor)
+                Self::halve(env, replica, session, span, floor)
             }
             Answer::Differs {
                 holding,
                 floor,
                 leaves,
             } => match leaves.differing(&self.leaf_digests(env, span, now)) {
-                0 => self.span_done(env, replica, node, span, Outcome::same(holding, floor), now),
-                leaves => self.queue_exchange(env, node, span, floor, leaves),
+                0 => self.span_done(
+                    env,
+                    replica,
+                    session,
+                    span,
+                    Outcome::same(holding, floor),
+                    now,
+                ),
+                leaves => self.queue_exchange(env, session, span, floor, leaves),
             },
-            _ => self.session(node).failed = true,
+            _ => session.failed = true,
         }
     }
 
     /// Queues the halves of a large span. `floor` is the peer's.
-    fn halve(&mut self, env: &Env, replica: &Replica, node: NodeIx, span: Span, floor: Version) {
+    fn halve(env: &Env, replica: &Replica, session: &mut Session, span: Span, floor: Version) {
         let partition = span.partition();
         let own_floor = env.local.shard().floor(partition);
         let last_write = replica.retired().last_write(partition);
-        let session = self.session(node);
         session.floors.retain(|(other, _)| *other != span);
         if span.is_whole() {
             session.sweeps.begin(partition, own_floor, last_write);
@@ -261,7 +276,7 @@ impl Repair {
         &mut self,
         env: &mut Env,
         replica: &mut Replica,
-        node: NodeIx,
+        session: &mut Session,
         span: Span,
         outcome: Outcome,
         now: UnixMs,
@@ -269,14 +284,14 @@ impl Repair {
         let partition = span.partition();
         let is_missing = self.is_missing(partition);
         let last_write = replica.retired().last_write(partition);
-        let sweeps = &mut self.session(node).sweeps;
+        let sweeps = &mut session.sweeps;
         let Some((outcome, is_final)) = sweeps.finish(span, outcome, is_missing, last_write) else {
             return;
         };
         if outcome.refused {
             // A refused item leaves the partition incomplete, and the floor would deny it.
-            self.session(node).pending_horizon = None;
-            return self.copied(partition, node);
+            session.pending_horizon = None;
+            return self.copied(partition, session.node);
         }
         let peer = PeerFloor {
             floor: outcome.floor,
@@ -284,26 +299,32 @@ impl Repair {
         };
         adopt_floor(env, replica, partition.into(), &peer, now);
         if !is_final {
-            let steps = &mut self.session(node).steps;
+            let steps = &mut session.steps;
             return steps.push_front(Step::Compare(partition.into()));
         }
-        self.copied(partition, node);
+        self.copied(partition, session.node);
         if !outcome.wants {
             replica
                 .retired_mut()
-                .in_step(partition, node, outcome.holding);
+                .in_step(partition, session.node, outcome.holding);
         }
-        self.in_step(env, replica, partition, node, outcome.holding);
+        self.in_step(env, replica, partition, session, outcome.holding);
     }
 
     /// Queues the exchange of the `leaves` that differ. `floor` is the peer's.
-    fn queue_exchange(&mut self, env: &Env, node: NodeIx, span: Span, floor: Version, leaves: u64) {
+    fn queue_exchange(
+        &self,
+        env: &Env,
+        session: &mut Session,
+        span: Span,
+        floor: Version,
+        leaves: u64,
+    ) {
         let leaves = if self.needs_whole(env, span, floor) {
             u64::MAX
         } else {
             leaves
         };
-        let session = self.session(node);
         session.floors.retain(|(other, _)| *other != span);
         session.floors.push((span, floor));
         session.steps.push_front(Step::Exchange(span, leaves));
@@ -320,7 +341,7 @@ impl Repair {
         &mut self,
         env: &mut Env,
         replica: &mut Replica,
-        node: NodeIx,
+        session: &mut Session,
         op: &ExchangeOp<'_>,
         answer: &Answer<'_>,
         now: UnixMs,
@@ -335,8 +356,8 @@ impl Repair {
             items,
         } = *answer
         else {
-            self.session(node).failed = true;
-            self.copied(partition, node);
+            session.failed = true;
+            self.copied(partition, session.node);
             return;
         };
         if planted(Mutation::AdoptBeforeFetch) {
@@ -344,14 +365,13 @@ impl Repair {
         }
         let is_whole = op.leaves == u64::MAX;
         let gave_up = !is_whole && self.needs_whole(env, span, floor);
-        let refused = self.pull(env, replica, node, partition, items, now);
+        let refused = self.pull(env, replica, session, partition, items, now);
         let here = |hashes: Hashes<'_>| -> VecDeque<KeyHash> {
             let hashes = hashes.iter();
             hashes.filter(|&hash| span.contains(hash)).collect()
         };
         let wants = wanted.iter().next().is_some();
         let is_retired = replica.retired().contains(partition);
-        let session = self.session(node);
         // The other leaves are known to be equal only under the floor that came with their digests.
         let compared = session
             .floors
@@ -381,7 +401,7 @@ impl Repair {
                 undenied,
             },
         });
-        self.fetch_more(env, replica, node, span, now);
+        self.fetch_more(env, replica, session, span, now);
     }
 
     /// Queues the next fetch for a span, or finishes its exchange.
@@ -389,11 +409,10 @@ impl Repair {
         &mut self,
         env: &mut Env,
         replica: &mut Replica,
-        node: NodeIx,
+        session: &mut Session,
         span: Span,
         now: UnixMs,
     ) {
-        let session = self.session(node);
         let mut fetching = session.fetching.iter();
         let Some(at) = fetching.position(|one| one.span == span) else {
             return;
@@ -403,7 +422,7 @@ impl Repair {
         }
         let done = session.fetching.swap_remove(at);
         if span.is_whole() {
-            self.copied(span.partition(), node);
+            self.copied(span.partition(), session.node);
         }
         // Finding what the peer denies takes a scan, for which the span may have grown too large.
         let is_too_large = done.floor.floor > Version::ZERO && is_large(env, span);
@@ -411,7 +430,7 @@ impl Repair {
             adopt_floor(env, replica, span, &done.floor, now);
         }
         if !done.refused && (done.gave_up || is_too_large) {
-            let steps = &mut self.session(node).steps;
+            let steps = &mut session.steps;
             return steps.push_front(Step::Compare(span));
         }
         let outcome = Outcome {
@@ -420,7 +439,7 @@ impl Repair {
             wants: done.wants,
             refused: done.refused,
         };
-        self.span_done(env, replica, node, span, outcome, now);
+        self.span_done(env, replica, session, span, outcome, now);
     }
 
     /// Stores the peer's newer items. Returns whether any was refused.
@@ -428,7 +447,7 @@ impl Repair {
         &mut self,
         env: &mut Env,
         replica: &mut Replica,
-        node: NodeIx,
+        session: &mut Session,
         partition: PartitionId,
         items: Items<'_>,
         now: UnixMs,
@@ -446,7 +465,7 @@ impl Repair {
                 // A busy rope is often a patch ahead. That must not hold back the horizon for good.
                 Answer::Refused(Refusal::Pulling) => {
                     let own = env.local.resident(hash, write.key).map(|item| item.version);
-                    let is_recent = own > self.session(node).pending_horizon;
+                    let is_recent = own > session.pending_horizon;
                     refused |= (self.is_missing(partition) || !is_recent)
                         && !planted(Mutation::HoldBeforePull);
                 }
@@ -467,28 +486,33 @@ impl Repair {
             if !refused {
                 self.progressed = env.steady.now();
             }
-            let told = &mut self.session(node).told;
+            let told = &mut session.told;
             told.copied += pulled;
             told.copied_bytes += bytes as u64;
         }
-        self.session(node).told.pulled += pulled;
+        session.told.pulled += pulled;
         refused
     }
 
     /// Sends as many requests as allowed, and ends the session when no work is left.
-    pub(super) fn go_on(&mut self, env: &mut Env, replica: &Replica, node: NodeIx, now: UnixMs) {
-        while self.session(node).active {
-            match self.next_request(env, replica, node, now) {
-                Some(true) => {}
-                Some(false) => {
-                    self.session(node).failed = true;
-                    self.end_session(env, replica, node);
-                }
-                None if self.is_throttled() => return,
-                None if !self.session(node).is_idle() => return,
-                None if self.session(node).is_waiting() => return,
-                None => self.end_session(env, replica, node),
+    pub(super) fn go_on(
+        &mut self,
+        env: &mut Env,
+        replica: &Replica,
+        mut session: Box<Session>,
+        now: UnixMs,
+    ) {
+        while let Some(is_sent) = self.next_request(env, replica, &mut session, now) {
+            if !is_sent {
+                session.failed = true;
+                return self.end_session(env, replica, &session);
             }
+        }
+        if self.is_throttled() || !session.is_idle() || session.is_waiting() {
+            let peer = self.peer(session.node);
+            peer.running = Some(session);
+        } else {
+            self.end_session(env, replica, &session);
         }
     }
 
@@ -498,31 +522,28 @@ impl Repair {
         &mut self,
         env: &mut Env,
         replica: &Replica,
-        node: NodeIx,
+        session: &mut Session,
         now: UnixMs,
     ) -> Option<bool> {
         if self.is_throttled() {
             return None;
         }
-        let session = self.session(node);
         let call = Call::Sync {
             session: session.number,
         };
         if session.offers_open == 0 && !session.wanted.is_empty() {
-            return Some(self.offer_wanted(env, replica, node, call, now));
+            return Some(self.offer_wanted(env, replica, session, call, now));
         }
         let open = session.exchanges_open;
-        if let Some((at, step)) = self.next_step(node) {
+        if let Some((at, step)) = self.next_step(session) {
             let keys = scan_cost(env, step.span());
             if open == 0 || open < EXCHANGES_MAX && (open + 1) * keys <= OPEN_KEYS_MAX {
-                let session = self.session(node);
                 session.steps.remove(at);
                 session.exchanges_open += 1;
-                return Some(self.take_step(env, replica, node, call, step, now));
+                return Some(self.take_step(env, replica, session, call, step, now));
             }
             return None;
         }
-        let session = self.session(node);
         if !session.comparing && session.to_compare.is_empty() {
             let (steady, interval_ms) = (env.steady.now(), env.config.sync_interval_ms);
             let due = session
@@ -532,21 +553,24 @@ impl Repair {
         }
         if !session.comparing && !session.to_compare.is_empty() {
             session.comparing = true;
-            return Some(self.compare_next(env, node, call));
+            return Some(Self::compare_next(env, session, call));
         }
         None
     }
 
     /// Returns the first step not blocked by another peer's session, with its index. Blocked steps
     /// before it are reset to a comparison.
-    fn next_step(&mut self, node: NodeIx) -> Option<(usize, Step)> {
+    fn next_step(&self, session: &mut Session) -> Option<(usize, Step)> {
         let Session {
-            steps, fetching, ..
-        } = self.sessions.get_mut(node.index())?;
+            node,
+            steps,
+            fetching,
+            ..
+        } = session;
         let at = steps.iter_mut().position(|step| {
             let span = step.span();
             let missing = self.missing[span.partition().index()].as_ref();
-            let waits = missing.is_some_and(|missing| missing.is_copied_from_another(node));
+            let waits = missing.is_some_and(|missing| missing.is_copied_from_another(*node));
             if waits {
                 if matches!(step, Step::Fetch(_)) {
                     fetching.retain(|one| one.span != span);
@@ -558,12 +582,12 @@ impl Repair {
         Some((at, steps[at]))
     }
 
-    fn compare_next(&mut self, env: &mut Env, node: NodeIx, call: Call) -> bool {
-        let to_compare = &mut self.session(node).to_compare;
+    fn compare_next(env: &mut Env, session: &mut Session, call: Call) -> bool {
+        let to_compare = &mut session.to_compare;
         let next = to_compare.drain(..to_compare.len().min(COMPARES_MAX));
         let mut digests: Vec<_> = next.map(|partition| (partition, Digest(0))).collect();
         digests.sort_unstable_by_key(|(partition, _)| *partition);
-        let is_recheck = self.session(node).rechecks.have_begun();
+        let is_recheck = session.rechecks.have_begun();
         let (shard, mut bytes, mut floors) = (env.local.shard(), Vec::new(), Vec::new());
         for (partition, digest) in &mut digests {
             if is_recheck {
@@ -577,7 +601,7 @@ impl Repair {
         partition_digests(&bytes).is_some_and(|digests| {
             let digests = digests.with_floors(&floors);
             let op = PeerOp::CompareMany { digests };
-            env.push(node, Lane::Bulk, call, &op)
+            env.push(session.node, Lane::Bulk, call, &op)
         })
     }
 
@@ -585,7 +609,7 @@ impl Repair {
         &mut self,
         env: &mut Env,
         replica: &Replica,
-        node: NodeIx,
+        session: &mut Session,
         call: Call,
         step: Step,
         now: UnixMs,
@@ -602,11 +626,11 @@ impl Repair {
             Step::Compare(span) => {
                 let digest = compared_digest(env, span);
                 let op = PeerOp::Compare { span, digest };
-                env.push(node, Lane::Bulk, call, &op)
+                env.push(session.node, Lane::Bulk, call, &op)
             }
             Step::Exchange(span, leaves) => {
                 let partition = span.partition();
-                self.copy_from(partition, node);
+                self.copy_from(partition, session.node);
                 let mut bytes = Vec::new();
                 self.for_each_entry(env, span, leaves, now, |entry, _| {
                     put_entry(&mut bytes, entry);
@@ -620,15 +644,15 @@ impl Repair {
                     },
                     entries: Entries(&bytes),
                 });
-                env.push(node, Lane::Bulk, call, &op)
+                env.push(session.node, Lane::Bulk, call, &op)
             }
-            Step::Fetch(span) => self.fetch_next(env, node, call, span),
+            Step::Fetch(span) => Self::fetch_next(env, session, call, span),
         }
     }
 
-    fn fetch_next(&mut self, env: &mut Env, node: NodeIx, call: Call, span: Span) -> bool {
+    fn fetch_next(env: &mut Env, session: &Session, call: Call, span: Span) -> bool {
         let mut bytes = Vec::new();
-        let fetching = self.session(node).fetching.iter();
+        let fetching = session.fetching.iter();
         for one in fetching.filter(|one| one.span == span) {
             for &hash in one.hashes.iter().take(HANDED_ITEMS_MAX) {
                 put_hash(&mut bytes, hash);
@@ -636,15 +660,15 @@ impl Repair {
         }
         let (partition, hashes) = (span.partition(), Hashes(&bytes));
         let op = PeerOp::Fetch { partition, hashes };
-        env.push(node, Lane::Bulk, call, &op)
+        env.push(session.node, Lane::Bulk, call, &op)
     }
 
-    /// Offers `node` some of the items it wants. Returns false if it is unreachable.
+    /// Offers the peer some of the items it wants. Returns false if it is unreachable.
     fn offer_wanted(
         &mut self,
         env: &mut Env,
         replica: &Replica,
-        node: NodeIx,
+        session: &mut Session,
         call: Call,
         now: UnixMs,
     ) -> bool {
@@ -653,7 +677,7 @@ impl Repair {
             if bytes.len() >= OFFERED_BYTES_MAX {
                 break;
             }
-            let Some(hash) = self.session(node).wanted.pop_front() else {
+            let Some(hash) = session.wanted.pop_front() else {
                 break;
             };
             for item in with_hash(env, hash, now) {
@@ -665,11 +689,10 @@ impl Repair {
             let partition = KeyHash::of(write.key).partition();
             let is_retired = replica.retired().contains(partition);
             self.counters.keys_handed_over += u64::from(is_retired);
-            if !env.push(node, Lane::Bulk, call, &PeerOp::Offer(write)) {
+            if !env.push(session.node, Lane::Bulk, call, &PeerOp::Offer(write)) {
                 return false;
             }
             self.counters.keys_pushed += 1;
-            let session = self.session(node);
             session.offers_open += 1;
             session.told.pushed += 1;
             session.told.handed_over += u64::from(is_retired);

@@ -51,7 +51,7 @@ impl Repair {
                 } else {
                     owner
                 };
-                self.sessions.get(owner.index())?.horizon
+                self.peers.get(owner.index())?.horizon
             });
             if let Some(Some(horizon)) = supported.min() {
                 // A floor above a live record would deny the new keys among its writes.
