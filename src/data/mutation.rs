@@ -338,6 +338,20 @@ pub enum Mutation {
     GiveUpAtFounding,
     /// A member that returns in another zone gets the keys of that zone at once.
     ChangeZoneAtOnce,
+    /// Most seeds found a cluster, however many nodes are listed.
+    FoundBySeedsAlone,
+    /// A starting node does not call the listed nodes.
+    CallOnlySeeds,
+    /// The notice that an owner is behind takes only the direct link.
+    NoticeOnlyDirectly,
+    /// An owner serves reads once relayed notices stop, although their sender's hints have not come.
+    TrustEndOfRelays,
+    /// Newer writes to a partition that was copied put the bootstrap timeout off.
+    RecopyIsProgress,
+    /// Nothing warns of a zone whose loss would stop writes.
+    OverlookCriticalZone,
+    /// A member that answers only through relays is not reported.
+    OverlookBrokenLink,
     /// An owner whose hints were lost serves reads before it has synced.
     ServeWithoutCatchingUp,
     /// A node that was cut off removes the members that it has not heard from yet.

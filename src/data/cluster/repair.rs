@@ -385,6 +385,17 @@ impl Repair {
         }
     }
 
+    /// Records that `node` has sent items of a partition. Once all its items are here, further ones are writes that
+    /// this node keeps missing, as beside a broken link. They must not put the bootstrap timeout off.
+    fn note_progress(&mut self, env: &Env, partition: PartitionId, node: NodeIx) {
+        let is_new = |it: &Missing| {
+            !it.in_step_with.contains(&(node, true)) || planted(Mutation::RecopyIsProgress)
+        };
+        if self.missing[partition.index()].as_ref().is_some_and(is_new) {
+            self.progressed = env.steady.now();
+        }
+    }
+
     fn forget_missing(&mut self, partition: PartitionId) {
         if self.missing[partition.index()].take().is_some() {
             self.missing_count -= 1;

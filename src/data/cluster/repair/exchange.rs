@@ -484,7 +484,7 @@ impl Repair {
             counters.copies += 1;
             counters.bytes_copied += bytes as u64;
             if !refused {
-                self.progressed = env.steady.now();
+                self.note_progress(env, partition, session.node);
             }
             let told = &mut session.told;
             told.copied += pulled;

@@ -133,7 +133,7 @@ impl Repair {
             };
         }
         if has_progressed && self.is_missing(hash.partition()) {
-            self.progressed = env.steady.now();
+            self.note_progress(env, hash.partition(), peer.node);
             self.counters.bytes_copied += items.0.len() as u64;
         }
         if !has_progressed && let Some(lack) = replica.outdated_mut().get_mut(hash) {
