@@ -94,7 +94,10 @@ fn operation(body: &[u8]) {
         PeerOp::Fetch { hashes, .. } | PeerOp::Touch { hashes } => {
             assert!(hashes.iter().count() * 8 <= body.len())
         }
-        PeerOp::Read { .. } | PeerOp::Compare { .. } | PeerOp::Behind { .. } => {}
+        PeerOp::Read { .. }
+        | PeerOp::Compare { .. }
+        | PeerOp::Behind { .. }
+        | PeerOp::RelayedNotice { .. } => {}
     }
 }
 

@@ -85,7 +85,7 @@ use super::replica::promises::Promises;
 use super::replica::retired::Retired;
 use super::rng::Rng;
 use super::snapshot::{Restored, Saved, Snapshots, Unusable};
-use super::view::{NodeIx, View};
+use super::view::{Node, NodeIx, View};
 use crate::clock::{SteadyClock, UnixMs, Version};
 use crate::commands::transaction::record_key;
 use crate::hash::PartitionId;
@@ -366,11 +366,13 @@ impl Coordinator {
                     self.replica.retired_mut().forget(ix);
                 }
             }
-            // A process that ends takes its hints along.
-            let was_up = old.node(ix).filter(|it| old.reachable(ix) && !it.draining);
-            let has_crashed =
-                was_up.is_some_and(|it| !view.reachable(ix) || !view.knows(it.process));
-            if has_crashed && self.replica.is_behind() {
+            // A process that ends takes its hints along. One that drains replays them first, if its link works.
+            let keeps_hints = |it: &&Node| !it.draining || self.replica.is_notice_relayed();
+            let was_up = old.node(ix).filter(|_| old.reachable(ix));
+            let has_lost_hints = was_up
+                .filter(keeps_hints)
+                .is_some_and(|it| !view.reachable(ix) || !view.knows(it.process));
+            if has_lost_hints && self.replica.is_behind() {
                 self.repair.catch_up(&mut self.env, &mut self.replica);
             }
             if !view.node(ix).is_some_and(|node| node.placed) {
@@ -463,8 +465,13 @@ impl Coordinator {
         self.replica.forget_promises(&self.env, FORGET_STEPS, now);
         self.env.local.leases_mut().tick(now);
         self.hedge();
-        if self.replica.is_behind() && !self.repair.is_catching_up(&self.env) {
-            self.replica.expire_notice(&self.env);
+        if self.replica.is_behind()
+            && !self.repair.is_catching_up(&self.env)
+            && self.replica.expire_notice(&self.env)
+            && self.replica.is_notice_relayed()
+        {
+            // Over a mended link the last notices come directly. So this sender has ended or is cut off.
+            self.repair.catch_up(&mut self.env, &mut self.replica);
         }
         self.leave_laggards(now);
         self.retry_refused(now);

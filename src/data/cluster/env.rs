@@ -10,6 +10,7 @@ mod lagging;
 mod links;
 mod operations;
 mod owner_set;
+mod relays;
 mod targets;
 mod touches;
 

@@ -18,6 +18,8 @@ use crate::clock::SteadyMs;
 const BEHIND_MS_MIN: u64 = 1_000;
 /// How often a notice is repeated.
 const NOTICE_EVERY_MS: u64 = 500;
+/// How long a notice may stay unconfirmed before other peers are asked to relay it.
+const RELAY_AFTER_MS: u64 = 200;
 /// How long a peer that says it is behind is passed over.
 const DEFERS_MS: u64 = 1_000;
 /// How long a prompt answer to a ping counts.
@@ -46,6 +48,8 @@ pub(super) struct Lag {
     /// Whether it has yet to be told that hints for it were lost.
     has_lost_hints: bool,
     next_notice: SteadyMs,
+    /// When to ask relays; `None` unless a notice is unconfirmed.
+    next_relay: Option<SteadyMs>,
     defers_until: SteadyMs,
     responsive_until: SteadyMs,
 }
@@ -117,11 +121,29 @@ impl Lag {
             self.warn(now);
         } else if !self.is_prompt() && keeps_up && !self.has_lost_hints && now >= self.until {
             (self.standing, self.delays) = (Standing::Prompt, 0);
+            self.next_relay = None;
         }
     }
 
     pub(super) fn is_due_notice(&self, now: SteadyMs) -> bool {
         !self.is_prompt() && now >= self.next_notice
+    }
+
+    pub(super) fn await_confirmation(&mut self, now: SteadyMs) {
+        self.next_relay.get_or_insert(now.later(RELAY_AFTER_MS));
+    }
+
+    pub(super) fn notice_confirmed(&mut self) {
+        self.next_relay = None;
+    }
+
+    /// Whether to ask relays now.
+    pub(super) fn begin_relay(&mut self, now: SteadyMs) -> bool {
+        let is_due = self.next_relay.is_some_and(|at| now >= at);
+        if is_due {
+            self.next_relay = Some(now.later(NOTICE_EVERY_MS));
+        }
+        is_due
     }
 
     pub(super) fn notice_sent(&mut self, now: SteadyMs, tells_loss: bool) {

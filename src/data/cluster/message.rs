@@ -5,7 +5,7 @@
 //! operation, in order. Each operation concerns one partition, so a node with a different core
 //! count can [`split()`] a frame and [`join`] the answers without interpreting them. The exceptions are
 //! [`PeerOp::CompareMany`], [`PeerOp::Touch`] and [`PeerOp::Evicted`], which name many partitions and are themselves split, and
-//! [`PeerOp::Behind`], which goes to every core.
+//! [`PeerOp::Behind`] and its relayed form, which go to every core.
 //!
 //! Numbers are little endian; lengths are LEB128 (one byte up to 127). A receiver refuses any
 //! version but [`FORMAT`]. Input is untrusted: every length is bounds-checked, and none determines

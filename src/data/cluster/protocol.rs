@@ -50,6 +50,8 @@ features! {
     // Release 0.9.0
     /// The checksum of a delta need not have a slot in its top bits.
     PlainChecksums = 14,
+    /// A peer passes on the notice that an owner is behind.
+    RelayedNotices = 14,
     /// A listing can ask which partitions have keys of its namespace.
     Occupancy = 14,
     /// An owner runs the reads among the changes that it computes for another node.

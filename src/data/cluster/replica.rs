@@ -55,6 +55,8 @@ pub struct Replica {
     outdated: Outdated,
     /// Set while a peer has left this core behind.
     behind_until: Option<SteadyMs>,
+    /// Whether the last notice came through a relay, so that its sender cannot replay its hints.
+    is_notice_relayed: bool,
 }
 
 impl Replica {
@@ -70,6 +72,7 @@ impl Replica {
             disputes: Disputes::default(),
             outdated: Outdated::default(),
             behind_until: None,
+            is_notice_relayed: false,
         }
     }
 
@@ -380,12 +383,24 @@ impl Replica {
             env.local.shard_mut().revoke_permits();
         }
         self.behind_until = Some(env.steady.now().later(NOTICE_MS));
+        self.is_notice_relayed = false;
     }
 
-    /// Ends the time behind once the notices have stopped.
-    pub fn expire_notice(&mut self, env: &Env) {
+    #[cold]
+    pub fn handle_relayed_notice(&mut self, env: &mut Env) {
+        self.handle_notice(env);
+        self.is_notice_relayed = self.is_behind() && !planted(Mutation::TrustEndOfRelays);
+    }
+
+    pub fn is_notice_relayed(&self) -> bool {
+        self.is_notice_relayed
+    }
+
+    /// Ends the time behind once the notices have stopped. Returns whether it has.
+    pub fn expire_notice(&mut self, env: &Env) -> bool {
         self.behind_until
-            .take_if(|until| env.steady.now() >= *until);
+            .take_if(|until| env.steady.now() >= *until)
+            .is_some()
     }
 
     /// Whether the local item answers a read at this level.

@@ -157,7 +157,8 @@ impl Coordinator {
             PeerOp::CompareMany { .. }
             | PeerOp::Touch { .. }
             | PeerOp::Evicted(_)
-            | PeerOp::Behind { .. } => None,
+            | PeerOp::Behind { .. }
+            | PeerOp::RelayedNotice { .. } => None,
             _ if op.key().is_some() => replica.refusal(env, hash.partition()),
             _ => replica.refusal(env, op.partition()),
         };
@@ -197,6 +198,14 @@ impl Coordinator {
                 replica.handle_notice(env);
                 if lost_hints {
                     repair.catch_up(env, replica);
+                }
+                Answer::Stored { holding: false }.encode(reply);
+            }
+            PeerOp::RelayedNotice { owner, is_last_hop } => {
+                if owner == env.view.process() {
+                    replica.handle_relayed_notice(env);
+                } else if !is_last_hop {
+                    env.pass_notice_on(owner);
                 }
                 Answer::Stored { holding: false }.encode(reply);
             }

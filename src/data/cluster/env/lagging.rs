@@ -10,6 +10,7 @@
 //!
 //! Often only one connection is late, as after lost packets. So notices also take the other lane, and an
 //! owner that answers pings there is awaited a little longer, until it has confirmed the notice.
+//! A notice that stays unconfirmed also goes [through other peers](super::relays).
 //!
 //! That adds work, so load alone must leave nobody behind. An owner is excused for the bytes that it was
 //! sent, and for delays that most peers have too. And only a minority is ever left behind for being late.
@@ -164,6 +165,7 @@ impl Env {
 
     /// A warned peer knows that it is behind, so no write need wait for it.
     pub fn notice_answered(&mut self, node: NodeIx) {
+        self.peers.links[node.index()].lag.notice_confirmed();
         if self.peers.links[node.index()].lag.is_warned() {
             self.leave_behind(node);
         }
@@ -192,7 +194,13 @@ impl Env {
                 self.ping(node);
             }
             if self.peers.links[node.index()].lag.is_due_notice(steady) {
+                self.peers.links[node.index()]
+                    .lag
+                    .await_confirmation(steady);
                 self.send_notice(node);
+            }
+            if self.peers.links[node.index()].lag.begin_relay(steady) {
+                self.ask_relays(node);
             }
         }
         self.limit_outboxes();

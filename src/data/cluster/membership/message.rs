@@ -746,7 +746,7 @@ fn put_zones(out: &mut Vec<u8>, members: &[(&Standing, &Places)]) {
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn flag(&mut self) -> Result<bool, Malformed> {
+    pub(in crate::cluster) fn flag(&mut self) -> Result<bool, Malformed> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),

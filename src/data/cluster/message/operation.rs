@@ -9,6 +9,7 @@ use super::codec::{IN_TRANSACTION, IS_BEHIND, RESERVES, TAKES_STUB};
 use super::comparison::{Entries, Hashes, PartitionDigests, read_span, span_bytes};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::membership::ProcessId;
 use crate::cluster::view::Configuration;
 use crate::commands::lease::{LeaseAsk, Refresh};
 use crate::hash::{KeyHash, PartitionId};
@@ -303,6 +304,13 @@ pub enum PeerOp<'a> {
         /// Whether only anti-entropy can bring some of the writes that it has missed.
         lost_hints: bool,
     },
+    /// A `Behind` from a node that cannot reach the owner. Any other receiver passes it on.
+    RelayedNotice {
+        /// The owner that is behind.
+        owner: ProcessId,
+        /// Whether a relay has sent it, so that it goes no further.
+        is_last_hop: bool,
+    },
     /// Answered like the operation that it stands for.
     Delta(DeltaOp<'a>),
     /// Answered like a `Get` or a `Read`, but perhaps with [`super::HeldBody::Reply`].
@@ -339,6 +347,7 @@ const INQUIRE: u8 = 20;
 const COMPARE_LIVE: u8 = 21;
 const EVICTED: u8 = 22;
 const LOST_HINTS: u8 = 23;
+const RELAYED_NOTICE: u8 = 24;
 /// Set in the kind of a write whose value is a patch.
 const PATCH: u8 = 0x40;
 
@@ -390,6 +399,7 @@ impl<'a> PeerOp<'a> {
             } => Some(key),
             Self::Delta(op) => Some(op.write.key),
             Self::Behind { .. }
+            | Self::RelayedNotice { .. }
             | Self::CompareMany { .. }
             | Self::Touch { .. }
             | Self::Evicted(_)
@@ -450,6 +460,13 @@ impl<'a> PeerOp<'a> {
             }
             Self::Behind { lost_hints: false } => put_body(out, &[&[BEHIND]]),
             Self::Behind { lost_hints: true } => put_body(out, &[&[LOST_HINTS]]),
+            Self::RelayedNotice { owner, is_last_hop } => put_body(
+                out,
+                &[
+                    &[RELAYED_NOTICE, u8::from(*is_last_hop)],
+                    &owner.0.to_le_bytes(),
+                ],
+            ),
             Self::Delta(op) => put_body(out, &[&[DELTA], op.body]),
             Self::CompareMany { digests } if digests.floors.is_empty() => {
                 put_body(out, &[&[COMPARE_MANY], digests.bytes])
@@ -591,6 +608,12 @@ impl<'a> PeerOp<'a> {
             kind @ (BEHIND | LOST_HINTS) => reader.end().map(|()| Self::Behind {
                 lost_hints: kind == LOST_HINTS,
             }),
+            RELAYED_NOTICE => {
+                let (is_last_hop, owner) = (reader.flag()?, ProcessId(reader.u64()?));
+                reader
+                    .end()
+                    .map(|()| Self::RelayedNotice { owner, is_last_hop })
+            }
             DELTA => DeltaOp::of(reader.0).map(Self::Delta),
             COMPARE_MANY => {
                 let digests = PartitionDigests::parse(reader.0)?;

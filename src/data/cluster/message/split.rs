@@ -108,7 +108,7 @@ pub fn split(frame: &[u8], cores: CoreCount) -> Result<Split, Malformed> {
                 split.spread(records, |it| PeerOp::Evicted(Entries(it)), cores);
                 continue;
             }
-            Ok(PeerOp::Behind { .. }) => {
+            Ok(PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. }) => {
                 let all: Vec<_> = cores.cores().collect();
                 all.iter()
                     .for_each(|&core| put_body(split.part(core), &[body]));

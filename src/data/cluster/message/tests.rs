@@ -44,6 +44,10 @@ fn op<'a>(
             request: value.unwrap_or_default(),
             unless_behind: expires,
         }),
+        16 if value.is_some() => PeerOp::RelayedNotice {
+            owner: crate::cluster::membership::ProcessId(seed),
+            is_last_hop: expires,
+        },
         16 => PeerOp::Behind {
             lost_hints: expires,
         },
@@ -142,7 +146,7 @@ fn answer_all(frame: &[u8]) -> Vec<u8> {
     for body in Frames::new(frame).unwrap() {
         let body = body.unwrap();
         match PeerOp::decode(body).unwrap() {
-            PeerOp::Touch { .. } | PeerOp::Behind { .. } => {
+            PeerOp::Touch { .. } | PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. } => {
                 Answer::Stored { holding: false }.encode(&mut out)
             }
             PeerOp::CompareMany { digests } => {
@@ -208,7 +212,7 @@ proptest! {
                             prop_assert_eq!(partition.index() as u64, digest.0);
                         }
                     }
-                    PeerOp::Behind { .. } => {}
+                    PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. } => {}
                     op => prop_assert_eq!(op.partition().core(cores), *core),
                 }
             }
