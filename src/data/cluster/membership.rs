@@ -78,7 +78,7 @@
 //! **Bounds.** [`MEMBERS_MAX`] members, [`RELAYED_PINGS_MAX`] relayed probes, [`ACTIONS_MAX`]
 //! queued messages; any excess is refused and counted. Per heartbeat, a node originates at most
 //! [`PROBES_PER_ROUND`] × (1 + k) messages, plus one per member it suspects, [`DEAD_PINGED_MAX`] to
-//! dead members, and one per seed that does not know it.
+//! dead members, as many beyond broken links, and one per seed or listed node that does not know it.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -101,6 +101,7 @@ mod incompatible;
 mod joining;
 mod lease;
 mod member;
+mod member_list;
 mod members;
 mod message;
 mod news;
@@ -128,6 +129,7 @@ mod waits;
 mod watch;
 mod watching;
 mod waves;
+mod zones;
 
 pub use super::protocol::PROTOCOL;
 use abstention::Confirmation;
@@ -136,6 +138,7 @@ use fence::Fence;
 use founding::Founding;
 use lease::Lease;
 pub use member::{ClusterPort, Identity, Member, ProcessId, RedisAddress, State, Update};
+pub use member_list::ListedNode;
 use members::{Members, Peer};
 pub use message::{Kind, Malformed, Message};
 use placing::Placing;
@@ -151,6 +154,8 @@ pub use tag_log_fields::{BATCH_TAGS_MAX, Position, TagBatch, Tags};
 pub use tenure::Awaited;
 use twins::Rival;
 use waits::Waits;
+pub use zones::CriticalZone;
+use zones::ZoneHistory;
 
 /// Maximum known members, including this node and Left members not yet forgotten.
 pub const MEMBERS_MAX: usize = 1024;
@@ -295,6 +300,7 @@ pub struct Membership {
     placing: Placing,
     fence: Fence,
     waits: Waits,
+    zones: ZoneHistory,
     confirmation: Confirmation,
 
     redis_address: Option<RedisAddress>,
@@ -346,10 +352,22 @@ impl Membership {
     /// earlier one by gossip and exceeds it. Seeds that name this node are ignored. In every
     /// method, `now_ms` is the machine's boot clock.
     pub fn new(
+        config: Config,
+        me: Identity,
+        incarnation: u64,
+        seeds: Vec<Seed>,
+        now_ms: u64,
+    ) -> Self {
+        Self::with_list(config, me, incarnation, seeds, Vec::new(), now_ms)
+    }
+
+    /// The same, with a [list of members](member_list).
+    pub fn with_list(
         mut config: Config,
         me: Identity,
         incarnation: u64,
         mut seeds: Vec<Seed>,
+        listed: Vec<ListedNode>,
         now_ms: u64,
     ) -> Self {
         seeds.retain(|seed| seed.id.as_ref() != Some(&me.id) && seed.address != me.peer_address);
@@ -381,6 +399,7 @@ impl Membership {
             gave_way: false,
             placing: Placing::default(),
             waits: Waits::default(),
+            zones: ZoneHistory::default(),
             confirmation: Confirmation::default(),
             awaited: Awaited::default(),
             accepts_zone: false,
@@ -406,8 +425,9 @@ impl Membership {
             digest: Cell::default(),
             outgoing: VecDeque::new(),
         };
+        membership.founding.set_list(listed);
         membership.founding.propose(&mut membership.members);
-        if membership.founding.seeds().is_empty() {
+        if membership.founding.is_alone(&membership.members) {
             membership.found_alone();
         }
         membership
@@ -438,7 +458,7 @@ impl Membership {
         }
         self.watch();
         self.expire_incompatible();
-        self.look_for_cluster();
+        self.look_for_cluster(false);
         self.mind_remembered();
         self.renew_lease(rng);
         self.review(rng);
@@ -506,6 +526,8 @@ impl Membership {
         for update in message.updates.iter().take(UPDATES_MAX) {
             self.learn(self.as_believed(update, &message.from.id), rng);
         }
+        self.zones
+            .hear(&self.members, heard && message.had_enough_zones);
         let tells_all = matches!(kind, Kind::Gossip | Kind::GossipReply);
         let may_join = self.members.joined || !self.asks_rival();
         if heard && tells_all && may_join && (self.members.joined || !may_lack_marks) {

@@ -199,6 +199,7 @@ impl Admin {
             draining: self.is_draining(),
             bootstrapping: self.node.readiness.bootstrapping(),
             awaited: control.awaited(),
+            critical_zone: control.critical_zone(),
             clock_offset_ms: control.wall_offset_ms().unsigned_abs(),
         });
         let counters = &self.node.security_counters;
@@ -260,6 +261,7 @@ impl Admin {
                     "settings": self.node.settings.shared_digests(),
                     "permissive_modes": self.node.settings.security.permissive_modes(),
                     "credential_mismatches": self.node.credential_mismatches.read(),
+                    "broken_links": *self.node.broken_links(),
                     "crowded_core": StoreUsage::of(&self.node.counters).crowded_core,
                     "hung_core": crate::telemetry::hung_cores::first(),
                     "queued_scripts": crate::telemetry::protocols::queued_scripts(),

@@ -28,7 +28,9 @@ pub fn recover(control: &Rc<Control>, query: Option<&[u8]>) -> Result<Value, Api
 fn refused(why: NotRecovered) -> ApiError {
     let message = why.to_string();
     match why {
-        NotRecovered::Joining | NotRecovered::Draining => ApiError::unavailable(message),
+        NotRecovered::Joining | NotRecovered::NoFounder | NotRecovered::Draining => {
+            ApiError::unavailable(message)
+        }
         NotRecovered::HasMajority | NotRecovered::WrongMembers(_) => {
             ApiError::new(Status::Conflict, "CONFLICT", message)
         }

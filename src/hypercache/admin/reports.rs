@@ -118,6 +118,8 @@ impl Collector {
             "awaited": Vec::from_iter(awaited.members.iter().map(|id| &**id)),
             "awaited_seconds_left": awaited.left_ms.div_ceil(1000),
             "misplaced": Vec::from_iter(awaited.misplaced.iter().map(|id| &**id)),
+            "critical_zone": control.critical_zone().map(|it| it.zone).unwrap_or_default().name(),
+            "missing_founders": Vec::from_iter(control.missing_founders().iter().map(|id| &**id)),
             "rebalancing": view.is_rebalancing(),
             "partitions_without_quorum": partitions_without_quorum(&view),
         });

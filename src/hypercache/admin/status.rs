@@ -26,6 +26,10 @@ pub struct Status {
     pub awaited: Vec<String>,
     pub awaited_seconds_left: u64,
     pub misplaced: Vec<String>,
+    /// The zone whose loss would stop writes; empty if there is none.
+    pub critical_zone: String,
+    /// The listed nodes for lack of which the node founds no cluster.
+    pub missing_founders: Vec<String>,
     pub rebalancing: bool,
     /// Partitions with too many dead owners for a quorum.
     pub partitions_without_quorum: usize,

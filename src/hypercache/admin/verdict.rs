@@ -40,6 +40,10 @@ pub enum Health {
 #[serde(tag = "cause", rename_all = "snake_case")]
 pub enum Cause<'s> {
     Joining,
+    /// Without these nodes, too few of those in `HYPERCACHE_MEMBERS_FILE` are up for a new cluster.
+    FoundersMissing {
+        ids: &'s [String],
+    },
     Fenced,
     NoQuorum,
     MajorityLost,
@@ -64,6 +68,15 @@ pub enum Cause<'s> {
     /// This member runs in another zone than the one whose keys it has.
     Misplaced {
         id: &'s str,
+    },
+    /// The loss of this zone would stop writes.
+    CriticalZone {
+        zone: &'s str,
+    },
+    /// This member reaches those only through others.
+    BrokenLinks {
+        id: &'s str,
+        ids: &'s [String],
     },
     /// Members were removed, and those left are too few for all copies or for another failure.
     MembersMissing {
@@ -176,6 +189,13 @@ impl<'s> Verdict<'s> {
         let critical = |holds, cause| when(holds && !status.joining, cause, Health::Critical);
         let blocking = [
             when(status.joining, Cause::Joining, Health::Joining),
+            when(
+                !status.missing_founders.is_empty(),
+                Cause::FoundersMissing {
+                    ids: &status.missing_founders,
+                },
+                Health::Joining,
+            ),
             critical(status.fenced, Cause::Fenced),
             critical(status.partitions_without_quorum > 0, Cause::NoQuorum),
             critical(status.majority_lost, Cause::MajorityLost),
@@ -210,6 +230,7 @@ impl<'s> Verdict<'s> {
             )
         });
         let advice = [
+            critical_zone,
             uneven_zones,
             fixed_partners_in_zones,
             loss_would_evict,
@@ -229,6 +250,7 @@ impl<'s> Verdict<'s> {
                 .chain(members)
                 .chain([awaited, moving, missing])
                 .chain(crowded)
+                .chain(status.members.iter().map(broken_links))
                 .chain(status.members.iter().flat_map(|it| shortages(status, it)))
                 .chain(failures(status))
                 .chain(advice.map(|cause| when(true, cause, Health::Healthy)))
@@ -387,6 +409,20 @@ fn queued_scripts(status: &Status) -> Option<Cause<'_>> {
     let figures = status.members.iter().flat_map(|member| &member.figures);
     let count = figures.map(|it| it.queued_scripts).sum();
     (count >= QUEUED_SCRIPTS_MIN).then_some(Cause::ScriptsQueue { count })
+}
+
+/// Either end finds the other silent, so a member that reaches both must not call the cluster healthy.
+fn broken_links(member: &Member) -> Option<Reason<'_>> {
+    let (id, ids) = (&*member.id, &member.figures.as_ref()?.broken_links);
+    (!ids.is_empty()).then_some(Reason {
+        cause: Cause::BrokenLinks { id, ids },
+        health: Health::Degraded,
+    })
+}
+
+fn critical_zone(status: &Status) -> Option<Cause<'_>> {
+    let zone = &*status.critical_zone;
+    (!zone.is_empty()).then_some(Cause::CriticalZone { zone })
 }
 
 fn zone_sizes(status: &Status) -> BTreeMap<&str, usize> {

@@ -30,6 +30,14 @@ pub fn describe(status: &Status, cause: Cause<'_>) -> String {
     };
     match cause {
         Cause::Joining => format!("{node} has not joined a cluster yet"),
+        Cause::FoundersMissing { ids } => format!(
+            "a new cluster needs most of the listed nodes: start {lost} or, if you are sure that they do not run, send POST /cluster/recover?lost={lost} to a seed",
+            lost = ids.join(","),
+        ),
+        Cause::BrokenLinks { id, ids } => format!("{id} cannot reach {} directly", ids.join(", ")),
+        Cause::CriticalZone { zone } => format!(
+            "the loss of zone {zone} would stop writes: spread the nodes evenly over three zones"
+        ),
         Cause::Fenced | Cause::MajorityLost => {
             format!("{node} cannot reach a majority of the cluster")
         }

@@ -69,6 +69,8 @@ pub struct Figures {
     pub permissive_modes: Vec<String>,
     /// See [`Mismatches::read`](super::security::Mismatches::read).
     pub credential_mismatches: BTreeMap<String, Vec<String>>,
+    /// The members that answer it only through others.
+    pub broken_links: Vec<String>,
     /// See [`StoreUsage::crowded_core`].
     pub crowded_core: Option<usize>,
     /// See [`hung_cores`].
@@ -110,6 +112,7 @@ impl Figures {
             settings: node.settings.shared_digests(),
             permissive_modes: node.settings.security.permissive_modes(),
             credential_mismatches: node.credential_mismatches.read(),
+            broken_links: node.broken_links().clone(),
             crowded_core: StoreUsage::of(&node.counters).crowded_core,
             hung_core: hung_cores::first(),
             queued_scripts: protocols::queued_scripts(),

@@ -28,7 +28,7 @@ pub mod verifying;
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, OnceLock, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
 
 use crate::budget::Budget;
 use crate::clients::redis::cluster::map_reads::MapReads;
@@ -63,6 +63,7 @@ pub struct LocalNode {
     /// Whether it has its data and others reach it.
     pub readiness: Readiness,
     pub credential_mismatches: security::Mismatches,
+    broken_links: Mutex<Vec<String>>,
     /// Set once it is about to leave: it refuses writes.
     pub draining: AtomicBool,
     /// How many cores have yet to send their clients away, which they do once it drains.
@@ -120,6 +121,13 @@ pub struct ControlInboxes {
 }
 
 impl LocalNode {
+    /// The members that answer this node only through others. The control thread writes them.
+    pub fn broken_links(&self) -> MutexGuard<'_, Vec<String>> {
+        self.broken_links
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Only the threads that verify credentials run yet.
     pub fn new(
         settings: Settings,
@@ -139,6 +147,7 @@ impl LocalNode {
             clock,
             readiness: Readiness::new(cores.get()),
             credential_mismatches: security::Mismatches::default(),
+            broken_links: Mutex::default(),
             draining: AtomicBool::new(false),
             cores_with_clients: AtomicUsize::new(cores.cores().count()),
             checkpoint: OnceLock::new(),

@@ -87,7 +87,7 @@ pub(super) fn membership(
     settings: &Settings,
     addresses: Addresses,
     cores: CoreCount,
-) -> Membership {
+) -> Result<Membership, StartError> {
     let config = membership::Config {
         heartbeat_ms: ms(settings.heartbeat),
         gossip_interval_ms: ms(settings.gossip_interval),
@@ -113,7 +113,15 @@ pub(super) fn membership(
     // Differs from that of an earlier process even if the clock stands still.
     let incarnation = runtime::wall_time().0 * 1000 + runtime::random() % 1000;
     let boot_ms = runtime::boot_ms();
-    let mut membership = Membership::new(config, me, incarnation, settings.seeds.clone(), boot_ms);
+    let listed = settings.listed_nodes().map_err(|it| it.to_string())?;
+    let mut membership = Membership::with_list(
+        config,
+        me,
+        incarnation,
+        settings.seeds.clone(),
+        listed,
+        boot_ms,
+    );
     let redis = settings.redis_addr.as_ref().zip(addresses.redis);
     membership.set_redis_address(redis.map(|(listens, bound)| membership::RedisAddress {
         host: settings.redis_host(listens).into(),
@@ -122,7 +130,7 @@ pub(super) fn membership(
     membership.set_spare_ports(settings.redis_cluster_spare_ports);
     membership.set_one_copy_failover(settings.one_copy_failover);
     membership.set_wall(boot_ms, runtime::wall_time());
-    membership
+    Ok(membership)
 }
 
 /// One for each core, with an empty shard.

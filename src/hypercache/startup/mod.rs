@@ -54,6 +54,7 @@ impl From<String> for StartError {
 
 /// Checks the files that the settings name. Returns the warnings that a node would start with.
 pub fn check(settings: &Settings) -> Result<Vec<String>, StartError> {
+    settings.listed_nodes().map_err(|it| it.to_string())?;
     let credentials = Loader::load(settings)?;
     Exporter::prepare(&settings.telemetry, &Arc::default());
     let warnings = settings.warnings.iter();
@@ -82,7 +83,7 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
     let addresses = sockets.addresses;
     sockets::raise_descriptor_limit(settings.connections, cores);
 
-    let mut membership = config::membership(&settings, addresses, cores);
+    let mut membership = config::membership(&settings, addresses, cores)?;
     let cluster_port = config::cluster_port(&settings, addresses, cores);
     let mut ledger = Ledger::default();
     let snapshot = Snapshot::take(&settings, cores, &mut membership, &mut ledger)?;

@@ -6,7 +6,7 @@
 //!
 //! | the address is that of | the receiver must have |
 //! |---|---|
-//! | a member | its ID and its advertised address |
+//! | a member, or a listed node that is no seed | its ID and its advertised address |
 //! | a seed with an ID | that ID, or the same seed in its own list |
 //! | such a seed in the sender's own domain | also that advertised address, if it advertises a name in a domain |
 //! | such a seed of a sender that has a cluster | also that advertised address, if it has seeds of its own |
@@ -71,7 +71,13 @@ pub fn membership_query(
                 false => query,
             }
         }
-        (None, None) => query_for(&me.id, address),
+        (None, None) => {
+            let listed = membership
+                .listed_nodes()
+                .iter()
+                .find(|it| *it.address == *address);
+            query_for(listed.map_or(&me.id, |it| &it.id), address)
+        }
     }
 }
 

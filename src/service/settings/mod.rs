@@ -14,6 +14,7 @@
 mod budgets;
 mod cause;
 mod given;
+mod member_list;
 mod names;
 pub mod security;
 mod table;

@@ -143,6 +143,9 @@ settings! {
         pub seeds: Vec<Seed> = "HYPERCACHE_SEEDS", "",
             accepts("a comma list of host:port or id@host:port", seeds).list(),
             "nodes of the cluster to join";
+        pub members_file: Option<PathBuf> = "HYPERCACHE_MEMBERS_FILE", "/etc/hypercache-cluster/members",
+            accepts("the path of a file, or none", |v| none_if("none", v, path)),
+            "file that lists all nodes as id@host:port, one per line; a new cluster then needs most of them; the default may be missing";
         pub seed_aliases: bool = "HYPERCACHE_SEED_ALIASES", "false", BOOLEAN,
             "accept even a single seed that has the right ID but advertises another name; then only a peer token keeps out another cluster with the same IDs";
     }
@@ -557,6 +560,7 @@ settings! {
         /// What an automatic buffer limit can grow to while items leave room; `None` for one that was set.
         pub buffer_limit_max: Option<ByteSize> = None;
         pub is_join_timeout_set: bool = given.has("HYPERCACHE_JOIN_TIMEOUT");
+        pub is_members_file_set: bool = given.has("HYPERCACHE_MEMBERS_FILE");
         /// What the standard `OTEL_` variables ask for.
         pub telemetry: otlp::Config = otlp::Config::from_env(env.iter().map(|(name, value)| (name, value)));
         /// The value of each setting that is no secret, by its variable.

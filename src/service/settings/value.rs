@@ -176,7 +176,7 @@ pub(super) fn seeds(text: &str) -> Option<Vec<Seed>> {
     entries.filter(|text| !text.is_empty()).map(seed).collect()
 }
 
-fn seed(text: &str) -> Option<Seed> {
+pub(super) fn seed(text: &str) -> Option<Seed> {
     let (id, address) = match text.split_once('@') {
         Some((id, address)) => (Some(node_id(id)?.into()), address),
         None => (None, text),

@@ -19,7 +19,7 @@ use super::usage::StoreUsage;
 use crate::budget::Budget;
 use crate::cluster::View;
 use crate::cluster::invalidation;
-use crate::cluster::membership::{Awaited, Counters, State};
+use crate::cluster::membership::{Awaited, Counters, CriticalZone, State};
 use crate::runtime::{CorePlan, ProcessUsage, Throttling, process_usage, throttling};
 
 /// Facts about the process that do not change while it runs.
@@ -59,6 +59,7 @@ pub struct NodeState {
     pub view: Arc<View>,
     pub membership: Counters,
     pub awaited: Awaited,
+    pub critical_zone: Option<CriticalZone>,
     pub invalidation: invalidation::Counts,
     pub draining: bool,
     /// Whether this node lacks data that it owns.
@@ -74,6 +75,7 @@ impl NodeState {
             view,
             membership: Counters::default(),
             awaited: Awaited::default(),
+            critical_zone: None,
             invalidation: invalidation::Counts::default(),
             draining: false,
             bootstrapping: false,

@@ -100,6 +100,7 @@ const OTHERS: &[Metric] = &[
     gauge("dist.members.away", "Members that are left out of quorums, with one or two copies", Node(|s| s.node.view.away().count() as u64)).field("MembersAway"),
     gauge("dist.members.awaited", "Dead members that keep their places because the others have no room for their keys", Node(|s| s.node.awaited.members.len() as u64)),
     gauge("dist.members.misplaced", "Members that run in another zone than the one whose keys they keep", Node(|s| s.node.awaited.misplaced.len() as u64)),
+    gauge("dist.zone.critical", "1 if the cluster has had three zones, and the loss of one would now stop writes", Node(|s| u64::from(s.node.critical_zone.is_some_and(|it| it.is_unplanned)))),
     gauge("dist.full_grace.left_seconds", "Time until the awaited members are removed; 0 if there are none", Node(|s| s.node.awaited.left_ms.div_ceil(1000))),
     gauge("dist.members.missing", "Members that the cluster lacks for all copies, or to outlive a failure", Node(|s| s.facts().members_min.saturating_sub(s.node.view.nodes().count() as u64))).field("MembersMissing"),
     gauge("dist.replication", "The replication factor in effect", Node(|s| s.node.view.replication() as u64)).field("Replication"),

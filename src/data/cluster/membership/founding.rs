@@ -28,6 +28,8 @@
 //! its seeds have been up for the join timeout. If seeds have no ids, the cluster size is unknown,
 //! so it founds with the nodes that are up. Separately founded clusters merge when they meet.
 //!
+//! With a [list of members](super::member_list), founders also need most of the nodes that it names.
+//!
 //! **From snapshots**, nodes propose the [saved roster](super::saved) instead, so that each node owns what
 //! it has loaded. A majority of the seeds still has to agree.
 //!
@@ -43,6 +45,7 @@
 use std::sync::Arc;
 
 use super::member::{Member, State, Update};
+use super::member_list::{ListedNode, MemberList};
 use super::members::Members;
 use super::message::{Kind, Message};
 use super::roster::{Roster, RosterId};
@@ -60,7 +63,11 @@ const ARRIVAL_HEARTBEATS: u64 = 10;
 /// What a node keeps until it has joined.
 #[derive(Debug)]
 pub(super) struct Founding {
+    /// The other seeds of the settings.
+    all_seeds: Vec<Seed>,
+    /// Those of them that `list` does not call optional.
     seeds: Vec<Seed>,
+    list: MemberList,
     saved: Option<SavedRoster>,
     /// The roster that this node would found.
     proposal: RosterId,
@@ -93,7 +100,9 @@ impl Founding {
         };
         Self {
             saved: None,
+            all_seeds: seeds.clone(),
             seeds,
+            list: MemberList::default(),
             proposal: RosterId::default(),
             choice: None,
             seed_arrivals: none,
@@ -115,8 +124,47 @@ impl Founding {
         }
     }
 
-    pub(super) fn seeds(&self) -> &[Seed] {
-        &self.seeds
+    pub(super) fn list(&self) -> &MemberList {
+        &self.list
+    }
+
+    pub(super) fn set_list(&mut self, nodes: Vec<ListedNode>) {
+        if !self.list.replace(nodes) {
+            return;
+        }
+        let mut seeds = self.all_seeds.clone();
+        seeds.retain(|seed| !self.list.is_optional(seed));
+        if seeds != self.seeds {
+            (self.seeds, self.choice) = (seeds, None);
+        }
+    }
+
+    /// Whether this node has nobody to wait for.
+    pub(super) fn is_alone(&self, members: &Members) -> bool {
+        self.all_seeds.is_empty() && !self.list.requires_others(members)
+    }
+
+    /// The seeds and, until this node has joined, the listed nodes.
+    pub(super) fn contacts(&self, members: &Members) -> Vec<Seed> {
+        let mut contacts = self.all_seeds.clone();
+        if !members.joined {
+            let is_new = |it: &Seed| self.all_seeds.iter().all(|seed| seed.address != it.address);
+            contacts.extend(self.list.contacts(members).filter(is_new));
+        }
+        contacts
+    }
+
+    /// The listed nodes for lack of which this node founds no cluster.
+    pub(super) fn missing(&self, members: &Members) -> Vec<Arc<str>> {
+        match members.joined || Self::knows_cluster(members) {
+            true => Vec::new(),
+            false => self.list.missing(members),
+        }
+    }
+
+    fn knows_cluster(members: &Members) -> bool {
+        let serves = |member: &Member| member.state.is_probed() && member.standing.serves();
+        members.others.values().any(|peer| serves(&peer.member))
     }
 
     pub(super) fn proposal(&self) -> RosterId {
@@ -287,16 +335,21 @@ impl Founding {
         }
     }
 
-    /// The first roster, once it is time to found a cluster.
-    pub(super) fn poll(&mut self, members: &mut Members) -> Option<Roster> {
-        let knows_it = |member: &Member| member.state.is_probed() && member.standing.serves();
-        if members.others.values().any(|peer| knows_it(&peer.member)) {
+    /// The first roster, once it is time to found a cluster. If an operator has `forced` it, the list does not count.
+    pub(super) fn poll(&mut self, members: &mut Members, forced: bool) -> Option<Roster> {
+        if Self::knows_cluster(members) {
+            self.list.reset();
             return None;
         }
         let ((met, seeds), alive) = (self.seeds_met(members), members.alive().count());
         self.seed_arrivals.count(met, members.now_ms);
         self.arrivals.count(alive, members.now_ms);
         self.propose(members);
+        let allowed_ms = if forced {
+            u64::MAX
+        } else {
+            self.list.poll(members)?
+        };
         if self.awaits_members(members) {
             return None;
         }
@@ -304,7 +357,9 @@ impl Founding {
         let waited = members.now_ms.saturating_sub(self.seed_arrivals.last_ms) >= timeout_ms;
         let all_are_there_for_long = || {
             let mut seeds = self.seeds.iter();
-            seeds.all(|seed| Self::is_met_for(members, seed, timeout_ms))
+            // Seeds that agree go first, also if the list has held them back.
+            allowed_ms >= timeout_ms
+                && seeds.all(|seed| Self::is_met_for(members, seed, timeout_ms))
         };
         let founders = self.founders(members);
         let is_agreed = founders

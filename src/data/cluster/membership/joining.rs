@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::Membership;
 use super::member::State;
+use super::member_list::ListedNode;
 use super::message::{Kind, Message};
 use super::roster::{Roster, RosterId};
 
@@ -26,10 +27,24 @@ impl Membership {
         self.founding.awaited_members(&self.members)
     }
 
-    /// Founds a cluster if it is time to.
-    pub(super) fn look_for_cluster(&mut self) {
+    /// Replaces the [list of members](super::member_list). It has no effect once this node has joined.
+    pub fn set_listed_nodes(&mut self, nodes: Vec<ListedNode>) {
+        self.founding.set_list(nodes);
+    }
+
+    pub fn listed_nodes(&self) -> &[ListedNode] {
+        self.founding.list().nodes()
+    }
+
+    /// The listed nodes for lack of which this node founds no cluster, in id order.
+    pub fn missing_founders(&self) -> Vec<Arc<str>> {
+        self.founding.missing(&self.members)
+    }
+
+    /// Founds a cluster if it is time to, or if only the list is against it and an operator has `forced` it.
+    pub(super) fn look_for_cluster(&mut self, forced: bool) {
         let may_found = !self.members.joined && !self.asks_rival() && self.incompatible.is_empty();
-        if may_found && let Some(roster) = self.founding.poll(&mut self.members) {
+        if may_found && let Some(roster) = self.founding.poll(&mut self.members, forced) {
             self.found(roster);
         }
         self.post_unsent();

@@ -77,6 +77,8 @@ pub(super) struct Said {
     pub(super) from_ip: Option<IpAddr>,
     /// Whether it has reached this process over a connection of its own.
     pub(super) reaches_me: bool,
+    /// How many probes it has answered through relays since its last direct answer.
+    pub(super) relayed_acks: u8,
     /// Whether it knows this process.
     pub(super) knows_me: bool,
     /// The first roster of its cluster, or of the one that it would found.

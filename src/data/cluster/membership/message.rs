@@ -63,6 +63,8 @@ pub struct Message {
     pub positions: Vec<Position>,
     /// New batches of the tag log, or those that the receiver lacks.
     pub batches: Vec<TagBatch>,
+    /// Whether the sender's cluster has ever had [enough zones](super::zones) to lose one.
+    pub had_enough_zones: bool,
     /// Whether the sender waits for a confirmation of its clear or marks.
     pub wants_confirmation: bool,
     /// Expiry of the last mark the sender knows to be retired.
@@ -184,6 +186,7 @@ pub enum Kind {
 /// | 25 | how full the sender is in percent, u64; left out if 0 |
 /// | 26, 27 | follow 17 and 18: the id of one awaited member; the fields may repeat |
 /// | 28 | for the sender and each update: has a full grace, accepts its zone (1 bit each) in u8; left out if all are 0 |
+/// | 29 | no payload: the cluster has had enough zones |
 ///
 /// If the rosters have zones, places are sent only in field 6.
 impl Message {
@@ -281,6 +284,9 @@ impl Message {
         if self.spare_ports > 0 {
             put_field(out, SPARE_PORTS, &[self.spare_ports]);
         }
+        if self.had_enough_zones {
+            put_field(out, HAD_ENOUGH_ZONES, &[]);
+        }
         if self.wants_confirmation {
             out.extend([WANTS_CONFIRMATION, 0, 0]);
         }
@@ -358,6 +364,7 @@ impl Message {
             spare_ports: 0,
             positions: Vec::new(),
             batches: Vec::new(),
+            had_enough_zones: false,
             wants_confirmation: false,
             snapshot_files: 0,
             saved_at: UnixMs(0),
@@ -439,6 +446,7 @@ impl Message {
                 }
                 MEMBERS_DIGEST => message.digest = field.u64()?,
                 REMEMBERED_FROM => message.remembered_from = UnixMs(field.u64()?),
+                HAD_ENOUGH_ZONES => message.had_enough_zones = true,
                 WANTS_CONFIRMATION => message.wants_confirmation = true,
                 SNAPSHOT_FILES => message.snapshot_files = field.u64()?,
                 STAND_INS => message.stand_ins = field.u64()?,
@@ -553,6 +561,8 @@ const HAS_FULL_GRACE: u8 = 1;
 const ACCEPTS_ZONE: u8 = 2;
 /// The next two bits are its [`Abstention`].
 const ABSTENTION_SHIFT: u8 = 2;
+/// Field tag: the cluster has had enough zones.
+const HAD_ENOUGH_ZONES: u8 = 29;
 /// Name length, version and expiry.
 const MARK_BYTES_MIN: usize = 1 + 8 + 8;
 /// Marks per field, assuming the longest names.

@@ -36,7 +36,7 @@ impl Membership {
             .heartbeats_from_now(STRANGER_HEARTBEATS)
             .saturating_add(jitter_ms as u64);
         let (mut members, mut strangers) = (Vec::new(), Vec::new());
-        for seed in self.founding.seeds() {
+        for seed in &self.founding.contacts(&self.members) {
             match self.members.find(seed, |member| member.state.is_placed()) {
                 None => strangers.push(Arc::clone(&seed.address)),
                 Some(peer) if looks && !peer.said.knows_me => {
@@ -221,6 +221,7 @@ impl Membership {
             spare_ports: self.spare_ports,
             positions: Vec::new(),
             batches: Vec::new(),
+            had_enough_zones: self.zones.had_enough(),
             wants_confirmation: false,
             snapshot_files: 0,
             saved_at: self.founding.saved().map_or(UnixMs(0), |saved| saved.at),

@@ -134,6 +134,7 @@ impl Detector {
                 progress: ProbeStep::Pinged,
             });
         }
+        self.ping_past_relays(members, rng);
         if self.rounds.is_multiple_of(DEAD_PING_HEARTBEATS) {
             Self::ping_the_dead(members, rng);
         }
@@ -214,6 +215,20 @@ impl Detector {
         }
     }
 
+    /// Pings a few members that have needed a relay, so that a mended link shows before their next turn.
+    fn ping_past_relays(&self, members: &mut Members, rng: &mut Rng) {
+        let relayed = members.others.iter().filter(|(id, peer)| {
+            peer.said.relayed_acks > 0
+                && peer.member.state.is_probed()
+                && self.round.iter().all(|probe| probe.target != **id)
+        });
+        let mut relayed = Vec::from_iter(relayed.map(|(id, _)| Arc::clone(id)));
+        rng.shuffle(&mut relayed);
+        for id in relayed.into_iter().take(DEAD_PINGED_MAX) {
+            members.send(&id, Kind::Ping, None);
+        }
+    }
+
     /// Requests indirect probes after half a heartbeat without an ack. If most probes are
     /// unanswered, this node or the whole cluster is probably slow, so it sends only one request.
     pub(super) fn ask_relays(&mut self, members: &mut Members, rng: &mut Rng) {
@@ -235,6 +250,7 @@ impl Detector {
             let mut relays = members.ids_where(|state| state == State::Alive);
             relays.retain(|id| *id != target);
             rng.shuffle(&mut relays);
+            relays.sort_by_key(|id| members.others[id].said.relayed_acks > 0);
             relays.truncate(if is_slow {
                 1
             } else {
@@ -291,6 +307,9 @@ impl Detector {
     }
 
     pub(super) fn take_ack(&mut self, members: &mut Members, target: &Arc<str>, incarnation: u64) {
+        if let Some(peer) = members.others.get_mut(target) {
+            peer.said.relayed_acks = 0;
+        }
         for probe in &mut self.round {
             if probe.target == *target && probe.progress != ProbeStep::Answered {
                 probe.progress = ProbeStep::Answered;
@@ -363,6 +382,7 @@ impl Detector {
         };
         if let Some(probe) = self.round.iter_mut().find(asked) {
             probe.progress = ProbeStep::Answered;
+            peer.said.relayed_acks = peer.said.relayed_acks.saturating_add(1);
             members.counters.indirect_probe_success += 1;
         }
     }

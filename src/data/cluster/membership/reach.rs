@@ -5,11 +5,25 @@ use std::sync::Arc;
 use super::Membership;
 use super::member::State;
 use super::message::Kind;
+use crate::mutation::{Mutation, planted};
 
 /// Maximum members per heartbeat that are asked again to ping this node.
 pub(super) const REACH_ASKED_MAX: usize = 8;
 
+/// After so many probes in a row that needed a relay, a link is broken.
+const RELAYED_ACKS_MIN: u8 = 3;
+
 impl Membership {
+    /// The members that answer this node only through relays.
+    pub fn broken_links(&self) -> impl Iterator<Item = &Arc<str>> {
+        let others = self.members.others.iter().filter(|(_, peer)| {
+            peer.member.state.is_probed()
+                && peer.said.relayed_acks >= RELAYED_ACKS_MIN
+                && !planted(Mutation::OverlookBrokenLink)
+        });
+        others.map(|(id, _)| id)
+    }
+
     /// Whether this node has joined and all live owners have connected to it. Outbound connectivity
     /// alone does not help a client of those owners.
     pub fn is_reached(&self) -> bool {

@@ -14,6 +14,7 @@
 //! When they meet, the greater epoch wins and the data is merged by version.
 //!
 //! With a majority, the same request only removes members that are [awaited](super::tenure), which is safe.
+//! Before there is a cluster, it has the seeds found one without [most listed nodes](super::member_list).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,6 +32,11 @@ pub enum NotRecovered {
     /// This node has no roster yet.
     #[error("this node has not joined a cluster; send the request to a member")]
     Joining,
+    /// It could not found a cluster even without the list of members.
+    #[error(
+        "this node cannot start a cluster yet; send the request to a seed, once most seeds are up and no longer wait for members with snapshots"
+    )]
+    NoFounder,
     /// This node is leaving.
     #[error("this node is draining; send the request to another member")]
     Draining,
@@ -71,6 +77,10 @@ impl Membership {
         lost: &[&str],
     ) -> Result<(), NotRecovered> {
         self.advance(now_ms);
+        let is_staying = !self.gave_way && !self.draining() && !self.has_left();
+        if is_staying && !self.missing_founders().is_empty() {
+            return self.found_without(lost, rng);
+        }
         // An awaited member may have returned since the last tick.
         self.judge_tenure();
         let unreachable = self.check_recovery(lost)?;
@@ -107,11 +117,15 @@ impl Membership {
             awaited if awaited.is_empty() => return Err(NotRecovered::HasMajority),
             awaited => awaited.clone(),
         };
-        let named = BTreeSet::from_iter(lost.iter().copied());
-        match named.into_iter().eq(unreachable.iter().map(|id| &**id)) {
-            true => Ok(unreachable),
-            false => Err(NotRecovered::WrongMembers(unreachable)),
-        }
+        check_names(lost, unreachable)
+    }
+
+    /// Founds a cluster without the listed nodes that are missing.
+    fn found_without(&mut self, lost: &[&str], rng: &mut Rng) -> Result<(), NotRecovered> {
+        check_names(lost, self.missing_founders())?;
+        self.look_for_cluster(true);
+        self.review(rng);
+        self.joined().then_some(()).ok_or(NotRecovered::NoFounder)
     }
 
     /// The live members that have the data. If there are none, all members that serve.
@@ -134,5 +148,13 @@ impl Membership {
             zone: Zone::NONE,
         };
         serving.chain([&self.members.me]).map(place).collect()
+    }
+}
+
+fn check_names(lost: &[&str], expected: Vec<Arc<str>>) -> Result<Vec<Arc<str>>, NotRecovered> {
+    let named = BTreeSet::from_iter(lost.iter().copied());
+    match named.into_iter().eq(expected.iter().map(|id| &**id)) {
+        true => Ok(expected),
+        false => Err(NotRecovered::WrongMembers(expected)),
     }
 }

@@ -8,6 +8,7 @@ use super::roster_change::Stage;
 use super::situation::Situation;
 use super::standing::{Abstention, Standing};
 use super::tenure::{Awaited, Decision, Tenure};
+use super::zones::CriticalZone;
 use crate::cluster::protocol::Feature;
 use crate::cluster::rng::Rng;
 
@@ -174,6 +175,12 @@ impl Membership {
 
     pub fn awaited(&self) -> &Awaited {
         &self.awaited
+    }
+
+    pub fn critical_zone(&self) -> Option<CriticalZone> {
+        self.zones
+            .critical_zone(&self.members, self.base().copies())
+            .filter(|_| self.joined())
     }
 
     /// Whether a member has a place, but no copy need wait for its data.

@@ -8,6 +8,7 @@ mod clearing;
 mod founding;
 mod growth;
 mod joining;
+mod member_list;
 mod reached;
 mod recovery;
 mod returning;
@@ -344,6 +345,7 @@ fn ping(from: Identity, incarnation: u64) -> Message {
         fill_percent: 0,
         positions: Vec::new(),
         batches: Vec::new(),
+        had_enough_zones: false,
         wants_confirmation: false,
         snapshot_files: 0,
         saved_at: UnixMs(0),
@@ -1520,6 +1522,7 @@ fn any_message() -> impl Strategy<Value = Message> {
             fill_percent: 0,
             positions: Vec::new(),
             batches: Vec::new(),
+            had_enough_zones: false,
             wants_confirmation: false,
             snapshot_files: 0,
             saved_at: UnixMs(0),

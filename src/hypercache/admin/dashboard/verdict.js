@@ -21,6 +21,7 @@ const RUNBOOKS = {
   majority_lost: ["Lost majority", "Split brain"], fenced: ["Split brain"], no_quorum: ["Replica loss"],
   members_missing: ["Replica loss"], credential_refused: ["Nobody gets in"], awaited: ["A node is awaited"],
   misplaced: ["A node is in the wrong zone"], memory_full: ["Memory"], hints_dropped: ["Hint queue overflow"],
+  critical_zone: ["A node is in the wrong zone"], broken_links: ["A broken link"], founders_missing: ["Bootstrap stuck"],
   versions_refused: ["Clocks apart"], collection_writes_refused: ["Refused requests"],
 };
 

@@ -10,6 +10,19 @@ impl Control {
     pub(super) fn log_what_is_missing(&self) {
         let membership = self.membership.borrow();
         let peers = listed(membership.incompatible_peers());
+        let missing = membership.missing_founders();
+        if !missing.is_empty() {
+            tracing::warn!(
+                members = missing.join(","),
+                error = self
+                    .node
+                    .settings
+                    .listed_nodes()
+                    .err()
+                    .map(|it| it.to_string()),
+                "waiting for most of the listed nodes: the others may be running as a cluster"
+            );
+        }
         if !membership.joined() && !peers.is_empty() {
             tracing::error!(
                 peers,

@@ -35,7 +35,7 @@ use super::{LocalNode, limits};
 use crate::clients::redis::cluster::map::stays;
 use crate::cluster::View;
 use crate::cluster::invalidation::{self, CoresKnow, Ledger};
-use crate::cluster::membership::{Action, Counters, Membership, Message as Gossip};
+use crate::cluster::membership::{Action, Counters, CriticalZone, Membership, Message as Gossip};
 use crate::cluster::rng::Rng;
 use crate::cluster::view::{Placements, Views};
 use crate::peers::calls::PeerCalls;
@@ -184,6 +184,10 @@ impl Control {
 
     pub fn wall_offset_ms(&self) -> i64 {
         self.membership.borrow().wall_offset_ms()
+    }
+
+    pub fn critical_zone(&self) -> Option<CriticalZone> {
+        self.membership.borrow().critical_zone()
     }
 
     pub fn report_calls(&self) -> &PeerCalls {
@@ -400,6 +404,7 @@ impl Control {
                 self.log_what_is_missing();
             }
             self.check_wall_clock();
+            self.reload_listed_nodes();
             let (followed, holding) = self.node.readiness.followed();
             let cores = self.node.cluster_counts.iter();
             let cores = cores.map(|counts| counts.read().known);
@@ -413,6 +418,8 @@ impl Control {
                 membership.set_behind(is_behind, rng);
                 membership.set_fill_percent(fill_percent);
                 membership.tick(now, rng);
+                *self.node.broken_links() =
+                    membership.broken_links().map(|id| id.to_string()).collect();
                 invalidation.expire(membership, now, cores);
                 membership.set_has_retired(self.node.readiness.has_retired());
                 if self.node.readiness.is_drained() {
@@ -429,6 +436,16 @@ impl Control {
             last = Instant::now();
             passed_ms += passed.as_millis() as u64;
             self.deadlines().iter().for_each(|all| all.sweep(passed_ms));
+        }
+    }
+
+    /// The last good list stays in use while the file is invalid, which [`Self::log_what_is_missing`] tells.
+    fn reload_listed_nodes(&self) {
+        let mut membership = self.membership.borrow_mut();
+        if !membership.joined()
+            && let Ok(nodes) = self.node.settings.listed_nodes()
+        {
+            membership.set_listed_nodes(nodes);
         }
     }
 

@@ -11,6 +11,10 @@ impl Control {
         self.membership.borrow().awaited().clone()
     }
 
+    pub fn missing_founders(&self) -> Vec<Arc<str>> {
+        self.membership.borrow().missing_founders()
+    }
+
     /// The owners that are dead or have left, in id order.
     pub fn unreachable_owners(&self) -> Vec<Arc<str>> {
         self.membership.borrow().unreachable_owners()
