@@ -146,6 +146,21 @@ tests:
               description: "That zone has two replicas of some keys, and keys are evicted after HYPERCACHE_FULL_GRACE. Move back the nodes that hypercache status names."
               runbook: docs/operations.md#a-node-is-in-the-wrong-zone
 
+  - name: three nodes are left in two zones
+    interval: 1m
+    input_series:
+      - {series: 'hypercache_dist_zone_critical{job="hypercache", instance="a"}', values: '0 1x20'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: HypercacheZoneCritical}
+      - eval_time: 20m
+        alertname: HypercacheZoneCritical
+        exp_alerts:
+          - exp_labels: {severity: warning, job: hypercache}
+            exp_annotations:
+              summary: "hypercache depends on one of its zones"
+              description: "The loss of the zone that hypercache status names would stop writes. Spread the nodes evenly over three zones."
+              runbook: docs/operations.md#a-node-is-in-the-wrong-zone
+
   - name: a zone is awaited, and then a further node dies
     interval: 1m
     input_series:

@@ -76,6 +76,15 @@ groups:
           description: "That zone has two replicas of some keys, and keys are evicted after HYPERCACHE_FULL_GRACE. Move back the nodes that hypercache status names."
           runbook: docs/operations.md#a-node-is-in-the-wrong-zone
 
+      - alert: HypercacheZoneCritical
+        expr: max by (job) (hypercache_dist_zone_critical) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} depends on one of its zones"
+          description: "The loss of the zone that hypercache status names would stop writes. Spread the nodes evenly over three zones."
+          runbook: docs/operations.md#a-node-is-in-the-wrong-zone
+
       - alert: HypercacheQuorumsAtRisk
         # Members are awaited only while every key has its quorum, as after the loss of one zone.
         expr: |

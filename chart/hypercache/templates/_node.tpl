@@ -10,10 +10,27 @@ there are besides, and a change of replicaCount beyond them restarts nobody.
 {{- define "hypercache.seeds" -}}
 {{- $seeds := list -}}
 {{- range $ordinal := until (include "hypercache.seedCount" . | int) -}}
-{{- $pod := printf "%s-%d" (include "hypercache.fullname" $) $ordinal -}}
-{{- $seeds = append $seeds (printf "%s@%s.%s:%d" $pod $pod (include "hypercache.podDomain" $) (int $.Values.ports.dist)) -}}
+{{- $seeds = append $seeds (include "hypercache.peer" (list $ $ordinal)) -}}
 {{- end -}}
 {{ join "," $seeds }}
+{{- end }}
+
+{{/* A pod as id@host:port. Takes a list: the root and the pod's ordinal. */}}
+{{- define "hypercache.peer" -}}
+{{- $pod := printf "%s-%d" (include "hypercache.fullname" (first .)) (last .) -}}
+{{ printf "%s@%s.%s:%d" $pod $pod (include "hypercache.podDomain" (first .)) (int (first .).Values.ports.dist) }}
+{{- end }}
+
+{{/*
+"yes" if pods mount the list of members. It is at the node's default path, because an earlier image would not start with
+a variable for it. Adding it replaces every pod, so pods whose image may be an earlier one get it with their next image.
+*/}}
+{{- define "hypercache.mountsMembers" -}}
+{{- $installed := include "hypercache.installedScale" . | fromYaml -}}
+{{- $image := include "hypercache.image" . -}}
+{{- $isEarlier := regexMatch "^v?0[.][1-8]([.-]|$)" (include "hypercache.imageTag" .) -}}
+{{- $isCurrent := contains (printf ":%s" .Chart.AppVersion) $image -}}
+{{- if and (not $isEarlier) (or $isCurrent $installed.mountsMembers (ne $image (toString $installed.image))) }}yes{{ end -}}
 {{- end }}
 
 {{/*

@@ -10,6 +10,8 @@ happen, and is never taken back: a rollback would then make the field leave.
 What the installed StatefulSet says, as YAML. All are missing if there is none, or no cluster to ask.
   replicas     its number of pods
   seeds        the length of its list of seeds
+  image        that of its pods
+  mountsMembers  its pods have the list of members
   handedOver   its manifest has no spec.replicas
   ofHelm       a release of Helm made it
   serverSide   Helm wrote it by server-side apply
@@ -25,6 +27,10 @@ What the installed StatefulSet says, as YAML. All are missing if there is none, 
 {{- if and (eq .name "HYPERCACHE_SEEDS") .value -}}
 {{- $_ := set $found "seeds" (splitList "," .value | len) -}}
 {{- end -}}
+{{- end -}}
+{{- $_ := set $found "image" (first .spec.template.spec.containers).image -}}
+{{- range .spec.template.spec.volumes -}}
+{{- if eq .name "hypercache-members" }}{{ $_ := set $found "mountsMembers" true }}{{ end -}}
 {{- end -}}
 {{- $operations := list -}}
 {{- range .metadata.managedFields -}}
@@ -91,6 +97,22 @@ yes
 {{ max .Values.replicaCount (min $current (include "hypercache.maxReplicas" .)) }}
 {{- end }}
 
+{{- define "hypercache.installedSeedPods" -}}
+{{ lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-members" (include "hypercache.fullname" .)) | dig "data" "seedPods" "" }}
+{{- end }}
+
+{{/*
+"yes" if the installed seeds can stay after scaling: the list of members makes up for too many or too few. They follow
+when the image or cluster.seedPods changes. With fewer pods than copies, surplus seeds would count as missing members.
+*/}}
+{{- define "hypercache.keepsSeeds" -}}
+{{- $installed := include "hypercache.installedScale" . | fromYaml -}}
+{{- if and $installed.mountsMembers (eq (toString $installed.image) (include "hypercache.image" .)) -}}
+{{- $isAsked := eq (include "hypercache.installedSeedPods" . | int) (int .Values.cluster.seedPods) -}}
+{{- if and $isAsked (ge (int .Values.replicaCount) (int .Values.cluster.replicationFactor)) }}yes{{ end -}}
+{{- end -}}
+{{- end }}
+
 {{/*
 How many pods are seeds. Another list replaces every pod, which must not happen while keys move. So an upgrade that
 changes the number of pods keeps the installed list, if that outlives a failure and the pods are a majority of it.
@@ -99,7 +121,7 @@ changes the number of pods keeps the installed list, if that outlives a failure 
 {{- $installed := include "hypercache.installedScale" . | fromYaml -}}
 {{- $seeds := int $installed.seeds -}}
 {{- $scales := and $installed.replicas (ne (int $installed.replicas) (include "hypercache.replicas" . | int)) -}}
-{{- if and $scales (ge $seeds 3) (ge (int .Values.replicaCount) 3) (gt (mul 2 .Values.replicaCount) $seeds) -}}
+{{- if and (or $scales (include "hypercache.keepsSeeds" .)) (ge $seeds 3) (ge (int .Values.replicaCount) 3) (gt (mul 2 .Values.replicaCount) $seeds) -}}
 {{ $seeds }}
 {{- else -}}
 {{ min .Values.replicaCount .Values.cluster.seedPods }}

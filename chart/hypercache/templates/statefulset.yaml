@@ -122,7 +122,8 @@ spec:
                 seconds: {{ .Values.preStopSleepSeconds }}
           {{- end }}
           {{- $mounts := include "hypercache.mounts" . | fromYamlArray }}
-          {{- if or $mounts .Values.snapshots.enabled .Values.extraVolumeMounts }}
+          {{- $mountsMembers := include "hypercache.mountsMembers" . }}
+          {{- if or $mounts $mountsMembers .Values.snapshots.enabled .Values.extraVolumeMounts }}
           volumeMounts:
             {{- if .Values.snapshots.enabled }}
             - name: snapshots
@@ -136,8 +137,13 @@ spec:
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+            {{- if $mountsMembers }}
+            - name: hypercache-members
+              mountPath: /etc/hypercache-cluster
+              readOnly: true
+            {{- end }}
           {{- end }}
-      {{- if or $mounts .Values.extraVolumes }}
+      {{- if or $mounts $mountsMembers .Values.extraVolumes }}
       volumes:
         {{- range $mounts }}
         - name: {{ .name }}
@@ -165,6 +171,13 @@ spec:
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if $mountsMembers }}
+        - name: hypercache-members
+          configMap:
+            name: {{ include "hypercache.fullname" . }}-members
+            # A rollback to an earlier chart deletes it while pods of this revision may still start.
+            optional: true
         {{- end }}
       {{- end }}
   {{- if .Values.snapshots.enabled }}

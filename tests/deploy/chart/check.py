@@ -349,6 +349,7 @@ class Chart(unittest.TestCase):
             ("Service", "hyc-hypercache-headless"),
             ("Service", "hyc-hypercache-mgmt"),
             ("ServiceAccount", "hyc-hypercache"),
+            ("ConfigMap", "hyc-hypercache-members"),
             ("StatefulSet", "hyc-hypercache"),
         ]
         self.assertEqual(six, self.defaults.names())
@@ -454,7 +455,7 @@ class Chart(unittest.TestCase):
         [claim] = rendered.one("StatefulSet")["spec"]["volumeClaimTemplates"]
         self.assertEqual("2Gi", claim["spec"]["resources"]["requests"]["storage"])
         self.assertEqual("fast", claim["spec"]["storageClassName"])
-        [place] = rendered.container["volumeMounts"]
+        [place, _members] = rendered.container["volumeMounts"]
         self.assertEqual(claim["metadata"]["name"], place["name"])
         self.assertEqual(rendered.variables["HYPERCACHE_SNAPSHOT_DIR"], place["mountPath"])
         self.assertNotIn("volumeClaimTemplates", self.defaults.one("StatefulSet")["spec"])
@@ -526,6 +527,15 @@ class Chart(unittest.TestCase):
     def test_a_rolling_update_waits_for_each_pod(self):
         stateful = self.defaults.one("StatefulSet")["spec"]
         self.assertEqual(10, stateful["minReadySeconds"])
+
+    def test_the_list_of_members_requires_the_pods_that_are_asked_for(self) -> None:
+        for values, required, optional in ("replicaCount=3", 3, 9), ("replicaCount=14", 14, 0), ("autoscaling.enabled=true", 5, 7):
+            rendered = template(["--set", values])
+            lines = rendered.one("ConfigMap")["data"]["members"].splitlines()
+            self.assertEqual([False] * required + [True] * optional, [it.endswith(" optional") for it in lines])
+            self.assertEqual(rendered.variables["HYPERCACHE_SEEDS"].split(",")[:3], lines[:3])
+            # An image of 0.8.0 would not start with it.
+            self.assertNotIn("HYPERCACHE_MEMBERS_FILE", rendered.variables)
 
     def test_of_few_pods_all_are_seeds(self):
         seeds = self.rendered["three nodes, two copies"].variables["HYPERCACHE_SEEDS"]

@@ -6,6 +6,7 @@ import pathlib
 import re
 
 MOUNTED = "/etc/hypercache"
+MEMBERS = "/etc/hypercache-cluster/members"
 SNAPSHOTS = "/var/lib/hypercache"
 # One secret for all that are not the chart's own; who cares for its content gives one.
 PLACEHOLDER = {"token": b"a-token"}
@@ -65,6 +66,12 @@ def mount(rendered, root, secrets=None):
         if place["name"] in claims:
             (pathlib.Path(root) / place["mountPath"].lstrip("/")).mkdir(parents=True, exist_ok=True)
             continue
+        if place["name"] == "hypercache-members":
+            (listed,) = (it["data"]["members"] for it in rendered.all("ConfigMap") if "members" in it["data"])
+            folder = pathlib.Path(root) / place["mountPath"].lstrip("/")
+            folder.mkdir(parents=True, exist_ok=True)
+            (folder / "members").write_text(listed)
+            continue
         volume = volumes.get(place["name"], API_SERVER)
         assert place["mountPath"].startswith(MOUNTED + "/"), place
         folder = pathlib.Path(root) / place["mountPath"].lstrip("/")
@@ -76,7 +83,8 @@ def mount(rendered, root, secrets=None):
 
 def below(root, variables):
     """The variables with the files' paths below `root`."""
-    moved = {}
+    members = pathlib.Path(f"{root}{MEMBERS}")
+    moved = {"HYPERCACHE_MEMBERS_FILE": str(members)} if members.exists() else {}
     for name, value in variables.items():
         moved[name] = str(root) + value if value.startswith((MOUNTED + "/", SNAPSHOTS)) else value
     return moved

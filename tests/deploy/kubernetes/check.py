@@ -39,6 +39,7 @@ DEFAULT = {
     ("Service", "hyc-hypercache-mgmt"),
     ("PodDisruptionBudget", "hyc-hypercache"),
     ("ServiceAccount", "hyc-hypercache"),
+    ("ConfigMap", "hyc-hypercache-members"),
 }
 # Objects of the Prometheus Operator. The API server does not have them, so they are not installed.
 MONITORING = {
@@ -248,21 +249,29 @@ def keeps_two_releases_apart(site):
 
 @case
 def scales_without_a_restart(site):
-    """From five nodes to seven, five and three, the pods that stay are not made anew until the next upgrade."""
+    """From five nodes to seven, five and three, the pods that stay are not made anew, also by the same upgrade again."""
     site.make_namespace(RESTRICTED)
     site.install()
     pods = site.expect_pods(5)
     revision = site.stateful_set()["status"]["updateRevision"]
-    for count in (7, 5, 3):
+    for count in (7, 5, 3, 3):
         site.upgrade("--set", f"replicaCount={count}")
         now = site.expect_pods(count)
         site.expect_budget(count, count - 1)
         found = site.stateful_set()["status"]["updateRevision"]
         expect(f"revision with {count} nodes", found, revision)
         expect_stayed(pods, now)
-    site.upgrade("--set", "replicaCount=3")
-    variables = site.settled(3)["spec"]["template"]["spec"]["containers"][0]["env"]
-    expect("seeds", [it["value"].count("@") for it in variables if it["name"] == "HYPERCACHE_SEEDS"], [3])
+    # The seeds follow cluster.seedPods and a new image, but never in an upgrade that scales.
+    for count, values, seeds in (
+        (3, "cluster.seedPods=3", 3),
+        (6, "cluster.seedPods=5", 3),
+        (6, "cluster.seedPods=5", 5),
+        (4, "cluster.seedPods=5", 5),
+        (4, "image.tag=next", 4),
+    ):
+        site.upgrade("--set", f"replicaCount={count},{values}")
+        variables = site.settled(count)["spec"]["template"]["spec"]["containers"][0]["env"]
+        expect(f"seeds of {count} with {values}", [it["value"].count("@") for it in variables if it["name"] == "HYPERCACHE_SEEDS"], [seeds])
 
 
 @case

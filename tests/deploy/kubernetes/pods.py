@@ -13,7 +13,7 @@ from helm import expect, expect_stayed
 from kubelet import DNS_TTL_S, UNCACHED, ttl_of
 from load import QUORUM, Client, busy
 from metrics import BUSY, cpu_use
-from running import IMAGE, LAST, NODE, THIS, TOKEN, cgroup_of, container_of, kill, manage, metrics_of, set_values
+from running import IMAGE, LAST, NODE, THIS, TOKEN, Running, cgroup_of, container_of, kill, manage, metrics_of, set_values
 
 # Three nodes that share the machine's CPUs, with each other and with the pods of other cases.
 TRIAL = ["--values", "chart/hypercache/examples/trial.yaml", *set_values(resources__requests__cpu="50m")]
@@ -212,6 +212,12 @@ def goes_from_the_last_release_and_back(site):
         site.helm("rollback", "hyc", "--namespace", site.namespace)
         arrive_at(LAST)
         return f"{of_last} of the last release; {of_this} of this one; {load.check()}"
+
+
+def runs_the_last_image(site: Running) -> None:
+    """This chart runs the image of the last release, under a tag that does not tell its version."""
+    site.start(3, *TRIAL, *set_values(image__tag=LAST, minReadySeconds=0))
+    site.await_size(3)
 
 
 def keeps_two_copies_and_changes_them(site):
@@ -475,6 +481,7 @@ SIDE_BY_SIDE = [
     is_autoscaled_one_by_one,
     keeps_two_copies_and_changes_them,
     goes_from_the_last_release_and_back,
+    runs_the_last_image,
     is_replaced_with_cached_dns,
     is_replaced_with_uncached_dns,
     is_autoscaled_two_at_once,

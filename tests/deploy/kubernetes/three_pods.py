@@ -4,10 +4,11 @@ import json
 
 import redis
 from cluster_mode import KEYS, connect, restart_under_load
+from controlplane import condition
 from helm import expect, expect_stayed
 from load import Client
 from pods import ZONE, place, zone_label
-from running import NODE, TOKEN, manage, metrics_of, set_values
+from running import NODE, TOKEN, Running, manage, metrics_of, set_values
 
 VALUES = [word for name in ("recommended", "three-pods") for word in ("--values", f"chart/hypercache/examples/{name}.yaml")]
 # This machine cannot reserve the CPUs and the memory of nine such pods. They keep their four cores.
@@ -105,5 +106,31 @@ def rolls_and_grows(site):
             return f"the rollout: {len(seconds)} reads and writes, no error; the growth: {load.check()}"
 
 
-# It cordons the machine and changes its labels.
-ONE_AT_A_TIME = [rolls_and_grows]
+def keeps_locks_while_the_seeds_restart(site: Running) -> str:
+    """Three pods grow to six, and the first three restart together without granting a held lock."""
+
+    def granted(pod: dict) -> int:
+        with redis.Redis(pod["status"]["podIP"], password=TOKEN) as client:
+            return sum(bool(client.set(f"lock-{number}", 1, nx=True, ex=890)) for number in range(KEYS))
+
+    def successor(ordinal: int) -> dict | None:
+        pod = site.pod(ordinal)
+        return pod if pod and pod["metadata"]["uid"] not in before and condition(pod, "Ready") else None
+
+    site.start(3, *VALUES, *SHARED, *set_values(settings__HYPERCACHE_CORES=1, minReadySeconds=0))
+    expect("free locks that are granted", granted(site.pod(0)), KEYS)
+    site.upgrade("--reuse-values", *set_values(replicaCount=6))
+    site.await_size(6)
+    before = site.uids()
+    for ordinal in range(3):
+        site.server.delete(f"/api/v1/namespaces/{site.namespace}/pods/hyc-hypercache-{ordinal}")
+    for ordinal in range(3):
+        pod = site.wait(f"pod {ordinal} to be ready again", lambda at=ordinal: successor(at))
+        expect("held locks that are granted", granted(pod), 0)
+        expect("it has founded a cluster", '"epoch":1,' in site.log(ordinal), False)
+    site.await_size(6)
+    return f"{KEYS} locks"
+
+
+# The first cordons the machine and changes its labels.
+ONE_AT_A_TIME = [rolls_and_grows, keeps_locks_while_the_seeds_restart]

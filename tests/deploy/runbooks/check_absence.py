@@ -5,7 +5,7 @@ import subprocess
 
 from nodes import PEERS
 from pages import ROOT
-from runbook import Runbook, until
+from runbook import Runbook, Site, until
 
 GRACE = "3s"
 
@@ -67,6 +67,20 @@ class Restarts(Runbook):
                 site.settle()
                 self.assertEqual(site.metric(1, "dist_members_misplaced"), misplaced)
                 self.assertEqual(site.status().count("n6 runs in another zone"), misplaced)
+
+    def test_one_of_three_nodes_is_moved_back_to_its_zone(self) -> None:
+        site = Site(self.work)
+        site.cores, site.seeds = [1] * 3, 3
+        with site:
+            for zones, critical in ("bbc", 1), ("abc", 0):
+                site.stop(3)
+                site.zone_letters = zones
+                site.bring_up(3)
+                site.settle()
+                until("it is healthy", lambda: site.status().startswith("healthy"))
+                for number in site.processes:
+                    self.assertEqual(site.metric(number, "dist_zone_critical"), critical)
+                    self.assertEqual(site.status(number).count("the loss of zone b would stop writes"), critical)
 
     def test_drained_nodes_stop_slowly_and_one_starts_late(self):
         with self.full_cluster(snapshot_dir=self.work, dead_grace=GRACE, join_timeout="2s") as site:

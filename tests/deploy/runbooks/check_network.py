@@ -49,6 +49,21 @@ class SplitBrain(Runbook):
                 site.await_ready(number)
 
 
+class BrokenLink(Runbook):
+    def test_a_link_between_two_zones_breaks(self) -> None:
+        with self.full_cluster(groups=GROUPS, peer_timeout="3s") as site:
+            links = [pair for pair in itertools.permutations(site.processes, 2) if set(map(site.zone, pair)) == {"a", "c"}]
+            rules = [f"skgid {GROUPS + one} ip daddr {site.network}.{other} tcp dport {PEERS} drop" for one, other in links]
+            with contextlib.ExitStack() as network:
+                with site.allowing("errors", "old values"):
+                    network.enter_context(filtering("filter", rules))
+                    until("the third zone tells", lambda: "n3 cannot reach n2, n5 directly" in site.status(1))
+                for number in site.processes:
+                    self.assertRegex(site.status(number), "^degraded")
+                site.go_on()
+            until("the link counts as mended", lambda: "directly" not in site.status(1))
+
+
 def in_background(work, *arguments):
     def run():
         with contextlib.suppress(OSError):

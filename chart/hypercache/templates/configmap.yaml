@@ -1,0 +1,21 @@
+{{- include "hypercache.defaults" . -}}
+{{- $seeds := include "hypercache.seedCount" . | int -}}
+{{- $seedPods := .Values.cluster.seedPods -}}
+{{- if ne $seeds (min .Values.replicaCount $seedPods | int) -}}
+{{- $seedPods = include "hypercache.installedSeedPods" . | default $seedPods -}}
+{{- end -}}
+# Starting pods form a new cluster only with most of these pods. The list changes without a rollout.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "hypercache.fullname" . }}-members
+  namespace: {{ .Release.Namespace }}
+  {{- include "hypercache.metadata" (list $) | nindent 2 }}
+data:
+  # An autoscaler or kubectl may have added the optional pods.
+  members: |
+    {{- range until (max .Values.replicaCount .Values.autoscaling.maxReplicas $seeds | min 1024 | int) }}
+    {{ include "hypercache.peer" (list $ .) }}{{ if ge . (int $.Values.replicaCount) }} optional{{ end }}
+    {{- end }}
+  # The value of cluster.seedPods that the list of seeds was made with. Only the next upgrade reads it.
+  seedPods: {{ int $seedPods | quote }}
