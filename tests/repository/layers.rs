@@ -24,7 +24,7 @@ const PARTS: &str = "coordinator paxos quorum inquiry repair replica env invalid
 const MEMBERSHIP_METHODS: &str = "beliefs incompatible joining lease news reach recovery redis_address returning review time twins watching";
 
 /// All its other files, from the top to the bottom.
-const MEMBERSHIP: &str = "tenure waits room abstention founding saved placing roll_call waves fence sealing away situation
+const MEMBERSHIP: &str = "tenure waits room abstention founding member_list zones saved placing roll_call waves fence sealing away situation
     probing partners members grants clocks watch message tag_log_fields member standing roster_change roster";
 
 /// The files of `src/data/cluster/paxos`, from the top to the bottom.

@@ -208,6 +208,29 @@ fn lost_hints_keep_an_owner_behind_until_it_has_synced() {
     assert!(world.value(5, key).is_none() && !world.nodes[5].cores[core].is_behind());
 }
 
+/// A pod that has missed a delete beside a broken link never gets the hint, because the writer stops.
+fn writer_stops_beside_a_broken_link(seed: u64) -> Result<(), Broken> {
+    let mut world = filled(seed, SETTINGS)?;
+    let key = (0..SETTINGS.keys)
+        .find(|&it| world.owners(it).contains(&5))
+        .unwrap();
+    world.cannot_repair = Vec::from_iter(0..PODS);
+    world.cut.extend([(2, 5), (5, 2)]);
+    world.request(2, key, Kind::Delete, Consistency::Quorum);
+    world.drain(2);
+    run(&mut world, 15_000);
+    let core = world.core_of(5, key).index();
+    let is_behind = |world: &World| world.nodes[5].cores[core].is_behind();
+    assert!(!world.nodes[2].up && world.value(5, key).is_some());
+    ensure(is_behind(&world), "the pod serves the deleted value")?;
+    world.cannot_repair.clear();
+    run(&mut world, 5_000);
+    ensure(
+        world.value(5, key).is_none() && !is_behind(&world),
+        "the pod does not catch up",
+    )
+}
+
 /// A value is superseded by `write`, or else invalidated. Before the pod returns with it, the others have
 /// evicted the new value or retired the mark, or the tombstone is overdue.
 fn late_return(seed: u64, outage: Outage, write: Option<Kind>) -> Result<(), Broken> {
@@ -477,6 +500,10 @@ fn faults_of_the_wait_are_found() {
         (Mutation::AwaitDespiteLoss, |seed| {
             wait_ends(seed, SETTINGS, End::Crash)
         }),
+        (
+            Mutation::TrustEndOfRelays,
+            writer_stops_beside_a_broken_link,
+        ),
         (Mutation::UnfenceOnPing, removed_pods_return),
         (Mutation::IgnoreFence, removed_pods_return),
         (Mutation::SyncIgnoresFloor, |seed| {

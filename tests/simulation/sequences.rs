@@ -1,15 +1,20 @@
-//! An operator runs sequences of operations on full pods in three zones, with the recommended settings.
+//! An operator runs sequences of operations on full pods in three zones, as the chart's examples install them.
 //!
 //! | law | what holds |
 //! |---|---|
 //! | keys | At most 5 % go, unless the wait ran out, the operator gave a pod up, or keys needed a new owner to take writes |
 //! | writes | They return wherever they would without the wait, and whenever most installed pods run |
-//! | truth | An owner that has missed writes serves no read alone, and no lock is granted twice |
-//! | verdict | Every failed request counts for the verdict |
+//! | truth | No lock is granted twice, and quorum reads see acknowledged writes |
+//! | one cluster | No pod founds a second one, unless most pods start and no member answers them |
+//! | old reads | A pod that reaches a majority serves no superseded value for longer than six heartbeats |
+//! | verdict | It counts every failed request, is the same through all pods that reach a majority, and warns if no longer any zone could be lost |
 //! | outcomes | Until a pod fails, a drain times out or only one pod runs, every write gets a definite answer and takes effect once |
 
 mod clients;
+mod install;
+mod links;
 mod operator;
+mod verdict;
 
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::hash::Placement;
@@ -17,10 +22,12 @@ use hypercache_data::hash::Placement;
 use crate::history::Broken;
 use crate::world::HEARTBEAT_MS;
 use crate::{GRACE_MS, seeds, setting};
+use install::{Install, RECOMMENDED, THREE_PODS};
 use operator::Operation::{self, *};
 use operator::{FULL_GRACE_MS, Operator};
 
-const SIZES: [usize; 3] = [3, 6, 9];
+/// Nine pods take longest, so they come up least.
+const SIZES: [usize; 6] = [3, 3, 6, 6, 6, 9];
 /// Below every timer; beyond a death and the window of a full stop; beyond hints and the fence.
 const SHORT_PAUSES: [u64; 3] = [HEARTBEAT_MS / 2, 8 * HEARTBEAT_MS, 18 * HEARTBEAT_MS];
 /// Beyond the grace period; beyond tombstones and marks.
@@ -31,28 +38,28 @@ const LONG: u64 = LONG_PAUSES[0];
 type Step = (Operation, u64);
 
 /// Plays the steps, and then has the absent pods return in turn. Says when writes have worked meanwhile.
-fn play(operator: &mut Operator, steps: &[Step]) -> Result<Vec<bool>, Broken> {
+fn play(operator: &mut Operator, steps: &[Step]) -> Result<Vec<Option<bool>>, Broken> {
     for &(operation, pause_ms) in steps {
         operator.apply(operation, pause_ms)?;
     }
     let mut writable = vec![operator.writes_return()?];
-    while operator.has_absent_pods() {
+    while operator.has_outage() {
         operator.apply(Return, 0)?;
         writable.push(operator.writes_return()?);
     }
     Ok(writable)
 }
 
-fn check(seed: u64, pods: usize, steps: &[Step]) -> Result<(), Broken> {
-    let mut operator = Operator::install(seed, pods, FULL_GRACE_MS)?;
+fn check(seed: u64, install: Install, steps: &[Step]) -> Result<(), Broken> {
+    let mut operator = Operator::install(seed, install, FULL_GRACE_MS)?;
     let checked = play(&mut operator, steps).and_then(|writable| {
         operator.check_keys()?;
-        if writable.contains(&false) {
-            let without = play(&mut Operator::install(seed, pods, 0)?, steps)?;
+        if writable.contains(&Some(false)) {
+            let without = play(&mut Operator::install(seed, install, 0)?, steps)?;
             if writable
                 .iter()
                 .zip(&without)
-                .any(|(with, without)| with < without)
+                .any(|(with, without)| (*with, *without) == (Some(false), Some(true)))
             {
                 return Err("writes: they return only without the wait".into());
             }
@@ -62,11 +69,11 @@ fn check(seed: u64, pods: usize, steps: &[Step]) -> Result<(), Broken> {
     if checked.is_err() && setting("HC_SIM_SEED").is_some() {
         eprintln!("{}", operator.world.describe());
     }
-    checked.map_err(|broken| format!("{broken}; seed {seed}, {pods} pods, {steps:?}"))
+    checked.map_err(|broken| format!("{broken}; seed {seed}, {install:?}, {steps:?}"))
 }
 
-fn check_all(sequences: impl Iterator<Item = (u64, usize, Vec<Step>)>) {
-    let checked = sequences.map(|(seed, pods, steps)| check(seed, pods, &steps));
+fn check_all(sequences: impl Iterator<Item = (u64, Install, Vec<Step>)>) {
+    let checked = sequences.map(|(seed, install, steps)| check(seed, install, &steps));
     let broken = checked
         .filter_map(Result::err)
         .inspect(|it| println!("{it}"));
@@ -85,29 +92,35 @@ fn on_pod(pod: usize) -> [Operation; 7] {
 fn operations(pod: usize) -> Vec<Operation> {
     [
         &on_pod(pod)[..],
-        &[LoseZone(pod % 3), ScaleOut, ScaleIn, AddPod, DrainAll],
+        &[LoseZone, RebootZone, CutZone, BreakLink, BreakOneWay].map(|operation| operation(pod)),
+        &[
+            RestartFirst(3),
+            RebootFirst(2),
+            ScaleOut,
+            ScaleIn,
+            AddPod,
+            DrainAll,
+        ],
     ]
     .concat()
 }
 
-/// Each pair after a short pause and after a long one; on nine pods, which take longest, after either.
-/// They are shuffled, so that any first few are a sample.
-fn pairs() -> Vec<(usize, Vec<Step>)> {
+/// Each pair after a short pause and after a long one, on a sample of the installs.
+/// They are shuffled, so that any first few are a sample too.
+fn pairs() -> Vec<(Install, Vec<Step>)> {
     let (mut pairs, mut rng) = (Vec::new(), Rng::new(0));
-    for pods in SIZES {
-        let same_zone = on_pod(5).into_iter().filter(|_| pods > 3);
-        let seconds = Vec::from_iter(operations(1).into_iter().chain(same_zone));
-        for first in operations(2) {
-            for &second in &seconds {
-                let mut kinds = [&SHORT_PAUSES[..], &LONG_PAUSES];
-                rng.shuffle(&mut kinds);
-                for pauses in &kinds[usize::from(pods > 6)..] {
-                    let steps = vec![
-                        (first, pick(&mut rng, pauses)),
-                        (second, any_pause(&mut rng)),
-                    ];
-                    pairs.push((pods, steps));
-                }
+    for first in operations(2) {
+        let on_any = operations(1)
+            .into_iter()
+            .chain([RebootZone(2)])
+            .map(|it| (it, &SIZES[..]));
+        for (second, sizes) in on_any.chain(on_pod(5).map(|it| (it, &SIZES[2..]))) {
+            for pauses in [&SHORT_PAUSES[..], &LONG_PAUSES] {
+                let steps = vec![
+                    (first, pick(&mut rng, pauses)),
+                    (second, any_pause(&mut rng)),
+                ];
+                pairs.push((Install::sample(&mut rng, sizes), steps));
             }
         }
     }
@@ -131,7 +144,7 @@ fn pairs_keep_the_laws() {
     let pair = |seed| {
         pairs
             .get(seed as usize)
-            .map(|(pods, steps)| (seed, *pods, steps.clone()))
+            .map(|(install, steps)| (seed, *install, steps.clone()))
     };
     check_all(seeds(20).map_while(pair));
 }
@@ -141,16 +154,21 @@ fn pairs_keep_the_laws() {
 fn longer_sequences_keep_the_laws() {
     check_all(seeds(10).map(|seed| {
         let mut rng = Rng::new(seed);
-        let pods = pick(&mut rng, &SIZES);
+        let install = Install::sample(&mut rng, &SIZES);
         let steps = [(); 5].map(|()| {
-            let choices = [operations(rng.below(pods)), vec![Return; 6], vec![GiveUp]].concat();
+            let choices = [
+                operations(rng.below(install.pods)),
+                vec![Return; 6],
+                vec![GiveUp],
+            ]
+            .concat();
             let pause_ms = match rng.below(30) {
                 0 => FULL_GRACE_MS + GRACE_MS,
                 _ => any_pause(&mut rng),
             };
             (pick(&mut rng, &choices), pause_ms)
         });
-        (seed, pods, steps.to_vec())
+        (seed, install, steps.to_vec())
     }));
 }
 
@@ -159,9 +177,9 @@ fn longer_sequences_keep_the_laws() {
 fn planned_sequences_keep_the_laws() {
     check_all(seeds(10).map(|seed| {
         let mut rng = Rng::new(seed);
-        let pods = pick(&mut rng, &SIZES[..2]);
+        let install = Install::sample(&mut rng, &[3, 6]);
         let steps = [(); 4].map(|()| {
-            let pod = rng.below(pods);
+            let pod = rng.below(install.pods);
             (
                 pick(
                     &mut rng,
@@ -170,47 +188,106 @@ fn planned_sequences_keep_the_laws() {
                 any_pause(&mut rng),
             )
         });
-        (seed, pods, steps.to_vec())
+        (seed, install, steps.to_vec())
     }));
 }
 
-const WAKE: &[Step] = &[(Freeze(5), LONG)];
-const DEATH_BESIDE_ZONE: &[Step] = &[(LoseZone(2), LONG), (Crash(4), LONG)];
-const SLOW_STOP: &[Step] = &[(DrainAll, LONG_PAUSES[1])];
-const LATE_POD: &[Step] = &[(StartLate(5), LONG)];
-const OTHER_ZONE: &[Step] = &[(Move(5), LONG)];
-const TWO_DEATHS: &[Step] = &[(Crash(2), LONG), (Crash(1), LONG)];
+type Incident = (Install, &'static [Step]);
 
-#[test]
-#[ignore = "slow"]
-fn common_incidents_keep_the_laws() {
-    let incidents: [(usize, &[Step]); 12] = [
-        (6, WAKE),
-        (6, DEATH_BESIDE_ZONE),
-        (6, SLOW_STOP),
-        (6, LATE_POD),
-        (6, OTHER_ZONE),
-        (
-            6,
-            &[(Evict(2), SHORT_PAUSES[1]), (ScaleOut, LONG_PAUSES[1])],
-        ),
-        (6, &[(Crash(5), LONG), (AddPod, LONG)]),
-        (6, &[(ScaleOut, HEARTBEAT_MS / 2), (Crash(5), LONG)]),
-        (6, &[(Crash(5), FULL_GRACE_MS + GRACE_MS)]),
-        (6, &[(StartLate(2), SHORT_PAUSES[1]), (Restart(5), LONG)]),
-        (3, TWO_DEATHS),
-        (
-            3,
-            &[(Freeze(2), SHORT_PAUSES[1]), (StartLate(1), LONG_PAUSES[1])],
-        ),
-    ];
+const SAVING: Install = RECOMMENDED.with_snapshots();
+const GROWN: Install = Install {
+    pods: 6,
+    ..THREE_PODS
+};
+
+const WAKE: Incident = (SAVING, &[(Freeze(5), LONG)]);
+const DEATH_BESIDE_ZONE: Incident = (SAVING, &[(LoseZone(2), LONG), (Crash(4), LONG)]);
+const SLOW_STOP: Incident = (SAVING, &[(DrainAll, LONG_PAUSES[1])]);
+const LATE_POD: Incident = (SAVING, &[(StartLate(5), LONG)]);
+const OTHER_ZONE: Incident = (SAVING, &[(Move(5), LONG)]);
+const SEEDS_RESTART: Incident = (GROWN, &[(RestartFirst(3), GRACE_MS)]);
+const MOST_REBOOT: Incident = (GROWN, &[(RebootFirst(4), GRACE_MS)]);
+const SEEDS_CUT_OFF: Incident = (
+    Install {
+        seeds_share_zone: true,
+        ..GROWN
+    },
+    &[(CutZone(2), SHORT_PAUSES[0]), (RebootZone(2), GRACE_MS)],
+);
+const BROKEN_LINK: Incident = (THREE_PODS, &[(BreakLink(2), GRACE_MS)]);
+const RESTART_BESIDE_LINK: Incident = (
+    GROWN,
+    &[(BreakLink(2), SHORT_PAUSES[1]), (Reboot(5), GRACE_MS)],
+);
+const TWO_ZONES: Incident = (THREE_PODS, &[(Move(2), GRACE_MS)]);
+
+fn check_incidents(incidents: &[Incident]) {
     for seed in seeds(1) {
         check_all(
             incidents
                 .iter()
-                .map(|(pods, steps)| (seed, *pods, steps.to_vec())),
+                .map(|(install, steps)| (seed, *install, steps.to_vec())),
         );
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn common_incidents_keep_the_laws() {
+    check_incidents(&[
+        WAKE,
+        DEATH_BESIDE_ZONE,
+        SLOW_STOP,
+        LATE_POD,
+        OTHER_ZONE,
+        SEEDS_RESTART,
+        SEEDS_CUT_OFF,
+        BROKEN_LINK,
+        RESTART_BESIDE_LINK,
+        TWO_ZONES,
+        (
+            THREE_PODS.with_snapshots(),
+            &[(Crash(2), LONG), (Crash(1), LONG)],
+        ),
+    ]);
+}
+
+/// Each seed is one incident, so that a short run takes a sample.
+#[test]
+#[ignore = "slow"]
+fn rarer_incidents_keep_the_laws() {
+    let incidents: [Incident; 8] = [
+        MOST_REBOOT,
+        // Three pods are left with five seeds.
+        (
+            RECOMMENDED,
+            &[
+                (ScaleIn, LONG),
+                (ScaleIn, LONG),
+                (ScaleIn, LONG),
+                (StartLate(1), LONG),
+            ],
+        ),
+        (
+            SAVING,
+            &[(Evict(2), SHORT_PAUSES[1]), (ScaleOut, LONG_PAUSES[1])],
+        ),
+        (SAVING, &[(Crash(5), LONG), (AddPod, LONG)]),
+        (SAVING, &[(ScaleOut, HEARTBEAT_MS / 2), (Crash(5), LONG)]),
+        (SAVING, &[(Crash(5), FULL_GRACE_MS + GRACE_MS)]),
+        (
+            SAVING,
+            &[(StartLate(2), SHORT_PAUSES[1]), (Restart(5), LONG)],
+        ),
+        (
+            THREE_PODS.with_snapshots(),
+            &[(Freeze(2), SHORT_PAUSES[1]), (StartLate(1), LONG_PAUSES[1])],
+        ),
+    ];
+    check_all(seeds(incidents.len() as u64).map(|seed| {
+        let (install, steps) = incidents[seed as usize % incidents.len()];
+        (seed, install, steps.to_vec())
+    }));
 }
 
 #[cfg(feature = "mutations")]
@@ -225,9 +302,19 @@ fn faults_of_sequences_are_found() {
         (Mutation::ForgetInFullStop, SLOW_STOP),
         (Mutation::GiveUpAtFounding, LATE_POD),
         (Mutation::ChangeZoneAtOnce, OTHER_ZONE),
+        (Mutation::FoundBySeedsAlone, SEEDS_RESTART),
+        (Mutation::FoundBySeedsAlone, SEEDS_CUT_OFF),
+        (Mutation::NoticeOnlyDirectly, BROKEN_LINK),
+        (Mutation::OverlookBrokenLink, BROKEN_LINK),
+        (Mutation::RecopyIsProgress, RESTART_BESIDE_LINK),
+        (Mutation::OverlookCriticalZone, TWO_ZONES),
+        (
+            Mutation::CallOnlySeeds,
+            (GROWN, &[(RestartFirst(4), GRACE_MS)]),
+        ),
     ];
-    missed.retain(|&(fault, steps)| {
-        !crate::planted::is_found(fault, 3, |seed| check(seed, 6, steps))
+    missed.retain(|&(fault, (install, steps))| {
+        !crate::planted::is_found(fault, 5, |seed| check(seed, install, steps))
     });
     assert!(missed.is_empty(), "not found: {missed:?}");
 }

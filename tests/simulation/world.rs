@@ -240,6 +240,8 @@ pub struct Process {
     pub view: Arc<View>,
     /// What came while it was paused.
     backlog: Vec<Event>,
+    /// The nodes that were members when it started, each with its life.
+    elders: Vec<(usize, u32)>,
 }
 
 /// How the network treats messages.
@@ -372,8 +374,12 @@ pub struct World {
     /// Their grace period on a full cluster.
     pub full_grace_ms: u64,
     pub bootstrap_timeout_ms: u64,
-    /// The pods that start in the zone after their own.
-    pub moved: Vec<usize>,
+    /// The zone in which each pod starts; in turn if it is empty.
+    pub pod_zones: Vec<usize>,
+    /// The list of members that nodes start with.
+    pub listed: Vec<membership::ListedNode>,
+    /// The first node that has founded a cluster beside one from before its start, and the members of that one.
+    pub second_founder: Option<(usize, Vec<usize>)>,
     /// Nodes tell that they are at least this full.
     pub fill_percent_min: u64,
     /// What the next process finds of its former life.
@@ -588,7 +594,9 @@ impl World {
             join_timeout_ms: None,
             full_grace_ms: 0,
             bootstrap_timeout_ms: NEVER_MS,
-            moved: Vec::new(),
+            pod_zones: Vec::new(),
+            listed: Vec::new(),
+            second_founder: None,
             fill_percent_min: 0,
             files: Vec::new(),
             queue: BinaryHeap::new(),
@@ -661,8 +669,14 @@ impl World {
             ..crate::configs::MEMBERSHIP
         };
         let incarnation = (wall.0 % (1 << 50)) * 1000 + self.rng.below(1000) as u64;
-        let mut membership =
-            Membership::new(config, identity, incarnation, seeds.collect(), boot_ms);
+        let mut membership = Membership::with_list(
+            config,
+            identity,
+            incarnation,
+            seeds.collect(),
+            self.listed.clone(),
+            boot_ms,
+        );
         membership.set_wall(boot_ms, wall);
         let files = std::mem::take(&mut self.files);
         let files = files.iter();
@@ -711,18 +725,19 @@ impl World {
             cores,
             view,
             backlog: Vec::new(),
+            elders: self.members().map(|it| (it, self.nodes[it].life)).collect(),
         }
     }
 
     /// Now and then a node comes back in another zone.
     fn zone(&self, index: usize, life: u32) -> Zone {
-        let moves = match self.are_pods {
-            true => self.moved.contains(&index).into(),
-            false => life as usize / 3,
+        let turn = match self.are_pods {
+            true => self.pod_zones.get(index).copied().unwrap_or(index),
+            false => index + life as usize / 3,
         };
         match self.settings.zones {
             0 => Zone::NONE,
-            zones => Zone::parse(&format!("zone-{}", (index + moves) % zones)).unwrap(),
+            zones => Zone::parse(&format!("zone-{}", turn % zones)).unwrap(),
         }
     }
 
@@ -824,8 +839,14 @@ impl World {
                     ..
                 } = &mut self.nodes[node];
                 membership.set_wall(boot_ms, wall);
+                let was_member = membership.joined();
                 membership.tick(boot_ms, &mut rng);
+                // Joining takes a message.
+                let has_founded = !was_member && membership.joined();
                 invalidation.tick(membership, boot_ms, &mut rng);
+                if has_founded {
+                    self.note_founder(node);
+                }
                 for core in &mut self.nodes[node].cores {
                     core.tick(now);
                     core.tick_copies(now);
@@ -887,6 +908,26 @@ impl World {
         }
         if self.nodes[target].up {
             self.follow_up(target);
+        }
+    }
+
+    /// The nodes that have a cluster, and do not leave it.
+    pub fn members(&self) -> impl Iterator<Item = usize> {
+        self.up().filter(|&it| {
+            let membership = &self.nodes[it].membership;
+            membership.joined() && !membership.draining()
+        })
+    }
+
+    fn note_founder(&mut self, founder: usize) {
+        let is_elder = |&it: &usize| {
+            self.nodes[founder]
+                .elders
+                .contains(&(it, self.nodes[it].life))
+        };
+        let elders = Vec::from_iter(self.members().filter(is_elder));
+        if !elders.is_empty() {
+            self.second_founder.get_or_insert((founder, elders));
         }
     }
 

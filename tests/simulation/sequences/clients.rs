@@ -69,8 +69,17 @@ impl Clients {
             .collect()
     }
 
-    pub fn write_busy_keys(&mut self, world: &mut World) -> Vec<usize> {
-        self.write(world, BUSY)
+    /// Returns the requests that have entered through these pods.
+    pub fn write_busy_keys(&mut self, world: &mut World, pods: &[usize]) -> Vec<usize> {
+        let first = self.entries.len();
+        let writes = self
+            .write(world, BUSY)
+            .into_iter()
+            .zip(&self.entries[first..]);
+        writes
+            .filter(|(_, entry)| pods.contains(&entry.0))
+            .map(|(number, _)| number)
+            .collect()
     }
 
     pub fn begin_operation(&mut self, world: &mut World) {
@@ -144,7 +153,9 @@ impl Clients {
                     core.get_here(KeyHash::of(key), key, Consistency::One, now)
                 && item.version < version
             {
-                return Err(format!("truth: pod {pod} serves a replaced value"));
+                return Err(format!(
+                    "old reads: pod {pod} serves a value from before {write}"
+                ));
             }
         }
         Ok(())

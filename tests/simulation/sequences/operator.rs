@@ -2,18 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use hypercache_data::cluster::membership::ListedNode;
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::Consistency;
 
 use super::clients::{Clients, FIRST_RESTING};
+use super::install::{COPIES, Install, PODS_MAX, ZONES};
+use super::links::{Links, are_linked};
+use super::verdict::Verdict;
 use crate::history::{Broken, Done};
 use crate::scenarios::{put, run};
 use crate::world::{HEARTBEAT_MS, MANY_TOMBSTONES, World, WorldSettings};
 use crate::{GRACE_MS, full};
 
 pub const FULL_GRACE_MS: u64 = 20 * GRACE_MS;
-const ZONES: usize = 3;
-const PODS_MAX: usize = 12;
 const ITEMS_PER_CORE: usize = 400;
 const STEP_MS: u64 = HEARTBEAT_MS / 2;
 const SHUTDOWN_MS: u64 = 24 * HEARTBEAT_MS;
@@ -33,7 +35,17 @@ pub enum Operation {
     /// It crashes, and starts again at once.
     Reboot(usize),
     Freeze(usize),
+    /// So many pods restart together, beginning with the seeds.
+    RestartFirst(usize),
+    RebootFirst(usize),
+    /// This and the next four happen to the zone of the pod.
     LoseZone(usize),
+    RebootZone(usize),
+    CutZone(usize),
+    /// Nothing passes between it and the next zone.
+    BreakLink(usize),
+    /// Nothing passes from the next zone to it.
+    BreakOneWay(usize),
     /// By one pod in each zone.
     ScaleOut,
     ScaleIn,
@@ -43,7 +55,7 @@ pub enum Operation {
     DrainAll,
     /// All stop, and all but this one start.
     StartLate(usize),
-    /// The pods that have been absent the longest return.
+    /// The oldest outage ends: its pods return, or its links work again.
     Return,
     /// The request that ends a wait.
     GiveUp,
@@ -55,8 +67,12 @@ pub struct Operator {
     installed: BTreeSet<usize>,
     /// The pods of a scale-in that may still have had their votes at the next operation.
     just_removed: usize,
-    /// The pods that wait for [`Operation::Return`].
-    absent: VecDeque<Vec<usize>>,
+    /// What waits for [`Operation::Return`].
+    absent: VecDeque<Outage>,
+    links: Links,
+    /// The pods that start next in another zone, and all that were ever told to.
+    moving: BTreeSet<usize>,
+    moved: BTreeSet<usize>,
     /// Since when a pod is stopping, stopped or frozen.
     out_since: BTreeMap<usize, u64>,
     /// The pods that start as soon as they have stopped.
@@ -66,6 +82,8 @@ pub struct Operator {
     woken_at: u64,
     moved_at: Option<u64>,
     resting_keys: usize,
+    /// Whether a second cluster was founded where no law forbids it.
+    may_have_split: bool,
     may_lose_keys: bool,
     /// Whether most owners of some key have lacked its data at once, which no guarantee covers.
     may_lose_writes: bool,
@@ -73,13 +91,31 @@ pub struct Operator {
     is_as_planned: bool,
 }
 
-fn zones_of<'a>(pods: impl IntoIterator<Item = &'a usize>) -> usize {
-    BTreeSet::from_iter(pods.into_iter().map(|pod| pod % ZONES)).len()
+enum Outage {
+    Pods(Vec<usize>),
+    Links,
+}
+
+/// Updates the file that the chart mounts.
+fn list_pods(world: &mut World, installed: &BTreeSet<usize>) {
+    let listed = world
+        .nodes
+        .iter()
+        .enumerate()
+        .map(|(pod, node)| ListedNode {
+            id: node.id.as_str().into(),
+            address: node.address.as_str().into(),
+            is_optional: !installed.contains(&pod),
+        });
+    world.listed = listed.collect();
+    for node in &mut world.nodes {
+        node.membership.set_listed_nodes(world.listed.clone());
+    }
 }
 
 impl Operator {
-    pub fn install(seed: u64, pods: usize, full_grace_ms: u64) -> Result<Self, Broken> {
-        let seeds = pods.min(5);
+    pub fn install(seed: u64, install: Install, full_grace_ms: u64) -> Result<Self, Broken> {
+        let Install { pods, seeds, .. } = install;
         let settings = WorldSettings {
             nodes: seeds,
             spares: PODS_MAX - seeds,
@@ -91,11 +127,15 @@ impl Operator {
             items_max: ITEMS_PER_CORE,
             tombstones_max: MANY_TOMBSTONES,
             zones: ZONES,
+            replication: COPIES,
             ..full::SETTINGS
         };
         let mut world = World::new(settings, Rng::new(seed));
-        (world.are_pods, world.keeps_items) = (true, true);
-        (world.full_grace_ms, world.bootstrap_timeout_ms) = (full_grace_ms, GRACE_MS);
+        (world.are_pods, world.keeps_items) = (true, install.has_snapshots);
+        world.pod_zones = install.zones();
+        list_pods(&mut world, &(0..pods).collect());
+        // As on real nodes, the bootstrap timeout is longer than the time between two syncs.
+        (world.full_grace_ms, world.bootstrap_timeout_ms) = (full_grace_ms, 3 * GRACE_MS / 2);
         world.join_timeout_ms = (seed % 2 == 1).then_some(5 * HEARTBEAT_MS);
         world
             .nodes
@@ -112,6 +152,10 @@ impl Operator {
             installed: (0..pods).collect(),
             just_removed: 0,
             absent: VecDeque::new(),
+            links: Links::default(),
+            moving: BTreeSet::new(),
+            moved: BTreeSet::new(),
+            may_have_split: false,
             out_since: BTreeMap::new(),
             restarting: BTreeSet::new(),
             emptied: BTreeSet::new(),
@@ -130,7 +174,7 @@ impl Operator {
         Ok(operator)
     }
 
-    pub fn has_absent_pods(&self) -> bool {
+    pub fn has_outage(&self) -> bool {
         !self.absent.is_empty()
     }
 
@@ -140,12 +184,42 @@ impl Operator {
             .collect()
     }
 
+    fn running_beside(&self, pod: usize) -> Vec<usize> {
+        let (mut pods, zones) = (self.running(), &self.world.pod_zones);
+        pods.retain(|&it| zones[it] == zones[pod]);
+        pods
+    }
+
+    /// The running pods that reach most of the installed ones.
+    fn with_majority(&self) -> Vec<usize> {
+        let running = self.running();
+        let reached = |pod| {
+            running
+                .iter()
+                .filter(|&&other| are_linked(&self.world, pod, other))
+                .count()
+        };
+        running
+            .iter()
+            .copied()
+            .filter(|&pod| 2 * reached(pod) > self.installed.len())
+            .collect()
+    }
+
+    /// The running pods, without those that the network keeps from a majority.
+    fn in_touch(&self) -> Vec<usize> {
+        match self.links.faults() {
+            0 => self.running(),
+            _ => self.with_majority(),
+        }
+    }
+
     /// An operation leaves out the pods that do not run.
     pub fn apply(&mut self, operation: Operation, mut pause_ms: u64) -> Result<(), Broken> {
         use Operation::*;
-        if matches!(
+        if !matches!(
             operation,
-            Crash(_) | Reboot(_) | Freeze(_) | LoseZone(_) | DrainAll | StartLate(_)
+            Restart(_) | Evict(_) | Move(_) | ScaleOut | ScaleIn | AddPod | Return | GiveUp
         ) {
             self.end_plan()?;
         }
@@ -155,7 +229,8 @@ impl Operator {
                 if !running.contains(&pod) => {}
             Restart(pod) => self.restart(pod),
             Move(pod) => {
-                self.world.moved.push(pod);
+                self.moving.insert(pod);
+                self.moved.insert(pod);
                 self.moved_at.get_or_insert(self.world.now);
                 self.emptied.insert(pod);
                 self.restart(pod);
@@ -163,24 +238,29 @@ impl Operator {
             Evict(pod) => self.take_out(vec![pod], World::drain),
             Freeze(pod) => self.take_out(vec![pod], World::pause),
             Crash(pod) => self.crash(vec![pod]),
-            LoseZone(zone) => self.crash(
-                running
-                    .into_iter()
-                    .filter(|pod| pod % ZONES == zone)
-                    .collect(),
-            ),
-            Reboot(pod) => {
-                self.emptied.insert(pod);
-                self.start(pod);
-            }
+            LoseZone(pod) => self.crash(self.running_beside(pod)),
+            Reboot(pod) => self.reboot(pod),
+            RebootZone(pod) => self
+                .running_beside(pod)
+                .into_iter()
+                .for_each(|it| self.reboot(it)),
+            RestartFirst(count) => running
+                .into_iter()
+                .filter(|&it| it < count)
+                .for_each(|it| self.restart(it)),
+            RebootFirst(count) => running
+                .into_iter()
+                .filter(|&it| it < count)
+                .for_each(|it| self.reboot(it)),
+            CutZone(pod) => self.block(pod, &[(0, 1), (1, 0), (0, 2), (2, 0)]),
+            BreakLink(pod) => self.block(pod, &[(0, 1), (1, 0)]),
+            BreakOneWay(pod) => self.block(pod, &[(1, 0)]),
             ScaleOut => (0..ZONES).for_each(|zone| self.add_pod(zone)),
             AddPod => self.add_pod(ZONES - 1),
             ScaleIn => {
-                if let Some(&pod) = running
-                    .last()
-                    .filter(|&&pod| pod >= self.world.settings().nodes)
-                {
+                if let Some(&pod) = running.last().filter(|&&pod| pod >= ZONES) {
                     self.installed.remove(&pod);
+                    list_pods(&mut self.world, &self.installed);
                     self.just_removed += usize::from(pause_ms < 2 * GRACE_MS);
                     self.stop(pod);
                 }
@@ -214,7 +294,28 @@ impl Operator {
         self.stop(pod);
     }
 
+    fn reboot(&mut self, pod: usize) {
+        self.emptied.insert(pod);
+        self.start(pod);
+    }
+
+    /// Blocks pairs of zones (from, to), which are counted from the zone of the pod.
+    fn block(&mut self, pod: usize, pairs: &[(usize, usize)]) {
+        let zone = |offset| (self.world.pod_zones[pod] + offset) % ZONES;
+        let pairs = pairs
+            .iter()
+            .map(|&(from, to)| (zone(from), zone(to)))
+            .collect();
+        self.links.block(&mut self.world, pairs);
+        self.absent.push_back(Outage::Links);
+    }
+
     fn start(&mut self, pod: usize) {
+        if self.moving.remove(&pod) {
+            self.world.pod_zones[pod] = (self.world.pod_zones[pod] + 1) % ZONES;
+            self.links.follow_pods(&mut self.world);
+        }
+
         self.out_since.remove(&pod);
         match self.emptied.contains(&pod) {
             true => self.world.restart_empty(pod),
@@ -227,7 +328,7 @@ impl Operator {
             self.out_since.insert(pod, self.world.now);
             how(&mut self.world, pod);
         }
-        self.absent.push_back(pods);
+        self.absent.push_back(Outage::Pods(pods));
     }
 
     fn crash(&mut self, pods: Vec<usize>) {
@@ -236,11 +337,11 @@ impl Operator {
     }
 
     fn add_pod(&mut self, zone: usize) {
-        if let Some(pod) = (zone..PODS_MAX)
-            .step_by(ZONES)
-            .find(|&pod| self.world.nodes[pod].life == 0)
-        {
+        let is_next =
+            |&pod: &usize| self.world.pod_zones[pod] == zone && self.world.nodes[pod].life == 0;
+        if let Some(pod) = (0..PODS_MAX).find(is_next) {
             self.installed.insert(pod);
+            list_pods(&mut self.world, &self.installed);
             self.world.restart_empty(pod);
         }
     }
@@ -269,7 +370,7 @@ impl Operator {
         }
         for pod in running.into_iter().chain(restarting) {
             match Some(pod) == late {
-                true => self.absent.push_back(vec![pod]),
+                true => self.absent.push_back(Outage::Pods(vec![pod])),
                 false => self.start(pod),
             }
         }
@@ -277,12 +378,22 @@ impl Operator {
     }
 
     fn return_pods(&mut self) -> Result<(), Broken> {
-        for pod in self.absent.pop_front().unwrap_or_default() {
+        let pods = match self.absent.pop_front() {
+            Some(Outage::Pods(pods)) => pods,
+            Some(Outage::Links) => {
+                self.links.mend_oldest(&mut self.world);
+                self.woken_at = self.world.now;
+                Vec::new()
+            }
+            None => Vec::new(),
+        };
+        for pod in pods {
             if !self.world.nodes[pod].paused {
                 self.restarting.insert(pod);
                 continue;
             }
-            let is_calm = self.out_since.len() == 1 && self.world.lacking() == 0;
+            let is_calm =
+                self.out_since.len() == 1 && self.links.faults() == 0 && self.world.lacking() == 0;
             self.out_since.remove(&pod);
             self.world.resume(pod);
             self.woken_at = self.world.now;
@@ -306,10 +417,11 @@ impl Operator {
                 self.clients.contend(&mut self.world);
             }
             run(&mut self.world, STEP_MS);
+            self.check_one_cluster()?;
             self.run_kubelet()?;
             let known_at = self.world.now - NOTICE_MS;
             if self.woken_at < known_at && !self.may_lose_writes {
-                for pod in self.running() {
+                for pod in self.in_touch() {
                     self.clients.check_reads(&mut self.world, pod, known_at)?;
                 }
             }
@@ -323,8 +435,13 @@ impl Operator {
             if node.up && node.draining && self.world.now >= since + SHUTDOWN_MS {
                 self.end_plan()?;
                 self.world.say_goodbye(pod);
-            } else if !node.up && self.restarting.remove(&pod) {
-                self.start(pod);
+            } else if !node.up {
+                if !self.world.keeps_items && self.installed.contains(&pod) {
+                    self.emptied.insert(pod);
+                }
+                if self.restarting.remove(&pod) {
+                    self.start(pod);
+                }
             }
         }
         for pod in self.running() {
@@ -336,37 +453,126 @@ impl Operator {
         Ok(())
     }
 
+    /// How many copies of one key these pods may have. One that has moved may have the keys of either zone.
+    fn copies_on<'a>(&self, pods: impl IntoIterator<Item = &'a usize>) -> usize {
+        let places = pods
+            .into_iter()
+            .map(|&pod| match self.moved.contains(&pod) {
+                true => ZONES + pod,
+                false => self.world.pod_zones[pod],
+            });
+        BTreeSet::from_iter(places).len().min(COPIES)
+    }
+
     fn note_excuses(&mut self) {
-        let (world, out) = (&self.world, &self.out_since);
+        let world = &self.world;
+        let cut_off = self
+            .running()
+            .into_iter()
+            .filter_map(|pod| Some((pod, self.links.cut_off_since(world.pod_zones[pod])?)));
+        let out = &BTreeMap::from_iter(cut_off.chain(self.out_since.clone()));
         let out_for = |ms| out.keys().filter(move |&pod| world.now >= out[pod] + ms);
         let is_stopping = |&pod: &usize| world.nodes[pod].draining;
         let needs_new_owners = world.up().any(|pod| world.takes_writes(pod))
-            && (zones_of(out_for(GRACE_MS)) > 1
-                || zones_of(out.keys()) > 1 && out.keys().any(is_stopping));
+            && (self.copies_on(out_for(GRACE_MS)) > 1
+                || self.copies_on(out.keys()) > 1 && out.keys().any(is_stopping));
         let has_run_out = out
             .values()
             .chain(&self.moved_at)
             .any(|since| world.now >= since + FULL_GRACE_MS);
         // A pod that has been out for so long drops its snapshot.
-        let without_data = zones_of(self.emptied.iter().chain(out_for(GRACE_MS)));
+        let without_data = self.copies_on(self.emptied.iter().chain(out_for(GRACE_MS)));
+        let unavailable = self.copies_on(self.emptied.iter().chain(out.keys()));
+        // Beside a broken link, a write reaches only two owners.
+        let written = COPIES - usize::from(self.links.faults() > 0);
         self.may_lose_keys |=
-            needs_new_owners || has_run_out || without_data == ZONES && !self.emptied.is_empty();
-        self.may_lose_writes |=
-            !self.emptied.is_empty() && zones_of(self.emptied.iter().chain(out.keys())) == ZONES;
+            needs_new_owners || has_run_out || without_data == COPIES && !self.emptied.is_empty();
+        self.may_lose_writes |= !self.emptied.is_empty() && unavailable >= written;
     }
 
-    /// Whether all keys take writes within a few grace periods.
-    pub fn writes_return(&mut self) -> Result<bool, Broken> {
+    /// Founders cannot know of a cluster that has fewer than half of the pods, and of which none answers.
+    fn check_one_cluster(&mut self) -> Result<(), Broken> {
+        if let Some((founder, elders)) = self.world.second_founder.take() {
+            let answers = |&pod: &usize| {
+                !self.world.nodes[pod].paused && are_linked(&self.world, founder, pod)
+            };
+            let has_just_returned = self.world.now < self.woken_at + 2 * HEARTBEAT_MS;
+            if !self.may_have_split
+                && (2 * elders.len() >= self.installed.len()
+                    || elders.iter().any(answers) && !has_just_returned)
+            {
+                return Err(format!(
+                    "one cluster: pod {founder} founds another beside {elders:?}"
+                ));
+            }
+            (
+                self.may_have_split,
+                self.may_lose_keys,
+                self.may_lose_writes,
+            ) = (true, true, true);
+        }
+        let clusters = BTreeSet::from_iter(
+            self.world
+                .members()
+                .map(|pod| self.world.nodes[pod].membership.founding().0),
+        );
+        match clusters.len() > 1 && !self.may_have_split {
+            true => Err("one cluster: founders have chosen different rosters".into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the loss of some zone would leave fewer than two zones, or less than half of the pods.
+    fn depends_on_one_zone(&self) -> bool {
+        (0..ZONES).any(|lost| {
+            let zones = self.installed.iter().map(|&pod| self.world.pod_zones[pod]);
+            let left = Vec::from_iter(zones.filter(|&zone| zone != lost));
+            BTreeSet::from_iter(&left).len() < 2 || 2 * left.len() < self.installed.len()
+        })
+    }
+
+    /// The verdicts must come to agree, and stay so for a few heartbeats.
+    fn check_verdicts(&mut self) -> Result<(), Broken> {
+        let (deadline, mut differed_at) = (self.world.now + 2 * GRACE_MS, None);
+        loop {
+            let pods = self.with_majority().into_iter();
+            let verdicts = Vec::from_iter(pods.map(|pod| Verdict::through(&self.world, pod)));
+            let must_warn = self.out_since.is_empty() && self.depends_on_one_zone();
+            if verdicts
+                .iter()
+                .any(|it| *it != verdicts[0] || must_warn && !it.warns_of_zone)
+            {
+                if self.world.now >= deadline {
+                    return Err(format!("verdict: the pods say {verdicts:?}"));
+                }
+                differed_at = Some(self.world.now);
+            }
+            if differed_at.is_none_or(|at| self.world.now >= at + 5 * HEARTBEAT_MS) {
+                return Ok(());
+            }
+            self.work(STEP_MS)?;
+        }
+    }
+
+    /// Whether all keys take writes within a few grace periods. `None` if a further fault beside one of the
+    /// network keeps them from it.
+    pub fn writes_return(&mut self) -> Result<Option<bool>, Broken> {
         let deadline = self.world.now + 4 * GRACE_MS;
         while self.world.now < deadline {
-            let writes = self.clients.write_busy_keys(&mut self.world);
+            let pods = self.in_touch();
+            let writes = self.clients.write_busy_keys(&mut self.world, &pods);
             self.work(3 * HEARTBEAT_MS)?;
             let is_done =
                 |&it: &usize| matches!(self.world.requests[it].result, Some(Done::Written(_)));
             let is_stopping = self.world.up().any(|pod| self.world.nodes[pod].draining);
             if !writes.is_empty() && writes.iter().all(is_done) && !is_stopping {
-                return Ok(true);
+                return self.check_verdicts().map(|()| Some(true));
             }
+        }
+        let is_only_fault =
+            self.absent.len() == 1 && self.out_since.is_empty() && self.moved.is_empty();
+        if self.links.faults() > 0 && !is_only_fault {
+            return Ok(None);
         }
         // Nobody knows that a removed pod stays away. Where its vote decides, `status` has to give the cure.
         let running = self.running();
@@ -374,12 +580,17 @@ impl Operator {
             .iter()
             .all(|&pod| self.world.nodes[pod].view.majority_lost());
         let voters = self.installed.len() + if gives_cure { self.just_removed } else { 0 };
-        match self.world.full_grace_ms > 0 && 2 * running.len() > voters {
+        // A new cluster also needs most seeds.
+        let seeds = ..self.world.settings().nodes;
+        let running_seeds = running.iter().filter(|&pod| seeds.contains(pod)).count();
+        let has_cluster = self.world.members().next().is_some()
+            || 2 * running_seeds > self.installed.range(seeds).count();
+        match self.world.full_grace_ms > 0 && has_cluster && 2 * running.len() > voters {
             true => Err(format!(
                 "writes: they fail although pods {:?} run",
                 self.running()
             )),
-            false => Ok(false),
+            false => Ok(Some(false)),
         }
     }
 
