@@ -66,3 +66,64 @@ fn pipelined_updates_return_more_than_the_node_may_buffer() {
     );
     (0..40).for_each(|_| assert!(client.reply() == value));
 }
+
+/// Pipelines that add to a counter and read it twenty times. Each has the number of replies before that of its read.
+const LIMITERS: [(&str, usize); 3] = [
+    ("INCR n\r\nGET n\r\n", 1),
+    ("MULTI\r\nINCR n\r\nEXPIRE n 600\r\nEXEC\r\nGET n\r\n", 4),
+    ("INCR n\r\nMULTI\r\nGET n\r\nGET n\r\nEXEC\r\n", 4),
+];
+
+/// The number that each of the twenty reads returns.
+fn read_between_writes(client: &mut Client, (lines, others): (&str, usize)) -> Vec<u64> {
+    client.send(lines.repeat(20));
+    let read = |_| {
+        (0..others).for_each(|_| drop(client.reply()));
+        let reply = client.reply();
+        let mut words = reply.split(|it: char| !it.is_alphanumeric());
+        words
+            .find(|it| !it.is_empty())
+            .unwrap()
+            .parse()
+            .expect(&reply)
+    };
+    (0..20).map(read).collect()
+}
+
+#[test]
+fn reads_between_writes_share_them_and_count_as_hits() {
+    let cluster = cluster();
+    let (node, mut client) = (cluster.node(0), Client::of(cluster.node(0)));
+    let hits = || {
+        (0..3)
+            .map(|it| cluster.node(it).metric("hits_total"))
+            .sum::<u64>()
+    };
+    for (limiter, before) in LIMITERS[..2].iter().zip([0, 20]) {
+        assert_eq!(
+            read_between_writes(&mut client, *limiter),
+            Vec::from_iter(before + 1..=before + 20)
+        );
+        assert_eq!(hits(), before + 20);
+    }
+    assert_eq!(
+        read_between_writes(&mut client, LIMITERS[2]),
+        Vec::from_iter(41..=60)
+    );
+    assert!(
+        node.metric("sets_total") < 20,
+        "each increment had its own write"
+    );
+}
+
+#[test]
+fn reads_between_refused_writes_need_no_quorum() {
+    let mut cluster = cluster();
+    let mut client = Client::of(cluster.node(0));
+    assert_eq!(client.ask("SET n 7"), "OK");
+    (1..3).for_each(|node| cluster.kill(node));
+    (1..3).for_each(|node| cluster.await_state(0, node, "dead"));
+    for limiter in LIMITERS {
+        assert_eq!(read_between_writes(&mut client, limiter), [7; 20]);
+    }
+}
