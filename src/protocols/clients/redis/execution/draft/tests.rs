@@ -2,6 +2,7 @@ use super::*;
 use crate::clients::collections::pages::Base;
 use crate::clients::redis::parser::ArgsBuffer;
 use crate::clients::redis::table;
+use crate::clock::Origin;
 use crate::cluster::rng::Rng;
 use crate::server::calendar::Calendar;
 use crate::settings::{ScriptCpuLimit, Scripts};
