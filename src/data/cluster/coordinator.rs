@@ -241,14 +241,17 @@ impl Coordinator {
         self.env.local.shard().stats()
     }
 
-    /// Counts the work this core still owes live peers: hints, pending client operations, key events and, while
+    /// Counts the work this core still owes live peers: hints, notices, pending client operations, key events and, while
     /// this node drains, partitions not yet handed over.
     pub fn unsent(&self) -> usize {
         let Self { env, replica, .. } = self;
         let nodes = env.view.nodes();
         let hints = nodes
             .filter(|(_, node)| node.state == State::Alive)
-            .map(|(ix, _)| env.peers.hints.len_for(ix));
+            .map(|(ix, _)| {
+                env.peers.hints.len_for(ix)
+                    + usize::from(env.peers.links[ix.index()].lag.is_untold())
+            });
         let me = env.view.node(env.view.me());
         let offers = match me.is_some_and(|node| node.draining) && !env.view.is_full_stop() {
             true => {

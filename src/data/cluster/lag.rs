@@ -50,6 +50,8 @@ pub(super) struct Lag {
     next_notice: SteadyMs,
     /// When to ask relays; `None` unless a notice is unconfirmed.
     next_relay: Option<SteadyMs>,
+    /// Whether a notice was confirmed or given to relays since the peer was last prompt.
+    is_told: bool,
     defers_until: SteadyMs,
     responsive_until: SteadyMs,
 }
@@ -121,7 +123,7 @@ impl Lag {
             self.warn(now);
         } else if !self.is_prompt() && keeps_up && !self.has_lost_hints && now >= self.until {
             (self.standing, self.delays) = (Standing::Prompt, 0);
-            self.next_relay = None;
+            (self.next_relay, self.is_told) = (None, false);
         }
     }
 
@@ -134,14 +136,19 @@ impl Lag {
     }
 
     pub(super) fn notice_confirmed(&mut self) {
-        self.next_relay = None;
+        (self.next_relay, self.is_told) = (None, !self.is_prompt());
+    }
+
+    /// Whether the peer is behind, and would never learn it if this node ended now.
+    pub(super) fn is_untold(&self) -> bool {
+        !self.is_awaited() && !self.is_told
     }
 
     /// Whether to ask relays now.
     pub(super) fn begin_relay(&mut self, now: SteadyMs) -> bool {
         let is_due = self.next_relay.is_some_and(|at| now >= at);
         if is_due {
-            self.next_relay = Some(now.later(NOTICE_EVERY_MS));
+            (self.next_relay, self.is_told) = (Some(now.later(NOTICE_EVERY_MS)), true);
         }
         is_due
     }
