@@ -88,6 +88,12 @@ impl Clients {
         self.rare_writes.extend(writes);
     }
 
+    /// Asks no reader to see the writes that have ended since then, or not yet.
+    pub fn excuse_writes(&mut self, world: &World, since: u64) {
+        self.rare_writes
+            .retain(|&it| world.requests[it].ended < since);
+    }
+
     pub fn act(&mut self, world: &mut World) {
         let [written, read] = [(); 2].map(|()| world.rng.below(BUSY.end));
         self.write(world, written..written + 1);

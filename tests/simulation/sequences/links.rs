@@ -39,11 +39,12 @@ impl Links {
         fault.map(|(since, _)| *since)
     }
 
-    /// Since when a zone has no working link.
-    pub fn cut_off_since(&self, zone: usize) -> Option<u64> {
+    /// Since when a zone has no working link to any other that `has_pods`.
+    pub fn cut_off_since(&self, zone: usize, has_pods: impl Fn(usize) -> bool) -> Option<u64> {
+        let (first, _) = *self.faults.front()?;
         (0..ZONES)
-            .filter(|&other| other != zone)
-            .try_fold(0, |latest, other| {
+            .filter(|&other| other != zone && has_pods(other))
+            .try_fold(first, |latest, other| {
                 let since = self
                     .blocked_since(zone, other)
                     .or(self.blocked_since(other, zone))?;

@@ -21,6 +21,8 @@ const STEP_MS: u64 = HEARTBEAT_MS / 2;
 const SHUTDOWN_MS: u64 = 24 * HEARTBEAT_MS;
 /// How long an owner may take to learn that it has missed writes.
 const NOTICE_MS: u64 = 6 * HEARTBEAT_MS;
+/// How long a writer may take to ask relays.
+const RELAY_MS: u64 = 300;
 /// How long a large pod takes to repair after a freeze. That outlasts the notices of its peers.
 const REPAIR_MS: u64 = 10_000;
 
@@ -222,6 +224,11 @@ impl Operator {
             Restart(_) | Evict(_) | Move(_) | ScaleOut | ScaleIn | AddPod | Return | GiveUp
         ) {
             self.end_plan()?;
+            if self.links.faults() > 0 {
+                // This fault may hit a writer before its notice has gone round the broken link.
+                self.clients
+                    .excuse_writes(&self.world, self.world.now - RELAY_MS);
+            }
         }
         let running = self.running();
         match operation {
@@ -466,10 +473,17 @@ impl Operator {
 
     fn note_excuses(&mut self) {
         let world = &self.world;
-        let cut_off = self
-            .running()
-            .into_iter()
-            .filter_map(|pod| Some((pod, self.links.cut_off_since(world.pod_zones[pod])?)));
+        let has_pods = |zone| {
+            self.installed
+                .iter()
+                .any(|&pod| world.pod_zones[pod] == zone)
+        };
+        let cut_off = self.running().into_iter().filter_map(|pod| {
+            Some((
+                pod,
+                self.links.cut_off_since(world.pod_zones[pod], has_pods)?,
+            ))
+        });
         let out = &BTreeMap::from_iter(cut_off.chain(self.out_since.clone()));
         let out_for = |ms| out.keys().filter(move |&pod| world.now >= out[pod] + ms);
         let is_stopping = |&pod: &usize| world.nodes[pod].draining;
@@ -555,7 +569,7 @@ impl Operator {
     }
 
     /// Whether all keys take writes within a few grace periods. `None` if a further fault beside one of the
-    /// network keeps them from it.
+    /// network, or beside a moved pod, keeps them from it.
     pub fn writes_return(&mut self) -> Result<Option<bool>, Broken> {
         let deadline = self.world.now + 4 * GRACE_MS;
         while self.world.now < deadline {
@@ -569,8 +583,11 @@ impl Operator {
                 return self.check_verdicts().map(|()| Some(true));
             }
         }
-        let is_only_fault =
-            self.absent.len() == 1 && self.out_since.is_empty() && self.moved.is_empty();
+        let is_only_fault = self.absent.len() == 1
+            && self.out_since.is_empty()
+            && self.moved.is_empty()
+            && !self.may_lose_keys
+            && !self.with_majority().is_empty();
         if self.links.faults() > 0 && !is_only_fault {
             return Ok(None);
         }
@@ -590,6 +607,8 @@ impl Operator {
                 "writes: they fail although pods {:?} run",
                 self.running()
             )),
+            // A pod in the wrong zone takes a second copy of its keys along, of which `status` has warned.
+            false if self.moved.iter().any(|it| self.out_since.contains_key(it)) => Ok(None),
             false => Ok(Some(false)),
         }
     }
