@@ -97,8 +97,9 @@ yes
 {{ max .Values.replicaCount (min $current (include "hypercache.maxReplicas" .)) }}
 {{- end }}
 
+{{/* The value of cluster.seedPods that the installed seeds were made with. Any but the default has a ConfigMap. */}}
 {{- define "hypercache.installedSeedPods" -}}
-{{ lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-members" (include "hypercache.fullname" .)) | dig "data" "seedPods" "" }}
+{{ lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-members" (include "hypercache.fullname" .)) | dig "data" "seedPods" "5" }}
 {{- end }}
 
 {{/*

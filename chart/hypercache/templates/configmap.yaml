@@ -2,8 +2,10 @@
 {{- $seeds := include "hypercache.seedCount" . | int -}}
 {{- $seedPods := .Values.cluster.seedPods -}}
 {{- if ne $seeds (min .Values.replicaCount $seedPods | int) -}}
-{{- $seedPods = include "hypercache.installedSeedPods" . | default $seedPods -}}
+{{- $seedPods = include "hypercache.installedSeedPods" . -}}
 {{- end -}}
+{{- /* The default install keeps to its six objects. All its pods are seeds, which then know the size. */ -}}
+{{- if or (ne $seeds (int .Values.replicaCount)) (ne (int $seedPods) 5) .Values.autoscaling.enabled -}}
 # Starting pods form a new cluster only with most of these pods. The list changes without a rollout.
 apiVersion: v1
 kind: ConfigMap
@@ -19,3 +21,4 @@ data:
     {{- end }}
   # The value of cluster.seedPods that the list of seeds was made with. Only the next upgrade reads it.
   seedPods: {{ int $seedPods | quote }}
+{{- end }}

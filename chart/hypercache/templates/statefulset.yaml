@@ -176,7 +176,7 @@ spec:
         - name: hypercache-members
           configMap:
             name: {{ include "hypercache.fullname" . }}-members
-            # A rollback to an earlier chart deletes it while pods of this revision may still start.
+            # It comes and goes with scaling and rollbacks.
             optional: true
         {{- end }}
       {{- end }}

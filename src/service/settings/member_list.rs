@@ -52,7 +52,11 @@ fn parse(text: &str) -> Result<Vec<ListedNode>, String> {
         }
         nodes.push(node);
     }
-    Ok(nodes)
+    // A file that is being written must not pass for an install without a list.
+    match nodes.iter().all(|it| it.is_optional) {
+        true => Err("it requires no node".to_owned()),
+        false => Ok(nodes),
+    }
 }
 
 fn parse_line(line: &str) -> Option<ListedNode> {

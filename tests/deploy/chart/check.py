@@ -349,7 +349,6 @@ class Chart(unittest.TestCase):
             ("Service", "hyc-hypercache-headless"),
             ("Service", "hyc-hypercache-mgmt"),
             ("ServiceAccount", "hyc-hypercache"),
-            ("ConfigMap", "hyc-hypercache-members"),
             ("StatefulSet", "hyc-hypercache"),
         ]
         self.assertEqual(six, self.defaults.names())
@@ -529,7 +528,7 @@ class Chart(unittest.TestCase):
         self.assertEqual(10, stateful["minReadySeconds"])
 
     def test_the_list_of_members_requires_the_pods_that_are_asked_for(self) -> None:
-        for values, required, optional in ("replicaCount=3", 3, 9), ("replicaCount=14", 14, 0), ("autoscaling.enabled=true", 5, 7):
+        for values, required, optional in ("replicaCount=3,cluster.seedPods=3", 3, 9), ("replicaCount=14", 14, 0), ("autoscaling.enabled=true", 5, 7):
             rendered = template(["--set", values])
             lines = rendered.one("ConfigMap")["data"]["members"].splitlines()
             self.assertEqual([False] * required + [True] * optional, [it.endswith(" optional") for it in lines])

@@ -67,10 +67,10 @@ def mount(rendered, root, secrets=None):
             (pathlib.Path(root) / place["mountPath"].lstrip("/")).mkdir(parents=True, exist_ok=True)
             continue
         if place["name"] == "hypercache-members":
-            (listed,) = (it["data"]["members"] for it in rendered.all("ConfigMap") if "members" in it["data"])
             folder = pathlib.Path(root) / place["mountPath"].lstrip("/")
             folder.mkdir(parents=True, exist_ok=True)
-            (folder / "members").write_text(listed)
+            for data in (it["data"] for it in rendered.all("ConfigMap") if "members" in it["data"]):
+                (folder / "members").write_text(data["members"])
             continue
         volume = volumes.get(place["name"], API_SERVER)
         assert place["mountPath"].startswith(MOUNTED + "/"), place

@@ -39,7 +39,6 @@ DEFAULT = {
     ("Service", "hyc-hypercache-mgmt"),
     ("PodDisruptionBudget", "hyc-hypercache"),
     ("ServiceAccount", "hyc-hypercache"),
-    ("ConfigMap", "hyc-hypercache-members"),
 }
 # Objects of the Prometheus Operator. The API server does not have them, so they are not installed.
 MONITORING = {

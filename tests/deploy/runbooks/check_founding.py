@@ -49,7 +49,7 @@ class Founding(Runbook):
 
     def test_a_bad_file_fails_the_check(self) -> None:
         path = self.work / "members"
-        for text, error in (None, "No such file"), ("a@b:1\nb:1", "line 2"), ("a@b:1 maybe", "line 1"), ("a@b:1\na@c:1", "twice"):
+        for text, error in (None, "No such file"), ("a@b:1\nb:1", "line 2"), ("a@b:1 x", "line 1"), ("#", "no node"), ("a@b:1\na@c:1", "twice"):
             if text:
                 path.write_text(text)
             ran = subprocess.run([NODE, "--check-config", "--members-file", path], env={}, capture_output=True, text=True, check=False)

@@ -54,11 +54,9 @@ pub(super) struct MemberList {
 }
 
 impl MemberList {
-    /// A list that requires no node says nothing, and may be a file that is being written. Returns whether it is new.
+    /// Returns whether the list is new.
     pub(super) fn replace(&mut self, nodes: Vec<ListedNode>) -> bool {
-        let is_new = nodes != self.nodes
-            && nodes.iter().any(|it| !it.is_optional)
-            && !planted(Mutation::FoundBySeedsAlone);
+        let is_new = nodes != self.nodes && !planted(Mutation::FoundBySeedsAlone);
         if is_new {
             (self.nodes, self.majority_since_ms) = (nodes, None);
         }
