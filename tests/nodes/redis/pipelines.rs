@@ -1,6 +1,7 @@
 //! Pipelined read-modify-writes overlap across keys, and keep their order on each key.
 
 use super::client::{Client, LISTENS, cluster, request};
+use crate::support::eventually;
 use crate::support::node::Node;
 
 #[test]
@@ -104,15 +105,15 @@ fn reads_between_writes_share_them_and_count_as_hits() {
             read_between_writes(&mut client, *limiter),
             Vec::from_iter(before + 1..=before + 20)
         );
-        assert_eq!(hits(), before + 20);
+        eventually(hits, |&it| it == before + 20);
     }
+    assert!(
+        node.metric("sets_total") < 15,
+        "the increments have shared few writes"
+    );
     assert_eq!(
         read_between_writes(&mut client, LIMITERS[2]),
         Vec::from_iter(41..=60)
-    );
-    assert!(
-        node.metric("sets_total") < 20,
-        "each increment had its own write"
     );
 }
 

@@ -1,5 +1,6 @@
 //! What ropes and patched strings cost between nodes, and how an owner catches up on one.
 
+use hypercache_data::clock::Version;
 use hypercache_data::cluster::coordinator::Lane;
 use hypercache_data::cluster::promises::TURN_MS;
 use hypercache_data::commands::Consistency;
@@ -81,6 +82,23 @@ fn an_owner_that_missed_a_patch_pulls_only_what_follows() {
         assert_eq!(lists.stored(third, 0), lists.stored(second, 0));
         assert!(sent(&lists) - before < LEN);
     }
+}
+
+#[test]
+fn a_late_follower_leaves_a_group_that_waits_for_its_base() {
+    let (mut lists, nodes @ [first, second, third, ..]) = start();
+    push_past_third(&mut lists, nodes);
+    let node = nodes[3];
+    (0..2).for_each(|_| lists.change(node, &[0], &[0], None));
+    // These two promise, but only one of them has the base.
+    lists.deliver_all(|from, to| from != node || ![second, third].contains(&to));
+    // A clear of nothing.
+    lists.race.nodes[node]
+        .local_mut()
+        .clear(Version::ZERO, lists.race.now);
+    lists.race.round_trip(node, first);
+    lists.finish();
+    lists.check(false).unwrap();
 }
 
 fn reads_see_acknowledged_patches() -> bool {

@@ -105,6 +105,8 @@ impl ChangeWork {
     ) -> Made<'a> {
         let size = self.count_followers_of_write(env, first, now);
         if size == 0 {
+            // An earlier decision under this ballot may have had late followers.
+            self.ballot.group.outcomes.clear();
             return made;
         }
         let done = outcomes.len();
