@@ -67,6 +67,7 @@ pub struct Operator {
     pub world: World,
     clients: Clients,
     installed: BTreeSet<usize>,
+    first_size: usize,
     /// The pods of a scale-in that may still have had their votes at the next operation.
     just_removed: usize,
     /// What waits for [`Operation::Return`].
@@ -152,6 +153,7 @@ impl Operator {
             world,
             clients: Clients::default(),
             installed: (0..pods).collect(),
+            first_size: pods,
             just_removed: 0,
             absent: VecDeque::new(),
             links: Links::default(),
@@ -497,6 +499,11 @@ impl Operator {
         // A pod that has been out for so long drops its snapshot.
         let without_data = self.copies_on(self.emptied.iter().chain(out_for(GRACE_MS)));
         let unavailable = self.copies_on(self.emptied.iter().chain(out.keys()));
+        // Newcomers in the other zones may replace one that is cut off. It then returns pod by pod, and the first has no room.
+        let may_be_replaced = |pod| {
+            self.installed.len() >= self.first_size + ZONES && !self.out_since.contains_key(pod)
+        };
+        self.may_lose_keys |= out_for(GRACE_MS).any(may_be_replaced);
         // Beside a broken link, a write reaches only two owners.
         let written = COPIES - usize::from(self.links.faults() > 0);
         self.may_lose_keys |=
@@ -600,7 +607,7 @@ impl Operator {
         // A new cluster also needs most seeds.
         let seeds = ..self.world.settings().nodes;
         let running_seeds = running.iter().filter(|&pod| seeds.contains(pod)).count();
-        let has_cluster = self.world.members().next().is_some()
+        let has_cluster = self.world.members().any(|pod| running.contains(&pod))
             || 2 * running_seeds > self.installed.range(seeds).count();
         match self.world.full_grace_ms > 0 && has_cluster && 2 * running.len() > voters {
             true => Err(format!(
