@@ -10,10 +10,10 @@ use super::clients::{Clients, FIRST_RESTING};
 use super::install::{COPIES, Install, PODS_MAX, ZONES};
 use super::links::{Links, are_linked};
 use super::verdict::Verdict;
+use crate::GRACE_MS;
 use crate::history::{Broken, Done};
 use crate::scenarios::{put, run};
 use crate::world::{HEARTBEAT_MS, MANY_TOMBSTONES, World, WorldSettings};
-use crate::{GRACE_MS, full};
 
 pub const FULL_GRACE_MS: u64 = 20 * GRACE_MS;
 const ITEMS_PER_CORE: usize = 400;
@@ -131,7 +131,6 @@ impl Operator {
             tombstones_max: MANY_TOMBSTONES,
             zones: ZONES,
             replication: COPIES,
-            ..full::SETTINGS
         };
         let mut world = World::new(settings, Rng::new(seed));
         (world.are_pods, world.keeps_items) = (true, install.has_snapshots);
