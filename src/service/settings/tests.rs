@@ -74,6 +74,7 @@ fn bad_value(variable: &str) -> Option<&'static str> {
         "HYPERCACHE_MEMORY_LIMIT" => "1MiB",
         "HYPERCACHE_VALUE_LIMIT" | "HYPERCACHE_BODY_LIMIT" => "0",
         "HYPERCACHE_SNAPSHOT_DIR"
+        | "HYPERCACHE_MEMBERS_FILE"
         | "HYPERCACHE_AUTH_CONFIG"
         | "HYPERCACHE_API_TLS_CERT"
         | "HYPERCACHE_API_TLS_KEY"
