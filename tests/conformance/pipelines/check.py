@@ -26,6 +26,7 @@ from threads import Threads
 
 ROUND_TRIPS_MAX = 10
 # The first requests of a mix with transactions or scripts take turns, and a non-owner needs up to three round trips for each.
+# So does a command for strings on a large collection, which no owner computes for it.
 MIXED_ROUND_TRIPS_MAX = 20
 FIRST_SEED = int(os.environ.get("SEED", "1"))
 SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("SEEDS", "1")))
@@ -137,7 +138,7 @@ class Pods:
         except Exception as error:
             error.add_note("\n".join(details))
             raise
-        is_mixed = len({it.startswith(("MULTI", "EVAL")) for it in requests}) > 1
+        is_mixed = len({it.startswith(("MULTI", "EVAL")) for it in requests}) > 1 or "wrong types" in kind.name
         is_slow = self.round_trips > (MIXED_ROUND_TRIPS_MAX if is_mixed and not through_owner else ROUND_TRIPS_MAX) and not kind.cannot_share
         verdict = "WRONG" if differences else "SLOW" if is_slow else "ok"
         print(f"{verdict:5} {self.round_trips:3} round trips  {kind.name} ({way}) {kind.cannot_share}".rstrip(), flush=True)

@@ -314,7 +314,8 @@ impl<D: RunAhead> Decide for Attempt<D> {
     }
 
     fn was_slow(&self) -> bool {
-        self.change.was_slow()
+        // The writes behind one that is put off do not run, so they can all learn that in one round.
+        self.change.was_slow() && !self.is_put_off()
     }
 
     fn needs_elements(&self) -> bool {
