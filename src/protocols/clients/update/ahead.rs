@@ -99,9 +99,10 @@ pub async fn ask<F, D: RunAhead>(
                     break;
                 }
             }
-            if let Some(before) = write_before.filter(|it| !it.is_sent()) {
+            if let Some(before) = write_before.filter(|it| !it.may_be_followed()) {
                 steps.wait(before.wait_until_sent()).await;
             }
+            write_before.inspect(|before| before.note_followed());
             let overtakes = steps.place.is_some_and(JobPlace::overtakes);
             attempt.overtakes.store(overtakes, Relaxed);
             write.inspect(|write| write.set_sent(true));

@@ -47,6 +47,8 @@ pub struct JobPlace {
 pub struct QueuedWrite {
     pub decided: Arc<Decided>,
     is_sent: Cell<bool>,
+    /// Whether the next write has been sent behind its last attempt.
+    is_followed: Cell<bool>,
     is_done: Cell<bool>,
     follower: RefCell<Option<Waker>>,
 }
@@ -154,6 +156,7 @@ impl QueuedWrite {
         Self {
             decided: Arc::new(Decided { epoch, at }),
             is_sent: Cell::new(false),
+            is_followed: Cell::new(false),
             is_done: Cell::new(false),
             follower: RefCell::new(None),
         }
@@ -164,20 +167,26 @@ impl QueuedWrite {
         self.is_done.set(true);
     }
 
-    pub fn is_sent(&self) -> bool {
-        self.is_sent.get()
+    /// Whether the next write may be sent. Behind the same attempt, it would only be put off again.
+    pub fn may_be_followed(&self) -> bool {
+        self.is_sent.get() && !self.is_followed.get() || self.decided.at.load(Relaxed) == ENDED
+    }
+
+    pub fn note_followed(&self) {
+        self.is_followed.set(true);
     }
 
     /// Tells whether the write is on its way to the key's core, or done.
     pub fn set_sent(&self, is_sent: bool) {
         self.is_sent.set(is_sent);
+        self.is_followed.set(false);
         if is_sent {
             self.follower.take().into_iter().for_each(Waker::wake);
         }
     }
 
     pub async fn wait_until_sent(&self) {
-        wait_until(&self.follower, || self.is_sent()).await;
+        wait_until(&self.follower, || self.may_be_followed()).await;
     }
 }
 
