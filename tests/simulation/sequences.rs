@@ -295,6 +295,18 @@ fn rarer_incidents_keep_the_laws() {
 fn faults_of_sequences_are_found() {
     use hypercache_data::mutation::Mutation;
 
+    // The seeds must meet before another pod calls one of them, so they return together.
+    const SEEDS_RETURN: Incident = (
+        GROWN,
+        &[
+            (Evict(0), 0),
+            (Evict(1), 0),
+            (Evict(2), LONG),
+            (Return, 0),
+            (Return, 0),
+            (Return, GRACE_MS),
+        ],
+    );
     let mut missed = vec![
         (Mutation::ServeWithoutCatchingUp, WAKE),
         (Mutation::AwaitedVote, DEATH_BESIDE_ZONE),
@@ -302,7 +314,7 @@ fn faults_of_sequences_are_found() {
         (Mutation::ForgetInFullStop, SLOW_STOP),
         (Mutation::GiveUpAtFounding, LATE_POD),
         (Mutation::ChangeZoneAtOnce, OTHER_ZONE),
-        (Mutation::FoundBySeedsAlone, SEEDS_RESTART),
+        (Mutation::FoundBySeedsAlone, SEEDS_RETURN),
         (Mutation::FoundBySeedsAlone, SEEDS_CUT_OFF),
         (Mutation::NoticeOnlyDirectly, BROKEN_LINK),
         (Mutation::OverlookBrokenLink, BROKEN_LINK),
