@@ -126,7 +126,7 @@ impl KeyOrder {
                 Admission::Start
             }
             Action::Get | Action::Query(_) if batch.is_written_later(index) => {
-                let write = batch.previous_write(index);
+                let write = batch.earlier_writes(index).next();
                 let write = write.filter(|&it| answers(&batch.command(it), consistency));
                 write.map_or(Admission::Defer, Admission::ReadFromWrite)
             }

@@ -627,7 +627,7 @@ impl Quorum {
         if merge_with_next_write(env, slot) {
             return self.end_merged(env, slot);
         }
-        let version = env.local.stamp(now);
+        let version = restamp(env, slot, now);
         let Work::Write(work) = &mut self.work[slot] else {
             return;
         };
@@ -679,6 +679,18 @@ fn merge_with_next_write(env: &mut Env, slot: usize) -> bool {
         env.events.commit_plain(&held.batch.command(index));
     }
     is_merged
+}
+
+/// A new version for a slot's write. The writes that may merge with it get the versions just below, so those must be
+/// new too.
+fn restamp(env: &mut Env, slot: usize, now: UnixMs) -> Version {
+    let (batch, index) = env.operations.place(slot);
+    if let Some(held) = &env.operations.batches[batch] {
+        let earlier = held.batch.earlier_writes(index);
+        let last = earlier.fold(env.local.newest(), |version, _| version.next());
+        env.local.observe(last);
+    }
+    env.local.stamp(now)
 }
 
 /// Puts or deletes a key whose only owner is this node.

@@ -60,9 +60,9 @@ impl Batch {
             .is_some()
     }
 
-    /// The last command before this one that writes its key.
-    pub fn previous_write(&self, index: usize) -> Option<usize> {
-        self.writes_of(index, (0..index).rev()).next()
+    /// The commands before this one that write its key, the last first.
+    pub fn earlier_writes(&self, index: usize) -> impl Iterator<Item = usize> {
+        self.writes_of(index, (0..index).rev())
     }
 
     /// Turns a read or a plain write into a change.
