@@ -1,6 +1,6 @@
 //! Pipelines that mix reads, plain writes and changes of one key share their round trips, and keep their order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hypercache_data::clock::Version;
 use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
@@ -116,14 +116,16 @@ impl Pipelines {
     }
 }
 
-/// Whether versions never fall within a pipeline, and no read has seen a write that follows it.
+/// Whether versions never fall within a pipeline, and no read has seen a write that follows it. Reads do not wait for reads.
 fn is_in_order(pipeline: &[Attempt]) -> bool {
-    let versions = pipeline.iter().filter_map(|it| match it.came {
+    let version = |it: &Attempt| match it.came {
         Came::Done(version) | Came::Seen(Some((_, version))) | Came::Unmet(Some(version)) => {
             Some(version)
         }
         _ => None,
-    });
+    };
+    let steps = pipeline.chunk_by(|one, next| one.ask == Ask::Read && next.ask == Ask::Read);
+    let versions = steps.flat_map(|step| BTreeSet::from_iter(step.iter().filter_map(version)));
     let sees_later = |(index, attempt): (usize, &Attempt)| {
         let Came::Seen(Some((value, _))) = &attempt.came else {
             return false;
