@@ -64,10 +64,11 @@ impl<T> Request<T> {
         }
     }
 
-    /// Has `WAIT` for two replicas follow it, if `waits`.
-    pub fn with_wait(mut self, waits: bool) -> Self {
-        if waits {
-            self.bytes.extend(resp::request(["WAIT", "2", "0"]));
+    /// Has `WAIT` for so many replicas follow it.
+    pub fn with_wait(mut self, replicas: Option<usize>) -> Self {
+        if let Some(replicas) = replicas {
+            self.bytes
+                .extend(resp::request(["WAIT", &replicas.to_string(), "0"]));
             self.owed += 1;
         }
         self

@@ -85,6 +85,7 @@ enum Command {
     Shapes(shapes::Options),
     /// Measures memory, CPU and a crash with one, two and three copies, beside Valkey Cluster
     Copies,
+    Footprint(shapes::footprint::Options),
     /// Counts the keys that pods in zones lose when one is lost for good, and when more are added
     LostKeys,
     Instructions(instructions::Options),
@@ -162,6 +163,7 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Service(options) => service::run(&options, targets),
         Command::Shapes(options) => shapes::run(&options, targets),
         Command::Copies => shapes::copies::run(targets),
+        Command::Footprint(options) => shapes::footprint::run(&options, targets),
         Command::Instructions(options) => instructions::run(&options),
         Command::Tail(options) => tail::run(&options, targets),
         Command::Curve(options) => curve::run(&options, targets),

@@ -74,7 +74,7 @@ const DELETE_SHARE: usize = 10;
 const BATCH_BYTES: usize = 128 << 10;
 
 /// What nodes count is published ten times a second, and memory settles a little later.
-const SETTLED: Duration = Duration::from_secs(2);
+pub const SETTLED: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {

@@ -21,7 +21,13 @@ const PING_INTERVAL: &str = "cluster-ping-interval";
 
 /// The replication backlog of a primary whose room is limited. It counts as used memory, and by
 /// default grows to 10 MiB.
-const BACKLOG_BYTES: usize = 1 << 20;
+pub const BACKLOG_BYTES: usize = 1 << 20;
+
+/// The `cluster-node-timeout` of a careful operator. The default is 15 s.
+pub const CAREFUL_TIMEOUT_MS: &str = "2000";
+
+/// What such an operator's `WAIT` asks for. After a failover, a primary has only one replica left.
+pub const CAREFUL_REPLICAS: usize = 1;
 
 pub fn check_installed() -> io::Result<()> {
     match is_installed(PROGRAM) {
@@ -115,6 +121,14 @@ pub fn turn_off_nagle(pid: u32) -> io::Result<()> {
             Err(rustix::io::Errno::BADF) => {}
             Err(error) => return Err(error.into()),
         }
+    }
+    Ok(())
+}
+
+/// Changes a setting of running servers.
+pub fn configure(servers: &[String], name: &str, value: &str) -> io::Result<()> {
+    for server in servers {
+        Connection::open(server)?.ask(&["CONFIG", "SET", name, value])?;
     }
     Ok(())
 }

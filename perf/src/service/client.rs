@@ -51,8 +51,8 @@ impl Turn {
 pub struct Process {
     /// Requests are tagged with when they were due.
     client: Client<(Verb, Instant)>,
-    /// Whether `WAIT` follows each write.
-    waits: bool,
+    /// The replicas that a `WAIT` after each write asks for.
+    waits_for: Option<usize>,
     value_bytes: usize,
     in_flight: usize,
     random: Random,
@@ -63,7 +63,7 @@ impl Process {
     pub fn connect(
         mut entry: Entry,
         connections: usize,
-        waits: bool,
+        waits_for: Option<usize>,
         value_bytes: usize,
     ) -> io::Result<Self> {
         if let Entry::Service(nodes) = &mut entry {
@@ -71,7 +71,7 @@ impl Process {
         }
         Ok(Self {
             client: Client::connect(&entry, |servers| (connections / servers).max(1))?,
-            waits,
+            waits_for,
             value_bytes,
             in_flight: 0,
             random: Random::new(connections as u64),
@@ -128,8 +128,10 @@ impl Process {
     fn ask(&mut self, verb: Verb, number: usize, due: Instant) {
         let (key, bytes) = verb.request(number, self.value_bytes);
         let request = Request::new((verb, due), Some(&key), bytes).read_only(verb == Verb::Get);
-        self.client
-            .send(request.with_wait(self.waits && verb != Verb::Get), None);
+        self.client.send(
+            request.with_wait(self.waits_for.filter(|_| verb != Verb::Get)),
+            None,
+        );
         self.in_flight += 1;
     }
 
@@ -141,7 +143,7 @@ impl Process {
             }
             let until = Instant::now() + NUDGE_AFTER;
             self.exchange(until, turn)?;
-            if self.waits && Instant::now() >= until {
+            if self.waits_for.is_some() && Instant::now() >= until {
                 self.client.nudge();
             }
         }

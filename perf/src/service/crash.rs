@@ -29,14 +29,21 @@ const FAULTS: [(&str, Duration); 2] = [
     ("cut off, then killed", Duration::from_secs(1)),
 ];
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const WAIT_TIMEOUT_MS: &str = "1000";
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
-    let servers = [Server::Service, Server::Cluster, Server::Valkey];
+    let unfit = [Server::ValkeyProxy, Server::ValkeyWait];
+    if let Some(server) = options.servers.iter().find(|it| unfit.contains(it)) {
+        return fail(format!(
+            "{} cannot write again while a primary stays away",
+            name_of(server)
+        ));
+    }
     options.distance().enter()?;
     let (mut table, mut lost_by_us) = (Table::default(), 0);
     for (fault, cut_off) in FAULTS.repeat(options.rounds.get()) {
-        for server in servers {
+        for &server in &options.servers {
             let row = format!("{}, {fault}", name_of(&server));
             let writers = crash(server, cut_off, options)?;
             let slowest = writers
@@ -64,7 +71,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
 /// Starts a cluster, and kills one of its servers beside the writers.
 fn crash(server: Server, cut_off: Duration, options: &Options) -> io::Result<Vec<Writes>> {
     let mut deployment = deploy(server, None, options)?;
-    let seed = deployment.addresses[VICTIM + 1].clone();
+    let seeds = &deployment.addresses;
     let cluster = &mut deployment.cluster;
     let nodes = Vec::from_iter(cluster.addresses.iter().map(|it| it.redis.clone()));
     let write = |writer: usize| {
@@ -74,12 +81,19 @@ fn crash(server: Server, cut_off: Duration, options: &Options) -> io::Result<Vec
                 turn: writer,
             },
             _ => Route::Cluster {
-                seed: &seed,
+                seed: &seeds[VICTIM],
+                survivor: &seeds[VICTIM + 1],
                 map: None,
             },
         };
         let connections = HashMap::new();
-        Client { route, connections }.write_and_check(writer)
+        let waits_for = server.waits_for();
+        Client {
+            route,
+            connections,
+            waits_for,
+        }
+        .write_and_check(writer)
     };
     thread::scope(|scope| {
         let writers = scope.spawn(|| in_parallel(0..WRITERS, write));
@@ -103,9 +117,10 @@ struct Writes {
 enum Route<'a> {
     /// Each new connection goes to the next node.
     Service { nodes: &'a [String], turn: usize },
-    /// The seed survives. Its map is loaded again after each failure.
+    /// The first map is that of the service's zone. After each failure, the survivor's is loaded.
     Cluster {
         seed: &'a str,
+        survivor: &'a str,
         map: Option<(Slots, Vec<String>)>,
     },
 }
@@ -118,7 +133,7 @@ impl Route<'_> {
                 map: Some((slots, shards)),
                 ..
             } => Ok(shards[slots.server(slot(key))].clone()),
-            Self::Cluster { seed, map } => {
+            Self::Cluster { seed, map, .. } => {
                 let mut shards = Vec::new();
                 *map = Some((Slots::ask(seed, &mut shards)?, shards));
                 self.server(key)
@@ -129,7 +144,11 @@ impl Route<'_> {
     fn note_failure(&mut self) {
         match self {
             Self::Service { turn, .. } => *turn += 1,
-            Self::Cluster { map, .. } => *map = None,
+            Self::Cluster {
+                seed,
+                survivor,
+                map,
+            } => (*seed, *map) = (*survivor, None),
         }
     }
 }
@@ -137,6 +156,7 @@ impl Route<'_> {
 struct Client<'a> {
     route: Route<'a>,
     connections: HashMap<String, Connection>,
+    waits_for: Option<usize>,
 }
 
 impl Client<'_> {
@@ -173,12 +193,20 @@ impl Client<'_> {
     }
 
     fn ask(&mut self, words: &[&str]) -> io::Result<Value> {
-        match self.connections.entry(self.route.server(words[1])?) {
-            Occupied(known) => known.into_mut().ask(words),
+        let connection = match self.connections.entry(self.route.server(words[1])?) {
+            Occupied(known) => known.into_mut(),
             Vacant(new) => {
                 let connection = Connection::open(new.key())?;
-                new.insert(connection).ask(words)
+                new.insert(connection)
+            }
+        };
+        let reply = connection.ask(words)?;
+        if let Some(replicas) = self.waits_for.filter(|_| words[0] == "SET") {
+            let reached = connection.ask(&["WAIT", &replicas.to_string(), WAIT_TIMEOUT_MS])?;
+            if reached.number() < Some(replicas as i64) {
+                return fail(format!("the write reached {reached} replicas"));
             }
         }
+        Ok(reply)
     }
 }

@@ -76,6 +76,7 @@ pub struct Options {
         long,
         value_delimiter = ',',
         default_value = "service,cluster,valkey,valkey-wait,valkey-proxy",
+        default_value_if("crash", "true", "service,cluster,valkey,valkey-careful"),
         default_value_if("zones", "true", "service,cluster,cluster-local,valkey,valkey-local")
     )]
     servers: Vec<Server>,
@@ -97,7 +98,7 @@ pub struct Options {
     #[arg(long)]
     no_nagle: bool,
     /// Instead of the mixes, kill a server under writes. Measure for how long they fail, and how many are lost
-    #[arg(long, requires = "zones", conflicts_with_all = ["servers", "mixes", "clients", "rates", "baseline", "seconds"])]
+    #[arg(long, requires = "zones", conflicts_with_all = ["mixes", "clients", "rates", "baseline", "seconds"])]
     crash: bool,
     /// Instead of the mixes, have cluster clients in all zones change one counter
     #[arg(long, requires = "zones", conflicts_with_all = ["servers", "mixes", "clients", "rates", "baseline", "crash"])]
@@ -138,10 +139,6 @@ enum Style {
 }
 
 impl Row {
-    fn waits(&self) -> bool {
-        self.server == Server::ValkeyWait
-    }
-
     fn connect(&self, style: Style, options: &Options) -> io::Result<Process> {
         let connections = if style == Style::Pooled {
             POOL_CONNECTIONS
@@ -151,7 +148,7 @@ impl Row {
         Process::connect(
             self.entry.clone(),
             connections,
-            self.waits(),
+            self.server.waits_for(),
             options.value_bytes.into(),
         )
     }
@@ -305,7 +302,7 @@ fn measure(
     // In a turn that is not timed, because these writes would count as the mix's CPU and bytes.
     for (row, client) in rows.iter().zip(&mut clients).filter(|_| options.zones) {
         let load = || client.run(mix, pace, options.seconds);
-        let (turn, counts) = count_stale_reads(&row.entry, row.waits(), load)?;
+        let (turn, counts) = count_stale_reads(&row.entry, row.server.waits_for(), load)?;
         *errors += row.judged_errors(turn.errors() + counts.errors);
         table.push(&row.name, "reads after a write", counts.reads as f64);
         table.push(&row.name, STALE, counts.stale as f64);

@@ -33,6 +33,8 @@ pub enum Server {
     ValkeyLocal,
     /// The same, with reads from the primary, and WAIT for both replicas after each write
     ValkeyWait,
+    /// Valkey Cluster with a cluster-node-timeout of 2 s, and WAIT for one replica after each write
+    ValkeyCareful,
     /// As many primaries and replicas, behind a nutcracker in each zone
     ValkeyProxy,
 }
@@ -44,6 +46,15 @@ impl Server {
             Self::Service => Self::Cluster,
             Self::ValkeyLocal | Self::ValkeyWait => Self::Valkey,
             _ => self,
+        }
+    }
+
+    /// The replicas that a `WAIT` after each write asks for.
+    pub fn waits_for(self) -> Option<usize> {
+        match self {
+            Self::ValkeyWait => Some(COPIES - 1),
+            Self::ValkeyCareful => Some(valkey_cluster::CAREFUL_REPLICAS),
+            _ => None,
         }
     }
 
@@ -116,13 +127,14 @@ pub fn deploy(server: Server, build: Option<&Path>, options: &Options) -> io::Re
         cores: options.cores.get(),
         zones: ZONES,
         has_local_maps: server == Server::ClusterLocal,
+        fails_over_early: server == Server::ValkeyCareful,
         is_plain: server == Server::ValkeyProxy,
         room: server.is_ours().then_some(ROOM_BYTES),
         settings: &[("IO_DRIVER", driver.as_deref().unwrap_or("epoll"))],
         build,
         ..Blueprint::new(system, options.nodes)
     })?;
-    if server == Server::Valkey && options.no_nagle {
+    if matches!(server, Server::Valkey | Server::ValkeyCareful) && options.no_nagle {
         let mut pids = deployment.cluster.pids().into_iter();
         pids.try_for_each(valkey_cluster::turn_off_nagle)?;
     }

@@ -20,7 +20,7 @@ static NEXT_VALUE: AtomicI64 = AtomicI64::new(0);
 /// While `load` runs, one client writes a key, and another reads it as soon as the write is acknowledged.
 pub fn count_stale_reads<T: Send>(
     entry: &Entry,
-    waits: bool,
+    waits_for: Option<usize>,
     load: impl FnOnce() -> io::Result<T> + Send,
 ) -> io::Result<(T, Counts)> {
     let mut writer = Client::connect(entry, |_| 1)?;
@@ -37,7 +37,7 @@ pub fn count_stale_reads<T: Send>(
             let key = format!("fresh:{}", value % KEYS);
             let set = Request::new((), Some(&key), request(["SET", &key, &value.to_string()]));
             let get = Request::new((), Some(&key), request(["GET", &key]));
-            let is_written = matches!(ask(&mut writer, set.with_wait(waits))?, Value::Text(_));
+            let is_written = matches!(ask(&mut writer, set.with_wait(waits_for))?, Value::Text(_));
             let read = ask(&mut reader, get.read_only(true))?;
             counts.check(is_written.then_some(value), &read, false, false);
         }

@@ -63,8 +63,8 @@ pub struct Tally {
 pub struct Application<'a> {
     deployment: &'a Deployment,
     trace: &'a Trace,
-    /// Whether `WAIT 2` follows each write.
-    pub waits: bool,
+    /// The replicas that a `WAIT` after each write asks for.
+    pub waits_for: Option<usize>,
     /// How many requests a thread sends at once.
     pub pipeline: usize,
     threads: usize,
@@ -113,7 +113,7 @@ impl<'a> Application<'a> {
         Self {
             deployment,
             trace,
-            waits: false,
+            waits_for: None,
             pipeline: 1,
             threads: CONNECTIONS,
             numbers: None,
@@ -125,7 +125,15 @@ impl<'a> Application<'a> {
 
     /// Sends one request for each of so many keys, for the most popular last.
     pub fn for_each_key(&mut self, verb: Verb, keys: usize) -> io::Result<Tally> {
-        let mut keys = (0..keys).rev();
+        self.for_keys(verb, (0..keys).rev())
+    }
+
+    /// Sends one request for each of these keys.
+    pub fn for_keys(
+        &mut self,
+        verb: Verb,
+        mut keys: impl Iterator<Item = usize>,
+    ) -> io::Result<Tally> {
         self.run(None, |_| Some((verb, keys.next()?)))
     }
 
@@ -208,7 +216,7 @@ impl<'a> Application<'a> {
             bytes,
         );
         self.client.send(
-            request.with_wait(self.waits && verb != Verb::Get),
+            request.with_wait(self.waits_for.filter(|_| verb != Verb::Get)),
             Some(thread),
         );
     }

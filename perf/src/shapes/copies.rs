@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use hypercache_perf::chance::Zipf;
 use hypercache_perf::connection::Connection;
 use hypercache_perf::in_parallel;
-use hypercache_perf::servers::{EVERY_CPU, number_after, pin};
+use hypercache_perf::servers::{EVERY_CPU, pin};
 
 use super::application::{Application, Verb};
 use super::deployment::{Blueprint, Deployment};
@@ -54,7 +54,7 @@ pub fn run(targets: &mut Targets) -> io::Result<()> {
     for (place, deployment) in running.iter().enumerate() {
         let mut application = Application::connect(deployment, filler)?;
         kept.push(application.for_each_key(Verb::Get, keys(place))?.hits as f64);
-        let share = kept[place] * filler.value_bytes as f64 / resident_bytes(deployment)?;
+        let share = kept[place] * filler.value_bytes as f64 / deployment.resident_bytes()?;
         table.push(&names[place], "values to resident memory", share);
     }
     let killed = Instant::now();
@@ -105,24 +105,6 @@ fn measure_cpu(names: &[String], running: &[Deployment]) -> io::Result<Table> {
         }
     }
     pin(EVERY_CPU).map(|()| table)
-}
-
-fn resident_bytes(deployment: &Deployment) -> io::Result<f64> {
-    // The pages of the program's file are shared between the processes.
-    let kib = |pid: u32| {
-        number_after(
-            &std::fs::read_to_string(format!("/proc/{pid}/status"))?,
-            "RssAnon:",
-            0,
-        )
-    };
-    Ok(deployment
-        .cluster
-        .pids()
-        .into_iter()
-        .map(kib)
-        .sum::<io::Result<f64>>()?
-        * 1024.0)
 }
 
 /// The seconds until a client with a fresh map can write any key.

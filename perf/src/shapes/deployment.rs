@@ -5,7 +5,9 @@ use std::path::Path;
 use std::process::Command;
 
 use hypercache_perf::connection::Connection;
-use hypercache_perf::servers::{ALL_THREADS, Cluster, EVERY_CPU, await_that, this_build, usage};
+use hypercache_perf::servers::{
+    ALL_THREADS, Cluster, EVERY_CPU, await_that, number_after, this_build, usage,
+};
 
 use crate::faults::{System, check_full};
 use crate::files::Folder;
@@ -53,6 +55,8 @@ pub struct Blueprint<'a> {
     pub zones: usize,
     /// Whether a node's slot map names only its own zone.
     pub has_local_maps: bool,
+    /// Whether Valkey Cluster has [`valkey_cluster::CAREFUL_TIMEOUT_MS`].
+    pub fails_over_early: bool,
     /// Whether its clients ignore slots. They then reach Valkey through a proxy in each zone.
     pub is_plain: bool,
     /// The memory for items of each node, if it is to be full.
@@ -71,6 +75,7 @@ impl Blueprint<'_> {
             copies: COPIES,
             zones: 0,
             has_local_maps: false,
+            fails_over_early: false,
             is_plain: system == System::Hypercache,
             room: None,
             settings: &[],
@@ -170,6 +175,10 @@ impl Deployment {
             cluster.spawn(node, &mut valkey_cluster::server(address, &files)?)?;
         }
         valkey_cluster::form(&addresses, primaries)?;
+        if blueprint.fails_over_early {
+            let timeout = valkey_cluster::CAREFUL_TIMEOUT_MS;
+            valkey_cluster::configure(&addresses, "cluster-node-timeout", timeout)?;
+        }
         addresses.truncate(primaries);
         if let Some(room) = blueprint.room {
             let limit = |primary: &String| valkey_cluster::limit(primary, room / blueprint.copies);
@@ -250,6 +259,16 @@ impl Deployment {
     /// The CPU time of all its processes so far.
     pub fn ran_s(&self) -> io::Result<f64> {
         Ok(usage(&self.cluster.pids())?[ALL_THREADS].ran_s)
+    }
+
+    /// The resident memory of all its processes, without the pages of the program's file, which they share.
+    pub fn resident_bytes(&self) -> io::Result<f64> {
+        let mut kib = 0.0;
+        for pid in self.cluster.pids() {
+            let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+            kib += number_after(&status, "RssAnon:", 0)?;
+        }
+        Ok(kib * 1024.0)
     }
 
     /// The same load from this cluster's Redis clients.

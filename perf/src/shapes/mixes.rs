@@ -58,6 +58,9 @@ pub struct MixOptions {
     /// How many zones the nodes are in
     #[arg(long, default_value_t = 0)]
     zones: usize,
+    /// Give cluster clients the slot map of one zone, as three-pods.yaml does
+    #[arg(long, requires_all = ["mixes", "zones"])]
+    local_zone: bool,
     /// Send all load to one shard, node or proxy, with 50 connections for each of its cores
     #[arg(long, requires = "mixes", conflicts_with = "full")]
     one_entry: bool,
@@ -77,7 +80,7 @@ struct Contender {
     name: String,
     /// Its place among the deployments.
     deployment: usize,
-    waits: bool,
+    waits_for: Option<usize>,
     /// How many cores share the connections of one entry.
     entry_cores: usize,
 }
@@ -193,7 +196,7 @@ fn start(options: &super::Options, running: &mut Vec<Deployment>) -> io::Result<
         .filter(|&&it| it != Server::HypercacheHttp);
     let ours = servers.clone().filter(|it| it.system() != System::Valkey);
     let baseline = ours.filter_map(|&it| Some((it, Some(options.mix.baseline.as_deref()?))));
-    let mut contenders = Vec::new();
+    let (mut contenders, mut default_valkey) = (Vec::new(), None);
     for (server, build) in servers.map(|&it| (it, None)).chain(baseline) {
         let mut settings = vec![("IO_DRIVER", &*options.mix.driver)];
         settings.extend((server == Server::HypercacheOne).then_some(("WRITE_CONSISTENCY", "ONE")));
@@ -202,6 +205,8 @@ fn start(options: &super::Options, running: &mut Vec<Deployment>) -> io::Result<
             room: options.full.then_some(FULL_BYTES),
             settings: &settings,
             zones: options.mix.zones,
+            has_local_maps: options.mix.local_zone,
+            fails_over_early: server == Server::ValkeyCareful,
             is_plain: matches!(
                 server,
                 Server::HypercacheRedis | Server::HypercacheService | Server::ValkeyProxy
@@ -209,11 +214,10 @@ fn start(options: &super::Options, running: &mut Vec<Deployment>) -> io::Result<
             build,
             ..Blueprint::new(server.system(), options.nodes[0].into())
         };
-        let is_shared = |it: &Deployment| {
-            it.system == System::Valkey
-                && (blueprint.system, blueprint.is_plain) == (it.system, it.is_plain)
+        let deployment = match server {
+            Server::Valkey | Server::ValkeyWait => *default_valkey.get_or_insert(running.len()),
+            _ => running.len(),
         };
-        let deployment = running.iter().position(is_shared).unwrap_or(running.len());
         if deployment == running.len() {
             running.push(Deployment::empty(&blueprint)?);
         }
@@ -223,7 +227,7 @@ fn start(options: &super::Options, running: &mut Vec<Deployment>) -> io::Result<
                 |_| format!("{BASELINE} {}", name_of(&server)),
             ),
             deployment,
-            waits: server == Server::ValkeyWait,
+            waits_for: server.waits_for(),
             entry_cores: match server {
                 Server::HypercacheRedis | Server::HypercacheService => blueprint.cores,
                 _ => 1,
@@ -261,7 +265,7 @@ fn measure(
         let chosen = options.mix.connections.map(usize::from);
         let threads = chosen.unwrap_or(CONNECTIONS * contender.entry_cores);
         let mut application = connect(&running[contender.deployment], threads)?;
-        application.waits = contender.waits;
+        application.waits_for = contender.waits_for;
         application.pipeline = options.mix.pipeline.into();
         applications.push(application);
     }

@@ -6,6 +6,7 @@
 mod application;
 pub mod copies;
 pub mod deployment;
+pub mod footprint;
 mod hops;
 mod mixes;
 mod traces;
@@ -132,6 +133,8 @@ enum Server {
     Valkey,
     /// The same servers, and WAIT 2 behind each pipeline of writes
     ValkeyWait,
+    /// Valkey Cluster with a cluster-node-timeout of 2 s, and WAIT for one replica after each write; only for mixes
+    ValkeyCareful,
     /// Valkey with as many replicas behind nutcracker, and plain clients; only for mixes
     ValkeyProxy,
 }
@@ -143,14 +146,25 @@ impl Server {
                 System::HypercacheCluster
             }
             Self::HypercacheRedis | Self::HypercacheHttp => System::Hypercache,
-            Self::Valkey | Self::ValkeyWait | Self::ValkeyProxy => System::Valkey,
+            Self::Valkey | Self::ValkeyWait | Self::ValkeyCareful | Self::ValkeyProxy => {
+                System::Valkey
+            }
+        }
+    }
+
+    /// The replicas that a `WAIT` after each write asks for.
+    fn waits_for(self) -> Option<usize> {
+        match self {
+            Self::ValkeyWait => Some(COPIES - 1),
+            Self::ValkeyCareful => Some(valkey_cluster::CAREFUL_REPLICAS),
+            _ => None,
         }
     }
 
     fn is_only_for_mixes(self) -> bool {
         matches!(
             self,
-            Self::HypercacheOne | Self::HypercacheService | Self::ValkeyProxy
+            Self::HypercacheOne | Self::HypercacheService | Self::ValkeyCareful | Self::ValkeyProxy
         )
     }
 
@@ -165,6 +179,7 @@ impl Server {
             Self::ValkeyProxy => "Valkey behind nutcracker",
             Self::Valkey => "Valkey Cluster",
             Self::ValkeyWait => "Valkey Cluster, WAIT 2",
+            Self::ValkeyCareful => "Valkey Cluster, WAIT 1",
         }
     }
 

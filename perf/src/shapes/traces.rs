@@ -62,6 +62,14 @@ impl Trace {
         }
     }
 
+    /// Only reads, each of which stores the value if it misses.
+    pub fn read_through(value_bytes: usize, zipf: f64) -> Self {
+        Self {
+            fills: true,
+            ..Self::new("read", value_bytes, zipf, &[])
+        }
+    }
+
     pub fn named(name: &str) -> Result<&'static Self, String> {
         let names = || Vec::from_iter(TRACES.iter().map(|it| it.name)).join(", ");
         let found = TRACES.iter().find(|it| it.name == name);
