@@ -19,6 +19,8 @@ const PATCH_BYTES_MAX: usize = 128 << 10;
 /// Whether a command needs a string in one piece, and cannot do with its patch.
 pub(super) fn needs_flat(command: &Command, effect: &Effect<'_>) -> bool {
     match effect {
+        // A GETEX without an option is this too.
+        Effect::Action(Action::Get, Reply::Value) => true,
         _ if command.takes_patches() => false,
         Effect::Action(Action::Get, Reply::IsThere) => false,
         Effect::Action(Action::Put { .. } | Action::Change(_, Change::Delete), _) => false,
