@@ -288,6 +288,8 @@ pub enum Mutation {
     OvertakeRead,
     /// A read whose shared rounds have failed starts over, although a later write may have been made.
     RepeatOvertakenRead,
+    /// Such a read returns the local item, although that has a later write.
+    AnswerOvertakenRead,
     /// A change joins a group whose ballot is older than an invalidation.
     JoinAcrossInvalidation,
     /// A plain write is restamped above the next one of its pipeline.

@@ -40,6 +40,7 @@ mod decision;
 mod delegation;
 pub mod deltas;
 mod denials;
+mod failed_reads;
 mod group;
 mod making;
 mod prepare;
@@ -71,6 +72,7 @@ use crate::hash::KeyHash;
 use crate::namespace::is_record;
 use crate::store::ValueView;
 use alone::change_alone;
+use failed_reads::answer_locally;
 use queues::Queues;
 use state::{ChangeWork, Phase, Request, Step};
 use work::first_owner;
@@ -172,8 +174,7 @@ impl Paxos {
         let slot = env.operations.wait(place, Runner::Paxos);
         let work = self.new_change(env, slot, command.hash, &targets);
         work.op.queued = !reads;
-        work.op.is_queued_read =
-            matches!(&command.action, Action::Change(_, Change::Decided(it)) if it.is_read());
+        work.op.is_queued_read = matches!(&command.action, Action::Change(_, Change::Decided(it)) if it.read_level().is_some());
         work.op.allowed = env.operations.allowed;
         if is_transaction {
             work.transaction = Some(Box::default());
@@ -524,11 +525,21 @@ impl Paxos {
         if let Some(work) = &mut self.changes[slot]
             && let Some(unconfirmed) = work.op.unconfirmed
         {
-            outcome = Outcome::Unknown;
+            let end = |slot: Option<usize>| {
+                slot.and_then(|it| answer_locally(env, replica, it, Some(unconfirmed.first)))
+                    .unwrap_or(Outcome::Unknown)
+            };
+            outcome = end(Some(slot));
+            let followers =
+                (1..unconfirmed.members).map(|it| end(self.queues.follower(work.hash, it - 1)));
+            work.ballot
+                .group
+                .set_outcomes([outcome].into_iter().chain(followers).collect());
             // If the write has taken effect, nobody announces it. To announce it here could repeat an expiry.
             env.events.count_dropped(work.op.events.len() as u64);
-            work.ballot.group.share(outcome, unconfirmed.members);
             self.complete_followers(env, slot);
+        } else if outcome.lacks_owners() {
+            outcome = answer_locally(env, replica, slot, None).unwrap_or(outcome);
         }
         self.count_change(env, slot, &outcome);
         self.drop_change(env, slot);

@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::lease::LeaseToken;
-use super::{Event, Events, Outcome, Transact};
+use super::{Consistency, Event, Events, Outcome, Transact};
 use crate::bytes::decimal;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::collections::Rope;
@@ -72,9 +72,9 @@ pub trait Decide: fmt::Debug + Send + Sync {
     fn decide(&self, present: Option<Present<'_>>, now: UnixMs)
     -> Result<Made<'static>, Unchanged>;
 
-    /// Whether it stands for a read, and so counts as no conditional write.
-    fn is_read(&self) -> bool {
-        false
+    /// The level of the read that it stands for, if any. It then counts as no conditional write.
+    fn read_level(&self) -> Option<Consistency> {
+        None
     }
 
     /// Whether [`Present::version`] must be that of a stored item. If not, it can share a write with the changes

@@ -14,7 +14,7 @@ use std::borrow::Cow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::change::{Decide, Made, Present, Unchanged};
-use super::{Action, AnswerQuery, Command, Found, Outcome};
+use super::{Action, AnswerQuery, Command, Consistency, Found, Outcome};
 use crate::budget::{CopyGrant, OverBudget};
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::clock::{Origin, UnixMs};
@@ -32,6 +32,7 @@ pub struct QueuedRead {
     key: Box<[u8]>,
     /// The request of an [`Action::Query`].
     query: Option<Box<[u8]>>,
+    level: Consistency,
     answer: AnswerQuery,
     state: Mutex<State>,
 }
@@ -82,17 +83,24 @@ impl QueuedRead {
             Action::Query(request) => Some(request.bytes()),
             _ => None,
         };
-        Self::new(read.key, query, answer, grant)
+        Self::new(read.key, query, read.consistency, answer, grant)
     }
 
     /// Rebuilds one from the request that follows [`DELEGATED_READ`].
     pub fn delegated(key: &[u8], request: &[u8], answer: AnswerQuery) -> Self {
-        Self::new(key, request.strip_prefix(&[1]), answer, None)
+        Self::new(
+            key,
+            request.strip_prefix(&[1]),
+            Consistency::Linearizable,
+            answer,
+            None,
+        )
     }
 
     fn new(
         key: &[u8],
         query: Option<&[u8]>,
+        level: Consistency,
         answer: AnswerQuery,
         grant: Option<CopyGrant>,
     ) -> Self {
@@ -103,6 +111,7 @@ impl QueuedRead {
         Self {
             key: key.into(),
             query: query.map(Into::into),
+            level,
             answer,
             state,
         }
@@ -226,8 +235,8 @@ impl Decide for QueuedRead {
         Err(Unchanged::Unmet)
     }
 
-    fn is_read(&self) -> bool {
-        true
+    fn read_level(&self) -> Option<Consistency> {
+        Some(self.level)
     }
 
     fn needs_version(&self) -> bool {

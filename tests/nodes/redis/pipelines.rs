@@ -1,6 +1,7 @@
 //! Pipelined read-modify-writes overlap across keys, and keep their order on each key.
 
 use super::client::{Client, LISTENS, cluster, request};
+use crate::support::cluster::Cluster;
 use crate::support::eventually;
 use crate::support::node::Node;
 
@@ -117,14 +118,21 @@ fn reads_between_writes_share_them_and_count_as_hits() {
     );
 }
 
+/// The writes end as unknown until the node has noticed the deaths, and are refused afterwards.
 #[test]
-fn reads_between_refused_writes_need_no_quorum() {
-    let mut cluster = cluster();
-    let mut client = Client::of(cluster.node(0));
-    assert_eq!(client.ask("SET n 7"), "OK");
-    (1..3).for_each(|node| cluster.kill(node));
-    (1..3).for_each(|node| cluster.await_state(0, node, "dead"));
-    for limiter in LIMITERS {
+fn reads_between_failed_writes_need_no_quorum() {
+    let check = |limiter| {
+        let mut cluster = Cluster::start(3, &[LISTENS, ("HYPERCACHE_PEER_TIMEOUT", "2s")]);
+        let mut client = Client::of(cluster.node(0));
+        assert_eq!(client.ask("SET n 7"), "OK");
+        (1..3).for_each(|node| cluster.kill(node));
         assert_eq!(read_between_writes(&mut client, limiter), [7; 20]);
-    }
+        (1..3).for_each(|node| cluster.await_state(0, node, "dead"));
+        assert_eq!(read_between_writes(&mut client, limiter), [7; 20]);
+    };
+    std::thread::scope(|scope| {
+        for limiter in LIMITERS {
+            scope.spawn(move || check(limiter));
+        }
+    });
 }

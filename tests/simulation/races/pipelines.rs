@@ -212,24 +212,39 @@ fn read_while_cut_off(writes: [Ask; 2]) -> Came {
 }
 
 #[test]
-fn a_read_between_refused_writes_needs_no_quorum() {
-    let came = read_while_cut_off(["a", "b"].map(|it| Ask::Create(it.to_owned())));
-    assert!(
-        matches!(&came, Came::Seen(Some((value, _))) if value == "v"),
-        "{came:?}"
-    );
-}
-
-fn read_before_unknown_write_fails(_: u64) -> Result<(), Broken> {
-    match read_while_cut_off(["+a", "+b"].map(|it| Ask::Append(it.to_owned()))) {
-        Came::Refused => Ok(()),
-        came => Err(format!("{came:?}")),
+fn a_read_between_failed_writes_needs_no_quorum() {
+    for first in [Ask::Create, Ask::Append] {
+        for second in [Ask::Create, Ask::Append] {
+            let came = read_while_cut_off([first("+a".to_owned()), second("+b".to_owned())]);
+            assert!(
+                matches!(&came, Came::Seen(Some((value, _))) if value == "v"),
+                "{came:?}"
+            );
+        }
     }
 }
 
+/// Cuts all links while two owners compete for a key.
+fn cut_off_race(seed: u64) -> Result<(), Broken> {
+    let mut pipelines = Pipelines::new(seed, Consistency::One);
+    pipelines.choose_key(0);
+    for number in 0..2 {
+        let owner = pipelines.race.some_owner();
+        let [before, after] = ["a", "b"].map(|it| Ask::Append(format!("+{it}{number}.")));
+        pipelines.begin(owner, vec![before, Ask::Read, after]);
+    }
+    for _ in 0..pipelines.race.rng.below(30) {
+        pipelines.collect()?;
+        pipelines.race.deliver(Delivery::Arrives);
+    }
+    pipelines.finish(Delivery::Lost).map(drop)
+}
+
 #[test]
-fn a_read_is_not_repeated_after_a_later_write_with_an_unknown_outcome() {
-    read_before_unknown_write_fails(0).unwrap();
+fn a_read_never_sees_a_later_write_with_an_unknown_outcome() {
+    for seed in seeds(300) {
+        assert_eq!(cut_off_race(seed), Ok(()), "seed {seed}");
+    }
 }
 
 #[cfg(feature = "mutations")]
@@ -240,9 +255,6 @@ fn faults_of_pipelines_are_found() {
     use crate::planted::is_found;
 
     assert!(is_found(Mutation::OvertakeRead, 20, race));
-    assert!(is_found(
-        Mutation::RepeatOvertakenRead,
-        1,
-        read_before_unknown_write_fails
-    ));
+    assert!(is_found(Mutation::RepeatOvertakenRead, 300, cut_off_race));
+    assert!(is_found(Mutation::AnswerOvertakenRead, 300, cut_off_race));
 }

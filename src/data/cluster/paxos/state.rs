@@ -286,11 +286,6 @@ impl Group {
         self.outcomes.len()
     }
 
-    /// Gives the first `members` changes the same outcome.
-    pub(super) fn share(&mut self, outcome: Outcome<ValueView<'static>>, members: usize) {
-        self.outcomes = vec![outcome; members];
-    }
-
     /// The first change's outcome, if it differs from that of the write.
     pub(super) fn first_outcome(&self) -> Option<Outcome<ValueView<'static>>> {
         self.outcomes.first().copied()

@@ -21,7 +21,7 @@ use crate::clients::reply_memory::{NoRoom, ReplyMemory, ReplyMode};
 use crate::clock::UnixMs;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::order::Rank;
-use crate::commands::{CommandId, Outcome};
+use crate::commands::{CommandId, Consistency, Outcome};
 use crate::hash::KeyHash;
 use crate::server::pipeline::{Decided, Format, JobPlace, Pipeline, QueuedWrite, Tentative, Trial};
 use crate::store::{Shard, ValueView};
@@ -298,8 +298,8 @@ impl<D: RunAhead> Decide for Attempt<D> {
         made.unwrap_or(Err(Unchanged::Unmet))
     }
 
-    fn is_read(&self) -> bool {
-        self.change.is_read()
+    fn read_level(&self) -> Option<Consistency> {
+        self.change.read_level().filter(|_| !self.is_put_off())
     }
 
     fn needs_version(&self) -> bool {

@@ -158,8 +158,8 @@ impl Decide for Follower {
             .map(Made::into_owned)
     }
 
-    fn is_read(&self) -> bool {
-        self.read.is_some()
+    fn read_level(&self) -> Option<Consistency> {
+        self.read.as_ref()?.read_level()
     }
 
     fn needs_version(&self) -> bool {

@@ -1,8 +1,8 @@
 //! The commands that a transaction has for one key, as one conditional write.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 use super::Requests;
 use super::slot::Slot;
@@ -22,6 +22,7 @@ use crate::clients::reply_memory::{NoRoom, ReplyMemory};
 use crate::clients::update::Shared;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::pubsub::Messages;
+use crate::commands::Consistency;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::order::{Order, Rank};
 use crate::hash::KeyHash;
@@ -103,6 +104,8 @@ pub struct Group {
     pub publishes_for: Option<Box<[u8]>>,
     /// Set if it is on several keys. `key` is then that of their record.
     pub slot: Option<Shared<Slot>>,
+    /// Set if it only reads, and waits in its key's queue.
+    pub(super) read_level: OnceLock<Consistency>,
     pub(super) common: Arc<Common>,
     pub(super) progress: Shared<Progress>,
 }
@@ -181,6 +184,7 @@ impl Group {
             is_ordered: false,
             publishes_for: None,
             slot: None,
+            read_level: OnceLock::new(),
             common: Arc::clone(common),
             progress: Shared::default(),
         }
@@ -496,6 +500,10 @@ impl Group {
 }
 
 impl Decide for Group {
+    fn read_level(&self) -> Option<Consistency> {
+        self.read_level.get().copied()
+    }
+
     fn needs_version(&self) -> bool {
         matches!(self.access, Access::Watched(_))
     }

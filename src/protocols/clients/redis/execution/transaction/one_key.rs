@@ -107,7 +107,8 @@ fn follow_writes(group: Arc<Group>, weight: usize, pipeline: &mut Pipeline<Redis
     let job = Job::new(Operation::Put, 0, async move |steps| {
         // Its pass counts it.
         steps.operation = None;
-        if read_level(steps.core.context().settings, false) == Consistency::All {
+        let level = || read_level(steps.core.context().settings, false);
+        if *own.read_level.get_or_init(level) == Consistency::All {
             return finish(&own, steps).await;
         }
         match ahead::ask(&own.key, &own, steps)
