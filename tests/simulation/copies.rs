@@ -8,6 +8,7 @@ use hypercache_data::cluster::placement::Partners;
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::Consistency;
 
+use crate::full::undo_renewals;
 use crate::history::{self, Broken, Done, Kind, Request};
 use crate::register::{Ask, Came};
 use crate::world::{HEARTBEAT_MS, MANY_TOMBSTONES, NEVER_MS, Network, World, WorldSettings};
@@ -152,6 +153,8 @@ impl Trial {
         if self.driver.changes {
             return registers(world).map(drop);
         }
+        // An owner that has missed a kept value can dispute it.
+        undo_renewals(world);
         for key in 0..world.keys.len() {
             let is_excused = |it: &Request| may_lose && it.result == Some(Done::Missing);
             let requests = world
