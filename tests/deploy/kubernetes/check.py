@@ -386,7 +386,7 @@ def needs_no_rights_beyond_its_namespace(site):
     site.user = NAMESPACED
     site.install("--set", "networkPolicy.enabled=true")
     site.upgrade("--set", "networkPolicy.enabled=true", "--set", "replicaCount=6")
-    site.expect_made(before, DEFAULT | {("NetworkPolicy", "hyc-hypercache")})
+    site.expect_made(before, DEFAULT | {("NetworkPolicy", "hyc-hypercache"), ("ConfigMap", "hyc-hypercache-members")})
     site.expect_pods(6)
     site.uninstall()
     site.expect_all_gone(before)
