@@ -22,6 +22,7 @@ use super::BatchPool;
 use super::{AnswerQuery, Found};
 use super::{Command, Consistency, KeyAction, LeaseAsk, LeaseToken, Outcome, Via};
 use crate::budget::{Budget, CopyBudget, CopyGrant, OverBudget};
+use crate::clock::Version;
 use crate::hash::{CoreCount, CoreId, KeyHash};
 use crate::store::{CopyPermit, ValueIn, ValueView};
 use crate::trace_context::Context;
@@ -360,12 +361,18 @@ impl Batch {
     }
 
     /// Gives a plain write the outcome of one that takes effect just before the plain write `next`.
-    pub fn finish_before(&mut self, index: usize, next: usize) {
+    /// `before` derives its version from that one's.
+    pub fn finish_before(
+        &mut self,
+        index: usize,
+        next: usize,
+        before: impl FnOnce(Version) -> Version,
+    ) {
         self.commands[index].outcome = match self.commands[next].outcome {
             Some(Outcome::Stored(version) | Outcome::Deleted(version)) => {
                 Some(match self.commands[index].action {
-                    KeyAction::Delete => Outcome::Deleted(version.previous()),
-                    _ => Outcome::Stored(version.previous()),
+                    KeyAction::Delete => Outcome::Deleted(before(version)),
+                    _ => Outcome::Stored(before(version)),
                 })
             }
             // An owner may have this write, even if none has the next.

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::continuity::ViewNumber;
 use super::links::Call;
-use crate::clock::{SteadyMs, UnixMs};
+use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::outbox::Backlog;
 use crate::commands::AnswerQuery;
 use crate::commands::batch::Sharing;
@@ -28,8 +28,8 @@ pub struct HeldBatch {
     pub deferred: Vec<usize>,
     /// Commands that get their outcomes just before that.
     pub sharing: Vec<Sharing>,
-    /// Plain writes that share the outcome of a later command, each with that command.
-    overwritten: Vec<(usize, usize)>,
+    /// Plain writes that share the outcome of a later command, each with that command and a version that it should exceed.
+    overwritten: Vec<(usize, usize, Version)>,
 }
 
 impl HeldBatch {
@@ -45,19 +45,31 @@ impl HeldBatch {
     }
 
     /// Has a plain write take effect just before the next one of its key, if that has started. Returns
-    /// whether it has.
-    pub fn merge_with_next_write(&mut self, index: usize) -> bool {
+    /// whether it has. No write that was acknowledged before it began is above `newest`.
+    pub fn merge_with_next_write(&mut self, index: usize, newest: Version) -> bool {
         let next = self.batch.next_plain_write(index);
         let next = next.filter(|next| !self.deferred.contains(next));
-        self.overwritten.extend(next.map(|next| (index, next)));
+        self.overwritten
+            .extend(next.map(|next| (index, next, newest)));
         next.is_some()
     }
 
+    /// Gives those writes the versions below the one that was stored. Where that might put one below an earlier
+    /// acknowledged write, it shares the version of the next, which no owner has.
     fn finish_overwritten(&mut self) {
         self.overwritten.sort_unstable();
-        while let Some((index, next)) = self.overwritten.pop() {
-            self.batch.finish_before(index, next);
+        for &(index, next, newest) in self.overwritten.iter().rev() {
+            let is_next_stored = self
+                .overwritten
+                .binary_search_by_key(&next, |it| it.0)
+                .is_err();
+            self.batch
+                .finish_before(index, next, |version| match version.previous() {
+                    lower if is_next_stored || lower > newest => lower,
+                    _ => version,
+                });
         }
+        self.overwritten.clear();
     }
 
     /// Records an operation's outcome. Returns the lease to request next, if any.

@@ -522,7 +522,7 @@ impl Quorum {
         } else if work.is_answered() && work.answers.has_news && work.inquiry.is_none() {
             self.repeat_write(env, replica, slot, now);
         } else if work.is_answered() && !spent {
-            if work.inquiry.is_none() && merge_with_next_write(env, slot) {
+            if work.inquiry.is_none() && merge_with_next_write(env, slot, true) {
                 return self.end_merged(env, slot);
             }
             match work.verdict(env, replica, slot, now) {
@@ -624,7 +624,8 @@ impl Quorum {
     /// Earlier responses are discarded. (Under the old version, the write could appear stored where
     /// only its hint had won a tie.)
     fn send_write_again(&mut self, env: &mut Env, replica: &mut Replica, slot: usize, now: UnixMs) {
-        if merge_with_next_write(env, slot) {
+        let is_answered = matches!(&self.work[slot], Work::Write(work) if work.is_answered());
+        if merge_with_next_write(env, slot, is_answered) {
             return self.end_merged(env, slot);
         }
         let version = restamp(env, slot, now);
@@ -667,13 +668,19 @@ impl Quorum {
 }
 
 /// Whether a slot's write is followed by another of its key, which a new version would overtake.
-fn merge_with_next_write(env: &mut Env, slot: usize) -> bool {
+fn merge_with_next_write(env: &mut Env, slot: usize, is_answered: bool) -> bool {
     let (batch, index) = env.operations.place(slot);
     let held = env.operations.batches[batch].as_mut();
     let Some(held) = held.filter(|_| !planted(Mutation::RestampOverwritten)) else {
         return false;
     };
-    let is_merged = held.merge_with_next_write(index);
+    // Only the answers of a quorum bring the clock past all acknowledged writes.
+    let newest = if is_answered {
+        env.local.newest()
+    } else {
+        Version::MAX
+    };
+    let is_merged = held.merge_with_next_write(index, newest);
     // The next write may yet fail, but only a fault can cause that.
     if is_merged && env.events.is_on() {
         env.events.commit_plain(&held.batch.command(index));
