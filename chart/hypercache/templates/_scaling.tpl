@@ -122,9 +122,10 @@ changes the number of pods keeps the installed list, if that outlives a failure 
 {{- $installed := include "hypercache.installedScale" . | fromYaml -}}
 {{- $seeds := int $installed.seeds -}}
 {{- $scales := and $installed.replicas (ne (int $installed.replicas) (include "hypercache.replicas" . | int)) -}}
-{{- if and (or $scales (include "hypercache.keepsSeeds" .)) (ge $seeds 3) (ge (int .Values.replicaCount) 3) (gt (mul 2 .Values.replicaCount) $seeds) -}}
-{{ $seeds }}
-{{- else -}}
-{{ min .Values.replicaCount .Values.cluster.seedPods }}
+{{- $count := min .Values.replicaCount .Values.cluster.seedPods | int -}}
+{{- /* keepsSeeds reads the ConfigMap, which the installer of a release without one may not be allowed to. */ -}}
+{{- if and (ne $seeds $count) (ge $seeds 3) (ge (int .Values.replicaCount) 3) (gt (mul 2 .Values.replicaCount) $seeds) -}}
+{{- if or $scales (include "hypercache.keepsSeeds" .) }}{{ $count = $seeds }}{{ end -}}
 {{- end -}}
+{{ $count }}
 {{- end }}

@@ -31,6 +31,7 @@ from running import Running, provide_images
 
 RELEASES = ["954beed", "510ad7c", "1954cdaa", "8ddee2e6", "35537b43", "bea34aa3", "4c10de1c", "40036f20"]
 HELMS = ["helm3", "helm4"]
+RBAC = "rbac.authorization.k8s.io"
 # What the chart makes by default, as the contract of the chart names it for a release "hyc".
 DEFAULT = {
     ("StatefulSet", "hyc-hypercache"),
@@ -369,19 +370,40 @@ def tells_what_is_next(site):
     expect("what was left open", re.findall(r"%!|<no value>|<nil>|map\[", notes), [])
 
 
+def bind_role(site, kind, name):
+    site.server.post(
+        f"/apis/{RBAC}/v1/namespaces/{site.namespace}/rolebindings",
+        {
+            "metadata": {"name": NAMESPACED},
+            "roleRef": {"apiGroup": RBAC, "kind": kind, "name": name},
+            "subjects": [{"apiGroup": RBAC, "kind": "User", "name": NAMESPACED}],
+        },
+    )
+
+
+@case
+def needs_no_rights_to_config_maps_while_all_pods_are_seeds(site):
+    """A role that was enough for the last release upgrades it, does so again, and rolls back."""
+    site.make_namespace()
+    resources = ["statefulsets", "services", "poddisruptionbudgets", "serviceaccounts", "secrets", "pods"]
+    rule = {"apiGroups": ["*"], "resources": resources, "verbs": ["*"]}
+    site.server.post(f"/apis/{RBAC}/v1/namespaces/{site.namespace}/roles", {"metadata": {"name": "installer"}, "rules": [rule]})
+    bind_role(site, "Role", "installer")
+    site.user = NAMESPACED
+    for release, count in ("three", 3), ("five", 5):
+        size = "--set", f"replicaCount={count}"
+        site.helm("install", release, site.chart_of(RELEASES[-1]), "--namespace", site.namespace, *size)
+        site.upgrade(*size, release=release)
+        site.upgrade(*size, release=release)
+        site.helm("rollback", release, "1", "--namespace", site.namespace)
+        site.expect_pods(count, f"{release}-hypercache")
+
+
 @case
 def needs_no_rights_beyond_its_namespace(site):
     """Who administers the namespace, and nothing else, may install, upgrade and uninstall it."""
     site.make_namespace(RESTRICTED)
-    rights = "rbac.authorization.k8s.io"
-    site.server.post(
-        f"/apis/{rights}/v1/namespaces/{site.namespace}/rolebindings",
-        {
-            "metadata": {"name": NAMESPACED},
-            "roleRef": {"apiGroup": rights, "kind": "ClusterRole", "name": "admin"},
-            "subjects": [{"apiGroup": rights, "kind": "User", "name": NAMESPACED}],
-        },
-    )
+    bind_role(site, "ClusterRole", "admin")
     before = site.objects()
     site.user = NAMESPACED
     site.install("--set", "networkPolicy.enabled=true")
