@@ -68,6 +68,8 @@ cluster:
   largeCollections: false
   # Number of pods in the seed list. Other pods join through them.
   seedPods: 5
+  # List the pods in a ConfigMap. If false, the installer needs no rights to ConfigMaps, but seeds that restart together can form a second cluster beside the other pods, and grant its locks again.
+  memberList: true
   # Interval between probes of other nodes. A silent node is suspect after 3 intervals and dead after 6.
   heartbeat: 1s
   # Number of nodes that relay an indirect probe. 0 disables indirect probes.

@@ -97,6 +97,11 @@ yes
 {{ max .Values.replicaCount (min $current (include "hypercache.maxReplicas" .)) }}
 {{- end }}
 
+{{/* "yes" if the chart may read and write the ConfigMap of the members. */}}
+{{- define "hypercache.listsMembers" -}}
+{{- if and .Values.cluster.memberList (ne (include "hypercache.given" (list . "HYPERCACHE_MEMBERS_FILE")) "none") }}yes{{ end -}}
+{{- end }}
+
 {{/* The value of cluster.seedPods that the installed seeds were made with. Any but the default has a ConfigMap. */}}
 {{- define "hypercache.installedSeedPods" -}}
 {{ lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-members" (include "hypercache.fullname" .)) | dig "data" "seedPods" "5" }}
@@ -108,7 +113,7 @@ when the image or cluster.seedPods changes. With fewer pods than copies, surplus
 */}}
 {{- define "hypercache.keepsSeeds" -}}
 {{- $installed := include "hypercache.installedScale" . | fromYaml -}}
-{{- if and $installed.mountsMembers (eq (toString $installed.image) (include "hypercache.image" .)) -}}
+{{- if and (include "hypercache.listsMembers" .) $installed.mountsMembers (eq (toString $installed.image) (include "hypercache.image" .)) -}}
 {{- $isAsked := eq (include "hypercache.installedSeedPods" . | int) (int .Values.cluster.seedPods) -}}
 {{- if and $isAsked (ge (int .Values.replicaCount) (int .Values.cluster.replicationFactor)) }}yes{{ end -}}
 {{- end -}}

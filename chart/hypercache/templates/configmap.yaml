@@ -1,4 +1,5 @@
 {{- include "hypercache.defaults" . -}}
+{{- if include "hypercache.listsMembers" . -}}
 {{- $seeds := include "hypercache.seedCount" . | int -}}
 {{- $seedPods := .Values.cluster.seedPods -}}
 {{- if ne $seeds (min .Values.replicaCount $seedPods | int) -}}
@@ -12,7 +13,7 @@ kind: ConfigMap
 metadata:
   name: {{ include "hypercache.fullname" . }}-members
   namespace: {{ .Release.Namespace }}
-  {{- include "hypercache.metadata" (list $) | nindent 2 }}
+  {{- include "hypercache.metadata" (list $ dict (dict "reloader.stakater.com/ignore" "true")) | nindent 2 }}
 data:
   # An autoscaler or kubectl may have added the optional pods.
   members: |
@@ -21,4 +22,5 @@ data:
     {{- end }}
   # The value of cluster.seedPods that the list of seeds was made with. Only the next upgrade reads it.
   seedPods: {{ int $seedPods | quote }}
+{{- end }}
 {{- end }}

@@ -536,6 +536,17 @@ class Chart(unittest.TestCase):
             # An image of 0.8.0 would not start with it.
             self.assertNotIn("HYPERCACHE_MEMBERS_FILE", rendered.variables)
 
+    def test_reloader_ignores_the_list_of_members(self):
+        metadata = template(["--set", "replicaCount=6"]).one("ConfigMap")["metadata"]
+        self.assertEqual({"reloader.stakater.com/ignore": "true"}, metadata.get("annotations"))
+
+    def test_doing_without_the_list_of_members_names_the_risk(self):
+        for value in "cluster.memberList=false", "settings.HYPERCACHE_MEMBERS_FILE=none":
+            for seeds in 5, 6:
+                rendered = template(["--set", f"replicaCount=6,cluster.seedPods={seeds},{value}"])
+                self.assertEqual([], rendered.all("ConfigMap"))
+                self.assertEqual(seeds < 6, "second cluster" in rendered.notes)
+
     def test_of_few_pods_all_are_seeds(self):
         seeds = self.rendered["three nodes, two copies"].variables["HYPERCACHE_SEEDS"]
         self.assertEqual(3, len(seeds.split(",")))
