@@ -9,6 +9,7 @@ use super::records::Records;
 use super::scripts::StoredScripts;
 use crate::clock::{HybridClock, Origin, UnixMs, Version};
 use crate::commands::lease::{LeaseAsk, LeaseToken};
+use crate::commands::{Action, Command, is_second_read};
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
@@ -255,6 +256,30 @@ impl LocalStore {
             self.sample_read(hash, key, now);
         }
         self.shard.get(hash, key, now)
+    }
+
+    /// Reads the key of a command.
+    #[inline]
+    pub fn get_for(&mut self, command: &Command<'_>, now: UnixMs) -> Option<ItemView<'_>> {
+        match &command.action {
+            Action::Query(request) => self.query(command.hash, command.key, request.bytes(), now),
+            _ => self.get(command.hash, command.key, now),
+        }
+    }
+
+    /// Reads the key of a query.
+    pub fn query(
+        &mut self,
+        hash: KeyHash,
+        key: &[u8],
+        request: &[u8],
+        now: UnixMs,
+    ) -> Option<ItemView<'_>> {
+        if !is_second_read(request) {
+            return self.get(hash, key, now);
+        }
+        self.shard.heed_soft_marks(hash, key, now);
+        self.shard.peek(hash, key, now)
     }
 
     #[cold]

@@ -160,7 +160,7 @@ impl Paxos {
         };
         if targets.as_slice() == [env.view.me()] && replica.holds(partition) && is_undisturbed() {
             return Some(match reads {
-                true => found(env.local.get(command.hash, command.key, now)),
+                true => found(env.local.get_for(command, now)),
                 false => change_alone(env, command, now),
             });
         }

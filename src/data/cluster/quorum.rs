@@ -190,7 +190,7 @@ impl Quorum {
             let mut ask = None;
             if let Some(held) = &mut env.operations.batches[place.0] {
                 let command = held.batch.command(place.1);
-                let outcome = found(env.local.get(command.hash, command.key, now));
+                let outcome = found(env.local.get_for(&command, now));
                 ask = held.finish(place.1, outcome, may_ask, env.config.answer_query, now);
             }
             self.complete_or_ask_lease(env, replica, place, ask);

@@ -297,7 +297,7 @@ impl Replica {
             Answer::Refused(Refusal::Behind).encode(reply);
             return 0;
         }
-        let Some(item) = env.local.get(hash, op.key, now) else {
+        let Some(item) = env.local.query(hash, op.key, op.request, now) else {
             self.handle_read(env, hash, op.key, false, now, reply);
             return 0;
         };

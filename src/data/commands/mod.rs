@@ -161,6 +161,16 @@ impl<V> KeyAction<V> {
 /// The request of a query that nobody computes.
 pub const WHOLE: &[u8] = &[u8::MAX];
 
+/// The first byte of the request for a value up to a size, which follows as u64.
+pub const UP_TO: u8 = 2;
+
+/// Whether a query belongs to a command that has read its key before, and so has counted its hit.
+/// Those are the requests with anything after that size.
+#[inline]
+pub fn is_second_read(request: &[u8]) -> bool {
+    matches!(request, [UP_TO, rest @ ..] if rest.len() > size_of::<u64>())
+}
+
 impl Action<'_> {
     /// Reads the whole value, also of a rope.
     pub fn get_whole() -> Self {

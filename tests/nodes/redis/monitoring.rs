@@ -2,7 +2,7 @@
 //! real exporters.
 
 use super::client::{Client, LISTENS, request};
-use crate::support::cluster::until;
+use crate::support::cluster::{Cluster, until};
 use crate::support::files::Folder;
 use crate::support::node::{MEMCACHED, Node};
 
@@ -36,6 +36,47 @@ fn info_counts_the_commands_and_errors_of_all_connections() {
     }
     assert_eq!(field(&mut client, "cmdstat_del"), None);
     assert!(!client.ask("INFO").contains("cmdstat_"), "only on request");
+}
+
+#[test]
+fn set_algebra_counts_one_hit_for_each_set() {
+    let cluster = Cluster::start(2, &[LISTENS, ("HYPERCACHE_REPLICATION", "1")]);
+    let mut clients = [0, 1].map(|node| Client::of(cluster.node(node)));
+    for (key, size) in [("small", 1), ("large", 5000), ("other", 5000)] {
+        let members = String::from_iter((0..size).map(|it| format!(" {it}")));
+        clients[0].send(request(format!("SADD {key}{members}").split(' ')));
+        assert_eq!(clients[0].reply(), size.to_string());
+    }
+    // A core publishes its counters together, so a miss after the request marks that.
+    let hits = |client: &mut Client| {
+        let total = |name| {
+            (0..2)
+                .map(|node| {
+                    field(&mut Client::of(cluster.node(node)), name)
+                        .unwrap()
+                        .parse::<u64>()
+                        .unwrap()
+                })
+                .sum::<u64>()
+        };
+        let misses = total("keyspace_misses");
+        (0..64).for_each(|key| assert_eq!(client.ask(&format!("GET {key}")), "nil"));
+        until("the misses show", || {
+            total("keyspace_misses") >= misses + 64
+        });
+        total("keyspace_hits")
+    };
+    for client in &mut clients {
+        let before = hits(client);
+        for line in [
+            "SINTER small large",
+            "SDIFF large other",
+            "ZINTERCARD 2 large small",
+        ] {
+            assert!(!client.ask(line).starts_with('-'));
+        }
+        assert_eq!(hits(client) - before, 6);
+    }
 }
 
 #[test]

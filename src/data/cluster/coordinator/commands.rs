@@ -273,7 +273,7 @@ impl Coordinator {
         } = self;
         match command.consistency {
             level if replica.answers_alone(env, command.hash, level) => {
-                Some(found(env.local.get(command.hash, command.key, now)))
+                Some(found(env.local.get_for(command, now)))
             }
             Consistency::One => quorum.start_forward(env, replica, command, place, now),
             Consistency::Linearizable => paxos.start_change(env, replica, command, place, now),

@@ -71,7 +71,7 @@ impl Quorum {
             return None;
         }
         if knows(env, replica, command, &work) {
-            return Some(found(env.local.get(command.hash, command.key, now)));
+            return Some(found(env.local.get_for(command, now)));
         }
         Some(unanswered(env))
     }

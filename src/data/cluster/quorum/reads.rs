@@ -88,7 +88,7 @@ impl Quorum {
         let work = collect(env, replica, command, call, env.patience(), now);
         if work.got >= work.needed {
             env.operations.abandon_call();
-            return Some(found(env.local.get(command.hash, command.key, now)));
+            return Some(found(env.local.get_for(command, now)));
         }
         if work.got + work.open < work.needed {
             env.operations.abandon_call();

@@ -109,7 +109,7 @@ async fn read_operands(
     let (copied, searched): (Vec<_>, Vec<_>) = (0..items.len())
         .filter(is_stub)
         .partition(|at| len(at) <= copied_len_max);
-    read_again(keys, Extent::Whole, sources, &copied, &mut items).await?;
+    read_again(keys, Extent::WholeAgain, sources, &copied, &mut items).await?;
     if searched.is_empty() {
         return Ok(items);
     }
@@ -119,7 +119,7 @@ async fn read_operands(
     let bytes = (candidates.bytes() + names.len() * size_of::<u32>()) * searched.len();
     let extent = match bytes <= CANDIDATES_BYTES_MAX.min(keys.moment.value_bytes_max as usize) {
         true => Extent::Members(&names),
-        false => Extent::Whole,
+        false => Extent::WholeAgain,
     };
     read_again(keys, extent, sources, &searched, &mut items).await?;
     Ok(items)

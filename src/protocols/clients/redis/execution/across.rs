@@ -127,6 +127,7 @@ impl Keyspace for OnCluster<'_, '_> {
             let request = match extent {
                 Extent::Type | Extent::Stub => None,
                 Extent::Members(names) => Some(query::members(names, self.read_bytes_max)),
+                Extent::WholeAgain => Some(query::again_up_to(self.read_bytes_max)),
                 Extent::Whole => Some(query::up_to(self.read_bytes_max)),
             };
             // A key that is named again is fetched only once.

@@ -53,6 +53,8 @@ pub enum Extent<'a> {
     /// At least the [`excerpt`] for these names.
     Members(&'a [&'a [u8]]),
     Whole,
+    /// The same after [`Extent::Stub`], which has counted the hit.
+    WholeAgain,
 }
 
 /// The members of a set or a sorted set that have these names, as a flat value in their own order, and how

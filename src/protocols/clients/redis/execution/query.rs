@@ -25,12 +25,11 @@ use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::{self, Read};
 use crate::commands::change::Present;
-use crate::commands::{Action, Command, Found, Outcome};
+use crate::commands::{Action, Command, Found, Outcome, UP_TO};
 use crate::server::pipeline::{Format, Replier};
 use crate::server::{Context, Responses};
 use crate::store::ValueView;
 
-const UP_TO: u8 = 2;
 const START_BYTES: usize = 16 << 10;
 
 /// Reads the key, and replies with what `query` makes of it.
@@ -109,6 +108,11 @@ fn encode(args: Args<'_>, resp: Resp, seed: u64, context: &Context<'_>, out: &mu
 /// The request for a whole value. A rope above `bytes_max` replies with its stub and first elements.
 pub fn up_to(bytes_max: usize) -> Vec<u8> {
     [&[UP_TO][..], &(bytes_max as u64).to_le_bytes()].concat()
+}
+
+/// The same as a [second read](crate::commands::is_second_read).
+pub fn again_up_to(bytes_max: usize) -> Vec<u8> {
+    [up_to(bytes_max), vec![0]].concat()
 }
 
 /// The request for an [`excerpt`] of a rope. The reply is its value, and then the number that it omits, u32.
