@@ -27,6 +27,18 @@ pub struct Profile {
     /// See [`KeyProtocol::must_stay_open`](super::requests::KeyProtocol::must_stay_open).
     pub must_stay_open: Cell<bool>,
     pub closing: Cell<Closing>,
+    reply_use: Cell<ReplyUse>,
+}
+
+/// What its requests tell about a client's use of replies. A later variant overrules an earlier one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ReplyUse {
+    /// It has only sent writes that are of use without their replies, and harmless to repeat.
+    #[default]
+    Unknown,
+    Reads,
+    /// It has asked for a write without a reply.
+    Declines,
 }
 
 /// When a draining node closes a Redis or memcached connection.
@@ -59,7 +71,19 @@ impl Profile {
             pushes: RefCell::default(),
             must_stay_open: Cell::default(),
             closing: Cell::default(),
+            reply_use: Cell::default(),
         }
+    }
+
+    #[inline]
+    pub fn note_reply_use(&self, shown: ReplyUse) {
+        self.reply_use.set(self.reply_use.get().max(shown));
+    }
+
+    /// If not, the client may notice a close only when a write fails.
+    #[inline]
+    pub fn reads_replies(&self) -> bool {
+        self.reply_use.get() == ReplyUse::Reads
     }
 
     pub fn is_subscriber(&self) -> bool {

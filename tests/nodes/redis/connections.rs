@@ -265,6 +265,32 @@ fn a_stopping_node_fails_no_write_of_a_client_that_has_yet_to_read() {
 }
 
 #[test]
+fn a_stopping_node_fails_the_writes_of_a_client_that_reads_no_replies() {
+    let quiet_delete = [&[0x80, 0x14, 0, 1][..], &[0; 7], &[1], &[0; 12], b"k"].concat();
+    for (listener, requests) in [
+        ("memcached", &b"get k\r\ndelete k noreply\r\n"[..]),
+        ("memcached", b"mg k\r\nmd k q\r\n"),
+        ("memcached", b"delete k\r\n"),
+        ("memcached", &quiet_delete),
+        ("redis", b"SET a 1 EX 9\r\nDEL k\r\n"),
+        ("redis", b"CLIENT REPLY OFF\r\nINCR n\r\nDEL k\r\n"),
+    ] {
+        let mut node = Node::start(&[LISTENS, MEMCACHED, ONE_CORE]);
+        assert_eq!(Client::of(&node).ask("SET k v"), "OK");
+        let mut client = node::connect(node.address(listener));
+        client.write_all(requests).unwrap();
+        until("the key is deleted", || {
+            Client::of(&node).ask("GET k") == "nil"
+        });
+        node.signal(libc::SIGTERM);
+        client.read_to_end(&mut Vec::new()).unwrap();
+        let fails = (0..1000).any(|_| client.write_all(requests).is_err());
+        assert!(fails, "{}", requests.escape_ascii());
+        assert!(node.wait().success());
+    }
+}
+
+#[test]
 fn a_draining_node_closes_redis_py_with_a_reply() {
     let node = Node::start(&[LISTENS, ONE_CORE]);
     let mut client = Client::of(&node);

@@ -39,6 +39,9 @@ pub mod stats;
 pub mod style;
 pub mod table;
 
+use std::rc::Rc;
+
+use super::connected::Profile;
 use super::requests::{Handled, KeyProtocol};
 use super::service::KeyService;
 use super::{ClientProtocol, counted, execute, job, update, write_level};
@@ -85,6 +88,7 @@ pub struct Connection {
     last_binary: Binary,
     /// The listing that the first request of the input has begun.
     dump: Option<Dump>,
+    profile: Rc<Profile>,
 }
 
 impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Connection {
@@ -203,6 +207,7 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
             }
         };
         self.has_used_noreply |= parsed.request.wants_no_reply();
+        self.profile.note_reply_use(parsed.request.reply_use());
         self.parser.go_on(parsed.rest);
         match job {
             None => Handled::Done(whole),
@@ -241,7 +246,14 @@ impl Connection {
             is_binary: None,
             last_binary: Binary::default(),
             dump: None,
+            profile: Rc::default(),
         }
+    }
+
+    /// Shows the connection to its core's register through `profile`.
+    #[must_use]
+    pub fn known_as(self, profile: Rc<Profile>) -> Self {
+        Self { profile, ..self }
     }
 
     /// Keeps credentials for later requests if they are valid. Returns as [`KeyService::admit`].

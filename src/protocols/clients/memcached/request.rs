@@ -10,6 +10,7 @@ use super::parse::{Retrieval, VALUE_END};
 use super::style::Style;
 use crate::auth::credentials::CREDENTIALS_BYTES_MAX;
 use crate::auth::{Identity, Scope};
+use crate::clients::connected::ReplyUse;
 use crate::commands::LeaseAsk;
 use crate::namespace::Namespace;
 
@@ -114,6 +115,22 @@ pub enum Request<'a> {
 }
 
 impl Request<'_> {
+    #[inline]
+    pub fn reply_use(&self) -> ReplyUse {
+        match self {
+            _ if self.wants_no_reply() => ReplyUse::Declines,
+            Self::Key(request) => match (request.verb, &request.style) {
+                (Verb::Get, _) => ReplyUse::Reads,
+                (_, Style::Meta(meta)) if meta.is_quiet => ReplyUse::Declines,
+                (Verb::Set | Verb::Delete | Verb::Touch, _) if request.cas.is_none() => {
+                    ReplyUse::Unknown
+                }
+                _ => ReplyUse::Reads,
+            },
+            _ => ReplyUse::Unknown,
+        }
+    }
+
     /// Whether this is a write whose success the client does not wait for.
     pub fn wants_no_reply(&self) -> bool {
         let style = match self {

@@ -30,7 +30,7 @@ use super::{Job, RedisFormat, login, pushing, table, unsupported};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
 use crate::clients::ClientProtocol;
-use crate::clients::connected::Profile;
+use crate::clients::connected::{Profile, ReplyUse};
 use crate::clients::requests::{Handled, KeyProtocol};
 use crate::clients::service::KeyService;
 use crate::commands::order::Order;
@@ -355,6 +355,18 @@ fn asks_for_key_events(command: &Command, args: Args<'_>) -> bool {
     command.name == "config" && args.len() == 4 && key_events::is_named(args.get(2))
 }
 
+/// See [`ReplyUse::Unknown`].
+#[inline]
+fn needs_reply(command: &Command, args: Args<'_>) -> bool {
+    match command.name {
+        // Only a TTL may follow the value.
+        "set" => args.len() != 3 && !matches!((args.len(), args.get(4)), (5, [b'0'..=b'9', ..])),
+        "auth" | "select" | "setex" | "psetex" | "mset" | "del" | "unlink" | "expire"
+        | "pexpire" | "hset" | "hdel" | "sadd" | "srem" => false,
+        _ => true,
+    }
+}
+
 #[cold]
 fn traced(session: &Session, name: &'static str) -> trace::Request {
     let database = session.database.name().parse().ok();
@@ -435,6 +447,9 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         return Ok(Handled::Not(Next::Drain));
     }
     session.last_command = Some(command.name);
+    if !session.profile.reads_replies() && needs_reply(command, args) {
+        session.profile.note_reply_use(ReplyUse::Reads);
+    }
     if session.messaging.is_some()
         && pushing::intercept(command, args, session, &mut pipeline.responses)?
     {

@@ -8,7 +8,8 @@
 //! Each client is sent away once. One that comes back has nowhere else to go, and may stay until the node stops.
 //!
 //! What looks like a pause may be a client that is too busy to read. So a close only ends the node's side, and
-//! [lingers](crate::runtime::Deadlines::linger).
+//! [lingers](crate::runtime::Deadlines::linger). But a client that may not [read replies](Profile::reads_replies) would
+//! write on in vain. Its connection runs what has arrived, and then closes whole, so that its next writes fail.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -49,7 +50,9 @@ impl Candidate {
         let turn = register.deadlines.idle_turn(self.slot);
         let turn = turn.filter(|_| may_close && !self.socket.has_unread_input());
         let has_paused = std::mem::replace(&mut self.idle_at, turn) == turn && turn.is_some();
-        if has_paused {
+        if has_paused && !profile.reads_replies() {
+            self.socket.shutdown_read();
+        } else if has_paused {
             profile.closing.set(Closing::Now);
             register.deadlines.linger(self.slot);
         }
@@ -93,6 +96,9 @@ pub(super) async fn run(register: Rc<Register>) {
 /// Closes the connections that are left when the node stops, each after its next reply or in the shortest pause.
 pub(super) fn finish(register: &Rc<Register>) {
     let mut waiting = candidates(register, |it| it.profile.closing.get() != Closing::Now);
+    // The stop itself ends the reading of the others.
+    waiting.iter().for_each(Candidate::close_after_reply);
+    waiting.retain(|it| it.profile.reads_replies());
     for candidate in &waiting {
         candidate.profile.closing.set(Closing::AfterAnyReply);
         register.deadlines.exempt_from_stop(candidate.slot);

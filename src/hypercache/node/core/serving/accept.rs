@@ -246,7 +246,8 @@ impl Serving {
             }),
             ClientProtocol::Memcached => self.spawn_connection(slot, |serving| {
                 let shared = Rc::clone(&serving.memcached);
-                let protocol = memcached::Connection::new(&shared.limits);
+                let protocol = memcached::Connection::new(&shared.limits)
+                    .known_as(serving.register.profile(&watch));
                 serving.serve_keys(protocol, shared, session, stream, watch)
             }),
         }

@@ -222,7 +222,13 @@ impl<F: Format + 'static> KeyService for Clients<F> {
     #[inline]
     fn closes_after_reply(&self, must_stay_open: bool) -> bool {
         self.profile.must_stay_open.set(must_stay_open);
-        self.profile.closing.get().is_due(must_stay_open) && self.socket.prepare_to_close()
+        let closes =
+            self.profile.closing.get().is_due(must_stay_open) && self.socket.prepare_to_close();
+        if closes && !self.profile.reads_replies() {
+            // Lingering would discard its writes unnoticed.
+            self.socket.shutdown_read();
+        }
+        closes
     }
 
     #[inline]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::tracking;
 use crate::clients::ClientProtocol;
-use crate::clients::connected::{Action, Client, Filter, Query};
+use crate::clients::connected::{Action, Client, Filter, Query, ReplyUse};
 use crate::clients::redis::cluster::Library;
 use crate::clients::redis::execution::{Call, Called, job};
 use crate::clients::redis::login::{CLIENT_NAME_BYTES_MAX, client_name};
@@ -46,7 +46,11 @@ pub fn client(call: Call<'_, '_>) -> Called {
         | (b"ID" | b"GETNAME" | b"SETNAME" | b"SETINFO" | b"INFO" | b"KILL", _) => {
             return Err(call.command.wrong_arity());
         }
-        _ => {
+        (subcommand, _) => {
+            if subcommand == b"REPLY" && args.get(2).eq_ignore_ascii_case(b"OFF") {
+                // The client will not read this error either.
+                profile.note_reply_use(ReplyUse::Declines);
+            }
             return Err(Error::new(
                 "unknown subcommand: CLIENT supports ID, INFO, GETNAME, SETNAME, SETINFO, LIST, KILL, TRACKING, CACHING, TRACKINGINFO and GETREDIR",
             ));
