@@ -144,7 +144,7 @@ impl Admin {
             self.control.ticked().await;
             self.publish();
             let now = Instant::now();
-            history.update(&self.node, now);
+            history.update(&self.node, &self.control.view(), now);
             self.pace.borrow_mut().note(self.partitions_missing(), now);
         }
     }

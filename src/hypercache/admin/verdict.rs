@@ -82,6 +82,10 @@ pub enum Cause<'s> {
     MembersMissing {
         count: usize,
     },
+    /// Starting nodes would take the cluster to have so many members.
+    FoundingSizeDiffers {
+        assumed: u64,
+    },
     /// So many members ask for another replication factor than the cluster has.
     ReplicationPending {
         asked: usize,
@@ -230,6 +234,7 @@ impl<'s> Verdict<'s> {
             )
         });
         let advice = [
+            founding_size,
             critical_zone,
             uneven_zones,
             fixed_partners_in_zones,
@@ -403,6 +408,14 @@ fn refused_credentials(member: &Member) -> impl Iterator<Item = Cause<'_>> {
         ids,
         credential,
     })
+}
+
+/// A node that is no seed counts itself too, so the lowest number is that of the seeds.
+fn founding_size(status: &Status) -> Option<Cause<'_>> {
+    let figures = status.members.iter().flat_map(|member| &member.figures);
+    let sizes = figures.map(|it| it.symptoms.outdated_founding_size);
+    let assumed = sizes.filter(|&it| it > 0).min()?;
+    Some(Cause::FoundingSizeDiffers { assumed })
 }
 
 fn queued_scripts(status: &Status) -> Option<Cause<'_>> {

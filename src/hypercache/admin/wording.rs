@@ -65,6 +65,13 @@ pub fn describe(status: &Status, cause: Cause<'_>) -> String {
         Cause::MembersMissing { count } => {
             format!("only {nodes} of {} nodes are left", nodes + count)
         }
+        Cause::FoundingSizeDiffers { assumed } => format!(
+            "the cluster has {nodes} nodes but starting ones assume {assumed}, so a restart could {}: correct the chart's replicaCount, or else HYPERCACHE_MEMBERS_FILE or the seeds",
+            match assumed < nodes as u64 {
+                true => "form a second cluster that grants the same locks",
+                false => "wait for nodes that are gone",
+            }
+        ),
         Cause::ReplicationPending { asked, count } => format!(
             "HYPERCACHE_REPLICATION={asked} is set on {count} of {nodes} nodes, and takes effect once all have it"
         ),

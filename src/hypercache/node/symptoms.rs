@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::LocalNode;
+use crate::cluster::View;
 use crate::runtime;
 use crate::telemetry::cluster::{ClusterCounts, SharedCounts};
 use crate::telemetry::counters::CoreCounters;
@@ -23,6 +24,9 @@ const LAST_MINUTE: Duration = Duration::from_secs(60);
 
 /// What has happened in this time is still going on.
 const JUST_NOW: Duration = Duration::from_secs(10);
+
+/// Scaling, and a new list of members on its way to a pod, take less than this.
+const SIZE_DIFFERS_HEARTBEATS: u32 = 180;
 
 macro_rules! symptoms {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -68,6 +72,8 @@ symptoms! {
     /// Shares of their limits; 0 without a limit.
     buffers_percent,
     resident_percent,
+    /// The [size that founders assume](crate::settings::Settings::founding_size), if the cluster has long had another.
+    outdated_founding_size,
 }
 
 /// The counters at one moment.
@@ -113,11 +119,12 @@ pub struct History {
     /// Those of the last minute and the one before them, the oldest first.
     readings: VecDeque<(Instant, Reading)>,
     watchdog: Watchdog,
+    size_differs_since: Option<Instant>,
 }
 
 impl History {
     /// Publishes the node's symptoms, if a reading is due.
-    pub fn update(&mut self, node: &LocalNode, now: Instant) {
+    pub fn update(&mut self, node: &LocalNode, view: &View, now: Instant) {
         if (self.readings.back()).is_some_and(|&(at, _)| now < at + READING_INTERVAL) {
             return;
         }
@@ -133,8 +140,26 @@ impl History {
         node.symptoms.publish(Symptoms {
             buffers_percent: percent(buffered, node.buffers.limit() as u64),
             resident_percent,
+            outdated_founding_size: self.outdated_founding_size(node, view, now).unwrap_or(0),
             ..self.add(Reading::of(node), now)
         });
+    }
+
+    fn outdated_founding_size(
+        &mut self,
+        node: &LocalNode,
+        view: &View,
+        now: Instant,
+    ) -> Option<u64> {
+        let since = self.size_differs_since.take().unwrap_or(now);
+        let size = view.members().iter().filter(|it| !it.draining).count();
+        let is_settled = view.joined() && !view.is_rebalancing();
+        let assumed = node
+            .settings
+            .founding_size()
+            .filter(|&it| is_settled && it != size)?;
+        self.size_differs_since = Some(since);
+        (now - since >= node.settings.heartbeat * SIZE_DIFFERS_HEARTBEATS).then_some(assumed as u64)
     }
 
     fn add(&mut self, reading: Reading, now: Instant) -> Symptoms {

@@ -31,6 +31,7 @@ mod names;
 pub mod oidc;
 pub mod policy;
 pub mod secret;
+pub mod text_file;
 pub mod token_file;
 
 pub use authenticator::{Authenticator, Caller, Check, Decision, Login, Outcome, Refusal};

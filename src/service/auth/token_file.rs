@@ -1,6 +1,7 @@
 //! The token file: one token per line, with `#` comments.
 
 use super::mistakes::TokenMistake;
+use super::text_file;
 
 const TOKENS_MAX: usize = 64;
 
@@ -12,16 +13,12 @@ const TOKENS_MAX: usize = 64;
 pub fn parse(text: &str, warnings: &mut Vec<String>) -> Result<Vec<String>, String> {
     let mut tokens = Vec::new();
     let mut ignored = None;
-    // A lone CR ends a line too.
-    let lines = text.lines().flat_map(|line| line.split('\r'));
-    for (number, line) in (1..).zip(lines) {
-        let mut words = line.split_whitespace();
-        let is_token = |word: &&str| !word.starts_with('#');
-        let Some(token) = words.next().filter(is_token) else {
+    for (number, mut words) in text_file::lines(text) {
+        let Some(token) = words.next() else {
             continue;
         };
         let is_visible = token.bytes().all(|byte| byte.is_ascii_graphic());
-        if !is_visible || words.next().filter(is_token).is_some() {
+        if !is_visible || words.next().is_some() {
             return Err(format!(
                 "line {number}: expected one token of visible ASCII characters without spaces, \
                  or a comment that starts with #"

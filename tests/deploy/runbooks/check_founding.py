@@ -1,5 +1,6 @@
 """Nodes that wait for most of those that HYPERCACHE_MEMBERS_FILE lists, and the cures that `status` names."""
 
+import re
 import subprocess
 
 from nodes import MANAGEMENT, PEERS, listens
@@ -46,6 +47,25 @@ class Founding(Runbook):
         site.ask(1, "POST", "/cluster/recover?lost=n4", status=409)
         site.ask(1, "POST", "/cluster/recover?lost=n4,n5,n6")
         self.expect_one_cluster(site)
+
+    def test_status_warns_until_the_list_has_the_size_of_the_cluster(self) -> None:
+        site = Site(self.work, members_file=self.work / "members", heartbeat="50ms")
+        self.addCleanup(site.__exit__)
+        self.list_nodes(site, 3)
+        for number in 1, 2, 3, 4:
+            site.start(number)
+        until("n1 listens", lambda: listens(site.address(1, MANAGEMENT)))
+        until("status warns", lambda: re.match("healthy: .* has 4 nodes but starting ones assume 3, .* second cluster", site.status()))
+        self.list_nodes(site, 5)
+        until("status warns", lambda: "assume 5, so a restart could wait" in site.status())
+        self.list_nodes(site, 4)
+        until("the warning ends", lambda: re.match("healthy: (?!.*assume)", site.status()))
+
+    def test_a_file_from_any_editor_passes_the_check(self) -> None:
+        path = self.work / "members"
+        for encoding in "utf-8", "utf-8-sig", "utf-16":
+            path.write_bytes("# nodes\ra@b:1 # first\r\n\tc@d:1\toptional #later\n".encode(encoding))
+            subprocess.run([NODE, "--check-config", "--members-file", path], env={}, capture_output=True, check=True)
 
     def test_a_bad_file_fails_the_check(self) -> None:
         path = self.work / "members"

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::Security;
 use crate::auth::mistakes::{TokenMistake, is_surely_path};
 use crate::auth::secret::MacKey;
+use crate::auth::text_file;
 use crate::auth::{Policy, oidc, token_file};
 use crate::node::access::ListenerKind;
 use crate::peers::dialer::{PeerAuth, TlsAuth};
@@ -41,18 +42,8 @@ impl Files {
         tls.files().all(is_same).then_some(security)
     }
 
-    /// Decodes a text file. Windows tools start it with a byte order mark, or write UTF-16.
     fn text(&self, file: &NamedFile) -> Result<String, String> {
-        let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-            let (pairs, _) = bytes.as_chunks();
-            String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok()
-        };
-        let text = match self.of(file) {
-            [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
-            [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
-            [0xEF, 0xBB, 0xBF, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
-        };
-        text.ok_or_else(|| format!("{file}: expected UTF-8"))
+        text_file::decode(self.of(file)).map_err(|why| format!("{file}: {why}"))
     }
 
     /// The tokens of a file, or else the one that is the value of `variable`.
