@@ -57,6 +57,7 @@ use crate::server::routes as endpoints;
 use crate::server::{self, ApiError, Calendar, Context, Pipeline, ResponseWriter, checks};
 use crate::telemetry::cluster::{ClusterCounts, SharedCounts};
 use crate::telemetry::prometheus::{self, Format};
+use crate::telemetry::refusals;
 use crate::telemetry::snapshot::{NodeState, Snapshot, Sources};
 use crate::telemetry::usage::StoreUsage;
 use crate::tls::{self, Handshakes};
@@ -269,6 +270,7 @@ impl Admin {
                     "memory_limit_bytes": snapshot.memory().items.get(),
                     "evicted_for_copies": snapshot.sum(|core| core.evicted_for_copies.get()),
                     "symptoms": self.node.symptoms.read(),
+                    "refusals": refusals::occurred(false),
                     "stats": self.core_stats(&snapshot),
                     "metrics": DistMetrics(&snapshot),
                     "rebalance": self.rebalance(),
@@ -278,6 +280,7 @@ impl Admin {
             Topic::Debug => json!({
                 "node": node,
                 "usage": self.top().await.ok()?,
+                "refusals": refusals::occurred(true),
                 "slow_requests": stats::slow_requests(&self.node.counters),
             }),
         })
@@ -437,11 +440,16 @@ impl Admin {
         Ok(())
     }
 
-    async fn status(&self) -> Result<Value, ApiError> {
+    async fn status(&self, session: &Session) -> Result<Value, ApiError> {
         let all = self
             .reports
             .collect(&self.control, &self.node.settings, Topic::Figures);
-        Ok(json!(status::Status::of(&all.await)?))
+        let mut status = status::Status::of(&all.await)?;
+        let caller = session.caller().identity();
+        if !caller.is_some_and(|it| it.scopes.contains(Scope::Admin)) {
+            status.hide_clients();
+        }
+        Ok(json!(status))
     }
 
     /// Clears everything, or one namespace.
@@ -510,7 +518,7 @@ impl Service for Admin {
                 state.session.log_flush("management", state.from, namespace);
                 self.clear(namespace).await
             }
-            Job::Status => self.status().await,
+            Job::Status => self.status(&state.session).await,
             Job::Reports(topic) => self.all_reports(topic, &state.session).await,
             Job::Inspect(request) => self.inspect(&request).await,
             Job::HotKeys => self.cores.hot_keys().await,

@@ -1,11 +1,15 @@
 //! `/cluster/status`: every member with its figures.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::node::figures::Figures;
 use crate::server::ApiError;
 use crate::telemetry::peers::PeerCounts;
+use crate::telemetry::refusals::RefusalUsage;
 
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
@@ -34,6 +38,8 @@ pub struct Status {
     /// Partitions with too many dead owners for a quorum.
     pub partitions_without_quorum: usize,
     pub members: Vec<Member>,
+    /// The sums of all members.
+    pub refusals: Vec<RefusalUsage>,
 }
 
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -81,6 +87,37 @@ impl Status {
             let figures = Figures::deserialize(&entry["report"]).ok();
             member.figures = figures.filter(|_| !member.silent);
         }
+        status.refusals = status.sum_refusals();
         Ok(status)
+    }
+
+    /// The cure and the client are those of the member that has refused most in the last minute.
+    fn sum_refusals(&self) -> Vec<RefusalUsage> {
+        let figures = self.members.iter().flat_map(|member| &member.figures);
+        let mut rows = Vec::from_iter(figures.flat_map(|it| &it.refusals));
+        rows.sort_by_key(|it| (&it.reason, Reverse(it.last_minute)));
+        let sum = |rows: &[&RefusalUsage]| {
+            let commands = BTreeSet::from_iter(rows.iter().flat_map(|it| &it.commands));
+            RefusalUsage {
+                commands: commands.into_iter().cloned().collect(),
+                count: rows.iter().map(|it| it.count).sum(),
+                last_minute: rows.iter().map(|it| it.last_minute).sum(),
+                client: rows.iter().find_map(|it| it.client.clone()),
+                ..rows[0].clone()
+            }
+        };
+        rows.chunk_by(|one, next| one.reason == next.reason)
+            .map(sum)
+            .collect()
+    }
+
+    pub(super) fn hide_clients(&mut self) {
+        let figures = self.members.iter_mut().flat_map(|it| &mut it.figures);
+        for row in figures
+            .flat_map(|it| &mut it.refusals)
+            .chain(&mut self.refusals)
+        {
+            row.client = None;
+        }
     }
 }

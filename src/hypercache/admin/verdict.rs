@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use super::status::{Member, Status};
 use crate::node::symptoms::Symptoms;
+use crate::telemetry::refusals::Refusal;
 
 /// Fewer scripts that have waited are not worth another setting.
 const QUEUED_SCRIPTS_MIN: u64 = 1000;
@@ -146,7 +147,7 @@ pub enum Cause<'s> {
         id: &'s str,
         percent: u64,
     },
-    /// This and the next four count what has happened on all members in the last minute.
+    /// This and the next five count what has happened on all members in the last minute.
     QuorumFailures {
         count: u64,
     },
@@ -160,6 +161,13 @@ pub enum Cause<'s> {
         count: u64,
     },
     CollectionWritesRefused {
+        count: u64,
+    },
+    /// Any other [`Refusal`].
+    RequestsRefused {
+        reason: &'s str,
+        what: &'s str,
+        cure: &'s str,
         count: u64,
     },
     /// Writes for members that cannot be reached are piling up.
@@ -244,7 +252,8 @@ impl<'s> Verdict<'s> {
             queued_scripts,
         ];
         let misplaced = status.misplaced.iter().map(|id| Cause::Misplaced { id });
-        let advice = permissive_modes(status)
+        let advice = refused_requests(status)
+            .chain(permissive_modes(status))
             .chain(status.members.iter().flat_map(refused_credentials))
             .chain(disagreements(status))
             .chain(misplaced)
@@ -365,6 +374,18 @@ fn failures(status: &Status) -> [Option<Reason<'_>>; 7] {
         )
         .filter(|_| all_alive),
     ]
+}
+
+/// The limit of collections has its own cause, which earlier releases report too.
+fn refused_requests(status: &Status) -> impl Iterator<Item = Cause<'_>> {
+    let recent = status.refusals.iter().filter(|it| it.last_minute > 0);
+    let others = recent.filter(|it| it.reason != Refusal::CollectionLimit.name());
+    others.map(|it| Cause::RequestsRefused {
+        reason: &it.reason,
+        what: &it.what,
+        cure: &it.cure,
+        count: it.last_minute,
+    })
 }
 
 fn disagreements(status: &Status) -> impl Iterator<Item = Cause<'_>> {

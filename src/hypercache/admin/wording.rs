@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::status::Status;
 use super::verdict::{Cause, Verdict};
 use crate::duration::GoText;
+use crate::telemetry::refusals::Refusal;
 
 /// The verdict, with a `text` in each reason.
 pub fn verdict_json(status: &Status) -> Value {
@@ -141,8 +142,19 @@ pub fn describe(status: &Status, cause: Cause<'_>) -> String {
             counted(count, "message was", "messages were")
         ),
         Cause::CollectionWritesRefused { count } => format!(
-            "{} refused in the last minute because a collection would exceed HYPERCACHE_COLLECTION_LIMIT: `hypercache top` names the largest keys",
-            counted(count, "write was", "writes were")
+            "{} refused in the last minute because a collection would exceed HYPERCACHE_COLLECTION_LIMIT: `hypercache top` names the largest keys{}",
+            counted(count, "write was", "writes were"),
+            senders(status, Refusal::CollectionLimit.name())
+        ),
+        Cause::RequestsRefused {
+            reason,
+            what,
+            cure,
+            count,
+        } => format!(
+            "{} refused in the last minute for {what}{}: {cure}",
+            counted(count, "request was", "requests were"),
+            senders(status, reason)
         ),
         Cause::HintsQueued { count } => counted(
             count,
@@ -157,6 +169,19 @@ pub fn describe(status: &Status, cause: Cause<'_>) -> String {
                 "requests between nodes have"
             )
         ),
+    }
+}
+
+/// The commands and a client of a refusal in parentheses, as far as they are known.
+fn senders(status: &Status, reason: &str) -> String {
+    let mut parts = Vec::new();
+    if let Some(row) = status.refusals.iter().find(|it| it.reason == reason) {
+        parts.extend(row.commands.iter().map(|it| it.to_uppercase()));
+        parts.extend(row.client.iter().map(|it| format!("last from {it}")));
+    }
+    match parts.is_empty() {
+        true => String::new(),
+        false => format!(" ({})", parts.join(", ")),
     }
 }
 

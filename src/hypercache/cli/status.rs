@@ -60,6 +60,7 @@ pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
             "verdict": word,
             "problems": problems,
             "notes": notes,
+            "refusals": status.refusals,
             "node": status.node,
             "replication": status.replication,
             "members": Vec::from_iter(members.iter().map(|it| member_json(&status, it))),

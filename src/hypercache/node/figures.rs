@@ -10,6 +10,7 @@ use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::histogram::Counts;
 use crate::telemetry::latency::{Operation, Via};
 use crate::telemetry::peers::PeerCounts;
+use crate::telemetry::refusals::{self, RefusalUsage};
 use crate::telemetry::usage::StoreUsage;
 use crate::telemetry::{hung_cores, protocols};
 
@@ -78,6 +79,7 @@ pub struct Figures {
     /// Scripts that have waited for requests on other keys.
     pub queued_scripts: u64,
     pub symptoms: Symptoms,
+    pub refusals: Vec<RefusalUsage>,
     /// The network to each of its peers, by ID.
     pub peers: BTreeMap<String, PeerCounts>,
 }
@@ -117,6 +119,7 @@ impl Figures {
             hung_core: hung_cores::first(),
             queued_scripts: protocols::queued_scripts(),
             symptoms: node.symptoms.read(),
+            refusals: refusals::occurred(true),
             peers: node.peer_counts.read_without_waiting(),
         }
     }

@@ -85,7 +85,7 @@ struct Reading {
     hints_kept: u64,
     bootstrap_timeouts: u64,
     versions_refused: u64,
-    collection_writes_refused: u64,
+    refusals: [u64; Refusal::ALL.len()],
     peer_failures: u64,
     partitions_missing: u64,
 }
@@ -101,7 +101,7 @@ impl Reading {
             hints_kept: sum(|it| it.hints_kept),
             bootstrap_timeouts: sum(|it| it.sync.bootstrap_timeouts),
             versions_refused: sum(|it| it.coordinator.versions_refused),
-            collection_writes_refused: Refusal::CollectionLimit.count(),
+            refusals: Refusal::ALL.map(Refusal::count),
             peer_failures: sum(|it| it.coordinator.peer_failures),
             partitions_missing: sum(|it| it.partitions_missing),
         }
@@ -167,17 +167,25 @@ impl History {
         while (self.readings.get(1)).is_some_and(|&(at, _)| at + LAST_MINUTE <= now) {
             self.readings.pop_front();
         }
-        let growth = |period: Duration, read: fn(&Reading) -> u64| {
-            let before = self.readings.iter().rfind(|&&(at, _)| at + period <= now);
-            read(&reading).saturating_sub(before.map_or(0, |(_, then)| read(then)))
+        let before = |period: Duration| {
+            let found = self.readings.iter().rfind(|&&(at, _)| at + period <= now);
+            found.map(|it| it.1).unwrap_or_default()
         };
+        let growth = |period, read: fn(&Reading) -> u64| {
+            read(&reading).saturating_sub(read(&before(period)))
+        };
+        let refused =
+            |it: Refusal| reading.refusals[it as usize] - before(LAST_MINUTE).refusals[it as usize];
+        for refusal in Refusal::ALL {
+            refusal.set_last_minute(refused(refusal));
+        }
         let hints_grow = growth(LAST_MINUTE, |it| it.hints_kept) > 0;
         Symptoms {
             quorum_failures: growth(LAST_MINUTE, |it| it.quorum_failures),
             hints_dropped: growth(LAST_MINUTE, |it| it.hints_dropped),
             bootstrap_timeouts: growth(LAST_MINUTE, |it| it.bootstrap_timeouts),
             versions_refused: growth(LAST_MINUTE, |it| it.versions_refused),
-            collection_writes_refused: growth(LAST_MINUTE, |it| it.collection_writes_refused),
+            collection_writes_refused: refused(Refusal::CollectionLimit),
             requests_now: growth(JUST_NOW, |it| it.requests),
             quorum_failures_now: growth(JUST_NOW, |it| it.quorum_failures),
             peer_failures_now: growth(JUST_NOW, |it| it.peer_failures),

@@ -72,7 +72,7 @@ impl Report {
             node: node.settings.node_id.clone(),
             namespaces: namespaces.collect(),
             commands: commands::requested(&node.counters, command_names()),
-            refusals: refusals::occurred(command_names()),
+            refusals: refusals::occurred(false),
             hit_ratio_curve: Curve {
                 reads: usage.curve.reads as u64,
                 sampled_keys: usage.sampled_keys,

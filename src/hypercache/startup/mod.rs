@@ -26,14 +26,16 @@ mod threads;
 use std::process::ExitCode;
 use std::sync::{Arc, mpsc};
 
+use crate::clients::counted::command_names;
 use crate::cluster::invalidation::Ledger;
 use crate::cluster::view::{Placements, Views};
 use crate::hash::CoreCount;
 use crate::node::LocalNode;
 use crate::node::security::{Loader, Watcher};
 use crate::runtime;
-use crate::settings::Settings;
+use crate::settings::{Scripts, Settings};
 use crate::telemetry::otlp::Exporter;
+use crate::telemetry::refusals;
 use memory::Memory;
 use snapshot::Snapshot;
 use sockets::Sockets;
@@ -65,6 +67,12 @@ pub fn check(settings: &Settings) -> Result<Vec<String>, StartError> {
 /// Runs a node until it is told to stop. If it fails to start, nothing was served.
 pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
     settings.placement.choose();
+    refusals::Setup {
+        commands: command_names(),
+        has_single_key_scripts: settings.scripts == Scripts::SingleKey,
+        has_multi_key_scripts: settings.scripts == Scripts::MultiKey,
+    }
+    .install();
     let (events, inbox) = mpsc::channel();
     threads::listen_for_signals(events.clone())?;
     let credentials = Loader::load(&settings)?;

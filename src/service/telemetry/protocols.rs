@@ -101,6 +101,14 @@ impl Events {
         self.pending.push(Pending::Event(event));
     }
 
+    /// The command whose error is being written, whether or not it has run.
+    pub fn command(&self) -> CommandIndex {
+        match (self.running, self.pending.last()) {
+            (CommandIndex::NONE, Some(&Pending::Refused(command))) => command,
+            (running, _) => running,
+        }
+    }
+
     /// Counts an error of the running command, unless it has one already.
     #[cold]
     pub fn fail(&mut self) {

@@ -3,13 +3,19 @@
 //! Applications often take any error of their cache for a miss, so the operator has to be told.
 //! Reasons and command names come from fixed lists: nothing that a client sends reaches a label or
 //! the log.
+//!
+//! A request counts once, although its change may be decided several times. So it is [reported](Refusal::report)
+//! when its reply is written, and the connection's task then [names its client](attribute) before it yields.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, OnceLock};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::commands::{COMMANDS_MAX, CommandIndex, CommandNames};
 use super::metric::{Point, label};
+use crate::hash::Placement;
 
 named_enum! {
     /// Why a request was refused. [`Refusal::explained`] has the words.
@@ -41,6 +47,69 @@ const NO_SETTING: &str = "none";
 static COUNTS: [[AtomicU64; COMMANDS_MAX + 1]; Refusal::ALL.len()] =
     [const { [const { AtomicU64::new(0) }; COMMANDS_MAX + 1] }; Refusal::ALL.len()];
 
+/// By reason.
+static LAST_MINUTE: [AtomicU64; Refusal::ALL.len()] = [const { AtomicU64::new(0) }; _];
+
+/// The latest client of each reason. No core waits: whoever finds one in use does without it.
+static CLIENTS: [Mutex<Option<String>>; Refusal::ALL.len()] = [const { Mutex::new(None) }; _];
+
+/// The seeds of the latest scripts that have caught a refusal.
+static CAUGHT_BY: [AtomicU64; 4096] = [const { AtomicU64::new(0) }; _];
+
+thread_local! {
+    /// A bit for each reason that the running task has reported.
+    static UNATTRIBUTED: Cell<u32> = const { Cell::new(0) };
+}
+
+/// What the reports need to know of the node.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Setup {
+    pub commands: &'static CommandNames,
+    pub has_single_key_scripts: bool,
+    pub has_multi_key_scripts: bool,
+}
+
+static SETUP: OnceLock<Setup> = OnceLock::new();
+
+impl Setup {
+    /// Only the first call counts.
+    pub fn install(self) {
+        let _ = SETUP.set(self);
+    }
+
+    fn get() -> Self {
+        SETUP.get().copied().unwrap_or_default()
+    }
+}
+
+/// The Redis command with this name.
+pub fn command_named(name: &str) -> CommandIndex {
+    let named = Setup::get().commands.iter().filter(|it| it.1 == name);
+    named
+        .map(|it| it.0)
+        .min_by_key(|it| it.get())
+        .unwrap_or_default()
+}
+
+/// Names the client of the refusals that the running task has reported.
+#[inline]
+pub fn attribute(client: impl FnOnce() -> Option<String>) {
+    if UNATTRIBUTED.get() != 0 {
+        set_client(UNATTRIBUTED.take(), client());
+    }
+}
+
+#[cold]
+fn set_client(reasons: u32, client: Option<String>) {
+    for (reason, latest) in CLIENTS.iter().enumerate() {
+        if reasons & 1 << reason != 0
+            && let Ok(mut latest) = latest.try_lock()
+        {
+            latest.clone_from(&client);
+        }
+    }
+}
+
 impl Refusal {
     /// What was refused, and the setting that would allow it.
     #[rustfmt::skip]
@@ -65,20 +134,72 @@ impl Refusal {
         }
     }
 
-    /// Counts a refusal, and logs the first one for each reason and command.
+    /// The setting that would allow it, unless the node has that already.
+    fn missing_setting(self) -> Option<&'static str> {
+        match self {
+            Self::WatchedKeys if Placement::chosen() == Placement::Slots => None,
+            Self::ScriptKeys if Setup::get().has_multi_key_scripts => None,
+            _ => self.explained().1,
+        }
+    }
+
+    /// What to do about it under the node's settings.
+    fn cure(self) -> String {
+        let tag = match Placement::chosen() {
+            Placement::Slots => "give the keys one {hash tag}",
+            Placement::Hash => {
+                "give the keys one {hash tag} in a cluster with HYPERCACHE_PLACEMENT=slots"
+            }
+        };
+        match (self, self.missing_setting()) {
+            (Self::ScriptKeys, _) if Setup::get().has_single_key_scripts => {
+                format!("set HYPERCACHE_SCRIPTS=auto and {tag}")
+            }
+            (Self::ScriptKeys, Some(setting)) => {
+                format!("{tag}, or set {setting}, which is not atomic")
+            }
+            (Self::ScriptKeys | Self::ScriptPartial | Self::WatchedKeys, _) => tag.to_owned(),
+            (Self::TrackingMode, _) => "use RESP3 or REDIRECT".to_owned(),
+            (Self::ScriptsOff, Some(setting)) => format!("set {setting}=auto"),
+            (Self::KeyspaceEvents, Some(setting)) => format!("set {setting}"),
+            (Self::ForbiddenWrite, Some(setting)) => format!("grant the scope in {setting}"),
+            (_, Some(limit)) => format!("raise {limit}"),
+            (_, None) => "turn that feature of the application off, or keep it on Redis".to_owned(),
+        }
+    }
+
+    /// Counts a refusal whose reply is being written.
     #[cold]
-    pub fn report(self, command: Option<(CommandIndex, &'static str)>) {
-        let column = command.map_or(COMMANDS_MAX, |(index, _)| index.get());
-        if COUNTS[self as usize][column].fetch_add(1, Relaxed) == 0 {
-            let (what, setting) = self.explained();
+    pub fn report(self, command: CommandIndex) {
+        UNATTRIBUTED.set(UNATTRIBUTED.get() | 1 << self as u32);
+        self.add(command);
+    }
+
+    /// Counts a refusal that a script has caught, once for all runs with this seed.
+    #[cold]
+    pub fn report_caught(self, command: CommandIndex, seed: u64) {
+        if CAUGHT_BY[seed as usize % CAUGHT_BY.len()].swap(seed, Relaxed) != seed {
+            self.add(command);
+        }
+    }
+
+    /// Logs the first refusal for each reason and command.
+    fn add(self, command: CommandIndex) {
+        if COUNTS[self as usize][command.get().min(COMMANDS_MAX)].fetch_add(1, Relaxed) == 0 {
+            let named = Setup::get().commands.iter().find(|it| it.0 == command);
             tracing::warn!(
                 reason = self.name(),
-                what,
-                command = command.map(|(_, name)| name),
-                setting = setting.unwrap_or(NO_SETTING),
+                what = self.explained().0,
+                command = named.map(|(_, name)| name),
+                setting = self.missing_setting().unwrap_or(NO_SETTING),
+                cure = self.cure(),
                 "a Redis request was refused, and its application may hide that"
             );
         }
+    }
+
+    pub fn set_last_minute(self, count: u64) {
+        LAST_MINUTE[self as usize].store(count, Relaxed);
     }
 
     /// How often it has occurred since the node started.
@@ -98,29 +219,37 @@ pub(super) fn points() -> Vec<Point> {
     Refusal::ALL.map(point).into()
 }
 
-/// The refusals for one reason since the node started.
-#[derive(Debug, Serialize)]
+/// The refusals for one reason since the node started. Nodes exchange this as JSON, so fields can be added.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
 pub struct RefusalUsage {
-    reason: &'static str,
-    what: &'static str,
-    setting: Option<&'static str>,
-    /// Empty for the reasons that do not depend on the command.
-    commands: Vec<&'static str>,
-    count: u64,
+    pub reason: String,
+    pub what: String,
+    pub setting: Option<String>,
+    pub cure: String,
+    pub commands: Vec<String>,
+    pub count: u64,
+    pub last_minute: u64,
+    /// Only the admin scope may see it.
+    pub client: Option<String>,
 }
 
 /// The reasons that have occurred.
-pub fn occurred(names: &CommandNames) -> Vec<RefusalUsage> {
+pub fn occurred(with_clients: bool) -> Vec<RefusalUsage> {
     let usage = |refusal: Refusal| {
         let count = Some(refusal.count()).filter(|&count| count > 0)?;
-        let (counts, (what, setting)) = (&COUNTS[refusal as usize], refusal.explained());
-        let refused = (names.iter()).filter(|(index, _)| counts[index.get()].load(Relaxed) > 0);
+        let (counts, names) = (&COUNTS[refusal as usize], Setup::get().commands.iter());
+        let refused = names.filter(|(index, _)| counts[index.get()].load(Relaxed) > 0);
+        let client = || CLIENTS[refusal as usize].try_lock().ok()?.clone();
         Some(RefusalUsage {
-            reason: refusal.name(),
-            what,
-            setting,
-            commands: refused.map(|&(_, name)| name).collect(),
+            reason: refusal.name().to_owned(),
+            what: refusal.explained().0.to_owned(),
+            setting: refusal.missing_setting().map(str::to_owned),
+            cure: refusal.cure(),
+            commands: refused.map(|&(_, name)| name.to_owned()).collect(),
             count,
+            last_minute: LAST_MINUTE[refusal as usize].load(Relaxed),
+            client: with_clients.then(client).flatten(),
         })
     };
     Refusal::ALL.into_iter().filter_map(usage).collect()

@@ -135,6 +135,8 @@ def shows_what_was_refused(page, cluster):
             redis("EVAL", "return redis.pcall('mget', KEYS[1], KEYS[2])", "2", "a", "b")
     expect(cell(page, table, "script_keys", "Total")).to_have_text("2")
     expect(cell(page, table, "script_keys", "Allowed by")).to_have_text("HYPERCACHE_SCRIPTS=multi-key")
+    expect(cell(page, table, "script_keys", "Cure")).to_contain_text("one {hash tag}")
+    expect(cell(page, table, "script_keys", "Client")).to_contain_text("127.")
 
 
 def shows_the_use_of_quotas(page):

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::client::{Client, LISTENS, request};
+use crate::support::cluster::Cluster;
 use crate::support::eventually;
 use crate::support::files::Folder;
 use crate::support::node::Node;
@@ -118,9 +119,122 @@ fn the_verdict_notes_writes_to_a_full_collection_and_leads_to_its_key() {
     assert_eq!(
         verdict["reasons"][0]["text"],
         "3 writes were refused in the last minute because a collection would exceed \
-         HYPERCACHE_COLLECTION_LIMIT: `hypercache top` names the largest keys"
+         HYPERCACHE_COLLECTION_LIMIT: `hypercache top` names the largest keys (SADD)"
     );
     assert_eq!(report("/debug/usage")["largest_keys"][0]["key"], "index");
+}
+
+#[test]
+fn a_cluster_counts_a_refusal_once_and_names_its_client() {
+    let cluster = Cluster::start(
+        4,
+        &[
+            LISTENS,
+            ("HYPERCACHE_PLACEMENT", "slots"),
+            ("HYPERCACHE_VALUE_LIMIT", "32KiB"),
+        ],
+    );
+    let mut clients = Vec::from_iter((0..4).map(|node| Client::of(cluster.node(node))));
+    clients[0].send(request(["SADD", "{a}", &"a".repeat(32_700)]));
+    assert_eq!(clients[0].reply(), "1");
+    clients[0].send(request(["SET", "text", &"a".repeat(32_700)]));
+    assert_eq!(clients[0].reply(), "OK");
+    let add = format!("SADD {{a}} {}", "b".repeat(100));
+    let script = |before: &str| {
+        format!(r#"EVAL "{before}('sadd', KEYS[1], string.rep('b', 100))" 2 {{a}} {{a}}b"#)
+    };
+    let cases = [
+        ("collection_limit", &[&*add][..]),
+        (
+            "collection_limit",
+            &["MULTI", &add, &add.replace("SADD", "SREM"), "EXEC"],
+        ),
+        ("collection_limit", &["MULTI", "INCR {a}b", &add, "EXEC"]),
+        ("collection_limit", &[&script("redis.call")]),
+        (
+            "collection_limit",
+            &[&script("redis.call('get', KEYS[2]) redis.call")],
+        ),
+        ("collection_limit", &[&script("redis.pcall")]),
+        ("value_limit", &["SETRANGE text 40000 x"]),
+        ("value_limit", &[&add.replace("SADD {a}", "APPEND text")]),
+        ("watched_keys", &["WATCH a b", "UNWATCH"]),
+        ("unsupported_command", &["BLPOP jobs 0"]),
+    ];
+    let total = || {
+        (0..4)
+            .map(|it| cluster.node(it).metric("redis_refusals_total"))
+            .sum::<u64>()
+    };
+    for (node, client) in clients.iter_mut().enumerate() {
+        for (case, (reason, requests)) in cases.iter().enumerate() {
+            let (before, name) = (total(), format!(" case-{case}"));
+            client.ask(&format!("CLIENT SETNAME{name}"));
+            let replies = Vec::from_iter(requests.iter().map(|it| client.ask(it)));
+            assert_eq!(total() - before, 1, "{requests:?}: {replies:?}");
+            let status = cluster
+                .connect_management(node)
+                .get("/cluster/status")
+                .json();
+            let mut rows = status["members"][node]["figures"]["refusals"]
+                .as_array()
+                .unwrap()
+                .iter();
+            let row = rows.find(|row| row["reason"] == *reason).unwrap();
+            // A refusal that a script catches never reaches the connection.
+            assert_eq!(
+                row["client"].as_str().unwrap().ends_with(&name),
+                replies != ["nil"],
+                "{requests:?}: {row}"
+            );
+        }
+    }
+    let note = "4 requests were refused in the last minute for a transaction with WATCH on keys that \
+                share no hash tag (WATCH): give the keys one {hash tag}";
+    eventually(
+        || cluster.connect_management(0).get("/cluster/stats").json()["verdict"].take(),
+        |it| {
+            it["health"] == "healthy"
+                && it["reasons"]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .any(|it| it["text"] == note)
+        },
+    );
+    assert!(
+        cluster
+            .node(0)
+            .has_logged_soon(r#""command":"watch","setting":"none""#)
+    );
+}
+
+#[test]
+fn only_an_admin_sees_the_client_of_a_refusal() {
+    let folder = Folder::new();
+    let policy =
+        "tokens: [{id: r, token: r, scopes: [read]}, {id: a, token: a, scopes: [read, admin]}]";
+    let node = Node::start(&[
+        LISTENS,
+        (
+            "HYPERCACHE_AUTH_CONFIG",
+            &folder.file("policy.yaml", policy),
+        ),
+    ]);
+    let mut client = Client::of(&node);
+    for line in ["AUTH r", "CLIENT SETNAME checkout", "XLEN a"] {
+        client.ask(line);
+    }
+    let shows = |route, token| {
+        node.connect_management()
+            .get_as(route, token)
+            .text()
+            .contains("checkout")
+    };
+    assert!(shows("/cluster/status", "a"));
+    for route in ["/cluster/status", "/cluster/stats", "/stats/usage"] {
+        assert!(!shows(route, "r"), "{route}");
+    }
 }
 
 #[test]
@@ -145,6 +259,8 @@ fn probes_typos_and_allowed_scripts_do_not_count() {
         "CONFIG SET timeout 0",
         "LATENCY LATEST",
         "MODULE LIST",
+        "JSON.GET",
+        "FT._LIST",
         "COMMANDLOG LEN slow",
         "EVALSHA 0000000000000000000000000000000000000000 0",
         "GTE a",
@@ -187,7 +303,7 @@ fn a_refusal_is_logged_once_with_its_setting_and_nothing_that_the_client_sent() 
     let mut client = Client::of(&node);
     for round in 0..20 {
         client.ask(&format!("XADD secret{round} * secret secret"));
-        client.ask(&format!("FT.secret{round}"));
+        client.ask(&format!("FT.secret{round} secret"));
         client.ask(&format!(r#"EVAL "redis.pcall('secret{round}')" 0"#));
     }
     client.ask(r#"EVAL "redis.call('mget', KEYS[1], KEYS[2]) -- secret" 2 secret1 secret2"#);

@@ -28,7 +28,7 @@ interface Cluster<R> {
 
 type Health = "healthy" | "rebalancing" | "draining" | "degraded" | "joining" | "critical";
 /** `id` and `condition` are there if the cause is a member. */
-type NodeReason = { cause: string; health: Health; text?: string; id?: string; condition?: string; setting?: string; asked?: number };
+type NodeReason = { cause: string; health: Health; text?: string; id?: string; condition?: string; reason?: string; setting?: string; asked?: number };
 
 interface Member<R = StatsReport> {
   id: string;
@@ -80,7 +80,7 @@ interface StatsReport {
       evictions: number;
     }[];
     commands: { protocol: string; command: string; requests: number; errors: number; refused: number }[];
-    refusals: { reason: string; what: string; setting: string | null; commands: string[]; count: number }[];
+    refusals: { reason: string; what: string; setting: string | null; cure?: string; commands: string[]; count: number }[];
     hit_ratio_curve: {
       reads: number;
       points: { factor: number; memory_bytes: number; hit_ratio: number | null }[];
@@ -103,7 +103,9 @@ type Amounts = Partial<Record<
   "requests_per_second" | "ns_per_second" | "bytes_per_second" | "uses_per_second" | "misses_per_second" | "bytes" | "items", number>>;
 
 /** The page reads only the rankings that the node makes of these. */
-type DebugReport = object;
+interface DebugReport {
+  refusals?: { reason: string; client: string | null; last_minute: number }[];
+}
 
 /** Each list has its greatest row first. */
 interface Rankings {

@@ -78,10 +78,14 @@ const commands = new Table("commands", "Commands", [
   figures("Failed", count, row => row.failed, { level: row => row.failed ? "warn" : "off" }),
 ], ROWS_SHOWN);
 
+/** The latest client of the member that refuses most. @param {Model} model @param {string} reason */
+const refusedClient = (model, reason) => (model.debug?.members ?? []).flatMap(member => member.report?.refusals ?? [])
+  .filter(row => row.reason === reason && row.client).sort((one, other) => other.last_minute - one.last_minute)[0]?.client;
+
 /** @param {Model} model */
 const refusalRows = model =>
   merge(model.reports.flatMap(report => report.usage.refusals), row => row.reason, row => row.count)
-    .map(row => ({ ...row, rate: model.rate(`refusal ${row.reason} count`) }));
+    .map(row => ({ ...row, rate: model.rate(`refusal ${row.reason} count`), client: refusedClient(model, row.reason) }));
 
 /** @type {Table<ReturnType<typeof refusalRows>[0]>} */
 const refusals = new Table("refusals", "Refused Redis requests", [
@@ -89,7 +93,9 @@ const refusals = new Table("refusals", "Refused Redis requests", [
   { head: "Request", style: "prose", text: row => row.what },
   { head: "Commands", style: "prose code",
     text: row => [...new Set(row.all.flatMap(it => it.commands))].sort().join(", ") || UNKNOWN },
+  { head: "Client", style: "prose code", text: row => row.client ?? UNKNOWN },
   { head: "Allowed by", text: row => row.setting ?? "no setting" },
+  { head: "Cure", style: "prose", text: row => row.all.find(it => it.cure)?.cure ?? UNKNOWN },
   figures("Refused /s", rate, row => row.rate),
   figures("Total", count, row => row.size, { level: () => "bad" }),
 ]);

@@ -22,7 +22,7 @@ const RUNBOOKS = {
   members_missing: ["Replica loss"], credential_refused: ["Nobody gets in"], awaited: ["A node is awaited"],
   misplaced: ["A node is in the wrong zone"], memory_full: ["Memory"], hints_dropped: ["Hint queue overflow"],
   critical_zone: ["A node is in the wrong zone"], broken_links: ["A broken link"], founders_missing: ["Bootstrap stuck"],
-  versions_refused: ["Clocks apart"], collection_writes_refused: ["Refused requests"],
+  versions_refused: ["Clocks apart"], collection_writes_refused: ["Refused requests"], requests_refused: ["Refused requests"],
 };
 
 /** @param {Model} model @param {Cluster<StatsReport>} cluster @returns {Verdict} */
@@ -64,12 +64,12 @@ function explain({ members, verdict, majority_lost }, because, tag) {
   say("draining", "draining");
   say("bootstrapping", "bootstrapping, and not ready yet");
   say("crowded_core", `evicting, because ${tag} fills a core`, "A hash tag fills a core");
-  for (const { cause, health, text, id, setting, asked } of verdict.reasons) {
+  for (const { cause, health, text, id, setting, asked, reason } of verdict.reasons) {
     if (cause === "member" || cause === "crowded_core" || cause === "fenced" && majority_lost) continue;
     const secondsLeft = members.find(member => member.id === id)?.report?.rebalance.secondsLeft;
     const end = cause === "copying" && isKnown(secondsLeft) ? `, about ${duration(secondsLeft)}.` : ".";
     const level = health === "healthy" ? "info" : HEALTH[health][1];
-    because(cause + (setting ?? asked ?? id ?? ""), level, capitalised(text ?? cause, members) + end, ...RUNBOOKS[cause] ?? []);
+    because(cause + (reason ?? setting ?? asked ?? id ?? ""), level, capitalised(text ?? cause, members) + end, ...RUNBOOKS[cause] ?? []);
   }
 }
 

@@ -15,6 +15,7 @@ use crate::hash::CoreId;
 use crate::node::access::Session;
 use crate::node::messages::Task;
 use crate::runtime::Aborter;
+use crate::telemetry::refusals;
 
 /// The connections of a core by their numbers, which travel with tasks.
 #[derive(Debug, Default)]
@@ -166,6 +167,12 @@ impl Drop for ConnectionState {
 }
 
 impl ConnectionState {
+    /// See [`refusals::attribute`].
+    #[inline]
+    pub fn claim_refusals(&self) {
+        refusals::attribute(|| self.source.as_ref()?.describe());
+    }
+
     #[inline]
     pub(super) fn add_work(&self, nanos: u64) {
         self.worked_ns.set(self.worked_ns.get() + nanos);
@@ -216,6 +223,13 @@ impl Source {
                 .map(|(peer, _)| SocketAddr::new(peer.ip().to_canonical(), peer.port()))
         };
         *self.address.get_or_init(look_up)
+    }
+
+    /// Its address, and its name if it has one.
+    #[cold]
+    fn describe(&self) -> Option<String> {
+        let text = format!("{} {}", self.address()?, self.name().get().escape_ascii());
+        Some(text.trim_end().to_owned())
     }
 
     /// What the client calls itself.

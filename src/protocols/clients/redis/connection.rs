@@ -192,7 +192,7 @@ impl Connection {
             }
             Err(error) => error,
         };
-        refuse(service, state, args.get(0), &error, session, pipeline);
+        refuse(service, state, args, &error, session, pipeline);
         Handled::Done(length)
     }
 
@@ -245,14 +245,7 @@ impl Connection {
             }
             (Err(error), _) => error,
         };
-        refuse(
-            service,
-            state,
-            args.get(0),
-            &error,
-            &mut self.session,
-            pipeline,
-        );
+        refuse(service, state, args, &error, &mut self.session, pipeline);
         Handled::Done(self.parser.pass_over())
     }
 }
@@ -262,24 +255,29 @@ impl Connection {
 fn refuse<S: KeyService<Format = RedisFormat, Job = Job>>(
     service: &S,
     state: &S::State,
-    name: &[u8],
+    args: Args<'_>,
     error: &Error,
     session: &mut Session,
     pipeline: &mut Pipeline<RedisFormat>,
 ) {
+    let name = args.get(0);
     let index = match table::find(name).map_err(|_| unsupported::find(name)) {
         Ok(command) => {
             let counted = table::TABLE.counted(command);
             // Healthy clients read what they may not when they connect, and exporters try SLOWLOG.
             if error.is_forbidden() && command.writes() && command.name != "slowlog" {
-                Refusal::ForbiddenWrite.report(Some(counted));
+                Refusal::ForbiddenWrite.report(counted.0);
             }
             counted.0
         }
         Err(Some((index, name))) => {
             // This is refused before the login, but a stranger must not raise an alert.
-            if unsupported::is_on_data(name) && !service.endpoint(state).is_anonymous {
-                Refusal::UnsupportedCommand.report(Some((index, name)));
+            // Nor must a probe for a module, which names no key.
+            if unsupported::is_on_data(name)
+                && args.len() > 1
+                && !service.endpoint(state).is_anonymous
+            {
+                Refusal::UnsupportedCommand.report(index);
             }
             index
         }
@@ -612,7 +610,7 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
             }
             match handled {
                 Ok(handled) => return handled,
-                Err(error) => refuse(service, state, args.get(0), &error, session, pipeline),
+                Err(error) => refuse(service, state, args, &error, session, pipeline),
             }
         }
         Turn::Run(commit) => {

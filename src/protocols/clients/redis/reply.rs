@@ -8,8 +8,9 @@ use crate::commands::Outcome;
 use crate::http::{push_line, push_signed};
 use crate::server::{ApiError, Responses};
 use crate::store::ValueView;
+use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::protocols::Event;
-use crate::telemetry::refusals::Refusal;
+use crate::telemetry::refusals::{self, Refusal};
 
 /// The version of the protocol that a client asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,6 +52,8 @@ pub struct Error {
     code: &'static str,
     message: Cow<'static, str>,
     refusal: Option<Refusal>,
+    /// The refused command, if a script has called it.
+    called: CommandIndex,
 }
 
 impl Error {
@@ -65,14 +68,28 @@ impl Error {
             code,
             message: message.into(),
             refusal: None,
+            called: CommandIndex::NONE,
         }
     }
 
-    /// Marks an error that Redis would not give. It is reported when it is written, to a client or to
-    /// a script that may catch it, so one that only leads to another attempt is not.
+    /// Marks an error that Redis would not give. It is reported when it is written to a client,
+    /// so one that only leads to another attempt is not.
     #[must_use]
     pub fn refused(mut self, refusal: Refusal) -> Self {
         self.refusal = Some(refusal);
+        self
+    }
+
+    pub fn refusal(&self) -> Option<Refusal> {
+        self.refusal
+    }
+
+    /// Marks the error of a script that has met a refusal, unless it is a refusal itself.
+    #[must_use]
+    pub fn after_refusal(mut self, refusal: Refusal, called: CommandIndex) -> Self {
+        if self.refusal.is_none() {
+            (self.refusal, self.called) = (Some(refusal), called);
+        }
         self
     }
 
@@ -223,21 +240,34 @@ impl Error {
 
     /// Writes and counts the reply to a request, as [`Error::write_with_code`] does.
     pub fn answer_with_code(&self, responses: &mut Responses) {
+        self.report(|| responses.events.command());
         responses.events.add(Event::redis_error(self.code));
         responses.events.fail();
         self.write_with_code(&mut responses.bytes);
     }
 
-    /// Writes the error so that no client retries by itself.
+    /// Counts the refusal that it is, if any.
+    pub fn report(&self, command: impl FnOnce() -> CommandIndex) {
+        match self.refusal {
+            Some(refusal) if self.called == CommandIndex::NONE => refusal.report(command()),
+            Some(refusal) => refusal.report(self.called),
+            None => {}
+        }
+    }
+
+    /// Writes the error into the reply of a transaction, and reports it.
     pub fn write(&self, out: &mut Vec<u8>) {
+        self.report(|| refusals::command_named("exec"));
+        self.write_unreported(out);
+    }
+
+    /// Writes the error so that no client retries by itself.
+    pub fn write_unreported(&self, out: &mut Vec<u8>) {
         self.without_retry().write_with_code(out);
     }
 
     /// Writes the error as it is. The caller knows that a retry repeats no work.
     pub fn write_with_code(&self, out: &mut Vec<u8>) {
-        if let Some(refusal) = self.refusal {
-            refusal.report(None);
-        }
         out.push(b'-');
         if !self.code.is_empty() {
             out.extend_from_slice(self.code.as_bytes());

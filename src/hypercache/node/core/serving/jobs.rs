@@ -144,6 +144,7 @@ pub(super) async fn run<F: Format + 'static>(
     };
     let command = pipeline.responses.events.running;
     let (operation, via) = (job.run(&mut runner, &env.budget, pipeline, place)).await;
+    state.claim_refusals();
     // An error reply takes the command, in order to count once.
     pipeline.responses.events.running = command;
     let worked_ns = env.meter.end_timed(runner.piece) + state.worked_ns.take();
@@ -174,6 +175,7 @@ impl Runner<'_> {
     /// is not stored twice.
     async fn step<S: Future>(&mut self, begin: impl FnOnce() -> S) -> S::Output {
         self.state.add_work(self.env.meter.end_timed(self.piece));
+        self.state.claim_refusals();
         let result = begin().await;
         self.steps += 1;
         if self.steps > STEPS_PER_TURN {
@@ -304,6 +306,7 @@ impl JobService for Runner<'_> {
         Box::pin(async move {
             let began = BootNs::now();
             self.state.add_work(self.env.meter.end_timed(self.piece));
+            self.state.claim_refusals();
             until.await;
             self.started.0 += began.elapsed_ns();
             (self.piece, self.now) = (self.env.meter.begin_lightly(Work::Jobs), None);

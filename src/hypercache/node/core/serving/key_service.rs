@@ -123,6 +123,7 @@ impl<F: Format + 'static> Service for Clients<F> {
     #[inline]
     fn complete_lone(&self, state: &ConnectionState, lone: Lone<F>, pipeline: &mut Pipeline<F>) {
         self.serving.complete_lone(state, lone, pipeline);
+        state.claim_refusals();
     }
 
     async fn advance(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
@@ -140,10 +141,12 @@ impl<F: Format + 'static> Service for Clients<F> {
 
     async fn complete(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
         self.serving.complete_pipeline(state, pipeline).await;
+        state.claim_refusals();
     }
 
     #[inline]
     fn handled(&self, state: &ConnectionState, pipeline: &mut Pipeline<F>) {
+        state.claim_refusals();
         self.env.follow_shard_size();
         self.env.note_key_events();
         self.env

@@ -119,7 +119,7 @@ pub fn subscribe(mut call: Call<'_, '_>) -> Called {
         broker.has_read_choice.set(has_read);
         if is_meant && key_events::in_force(choice, steps).events() == 0 {
             // It succeeds, as in a Redis that has them turned off.
-            Refusal::KeyspaceEvents.report(None);
+            Refusal::KeyspaceEvents.report(steps.pipeline.responses.events.running);
         }
         (steps.pipeline.responses.bytes).extend_from_slice(&confirmations);
         Ok(())

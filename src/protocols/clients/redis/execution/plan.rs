@@ -21,6 +21,7 @@ use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::server::pipeline::Replier;
 use crate::server::{Context, Responses};
 use crate::store::ValueView;
+use crate::telemetry::refusals::{self, Refusal};
 
 /// The version that WATCH saw: `Some(None)` for a missing key, `None` until WATCH has run.
 pub type Seen = Arc<Shared<Option<Option<Version>>>>;
@@ -41,6 +42,8 @@ pub struct Plan {
     moment: Moment,
     resp: Resp,
     reply: Shared<Vec<u8>>,
+    /// Only valid while the reply is an error.
+    refusal: Shared<Option<Refusal>>,
     /// Pays for a large reply that waits behind others.
     memory: Option<Shared<ReplyMemory>>,
     _batched: Option<BatchedReply>,
@@ -81,8 +84,11 @@ impl Decide for Plan {
         reply.clear();
         let reserved = self.reserve(report.len());
         match &reserved {
-            Ok(()) => reply.extend_from_slice(report),
-            Err(error) => error.write(reply),
+            Ok(()) => {
+                reply.extend_from_slice(report);
+                *self.refusal.get() = refusal_in(report);
+            }
+            Err(error) => self.fail(error, reply),
         }
         reserved.is_ok()
     }
@@ -107,11 +113,20 @@ impl Decide for Plan {
         if let Err(error) = done.and_then(|()| self.reserve(reply.len())) {
             // Roll back: discard the draft and the partial reply.
             reply.clear();
-            error.write(reply);
+            self.fail(&error, reply);
             return Err(Unchanged::Unmet);
         }
         draft.finish().ok_or(Unchanged::Unmet)
     }
+}
+
+/// An owner reports only the reply, so a refusal shows by the limit that its error names.
+fn refusal_in(reply: &[u8]) -> Option<Refusal> {
+    let error = str::from_utf8(reply.strip_prefix(b"-")?).ok()?;
+    let is_named = |it: &Refusal| it.explained().1.is_some_and(|limit| error.contains(limit));
+    [Refusal::CollectionLimit, Refusal::ValueLimit]
+        .into_iter()
+        .find(is_named)
 }
 
 impl RunAhead for Plan {
@@ -120,7 +135,7 @@ impl RunAhead for Plan {
     }
 
     fn drop_reply(&self) {
-        self.take_reply();
+        *self.reply.get() = Vec::new();
     }
 }
 
@@ -136,6 +151,7 @@ impl Replier for Plan {
             Some(error) => error.answer(responses),
             None => {
                 let reply = self.reply.get();
+                self.report_refusal(&reply);
                 BatchedReply::note_size(reply.len());
                 responses.bytes.extend_from_slice(&reply);
             }
@@ -150,6 +166,7 @@ impl Plan {
             moment,
             resp,
             reply: Shared::default(),
+            refusal: Shared::default(),
             memory: None,
             _batched: None,
         }
@@ -175,7 +192,24 @@ impl Plan {
 
     /// The reply of the last decision.
     pub fn take_reply(&self) -> Vec<u8> {
-        std::mem::take(&mut self.reply.get())
+        let reply = std::mem::take(&mut *self.reply.get());
+        self.report_refusal(&reply);
+        reply
+    }
+
+    #[cold]
+    fn fail(&self, error: &Error, reply: &mut Vec<u8>) {
+        *self.refusal.get() = error.refusal();
+        error.write_unreported(reply);
+    }
+
+    #[inline]
+    fn report_refusal(&self, reply: &[u8]) {
+        if let ([b'-', ..], Work::Command(command, _)) = (reply, &self.work)
+            && let Some(refusal) = *self.refusal.get()
+        {
+            refusal.report(refusals::command_named(command.name));
+        }
     }
 
     fn reserve(&self, reply_bytes: usize) -> Result<(), Error> {

@@ -317,6 +317,11 @@ impl Interpreter {
                 None => Ok(Progress::Paused),
             };
         });
+        if let Some((refusal, command)) = host.take_refusal() {
+            result = result
+                .inspect(|_| refusal.report_caught(command, input.seed))
+                .map_err(|error| error.after_refusal(refusal, command));
+        }
         if meter::stopped().is_some() && refusal.is_none() {
             protocols::count_stopped_script();
         }

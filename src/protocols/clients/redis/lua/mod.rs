@@ -49,6 +49,8 @@ pub use script::{HASH_DIGITS, NamedKeys, Script, hash_of};
 use super::parser::Args;
 use super::reply::{Error, Resp};
 use crate::settings::ScriptCpuLimit;
+use crate::telemetry::commands::CommandIndex;
+use crate::telemetry::refusals::Refusal;
 
 /// Runs the commands of a script.
 pub trait Host {
@@ -58,6 +60,11 @@ pub trait Host {
     ///
     /// To end the script: it cannot catch these.
     fn call(&mut self, request: Args<'_>, resp: Resp, reply: &mut Vec<u8>) -> Result<(), Error>;
+
+    /// The last refusal among those replies, and its command.
+    fn take_refusal(&mut self) -> Option<(Refusal, CommandIndex)> {
+        None
+    }
 
     /// Whether a [`Coroutine`] should pause before this command.
     fn waits(&mut self, _request: Args<'_>) -> bool {

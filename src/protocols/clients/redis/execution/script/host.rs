@@ -26,6 +26,7 @@ use crate::cluster::pubsub::Messages;
 use crate::runtime::corrected_wall_micros;
 use crate::settings::Scripts;
 use crate::slot::slot_of;
+use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::refusals::Refusal;
 
 /// What a command without a key is charged, so that a loop of them ends like any other.
@@ -117,6 +118,8 @@ pub struct Effects {
     pub earlier_time: u64,
     /// What it has published. They are sent only if this run is committed.
     pub messages: Messages,
+    /// See [`Host::take_refusal`].
+    pub refusal: Option<(Refusal, CommandIndex)>,
 }
 
 /// The [`Host`] of one run.
@@ -323,8 +326,9 @@ impl<'a, 'd> Commands<'a, 'd> {
             if lists_keys(command) {
                 return self.list(reply);
             }
-            Refusal::ScriptUnsupported.report(Some(self.table.counted(command)));
-            return Err(Error::new("This Redis command is not allowed from script").into());
+            return Err(Error::new("This Redis command is not allowed from script")
+                .refused(Refusal::ScriptUnsupported)
+                .into());
         }
         if command.writes() {
             self.check_may_write()?;
@@ -399,10 +403,11 @@ impl<'a, 'd> Commands<'a, 'd> {
                 _ => push_bulk(reply, args.get(1)),
             }
         } else {
-            Refusal::UnsupportedCommand.report(unsupported::find(name));
             let name = name[..name.len().min(64)].escape_ascii();
             let message = format!("Unknown Redis command called from script ('{name}')");
-            return Err(Error::new(message).into());
+            return Err(Error::new(message)
+                .refused(Refusal::UnsupportedCommand)
+                .into());
         }
         Ok(())
     }
@@ -804,11 +809,20 @@ impl Host for Commands<'_, '_> {
             }
             Err(Failure::Reply(error)) if !self.drafts[self.current].is_exhausted() => {
                 reply.truncate(start);
-                error.write(reply);
+                error.write_unreported(reply);
+                if let Some(refusal) = error.refusal() {
+                    let known = (self.table.find)(request.get(0)).map(|it| self.table.counted(it));
+                    let called = known.ok().or_else(|| unsupported::find(request.get(0)));
+                    self.effects.refusal = Some((refusal, called.unwrap_or_default().0));
+                }
                 Ok(())
             }
             Err(Failure::Reply(error) | Failure::Fatal(error)) => Err(error),
         }
+    }
+
+    fn take_refusal(&mut self) -> Option<(Refusal, CommandIndex)> {
+        self.effects.refusal.take()
     }
 
     fn waits(&mut self, request: Args<'_>) -> bool {
