@@ -54,8 +54,14 @@ ports:
 redisCluster:
   # Cluster mode: place keys by slot, and open ports.redisCluster and up to two further ports for each core. A running release cannot change this.
   enabled: false
-  # Give each client a map of the pods in its own zone. Needs service.client.trafficDistribution.
+  # Give each client a map of the pods in its own zone, or a Sentinel primary there. Needs service.client.trafficDistribution.
   localZone: false
+
+sentinel:
+  # The names of the primary in your applications' Sentinel configurations. Empty means mymaster. Needs ports.redis.
+  names: []
+  # Answer Sentinel's discovery without a password, as Harbor needs. Anybody who reaches ports.redis then learns the pods' addresses.
+  anonymous: false
 
 cluster:
   # Number of copies of each key. A change takes effect once every pod has it.

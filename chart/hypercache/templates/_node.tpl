@@ -159,6 +159,12 @@ seeing that as a difference, and adding them would replace every pod.
 {{- if .Values.redisCluster.localZone -}}
 {{- $set = set $set "HYPERCACHE_REDIS_CLUSTER_LOCAL_ZONE" "true" -}}
 {{- end -}}
+{{- with .Values.sentinel.names -}}
+{{- $set = set $set "HYPERCACHE_SENTINEL_NAMES" (join "," .) -}}
+{{- end -}}
+{{- if .Values.sentinel.anonymous -}}
+{{- $set = set $set "HYPERCACHE_SENTINEL_ANONYMOUS" "true" -}}
+{{- end -}}
 {{- $set = set $set "HYPERCACHE_MGMT_ADDR" (printf ":%d" (int .Values.ports.mgmt)) -}}
 {{- $set = set $set "HYPERCACHE_DIST_ADDR" (printf "$(HYPERCACHE_NODE_ID).%s:%d" (include "hypercache.podDomain" .) (int .Values.ports.dist)) -}}
 {{- $set = set $set "HYPERCACHE_SEEDS" (include "hypercache.seeds" .) -}}

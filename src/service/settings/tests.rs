@@ -95,6 +95,7 @@ fn bad_value(variable: &str) -> Option<&'static str> {
         "HYPERCACHE_OIDC_ISSUER" => "http://issuer.example",
         "HYPERCACHE_AUTH_TOKEN" | "HYPERCACHE_PEER_TOKEN" | "HYPERCACHE_ZONE" => "two words",
         "HYPERCACHE_PEER_TLS_SERVER_NAME" | "HYPERCACHE_REDIS_ADVERTISE_HOST" => "two words",
+        "HYPERCACHE_SENTINEL_NAMES" => "two words",
         _ => "nonsense",
     })
 }

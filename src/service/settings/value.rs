@@ -170,6 +170,14 @@ pub(super) fn comma_list(text: &str) -> String {
     Vec::from_iter(entries.filter(|entry| !entry.is_empty())).join(",")
 }
 
+pub(super) fn sentinel_names(text: &str) -> Option<Vec<String>> {
+    let names = Vec::from_iter(text.split(',').map(str::to_owned));
+    let is_valid = |name: &String| {
+        (1..=128).contains(&name.len()) && name.bytes().all(|it| it.is_ascii_graphic())
+    };
+    (names.len() <= 64 && names.iter().all(is_valid)).then_some(names)
+}
+
 /// Also takes spaces between the entries, as shells write them.
 pub(super) fn seeds(text: &str) -> Option<Vec<Seed>> {
     let entries = text.split(|char: char| char == ',' || char.is_whitespace());

@@ -112,6 +112,7 @@ SCENARIOS = {
     "no zones": ["--set", "cluster.zoneLabel=,service.client.trafficDistribution="],
     "no budget": ["--set", "podDisruptionBudget.enabled=false"],
     "long goodbyes": ["--set", "terminationGracePeriodSeconds=300,preStopSleepSeconds=0"],
+    "sentinel": ["--set", "ports.redis=6379,sentinel.names={shop,harbor},sentinel.anonymous=true"],
     "volumes besides": ["--set-json", 'extraVolumes=[{"name":"ca","configMap":{"name":"ca"}}]',
                         "--set-json", 'extraEnv=[{"name":"OTEL_SDK_DISABLED","value":"true"}]'],
     "what values files have": [
@@ -183,6 +184,7 @@ REFUSED = {
     "redisCluster.enabled=true,ports.redisCluster=65534": ["2 cores", "at most 65533"],
     "redisCluster.enabled=true,cpuPinning.enabled=false,resources.limits.cpu=null": ["settings.HYPERCACHE_CORES"],
     "redisCluster.enabled=true,settings.HYPERCACHE_REDIS_ADVERTISE_HOST=hyc.example": ["$(HYPERCACHE_NODE_ID)"],
+    "sentinel.anonymous=true": ["ports.redis=6379"],
     "redisCluster.localZone=true": ["redisCluster.enabled=true"],
     "extraEnv[0].name=HYPERCACHE_PLACEMENT,extraEnv[0].value=slots": ["set redisCluster.enabled"],
     "extraEnv[0].name=HYPERCACHE_REDIS_CLUSTER_ADDR,extraEnv[0].value=:7000": ["set ports.redisCluster"],
@@ -546,6 +548,10 @@ class Chart(unittest.TestCase):
                 rendered = template(["--set", f"replicaCount=6,cluster.seedPods={seeds},{value}"])
                 self.assertEqual([], rendered.all("ConfigMap"))
                 self.assertEqual(seeds < 6, "second cluster" in rendered.notes)
+
+    def test_sentinel_gets_its_settings(self):
+        variables = self.rendered["sentinel"].variables
+        self.assertEqual(["shop,harbor", "true"], [variables[f"HYPERCACHE_SENTINEL_{it}"] for it in ("NAMES", "ANONYMOUS")])
 
     def test_of_few_pods_all_are_seeds(self):
         seeds = self.rendered["three nodes, two copies"].variables["HYPERCACHE_SEEDS"]

@@ -23,6 +23,7 @@ mod scripts;
 mod scripts_of_locks;
 mod scripts_on_several_keys;
 mod scripts_that_clean_up;
+mod sentinel;
 mod slow_node;
 mod tracking;
 mod tracking_modes;

@@ -18,7 +18,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::cluster::{Library, RequestContext, Routing};
-use super::commands::{key_events, tracking};
+use super::commands::{key_events, sentinel, tracking};
 use super::execution::command::{Group, Run};
 use super::execution::transaction::{Client, Turn};
 use super::execution::{Call, Command, Session, answer, order, script};
@@ -99,6 +99,13 @@ impl Connection {
     #[must_use]
     pub fn routed_by(mut self, routing: Option<Routing>) -> Self {
         self.session.routing = routing;
+        self
+    }
+
+    /// With `is_open`, Sentinel needs no login.
+    #[must_use]
+    pub fn with_open_discovery(mut self, is_open: bool) -> Self {
+        self.session.has_open_discovery = is_open;
         self
     }
 
@@ -334,8 +341,9 @@ fn authorize<S: KeyService<Format = RedisFormat, Job = Job>>(
                     .all(|(other, key)| caller.may(scope, &other, key))
         })
     };
+    let is_open = session.discovers_anonymously() && sentinel::is_discovery(command.name, args);
     // Without `?`, which would copy the large result for every request.
-    match admit(command.scope) {
+    match admit(command.scope.filter(|_| !is_open)) {
         Ok(None) if command.also_reads(args) => admit(Some(Scope::Read)),
         Ok(None) if command.is_admin_request(args) && !asks_for_key_events(command, args) => {
             admit(Some(Scope::Admin))

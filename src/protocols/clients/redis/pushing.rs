@@ -28,6 +28,7 @@ pub fn take_pushes<S: KeyService<Format = RedisFormat, Job = Job>>(
     others: usize,
     pipeline: &mut Pipeline<RedisFormat>,
 ) -> Option<Next<Job>> {
+    let may_discover = session.discovers_anonymously();
     let messaging = session.messaging.as_mut()?;
     messaging.tracking.take_if(|it| it.was_refused());
     if let Some(tracking) = &messaging.tracking {
@@ -40,7 +41,7 @@ pub fn take_pushes<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
     }
     if !messaging.pushes.is_empty() {
-        if messaging.needs_read_scope() {
+        if messaging.needs_read_scope() && !(may_discover && messaging.only_discovers()) {
             // The credentials may have expired, or the policy changed, since it subscribed.
             let shown = session.authorization.as_deref();
             let is_within = |caller: &Identity, _| messaging.is_within(caller);

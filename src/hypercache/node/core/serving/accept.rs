@@ -241,6 +241,7 @@ impl Serving {
                 let protocol = redis::Connection::new(&shared.limits)
                     .within(limits::buffers_max(&serving.env.node.settings) as u64)
                     .known_as(serving.register.profile(&watch))
+                    .with_open_discovery(serving.env.node.settings.sentinel_anonymous)
                     .routed_by(routing);
                 serving.serve_keys(protocol, shared, session, stream, watch)
             }),

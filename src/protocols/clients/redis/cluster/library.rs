@@ -20,6 +20,8 @@ pub struct Library {
     pub counts_at_first_shard: bool,
     /// Whether it learns of a new Sentinel primary by subscribing to the pattern `*`.
     pub hears_switch_by_pattern: bool,
+    /// Whether it moves to the primary that any of its Sentinels has named last, so that all must agree.
+    pub follows_every_sentinel: bool,
     /// Whether it checks a connection before each request, but may not retry. It always notices a close that
     /// comes with a reply, whereas one in a pause can cross a request.
     pub needs_close_with_reply: bool,
@@ -72,6 +74,7 @@ impl Library {
         moved_subscription: MovedSubscription::Kept,
         counts_at_first_shard: false,
         hears_switch_by_pattern: false,
+        follows_every_sentinel: false,
         needs_close_with_reply: false,
     };
     /// Such as phpredis and redis-cli.
@@ -85,6 +88,7 @@ impl Library {
     pub const REDISSON: Self = Self {
         name: "redisson",
         rerouting: Rerouting::Standbys,
+        follows_every_sentinel: true,
         ..Self::UNKNOWN
     };
     pub const GLIDE: Self = Self {
@@ -92,6 +96,12 @@ impl Library {
         aliases: &["Glide*"],
         rerouting: Rerouting::RedirectAtOnce,
         moved_subscription: MovedSubscription::EndedAtDrain,
+        ..Self::UNKNOWN
+    };
+    /// CLIENT LIST has always shown it as unknown.
+    const JEDIS: Self = Self {
+        aliases: &["jedis*", "valkey-java*"],
+        follows_every_sentinel: true,
         ..Self::UNKNOWN
     };
     const LETTUCE: Self = Self {
@@ -127,7 +137,8 @@ impl Library {
         ..Self::UNKNOWN
     };
 
-    const NAMED: [&Self; 6] = [
+    const NAMED: [&Self; 7] = [
+        &Self::JEDIS,
         &Self::GLIDE,
         &Self::LETTUCE,
         &Self::REDIS_PY,
@@ -188,6 +199,7 @@ mod tests {
             name: Library::UNNAMED.name,
             replicas: Library::UNNAMED.replicas,
             rerouting: Library::UNNAMED.rerouting,
+            follows_every_sentinel: false,
             ..Library::REDISSON
         };
         assert_eq!(topology_of_unnamed, Library::UNNAMED);

@@ -6,7 +6,6 @@ use super::cluster::StandbyGuess;
 use super::key_events;
 use super::sentinel::find_primary;
 use crate::clients::redis::cluster::Library;
-use crate::clients::redis::cluster::sentinels::DEFAULT_NAME;
 use crate::clients::redis::execution::{Call, Called, Job, Session, job};
 use crate::clients::redis::messaging::channels;
 use crate::clients::redis::messaging::push_confirmation;
@@ -93,7 +92,7 @@ pub fn subscribe(mut call: Call<'_, '_>) -> Called {
         // The primary may have changed since the client asked for it.
         call.messaging().pushes.notify();
         if call.session.primary.is_none() {
-            call.session.primary = find_primary(&call, DEFAULT_NAME).map(Box::new);
+            call.session.primary = find_primary(&call, None).map(Box::new);
         }
     }
     if !any_name(channels::may_carry_events) {

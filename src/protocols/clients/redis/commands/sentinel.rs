@@ -1,11 +1,13 @@
 //! SENTINEL: every node is one, and names the [client's primary](crate::clients::redis::cluster::sentinels).
 
+use crate::clients::redis::cluster::Library;
 use crate::clients::redis::cluster::sentinels::{
-    DEFAULT_NAME, KnownPrimary, Probe, Sentinels, preferred_to,
+    Asker, KnownPrimary, Probe, Sentinels, is_channel, preferred_to,
 };
 use crate::clients::redis::execution::script::hash_of;
 use crate::clients::redis::execution::{Call, Called, Steps, job};
 use crate::clients::redis::messaging::channels;
+use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, Resp, push_array, push_bulk, push_map, push_pair};
 use crate::cluster::NodeIx;
 use crate::cluster::membership::RedisAddress;
@@ -28,14 +30,14 @@ pub fn sentinel(call: Call<'_, '_>) -> Called {
         return Err(Error::joining());
     }
     let subcommand = args.get(1).to_ascii_uppercase();
-    let name = channels::check(args.from(2).next().unwrap_or(DEFAULT_NAME))?;
+    let name = args.from(2).next().map(channels::check).transpose()?;
     let (Some(own), Some(primary)) = (own_address(&call), find_primary(&call, name)) else {
         return Err(Error::new(
             "Sentinel clients connect to HYPERCACHE_REDIS_ADDR",
         ));
     };
     let mut others = Sentinels::of(context.view).0;
-    others.retain(|it| *it != own);
+    others.retain(|it| it.0 != own);
     let out = &mut call.pipeline.responses.bytes;
     let form = match (&*subcommand, args.len()) {
         (b"GET-MASTER-ADDR-BY-NAME" | b"GET-PRIMARY-ADDR-BY-NAME", 3) => Some(Form::Address),
@@ -47,7 +49,7 @@ pub fn sentinel(call: Call<'_, '_>) -> Called {
         }
         (b"SENTINELS", 3) => {
             push_array(out, others.len());
-            for other in &others {
+            for (other, _) in &others {
                 let id = hash_of(format!("{}:{}", other.host, other.port).as_bytes());
                 let run_id = id.escape_ascii().to_string();
                 push_instance(
@@ -67,7 +69,7 @@ pub fn sentinel(call: Call<'_, '_>) -> Called {
             ));
         }
     };
-    let (name, client) = (primary.name.clone(), primary.client);
+    let (names, client) = (primary.names.clone(), primary.client);
     call.session.primary = Some(Box::new(primary));
     let Some(form) = form else { return Ok(None) };
     let preferred = preferred_to(&own, client, context.view);
@@ -75,19 +77,28 @@ pub fn sentinel(call: Call<'_, '_>) -> Called {
         let address = first_to_answer(preferred, steps).await.unwrap_or(own);
         let out = &mut steps.pipeline.responses.bytes;
         if form == Form::List {
-            push_array(out, 1);
+            push_array(out, names.len());
         }
         if form == Form::Address {
             push_array(out, 2);
             push_bulk(out, address.host.as_bytes());
             push_bulk(out, address.port.to_string().as_bytes());
         } else {
-            push_primary(out, &name, &address, others.len(), resp);
+            for name in &names {
+                push_primary(out, name, &address, others.len(), resp);
+            }
         }
         Ok(())
     })?;
     let no_keys = Footprint::Keys(Vec::new(), Access::Read);
     Ok(probing.map(|job| job.naming(Some(no_keys))))
+}
+
+/// Whether a request only asks where the primary is.
+#[cold]
+pub fn is_discovery(command: &str, args: Args<'_>) -> bool {
+    command == "sentinel"
+        || matches!(command, "subscribe" | "unsubscribe") && args.from(1).all(is_channel)
 }
 
 /// The first of these nodes that answers a probe. The search ends at a silent one, because clients give
@@ -114,20 +125,28 @@ fn own_address(call: &Call<'_, '_>) -> Option<RedisAddress> {
         .filter(|_| call.session.routing.is_none())
 }
 
-/// The client's primary. `None` on a cluster port.
-pub fn find_primary(call: &Call<'_, '_>, name: &[u8]) -> Option<KnownPrimary> {
-    let own = own_address(call)?;
-    let client = (call.endpoint)()
-        .socket
-        .addresses()
-        .ok()
-        .map(|(client, _)| client.ip());
+/// The client's primary, under the name that it has asked for, or else all names. `None` on a cluster port.
+pub fn find_primary(call: &Call<'_, '_>, name: Option<&[u8]>) -> Option<KnownPrimary> {
+    let (own, settings) = (own_address(call)?, call.context.settings);
+    let library = Library::of(&call.session.profile.labels.borrow());
+    let is_zonal = settings.redis_cluster_local_zone && !library.follows_every_sentinel;
+    let client = Asker {
+        ip: (call.endpoint)()
+            .socket
+            .addresses()
+            .ok()
+            .map(|it| it.0.ip()),
+        zone: is_zonal.then_some(settings.zone),
+    };
+    let listed = settings
+        .sentinel_names
+        .iter()
+        .map(|it| it.as_bytes().into());
+    let sentinels = Sentinels::of(call.context.view);
     Some(KnownPrimary {
-        name: name.into(),
-        address: Sentinels::of(call.context.view)
-            .primary_of(client)
-            .cloned()
-            .unwrap_or(own),
+        names: name.map_or_else(|| listed.collect(), |name| vec![name.into()]),
+        address: sentinels.primary_of(client).cloned().unwrap_or(own),
+        alternatives: sentinels.zonal_primaries(client),
         client,
     })
 }

@@ -58,6 +58,8 @@ pub struct Session {
     pub scripts: Recent,
     /// Only for a client of Sentinel.
     pub primary: Option<Box<KnownPrimary>>,
+    /// `HYPERCACHE_SENTINEL_ANONYMOUS`
+    pub has_open_discovery: bool,
     /// Only on a cluster port.
     pub routing: Option<Routing>,
 }
@@ -134,8 +136,15 @@ impl Session {
             last_command: self.last_command,
             commands: self.commands,
             routing: self.routing.take(),
+            has_open_discovery: self.has_open_discovery,
             ..Self::default()
         };
+    }
+
+    /// Whether it may use Sentinel although it has not logged in.
+    #[inline]
+    pub fn discovers_anonymously(&self) -> bool {
+        self.has_open_discovery && self.authorization.is_none()
     }
 
     /// Updates the profile.

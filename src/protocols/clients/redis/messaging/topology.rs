@@ -1,7 +1,7 @@
 //! Tells subscribers that a slot has moved, or that their primary has changed.
 
 use super::{Messaging, push_confirmation};
-use crate::clients::redis::cluster::sentinels::{KnownPrimary, SWITCH_CHANNEL};
+use crate::clients::redis::cluster::sentinels::{KnownPrimary, SWITCH_CHANNEL, is_channel};
 use crate::clients::redis::cluster::{Library, Routing};
 use crate::clients::redis::reply::{Resp, push_bulk, push_length};
 use crate::cluster::pubsub::Topic;
@@ -27,6 +27,14 @@ impl Messaging {
         }
     }
 
+    /// Whether it listens to nothing but the channels of Sentinel.
+    pub fn only_discovers(&self) -> bool {
+        let [channels, others @ ..] = &self.names;
+        channels.iter().all(|it| is_channel(it))
+            && others.iter().all(|it| it.is_empty())
+            && !self.has_audience()
+    }
+
     /// The beginning of the push that announces a new primary, if the client has subscribed to that.
     pub fn switch_head(&self) -> Option<&'static [&'static [u8]]> {
         let [channels, patterns, _] = &self.names;
@@ -41,11 +49,13 @@ impl Messaging {
 
     pub fn announce_switch(&self, primary: &mut KnownPrimary, resp: Resp, out: &mut Vec<u8>) {
         if let Some(head) = self.switch_head()
-            && let Some(message) = primary.switch(&self.broker.sentinels.borrow())
+            && let Some(addresses) = primary.switch(&self.broker.sentinels.borrow())
         {
-            push_length(out, resp.push_marker(), head.len() + 1);
-            head.iter().for_each(|word| push_bulk(out, word));
-            push_bulk(out, &message);
+            for name in &primary.names {
+                push_length(out, resp.push_marker(), head.len() + 1);
+                head.iter().for_each(|word| push_bulk(out, word));
+                push_bulk(out, &[name, addresses.as_bytes()].concat());
+            }
         }
     }
 }
