@@ -13,7 +13,7 @@ use super::LocalNode;
 use crate::cluster::View;
 use crate::runtime;
 use crate::telemetry::cluster::{ClusterCounts, SharedCounts};
-use crate::telemetry::counters::CoreCounters;
+use crate::telemetry::counters::{CoreCounters, note_used_bytes};
 use crate::telemetry::hung_cores::Watchdog;
 use crate::telemetry::refusals::Refusal;
 
@@ -130,6 +130,7 @@ impl History {
         }
         let cores = node.counters.iter().map(|it| progress(it));
         self.watchdog.watch(&Vec::from_iter(cores));
+        note_used_bytes(node.counters.iter().map(|it| it.bytes.get()).sum());
         let percent =
             |used: u64, limit: u64| used.saturating_mul(100).checked_div(limit).unwrap_or(0);
         let buffered = node.counters.iter().map(|it| it.buffered_bytes.get()).sum();

@@ -238,3 +238,9 @@ counters! {
     files_failed = "snapshot_files_failed": Gauge "Snapshot files that were missing, incomplete or unusable at startup";
     save_failures = "snapshot_save_failures": Counter "Failures to write a complete snapshot at shutdown";
 }
+
+/// Takes a sample of the memory of all cores' items, and returns the highest so far.
+pub fn note_used_bytes(bytes: u64) -> u64 {
+    static PEAK: AtomicU64 = AtomicU64::new(0);
+    PEAK.fetch_max(bytes, Ordering::Relaxed).max(bytes)
+}

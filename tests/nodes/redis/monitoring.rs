@@ -80,6 +80,29 @@ fn set_algebra_counts_one_hit_for_each_set() {
 }
 
 #[test]
+fn info_keeps_the_peak_of_memory() {
+    let node = Node::start(&[LISTENS]);
+    let number = |name| {
+        field(&mut Client::of(&node), name)
+            .unwrap()
+            .parse::<f64>()
+            .unwrap()
+    };
+    let mut client = Client::of(&node);
+    assert_eq!(client.ask("SETRANGE large 3999999 x"), "4000000");
+    until("the value counts", || number("used_memory") > 4e6);
+    assert_eq!(client.ask("DEL large"), "1");
+    until("it is freed", || number("used_memory") < 4e6);
+    assert!(number("used_memory_peak") > 4e6);
+    assert!(number("mem_fragmentation_ratio") > 1.0);
+    assert_eq!(
+        number("used_cpu_sys_children") + number("used_cpu_user_children"),
+        0.0
+    );
+    assert_eq!(field(&mut client, "used_memory_lua"), None);
+}
+
+#[test]
 fn info_says_loading_while_commands_do() {
     let seeds = ("HYPERCACHE_SEEDS", "a@127.0.0.1:1,b@127.0.0.1:2");
     let joining = Node::start(&[LISTENS, seeds, ("HYPERCACHE_JOIN_TIMEOUT", "24h")]);

@@ -10,7 +10,7 @@ use crate::clients::redis::parser::integer;
 use crate::clients::redis::reply::{Error, push_array, push_bulk, push_integer};
 use crate::namespace::{self, Namespace};
 use crate::store::NamespaceUsage;
-use crate::telemetry::counters::{CoreCounters, LocalCounter};
+use crate::telemetry::counters::{CoreCounters, LocalCounter, note_used_bytes};
 use crate::telemetry::protocols::{Event, REDIS_ERROR_CODES};
 use crate::telemetry::slow_log::{SlowLog, SlowRequest};
 use crate::telemetry::usage::StoreUsage;
@@ -31,6 +31,8 @@ pub fn info(call: Call<'_, '_>) -> Called {
     let accepted = sum(|core| &core.connections_accepted);
     let refused = sum(|core| &core.connections_refused);
     let used_bytes = sum(|core| &core.bytes);
+    let peak_bytes = note_used_bytes(used_bytes);
+    let fragmentation = usage.resident_bytes as f64 / used_bytes.max(1) as f64;
     let rate = sum(|core| &core.protocols.rate.per_second);
     let view = call.context.view;
     // Forty hexadecimal digits that differ after a restart.
@@ -65,11 +67,17 @@ pub fn info(call: Call<'_, '_>) -> Called {
         &format!("maxclients:{}", settings.connections),
         // There is no BLPOP or the like. `redis-cli --stat` needs the field.
         "blocked_clients:0",
+        "clients_in_timeout_table:0",
+        &format!("tracking_clients:{}", sum(|core| &core.tracking_clients)),
         "# Memory",
         &format!("used_memory:{used_bytes}"),
         &format!("used_memory_human:{}", human(used_bytes)),
         &format!("used_memory_rss:{}", usage.resident_bytes),
         &format!("used_memory_rss_human:{}", human(usage.resident_bytes)),
+        &format!("used_memory_peak:{peak_bytes}"),
+        &format!("used_memory_peak_human:{}", human(peak_bytes)),
+        &format!("mem_fragmentation_ratio:{fragmentation:.2}"),
+        // No `used_memory_lua`: SpamAssassin would take it as leave to send scripts on many keys.
         &format!("maxmemory:{}", usage.memory_limit_bytes),
         &format!("maxmemory_human:{}", human(usage.memory_limit_bytes)),
         &format!("maxmemory_policy:{}", settings.eviction),
@@ -99,6 +107,9 @@ pub fn info(call: Call<'_, '_>) -> Called {
         &format!("used_cpu_polling:{polling_s:.6}"),
         &format!("used_cpu_sys:{:.6}", usage.system_cpu.as_secs_f64()),
         &format!("used_cpu_user:{:.6}", usage.user_cpu.as_secs_f64()),
+        // A node starts no processes.
+        "used_cpu_sys_children:0.000000",
+        "used_cpu_user_children:0.000000",
         "# Cluster",
         &format!(
             "cluster_enabled:{}",
