@@ -12,7 +12,7 @@
 use std::ops::Range;
 
 use crate::bytes::Reader;
-use crate::hash::{KeyHash, checksum};
+use crate::hash::checksum;
 use crate::mutation::{Mutation, planted};
 
 /// How many bytes are looked for.
@@ -25,9 +25,8 @@ const MISSES_MAX: usize = 8;
 /// How many bytes are compared at once.
 const BLOCK_BYTES: usize = 256;
 
-/// The delta from `base` to `value`; `None` unless most of the value is found in the base. Unless
-/// its checksum `is_plain`, the value is hashed as a key, which under slots takes far longer.
-pub fn between(base: &[u8], value: &[u8], is_plain: bool) -> Option<Vec<u8>> {
+/// The delta from `base` to `value`; `None` unless most of the value is found in the base.
+pub fn between(base: &[u8], value: &[u8]) -> Option<Vec<u8>> {
     u32::try_from(base.len().max(value.len())).ok()?;
     let mut search = Search {
         base,
@@ -47,12 +46,7 @@ pub fn between(base: &[u8], value: &[u8], is_plain: bool) -> Option<Vec<u8>> {
     if 2 * found <= value.len() {
         return None;
     }
-    let sum = if is_plain {
-        checksum(value)
-    } else {
-        KeyHash::of(value).0
-    };
-    let (mut delta, mut done) = (sum.to_le_bytes().to_vec(), 0);
+    let (mut delta, mut done) = (checksum(value).to_le_bytes().to_vec(), 0);
     for (part, offset) in search.matches {
         let new = &value[done..part.start];
         delta.extend((new.len() as u32).to_le_bytes());
@@ -81,8 +75,7 @@ pub fn apply(base: &[u8], delta: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
         value.extend_from_slice(new);
         value.extend_from_slice(old);
     }
-    let is_right = checksum(&value) == sum || KeyHash::of(&value).0 == sum;
-    (is_right || planted(Mutation::TrustDeltaBase)).then_some(value)
+    (checksum(&value) == sum || planted(Mutation::TrustDeltaBase)).then_some(value)
 }
 
 struct Search<'a> {
@@ -177,7 +170,7 @@ mod tests {
             set(without(5_000)),
             set(without(3_000).chain([3_000])),
         ] {
-            let delta = between(&base, &value, true).unwrap();
+            let delta = between(&base, &value).unwrap();
             assert!(delta.len() < 400, "{} bytes", delta.len());
             assert_eq!(apply(&base, &delta, usize::MAX), Some(value));
         }
@@ -185,13 +178,13 @@ mod tests {
 
     #[test]
     fn unrelated_values_have_no_delta() {
-        assert_eq!(between(&set(0..1_000), &[7; 20_000], true), None);
+        assert_eq!(between(&set(0..1_000), &[7; 20_000]), None);
     }
 
     #[test]
     fn another_base_and_too_large_a_value_are_refused() {
         let (mut base, value) = (set(0..100), set(0..101));
-        let delta = between(&base, &value, true).unwrap();
+        let delta = between(&base, &value).unwrap();
         assert_eq!(apply(&base, &delta, value.len() - 1), None);
         base[500] ^= 1;
         assert_eq!(apply(&base, &delta, usize::MAX), None);
@@ -208,7 +201,7 @@ mod tests {
                 let at = at.min(value.len());
                 value.splice(at..value.len().min(at + removed), inserted.bytes());
             }
-            if let Some(delta) = between(&base, &value, true) {
+            if let Some(delta) = between(&base, &value) {
                 prop_assert_eq!(apply(&base, &delta, usize::MAX), Some(value));
             }
         }

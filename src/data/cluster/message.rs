@@ -13,7 +13,7 @@
 //!
 //! **Mixed releases.** A receiver answers unknown operation kinds with [`Refusal::Unknown`] and
 //! ignores unknown flags. A new feature is therefore a kind or a flag, used once all nodes support
-//! it ([`View::protocol`](super::View::protocol)). An item with attributes uses a separate kind
+//! it ([`Node::protocol`](super::view::Node::protocol)). An item with attributes uses a separate kind
 //! ([`codec::WITH_ATTRIBUTES`]), and so does a patch, which an older release would store as it is.
 
 use super::membership::{RosterId, Terms};

@@ -51,7 +51,6 @@ pub use coordinator::Coordinator;
 pub use invalidation::Forget;
 pub use local::LocalStore;
 pub use prefixes::Prefixes;
-pub use protocol::Feature;
 pub use replica::promises;
 pub use replica::retired::Retired;
 pub use replica::runs::delegate_change;

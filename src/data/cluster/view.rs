@@ -17,7 +17,6 @@ use super::membership::{
     State, Terms,
 };
 use super::placement::{Partners, Placed, Ring, Table};
-use super::protocol::Feature;
 use super::zone::Zone;
 use crate::clock::{NodeHash, Origin, UnixMs, Version};
 use crate::commands::Consistency;
@@ -380,8 +379,6 @@ pub struct View {
     summands: Vec<u64>,
     /// What the rosters add; `None` if this node serves no quorums.
     rosters_summand: Option<u64>,
-    /// The lowest [`PROTOCOL`] of any node. Non-owners count too, since any node may coordinate writes.
-    protocol: u8,
     solo: bool,
     /// See [`Membership::lease_end`].
     lease_end: AtomicU64,
@@ -402,13 +399,11 @@ impl View {
         let solo = alone && parts.also.is_none();
         let mut processes: Vec<_> = nodes.iter().flatten().map(|node| node.process).collect();
         processes.sort_unstable();
-        let protocols = nodes.iter().flatten().map(|node| node.protocol);
         let summand = |node: &Option<Node>| splitmix64(node.as_ref().map_or(0, |it| it.process.0));
         let mut view = Self {
             summands: nodes.iter().map(summand).collect(),
             rosters_summand: None,
             parts,
-            protocol: protocols.min().unwrap_or_default(),
             nodes,
             processes,
             solo,
@@ -562,12 +557,6 @@ impl View {
         let mut members: Vec<_> = self.nodes.iter().flatten().collect();
         members.sort_unstable_by_key(|node| &*node.id);
         members
-    }
-
-    /// Whether every node has a feature.
-    #[inline]
-    pub fn supports(&self, feature: Feature) -> bool {
-        feature.is_in(self.protocol)
     }
 
     /// Whether both views have the same processes as members.
@@ -817,9 +806,7 @@ impl View {
     pub fn has_learners(&self, partition: PartitionId) -> bool {
         self.owners_also(partition).is_some_and(|also| {
             let owners = self.owners(partition);
-            self.supports(Feature::Continuity)
-                && Consistency::Quorum.needed(also.len())
-                    == Consistency::Quorum.needed(owners.len())
+            Consistency::Quorum.needed(also.len()) == Consistency::Quorum.needed(owners.len())
                 && (also.len() != owners.len() || !also.iter().all(|it| owners.contains(it)))
         })
     }

@@ -83,7 +83,7 @@ impl Coordinator {
 
     /// Whether a command keeps its meaning as a change that follows others in its key's queue.
     pub fn may_queue(&self, command: &Command<'_>) -> bool {
-        may_queue(&self.env, command)
+        may_queue(command)
     }
 
     /// Keeps a command behind the earlier ones on its key. Returns whether it starts now.
@@ -96,7 +96,7 @@ impl Coordinator {
         };
         let admission = self
             .order
-            .admit(env, (&held.batch, index), &command, reads_locally);
+            .admit((&held.batch, index), &command, reads_locally);
         match admission {
             Admission::Start => {}
             Admission::StartAsChange => held

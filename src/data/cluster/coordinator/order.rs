@@ -14,8 +14,6 @@
 //! A command [shares](crate::commands::batch::Sharing) only if a later write of its key would have to wait for it. The
 //! last ones are deferred, which costs less CPU.
 
-use crate::cluster::env::Env;
-use crate::cluster::protocol::Feature;
 use crate::cluster::quorum::writes::attributes_of;
 use crate::commands::{Action, Batch, Command, Consistency};
 use crate::hash::KeyHash;
@@ -88,7 +86,6 @@ impl KeyOrder {
     /// Decides how the command at `index` begins. `reads_locally` says if this core would answer a read.
     pub(super) fn admit(
         &mut self,
-        env: &Env,
         (batch, index): (&Batch, usize),
         command: &Command<'_>,
         reads_locally: impl Fn() -> bool,
@@ -113,7 +110,7 @@ impl KeyOrder {
             Action::Change(..) if is_writing() => Admission::Defer,
             Action::Change(..) => Admission::Start,
             _ if self.changing.contains(&hash) => {
-                match may_queue(env, command) && batch.is_written_later(index) {
+                match may_queue(command) && batch.is_written_later(index) {
                     true => Admission::StartAsChange,
                     false => Admission::Defer,
                 }
@@ -139,19 +136,18 @@ impl KeyOrder {
 }
 
 /// Whether a command keeps its meaning as a change that follows others in its key's queue.
-pub(super) fn may_queue(env: &Env, command: &Command<'_>) -> bool {
+pub(super) fn may_queue(command: &Command<'_>) -> bool {
     let level = command.consistency;
-    env.view.supports(Feature::QueuedReads)
-        && match &command.action {
-            Action::Get | Action::Query(_) => level != Consistency::All,
-            Action::Lease(_) => false,
-            // As a change, it could be refused for lack of room among the kept items.
-            Action::Put { attributes, .. } if attributes_of(attributes).is_kept() => false,
-            Action::Put { .. } | Action::Delete => {
-                matches!(level, Consistency::Quorum | Consistency::Linearizable)
-            }
-            Action::Change(condition, change) => !change.needs_version(*condition),
+    match &command.action {
+        Action::Get | Action::Query(_) => level != Consistency::All,
+        Action::Lease(_) => false,
+        // As a change, it could be refused for lack of room among the kept items.
+        Action::Put { attributes, .. } if attributes_of(attributes).is_kept() => false,
+        Action::Put { .. } | Action::Delete => {
+            matches!(level, Consistency::Quorum | Consistency::Linearizable)
         }
+        Action::Change(condition, change) => !change.needs_version(*condition),
+    }
 }
 
 /// Whether a command is a plain write that reaches the owners which a read at `level` needs.

@@ -8,7 +8,6 @@ use super::owner_set::OwnerSet;
 use super::targets::Targets;
 use crate::clock::Version;
 use crate::cluster::membership::{Abstention, ProcessId, Stage};
-use crate::cluster::protocol::Feature;
 use crate::cluster::view::{NodeIx, View};
 use crate::mutation::{Mutation, planted};
 
@@ -56,11 +55,8 @@ impl Continuity {
         if view.is_closing() {
             self.closing_since.get_or_insert(number);
         }
-        if view.has_jumped_from(old) || !old.supports(Feature::Continuity) {
+        if view.has_jumped_from(old) {
             self.rosters_since = number;
-        }
-        if !view.supports(Feature::Continuity) {
-            self.rosters_since = number.next();
         }
 
         let count = view

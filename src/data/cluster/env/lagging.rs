@@ -20,9 +20,9 @@ use super::links::{Call, Lane};
 use super::owner_set::OwnerSet;
 use super::targets::Targets;
 use crate::clock::SteadyMs;
+use crate::cluster::latency;
 use crate::cluster::message::{Hashes, PeerOp, WriteOp};
 use crate::cluster::view::NodeIx;
-use crate::cluster::{Feature, latency};
 
 /// The most that one tick adds to a wait. If a tick is later, this core has stalled, not its peer.
 const STEP_MS_MAX: u64 = 25;
@@ -231,15 +231,14 @@ impl Env {
     fn send_notice(&mut self, node: NodeIx) {
         let must_overtake = !self.peers.links[node.index()].data.is_idle();
         // While hints are left, more may be lost, and each such notice costs the peer a sync.
-        let tells_loss = self.peers.links[node.index()].lag.has_lost_hints()
+        let lost_hints = self.peers.links[node.index()].lag.has_lost_hints()
             && self.peers.hints.len_for(node) == 0;
-        let lost_hints = tells_loss && self.view.supports(Feature::LostHints);
         let mut send = |lane| self.push(node, lane, Call::Repair, &PeerOp::Behind { lost_hints });
         if send(Lane::Data) | (must_overtake && send(Lane::Bulk)) {
             let now = self.steady.now();
             self.peers.links[node.index()]
                 .lag
-                .notice_sent(now, tells_loss);
+                .notice_sent(now, lost_hints);
         }
     }
 }

@@ -5,7 +5,6 @@
 
 use super::Env;
 use super::links::{Call, Lane};
-use crate::cluster::Feature;
 use crate::cluster::membership::ProcessId;
 use crate::cluster::message::PeerOp;
 use crate::cluster::view::NodeIx;
@@ -33,12 +32,8 @@ impl Env {
     /// Links break between zones, so the relays are of as many zones as possible.
     fn choose_relays(&mut self, owner: NodeIx) -> Vec<NodeIx> {
         let (view, links) = (&self.view, &self.peers.links);
-        let mut peers = Vec::from_iter(view.nodes().filter(|&(ix, node)| {
-            ix != owner
-                && ix != view.me()
-                && view.reachable(ix)
-                && links[ix.index()].data.is_up()
-                && Feature::RelayedNotices.is_in(node.protocol)
+        let mut peers = Vec::from_iter(view.nodes().filter(|&(ix, _)| {
+            ix != owner && ix != view.me() && view.reachable(ix) && links[ix.index()].data.is_up()
         }));
         self.rng.shuffle(&mut peers);
         let mut zones = Vec::new();
@@ -58,15 +53,12 @@ impl Env {
     /// Serves a peer's request to relay a notice.
     #[cold]
     pub fn pass_notice_on(&mut self, owner: ProcessId) {
-        let Some((ix, node)) = self.view.nodes().find(|(_, it)| it.process == owner) else {
+        let Some((ix, _)) = self.view.nodes().find(|(_, it)| it.process == owner) else {
             return;
         };
-        let op = match Feature::RelayedNotices.is_in(node.protocol) {
-            true => PeerOp::RelayedNotice {
-                owner,
-                is_last_hop: true,
-            },
-            false => PeerOp::Behind { lost_hints: false },
+        let op = PeerOp::RelayedNotice {
+            owner,
+            is_last_hop: true,
         };
         self.push(ix, Lane::Data, Call::Repair, &op);
     }

@@ -12,7 +12,6 @@ use super::Env;
 use super::links::{Call, Lane};
 use crate::cluster::message::{Entries, Entry, Hashes, PeerOp, put_entry, put_hash};
 use crate::cluster::outbox::{Delivery, Outbox};
-use crate::cluster::protocol::Feature;
 use crate::cluster::view::NodeIx;
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
@@ -75,10 +74,7 @@ impl Env {
     fn sort_victims(&mut self) {
         let view = &self.view;
         for (hash, version, origin) in self.local.shard_mut().take_victims() {
-            if !view.supports(Feature::LiveDigests)
-                || !view.owns(hash.partition())
-                || planted(Mutation::EvictSilently)
-            {
+            if !view.owns(hash.partition()) || planted(Mutation::EvictSilently) {
                 continue;
             }
             for owner in view.co_owners(hash.partition()) {

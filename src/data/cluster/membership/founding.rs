@@ -53,7 +53,7 @@ use super::saved::SavedRoster;
 use super::standing::{Places, Standing};
 use super::{NEWCOMER, Seed};
 use crate::cluster::placement::Placed;
-use crate::cluster::protocol::{Feature, PROTOCOL};
+use crate::cluster::protocol::PROTOCOL;
 use crate::cluster::zone::Zone;
 use crate::mutation::{Mutation, planted};
 
@@ -199,10 +199,7 @@ impl Founding {
                 .all()
                 .filter(|it| founders.contains(&it.identity.id) && !it.is_placeholder()),
         );
-        let takes_zones = |it: &&Member| {
-            !it.standing.zone.is_none() && Feature::ZonedFounding.is_in(it.standing.protocol)
-        };
-        if !met.iter().all(takes_zones) {
+        if met.iter().any(|it| it.standing.zone.is_none()) {
             return Some(founders);
         }
         if met.len() < founders.members().len() {

@@ -13,7 +13,6 @@ use super::message::Kind;
 use super::roster::RosterId;
 use super::watch::Watch;
 use super::{Config, Counters, MEMBERS_MAX, SUSPECT_HEARTBEATS, Seed, later};
-use crate::cluster::protocol::Feature;
 use crate::mutation::{Mutation, planted};
 
 #[derive(Debug)]
@@ -196,11 +195,6 @@ impl Members {
     pub(super) fn all_have_full_grace(&self) -> bool {
         self.all()
             .all(|it| !it.state.is_probed() || it.standing.has_full_grace)
-    }
-
-    pub(super) fn all_support(&self, feature: Feature) -> bool {
-        self.all()
-            .all(|it| it.state == State::Left || feature.is_in(it.standing.protocol))
     }
 
     pub(super) fn fill_percent_of(&self, id: &str) -> u64 {

@@ -67,7 +67,6 @@ use super::situation::Situation;
 use super::standing::{Abstention, Progress, READY, SWITCHED, Standing, TARGET};
 use super::waves::Waves;
 use crate::cluster::placement::{Interim, Placed};
-use crate::cluster::protocol::Feature;
 use crate::hash::splitmix64;
 use crate::mutation::{Mutation, planted};
 
@@ -364,7 +363,7 @@ impl Placing {
                 }
                 let has_closed =
                     |it: &Standing| it.progress == Progress::Closed || it.epoch > epoch;
-                if !members.all_support(Feature::Continuity) || situation.all_needed(has_closed) {
+                if situation.all_needed(has_closed) {
                     self.change.finish();
                 } else if self.change.is_closing() {
                     return false;

@@ -9,7 +9,6 @@ use super::situation::Situation;
 use super::standing::{Abstention, Standing};
 use super::tenure::{Awaited, Decision, Tenure};
 use super::zones::CriticalZone;
-use crate::cluster::protocol::Feature;
 use crate::cluster::rng::Rng;
 
 /// Members sent a new standing directly; the rest learn it by gossip.
@@ -143,9 +142,7 @@ impl Membership {
     pub fn abstain(&mut self, now_ms: u64, rng: &mut Rng) -> bool {
         self.advance(now_ms);
         let situation = self.situation();
-        let is_needed = self.may_own(&self.me().id)
-            && !self.members.all_drain()
-            && self.members.all_support(Feature::Continuity);
+        let is_needed = self.may_own(&self.me().id) && !self.members.all_drain();
         if !is_needed || situation.is_confirmed(Abstention::Complete) {
             return true;
         }

@@ -9,7 +9,6 @@ use super::roster::Roster;
 use super::roster_change::{RosterChange, Stage};
 use super::standing::{BASE, Places, Progress, READY, SWITCHED, Standing, TARGET};
 use crate::cluster::placement::Placed;
-use crate::cluster::protocol::Feature;
 use crate::hash::splitmix64;
 use crate::mutation::{Mutation, planted};
 
@@ -147,7 +146,6 @@ impl<'a> Situation<'a> {
                 && is_there
                 && !self.is_passed_over(&member.identity.id)
                 && !self.goes_on_without(member)
-                && self.can_follow(member)
         })
     }
 
@@ -244,14 +242,6 @@ impl<'a> Situation<'a> {
     /// Whether rebalances pass over an awaited member. Beside an older release they end its wait instead.
     pub(super) fn goes_on_without(&self, member: &Member) -> bool {
         self.is_awaited(member) && self.members.all_have_full_grace()
-    }
-
-    /// A node of an older release cannot see who is awaited, and so learns of such a rebalance when it is over.
-    fn can_follow(&self, member: &Member) -> bool {
-        let (base, target) = (self.base(), self.target());
-        Feature::AwaitedInRoster.is_in(member.standing.protocol)
-            || target.awaited().is_empty()
-                && (base.awaited().is_empty() || !base.without_awaited().is_like(target))
     }
 
     fn without_vote(&self) -> &[Arc<str>] {

@@ -11,7 +11,6 @@ use crate::cluster::delta;
 use crate::cluster::env::{Call, Env, Lane};
 use crate::cluster::message::{DeltaOp, Frames, PeerOp};
 use crate::cluster::outbox::Backlog;
-use crate::cluster::protocol::Feature;
 use crate::cluster::view::NodeIx;
 use crate::commands::{Action, Command};
 
@@ -48,8 +47,7 @@ impl ChangeWork {
         let base = base.flat(env.local.shard().value_bytes_max());
         (is_large || *base == *value).then_some(())?;
         let (mut short, mut whole) = (Vec::new(), Vec::new());
-        let is_plain = env.view.supports(Feature::PlainChecksums);
-        op.with_value(&delta::between(&base, value, is_plain)?)
+        op.with_value(&delta::between(&base, value)?)
             .encode(&mut short);
         op.encode(&mut whole);
         let whole = Arc::new(whole);

@@ -19,7 +19,6 @@ use crate::cluster::message::{
     Answer, Entries, Entry, ExchangeOp, Hashes, Items, LEAVES, PeerOp, Refusal, Takes, Verdict,
     leaf_of, partition_digests, put_entry, put_hash, put_partition_digests,
 };
-use crate::cluster::protocol::Feature;
 use crate::cluster::replica::{Replica, encode_stored};
 use crate::cluster::view::NodeIx;
 use crate::hash::{KeyHash, PartitionId};
@@ -184,7 +183,6 @@ impl Repair {
         // Whoever copies or hands over a partition needs its floor and all its tombstones.
         let may_recheck = !self.is_missing(partition)
             && !replica.retired().contains(partition)
-            && env.view.supports(Feature::LiveDigests)
             && !planted(Mutation::ScanWithoutRecheck);
         let is_rebalancing = self.missing_count > 0 || !replica.retired().is_empty();
         let is_urgent = is_rebalancing

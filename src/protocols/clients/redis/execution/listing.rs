@@ -17,7 +17,7 @@ use crate::clients::job::Awaited;
 use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::keyspace::scan::{self, Goal, Matches, is_in};
 use crate::clients::redis::reply::{Error, Resp, push_array, push_bulk, push_integer, push_null};
-use crate::cluster::{Coordinator, Feature, View};
+use crate::cluster::{Coordinator, View};
 use crate::commands::Consistency;
 use crate::hash::{CoreCount, CoreId, PARTITION_COUNT, PartitionId, Placement};
 use crate::namespace::Namespace;
@@ -152,8 +152,7 @@ impl Listing {
             partitions,
             keys,
             widening: 1,
-            is_sparse: view.supports(Feature::Occupancy)
-                && shard.stored_lens(database).is_some_and(is_sparse),
+            is_sparse: shard.stored_lens(database).is_some_and(is_sparse),
             partitions_counted: partitions_for(KEYS_COUNTED_AT_ONCE, own, shard.len()),
             paged_until: Position::START,
             type_name: None,

@@ -116,7 +116,6 @@ pub fn again_up_to(bytes_max: usize) -> Vec<u8> {
 }
 
 /// The request for an [`excerpt`] of a rope. The reply is its value, and then the number that it omits, u32.
-/// Releases up to 0.8.0 ignore the names, and answer as to [`up_to`].
 pub fn members(names: &[&[u8]], bytes_max: usize) -> Vec<u8> {
     let mut request = up_to(bytes_max);
     request.extend((names.len() as u32).to_le_bytes());
