@@ -208,6 +208,10 @@ pub struct Copy {
     /// Replace keys that exist at the destination, or an existing file
     #[arg(long)]
     pub overwrite: bool,
+    /// Do not decode keys from the Go server, nor encode those for it: for applications that use
+    /// its batch calls
+    #[arg(long)]
+    pub literal_keys: bool,
     /// Maximum keys per second [default: no limit]
     #[arg(long, value_name = "KEYS")]
     pub rate: Option<NonZeroU32>,

@@ -9,6 +9,7 @@
 //! | [`failure`] | errors and exit codes |
 //! | [`access`], [`local`] | credentials and TLS; where the node on this machine listens |
 //! | [`server`], [`retry`] | HTTP requests |
+//! | [`go_server`] | how the Go server spells keys |
 //! | [`listing`] | finds all keys of a server, whatever its release |
 //! | [`copy`], [`status`], [`top`], [`profile`], [`health`], [`items`] | the commands |
 //! | [`output`] | text for people and programs |
@@ -17,6 +18,7 @@ mod access;
 mod arguments;
 mod copy;
 mod failure;
+mod go_server;
 mod health;
 mod items;
 mod listing;

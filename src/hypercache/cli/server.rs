@@ -41,9 +41,11 @@ pub struct Response {
 }
 
 /// What a server's client API has beyond the routes that every server has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
 pub enum Generation {
-    /// Nothing: release 954beed, and the Go server.
+    /// Nothing: [the Go server](super::go_server).
+    Go,
+    /// `/cluster/members`: release 954beed.
     Plain,
     /// Namespaces, conditional writes and content types: release 510ad7c.
     Namespaces,
@@ -197,10 +199,25 @@ impl Server {
             Ok(Generation::Transfer)
         } else if exists("/v1/ns/0/cache/keys?max=1")? {
             Ok(Generation::Namespaces)
-        } else if exists("/v1/cache/keys?max=1")? {
-            Ok(Generation::Plain)
         } else {
-            Err(self.wrong_listener("client", 8080))
+            // A Go server that cannot list takes this for a key.
+            let listing = self.get("/v1/cache/keys?max=1")?;
+            match listing.status {
+                401 => Err(listing.failure()),
+                404 if listing.message() != "key not found" => {
+                    Err(self.wrong_listener("client", 8080))
+                }
+                _ if exists("/cluster/members")? => Ok(Generation::Plain),
+                _ => Ok(Generation::Go),
+            }
+        }
+    }
+
+    pub fn has(&self, path: &str) -> Result<bool, Failure> {
+        let quorum = [("X-Cache-Consistency", &b"QUORUM"[..])];
+        match self.send_retrying("HEAD", path, &quorum, &[])? {
+            response if response.status == 404 => Ok(false),
+            response => response.ok().map(|_| true),
         }
     }
 
@@ -328,6 +345,15 @@ pub fn encoded(bytes: &[u8]) -> String {
     percent_encode(bytes, NON_ALPHANUMERIC).to_string()
 }
 
+/// Escapes a key as Go's `url.PathEscape` does, because the Go server tells spellings apart.
+pub fn path_segment(key: &[u8]) -> String {
+    let spelling = |byte: &u8| match b"-_.~$&+:=@".contains(byte) {
+        true => char::from(*byte).to_string(),
+        false => encoded(&[*byte]),
+    };
+    key.iter().map(spelling).collect()
+}
+
 /// The path below which a namespace's keys are served.
 pub fn cache_path(namespace: &Namespace) -> String {
     match *namespace {
@@ -340,7 +366,8 @@ pub fn key_path(namespace: &Namespace, key: &[u8]) -> String {
     match key {
         // Unescaped, this path lists keys.
         b"keys" => format!("{}/%6Beys", cache_path(namespace)),
-        _ => format!("{}/{}", cache_path(namespace), encoded(key)),
+        b"." | b".." => format!("{}/{}", cache_path(namespace), encoded(key)),
+        _ => format!("{}/{}", cache_path(namespace), path_segment(key)),
     }
 }
 

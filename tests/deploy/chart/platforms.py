@@ -188,7 +188,7 @@ class Manual(unittest.TestCase):
         options[options.index("values.yaml")] = str(pathlib.Path(__file__).with_name("go-server-values.yaml"))
         rendered = template(options)
         self.assertEqual(f"registry.example/{render().container['image']}", rendered.container["image"])
-        self.assertEqual("100000", rendered.variables["HYPERCACHE_CAPACITY"])
+        self.assertEqual(("512Mi", "0"), (rendered.container["resources"]["limits"]["memory"], rendered.variables["HYPERCACHE_CAPACITY"]))
 
     def test_compose_and_the_tests_have_what_the_recommended_values_add(self):
         # Some limits follow the memory, and Compose gives a node this much.

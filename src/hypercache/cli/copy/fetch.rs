@@ -8,10 +8,11 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::Item;
 use super::feed::{BATCH_BYTES_MAX, BATCH_KEYS_MAX};
 use super::report::{Reason, Report};
+use super::{Item, RESPELLED};
 use crate::cli::failure::Failure;
+use crate::cli::go_server;
 use crate::cli::listing::Key;
 use crate::cli::retry::retrying;
 use crate::cli::server::{Generation, Response, Server, cache_path, key_path};
@@ -23,14 +24,23 @@ use crate::store::NewAttributes;
 /// Few, because the size of the values is not known yet.
 const FIRST_KEYS: usize = 8;
 
+/// Enough to meet the only owner among 12 nodes, if each connection reaches one at random.
+const CONNECTIONS_MAX: usize = 200;
+
+const NO_OWNER: &str = "only its owners know its TTL, and this address of the Go server leads to none; \
+    copy from a Service or load balancer of all nodes, or from each node in turn";
+
 #[derive(Clone)]
 pub struct Fetcher<'a> {
     server: &'a Server,
     generation: Generation,
     consistency: &'a str,
+    decodes: bool,
     report: &'a Report,
     /// How many keys the next request asks for. It adapts to the size of the values.
     keys_at_once: usize,
+    /// How many connections are tried to meet a key's owner.
+    connections_max: usize,
 }
 
 /// The server will not answer for so many keys at once, and says why.
@@ -39,6 +49,8 @@ struct TooLarge(String);
 #[derive(Deserialize)]
 struct BatchResponse {
     results: Vec<Envelope>,
+    #[serde(default)]
+    node: String,
 }
 
 /// An item in JSON.
@@ -51,6 +63,10 @@ struct Envelope {
     expires_at: Option<String>,
     version: Option<u64>,
     error: Option<String>,
+    owners: Option<Vec<String>>,
+    /// Whether the node that answered a batch is no owner.
+    #[serde(skip)]
+    is_forwarded: bool,
 }
 
 impl<'a> Fetcher<'a> {
@@ -58,6 +74,7 @@ impl<'a> Fetcher<'a> {
         server: &'a Server,
         generation: Generation,
         consistency: &'a str,
+        decodes: bool,
         report: &'a Report,
     ) -> Self {
         if generation == Generation::Namespaces {
@@ -70,8 +87,10 @@ impl<'a> Fetcher<'a> {
             server,
             generation,
             consistency,
+            decodes,
             report,
             keys_at_once: FIRST_KEYS,
+            connections_max: CONNECTIONS_MAX,
         }
     }
 
@@ -86,11 +105,11 @@ impl<'a> Fetcher<'a> {
             let fetched = match self.generation {
                 Generation::Transfer => self.export(some)?,
                 Generation::Plain | Generation::Namespaces => self.get_batches(some)?,
+                Generation::Go => self.get_from_owners(some)?,
             };
             match (fetched, some) {
                 (Ok(items), _) => {
                     self.adapt(some.len(), items.iter().map(Item::encoded_len).sum());
-                    self.report_missing(some, &items)?;
                     write(items)?;
                 }
                 (Err(TooLarge(why)), [key]) => {
@@ -138,10 +157,13 @@ impl<'a> Fetcher<'a> {
         } else {
             "Content-Type"
         };
-        let headers = [
+        let mut headers = vec![
             ("X-Cache-Consistency", self.consistency.as_bytes()),
             (describes, media_type.as_bytes()),
         ];
+        // A Service leads the next connection to another node.
+        headers
+            .extend((self.generation == Generation::Go).then_some(("Connection", &b"close"[..])));
         self.server.send_retrying(method, target, &headers, body)
     }
 
@@ -157,7 +179,45 @@ impl<'a> Fetcher<'a> {
         let response = response.ok()?;
         let records = record::decode_body(&response.body, wall_time(), usize::MAX);
         let records = records.map_err(|_| response.malformed())?;
-        Ok(Ok(records.into_iter().map(Record::into_owned).collect()))
+        let items = Vec::from_iter(records.into_iter().map(Record::into_owned));
+        self.report_missing(keys, &items)?;
+        Ok(Ok(items))
+    }
+
+    /// A Go node reports a million times the TTL of a key that it does not own, or none if that overflows.
+    fn get_from_owners(&mut self, keys: &[Key]) -> Result<Result<Vec<Item>, TooLarge>, Failure> {
+        let (mut items, mut answered, mut open) = (Vec::new(), Vec::new(), keys.to_vec());
+        for _ in 0..self.connections_max {
+            let envelopes = match retrying(|| self.get_batch(&open))? {
+                Ok(envelopes) => envelopes,
+                Err(too_large) => return Ok(Err(too_large)),
+            };
+            let received = wall_time();
+            for (key, envelope) in std::mem::take(&mut open).into_iter().zip(envelopes) {
+                if envelope.as_ref().is_some_and(|it| it.is_forwarded) {
+                    open.push(key);
+                } else {
+                    items.extend(self.complete(&key, envelope, received)?);
+                    answered.push(key);
+                }
+            }
+            if open.is_empty() {
+                break;
+            }
+        }
+        for key in open {
+            self.connections_max = 1;
+            self.report
+                .skip(&key.namespace, &key.bytes, Reason::Unreadable, NO_OWNER)?;
+        }
+        self.report_missing(&answered, &items)?;
+        for item in items.iter_mut().filter(|_| self.decodes) {
+            if let Cow::Owned(key) = go_server::key_of(&item.key) {
+                self.report.warn(RESPELLED);
+                item.key = key.into();
+            }
+        }
+        Ok(Ok(items))
     }
 
     /// Reads from a server that has no `/v1/export`.
@@ -180,6 +240,7 @@ impl<'a> Fetcher<'a> {
                 items.extend(self.complete(key, envelope, received)?);
             }
         }
+        self.report_missing(keys, &items)?;
         Ok(Ok(items))
     }
 
@@ -192,7 +253,7 @@ impl<'a> Fetcher<'a> {
             return Ok(Err(TooLarge(response.message())));
         }
         let malformed = response.malformed();
-        let BatchResponse { results } = response.json()?;
+        let BatchResponse { mut results, node } = response.json()?;
         if results.len() != keys.len() {
             return Err(malformed);
         }
@@ -201,6 +262,9 @@ impl<'a> Fetcher<'a> {
                 "{}: {error}",
                 self.server.url()
             )));
+        }
+        for result in &mut results {
+            result.is_forwarded = result.owners.as_ref().is_some_and(|it| !it.contains(&node));
         }
         let if_found = |result: Envelope| (result.found == Some(true)).then_some(result);
         Ok(Ok(results.into_iter().map(if_found).collect()))

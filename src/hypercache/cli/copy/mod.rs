@@ -51,6 +51,10 @@ use report::{Reason, Report};
 /// Enough to hide the round trips, and few enough to leave a live cluster room for its clients.
 const WORKERS: usize = 4;
 
+/// Nothing tells by which kind of call an application uses a key.
+const RESPELLED: &str = "the Go server spells some keys differently in single calls and in batches; \
+    this copy suits single calls such as Get, and one with --literal-keys suits batches";
+
 /// Its times are those of this machine's clock.
 type Item = Record<'static>;
 
@@ -106,7 +110,7 @@ fn open(options: &Copy, to: Place) -> Result<(Source, Destination, Report), Fail
     let destination = match to {
         Place::Server(url) => {
             let server = local::server(url.as_deref(), Listener::Clients, &access)?;
-            Destination::Server(store::Destination::open(server, options.overwrite)?)
+            Destination::Server(store::Destination::open(server, options)?)
         }
         Place::File(path) => {
             Destination::File(file::Writer::create(&path, options.overwrite)?.into())
@@ -159,6 +163,8 @@ fn copy(
     let consistency = consistency.to_ascii_uppercase();
     let mut filter = Filter::new(options.namespaces.clone(), options.pattern.as_bytes());
     filter.needs_quorum = consistency != "ONE";
+    filter.decodes = !options.literal_keys
+        && matches!(source, Source::Server { generation, .. } if generation == Generation::Go);
     let first_failure = OnceLock::new();
     let run = |fetcher: Option<Fetcher<'_>>,
                read: &mut dyn FnMut(&mut Feed<'_>) -> Result<(), Failure>| {
@@ -188,7 +194,7 @@ fn copy(
             generation,
             management,
         } => {
-            let fetcher = Fetcher::new(&server, generation, &consistency, report);
+            let fetcher = Fetcher::new(&server, generation, &consistency, filter.decodes, report);
             run(Some(fetcher), &mut |feed| {
                 listing::list(&server, generation, &management, &filter, feed)
             });

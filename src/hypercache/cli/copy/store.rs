@@ -5,15 +5,18 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde::Deserialize;
+use serde_json::{Value, json};
 
 use super::feed::BATCH_BYTES_MAX;
 use super::report::{Reason, Report};
-use super::{Item, unexpired};
+use super::{Item, RESPELLED, unexpired};
+use crate::cli::arguments::Copy;
 use crate::cli::failure::Failure;
+use crate::cli::go_server;
 use crate::cli::retry::retrying;
-use crate::cli::server::{Generation, Server, is_transient, key_path};
+use crate::cli::server::{Generation, Server, is_transient, key_path, path_segment};
 use crate::clients::collections::Kind;
 use crate::clients::keyspace::record::{self, STRING};
 use crate::clock::UnixMs;
@@ -32,6 +35,7 @@ pub struct Destination {
     server: Server,
     generation: Generation,
     overwrites: bool,
+    has_literal_keys: bool,
     /// The copied keys with the smallest hashes, and when they expire.
     sample: Mutex<BTreeSet<(u64, String, Option<UnixMs>)>>,
 }
@@ -59,11 +63,12 @@ enum Outcome {
 }
 
 impl Destination {
-    pub fn open(server: Server, overwrites: bool) -> Result<Self, Failure> {
+    pub fn open(server: Server, options: &Copy) -> Result<Self, Failure> {
         Ok(Self {
             generation: server.generation()?,
             server,
-            overwrites,
+            overwrites: options.overwrite,
+            has_literal_keys: options.literal_keys,
             sample: Mutex::default(),
         })
     }
@@ -93,7 +98,7 @@ impl Destination {
                 Generation::Transfer => self.import(&items, now)?,
                 _ => items
                     .iter()
-                    .map(|item| self.put(item))
+                    .map(|item| self.put(item, report))
                     .collect::<Result<_, _>>()?,
             };
             let (mut stored, mut failure) = (Vec::new(), None);
@@ -178,9 +183,9 @@ impl Destination {
     }
 
     /// Writes to a server that has no `/v1/import`.
-    fn put(&self, item: &Item) -> Result<Outcome, Failure> {
+    fn put(&self, item: &Item, report: &Report) -> Result<Outcome, Failure> {
         let attributes = Attributes::of(&item.attributes);
-        let is_plain = self.generation == Generation::Plain;
+        let is_plain = self.generation <= Generation::Plain;
         let has_rare = attributes.client_flags() != 0
             || attributes.tags().next().is_some()
             || attributes.fresh_until().is_some();
@@ -194,14 +199,26 @@ impl Destination {
             let why = format!("this release of the destination cannot store {lacks}");
             return Ok(Outcome::Skipped(Reason::Refused, why));
         }
-        let path = key_path(&item.namespace, &item.key);
+        let name = self.name_of(item);
         // Without conditional writes, a write between these two requests is overwritten.
-        if is_plain && !self.overwrites && self.has(&path)? {
+        if is_plain && !self.overwrites && self.has(&name)? {
             return Ok(Outcome::Skipped(Reason::Exists, String::new()));
         }
         let ttl_ms = item
             .expires_at
             .map_or(0, |at| at.0.saturating_sub(wall_time().0).max(1));
+        let path = match self.generation {
+            Generation::Go if name != path_segment(&item.key) => {
+                return self.put_in_batch(&name, &item.value, ttl_ms);
+            }
+            Generation::Go => {
+                if name.contains('%') {
+                    report.warn(RESPELLED);
+                }
+                format!("/v1/cache/{name}")
+            }
+            _ => name,
+        };
         let keep = if attributes.is_kept() {
             "&keep=true"
         } else {
@@ -232,11 +249,34 @@ impl Destination {
         }
     }
 
-    fn has(&self, path: &str) -> Result<bool, Failure> {
-        let quorum = [("X-Cache-Consistency", &b"QUORUM"[..])];
-        match self.server.send_retrying("HEAD", path, &quorum, &[])? {
-            response if response.status == 404 => Ok(false),
-            response => response.ok().map(|_| true),
+    fn put_in_batch(&self, name: &str, value: &[u8], ttl_ms: u64) -> Result<Outcome, Failure> {
+        let value = STANDARD.encode(value);
+        let item =
+            json!({"key": name, "value": value, "value_encoding": "base64", "ttl_ms": ttl_ms});
+        let response = go_server::send_batch(&self.server, "put", &json!({"items": [item]}))?;
+        if response.status == 413 {
+            return Ok(Outcome::Skipped(Reason::Refused, response.message()));
+        }
+        let result = &response.json::<Value>()?["results"][0];
+        Ok(match result["stored"] == true {
+            true => Outcome::Stored,
+            false => Outcome::Skipped(Reason::Refused, result["error"].to_string()),
+        })
+    }
+
+    /// What finds an item: its path, or on the Go server its stored name.
+    fn name_of(&self, item: &Item) -> String {
+        match (self.generation, str::from_utf8(&item.key)) {
+            (Generation::Go, Ok(text)) if self.has_literal_keys => text.to_owned(),
+            (Generation::Go, _) => path_segment(&item.key),
+            _ => key_path(&item.namespace, &item.key),
+        }
+    }
+
+    fn has(&self, name: &str) -> Result<bool, Failure> {
+        match self.generation {
+            Generation::Go => go_server::has(&self.server, name),
+            _ => self.server.has(name),
         }
     }
 
@@ -246,7 +286,7 @@ impl Destination {
             // The low bits, because the high ones select the partition.
             let rank = KeyHash::of(&item.key).0.reverse_bits();
             if sample.len() < SAMPLE_KEYS || sample.last().is_some_and(|(last, ..)| rank < *last) {
-                sample.insert((rank, key_path(&item.namespace, &item.key), item.expires_at));
+                sample.insert((rank, self.name_of(item), item.expires_at));
             }
             if sample.len() > SAMPLE_KEYS {
                 sample.pop_last();
@@ -261,11 +301,11 @@ impl Destination {
         let sample =
             std::mem::take(&mut *self.sample.lock().unwrap_or_else(PoisonError::into_inner));
         let (started, mut checked, mut missing) = (Instant::now(), 0, 0);
-        for (_, path, expires_at) in sample
+        for (_, name, expires_at) in sample
             .into_iter()
             .take_while(|_| started.elapsed() < SAMPLE_TIME_MAX)
         {
-            let is_there = match self.has(&path) {
+            let is_there = match self.has(&name) {
                 Err(Failure::Denied(_)) => {
                     report.warn(
                         "this identity may not read the destination, \

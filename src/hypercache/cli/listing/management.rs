@@ -29,11 +29,7 @@ struct Page {
     placement: Option<String>,
 }
 
-pub fn list(
-    lister: &mut Lister<'_>,
-    generation: Generation,
-    given: &[Server],
-) -> Result<(), Failure> {
+pub fn list(lister: &mut Lister<'_>, given: &[Server]) -> Result<(), Failure> {
     let others = other_members(lister, given)?;
     let mut cursors: Vec<(Position, &Server)> = given
         .iter()
@@ -65,7 +61,7 @@ pub fn list(
         *cursor = Some(next).filter(|next| next > cursor).ok_or(malformed)?;
         for stored in &page.keys {
             let marked = stored.strip_prefix(char::REPLACEMENT_CHARACTER);
-            let marked = marked.filter(|_| generation != Generation::Plain);
+            let marked = marked.filter(|_| lister.generation > Generation::Plain);
             has_markers |= marked.is_some();
             match marked.map_or(Some((Namespace::DEFAULT, stored.as_str())), in_namespace) {
                 Some((namespace, text)) if is_lossy(text) => lister.found_lossy(namespace, text)?,

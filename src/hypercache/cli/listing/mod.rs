@@ -14,6 +14,7 @@ mod partitions;
 mod prefixes;
 
 use super::failure::Failure;
+use super::go_server;
 use super::server::{Generation, Server};
 use crate::clients::keyspace::glob::KeyFilter;
 use crate::namespace::Namespace;
@@ -36,6 +37,8 @@ pub struct Filter {
     pub pattern: Vec<u8>,
     /// Without it, the keys of the nodes that answer are listed, however few those are.
     pub needs_quorum: bool,
+    /// Whether the listed names are the Go server's, whose decoded keys match too.
+    pub decodes: bool,
     matcher: KeyFilter,
 }
 
@@ -47,6 +50,7 @@ impl Filter {
             namespaces,
             pattern: pattern.to_vec(),
             needs_quorum: true,
+            decodes: false,
             matcher: KeyFilter::Redis(pattern.to_vec()),
         }
     }
@@ -56,12 +60,17 @@ impl Filter {
     }
 
     pub fn matches(&self, namespace: &Namespace, key: &[u8]) -> bool {
-        self.has_namespace(namespace) && self.matcher.matches(key)
+        self.has_namespace(namespace)
+            && (self.matcher.matches(key)
+                || self.decodes && self.matcher.matches(&go_server::key_of(key)))
     }
 
     /// What every matching key begins with.
     pub fn prefix(&self) -> &[u8] {
-        let mut literals = self.pattern.split(|byte| b"*?[\\".contains(byte));
+        let may_be_escaped = |byte: &u8| self.decodes && !byte.is_ascii_alphanumeric();
+        let mut literals = self
+            .pattern
+            .split(|byte| b"*?[\\".contains(byte) || may_be_escaped(byte));
         literals.next().unwrap_or_default()
     }
 }
@@ -114,13 +123,13 @@ pub fn list(
     if generation == Generation::Transfer && (filter.needs_quorum || management.is_empty()) {
         return partitions::list(server, filter, observer);
     }
-    let mut lister = Lister::new(server, filter, observer)?;
+    let mut lister = Lister::new(server, generation, filter, observer)?;
     if management.is_empty() {
         for namespace in namespaces_to_try(generation, filter, lister.observer) {
             prefixes::list(&mut lister, namespace, filter.prefix(), &|_| true)?;
         }
     } else {
-        management::list(&mut lister, generation, management)?;
+        management::list(&mut lister, management)?;
     }
     binary_keys::recover(&mut lister)
 }
@@ -132,7 +141,7 @@ fn namespaces_to_try(
     observer: &mut dyn Observer,
 ) -> Vec<Namespace> {
     match generation {
-        Generation::Plain => {
+        Generation::Go | Generation::Plain => {
             Vec::from_iter(Some(Namespace::DEFAULT).filter(|one| filter.has_namespace(one)))
         }
         _ if filter.namespaces.is_empty() => {

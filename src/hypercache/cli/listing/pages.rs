@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::{Filter, Key, Observer, note_lost_quorum, without_quorum};
 use crate::cli::failure::Failure;
 use crate::cli::retry::retrying;
-use crate::cli::server::{Server, cache_path, encoded};
+use crate::cli::server::{Generation, Server, cache_path, encoded};
 use crate::namespace::Namespace;
 
 /// The limits of the route's parameters `limit` and `max`.
@@ -54,6 +54,7 @@ pub struct Member {
 
 pub struct Lister<'a> {
     pub server: &'a Server,
+    pub generation: Generation,
     pub filter: &'a Filter,
     pub observer: &'a mut dyn Observer,
     pub members: Vec<Member>,
@@ -77,6 +78,7 @@ pub fn escaped(literal: &[u8]) -> Vec<u8> {
 impl<'a> Lister<'a> {
     pub fn new(
         server: &'a Server,
+        generation: Generation,
         filter: &'a Filter,
         observer: &'a mut dyn Observer,
     ) -> Result<Self, Failure> {
@@ -88,6 +90,7 @@ impl<'a> Lister<'a> {
         };
         Ok(Self {
             server,
+            generation,
             filter,
             observer,
             owners: cluster.replication.min(cluster.members.len()),
@@ -125,6 +128,13 @@ impl<'a> Lister<'a> {
             let response = self.server.get(&target)?;
             if matches!(response.status, 400 | 414 | 431) {
                 return Ok(None);
+            }
+            if response.status == 404 && self.generation == Generation::Go {
+                return Err(Failure::Failed(format!(
+                    "{} cannot list its keys: the Go server does that from v0.8.7 on, and its chart \
+                     installs v0.5.0. Upgrade it first, or let the new cluster start empty",
+                    self.server.url()
+                )));
             }
             let page: Page = response.json()?;
             self.check_silent(page.partial_nodes.as_deref().unwrap_or_default())?;

@@ -7,7 +7,8 @@
 use super::Key;
 use super::pages::{Lister, MATCHES_MAX, PAGE_KEYS_MAX, Page, escaped, is_lossy};
 use crate::cli::failure::Failure;
-use crate::cli::server::key_path;
+use crate::cli::go_server;
+use crate::cli::server::{Generation, key_path};
 use crate::namespace::Namespace;
 
 /// How many slashes a key may have after its first `*`, `?` or `[`, if its set must be split there.
@@ -122,14 +123,11 @@ fn split(
     let bytes = part.query();
     match part {
         Part::Prefix(_) if !bytes.is_empty() && is_wanted(&String::from_utf8_lossy(&bytes)) => {
-            let path = key_path(&namespace, &bytes);
-            let quorum = [("X-Cache-Consistency", &b"QUORUM"[..])];
-            if lister
-                .server
-                .send_retrying("HEAD", &path, &quorum, &[])?
-                .status
-                != 404
-            {
+            let exists = match lister.generation {
+                Generation::Go => go_server::has(lister.server, &String::from_utf8_lossy(&bytes))?,
+                _ => lister.server.has(&key_path(&namespace, &bytes))?,
+            };
+            if exists {
                 lister.found([Key { namespace, bytes }])?;
             }
         }
