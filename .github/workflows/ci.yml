@@ -28,3 +28,6 @@ jobs:
       - uses: ./.github/actions/prepare
       - uses: Swatinem/rust-cache@v2
       - run: .ci/run
+        env:
+          # The step above keeps this folder.
+          CARGO_TARGET_DIR: ${{ github.workspace }}/target

@@ -1,4 +1,4 @@
-"""./test itself, in a repository with stages of its own; and the stages of this one."""
+"""./test and CI's cache, in repositories of their own; and the stages of this one."""
 
 import fnmatch
 import os
@@ -24,14 +24,14 @@ irrelevant = [{stages = ["[bc]"], paths = ["*.md", "tests/stages.toml"]}]
 class Runner(unittest.TestCase):
     def setUp(self):
         self.tree = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.cache = self.enterContext(tempfile.TemporaryDirectory())
         shutil.copy(ROOT / "test", self.tree)
         (self.tree / "tests").mkdir()
         (self.tree / "tests/stages.toml").write_text(STAGES)
-        (self.tree / ".gitignore").write_text("target")
         self.commit()
 
     def call(self, *command, **variables):
-        environment = {"PATH": os.environ["PATH"]} | variables
+        environment = {"PATH": os.environ["PATH"], "XDG_CACHE_HOME": self.cache} | variables
         return subprocess.run(command, cwd=self.tree, env=environment, capture_output=True, text=True)
 
     def commit(self):
@@ -101,11 +101,73 @@ class Runner(unittest.TestCase):
         (self.tree / "new").unlink()
         self.assertEqual(self.ran("--long"), "abc")
 
+    def test_passes_outlast_their_clone(self):
+        self.ran("a")
+        clone = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.call("git", "clone", ".", clone).check_returncode()
+        self.tree = clone
+        self.assertEqual(self.ran("--long"), "bc")
+
+    def order(self, *arguments):
+        return "".join(re.findall(r"== (\w):", self.call(sys.executable, "test", *arguments).stdout))
+
+    def test_first_stages_precede_the_serial_ones(self):
+        (self.tree / "tests/stages.toml").write_text(STAGES.replace("slow.parallel", "slow.first"))
+        self.assertEqual(self.order("--long"), "cab")
+
+    def test_the_rotation_begins_with_the_oldest_pass(self):
+        (self.tree / "tests/stages.toml").write_text(STAGES.replace("parallel", "serial") + 'rotation = ["b", "quick"]')
+        self.commit()
+        self.assertEqual(self.order("--oldest", "60"), "ba")
+        self.assertEqual(self.order("--oldest", "60"), "")
+        os.utime(Path(self.cache, "hypercache/passed/a"), (1, 1))
+        (self.tree / "new").touch()
+        self.assertEqual(self.order("--oldest", "60", "b", "a", "c"), "cab")
+
+    def test_the_rotation_names_what_it_has_no_time_for(self):
+        said = self.call(sys.executable, "test", "--oldest", "1e-12", "quick").stdout
+        self.assertRegex(said, r"\A\nnot run: a; last pass: never\nnot run: b; ")
+        self.ran("--oldest", "0", status=2)
+
+
+class Cache(unittest.TestCase):
+    """Two clones of a program that prints its clone's name, and their dependency."""
+
+    def setUp(self):
+        self.work = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.package("library", "library", "lib.rs", "")
+        for clone in "one", "other":
+            self.package(clone, "program", "main.rs", f'fn main() {{ print!("{clone}") }}', 'library.path = "../library"')
+            shutil.copytree(ROOT / ".ci", self.work / clone / ".ci")
+            shutil.copy(ROOT / "rust-toolchain.toml", self.work / clone)
+            subprocess.run(["cargo", "generate-lockfile", "--quiet"], cwd=self.work / clone, check=True)
+
+    def package(self, folder, name, file, code, dependencies=""):
+        (self.work / folder / "src").mkdir(parents=True)
+        (self.work / folder / "src" / file).write_text(code)
+        (self.work / folder / "Cargo.toml").write_text(f'[package]\nname = "{name}"\nedition = "2024"\n[dependencies]\n{dependencies}')
+
+    def run_in(self, clone, **variables):
+        """What the program prints, and what was compiled."""
+        environment = os.environ | {"XDG_CACHE_HOME": str(self.work)} | variables
+        command = [self.work / clone / ".ci/with-cache", "cargo", "run", "--color=never"]
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
+        return done.stdout, re.findall(r"Compiling (\w+)", done.stderr)
+
+    def test_only_dependencies_are_kept(self):
+        self.assertEqual(self.run_in("one"), ("one", ["library", "program"]))
+        self.assertEqual(self.run_in("other"), ("other", ["program"]))
+
+    def test_a_cache_above_its_limit_is_emptied(self):
+        self.run_in("one")
+        self.assertEqual(self.run_in("one", HC_CACHE_MIB="0"), ("one", ["library", "program"]))
+
 
 class Stages(unittest.TestCase):
     def setUp(self):
         self.groups = tomllib.loads((ROOT / "tests/stages.toml").read_text())
         self.rules = self.groups.pop("irrelevant")
+        self.rotation = self.groups.pop("rotation")
         self.stages = [stage for modes in self.groups.values() for stages in modes.values() for stage in stages.items()]
         self.commands = "\n".join(command for _, command in self.stages)
 
@@ -126,6 +188,7 @@ class Stages(unittest.TestCase):
         weekly = re.search(r"part: \[([^]]*)", (ROOT / ".github/workflows/weekly.yml").read_text())[1].replace(",", "").split()
         of_release = [name for stages in self.groups.pop("release").values() for name in stages]
         self.assertCountEqual([*self.groups, *of_release], ["quick", *(it for it in in_ci if it != "build"), *weekly])
+        self.assertEqual(set(weekly) - {*of_release, "sanitizers"}, set(self.rotation) - {name for name, _ in self.stages})
 
     def test_a_stage_runs_every_linearizability_test(self):
         self.assertIn("tests/conformance/linearizable/run", self.commands.splitlines())

@@ -25,10 +25,12 @@ build_programs() {
     [[ -n ${HC_BUILT:-} ]] || cargo build --quiet --workspace --bins --examples
 }
 
-# Prints where the node is: the binary named, or a debug build of this tree.
+# Prints where the node is: the binary named, or a build of this tree, which has assertions unless HC_OPTIMISED is set.
 find_node() {
     if [[ -n ${1:-} ]]; then
         realpath "$1"
+    elif [[ -n ${HC_OPTIMISED:-} ]]; then
+        cargo build --quiet --release --bin hypercache && echo "$target/release/hypercache"
     else
         build_programs && echo "$target/debug/hypercache"
     fi
