@@ -188,9 +188,7 @@ impl<F: Format + 'static, C: Checks> Service for FakeCore<F, C> {
             };
             place.wait_for_start().await;
             job.run(&mut runner, &budget, &mut own, Some(&place)).await;
-            place
-                .finish(own.responses, ConnectionBudget::new(budget))
-                .await;
+            place.finish(own.responses, ConnectionBudget::new(budget));
             place.entry
         };
         let mut jobs = Vec::from_iter(

@@ -8,6 +8,7 @@
 //! cluster ► commands ► store ► collections ► budget, clock, hash, …
 //! ```
 
+pub mod branches;
 pub mod budget;
 pub mod bytes;
 pub mod clock;

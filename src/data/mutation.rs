@@ -1,6 +1,6 @@
 //! Faults that are planted, one at a time, to check that tests catch them. The simulation calls
 //! `plant`. Tests with real processes set the environment variable `PLANTED_FAULT` to a fault
-//! from `BY_CHANCE` or `OF_CHANGES`.
+//! from `BY_CHANCE`, `OF_CHANGES` or `OF_REQUESTS`.
 //!
 //! Without the feature `mutations`, which no release has, [`planted`] is always
 //! false and costs nothing.
@@ -290,6 +290,20 @@ pub enum Mutation {
     RepeatOvertakenRead,
     /// Such a read returns the local item, although that has a later write.
     AnswerOvertakenRead,
+    /// A change shares a write, although the command before it in its batch is put off.
+    OvertakePutOff,
+    /// A command starts, although one before it on its key was put off.
+    StartBehindPutOff,
+    /// A script that was put off is judged anew in each decision, by its core's last script.
+    ForgetPutOff,
+    /// A script that may release a lock runs ahead of earlier requests.
+    ReleaseAhead,
+    /// A write joins the batch before it on its key, and overtakes its leaders.
+    JoinPastLeaders,
+    /// A link has its key's turn while requests on other keys have yet to end.
+    TurnOnAnyKey,
+    /// A change enters its key's queue just behind the head.
+    JumpQueue,
     /// A change joins a group whose ballot is older than an invalidation.
     JoinAcrossInvalidation,
     /// A plain write is restamped above the next one of its pipeline.
@@ -400,6 +414,20 @@ impl Mutation {
         Self::RepeatUnknown,
         Self::AnswerUnproven,
     ];
+
+    /// The faults that the simulation of whole requests finds.
+    pub const OF_REQUESTS: [Self; 10] = [
+        Self::OvertakePutOff,
+        Self::ForgetPutOff,
+        Self::StartBehindPutOff,
+        Self::ReleaseAhead,
+        Self::JoinPastLeaders,
+        Self::TurnOnAnyKey,
+        Self::JumpQueue,
+        Self::OvertakeRead,
+        Self::OvertakeWrite,
+        Self::RepeatOvertakenRead,
+    ];
 }
 
 #[cfg(feature = "mutations")]
@@ -415,7 +443,10 @@ mod state {
     /// The fault that the environment names.
     fn named() -> Option<Mutation> {
         let name = std::env::var("PLANTED_FAULT").ok()?;
-        let known = Mutation::BY_CHANCE.into_iter().chain(Mutation::OF_CHANGES);
+        let known = Mutation::BY_CHANCE
+            .into_iter()
+            .chain(Mutation::OF_CHANGES)
+            .chain(Mutation::OF_REQUESTS);
         let mut known = known.chain([Mutation::RestampBlindly, Mutation::IgnoreBases]);
         let named = known.find(|mutation| format!("{mutation:?}") == name);
         assert!(named.is_some(), "PLANTED_FAULT names no fault: {name}");

@@ -378,7 +378,8 @@ fn transactions_on_one_key_do_not_wait_for_each_other() {
     let mut client = pipelining(node, &numbered("DEL #", "warm"));
     freeze_peers(&cluster);
     client.send("MULTI\r\nINCR user\r\nEXPIRE user 600\r\nEXEC\r\n".repeat(50));
-    until("all are under way", || in_flight(node) == 50);
+    // Those of the first pass over the input. The others share the next batch.
+    until("they are under way together", || in_flight(node) >= 25);
     signal(&cluster, &[1, 2], libc::SIGCONT);
     for count in 1..=50 {
         let replies = [(); 4].map(|()| client.reply()).join(" ");

@@ -13,7 +13,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("io", "http_client tls http runtime"),
     (
         "data",
-        "cluster commands store collections budget trace_context mutation bytes clock hash namespace slot duration",
+        "cluster commands store collections budget trace_context mutation branches bytes clock hash namespace slot duration",
     ),
 ];
 

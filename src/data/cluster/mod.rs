@@ -53,5 +53,5 @@ pub use local::LocalStore;
 pub use prefixes::Prefixes;
 pub use replica::promises;
 pub use replica::retired::Retired;
-pub use replica::runs::delegate_change;
+
 pub use view::{NodeIx, View};

@@ -72,7 +72,6 @@ use crate::hash::KeyHash;
 use crate::namespace::is_record;
 use crate::store::ValueView;
 use alone::change_alone;
-use failed_reads::answer_locally;
 use queues::Queues;
 use state::{ChangeWork, Phase, Request, Step};
 use work::first_owner;
@@ -174,7 +173,7 @@ impl Paxos {
         let slot = env.operations.wait(place, Runner::Paxos);
         let work = self.new_change(env, slot, command.hash, &targets);
         work.op.queued = !reads;
-        work.op.is_queued_read = matches!(&command.action, Action::Change(_, Change::Decided(it)) if it.read_level().is_some());
+        work.op.is_queued_read = matches!(&command.action, Action::Change(_, Change::Decided(it)) if it.inputs().read_level.is_some());
         work.op.allowed = env.operations.allowed;
         if is_transaction {
             work.transaction = Some(Box::default());
@@ -525,21 +524,29 @@ impl Paxos {
         if let Some(work) = &mut self.changes[slot]
             && let Some(unconfirmed) = work.op.unconfirmed
         {
-            let end = |slot: Option<usize>| {
-                slot.and_then(|it| answer_locally(env, replica, it, Some(unconfirmed.first)))
-                    .unwrap_or(Outcome::Unknown)
+            let end = |(member, &was_put_off): (usize, &bool)| match was_put_off {
+                true => Some(Outcome::PutOff),
+                false => failed_reads::conclude(
+                    env,
+                    replica,
+                    self.queues.member(work.hash, member)?,
+                    Some(unconfirmed.first),
+                ),
             };
-            outcome = end(Some(slot));
-            let followers =
-                (1..unconfirmed.members).map(|it| end(self.queues.follower(work.hash, it - 1)));
+            let outcomes = work.op.were_put_off.iter().enumerate().map(end);
             work.ballot
                 .group
-                .set_outcomes([outcome].into_iter().chain(followers).collect());
+                .set_outcomes(outcomes.map(|it| it.unwrap_or(Outcome::Unknown)).collect());
+            outcome = work
+                .ballot
+                .group
+                .first_outcome()
+                .unwrap_or(Outcome::Unknown);
             // If the write has taken effect, nobody announces it. To announce it here could repeat an expiry.
             env.events.count_dropped(work.op.events.len() as u64);
             self.complete_followers(env, slot);
         } else if outcome.lacks_owners() {
-            outcome = answer_locally(env, replica, slot, None).unwrap_or(outcome);
+            outcome = failed_reads::conclude(env, replica, slot, None).unwrap_or(outcome);
         }
         self.count_change(env, slot, &outcome);
         self.drop_change(env, slot);
@@ -590,6 +597,7 @@ impl Paxos {
             return;
         }
         let counter = match outcome {
+            Outcome::PutOff => return,
             Outcome::Unmet { .. } | Outcome::NotANumber | Outcome::WrongType => {
                 &mut env.counters.changes_unmet
             }

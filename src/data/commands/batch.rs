@@ -10,6 +10,7 @@
 //! [`COMMANDS_PER_BATCH`] commands, and copies values out only as far as its [`CopyGrant`] goes. What
 //! does not fit is answered with [`Outcome::OverRequestLimit`] or [`Outcome::OverBudget`].
 
+mod put_off;
 mod sharing;
 
 pub use sharing::Sharing;
@@ -124,6 +125,8 @@ struct StoredCommand {
     forwarded: bool,
     /// Whether it is a read that has found no memory, and that its sender will repeat.
     is_postponed: bool,
+    /// Whether it is a link, which its schedule sends again if it is put off.
+    is_link: bool,
     outcome: Option<Outcome<Value>>,
 }
 
@@ -329,6 +332,9 @@ impl Batch {
 
     /// Sets the outcome of a command. A small value is copied, a large one shared.
     pub fn finish(&mut self, index: usize, outcome: Outcome<ValueView<'_>>) {
+        if matches!(outcome, Outcome::PutOff) {
+            return self.put_off(index);
+        }
         let (arena, grant) = (&mut self.arena, &mut self.grant);
         let command = &self.commands[index];
         let can_wait = || command.is_plain_read() && self.repeatable & key_bit(command.hash) != 0;
@@ -420,6 +426,7 @@ impl Batch {
             consistency: command.consistency,
             forwarded: false,
             is_postponed: false,
+            is_link: false,
             outcome: None,
         });
         if let Some(context) = context {

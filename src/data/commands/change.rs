@@ -72,25 +72,13 @@ pub trait Decide: fmt::Debug + Send + Sync {
     fn decide(&self, present: Option<Present<'_>>, now: UnixMs)
     -> Result<Made<'static>, Unchanged>;
 
-    /// The level of the read that it stands for, if any. It then counts as no conditional write.
-    fn read_level(&self) -> Option<Consistency> {
-        None
-    }
-
-    /// Whether [`Present::version`] must be that of a stored item. If not, it can share a write with the changes
-    /// queued before it. It then sees a version that no client knows yet, and that is final only if it writes.
-    fn needs_version(&self) -> bool {
-        true
-    }
-
-    /// Whether it carries data from other keys.
-    fn has_sources(&self) -> bool {
-        false
+    fn inputs(&self) -> Inputs {
+        Inputs::ALL
     }
 
     /// Whether it carries data from another key that has since been invalidated. It is then unmet:
     /// under a new version, the data would outlive the invalidation. Such a change must
-    /// [need the version](Decide::needs_version), so that it leads its group.
+    /// [need the version](Inputs::version), so that it leads its group.
     fn is_outdated(&self, _shard: &Shard) -> bool {
         false
     }
@@ -99,22 +87,6 @@ pub trait Decide: fmt::Debug + Send + Sync {
     /// wait for another write, so that the core can serve others in between.
     fn was_slow(&self) -> bool {
         false
-    }
-
-    /// Whether the [stub](Present::is_stub) of a collection is too little for the decision.
-    fn needs_elements(&self) -> bool {
-        true
-    }
-
-    /// Whether it is likely to need only a part of a large string. It then gets [`Present::base`], and
-    /// may meet a patch or a stub in place of the string.
-    fn works_on_parts(&self) -> bool {
-        false
-    }
-
-    /// Whether a node that lacks such a string should get only its stub, and have an owner decide.
-    fn takes_stub(&self) -> bool {
-        self.works_on_parts()
     }
 
     /// Appends the input of [`ReadChange`](super::ReadChange), so that an owner can decide in place of
@@ -126,9 +98,51 @@ pub trait Decide: fmt::Debug + Send + Sync {
     /// On that owner: appends what the decision has left besides its write, such as a reply.
     fn report(&self, _report: &mut Vec<u8>) {}
 
-    /// Takes over the owner's decision. Returns false if its write must not be made after all.
-    fn adopt(&self, _report: &[u8]) -> bool {
-        false
+    /// Takes over the owner's decision, unless its write must not be made after all.
+    fn adopt(&self, _report: &[u8]) -> Result<(), Unchanged> {
+        Err(Unchanged::Unmet)
+    }
+}
+
+/// What a change needs for its decision.
+#[derive(Clone, Copy, Debug)]
+pub struct Inputs {
+    /// Whether [`Present::version`] must be that of a stored item. If not, it can share a write with the changes
+    /// queued before it. It then sees a version that no client knows yet, and that is final only if it writes.
+    pub version: bool,
+    /// Whether the [stub](Present::is_stub) of a collection is too little.
+    pub elements: bool,
+    /// Whether it is likely to need only parts of a large string. It then gets [`Present::base`], and
+    /// may meet a patch or a stub in place of the string.
+    pub parts: bool,
+    /// Whether a node that lacks such a string should get only its stub, and have an owner decide.
+    pub stub: bool,
+    /// Whether it carries data from other keys.
+    pub sources: bool,
+    /// The level of the read that it stands for, if any. It then counts as no conditional write.
+    pub read_level: Option<Consistency>,
+}
+
+impl Inputs {
+    pub const ALL: Self = Self {
+        version: true,
+        ..Self::on_parts(false)
+    };
+    pub const STRING: Self = Self {
+        elements: false,
+        ..Self::on_parts(false)
+    };
+
+    /// The value without its version.
+    pub const fn on_parts(parts: bool) -> Self {
+        Self {
+            version: false,
+            elements: true,
+            parts,
+            stub: parts,
+            sources: false,
+            read_level: None,
+        }
     }
 }
 
@@ -344,6 +358,8 @@ pub enum Unchanged {
     NotANumber,
     /// The change needs a string, and the value is a collection.
     WrongType,
+    /// See [`Outcome::PutOff`].
+    PutOff,
 }
 
 impl Unchanged {
@@ -353,6 +369,7 @@ impl Unchanged {
             Self::Unmet => Outcome::Unmet { present },
             Self::NotANumber => Outcome::NotANumber,
             Self::WrongType => Outcome::WrongType,
+            Self::PutOff => Outcome::PutOff,
         }
     }
 }
@@ -373,13 +390,9 @@ impl<V> Change<V> {
         !matches!(self, Self::Put { .. } | Self::Delete)
     }
 
-    /// Whether the change, under this condition, needs [the version of a stored item](Decide::needs_version).
+    /// Whether the change, under this condition, needs [the version of a stored item](Inputs::version).
     pub fn needs_version(&self, condition: Condition) -> bool {
-        match (self, condition) {
-            (_, Condition::Lease(_) | Condition::Expired) => true,
-            (Self::Decided(decides), _) => decides.needs_version(),
-            _ => false,
-        }
+        matches!(condition, Condition::Lease(_) | Condition::Expired) || self.inputs().version
     }
 
     /// Whether the change cannot be made of this item.
@@ -389,31 +402,28 @@ impl<V> Change<V> {
             return false;
         };
         let may_flatten = || present.base.is_some() && present.size() <= FLATTENED_BYTES_MAX;
-        matches!(self, Self::Decided(decides) if present.is_stub() && decides.needs_elements())
+        present.is_stub() && self.inputs().elements
             || present.attributes.is_string_patch() && self.needs_flat() && !may_flatten()
     }
 
     /// Whether the change needs a string in one piece, and cannot do with its patch.
     fn needs_flat(&self) -> bool {
         match self {
-            Self::Decided(decides) => !decides.works_on_parts(),
+            Self::Decided(decides) => !decides.inputs().parts,
             Self::Append(_) | Self::Prepend(_) | Self::Add(_) => true,
             _ => false,
         }
     }
 
-    /// See [`Decide::works_on_parts`].
-    pub fn works_on_parts(&self) -> bool {
+    #[inline]
+    pub fn inputs(&self) -> Inputs {
         match self {
-            Self::Decided(decides) => decides.works_on_parts(),
-            Self::Touch { .. } => true,
-            _ => false,
+            Self::Decided(decides) => decides.inputs(),
+            other => Inputs {
+                elements: false,
+                ..Inputs::on_parts(matches!(other, Self::Touch { .. }))
+            },
         }
-    }
-
-    /// See [`Decide::has_sources`].
-    pub fn has_sources(&self) -> bool {
-        matches!(self, Self::Decided(decides) if decides.has_sources())
     }
 
     /// See [`Decide::was_slow`].
@@ -464,7 +474,7 @@ impl Change<ValueIn<'_>> {
         {
             return self.make(condition, flat.present(patched.version, now), now);
         }
-        let present = present.map(|it| it.for_change(|| self.works_on_parts()));
+        let present = present.map(|it| it.for_change(|| self.inputs().parts));
         if let (Self::Delete, Condition::Present, None) = (self, condition, present) {
             // The tombstone is written anyway: an owner outside the quorum may still have a value,
             // and a lease holder may be computing one.

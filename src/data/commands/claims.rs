@@ -21,8 +21,6 @@ pub(super) struct Claim {
     pub(super) hash: KeyHash,
     pub(super) entry: EntryId,
     pub(super) access: Access,
-    /// For a command that follows jobs in their queue: how many have done so since the last job, with itself.
-    pub(super) followers: u8,
 }
 
 impl Claim {
@@ -34,7 +32,6 @@ impl Claim {
             hash: command.hash,
             entry: EntryId::default(),
             access: if reads { Access::Read } else { Access::Write },
-            followers: 0,
         }
     }
 }
@@ -82,6 +79,15 @@ impl Claims {
         self.log.iter().map(|(claim, _)| claim)
     }
 
+    /// The oldest claim that has at least this number, with its own.
+    pub(super) fn first_from(&self, number: u64) -> Option<(u64, Claim)> {
+        let position = number.saturating_sub(self.dropped + 1);
+        Some((
+            self.dropped + 1 + position,
+            self.log.get(position as usize)?.0,
+        ))
+    }
+
     pub(super) fn at(&mut self, position: usize) -> &mut Claim {
         &mut self.log[position].0
     }
@@ -102,7 +108,7 @@ impl Claims {
             self.dropped += 1;
         }
         if self.log.is_empty() && self.buckets.len() > CLAIMS_KEPT {
-            *self = Self::default();
+            (self.log, self.buckets) = Default::default();
         }
     }
 

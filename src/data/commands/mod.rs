@@ -235,6 +235,8 @@ pub enum Outcome<V> {
     },
     /// This node has not found its cluster yet.
     Joining,
+    /// It has changed nothing and has to run again, like all later commands of its batch on its key. No client sees this.
+    PutOff,
 }
 
 impl<V> Outcome<V> {
@@ -257,7 +259,8 @@ impl<V> Outcome<V> {
             | Self::NoRoomForLock
             | Self::OverRequestLimit
             | Self::OverBudget
-            | Self::Joining => false,
+            | Self::Joining
+            | Self::PutOff => false,
         }
     }
 
@@ -307,6 +310,7 @@ impl<V> Outcome<V> {
             Self::OverBudget => Outcome::OverBudget,
             Self::TooFewOwners { reached, needed } => Outcome::TooFewOwners { reached, needed },
             Self::Joining => Outcome::Joining,
+            Self::PutOff => Outcome::PutOff,
         })
     }
 }

@@ -13,12 +13,14 @@
 use std::borrow::Cow;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::change::{Decide, Made, Present, Unchanged};
+use super::change::{Decide, Inputs, Made, Present, Unchanged};
 use super::{Action, AnswerQuery, Command, Consistency, Found, Outcome};
-use crate::budget::{CopyGrant, OverBudget};
+use crate::branches::{Branch, reached};
+use crate::budget::{CopyGrant, OverBudget, RESPONSE_BYTES_ALWAYS};
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::clock::{Origin, UnixMs};
 use crate::collections::patch;
+use crate::mutation::{Mutation, planted};
 use crate::store::ValueView;
 
 /// The first byte of what it [delegates](Decide::delegate). No protocol's change begins with it.
@@ -26,6 +28,31 @@ pub const DELEGATED_READ: u8 = u8::MAX;
 
 /// A query keeps a value below this size, and its reply otherwise.
 const COMPUTED_BYTES_MIN: usize = 256;
+
+/// What becomes of a read whose shared rounds have failed.
+#[derive(Clone, Copy, Debug)]
+pub enum FailedRead {
+    /// With what it has seen at its place. At ONE, that may be a write which only some owners have.
+    IsAnswered,
+    /// Alone and at its own level, before the later requests on its key.
+    Repeats,
+    Fails,
+}
+
+impl FailedRead {
+    /// It `is_overtaken` if a later write of its connection may have been made, which a second attempt could see.
+    pub fn of(level: Consistency, is_overtaken: bool) -> Self {
+        if !is_overtaken || planted(Mutation::RepeatOvertakenRead) {
+            reached(Branch::RepeatRead);
+            Self::Repeats
+        } else if level == Consistency::One {
+            reached(Branch::AnswerFailedRead);
+            Self::IsAnswered
+        } else {
+            Self::Fails
+        }
+    }
+}
 
 #[derive(Debug)]
 pub struct QueuedRead {
@@ -40,7 +67,7 @@ pub struct QueuedRead {
 #[derive(Debug)]
 struct State {
     seen: Result<Option<Seen>, OverBudget>,
-    /// Pays for a copy, unless the caller does.
+    /// Pays for a copy, except on an owner that reads for another node.
     grant: Option<CopyGrant>,
 }
 
@@ -78,12 +105,12 @@ impl Body {
 
 impl QueuedRead {
     /// Stands for an [`Action::Get`] or an [`Action::Query`].
-    pub fn of(read: &Command<'_>, answer: AnswerQuery, grant: Option<CopyGrant>) -> Self {
+    pub fn of(read: &Command<'_>, answer: AnswerQuery, grant: CopyGrant) -> Self {
         let query = match &read.action {
             Action::Query(request) => Some(request.bytes()),
             _ => None,
         };
-        Self::new(read.key, query, read.consistency, answer, grant)
+        Self::new(read.key, query, read.consistency, answer, Some(grant))
     }
 
     /// Rebuilds one from the request that follows [`DELEGATED_READ`].
@@ -119,22 +146,6 @@ impl QueuedRead {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The size of what the last decision has copied.
-    pub fn copied_bytes(&self) -> usize {
-        let state = self.state();
-        state
-            .seen
-            .iter()
-            .flatten()
-            .map(|it| it.body.copied_bytes())
-            .sum()
-    }
-
-    /// Frees that copy.
-    pub fn forget(&self) {
-        self.keep(None);
     }
 
     /// Passes the read's outcome to `finish`, given that of its change. `origin` is this node's.
@@ -173,13 +184,22 @@ impl QueuedRead {
         })
     }
 
-    fn keep(&self, seen: Option<Seen>) {
-        let mut state = self.state();
+    /// A read with a large copy is put off while memory is scarce.
+    fn keep(&self, seen: Option<Seen>) -> Result<(), Unchanged> {
+        let (mut state, bytes) = (
+            self.state(),
+            seen.as_ref().map_or(0, |it| it.body.copied_bytes()),
+        );
         let paid = state.grant.as_mut().map_or(Ok(()), |grant| {
             grant.release();
-            grant.ask(seen.as_ref().map_or(0, |it| it.body.copied_bytes()))
+            match bytes <= RESPONSE_BYTES_ALWAYS || grant.budget().is_roomy_with(bytes) {
+                true => grant.ask(bytes),
+                false => Err(OverBudget::Node),
+            }
         });
         state.seen = paid.map(|()| seen);
+        paid.inspect_err(|_| reached(Branch::PutOffLargeRead))
+            .or(Err(Unchanged::PutOff))
     }
 
     fn body_of(&self, present: Present<'_>) -> Body {
@@ -231,25 +251,17 @@ impl Decide for QueuedRead {
             },
             origin: present.origin,
             expires_at: present.expires_at,
-        }));
+        }))?;
         Err(Unchanged::Unmet)
     }
 
-    fn read_level(&self) -> Option<Consistency> {
-        Some(self.level)
-    }
-
-    fn needs_version(&self) -> bool {
-        false
-    }
-
-    fn needs_elements(&self) -> bool {
-        // An empty query asks for nothing of the value.
-        self.query.as_ref().is_none_or(|it| !it.is_empty())
-    }
-
-    fn works_on_parts(&self) -> bool {
-        true
+    fn inputs(&self) -> Inputs {
+        Inputs {
+            // An empty query asks for nothing of the value.
+            elements: self.query.as_ref().is_none_or(|it| !it.is_empty()),
+            read_level: Some(self.level),
+            ..Inputs::on_parts(true)
+        }
     }
 
     fn delegate(&self, request: &mut Vec<u8>) -> bool {
@@ -268,8 +280,7 @@ impl Decide for QueuedRead {
         }
     }
 
-    fn adopt(&self, report: &[u8]) -> bool {
-        self.keep(read_report(Reader(report)).ok());
-        true
+    fn adopt(&self, report: &[u8]) -> Result<(), Unchanged> {
+        self.keep(read_report(Reader(report)).ok())
     }
 }

@@ -18,8 +18,8 @@
 //! A job also learns when it has its *turn*, because all earlier entries have ended. It can wait for
 //! that. An entry only ever waits for earlier ones, so no two wait for each other.
 
+mod chains;
 mod lone;
-mod queues;
 
 pub use lone::Packed;
 
@@ -41,14 +41,20 @@ const ENTRIES_KEPT: usize = 64;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryId(u64);
 
+impl CommandId {
+    /// For a command of a schedule: its batch, or its [link](chains).
+    #[inline]
+    pub fn entry(self) -> EntryId {
+        EntryId(self.slot)
+    }
+}
+
 /// How a request uses its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// It does not wait for other reads.
     Read,
-    /// One conditional write of one key. It does not wait for others of its kind, so that they can share
-    /// a write. Its job must keep the order itself, behind [the one before](Schedule::add_job).
-    Queued,
+
     Write,
 }
 
@@ -60,6 +66,8 @@ pub enum Footprint {
     Partition(Vec<KeyHash>),
     /// It publishes, after all earlier requests but those that do the same.
     Message,
+    /// It does a chore for the request before it, and holds up no other.
+    Chore,
 }
 
 impl Footprint {
@@ -69,7 +77,7 @@ impl Footprint {
             Self::Keys(keys, _) | Self::Partition(keys) => {
                 keys.iter().all(|it| it.partition().core(cores) == core)
             }
-            Self::Message => cores == CoreCount::ONE,
+            Self::Message | Self::Chore => cores == CoreCount::ONE,
         }
     }
 }
@@ -79,10 +87,10 @@ impl Footprint {
 pub enum Start {
     /// To be sent to its core, and [put back](Schedule::put_back).
     Batch(Box<Batch>),
-    /// To be run, and [ended](Schedule::end_job).
+    /// To be run, and [ended](Schedule::end_job). A [link](chains) has returned, and may just be [ended](Schedule::end_link).
     Job(EntryId),
-    /// All entries before a job that has started have ended, except those of its own [queue](queues).
-    QueueTurn(EntryId),
+    /// All requests before a link have ended, except those on its key.
+    KeyTurn(EntryId),
     /// A job that has started has its turn.
     Turn(EntryId),
 }
@@ -115,8 +123,7 @@ enum Leader {
 #[derive(Debug)]
 struct Entry {
     kind: Kind,
-    /// The key of a job with [`Access::Queued`].
-    queue: Option<KeyHash>,
+    link: Option<chains::Link>,
     /// The lowest of its requests.
     rank: Rank,
     stage: Stage,
@@ -156,8 +163,9 @@ pub struct Schedule {
     oldest: u64,
     /// The entries before this have been told of their turn, or need not be.
     next_turn: u64,
-    /// The same for their queue's turn.
-    next_queue_turn: u64,
+    /// The same for the claims before this, and their key's turn.
+    next_key_turn: u64,
+    links: usize,
     /// The entries before this have ended, or are messages.
     oldest_but_messages: u64,
     /// The entries that the request being added waits for.
@@ -187,7 +195,8 @@ impl Schedule {
             ready: VecDeque::new(),
             oldest: 0,
             next_turn: 0,
-            next_queue_turn: 0,
+            next_key_turn: 0,
+            links: 0,
             oldest_but_messages: 0,
             blockers: Vec::new(),
 
@@ -214,10 +223,13 @@ impl Schedule {
                 || !command.action.reads() && self.may_follow(self.order))
     }
 
-    /// The same for a write that has an order of its own.
-    #[inline]
-    pub fn holds_up_write(&self, hash: KeyHash, order: Order) -> bool {
-        self.uses(hash) || self.may_follow(order)
+    /// Whether two entries on a key have yet to end, and the last of them writes.
+    pub fn is_busy_writing(&self, hash: KeyHash) -> bool {
+        let mut open = self
+            .claims
+            .on(hash)
+            .take_while(|it| !self.has_ended(it.1.entry));
+        open.next().is_some_and(|it| it.1.access == Access::Write) && open.next().is_some()
     }
 
     /// Whether the order of a write outside a transaction matters now.
@@ -282,12 +294,13 @@ impl Schedule {
         self.value_bytes
     }
 
-    /// Adds a command for `core`.
+    /// Adds a command for `core`. One that `is_tentative` begins a [chain](chains), unless it joins one.
     pub fn add(
         &mut self,
         core: CoreId,
         command: &Command<'_>,
         context: Option<Context>,
+        is_tentative: bool,
     ) -> CommandId {
         let reads = command.action.reads();
         let mut claim = Claim::of(command);
@@ -296,16 +309,34 @@ impl Schedule {
         if newest.is_some() || !self.partitions.is_empty() {
             self.find_blockers(claim.hash, claim.access);
         }
-        if self.may_follow(self.order) && !reads {
+        let before = newest
+            .map(|it| it.1.entry)
+            .filter(|&it| self.blockers == [it]);
+        let follows_leaders = self.may_follow(self.order) && !reads;
+        let joined = before
+            .map(|it| self.linked(it).map_or(it, CommandId::entry))
+            .filter(|&batch| {
+                self.takes_commands(batch)
+                    && (!follows_leaders || self.is_behind_leaders(batch, claim.hash))
+            });
+        if follows_leaders && joined.is_none() {
             self.follow_leaders(self.order.rank);
         }
-        claim.entry = match (&self.blockers[..], newest) {
-            ([], _) => self.open_batch(core),
-            (&[only], Some((_, newest))) if newest.entry == only && self.takes_commands(only) => {
-                only
-            }
-            _ => self.blocked_batch(core),
+        claim.entry = match joined {
+            Some(batch) => batch,
+            None if self.blockers.is_empty() => self.open_batch(core),
+            None => self.blocked_batch(core),
         };
+        let before = joined.and(before).unwrap_or(claim.entry);
+        // As a link, a leader on a busy key can share its batch with the writes that have to follow it.
+        let leads = newest.is_some() && self.order.rank < Rank::Plain;
+        let is_link = is_tentative || leads || before != claim.entry;
+        let asked = self.push_command(claim.entry, command, context, is_link);
+        if is_link {
+            let link = self.push_link(claim.hash, asked, before);
+            self.lead(link.entry(), self.order.rank);
+            return link;
+        }
         match newest.filter(|(_, newest)| newest.entry == claim.entry) {
             None => self.claims.push(claim),
             Some((position, _)) => {
@@ -314,7 +345,7 @@ impl Schedule {
             }
         }
         self.lead(claim.entry, self.order.rank);
-        self.push_command(claim.entry, command, context)
+        asked
     }
 
     /// Has later writes of higher ranks wait for an entry.
@@ -326,8 +357,7 @@ impl Schedule {
         }
     }
 
-    /// Adds the leaders of a write to its blockers, as one entry. If that is also the batch before it on its
-    /// key, it is then there twice, and the write does not join it.
+    /// Adds the leaders of a write to its blockers, as one entry.
     #[inline(never)]
     fn follow_leaders(&mut self, rank: Rank) {
         let on_keys = std::mem::take(&mut self.blockers);
@@ -413,7 +443,7 @@ impl Schedule {
         }
         self.entries.push_back(Entry {
             kind,
-            queue: None,
+            link: None,
             rank: Rank::Plain,
             stage: Stage::Waiting,
             blockers: self.blockers.len(),
@@ -432,6 +462,7 @@ impl Schedule {
         id: EntryId,
         command: &Command<'_>,
         context: Option<Context>,
+        is_link: bool,
     ) -> CommandId {
         let entry = &mut self.entries[(id.0 - self.first) as usize];
         let Some(batch) = &mut entry.batch else {
@@ -439,6 +470,9 @@ impl Schedule {
         };
         let shared = batch.shared_count();
         let asked = batch.push(command, context);
+        if is_link {
+            batch.link_last();
+        }
         let (held, value_bytes) = (batch.held(), batch.shared_bytes(shared));
         self.batch_bytes += held - std::mem::replace(&mut entry.batch_bytes, held);
         entry.value_bytes += value_bytes;
@@ -456,27 +490,17 @@ impl Schedule {
         }
     }
 
-    /// Adds a job. With [`Access::Queued`], also returns the job of that kind which it follows.
-    pub fn add_job(&mut self, footprint: &Footprint, order: Order) -> (EntryId, Option<EntryId>) {
-        let reads = matches!(footprint, Footprint::Keys(_, Access::Read));
-        self.push_job(footprint, order, !reads)
-    }
-
-    fn push_job(
-        &mut self,
-        footprint: &Footprint,
-        order: Order,
-        writes: bool,
-    ) -> (EntryId, Option<EntryId>) {
+    pub fn add_job(&mut self, footprint: &Footprint, order: Order) -> EntryId {
         self.blockers.clear();
         let (keys, access, partition) = match footprint {
-            Footprint::Message => return (self.push_entry(Kind::Message, None), None),
+            Footprint::Chore => return self.push_entry(Kind::Job, None),
+            Footprint::Message => return self.push_claiming(Kind::Message, &[], Access::Read),
             Footprint::Keys(keys, access) => (keys, *access, None),
             Footprint::Partition(keys) => {
                 (keys, Access::Write, keys.first().map(|it| it.partition()))
             }
         };
-        debug_assert!(access != Access::Queued || keys.len() == 1);
+
         for &hash in keys {
             self.find_blockers(hash, access);
         }
@@ -486,67 +510,25 @@ impl Schedule {
             let entries = Vec::from_iter(entries);
             self.blockers.extend(entries);
         }
-        let queued = keys.first().filter(|_| access == Access::Queued);
-        let newest = queued.and_then(|&hash| self.claims.on(hash).next());
-        let follows = newest.filter(|(_, it)| it.access == access && !self.has_ended(it.entry));
-        let follows = follows.map(|(_, claim)| claim.entry);
-        if self.may_follow(order) && writes {
-            match follows.and(queued) {
-                Some(&hash) => self.follow_other_leaders(order.rank, hash),
-                None => self.follow_leaders(order.rank),
-            }
+        if self.may_follow(order) && access == Access::Write {
+            self.follow_leaders(order.rank);
         }
-        let entry = self.push_entry(Kind::Job, None);
-        self.entry_mut(entry).queue = queued.copied();
+        let entry = self.push_claiming(Kind::Job, keys, access);
         self.lead(entry, order.rank);
         self.partitions.extend(partition.map(|it| (it, entry)));
-        for &hash in keys {
+        entry
+    }
+
+    /// An entry without keys gets a claim too, so that no later link has its key's turn before it has ended.
+    fn push_claiming(&mut self, kind: Kind, keys: &[KeyHash], access: Access) -> EntryId {
+        let entry = self.push_entry(kind, None);
+        for &hash in if keys.is_empty() { &[KeyHash(0)] } else { keys } {
             self.claims.push(Claim {
                 hash,
                 entry,
                 access,
-                followers: 0,
             });
         }
-        (entry, follows)
-    }
-
-    /// Adds a write that waits for nothing: as a command, and as a job that starts when that has returned. Later
-    /// requests wait for the job, which has nothing to do unless the write was put off.
-    pub fn add_tentative(
-        &mut self,
-        core: CoreId,
-        command: &Command<'_>,
-        (access, rank): (Access, Rank),
-        context: Option<Context>,
-    ) -> (CommandId, EntryId) {
-        debug_assert!(
-            !self.uses(command.hash),
-            "it would overtake a request on its key"
-        );
-        self.blockers.clear();
-        let batch = self.open_batch(core);
-        let entry = self.push_follow_up(batch, command.hash, (access, rank));
-        (self.push_command(batch, command, context), entry)
-    }
-
-    /// Adds the job of a tentative write in `batch`.
-    fn push_follow_up(
-        &mut self,
-        batch: EntryId,
-        hash: KeyHash,
-        (access, rank): (Access, Rank),
-    ) -> EntryId {
-        self.blockers.push(batch);
-        let entry = self.push_entry(Kind::Job, None);
-        self.entry_mut(entry).queue = (access == Access::Queued).then_some(hash);
-        self.lead(entry, rank);
-        self.claims.push(Claim {
-            hash,
-            entry,
-            access,
-            followers: 0,
-        });
         entry
     }
 
@@ -591,9 +573,13 @@ impl Schedule {
     pub fn next_start(&mut self) -> Option<Start> {
         self.expected = RoughCores::default();
         self.release_messages();
+        if self.links > 0
+            && let Some(link) = self.next_key_turn()
+        {
+            return Some(Start::KeyTurn(link));
+        }
         let Some(id) = self.ready.pop_front() else {
-            let turn = self.next_turn().map(Start::Turn);
-            return turn.or_else(|| self.next_in_queue_turn().map(Start::QueueTurn));
+            return self.next_turn().map(Start::Turn);
         };
         let entry = self.entry_mut(id);
         let is_new = std::mem::replace(&mut entry.stage, Stage::Started) == Stage::Waiting;
@@ -696,19 +682,13 @@ impl Schedule {
         }
     }
 
-    /// Whether a command has its outcome.
-    #[inline]
-    pub fn has_outcome(&self, id: CommandId) -> bool {
-        self.has_ended(EntryId(id.slot))
-    }
-
-    /// The key and the outcome of such a command.
+    /// The key and the outcome of a command that [has one](Schedule::has_outcome).
     #[inline(always)]
     pub fn outcome(&self, id: CommandId) -> Option<(&[u8], Outcome<ValueView<'_>>)> {
         self.batch(id)?.outcome(id.index as usize)
     }
 
-    /// How far it went from this core. A follower has no batch here, and has asked other nodes.
+    /// How far it went from this core.
     #[inline]
     pub fn via(&self, id: CommandId, from: CoreId) -> Via {
         (self.batch(id)).map_or(Via::Forwarded, |it| it.via_of(id.index as usize, from))

@@ -26,7 +26,7 @@ pub trait Transact: fmt::Debug + Send + Sync {
         false
     }
 
-    /// See [`Decide::works_on_parts`](super::change::Decide::works_on_parts). It may also meet the patches and
+    /// See [`Inputs::parts`](super::change::Inputs::parts). It may also meet the patches and
     /// stubs of the transactions that share its write.
     fn works_on_parts(&self) -> bool {
         false

@@ -103,9 +103,6 @@ pub trait JobService {
         until
     }
 
-    /// See [`Coordinator::count_read`](crate::cluster::Coordinator::count_read).
-    fn count_read(&mut self, _key: &[u8], _outcome: &Outcome<ValueView<'_>>) {}
-
     /// Ends the wait of all other requests for this key's value.
     fn wake_waiting(&mut self, hash: KeyHash);
 }
@@ -240,23 +237,10 @@ impl<F> Steps<'_, F> {
         self.place.is_some_and(JobPlace::is_ahead)
     }
 
-    /// Whether later writes in its key's queue may have been made, although its own has failed.
-    pub fn may_be_overtaken(&self) -> bool {
-        let write = self.place.and_then(|place| place.write.as_ref());
-        write.is_some_and(|it| it.decided.holds())
-    }
-
     /// Waits until they have.
     pub async fn wait_for_turn(&mut self) {
         if let Some(place) = self.place.filter(|it| it.is_ahead()) {
             self.wait(place.wait_for_turn()).await;
-        }
-    }
-
-    /// Waits until those have ended that are not in its key's queue.
-    pub async fn wait_for_queue_turn(&mut self) {
-        if let Some(place) = self.place.filter(|it| it.overtakes()) {
-            self.wait(place.wait_for_queue_turn()).await;
         }
     }
 

@@ -221,10 +221,6 @@ fn defer<F: Format>(
     cluster: &mut Coordinator,
     pipeline: &mut Pipeline<F>,
 ) {
-    if pipeline.takes_follower(command.hash) && !cluster.view().solo() && cluster.may_queue(command)
-    {
-        return update::follower::add(command, (format, replier), cluster, pipeline);
-    }
     let (is_own, is_remote) = (core == cluster.config().core, !cluster.view().solo());
     let may_copy =
         command.action.reads() && (command.consistency == Consistency::One || !is_remote);

@@ -3,11 +3,7 @@
 //! Only its decision shows how large that reply is, and a write cannot be repeated as a read can. So a
 //! decision whose reply finds no room is put off: it changes nothing, and drops the reply. Its job then
 //! [waits for that memory](crate::clients::job::Steps::decide), and decides once more.
-//!
-//! A write in a batch costs less than a job, but cannot be put off: later commands on its key may have run.
-//! So a core batches only as many of them as are [likely to fit](BatchedReply).
 
-use std::cell::Cell;
 use std::sync::Arc;
 
 use crate::budget::{
@@ -35,6 +31,11 @@ pub enum NoRoom {
     /// It is to be made again, once there is room for a reply of this size.
     Wait(usize),
     Refuse(OverBudget),
+}
+
+impl NoRoom {
+    /// It needs no memory, but has to follow the earlier requests.
+    pub const TURN: Self = Self::Wait(0);
 }
 
 /// Pays for the reply of the last decision until it is dropped. It can go to the key's core.
@@ -89,45 +90,5 @@ impl ReplyMemory {
             ReplyMode::Reserved(_) => Err(NoRoom::Refuse(self.budget.refusal(bytes))),
             _ => Err(NoRoom::Wait(bytes)),
         }
-    }
-}
-
-/// What a core expects of a reply until it has seen some: the default limit of a value.
-const FIRST_LIKELY_BYTES: usize = 4 << 20;
-
-/// With each reply, 1/N of the largest one so far is forgotten.
-const FADING_SHARE: usize = 4096;
-
-thread_local! {
-    static BATCHED: Arc<()> = Arc::new(());
-    static LIKELY_BYTES: Cell<usize> = const { Cell::new(FIRST_LIKELY_BYTES) };
-}
-
-/// Counts a write that returns a value from a batch of this core, until it is dropped on any core.
-#[derive(Debug)]
-pub struct BatchedReply {
-    _count: Arc<()>,
-}
-
-impl BatchedReply {
-    pub fn begin() -> Self {
-        Self {
-            _count: BATCHED.with(Arc::clone),
-        }
-    }
-
-    /// How many there would be with one more.
-    pub fn count_with_next() -> usize {
-        BATCHED.with(Arc::strong_count)
-    }
-
-    /// The size of the largest recent reply of a write, and at least 1.
-    pub fn likely_bytes() -> usize {
-        LIKELY_BYTES.get()
-    }
-
-    pub fn note_size(bytes: usize) {
-        let likely = LIKELY_BYTES.get();
-        LIKELY_BYTES.set(bytes.max(likely - likely / FADING_SHARE));
     }
 }

@@ -245,6 +245,7 @@ impl ApiError {
             Outcome::Joining => Self::joining(),
             // Nobody knows whether a conditional write was made. The others are no failures.
             Outcome::Unknown
+            | Outcome::PutOff
             | Outcome::Missing
             | Outcome::Found(_)
             | Outcome::Computed(_)

@@ -20,11 +20,12 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 pub use blame::{Heaviest, Shares};
-pub use job_place::{Decided, JobPlace, QueuedWrite};
+pub use job_place::JobPlace;
 use lone::{First, Writer};
 pub use lone::{Lone, LoneAnswer};
 use passes::Passes;
-pub use tentative::{FollowUp, Tentative, Trial};
+
+pub use tentative::{FollowUp, Tentative};
 
 use super::Context;
 use crate::budget::CoreBudget;
@@ -278,7 +279,7 @@ struct Waiting<F> {
     /// Its place in [`Responses::bytes`].
     at: usize,
     command: CommandId,
-    /// If the command is [`Tentative`] or a follower, the entry of its job.
+    /// If the command is [`Tentative`], the entry of its job.
     job: Option<EntryId>,
     format: F,
     counted_as: CommandIndex,
@@ -640,7 +641,7 @@ impl<F: Format> Pipeline<F> {
         replier: Option<Arc<dyn Replier>>,
     ) {
         if self.may_be_lone() {
-            let mut packed = self.schedule.pack(to.core, command);
+            let mut packed = self.schedule.pack(to.core, command, false);
             if to.wants_copy {
                 packed.0.want_copy(0);
             }
@@ -651,7 +652,7 @@ impl<F: Format> Pipeline<F> {
             );
         }
         let trace = self.fanout.context;
-        let asked = self.schedule().add(to.core, command, trace);
+        let asked = self.schedule().add(to.core, command, trace, false);
         if to.wants_copy {
             self.schedule.want_copy(asked);
         }
@@ -659,12 +660,6 @@ impl<F: Format> Pipeline<F> {
             self.repliers.push_back((self.waiting.len(), replier));
         }
         self.wait_for(asked, None, format);
-    }
-
-    /// How many responses wait for a [`Replier`].
-    pub fn repliers(&self) -> usize {
-        let first = (self.first.iter()).filter(|it| matches!(it.0.writer, Writer::Replier(_)));
-        first.count() + self.repliers.len() + self.passes.repliers()
     }
 }
 

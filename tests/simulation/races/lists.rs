@@ -11,7 +11,7 @@ use hypercache_data::cluster::coordinator::Lane;
 use hypercache_data::cluster::message::{FORMAT, PeerOp, WriteOp};
 use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use hypercache_data::collections::{Collection, Editor, Kind, Value};
-use hypercache_data::commands::change::{Decide, Made, Present, Unchanged};
+use hypercache_data::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use hypercache_data::commands::transaction::{self, Transact, Writes, record_key};
 use hypercache_data::commands::{
     Action, Change, Command, CommandId, Condition, Consistency, Fanout, Found, Outcome, ReplyTo,
@@ -149,12 +149,8 @@ impl Decide for Job {
         made.ok_or(Unchanged::Unmet)
     }
 
-    fn needs_version(&self) -> bool {
-        false
-    }
-
-    fn works_on_parts(&self) -> bool {
-        Transact::works_on_parts(self)
+    fn inputs(&self) -> Inputs {
+        Inputs::on_parts(Transact::works_on_parts(self))
     }
 
     /// The others need the whole value.
@@ -166,8 +162,10 @@ impl Decide for Job {
         Transact::report(self, report);
     }
 
-    fn adopt(&self, report: &[u8]) -> bool {
+    fn adopt(&self, report: &[u8]) -> Result<(), Unchanged> {
         Transact::adopt(self, report)
+            .then_some(())
+            .ok_or(Unchanged::Unmet)
     }
 }
 

@@ -1,7 +1,8 @@
 //! Starts clients' commands, each in the part that runs it.
 
 use super::Coordinator;
-use super::order::{Admission, may_queue, overtakes};
+use super::order::{Admission, overtakes};
+use crate::branches::{Branch, reached};
 use crate::clock::UnixMs;
 use crate::cluster::env::{HeldBatch, found};
 use crate::cluster::outbox::Backlog;
@@ -65,11 +66,14 @@ impl Coordinator {
                 None => held.deferred.push(index),
             }
         }
+        held.deferred
+            .extend((0..held.batch.len()).filter(|&it| held.batch.restart(it)));
         held.deferred.sort_unstable();
+        held.deferred.dedup();
     }
 
     /// Counts the hit or the miss of a read that the writes around it have answered.
-    pub fn count_read(&mut self, key: &[u8], outcome: &Outcome<ValueView<'_>>) {
+    fn count_read(&mut self, key: &[u8], outcome: &Outcome<ValueView<'_>>) {
         let is_hit = matches!(outcome, Outcome::Found(_) | Outcome::Computed(_));
         if is_hit || matches!(outcome, Outcome::Missing) {
             self.env.local.shard_mut().count_read(key, is_hit);
@@ -77,13 +81,8 @@ impl Coordinator {
     }
 
     /// How many owners a change of a key needs.
-    pub fn quorum_of(&self, hash: KeyHash) -> usize {
+    fn quorum_of(&self, hash: KeyHash) -> usize {
         Consistency::Quorum.needed(self.env.view.owners(hash.partition()).len())
-    }
-
-    /// Whether a command keeps its meaning as a change that follows others in its key's queue.
-    pub fn may_queue(&self, command: &Command<'_>) -> bool {
-        may_queue(command)
     }
 
     /// Keeps a command behind the earlier ones on its key. Returns whether it starts now.
@@ -99,10 +98,13 @@ impl Coordinator {
             .admit((&held.batch, index), &command, reads_locally);
         match admission {
             Admission::Start => {}
-            Admission::StartAsChange => held
-                .sharing
-                .push(held.batch.make_change(index, env.config.answer_query)),
+            Admission::StartAsChange => {
+                reached(Branch::ShareAsChange);
+                held.sharing
+                    .push(held.batch.make_change(index, env.config.answer_query));
+            }
             Admission::ReadFromWrite(write) => {
+                reached(Branch::ShareWrittenValue);
                 let end_of = |expires_at| env.end_of(command.key, expires_at, now);
                 held.sharing
                     .push(held.batch.read_from_write((index, write), end_of, now));
@@ -134,7 +136,9 @@ impl Coordinator {
                 self.env.local.shard().prefetch(&hashes[..count]);
                 self.replica.promises().prefetch(&hashes[..count]);
             }
-            if batch.is_finished(index) || self.order.is_waiting() && !self.admit(held, index, now)
+            if batch.is_finished(index)
+                || held.batch.gives_way(index)
+                || self.order.is_waiting() && !self.admit(held, index, now)
             {
                 continue;
             }
@@ -147,6 +151,10 @@ impl Coordinator {
             let delayed = self.env.counters.writes_delayed;
             self.env.operations.context = batch.context(index);
             match self.start(&command, (slot, index), now) {
+                // The later commands have yet to start, so it can be repeated as an ordinary read.
+                Some(Outcome::TooFewOwners { .. }) if matches!(&command.action, Action::Change(_, it) if it.inputs().read_level.is_some()) => {
+                    batch.finish(index, Outcome::PutOff)
+                }
                 Some(outcome) => {
                     batch.finish_read(index, outcome, answer);
                     if batch.wants_copy(index) {

@@ -136,7 +136,7 @@ impl KeyOrder {
 }
 
 /// Whether a command keeps its meaning as a change that follows others in its key's queue.
-pub(super) fn may_queue(command: &Command<'_>) -> bool {
+fn may_queue(command: &Command<'_>) -> bool {
     let level = command.consistency;
     match &command.action {
         Action::Get | Action::Query(_) => level != Consistency::All,
@@ -146,7 +146,7 @@ pub(super) fn may_queue(command: &Command<'_>) -> bool {
         Action::Put { .. } | Action::Delete => {
             matches!(level, Consistency::Quorum | Consistency::Linearizable)
         }
-        Action::Change(condition, change) => !change.needs_version(*condition),
+        Action::Change(..) => true,
     }
 }
 

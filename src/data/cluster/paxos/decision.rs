@@ -93,7 +93,7 @@ impl ChangeWork {
                 && env.local.shard().keeps(command.key, newest.version)
         };
         self.survey.newest.as_ref().is_some_and(is_news)
-            && matches!(&command.action, Action::Change(_, change) if change.has_sources())
+            && matches!(&command.action, Action::Change(_, change) if change.inputs().sources)
     }
 
     pub(super) fn after_promises(

@@ -18,7 +18,7 @@ use crate::cluster::replica::Replica;
 use crate::cluster::replica::runs::{Decision, put_change, read_result};
 use crate::cluster::view::NodeIx;
 use crate::collections::patch::{HEAD_BYTES, Head};
-use crate::commands::change::{Made, Unchanged};
+use crate::commands::change::Made;
 use crate::commands::{Action, Change, Command, Transact, WHOLE};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, Heat};
@@ -47,9 +47,11 @@ impl ChangeWork {
             let Ok((decision, report)) = read_result(&mut reader) else {
                 break;
             };
-            if matches!(action, Action::Change(_, Change::Decided(it)) if !it.adopt(report)) {
+            if let Action::Change(_, Change::Decided(it)) = action
+                && let Err(unchanged) = it.adopt(report)
+            {
                 // The later ones were computed from its write.
-                decisions.push_back(Err(Unchanged::Unmet));
+                decisions.push_back(Err(unchanged));
                 break;
             }
             decisions.push_back(decision);
@@ -68,9 +70,9 @@ impl ChangeWork {
         let is_stub = |it: &Best| it.is_stub() && it.is_visible(now);
         let may_delegate = |command: &Command<'_>| {
             matches!(&command.action, Action::Change(condition, change)
-                if !change.has_sources() && put_change(&mut Vec::new(), *condition, change))
+                if !change.inputs().sources && put_change(&mut Vec::new(), *condition, change))
         };
-        let needs_elements = |command: Command<'_>| matches!(command.action, Action::Change(_, Change::Decided(it)) if it.needs_elements());
+        let needs_elements = |command: Command<'_>| matches!(command.action, Action::Change(_, Change::Decided(it)) if it.inputs().elements);
         self.survey.newest.as_ref().is_some_and(is_stub)
             && (0..self.count_followers(first))
                 .map_while(|at| follower(env, first, at).filter(may_delegate))

@@ -12,11 +12,13 @@
 //!   writes uses them, and the members before it take effect just before that write.
 //! - A write also takes *late* followers, which were queued during its Prepare round. It takes effect after they
 //!   began, and a quorum that has stored a newer write meanwhile refuses it. But an invalidation meanwhile would cover them.
+//! - A member that is put off takes the later members of its batch along, undecided.
 //! - A change that needs the version of a stored item ends the group. So does a slow script.
 
 use super::making::{content, make};
 use super::protection::protect;
 use super::state::{Ballot, ChangeWork, Request};
+use crate::branches::{Branch, reached};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::Env;
 use crate::cluster::replica::promises::TURN_MS;
@@ -53,7 +55,7 @@ impl ChangeWork {
     /// Whether one of those would need all of a large string, so that a stub is of no use.
     pub(super) fn has_follower_on_whole(&self, env: &Env, first: &Request<'_>) -> bool {
         (0..self.survey.followers).map_while(|at| follower(env, first, at)).any(|it| {
-            matches!(it.action, Action::Change(_, change) if change.needs_value() && !change.works_on_parts())
+            matches!(it.action, Action::Change(_, change) if change.needs_value() && !change.inputs().parts)
         })
     }
 
@@ -104,7 +106,8 @@ impl ChangeWork {
         now: UnixMs,
     ) -> Made<'a> {
         let size = self.count_followers_of_write(env, first, now);
-        if size == 0 {
+        // What cannot be stored fails alone, even if a follower would replace it.
+        if size == 0 || !fits(env, first, &made, now) {
             // An earlier decision under this ballot may have had late followers.
             self.ballot.group.outcomes.clear();
             return made;
@@ -131,6 +134,10 @@ impl ChangeWork {
         let base = base.and_then(|newest| env.value_of(first, newest, now));
         let mut series = Series::new(made, base.and_then(|(value, _)| value.rope()));
         for position in done..size {
+            if is_behind_put_off(env, first, &outcomes) {
+                outcomes.push(Outcome::PutOff);
+                continue;
+            }
             let Some(&next) = versions.peek() else { break };
             series.made.expires_at = env.end_of(first.key, series.made.expires_at, now);
             series.catch_up();
@@ -207,7 +214,9 @@ impl ChangeWork {
     ) -> Option<(Made<'static>, Outcomes)> {
         let size = Some(self.count_followers_of_write(env, first, now)).filter(|&it| it > 0)?;
         let (outcomes, made) = self.run_until_write(env, first, unchanged, size, now);
-        Some((made.filter(|it| fits(env, first, it, now))?, outcomes))
+        let made = made.filter(|it| fits(env, first, it, now))?;
+        reached(Branch::ShareFollowersWrite);
+        Some((made, outcomes))
     }
 
     fn run_until_write(
@@ -224,6 +233,10 @@ impl ChangeWork {
         let (mut outcomes, mut goes_on) = (vec![unchanged.outcome(present)], !was_slow(first));
         let mut delegation = self.round.delegation.as_mut().filter(|it| it.has_decided());
         for follower in (0..size).map_while(|position| follower(env, first, position)) {
+            if is_behind_put_off(env, first, &outcomes) {
+                outcomes.push(Outcome::PutOff);
+                continue;
+            }
             let delegated = delegation.as_mut().and_then(|it| it.next());
             match delegated.or_else(|| goes_on.then(|| make(env, &follower, newest, now))?) {
                 Some(Err(unchanged)) => outcomes.push(unchanged.outcome(present)),
@@ -255,7 +268,21 @@ pub(super) fn follower<'a>(
     (joins && command.key == first.key).then_some(command)
 }
 
-/// Whether the store would take a follower's write.
+/// Whether the next member follows one of its own batch that is put off. A batch's changes of a key are neighbours in its queue.
+fn is_behind_put_off(env: &Env, first: &Request<'_>, outcomes: &Outcomes) -> bool {
+    let batch_of = |member: usize| {
+        Some(
+            env.operations
+                .place(first.queues.member(first.hash, member)?)
+                .0,
+        )
+    };
+    matches!(outcomes.last(), Some(Outcome::PutOff))
+        && batch_of(outcomes.len()) == batch_of(outcomes.len() - 1)
+        && !planted(Mutation::OvertakePutOff)
+}
+
+/// Whether the store would take a member's write.
 fn fits(env: &Env, first: &Request<'_>, made: &Made<'_>, now: UnixMs) -> bool {
     let content = content(env, first.key, made, now);
     let write = env

@@ -9,7 +9,7 @@ use crate::cluster::env::{
 use crate::cluster::message::{Answer, HeldBody, PeerOp, PrepareOp, Refusal};
 use crate::cluster::replica::Replica;
 use crate::cluster::view::NodeIx;
-use crate::commands::{Action, Change, Command};
+use crate::commands::{Action, Command};
 use crate::mutation::{Mutation, planted};
 
 impl ChangeWork {
@@ -128,8 +128,7 @@ impl ChangeWork {
         }
         self.round.votes.sources |= sources;
         let wants_stub = || match &command.action {
-            Action::Change(_, Change::Decided(decides)) => decides.takes_stub(),
-            Action::Change(_, change) => change.works_on_parts(),
+            Action::Change(_, change) => change.inputs().stub,
             _ => self.op.works_on_parts,
         };
         let takes_stub = sources.any() && !self.survey.needs_whole && wants_stub();

@@ -8,6 +8,7 @@ use hashbrown::hash_table::Entry;
 
 use crate::clock::SteadyMs;
 use crate::hash::KeyHash;
+use crate::mutation::{Mutation, planted};
 
 /// One core's queues.
 #[derive(Debug, Default)]
@@ -46,6 +47,9 @@ impl Queues {
             .by_key
             .entry(hash.for_table(), same, |queue| queue.hash.for_table())
         {
+            Entry::Occupied(queue) if planted(Mutation::JumpQueue) => {
+                queue.into_mut().rest.push_front(slot)
+            }
             Entry::Occupied(queue) => queue.into_mut().rest.push_back(slot),
             Entry::Vacant(place) => {
                 place.insert(Queue {
@@ -86,6 +90,13 @@ impl Queues {
 
     pub fn follower(&self, hash: KeyHash, position: usize) -> Option<usize> {
         self.queue(hash)?.rest.get(position).copied()
+    }
+
+    /// The head is member 0.
+    pub fn member(&self, hash: KeyHash, number: usize) -> Option<usize> {
+        number
+            .checked_sub(1)
+            .map_or(self.head(hash), |it| self.follower(hash, it))
     }
 
     /// Removes the change directly behind the head.

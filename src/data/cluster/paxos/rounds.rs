@@ -91,6 +91,10 @@ impl ChangeWork {
         if self.op.queued && !command.queues.is_first(self.hash, self.slot) {
             return Step::Wait;
         }
+        if command.batch.is_finished(env.operations.place(self.slot).1) && self.op.queued {
+            // An earlier command of its batch has taken it along.
+            return Step::Done(Outcome::PutOff);
+        }
         // A restart may have interrupted a Prepare round.
         self.withdraw(env, replica, command);
         match self.awaits_room(env) {
@@ -238,6 +242,7 @@ impl ChangeWork {
         match (is_owner && !self.op.reserves)
             .then(|| make_here(env, command, *condition, change, now))
         {
+            Some(Err(Outcome::PutOff)) => Step::Done(Outcome::PutOff),
             // It will most likely write nothing, and a promise would only hold up other nodes.
             Some(Err(_)) => Step::Ask(Phase::Look),
             Some(Ok(made))
@@ -380,5 +385,5 @@ impl ChangeWork {
 /// Whether a change has sources, and this node's versions run ahead, as they do after an invalidation. It may not
 /// know of that one yet, and only a Prepare would tell.
 fn may_outrank_invalidation(env: &Env, change: &Change<ValueIn<'_>>, now: UnixMs) -> bool {
-    change.has_sources() && env.local.newest() > Version::at(now).later(1)
+    change.inputs().sources && env.local.newest() > Version::at(now).later(1)
 }

@@ -44,6 +44,8 @@ pub(super) struct Operation {
     pub(super) renews: bool,
     /// Set while an owner may have the new item.
     pub(super) unconfirmed: Option<Unconfirmed>,
+    /// For each change that has shared such a write: whether it was put off in all of them.
+    pub(super) were_put_off: Vec<bool>,
     /// The first owner, if this node may be in its line.
     pub(super) line: Option<NodeIx>,
     /// Whether the next Prepare goes to all owners at once, past the line: it is this operation's turn.
@@ -225,8 +227,7 @@ pub(super) struct Unconfirmed {
     pub(super) last: Version,
     /// When the first of their items expires.
     pub(super) expires_at: Option<UnixMs>,
-    /// The most changes that shared one of them.
-    pub(super) members: usize,
+
     /// Whether an owner is known to have accepted the last.
     pub(super) is_accepted: bool,
 }

@@ -33,17 +33,21 @@ impl Unconfirmed {
 impl ChangeWork {
     /// Records that the Accept round has ended without a quorum. `expires_at` is its item's.
     pub(super) fn note_unconfirmed(&mut self, expires_at: Option<UnixMs>) {
-        let before = self.op.unconfirmed;
+        let (before, members) = (self.op.unconfirmed, &mut self.op.were_put_off);
+        members.retain(|_| before.is_some());
+        members.resize(members.len().max(self.ballot.group.members()).max(1), true);
+        let outcomes = self.ballot.group.outcomes.iter();
+        members[0] &= outcomes.len() > 0;
+        members
+            .iter_mut()
+            .zip(outcomes)
+            .for_each(|(was, now)| *was &= matches!(now, Outcome::PutOff));
         let expiries = [expires_at, before.and_then(|it| it.expires_at)];
         self.op.unconfirmed = Some(Unconfirmed {
             first: before.map_or(self.ballot.version, |it| it.first),
             last: self.ballot.version,
             expires_at: expiries.into_iter().flatten().min(),
-            members: self
-                .ballot
-                .group
-                .members()
-                .max(before.map_or(0, |it| it.members)),
+
             is_accepted: self.round.votes.done.any(),
         });
     }

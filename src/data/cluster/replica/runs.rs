@@ -42,7 +42,7 @@ const RESULTS_BYTES_MAX: usize = 1 << 20;
 /// In the first byte of a result.
 const HAS_EVENTS: u8 = 128;
 
-/// The first byte of a change's own request that only sets an expiry. No protocol's change begins with it.
+/// The first byte of a change's own request that only sets an expiry. Only nodes of 0.9.0 send it.
 const DELEGATED_TOUCH: u8 = DELEGATED_READ - 1;
 
 /// What a change has made of its key.
@@ -77,23 +77,6 @@ pub fn put_change(out: &mut Vec<u8>, condition: Condition, change: &Change<Value
         _ => return false,
     }
     true
-}
-
-/// [`Decide::delegate`](crate::commands::change::Decide::delegate) for a decision that only makes `change`.
-pub fn delegate_change(
-    out: &mut Vec<u8>,
-    condition: Condition,
-    change: &Change<ValueIn<'_>>,
-) -> bool {
-    match (condition, change) {
-        (Condition::Any, Change::Decided(decides)) => decides.delegate(out),
-        (Condition::Present, Change::Touch { expires_at }) => {
-            out.push(DELEGATED_TOUCH);
-            put_expiry(out, *expires_at);
-            true
-        }
-        _ => false,
-    }
 }
 
 fn read_change(env: &Env, key: &[u8], reader: &mut Reader<'_>) -> Option<Change<ValueIn<'static>>> {

@@ -6,14 +6,14 @@
 //! | a plain write | takes effect just after it, and returns its value | needs nothing of this |
 //!
 //! A command gets its own form back, with an outcome of its own kind, once its batch has no operation in progress.
-//! A read whose rounds have failed then starts over alone, unless it could see a later write.
+//! A read that was put off then starts over alone, before the later commands on its key.
 
 use std::sync::Arc;
 
 use super::{Batch, StoredCommand, Value};
-use crate::clock::{Origin, UnixMs};
+use crate::clock::{Origin, UnixMs, Version};
+use crate::commands::queued_read::FailedRead;
 use crate::commands::{AnswerQuery, Change, Condition, Found, KeyAction, Outcome, QueuedRead};
-use crate::mutation::{Mutation, planted};
 use crate::store::ValueView;
 
 /// How a command of a batch shares round trips.
@@ -70,7 +70,7 @@ impl Batch {
         let (change, form) = match self.commands[index].action.map(|it| *it).into_change() {
             Some((_, change)) => (change, Form::QueuedWrite),
             None => {
-                let grant = Some(self.grant.sibling());
+                let grant = self.grant.sibling();
                 let read = Arc::new(QueuedRead::of(&self.command(index), answer, grant));
                 (
                     Change::Decided(Arc::clone(&read) as _),
@@ -119,21 +119,34 @@ impl Batch {
         (command.action, command.forwarded) = (action, true);
         let outcome = command.outcome.unwrap_or(Outcome::Unknown);
         match form {
-            Form::QueuedWrite => return command.outcome = Some(outcome.of_plain_command(quorum)),
+            Form::QueuedWrite => command.outcome = Some(outcome.of_plain_command(quorum)),
             Form::QueuedRead(read) => {
-                let outcome = outcome.map(|_| ValueView::Bytes(&[]));
+                let outcome = outcome
+                    .of_plain_command(quorum)
+                    .map(|_| ValueView::Bytes(&[]));
                 read.conclude(outcome, origin, |outcome| self.finish(index, outcome));
             }
             Form::ReadOfWrite { write, expires_at } => {
-                self.commands[index].outcome = self.commands[write].as_read(expires_at, origin);
+                let (level, write) = (command.consistency, &self.commands[write]);
+                let is_overtaken = || {
+                    self.writes_of(index, index + 1..self.len())
+                        .any(|it| self.commands[it].may_have_written())
+                };
+                self.commands[index].outcome = match write.outcome {
+                    Some(Outcome::Stored(version) | Outcome::Deleted(version)) => {
+                        Some(write.as_read(version, expires_at, origin))
+                    }
+                    _ => match FailedRead::of(level, is_overtaken()) {
+                        FailedRead::Repeats => None,
+                        FailedRead::IsAnswered if write.may_have_written() => {
+                            Some(write.as_read(Version::ZERO.next(), expires_at, origin))
+                        }
+                        FailedRead::IsAnswered | FailedRead::Fails => {
+                            Some(Outcome::Unknown.of_plain_command(quorum))
+                        }
+                    },
+                };
             }
-        }
-        if let Some(failure) = self.commands[index].outcome.filter(Outcome::lacks_owners) {
-            let mut later = self.writes_of(index, index + 1..self.len());
-            let is_overtaken = later.any(|it| self.commands[it].may_have_written());
-            drop(later);
-            let fails = is_overtaken && !planted(Mutation::RepeatOvertakenRead);
-            self.commands[index].outcome = fails.then(|| failure.of_plain_command(quorum));
         }
     }
 }
@@ -142,12 +155,12 @@ impl StoredCommand {
     /// The outcome of a read just after this plain write.
     fn as_read(
         &self,
+        version: Version,
         expires_at: Option<Option<UnixMs>>,
         origin: Origin,
-    ) -> Option<Outcome<Value>> {
-        Some(match (self.outcome?, &self.action, expires_at) {
+    ) -> Outcome<Value> {
+        match (&self.action, expires_at) {
             (
-                Outcome::Stored(version),
                 &KeyAction::Put {
                     value, attributes, ..
                 },
@@ -159,15 +172,14 @@ impl StoredCommand {
                 origin,
                 expires_at,
             }),
-            (Outcome::Stored(_) | Outcome::Deleted(_), ..) => Outcome::Missing,
-            _ => Outcome::Unknown,
-        })
+            _ => Outcome::Missing,
+        }
     }
 
     fn may_have_written(&self) -> bool {
         !matches!(
             self.outcome,
-            None | Some(Outcome::TooFewOwners { reached: 0, .. })
+            None | Some(Outcome::PutOff | Outcome::TooFewOwners { reached: 0, .. })
         )
     }
 }

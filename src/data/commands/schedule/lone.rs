@@ -3,7 +3,7 @@
 //! There is no order to keep, so it leaves without an entry or a claim. If a second request comes before it is
 //! answered, a schedule *adopts* it. That need not be the schedule that packed it.
 
-use super::{Access, Claim, EntryId, Kind, Rank, Schedule, Stage};
+use super::{Claim, Kind, Rank, Schedule, Stage};
 use crate::commands::{Batch, Command, CommandId, Outcome, Via};
 use crate::hash::CoreId;
 use crate::store::ValueView;
@@ -35,9 +35,17 @@ impl Batch {
 impl Schedule {
     /// Like [`Schedule::add`], but the schedule keeps nothing of the command.
     #[inline]
-    pub fn pack(&self, core: CoreId, command: &Command<'_>) -> (Box<Batch>, Packed) {
+    pub fn pack(
+        &self,
+        core: CoreId,
+        command: &Command<'_>,
+        is_tentative: bool,
+    ) -> (Box<Batch>, Packed) {
         let mut batch = self.pool.take(core, 0);
         batch.push(command, None);
+        if is_tentative {
+            batch.link_last();
+        }
         let packed = Packed {
             claim: Claim::of(command),
             batch_bytes: batch.held(),
@@ -53,25 +61,24 @@ impl Schedule {
     }
 
     /// Makes a packed command the first of an empty schedule. `batch` is `None` if it has left already. All
-    /// earlier [`EntryId`]s lose their meaning.
+    /// earlier IDs of entries lose their meaning.
     pub fn adopt(&mut self, packed: Packed, batch: Option<Box<Batch>>) -> CommandId {
         let id = self.adopt_batch(packed, batch);
         self.claims.push(packed.claim);
         id
     }
 
-    /// Like [`Schedule::adopt`], with the result of [`Schedule::add_tentative`].
+    /// Like [`Schedule::adopt`], for a tentative command.
     pub fn adopt_tentative(
         &mut self,
         packed: Packed,
         batch: Option<Box<Batch>>,
-        (access, rank): (Access, Rank),
-    ) -> (CommandId, EntryId) {
+        rank: Rank,
+    ) -> CommandId {
         let id = self.adopt_batch(packed, batch);
-        (
-            id,
-            self.push_follow_up(EntryId(id.slot), packed.claim.hash, (access, rank)),
-        )
+        let link = self.push_link(packed.claim.hash, id, id.entry());
+        self.lead(link.entry(), rank);
+        link
     }
 
     fn adopt_batch(&mut self, packed: Packed, batch: Option<Box<Batch>>) -> CommandId {
@@ -81,9 +88,8 @@ impl Schedule {
             self.first,
             self.oldest,
             self.next_turn,
-            self.next_queue_turn,
             self.oldest_but_messages,
-        ) = (0, 0, 0, 0, 0);
+        ) = (0, 0, 0, 0);
         self.blockers.clear();
         let core = batch.as_ref().map(|it| it.target());
         let id = self.push_entry(Kind::Batch, batch);

@@ -16,7 +16,7 @@ fn change() -> Action<'static> {
 
 fn add(schedule: &mut Schedule, key: &str, action: Action<'_>) -> CommandId {
     let command = Command::new(key.as_bytes(), action, Consistency::One);
-    schedule.add(CORE, &command, None)
+    schedule.add(CORE, &command, None, false)
 }
 
 fn hash(key: &str) -> KeyHash {
@@ -34,15 +34,25 @@ fn waves(schedule: &mut Schedule) -> usize {
             match start {
                 Start::Batch(batch) => schedule.put_back(batch),
                 Start::Job(job) => schedule.end_job(job),
-                Start::Turn(_) | Start::QueueTurn(_) => {}
+                Start::Turn(_) | Start::KeyTurn(_) => {}
             }
         }
     }
     unreachable!()
 }
 
+fn answer(schedule: &mut Schedule, mut id: CommandId) {
+    assert!(schedule.has_outcome(&mut id));
+    schedule.answered(id);
+}
+
+fn next_work(schedule: &mut Schedule) -> Option<Start> {
+    std::iter::from_fn(|| schedule.next_start())
+        .find(|it| matches!(it, Start::Batch(_) | Start::Job(_)))
+}
+
 fn take_batch(schedule: &mut Schedule) -> Box<Batch> {
-    match schedule.next_start() {
+    match next_work(schedule) {
         Some(Start::Batch(batch)) => batch,
         other => panic!("{other:?}"),
     }
@@ -90,22 +100,26 @@ fn changes_of_a_busy_key_share_the_next_batch() {
 }
 
 #[test]
-fn commands_follow_a_busy_queue_and_then_return_to_batches() {
+fn a_chain_that_was_put_off_is_sent_again_before_later_commands() {
     let mut schedule = schedule();
-    let footprint = Footprint::Keys(vec![hash("hot")], Access::Queued);
-    for _ in 0..2 {
-        assert!(schedule.access_to_follow(hash("hot")).is_none());
-        schedule.add_job(&footprint, Order::compound(false));
-    }
-    let (delete, mut followers) = (
-        Command::new(b"hot", change(), Consistency::Quorum),
-        Vec::new(),
+    let script = Command::new(b"hot", change(), Consistency::Quorum);
+    let mut ids = vec![schedule.add(CORE, &script, None, true)];
+    ids.extend(["other", "hot"].map(|key| add(&mut schedule, key, Action::Get)));
+    let mut batch = take_batch(&mut schedule);
+    ids.push(add(&mut schedule, "hot", Action::Delete));
+    batch.finish(0, Outcome::PutOff);
+    assert!(!batch.is_finished(1) && batch.is_finished(2));
+    schedule.put_back(batch);
+    assert!(matches!(next_work(&mut schedule), Some(Start::Job(link)) if link == ids[0].entry()));
+    schedule.end_link(ids[0].entry());
+
+    let again = take_batch(&mut schedule);
+    assert!(
+        again.len() == 2 && again.command(1).action.reads() && next_work(&mut schedule).is_none()
     );
-    while schedule.access_to_follow(delete.hash) == Some(Access::Queued) {
-        followers.push(schedule.add_follower(&delete, 10).0);
-    }
-    assert_eq!((followers.len(), waves(&mut schedule)), (64, 1));
-    followers.into_iter().for_each(|it| schedule.answered(it));
+    schedule.put_back(again);
+    waves(&mut schedule);
+    ids.into_iter().for_each(|it| answer(&mut schedule, it));
     assert!(schedule.entries.is_empty() && schedule.bytes() == 0);
 }
 
@@ -140,6 +154,8 @@ fn a_read_without_memory_is_repeated_before_a_later_write() {
 /// A request as the test knows it.
 struct Request {
     entry: EntryId,
+    /// The entry with which it starts: for a link, its batch.
+    carrier: EntryId,
     command: Option<CommandId>,
     keys: Vec<KeyHash>,
     partition: Option<PartitionId>,
@@ -153,8 +169,8 @@ impl Request {
         self.keys.contains(&hash) || self.partition == Some(hash.partition())
     }
 
-    fn shares_queue_with(&self, other: &Self) -> bool {
-        [self.access, other.access] == [Access::Queued; 2] && self.keys == other.keys
+    fn shares_chain_with(&self, other: &Self) -> bool {
+        self.carrier == other.carrier && other.entry != other.carrier && self.keys == other.keys
     }
 
     /// Whether it may start before `earlier` has ended.
@@ -162,7 +178,7 @@ impl Request {
         if self.is_message {
             return earlier.is_message;
         }
-        if self.shares_queue_with(earlier) {
+        if self.shares_chain_with(earlier) {
             return true;
         }
         if self.access != Access::Read && earlier.rank < self.rank && !earlier.is_message {
@@ -173,7 +189,8 @@ impl Request {
             return true;
         }
         // The coordinator keeps the order within a batch.
-        self.access == earlier.access && self.access != Access::Write || self.entry == earlier.entry
+        self.access == earlier.access && self.access != Access::Write
+            || self.carrier == earlier.carrier
     }
 }
 
@@ -185,13 +202,13 @@ fn add_random(schedule: &mut Schedule, random: &mut impl FnMut(usize) -> usize) 
         0 => Footprint::Message,
         1 => Footprint::Keys(vec![first, second], Access::Read),
         2 => Footprint::Keys(vec![first, second], Access::Write),
-        3 | 4 => Footprint::Keys(vec![first], Access::Queued),
+
         5 => Footprint::Partition(vec![first]),
         6..=8 => Footprint::Keys(vec![first], Access::Read),
         _ => Footprint::Keys(vec![first], Access::Write),
     };
     let action = match kind {
-        0..=5 => None,
+        0..=2 | 5 => None,
         6..=8 => Some(Action::Get),
         9 => Some(Action::Delete),
         _ => Some(change()),
@@ -212,19 +229,21 @@ fn add_random(schedule: &mut Schedule, random: &mut impl FnMut(usize) -> usize) 
                 ..command
             },
             None,
+            matches!(kind, 3 | 4),
         )
     });
     let entry = command.map_or_else(
-        || schedule.add_job(&footprint, order).0,
+        || schedule.add_job(&footprint, order),
         |it| EntryId(it.slot),
     );
     let (keys, access, partition) = match footprint {
-        Footprint::Message => (Vec::new(), Access::Write, None),
+        Footprint::Message | Footprint::Chore => (Vec::new(), Access::Write, None),
         Footprint::Keys(keys, access) => (keys, access, None),
         Footprint::Partition(keys) => (keys, Access::Write, Some(first.partition())),
     };
     Request {
         entry,
+        carrier: schedule.linked(entry).map_or(entry, CommandId::entry),
         command,
         keys,
         partition,
@@ -261,19 +280,23 @@ fn random_requests_keep_their_orders_and_all_end() {
                     Start::Batch(batch) => (EntryId(batch.slot), Some(batch), false),
                     Start::Job(job) => (job, None, false),
                     Start::Turn(job) => (job, None, true),
-                    Start::QueueTurn(job) => {
+                    Start::KeyTurn(job) => {
                         let index = requests.iter().position(|it| it.entry == job).unwrap();
                         let mut open = requests[..index]
                             .iter()
                             .filter(|it| !ended.contains(&it.entry));
                         assert!(
-                            open.all(|it| it.shares_queue_with(&requests[index])),
+                            open.all(|it| !it.is_message
+                                && it.keys.iter().all(|&key| requests[index].uses(key))),
                             "{name}"
                         );
                         continue;
                     }
                 };
-                for (index, request) in requests.iter().enumerate().filter(|it| it.1.entry == entry)
+                for (index, request) in requests
+                    .iter()
+                    .enumerate()
+                    .filter(|it| [it.1.entry, it.1.carrier].contains(&entry))
                 {
                     let mut open = requests[..index]
                         .iter()
@@ -287,7 +310,7 @@ fn random_requests_keep_their_orders_and_all_end() {
             requests.iter().all(|it| ended.contains(&it.entry)),
             "{name}"
         );
-        (requests.iter().flat_map(|it| it.command)).for_each(|it| schedule.answered(it));
+        (requests.iter().flat_map(|it| it.command)).for_each(|it| answer(&mut schedule, it));
         assert!(
             schedule.entries.is_empty() && schedule.bytes() == 0,
             "{name}"

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::clock::UnixMs;
-use crate::commands::change::{Decide, Made, Present, Unchanged};
+use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use crate::commands::{Action, Change, Condition, Found};
 use crate::store::{Attributes, ValueIn, ValueView};
 
@@ -49,12 +49,8 @@ struct IfCas {
 }
 
 impl Decide for IfCas {
-    fn needs_version(&self) -> bool {
-        false
-    }
-
-    fn needs_elements(&self) -> bool {
-        false
+    fn inputs(&self) -> Inputs {
+        Inputs::STRING
     }
 
     fn decide(
@@ -75,12 +71,8 @@ pub struct Touch {
 }
 
 impl Decide for Touch {
-    fn needs_version(&self) -> bool {
-        false
-    }
-
-    fn needs_elements(&self) -> bool {
-        false
+    fn inputs(&self) -> Inputs {
+        Inputs::STRING
     }
 
     fn decide(&self, present: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {

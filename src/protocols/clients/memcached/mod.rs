@@ -44,11 +44,13 @@ use std::rc::Rc;
 use super::connected::Profile;
 use super::requests::{Handled, KeyProtocol};
 use super::service::KeyService;
-use super::{ClientProtocol, counted, execute, job, update, write_level};
+use super::{ClientProtocol, counted, execute, job, write_level};
 use crate::auth::{Identity, Scope, credentials};
 use crate::budget::ConnectionBudget;
+use crate::clients::update::queued::Queued;
 use crate::cluster::Coordinator;
 use crate::commands::Command;
+use crate::commands::order::Order;
 use crate::http::Status;
 use crate::namespace::Namespace;
 use crate::server::connection::{Limits, Next};
@@ -101,7 +103,7 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
         others: usize,
         service: &S,
         state: &S::State,
-        _: &ConnectionBudget,
+        budget: &ConnectionBudget,
         pipeline: &mut Pipeline<MemcachedFormat>,
     ) -> Handled<Job> {
         let starts_binary = || received.first() == Some(&REQUEST_MAGIC);
@@ -170,7 +172,7 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
             Request::Key(request) => {
                 count(&parsed.request, service, pipeline);
                 service.with_cluster(state, pipeline, |cluster, pipeline, context| {
-                    run(request, value, cluster, pipeline, context)
+                    run(request, value, budget, cluster, pipeline, context)
                 })
             }
             Request::Other {
@@ -408,6 +410,7 @@ fn shown_by(value: &[u8]) -> Vec<u8> {
 pub fn run(
     request: &KeyRequest<'_>,
     value: Option<&[u8]>,
+    budget: &ConnectionBudget,
     cluster: &mut Coordinator,
     pipeline: &mut Pipeline<MemcachedFormat>,
     context: &Context<'_>,
@@ -434,7 +437,19 @@ pub fn run(
             let command = Command::new(&key, action, consistency);
             execute(&command, format, cluster, pipeline, context);
         }
-        Work::Revise(revise) => return Some(update::job(&key, revise, 0)),
+        Work::Revise(revise) => {
+            let queued = Queued {
+                key: &key,
+                weight: 0,
+                order: Order::default(),
+                format: MemcachedFormat {
+                    verb: request::Verb::Touch,
+                    ..revise.format
+                },
+                request: revise.into(),
+            };
+            return queued.enqueue(Some((cluster, context)), budget.core(), pipeline);
+        }
     }
     None
 }

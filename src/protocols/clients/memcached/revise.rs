@@ -10,10 +10,11 @@ use super::stats;
 use super::style::Style;
 use crate::clients::update::Shared;
 use crate::clients::update::ahead::RunAhead;
+use crate::clients::update::queued::Request;
 use crate::clock::{Origin, UnixMs};
-use crate::commands::change::{Decide, Made, Present, Unchanged};
+use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use crate::commands::{Addition, Change, Condition, Found, Outcome};
-use crate::server::pipeline::{Format, Replier};
+use crate::server::pipeline::Format;
 use crate::server::{Context, Responses};
 use crate::store::{SHARED_VALUE_BYTES, ValueIn, ValueView};
 
@@ -61,12 +62,8 @@ impl Revise {
 }
 
 impl Decide for Revise {
-    fn needs_version(&self) -> bool {
-        false
-    }
-
-    fn needs_elements(&self) -> bool {
-        false
+    fn inputs(&self) -> Inputs {
+        Inputs::STRING
     }
 
     fn decide(
@@ -113,9 +110,11 @@ impl RunAhead for Revise {
     }
 }
 
-impl Replier for Revise {
-    fn reply(
-        &self,
+impl Request for Revise {
+    type Format = MemcachedFormat;
+
+    fn respond(
+        self: &Arc<Self>,
         key: &[u8],
         outcome: Outcome<ValueView<'_>>,
         responses: &mut Responses,

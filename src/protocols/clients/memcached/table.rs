@@ -20,7 +20,7 @@ const RELATIVE_SECONDS_MAX: i64 = 30 * 24 * 60 * 60;
 pub enum Work<'a> {
     /// One command.
     Command(Action<'a>, MemcachedFormat),
-    /// A read-modify-write job, because the reply includes data of the changed item.
+    /// A read-modify-write, because the reply includes data of the changed item.
     Revise(Revise),
 }
 

@@ -34,7 +34,7 @@ use crate::clients::connected::{Profile, ReplyUse};
 use crate::clients::requests::{Handled, KeyProtocol};
 use crate::clients::service::KeyService;
 use crate::commands::order::Order;
-use crate::commands::schedule::Access;
+
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::server::connection::{Limits, Next};
@@ -668,9 +668,8 @@ fn exec_on_one_key<S: KeyService<Format = RedisFormat, Job = Job>>(
     let exec = session.exec.as_ref()?;
     let follow_writes = |key: &[u8]| {
         !session.is_tracked()
-            && pipeline
-                .access_to_follow(KeyHash::of(key))
-                .is_some_and(|it| it != Access::Read)
+            && !pipeline.is_solo
+            && pipeline.schedule().is_busy_writing(KeyHash::of(key))
     };
     let whole = exec.as_one_key(&session.database, session.resp, budget, follow_writes)?;
     for (command, args) in exec.requests.iter() {

@@ -189,7 +189,7 @@ impl Error {
             | Outcome::Unmet { .. } => return None,
             Outcome::NotANumber => Self::not_an_integer(),
             Outcome::WrongType => Self::wrong_type(),
-            Outcome::Unknown => Self::coded("UNKNOWN", error().message),
+            Outcome::Unknown | Outcome::PutOff => Self::coded("UNKNOWN", error().message),
             Outcome::OverRequestLimit => OverBudget::Request.into(),
             Outcome::TooLarge(_) => Self::from(error()).refused(Refusal::ValueLimit),
             Outcome::OverBudget | Outcome::NoRoomForLock => error().into(),

@@ -112,7 +112,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         let (mut has_ended, mut was_full) = (false, false);
         loop {
             self.service.advance(&self.state, pipeline).await;
-            if pipeline.can_complete() {
+            if pipeline.can_complete(&self.shared.budget) {
                 if !self.complete(pipeline).await {
                     return false;
                 }
@@ -176,7 +176,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                 break;
             }
             self.service.answered(&self.state, pipeline);
-            if pipeline.is_full() || !pipeline.can_complete() {
+            if pipeline.is_full() || !pipeline.can_complete(&self.shared.budget) {
                 break;
             }
         }

@@ -118,12 +118,11 @@ impl<F: Format> Pipeline<F> {
                 (self.schedule.adopt(first.packed, batch), None)
             }
             Writer::Tentative(trial) => {
-                let (command, job) =
-                    self.schedule
-                        .adopt_tentative(first.packed, batch, trial.claim());
-                self.passes
-                    .keep_tentative(trial.place(command, job, first.counted_as));
-                (command, Some(job))
+                let link = self
+                    .schedule
+                    .adopt_tentative(first.packed, batch, trial.order.rank);
+                self.passes.keep_tentative(link.entry(), trial);
+                (link, Some(link.entry()))
             }
         };
         self.waiting.push(super::Waiting {
@@ -221,7 +220,7 @@ impl<F: Format> Pipeline<F> {
             _ if self.is_crowded || matches!(outcome, Outcome::OverBudget) => return None,
             Writer::Format => None,
             Writer::Replier(replier) => Some(&**replier),
-            Writer::Tentative(trial) if trial.write.is_done() => Some(&*trial.write),
+            Writer::Tentative(trial) if !trial.write.needs_job(&outcome) => Some(&*trial.write),
             Writer::Tentative(_) => return None,
         };
         self.begin_with(lone);
@@ -248,8 +247,10 @@ impl<F> First<F> {
     /// Its memory use, without its large value.
     #[inline]
     pub(super) fn held(&self) -> usize {
-        let is_tentative = matches!(self.writer, Writer::Tentative(_));
-        self.packed.batch_bytes + usize::from(is_tentative) * super::tentative::TENTATIVE_BYTES
+        match &self.writer {
+            Writer::Tentative(trial) => self.packed.batch_bytes + trial.bytes,
+            _ => self.packed.batch_bytes,
+        }
     }
 }
 

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::job_place::{JobPlace, QueuedWrite, Stage};
-use super::tentative::TENTATIVE_BYTES;
+use super::job_place::{JobPlace, Stage};
+use super::tentative::Trial;
 use super::{
     Format, Measured, PIPELINE_BYTES_KEPT, PIPELINE_BYTES_MAX, Pipeline, Replier, Responses,
     Waiting, is_large,
@@ -13,7 +13,7 @@ use super::{
 use crate::budget::{CoreBudget, SMALL_BYTES_MAX};
 use crate::clock::UnixMs;
 use crate::commands::order::Order;
-use crate::commands::schedule::{Access, EntryId, Footprint, Start};
+use crate::commands::schedule::{EntryId, Footprint, Start};
 use crate::commands::{Batch, Command, Outcome};
 use crate::hash::CoreId;
 use crate::runtime::BootNs;
@@ -85,7 +85,6 @@ pub(super) struct Passes<F> {
     held: usize,
     /// The size of the queue's responses, and the weight of its jobs.
     bytes: usize,
-    repliers: usize,
 }
 
 impl<F> Passes<F> {
@@ -99,7 +98,6 @@ impl<F> Passes<F> {
             pushes: Position::default(),
             held: 0,
             bytes: 0,
-            repliers: 0,
         }
     }
 
@@ -113,23 +111,14 @@ impl<F> Passes<F> {
         self.held
     }
 
-    pub(super) fn repliers(&self) -> usize {
-        self.repliers
+    pub(super) fn keep_tentative(&mut self, link: EntryId, trial: Trial) {
+        self.held += trial.bytes;
+        self.bytes += trial.bytes;
+        self.jobs
+            .push_back(Rc::new(JobPlace::new(link, Some(trial))));
     }
 
-    pub(super) fn keep_tentative(&mut self, place: JobPlace) -> &Rc<JobPlace> {
-        self.held += TENTATIVE_BYTES;
-        self.bytes += TENTATIVE_BYTES;
-        self.jobs.push_back(Rc::new(place));
-        &self.jobs[self.jobs.len() - 1]
-    }
-
-    /// The write of a job in a queue.
-    pub(super) fn write_of(&self, entry: Option<EntryId>) -> Option<Rc<QueuedWrite>> {
-        self.job(entry?)?.write.clone()
-    }
-
-    fn job(&self, entry: EntryId) -> Option<&Rc<JobPlace>> {
+    pub(super) fn job(&self, entry: EntryId) -> Option<&Rc<JobPlace>> {
         let position = self.jobs.binary_search_by_key(&entry, |job| job.entry);
         self.jobs.get(position.ok()?)
     }
@@ -185,10 +174,10 @@ impl<F: Format> Pipeline<F> {
         weight: usize,
         own: &mut Self,
     ) -> Rc<JobPlace> {
-        let (entry, follows) = self.schedule().add_job(footprint, order);
-        let is_queued = matches!(footprint, Footprint::Keys(_, Access::Queued));
-        let before = self.passes.write_of(follows);
-        let place = Rc::new(JobPlace::new(entry, is_queued, before));
+        let place = Rc::new(JobPlace::new(
+            self.schedule().add_job(footprint, order),
+            None,
+        ));
         self.passes.jobs.push_back(Rc::clone(&place));
         self.passes.job = Some((Rc::clone(&place), weight));
         self.hand_over_request(own);
@@ -214,7 +203,7 @@ impl<F: Format> Pipeline<F> {
         pass.bytes = pass.responses.len() + weight.unwrap_or(0);
         self.passes.held += pass.held;
         self.passes.bytes += pass.bytes;
-        self.passes.repliers += pass.repliers.len();
+
         self.passes.queue.push_back(pass);
     }
 
@@ -232,40 +221,44 @@ impl<F: Format> Pipeline<F> {
             && passes.bytes + schedule.bytes() < BYTES_MAX.min(budget.passing_max())
             && !schedule.has_postponed()
             && !self.has_postponed
+            && !self.is_completing()
     }
 
     /// The next batch that may leave. Jobs that may go on are woken meanwhile.
     pub fn next_batch(&mut self) -> Option<Box<Batch>> {
         loop {
-            let (entry, stage) = match self.schedule.next_start()? {
-                Start::Batch(batch) => return Some(batch),
-                Start::Job(entry) => (entry, Stage::Ahead),
-                Start::QueueTurn(entry) => (entry, Stage::InQueueTurn),
-                Start::Turn(entry) => (entry, Stage::InTurn),
-            };
             // A job that has ended ahead of its turn may be gone.
-            if let Some(job) = self.passes.job(entry) {
-                job.advance(stage);
-                if stage == Stage::Ahead && job.tried.is_some() {
-                    self.settle(Rc::clone(job));
+            match self.schedule.next_start()? {
+                Start::Batch(batch) => return Some(batch),
+                Start::Job(entry) => self.start_job(entry),
+                Start::KeyTurn(link) => {
+                    let trial = self.passes.job(link).and_then(|it| it.trial.as_ref());
+                    trial.inspect(|it| it.write.note_key_turn());
                 }
+                Start::Turn(entry) => drop(
+                    self.passes
+                        .job(entry)
+                        .inspect(|it| it.advance(Stage::InTurn)),
+                ),
             }
         }
     }
 
-    /// Whether the oldest pass has all that its responses need.
-    pub fn can_complete(&mut self) -> bool {
+    /// Whether the oldest pass has all that its responses need. While memory is scarce, those before a tentative write
+    /// are enough, because it may be waiting for their memory.
+    pub fn can_complete(&mut self, budget: &CoreBudget) -> bool {
         let Some(pass) = self.passes.queue.front_mut() else {
             return false;
         };
-        let waiting = pass.waiting[pass.returned..].iter();
-        let returned = waiting.take_while(|it| match it.job {
-            Some(job) => self.schedule.has_ended(job),
-            None => self.schedule.has_outcome(it.command),
-        });
-        pass.returned += returned.count();
+        while let Some(next) = pass.waiting.get_mut(pass.returned) {
+            if !self.schedule.has_outcome(&mut next.command) {
+                let written = self.passes.completing.map_or(0, |it| it.waiting);
+                return next.job.is_some() && pass.returned > written && !budget.is_roomy();
+            }
+            pass.returned += 1;
+        }
         let has_ended = |job: &Rc<JobPlace>| self.schedule.has_ended(job.entry);
-        pass.returned == pass.waiting.len() && pass.job.as_ref().is_none_or(has_ended)
+        pass.job.as_ref().is_none_or(has_ended)
     }
 
     /// Whether [`Pipeline::complete`] has stopped within a pass.
@@ -331,10 +324,11 @@ impl<F: Format> Pipeline<F> {
             responses: between,
             waiting,
             repliers,
+            returned,
             ..
         } = &mut **pass;
         while let Some(next) = waiting.get_mut(cursor.waiting) {
-            if responses.len() > PIPELINE_BYTES_MAX {
+            if responses.len() > PIPELINE_BYTES_MAX || cursor.waiting == *returned {
                 return;
             }
             if cursor.at < next.at || between.has_shared() {
@@ -379,13 +373,14 @@ impl<F: Format> Pipeline<F> {
             );
             match repliers.pop_front_if(|_| has_replier) {
                 _ if let Some(place) =
-                    passes.jobs.pop_front_if(|it| Some(it.entry) == next.job) =>
+                    passes.jobs.pop_front_if(|it| Some(it.entry) == next.job)
+                    && let Some(trial) = &place.trial =>
                 {
-                    passes.held -= TENTATIVE_BYTES;
-                    passes.bytes -= TENTATIVE_BYTES;
-                    match (place.take_response(), &place.tried) {
-                        (None, Some(tried)) => tried.write.reply(key, outcome, responses, context),
-                        (of_job, _) => responses.append(of_job.unwrap_or_default()),
+                    passes.held -= trial.bytes;
+                    passes.bytes -= trial.bytes;
+                    match place.take_response() {
+                        None => trial.write.reply(key, outcome, responses, context),
+                        Some(of_job) => responses.append(of_job),
                     }
                 }
                 _ if is_skipped => {}
@@ -395,7 +390,7 @@ impl<F: Format> Pipeline<F> {
             let weight = weight + responses.bytes.len().saturating_sub(response_at) as u64;
             measured.weigh(next.counted_as, key, via, weight);
             shares.add(next.counted_as, weight);
-            passes.repliers -= usize::from(has_replier);
+
             schedule.answered(next.command);
             if let Some(mut recording) = next.recording.take() {
                 recording.note_response::<F>(via, responses);

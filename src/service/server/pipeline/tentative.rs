@@ -8,77 +8,40 @@ use std::any::Any;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::job_place::Stage;
 use super::lone::Writer;
-use super::{Format, JobPlace, Pipeline, QueuedWrite, Replier};
-use crate::commands::order::Rank;
-use crate::commands::schedule::{Access, EntryId};
-use crate::commands::{Command, CommandId, Outcome};
-use crate::hash::KeyHash;
+use super::{Format, JobPlace, Pipeline, Replier};
+use crate::commands::order::Order;
+use crate::commands::schedule::EntryId;
+use crate::commands::{Command, Outcome};
 use crate::store::ValueView;
 use crate::telemetry::commands::CommandIndex;
 
 /// About the memory of such a write beside its command, with a reply that needs no grant.
-pub(super) const TENTATIVE_BYTES: usize = 4 << 10;
+const TENTATIVE_BYTES: usize = 4 << 10;
 
-/// A write that may leave something to do.
+/// A write that may be put off, or leave something to do.
 pub trait Tentative: Replier {
-    /// Once it has returned: whether it is sure to have no follow-up.
-    fn is_done(&self) -> bool;
+    /// The earlier requests on other keys have ended.
+    fn note_key_turn(&self);
 
-    /// The job for what is left, which then writes the response. Its type is the service's.
-    fn follow_up(
-        &self,
-        key: &[u8],
-        outcome: Outcome<ValueView<'_>>,
-        write: Option<&QueuedWrite>,
-    ) -> Option<Box<dyn Any>>;
+    /// Whether it needs a job after this outcome. Without one, it is answered or sent again.
+    fn needs_job(&self, outcome: &Outcome<ValueView<'_>>) -> bool;
+
+    /// That job, which then writes the response. Its type is the service's.
+    fn job(&self, key: &[u8], outcome: &Outcome<ValueView<'_>>) -> Box<dyn Any>;
 }
 
-/// A tentative write, and how later requests follow it.
+/// What a pipeline keeps of a tentative write.
 #[derive(Debug)]
-pub struct Trial {
-    pub write: Arc<dyn Tentative>,
-    /// With this, later jobs on its key may share its rounds.
-    pub queued: Option<Rc<QueuedWrite>>,
-    pub rank: Rank,
-}
-
-impl Trial {
-    pub(super) fn claim(&self) -> (Access, Rank) {
-        (
-            self.queued
-                .as_ref()
-                .map_or(Access::Write, |_| Access::Queued),
-            self.rank,
-        )
-    }
-
-    pub(super) fn place(
-        self,
-        command: CommandId,
-        job: EntryId,
-        counted_as: CommandIndex,
-    ) -> JobPlace {
-        let mut place = JobPlace::new(job, false, None);
-        place.write = self.queued.inspect(|it| it.set_sent(true));
-        place.tried = Some(Tried {
-            write: self.write,
-            command,
-            counted_as,
-        });
-        place
-    }
-}
-
-/// What a [`JobPlace`] keeps of a tentative write.
-#[derive(Debug)]
-pub(super) struct Tried {
+pub(super) struct Trial {
     pub(super) write: Arc<dyn Tentative>,
-    command: CommandId,
+    pub(super) order: Order,
+    pub(super) bytes: usize,
     counted_as: CommandIndex,
 }
 
-/// A job that a tentative write or a follower has turned into, and that has yet to be spawned.
+/// A job that a tentative write has turned into, and that has yet to be spawned.
 #[derive(Debug)]
 pub struct FollowUp {
     pub job: Box<dyn Any>,
@@ -87,71 +50,55 @@ pub struct FollowUp {
 }
 
 impl<F: Format> Pipeline<F> {
-    /// See [`Schedule::add_tentative`](crate::commands::Schedule::add_tentative).
-    pub fn add_tentative(&mut self, command: &Command<'_>, format: F, trial: Trial) {
-        let core = self.fanout.core_of(command.hash);
-        if self.may_be_lone() {
-            let packed = self.schedule.pack(core, command);
-            return self.hold_first(packed, format, Writer::Tentative(trial));
-        }
-        let (trace, counted_as) = (self.fanout.context, self.responses.events.running);
-        let (command, job) = self
-            .schedule()
-            .add_tentative(core, command, trial.claim(), trace);
-        self.passes
-            .keep_tentative(trial.place(command, job, counted_as));
-        self.wait_for(command, Some(job), format);
-    }
-
-    /// See [`Schedule::access_to_follow`](crate::commands::Schedule::access_to_follow).
-    #[inline]
-    pub fn access_to_follow(&self, hash: KeyHash) -> Option<Access> {
-        let may_follow = self.follows_others() && !self.is_solo && !self.is_crowded;
-        may_follow.then(|| self.schedule.access_to_follow(hash))?
-    }
-
-    /// Whether a command should follow the jobs on its key as one of them.
-    #[inline]
-    pub fn takes_follower(&self, hash: KeyHash) -> bool {
-        self.access_to_follow(hash) == Some(Access::Queued)
-    }
-
-    /// Leaves a place for the response of `job`, which stands for a command of `bytes`. It ends no pass either.
-    pub fn add_follower(
+    /// Like [`Pipeline::defer`]. `weight` is the memory that `write` holds.
+    pub fn add_tentative(
         &mut self,
         command: &Command<'_>,
-        bytes: usize,
         format: F,
-        job: Box<dyn Any>,
+        write: Arc<dyn Tentative>,
+        order: Order,
+        weight: usize,
     ) {
-        let (command, entry, follows) = self.schedule().add_follower(command, bytes);
-        let place = JobPlace::new(entry, true, self.passes.write_of(follows));
-        self.follow_ups.push(FollowUp {
-            job,
-            place: Rc::clone(self.passes.keep_tentative(place)),
+        let (core, trace) = (self.fanout.core_of(command.hash), self.fanout.context);
+        let trial = Trial {
+            write,
+            order,
+            bytes: weight.max(TENTATIVE_BYTES),
             counted_as: self.responses.events.running,
-        });
-        self.wait_for(command, Some(entry), format);
+        };
+        if self.may_be_lone() {
+            let packed = self.schedule.pack(core, command, true);
+            return self.hold_first(packed, format, Writer::Tentative(trial));
+        }
+        let of_others = std::mem::replace(&mut self.schedule().order, order);
+        let link = self.schedule.add(core, command, trace, true);
+        self.schedule.order = of_others;
+        self.passes.keep_tentative(link.entry(), trial);
+        self.wait_for(link, Some(link.entry()), format);
     }
 
-    /// Ends a tentative write whose command has returned, or has its job spawned.
-    pub(super) fn settle(&mut self, place: Rc<JobPlace>) {
-        let Some(tried) = &place.tried else {
+    /// Lets a job begin. For a link that has returned, that is its follow-up, if it needs one.
+    pub(super) fn start_job(&mut self, entry: EntryId) {
+        let place = self
+            .passes
+            .job(entry)
+            .inspect(|it| it.advance(Stage::Ahead));
+        let Some((key, outcome)) = self
+            .schedule
+            .linked(entry)
+            .and_then(|it| self.schedule.outcome(it))
+        else {
             return;
         };
-        let (counted_as, returned) = (tried.counted_as, self.schedule.outcome(tried.command));
-        match returned
-            .and_then(|(key, outcome)| tried.write.follow_up(key, outcome, place.write.as_deref()))
-        {
-            Some(job) => self.follow_ups.push(FollowUp {
-                job,
-                place,
-                counted_as,
-            }),
-            None => {
-                place.write.iter().for_each(|write| write.end());
-                self.schedule.end_job(place.entry);
+        match place.and_then(|it| Some((it, it.trial.as_ref()?))) {
+            Some((place, trial)) if trial.write.needs_job(&outcome) => {
+                self.follow_ups.push(FollowUp {
+                    job: trial.write.job(key, &outcome),
+                    place: Rc::clone(place),
+                    counted_as: trial.counted_as,
+                })
             }
+            _ => self.schedule.end_link(entry),
         }
     }
 }

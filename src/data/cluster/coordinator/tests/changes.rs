@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::commands::change::{
-    Addition, Beyond, Change, Condition, Decide, Made, Present, Unchanged,
+    Addition, Beyond, Change, Condition, Decide, Inputs, Made, Present, Unchanged,
 };
 
 pub(super) struct Nodes {
@@ -566,8 +566,8 @@ impl Decide for SlowScript {
         Ok(Made::default())
     }
 
-    fn needs_version(&self) -> bool {
-        false
+    fn inputs(&self) -> Inputs {
+        Inputs::on_parts(false)
     }
 
     fn was_slow(&self) -> bool {
@@ -654,8 +654,11 @@ impl Decide for Carry {
         !shard.keeps(b"source", self.0)
     }
 
-    fn has_sources(&self) -> bool {
-        true
+    fn inputs(&self) -> Inputs {
+        Inputs {
+            sources: true,
+            ..Inputs::ALL
+        }
     }
 }
 

@@ -19,7 +19,7 @@ use crate::cluster::NodeIx;
 use crate::cluster::key_events::Choice;
 use crate::cluster::pubsub::{Census, Counts, Messages, Question};
 use crate::commands::schedule::Footprint;
-use crate::commands::{Fanout, NotCleared, Outcome, Via};
+use crate::commands::{Fanout, NotCleared,  Via};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::node::core::connection::ConnectionState;
@@ -28,7 +28,7 @@ use crate::node::core::observation::meter::Piece;
 use crate::runtime::{self, BootNs};
 use crate::server::pipeline::{FollowUp, Format, JobPlace};
 use crate::server::{Calendar, Context, Pipeline};
-use crate::store::{Name, ValueView};
+use crate::store::Name;
 use crate::telemetry::work::Work;
 
 /// After so many steps, a job lets the core's other tasks run after each further one.
@@ -77,7 +77,7 @@ pub(super) fn schedule<F: Format + 'static>(
     None
 }
 
-/// Spawns the job that a tentative write or a follower has turned into.
+/// Spawns the job that a tentative write has turned into.
 pub(super) fn follow_up<F: Format + 'static>(
     follow_up: FollowUp,
     service: &Clients<F>,
@@ -109,7 +109,7 @@ fn spawn<F: Format + 'static>(
         serving.env.sampler.costs.charge(&state, &own);
         let responses = std::mem::take(&mut own.responses);
         shared.keep_pipeline(own);
-        place.finish(responses, memory).await;
+        place.finish(responses, memory);
         connection.job_ended(place.entry, &state.answers);
     });
 }
@@ -311,10 +311,6 @@ impl JobService for Runner<'_> {
             self.started.0 += began.elapsed_ns();
             (self.piece, self.now) = (self.env.meter.begin_lightly(Work::Jobs), None);
         })
-    }
-
-    fn count_read(&mut self, key: &[u8], outcome: &Outcome<ValueView<'_>>) {
-        self.env.cluster.borrow_mut().count_read(key, outcome);
     }
 
     fn wake_waiting(&mut self, hash: KeyHash) {

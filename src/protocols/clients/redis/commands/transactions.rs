@@ -10,6 +10,7 @@ use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::job;
 use crate::clients::redis::execution::plan::Plan;
 use crate::clients::redis::execution::plan::{Seen, Work};
+use crate::clients::redis::execution::read_level;
 use crate::clients::redis::execution::transaction::{Exec, Watched};
 use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::messaging::channels::Publisher;
@@ -63,6 +64,7 @@ pub fn exec(call: Call<'_, '_>) -> Called {
     let mut exec = Exec::new(queue.requests, watched, call.table, moment, out);
     exec.publisher = Publisher::of(call.context.caller);
     exec.reads = session.script_reads();
+    exec.read_level = read_level(call.context.settings, false);
     session.exec = Some(Box::new(exec));
     Ok(None)
 }

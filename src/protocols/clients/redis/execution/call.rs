@@ -18,8 +18,8 @@ use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, OK};
 use crate::clients::redis::time::Moment;
-use crate::clients::reply_memory::BatchedReply;
 use crate::clients::service::Usage;
+use crate::clients::update::queued::Queued;
 use crate::clients::{execute, update, write_level};
 use crate::cluster::Coordinator;
 use crate::commands::schedule::{Access, Footprint};
@@ -180,55 +180,39 @@ impl Call<'_, '_> {
             Err(error) => return self.miss(error),
         };
         let work = Work::Command(self.command, OwnedArgs::new(self.args));
-        let returns_value = self.command.also_reads(self.args);
-        let has_room = !returns_value
-            || self.may_batch_reply() && !self.pipeline.takes_follower(KeyHash::of(&key));
-        let resp = self.session.resp;
-        let mut plan = Plan::new(work, self.moment(), resp);
-        if self.command.releases_locks || !has_room {
-            let weight = plan.weight();
-            return Ok(Some(match self.command.releases_locks {
-                true => update::job_in_turn(&key, plan, weight),
-                false => update::job(&key, plan, weight),
-            }));
-        }
-        if returns_value {
-            plan = plan.batched();
-            if self.pipeline.repliers() > 0 || !self.batched_replies_fit(self.value_bytes_max()) {
-                plan = plan.within(self.budget.core().budget());
-            }
-        }
-        let format = RedisFormat {
-            reply: Reply::Number,
-            resp,
-        };
-        update::execute(
-            &key,
-            Arc::new(plan),
-            format,
-            self.cluster,
-            self.pipeline,
-            self.context,
+        let (reply, resp) = (Reply::Number, self.session.resp);
+        let (plan, format) = (
+            Arc::new(Plan::new(work, self.moment(), resp)),
+            RedisFormat { reply, resp },
         );
-        Ok(None)
-    }
-
-    fn value_bytes_max(&self) -> usize {
-        self.context.settings.value_limit.0 as usize
-    }
-
-    /// Whether a write that returns a value can do without waiting for that memory. Each reply that this
-    /// connection waits for may hold a copy of the largest value.
-    fn may_batch_reply(&self) -> bool {
-        self.pipeline.repliers() * self.value_bytes_max() <= self.pipeline.responses.room / 2
-            && self.batched_replies_fit(BatchedReply::likely_bytes())
-    }
-
-    /// Whether the node stays uncrowded if each core has as many of them as this one, of `bytes` each.
-    fn batched_replies_fit(&self, bytes: usize) -> bool {
-        let (budget, cores) = (self.budget.core().budget(), self.cluster.config().cores);
-        let replies = BatchedReply::count_with_next() * cores.get();
-        replies * bytes <= (budget.limit() / 2).saturating_sub(budget.taken())
+        let Self {
+            command,
+            cluster,
+            pipeline,
+            context,
+            ..
+        } = self;
+        if !command.releases_locks && !command.also_reads(self.args) {
+            update::execute(&key, plan, format, cluster, pipeline, context);
+            return Ok(None);
+        }
+        let queued = Queued {
+            key: &key,
+            weight: plan.weight(),
+            request: plan,
+            order: pipeline.schedule().order,
+            format,
+        };
+        // Behind requests on other keys alone, it would only be put off.
+        Ok(
+            match command.releases_locks
+                && pipeline.is_waiting()
+                && !pipeline.schedule().uses(KeyHash::of(&key))
+            {
+                true => Some(queued.job()),
+                false => queued.enqueue(Some((cluster, context)), self.budget.core(), pipeline),
+            },
+        )
     }
 
     /// Checks the key count of a multi-key request.

@@ -5,15 +5,15 @@
 //!  EVALSHA: look the script up ────────────────────────┘
 //! ```
 //!
-//! A script that this core knows, and that names one key, skips these steps: it is a
-//! tentative command (`server::pipeline::tentative`).
+//! A script that this core knows, and that names one key, skips these steps and is [queued](crate::clients::update::queued).
+//! On a busy key, its lookup then runs beside it.
 //!
 //! A script waits for all earlier requests of its connection. With `HYPERCACHE_SCRIPT_ORDER=key` it first
 //! tries to [run ahead](crate::clients::update::ahead) of those on other keys. Later requests wait for it
 //! if they use a key that it may use, or [may release a lock](crate::commands::order).
 
-use std::any::Any;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::listing::Sample;
 use super::script::{
@@ -23,7 +23,7 @@ use super::script::{
 };
 use super::transaction::slot;
 use super::{Call, Called, Command as Row, Job, Steps, Table};
-use crate::budget::RESPONSE_BYTES_ALWAYS;
+
 use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::lua::HASH_DIGITS;
 use crate::clients::redis::lua::{self, Script};
@@ -34,13 +34,13 @@ use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::update;
-use crate::clients::update::ahead::{Attempt, FirstAttempt};
+use crate::clients::update::queued::{self, Queued};
 use crate::commands::Outcome;
-use crate::commands::order::Rank;
+use crate::commands::order::Order;
 use crate::commands::schedule::{Access, Footprint};
 use crate::hash::KeyHash;
 use crate::server::Context;
-use crate::server::pipeline::{QueuedWrite, Replier, Responses, Tentative};
+use crate::server::pipeline::{Replier, Responses};
 use crate::settings::{ScriptOrder, Scripts};
 use crate::store::ValueView;
 use crate::telemetry::latency::Operation;
@@ -81,95 +81,81 @@ pub fn begin(call: Call<'_, '_>, source: Source<'_>) -> Called {
     };
     let note = call.session.scripts.note(call.context);
     note.is_being_stored(&script);
-    let footprint = to_run.footprint(&script, &call);
-    Ok(Some(to_run.job(footprint, async move |steps| {
-        // It runs even if its text cannot be looked up or stored.
-        if store(&script, steps).await {
-            note.is_stored(&script);
-        }
-        Ok(script)
-    })))
+    Ok(Some(to_run.look_up(
+        Some(Arc::clone(&script)),
+        true,
+        call,
+        async move |steps| {
+            // It runs even if its text cannot be looked up or stored.
+            if store(&script, steps).await {
+                note.is_stored(&script);
+            }
+            Ok(script)
+        },
+    )))
 }
 
 /// What is left to do for a script that has run on its first key, if anything.
-fn after_first_run(invocation: Arc<Invocation>, place: Option<Place>) -> Option<Job> {
+fn after_first_run(invocation: Arc<Invocation>) -> Option<Job> {
     if invocation.restart().is_some() {
-        return Some(finish_job(invocation, place));
+        return Some(finish_job(invocation));
     }
     let messages = invocation.take_messages();
     (!messages.is_empty()).then(|| publish_job(messages, invocation.take_ticket()))
 }
 
-fn finish_job(invocation: Arc<Invocation>, place: Option<Place>) -> Job {
+fn finish_job(invocation: Arc<Invocation>) -> Job {
     Job::new(Operation::Put, 0, async move |steps| {
-        if let Err(error) = finish(invocation, place, steps).await {
-            error.answer(&mut steps.pipeline.responses);
-        }
+        finish(invocation, steps).await
     })
 }
 
-/// A script's run as a command.
-#[derive(Debug)]
-struct FirstRun {
-    attempt: Arc<Attempt<Invocation>>,
-    place: Option<Place>,
-}
+impl queued::Request for Invocation {
+    type Format = RedisFormat;
 
-impl Replier for FirstRun {
-    fn reply(
-        &self,
+    fn respond(
+        self: &Arc<Self>,
         key: &[u8],
         outcome: Outcome<ValueView<'_>>,
         responses: &mut Responses,
         context: &Context<'_>,
     ) {
-        self.attempt.change.reply(key, outcome, responses, context);
-    }
-}
-
-impl Tentative for FirstRun {
-    fn is_done(&self) -> bool {
-        !self.attempt.is_put_off() && !self.attempt.change.goes_on()
+        self.reply(key, outcome, responses, context);
     }
 
-    fn follow_up(
-        &self,
-        key: &[u8],
-        outcome: Outcome<ValueView<'_>>,
-        write: Option<&QueuedWrite>,
-    ) -> Option<Box<dyn Any>> {
-        let (invocation, place) = (&self.attempt.change, self.place);
-        let is_put_off = self.attempt.conclude(outcome, write).is_some();
-        (is_put_off || invocation.goes_on() && Error::of(&outcome, false).is_none())
-            .then_some(())?;
-        let (invocation, key) = (Arc::clone(invocation), Box::<[u8]>::from(key));
-        Some(Box::new(Job::new(Operation::Put, 0, async move |steps| {
-            // Its command is counted.
-            steps.operation = None;
-            if is_put_off {
-                steps.wait_for_turn().await;
-                update::run(&key, &invocation, steps).await;
-            } else {
-                invocation.answer(&mut steps.pipeline.responses);
-            }
-            if let Err(error) = finish(invocation, place, steps).await {
-                error.answer(&mut steps.pipeline.responses);
-            }
-        })))
+    fn prefers_job(&self) -> bool {
+        self.request.script.takes_turns.load(Relaxed)
+    }
+
+    async fn run(self: Arc<Self>, key: &[u8], steps: &mut Steps<'_>) {
+        if self.is_unconfirmed.load(Relaxed)
+            && let Err(error) = fetch(
+                &script_key(&self.request.script.hash),
+                &self.moment(),
+                steps,
+            )
+            .await
+        {
+            return error.answer(&mut steps.pipeline.responses);
+        }
+        queued::write(key, &self, steps).await;
+        finish(self, steps).await;
+    }
+
+    async fn go_on(self: Arc<Self>, steps: &mut Steps<'_>) {
+        self.answer(&mut steps.pipeline.responses);
+        finish(self, steps).await;
     }
 }
 
 /// Follows the run on the first key. A script that needs other keys starts over with them.
-async fn finish(
-    invocation: Arc<Invocation>,
-    place: Option<Place>,
-    steps: &mut Steps<'_>,
-) -> Result<(), Error> {
-    let (Some(restart), Some(place)) = (invocation.restart(), place) else {
-        publish(invocation.take_messages(), invocation.take_ticket(), steps).await;
-        return Ok(());
+async fn finish(invocation: Arc<Invocation>, steps: &mut Steps<'_>) {
+    let (Some(restart), Some(place)) = (invocation.restart(), invocation.place) else {
+        return publish(invocation.take_messages(), invocation.take_ticket(), steps).await;
     };
-    go_on(restart, invocation, place, steps).await
+    if let Err(error) = go_on(restart, invocation, place, steps).await {
+        error.answer(&mut steps.pipeline.responses);
+    }
 }
 
 /// Runs a script that needs more than its first key, in the most atomic way that reaches its keys.
@@ -241,7 +227,7 @@ impl ToRun {
         2 * self.args.held()
     }
 
-    fn invocation(self, script: Arc<Script>) -> Invocation {
+    fn invocation(self, script: Arc<Script>) -> Arc<Invocation> {
         let request = Request {
             script,
             command: self.command,
@@ -251,43 +237,39 @@ impl ToRun {
             reads: self.reads,
             seed: fresh_seed(),
         };
-        Invocation::new(request, self.args, self.moment, self.bad_key)
-            .going_on_if(self.place.is_some())
+        let mut invocation = Invocation::new(request, self.args, self.moment, self.bad_key)
+            .going_on_if(self.place.is_some());
+        invocation.place = self.place;
+        Arc::new(invocation)
     }
 
-    /// Runs the script at once if that needs no other core or node, or else as a command if that overtakes no request.
-    fn start(mut self, script: Arc<Script>, call: Call<'_, '_>) -> Called {
-        let is_crowded = call.budget.core().is_crowded();
-        if lua::last_cpu_time().is_some() || self.declares_one_slot() || is_crowded {
-            // A job ends the pass over the pipeline, so other clients get a turn between slow scripts.
-            // It can also wait for the memory of its reply.
-            return self.job_for(script, &call);
-        }
+    /// Runs the script at once if that needs no other core or node, or else queues it if it has one key.
+    fn start(mut self, script: Arc<Script>, mut call: Call<'_, '_>) -> Called {
         let config = call.cluster.config();
-        let place = self.place;
-        if self.key.is_none() {
-            let invocation = Arc::new(self.invocation(script));
-            invocation.run_without_keys(&mut call.pipeline.responses);
-            return Ok(after_first_run(invocation, place));
-        }
-        let hash = KeyHash::of(self.key.as_deref().unwrap_or_default());
-        let is_here = call.context.view.solo()
-            && !call.pipeline.is_waiting()
-            && hash.partition().core(config.cores) == config.core;
-        let is_command = is_here
-            || !call.pipeline.schedule().uses(hash) && self.may_be_tentative(&script, &call);
-        let Some(key) = self.key.take_if(|_| is_command) else {
-            return self.job_for(script, &call);
-        };
-        let format = RedisFormat {
-            reply: Reply::Number,
-            resp: self.resp,
-        };
-        if !is_here {
-            self.add_tentative((&key, hash), script, format, call);
+        let is_here = self.key.as_deref().is_none_or(|key| {
+            call.context.view.solo()
+                && !call.pipeline.is_waiting()
+                && KeyHash::of(key).partition().core(config.cores) == config.core
+        });
+        if !is_here && self.may_queue(&script, &call) {
+            self.enqueue(script, &mut call);
             return Ok(None);
         }
-        let invocation = Arc::new(self.invocation(script));
+        if !is_here
+            || lua::last_cpu_time().is_some()
+            || self.declares_one_slot()
+            || call.budget.core().is_crowded()
+        {
+            // A job ends the pass over the pipeline, so other clients get a turn between slow scripts.
+            // It can also wait for the memory of its reply.
+            let footprint = self.footprint(&script, &call);
+            return Ok(Some(self.job(footprint, async |_| Ok(script))));
+        }
+        let (key, format, invocation) = (self.key.take(), self.format(), self.invocation(script));
+        let Some(key) = key else {
+            invocation.run_without_keys(&mut call.pipeline.responses);
+            return Ok(after_first_run(invocation));
+        };
         update::execute(
             &key,
             Arc::clone(&invocation),
@@ -297,46 +279,75 @@ impl ToRun {
             call.context,
         );
         if !call.pipeline.is_waiting() {
-            return Ok(after_first_run(invocation, place));
+            return Ok(after_first_run(invocation));
         }
         // It runs in the pipeline, and only then is it known what is left.
-        Ok(Some(finish_job(invocation, place)))
+        Ok(Some(finish_job(invocation)))
     }
 
-    /// Whether it is a small request on one key that need not wait for requests on others.
-    fn may_be_tentative(&self, script: &Script, call: &Call<'_, '_>) -> bool {
+    fn format(&self) -> RedisFormat {
+        let (reply, resp) = (Reply::Number, self.resp);
+        RedisFormat { reply, resp }
+    }
+
+    /// Whether it is a request on one key that need not wait for requests on others.
+    fn may_queue(&self, script: &Script, call: &Call<'_, '_>) -> bool {
         let has_one_key = |keys: Args<'_>| {
             keys.len() == 1
-                && matches!(
-                    further_keys(script, keys.get(0), &self.moment, self.table),
-                    FurtherKeys::None
-                )
+                && further_keys(script, keys.get(0), &self.moment, self.table) == FurtherKeys::None
         };
         (self.order == ScriptOrder::Key || !call.pipeline.is_waiting())
             && !self.reads.is_enabled()
-            && self.weight() <= RESPONSE_BYTES_ALWAYS
+            && queued::has_room(self.weight(), call.budget.core())
             && declared_keys(call.args).is_ok_and(has_one_key)
     }
 
-    fn add_tentative(
-        self,
-        key: (&[u8], KeyHash),
-        script: Arc<Script>,
-        format: RedisFormat,
-        call: Call<'_, '_>,
-    ) {
-        let place = self.place;
-        let first = FirstAttempt {
-            key,
-            request_bytes: self.weight(),
-            is_queued: self.order == ScriptOrder::Key,
-            rank: Rank::Compound,
-            change: Arc::new(self.invocation(script)),
+    fn enqueue(mut self, script: Arc<Script>, call: &mut Call<'_, '_>) -> Arc<Invocation> {
+        let (key, weight, format) = (
+            self.key.take().unwrap_or_default(),
+            self.weight(),
+            self.format(),
+        );
+        let invocation = self.invocation(script);
+        let queued = Queued {
+            key: &key,
+            request: Arc::clone(&invocation),
+            weight,
+            order: Order::compound(false),
+            format,
         };
+        queued.add(None, call.budget.core(), call.pipeline);
+        invocation
+    }
 
-        first.send(format, call.budget.core(), call.pipeline, |attempt| {
-            FirstRun { attempt, place }
+    /// The job that looks a script up with `find`, and runs it unless it is `known` and can be queued on a busy key.
+    /// It then counts only if it is found, or if it `is_given` as text.
+    fn look_up(
+        self,
+        known: Option<Arc<Script>>,
+        is_given: bool,
+        mut call: Call<'_, '_>,
+        find: impl AsyncFnOnce(&mut Steps<'_>) -> Result<Arc<Script>, Error> + 'static,
+    ) -> Job {
+        let footprint = known
+            .as_ref()
+            .and_then(|script| self.footprint(script, &call));
+        let is_busy = self
+            .key
+            .as_deref()
+            .is_some_and(|key| call.pipeline.schedule().uses(KeyHash::of(key)));
+        let Some(script) = known.filter(|it| is_busy && self.may_queue(it, &call)) else {
+            return self.job(footprint, find);
+        };
+        let invocation = self.enqueue(script, &mut call);
+        invocation.is_unconfirmed.store(!is_given, Relaxed);
+        let job = Job::new(Operation::Put, 0, async move |steps| {
+            steps.operation = None;
+            invocation
+                .is_unconfirmed
+                .store(find(steps).await.is_err(), Relaxed);
         });
+        job.naming(Some(Footprint::Chore))
     }
 
     /// What requests on other keys may overlap. `None` if the script may use any key, or what it reads has
@@ -344,12 +355,10 @@ impl ToRun {
     fn footprint(&self, script: &Script, call: &Call<'_, '_>) -> Option<Footprint> {
         let declared = declared_keys(call.args).ok()?;
         let keys = call.hashes(declared.from(0))?;
-        let shares_write = self.order == ScriptOrder::Key && declared.len() == 1;
+
         match further_keys(script, declared.get(0), &self.moment, self.table) {
             _ if self.reads.is_enabled() => None,
-            FurtherKeys::None if shares_write && self.key.is_some() => {
-                Some(Footprint::Keys(keys, Access::Queued))
-            }
+
             FurtherKeys::None => Some(Footprint::Keys(keys, Access::Write)),
             FurtherKeys::InSlot if self.key.is_some() => Some(Footprint::Partition(keys)),
             FurtherKeys::InSlot | FurtherKeys::Any => None,
@@ -371,17 +380,11 @@ impl ToRun {
         job.naming(footprint)
     }
 
-    fn job_for(self, script: Arc<Script>, call: &Call<'_, '_>) -> Called {
-        let footprint = self.footprint(&script, call);
-        Ok(Some(self.job(footprint, async |_| Ok(script))))
-    }
-
     /// The job for a script that has to be looked up. Its keys are known only if this core has run it before.
     fn fetching_job(self, hash: &[u8], call: Call<'_, '_>) -> Job {
-        let footprint = lua::compiled(hash).and_then(|script| self.footprint(&script, &call));
         let (key, note) = (script_key(hash), call.session.scripts.note(call.context));
         let moment = self.moment;
-        self.job(footprint, async move |steps| {
+        self.look_up(lua::compiled(hash), false, call, async move |steps| {
             let was_ahead = steps.is_ahead();
             let mut found = fetch(&key, &moment, steps).await;
             if found.is_err() && was_ahead {
@@ -401,14 +404,15 @@ impl ToRun {
         if self.order == ScriptOrder::Connection || key.is_none() || is_in_slot {
             steps.wait_for_turn().await;
         }
-        let invocation = Arc::new(self.invocation(script));
+        let invocation = self.invocation(script);
         if let Some(place) = place.filter(|_| is_in_slot) {
             return go_on(Restart::InSlot, invocation, place, steps).await;
         }
         match &key {
-            Some(key) => update::run(key, &invocation, steps).await,
+            Some(key) => queued::write(key, &invocation, steps).await,
             None => invocation.run_without_keys_in_job(steps).await?,
         }
-        finish(invocation, place, steps).await
+        finish(invocation, steps).await;
+        Ok(())
     }
 }

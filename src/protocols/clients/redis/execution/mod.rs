@@ -60,5 +60,5 @@ pub use answer::answer;
 pub use call::Call;
 pub use command::{Command, Table};
 pub use effect::{Decision, Effect, Lookup, Translated};
-pub use job::{Called, Job, Steps, job};
+pub use job::{Called, Job, Steps, job, read_level};
 pub use session::Session;

@@ -5,19 +5,20 @@
 
 use std::sync::Arc;
 
+use super::Steps;
 use super::command::{Command, Group};
 use super::delegation::{self, Delegated};
 use super::draft::Draft;
-use crate::budget::Budget;
 use crate::clients::redis::parser::OwnedArgs;
+use crate::clients::redis::render::RedisFormat;
 use crate::clients::redis::reply::{Error, OK, Resp};
 use crate::clients::redis::time::Moment;
-use crate::clients::reply_memory::{BatchedReply, NoRoom, ReplyMemory, ReplyMode};
 use crate::clients::update::Shared;
 use crate::clients::update::ahead::RunAhead;
+use crate::clients::update::queued::{self, Request};
 use crate::clock::{UnixMs, Version};
 use crate::commands::Outcome;
-use crate::commands::change::{Decide, Made, Present, Unchanged};
+use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use crate::server::pipeline::Replier;
 use crate::server::{Context, Responses};
 use crate::store::ValueView;
@@ -44,26 +45,20 @@ pub struct Plan {
     reply: Shared<Vec<u8>>,
     /// Only valid while the reply is an error.
     refusal: Shared<Option<Refusal>>,
-    /// Pays for a large reply that waits behind others.
-    memory: Option<Shared<ReplyMemory>>,
-    _batched: Option<BatchedReply>,
 }
 
 impl Decide for Plan {
-    fn needs_version(&self) -> bool {
-        matches!(self.work, Work::Watch(_))
-    }
-
-    fn needs_elements(&self) -> bool {
-        !self.needs_version()
-    }
-
-    fn works_on_parts(&self) -> bool {
-        matches!(self.work, Work::Command(command, _) if command.takes_patches())
-    }
-
-    fn takes_stub(&self) -> bool {
-        matches!(self.work, Work::Command(command, _) if command.works_on_parts || command.group == Group::Expiry)
+    fn inputs(&self) -> Inputs {
+        match self.work {
+            Work::Watch(_) => Inputs {
+                elements: false,
+                ..Inputs::ALL
+            },
+            Work::Command(command, _) => Inputs {
+                stub: command.works_on_parts || command.group == Group::Expiry,
+                ..Inputs::on_parts(command.takes_patches())
+            },
+        }
     }
 
     fn delegate(&self, request: &mut Vec<u8>) -> bool {
@@ -79,18 +74,10 @@ impl Decide for Plan {
         report.extend_from_slice(&self.reply.get());
     }
 
-    fn adopt(&self, report: &[u8]) -> bool {
-        let reply = &mut *self.reply.get();
-        reply.clear();
-        let reserved = self.reserve(report.len());
-        match &reserved {
-            Ok(()) => {
-                reply.extend_from_slice(report);
-                *self.refusal.get() = refusal_in(report);
-            }
-            Err(error) => self.fail(error, reply),
-        }
-        reserved.is_ok()
+    fn adopt(&self, report: &[u8]) -> Result<(), Unchanged> {
+        report.clone_into(&mut self.reply.get());
+        *self.refusal.get() = refusal_in(report);
+        Ok(())
     }
 
     fn decide(
@@ -110,7 +97,7 @@ impl Decide for Plan {
                 Ok(())
             }
         };
-        if let Err(error) = done.and_then(|()| self.reserve(reply.len())) {
+        if let Err(error) = done {
             // Roll back: discard the draft and the partial reply.
             reply.clear();
             self.fail(&error, reply);
@@ -137,6 +124,31 @@ impl RunAhead for Plan {
     fn drop_reply(&self) {
         *self.reply.get() = Vec::new();
     }
+
+    fn may_overtake(&self, _: Option<(Present<'_>, &Made<'_>)>) -> bool {
+        !matches!(self.work, Work::Command(command, _) if command.releases_locks)
+    }
+}
+
+impl Request for Plan {
+    type Format = RedisFormat;
+
+    fn respond(
+        self: &Arc<Self>,
+        key: &[u8],
+        outcome: Outcome<ValueView<'_>>,
+        responses: &mut Responses,
+        context: &Context<'_>,
+    ) {
+        self.reply(key, outcome, responses, context);
+    }
+
+    async fn run(self: Arc<Self>, key: &[u8], steps: &mut Steps<'_>) {
+        if !self.may_overtake(None) {
+            steps.wait_for_turn().await;
+        }
+        queued::write(key, &self, steps).await;
+    }
 }
 
 impl Replier for Plan {
@@ -152,7 +164,6 @@ impl Replier for Plan {
             None => {
                 let reply = self.reply.get();
                 self.report_refusal(&reply);
-                BatchedReply::note_size(reply.len());
                 responses.bytes.extend_from_slice(&reply);
             }
         }
@@ -167,26 +178,6 @@ impl Plan {
             resp,
             reply: Shared::default(),
             refusal: Shared::default(),
-            memory: None,
-            _batched: None,
-        }
-    }
-
-    /// Counts a plan that returns a value from a batch.
-    #[must_use]
-    pub fn batched(self) -> Self {
-        Self {
-            _batched: Some(BatchedReply::begin()),
-            ..self
-        }
-    }
-
-    /// Makes the plan fail, and change nothing, if `budget` has no room for its reply.
-    #[must_use]
-    pub fn within(self, budget: &Arc<Budget>) -> Self {
-        Self {
-            memory: Some(ReplyMemory::new(budget, ReplyMode::Reserved(0)).into()),
-            ..self
         }
     }
 
@@ -209,13 +200,6 @@ impl Plan {
             && let Some(refusal) = *self.refusal.get()
         {
             refusal.report(refusals::command_named(command.name));
-        }
-    }
-
-    fn reserve(&self, reply_bytes: usize) -> Result<(), Error> {
-        match self.memory.as_ref().map(|it| it.get().admit(reply_bytes)) {
-            Some(Err(NoRoom::Refuse(over))) => Err(over.into()),
-            _ => Ok(()),
         }
     }
 

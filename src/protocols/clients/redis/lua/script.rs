@@ -1,6 +1,7 @@
 //! A script's text, its SHA-1, and the flags in its first line.
 
 use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
@@ -37,6 +38,8 @@ pub struct Script {
     pub named_keys: OnceLock<NamedKeys>,
     /// Whether it names a command on parts of a string. Set when it is first needed.
     pub works_on_parts: OnceLock<bool>,
+    /// For speed only: whether its last run was slow or has published, so that the next would be put off.
+    pub takes_turns: AtomicBool,
     /// The length of the `#!` line, if there is one.
     shebang_bytes: usize,
 }
@@ -65,6 +68,7 @@ impl Script {
             is_read_only: forbids_writes(&String::from_utf8_lossy(shebang))?,
             named_keys: OnceLock::new(),
             works_on_parts: OnceLock::new(),
+            takes_turns: AtomicBool::new(false),
             shebang_bytes: shebang.len(),
         })
     }

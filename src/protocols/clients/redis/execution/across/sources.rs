@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use crate::clients::update::Shared;
 use crate::clients::update::ahead::RunAhead;
 use crate::clock::{UnixMs, Version};
-use crate::commands::change::{Decide, Made, Present, Unchanged};
+use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use crate::store::{Attributes, Fate, Shard};
 
 /// An item that a step has read, or taken data from.
@@ -79,22 +79,20 @@ impl Decide for GuardedChange {
         self.change.decide(present, now)
     }
 
-    fn has_sources(&self) -> bool {
-        !self.sources.is_empty()
-    }
-
     fn is_outdated(&self, shard: &Shard) -> bool {
         let is_outdated = self.sources.iter().any(|it| it.is_invalidated(shard));
         self.was_outdated.store(is_outdated, Relaxed);
         is_outdated
     }
 
-    fn needs_version(&self) -> bool {
-        self.has_sources() || self.change.needs_version()
-    }
-
-    fn needs_elements(&self) -> bool {
-        self.change.needs_elements()
+    fn inputs(&self) -> Inputs {
+        let (own, sources) = (self.change.inputs(), !self.sources.is_empty());
+        Inputs {
+            version: sources || own.version,
+            elements: own.elements,
+            sources,
+            ..Inputs::ALL
+        }
     }
 
     fn delegate(&self, request: &mut Vec<u8>) -> bool {
@@ -105,7 +103,7 @@ impl Decide for GuardedChange {
         self.change.report(report);
     }
 
-    fn adopt(&self, report: &[u8]) -> bool {
+    fn adopt(&self, report: &[u8]) -> Result<(), Unchanged> {
         *self.base.get() = None;
         self.change.adopt(report)
     }

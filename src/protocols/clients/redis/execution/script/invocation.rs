@@ -3,7 +3,9 @@
 use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use super::Place;
 use super::host::{Commands, Effects, Reach, Restart};
 use super::read_set::{ReadSet, STAND_IN};
 use super::{declared_keys, names_command_on_parts};
@@ -24,7 +26,7 @@ use crate::clients::update::ahead::RunAhead;
 use crate::clock::UnixMs;
 use crate::cluster::pubsub::Messages;
 use crate::commands::Outcome;
-use crate::commands::change::{Decide, Made, Present, Unchanged};
+use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use crate::hash::splitmix64;
 use crate::server::pipeline::Replier;
 use crate::server::{Context, Responses};
@@ -57,7 +59,7 @@ pub fn fresh_seed() -> u64 {
 }
 
 impl Request {
-    /// See [`Decide::works_on_parts`].
+    /// See [`Inputs::parts`].
     pub fn works_on_parts(&self) -> bool {
         let examine = || names_command_on_parts(&self.script.text, self.table);
         *self.script.works_on_parts.get_or_init(examine)
@@ -192,6 +194,10 @@ pub struct Invocation {
     bad_key: Option<Error>,
     /// Whether its job goes on if the script needs more than its first key.
     may_go_on: bool,
+    /// Where it then does.
+    pub place: Option<Place>,
+    /// Set while a lookup has yet to show that the script of an EVALSHA is still stored.
+    pub is_unconfirmed: AtomicBool,
     ended: Shared<Ended>,
 }
 
@@ -213,6 +219,8 @@ impl Invocation {
             moment,
             bad_key,
             may_go_on: false,
+            place: None,
+            is_unconfirmed: AtomicBool::new(false),
             ended: Ended::Replied(Vec::new(), Messages::default(), None).into(),
         }
     }
@@ -269,14 +277,6 @@ impl Invocation {
         match *self.ended.get() {
             Ended::Restarts(restart) => Some(restart),
             _ => None,
-        }
-    }
-
-    /// Whether the last run has left messages to send, or needs more than its first key.
-    pub fn goes_on(&self) -> bool {
-        match &*self.ended.get() {
-            Ended::Replied(_, messages, _) => !messages.is_empty(),
-            ended => matches!(ended, Ended::Restarts(_)),
         }
     }
 
@@ -337,20 +337,15 @@ impl Invocation {
 }
 
 impl Decide for Invocation {
-    fn needs_version(&self) -> bool {
-        false
+    fn inputs(&self) -> Inputs {
+        Inputs {
+            elements: !matches!(*self.ended.get(), Ended::Stopped(_)),
+            ..Inputs::on_parts(self.request.works_on_parts())
+        }
     }
 
     fn was_slow(&self) -> bool {
         lua::last_cpu_time().is_some()
-    }
-
-    fn needs_elements(&self) -> bool {
-        !matches!(*self.ended.get(), Ended::Stopped(_))
-    }
-
-    fn works_on_parts(&self) -> bool {
-        self.request.works_on_parts()
     }
 
     fn delegate(&self, out: &mut Vec<u8>) -> bool {
@@ -390,14 +385,14 @@ impl Decide for Invocation {
         }
     }
 
-    fn adopt(&self, report: &[u8]) -> bool {
+    fn adopt(&self, report: &[u8]) -> Result<(), Unchanged> {
         self.request
             .reads
             .note_delegated(self.request.command.key(self.args.get()));
         let ended = self.read_report(&mut Reader(report));
         let is_read = ended.is_ok();
         *self.ended.get() = ended.unwrap_or_else(|_| Ended::Failed(delegation::unreadable()));
-        is_read
+        is_read.then_some(()).ok_or(Unchanged::Unmet)
     }
 
     fn decide(
@@ -413,6 +408,10 @@ impl Decide for Invocation {
         let (mut effects, mut reply) = (Effects::default(), Vec::with_capacity(REPLY_BYTES));
         let args = self.args.get();
         let ran = (self.request).run_on_first(args, &mut draft, &mut effects, &mut reply);
+        let takes_turns = self.was_slow() || !effects.messages.is_empty();
+        if self.request.script.takes_turns.load(Relaxed) != takes_turns {
+            self.request.script.takes_turns.store(takes_turns, Relaxed);
+        }
         *self.ended.get() = match (ran, effects.restart) {
             (Ok(()), _) => {
                 let ticket = self.ticket_for(&effects.messages);
@@ -446,10 +445,8 @@ impl RunAhead for Invocation {
         }
     }
 
-    fn may_run_ahead(&self, present: Option<Present<'_>>, made: Option<&Made<'_>>) -> bool {
-        // Other publishers must not wait for a ticket that is put off.
-        let publishes = self.take_ticket().is_some();
-        let takes_away = present.zip(made).is_some_and(|(present, made)| {
+    fn may_overtake(&self, changed: Option<(Present<'_>, &Made<'_>)>) -> bool {
+        let takes_away = changed.is_some_and(|(present, made)| {
             let Some(value) = &made.value else {
                 return true;
             };
@@ -458,11 +455,18 @@ impl RunAhead for Invocation {
             made.expires_at.unwrap_or(never) < present.expires_at.unwrap_or(never)
                 || elements < len_of(present.attributes, present.value)
         });
-        !publishes && !takes_away && self.is_final()
+        !takes_away
     }
 
     fn is_final(&self) -> bool {
-        self.restart().is_none()
+        self.restart().is_none() && !self.is_unconfirmed.load(Relaxed)
+    }
+
+    fn goes_on(&self) -> bool {
+        match &*self.ended.get() {
+            Ended::Replied(_, messages, _) => !messages.is_empty(),
+            ended => matches!(ended, Ended::Restarts(_)),
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use crate::clients::redis::execution::procedure::Item;
 use crate::clients::redis::reply::Error;
 use crate::clients::write_level;
 use crate::clock::UnixMs;
-use crate::commands::change::{Decide, Made, Present, Unchanged};
+use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use crate::commands::{Action, Change, Command, CommandId, Condition, Consistency, Outcome};
 use crate::hash::checksum;
 use crate::namespace::Namespace;
@@ -75,12 +75,8 @@ impl Decide for Replace {
         Ok(self.made.clone())
     }
 
-    fn needs_version(&self) -> bool {
-        false
-    }
-
-    fn needs_elements(&self) -> bool {
-        false
+    fn inputs(&self) -> Inputs {
+        Inputs::STRING
     }
 }
 

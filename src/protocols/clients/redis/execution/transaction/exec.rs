@@ -23,6 +23,7 @@ use crate::clients::redis::messaging::script_reads::ScriptReads;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, Resp, push_array, push_no_array};
 use crate::clients::redis::time::Moment;
+use crate::commands::Consistency;
 use crate::namespace;
 
 use crate::cluster::pubsub::Messages;
@@ -38,6 +39,7 @@ pub struct Exec {
     /// Where its scripts may publish.
     pub publisher: Publisher,
     pub reads: ScriptReads,
+    pub read_level: Consistency,
     table: &'static Table,
     /// The watched keys, until their group is made.
     watched: Vec<WatchedVersion>,
@@ -126,6 +128,7 @@ impl Exec {
             },
             publisher: Publisher::default(),
             reads: ScriptReads::default(),
+            read_level: Consistency::One,
             table,
             watched,
             slot: None,
@@ -172,12 +175,11 @@ impl Exec {
         }
         let (key, writes) = one_key::key_of(&self.requests)?;
         let key = keys::stored(database, key).ok()?;
-        let access = match writes {
-            true => Access::Change,
-            false => follow_writes(&key).then_some(Access::Read)?,
-        };
+        let read_level = (!writes).then_some(self.read_level);
+        (writes || self.read_level != Consistency::All && follow_writes(&key)).then_some(())?;
         let weight = one_key::weight(&self.requests);
-        (budget.has_room_for(weight)).then(|| OneKey::new(&key, access, self.common(resp), weight))
+        (budget.has_room_for(weight))
+            .then(|| OneKey::new(&key, read_level, self.common(resp), weight))
     }
 
     fn common(&self, resp: Resp) -> Common {

@@ -23,7 +23,7 @@ use crate::clients::update::Shared;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::pubsub::Messages;
 use crate::commands::Consistency;
-use crate::commands::change::{Decide, Made, Present, Unchanged};
+use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use crate::commands::order::{Order, Rank};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
@@ -105,7 +105,8 @@ pub struct Group {
     /// Set if it is on several keys. `key` is then that of their record.
     pub slot: Option<Shared<Slot>>,
     /// Set if it only reads, and waits in its key's queue.
-    pub(super) read_level: OnceLock<Consistency>,
+    pub(super) read_level: Option<Consistency>,
+    pub(super) works_on_parts: OnceLock<bool>,
     pub(super) common: Arc<Common>,
     pub(super) progress: Shared<Progress>,
 }
@@ -184,7 +185,8 @@ impl Group {
             is_ordered: false,
             publishes_for: None,
             slot: None,
-            read_level: OnceLock::new(),
+            read_level: None,
+            works_on_parts: OnceLock::new(),
             common: Arc::clone(common),
             progress: Shared::default(),
         }
@@ -242,7 +244,7 @@ impl Group {
         }
     }
 
-    /// See [`Decide::works_on_parts`].
+    /// See [`Inputs::parts`].
     pub(super) fn has_command_on_parts(&self) -> bool {
         if let Some(slot) = &self.slot
             && let Some(request) = &slot.get().script
@@ -500,21 +502,21 @@ impl Group {
 }
 
 impl Decide for Group {
-    fn read_level(&self) -> Option<Consistency> {
-        self.read_level.get().copied()
-    }
-
-    fn needs_version(&self) -> bool {
-        matches!(self.access, Access::Watched(_))
+    fn inputs(&self) -> Inputs {
+        Inputs {
+            version: matches!(self.access, Access::Watched(_)),
+            read_level: self.read_level,
+            ..Inputs::on_parts(
+                *self
+                    .works_on_parts
+                    .get_or_init(|| self.has_command_on_parts()),
+            )
+        }
     }
 
     fn was_slow(&self) -> bool {
         // Without a script of its own, the last run is another request's.
         lua::last_cpu_time().is_some() && self.follows_all()
-    }
-
-    fn works_on_parts(&self) -> bool {
-        self.has_command_on_parts()
     }
 
     fn delegate(&self, request: &mut Vec<u8>) -> bool {
@@ -526,8 +528,10 @@ impl Decide for Group {
         self.put_report(report);
     }
 
-    fn adopt(&self, report: &[u8]) -> bool {
+    fn adopt(&self, report: &[u8]) -> Result<(), Unchanged> {
         self.take_report(report)
+            .then_some(())
+            .ok_or(Unchanged::Unmet)
     }
 
     fn decide(

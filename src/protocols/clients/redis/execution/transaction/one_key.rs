@@ -1,30 +1,23 @@
 //! A transaction that changes one key and uses no other, such as `MULTI; INCR; EXPIRE; EXEC`.
 //!
-//! It is one [`Group`], and travels as a script does: as a tentative command, or behind other requests on its key
-//! as a job that [shares their rounds](crate::clients::update::ahead). One that only reads does so too, but only
-//! as a [follower](crate::clients::update::follower) of the writes of a busy key.
+//! It is one [`Group`], and is [queued](crate::clients::update::queued) as a script is. One that only reads is too, but
+//! only behind the writes of a busy key.
 
-use std::any::Any;
 use std::sync::Arc;
 
 use super::Requests;
 use super::group::{Access, Common, Group, Part};
 use super::segment::{Segment, Step, VALUES_MAX};
-use crate::budget::{CoreBudget, RESPONSE_BYTES_ALWAYS};
+use crate::budget::CoreBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::redis::execution::command::Run;
-use crate::clients::redis::execution::job::read_level;
 use crate::clients::redis::execution::{Job, Steps};
 use crate::clients::redis::render::{RedisFormat, Reply};
-use crate::clients::update::ahead::{self, Attempt, FirstAttempt, RunAhead};
-use crate::commands::order::Order;
-use crate::commands::schedule::{self, Footprint};
-use crate::commands::{Action, Command, Consistency, Outcome};
-use crate::hash::KeyHash;
-use crate::server::pipeline::{QueuedWrite, Replier, Tentative};
+use crate::clients::update::ahead::{self, RunAhead};
+use crate::clients::update::queued::{Queued, Request};
+use crate::commands::{Consistency, Outcome};
 use crate::server::{Context, Pipeline, Responses};
 use crate::store::ValueView;
-use crate::telemetry::latency::Operation;
 
 /// The key of such a transaction, and whether it writes. A script or the release of a lock would have to wait for other keys too.
 pub(super) fn key_of(requests: &Requests) -> Option<(&[u8], bool)> {
@@ -59,9 +52,17 @@ pub struct OneKey {
 }
 
 impl OneKey {
-    pub(super) fn new(stored_key: &[u8], access: Access, common: Common, weight: usize) -> Self {
+    /// It has a `read_level` if it only reads.
+    pub(super) fn new(
+        stored_key: &[u8],
+        read_level: Option<Consistency>,
+        common: Common,
+        weight: usize,
+    ) -> Self {
         let parts = (0..common.requests.count()).map(|request| Part { request, key: 0 });
+        let access = read_level.map_or(Access::Change, |_| Access::Read);
         let mut group = Group::new(stored_key, access, &Arc::new(common));
+        group.read_level = read_level;
         group.parts.extend(parts);
         Self {
             group: Arc::new(group),
@@ -72,80 +73,16 @@ impl OneKey {
     /// Adds it to the pipeline as a command, or else returns its job.
     pub fn begin(self, budget: &CoreBudget, pipeline: &mut Pipeline<RedisFormat>) -> Option<Job> {
         let Self { group, weight } = self;
-        let (hash, order) = (KeyHash::of(&group.key), group.order());
-        if group.access == Access::Read {
-            follow_writes(group, weight, pipeline);
-            return None;
-        }
-        if weight > RESPONSE_BYTES_ALWAYS
-            || budget.is_crowded()
-            || pipeline.schedule().holds_up_write(hash, order)
-        {
-            let job = Job::new(Operation::Put, weight, async move |steps| {
-                write(&group, steps).await;
-                finish(&group, steps).await;
-            });
-            let footprint = Footprint::Keys(vec![hash], schedule::Access::Queued);
-            return Some(job.ordered(order).naming(Some(footprint)));
-        }
-        let first = FirstAttempt {
-            key: (&group.key, hash),
-            change: Arc::clone(&group),
-            request_bytes: weight,
-            is_queued: true,
-            rank: order.rank,
-        };
         let (reply, resp) = (Reply::Number, group.common.resp);
-        first.send(RedisFormat { reply, resp }, budget, pipeline, FirstWrite);
-        None
+        let queued = Queued {
+            key: &group.key,
+            request: Arc::clone(&group),
+            weight,
+            order: group.order(),
+            format: RedisFormat { reply, resp },
+        };
+        queued.enqueue(None, budget, pipeline)
     }
-}
-
-/// Adds a transaction that only reads to the queue of its key.
-fn follow_writes(group: Arc<Group>, weight: usize, pipeline: &mut Pipeline<RedisFormat>) {
-    let own = Arc::clone(&group);
-    let job = Job::new(Operation::Put, 0, async move |steps| {
-        // Its pass counts it.
-        steps.operation = None;
-        let level = || read_level(steps.core.context().settings, false);
-        if *own.read_level.get_or_init(level) == Consistency::All {
-            return finish(&own, steps).await;
-        }
-        match ahead::ask(&own.key, &own, steps)
-            .await
-            .map(|it| steps.outcome(it))
-        {
-            // It is left to an ordinary read, which may need no quorum.
-            Ok(outcome) if outcome.lacks_owners() && !steps.may_be_overtaken() => own.drop_reply(),
-            Ok(outcome) => own.end(own.failure(&outcome)),
-            Err(over) => own.end(Some(over.into())),
-        }
-        finish(&own, steps).await;
-    });
-    let (reply, resp) = (Reply::Number, group.common.resp);
-    let read = Command::new(&group.key, Action::Get, Consistency::Linearizable);
-    pipeline.note_key(read.hash, read.key);
-    pipeline.schedule().order = group.order();
-    pipeline.add_follower(&read, weight, RedisFormat { reply, resp }, Box::new(job));
-    pipeline.schedule().order = Order::default();
-}
-
-/// Makes the group's first write, as early as it may.
-async fn write(group: &Arc<Group>, steps: &mut Steps<'_>) {
-    group.end(match ahead::ask(&group.key, group, steps).await {
-        Ok(asked) => group.failure(&steps.outcome(asked)),
-        Err(over) => Some(over.into()),
-    });
-}
-
-/// Replies after the first write. A transaction that was too large for that goes on in its turn.
-async fn finish(group: &Arc<Group>, steps: &mut Steps<'_>) {
-    if !group.is_final() {
-        steps.wait_for_turn().await;
-    }
-    Segment::of(group)
-        .reply_to_all(0..group.parts.len(), false, steps)
-        .await;
 }
 
 impl RunAhead for Group {
@@ -163,53 +100,43 @@ impl RunAhead for Group {
     }
 }
 
-/// The first write as a command.
-#[derive(Debug)]
-struct FirstWrite(Arc<Attempt<Group>>);
+impl Request for Group {
+    type Format = RedisFormat;
 
-impl Replier for FirstWrite {
-    fn reply(
-        &self,
+    fn respond(
+        self: &Arc<Self>,
         _: &[u8],
         outcome: Outcome<ValueView<'_>>,
         responses: &mut Responses,
         _: &Context<'_>,
     ) {
-        let group = &self.0.change;
-        group.end(group.failure(&outcome));
-        let mut segment = Segment::of(group);
-        for request in 0..group.parts.len() {
+        self.end(self.failure(&outcome));
+        let mut segment = Segment::of(self);
+        for request in 0..self.parts.len() {
             let step = segment.reply(request, &mut responses.bytes);
             debug_assert!(matches!(step, Step::Replied(None)), "it had no follow-up");
         }
     }
-}
 
-impl Tentative for FirstWrite {
-    fn is_done(&self) -> bool {
-        !self.0.is_put_off() && self.0.change.is_final()
+    /// Its job makes an ordinary read, which may need no quorum.
+    fn prefers_job(&self) -> bool {
+        self.access == Access::Read
     }
 
-    fn follow_up(
-        &self,
-        _: &[u8],
-        outcome: Outcome<ValueView<'_>>,
-        queued: Option<&QueuedWrite>,
-    ) -> Option<Box<dyn Any>> {
-        let (group, is_put_off) = (&self.0.change, self.0.conclude(outcome, queued).is_some());
-        if !is_put_off && (group.is_final() || group.failure(&outcome).is_some()) {
-            return None;
+    async fn run(self: Arc<Self>, key: &[u8], steps: &mut Steps<'_>) {
+        self.drop_reply();
+        if self.access != Access::Read {
+            self.end(match ahead::ask(key, &self, steps).await {
+                Ok(asked) => self.failure(&steps.outcome(asked)),
+                Err(over) => Some(over.into()),
+            });
         }
-        let group = Arc::clone(group);
-        Some(Box::new(Job::new(Operation::Put, 0, async move |steps| {
-            // Its command is counted.
-            steps.operation = None;
+        // A transaction that was too large for one write goes on in its turn.
+        if !self.is_final() {
             steps.wait_for_turn().await;
-            match is_put_off {
-                true => write(&group, steps).await,
-                false => group.end(None),
-            }
-            finish(&group, steps).await;
-        })))
+        }
+        Segment::of(&self)
+            .reply_to_all(0..self.parts.len(), false, steps)
+            .await;
     }
 }
