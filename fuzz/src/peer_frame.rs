@@ -89,6 +89,7 @@ fn operation(body: &[u8]) {
             assert!(!partitions.is_empty() && partitions.is_sorted_by(|a, b| a < b));
             assert!(partitions.len() * 9 <= body.len());
         }
+        PeerOp::Overwritten { .. } => {}
         PeerOp::Evicted(entries) => assert!(entries.iter().count() * 20 <= body.len()),
         PeerOp::Exchange(op) => assert!(op.entries.iter().count() * 20 <= body.len()),
         PeerOp::Fetch { hashes, .. } | PeerOp::Touch { hashes } => {

@@ -461,6 +461,9 @@ impl Paxos {
         self.count_change(env, slot, &outcome);
         if let Some(work) = &mut self.changes[slot] {
             env.events.commit(&work.op.events);
+            if work.ballot.group.overwritten != (0, 0) {
+                env.count_overwritten(work.hash.partition(), work.ballot.group.overwritten);
+            }
             let committed = Committed {
                 targets: work.survey.targets,
                 version: work.ballot.version,

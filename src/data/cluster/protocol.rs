@@ -1,10 +1,12 @@
 //! The versions of the peer protocol.
 //!
 //! Consecutive releases run in one cluster, so a node may use what a version adds only with peers that have it.
-//! At present, all releases that can be members have the same version.
 
 /// This release's version of the peer protocol.
-pub const PROTOCOL: u8 = 14;
+pub const PROTOCOL: u8 = 15;
+
+/// The first version that has [`PeerOp::Overwritten`](super::message::PeerOp::Overwritten).
+pub(super) const COUNTS_OVERWRITTEN: u8 = 15;
 
 /// The version of release 0.9.0, the oldest that can be a member.
 pub(super) const OLDEST_PROTOCOL: u8 = 14;

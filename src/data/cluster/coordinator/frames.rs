@@ -242,6 +242,10 @@ impl Coordinator {
                 env.handle_touch(hashes);
                 Answer::Stored { holding: false }.encode(reply);
             }
+            PeerOp::Overwritten { sets, removes, .. } => {
+                env.local.shard_mut().count_writes(sets, removes);
+                Answer::Stored { holding: false }.encode(reply);
+            }
             PeerOp::Evicted(entries) => {
                 env.handle_evicted(entries);
                 Answer::Stored { holding: false }.encode(reply);

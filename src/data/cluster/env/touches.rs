@@ -12,8 +12,9 @@ use super::Env;
 use super::links::{Call, Lane};
 use crate::cluster::message::{Entries, Entry, Hashes, PeerOp, put_entry, put_hash};
 use crate::cluster::outbox::{Delivery, Outbox};
+use crate::cluster::protocol::COUNTS_OVERWRITTEN;
 use crate::cluster::view::NodeIx;
-use crate::hash::KeyHash;
+use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::store::PREFETCHED_MAX;
 
@@ -22,13 +23,15 @@ use crate::store::PREFETCHED_MAX;
 pub struct Touches {
     hashes: Vec<u8>,
     victims: Vec<u8>,
+    /// See [`PeerOp::Overwritten`]. One partition stands for all of this core.
+    overwritten: Option<(PartitionId, u32, u32)>,
     /// Whether the last tick found some of them waiting.
     has_waited: bool,
 }
 
 impl Touches {
     pub fn is_empty(&self) -> bool {
-        self.hashes.is_empty() && self.victims.is_empty()
+        self.hashes.is_empty() && self.victims.is_empty() && self.overwritten.is_none()
     }
 
     /// Queues them in `outbox`, or drops them if that refuses.
@@ -42,13 +45,21 @@ impl Touches {
             let op = PeerOp::Evicted(Entries(&self.victims));
             let _ = outbox.push_as(Call::Repair, &op, Delivery::UNAWAITED);
         }
+        if let Some((partition, sets, removes)) = self.overwritten {
+            let op = PeerOp::Overwritten {
+                partition,
+                sets,
+                removes,
+            };
+            let _ = outbox.push_as(Call::Repair, &op, Delivery::UNAWAITED);
+        }
         self.clear();
     }
 
     fn clear(&mut self) {
         self.hashes.clear();
         self.victims.clear();
-        self.has_waited = false;
+        (self.overwritten, self.has_waited) = (None, false);
     }
 
     /// Whether they have waited since the last tick.
@@ -96,6 +107,22 @@ impl Env {
     pub fn share_hit(&mut self, owner: NodeIx, hash: KeyHash) {
         if let Some(link) = self.peers.links.get_mut(owner.index()) {
             put_hash(&mut link.touches.hashes, hash);
+        }
+    }
+
+    /// Has all owners count the writes that a group has replaced, as if each had come alone.
+    pub fn count_overwritten(&mut self, partition: PartitionId, (sets, removes): (u32, u32)) {
+        for &owner in self.view.owners(partition) {
+            let may_be_told = self
+                .view
+                .node(owner)
+                .is_some_and(|it| it.protocol >= COUNTS_OVERWRITTEN);
+            if owner == self.view.me() {
+                self.local.shard_mut().count_writes(sets, removes);
+            } else if may_be_told && let Some(link) = self.peers.links.get_mut(owner.index()) {
+                let untold = link.touches.overwritten.get_or_insert((partition, 0, 0));
+                *untold = (partition, untold.1 + sets, untold.2 + removes);
+            }
         }
     }
 

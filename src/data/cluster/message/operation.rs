@@ -291,6 +291,12 @@ pub enum PeerOp<'a> {
     },
     /// The sender had no room for these writes, in any partitions. Answered [`super::Answer::Stored`].
     Evicted(Entries<'a>),
+    /// For metrics only: writes that an owner never got, because a later one of their group replaced them.
+    Overwritten {
+        partition: PartitionId,
+        sets: u32,
+        removes: u32,
+    },
     /// Reads a key's value at ONE. A receiver that may lack an acknowledged write refuses. Older
     /// releases take it for a `Read`.
     Get {
@@ -348,6 +354,7 @@ const COMPARE_LIVE: u8 = 21;
 const EVICTED: u8 = 22;
 const LOST_HINTS: u8 = 23;
 const RELAYED_NOTICE: u8 = 24;
+const OVERWRITTEN: u8 = 25;
 /// Set in the kind of a write whose value is a patch.
 const PATCH: u8 = 0x40;
 
@@ -367,7 +374,7 @@ impl<'a> PeerOp<'a> {
                 let first = entries.iter().next();
                 first.map_or(PartitionId::FIRST, |it| it.hash.partition())
             }
-            Self::Fetch { partition, .. } => *partition,
+            Self::Fetch { partition, .. } | Self::Overwritten { partition, .. } => *partition,
             _ => self
                 .key()
                 .map_or(PartitionId::FIRST, |key| KeyHash::of(key).partition()),
@@ -403,6 +410,7 @@ impl<'a> PeerOp<'a> {
             | Self::CompareMany { .. }
             | Self::Touch { .. }
             | Self::Evicted(_)
+            | Self::Overwritten { .. }
             | Self::Compare { .. }
             | Self::Exchange(_)
             | Self::Fetch { .. } => None,
@@ -477,6 +485,14 @@ impl<'a> PeerOp<'a> {
                     out,
                     &[&[COMPARE_LIVE], &length, digests.floors, digests.bytes],
                 );
+            }
+            Self::Overwritten {
+                partition,
+                sets,
+                removes,
+            } => {
+                let (sets, removes) = (sets.to_le_bytes(), removes.to_le_bytes());
+                put_body(out, &[&[OVERWRITTEN], &number(*partition), &sets, &removes]);
             }
             Self::Evicted(entries) => put_body(out, &[&[EVICTED], entries.0]),
             Self::Compare { span, digest } => {
@@ -623,6 +639,14 @@ impl<'a> PeerOp<'a> {
                 let floors = reader.part()?;
                 let digests = PartitionDigests::parse(reader.0)?.with_floors(floors);
                 Ok(Self::CompareMany { digests })
+            }
+            OVERWRITTEN => {
+                let op = Self::Overwritten {
+                    partition: reader.partition()?,
+                    sets: reader.u32()?,
+                    removes: reader.u32()?,
+                };
+                reader.0.is_empty().then_some(op).ok_or(Malformed)
             }
             EVICTED => Entries::parse(reader.0).map(Self::Evicted),
             COMPARE => {

@@ -105,6 +105,7 @@ impl ChangeWork {
         (made, mut outcomes): (Made<'a>, Outcomes),
         now: UnixMs,
     ) -> Made<'a> {
+        self.ballot.group.overwritten = (0, 0);
         let size = self.count_followers_of_write(env, first, now);
         // What cannot be stored fails alone, even if a follower would replace it.
         if size == 0 || !fits(env, first, &made, now) {
@@ -176,6 +177,8 @@ impl ChangeWork {
             }
             outcomes.push(outcome);
             (env.events).stage(&mut self.op.events, (first.key, || None), &after, now);
+            let (sets, removes) = &mut self.ballot.group.overwritten;
+            *series.made.value.as_ref().map_or(removes, |_| sets) += 1;
             series.push(after);
             version = next;
             versions.next();

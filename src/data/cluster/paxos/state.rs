@@ -279,6 +279,8 @@ impl Delegation {
 pub(super) struct Group {
     /// The outcome of every member, the first change included. Empty if it has no followers.
     pub(super) outcomes: Vec<Outcome<ValueView<'static>>>,
+    /// How many values and deletes a later member has replaced.
+    pub(super) overwritten: (u32, u32),
 }
 
 impl Group {

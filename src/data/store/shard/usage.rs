@@ -53,6 +53,12 @@ impl Shard {
         found.map(|(id, _)| self.slab.item(id).view())
     }
 
+    /// Counts writes that a later one has replaced before they were stored.
+    pub fn count_writes(&mut self, sets: u32, removes: u32) {
+        self.stats.sets += u64::from(sets);
+        self.stats.removes += u64::from(removes);
+    }
+
     /// Counts a read that the writes around it have answered.
     pub fn count_read(&mut self, key: &[u8], is_hit: bool) {
         self.stats.gets += 1;

@@ -112,7 +112,7 @@ impl Traffic {
                 PeerOp::Exchange(op) => self.entries += op.entries.iter().count(),
                 PeerOp::Offer(_) => self.items += 1,
                 PeerOp::CompareMany { .. } | PeerOp::Compare { .. } | PeerOp::Fetch { .. } => {}
-                PeerOp::Pull(_) | PeerOp::Evicted(_) => {}
+                PeerOp::Pull(_) | PeerOp::Evicted(_) | PeerOp::Overwritten { .. } => {}
                 op => panic!("{op:?}"),
             }
         }
