@@ -893,3 +893,26 @@ fn small_values_soon_replace_large_ones_that_nobody_reads() {
         .map(|(bytes, keys)| [(); 4].map(|()| percent_of_hits(bytes, keys)));
     assert!(rounds[3] >= 80, "{rounds:?}");
 }
+
+#[test]
+fn a_value_that_is_stored_twice_is_freed() {
+    use hypercache_data::store::{Attributes, Content, ValueIn};
+    let (mut shard, bytes) = (
+        Shard::new(roomy()).unwrap(),
+        std::sync::Arc::<[u8]>::from([7; 20_000]),
+    );
+    for at in [10, 20] {
+        let content = Content::Value {
+            value: ValueIn::Shared(bytes.clone()),
+            attributes: Attributes::NONE,
+            expires_at: None,
+        };
+        shard.apply(write(b"key", at, 1, content), NOW).unwrap();
+        assert_eq!(shard.lent_bytes(), 0);
+    }
+    shard.apply(write(b"key", 30, 1, tombstone()), NOW).unwrap();
+    assert_eq!(shard.lent_bytes(), bytes.len());
+    drop(bytes);
+    shard.collect_lent();
+    assert_eq!(shard.lent_bytes(), 0);
+}

@@ -510,6 +510,9 @@ impl Shard {
             }
             None => self.insert(hash, &item, now),
         };
+        if !self.lent.is_empty() {
+            self.take_back(id);
+        }
         if !(is_new && planted(Mutation::MissCreations)) {
             self.log_change(hash, item.key);
         }

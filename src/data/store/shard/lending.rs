@@ -8,6 +8,7 @@ use super::Shard;
 use crate::clock::UnixMs;
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
+use crate::store::item::{ItemId, ValueView};
 use crate::store::shared::Large;
 
 impl Shard {
@@ -88,6 +89,15 @@ impl Shard {
                     self.bury_rope(stored.rope);
                 }
             }
+        }
+    }
+
+    /// A write that gets a new version stores the same value again. If that still counted as lent, it would never be freed.
+    pub(super) fn take_back(&mut self, id: ItemId) {
+        if let ValueView::Shared(value) = self.slab.item(id).value()
+            && let Some(at) = self.lent.iter().rposition(|it| Arc::ptr_eq(it, value))
+        {
+            self.lent_bytes -= self.lent.swap_remove(at).len();
         }
     }
 

@@ -19,7 +19,7 @@ use crate::cluster::NodeIx;
 use crate::cluster::key_events::Choice;
 use crate::cluster::pubsub::{Census, Counts, Messages, Question};
 use crate::commands::schedule::Footprint;
-use crate::commands::{Fanout, NotCleared,  Via};
+use crate::commands::{Fanout, NotCleared, Via};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::node::core::connection::ConnectionState;
