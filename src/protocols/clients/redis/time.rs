@@ -175,10 +175,12 @@ pub fn invalid_expiry(args: Args<'_>) -> Error {
 fn end_of_life(number: i64, unit: ExpiryUnit, moment: &Moment) -> Option<UnixMs> {
     let ms = number.checked_mul(if unit.in_ms { 1 } else { 1000 })?;
     let time = |ms| UnixMs(u64::try_from(ms).unwrap_or(0));
-    Some(match unit.is_absolute {
+    let end = match unit.is_absolute {
         true => moment.calendar.in_cluster_time(time(ms)),
         false => time(ms.checked_add_unsigned(moment.now.0)?),
-    })
+    };
+    // The clock of the core or the node that decides may be slightly behind this one.
+    Some(if end <= moment.now { UnixMs(0) } else { end })
 }
 
 /// Parses argument 2 as an expiry in the command's unit. The result may be in the past.
