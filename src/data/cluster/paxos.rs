@@ -597,6 +597,14 @@ impl Paxos {
             .as_ref()
             .is_some_and(|it| it.op.is_queued_read)
         {
+            let (batch, index) = env.operations.place(slot);
+            if let (Outcome::Unmet { present }, Some(held)) =
+                (outcome, &env.operations.batches[batch])
+            {
+                env.local
+                    .shard_mut()
+                    .count_read(held.batch.command(index).key, present.is_some());
+            }
             return;
         }
         let counter = match outcome {

@@ -533,7 +533,10 @@ impl Change<ValueIn<'_>> {
                 })
             }
             Self::Delete => Ok(Made {
-                events: Events::of(present.map(|_| Event::Del)),
+                // A plain delete has its event even if the key was missing, and also when it is queued.
+                events: Events::of(
+                    (present.is_some() || condition == Condition::Any).then_some(Event::Del),
+                ),
                 ..Made::default()
             }),
             Self::Append(_) | Self::Prepend(_) if is_collection(present) => {

@@ -57,11 +57,12 @@ impl Coordinator {
     /// Concludes the commands that have shared the round trips of others. Defers those that have to start over.
     fn end_sharing(&mut self, held: &mut HeldBatch) {
         while let Some(sharing) = held.sharing.pop() {
-            let index = sharing.index;
+            let (index, is_counted) = (sharing.index, sharing.is_change());
             let quorum = self.quorum_of(held.batch.command(index).hash);
             held.batch
                 .end_sharing(sharing, self.env.local.origin(), quorum);
             match held.batch.outcome(index) {
+                Some(_) if is_counted => {}
                 Some((key, outcome)) => self.count_read(key, &outcome),
                 None => held.deferred.push(index),
             }
@@ -72,7 +73,7 @@ impl Coordinator {
         held.deferred.dedup();
     }
 
-    /// Counts the hit or the miss of a read that the writes around it have answered.
+    /// Counts the hit or the miss of a read that the plain write before it has answered.
     fn count_read(&mut self, key: &[u8], outcome: &Outcome<ValueView<'_>>) {
         let is_hit = matches!(outcome, Outcome::Found(_) | Outcome::Computed(_));
         if is_hit || matches!(outcome, Outcome::Missing) {

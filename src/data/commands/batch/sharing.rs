@@ -36,6 +36,12 @@ enum Form {
     },
 }
 
+impl Sharing {
+    pub fn is_change(&self) -> bool {
+        !matches!(self.form, Form::ReadOfWrite { .. })
+    }
+}
+
 impl Batch {
     /// The other writes of a command's key among some `indices`, unless they were too large.
     fn writes_of(
