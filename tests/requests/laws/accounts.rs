@@ -1,0 +1,67 @@
+//! Once its clients have gone, a pod has returned every budget, and has counted each request once.
+
+use std::ops::Range;
+
+use crate::client::{Client, Pace};
+use crate::dice::Dice;
+use crate::wire::Request;
+use crate::world::{Checked, World};
+
+const EMPTY_AT_REST: [&str; 4] = [
+    "connections_open",
+    "buffered_bytes",
+    "dist_operations_in_flight",
+    "mailbox_depth",
+];
+
+pub fn check(world: &mut World, pod: usize) -> Checked {
+    let metrics = world.metrics(pod)?;
+    if let Some(name) = EMPTY_AT_REST.into_iter().find(|&it| metrics[it] != 0) {
+        return Err(format!(
+            "pod {pod} is left with {name} at {}",
+            metrics[name]
+        ));
+    }
+    // Each of two cores keeps up to two chunks of the budget.
+    let (taken, chunk) = (
+        metrics["buffer_taken_bytes"],
+        (metrics["buffer_limit_bytes"] / 256).min(256 << 10),
+    );
+    if taken > 4 * chunk || taken % chunk != 0 {
+        return Err(format!(
+            "pod {pod} has not returned {taken} bytes of its buffers"
+        ));
+    }
+    let sent = world.pods[pod].answered..=world.pods[pod].answered + world.pods[pod].abandoned;
+    match metrics.get("command_requests_total").unwrap_or(&0) {
+        counted if sent.contains(counted) => Ok(()),
+        counted => Err(format!(
+            "pod {pod} has counted {counted} requests, but was sent {sent:?}"
+        )),
+    }
+}
+
+/// On a new cluster: each of a key's three owners counts all writes of a pipeline, also those that shared a round.
+pub fn check_writes(world: &mut World, pods: Range<usize>, dice: &mut Dice) -> Checked {
+    let kinds = [
+        &["SET", "k", "1"][..],
+        &["INCR", "k"],
+        &["GET", "k"],
+        &["DEL", "k"],
+    ]
+    .map(Request::redis);
+    let requests = kinds.into_iter().cycle().take(40).collect();
+    world.serve(Client::new(dice.below(pods.end), requests, Pace::any(dice)))?;
+    world.wait_until(|world| {
+        let counts = pods.clone().map(|pod| {
+            world
+                .metrics(pod)
+                .map(|it| (it["sets_total"], it["removes_total"]))
+        });
+        let mut counts: Vec<_> = counts.collect::<Checked<_>>()?;
+        counts.retain(|&it| it != (0, 0));
+        (counts == [(20, 10); 3]).then_some(()).ok_or(format!(
+            "of 20 writes and 10 deletes, the owners count {counts:?}"
+        ))
+    })
+}

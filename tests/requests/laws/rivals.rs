@@ -1,0 +1,339 @@
+//! Connections through several pods use one key. Their writes are linearizable in each connection's order. A read at ONE
+//! sees no later write of its connection, and is answered through any fault that leaves it an owner.
+
+use super::linearizable::{Operation, Seen, Write, search};
+use super::{Law, SLOW_LUA, Scene, Weather};
+use crate::client::{Client, Pace};
+use crate::dice::Dice;
+use crate::wire::{Protocol, Reply, Request, has_error, sha1};
+use crate::world::{Checked, World};
+
+const READ: &str = "return redis.call('get',KEYS[1])";
+const TAKE: &str =
+    "local v=redis.call('get',KEYS[1]) if v then redis.call('del',KEYS[1]) end return v";
+const APPEND: &str = "redis.call('append',KEYS[1],ARGV[1]) return redis.call('get',KEYS[1])";
+const SWAP: &str = "return redis.call('getset',KEYS[1],ARGV[1])";
+
+const PADDING: &str = "x";
+
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    /// At ONE.
+    Get,
+    GetInTransaction,
+    /// A plain write.
+    Set,
+    Create,
+    Append,
+    Swap,
+    Take,
+    Delete,
+    DeleteIf,
+    AppendInTransaction,
+    /// With the text of its beginning, and of the rest.
+    Script(&'static str, &'static str),
+    /// [`SWAP`] by its SHA-1, which the connection has to look up.
+    StoredScript,
+    /// A script that also names another key of its hash tag.
+    OnTag(&'static str),
+    /// A linearizable read.
+    Look,
+    /// A write of another key, which later requests may have to wait for.
+    Beside,
+}
+
+#[derive(Clone)]
+struct Step {
+    kind: Kind,
+    write: Write,
+    /// The name of its value.
+    token: String,
+    tells: fn(&Reply) -> Seen,
+}
+
+struct Rivals(Vec<Vec<Step>>);
+
+pub fn load_scripts(world: &mut World) -> Checked {
+    world
+        .one_by_one(0, vec![Request::redis(&["SCRIPT", "LOAD", SWAP])])
+        .map(drop)
+}
+
+pub fn scene(dice: &mut Dice, name: &str, pods: &[usize]) -> Scene {
+    let (key, padding) = (
+        format!("{{{name}}}"),
+        PADDING.repeat(dice.pick(&[0, 0, 0, 300, 5_000, 5_000, 17_000])),
+    );
+    let (mut clients, mut steps) = (Vec::new(), Vec::new());
+    // Some rivals meet in one pod's queue, and some send only scripts, or only commands that share a write.
+    let pods = if dice.one_in(2) { &pods[..1] } else { pods };
+    let scripts = [Kind::Script("", READ), Kind::Script(SLOW_LUA, APPEND)];
+    let theme = dice
+        .one_in(3)
+        .then(|| dice.pick(&[scripts, [Kind::Get, Kind::Append]]));
+    for connection in ['a', 'b', 'c'].into_iter().take(1 + dice.below(3)) {
+        let protocol = if theme.is_none() && dice.one_in(4) {
+            dice.pick(&[Protocol::Memcached, Protocol::Http])
+        } else {
+            Protocol::Redis
+        };
+        let kinds = theme.map_or_else(
+            || [dice.some(7, &kinds(protocol)), vec![Kind::Get]].concat(),
+            Vec::from,
+        );
+        let made = (1..dice.pick(&[12, 30, 50])).map(|at| {
+            let [token, last] = [at, at - 1].map(|it| format!("{connection}{it:02}"));
+            step(protocol, dice.pick(&kinds), &key, (token, last), &padding)
+        });
+        let (requests, made): (Vec<_>, Vec<_>) = made.unzip();
+        clients.push(Client::new(dice.pick(pods), requests, Pace::any(dice)));
+        steps.push(made);
+    }
+    (clients, Box::new(Rivals(steps)))
+}
+
+fn kinds(protocol: Protocol) -> Vec<Kind> {
+    use Kind::*;
+    match protocol {
+        Protocol::Memcached => vec![Set, Create, Delete, Look],
+        Protocol::Http => vec![Set, Create, Append, Look],
+        _ => {
+            let mut kinds = vec![
+                Set, Set, Set, Create, Append, Swap, Take, Delete, DeleteIf, Beside, Beside, Beside,
+            ];
+            kinds.extend([
+                StoredScript,
+                GetInTransaction,
+                AppendInTransaction,
+                AppendInTransaction,
+                OnTag(READ),
+                OnTag(SWAP),
+            ]);
+            kinds.extend([READ, TAKE, TAKE, TAKE, APPEND, SWAP].map(|it| Script("", it)));
+            kinds.extend([
+                Script(SLOW_LUA, READ),
+                Script(SLOW_LUA, APPEND),
+                Script("redis.call('publish','news','') ", SWAP),
+            ]);
+            kinds
+        }
+    }
+}
+
+fn step(
+    protocol: Protocol,
+    kind: Kind,
+    key: &str,
+    (token, last): (String, String),
+    padding: &str,
+) -> (Request, Step) {
+    let (write, value) = match kind {
+        Kind::Set | Kind::Swap | Kind::StoredScript | Kind::Script(_, SWAP) | Kind::OnTag(SWAP) => {
+            (Write::Set(token.clone()), token.clone() + padding)
+        }
+        Kind::Create => (Write::Create(token.clone()), token.clone() + padding),
+        Kind::Append | Kind::AppendInTransaction | Kind::Script(_, APPEND) => {
+            (Write::Append(format!("+{token}")), format!("+{token}"))
+        }
+        Kind::Take | Kind::Delete | Kind::Script(_, TAKE) => (Write::Delete, String::new()),
+        Kind::DeleteIf => (Write::DeleteIf(last.clone()), last + padding),
+        _ => (Write::Nothing, String::new()),
+    };
+    let (request, tells) = match protocol {
+        Protocol::Memcached => in_memcached(kind, key, &value),
+        Protocol::Http => in_http(kind, key, &value),
+        _ => in_redis(kind, key, &value),
+    };
+    (
+        request,
+        Step {
+            kind,
+            write,
+            token,
+            tells,
+        },
+    )
+}
+
+type Encoded = (Request, fn(&Reply) -> Seen);
+
+fn in_redis(kind: Kind, key: &str, value: &str) -> Encoded {
+    let (before, changed) = (
+        |it: &Reply| Seen::Before(value_of(Some(it))),
+        |it: &Reply| Seen::Changed(*it == Reply::Integer(1)),
+    );
+    let then_get = |first: &[&str]| {
+        Request::transaction([Request::redis(first), Request::redis(&["GET", key])])
+    };
+    match kind {
+        Kind::Get => (Request::redis(&["GET", key]), before),
+        Kind::GetInTransaction => (then_get(&["EXISTS", key]), second),
+        Kind::Set => (Request::redis(&["SET", key, value]), |_| Seen::Nothing),
+        Kind::Create => (Request::redis(&["SETNX", key, value]), changed),
+        Kind::Append => (Request::redis(&["APPEND", key, value]), |_| Seen::Nothing),
+        Kind::Swap => (Request::redis(&["GETSET", key, value]), before),
+        Kind::Take => (Request::redis(&["GETDEL", key]), before),
+        Kind::Delete => (Request::redis(&["DEL", key]), changed),
+        Kind::DeleteIf => (Request::redis(&["DELIFEQ", key, value]), changed),
+        Kind::AppendInTransaction => (then_get(&["APPEND", key, value]), second),
+        Kind::Script(first, rest) => {
+            let request = Request::redis(&["EVAL", &format!("{first}{rest}"), "1", key, value]);
+            (
+                request,
+                if rest == APPEND {
+                    |it| Seen::After(value_of(Some(it)))
+                } else {
+                    before
+                },
+            )
+        }
+        Kind::StoredScript => (
+            Request::redis(&["EVALSHA", &sha1(SWAP), "1", key, value]),
+            before,
+        ),
+        Kind::OnTag(text) => (
+            Request::redis(&["EVAL", text, "2", key, &format!("{key}2"), value]),
+            before,
+        ),
+        Kind::Beside | Kind::Look => (Request::redis(&["INCR", &key[1..]]), |_| Seen::Nothing),
+    }
+}
+
+fn in_memcached(kind: Kind, key: &str, value: &str) -> Encoded {
+    let changed = |it: &Reply| Seen::Changed(!it.to_string().contains("NOT_"));
+    let store =
+        |verb: &str| Request::memcached(&format!("{verb} {key} 0 0 {}\r\n{value}", value.len()));
+    match kind {
+        Kind::Set => (store("set"), |_| Seen::Nothing),
+        Kind::Create => (store("add"), changed),
+        Kind::Delete => (Request::memcached(&format!("delete {key}")), changed),
+        Kind::Look => (Request::memcached(&format!("gat 0 {key}")), second),
+        _ => (Request::memcached(&format!("get {key}")), second),
+    }
+}
+
+fn in_http(kind: Kind, key: &str, value: &str) -> Encoded {
+    fn is_ok(reply: &Reply) -> bool {
+        reply.elements()[0] == Reply::Integer(200)
+    }
+    let read = |it: &Reply| {
+        if is_ok(it) {
+            second(it)
+        } else {
+            Seen::After(None)
+        }
+    };
+    let request = |route, headers| Request::http(route, key, "", headers, value);
+    match kind {
+        Kind::Set => (request("PUT /v1/cache/{key}", ""), |_| Seen::Nothing),
+        Kind::Create => (
+            request("PUT /v1/cache/{key}", "If-None-Match: *\r\n"),
+            |it| Seen::Changed(is_ok(it)),
+        ),
+        Kind::Append => (request("POST /v1/cache/{key}/append", ""), |_| {
+            Seen::Nothing
+        }),
+        Kind::Look => (
+            request(
+                "GET /v1/cache/{key}",
+                "X-Cache-Consistency: LINEARIZABLE\r\n",
+            ),
+            read,
+        ),
+        _ => (request("GET /v1/cache/{key}", ""), read),
+    }
+}
+
+fn second(reply: &Reply) -> Seen {
+    Seen::After(value_of(reply.elements().get(1)))
+}
+
+fn value_of(reply: Option<&Reply>) -> Option<String> {
+    let Reply::Text(text) = reply? else {
+        return None;
+    };
+    // Only the first token is padded.
+    let (first, appended) = text.split_at(text.find('+').unwrap_or(text.len()));
+    Some(first.split(PADDING).next()?.to_owned() + appended)
+}
+
+impl Step {
+    fn is_at_one(&self) -> bool {
+        matches!(self.kind, Kind::Get | Kind::GetInTransaction)
+    }
+}
+
+impl Law for Rivals {
+    fn check(&self, clients: &[Client], weather: Weather, _: &mut World) -> Checked {
+        for (client, steps) in clients.iter().zip(&self.0) {
+            for at in 0..steps.len() {
+                check_reply(&client.replies[at], steps, at, weather)
+                    .map_err(|it| it + &client.history(at))?;
+            }
+        }
+        // A plain write during which an owner fails may take effect twice.
+        if weather.is_fault() && self.0.iter().flatten().any(|it| it.kind == Kind::Set) {
+            return Ok(());
+        }
+        // A read at ONE may see a rival's write that is still in flight, or after a fault an old value.
+        let trusts_reads = clients.len() == 1 && weather == Weather::Calm;
+        let operations = clients.iter().zip(&self.0).map(|(client, steps)| {
+            Vec::from_iter(steps.iter().enumerate().map(|(at, step)| Operation {
+                write: step.write.clone(),
+                seen: match &client.replies[at] {
+                    reply
+                        if has_error(reply)
+                            || step.kind == Kind::Beside
+                            || step.is_at_one() && !trusts_reads =>
+                    {
+                        Seen::Unknown
+                    }
+                    // Reads do not wait for the reads before them.
+                    _ if step.kind == Kind::Look
+                        && at > 0
+                        && steps[at - 1].write == Write::Nothing =>
+                    {
+                        Seen::Unknown
+                    }
+                    reply => (step.tells)(reply),
+                },
+                began: client.sent_at[at],
+                ended: client.answered_at[at],
+            }))
+        });
+        search(&Vec::from_iter(operations)).map_err(|places| {
+            let histories = clients
+                .iter()
+                .zip(places)
+                .map(|(client, at)| client.history(at));
+            format!(
+                "no order explains these replies{}",
+                String::from_iter(histories)
+            )
+        })
+    }
+}
+
+fn check_reply(reply: &Reply, steps: &[Step], at: usize, weather: Weather) -> Checked {
+    if has_error(reply) {
+        return match weather.is_fault() {
+            true if !steps[at].is_at_one() => Ok(()),
+            true => Err("a read at ONE failed, although an owner runs".into()),
+            false => Err("a request failed without a fault".into()),
+        };
+    }
+    let (Seen::Before(Some(value)) | Seen::After(Some(value))) = (steps[at].tells)(reply) else {
+        return Ok(());
+    };
+    let is_seen = |step: &Step| value.contains(&step.token);
+    if steps[at + 1..].iter().any(is_seen) {
+        return Err("a request saw a later write of its connection".into());
+    }
+    let replaced = steps[..at]
+        .iter()
+        .rposition(|it| matches!(it.write, Write::Set(_) | Write::Delete));
+    if weather == Weather::Calm && steps[..replaced.unwrap_or(0)].iter().any(is_seen) {
+        return Err("a request saw a value that its connection had replaced".into());
+    }
+    Ok(())
+}

@@ -1,0 +1,196 @@
+//! Two releases get the same generated requests. Their replies, key events and counters of requests must be equal.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use hypercache_perf::resp;
+
+use crate::client::{Client, Pace};
+use crate::dice::Dice;
+use crate::kernel::{Clock, FileId, MILLISECOND};
+use crate::laws::serial;
+use crate::shape::Shape;
+use crate::wire::{Protocol, Request};
+use crate::world::{Checked, World, address};
+
+const ROUNDS: usize = 24;
+
+/// Cores publish their counters within this time.
+const SETTLING: u64 = 300 * MILLISECOND;
+
+const COUNTERS: [&str; 8] = [
+    "requests_total",
+    "command_requests_total",
+    "command_errors_total",
+    "command_refused_total",
+    "gets_total",
+    "hits_total",
+    "sets_total",
+    "removes_total",
+];
+
+struct Round {
+    /// The generated requests, and the reads of their final values.
+    clients: [Client; 2],
+    /// Whether the cluster has answered as a single node of its release does. If not, the next release has to differ.
+    is_serial: bool,
+    events: BTreeMap<String, usize>,
+    counted: [usize; COUNTERS.len()],
+}
+
+/// Returns how many requests were compared.
+pub fn compare(seed: u64, program: &Path, release: &Path, clock: &Clock) -> Checked<usize> {
+    let mut requests = 0;
+    for (new, old) in play(seed, program, clock)?
+        .iter()
+        .zip(play(seed, release, clock)?)
+    {
+        if !old.is_serial && new.is_serial {
+            println!("seed {seed}: a wrong answer of the release is corrected");
+            continue;
+        }
+        for (client, reference) in new.clients.iter().zip(&old.clients) {
+            serial::compare(client, reference)?;
+            requests += client.replies.len();
+        }
+        let differs = |event: &&String| {
+            new.events.get(*event) != old.events.get(*event)
+                && !is_corrected(event, &new.clients[0])
+        };
+        if let Some(event) = new.events.keys().chain(old.events.keys()).find(differs) {
+            return Err(format!(
+                "{event} came {:?} times, and from the release {:?}",
+                new.events.get(event),
+                old.events.get(event)
+            ));
+        }
+        for (name, (counted, expected)) in COUNTERS
+            .into_iter()
+            .zip(new.counted.into_iter().zip(old.counted))
+        {
+            if counted != expected && !is_corrected(name, &new.clients[0]) {
+                return Err(format!(
+                    "{name} has grown by {counted}, and in the release by {expected}{}",
+                    new.clients[0].history(10)
+                ));
+            }
+        }
+    }
+    Ok(requests)
+}
+
+/// The counters and events that this release has corrected. Empty this list when the next one begins.
+fn is_corrected(what: &str, client: &Client) -> bool {
+    let uses = |word: &str| {
+        client
+            .requests
+            .iter()
+            .any(|it| String::from_utf8_lossy(&it.bytes).contains(word))
+    };
+    let is_pipelined = client.pace.depth > 1 || uses("noreply");
+    match what {
+        // Writes that shared a round counted once.
+        "sets_total" | "removes_total" => is_pipelined,
+        // Large sets counted twice.
+        "gets_total" | "hits_total" => uses("INTER") || uses("DIFF"),
+        // A plain delete of a missing key had no event behind a conditional write.
+        event => {
+            event.ends_with(" del]")
+                && is_pipelined
+                && client.requests[0].protocol != Protocol::Redis
+        }
+    }
+}
+
+fn play(seed: u64, program: &Path, clock: &Clock) -> Checked<Vec<Round>> {
+    let mut dice = Dice::new(seed);
+    let (shape, world) = (
+        Shape::of(seed, &mut dice),
+        &mut World::new(clock, dice.fork()),
+    );
+    let settings = [
+        shape.settings(),
+        vec![("REDIS_KEY_EVENTS", "Kg$lshz".into())],
+    ]
+    .concat();
+    world.add_cluster(&vec![program; shape.pods], &settings);
+    world.add_cluster(&[program], &settings);
+    world.wait_until_ready(0..shape.pods + 1)?;
+    world.kernel.noise.delay = shape.noise.delay;
+    let subscriber = world
+        .kernel
+        .dial(usize::MAX, address(0, Protocol::Redis.port()), usize::MAX)
+        .unwrap();
+    world
+        .kernel
+        .send(subscriber, &Request::redis(&["PSUBSCRIBE", "__key*"]).bytes)
+        .unwrap();
+    let mut before = counters(world, shape.pods)?;
+    let round = |number: usize| {
+        let (mut client, keys) =
+            serial::client(&mut dice, &format!("k{number}."), number % shape.pods);
+        if dice.one_in(3) {
+            client.pace = Pace::ONE_BY_ONE;
+        }
+        let clients = [
+            world.serve(client)?,
+            world.one_by_one(0, serial::final_reads(&keys))?,
+        ];
+        let mut is_serial = true;
+        for client in &clients {
+            is_serial &= serial::compare(
+                client,
+                &world.one_by_one(shape.pods, client.requests.clone())?,
+            )
+            .is_ok();
+        }
+        let after = counters(world, shape.pods)?;
+        let counted = std::array::from_fn(|at| after[at] - before[at]);
+        before = after;
+        Ok(Round {
+            clients,
+            is_serial,
+            events: events(world, subscriber),
+            counted,
+        })
+    };
+    let rounds: Vec<_> = (0..ROUNDS).map(round).collect::<Checked<_>>()?;
+    assert!(
+        rounds[1..].iter().any(|it| !it.events.is_empty()),
+        "no key event came"
+    );
+    Ok(rounds)
+}
+
+fn counters(world: &mut World, pods: usize) -> Checked<[usize; COUNTERS.len()]> {
+    world.pause(SETTLING);
+    let metrics: Vec<_> = (0..=pods)
+        .map(|pod| world.metrics(pod))
+        .collect::<Checked<_>>()?;
+    // In a cluster, reads also count the values that owners send each other, which depends on timing. So the single node stands in.
+    let counting = |name| {
+        if matches!(name, "gets_total" | "hits_total") {
+            &metrics[pods..]
+        } else {
+            &metrics[..pods]
+        }
+    };
+    Ok(COUNTERS.map(|name| counting(name).iter().filter_map(|it| it.get(name)).sum()))
+}
+
+/// How often each message has come.
+fn events(world: &mut World, subscriber: FileId) -> BTreeMap<String, usize> {
+    let (bytes, mut at, mut events) = (
+        world
+            .kernel
+            .receive(subscriber, usize::MAX)
+            .unwrap_or_default(),
+        0,
+        BTreeMap::new(),
+    );
+    while let Some((message, length)) = resp::parse(&bytes[at..]).unwrap() {
+        *events.entry(message.to_string()).or_default() += 1;
+        at += length;
+    }
+    events
+}
