@@ -93,29 +93,24 @@ fn read_between_writes(client: &mut Client, (lines, others): (&str, usize)) -> V
 }
 
 #[test]
-fn reads_between_writes_share_them_and_count_as_hits() {
+fn reads_and_writes_that_share_rounds_are_all_counted() {
     let cluster = cluster();
-    let (node, mut client) = (cluster.node(0), Client::of(cluster.node(0)));
+    let mut client = Client::of(cluster.node(0));
     let hits = || {
         (0..3)
             .map(|it| cluster.node(it).metric("hits_total"))
             .sum::<u64>()
     };
-    for (limiter, before) in LIMITERS[..2].iter().zip([0, 20]) {
+    for (limiter, before) in LIMITERS.iter().zip([0, 20, 40]) {
         assert_eq!(
             read_between_writes(&mut client, *limiter),
             Vec::from_iter(before + 1..=before + 20)
         );
         eventually(hits, |&it| it == before + 20);
     }
-    assert!(
-        node.metric("sets_total") < 15,
-        "the increments have shared few writes"
-    );
-    assert_eq!(
-        read_between_writes(&mut client, LIMITERS[2]),
-        Vec::from_iter(41..=60)
-    );
+    for owner in 0..3 {
+        eventually(|| cluster.node(owner).metric("sets_total"), |&it| it == 60);
+    }
 }
 
 /// The writes end as unknown until the node has noticed the deaths, and are refused afterwards.
