@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Sourced in this folder: `fuzz` runs a target, and `shrink` minimises a corpus. With FUZZ_QUICK=1
-# they use an unoptimised build by stable Rust, without cargo-fuzz or AddressSanitizer.
+# they use a lightly optimised build by stable Rust, without cargo-fuzz or AddressSanitizer.
 
 # unpack TARGET: writes the inputs of its corpus to target/corpus/TARGET/, a file each, as libFuzzer wants them.
 unpack() {

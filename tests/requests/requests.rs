@@ -8,6 +8,7 @@
 )]
 
 mod client;
+mod corpus;
 mod dice;
 mod generate;
 mod kernel;
@@ -33,6 +34,9 @@ use crate::world::{Checked, World};
 struct Options {
     /// The hypercache binary.
     node: PathBuf,
+    /// Runs nothing, but writes generated requests for the fuzzer to this folder.
+    #[arg(long)]
+    corpus: Option<PathBuf>,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
@@ -58,6 +62,10 @@ struct Options {
 
 fn main() -> ExitCode {
     let (options, clock, mut coverage) = (Options::parse(), Clock::new(), Coverage::default());
+    if let Some(folder) = &options.corpus {
+        corpus::write(folder);
+        return ExitCode::SUCCESS;
+    }
     let mut results = Vec::new();
     for seed in (options.seed..).take(options.seeds as usize) {
         let result = simulate(seed, &options, &clock, &mut coverage);
