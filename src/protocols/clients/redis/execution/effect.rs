@@ -108,9 +108,7 @@ impl<'a> Lookup<'a> {
     pub fn edit_up_to(&self, end: usize) -> Result<Edit, Error> {
         let (size, limit) = (self.paged_string()?.size(), self.moment.value_bytes_max);
         if end as u64 > limit {
-            let message = format!(
-                "the value would have {end} bytes, more than {limit}: see HYPERCACHE_VALUE_LIMIT"
-            );
+            let message = format!("the value would have {end} bytes, more than {limit}");
             return Err(Error::new(message).refused(Refusal::ValueLimit));
         }
         let (size, writes) = (size.max(end), Vec::new());

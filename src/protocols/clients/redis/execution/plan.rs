@@ -107,13 +107,16 @@ impl Decide for Plan {
     }
 }
 
-/// An owner reports only the reply, so a refusal shows by the limit that its error names.
+/// An owner reports only the reply, so a refusal shows by the words of its error.
 fn refusal_in(reply: &[u8]) -> Option<Refusal> {
     let error = str::from_utf8(reply.strip_prefix(b"-")?).ok()?;
     let is_named = |it: &Refusal| it.explained().1.is_some_and(|limit| error.contains(limit));
-    [Refusal::CollectionLimit, Refusal::ValueLimit]
+    let named = [Refusal::CollectionLimit, Refusal::ValueLimit]
         .into_iter()
-        .find(is_named)
+        .find(is_named);
+    named.or(error
+        .contains("the value would have")
+        .then_some(Refusal::ValueLimit))
 }
 
 impl RunAhead for Plan {
