@@ -6,6 +6,7 @@ import re
 import subprocess
 import tomllib
 import unittest
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 import commit_record
@@ -16,6 +17,8 @@ NODE = os.environ["NODE"]
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
 RELEASES = sorted((HERE / "releases").iterdir(), key=lambda it: [int(part) for part in it.name.split(".")])
+# A cluster that starts from snapshots mostly waits.
+CLUSTERS_AT_ONCE = 4
 
 
 def stored(name):
@@ -52,9 +55,11 @@ class Snapshots(unittest.TestCase):
     maxDiff = None
 
     def check(self, name, count, **settings):
-        for folder in stored(name):
+        with ProcessPoolExecutor(CLUSTERS_AT_ONCE) as pool:
+            answers = {folder: pool.submit(snapshot.read, NODE, folder, count, **settings) for folder in stored(name)}
+        for folder, answer in answers.items():
             with self.subTest(folder):
-                self.assertEqual(expected(folder), snapshot.read(NODE, folder, count, **settings))
+                self.assertEqual(expected(folder), answer.result())
 
     def test_a_cluster_answers_as_the_release_that_wrote_its_snapshots(self):
         for name, (count, settings) in snapshot.CLUSTERS.items():
