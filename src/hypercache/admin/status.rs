@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::cluster::health::{ClusterFacts, MemberFacts};
 use crate::node::figures::Figures;
 use crate::server::ApiError;
 use crate::telemetry::peers::PeerCounts;
@@ -58,17 +59,33 @@ pub struct Member {
 impl Member {
     /// Its state in one word; `alive` if all is well.
     pub fn condition(&self) -> &str {
-        match self.figures.as_ref().and_then(|it| it.unready.as_deref()) {
-            _ if self.state != "alive" => &self.state,
-            _ if self.silent => "silent",
-            _ if self.draining => "draining",
-            Some(why) => why,
-            None => "alive",
+        self.facts().condition()
+    }
+
+    fn facts(&self) -> MemberFacts<'_> {
+        let figures = self.figures.as_ref();
+        MemberFacts {
+            state: &self.state,
+            draining: self.draining,
+            silent: self.silent,
+            unready: figures.and_then(|it| it.unready.as_deref()),
+            has_broken_links: figures.is_some_and(|it| !it.broken_links.is_empty()),
         }
     }
 }
 
 impl Status {
+    pub(super) fn facts(&self) -> ClusterFacts<'_> {
+        ClusterFacts {
+            joining: self.joining,
+            fenced: self.fenced,
+            majority_lost: self.majority_lost,
+            rebalancing: self.rebalancing,
+            has_critical_zone: !self.critical_zone.is_empty(),
+            members: self.members.iter().map(Member::facts).collect(),
+        }
+    }
+
     /// The network to a member, as all others see it. `None` if none tells.
     pub fn network_to(&self, member: &Member) -> Option<PeerCounts> {
         let others = self.members.iter().flat_map(|other| &other.figures);

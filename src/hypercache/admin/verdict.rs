@@ -1,4 +1,4 @@
-//! The rules for the cluster's verdict. Pure.
+//! The rules for the cluster's verdict, beyond [those of membership](assess). Pure.
 //!
 //! [`super::wording`] puts it into words. The dashboard gets it
 //! in `/cluster/stats`. The command calls [`Verdict::of`], because nodes of earlier releases
@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use super::status::{Member, Status};
+pub use crate::cluster::health::Health;
+use crate::cluster::health::{Finding, assess};
 use crate::node::symptoms::Symptoms;
 use crate::telemetry::refusals::Refusal;
 
@@ -22,18 +24,14 @@ const QUEUED_SCRIPTS_MIN: u64 = 1000;
 const BUFFERS_PERCENT_MIN: u64 = 90;
 const RESIDENT_PERCENT_MIN: u64 = 95;
 
-/// From best to worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Health {
+#[derive(Serialize)]
+#[serde(remote = "Health", rename_all = "snake_case")]
+enum HealthName {
     Healthy,
     Rebalancing,
     Draining,
-    /// It serves clients, but with less than its full redundancy or capacity.
     Degraded,
-    /// The node that was asked has no cluster yet.
     Joining,
-    /// Quorum requests fail, or soon will.
     Critical,
 }
 
@@ -185,11 +183,13 @@ pub struct Reason<'s> {
     #[serde(flatten)]
     pub cause: Cause<'s>,
     /// What the verdict would be for this reason alone.
+    #[serde(with = "HealthName")]
     pub health: Health,
 }
 
 #[derive(Debug, Serialize)]
 pub struct Verdict<'s> {
+    #[serde(with = "HealthName")]
     pub health: Health,
     pub reasons: Vec<Reason<'s>>,
 }
@@ -197,10 +197,14 @@ pub struct Verdict<'s> {
 impl<'s> Verdict<'s> {
     pub fn of(status: &'s Status) -> Self {
         let when = |holds: bool, cause, health| holds.then_some(Reason { cause, health });
-        // A node without a cluster has lost nothing.
-        let critical = |holds, cause| when(holds && !status.joining, cause, Health::Critical);
+        let findings = assess(&status.facts());
+        let found = |finding, cause| {
+            findings
+                .get(&finding)
+                .map(|&health| Reason { cause, health })
+        };
         let blocking = [
-            when(status.joining, Cause::Joining, Health::Joining),
+            found(Finding::Joining, Cause::Joining),
             when(
                 !status.missing_founders.is_empty(),
                 Cause::FoundersMissing {
@@ -208,12 +212,23 @@ impl<'s> Verdict<'s> {
                 },
                 Health::Joining,
             ),
-            critical(status.fenced, Cause::Fenced),
-            critical(status.partitions_without_quorum > 0, Cause::NoQuorum),
-            critical(status.majority_lost, Cause::MajorityLost),
+            found(Finding::Fenced, Cause::Fenced),
+            when(
+                status.partitions_without_quorum > 0 && !status.joining,
+                Cause::NoQuorum,
+                Health::Critical,
+            ),
+            found(Finding::MajorityLost, Cause::MajorityLost),
         ];
-        let members = status.members.iter().map(reason_of);
-        let moving = when(status.rebalancing, Cause::Rebalancing, Health::Rebalancing);
+        let members = status.members.iter().enumerate().map(|(at, member)| {
+            let (id, condition) = (&*member.id, member.condition());
+            hung_core(member).or(found(Finding::Member(at), Cause::Member { id, condition }))
+        });
+        let broken_links = status.members.iter().enumerate().map(|(at, member)| {
+            let (id, ids) = (&*member.id, &member.figures.as_ref()?.broken_links);
+            found(Finding::BrokenLinks(at), Cause::BrokenLinks { id, ids })
+        });
+        let moving = found(Finding::Rebalancing, Cause::Rebalancing);
         let count = status.members_min.saturating_sub(status.members.len());
         let missing = when(
             count > 0 && !status.joining,
@@ -243,7 +258,6 @@ impl<'s> Verdict<'s> {
         });
         let advice = [
             founding_size,
-            critical_zone,
             uneven_zones,
             fixed_partners_in_zones,
             loss_would_evict,
@@ -251,12 +265,14 @@ impl<'s> Verdict<'s> {
             evicted_for_copies,
             queued_scripts,
         ];
+        let zone = &status.critical_zone;
         let misplaced = status.misplaced.iter().map(|id| Cause::Misplaced { id });
         let advice = refused_requests(status)
             .chain(permissive_modes(status))
             .chain(status.members.iter().flat_map(refused_credentials))
             .chain(disagreements(status))
             .chain(misplaced)
+            .chain(found(Finding::CriticalZone, Cause::CriticalZone { zone }).map(|it| it.cause))
             .chain(advice.into_iter().filter_map(|rule| rule(status)));
         let reasons = Vec::from_iter(
             blocking
@@ -264,7 +280,7 @@ impl<'s> Verdict<'s> {
                 .chain(members)
                 .chain([awaited, moving, missing])
                 .chain(crowded)
-                .chain(status.members.iter().map(broken_links))
+                .chain(broken_links)
                 .chain(status.members.iter().flat_map(|it| shortages(status, it)))
                 .chain(failures(status))
                 .chain(advice.map(|cause| when(true, cause, Health::Healthy)))
@@ -445,20 +461,6 @@ fn queued_scripts(status: &Status) -> Option<Cause<'_>> {
     (count >= QUEUED_SCRIPTS_MIN).then_some(Cause::ScriptsQueue { count })
 }
 
-/// Either end finds the other silent, so a member that reaches both must not call the cluster healthy.
-fn broken_links(member: &Member) -> Option<Reason<'_>> {
-    let (id, ids) = (&*member.id, &member.figures.as_ref()?.broken_links);
-    (!ids.is_empty()).then_some(Reason {
-        cause: Cause::BrokenLinks { id, ids },
-        health: Health::Degraded,
-    })
-}
-
-fn critical_zone(status: &Status) -> Option<Cause<'_>> {
-    let zone = &*status.critical_zone;
-    (!zone.is_empty()).then_some(Cause::CriticalZone { zone })
-}
-
 fn zone_sizes(status: &Status) -> BTreeMap<&str, usize> {
     let mut zones = BTreeMap::new();
     for member in &status.members {
@@ -551,21 +553,9 @@ fn uneven_zones(status: &Status) -> Option<Cause<'_>> {
     (usable < members).then_some(Cause::UnevenZones { usable, even })
 }
 
-fn reason_of(member: &Member) -> Option<Reason<'_>> {
-    let (id, condition) = (&*member.id, member.condition());
-    if let Some(core) = member.figures.as_ref().and_then(|it| it.hung_core) {
-        let (cause, health) = (Cause::HungCore { id, core }, Health::Degraded);
-        return Some(Reason { cause, health });
-    }
-    let health = match condition {
-        "alive" => return None,
-        "bootstrapping" => Health::Rebalancing,
-        "draining" => Health::Draining,
-        // It has left as planned.
-        "dead" if member.draining => Health::Draining,
-        _ => Health::Degraded,
-    };
-    let cause = Cause::Member { id, condition };
+fn hung_core(member: &Member) -> Option<Reason<'_>> {
+    let (id, core) = (&*member.id, member.figures.as_ref()?.hung_core?);
+    let (cause, health) = (Cause::HungCore { id, core }, Health::Degraded);
     Some(Reason { cause, health })
 }
 

@@ -1,6 +1,6 @@
 //! What `hypercache status` makes of the members' knowledge. `tests/deploy/runbooks` runs the command itself.
 
-use hypercache_data::cluster::membership::State;
+use hypercache_data::cluster::health::{ClusterFacts, Finding, Health, MemberFacts, assess};
 
 use super::links::are_linked;
 use crate::world::World;
@@ -15,22 +15,32 @@ impl Verdict {
     /// The pod asks each member for its report.
     pub fn through(world: &World, pod: usize) -> Self {
         let (view, membership) = (&world.nodes[pod].view, &world.nodes[pod].membership);
-        let reports_no_trouble = |id: &str| {
-            world.up().any(|other| {
-                let node = &world.nodes[other];
-                node.id == id
-                    && world.takes_writes(other)
-                    && are_linked(world, pod, other)
-                    && node.membership.broken_links().next().is_none()
-            })
-        };
-        let are_well = view
-            .members()
-            .iter()
-            .all(|it| it.state == State::Alive && reports_no_trouble(&it.id));
+        let members = view.members().into_iter().map(|member| {
+            let answering = world
+                .up()
+                .filter(|&other| are_linked(world, pod, other))
+                .map(|other| &world.nodes[other])
+                .find(|node| node.id == *member.id && !node.paused)
+                .map(|node| &node.membership);
+            MemberFacts {
+                state: member.state.name(),
+                draining: member.draining,
+                silent: answering.is_none(),
+                unready: answering.and_then(|it| it.draining().then_some("draining")),
+                has_broken_links: answering.is_some_and(|it| it.broken_links().next().is_some()),
+            }
+        });
+        let findings = assess(&ClusterFacts {
+            joining: !view.joined(),
+            fenced: view.fenced(),
+            majority_lost: view.majority_lost(),
+            rebalancing: view.is_rebalancing(),
+            has_critical_zone: membership.critical_zone().is_some(),
+            members: members.collect(),
+        });
         Self {
-            is_healthy: are_well && view.joined() && !view.fenced() && !view.is_rebalancing(),
-            warns_of_zone: membership.critical_zone().is_some(),
+            is_healthy: findings.values().all(|&it| it == Health::Healthy),
+            warns_of_zone: findings.contains_key(&Finding::CriticalZone),
         }
     }
 }
