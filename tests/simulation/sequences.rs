@@ -11,6 +11,7 @@
 //! | outcomes | Until a pod fails, a drain times out or only one pod runs, every write gets a definite answer and takes effect once |
 
 mod clients;
+mod excused;
 mod install;
 mod links;
 mod operator;
@@ -22,6 +23,7 @@ use hypercache_data::hash::Placement;
 use crate::history::Broken;
 use crate::world::HEARTBEAT_MS;
 use crate::{GRACE_MS, seeds, setting};
+use excused::Excused;
 use install::{Install, RECOMMENDED, THREE_PODS};
 use operator::Operation::{self, *};
 use operator::{FULL_GRACE_MS, Operator};
@@ -50,7 +52,7 @@ fn play(operator: &mut Operator, steps: &[Step]) -> Result<Vec<Option<bool>>, Br
     Ok(writable)
 }
 
-fn check(seed: u64, install: Install, steps: &[Step]) -> Result<(), Broken> {
+fn check(seed: u64, install: Install, steps: &[Step], excused: &mut Excused) -> Result<(), Broken> {
     let mut operator = Operator::install(seed, install, FULL_GRACE_MS)?;
     let checked = play(&mut operator, steps).and_then(|writable| {
         operator.check_keys()?;
@@ -66,14 +68,27 @@ fn check(seed: u64, install: Install, steps: &[Step]) -> Result<(), Broken> {
         }
         Ok(())
     });
+    excused.sequences += 1;
+    excused.keys += usize::from(operator.may_lose_keys);
+    excused.writes += usize::from(operator.may_lose_writes);
     if checked.is_err() && setting("HC_SIM_SEED").is_some() {
         eprintln!("{}", operator.world.describe());
     }
     checked.map_err(|broken| format!("{broken}; seed {seed}, {install:?}, {steps:?}"))
 }
 
-fn check_all(sequences: impl Iterator<Item = (u64, Install, Vec<Step>)>) {
-    let checked = sequences.map(|(seed, install, steps)| check(seed, install, &steps));
+/// `recorded` says how many of the first sequences the laws may excuse.
+fn check_all(recorded: Excused, sequences: impl Iterator<Item = (u64, Install, Vec<Step>)>) {
+    let has_fixed_seeds = seeds(1).start == 0;
+    let mut excused = Excused::default();
+    let checked = sequences.map(|(seed, install, steps)| {
+        let checked = check(seed, install, &steps, &mut excused);
+        // Other seeds are other sequences.
+        if has_fixed_seeds && checked.is_ok() {
+            excused.assert_within(recorded);
+        }
+        checked
+    });
     let broken = checked
         .filter_map(Result::err)
         .inspect(|it| println!("{it}"));
@@ -83,6 +98,7 @@ fn check_all(sequences: impl Iterator<Item = (u64, Install, Vec<Step>)>) {
         0,
         "replay one with HC_SIM_SEED and HC_SIM_PLACEMENT={placement}"
     );
+    excused.print();
 }
 
 fn on_pod(pod: usize) -> [Operation; 7] {
@@ -136,60 +152,81 @@ fn any_pause(rng: &mut Rng) -> u64 {
     pick(rng, &[&SHORT_PAUSES[..], &LONG_PAUSES].concat())
 }
 
-/// `HC_SIM_FOREVER=1` runs all pairs.
+/// `HC_SIM_FOREVER=1` runs all pairs. Higher seeds begin again with the first.
 #[test]
 #[ignore = "slow"]
 fn pairs_keep_the_laws() {
     let pairs = pairs();
-    let pair = |seed| {
-        pairs
-            .get(seed as usize)
-            .map(|(install, steps)| (seed, *install, steps.clone()))
+    let pair = |seed: u64| {
+        let seed = seed % pairs.len() as u64;
+        let (install, steps) = &pairs[seed as usize];
+        (seed, *install, steps.clone())
     };
-    check_all(seeds(20).map_while(pair));
+    let recorded = Excused {
+        sequences: 150,
+        keys: 48,
+        writes: 31,
+    };
+    check_all(recorded, seeds(20).take(pairs.len()).map(pair));
 }
 
 #[test]
 #[ignore = "slow"]
 fn longer_sequences_keep_the_laws() {
-    check_all(seeds(10).map(|seed| {
-        let mut rng = Rng::new(seed);
-        let install = Install::sample(&mut rng, &SIZES);
-        let steps = [(); 5].map(|()| {
-            let choices = [
-                operations(rng.below(install.pods)),
-                vec![Return; 6],
-                vec![GiveUp],
-            ]
-            .concat();
-            let pause_ms = match rng.below(30) {
-                0 => FULL_GRACE_MS + GRACE_MS,
-                _ => any_pause(&mut rng),
-            };
-            (pick(&mut rng, &choices), pause_ms)
-        });
-        (seed, install, steps.to_vec())
-    }));
+    let recorded = Excused {
+        sequences: 10,
+        keys: 8,
+        writes: 3,
+    };
+    check_all(
+        recorded,
+        seeds(10).map(|seed| {
+            let mut rng = Rng::new(seed);
+            let install = Install::sample(&mut rng, &SIZES);
+            let steps = [(); 5].map(|()| {
+                let choices = [
+                    operations(rng.below(install.pods)),
+                    vec![Return; 6],
+                    vec![GiveUp],
+                ]
+                .concat();
+                let pause_ms = match rng.below(30) {
+                    0 => FULL_GRACE_MS + GRACE_MS,
+                    _ => any_pause(&mut rng),
+                };
+                (pick(&mut rng, &choices), pause_ms)
+            });
+            (seed, install, steps.to_vec())
+        }),
+    );
 }
 
 #[test]
 #[ignore = "slow"]
 fn planned_sequences_keep_the_laws() {
-    check_all(seeds(10).map(|seed| {
-        let mut rng = Rng::new(seed);
-        let install = Install::sample(&mut rng, &[3, 6]);
-        let steps = [(); 4].map(|()| {
-            let pod = rng.below(install.pods);
-            (
-                pick(
-                    &mut rng,
-                    &[Restart(pod), Evict(pod), Return, ScaleOut, ScaleIn, AddPod],
-                ),
-                any_pause(&mut rng),
-            )
-        });
-        (seed, install, steps.to_vec())
-    }));
+    let recorded = Excused {
+        sequences: 10,
+        keys: 6,
+        writes: 0,
+    };
+    check_all(
+        recorded,
+        seeds(10).map(|seed| {
+            let mut rng = Rng::new(seed);
+            let install = Install::sample(&mut rng, &[3, 6]);
+            let steps = [(); 4].map(|()| {
+                let pod = rng.below(install.pods);
+                (
+                    pick(
+                        &mut rng,
+                        &[Restart(pod), Evict(pod), Return, ScaleOut, ScaleIn, AddPod],
+                    ),
+                    any_pause(&mut rng),
+                )
+            });
+            (seed, install, steps.to_vec())
+        }),
+    );
 }
 
 type Incident = (Install, &'static [Step]);
@@ -224,6 +261,11 @@ const TWO_ZONES: Incident = (THREE_PODS, &[(Move(2), GRACE_MS)]);
 fn check_incidents(incidents: &[Incident]) {
     for seed in seeds(1) {
         check_all(
+            Excused {
+                sequences: 11,
+                keys: 3,
+                writes: 1,
+            },
             incidents
                 .iter()
                 .map(|(install, steps)| (seed, *install, steps.to_vec())),
@@ -284,10 +326,18 @@ fn rarer_incidents_keep_the_laws() {
             &[(Freeze(2), SHORT_PAUSES[1]), (StartLate(1), LONG_PAUSES[1])],
         ),
     ];
-    check_all(seeds(incidents.len() as u64).map(|seed| {
-        let (install, steps) = incidents[seed as usize % incidents.len()];
-        (seed, install, steps.to_vec())
-    }));
+    let recorded = Excused {
+        sequences: 8,
+        keys: 4,
+        writes: 2,
+    };
+    check_all(
+        recorded,
+        seeds(incidents.len() as u64).map(|seed| {
+            let (install, steps) = incidents[seed as usize % incidents.len()];
+            (seed, install, steps.to_vec())
+        }),
+    );
 }
 
 #[cfg(feature = "mutations")]
@@ -326,7 +376,9 @@ fn faults_of_sequences_are_found() {
         ),
     ];
     missed.retain(|&(fault, (install, steps))| {
-        !crate::planted::is_found(fault, 5, |seed| check(seed, install, steps))
+        !crate::planted::is_found(fault, 5, |seed| {
+            check(seed, install, steps, &mut Excused::default())
+        })
     });
     assert!(missed.is_empty(), "not found: {missed:?}");
 }

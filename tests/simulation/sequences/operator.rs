@@ -87,9 +87,9 @@ pub struct Operator {
     resting_keys: usize,
     /// Whether a second cluster was founded where no law forbids it.
     may_have_split: bool,
-    may_lose_keys: bool,
+    pub may_lose_keys: bool,
     /// Whether most owners of some key have lacked its data at once, which no guarantee covers.
-    may_lose_writes: bool,
+    pub may_lose_writes: bool,
     /// Whether no pod has failed so far, no drain has timed out, and two pods have always run.
     is_as_planned: bool,
 }
