@@ -6,7 +6,6 @@ import re
 import subprocess
 import tomllib
 import unittest
-from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 import commit_record
@@ -17,8 +16,6 @@ NODE = os.environ["NODE"]
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
 RELEASES = sorted((HERE / "releases").iterdir(), key=lambda it: [int(part) for part in it.name.split(".")])
-# A cluster that starts from snapshots mostly waits.
-CLUSTERS_AT_ONCE = 4
 
 
 def stored(name):
@@ -55,11 +52,9 @@ class Snapshots(unittest.TestCase):
     maxDiff = None
 
     def check(self, name, count, **settings):
-        with ProcessPoolExecutor(CLUSTERS_AT_ONCE) as pool:
-            answers = {folder: pool.submit(snapshot.read, NODE, folder, count, **settings) for folder in stored(name)}
-        for folder, answer in answers.items():
+        for folder in stored(name):
             with self.subTest(folder):
-                self.assertEqual(expected(folder), answer.result())
+                self.assertEqual(expected(folder), snapshot.read(NODE, folder, count, **settings))
 
     def test_a_cluster_answers_as_the_release_that_wrote_its_snapshots(self):
         for name, (count, settings) in snapshot.CLUSTERS.items():
