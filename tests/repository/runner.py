@@ -180,7 +180,7 @@ class Stages(unittest.TestCase):
         self.assertEqual([it for rule in self.rules for it in rule["stages"] if not fnmatch.filter(names, it)], [])
 
     def test_every_suite_has_a_stage(self):
-        suites = {str(path.relative_to(ROOT)) for path in ROOT.glob("tests/*/*/run")}
+        suites = {str(path.relative_to(ROOT)) for path in ROOT.glob("tests/**/run")}
         self.assertEqual(suites, set(re.findall(r"tests/\S+/run\b", self.commands)))
 
     def test_every_group_runs_in_ci_or_weekly(self):
