@@ -308,8 +308,9 @@ impl Generator {
                 return (1000 * (NOW_S + self.seconds())).to_string();
             }
             (_, "field" | "member" | "element" | "pivot" | "channel") => &["a", "b", "c", "d"],
-            (_, "min") if command.contains("LEX") => &["-", "[b"],
-            (_, "max") if command.contains("LEX") => &["+", "(c"],
+            // Other bounds have no defined result among different scores.
+            (_, "min") if command.contains("LEX") => &["-"],
+            (_, "max") if command.contains("LEX") => &["+"],
             (_, "number" | "score" | "weight" | "count" | "rank" | "length" | "max") => {
                 &["1", "2", "3", "7"]
             }

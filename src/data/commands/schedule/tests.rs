@@ -194,7 +194,12 @@ impl Request {
     }
 }
 
-fn add_random(schedule: &mut Schedule, random: &mut impl FnMut(usize) -> usize) -> Request {
+/// With `usual_rank`, most requests have that one, so that only their keys order them.
+fn add_random(
+    schedule: &mut Schedule,
+    usual_rank: Rank,
+    random: &mut impl FnMut(usize) -> usize,
+) -> Request {
     // Two keys of each of three partitions.
     let key = |number: usize| KeyHash(hash(&(number / 2).to_string()).0 ^ (number as u64 % 2));
     let (first, second, kind) = (key(random(6)), key(random(6)), random(12));
@@ -214,7 +219,7 @@ fn add_random(schedule: &mut Schedule, random: &mut impl FnMut(usize) -> usize) 
         _ => Some(change()),
     };
     let ranks = [Rank::Compound, Rank::Group, Rank::InTransaction];
-    let rank = ranks.get(random(12)).copied().unwrap_or_default();
+    let rank = ranks.get(random(12)).copied().unwrap_or(usual_rank);
     let order = Order {
         rank,
         deletes: false,
@@ -255,8 +260,9 @@ fn add_random(schedule: &mut Schedule, random: &mut impl FnMut(usize) -> usize) 
 
 #[test]
 fn random_requests_keep_their_orders_and_all_end() {
-    for mut seed in 0..300 {
+    for mut seed in 0..900 {
         let name = format!("seed {seed}");
+        let usual_rank = [Rank::Plain, Rank::InTransaction, Rank::Group][seed as usize % 3];
         let mut random = |below: usize| {
             seed = splitmix64(seed);
             seed as usize % below
@@ -265,7 +271,7 @@ fn random_requests_keep_their_orders_and_all_end() {
         let (mut running, mut ended) = (Vec::new(), BTreeSet::new());
         while requests.len() < 80 || !running.is_empty() {
             for _ in 0..random(6) * usize::from(requests.len() < 80) {
-                requests.push(add_random(&mut schedule, &mut random));
+                requests.push(add_random(&mut schedule, usual_rank, &mut random));
             }
             if !running.is_empty() && random(3) > 0 {
                 let (entry, batch) = running.swap_remove(random(running.len()));
