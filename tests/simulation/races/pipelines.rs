@@ -224,6 +224,21 @@ fn a_read_between_failed_writes_needs_no_quorum() {
     }
 }
 
+#[test]
+fn a_read_does_not_see_a_later_write_that_failed_before_any_answer() {
+    for node in 0..NODES {
+        let mut pipelines = Pipelines::new(0, Consistency::One);
+        pipelines.choose_key(0);
+        let [before, after] = ["a", "b"].map(|it| Ask::Put(it.to_owned(), Consistency::Quorum));
+        pipelines.begin(node, vec![before, Ask::Read, after]);
+        pipelines.collect().unwrap();
+        for (from, to) in Vec::from_iter(pipelines.race.flights.keys().copied().take(2)) {
+            pipelines.race.move_on(from, to, Delivery::Lost);
+        }
+        pipelines.finish(Delivery::Arrives).unwrap();
+    }
+}
+
 /// Cuts all links while two owners compete for a key.
 fn cut_off_race(seed: u64) -> Result<(), Broken> {
     let mut pipelines = Pipelines::new(seed, Consistency::One);

@@ -183,9 +183,11 @@ impl StoredCommand {
     }
 
     fn may_have_written(&self) -> bool {
-        !matches!(
-            self.outcome,
-            None | Some(Outcome::PutOff | Outcome::TooFewOwners { reached: 0, .. })
-        )
+        match self.outcome {
+            None | Some(Outcome::PutOff) => false,
+            // An owner that has not answered may have stored it.
+            Some(Outcome::TooFewOwners { reached: 0, .. }) => self.forwarded,
+            Some(_) => true,
+        }
     }
 }
