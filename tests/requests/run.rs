@@ -128,6 +128,8 @@ impl Run<'_, '_> {
         let scenes = Vec::from_iter((0..count).map(|_| self.scene(weather, &pods)));
         let mut clients: Vec<Client> = scenes.iter().flat_map(|it| it.0.clone()).collect();
         let hogs = self.crowd(pods[0]);
+        // The buffers fill before the first requests, or among them.
+        self.world.pause(self.dice.pick(&[0, 5, 5]) * MILLISECOND);
         self.world.connect(&mut clients);
         self.world
             .serve_for(&mut clients, self.dice.time(15 * MILLISECOND));
@@ -177,7 +179,7 @@ impl Run<'_, '_> {
             "x".repeat(bytes - 100)
         );
         let count = if self.shape.has_scarce_buffers {
-            self.dice.pick(&[0, 5, 8])
+            self.dice.pick(&[0, 5, 5, 8])
         } else {
             0
         };

@@ -33,11 +33,7 @@ impl Shape {
         Self {
             pods: [6, 3][seed as usize % 2],
             weather,
-            victims: if weather.is_fault() {
-                dice.pick(&[1, 1, 2])
-            } else {
-                1
-            },
+            victims: 1 + usize::from(weather.is_fault() && seed % 16 < 8),
             script_order: if seed % 5 == 4 { "connection" } else { "key" },
             placement: if seed % 7 == 6 { "hash" } else { "slots" },
             has_scarce_buffers: seed % 3 == 2,

@@ -184,22 +184,23 @@ impl QueuedRead {
         })
     }
 
-    /// A read with a large copy is put off while memory is scarce.
+    /// A read with a large copy is put off while memory is scarce. It keeps what it saw before, in case it cannot repeat.
     fn keep(&self, seen: Option<Seen>) -> Result<(), Unchanged> {
         let (mut state, bytes) = (
             self.state(),
             seen.as_ref().map_or(0, |it| it.body.copied_bytes()),
         );
+        let is_scarce = |grant: &CopyGrant| !grant.budget().is_roomy_with(bytes);
+        if bytes > RESPONSE_BYTES_ALWAYS && state.grant.as_ref().is_some_and(is_scarce) {
+            reached(Branch::PutOffLargeRead);
+            return Err(Unchanged::PutOff);
+        }
         let paid = state.grant.as_mut().map_or(Ok(()), |grant| {
             grant.release();
-            match bytes <= RESPONSE_BYTES_ALWAYS || grant.budget().is_roomy_with(bytes) {
-                true => grant.ask(bytes),
-                false => Err(OverBudget::Node),
-            }
+            grant.ask(bytes)
         });
         state.seen = paid.map(|()| seen);
-        paid.inspect_err(|_| reached(Branch::PutOffLargeRead))
-            .or(Err(Unchanged::PutOff))
+        paid.or(Err(Unchanged::PutOff))
     }
 
     fn body_of(&self, present: Present<'_>) -> Body {

@@ -42,6 +42,18 @@ enum Kind {
     Beside,
 }
 
+/// Few kinds on a value of some size, which meet a rare branch often: a slow script, a read or a reply without room, a
+/// stub, a script that is still being looked up, and a read between failed writes.
+const THEMES: [(&[Kind], usize); 7] = [
+    (&[Kind::Script("", READ), Kind::Script(SLOW_LUA, APPEND)], 0),
+    (&[Kind::Get, Kind::Append], 5_000),
+    (&[Kind::Get, Kind::Append, Kind::AppendInTransaction], 5_000),
+    (&[Kind::Get, Kind::Append, Kind::Script("", READ)], 17_000),
+    (&[Kind::Get, Kind::Append, Kind::StoredScript], 5_000),
+    (&[Kind::Get, Kind::Append], 0),
+    (&[Kind::Get, Kind::Set], 0),
+];
+
 #[derive(Clone)]
 struct Step {
     kind: Kind,
@@ -60,17 +72,13 @@ pub fn load_scripts(world: &mut World) -> Checked {
 }
 
 pub fn scene(dice: &mut Dice, name: &str, pods: &[usize]) -> Scene {
-    let (key, padding) = (
-        format!("{{{name}}}"),
-        PADDING.repeat(dice.pick(&[0, 0, 0, 300, 5_000, 5_000, 17_000])),
-    );
+    let theme = dice.one_in(2).then(|| dice.pick(&THEMES));
+    let bytes = theme.map_or_else(|| dice.pick(&[0, 0, 0, 300, 5_000, 17_000]), |it| it.1);
+    let (key, padding) = (format!("{{{name}}}"), PADDING.repeat(bytes));
     let (mut clients, mut steps) = (Vec::new(), Vec::new());
-    // Some rivals meet in one pod's queue, and some send only scripts, or only commands that share a write.
+    // Some rivals meet in one pod's queue.
     let pods = if dice.one_in(2) { &pods[..1] } else { pods };
-    let scripts = [Kind::Script("", READ), Kind::Script(SLOW_LUA, APPEND)];
-    let theme = dice
-        .one_in(3)
-        .then(|| dice.pick(&[scripts, [Kind::Get, Kind::Append]]));
+
     for connection in ['a', 'b', 'c'].into_iter().take(1 + dice.below(3)) {
         let protocol = if theme.is_none() && dice.one_in(4) {
             dice.pick(&[Protocol::Memcached, Protocol::Http])
@@ -79,11 +87,16 @@ pub fn scene(dice: &mut Dice, name: &str, pods: &[usize]) -> Scene {
         };
         let kinds = theme.map_or_else(
             || [dice.some(7, &kinds(protocol)), vec![Kind::Get]].concat(),
-            Vec::from,
+            |it| it.0.to_vec(),
         );
         let made = (1..dice.pick(&[12, 30, 50])).map(|at| {
             let [token, last] = [at, at - 1].map(|it| format!("{connection}{it:02}"));
-            step(protocol, dice.pick(&kinds), &key, (token, last), &padding)
+            let kind = if theme.is_some() && at == 1 {
+                Kind::Swap
+            } else {
+                dice.pick(&kinds)
+            };
+            step(protocol, kind, &key, (token, last), &padding)
         });
         let (requests, made): (Vec<_>, Vec<_>) = made.unzip();
         clients.push(Client::new(dice.pick(pods), requests, Pace::any(dice)));

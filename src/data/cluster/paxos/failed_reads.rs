@@ -37,10 +37,10 @@ pub(super) fn conclude(
             if is_before
                 && env.view.has_lease(now)
                 && replica.answers_alone(env, command.hash, level)
+                && let Err(outcome) = make_here(env, &command, *condition, change, now)
+                && !matches!(outcome, Outcome::PutOff)
             {
-                return make_here(env, &command, *condition, change, now)
-                    .err()
-                    .filter(|it| !matches!(it, Outcome::PutOff));
+                return Some(outcome);
             }
             // No item has the version below the ballot, so no condition can be met with it.
             Some(Outcome::Unmet {
