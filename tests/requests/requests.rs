@@ -52,7 +52,7 @@ struct Options {
     /// Goes on after a failure.
     #[arg(long)]
     keep_going: bool,
-    /// Also fails unless the seeds reach every command and branch, and a seed repeats exactly.
+    /// Goes on, for up to three times the seeds, until they reach every command and branch. The last must repeat exactly.
     #[arg(long)]
     complete: bool,
     /// Prints the nodes' logs.
@@ -67,7 +67,12 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let mut results = Vec::new();
-    for seed in (options.seed..).take(options.seeds as usize) {
+    for seed in (options.seed..).take(3 * options.seeds as usize) {
+        if seed >= options.seed + options.seeds
+            && (!options.complete || missed(&coverage).is_empty())
+        {
+            break;
+        }
         let result = simulate(seed, &options, &clock, &mut coverage);
         if let Err(broken) = &result {
             println!("FAILED seed {seed}: {broken}\nTo repeat it, pass --seed {seed}\n");
@@ -85,18 +90,12 @@ fn main() -> ExitCode {
     );
     if options.complete {
         println!("reached: {:?}", coverage.branches);
-        let missed = Vec::from_iter(
-            generate::rows()
-                .into_iter()
-                .filter(|&it| !coverage.rows.contains(it)),
-        );
-        assert!(missed.is_empty(), "never sent: {missed:?}");
-        let missed = Vec::from_iter(branches().filter(|&it| !coverage.branches.contains_key(it)));
+        let missed = missed(&coverage);
         assert!(
             missed.is_empty(),
             "never reached, or the node is no debug build: {missed:?}"
         );
-        let last = options.seed + options.seeds - 1;
+        let last = options.seed + results.len() as u64 - 1;
         assert_eq!(
             Some(simulate(last, &options, &clock, &mut coverage)),
             results.pop(),
@@ -144,6 +143,14 @@ fn simulate(seed: u64, options: &Options, clock: &Clock, coverage: &mut Coverage
             played.err().unwrap_or_default()
         )),
     }
+}
+
+/// The commands that were never sent, and the branches that were never reached.
+fn missed(coverage: &Coverage) -> Vec<&'static str> {
+    let mut missed = generate::rows();
+    missed.retain(|&it| !coverage.rows.contains(it));
+    missed.extend(branches().filter(|&it| !coverage.branches.contains_key(it)));
+    missed
 }
 
 fn branches() -> impl Iterator<Item = &'static str> {

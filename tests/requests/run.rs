@@ -131,8 +131,8 @@ impl Run<'_, '_> {
         // The buffers fill before the first requests, or among them.
         self.world.pause(self.dice.pick(&[0, 5, 5]) * MILLISECOND);
         self.world.connect(&mut clients);
-        self.world
-            .serve_for(&mut clients, self.dice.time(15 * MILLISECOND));
+        let latest = self.dice.pick(&[3, 6, 15]) * MILLISECOND;
+        self.world.serve_for(&mut clients, self.dice.time(latest));
         event(self.world);
         self.world
             .serve_for(&mut clients, self.dice.time(60 * MILLISECOND));

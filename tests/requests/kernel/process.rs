@@ -60,6 +60,8 @@ impl Process {
                     len: filter.len() as u16,
                     filter: filter.as_mut_ptr(),
                 };
+                // Lua hashes addresses, which so decide when it collects garbage and reads the clock.
+                libc::personality(libc::ADDR_NO_RANDOMIZE as libc::c_ulong);
                 libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
                 libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1_u64, 0_u64, 0_u64, 0_u64);
                 let (mode, flags) = (
