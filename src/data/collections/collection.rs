@@ -1,23 +1,11 @@
 //! Reads a collection, whichever form it has.
 
-use std::collections::{HashMap, HashSet};
 use std::iter::Flatten;
 use std::ops::Range;
 
 use super::packed::{self, Element, Packed, Position};
 use super::rope::{Runs, Span};
-use super::{Kind, Score, hash_of_name};
-
-/// Up to this many names are searched one by one. For more, one pass with a hash table is faster.
-const SEARCHES_MAX: usize = 16;
-
-/// What [`Collection::locate`] found for one name.
-#[derive(Clone, Copy, Debug)]
-pub struct Located<'a> {
-    pub element: Option<Element<'a>>,
-    /// Where this name first occurs among those that were asked for.
-    pub first: usize,
-}
+use super::{Finder, Kind, Score, hash_of_name};
 
 /// A collection, or a run of its elements.
 #[derive(Clone, Copy, Debug)]
@@ -42,8 +30,9 @@ impl<'a> Collection<'a> {
     /// scores are numbers in ascending order.
     pub fn is_consistent(&self) -> bool {
         let is_unique = || {
-            let mut names = HashSet::with_capacity(self.len());
-            self.iter().all(|element| names.insert(element.name))
+            let finder = Finder::new(*self, self.len());
+            self.iter()
+                .all(|it| finder.find(it.name).is_some_and(|first| first.at == it.at))
         };
         let is_sorted = || {
             let order = |element: Element<'a>| (element.score(), element.name);
@@ -184,41 +173,6 @@ impl<'a> Collection<'a> {
                 .filter(is_within)
                 .collect(),
         }
-    }
-
-    /// Finds several names, in linear time. The result is in their order.
-    pub fn locate<'n>(&self, names: impl Iterator<Item = &'n [u8]> + Clone) -> Vec<Located<'a>> {
-        if names.clone().nth(SEARCHES_MAX).is_none() {
-            let locate = |name| Located {
-                element: self.find(name),
-                first: names.clone().take_while(|&other| other != name).count(),
-            };
-            return names.clone().map(locate).collect();
-        }
-        let mut firsts: HashMap<&[u8], usize> = HashMap::new();
-        let unfound = |(index, name)| Located {
-            element: None,
-            first: *firsts.entry(name).or_insert(index),
-        };
-        let mut located: Vec<Located<'a>> = names.enumerate().map(unfound).collect();
-        match self {
-            Self::Packed(packed) => {
-                for element in packed.iter() {
-                    if let Some(&first) = firsts.get(element.name) {
-                        located[first].element = Some(element);
-                    }
-                }
-            }
-            Self::Rope(span) => {
-                for (name, first) in firsts {
-                    located[first].element = span.find(name);
-                }
-            }
-        }
-        for index in 0..located.len() {
-            located[index].element = located[located[index].first].element;
-        }
-        located
     }
 }
 

@@ -10,6 +10,7 @@
 //! | [`editor`] | makes the next value from the current one |
 //! | [`patch`] | what it makes of a rope instead, and what travels to the owners |
 //! | [`pages`] | the patches of large strings |
+//! | `search` | finds many names at once |
 //! | [`score`] | the scores of sorted sets |
 
 pub mod collection;
@@ -21,6 +22,7 @@ pub mod pages;
 pub mod patch;
 pub mod rope;
 pub mod score;
+mod search;
 
 pub use collection::Collection;
 pub use editor::{Editor, Value};
@@ -28,6 +30,7 @@ pub use names::hash_of_name;
 pub use packed::Element;
 pub use rope::Rope;
 pub use score::Score;
+pub use search::{Finder, NameTable, first_mentions};
 
 /// The type of a collection. The numbers are stored in items and in backup files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

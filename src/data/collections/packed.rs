@@ -277,6 +277,18 @@ impl<'a> Packed<'a> {
         Elements(*self)
     }
 
+    /// The element at a place of a whole collection.
+    pub(super) fn element_at(&self, start: Position) -> Option<Element<'a>> {
+        Elements(Self {
+            lengths: &self.lengths[start.index * self.stride()..],
+            data: &self.data[start.offset..],
+            len: self.len - start.index,
+            start,
+            ..*self
+        })
+        .next()
+    }
+
     /// The first element with this name.
     #[inline]
     pub fn find(&self, name: &[u8]) -> Option<Element<'a>> {

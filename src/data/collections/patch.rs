@@ -81,15 +81,21 @@ pub(super) struct Splice<'a> {
     pub new: Option<(&'a [u8], &'a [u8])>,
 }
 
-/// A patch of one step. The `splices` are in order, and do not overlap.
+/// A patch of one step. The `splices` are in order, and do not overlap. They are at most `count_max`, with
+/// `bytes_max` of names and values.
 pub(super) fn encode<'a>(
     head: Head,
-    splices: impl ExactSizeIterator<Item = Splice<'a>>,
+    (count_max, bytes_max): (usize, usize),
+    splices: impl Iterator<Item = Splice<'a>>,
 ) -> Vec<u8> {
-    let mut out = Vec::with_capacity(128);
+    let (mut out, mut count) = (
+        Vec::with_capacity(HEAD_BYTES + 4 + 16 * count_max + bytes_max),
+        0_u32,
+    );
     out.extend_from_slice(&head.stub());
-    out.extend_from_slice(&(splices.len() as u32).to_le_bytes());
+    out.extend_from_slice(&count.to_le_bytes());
     for Splice { removed, new } in splices {
+        count += 1;
         let (name, value) = new.unwrap_or_default();
         let name_len = new.map_or(NONE, |_| name.len() as u32);
         let numbers = [
@@ -102,6 +108,7 @@ pub(super) fn encode<'a>(
         out.extend_from_slice(name);
         out.extend_from_slice(value);
     }
+    out[HEAD_BYTES..][..4].copy_from_slice(&count.to_le_bytes());
     out
 }
 

@@ -65,17 +65,20 @@ proptest! {
         prop_assert_eq!(decode(hash.slice(start..end).iter().rev()), wanted);
         prop_assert_eq!(hash.partition_point(|element| element.at.index < end), end.min(pairs.len()));
         let names = pairs.iter().map(|(name, _)| &name[..]);
-        for (name, located) in names.clone().zip(hash.locate(names.clone())) {
+        let finder = Finder::new(hash, pairs.len());
+        for (name, mention) in names.clone().zip(first_mentions(pairs.len(), |it| &pairs[it].0)) {
             let first = names.clone().position(|other| other == name).unwrap();
             prop_assert_eq!(hash.find(name).unwrap().at, hash.get(first).unwrap().at);
-            prop_assert_eq!((located.first, located.element.unwrap().name), (first, name));
+            prop_assert_eq!((mention, finder.find(name).unwrap().at), (first, hash.get(first).unwrap().at));
         }
     }
 
     #[test]
-    fn edits_agree_with_a_vector(pairs in pairs(), added in pairs(), removed: u64, place in 0..40_usize) {
+    fn edits_agree_with_a_vector(pairs in pairs(), added in pairs(), removed: u64, is_rope: bool, place in 0..40_usize) {
         let value = encode(&pairs).unwrap();
         let hash = Collection::parse(Kind::Hash, &value).unwrap();
+        let mut rope = Rope::of(Kind::Hash, &value).unwrap();
+        let hash = if is_rope { rope.whole() } else { hash };
         let (mut editor, place) = (Editor::new(hash), place.min(pairs.len()));
         let is_kept = |index: usize| removed >> index & 1 == 0;
         hash.iter().rev().filter(|one| !is_kept(one.at.index)).for_each(|one| editor.remove(one));
@@ -84,7 +87,12 @@ proptest! {
         }
         let kept = |range: std::ops::Range<usize>| range.filter(|&index| is_kept(index)).map(|index| pairs[index].clone());
         let wanted: Pairs = kept(0..place).chain(added.clone()).chain(kept(place..pairs.len())).collect();
-        let value = editor.finish().unwrap();
+        let mut value = editor.finish().unwrap();
+        if is_rope {
+            prop_assert!(patch::fits(&value, pairs.len(), true));
+            rope.apply(patch::steps(&value));
+            value = rope.flatten();
+        }
         prop_assert_eq!(decode(Collection::parse(Kind::Hash, &value).unwrap().iter()), wanted);
     }
 

@@ -3,11 +3,10 @@
 //! An intersection has only members of its smallest set, and a difference only those of its first. So a far
 //! larger set stays where it is, and its owner looks these *candidates* up.
 
-use std::collections::HashSet;
 use std::ops::Range;
 
 use super::collection::{Sources, count_reply, distinct, holding, open};
-use crate::clients::collections::{Collection, Kind, patch::Head};
+use crate::clients::collections::{Collection, Finder, Kind, NameTable, patch::Head};
 use crate::clients::redis::execution::Lookup;
 use crate::clients::redis::execution::procedure::{Extent, Item, Keys};
 use crate::clients::redis::parser::Args;
@@ -54,22 +53,31 @@ impl Operator {
     /// The members of the result, in the order in which they first occur.
     pub fn members<'a>(self, sets: &[Collection<'a>]) -> Vec<&'a [u8]> {
         let names = |set: &Collection<'a>| set.iter().map(|member| member.name);
+        let union = |sets: &[Collection<'a>]| {
+            let most = sets.iter().map(Collection::len).sum();
+            let (mut members, mut table) =
+                (Vec::with_capacity(most), NameTable::with_capacity(most));
+            for name in sets.iter().flat_map(names) {
+                if table.get_or_insert(name, members.len(), |it| members[it]) == members.len() {
+                    members.push(name);
+                }
+            }
+            (members, table)
+        };
         let Some((first, others)) = sets.split_first().filter(|_| self != Self::Union) else {
-            let mut seen = HashSet::new();
-            let all = sets.iter().flat_map(names);
-            return all.filter(|name| seen.insert(*name)).collect();
+            return union(sets).0;
         };
         let mut members = Vec::from_iter(names(first));
         // Searching a set costs the members that are left, too. In an intersection those are at most
         // as many as the set before had. In a difference all may stay, so small sets are taken as one.
         let is_small =
-            |other: &&Collection<'a>| self == Self::Difference && other.len() < first.len();
-        let excluded: HashSet<_> = others.iter().filter(is_small).flat_map(names).collect();
-        members.retain(|name| !excluded.contains(name));
-        for other in others.iter().filter(|other| !is_small(other)) {
-            let mut located = other.locate(members.iter().copied()).into_iter();
-            let mut is_in_other = || located.next().is_some_and(|it| it.element.is_some());
-            members.retain(|_| is_in_other() == (self == Self::Intersection));
+            |other: &Collection<'a>| self == Self::Difference && other.len() < first.len();
+        let (small, large): (Vec<_>, Vec<_>) = others.iter().copied().partition(is_small);
+        let (excluded, table) = union(&small);
+        members.retain(|name| table.get(name, |it| excluded[it]).is_none());
+        for other in large {
+            let finder = Finder::new(other, members.len());
+            members.retain(|name| finder.find(name).is_some() == (self == Self::Intersection));
         }
         members
     }

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::fmt::Display;
 use std::ops::Range;
 
-use crate::clients::collections::{Collection, Editor, Element, Kind, patch::Head, score};
+use crate::clients::collections::{Collection, Editor, Element, Finder, Kind, patch::Head, score};
 use crate::clients::keyspace::glob::KeyFilter;
 use crate::clients::keyspace::scan::check_pattern;
 use crate::clients::redis::execution::procedure::elsewhere;
@@ -26,6 +26,8 @@ const COMPARISONS_MAX: usize = 1 << 28;
 
 /// Fewer than 1/N of the elements are drawn one by one, and more in one pass.
 const SPARSE_SHARE: usize = 1024;
+/// A draw holds at most so many elements at once.
+const DRAWN_MAX: usize = 1 << 18;
 /// About how many elements a step of a scan returns at least, whatever COUNT says.
 const SCAN_COUNT_MIN: u64 = 256;
 /// A cursor is the next of the hashes of names, which have 32 bits.
@@ -61,10 +63,22 @@ pub fn open_key<'a>(lookup: &Lookup<'a>, kind: Kind) -> Result<Collection<'a>, E
 
 /// The write that applies the edits. The key keeps its expiry, and goes with its last element.
 pub fn edited(lookup: &Lookup<'_>, editor: Editor<'_>) -> Changed {
-    match editor.has_edits() {
-        true => holding(lookup, editor.kind(), editor.finish()),
-        false => Ok(None),
+    if !editor.has_edits() {
+        return Ok(None);
     }
+    check_size(lookup, editor.kind(), editor.size())?;
+    holding(lookup, editor.kind(), editor.finish())
+}
+
+fn check_size(lookup: &Lookup<'_>, kind: Kind, bytes: usize) -> Replied {
+    let limit = lookup.moment.collection_bytes_max;
+    if bytes as u64 > limit && lookup.present.is_none_or(|old| bytes > old.size()) {
+        return Err(Error::new(format!(
+            "the {} would have {bytes} bytes, more than {limit}; nothing was changed: see HYPERCACHE_COLLECTION_LIMIT, which is HYPERCACHE_VALUE_LIMIT unless it is set",
+            kind.name()
+        )).refused(Refusal::CollectionLimit));
+    }
+    Ok(())
 }
 
 /// The write that makes `value` the key's collection.
@@ -73,13 +87,7 @@ pub fn holding(lookup: &Lookup<'_>, kind: Kind, value: Option<Vec<u8>>) -> Chang
         return Ok(Some(Made::default()));
     };
     let bytes = Head::of(&value).map_or(value.len(), |head| head.size);
-    let limit = lookup.moment.collection_bytes_max;
-    if bytes as u64 > limit && lookup.present.is_none_or(|old| bytes > old.size()) {
-        return Err(Error::new(format!(
-            "the {} would have {bytes} bytes, more than {limit}; nothing was changed: see HYPERCACHE_COLLECTION_LIMIT, which is HYPERCACHE_VALUE_LIMIT unless it is set",
-            kind.name()
-        )).refused(Refusal::CollectionLimit));
-    }
+    check_size(lookup, kind, bytes)?;
     let attributes = lookup
         .present
         .map_or(Attributes::NONE, |old| old.attributes);
@@ -293,8 +301,9 @@ pub fn push_each<'a>(
 ) -> Replied {
     let start = out.len();
     push_array(out, lookup.args.len() - 2);
-    for located in collection.locate(lookup.args.from(2)) {
-        push(out, located.element);
+    let finder = Finder::new(collection, lookup.args.len() - 2);
+    for name in lookup.args.from(2) {
+        push(out, finder.find(name));
         check_reply(lookup, out.len() - start)?;
     }
     Ok(())
@@ -307,26 +316,42 @@ pub fn remove<'a>(args: Args<'_>, collection: Collection<'a>, out: &mut Vec<u8>)
     editor
 }
 
-/// Picks `count` distinct elements at random, or all if there are fewer.
-pub fn sample<'a>(collection: Collection<'a>, count: usize, seed: u64) -> Vec<Element<'a>> {
+/// One element at random.
+pub fn pick(collection: Collection<'_>, seed: u64) -> Option<Element<'_>> {
+    collection.get(Rng::new(seed).below(collection.len()))
+}
+
+/// Visits `count` distinct elements at random, or all if there are fewer.
+pub fn sample<'a>(
+    collection: Collection<'a>,
+    count: usize,
+    seed: u64,
+    mut visit: impl FnMut(Element<'a>),
+) {
     let mut rng = Rng::new(seed);
     if count == 1 {
-        return Vec::from_iter(collection.get(rng.below(collection.len())));
+        return pick(collection, seed).into_iter().for_each(visit);
     }
     if count < collection.len() / SPARSE_SHARE {
         let mut seen = HashSet::new();
         let indexes = std::iter::repeat_with(|| rng.below(collection.len()));
         let distinct = indexes.filter(|&index| seen.insert(index)).take(count);
-        return distinct.filter_map(|index| collection.get(index)).collect();
+        return distinct
+            .filter_map(|index| collection.get(index))
+            .for_each(visit);
     }
-    let mut picked = Vec::with_capacity(count.min(collection.len()));
+    let mut left = count.min(collection.len());
+    let mut picked = Vec::with_capacity(left.min(DRAWN_MAX));
     for element in collection.iter() {
-        if rng.below(collection.len() - element.at.index) < count - picked.len() {
+        if rng.below(collection.len() - element.at.index) < left {
             picked.push(element);
+            left -= 1;
+            if left == 0 || picked.len() == DRAWN_MAX {
+                rng.shuffle(&mut picked);
+                picked.drain(..).for_each(&mut visit);
+            }
         }
     }
-    rng.shuffle(&mut picked);
-    picked
 }
 
 /// The options of HRANDFIELD, SRANDMEMBER and ZRANDMEMBER.
@@ -358,20 +383,23 @@ impl Draw {
         let (kind, resp) = (from.kind(), lookup.resp);
         let layout = Layout::of(self.with_values, resp);
         let Some(count) = self.count else {
-            let picked = sample(from, 1, lookup.seed);
-            push_optional(out, picked.first().map(|element| element.name), resp);
+            let picked = pick(from, lookup.seed);
+            push_optional(out, picked.map(|element| element.name), resp);
             return Ok(());
         };
         let size = count.unsigned_abs() as usize;
         if count >= -1 || from.is_empty() {
-            let picked = sample(from, size, lookup.seed);
-            layout.begin(out, picked.len());
-            (picked.into_iter()).for_each(|element| layout.push(out, element, kind, resp));
+            layout.begin(out, size.min(from.len()));
+            sample(from, size, lookup.seed, |it| {
+                layout.push(out, it, kind, resp)
+            });
             return Ok(());
         }
         check_reply(lookup, size.saturating_mul(b"$0\r\n\r\n".len()))?;
         let (mut rng, start) = (Rng::new(lookup.seed), out.len());
-        let all = (size >= from.len() / SPARSE_SHARE).then(|| Vec::from_iter(from.iter()));
+        let is_long_rope = matches!(from, Collection::Rope(_)) && from.len() > DRAWN_MAX;
+        let all = (size >= from.len() / SPARSE_SHARE && !is_long_rope)
+            .then(|| Vec::from_iter(from.iter()));
         layout.begin(out, size);
         for _ in 0..size {
             let index = rng.below(from.len());

@@ -4,7 +4,7 @@ use super::collection::{
     self, Changed, Draw, Layout, Replied, edited, holding, integer, open_key, push_count,
     push_each, push_optional, wrong_arity,
 };
-use crate::clients::collections::{Collection, Editor, Entry, Kind, Value};
+use crate::clients::collections::{Collection, Editor, Entry, Finder, Kind, Value, first_mentions};
 use crate::clients::redis::decimal::{Decimal, NotDecimal};
 use crate::clients::redis::execution::{Decision, Lookup};
 use crate::clients::redis::reply::{Error, OK, push_array, push_bulk, push_integer, push_map};
@@ -172,18 +172,17 @@ fn set_fields(lookup: &Lookup<'_>) -> Result<(Decision<'static>, usize), Error> 
         return Ok((Some(made), if is_new { 3 } else { 0 }));
     }
     with_hash(lookup, |hash| {
-        let located = hash.locate(pairs.clone().map(|(name, _)| name));
+        let (count, name_of) = (pairs.len(), |pair: usize| args.get(2 + 2 * pair));
         // A repeated field has the place of its first mention and the value of its last.
-        let mut latest = vec![None; located.len()];
-        for (located, pair) in located.iter().zip(pairs) {
-            latest[located.first] = Some(pair);
+        let mut values = vec![0_u32; count];
+        for (pair, first) in first_mentions(count, name_of).enumerate() {
+            values[first] = 3 + 2 * pair as u32;
         }
-        let (mut editor, mut added) = (Editor::new(hash), 0);
-        for (located, pair) in located.iter().zip(latest) {
-            if let Some((name, value)) = pair {
-                editor.put(located.element, name, Value::Bytes(value));
-                added += usize::from(located.element.is_none());
-            }
+        let (mut editor, finder, mut added) = (Editor::new(hash), Finder::new(hash, count), 0);
+        for ((name, _), value) in pairs.zip(values).filter(|&(_, value)| value > 0) {
+            let old = finder.find(name);
+            editor.put(old, name, Value::Bytes(args.get(value as usize)));
+            added += usize::from(old.is_none());
         }
         Ok((hash_edited(lookup, editor)?, added))
     })

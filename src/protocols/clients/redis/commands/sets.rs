@@ -6,13 +6,13 @@ use super::algebra::{self, Operator, with_operands};
 use super::collection::check_type;
 use super::collection::{
     self, Changed, Draw, Replied, Sources, at_least, count_reply, edited, is, open, open_key,
-    pop_count, push_count, push_each, push_optional, push_set, sample,
+    pop_count, push_count, push_each, push_set, sample,
 };
-use crate::clients::collections::{Collection, Editor, Kind, Value};
+use crate::clients::collections::{Collection, Editor, Finder, Kind, Value, first_mentions};
 use crate::clients::redis::execution::Lookup;
 use crate::clients::redis::execution::procedure::{Keys, Running, undo};
 use crate::clients::redis::parser::Args;
-use crate::clients::redis::reply::{Error, push_bulk, push_integer};
+use crate::clients::redis::reply::{Error, push_bulk, push_integer, push_null};
 use crate::clients::redis::table;
 
 fn set<'a>(lookup: &Lookup<'a>) -> Result<Collection<'a>, Error> {
@@ -23,8 +23,9 @@ fn set<'a>(lookup: &Lookup<'a>) -> Result<Collection<'a>, Error> {
 pub fn sadd(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Changed {
     let (set, members) = (set(lookup)?, lookup.args.without(2));
     let (mut editor, mut added) = (Editor::new(set), 0);
-    for (index, located) in set.locate(members.from(0)).into_iter().enumerate() {
-        if located.element.is_none() && located.first == index {
+    let finder = Finder::new(set, members.len());
+    for (index, first) in first_mentions(members.len(), |it| members.get(it)).enumerate() {
+        if first == index && finder.find(members.get(index)).is_none() {
             editor.push(members.get(index), Value::None);
             added += 1;
         }
@@ -41,15 +42,16 @@ pub fn srem(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Changed {
 /// SPOP
 pub fn spop(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Changed {
     let (count, set) = (pop_count(lookup.args)?, set(lookup)?);
-    let picked = sample(set, count.unwrap_or(1), lookup.seed);
-    if count.is_some() {
-        push_set(out, picked.len(), lookup.resp);
-        picked.iter().for_each(|member| push_bulk(out, member.name));
-    } else {
-        push_optional(out, picked.first().map(|member| member.name), lookup.resp);
+    match count {
+        Some(count) => push_set(out, count.min(set.len()), lookup.resp),
+        None if set.is_empty() => push_null(out, lookup.resp),
+        None => {}
     }
     let mut editor = Editor::new(set);
-    picked.into_iter().for_each(|member| editor.remove(member));
+    sample(set, count.unwrap_or(1), lookup.seed, |member| {
+        push_bulk(out, member.name);
+        editor.remove(member);
+    });
     edited(lookup, editor)
 }
 

@@ -37,6 +37,9 @@ const SEARCH_DIVISOR: usize = 8;
 /// So many commands on a rope fit into the budget, however much each searches or removes.
 const ROPE_COMMANDS_MIN: usize = 4;
 
+/// A longer patch is replaced by its result, if that is smaller. Each owner's frame has a copy.
+const LONG_PATCH_BYTES: usize = 4 << 20;
+
 /// A working copy of a key. Nothing is committed until all requests have run.
 pub struct Draft<'a> {
     /// The stored item.
@@ -207,8 +210,14 @@ impl<'a> Draft<'a> {
         if let Some(is_stored) = self.rope.as_ref().map(|edited| edited.is_stored)
             && let Some(head) = self.made.as_ref().and_then(Made::patch)
         {
-            let value = match is_stored {
-                true => [head, &self.steps].concat(),
+            let size = patch::Head::of(head).map_or(0, |head| head.size);
+            let is_flat_smaller = self.steps.len() > size.max(LONG_PATCH_BYTES)
+                && size as u64 <= self.moment.collection_bytes_max;
+            let value = match is_stored && !is_flat_smaller {
+                true => {
+                    self.steps.splice(..0, head.iter().copied());
+                    self.steps
+                }
                 false => {
                     self.catch_up();
                     self.rope?.rope.flatten()
@@ -492,8 +501,17 @@ impl<'a> Draft<'a> {
         let size = Attributes::of(&made.attributes).size_of(value);
         let applied = rope.bytes_to_apply(patch::steps(value)).min(size);
         self.charge(reply_bytes + (scanned + applied).min(bytes_max))?;
-        self.steps.extend_from_slice(patch::steps(value));
-        (made.value.iter_mut()).for_each(|value| value.to_mut().truncate(patch::HEAD_BYTES));
+        let head = value[..patch::HEAD_BYTES].to_vec();
+        let mut steps = made
+            .value
+            .replace(head.into())
+            .unwrap_or_default()
+            .into_owned();
+        steps.drain(..patch::HEAD_BYTES);
+        match self.steps.is_empty() {
+            true => self.steps = steps,
+            false => self.steps.append(&mut steps),
+        }
         self.replace_made(made);
         Ok(())
     }

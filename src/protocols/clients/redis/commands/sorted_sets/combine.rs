@@ -1,9 +1,8 @@
 //! Unions, intersections and differences of sorted sets. A plain set counts with scores of 1.
 
-use std::collections::HashMap;
 use std::ops::Range;
 
-use crate::clients::collections::{Collection, Editor, Kind, Value, score};
+use crate::clients::collections::{Collection, Editor, Kind, NameTable, Value, score};
 use crate::clients::redis::commands::algebra::{self, Operator, open_either, with_operands};
 use crate::clients::redis::commands::collection::{Layout, Sources, count_reply, integer, is};
 use crate::clients::redis::commands::sets::cardinality_limit;
@@ -89,8 +88,13 @@ impl Options {
 
     /// The encoded result.
     fn apply(&self, sources: &[Collection<'_>], omitted: &[usize]) -> Option<Vec<u8>> {
-        let members = self.operator.members(sources).into_iter();
-        let mut scores: HashMap<&[u8], Option<f64>> = members.map(|name| (name, None)).collect();
+        let names = self.operator.members(sources);
+        let mut table = NameTable::with_capacity(names.len());
+        for (number, name) in names.iter().enumerate() {
+            table.get_or_insert(name, number, |it| names[it]);
+        }
+        // NaN until a source has given the member a score.
+        let mut totals = vec![f64::NAN; names.len()];
         let mut weighted = Vec::from_iter(sources.iter().zip(&self.weights).zip(omitted));
         if self.operator == Operator::Difference {
             weighted.truncate(1);
@@ -99,21 +103,26 @@ impl Options {
         weighted.sort_by_key(|&((source, _), omitted)| source.len() + omitted);
         for ((source, weight), _) in weighted {
             for member in source.iter() {
-                let Some(total) = scores.get_mut(member.name) else {
+                let Some(number) = table.get(member.name, |it| names[it]) else {
                     continue;
                 };
                 let score = match source.kind() {
                     Kind::SortedSet => member.score() * weight,
                     _ => *weight,
                 };
-                *total = Some(total.map_or(or_zero(score), |total| self.join(total, score)));
+                totals[number] = match totals[number] {
+                    total if total.is_nan() => or_zero(score),
+                    total => self.join(total, score),
+                };
             }
         }
-        let scored = scores.into_iter();
-        let mut scored = Vec::from_iter(scored.filter_map(|(name, total)| Some((total?, name))));
-        scored.sort_unstable_by(|one, other| score::order(*one, *other));
-        let members = scored
-            .into_iter()
+        drop(table);
+        let member = |&number: &u32| (totals[number as usize], names[number as usize]);
+        let mut order = Vec::from_iter(0..names.len() as u32);
+        order.sort_unstable_by(|one, other| score::order(member(one), member(other)));
+        let members = order
+            .iter()
+            .map(member)
             .map(|(it, name)| (name, Value::score(it)));
         Editor::build(Kind::SortedSet, members)
     }

@@ -8,7 +8,9 @@ use super::collection::{
     self, Changed, Draw, Layout, Replied, edited, is, open_key, pop_count, pop_first, push_count,
     push_each, push_score, wrong_arity,
 };
-use crate::clients::collections::{Collection, Editor, Element, Kind, Value, score};
+use crate::clients::collections::{
+    Collection, Editor, Element, Finder, Kind, Value, first_mentions, score,
+};
 use crate::clients::redis::execution::Lookup;
 use crate::clients::redis::execution::procedure::{Keys, Running};
 use crate::clients::redis::parser::Args;
@@ -112,56 +114,67 @@ pub fn zincrby(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Changed {
 }
 
 /// A pair of ZADD.
-struct Added<'a> {
-    name: &'a [u8],
-    given: f64,
-    /// For the first pair of a member: its score so far, if the command has changed it.
-    new: Option<f64>,
+struct Added {
+    /// As given. In the first pair of a member that `has_changed`, its score so far.
+    score: f64,
+    number: u32,
+    has_changed: bool,
 }
 
 fn add(lookup: &Lookup<'_>, options: AddOptions, pairs: Args<'_>, out: &mut Vec<u8>) -> Changed {
-    let mut added = Vec::with_capacity(pairs.len() / 2);
-    for place in (0..pairs.len()).step_by(2) {
-        let given = score::parse(pairs.get(place));
-        let given = given.ok_or_else(|| Error::new("value is not a valid float"))?;
-        let (name, new) = (pairs.get(place + 1), None);
-        added.push(Added { name, given, new });
+    let (len, name_of) = (pairs.len() / 2, |number: usize| pairs.get(2 * number + 1));
+    let mut added = Vec::with_capacity(len);
+    for number in 0..len {
+        let score = score::parse(pairs.get(2 * number));
+        added.push(Added {
+            score: score.ok_or_else(|| Error::new("value is not a valid float"))?,
+            number: number as u32,
+            has_changed: false,
+        });
     }
     let set = sorted_set(lookup)?;
-    let located = set.locate(added.iter().map(|pair| pair.name));
-    let (mut editor, mut count, mut last) = (Editor::new(set), 0, None);
-    for (index, located) in located.iter().enumerate() {
-        let (given, member) = (added[index].given, &mut added[located.first]);
-        let old = member.new.or(located.element.map(|stored| stored.score()));
+    let (mut editor, finder) = (Editor::new(set), Finder::new(set, len));
+    let (mut count, mut last) = (0, None);
+    for (number, first) in first_mentions(len, name_of).enumerate() {
+        let (given, member) = (added[number].score, &mut added[first]);
+        let changed = member.has_changed.then_some(member.score);
+        let stored = finder.find(name_of(number)).filter(|_| changed.is_none());
+        let old = changed.or(stored.map(|stored| stored.score()));
         last = options.next(old, given)?;
-        if last.is_none() || last == old {
+        let Some(new) = last.filter(|_| last != old) else {
             continue;
-        }
+        };
         count += usize::from(old.is_none() || options.counts_updates);
-        if let (None, Some(stored)) = (member.new, located.element) {
+        if let Some(stored) = stored {
             editor.remove(stored);
         }
-        member.new = last;
+        (member.score, member.has_changed) = (new, true);
     }
     match options.increments {
         true => push_optional_score(out, last, lookup.resp),
         false => push_count(out, count),
     }
-    let mut new = Vec::from_iter(added.iter().filter_map(|it| Some((it.new?, it.name))));
-    new.sort_unstable_by(|one, other| score::order(*one, *other));
-    insert_sorted(&mut editor, set, &new);
+    let member = |it: &Added| (it.score, name_of(it.number as usize));
+    added.retain(|it| it.has_changed);
+    added.sort_unstable_by(|one, other| score::order(member(one), member(other)));
+    insert_sorted(&mut editor, set, added.into_iter().map(|it| member(&it)));
     edited(lookup, editor)
 }
 
 /// Inserts members that are in order themselves, each at its place in `set`.
-fn insert_sorted<'a>(editor: &mut Editor<'a>, set: Collection<'a>, new: &[(f64, &'a [u8])]) {
+fn insert_sorted<'a>(
+    editor: &mut Editor<'a>,
+    set: Collection<'a>,
+    new: impl Iterator<Item = (f64, &'a [u8])>,
+) {
+    let mut new = new.peekable();
     let is_before = |old: &Element<'_>, new| score::order((old.score(), old.name), new).is_lt();
     // One binary search suits the usual single member, and one pass over the rest any number.
     let skipped = new
-        .first()
+        .peek()
         .map_or(0, |&first| set.partition_point(|old| is_before(old, first)));
     let mut rest = set.split_at(skipped).1.iter().peekable();
-    for &(score, name) in new {
+    for (score, name) in new {
         while rest.next_if(|old| is_before(old, (score, name))).is_some() {}
         let at = rest.peek().map_or(set.end(), |next| next.at);
         editor.insert(at, name, Value::score(score));
