@@ -452,6 +452,23 @@ async fn commit(group: &Arc<Group>, steps: &mut Steps<'_>) -> PartReply {
         .unwrap_or_else(|| Err(Error::new("the change was not decided")))
 }
 
+/// Commits a request whose keys are all in this slot, and returns its reply.
+///
+/// # Errors
+///
+/// The command's, or if the commit fails.
+pub async fn run(
+    number: u16,
+    request: (&'static Command, Args<'_>),
+    (database, resp): (Namespace, Resp),
+    (table, moment): (&'static Table, Moment),
+    steps: &mut Steps<'_>,
+) -> Result<Vec<u8>, Error> {
+    let common = |requests| Common::new(requests, table, moment, resp, Publisher::default());
+    let group = Arc::new(alone(number, request, database, common));
+    Ok(commit(&group, steps).await?.reply)
+}
+
 /// The job for a write of several keys, if they are in one slot.
 pub fn begin(
     (command, args): (&'static Command, Args<'_>),
