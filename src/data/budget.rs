@@ -44,6 +44,8 @@
 //! **Not counted** are the empty batches and pipelines that a core keeps for the next requests. Their pools
 //! have fixed bounds.
 
+pub mod working;
+
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -115,6 +117,7 @@ pub struct Budget {
     passing: [AtomicUsize; 2],
     progress: AtomicUsize,
     refused: AtomicUsize,
+    working: working::WorkingMemory,
 }
 
 impl Budget {
@@ -174,6 +177,11 @@ impl Budget {
     #[inline]
     pub fn taken(&self) -> usize {
         self.taken.load(Ordering::Relaxed)
+    }
+
+    /// The same with the [`working`] memory of commands.
+    pub fn in_flight(&self) -> usize {
+        self.taken() + self.working.taken()
     }
 
     /// Changes whenever a request with a reservation gets on, which [`Budget::taken`] does not show.
@@ -418,6 +426,10 @@ impl MemoryQueue {
         self.served + self.waiting.len() as u64
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
     /// Returns the ticket.
     pub fn enter(&mut self) -> u64 {
         self.waiting.push_back(None);
@@ -474,6 +486,7 @@ impl WriteBacklog {
 #[derive(Debug)]
 pub struct CoreBudget {
     queue: RefCell<MemoryQueue>,
+    working_queue: RefCell<MemoryQueue>,
     backlog: RefCell<WriteBacklog>,
     budget: Arc<Budget>,
     granted: Cell<usize>,
@@ -490,6 +503,7 @@ impl CoreBudget {
         Self {
             budget,
             queue: RefCell::default(),
+            working_queue: RefCell::default(),
             backlog: RefCell::default(),
             granted: Cell::new(0),
             held: Cell::new(0),
@@ -576,6 +590,11 @@ impl CoreBudget {
 
     pub fn queue(&self) -> RefMut<'_, MemoryQueue> {
         self.queue.borrow_mut()
+    }
+
+    /// Those that wait for [`working`] memory.
+    pub fn working_queue(&self) -> RefMut<'_, MemoryQueue> {
+        self.working_queue.borrow_mut()
     }
 
     #[inline]

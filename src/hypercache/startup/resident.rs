@@ -62,7 +62,7 @@ impl Usage {
         let connections = node.connections.load(Ordering::Relaxed) as u64;
         let sockets = connections * SOCKET_BYTES;
         Some(Self {
-            lasting: (anonymous + sockets).saturating_sub(node.buffers.taken() as u64),
+            lasting: (anonymous + sockets).saturating_sub(node.buffers.in_flight() as u64),
             items: node.item_bytes(),
             connections,
         })
@@ -125,7 +125,7 @@ impl ResidentWatcher {
         let usage = self.with_socket_data(usage, memory);
         self.publish_room(node, usage, memory);
         let current = node.memory.items.get();
-        let buffers = node.buffers.taken() as u64;
+        let buffers = node.buffers.in_flight() as u64;
         let limit = limit_under_pressure(memory, current, usage, buffers);
         node.memory.items.set(limit);
         if limit < current {

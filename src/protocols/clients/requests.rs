@@ -179,6 +179,10 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
                     input.wait_for(needed);
                     break Next::Read;
                 }
+                Handled::Not(next @ Next::Run(_)) => {
+                    input.note_wait();
+                    break next;
+                }
                 Handled::Not(next) => break next,
             }
             if pipeline.closes {

@@ -118,6 +118,11 @@ impl Input {
         self.timed = false;
     }
 
+    /// The next request is whole, and waits for a job. It takes no turn for memory after that.
+    pub fn note_wait(&mut self) {
+        (self.has_waited, self.timed) = (true, false);
+    }
+
     /// Removes bytes from the middle of the next request.
     pub fn remove(&mut self, from: usize, bytes: usize) {
         let from = self.start + from;

@@ -4,11 +4,13 @@
 //! returned, and no request that has had its turn gets on, clients hold it that neither send nor read.
 //! Then nobody waits any more until there is room again, and what does not fit is refused.
 
+use std::cell::RefMut;
 use std::future::poll_fn;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use crate::budget::{ConnectionBudget, CoreBudget};
+use crate::budget::working::WorkingGrant;
+use crate::budget::{ConnectionBudget, CoreBudget, MemoryQueue};
 use crate::runtime;
 
 const STUCK_AFTER: Duration = Duration::from_secs(2);
@@ -59,16 +61,31 @@ impl Drop for MemoryTurn<'_> {
     }
 }
 
+async fn reach_front<'a>(queue: impl Fn() -> RefMut<'a, MemoryQueue>) {
+    let ticket = queue().enter();
+    poll_fn(|context| match queue().is_first(ticket, context.waker()) {
+        true => Poll::Ready(()),
+        false => Poll::Pending,
+    })
+    .await;
+}
+
+/// Waits for the working memory of a command that waits for no other request. The future must not be dropped
+/// while the core runs.
+pub async fn wait_to_work(budget: &CoreBudget, bytes: usize) -> WorkingGrant {
+    reach_front(|| budget.working_queue()).await;
+    loop {
+        if let Some(grant) = WorkingGrant::try_take(budget.budget(), bytes, true) {
+            budget.working_queue().leave();
+            return grant;
+        }
+        runtime::sleep(CHECK_EVERY).await;
+    }
+}
+
 /// Waits for a turn, and for room for `bytes`. The future must not be dropped while the core runs.
 pub async fn wait_for_memory(budget: &CoreBudget, bytes: usize) -> MemoryTurn<'_> {
-    let ticket = budget.queue().enter();
-    poll_fn(
-        |context| match budget.queue().is_first(ticket, context.waker()) {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
-        },
-    )
-    .await;
+    reach_front(|| budget.queue()).await;
     let turn = MemoryTurn(budget);
     turn.wait_for_room(bytes).await;
     turn

@@ -5,7 +5,7 @@
 use super::Coordinator;
 use super::repeats::Repeats;
 use crate::clock::UnixMs;
-use crate::cluster::message::{Answer, Frames, Malformed, PeerOp, Refusal, begin_answers};
+use crate::cluster::message::{Answer, Frames, Malformed, PeerOp, QueryOp, Refusal, begin_answers};
 use crate::cluster::repair::exchange::scan_cost;
 use crate::cluster::repair::pull::handle_pull;
 use crate::cluster::repair::serve::{Budget, handle_compare_many, handle_fetch};
@@ -107,7 +107,10 @@ impl Coordinator {
         bodies
             .filter_map(|body| PeerOp::decode(body).ok())
             .any(|op| {
-                let (PeerOp::Get { key } | PeerOp::Read { key, value: true }) = op else {
+                let (PeerOp::Get { key }
+                | PeerOp::Read { key, value: true }
+                | PeerOp::Query(QueryOp { key, .. })) = op
+                else {
                     return false;
                 };
                 let (shard, hash) = (self.env.local.shard(), KeyHash::of(key));

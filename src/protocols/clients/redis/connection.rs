@@ -29,6 +29,7 @@ use super::time::Moment;
 use super::{Job, RedisFormat, login, pushing, table, unsupported};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
+use crate::budget::working::COUNTED_BYTES_MIN;
 use crate::clients::ClientProtocol;
 use crate::clients::connected::{Profile, ReplyUse};
 use crate::clients::requests::{Handled, KeyProtocol};
@@ -179,6 +180,16 @@ impl Connection {
         // Not `and_then`: a closure would get a stack frame of its own, and its result be copied.
         let error = match command_of(args.get(0), args.len(), length) {
             Ok(command) => {
+                if length >= COUNTED_BYTES_MIN && session.queue.is_none() {
+                    let is_first = pipeline.responses.is_empty() && !pipeline.is_waiting();
+                    if let Some(next) =
+                        session
+                            .admission
+                            .admit((command, args), is_first, budget.core())
+                    {
+                        return Handled::Not(next);
+                    }
+                }
                 let request = Request {
                     command,
                     args,
@@ -779,6 +790,7 @@ impl<S: KeyService<Format = RedisFormat, Job = Job>> KeyProtocol<S> for Connecti
     #[inline]
     fn shrink(&mut self) {
         self.parser.shrink();
+        self.session.admission.grant = None;
     }
 
     #[inline]

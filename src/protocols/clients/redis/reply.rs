@@ -93,6 +93,11 @@ impl Error {
         self
     }
 
+    /// Whether a command has changed nothing, because it exceeds the work limit or the value limit.
+    pub fn is_too_large(&self) -> bool {
+        matches!(self.refusal, Some(Refusal::WorkLimit | Refusal::ValueLimit))
+    }
+
     /// An error that a script raised. Its first word is its code, which may be any.
     pub fn of_script(line: String) -> Self {
         Self::coded("", line)

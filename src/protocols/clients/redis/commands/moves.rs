@@ -2,9 +2,10 @@
 
 use super::collection::{count_reply, is};
 use super::connection::database;
+use crate::budget::working::COUNTED_BYTES_MIN;
 use crate::clients::keyspace::keys::check;
 use crate::clients::redis::execution::Lookup;
-use crate::clients::redis::execution::procedure::{Item, Key, Keys, Running, undo};
+use crate::clients::redis::execution::procedure::{Item, Key, Keys, Running, undo, working_bytes};
 use crate::clients::redis::reply::{Error, OK};
 use crate::commands::Event;
 use crate::commands::change::Made;
@@ -30,14 +31,7 @@ pub fn rename(mut keys: Keys<'_>) -> Running<'_> {
                 _ => {}
             }
         }
-        let take = |lookup: &Lookup<'_>| {
-            let delete = lookup
-                .present
-                .map(|_| Made::default().announcing(Event::RenameFrom));
-            let copy = |present| Item::within(present, lookup.moment.work_bytes_max());
-            Ok((delete, lookup.present.map(copy).transpose()?))
-        };
-        let item = keys.change(1, take).await?.ok_or_else(no_such_key)?;
+        let item = take(&mut keys).await?.ok_or_else(no_such_key)?;
         let stored = put(&mut keys, 2.into(), &item, replaces).await;
         let restore = put(&mut keys, 1.into(), &item, false);
         match stored {
@@ -47,6 +41,31 @@ pub fn rename(mut keys: Keys<'_>) -> Running<'_> {
             Err(error) => Err(undo(error, restore).await),
         }
     })
+}
+
+/// Removes the first key's item, and returns it. A large one stays until there is memory for its copies.
+async fn take(keys: &mut Keys<'_>) -> Result<Option<Item>, Error> {
+    let mut has_memory = false;
+    loop {
+        let take = move |lookup: &Lookup<'_>| match lookup.present {
+            None => Ok((None, Ok(None))),
+            Some(large) if large.size() >= COUNTED_BYTES_MIN && !has_memory => {
+                Ok((None, Err(working_bytes(large))))
+            }
+            Some(present) => {
+                let item = Item::within(present, lookup.moment.work_bytes_max())?;
+                Ok((
+                    Some(Made::default().announcing(Event::RenameFrom)),
+                    Ok(Some(item)),
+                ))
+            }
+        };
+        match keys.change(1, take).await? {
+            Ok(item) => return Ok(item),
+            Err(bytes) => keys.reserve(bytes).await,
+        }
+        has_memory = true;
+    }
 }
 
 /// COPY

@@ -7,9 +7,13 @@ use std::sync::Arc;
 
 use super::command::Command as Row;
 use super::plan::{Plan, Work};
-use super::procedure::{Extent, Item, Items, Keys, Keyspace, Procedure, Running, Visit};
-use super::{Call, Called, Steps, job, query};
+use super::procedure::{
+    Extent, Item, Items, Keys, Keyspace, Procedure, Running, Visit, working_bytes,
+};
+use super::transaction::slot;
+use super::{Call, Called, Steps, admission, hash_tag, job, query};
 use crate::budget::ConnectionBudget;
+use crate::budget::working::{self, COUNTED_BYTES_MIN, WorkingGrant};
 use crate::clients::job::{Boxed, IfOverBudget};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
@@ -32,10 +36,16 @@ const ATTEMPTS_MAX: usize = 16;
 /// How many keys [`Keyspace::read_each`] reads before it knows how large they are.
 const FIRST_READS: usize = 8;
 
+/// The value limit of a transaction that has no working memory.
+const TRIED_VALUE_BYTES: u64 = 256 << 10;
+
 /// Runs a command on the cluster.
 pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
     let keys = call.command.concerns(call.args).count();
-    call.check_keys(keys)?;
+    let (command, table, slot) = (call.command, call.table, slot_of(call));
+    if slot.is_none() {
+        call.check_keys(keys)?;
+    }
     let (database, resp, moment) = (call.session.database, call.session.resp, call.moment());
     let (writes, event) = (call.command.writes(), call.command.event);
     let (operation, level) = match writes {
@@ -44,10 +54,28 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
         false => (Operation::BatchGet, call.read_level()),
     };
     let args = Arc::new(OwnedArgs::new(call.args));
-    let weight = call.args.held() + keys * ITEM_BYTES;
+    let copies = if slot.is_some() { 3 } else { 1 };
+    let weight = copies * call.args.held() + keys * ITEM_BYTES;
     job(operation, weight, async move |steps| {
+        if let Some(number) = slot {
+            let commit = async |moment, steps: &mut Steps<'_>| {
+                slot::run(
+                    number,
+                    (command, args.get()),
+                    (database, resp),
+                    (table, moment),
+                    steps,
+                )
+                .await
+            };
+            let reply = in_slot(commit, moment, steps).await?;
+            steps.pipeline.responses.bytes.extend_from_slice(&reply);
+            return Ok(());
+        }
         let mut cluster = OnCluster {
             memory: steps.memory(),
+            working_bytes: 0,
+            working_memory: None,
             steps,
             database,
             level,
@@ -74,7 +102,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
             // The invalidation has undone the steps so far, so the command comes after it.
             attempts += 1;
             cluster.sources.clear();
-            cluster.read_bytes = 0;
+            (cluster.read_bytes, cluster.working_bytes) = (0, 0);
         };
         let responses = &mut steps.pipeline.responses;
         // The reply to a write may hold the only copy of what it removed.
@@ -86,6 +114,38 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
     })
 }
 
+/// The slot in which a command commits as one transaction, if it does.
+fn slot_of(call: &Call<'_, '_>) -> Option<u16> {
+    (hash_tag::is_enabled() && call.command.writes()).then_some(())?;
+    hash_tag::common_slot(slot::keys_of(call.command, call.args)?.into_iter())
+}
+
+/// A transaction cannot wait once it sees its keys. So it is tried under lower limits, and if it exceeds
+/// them, again with working memory.
+async fn in_slot(
+    commit: impl AsyncFn(Moment, &mut Steps<'_>) -> Result<Vec<u8>, Error>,
+    moment: Moment,
+    steps: &mut Steps<'_>,
+) -> Result<Vec<u8>, Error> {
+    let value_bytes_max = moment.value_bytes_max.min(TRIED_VALUE_BYTES);
+    match commit(
+        Moment {
+            value_bytes_max,
+            ..moment
+        },
+        steps,
+    )
+    .await
+    {
+        Err(error) if error.is_too_large() && value_bytes_max < moment.value_bytes_max => {
+            let bytes = working::estimate(moment.work_bytes_max(), 0);
+            let _memory = admission::wait(steps, bytes).await;
+            commit(moment, steps).await
+        }
+        reply => reply,
+    }
+}
+
 /// The keys of a job.
 struct OnCluster<'a, 's> {
     steps: &'a mut Steps<'s>,
@@ -95,6 +155,9 @@ struct OnCluster<'a, 's> {
     read_bytes: usize,
     read_bytes_max: usize,
     memory: ConnectionBudget,
+    /// What it takes to work on them.
+    working_bytes: usize,
+    working_memory: Option<WorkingGrant>,
     sources: Vec<Arc<Source>>,
     /// Whether a change was refused because one of them has been invalidated.
     is_outdated: bool,
@@ -102,6 +165,21 @@ struct OnCluster<'a, 's> {
 }
 
 impl Keyspace for OnCluster<'_, '_> {
+    fn reserve(&mut self, bytes: usize) -> Boxed<'_, ()> {
+        Box::pin(async move {
+            self.working_bytes += bytes;
+            // With the turn it may take any amount.
+            if !self
+                .working_memory
+                .as_ref()
+                .is_some_and(WorkingGrant::has_turn)
+            {
+                self.working_memory = None;
+                self.working_memory = admission::wait(self.steps, self.working_bytes).await;
+            }
+        })
+    }
+
     fn run<'a>(
         &'a mut self,
         command: &'static Row,
@@ -144,6 +222,15 @@ impl Keyspace for OnCluster<'_, '_> {
             };
             let asked: Vec<_> = keys.iter().copied().map(ask).collect();
             self.steps.run(IfOverBudget::Retry).await;
+            if self.steps.pipeline.fanout.found_bytes() >= COUNTED_BYTES_MIN {
+                let needs = asked.iter().map(|&it| match self.steps.outcome(it) {
+                    Outcome::Found(found) if !found.present().is_stub() => {
+                        working_bytes(found.present())
+                    }
+                    _ => 0,
+                });
+                self.reserve(needs.sum()).await;
+            }
             let bytes_max = self.read_bytes_max;
             let too_large = || {
                 Error::new(format!(
@@ -188,6 +275,7 @@ impl Keyspace for OnCluster<'_, '_> {
             while !left.is_empty() {
                 let (next, rest) = left.split_at(at_once.min(left.len()));
                 let items = self.read(next.to_vec(), Extent::Whole).await;
+                self.working_bytes = 0;
                 if std::mem::take(&mut self.read_bytes) > self.read_bytes_max && next.len() > 1 {
                     at_once = next.len() / 2;
                     continue;

@@ -24,10 +24,7 @@ pub fn answer(call: Call<'_, '_>) -> Called {
         Run::Across(_) if call.command.writes() && call.command.has_one_key(call.args) => {
             call.read_modify_write()
         }
-        Run::Across(procedure) => {
-            let in_slot = in_one_slot(&call);
-            call.on_its_keys(in_slot.unwrap_or_else(|| across::begin(&call, procedure)))
-        }
+        Run::Across(procedure) => call.on_its_keys(across::begin(&call, procedure)),
         Run::OnEachKey(translate, Combine::Array) => multi_key::array(call, translate),
         Run::OnEachKey(translate, combine) if !call.command.has_one_key(call.args) => {
             let key_by_key = || multi_key::combined(&call, translate, combine);

@@ -181,10 +181,9 @@ impl Call<'_, '_> {
         };
         let work = Work::Command(self.command, OwnedArgs::new(self.args));
         let (reply, resp) = (Reply::Number, self.session.resp);
-        let (plan, format) = (
-            Arc::new(Plan::new(work, self.moment(), resp)),
-            RedisFormat { reply, resp },
-        );
+        let mut plan = Plan::new(work, self.moment(), resp);
+        plan.working_memory = self.session.admission.grant.take();
+        let (plan, format) = (Arc::new(plan), RedisFormat { reply, resp });
         let Self {
             command,
             cluster,

@@ -22,6 +22,7 @@
 //! | [`procedure`] | what the function of a command across keys gets |
 //! | [`delegation`] | the request for a change that an owner computes |
 //! | [`combined`] | one reply for several keys |
+//! | `admission` | the working memory of a large command |
 //! | [`acknowledged`] | how many owners have a connection's writes |
 //! | [`command`] | what a row says about a command |
 //! | [`effect`] | what the function of a command on a key returns |
@@ -32,6 +33,7 @@
 
 pub mod acknowledged;
 pub mod across;
+mod admission;
 mod answer;
 mod array;
 pub mod call;

@@ -9,6 +9,7 @@ use super::Steps;
 use super::command::{Command, Group};
 use super::delegation::{self, Delegated};
 use super::draft::Draft;
+use crate::budget::working::WorkingGrant;
 use crate::clients::redis::parser::OwnedArgs;
 use crate::clients::redis::render::RedisFormat;
 use crate::clients::redis::reply::{Error, OK, Resp};
@@ -45,6 +46,7 @@ pub struct Plan {
     reply: Shared<Vec<u8>>,
     /// Only valid while the reply is an error.
     refusal: Shared<Option<Refusal>>,
+    pub working_memory: Option<Box<WorkingGrant>>,
 }
 
 impl Decide for Plan {
@@ -181,6 +183,7 @@ impl Plan {
             resp,
             reply: Shared::default(),
             refusal: Shared::default(),
+            working_memory: None,
         }
     }
 

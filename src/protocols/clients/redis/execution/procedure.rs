@@ -5,7 +5,8 @@
 
 use super::command::Command as Row;
 use super::{Decision, Lookup};
-use crate::clients::collections::{Editor, Kind, Rope, Value};
+use crate::budget::working;
+use crate::clients::collections::{Editor, Kind, Rope, Value, len_of};
 use crate::clients::job::Boxed;
 use crate::clients::redis::parser::ArgsBuffer;
 use crate::clients::redis::parser::{Args, OwnedArgs};
@@ -75,7 +76,7 @@ pub fn excerpt<'n>(rope: &Rope, names: impl Iterator<Item = &'n [u8]>) -> Option
 #[derive(Clone, Debug)]
 pub struct Item {
     version: Version,
-    value: Arc<[u8]>,
+    value: Arc<Vec<u8>>,
     attributes: Box<[u8]>,
     expires_at: Option<UnixMs>,
     /// How many members the value lacks, if it is an [`excerpt`].
@@ -86,9 +87,11 @@ impl Item {
     pub fn of(present: Present<'_>) -> Self {
         Self {
             version: present.version,
-            value: present
-                .rope
-                .map_or_else(|| present.value.into(), |rope| rope.flatten().into()),
+            value: Arc::new(
+                present
+                    .rope
+                    .map_or_else(|| present.value.to_vec(), Rope::flatten),
+            ),
             attributes: present.attributes.bytes().into(),
             expires_at: present.expires_at,
             omitted: 0,
@@ -157,6 +160,11 @@ impl Item {
     }
 }
 
+/// The working memory for a command that copies an item.
+pub fn working_bytes(item: Present<'_>) -> usize {
+    working::estimate(item.size(), len_of(item.attributes, item.value))
+}
+
 /// The error for a stub where the elements are needed. An owner should have been asked.
 #[cold]
 pub fn elsewhere() -> Error {
@@ -170,6 +178,11 @@ pub type Visit<'a> = &'a mut dyn FnMut(&[u8], Option<Present<'_>>) -> Result<(),
 
 /// Where a [`Procedure`] finds its keys.
 pub(super) trait Keyspace {
+    /// See [`Keys::reserve`].
+    fn reserve(&mut self, _bytes: usize) -> Boxed<'_, ()> {
+        Box::pin(async {})
+    }
+
     fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>, extent: Extent<'a>) -> Boxed<'a, Items>;
 
     /// Reads strings that need not all fit at once.
@@ -212,6 +225,11 @@ pub struct Keys<'a> {
 impl<'a> Keys<'a> {
     pub fn args(&self) -> Args<'a> {
         self.args.get()
+    }
+
+    /// Waits for so much [working memory](crate::budget::working), as reads do by themselves.
+    pub async fn reserve(&mut self, bytes: usize) {
+        self.keyspace.reserve(bytes).await;
     }
 
     /// Reads the keys in these arguments, each on its own.

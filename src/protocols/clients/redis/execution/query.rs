@@ -18,6 +18,7 @@ use super::delegation::{put_args, read_args};
 use super::effect::Query;
 use super::procedure::{Item, excerpt};
 use super::{Call, Called, Effect, Lookup, Table};
+use crate::budget::working::WorkingGrant;
 use crate::bytes::{Reader, put_part};
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply, computed, over_budget};
@@ -61,7 +62,13 @@ pub fn run(call: Call<'_, '_>, query: Query) -> Called {
                 question.answer(args, outcome, responses);
             },
             request: |out: &mut Vec<u8>| encode(args, resp, question.seed, call.context, out),
-            replier: || Some(Arc::new(Waiting(question, OwnedArgs::new(args))) as _),
+            replier: || {
+                Some(Arc::new(Waiting {
+                    question,
+                    args: OwnedArgs::new(args),
+                    _working_memory: call.session.admission.grant.take(),
+                }) as _)
+            },
         },
     );
     Ok(None)
@@ -238,7 +245,11 @@ impl Question {
 
 /// A request whose key is read by another core or node.
 #[derive(Debug)]
-struct Waiting(Question, OwnedArgs);
+struct Waiting {
+    question: Question,
+    args: OwnedArgs,
+    _working_memory: Option<Box<WorkingGrant>>,
+}
 
 impl Replier for Waiting {
     fn reply(
@@ -248,6 +259,6 @@ impl Replier for Waiting {
         responses: &mut Responses,
         _: &Context<'_>,
     ) {
-        self.0.answer(self.1.get(), outcome, responses);
+        self.question.answer(self.args.get(), outcome, responses);
     }
 }

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::rc::Rc;
 
 use super::acknowledged::Acknowledged;
+use super::admission::Admission;
 use super::array::ArrayRest;
 use super::script::Recent;
 use super::transaction::{Exec, Queue, Watched};
@@ -62,6 +63,7 @@ pub struct Session {
     pub has_open_discovery: bool,
     /// Only on a cluster port.
     pub routing: Option<Routing>,
+    pub admission: Admission,
 }
 
 impl Session {

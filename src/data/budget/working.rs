@@ -1,0 +1,91 @@
+//! The *working memory* of large commands: copies of their arguments and sources, tables of names, and the
+//! frames of their writes.
+//!
+//! Commands share a fixed amount. One that finds no room there runs in the node's one *turn*, whatever it
+//! needs. So a node holds at most that amount and one command, and refuses none.
+//!
+//! It is apart from the buffers, which the requests that wait for it may have filled.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use super::Budget;
+
+/// Commands share as much as 1/N of the buffer limit.
+const SHARE: usize = 4;
+
+/// A command on fewer bytes is not counted.
+pub const COUNTED_BYTES_MIN: usize = 64 << 10;
+
+/// About the most that a command takes to work on so many bytes, which are so many arguments or elements.
+pub fn estimate(bytes: usize, parts: usize) -> usize {
+    4 * bytes + 32 * parts
+}
+
+#[derive(Debug, Default)]
+pub(super) struct WorkingMemory {
+    shared: AtomicUsize,
+    /// 0 while the turn is free.
+    in_turn: AtomicUsize,
+}
+
+impl WorkingMemory {
+    pub(super) fn taken(&self) -> usize {
+        self.shared.load(Relaxed) + self.in_turn.load(Relaxed)
+    }
+}
+
+/// One command's working memory, until it is dropped on any core.
+#[derive(Debug)]
+pub struct WorkingGrant {
+    budget: Arc<Budget>,
+    bytes: usize,
+    has_turn: bool,
+}
+
+impl WorkingGrant {
+    /// A command `may_take_turn` only if it waits for no other request, which might need the turn too.
+    pub fn try_take(budget: &Arc<Budget>, bytes: usize, may_take_turn: bool) -> Option<Self> {
+        let WorkingMemory { shared, in_turn } = &budget.working;
+        let add = |taken| Some(taken + bytes).filter(|&sum| sum <= budget.base / SHARE);
+        let has_turn = shared.fetch_update(Relaxed, Relaxed, add).is_err();
+        let take_turn = || in_turn.compare_exchange(0, bytes, Relaxed, Relaxed).is_ok();
+        (!has_turn || may_take_turn && take_turn()).then(|| Self {
+            budget: Arc::clone(budget),
+            bytes,
+            has_turn,
+        })
+    }
+
+    pub fn has_turn(&self) -> bool {
+        self.has_turn
+    }
+}
+
+impl Drop for WorkingGrant {
+    fn drop(&mut self) {
+        let WorkingMemory { shared, in_turn } = &self.budget.working;
+        let taken = if self.has_turn { in_turn } else { shared };
+        taken.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_command_at_a_time_exceeds_what_all_share() {
+        let budget = Budget::new(400);
+        let take = |bytes, may_take_turn| WorkingGrant::try_take(&budget, bytes, may_take_turn);
+        assert!(take(1_000, false).is_none());
+        let large = take(1_000, true).unwrap();
+        let modest = take(100, false).unwrap();
+        assert!(take(1, true).is_none());
+        assert_eq!(budget.in_flight(), 1_100);
+        drop(large);
+        assert!(take(1_000, true).is_some());
+        drop(modest);
+        assert_eq!(budget.in_flight(), 0);
+    }
+}

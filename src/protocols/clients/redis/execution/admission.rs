@@ -1,0 +1,70 @@
+//! Has a large command take its [working memory](working) before it copies or builds anything.
+
+use std::rc::Rc;
+
+use super::command::{Command, Run};
+use super::{Job, Steps};
+use crate::budget::CoreBudget;
+use crate::budget::working::{self, WorkingGrant};
+use crate::clients::redis::parser::Args;
+use crate::clients::update::Shared;
+use crate::server::connection::Next;
+use crate::server::memory_queue::wait_to_work;
+use crate::telemetry::latency::Operation;
+
+/// The working memory of a connection's next request.
+#[derive(Debug, Default)]
+pub struct Admission {
+    /// Whatever outlasts the request's handler takes this along.
+    pub grant: Option<Box<WorkingGrant>>,
+    /// Where the job that waits for it leaves it.
+    awaited: Option<Rc<Shared<Option<WorkingGrant>>>>,
+}
+
+impl Admission {
+    /// Returns the step to take before the request is handled again, unless it may run. It stays in its
+    /// connection's buffer meanwhile. `is_first` if all earlier replies are written.
+    #[cold]
+    pub fn admit(
+        &mut self,
+        (command, args): (&Command, Args<'_>),
+        is_first: bool,
+        budget: &CoreBudget,
+    ) -> Option<Next<Job>> {
+        match command.run {
+            Run::ReadModifyWrite(_) | Run::Query(_) => {}
+            Run::OnKey(_) if command.works_on_parts || command.also_reads(args) => {}
+            // The buffers count all that these take.
+            _ => return None,
+        }
+        let bytes = working::estimate(args.size(), args.len());
+        let awaited = self.awaited.take().and_then(|it| it.get().take());
+        let may_take_turn = is_first && budget.working_queue().is_empty();
+        self.grant = (awaited
+            .or_else(|| WorkingGrant::try_take(budget.budget(), bytes, may_take_turn)))
+        .map(Box::new);
+        match self.grant {
+            Some(_) => None,
+            None if !is_first => Some(Next::Drain),
+            None => {
+                let awaited = Rc::clone(self.awaited.insert(Rc::default()));
+                Some(Next::Run(Job::new(Operation::Put, 0, async move |steps| {
+                    steps.operation = None;
+                    let grant = wait(steps, bytes).await;
+                    *awaited.get() = grant;
+                })))
+            }
+        }
+    }
+}
+
+/// Takes the working memory of a job, which must hold none.
+pub async fn wait(steps: &mut Steps<'_>, bytes: usize) -> Option<WorkingGrant> {
+    let mut grant = WorkingGrant::try_take(steps.budget().budget(), bytes, false);
+    if grant.is_none() {
+        steps.wait_for_turn().await;
+        let memory = steps.memory();
+        (steps.wait(async { grant = Some(wait_to_work(memory.core(), bytes).await) })).await;
+    }
+    grant
+}
