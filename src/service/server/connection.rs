@@ -37,7 +37,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use super::input::{INPUT_BYTES_IDLE, Input, Read};
-use super::pipeline::{Format, Lone, PIPELINE_BYTES_KEPT};
+use super::pipeline::{Format, LaterWrite, Lone, PIPELINE_BYTES_KEPT};
 use super::pushes::Pushes;
 use super::{ApiError, Pipeline, Responses};
 use crate::budget::{ConnectionBudget, CoreBudget, RESPONSES_BYTES_MAX, SMALL_BYTES_MAX};
@@ -622,10 +622,17 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
             self.watch.allow_pause();
             pushes.set_sending(true);
         }
-        self.shared.counters.sent_bytes.add(responses.len() as u64);
+        self.shared
+            .counters
+            .sent_bytes
+            .add((responses.len() - responses.pieces_bytes) as u64);
         let written = if responses.has_shared() {
-            let segments = responses.take_segments();
-            self.stream.write_vectored_all(segments).await.0
+            let (segments, later) = responses.take_segments();
+            match self.stream.write_vectored_all(segments).await.0 {
+                // Boxed, or each idle connection would reserve memory for it.
+                Ok(()) if !later.is_empty() => Box::pin(self.send_pieces(later)).await,
+                written => written,
+            }
         } else {
             let bytes = std::mem::take(&mut responses.bytes);
             let (written, bytes) = self.stream.write_all(bytes).await;
@@ -643,6 +650,21 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
             return false;
         }
         written.is_ok()
+    }
+
+    /// The stream paces these writes, so other tasks run between the pieces.
+    async fn send_pieces(&mut self, writes: Vec<LaterWrite>) -> std::io::Result<()> {
+        for (mut pieces, behind) in writes {
+            while let (began, Some(piece)) = (runtime::BootNs::now(), pieces.next()) {
+                (self.shared.counters.protocols).add_time(pieces.command(), began.elapsed_ns());
+                self.shared.counters.sent_bytes.add(piece.len() as u64);
+                self.stream.write_all(piece).await.0?;
+            }
+            if !behind.is_empty() {
+                self.stream.write_vectored_all(behind).await.0?;
+            }
+        }
+        Ok(())
     }
 
     /// Closes our side and reads on for a while. Closing a socket with unread input makes the

@@ -131,6 +131,8 @@ pub struct Responses {
     /// In ascending order.
     shared: Vec<SharedBody>,
     shared_bytes: usize,
+    /// The part of that which [`Pieces`] hold.
+    pub(super) pieces_bytes: usize,
     /// To build a body whose length must be known before its head is written.
     pub scratch: Vec<u8>,
 }
@@ -140,8 +142,26 @@ pub struct Responses {
 struct SharedBody {
     /// Where in [`Responses::bytes`] it belongs.
     at: usize,
-    body: Arc<[u8]>,
+    body: Body,
 }
+
+#[derive(Debug)]
+enum Body {
+    Whole(Arc<[u8]>),
+    /// `None` once it has moved to other responses.
+    Pieces(Option<Box<dyn Pieces>>),
+}
+
+/// A long body that is made piece by piece, while it is written.
+pub trait Pieces: Iterator<Item = Vec<u8>> + Debug {
+    /// The memory that it keeps in use.
+    fn held(&self) -> usize;
+
+    /// The command that is charged the time of making it.
+    fn command(&self) -> CommandIndex;
+}
+
+pub(super) type LaterWrite = (Box<dyn Pieces>, Vec<Segment>);
 
 impl Default for Responses {
     fn default() -> Self {
@@ -155,6 +175,7 @@ impl Default for Responses {
             bytes: Vec::new(),
             shared: Vec::new(),
             shared_bytes: 0,
+            pieces_bytes: 0,
             scratch: Vec::new(),
         }
     }
@@ -164,7 +185,7 @@ impl Responses {
     /// Without shared bodies.
     #[inline]
     fn held(&self) -> usize {
-        self.bytes.capacity() + self.scratch.capacity()
+        self.bytes.capacity() + self.scratch.capacity() + self.pieces_bytes
     }
 
     /// Whether a response with so many bytes of its own still fits.
@@ -197,34 +218,49 @@ impl Responses {
                 self.shared_bytes += body.len();
                 self.shared.push(SharedBody {
                     at: self.bytes.len(),
-                    body: Arc::clone(body),
+                    body: Body::Whole(Arc::clone(body)),
                 });
             }
         }
     }
 
-    /// Takes everything as the parts of one vectored write.
-    pub(super) fn take_segments(&mut self) -> Vec<Segment> {
+    pub fn push_pieces(&mut self, pieces: Box<dyn Pieces>) {
+        self.shared_bytes += pieces.held();
+        self.pieces_bytes += pieces.held();
+        self.shared.push(SharedBody {
+            at: self.bytes.len(),
+            body: Body::Pieces(Some(pieces)),
+        });
+    }
+
+    /// Takes everything as the parts of one vectored write, and of one more behind each [`Pieces`].
+    pub(super) fn take_segments(&mut self) -> (Vec<Segment>, Vec<LaterWrite>) {
         let mut bytes = std::mem::take(&mut self.bytes);
-        let mut segments = Vec::with_capacity(2 * self.shared.len() + 1);
+        let (mut segments, mut later) = (Vec::with_capacity(2 * self.shared.len() + 1), Vec::new());
         // From the back, so that each split moves only what follows the last body.
         for shared in self.shared.drain(..).rev() {
             let behind = bytes.split_off(shared.at);
             if !behind.is_empty() {
                 segments.push(Segment::from(behind));
             }
-            segments.push(Segment::from(shared.body));
+            match shared.body {
+                Body::Whole(body) => segments.push(Segment::from(body)),
+                Body::Pieces(pieces) => {
+                    later.extend(pieces.map(|it| (it, segments.drain(..).rev().collect())))
+                }
+            }
         }
         segments.push(Segment::from(bytes));
         segments.reverse();
-        segments
+        later.reverse();
+        (segments, later)
     }
 
     /// Keeps buffers of at most `capacity_kept`.
     #[inline]
     pub fn clear(&mut self, capacity_kept: usize) {
         self.shared.clear();
-        self.shared_bytes = 0;
+        (self.shared_bytes, self.pieces_bytes) = (0, 0);
         (self.over_budget, self.stale) = (0, 0);
         self.is_for_lone_request = false;
         for buffer in [&mut self.bytes, &mut self.scratch] {
@@ -249,7 +285,7 @@ impl Responses {
         self.take_counts(&mut other);
         if self.is_empty() && other.bytes.len() > self.bytes.capacity() {
             (self.bytes, self.shared) = (other.bytes, other.shared);
-            self.shared_bytes = other.shared_bytes;
+            (self.shared_bytes, self.pieces_bytes) = (other.shared_bytes, other.pieces_bytes);
         } else {
             let end = other.bytes.len();
             self.append_from(&mut other, 0, end, &mut 0);
@@ -260,13 +296,18 @@ impl Responses {
         let mut start = from;
         while let Some(shared) = other
             .shared
-            .get(*next_shared)
+            .get_mut(*next_shared)
             .filter(|shared| shared.at <= to)
         {
             self.bytes.extend_from_slice(&other.bytes[start..shared.at]);
             start = shared.at;
-            let body = Arc::clone(&shared.body);
-            self.push_body(ValueView::Shared(&body));
+            match &mut shared.body {
+                Body::Whole(body) => self.push_body(ValueView::Shared(body)),
+                Body::Pieces(pieces) => pieces
+                    .take()
+                    .into_iter()
+                    .for_each(|it| self.push_pieces(it)),
+            }
             *next_shared += 1;
         }
         self.bytes.extend_from_slice(&other.bytes[start..to]);
