@@ -176,7 +176,7 @@ impl Race {
             promises_kept: self.promises_kept,
             turn_ms: self.turn_ms,
             read_change: lists::read_change,
-            answer_query: lists::answer_query,
+            answer_query: |request, key, item, _| lists::answer_query(request, key, item),
             rope_bytes_min: lists::ROPE_BYTES_MIN,
             piece_bytes: lists::PIECE_BYTES,
             ..core_config(CoreCount::ONE, CoreId::new(0), &SETTINGS)

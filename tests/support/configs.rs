@@ -26,7 +26,7 @@ pub const COORDINATOR: coordinator::Config = coordinator::Config {
     delta_bytes_min: 0,
     large_write_bytes_min: usize::MAX,
     peer_bytes_max: usize::MAX,
-    answer_query: |_, _, item| Some(item.value.to_vec()),
+    answer_query: |_, _, item, _| Some(item.value.to_vec()),
     read_change: |_| None,
     rope_bytes_min: 16 << 10,
     piece_bytes: 64 << 10,

@@ -304,7 +304,9 @@ impl Replica {
         let bytes = item.attributes.size_of(item.value.bytes());
         // A small value costs no more than a reply, and a quorum read can repair with it.
         let computed = (bytes >= env.config.delta_bytes_min)
-            .then(|| (env.config.answer_query)(op.request, op.key, Found::from(item).present()))
+            .then(|| {
+                (env.config.answer_query)(op.request, op.key, Found::from(item).present(), None)
+            })
             .flatten()
             .filter(|computed| computed.len() <= bytes.max(REPLY_BYTES_MAX));
         let (flat, before) = (

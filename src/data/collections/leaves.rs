@@ -153,6 +153,26 @@ impl Branch {
         Encoding::Loose(encoded.into())
     }
 
+    /// Leaves one leaf only the `kept` elements, and removes the `dropped` leaves.
+    fn trim(&mut self, kind: Kind, leaf: usize, kept: Range<usize>, dropped: Range<usize>) {
+        let run = parse(kind, self.encoded(leaf))
+            .split_at(kept.end)
+            .0
+            .split_at(kept.start)
+            .1;
+        if run.len() < self.leaves[leaf].len.into() {
+            self.leaves_mut()[leaf] =
+                Leaf::loose(run.shape(), &concat(run.shape(), [run].into_iter()));
+        }
+        self.leaves_mut().drain(dropped);
+        let size = self
+            .leaves
+            .iter()
+            .map(Leaf::size)
+            .fold(Position::default(), Add::add);
+        (self.len, self.bytes) = (size.index as u32, size.offset as u32);
+    }
+
     fn is_due_block(&self) -> bool {
         let (bytes, loose) = (
             (self.placed_bytes + self.loose_bytes) as usize,
@@ -403,6 +423,29 @@ impl Leaves {
     /// A leaf as a run of the rope.
     pub fn run(&self, place: Place) -> Packed<'_> {
         parse(self.kind, self.encoded(place)).placed_at(place.start)
+    }
+
+    /// The elements in a range that is not empty. They share all but the two outer leaves with these.
+    pub fn slice(&self, range: Range<usize>) -> Self {
+        let [first, last] = [range.start, range.end - 1].map(|it| self.place_of(it));
+        let mut branches = self.branches[first.branch..=last.branch].to_vec();
+        let (back, kind) = (last.branch - first.branch, self.kind);
+        let behind = last.leaf + 1..branches[back].leaves.len();
+        branches[back].trim(kind, last.leaf, 0..range.end - last.start.index, behind);
+        branches[0].trim(
+            kind,
+            first.leaf,
+            range.start - first.start.index..usize::MAX,
+            0..first.leaf,
+        );
+        Self {
+            end: branches
+                .iter()
+                .map(Branch::size)
+                .fold(Position::default(), Add::add),
+            branches: Arc::new(branches),
+            ..self.clone()
+        }
     }
 
     /// Adds elements at the end.

@@ -2,7 +2,7 @@
 //!
 //! The store holds large collections this way, and a draft any on which it runs many commands. How a
 //! rope is cut is its own affair: it flattens to the very bytes that the same commands make of the
-//! flat value. A clone is cheap, and is a snapshot. A rope never leaves its core.
+//! flat value. A clone is cheap, and is a snapshot. Only a snapshot leaves its core.
 
 use std::iter::Peekable;
 use std::ops::Range;
@@ -269,6 +269,14 @@ pub struct Span<'a> {
 }
 
 impl<'a> Span<'a> {
+    /// A rope of only these elements, of which there must be some. It is for reading them in order.
+    pub fn snapshot(&self) -> Rope {
+        Rope {
+            leaves: self.rope.leaves.slice(self.start.index..self.end.index),
+            ..self.rope.without_index()
+        }
+    }
+
     /// That of the whole rope.
     pub(super) fn shape(&self) -> Shape {
         self.rope.shape()

@@ -136,6 +136,18 @@ fn remove_numbers(base: Collection<'_>, numbers: &[u16]) -> (usize, Option<Vec<u
 
 proptest! {
     #[test]
+    fn a_snapshot_keeps_its_elements_while_the_rope_changes(start in 0..20_000_usize, len in prop_oneof![1..200_usize, 1..20_000_usize]) {
+        static FLAT: std::sync::LazyLock<Vec<u8>> = std::sync::LazyLock::new(|| numbered(0..20_000).unwrap());
+        let mut rope = Rope::of(Kind::Hash, &FLAT).unwrap();
+        let Collection::Rope(span) = rope.whole().slice(start..start + len) else { unreachable!() };
+        let snapshot = span.snapshot();
+        let (_, patch) = remove_numbers(rope.whole(), &[start as u16, (start + len / 2) as u16]);
+        rope.apply(patch::steps(&patch.unwrap()));
+        let wanted = Collection::parse(Kind::Hash, &FLAT).unwrap().slice(start..start + len);
+        prop_assert!(snapshot.whole().iter().map(|it| it.name).eq(wanted.iter().map(|it| it.name)));
+    }
+
+    #[test]
     fn names_are_removed_once_in_any_order(runs in prop::collection::vec((0..520_u16, prop_oneof![1..4_u16, 1..300_u16]), 1..8)) {
         let numbers = Vec::from_iter(runs.into_iter().flat_map(|(start, len)| start..start + len));
         let removed = BTreeSet::from_iter(numbers.iter().copied().filter(|&it| it < 500));

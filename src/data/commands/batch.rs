@@ -24,6 +24,7 @@ use super::{AnswerQuery, Found};
 use super::{Command, Consistency, KeyAction, LeaseAsk, LeaseToken, Outcome, Via};
 use crate::budget::{Budget, CopyBudget, CopyGrant, OverBudget};
 use crate::clock::Version;
+use crate::collections::Rope;
 use crate::hash::{CoreCount, CoreId, KeyHash};
 use crate::store::{CopyPermit, ValueIn, ValueView};
 use crate::trace_context::Context;
@@ -46,12 +47,15 @@ fn key_bit(hash: KeyHash) -> u64 {
 struct Arena {
     bytes: Vec<u8>,
     shared: Vec<Arc<[u8]>>,
+    /// Only in outcomes.
+    snapshots: Vec<Rope>,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Value {
     Copied(Span),
     Shared(usize),
+    Snapshot(usize),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -93,6 +97,7 @@ impl Arena {
         match value {
             Value::Copied(span) => ValueView::Bytes(self.bytes(span)),
             Value::Shared(index) => ValueView::Shared(&self.shared[index]),
+            Value::Snapshot(index) => ValueView::Rope(&self.snapshots[index]),
         }
     }
 
@@ -101,6 +106,7 @@ impl Arena {
         match value {
             Value::Copied(span) => ValueIn::Bytes(self.bytes(span)),
             Value::Shared(index) => ValueIn::Shared(Arc::clone(&self.shared[index])),
+            Value::Snapshot(_) => unreachable!("no command has a snapshot"),
         }
     }
 
@@ -108,6 +114,7 @@ impl Arena {
     fn truncate(&mut self, (bytes, shared): (usize, usize)) {
         self.bytes.truncate(bytes);
         self.shared.truncate(shared);
+        self.snapshots.clear();
     }
 
     fn lengths(&self) -> (usize, usize) {
@@ -317,7 +324,14 @@ impl Batch {
         let KeyAction::Query(request) = &command.action else {
             return self.finish(index, Outcome::Found(found));
         };
-        match answer(request.bytes(), command.key, found.present()) {
+        let mut snapshot = None;
+        match answer(
+            request.bytes(),
+            command.key,
+            found.present(),
+            Some(&mut snapshot),
+        ) {
+            _ if let Some(snapshot) = snapshot => self.finish_with_snapshot(index, found, snapshot),
             Some(reply) => {
                 let value = ValueView::Bytes(&reply);
                 self.finish(index, Outcome::Computed(Found { value, ..found }));
@@ -327,6 +341,23 @@ impl Batch {
                 let value = ValueView::Bytes(&flat);
                 self.finish(index, Outcome::Found(Found { value, ..found }));
             }
+        }
+    }
+
+    /// A snapshot counts as a copy, which it becomes if its key is overwritten.
+    fn finish_with_snapshot(&mut self, index: usize, found: Found<ValueView<'_>>, snapshot: Rope) {
+        let can_wait = self.repeatable & key_bit(self.commands[index].hash) != 0;
+        let paid = match can_wait && self.grant.is_crowded_for(snapshot.size()) {
+            true => Err(OverBudget::Node),
+            false => self.grant.ask(snapshot.size()),
+        };
+        self.finish(
+            index,
+            paid.map_or_else(Outcome::from, |()| Outcome::Computed(found)),
+        );
+        if let Some(Outcome::Computed(found)) = &mut self.commands[index].outcome {
+            found.value = Value::Snapshot(self.arena.snapshots.len());
+            self.arena.snapshots.push(snapshot);
         }
     }
 

@@ -35,6 +35,7 @@ pub use transaction::Transact;
 use std::convert::Infallible;
 
 use crate::clock::{Origin, UnixMs, Version};
+use crate::collections::Rope;
 use crate::hash::KeyHash;
 use crate::store::{Attributes, ItemView, TooLarge, ValueIn, ValueView};
 
@@ -180,7 +181,15 @@ impl Action<'_> {
 
 /// Computes the reply to the request of an [`Action::Query`] from the key and its item. `None` if
 /// it does not know the request, or if that fails: the asking node then gets the value.
-pub type AnswerQuery = fn(request: &[u8], key: &[u8], change::Present<'_>) -> Option<Vec<u8>>;
+///
+/// For a client of this node, it may leave a `snapshot` of the elements of a long reply instead. That is then
+/// the value of the [`Outcome::Computed`].
+pub type AnswerQuery = fn(
+    request: &[u8],
+    key: &[u8],
+    change::Present<'_>,
+    snapshot: Option<&mut Option<Rope>>,
+) -> Option<Vec<u8>>;
 
 /// Rebuilds a change from what [`change::Decide::delegate`] wrote on another node.
 pub type ReadChange = fn(&[u8]) -> Option<Change<ValueIn<'static>>>;

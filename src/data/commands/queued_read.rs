@@ -206,7 +206,7 @@ impl QueuedRead {
     fn body_of(&self, present: Present<'_>) -> Body {
         if let Some(query) = &self.query {
             if (present.size() >= COMPUTED_BYTES_MIN || present.is_stub())
-                && let Some(reply) = (self.answer)(query, &self.key, present)
+                && let Some(reply) = (self.answer)(query, &self.key, present, None)
             {
                 return Body::Computed(reply);
             }

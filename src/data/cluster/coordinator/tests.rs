@@ -75,7 +75,7 @@ fn coordinator_with(
         delta_bytes_min: 0,
         large_write_bytes_min: usize::MAX,
         peer_bytes_max: usize::MAX,
-        answer_query: |request, _, _| Some(request.to_vec()),
+        answer_query: |request, _, _, _| Some(request.to_vec()),
         read_change: |_| None,
         rope_bytes_min: 16 << 10,
         piece_bytes: 64 << 10,

@@ -46,8 +46,9 @@ pub use render::RedisFormat;
 pub use table::{command_names, command_syntaxes};
 
 /// Answers the queries of other nodes.
-pub const ANSWER_QUERY: crate::commands::AnswerQuery =
-    |request, key, item| execution::query::answer_peer(&table::TABLE, request, key, item);
+pub const ANSWER_QUERY: crate::commands::AnswerQuery = |request, key, item, snapshot| {
+    execution::query::answer_peer(&table::TABLE, request, key, item, snapshot)
+};
 
 /// Rebuilds the changes that other nodes delegate.
 pub const READ_CHANGE: crate::commands::ReadChange =

@@ -4,9 +4,11 @@ use std::collections::HashSet;
 use std::fmt::Display;
 use std::ops::Range;
 
+use crate::budget::RESPONSES_BYTES_MAX;
 use crate::clients::collections::{Collection, Editor, Element, Finder, Kind, patch::Head, score};
 use crate::clients::keyspace::glob::KeyFilter;
 use crate::clients::keyspace::scan::check_pattern;
+use crate::clients::redis::execution::long_reply::{LongReply, PushElement};
 use crate::clients::redis::execution::procedure::elsewhere;
 use crate::clients::redis::execution::procedure::{Item, Keys};
 use crate::clients::redis::execution::{Decision, Lookup};
@@ -26,6 +28,9 @@ const COMPARISONS_MAX: usize = 1 << 28;
 
 /// Fewer than 1/N of the elements are drawn one by one, and more in one pass.
 const SPARSE_SHARE: usize = 1024;
+/// So many elements show what share of a run of over so many bytes is names.
+const MEASURED_MAX: usize = 64;
+const MEASURED_BYTES_MIN: usize = 256 << 10;
 /// A draw holds at most so many elements at once.
 const DRAWN_MAX: usize = 1 << 18;
 /// About how many elements a step of a scan returns at least, whatever COUNT says.
@@ -241,6 +246,7 @@ pub fn push_score(out: &mut Vec<u8>, score: f64, resp: Resp) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layout {
     Names,
+    Values,
     /// Each name is followed by its value or score.
     Flat,
     /// Each name and its value or score form an array.
@@ -262,16 +268,100 @@ impl Layout {
         push_array(out, if self == Self::Flat { 2 * count } else { count });
     }
 
+    #[inline]
     pub fn push(self, out: &mut Vec<u8>, element: Element<'_>, kind: Kind, resp: Resp) {
         if self == Self::Pairs {
             push_array(out, 2);
         }
-        push_bulk(out, element.name);
+        if self != Self::Values {
+            push_bulk(out, element.name);
+        }
         match (self, kind) {
             (Self::Names, _) => {}
             (_, Kind::SortedSet) => push_score(out, element.score(), resp),
             _ => push_bulk(out, element.value),
         }
+    }
+
+    /// Ends a reply with a run of the key's elements, after the head that `begin` makes of their number.
+    #[inline]
+    pub fn reply_as(
+        self,
+        lookup: &Lookup<'_>,
+        (run, from_back): (Collection<'_>, bool),
+        out: &mut Vec<u8>,
+        begin: impl FnOnce(&mut Vec<u8>, usize),
+    ) -> Replied {
+        let (resp, bytes) = (lookup.resp, self.check_run(run, run.len())?);
+        if let Some(end) = lookup.reply_end
+            && let Some(elements) = end.snapshot(run, bytes)
+        {
+            let (left, push) = (elements.whole().len(), self.as_function());
+            begin(out, left);
+            end.long.set(Some(Box::new(LongReply {
+                elements,
+                left,
+                from_back,
+                push,
+                command: end.command,
+                resp,
+            })));
+            return Ok(());
+        }
+        begin(out, run.len());
+        for element in run.iter_from(from_back) {
+            self.push(out, element, run.kind(), resp);
+        }
+        Ok(())
+    }
+
+    /// The same for an array.
+    pub fn reply(
+        self,
+        lookup: &Lookup<'_>,
+        run: Collection<'_>,
+        from_back: bool,
+        out: &mut Vec<u8>,
+    ) -> Replied {
+        self.reply_as(lookup, (run, from_back), out, |out, len| {
+            self.begin(out, len)
+        })
+    }
+
+    fn as_function(self) -> PushElement {
+        match self {
+            Self::Names => |out, it, kind, resp| Self::Names.push(out, it, kind, resp),
+            Self::Values => |out, it, kind, resp| Self::Values.push(out, it, kind, resp),
+            Self::Flat => |out, it, kind, resp| Self::Flat.push(out, it, kind, resp),
+            Self::Pairs => |out, it, kind, resp| Self::Pairs.push(out, it, kind, resp),
+        }
+    }
+
+    /// Estimates the size of the reply with `count` elements of a run, before it is built.
+    ///
+    /// # Errors
+    ///
+    /// If no connection may hold that.
+    #[inline]
+    pub fn check_run(self, run: Collection<'_>, count: usize) -> Result<usize, Error> {
+        let (Collection::Rope(_), len @ 1..) = (run, run.len()) else {
+            return Ok(0);
+        };
+        let step = len.div_ceil(MEASURED_MAX);
+        let mut bytes = run.bytes();
+        if matches!(self, Self::Names | Self::Values)
+            && run.kind().has_values()
+            && bytes / len * count.min(len) > MEASURED_BYTES_MIN
+        {
+            let some = (0..len).step_by(step).filter_map(|index| run.get(index));
+            let names = bytes.min(step * some.map(|it| it.name.len()).sum::<usize>());
+            bytes = if self == Self::Names {
+                names
+            } else {
+                bytes - names
+            };
+        }
+        check_reply_size((bytes / len + b"$0\r\n\r\n".len()) * count.min(len))
     }
 
     /// Writes a run of elements as an array.
@@ -281,6 +371,16 @@ impl Layout {
             self.push(out, element, run.kind(), resp);
         }
     }
+}
+
+/// Passes the size of a reply on, unless no connection may hold it.
+pub fn check_reply_size(bytes: usize) -> Result<usize, Error> {
+    if bytes <= RESPONSES_BYTES_MAX {
+        return Ok(bytes);
+    }
+    Err(Error::new(format!(
+        "the reply would have about {bytes} bytes, more than {RESPONSES_BYTES_MAX}; read the key in parts, with HSCAN, SSCAN, ZSCAN or smaller ranges"
+    )).refused(Refusal::BufferLimit))
 }
 
 /// Limits a reply that can repeat elements.
@@ -389,6 +489,7 @@ impl Draw {
         };
         let size = count.unsigned_abs() as usize;
         if count >= -1 || from.is_empty() {
+            layout.check_run(from, size)?;
             layout.begin(out, size.min(from.len()));
             sample(from, size, lookup.seed, |it| {
                 layout.push(out, it, kind, resp)
@@ -530,12 +631,7 @@ pub async fn pop_first(mut keys: Keys<'_>, kind: Kind, ends: [&str; 2]) -> Resul
             let popped = collection.take(count, from_back);
             push_array(&mut reply, 2);
             push_bulk(&mut reply, lookup.args.get(argument));
-            Layout::of(kind.has_values(), Resp::V3).push_all(
-                &mut reply,
-                popped,
-                from_back,
-                lookup.resp,
-            );
+            Layout::of(kind.has_values(), Resp::V3).reply(lookup, popped, from_back, &mut reply)?;
             editor.remove_all(popped);
             let events = match kind {
                 Kind::List => [Event::Lpop, Event::Rpop],

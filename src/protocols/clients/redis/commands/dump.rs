@@ -7,7 +7,7 @@
 //! length   00nnnnnn, or 01nnnnnn nnnnnnnn, or 0x80 and a u32; these are big-endian
 //! ```
 
-use super::collection::{Replied, open_key};
+use super::collection::{Replied, check_reply_size, open_key};
 use super::hashes::{entry, with_hash};
 use crate::clients::collections::{Collection, Kind};
 use crate::clients::redis::execution::Lookup;
@@ -81,6 +81,8 @@ pub fn dump(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
         push_null(out, lookup.resp);
         return Ok(());
     };
+    // A dump may have shorter lengths than the stored value.
+    check_reply_size(present.rope.map_or(0, |rope| rope.whole().bytes()))?;
     let mut dump = Vec::with_capacity(present.size() + 16);
     match present.attributes.collection() {
         Some(number) => {
@@ -99,6 +101,7 @@ pub fn dump(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
     dump.extend(VERSION.to_le_bytes());
     let checksum = crc64(&dump);
     dump.extend(checksum.to_le_bytes());
+    out.reserve(dump.len() + 16);
     push_bulk(out, &dump);
     Ok(())
 }

@@ -104,29 +104,21 @@ pub fn hlen(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
 /// HGETALL
 pub fn hgetall(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
     with_hash(lookup, |hash| {
-        push_map(out, hash.len(), lookup.resp);
-        for field in hash.iter() {
-            push_bulk(out, field.name);
-            push_bulk(out, field.value);
-        }
-        Ok(())
+        Layout::Flat.reply_as(lookup, (hash, false), out, |out, len| {
+            push_map(out, len, lookup.resp)
+        })
     })
 }
 
 /// HKEYS
 pub fn hkeys(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
-    with_hash(lookup, |hash| {
-        Layout::Names.push_all(out, hash, false, lookup.resp);
-        Ok(())
-    })
+    with_hash(lookup, |hash| Layout::Names.reply(lookup, hash, false, out))
 }
 
 /// HVALS
 pub fn hvals(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
     with_hash(lookup, |hash| {
-        push_array(out, hash.len());
-        hash.iter().for_each(|field| push_bulk(out, field.value));
-        Ok(())
+        Layout::Values.reply(lookup, hash, false, out)
     })
 }
 

@@ -1,10 +1,10 @@
 //! Commands on lists.
 
-use super::collection::check_type;
 use super::collection::{
     Changed, Layout, Replied, at_least, edited, either, indexes, integer, is, open_key, pop_count,
     pop_first, push_count, push_optional, signed_count, wrong_arity,
 };
+use super::collection::{check_reply_size, check_type};
 use crate::clients::collections::{Collection, Editor, Element, Kind, Value};
 use crate::clients::redis::execution::procedure::{Keys, Running, undo};
 use crate::clients::redis::execution::{Decision, Lookup};
@@ -73,7 +73,7 @@ pub fn pop(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Changed {
     match count {
         None => push_optional(out, popped.get(0).map(|element| element.name), resp),
         Some(_) if list.is_empty() => push_no_array(out, resp),
-        Some(_) => Layout::Names.push_all(out, popped, is_at_back(args), resp),
+        Some(_) => Layout::Names.reply(lookup, popped, is_at_back(args), out)?,
     }
     let mut editor = Editor::new(list);
     editor.remove_all(popped);
@@ -98,8 +98,7 @@ pub fn lindex(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
 
 /// LRANGE
 pub fn lrange(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
-    Layout::Names.push_all(out, in_range(lookup)?.1, false, lookup.resp);
-    Ok(())
+    Layout::Names.reply(lookup, in_range(lookup)?.1, false, out)
 }
 
 /// LSET
@@ -187,9 +186,12 @@ pub fn lpos(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
             None => push_null(out, lookup.resp),
         },
         Some(count) => {
-            let found = Vec::from_iter(found.take(or_all(count)));
+            let found = Vec::from_iter(found.take(or_all(count)).map(|it| it as u32));
+            check_reply_size(found.len() * b":1000000\r\n".len())?;
             push_array(out, found.len());
-            found.into_iter().for_each(|index| push_count(out, index));
+            found
+                .into_iter()
+                .for_each(|index| push_integer(out, index.into()));
         }
     }
     Ok(())

@@ -5,8 +5,8 @@ use std::ops::Range;
 use super::algebra::{self, Operator, with_operands};
 use super::collection::check_type;
 use super::collection::{
-    self, Changed, Draw, Replied, Sources, at_least, count_reply, edited, is, open, open_key,
-    pop_count, push_count, push_each, push_set, sample,
+    self, Changed, Draw, Layout, Replied, Sources, at_least, count_reply, edited, is, open,
+    open_key, pop_count, push_count, push_each, push_set, sample,
 };
 use crate::clients::collections::{Collection, Editor, Finder, Kind, Value, first_mentions};
 use crate::clients::redis::execution::Lookup;
@@ -42,6 +42,7 @@ pub fn srem(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Changed {
 /// SPOP
 pub fn spop(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Changed {
     let (count, set) = (pop_count(lookup.args)?, set(lookup)?);
+    Layout::Names.check_run(set, count.unwrap_or(1))?;
     match count {
         Some(count) => push_set(out, count.min(set.len()), lookup.resp),
         None if set.is_empty() => push_null(out, lookup.resp),
@@ -76,10 +77,9 @@ pub fn smismember(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
 
 /// SMEMBERS
 pub fn smembers(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
-    let set = set(lookup)?;
-    push_set(out, set.len(), lookup.resp);
-    set.iter().for_each(|member| push_bulk(out, member.name));
-    Ok(())
+    Layout::Names.reply_as(lookup, (set(lookup)?, false), out, |out, len| {
+        push_set(out, len, lookup.resp)
+    })
 }
 
 /// SRANDMEMBER

@@ -460,6 +460,7 @@ impl<'a> Draft<'a> {
             moment: self.moment,
             resp: self.resp,
             seed: self.seed,
+            reply_end: None,
         }
     }
 

@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 
+use super::long_reply::ReplyEnd;
 use crate::clients::collections::pages::PagedString;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::render::Reply;
@@ -64,6 +65,8 @@ pub struct Lookup<'a> {
     pub resp: Resp,
     /// For commands that pick at random.
     pub seed: u64,
+    /// `None` if the reply is needed in one piece.
+    pub reply_end: Option<&'a ReplyEnd<'a>>,
 }
 
 /// The write to commit, or `None` to leave the key unchanged.

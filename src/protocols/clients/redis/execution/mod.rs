@@ -26,6 +26,7 @@
 //! | [`acknowledged`] | how many owners have a connection's writes |
 //! | [`command`] | what a row says about a command |
 //! | [`effect`] | what the function of a command on a key returns |
+//! | [`long_reply`] | a reply that is written in pieces |
 //! | [`hash_tag`] | which keys commit together |
 //! | [`mod@job`] | a request of several steps |
 //!
@@ -49,6 +50,7 @@ pub mod flush;
 pub mod hash_tag;
 mod job;
 pub mod listing;
+pub mod long_reply;
 pub mod multi_key;
 pub mod order;
 pub mod plan;

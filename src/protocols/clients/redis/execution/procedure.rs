@@ -332,6 +332,7 @@ where
             moment: self.moment,
             resp: self.resp,
             seed: self.moment.now.0,
+            reply_end: None,
         };
         let (decision, result) = match (self.decide)(&lookup) {
             Ok((decision, result)) => (decision, Ok(result)),

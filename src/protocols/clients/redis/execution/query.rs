@@ -16,10 +16,12 @@ use std::sync::Arc;
 
 use super::delegation::{put_args, read_args};
 use super::effect::Query;
+use super::long_reply::ReplyEnd;
 use super::procedure::{Item, excerpt};
 use super::{Call, Called, Effect, Lookup, Table};
 use crate::budget::working::WorkingGrant;
 use crate::bytes::{Reader, put_part};
+use crate::clients::collections::Rope;
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::render::{RedisFormat, Reply, computed, over_budget};
 use crate::clients::redis::reply::{Error, Resp};
@@ -159,6 +161,7 @@ pub fn answer_peer(
     request: &[u8],
     key: &[u8],
     item: Present<'_>,
+    snapshot: Option<&mut Option<Rope>>,
 ) -> Option<Vec<u8>> {
     let (mut reader, mut reply) = (Reader(request), Vec::new());
     let resp = match reader.u8() {
@@ -176,6 +179,7 @@ pub fn answer_peer(
     (command.works_on_parts || !item.attributes.is_string_patch()).then_some(())?;
     match command.part(args, &moment).ok()? {
         Effect::Queried(query) => {
+            let end = ReplyEnd::default();
             let lookup = Lookup {
                 args,
                 present: Some(item),
@@ -183,10 +187,14 @@ pub fn answer_peer(
                 moment,
                 resp,
                 seed,
+                reply_end: snapshot.is_some().then_some(&end),
             };
             if let Err(error) = query(&lookup, &mut reply) {
                 reply.clear();
                 error.write_with_code(&mut reply);
+            }
+            if let Some((snapshot, long)) = snapshot.zip(end.long.take()) {
+                *snapshot = Some(long.elements);
             }
         }
         Effect::Action(Action::Get, returns) => {
@@ -212,9 +220,17 @@ struct Question {
 impl Question {
     #[inline]
     fn answer(&self, args: Args<'_>, outcome: Outcome<ValueView<'_>>, responses: &mut Responses) {
+        let mut end = ReplyEnd {
+            command: responses.events.running,
+            ..ReplyEnd::default()
+        };
         let present = match outcome {
             Outcome::Found(found) => Some(found.present()),
             Outcome::Missing => None,
+            Outcome::Computed(found) if found.value.rope().is_some() => {
+                end.selected = found.value.rope();
+                Some(found.present())
+            }
             Outcome::Computed(found) => return computed(responses, found.value.bytes()),
             Outcome::OverBudget => return over_budget(responses),
             failed => {
@@ -229,11 +245,15 @@ impl Question {
             moment: self.moment,
             resp: self.resp,
             seed: self.seed,
+            reply_end: Some(&end),
         };
         let start = responses.bytes.len();
         let result = (self.query)(&lookup, &mut responses.bytes);
-        if result.is_ok() && responses.has_room_for(0) {
-            return;
+        let long = end.long.take();
+        if result.is_ok()
+            && responses.has_room_for(long.as_ref().map_or(0, |it| it.elements.size()))
+        {
+            return long.into_iter().for_each(|it| responses.push_pieces(it));
         }
         responses.bytes.truncate(start);
         match result {

@@ -193,7 +193,7 @@ pub fn pop(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Changed {
     let from_back = is(lookup.args.get(0), "ZPOPMAX");
     let popped = set.take(count.unwrap_or(1), from_back);
     let layout = count.map_or(Layout::Flat, |_| Layout::of(true, lookup.resp));
-    layout.push_all(out, popped, from_back, lookup.resp);
+    layout.reply(lookup, popped, from_back, out)?;
     let mut editor = Editor::new(set);
     editor.remove_all(popped);
     edited(lookup, editor)

@@ -192,8 +192,7 @@ pub fn range(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
     let selection = Selection::parse(lookup.args.get(0), lookup.args.without(2))?;
     let members = selection.select(sorted_set(lookup)?);
     let layout = Layout::of(selection.with_scores, lookup.resp);
-    layout.push_all(out, members, selection.is_reversed, lookup.resp);
-    Ok(())
+    layout.reply(lookup, members, selection.is_reversed, out)
 }
 
 /// ZRANGESTORE
