@@ -12,6 +12,7 @@ mod moves;
 mod namespaces;
 mod owners;
 mod resize;
+mod room;
 mod ropes;
 mod shard;
 mod sweeps;

@@ -489,7 +489,7 @@ impl Batch {
 
     /// The size of the large values that it carries by reference, from number `first` on.
     #[inline]
-    pub(super) fn shared_bytes(&self, first: usize) -> usize {
+    pub fn shared_bytes(&self, first: usize) -> usize {
         self.arena.shared[first..].iter().map(|it| it.len()).sum()
     }
 

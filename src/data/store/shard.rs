@@ -86,6 +86,7 @@ pub use prefetch::PREFETCHED_MAX;
 pub(super) use prefetch::look_at;
 pub use quotas::QUOTAS_MAX;
 pub use ropes::ROPE_BYTES_MIN;
+use std::collections::VecDeque;
 use std::fmt;
 use std::mem::size_of;
 use std::sync::Arc;
@@ -197,6 +198,8 @@ pub struct Shard {
     hits: Option<Vec<KeyHash>>,
     /// The values and tombstones that made room, which they have yet to hear of too.
     victims: Vec<(KeyHash, Version, Origin)>,
+    /// The victims of co-owners that have yet to go here.
+    followed: VecDeque<(KeyHash, (Version, Origin))>,
     /// What [`Shard::presume_used`] has spent of its share.
     presumed_bytes: usize,
     kept: Kept,
@@ -270,6 +273,7 @@ impl Shard {
             floors,
             hits: None,
             victims: Vec::new(),
+            followed: VecDeque::new(),
             presumed_bytes: 0,
             kept: Kept::new(items_max, bytes_max),
             wheel: Wheel::new(),

@@ -36,6 +36,29 @@ impl Coordinator {
         None
     }
 
+    /// The [room](crate::store::Shard::room_for) that a batch's plain writes need. 0 if it has a change, which
+    /// later requests of its connection may be following.
+    pub fn room_for_batch(&self, batch: &Batch) -> usize {
+        let room = |command: Command<'_>| match &command.action {
+            Action::Put { value, .. } => {
+                Some(self.room_for(command.hash, command.key, value.bytes().len()))
+            }
+            Action::Change(..) => None,
+            _ => Some(0),
+        };
+        (0..batch.len())
+            .map(|index| room(batch.command(index)))
+            .sum::<Option<_>>()
+            .unwrap_or(0)
+    }
+
+    pub(super) fn room_for(&self, hash: KeyHash, key: &[u8], bytes: usize) -> usize {
+        match self.env.is_here(hash.partition()) && self.env.view.owns(hash.partition()) {
+            true => self.env.local.shard().room_for(hash, key, bytes),
+            false => 0,
+        }
+    }
+
     /// Starts the commands of a batch that have waited for earlier ones on their keys.
     pub(super) fn start_deferred(&mut self, slot: usize, now: UnixMs) {
         let Some(mut held) = self.env.operations.batches[slot].take() else {

@@ -45,6 +45,14 @@ impl<'a> Chunk<'a> {
     }
 }
 
+fn operations(frame: &[u8]) -> impl Iterator<Item = PeerOp<'_>> {
+    let bodies = Frames::new(frame)
+        .into_iter()
+        .flatten()
+        .map_while(Result::ok);
+    bodies.filter_map(|body| PeerOp::decode(body).ok())
+}
+
 impl Coordinator {
     /// Executes a frame of operations for this core and appends the response to `reply`.
     ///
@@ -98,28 +106,34 @@ impl Coordinator {
         Ok(())
     }
 
+    /// The [room](crate::store::Shard::room_for) that a frame's plain writes of at least `bytes_min` need.
+    pub fn room_for_frame(&self, frame: &[u8], bytes_min: usize) -> usize {
+        let room = |op| {
+            let PeerOp::Write(write) = op else {
+                return None;
+            };
+            let bytes = Some(write.value?.len()).filter(|&it| it >= bytes_min)?;
+            Some(self.room_for(KeyHash::of(write.key), write.key, bytes))
+        };
+        operations(frame).filter_map(room).sum()
+    }
+
     /// Whether the answer to a frame would have a value of at least `bytes`.
     pub fn reads_large_value(&self, frame: &[u8], bytes: usize, now: UnixMs) -> bool {
-        let bodies = Frames::new(frame)
-            .into_iter()
-            .flatten()
-            .map_while(Result::ok);
-        bodies
-            .filter_map(|body| PeerOp::decode(body).ok())
-            .any(|op| {
-                let (PeerOp::Get { key }
-                | PeerOp::Read { key, value: true }
-                | PeerOp::Query(QueryOp { key, .. })) = op
-                else {
-                    return false;
-                };
-                let (shard, hash) = (self.env.local.shard(), KeyHash::of(key));
-                let is_here = hash.partition().core(self.env.config.cores) == self.env.config.core;
-                let item = is_here.then(|| shard.peek(hash, key, now)).flatten();
-                item.is_some_and(|item| {
-                    item.value.rope().is_some() || item.value.bytes().len() >= bytes
-                })
+        operations(frame).any(|op| {
+            let (PeerOp::Get { key }
+            | PeerOp::Read { key, value: true }
+            | PeerOp::Query(QueryOp { key, .. })) = op
+            else {
+                return false;
+            };
+            let (shard, hash) = (self.env.local.shard(), KeyHash::of(key));
+            let is_here = hash.partition().core(self.env.config.cores) == self.env.config.core;
+            let item = is_here.then(|| shard.peek(hash, key, now)).flatten();
+            item.is_some_and(|item| {
+                item.value.rope().is_some() || item.value.bytes().len() >= bytes
             })
+        })
     }
 
     fn admits(&self, budget: &Budget, op: &PeerOp<'_>, reply: &[u8]) -> bool {

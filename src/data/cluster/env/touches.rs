@@ -18,6 +18,9 @@ use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::store::PREFETCHED_MAX;
 
+/// One large value evicts thousands of small ones. A frame waits for only so many of them.
+const FOLLOWED_AT_ONCE: usize = 128;
+
 /// The hits and victims that one peer has not been told of: those of two ticks at most.
 #[derive(Debug, Default)]
 pub struct Touches {
@@ -151,15 +154,13 @@ impl Env {
 
     /// Gives up what a co-owner has evicted.
     pub fn handle_evicted(&mut self, entries: Entries<'_>) {
-        for Entry {
-            hash,
-            version,
-            origin,
-        } in entries.iter()
-        {
-            self.local
-                .shard_mut()
-                .follow_eviction(hash, (version, origin));
+        let shard = self.local.shard_mut();
+        for (number, entry) in entries.iter().enumerate() {
+            let stamp = (entry.version, entry.origin);
+            match number < FOLLOWED_AT_ONCE {
+                true => shard.follow_eviction(entry.hash, stamp),
+                false => shard.follow_eviction_later(entry.hash, stamp),
+            }
         }
     }
 

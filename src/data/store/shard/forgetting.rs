@@ -26,6 +26,9 @@ use crate::mutation::{Mutation, planted};
 /// Overdue tombstones of partitions that are being copied may use 1/N of a shard.
 const OVERDUE_SHARE: usize = 8;
 
+/// So many victims of co-owners wait at most.
+const FOLLOWED_MAX: usize = 1 << 15;
+
 /// The eviction state of an overdue tombstone. Other tombstones have state 0.
 const OVERDUE: u8 = 1;
 
@@ -170,16 +173,45 @@ impl Shard {
 
     /// Gives up the write for which a co-owner had no room, as if this shard had none. Anti-entropy would
     /// do the same, but has to scan a partition to find it.
-    pub fn follow_eviction(&mut self, hash: KeyHash, (version, origin): (Version, Origin)) {
+    pub fn follow_eviction(&mut self, hash: KeyHash, stamp: (Version, Origin)) {
+        if self.drop_victim(hash, stamp, ItemId::default()) {
+            self.make_room(self.items_max, &mut ItemId::default());
+            self.tidy(1);
+        }
+    }
+
+    /// The same, in a later [step](Shard::follow_step), but before this shard chooses a victim of its own.
+    pub fn follow_eviction_later(&mut self, hash: KeyHash, stamp: (Version, Origin)) {
+        if self.followed.len() == FOLLOWED_MAX {
+            self.follow_step();
+        }
+        self.followed.push_back((hash, stamp));
+    }
+
+    /// Follows one such eviction. Returns false if none waits.
+    pub fn follow_step(&mut self) -> bool {
+        let next = self.followed.pop_front();
+        next.inspect(|&(hash, stamp)| self.follow_eviction(hash, stamp))
+            .is_some()
+    }
+
+    /// Returns whether the shard had that write, other than as its `unlisted` item.
+    pub(super) fn drop_victim(
+        &mut self,
+        hash: KeyHash,
+        (version, origin): (Version, Origin),
+        unlisted: ItemId,
+    ) -> bool {
         let is_meant = |&id: &ItemId| {
             let item = self.slab.item(id);
             let is_claim = origin == Origin::DOUBT || item.is_kept() && !item.is_tombstone();
             (item.version(), item.origin()) == (version, origin)
                 && !is_claim
+                && id != unlisted
                 && !Overdue::contains(&self.slab, id)
         };
         let Some(id) = self.partitions.with_hash(&self.slab, hash).find(is_meant) else {
-            return;
+            return false;
         };
         // A peer names only a part of the hash.
         let hash = self.slab[id].hash();
@@ -190,8 +222,7 @@ impl Shard {
             true => self.retire(hash, id),
             false => self.retire_as(hash, id, Origin::DENIAL),
         }
-        self.make_room(self.items_max, &mut ItemId::default());
-        self.tidy(1);
+        true
     }
 
     /// A partition's digest without its overdue tombstones, which owners forget at different moments.
@@ -371,7 +402,7 @@ impl Shard {
                     }
                 }
                 Step::Moved => {}
-                Step::Idle if self.check_overdue() => {}
+                Step::Idle if self.follow_step() || self.check_overdue() => {}
                 Step::Idle => return false,
             }
         }
@@ -380,7 +411,7 @@ impl Shard {
 
     /// Whether [`Shard::reap`] would have something to do at `now`.
     pub fn has_expired(&self, now: UnixMs) -> bool {
-        self.wheel.has_work(now) || self.overdue.has_unchecked()
+        self.wheel.has_work(now) || self.overdue.has_unchecked() || !self.followed.is_empty()
     }
 
     /// Removes an expired item that has already left the wheel.

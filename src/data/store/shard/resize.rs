@@ -28,7 +28,7 @@ impl Shard {
     }
 
     /// Frees a page or an item, in the order in which a write makes room.
-    fn free_some(&mut self) -> bool {
+    pub(super) fn free_some(&mut self) -> bool {
         if self.slab.pool.give_back_spare() {
             return true;
         }

@@ -1,5 +1,6 @@
 //! Makes room within a shard's limits: eviction, the purging of tombstones, and compaction.
 
+use super::super::allocator::large_charge;
 use super::super::eviction::{Policy, Shortage};
 use super::super::groups::GroupId;
 use super::super::item::ItemId;
@@ -7,6 +8,12 @@ use super::super::pool::Size;
 use super::{Overdue, Shard};
 use crate::clock::UnixMs;
 use crate::hash::KeyHash;
+
+/// A write looks for so many victims of co-owners. Most may have gone already.
+const FOLLOWS_MAX: usize = 32;
+
+/// So many evictions take about a millisecond.
+const EVICTIONS_AT_ONCE: usize = 512;
 
 impl Shard {
     /// Evicts up to `count` values, never kept ones. Returns the number evicted.
@@ -17,6 +24,34 @@ impl Shard {
         self.make_room(self.items_max, &mut ItemId::default());
         self.tidy(evicted);
         evicted
+    }
+
+    /// The room that a value of `bytes` needs beyond that of its key's item. 0 if a quota provides it, or if it
+    /// cannot be stored.
+    pub fn room_for(&self, hash: KeyHash, key: &[u8], bytes: usize) -> usize {
+        if self.groups[self.group_of_key(key)].quota.is_some()
+            || bytes > self.charge_max.min(self.value_bytes_max)
+        {
+            return 0;
+        }
+        let old = self.partitions.find(&self.slab, hash, key);
+        large_charge(bytes)
+            .unwrap_or(bytes)
+            .saturating_sub(old.map_or(0, |(_, item)| item.charge()))
+    }
+
+    /// Whether so much room takes more evictions than one call should make.
+    pub fn lacks_room(&self, bytes: usize) -> bool {
+        let lacked = (self.bytes() + bytes.min(self.charge_max)).saturating_sub(self.bytes_max);
+        lacked > self.bytes() / self.len.max(1) * EVICTIONS_AT_ONCE
+    }
+
+    /// Frees a page or an item ahead of writes that [lack room](Shard::lacks_room). Returns whether it did.
+    pub fn room_step(&mut self, bytes: usize) -> bool {
+        let has_freed = self.bytes() + bytes.min(self.charge_max) > self.bytes_max
+            && (self.follow_step() || self.free_some());
+        self.make_room(self.items_max, &mut ItemId::default());
+        has_freed
     }
 
     /// Makes room for an unlisted item, then links it into its list and the wheel.
@@ -65,9 +100,14 @@ impl Shard {
 
     /// Evicts until at most `len_max` values are listed and the byte bound holds.
     pub(super) fn make_room(&mut self, len_max: usize, unlisted: &mut ItemId) {
+        let mut follows = 0..FOLLOWS_MAX;
         while self.is_over(len_max) {
             // If only bytes are over the limit, try compaction before eviction.
             if self.len <= len_max && (self.shrink(unlisted) || self.purge_overdue(false)) {
+                continue;
+            }
+            if let Some((hash, stamp)) = follows.next().and_then(|_| self.followed.pop_front()) {
+                self.drop_victim(hash, stamp, *unlisted);
                 continue;
             }
             let shortage = match self.len > len_max {

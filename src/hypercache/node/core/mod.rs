@@ -216,6 +216,15 @@ impl Core {
         now: UnixMs,
     ) -> Option<BootNs> {
         match task {
+            Task::Batch(batch) if let Some(bytes) = self.env.room_for_batch(&batch) => {
+                let core = Rc::clone(self);
+                runtime::spawn(async move {
+                    core.env.make_room(bytes).await;
+                    let (began, now) = core.env.meter.now();
+                    core.run_batch_for(batch, reply_to, began, now);
+                    core.env.after_cluster();
+                });
+            }
             Task::Batch(batch) => {
                 return self.run_batch_for(batch, reply_to, began.unwrap_or_else(BootNs::now), now);
             }

@@ -54,7 +54,7 @@ impl Core {
         self.env
             .in_slices(Work::Clear, REMOVE_MAX, |cluster| {
                 let shard = cluster.local_mut().shard_mut();
-                shard.clear_step(REMOVE_STEPS, now)
+                shard.follow_step() || shard.clear_step(REMOVE_STEPS, now)
             })
             .await;
     }

@@ -3,6 +3,7 @@
 pub mod idle;
 mod memory_limit;
 mod output;
+mod room;
 mod slices;
 
 use std::cell::{Cell, RefCell};

@@ -139,6 +139,10 @@ impl OtherCores {
             self.env.counters.batches_sent.add(1);
             return None;
         }
+        if let Some(bytes) = self.env.room_for_batch(&batch) {
+            // Boxed, or each idle connection would reserve memory for it.
+            Box::pin(self.env.make_room(bytes)).await;
+        }
         let reply_to = state.reply_to(self.env.id, target);
         let (began, now) = self.env.meter.now();
         let finished = self.env.cluster.borrow_mut().run(batch, reply_to, now);

@@ -240,7 +240,7 @@ impl PeerService {
         if cores != env.cores && !is_empty {
             return Ok(Some((PeerJob::Split(body.into_owned()), serving)));
         }
-        if sent_by != env.id && !is_empty || self.needs_turn(&body) {
+        if sent_by != env.id && !is_empty || self.must_wait(&body) {
             let frame = PeerFrame::new(sent_by, body.into_owned());
             return Ok(Some((PeerJob::Frame(frame), serving)));
         }
@@ -291,6 +291,11 @@ impl PeerService {
         served.ok()
     }
 
+    #[inline]
+    fn must_wait(&self, frame: &[u8]) -> bool {
+        self.needs_turn(frame) || self.env.room_for_frame(frame).is_some()
+    }
+
     /// Whether a frame has to wait for the memory of its answer.
     fn needs_turn(&self, frame: &[u8]) -> bool {
         let env = &self.env;
@@ -308,6 +313,9 @@ impl PeerService {
         let mut served = Vec::new();
         for mut frame in frames {
             if frame.core == self.env.id {
+                if let Some(bytes) = self.env.room_for_frame(&frame.bytes) {
+                    self.env.make_room(bytes).await;
+                }
                 frame.execute(&mut self.env.cluster.borrow_mut(), self.env.now());
                 self.env.after_cluster();
                 served.push(frame);
@@ -532,7 +540,7 @@ impl HttpService for PeerService {
         let (head_len, body_len) = head::lengths(expected, received)?;
         let frame = received.get(head_len..head_len + body_len)?;
         env.note_activity();
-        if env.access.check_certificates(&state.session).is_some() || self.needs_turn(frame) {
+        if env.access.check_certificates(&state.session).is_some() || self.must_wait(frame) {
             return None;
         }
         env.counters
