@@ -84,6 +84,15 @@ const RECOVERED_BYTES_PER_MS: u64 = 4 << 10;
 /// Old promises checked for removal per new promise.
 const MAKE_ROOM_STEPS: usize = 8;
 
+/// Promises are in so many tables, because growing a single one would hold the core for milliseconds.
+const TABLES: usize = 32;
+
+/// By bits that a table itself does not use.
+#[inline]
+fn table_of(hash: KeyHash) -> usize {
+    (hash.for_table() >> 40) as usize % TABLES
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Promise {
     hash: KeyHash,
@@ -197,7 +206,7 @@ impl Promise {
 /// The promises of one core.
 #[derive(Debug, Default)]
 pub struct Promises {
-    table: HashTable<Promise>,
+    tables: [HashTable<Promise>; TABLES],
     /// Keys in the order they are checked for removal, with the time each was queued.
     order: VecDeque<(KeyHash, UnixMs)>,
     /// The greatest forgotten ballot.
@@ -208,13 +217,13 @@ pub struct Promises {
 impl Promises {
     /// The number of promises.
     pub fn len(&self) -> usize {
-        self.table.len()
+        self.order.len()
     }
 
     /// Whether there are no promises.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.table.is_empty()
+        self.order.is_empty()
     }
 
     #[inline]
@@ -222,8 +231,7 @@ impl Promises {
         if self.is_empty() {
             return None;
         }
-        self.table
-            .find(hash.for_table(), |promise| promise.hash == hash)
+        self.tables[table_of(hash)].find(hash.for_table(), |promise| promise.hash == hash)
     }
 
     /// Loads the promises of these keys into the CPU cache.
@@ -289,10 +297,9 @@ impl Promises {
     ) -> bool {
         let in_transaction = op.in_transaction;
         let may_adopt = in_transaction && op.reserves;
-        let is_full = self.table.len() >= PROMISES_MAX;
+        let is_full = self.len() >= PROMISES_MAX;
         let same = |promise: &Promise| promise.hash == hash;
-        match self
-            .table
+        match self.tables[table_of(hash)]
             .entry(hash.for_table(), same, |promise| promise.hash.for_table())
         {
             Entry::Occupied(mut known) => {
@@ -325,14 +332,19 @@ impl Promises {
                 self.order.push_back((hash, now));
             }
         }
-        debug_assert_eq!(self.order.len(), self.table.len(), "each is queued once");
+        debug_assert_eq!(
+            self.order.len(),
+            self.tables.iter().map(HashTable::len).sum::<usize>(),
+            "each is queued once"
+        );
         true
     }
 
     /// Renews a guard for one more inquiry. Returns false unless it is raised.
     fn share_guard(&mut self, hash: KeyHash, guard: Stamp, since: UnixMs) -> bool {
         let is_raised = |it: &Promise| it.hash == hash && it.ballot == guard && !it.is_withdrawn;
-        let Some(promise) = self.table.find_mut(hash.for_table(), is_raised) else {
+        let Some(promise) = self.tables[table_of(hash)].find_mut(hash.for_table(), is_raised)
+        else {
             return false;
         };
         (promise.sharers, promise.since) = (promise.sharers.saturating_add(1), since);
@@ -342,7 +354,7 @@ impl Promises {
     /// Records that nothing will be written under `ballot`.
     pub(super) fn withdraw(&mut self, hash: KeyHash, ballot: Stamp) {
         let same = |promise: &Promise| promise.hash == hash && promise.ballot == ballot;
-        if let Some(promise) = self.table.find_mut(hash.for_table(), same) {
+        if let Some(promise) = self.tables[table_of(hash)].find_mut(hash.for_table(), same) {
             if promise.sharers > 0 && !planted(Mutation::LowerSharedGuard) {
                 promise.sharers -= 1;
                 return;
@@ -361,7 +373,7 @@ impl Promises {
     /// Records that the write of `ballot` is a patch. A transaction commits those only on a proven base.
     fn note_patch(&mut self, hash: KeyHash, ballot: Stamp) {
         let same = |promise: &Promise| promise.hash == hash && promise.ballot == ballot;
-        if let Some(promise) = self.table.find_mut(hash.for_table(), same) {
+        if let Some(promise) = self.tables[table_of(hash)].find_mut(hash.for_table(), same) {
             promise.may_adopt = false;
         }
     }
@@ -370,7 +382,7 @@ impl Promises {
     fn note_accepted(&mut self, hash: KeyHash, write: Stamp, made_from: Stamp, votes: bool) {
         self.votes.add(hash, write, acceptance(made_from, votes));
         let same = |promise: &Promise| promise.hash == hash;
-        if let Some(promise) = self.table.find_mut(hash.for_table(), same) {
+        if let Some(promise) = self.tables[table_of(hash)].find_mut(hash.for_table(), same) {
             debug_assert_eq!(promise.ballot, write, "only the last promise is accepted");
             promise.accepted = Some((write, made_from));
         }
@@ -390,8 +402,7 @@ impl Promises {
                 return;
             };
             self.order.pop_front();
-            let Ok(found) = self
-                .table
+            let Ok(found) = self.tables[table_of(hash)]
                 .find_entry(hash.for_table(), |promise| promise.hash == hash)
             else {
                 continue;

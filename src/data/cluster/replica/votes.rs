@@ -14,6 +14,8 @@ use crate::mutation::{Mutation, planted};
 
 /// The most votes that a core remembers: 4 MiB.
 const VOTES_MAX: usize = 65_536;
+/// The ring then takes its full size. Doubling it would copy megabytes in one turn.
+const COPIED_MAX: usize = 2048;
 const BUCKETS: usize = 1024;
 
 #[derive(Debug)]
@@ -56,6 +58,8 @@ impl VoteLog {
         }
         if self.ring.len() == VOTES_MAX {
             self.drop_oldest(1);
+        } else if self.ring.len() == COPIED_MAX {
+            self.ring.reserve_exact(VOTES_MAX - COPIED_MAX);
         }
         let newest = self.ring.back().map_or(self.forgotten, |last| last.newest);
         self.ring.push_back(LoggedVote {
