@@ -25,6 +25,9 @@ use crate::store::ValueIn;
 /// The most keys that one step writes. More would only queue up, and use up their time to wait.
 const STEP_KEYS_MAX: usize = 2048;
 
+/// And so many for each core, which handles its part of a step in one turn.
+const CORE_KEYS_MAX: usize = 512;
+
 /// A step ends once its keys and values have this size.
 const STEP_BYTES: usize = 4 << 20;
 
@@ -92,6 +95,7 @@ pub fn combined(call: &Call<'_, '_>, translate: Translate, combine: Combine) -> 
     call.budget.admit(call.args.held())?;
     let request = OwnedArgs::new(call.args);
     let step_keys = count.min(call.context.settings.batch_limit.min(STEP_KEYS_MAX));
+    let step_keys = step_keys.min(CORE_KEYS_MAX * call.cluster.config().cores.get());
     // The request, and the copies and overhead of one step.
     let weight = request.held() + request.held().min(2 * STEP_BYTES) + step_keys * ITEM_BYTES;
     job(kind.operation(), weight, async move |steps| {
