@@ -7,7 +7,7 @@ use super::scripts::eval;
 use super::scripts_that_clean_up::PATIENT;
 use crate::support::cluster::{Cluster, until};
 use crate::support::files::Folder;
-use crate::support::node::Node;
+use crate::support::node::{Node, key_on};
 
 /// Requests wait for every node, even on a busy machine.
 pub const WAITS: (&str, &str) = ("HYPERCACHE_PEER_TIMEOUT", "1m");
@@ -156,16 +156,67 @@ fn a_collection_above_the_value_limit_needs_its_setting() {
 }
 
 #[test]
-fn a_move_beyond_the_work_limit_leaves_its_source() {
-    let node = Node::start(&[LISTENS, SMALL_VALUES, LARGE_COLLECTIONS]);
-    let mut client = Client::of(&node);
-    (0..3).for_each(|_| fill(&mut client, "RPUSH", "list"));
+fn a_collection_beyond_the_work_limit_is_renamed_and_copied() {
+    let slots = ("HYPERCACHE_PLACEMENT", "slots");
+    let cluster = Cluster::start(4, &[LISTENS, SMALL_VALUES, LARGE_COLLECTIONS, slots]);
+    (0..3).for_each(|_| fill(&mut Client::of(cluster.node(0)), "RPUSH", "list"));
+    for node in 0..4 {
+        let mut client = Client::of(cluster.node(node));
+        let requests = [
+            "RENAME list {list}next",
+            "RENAME {list}next other",
+            "COPY other list",
+            "LLEN list",
+            "EXISTS {list}next",
+        ];
+        assert_eq!(
+            requests.map(|it| client.ask(it)),
+            ["OK", "OK", "1", "30000", "0"]
+        );
+    }
+}
+
+#[test]
+fn a_move_beyond_its_nodes_limit_leaves_its_source() {
+    let mut cluster = Cluster::prepare(2, &[LISTENS, SMALL_VALUES]);
+    cluster.launch_with(0, &[LARGE_COLLECTIONS]);
+    cluster.launch(1);
+    cluster.settle();
+    (0..3).for_each(|_| fill(&mut Client::of(cluster.node(0)), "RPUSH", "list"));
+    let mut client = Client::of(cluster.node(1));
     assert!(
         client
             .ask("RENAME list other")
             .contains("nothing was changed")
     );
     assert_eq!(client.ask("LLEN list"), "30000");
+}
+
+#[test]
+fn scans_keep_their_pages_where_collections_may_be_far_larger_than_values() {
+    for (collections, is_whole) in [("64MiB", true), ("128MiB", false)] {
+        let node = Node::start(&[
+            LISTENS,
+            ("HYPERCACHE_VALUE_LIMIT", "8MiB"),
+            ("HYPERCACHE_COLLECTION_LIMIT", collections),
+        ]);
+        let fields = (0..500).flat_map(|it| [it.to_string(), "v".repeat(10_000)]);
+        assert_eq!(
+            Client::of(&node).ask_words(["HSET".into(), "hash".into()].into_iter().chain(fields)),
+            "500"
+        );
+        let mut client = Client::of(&node);
+        for key in [key_on(0, "hash"), key_on(1, "hash")] {
+            assert_eq!(client.ask(&format!("COPY hash {key}")), "1");
+            assert_eq!(
+                client
+                    .ask(&format!("HSCAN {key} 0 NOVALUES"))
+                    .starts_with("[0 "),
+                is_whole,
+                "{collections}, {key}"
+            );
+        }
+    }
 }
 
 #[test]

@@ -6,6 +6,14 @@ use crate::clock::UnixMs;
 use crate::server::{Calendar, Context};
 use crate::settings::{ScriptCpuLimit, Scripts};
 
+/// An item travels in one frame, and nodes take this much whatever their own limits are.
+const MOVED_BYTES_MAX: u64 = 64 << 20;
+
+/// See [`Moment::has_huge_collections`].
+const PAGE_BYTES_MAX: u64 = 4 << 20;
+const HUGE_BYTES_MIN: u64 = 128 << 20;
+const HUGE_RATIO: u64 = 8;
+
 /// A snapshot of the time and limits that apply to a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
@@ -70,6 +78,25 @@ impl Moment {
     /// How many bytes one request may copy, replies included. That work blocks its core.
     pub fn work_bytes_max(&self) -> usize {
         (1 << 20) + 4 * self.value_bytes_max as usize
+    }
+
+    /// The size of the largest item that RENAME and COPY take.
+    pub fn moved_bytes_max(&self) -> usize {
+        (self.work_bytes_max()).max(self.collection_bytes_max.min(MOVED_BYTES_MAX) as usize)
+    }
+
+    /// Whether collections may be far larger than values. A high value limit is then meant for rare strings,
+    /// and programs work on collections in parts.
+    pub fn has_huge_collections(&self) -> bool {
+        self.collection_bytes_max >= HUGE_BYTES_MIN.max(HUGE_RATIO * self.value_bytes_max)
+    }
+
+    /// The size of a scan's page.
+    pub fn page_bytes_max(&self) -> u64 {
+        match self.has_huge_collections() {
+            true => self.value_bytes_max.min(PAGE_BYTES_MAX),
+            false => self.value_bytes_max,
+        }
     }
 }
 

@@ -542,7 +542,7 @@ pub fn asks_for_names(option: &[u8], scanned: Option<Kind>) -> Result<bool, Erro
     }
 }
 
-/// HSCAN, SSCAN and ZSCAN. Up to the value limit they return everything at once. Beyond it a step takes
+/// HSCAN, SSCAN and ZSCAN. Up to a page they return everything at once. Beyond it a step takes
 /// a range of the names' hashes, which is the same on every replica and whatever is written meanwhile.
 pub fn scan(
     lookup: &Lookup<'_>,
@@ -553,7 +553,7 @@ pub fn scan(
     let (args, kind, mut filter) = (lookup.args, collection.kind(), None);
     let is_whole = lookup
         .present
-        .is_none_or(|it| it.size() as u64 <= lookup.moment.value_bytes_max);
+        .is_none_or(|it| it.size() as u64 <= lookup.moment.page_bytes_max());
     let (mut wanted, mut pattern_len) = (SCAN_COUNT_MIN, 0);
     let mut layout = Layout::of(kind.has_values(), Resp::V2);
     // Redis ignores the options for a missing key.
@@ -578,8 +578,8 @@ pub fn scan(
     let (mut found, next) = match is_whole {
         true => (Vec::from_iter(collection.iter()), 0),
         false => {
-            // A step has at most about the value limit in bytes.
-            let most = HASHES.saturating_mul(lookup.moment.value_bytes_max)
+            // A step has at most about a page of bytes.
+            let most = HASHES.saturating_mul(lookup.moment.page_bytes_max())
                 / collection.bytes().max(1) as u64;
             let width = HASHES.saturating_mul(wanted) / collection.len() as u64;
             let start = cursor.min(HASHES - 1);

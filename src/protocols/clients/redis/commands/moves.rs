@@ -45,7 +45,7 @@ pub fn rename(mut keys: Keys<'_>) -> Running<'_> {
 
 /// Removes the first key's item, and returns it. A large one stays until there is memory for its copies.
 async fn take(keys: &mut Keys<'_>) -> Result<Option<Item>, Error> {
-    let mut has_memory = false;
+    let (mut has_memory, bytes_max) = (false, keys.copied_bytes_max);
     loop {
         let take = move |lookup: &Lookup<'_>| match lookup.present {
             None => Ok((None, Ok(None))),
@@ -53,7 +53,7 @@ async fn take(keys: &mut Keys<'_>) -> Result<Option<Item>, Error> {
                 Ok((None, Err(working_bytes(large))))
             }
             Some(present) => {
-                let item = Item::within(present, lookup.moment.work_bytes_max())?;
+                let item = Item::within(present, bytes_max)?;
                 Ok((
                     Some(Made::default().announcing(Event::RenameFrom)),
                     Ok(Some(item)),

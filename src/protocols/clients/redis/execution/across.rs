@@ -68,10 +68,18 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
                 )
                 .await
             };
-            let reply = in_slot(commit, moment, steps).await?;
-            steps.pipeline.responses.bytes.extend_from_slice(&reply);
-            return Ok(());
+            match in_slot(commit, moment, steps).await {
+                // An item that no transaction holds moves as it does between slots.
+                Err(error) if error.is_too_large() && command.moves_item() => {}
+                reply => {
+                    return reply.map(|it| steps.pipeline.responses.bytes.extend_from_slice(&it));
+                }
+            }
         }
+        let copied_bytes_max = match command.moves_item() {
+            true => moment.moved_bytes_max(),
+            false => moment.work_bytes_max(),
+        };
         let mut cluster = OnCluster {
             memory: steps.memory(),
             working_bytes: 0,
@@ -80,7 +88,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
             database,
             level,
             read_bytes: 0,
-            read_bytes_max: moment.work_bytes_max(),
+            read_bytes_max: copied_bytes_max,
             sources: Vec::new(),
             is_outdated: false,
             has_written: false,
@@ -92,6 +100,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
                 moment,
                 resp,
                 database: Some(database),
+                copied_bytes_max,
                 event,
                 keyspace: &mut cluster,
             };

@@ -577,6 +577,11 @@ impl Command {
         !matches!(self.scope, None | Some(Scope::Read))
     }
 
+    /// Whether it carries an item to another key as it is.
+    pub fn moves_item(&self) -> bool {
+        matches!(self.name, "rename" | "renamenx" | "copy")
+    }
+
     /// Whether it is PUBLISH or SPUBLISH.
     pub fn publishes(&self) -> bool {
         matches!(self.name, "publish" | "spublish")

@@ -217,6 +217,7 @@ pub struct Keys<'a> {
     pub resp: Resp,
     /// The selected database. A script does not know it, and cannot reach another.
     pub database: Option<Namespace>,
+    pub copied_bytes_max: usize,
     /// That of the command's row.
     pub(super) event: Option<Event>,
     pub(super) keyspace: &'a mut dyn Keyspace,

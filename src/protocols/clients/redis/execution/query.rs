@@ -110,7 +110,14 @@ pub fn describe(call: Call<'_, '_>, reply: Reply) -> Called {
 fn encode(args: Args<'_>, resp: Resp, seed: u64, context: &Context<'_>, out: &mut Vec<u8>) {
     out.push(u8::from(resp == Resp::V3));
     out.extend(seed.to_le_bytes());
-    out.extend(context.settings.value_limit.0.to_le_bytes());
+    let limit = match args.get(0) {
+        // An owner takes the value limit for the size of a page.
+        [_, name @ ..] if name.eq_ignore_ascii_case(b"scan") => {
+            Moment::of(context).page_bytes_max()
+        }
+        _ => context.settings.value_limit.0,
+    };
+    out.extend(limit.to_le_bytes());
     put_args(out, args);
 }
 

@@ -130,6 +130,7 @@ pub fn run_on(
         moment,
         resp,
         database: None,
+        copied_bytes_max: moment.work_bytes_max(),
         event: command.event,
         keyspace: &mut drafts,
     });
