@@ -1,6 +1,7 @@
 //! The requests between MULTI and EXEC.
 
 use crate::auth::Scope;
+use crate::budget::working::WorkingGrant;
 use crate::clients::redis::execution::Command;
 use crate::clients::redis::execution::plan::Seen;
 use crate::clients::redis::parser::{Args, ArgsList};
@@ -20,6 +21,7 @@ pub struct Queue {
 pub struct Requests {
     commands: Vec<&'static Command>,
     args: ArgsList,
+    pub working_memory: Option<Box<WorkingGrant>>,
 }
 
 impl Requests {
