@@ -184,6 +184,11 @@ impl Budget {
         self.taken() + self.working.taken()
     }
 
+    /// Whether a command runs in the node's turn for that.
+    pub fn is_working(&self) -> bool {
+        self.working.in_turn.load(Ordering::Relaxed) > 0
+    }
+
     /// Changes whenever a request with a reservation gets on, which [`Budget::taken`] does not show.
     pub fn progress(&self) -> usize {
         self.progress.load(Ordering::Relaxed)

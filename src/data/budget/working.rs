@@ -26,7 +26,7 @@ pub fn estimate(bytes: usize, parts: usize) -> usize {
 pub(super) struct WorkingMemory {
     shared: AtomicUsize,
     /// 0 while the turn is free.
-    in_turn: AtomicUsize,
+    pub(super) in_turn: AtomicUsize,
 }
 
 impl WorkingMemory {

@@ -14,6 +14,8 @@ use crate::budget::{ConnectionBudget, CoreBudget, MemoryQueue};
 use crate::runtime;
 
 const STUCK_AFTER: Duration = Duration::from_secs(2);
+/// A large command may run for seconds, and the requests behind it hold their memory meanwhile.
+const WORKING_STUCK_AFTER: Duration = Duration::from_secs(10);
 /// Beyond a soft limit nothing is refused. So a peer that has stopped in a frame holds up others only briefly.
 const SOFT_STUCK_AFTER: Duration = Duration::from_millis(250);
 /// Other cores return memory too, and wake nobody.
@@ -30,7 +32,7 @@ impl MemoryTurn<'_> {
     /// Waits until `bytes` more would fit. Returns false if memory is stuck.
     pub async fn wait_for_room(&self, bytes: usize) -> bool {
         let budget = self.0;
-        let stuck_after = match budget.budget().is_soft() {
+        let mut stuck_after = match budget.budget().is_soft() {
             true => SOFT_STUCK_AFTER,
             false => STUCK_AFTER,
         };
@@ -43,6 +45,9 @@ impl MemoryTurn<'_> {
             if taken < least || progress != before {
                 least = least.min(taken);
                 since = Instant::now();
+            }
+            if budget.budget().is_working() {
+                stuck_after = WORKING_STUCK_AFTER;
             }
             if budget.queue().is_stuck || since.elapsed() >= stuck_after {
                 budget.queue().is_stuck = true;

@@ -29,7 +29,6 @@ use super::time::Moment;
 use super::{Job, RedisFormat, login, pushing, table, unsupported};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
-use crate::budget::working::COUNTED_BYTES_MIN;
 use crate::clients::ClientProtocol;
 use crate::clients::connected::{Profile, ReplyUse};
 use crate::clients::requests::{Handled, KeyProtocol};
@@ -180,13 +179,14 @@ impl Connection {
         // Not `and_then`: a closure would get a stack frame of its own, and its result be copied.
         let error = match command_of(args.get(0), args.len(), length) {
             Ok(command) => {
-                if length >= COUNTED_BYTES_MIN && session.queue.is_none() {
+                if session.admission.concerns(length) {
                     let is_first = pipeline.responses.is_empty() && !pipeline.is_waiting();
-                    if let Some(next) =
-                        session
-                            .admission
-                            .admit((command, args), is_first, budget.core())
-                    {
+                    if let Some(next) = session.admission.admit(
+                        (command, args),
+                        session.queue.is_some(),
+                        is_first,
+                        budget.core(),
+                    ) {
                         return Handled::Not(next);
                     }
                 }

@@ -342,6 +342,10 @@ impl Parser {
                 None => return least(end + 2),
                 Some(_) => return Err(Malformed::NoLineEnd),
             }
+            if self.spans.len() == self.spans.capacity() {
+                // The budget counts the capacity, so it never exceeds the arguments.
+                self.spans.reserve_exact(self.missing.min(self.spans.len()));
+            }
             self.add(start, end);
             self.missing -= 1;
             self.at = end + 2;

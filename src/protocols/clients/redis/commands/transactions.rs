@@ -35,7 +35,8 @@ pub fn multi(call: Call<'_, '_>) -> Called {
 pub fn exec(call: Call<'_, '_>) -> Called {
     let session = &mut *call.session;
     let queue = session.queue.take();
-    let queue = queue.ok_or_else(|| Error::new("EXEC without MULTI"))?;
+    let mut queue = queue.ok_or_else(|| Error::new("EXEC without MULTI"))?;
+    queue.requests.working_memory = session.admission.grant.take();
     let watched = std::mem::take(&mut session.watched);
     if queue.is_refused {
         return Err(Error::coded(

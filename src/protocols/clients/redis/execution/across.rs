@@ -53,6 +53,13 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
         true => (Operation::BatchPut, Consistency::Linearizable),
         false => (Operation::BatchGet, call.read_level()),
     };
+    // It must not wait for the turn that its transaction has.
+    let of_exec = call
+        .session
+        .exec
+        .as_ref()
+        .and_then(|it| it.requests.working_memory.as_ref());
+    let has_turn = of_exec.is_some_and(|it| it.has_turn());
     let args = Arc::new(OwnedArgs::new(call.args));
     let copies = if slot.is_some() { 3 } else { 1 };
     let weight = copies * call.args.held() + keys * ITEM_BYTES;
@@ -68,7 +75,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
                 )
                 .await
             };
-            match in_slot(commit, moment, steps).await {
+            match in_slot(commit, moment, has_turn, steps).await {
                 // An item that no transaction holds moves as it does between slots.
                 Err(error) if error.is_too_large() && command.moves_item() => {}
                 reply => {
@@ -84,6 +91,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
             memory: steps.memory(),
             working_bytes: 0,
             working_memory: None,
+            has_turn,
             steps,
             database,
             level,
@@ -134,8 +142,12 @@ fn slot_of(call: &Call<'_, '_>) -> Option<u16> {
 async fn in_slot(
     commit: impl AsyncFn(Moment, &mut Steps<'_>) -> Result<Vec<u8>, Error>,
     moment: Moment,
+    has_turn: bool,
     steps: &mut Steps<'_>,
 ) -> Result<Vec<u8>, Error> {
+    if has_turn {
+        return commit(moment, steps).await;
+    }
     let value_bytes_max = moment.value_bytes_max.min(TRIED_VALUE_BYTES);
     match commit(
         Moment {
@@ -167,6 +179,8 @@ struct OnCluster<'a, 's> {
     /// What it takes to work on them.
     working_bytes: usize,
     working_memory: Option<WorkingGrant>,
+    /// With the node's turn it may take any amount.
+    has_turn: bool,
     sources: Vec<Arc<Source>>,
     /// Whether a change was refused because one of them has been invalidated.
     is_outdated: bool,
@@ -177,14 +191,13 @@ impl Keyspace for OnCluster<'_, '_> {
     fn reserve(&mut self, bytes: usize) -> Boxed<'_, ()> {
         Box::pin(async move {
             self.working_bytes += bytes;
-            // With the turn it may take any amount.
-            if !self
-                .working_memory
-                .as_ref()
-                .is_some_and(WorkingGrant::has_turn)
-            {
+            if !self.has_turn {
                 self.working_memory = None;
                 self.working_memory = admission::wait(self.steps, self.working_bytes).await;
+                self.has_turn = self
+                    .working_memory
+                    .as_ref()
+                    .is_some_and(WorkingGrant::has_turn);
             }
         })
     }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use super::command::{Command, Run};
 use super::{Job, Steps};
 use crate::budget::CoreBudget;
-use crate::budget::working::{self, WorkingGrant};
+use crate::budget::working::{self, COUNTED_BYTES_MIN, WorkingGrant};
 use crate::clients::redis::parser::Args;
 use crate::clients::update::Shared;
 use crate::server::connection::Next;
@@ -17,34 +17,55 @@ use crate::telemetry::latency::Operation;
 pub struct Admission {
     /// Whatever outlasts the request's handler takes this along.
     pub grant: Option<Box<WorkingGrant>>,
+    /// What the large commands of the open transaction will need.
+    queued_bytes: usize,
+    /// Whether the last request has the node's turn. It keeps that until its reply, which must not wait for a later one.
+    has_turn: bool,
     /// Where the job that waits for it leaves it.
     awaited: Option<Rc<Shared<Option<WorkingGrant>>>>,
 }
 
 impl Admission {
+    /// Whether a request of this length has to be [admitted](Self::admit).
+    #[inline]
+    pub fn concerns(&self, length: usize) -> bool {
+        length + self.queued_bytes >= COUNTED_BYTES_MIN || self.has_turn
+    }
+
     /// Returns the step to take before the request is handled again, unless it may run. It stays in its
     /// connection's buffer meanwhile. `is_first` if all earlier replies are written.
     #[cold]
     pub fn admit(
         &mut self,
         (command, args): (&Command, Args<'_>),
+        is_in_multi: bool,
         is_first: bool,
         budget: &CoreBudget,
     ) -> Option<Next<Job>> {
-        match command.run {
-            Run::ReadModifyWrite(_) | Run::Query(_) => {}
-            Run::OnKey(_) if command.works_on_parts || command.also_reads(args) => {}
-            // The buffers count all that these take.
-            _ => return None,
+        if std::mem::take(&mut self.has_turn) && !is_first {
+            return Some(Next::Drain);
         }
-        let bytes = working::estimate(args.size(), args.len());
+        let bytes = match is_in_multi {
+            true if command.name == "exec" => self.queued_bytes,
+            true => {
+                self.queued_bytes += needs(command, args)?;
+                return None;
+            }
+            false => {
+                self.queued_bytes = 0;
+                needs(command, args)?
+            }
+        };
         let awaited = self.awaited.take().and_then(|it| it.get().take());
         let may_take_turn = is_first && budget.working_queue().is_empty();
         self.grant = (awaited
             .or_else(|| WorkingGrant::try_take(budget.budget(), bytes, may_take_turn)))
         .map(Box::new);
-        match self.grant {
-            Some(_) => None,
+        match &self.grant {
+            Some(grant) => {
+                self.has_turn = grant.has_turn();
+                None
+            }
             None if !is_first => Some(Next::Drain),
             None => {
                 let awaited = Rc::clone(self.awaited.insert(Rc::default()));
@@ -56,6 +77,16 @@ impl Admission {
             }
         }
     }
+}
+
+/// `None` if the buffers count all that a request takes.
+fn needs(command: &Command, args: Args<'_>) -> Option<usize> {
+    let builds = match command.run {
+        Run::ReadModifyWrite(_) | Run::Query(_) => true,
+        Run::OnKey(_) => command.works_on_parts || command.also_reads(args),
+        _ => false,
+    };
+    (builds && args.size() >= COUNTED_BYTES_MIN).then(|| working::estimate(args.size(), args.len()))
 }
 
 /// Takes the working memory of a job, which must hold none.
