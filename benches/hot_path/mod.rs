@@ -16,6 +16,7 @@ use std::borrow::Cow;
 use std::error::Error;
 use std::sync::Arc;
 
+use hypercache::budget::{Budget, CoreBudget};
 use hypercache::clients::http::{HttpFormat, Request, handle, router};
 use hypercache::clock::Origin;
 use hypercache::cluster::coordinator::Config;
@@ -156,6 +157,7 @@ struct HttpPath {
     tracer: Tracer,
     latencies: Latencies,
     pipeline: Pipeline<HttpFormat>,
+    budget: CoreBudget,
     headers: HeaderCache,
     #[allow(clippy::vec_box, reason = "the boxes travel between cores as they are")]
     arrived: Vec<Box<Batch>>,
@@ -189,6 +191,7 @@ impl HttpPath {
             tracer: tracing.tracer(),
             latencies: Latencies::default(),
             pipeline: Pipeline::new(Fanout::new(cores)),
+            budget: CoreBudget::new(Budget::unlimited()),
             headers: HeaderCache::default(),
             arrived: Vec::new(),
             reads: draw(case, cores, here),
@@ -250,7 +253,7 @@ impl HttpPath {
             self.pipeline.schedule().put_back(batch);
         }
         let context = context(&self.settings, &self.view, &self.calendar);
-        if self.pipeline.can_complete() {
+        if self.pipeline.can_complete(&self.budget) {
             self.pipeline.begin_completing();
             self.pipeline.complete(self.here, &context, None);
         }

@@ -14,6 +14,9 @@ use crate::world::{Checked, GUARD, World, address};
 
 const CALM_ROUNDS: usize = 12;
 
+/// Each takes so large a share of scarce buffers that it is rightly refused.
+const LISTINGS: [&str; 3] = ["KEYS", "GET /v1/scan", "GET /v1/cache/keys"];
+
 /// What runs have done.
 #[derive(Default)]
 pub struct Coverage {
@@ -127,6 +130,11 @@ impl Run<'_, '_> {
         };
         let scenes = Vec::from_iter((0..count).map(|_| self.scene(weather, &pods)));
         let mut clients: Vec<Client> = scenes.iter().flat_map(|it| it.0.clone()).collect();
+        for client in clients.iter_mut().filter(|_| self.shape.has_scarce_buffers) {
+            client
+                .requests
+                .retain(|it| !it.rows.iter().any(|row| LISTINGS.contains(&&**row)));
+        }
         let hogs = self.crowd(pods[0]);
         // The buffers fill before the first requests, or among them.
         self.world.pause(self.dice.pick(&[0, 5, 5]) * MILLISECOND);
@@ -173,13 +181,12 @@ impl Run<'_, '_> {
 
     /// May fill a quarter or half of a pod's buffers with requests that never end. Returns their sockets.
     fn crowd(&mut self, pod: usize) -> Vec<FileId> {
-        let bytes = SCARCE_BUFFER_BYTES / 16;
-        let request = format!(
-            "*2\r\n$4\r\nECHO\r\n${bytes}\r\n{}",
-            "x".repeat(bytes - 100)
-        );
+        // A node would skip one argument above the value limit, and not hold it.
+        let bytes = SCARCE_BUFFER_BYTES / 256;
+        let element = format!("${bytes}\r\n{}\r\n", "x".repeat(bytes));
+        let request = format!("*20\r\n$5\r\nRPUSH\r\n$1\r\nk\r\n{}", element.repeat(15));
         let count = if self.shape.has_scarce_buffers {
-            self.dice.pick(&[0, 5, 5, 8])
+            self.dice.pick(&[0, 4, 5, 6, 9])
         } else {
             0
         };

@@ -14,7 +14,8 @@ use crate::wire::{Protocol, Request};
 pub const VALUE_LIMIT: usize = 128 << 10;
 
 /// The sizes at which a value takes another way: a lock, a delta or a free reply, a rope or a shared body, a refusal.
-const THRESHOLDS: [usize; 5] = [256, 2 << 10, 4 << 10, 16 << 10, VALUE_LIMIT];
+const THRESHOLDS: [usize; 6] = [256, 2 << 10, 4 << 10, ROPE_BYTES, ROPE_BYTES, VALUE_LIMIT];
+const ROPE_BYTES: usize = 16 << 10;
 
 /// The rows that are sent.
 pub fn rows() -> Vec<&'static str> {
@@ -71,6 +72,7 @@ impl Generator {
         self.values += 1;
         let number = (self.values * 100).to_string();
         match self.threshold {
+            Some(ROPE_BYTES) if self.values == 1 => number + &"x".repeat(ROPE_BYTES),
             Some(bytes) if self.dice.one_in(if bytes == VALUE_LIMIT { 12 } else { 3 }) => {
                 let padding =
                     self.dice.pick(&[bytes - 80, bytes - 1, bytes, bytes + 1]) - number.len();

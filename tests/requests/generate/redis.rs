@@ -160,10 +160,11 @@ impl Generator {
             .dice
             .some(5, &[Way::Alone, Way::Alone, Way::Transaction, Way::Script]);
         let mut scripts = Vec::new();
-        let request = |_| match self.dice.pick(&ways) {
+        let request = |at| match self.dice.pick(&ways) {
+            _ if at == 0 && self.threshold.is_some() => self.command(&rows[rows.len() - 1..]),
             _ if self.dice.one_in(12) => self.command(&others),
             Way::Alone => self.command(&rows),
-            Way::Transaction => self.transaction(&rows, &mut scripts),
+            Way::Transaction => self.transaction(&rows, &scripts),
             Way::Script => self.script(&rows, &mut scripts),
         };
         (0..count).map(request).collect()
@@ -179,13 +180,13 @@ impl Generator {
     }
 
     /// Half of them use one key.
-    fn transaction(&mut self, rows: &[Row], scripts: &mut Vec<Script>) -> Request {
+    fn transaction(&mut self, rows: &[Row], scripts: &[Script]) -> Request {
         let (keys, key) = (self.keys.clone(), self.key());
         if self.dice.one_in(2) {
             self.keys = vec![key.clone()];
         }
         let commands = (0..=self.dice.below(4)).map(|_| match self.dice.one_in(16) {
-            true => self.script(rows, &mut scripts.clone()),
+            true => self.script(rows, &mut scripts.to_vec()),
             false => self.command(rows),
         });
         let (transaction, watch) = (

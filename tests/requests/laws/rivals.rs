@@ -48,7 +48,10 @@ const THEMES: [(&[Kind], usize); 7] = [
     (&[Kind::Script("", READ), Kind::Script(SLOW_LUA, APPEND)], 0),
     (&[Kind::Get, Kind::Append], 5_000),
     (&[Kind::Get, Kind::Append, Kind::AppendInTransaction], 5_000),
-    (&[Kind::Get, Kind::Append, Kind::Script("", READ)], 17_000),
+    (
+        &[Kind::Beside, Kind::Append, Kind::Script("", APPEND)],
+        17_000,
+    ),
     (&[Kind::Get, Kind::Append, Kind::StoredScript], 5_000),
     (&[Kind::Get, Kind::Append], 0),
     (&[Kind::Get, Kind::Set], 0),
