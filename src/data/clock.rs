@@ -151,27 +151,34 @@ impl std::fmt::Display for NodeHash {
 /// Stamps versions for one core.
 ///
 /// The core that owns a partition stamps all its writes, so a key's stamps are unique on a node and
-/// cores need not share a clock. Each node starts its counter at a different offset, so two nodes
-/// writing a key in the same millisecond rarely stamp the same version.
+/// cores need not share a clock.
 ///
-/// Offsets do not help while versions run ahead of the clock, as they do after a clear: all nodes
-/// continue from the same version. Each node then uses only its own residue class, one version in
-/// [`CLASSES`].
+/// Nodes that have observed the same version would continue from it in step, and stamp equal ones. So each
+/// skips to its own residue class, as far as that does not make versions run away from the time. Nodes
+/// that share a class at least start their counters at different offsets.
 #[derive(Debug)]
 pub struct HybridClock {
     last: Version,
     /// Where the counter begins in each millisecond.
     first: u64,
-    /// This node's residue class for versions ahead of the clock.
     class: u64,
+    /// A power of two, so that nodes which disagree on it still differ in their classes.
+    classes: u64,
+    /// The time, as a version, up to which this clock has spent its allowance of skipped versions.
+    spent_until: u64,
 }
 
-/// The number of residue classes. More would leave each node too few versions: with 16, a core that
-/// writes 128 times per millisecond uses them up as fast as time passes.
-const CLASSES: u64 = 16;
+/// More classes would leave each node too few versions: with 16, a core that writes 128 times per
+/// millisecond uses them up as fast as time passes.
+const CLASSES_MAX: usize = 16;
 
-/// Beyond this lead, classes are ignored, so that a fast writer's versions do not run away.
+/// Up to this lead, as after a clear, every stamp is in its class.
 const DIVIDED_MS: u64 = 2_000;
+
+/// For how long a clock can save up its allowance.
+const SAVED_MS: u64 = 32;
+
+const VERSIONS_PER_MS: u64 = 1 << COUNTER_BITS;
 
 impl HybridClock {
     /// The newest version that was stamped or observed.
@@ -186,36 +193,73 @@ impl HybridClock {
             last: Version::default(),
             first: first & !1,
             class: 0,
+            classes: 1,
+            spent_until: 0,
         }
     }
 
-    /// Sets this node's index in the cluster. Indexes should be distinct modulo [`CLASSES`].
-    pub fn set_number(&mut self, number: usize) {
-        self.class = number as u64 % CLASSES;
+    /// Sets this node's index among `count` nodes.
+    pub fn set_number(&mut self, number: usize, count: usize) {
+        self.classes = count.next_power_of_two().min(CLASSES_MAX) as u64;
+        self.class = number as u64 % self.classes;
     }
 
     /// Returns a version greater than any stamped or observed, and not before `now`.
     #[inline]
     pub fn stamp(&mut self, now: UnixMs) -> Version {
-        let time = Version::at(now);
-        let first = Version((time.0 + self.first).min(Version::MAX.0));
-        let mut next = self.last.next().max(first);
-        if next >= time.later(1) {
-            next = self.own_from(next, time);
-        }
-        self.last = Version((next.0 + (next.0 & 1)).min(Version::MAX.0));
+        let time = Version::at(now).0;
+        let next = self.next_at(time);
+        // An even version shares its class with the following odd (conditional) one.
+        let own = self.own_block(next, 2);
+        // The second half of a millisecond is left to a busy core.
+        let skips = own < time + VERSIONS_PER_MS / 2
+            || next >= time + VERSIONS_PER_MS
+                && (own <= time + DIVIDED_MS * VERSIONS_PER_MS || self.spend(own - next, time));
+        self.last = Version(if skips { own } else { next }).min(Version::MAX);
         self.last
     }
 
-    /// Rounds `next` up to this node's class, unless that is over `DIVIDED_MS` ahead of `time`.
-    fn own_from(&self, next: Version, time: Version) -> Version {
-        // An even version shares its class with the following odd (conditional) one.
-        let pair = next.0.div_ceil(2);
-        let own = 2 * (pair + (self.class + CLASSES - pair % CLASSES) % CLASSES);
-        match own <= time.later(DIVIDED_MS).0 {
-            true => Version(own),
-            false => next,
+    /// Leaves `count` versions unused below the next stamp, if possible where no other node leaves as many.
+    pub fn leave_gap(&mut self, count: u64, now: UnixMs) {
+        let time = Version::at(now).0;
+        let next = self.next_at(time);
+        let width = (count + 2 * self.classes).next_power_of_two();
+        // The next versions are where the single stamps of other nodes fall.
+        let block = (count > 0).then(|| self.own_block(next + 2 * width, width));
+        let mut end = next + count;
+        for start in block.into_iter().chain([next]) {
+            let own = self.own_block(start + count, 2);
+            if own < time + VERSIONS_PER_MS * 3 / 4
+                || next >= time + VERSIONS_PER_MS && self.spend(own - end, time)
+            {
+                end = own;
+                break;
+            }
         }
+        self.last = Version(end - 1).min(Version::MAX);
+    }
+
+    /// The lowest even version that may be stamped.
+    #[inline]
+    fn next_at(&self, time: u64) -> u64 {
+        ((self.last.0 + 2) & !1).max(time + self.first)
+    }
+
+    /// Where this node's next block begins, if the classes take turns with blocks of `width` versions.
+    #[inline]
+    fn own_block(&self, from: u64, width: u64) -> u64 {
+        from + ((self.class * width).wrapping_sub(from) & (self.classes * width - 1))
+    }
+
+    /// Whether the allowance covers so many skipped versions. Those of all classes are half of what time adds.
+    fn spend(&mut self, skipped: u64, time: u64) -> bool {
+        let limit = time + SAVED_MS * VERSIONS_PER_MS;
+        self.spent_until = self.spent_until.clamp(time, limit);
+        let until = self.spent_until + skipped * 2 * self.classes;
+        if until <= limit {
+            self.spent_until = until;
+        }
+        until <= limit
     }
 
     /// Like [`HybridClock::stamp`], for a conditional write.
@@ -351,7 +395,7 @@ mod tests {
         let mark = Version::at(began).later(AHEAD_MS);
         let mut clocks = [0, 1, 2].map(|number| {
             let mut clock = HybridClock::new(Origin::of(&format!("node-{number}"), 0));
-            clock.set_number(number);
+            clock.set_number(number, 3);
             clock.observe(mark);
             clock
         });
@@ -384,9 +428,62 @@ mod tests {
     #[test]
     fn one_that_stamps_faster_than_time_passes_does_not_run_away() {
         let mut clock = HybridClock::new(ORIGIN);
+        clock.set_number(1, CLASSES_MAX);
         let now = UnixMs(1_800_000_000_000);
         let last = (0..300_000).map(|_| clock.stamp(now)).last().unwrap();
         assert!(last < Version::at(now).later(DIVIDED_MS + 100));
+    }
+
+    #[test]
+    fn nodes_that_continue_from_one_version_stay_out_of_each_others_gaps() {
+        let now = UnixMs(1_800_000_000_000);
+        for lead_ms in [0, 1, 2 * DIVIDED_MS] {
+            for (count, gap) in [(3, 0), (3, 1), (3, 50), (12, 0), (12, 9)] {
+                let mut stamps = Vec::from_iter((0..count).map(|number| {
+                    let mut clock = HybridClock::new(ORIGIN);
+                    clock.set_number(number, count);
+                    clock.observe(Version(Version::at(now).later(lead_ms).0 + 1_100));
+                    clock.leave_gap(gap, now);
+                    clock.stamp(now).0
+                }));
+                stamps.sort_unstable();
+                assert!(stamps.is_sorted_by(|a, b| a + gap < *b), "{stamps:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_busy_clock_stays_in_its_millisecond() {
+        for (stamps, gap) in [(1_000, None), (300, Some(9))] {
+            let mut clock = HybridClock::new(ORIGIN);
+            clock.set_number(1, CLASSES_MAX);
+            let now = UnixMs(1_800_000_000_000);
+            for number in 0..stamps {
+                if let Some(gap) = gap.filter(|gap| number % (gap + 1) == *gap) {
+                    clock.leave_gap(gap, now);
+                }
+                assert_eq!(clock.stamp(now).stamped_at(), now);
+            }
+        }
+    }
+
+    #[test]
+    fn time_catches_up_with_clocks_that_leave_gaps() {
+        let began = UnixMs(1_800_000_000_000);
+        let mut clocks = Vec::from_iter((0..CLASSES_MAX).rev().map(|number| {
+            let mut clock = HybridClock::new(ORIGIN);
+            clock.set_number(number, CLASSES_MAX);
+            clock
+        }));
+        let mut last = Version::at(began).later(2 * DIVIDED_MS);
+        assert!((began.0..began.0 + 8 * DIVIDED_MS).map(UnixMs).any(|now| {
+            for clock in &mut clocks {
+                clock.observe(last);
+                clock.leave_gap(9, now);
+                last = clock.stamp(now);
+            }
+            last.stamped_at() == now
+        }));
     }
 
     #[test]

@@ -669,13 +669,14 @@ fn changes_over_slow_links_learn_their_outcome() {
     assert!(unknown * 1_000 <= all, "{unknown} of {all}");
 }
 
-/// Nodes stamp different versions unless these are far ahead of time. Here they are, and two nodes write at once.
+/// Nodes stamp different versions unless they share a class. Here two do, and write at once.
 fn replicas_agree_after_two_writes_of_one_version() -> bool {
     let mut world = start(SETTINGS);
     let ahead = Version::at(world.time_of(0)).later(5_000);
     let versions = [0, 1].map(|node| {
         for core in &mut world.nodes[node].cores {
             core.local_mut().observe(ahead);
+            core.local_mut().set_number((0, 1));
         }
         world.request(node, 0, put(&format!("from {node}")), Consistency::One);
         world.resident(node, 0).unwrap().version

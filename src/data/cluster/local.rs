@@ -185,8 +185,13 @@ impl LocalStore {
     }
 
     /// Sets this node's number in the cluster, which keeps its versions apart from its peers'.
-    pub fn set_number(&mut self, number: usize) {
-        self.clock.set_number(number);
+    pub fn set_number(&mut self, (number, count): (usize, usize)) {
+        self.clock.set_number(number, count);
+    }
+
+    /// See [`HybridClock::leave_gap`].
+    pub fn leave_gap(&mut self, count: usize, now: UnixMs) {
+        self.clock.leave_gap(count as u64, now);
     }
 
     /// Advances the clock to a version seen elsewhere.

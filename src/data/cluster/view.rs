@@ -540,10 +540,10 @@ impl View {
             .unwrap_or_default()
     }
 
-    /// This process's rank among all members. Unique while all members know each other.
-    pub fn number(&self) -> usize {
+    /// This process's rank among all members, and their count. Unique while all members know each other.
+    pub fn number(&self) -> (usize, usize) {
         let found = self.processes.binary_search(&self.process());
-        found.unwrap_or_default()
+        (found.unwrap_or_default(), self.processes.len())
     }
 
     /// Whether this node has joined a cluster. Until then, ownership is unknown.

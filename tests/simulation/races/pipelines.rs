@@ -199,6 +199,47 @@ fn racing_pipelines_are_linearizable_in_their_order() {
     }
 }
 
+/// Three nodes that have seen the same version each send so many plain writes of one key.
+fn contend(seed: u64, writes: usize) -> Result<(), Broken> {
+    let mut pipelines = Pipelines::new(seed, Consistency::One);
+    for number in 0..50 {
+        pipelines.choose_key(number);
+        pipelines.race.pass(100);
+        let seen = Version::new(Version::at(pipelines.race.now).get() + 1_024).unwrap();
+        for node in (number..number + 3).map(|it| it % NODES) {
+            pipelines.race.nodes[node].local_mut().observe(seen);
+            let put = |it| Ask::Put(format!("v{node}-{it}."), Consistency::Quorum);
+            pipelines.begin(node, (0..writes).map(put).collect());
+        }
+        while !pipelines.open.is_empty() || !pipelines.race.flights.is_empty() {
+            if pipelines.race.rng.below(100) == 0 {
+                pipelines.race.pass(0);
+            }
+            pipelines.race.deliver(Delivery::Arrives);
+            pipelines.collect()?;
+        }
+        let versions = Vec::from_iter(pipelines.race.attempts.iter().map(|it| match it.came {
+            Came::Done(version) => version,
+            _ => panic!("{it}"),
+        }));
+        let stored = BTreeSet::from_iter(versions.chunks(writes).map(<[_]>::last));
+        let rises = |pipeline: &[Version]| pipeline.is_sorted_by(|a, b| a < b);
+        if stored.len() < 3 || !versions.chunks(writes).all(rises) {
+            return Err(format!("{versions:?}"));
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn contended_plain_writes_report_distinct_versions() {
+    for seed in seeds(10) {
+        for writes in [1, 3, 10] {
+            assert_eq!(contend(seed, writes), Ok(()), "seed {seed}");
+        }
+    }
+}
+
 /// What a read at ONE between two writes returns through an owner that is being cut off.
 fn read_while_cut_off(writes: [Ask; 2]) -> Came {
     let mut pipelines = Pipelines::new(0, Consistency::One);

@@ -121,6 +121,12 @@ impl Coordinator {
             .order
             .admit((&held.batch, index), &command, reads_locally);
         match admission {
+            Admission::Start if self.order.has_just_written(command.hash) => {
+                if held.ends_plain_writes(index) {
+                    let earlier = held.batch.earlier_writes(index).count();
+                    self.env.local.leave_gap(earlier, now);
+                }
+            }
             Admission::Start => {}
             Admission::StartAsChange => {
                 reached(Branch::ShareAsChange);

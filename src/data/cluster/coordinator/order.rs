@@ -77,6 +77,11 @@ impl KeyOrder {
         keys.push(command.hash);
     }
 
+    /// Whether one of the last few plain writes has this key. Between others, their stamps leave gaps.
+    pub(super) fn has_just_written(&self, hash: KeyHash) -> bool {
+        self.writing.iter().rev().take(4).any(|it| *it == hash)
+    }
+
     /// Whether the next command has to be [admitted](Self::admit).
     #[inline]
     pub(super) fn is_waiting(&self) -> bool {

@@ -59,7 +59,8 @@ impl Coordinator {
         for slot in env.operations.slots() {
             match env.operations.runner(slot) {
                 Some(Runner::Quorum) => {
-                    env.counters.hedges += u64::from(quorum.hedge_read(env, slot))
+                    env.counters.hedges += u64::from(quorum.hedge_read(env, slot));
+                    quorum.review_merged(env, slot);
                 }
                 Some(Runner::Paxos) => paxos.review_change(env, slot),
                 None => {}

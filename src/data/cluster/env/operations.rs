@@ -28,8 +28,9 @@ pub struct HeldBatch {
     pub deferred: Vec<usize>,
     /// Commands that get their outcomes just before that.
     pub sharing: Vec<Sharing>,
-    /// Plain writes that share the outcome of a later command, each with that command and a version that it should exceed.
-    overwritten: Vec<(usize, usize, Version)>,
+    /// Plain writes that share the outcome of a later one, each with a version that no write of its key exceeds
+    /// which was acknowledged before the batch began.
+    pub overwritten: Vec<(usize, Version)>,
 }
 
 impl HeldBatch {
@@ -44,32 +45,49 @@ impl HeldBatch {
         }
     }
 
-    /// Has a plain write take effect just before the next one of its key, if that has started. Returns
-    /// whether it has. No write that was acknowledged before it began is above `newest`.
-    pub fn merge_with_next_write(&mut self, index: usize, newest: Version) -> bool {
-        let next = self.batch.next_plain_write(index);
-        let next = next.filter(|next| !self.deferred.contains(next));
-        self.overwritten
-            .extend(next.map(|next| (index, next, newest)));
-        next.is_some()
+    /// The plain writes of a command's key that have started after it.
+    pub fn later_writes(&self, index: usize) -> impl Iterator<Item = usize> {
+        let mut last = index;
+        std::iter::from_fn(move || {
+            last = self.batch.next_plain_write(last)?;
+            (!self.deferred.contains(&last)).then_some(last)
+        })
     }
 
-    /// Gives those writes the versions below the one that was stored. Where that might put one below an earlier
-    /// acknowledged write, it shares the version of the next, which no owner has.
+    /// Whether a command is a write, and the next write of its key is no plain one.
+    pub fn ends_plain_writes(&self, index: usize) -> bool {
+        let follows = |next| self.batch.earlier_writes(next).next() == Some(index);
+        !self.batch.command(index).action.reads()
+            && !self.batch.next_plain_write(index).is_some_and(follows)
+    }
+
+    /// Gives the overwritten writes the versions below a later one that was stored, and has room for them. If even
+    /// the last has none, they share a version rather than fall below an earlier acknowledged write.
     fn finish_overwritten(&mut self) {
-        self.overwritten.sort_unstable();
-        for &(index, next, newest) in self.overwritten.iter().rev() {
-            let is_next_stored = self
-                .overwritten
-                .binary_search_by_key(&next, |it| it.0)
-                .is_err();
-            self.batch
-                .finish_before(index, next, |version| match version.previous() {
-                    lower if is_next_stored || lower > newest => lower,
-                    _ => version,
-                });
+        self.overwritten.sort_unstable_by(|a, b| b.cmp(a));
+        while let Some((first, floor)) = self.overwritten.pop() {
+            if self.batch.is_finished(first) {
+                continue;
+            }
+            let mut writes = vec![first];
+            for next in self.later_writes(first) {
+                let needed = floor.get() + writes.len() as u64;
+                writes.push(next);
+                match self.batch.outcome(next) {
+                    Some((_, Outcome::Stored(it) | Outcome::Deleted(it))) if it.get() <= needed => {
+                    }
+                    Some(_) => break,
+                    None => {}
+                }
+            }
+            for (steps, pair) in writes.windows(2).rev().enumerate() {
+                self.batch
+                    .finish_before(pair[0], pair[1], |version| match version.previous() {
+                        lower if steps == 0 || lower > floor => lower,
+                        _ => version,
+                    });
+            }
         }
-        self.overwritten.clear();
     }
 
     /// Records an operation's outcome. Returns the lease to request next, if any.

@@ -24,6 +24,9 @@
 //! has if no owner stored it, or if a quorum has a newer plain write and no newer promise. In any other
 //! case an inquiry decides (`cluster::inquiry`). If that fails, the write is restamped all the same.
 //!
+//! A write that another of its key follows in its batch is *merged* instead: it takes effect just before that one. It
+//! reports a version from the gap below, as far as the owners' answers show that no acknowledged write is there.
+//!
 //! An owner may store a write, restart empty, and copy from the others before the write reaches
 //! them. Its acknowledgement must not form a quorum with theirs. They know its new process by then,
 //! so each acknowledgement names its owner's [`Configuration`], and counts only if this core knew
@@ -76,6 +79,9 @@ pub(super) struct WriteWork {
     inquiry: Option<Box<Inquiry>>,
     /// The inquiry of an earlier version, whose guard stays until the write is acknowledged.
     guarded: Option<Box<Inquiry>>,
+    /// The newer versions that owners have answered with.
+    newer: Vec<(OwnerSet, Version)>,
+    is_merged: bool,
 }
 
 /// When a version was first sent.
@@ -149,7 +155,7 @@ impl WriteWork {
             Targets::of(&env.view, partition),
             env.view.configuration(partition),
         );
-        (self.answers, self.missed) = Default::default();
+        (self.answers, self.missed, self.newer) = Default::default();
         self.repeats += 1;
         let call = env.operations.renew_call(slot);
         self.answers.open = send_to_peers(env, write, &self.targets, call, self.level, true);
@@ -202,6 +208,7 @@ impl WriteWork {
                 holding,
             } => {
                 env.local.observe(known);
+                self.newer.push((bit, known));
                 // A restamped write is newer than everything a quorum had after it began. A still
                 // newer write is concurrent, and ours is ordered first. That does not apply to a
                 // conditional write, which would have had to see ours.
@@ -261,6 +268,37 @@ impl WriteWork {
         let stored = self.answers.stored | self.answers.stale;
         let held = self.answers.held | self.answers.stale_held;
         self.targets.suffice(self.level, stored, held)
+    }
+
+    /// The lowest version above which enough owners had nothing, so that no earlier acknowledged write is above it.
+    fn acknowledged_max(&self) -> Version {
+        let answers = &self.answers;
+        let bounds = |version: &Version| {
+            let above = self.newer.iter().filter(|it| it.1 > *version);
+            let owners = above.fold(answers.stored | answers.stale, |all, it| all & !it.0);
+            let held = owners & (answers.held | answers.stale_held);
+            self.targets.suffice(self.level, owners, held)
+        };
+        let versions = self.newer.iter().map(|it| it.1.max(self.version));
+        let lowest = versions.chain([self.version]).filter(bounds).min();
+        lowest.unwrap_or(Version::MAX)
+    }
+
+    /// Merges the write if another of its key follows, which a new version would overtake. Returns whether one does.
+    fn merge(&mut self, env: &mut Env, slot: usize) -> bool {
+        let (batch, index) = env.operations.place(slot);
+        if let Some(held) = &env.operations.batches[batch]
+            && !self.is_merged
+            && held.later_writes(index).next().is_some()
+            && !planted(Mutation::RestampOverwritten)
+        {
+            self.is_merged = true;
+            // The next write may yet fail, but only a fault can cause that.
+            if env.events.is_on() {
+                env.events.commit_plain(&held.batch.command(index));
+            }
+        }
+        self.is_merged
     }
 
     /// Whether the answers alone show that no operation has used this version, or ever will.
@@ -406,6 +444,8 @@ impl Quorum {
             learned: Vec::new(),
             inquiry: None,
             guarded: None,
+            newer: Vec::new(),
+            is_merged: false,
         };
         if work.is_met() {
             env.operations.abandon_call();
@@ -517,13 +557,19 @@ impl Quorum {
         );
         let spent = work.restamps >= RESTAMPS_MAX
             && (work.outbids == 0 || env.steady.now() >= env.under_contention(work.patience));
-        if work.is_met() {
+        if work.is_merged {
+            // The last write may yet be stored by another quorum than has answered so far.
+            let awaited = work.targets.filter(open, |owner| env.waits_for(owner));
+            if awaited.is_empty() || work.is_met() || work.level == Consistency::One {
+                self.end_merged(env, slot);
+            }
+        } else if work.is_met() {
             self.acknowledge(env, replica, slot, now);
         } else if work.is_answered() && work.answers.has_news && work.inquiry.is_none() {
             self.repeat_write(env, replica, slot, now);
         } else if work.is_answered() && !spent {
-            if work.inquiry.is_none() && merge_with_next_write(env, slot, true) {
-                return self.end_merged(env, slot);
+            if work.inquiry.is_none() && work.merge(env, slot) {
+                return self.check_write(env, replica, slot, now);
             }
             match work.verdict(env, replica, slot, now) {
                 None => {}
@@ -584,8 +630,25 @@ impl Quorum {
         self.spread(env, replica, slot, committed, outcome, now);
     }
 
+    /// Stops a merged write's wait for a late owner, once the last write of its key has done without that one.
+    pub fn review_merged(&mut self, env: &mut Env, slot: usize) {
+        let (batch, index) = env.operations.place(slot);
+        if matches!(&self.work[slot], Work::Write(work) if work.is_merged)
+            && let Some(held) = &env.operations.batches[batch]
+            && (held.later_writes(index).last()).is_none_or(|it| held.batch.is_finished(it))
+        {
+            self.end_merged(env, slot);
+        }
+    }
+
     /// Ends a write that gets its outcome from the next one of its batch.
     fn end_merged(&mut self, env: &mut Env, slot: usize) {
+        let (batch, index) = env.operations.place(slot);
+        if let (Work::Write(work), Some(held)) =
+            (&self.work[slot], &mut env.operations.batches[batch])
+        {
+            held.overwritten.push((index, work.acknowledged_max()));
+        }
         env.counters.write_acks += 1;
         if let Some((batch, _)) = self.release(env, slot) {
             env.operations.count_completed(batch);
@@ -624,14 +687,27 @@ impl Quorum {
     /// Earlier responses are discarded. (Under the old version, the write could appear stored where
     /// only its hint had won a tie.)
     fn send_write_again(&mut self, env: &mut Env, replica: &mut Replica, slot: usize, now: UnixMs) {
-        let is_answered = matches!(&self.work[slot], Work::Write(work) if work.is_answered());
-        if merge_with_next_write(env, slot, is_answered) {
-            return self.end_merged(env, slot);
-        }
-        let version = restamp(env, slot, now);
         let Work::Write(work) = &mut self.work[slot] else {
             return;
         };
+        if work.merge(env, slot) {
+            if work.sent.is_some() || work.level == Consistency::One || !is_first_open(env, slot) {
+                return self.end_merged(env, slot);
+            }
+            // One of those that were held back has to learn what the owners have.
+            let call = env.operations.renew_call(slot);
+            if !env.wait_for_room(call, &work.targets, work.level, Backlog::Long) {
+                work.sent = Some(Sent {
+                    at: now,
+                    view: env.operations.view(),
+                    configuration: work.configuration,
+                });
+                self.repeat_write(env, replica, slot, now);
+            }
+            return;
+        }
+        let version = restamp(env, slot, now);
+        work.newer.clear();
         (work.version, work.missed) = (version, Missed::default());
         if let Some(inquiry) = work.inquiry.take().filter(|it| it.is_guarded()) {
             work.guarded = Some(inquiry);
@@ -667,25 +743,13 @@ impl Quorum {
     }
 }
 
-/// Whether a slot's write is followed by another of its key, which a new version would overtake.
-fn merge_with_next_write(env: &mut Env, slot: usize, is_answered: bool) -> bool {
+/// Whether the write of its key before a slot's write, if there is one, has its outcome.
+fn is_first_open(env: &Env, slot: usize) -> bool {
     let (batch, index) = env.operations.place(slot);
-    let held = env.operations.batches[batch].as_mut();
-    let Some(held) = held.filter(|_| !planted(Mutation::RestampOverwritten)) else {
-        return false;
-    };
-    // Only the answers of a quorum bring the clock past all acknowledged writes.
-    let newest = if is_answered {
-        env.local.newest()
-    } else {
-        Version::MAX
-    };
-    let is_merged = held.merge_with_next_write(index, newest);
-    // The next write may yet fail, but only a fault can cause that.
-    if is_merged && env.events.is_on() {
-        env.events.commit_plain(&held.batch.command(index));
-    }
-    is_merged
+    env.operations.batches[batch].as_ref().is_some_and(|held| {
+        let previous = held.batch.earlier_writes(index).next();
+        previous.is_none_or(|it| held.batch.is_finished(it))
+    })
 }
 
 /// A new version for a slot's write. The writes that may merge with it get the versions just below, so those must be
@@ -693,9 +757,8 @@ fn merge_with_next_write(env: &mut Env, slot: usize, is_answered: bool) -> bool 
 fn restamp(env: &mut Env, slot: usize, now: UnixMs) -> Version {
     let (batch, index) = env.operations.place(slot);
     if let Some(held) = &env.operations.batches[batch] {
-        let earlier = held.batch.earlier_writes(index);
-        let last = earlier.fold(env.local.newest(), |version, _| version.next());
-        env.local.observe(last);
+        env.local
+            .leave_gap(held.batch.earlier_writes(index).count(), now);
     }
     env.local.stamp(now)
 }
