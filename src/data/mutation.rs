@@ -256,6 +256,18 @@ pub enum Mutation {
     ReapAwaitedBase,
     /// A transaction reads some keys from before a clear, and others from after it.
     TearByClear,
+    /// A transaction that only reads takes keys that another may still write.
+    LookPastPromises,
+    /// It takes what a mere quorum has reported once.
+    LookAtQuorumOnce,
+    /// It takes an owner's reports from several frames for one moment's.
+    LookAcrossFrames,
+    /// It does not compare its second Look with the first.
+    LookTwiceAtAnything,
+    /// It lets an item expire after the owners have reported it.
+    ExpireAfterLook,
+    /// A transaction that was expected to read is acknowledged without its writes.
+    DropWriteOfReader,
     /// A record that no quorum can decide is dropped, and its keys stay.
     DropUndecidable,
     /// Kept keys are evicted with such a record.

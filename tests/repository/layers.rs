@@ -28,7 +28,7 @@ const MEMBERSHIP: &str = "tenure waits room abstention founding member_list zone
     probing partners members grants clocks watch message tag_log_fields member standing roster_change roster";
 
 /// The files of `src/data/cluster/paxos`, from the top to the bottom.
-const PAXOS: &str = "failed_reads rounds propose decision transaction unconfirmed delegation accept prepare withdrawal group denials
+const PAXOS: &str = "failed_reads rounds transaction_reads propose decision transaction unconfirmed delegation accept prepare withdrawal group denials
     deltas alone transaction_keys work state making protection queues";
 
 /// The parts of `src/hypercache/node/core`, from the top to the bottom.

@@ -13,6 +13,7 @@ mod overload;
 mod pipelines;
 mod planned;
 mod pods;
+mod readers;
 mod ropes;
 mod scripted;
 mod serial;

@@ -152,6 +152,7 @@ impl Coordinator {
                 counters: Counters::default(),
                 activities: Activities::default(),
                 events: KeyEvents::default(),
+                read_history: Default::default(),
                 config,
             },
         };

@@ -10,6 +10,7 @@ mod lagging;
 mod links;
 mod operations;
 mod owner_set;
+mod read_history;
 mod relays;
 mod targets;
 mod touches;
@@ -34,6 +35,7 @@ pub use lagging::DELAY_MS;
 pub use links::{Call, Lane, Link, PeerAnswer, Peers};
 pub use operations::{COLLECTED_BYTES_MAX, HeldBatch, Operations, Runner, found};
 pub use owner_set::OwnerSet;
+pub use read_history::ReadHistory;
 pub use targets::Targets;
 
 /// How many times as long an operation may take while owners answer, but other writes get ahead of it.
@@ -70,6 +72,7 @@ pub struct Env {
     pub counters: Counters,
     pub activities: Activities,
     pub events: KeyEvents,
+    pub read_history: ReadHistory,
 }
 
 impl Env {

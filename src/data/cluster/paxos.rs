@@ -51,6 +51,7 @@ mod rounds;
 mod state;
 mod transaction;
 mod transaction_keys;
+mod transaction_reads;
 mod unconfirmed;
 mod withdrawal;
 mod work;

@@ -21,6 +21,11 @@ pub trait Transact: fmt::Debug + Send + Sync {
     /// `items` are in the order of the keys. `None` if it has found further keys, and has to run again.
     fn decide(&self, items: &[Option<Present<'_>>], now: UnixMs) -> Option<Writes>;
 
+    /// A hash of what it runs, without the arguments. `None` if that is meant to write.
+    fn program(&self) -> Option<u64> {
+        None
+    }
+
     /// Whether a run has found further keys.
     fn has_widened(&self) -> bool {
         false

@@ -32,6 +32,8 @@ pub const BULKY: &str = "string-bulky";
 pub const BULKY_BYTES: usize = 60 << 10;
 
 const HISTORIES: usize = 30;
+/// Further ones with transactions, most of which only read.
+const READ_HISTORIES: usize = 15;
 const OPERATIONS: usize = 12;
 const CLIENTS: usize = 4;
 /// How many frames and answers travel while no time passes.
@@ -190,6 +192,11 @@ impl Transact for Job {
 
     fn works_on_parts(&self) -> bool {
         !self.number.is_multiple_of(11)
+    }
+
+    /// Some writers pass for readers.
+    fn program(&self) -> Option<u64> {
+        (self.pushes.is_empty() || self.number.is_multiple_of(5)).then_some(0)
     }
 
     fn has_widened(&self) -> bool {
@@ -607,6 +614,16 @@ impl Lists {
         }
     }
 
+    /// Teaches every node to expect that transactions without pushes only read.
+    pub fn train_readers(&mut self) {
+        for node in (0..3 * NODES).map(|it| it % NODES) {
+            self.change(node, &[0, 1], &[], Some(2));
+            self.finish();
+            self.operations.pop();
+            self.outcomes[0] -= 1;
+        }
+    }
+
     /// Runs operations on new keys until all have an outcome, and checks them.
     fn history(&mut self, number: usize, transacts: bool) -> Result<(), Broken> {
         self.choose_keys(number);
@@ -615,13 +632,23 @@ impl Lists {
             self.put(0, key, len);
             self.finish();
         }
+        let is_read_mostly = transacts && number >= HISTORIES;
+        if is_read_mostly {
+            self.train_readers();
+        }
         let mut restarts = number.is_multiple_of(10);
         let (writes_plainly, evicts) = (self.race.rng.below(2) == 0, self.race.rng.below(5) == 0);
         while self.operations.len() < KEYS + OPERATIONS || self.is_busy() {
             self.race.step += 1;
             match self.race.rng.below(400) {
                 0..40 if self.open.len() < CLIENTS && self.operations.len() < KEYS + OPERATIONS => {
-                    self.begin_any(transacts, writes_plainly)
+                    if is_read_mostly && self.race.rng.below(2) == 0 {
+                        let (node, declared) =
+                            (self.race.rng.below(NODES), 2 + self.race.rng.below(2));
+                        self.change(node, &[0, 1, 2], &[], Some(declared));
+                    } else {
+                        self.begin_any(transacts, writes_plainly)
+                    }
                 }
                 40..56 => self.repair(),
                 56..58 => self.race.pass(110),
@@ -677,7 +704,8 @@ fn race(kind: &'static str, seed: u64, transacts: bool) -> Result<(), Broken> {
     // Without turns, nodes outbid each other far more often. Safety must not depend on them.
     let mut lists = Lists::new(seed, [0, TURN_MS][seed as usize % 2]);
     lists.kind = kind;
-    (0..HISTORIES).try_for_each(|number| lists.history(number, transacts))?;
+    (0..HISTORIES + usize::from(transacts) * READ_HISTORIES)
+        .try_for_each(|number| lists.history(number, transacts))?;
     match lists.outcomes {
         [known, unknown] if unknown * 4 > known => {
             Err(format!("{unknown} operations have failed, and {known} not"))
@@ -710,6 +738,7 @@ fn faults_of_ropes_and_transactions_are_found() {
         (Mutation::RetireEarly, true),
         (Mutation::ReadUnproven, true),
         (Mutation::PatchUnproven, true),
+        (Mutation::DropWriteOfReader, true),
     ];
     missed.retain(|&(mutation, transacts)| {
         !crate::planted::is_found(mutation, 40, |seed| race("list", seed, transacts))

@@ -26,7 +26,7 @@ fn busy_keys_starve_neither_transactions_nor_changes() {
 }
 
 /// Moves the frames of those links on that have a `rule`, until they are all idle.
-fn carry(lists: &mut Lists, rule: impl Fn(usize, usize) -> Option<Delivery>) {
+pub fn carry(lists: &mut Lists, rule: impl Fn(usize, usize) -> Option<Delivery>) {
     lists.collect();
     while let Some((from, to, delivery)) =
         (lists.race.flights.keys()).find_map(|&(from, to)| Some((from, to, rule(from, to)?)))
@@ -61,7 +61,7 @@ fn commit_record(turn_ms: u64, owners: usize) -> Lists {
     commit_record_on(Lists::new(1, turn_ms), owners)
 }
 
-fn commit_record_on(mut lists: Lists, owners: usize) -> Lists {
+pub fn commit_record_on(mut lists: Lists, owners: usize) -> Lists {
     let nodes = lists.nodes();
     lists.change(nodes[3], &[0, 1], &[0, 1], Some(2));
     let has_record =
@@ -148,15 +148,24 @@ fn a_patch_outlasts_the_expiry_that_it_removes() -> bool {
 }
 
 fn a_clear_hides_all_keys_or_none() -> bool {
-    (0..3).all(|owner| (0..3).all(|step| reads_during_a_clear(owner, step)))
+    (0..3).all(|owner| {
+        (0..3).all(|step| {
+            [false, true]
+                .into_iter()
+                .all(|is_trained| reads_during_a_clear(owner, step, is_trained))
+        })
+    })
 }
 
 /// One owner hears of the clear between two promises, as it can if they come in two frames.
-fn reads_during_a_clear(owner: usize, step: usize) -> bool {
+fn reads_during_a_clear(owner: usize, step: usize, is_trained: bool) -> bool {
     let mut lists = Lists::new(1, TURN_MS);
     let nodes = lists.nodes();
     lists.change(nodes[0], &[0, 1], &[0, 1], Some(2));
     lists.finish();
+    if is_trained {
+        lists.train_readers();
+    }
     lists.rest(1_000);
     let now = lists.race.now;
     // If owners disagree about a recent version, the transaction asks again anyway.

@@ -195,6 +195,7 @@ impl Coordinator {
                         node,
                         answer: &answer,
                         agrees,
+                        frame: sequence,
                         configuration: body.and_then(Answer::configuration),
                     };
                     self.call_answered(*call, &op, &peer, now);

@@ -54,6 +54,8 @@ pub struct PeerAnswer<'a> {
     pub answer: &'a Answer<'a>,
     /// Whether each node writes where the other reads. If not, their quorums may not overlap.
     pub agrees: bool,
+    /// The sequence number of its frame. An owner serves a frame in one step.
+    pub frame: u64,
     /// Only present in responses to writes.
     pub configuration: Option<Configuration>,
 }

@@ -123,7 +123,7 @@ impl ChangeWork {
             false => OwnerSet::NONE,
         };
         // Any owner may have a live record. One that is here too is not sent again: it can be large.
-        if self.op.values || self.transaction.is_some() && !has_value() {
+        if self.op.values || self.transaction.is_some() && ballot.is_some() && !has_value() {
             sources = whom & !me;
         }
         self.round.votes.sources |= sources;

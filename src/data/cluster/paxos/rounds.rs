@@ -67,6 +67,9 @@ impl ChangeWork {
         );
         match self.round.phase {
             Phase::Start => self.start(env, replica, command, now),
+            Phase::Look if self.transaction.is_some() => {
+                self.after_looking_at_keys(env, replica, command, now)
+            }
             Phase::Look => self.after_looking(env, replica, command, now),
             Phase::Confirm => self.after_confirming(env, command, now),
             Phase::Prepare => self.after_promises(env, replica, command, now),
@@ -232,7 +235,7 @@ impl ChangeWork {
             };
         };
         if self.transaction.is_some() {
-            return Step::Ask(Phase::Prepare);
+            return self.begin_transaction(env, command, now);
         }
         let is_owner = env.view.owns(hash.partition()) && replica.holds(hash.partition());
         if self.op.unconfirmed.is_some() {
@@ -320,7 +323,7 @@ impl ChangeWork {
         self.begin_asking(env, command);
         self.survey.needs_whole = self.has_follower_on_whole(env, command);
         let mut first = self.survey.unasked;
-        if round == Phase::Look {
+        if round == Phase::Look && self.transaction.is_none() {
             first &= !self.spare_owner(env, command);
         }
         if round == Phase::Prepare {

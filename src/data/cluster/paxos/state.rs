@@ -341,6 +341,19 @@ pub(super) struct Transaction {
     pub(super) only_reads: bool,
     /// The ballots of the records that may hold the last decisions, and the members' outcomes.
     pub(super) decided: (Vec<Version>, Vec<Outcome<ValueView<'static>>>),
+    pub(super) looks: Looks,
+}
+
+/// A transaction's attempts to read without promises.
+#[derive(Debug, Default)]
+pub(super) struct Looks {
+    pub(super) count: u8,
+    /// When the last began, and the frames in which peers have reported its keys.
+    pub(super) began: UnixMs,
+    pub(super) frames: Vec<(NodeIx, u64)>,
+    /// The items that an earlier one has proven, and the count of invalidations then.
+    pub(super) proven: HashMap<Box<[u8]>, Option<Stamp>>,
+    pub(super) invalidations: u32,
 }
 
 #[derive(Debug, Default)]

@@ -31,7 +31,8 @@
 //! transaction. It could have ended before the keys were all held, though, unseen by a mere quorum. So
 //! unless all owners have answered, they are asked again: the *validation*.
 //!
-//! The transactions queued behind the first share its rounds, as the changes of one key do.
+//! The transactions queued behind the first share its rounds, as the changes of one key do. Those that only read
+//! mostly need no promises (`transaction_reads`).
 
 use std::sync::Arc;
 
@@ -80,6 +81,16 @@ fn transaction_of(command: &Command<'_>) -> Option<Arc<dyn Transact>> {
     }
 }
 
+/// The first transaction, and up to so many followers.
+pub(super) fn queued_transactions(
+    env: &Env,
+    first: &Request<'_>,
+    followers: usize,
+) -> impl Iterator<Item = Arc<dyn Transact>> {
+    let followers = (0..followers).map_while(|at| transaction_of(&follower(env, first, at)?));
+    transaction_of(first).into_iter().chain(followers)
+}
+
 impl Transaction {
     fn owed_by(&mut self, bit: OwnerSet) -> &mut u32 {
         &mut self.owed[bit.position() % OwnerSet::CAPACITY]
@@ -97,7 +108,10 @@ impl Transaction {
 
 impl ChangeWork {
     /// Runs `step` with the transaction taken out.
-    fn with_transaction<T>(&mut self, step: impl FnOnce(&mut Self, &mut Transaction) -> T) -> T {
+    pub(super) fn with_transaction<T>(
+        &mut self,
+        step: impl FnOnce(&mut Self, &mut Transaction) -> T,
+    ) -> T {
         let mut transaction = self.transaction.take().unwrap_or_default();
         let result = step(self, &mut transaction);
         self.transaction = Some(transaction);
@@ -121,9 +135,7 @@ impl ChangeWork {
             {
                 return None;
             }
-            let followers = (0..work.survey.followers)
-                .map_while(|at| transaction_of(&follower(env, first, at)?));
-            for member in transaction_of(first).into_iter().chain(followers) {
+            for member in queued_transactions(env, first, work.survey.followers) {
                 transaction.key_set.add_all(&*member);
                 transaction.members.push(member);
                 if transaction.key_set.keys.len() >= SHARED_KEYS_MAX {
@@ -135,7 +147,7 @@ impl ChangeWork {
         })
     }
 
-    /// Asks all owners to promise every key and report it, also those that have done so before.
+    /// Asks all owners to report every key and, in a Prepare, to promise it, also those that have done so before.
     fn prepare_keys(
         &mut self,
         env: &mut Env,
@@ -146,7 +158,8 @@ impl ChangeWork {
         let targets = self.survey.targets;
         let first = targets
             .among(first_owner(env, replica, &targets) & !transaction.behind)
-            .next();
+            .next()
+            .filter(|_| self.round.phase == Phase::Prepare);
         transaction.owed.fill(0);
         transaction.key_set.events = Messages::default();
         let works_on_parts = transaction.members.iter().any(|it| it.works_on_parts());
@@ -160,7 +173,8 @@ impl ChangeWork {
             } = key;
             env.local.shard_mut().heed_soft_marks(work.hash, name, now);
             (work.slot, work.ballot.version, work.round.phase) =
-                (self.slot, self.ballot.version, Phase::Prepare);
+                (self.slot, self.ballot.version, self.round.phase);
+            work.op.values |= self.op.values && self.round.phase == Phase::Look && *needs_value;
             (work.survey.targets, work.survey.configuration) = (targets, self.survey.configuration);
             (work.op.reserves, work.op.works_on_parts) = (self.op.outruns > 0, works_on_parts);
             // In the line of a busy key, it gets its turn among the changes of that key alone.
@@ -325,29 +339,47 @@ impl ChangeWork {
         if key_set.is_torn(env, now) && !planted(Mutation::TearByClear) {
             return Some(Step::Pause);
         }
+        let outcomes = match self.run_group(env, replica, transaction, first, now) {
+            Ok(outcomes) => outcomes,
+            Err(step) => return step,
+        };
+        let record = self.survey.newest.as_ref().filter(|it| !it.is_denial());
+        env.read_history
+            .note_turn(self.hash, record.map(Best::stamp));
+        let live = live.as_ref().map(|_| entries.0);
+        self.make_record(env, transaction, outcomes, live, now)
+    }
+
+    /// Runs the members on the reported items, here or on an owner. Until they have outcomes, returns what to do: a
+    /// step, or `None` to ask for the keys again.
+    pub(super) fn run_group(
+        &mut self,
+        env: &mut Env,
+        replica: &mut Replica,
+        transaction: &mut Transaction,
+        first: &Request<'_>,
+        now: UnixMs,
+    ) -> Result<Vec<Outcome<ValueView<'static>>>, Option<Step>> {
+        let key_set = &mut transaction.key_set;
         if lacks_values(
             env,
             key_set,
             |key| key.needs_value && !key.found_no_room(now),
             now,
         ) {
-            return None;
+            return Err(None);
         }
         let (members, mut results) = (&transaction.members[..], None);
         if members
             .first()
             .is_some_and(|it| key_set.lacks_value_for(&**it, now))
         {
-            match self.run_elsewhere(env, replica, first.key, (key_set, members), now) {
-                Ok(answer) => results = Some(answer),
-                Err(step) => return step,
-            }
+            results = Some(self.run_elsewhere(env, replica, first.key, (key_set, members), now)?);
         }
         // The members forget their last decisions, so no earlier record stands for them.
         transaction.decided.0.clear();
-        let outcomes = self.run_members(env, transaction, results.as_deref(), now)?;
-        let live = live.as_ref().map(|_| entries.0);
-        self.make_record(env, transaction, outcomes, live, now)
+        self.run_members(env, transaction, results.as_deref(), now)
+            .ok_or(None)
     }
 
     /// Encodes the members' writes, and rewrites of the keys that are not proven. `live` is the record
@@ -436,7 +468,7 @@ impl ChangeWork {
             if has_widened && had_widened && results.is_none() {
                 continue;
             }
-            let is_alone = outcomes.is_empty();
+            let (is_alone, bytes_before) = (outcomes.is_empty(), bytes);
             let reported = match results.as_mut().map(read_writes) {
                 Some(Ok(reported)) => Some(reported),
                 None if !key_set.lacks_value_for(&**member, now) => None,
@@ -454,7 +486,11 @@ impl ChangeWork {
                     outcomes.push(Outcome::Stored(self.ballot.version));
                     break;
                 }
-                RunResult::Decided => outcomes.push(Outcome::Stored(self.ballot.version)),
+                RunResult::Decided => {
+                    env.read_history
+                        .note_run(self.hash, &**member, bytes > bytes_before);
+                    outcomes.push(Outcome::Stored(self.ballot.version));
+                }
                 // Its keys may depend on those before it, as on a counter. They commit first.
                 RunResult::Guessed if had_widened && !has_widened && !is_alone => break,
                 // The others run too, so that one more round finds the keys of all.
@@ -711,13 +747,17 @@ impl ChangeWork {
                 transaction.key_set.keys[position]
                     .work
                     .note_vote(env, replica, op, peer, now);
+                let (frames, frame) = (&mut transaction.looks.frames, (peer.node, peer.frame));
+                if work.round.phase == Phase::Look && !frames.contains(&frame) {
+                    frames.push(frame);
+                }
                 if *peer.answer == Answer::Refused(Refusal::Behind) {
                     transaction.behind |= bit;
                 }
             }
             *transaction.owed_by(bit) -= 1;
-            transaction.is_mid_answer =
-                work.round.phase == Phase::Prepare && *transaction.owed_by(bit) > 0;
+            transaction.is_mid_answer = matches!(work.round.phase, Phase::Look | Phase::Prepare)
+                && *transaction.owed_by(bit) > 0;
         });
     }
 
@@ -735,8 +775,8 @@ impl ChangeWork {
                 (votes.open, votes.heard) = (votes.open & !bit, true);
             }
             *transaction.owed_by(bit) -= 1;
-            transaction.is_mid_answer =
-                work.round.phase == Phase::Prepare && *transaction.owed_by(bit) > 0;
+            transaction.is_mid_answer = matches!(work.round.phase, Phase::Look | Phase::Prepare)
+                && *transaction.owed_by(bit) > 0;
         });
     }
 }

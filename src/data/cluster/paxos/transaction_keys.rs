@@ -45,6 +45,11 @@ impl Key {
             .filter(|it| it.is_visible(now))
     }
 
+    /// That of the newest item, even if it is deleted or expired.
+    pub(super) fn stamp(&self) -> Option<Stamp> {
+        self.work.survey.newest.as_ref().map(Best::stamp)
+    }
+
     fn value<'a>(&'a self, env: &'a Env, now: UnixMs) -> Option<(ValueView<'a>, Attributes<'a>)> {
         let command = Self::command(&self.name, self.work.hash, true);
         env.value_of(&command, self.newest(now)?, now)
@@ -406,6 +411,7 @@ impl Transaction {
         *self = Self {
             decided,
             behind,
+            looks: std::mem::take(&mut self.looks),
             ..Self::default()
         };
     }

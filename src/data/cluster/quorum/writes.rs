@@ -167,6 +167,7 @@ impl WriteWork {
                 node,
                 answer,
                 agrees: true,
+                frame: 0,
                 configuration: None,
             };
             self.note_answer(env, &op, &own, now);

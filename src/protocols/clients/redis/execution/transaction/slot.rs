@@ -12,7 +12,7 @@ use super::group::{Aborted, Access, Applied, Common, Group, Part, PartReply, Pro
 use super::queue::Requests;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
-use crate::clients::redis::execution::command::{Combine, Command, Run};
+use crate::clients::redis::execution::command::{Combine, Command, Run, Source};
 use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::draft::Drafts;
@@ -30,7 +30,7 @@ use crate::clock::{UnixMs, Version};
 use crate::commands::change::Present;
 use crate::commands::transaction::{self, Transact, Writes};
 use crate::commands::{self, Action, Change, Outcome};
-use crate::hash::PartitionId;
+use crate::hash::{PartitionId, checksum, splitmix64};
 use crate::namespace::Namespace;
 use crate::slot::slot_of;
 use crate::store::ValueView;
@@ -338,6 +338,17 @@ impl Transact for Group {
             let named = known.keys.iter().skip(STAND_IN + 1);
             named.for_each(|key| visit(&known.database.stored(&key.name), key.is_read));
         }
+    }
+
+    fn program(&self) -> Option<u64> {
+        self.parts.iter().try_fold(0, |program, part| {
+            let (command, args) = self.common.requests.get(part.request);
+            let Run::Script(source) = command.run else {
+                return (!command.writes()).then_some(program);
+            };
+            let (Source::Text(name) | Source::Hash(name)) = source(args);
+            Some(splitmix64(program) ^ checksum(name))
+        })
     }
 
     fn has_widened(&self) -> bool {
