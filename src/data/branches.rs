@@ -16,6 +16,7 @@ pub enum Branch {
     ShareAsChange,
     ShareWrittenValue,
     ShareFollowersWrite,
+    ShareReadOfTag,
 }
 
 /// With `REPORT_BRANCHES` in its environment, a debug build prints each branch once.

@@ -428,7 +428,7 @@ impl Mutation {
     ];
 
     /// The faults that the simulation of whole requests finds.
-    pub const OF_REQUESTS: [Self; 10] = [
+    pub const OF_REQUESTS: [Self; 11] = [
         Self::OvertakePutOff,
         Self::ForgetPutOff,
         Self::StartBehindPutOff,
@@ -439,6 +439,7 @@ impl Mutation {
         Self::OvertakeRead,
         Self::OvertakeWrite,
         Self::RepeatOvertakenRead,
+        Self::DropWriteOfReader,
     ];
 }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::client::Client;
 use crate::dice::Dice;
 use crate::kernel::{FileId, MILLISECOND, SECOND};
-use crate::laws::{self, Scene, Weather, accounts, locks, rivals, serial};
+use crate::laws::{self, Scene, Weather, accounts, locks, rivals, serial, tags};
 use crate::shape::{SCARCE_BUFFER_BYTES, Shape};
 use crate::wire::Protocol;
 use crate::world::{Checked, GUARD, World, address};
@@ -173,6 +173,9 @@ impl Run<'_, '_> {
         let (dice, single_node) = (&mut self.dice, self.shape.pods);
         let (name, pod) = (format!("k{:08x}.", dice.below(1 << 32)), dice.pick(pods));
         match dice.below(if weather.is_fault() { 6 } else { 10 }) {
+            0 if self.shape.placement == "slots" && dice.one_in(2) => {
+                tags::scene(dice, &name, pods)
+            }
             0..4 => rivals::scene(dice, &name, pods),
             9 => locks::scene(dice, &name, pods),
             _ => serial::scene(dice, &name, pod, single_node),

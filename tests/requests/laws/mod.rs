@@ -5,6 +5,7 @@ pub mod linearizable;
 pub mod locks;
 pub mod rivals;
 pub mod serial;
+pub mod tags;
 
 use crate::client::Client;
 use crate::kernel::{MILLISECOND, Time};

@@ -16,6 +16,7 @@
 
 use super::state::{ChangeWork, Key, Phase, Request, Step, Transaction};
 use super::transaction::queued_transactions;
+use crate::branches::{Branch, reached};
 use crate::clock::{UnixMs, Version};
 use crate::cluster::env::{Best, Env};
 use crate::cluster::replica::Replica;
@@ -164,6 +165,7 @@ impl ChangeWork {
         {
             return Some(Step::Ask(Phase::Prepare));
         }
+        reached(Branch::ShareReadOfTag);
         let outcome = outcomes[0];
         self.ballot.group.set_outcomes(outcomes);
         Some(Step::Unchanged(outcome))
