@@ -7,7 +7,7 @@
 use std::rc::Rc;
 
 use super::backlog::{LARGE_REQUEST_BYTES_MIN, wait_for_backlog};
-use super::memory_queue::{wait_for_memory, wait_to_pass};
+use super::memory_queue::{wait_to_pass, wait_to_receive};
 use super::pushes::Pushes;
 use crate::budget::{ConnectionBudget, OverBudget, SMALL_BYTES_MAX};
 use crate::runtime::{PIPELINE_TOO_LONG, Transport, Wait, Watch};
@@ -59,6 +59,8 @@ pub struct Input {
     pub(super) timed: bool,
     /// Whether the next request has waited for memory. It does so once, because it then holds some.
     has_waited: bool,
+    /// See [`Input::note_wait`].
+    is_held_back: bool,
     /// Whether the rest of the next request is being read, past any [backlog](super::backlog).
     has_entered: bool,
     /// Whether the next request, or its transaction, may be much longer than `needed`.
@@ -114,13 +116,14 @@ impl Input {
         self.start += bytes;
         self.needed = 0;
         self.has_waited = false;
+        self.is_held_back = false;
         self.has_entered = false;
         self.timed = false;
     }
 
-    /// The next request is whole, and waits for a job. It takes no turn for memory after that.
+    /// The next request is whole, and waits for a job. It reserves nothing meanwhile, and takes no turn after that.
     pub fn note_wait(&mut self) {
-        (self.has_waited, self.timed) = (true, false);
+        (self.is_held_back, self.has_waited, self.queued, self.timed) = (true, false, None, false);
     }
 
     /// Removes bytes from the middle of the next request.
@@ -244,6 +247,7 @@ impl Input {
         let bytes = self.request_bytes(parsed);
         if bytes <= SMALL_BYTES_MAX
             || self.has_waited
+            || self.is_held_back
             || budget.is_reserved()
             || !self.may_be_whole()
         {
@@ -290,7 +294,7 @@ impl Input {
             false => known,
         };
         watch.wait_for(Wait::Nothing);
-        let _turn = wait_for_memory(&core, self.needed).await;
+        let _turn = wait_to_receive(&core, self.needed).await;
         self.has_waited = true;
         watch.wait_for(Wait::Request);
         let has_room = core.has_room_for_turn(self.needed);

@@ -20,6 +20,7 @@ const WORKING_STUCK_AFTER: Duration = Duration::from_secs(10);
 const SOFT_STUCK_AFTER: Duration = Duration::from_millis(250);
 /// Other cores return memory too, and wake nobody.
 const CHECK_EVERY: Duration = Duration::from_millis(1);
+const CHECK_ASIDE_EVERY: Duration = Duration::from_millis(10);
 
 /// How many requests of a core wait beside the queue, and for how long. Others enter it.
 const BESIDE_MAX: usize = 16;
@@ -94,6 +95,22 @@ pub async fn wait_for_memory(budget: &CoreBudget, bytes: usize) -> MemoryTurn<'_
     let turn = MemoryTurn(budget);
     turn.wait_for_room(bytes).await;
     turn
+}
+
+/// [`wait_for_memory`] for a request that has yet to arrive. It steps aside while others [wait to work](wait_to_work):
+/// it would only join them, and take the room of their replies.
+pub async fn wait_to_receive(budget: &CoreBudget, bytes: usize) -> MemoryTurn<'_> {
+    let steps_aside = || budget.is_crowded() && !budget.working_queue().is_empty();
+    loop {
+        let turn = wait_for_memory(budget, bytes).await;
+        if !steps_aside() {
+            return turn;
+        }
+        drop(turn);
+        while steps_aside() {
+            runtime::sleep(CHECK_ASIDE_EVERY).await;
+        }
+    }
 }
 
 /// Waits briefly for the room that a modest request of `bytes` needs to pass the queue. A few large responses

@@ -257,9 +257,9 @@ impl Question {
         let start = responses.bytes.len();
         let result = (self.query)(&lookup, &mut responses.bytes);
         let long = end.long.take();
-        if result.is_ok()
-            && responses.has_room_for(long.as_ref().map_or(0, |it| it.elements.size()))
-        {
+        let bytes = long.as_ref().map_or(0, |it| it.elements.size());
+        // The key's core has paid for what it has selected.
+        if result.is_ok() && (end.selected.is_some() || responses.has_room_for(bytes)) {
             return long.into_iter().for_each(|it| responses.push_pieces(it));
         }
         responses.bytes.truncate(start);
