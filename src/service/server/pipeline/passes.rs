@@ -411,10 +411,7 @@ impl<F: Format> Pipeline<F> {
 /// Whether an outcome has large bytes of its own, for which the responses have no room.
 fn lacks_room(outcome: &Outcome<ValueView<'_>>, responses: &Responses) -> bool {
     let bytes = match outcome {
-        Outcome::Computed(found) => found
-            .value
-            .rope()
-            .map_or(found.value.bytes().len(), |it| it.size()),
+        Outcome::Computed(found) => found.value.bytes().len(),
         Outcome::Found(found) if !is_large(outcome) => found.value.bytes().len(),
         _ => 0,
     };
