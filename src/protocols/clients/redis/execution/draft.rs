@@ -219,8 +219,10 @@ impl<'a> Draft<'a> {
                     self.steps
                 }
                 false => {
-                    self.catch_up();
-                    self.rope?.rope.flatten()
+                    // On the flat value, the last command needs no index.
+                    let Edited { rope, applied, .. } = *self.rope?;
+                    self.steps.splice(..applied, head.iter().copied());
+                    patch::apply_flat(rope.kind(), &rope.flatten(), &self.steps)?
                 }
             };
             self.made.as_mut()?.value = Some(value.into());
