@@ -24,6 +24,7 @@ mod load;
 mod lost_keys;
 mod members;
 mod memory;
+mod neighbours;
 mod overload;
 mod peer;
 mod peers;
@@ -109,6 +110,7 @@ enum Command {
     Members(members::Options),
     Tls(tls::Options),
     Stalls(stalls::Options),
+    Neighbours(neighbours::Options),
     /// Measures what a value costs that all clients ask for and that expires each second
     Stampede,
     AtRest(at_rest::Options),
@@ -182,6 +184,7 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Members(options) => members::run(&options, targets),
         Command::Tls(options) => tls::run(&options, targets),
         Command::Stalls(options) => stalls::run(&options, targets),
+        Command::Neighbours(options) => neighbours::run(&options, targets),
         Command::Size(options) => size::run(&options, targets),
         Command::Stampede => stampede::run(targets),
         Command::AtRest(options) => at_rest::run(&options, targets),

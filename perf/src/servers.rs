@@ -292,18 +292,9 @@ impl Cluster {
 
     /// Binds all threads of the running servers to these CPUs.
     pub fn move_to(&self, cpus: &[usize]) -> io::Result<()> {
-        for pid in self.pids() {
-            for task in read_dir(format!("/proc/{pid}/task"))? {
-                let name = task?.file_name();
-                let thread = name.to_string_lossy().parse().map_err(io::Error::other)?;
-                match sched_setaffinity(Pid::from_raw(thread), &cpu_set(cpus)) {
-                    // The thread may have ended after it was listed.
-                    Ok(()) | Err(Errno::SRCH) => {}
-                    Err(error) => return Err(error.into()),
-                }
-            }
-        }
-        Ok(())
+        self.pids()
+            .into_iter()
+            .try_for_each(|pid| move_process(pid, cpus))
     }
 
     /// The process ids of the nodes that run.
@@ -441,6 +432,20 @@ pub fn usage(pids: &[u32]) -> io::Result<BTreeMap<String, Usage>> {
 pub fn resident_bytes(pid: u32) -> io::Result<u64> {
     let status = read_to_string(format!("/proc/{pid}/status"))?;
     Ok(number_after(&status, "VmRSS:", 0)? as u64 * 1024)
+}
+
+/// Binds all threads of a process to these CPUs.
+pub fn move_process(pid: u32, cpus: &[usize]) -> io::Result<()> {
+    for task in read_dir(format!("/proc/{pid}/task"))? {
+        let name = task?.file_name();
+        let thread = name.to_string_lossy().parse().map_err(io::Error::other)?;
+        match sched_setaffinity(Pid::from_raw(thread), &cpu_set(cpus)) {
+            // The thread may have ended after it was listed.
+            Ok(()) | Err(Errno::SRCH) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
 }
 
 /// One of the numbers behind a label, in what `/proc` or valgrind says.
