@@ -70,7 +70,7 @@ cluster:
   capacity: 0
   # Percentage of the memory limit for items. The rest is for request buffers, hints and the process.
   memoryShare: 70
-  # Let the size limit of hashes, lists, sets and sorted sets follow the memory limit, up to 64MiB. If false, it is 4MiB.
+  # Let the size limits follow the memory limit: up to 256MiB for collections, and 32MiB for strings. If false, both are 4MiB.
   largeCollections: false
   # Number of pods in the seed list. Other pods join through them.
   seedPods: 5

@@ -13,3 +13,15 @@ NODES, OPTIONS = {
     "recommended": (6, RECOMMENDED | {"zones": "abc", "redis_cluster": True}),
     "defaults": (5, {}),
 }[os.environ.get("HC_INSTALL", "recommended")]
+
+# By a pod's memory in GiB: the limits that the chart gives it, in MiB. The chart's tests compare these too.
+SIZES = {
+    1: {"VALUE": 4, "COLLECTION": 16, "BODY": 32},
+    2: {"VALUE": 4, "COLLECTION": 32, "BODY": 64},
+    4: {"VALUE": 16, "COLLECTION": 128, "BODY": 128},
+    8: {"VALUE": 32, "COLLECTION": 256, "BODY": 256},
+}
+
+
+def size_limits(gib):
+    return {f"HYPERCACHE_{name}_LIMIT": f"{mib}MiB" for name, mib in SIZES[gib].items()}

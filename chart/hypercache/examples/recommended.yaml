@@ -7,7 +7,7 @@
 replicaCount: 6
 
 cluster:
-  # Applications that note all their keys in one hash or set outgrow 4 MiB. Pods of 2Gi allow 32 MiB, and those of 4Gi 64.
+  # Applications that note all their keys in one hash or set outgrow 4 MiB. Pods of 2Gi allow 32 MiB, and those of 8Gi 256.
   largeCollections: true
 
 redisCluster:

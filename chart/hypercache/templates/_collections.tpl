@@ -5,6 +5,9 @@ A request that names all members takes up to twice the collection's size, and th
 requests. They get half of what items and the process leave (src/service/settings/budgets.rs), so items lose nothing.
 With its index a collection takes up to four times its size, and must fit half of a core's memory.
 Nodes with the default limits still pass 64 MiB to each other, so a rollback keeps a collection of that size.
+
+Large pods allow collections beyond what one request can name, and strings of an eighth of that. At this ratio, scans
+keep their small pages (src/protocols/clients/redis/time.rs). A restore sends each collection in one body.
 */}}
 {{- define "hypercache.collectionLimits" -}}
 {{- $memory := .Values.resources.limits.memory -}}
@@ -28,9 +31,18 @@ Nodes with the default limits still pass 64 MiB to each other, so a rollback kee
 {{- if or (le (int64 .) 4194304) (gt (int64 .) (mul $mib 1048576)) }}{{ $mib = 0 }}{{ end -}}
 {{- end -}}
 {{- if and $mib (not (hasKey $given "HYPERCACHE_COLLECTION_LIMIT")) -}}
-HYPERCACHE_COLLECTION_LIMIT: {{ $mib }}MiB
+{{- $larger := 0 -}}
+{{- if not (or (hasKey $given "HYPERCACHE_VALUE_LIMIT") (hasKey $given "HYPERCACHE_BODY_LIMIT")) -}}
+{{- range list 128 256 -}}
+{{- if le (mul . 4 1048576) $room }}{{ $larger = . }}{{ end -}}
+{{- end -}}
+{{- end -}}
+HYPERCACHE_COLLECTION_LIMIT: {{ max $mib $larger }}MiB
+{{- if $larger }}
+HYPERCACHE_VALUE_LIMIT: {{ div $larger 8 }}MiB
+{{- end -}}
 {{- if not (hasKey $given "HYPERCACHE_BODY_LIMIT") }}
-HYPERCACHE_BODY_LIMIT: {{ mul 2 $mib }}MiB
+HYPERCACHE_BODY_LIMIT: {{ max (mul 2 $mib) $larger }}MiB
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -116,18 +116,27 @@ class LargeCollections(unittest.TestCase):
 
     def test_the_limits_follow_the_memory_that_items_leave(self):
         self.assertEqual(("32MiB", "64MiB"), self.limits())
-        self.assertEqual(("64MiB", "128MiB"), self.limits(files=[THREE_PODS]))
+        self.assertEqual(("256MiB", "256MiB"), self.limits(files=[THREE_PODS]))
         for values, expected in {
             "resources.limits.memory=512Mi": (None, None),
             "resources.limits.memory=1Gi": ("16MiB", "32MiB"),
-            "resources.limits.memory=4Gi": ("64MiB", "128MiB"),
-            "resources.limits.memory=64Gi": ("64MiB", "128MiB"),
+            "resources.limits.memory=4Gi": ("128MiB", "128MiB"),
+            "resources.limits.memory=64Gi": ("256MiB", "256MiB"),
             "cluster.memoryShare=90": ("8MiB", "16MiB"),
             "resources.limits.cpu=16": ("8MiB", "16MiB"),
             "cluster.largeCollections=false": (None, None),
             "image.tag=0.3.0": (None, None),
         }.items():
             self.assertEqual(expected, self.limits(values), values)
+
+    def test_the_tests_of_sizes_have_the_charts_limits(self):
+        for gib in install.SIZES:
+            variables = template(["--values", str(install.VALUES), "--set", f"resources.limits.memory={gib}Gi"]).variables
+            self.assertEqual(install.size_limits(gib), {name: variables.get(name, "4MiB") for name in install.size_limits(gib)})
+
+    def test_large_pods_with_a_limit_of_their_own_get_no_larger_collections(self):
+        for setting in "VALUE_LIMIT=8MiB", "BODY_LIMIT=128MiB":
+            self.assertEqual(("64MiB", "128MiB"), self.limits(f"settings.HYPERCACHE_{setting}", files=[THREE_PODS]))
 
     def test_limits_that_are_set_stay(self):
         for setting, size, expected in (
