@@ -6,7 +6,7 @@ requests. They get half of what items and the process leave (src/service/setting
 With its index a collection takes up to four times its size, and must fit half of a core's memory.
 Nodes with the default limits still pass 64 MiB to each other, so a rollback keeps a collection of that size.
 
-Large pods allow collections beyond what one request can name, and strings of an eighth of that. At this ratio, scans
+Large pods allow collections beyond what one request can name, and strings of an eighth of that. With these limits, scans
 keep their small pages (src/protocols/clients/redis/time.rs). A restore sends each collection in one body.
 */}}
 {{- define "hypercache.collectionLimits" -}}

@@ -11,8 +11,8 @@ const MOVED_BYTES_MAX: u64 = 64 << 20;
 
 /// See [`Moment::has_huge_collections`].
 const PAGE_BYTES_MAX: u64 = 4 << 20;
-const HUGE_BYTES_MIN: u64 = 128 << 20;
-const HUGE_RATIO: u64 = 8;
+/// The limits of values and collections that the chart gives large pods.
+const HUGE_LIMITS: [(u64, u64); 2] = [(16 << 20, 128 << 20), (32 << 20, 256 << 20)];
 
 /// A snapshot of the time and limits that apply to a request.
 #[derive(Clone, Copy, Debug)]
@@ -85,16 +85,16 @@ impl Moment {
         (self.work_bytes_max()).max(self.collection_bytes_max.min(MOVED_BYTES_MAX) as usize)
     }
 
-    /// Whether collections may be far larger than values. A high value limit is then meant for rare strings,
-    /// and programs work on collections in parts.
+    /// Whether the limits are the chart's. The value limit is then meant for rare strings, and programs work on
+    /// collections in parts. No setting says so, because 0.9.0 would not start with it after a rollback.
     pub fn has_huge_collections(&self) -> bool {
-        self.collection_bytes_max >= HUGE_BYTES_MIN.max(HUGE_RATIO * self.value_bytes_max)
+        HUGE_LIMITS.contains(&(self.value_bytes_max, self.collection_bytes_max))
     }
 
     /// The size of a scan's page.
     pub fn page_bytes_max(&self) -> u64 {
         match self.has_huge_collections() {
-            true => self.value_bytes_max.min(PAGE_BYTES_MAX),
+            true => PAGE_BYTES_MAX,
             false => self.value_bytes_max,
         }
     }
