@@ -428,7 +428,7 @@ impl Mutation {
     ];
 
     /// The faults that the simulation of whole requests finds.
-    pub const OF_REQUESTS: [Self; 11] = [
+    pub const OF_REQUESTS: [Self; 10] = [
         Self::OvertakePutOff,
         Self::ForgetPutOff,
         Self::StartBehindPutOff,
@@ -438,7 +438,6 @@ impl Mutation {
         Self::JumpQueue,
         Self::OvertakeRead,
         Self::OvertakeWrite,
-        Self::RepeatOvertakenRead,
         Self::DropWriteOfReader,
     ];
 }
