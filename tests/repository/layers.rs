@@ -37,7 +37,7 @@ const CORE: &str =
 
 /// The modules in `src/protocols/clients/redis/execution`, from the top to the bottom.
 const EXECUTION: &str = "answer eval across multi_key flush query call session delegated_change transaction script listing
-    array plan dispatch draft procedure delegation combined acknowledged order command effect hash_tag job";
+    array plan dispatch draft procedure delegation combined acknowledged order admission command effect long_reply hash_tag job";
 
 pub fn sources(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap();

@@ -134,7 +134,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
 /// The slot in which a command commits as one transaction, if it does.
 fn slot_of(call: &Call<'_, '_>) -> Option<u16> {
     (hash_tag::is_enabled() && call.command.writes()).then_some(())?;
-    hash_tag::common_slot(slot::keys_of(call.command, call.args)?.into_iter())
+    hash_tag::common_slot(slot::keys_of(call.command, call.args)?)
 }
 
 /// A transaction cannot wait once it sees its keys. So it is tried under lower limits, and if it exceeds
