@@ -193,11 +193,11 @@ fn a_move_beyond_its_nodes_limit_leaves_its_source() {
 }
 
 #[test]
-fn scans_keep_their_pages_where_collections_may_be_far_larger_than_values() {
-    for (collections, is_whole) in [("64MiB", true), ("128MiB", false)] {
+fn scans_keep_small_pages_only_under_the_limits_of_the_chart() {
+    for (collections, is_whole) in [("64MiB", true), ("128MiB", false), ("256MiB", true)] {
         let node = Node::start(&[
             LISTENS,
-            ("HYPERCACHE_VALUE_LIMIT", "8MiB"),
+            ("HYPERCACHE_VALUE_LIMIT", "16MiB"),
             ("HYPERCACHE_COLLECTION_LIMIT", collections),
         ]);
         let fields = (0..500).flat_map(|it| [it.to_string(), "v".repeat(10_000)]);
