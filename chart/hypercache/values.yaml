@@ -54,7 +54,7 @@ ports:
 redisCluster:
   # Cluster mode: place keys by slot, and open ports.redisCluster and up to two further ports for each core. A running release cannot change this.
   enabled: false
-  # Give each client a map of the pods in its own zone, or a Sentinel primary there. Needs service.client.trafficDistribution.
+  # Give each client a map of the pods in its own zone. Needs service.client.trafficDistribution.
   localZone: false
 
 sentinel:
@@ -62,6 +62,8 @@ sentinel:
   names: []
   # Answer Sentinel's discovery without a password, as Harbor needs. Anybody who reaches ports.redis then learns the pods' addresses.
   anonymous: false
+  # Name a primary in the asked pod's zone. Set service.client.trafficDistribution, and give clients the Service as their only Sentinel.
+  localZone: false
 
 cluster:
   # Number of copies of each key. A change takes effect once every pod has it.

@@ -5,7 +5,7 @@ commonLabels: {}
 commonAnnotations: {}
 ports: {redis: 0, memcached: 0, redisCluster: 0}
 redisCluster: {enabled: false, localZone: false}
-sentinel: {names: [], anonymous: false}
+sentinel: {names: [], anonymous: false, localZone: false}
 cluster: {largeCollections: false, memberList: true, zoneLabel: topology.kubernetes.io/zone}
 auth:
   mode: require

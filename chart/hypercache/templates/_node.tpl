@@ -162,6 +162,9 @@ seeing that as a difference, and adding them would replace every pod.
 {{- with .Values.sentinel.names -}}
 {{- $set = set $set "HYPERCACHE_SENTINEL_NAMES" (join "," .) -}}
 {{- end -}}
+{{- if .Values.sentinel.localZone -}}
+{{- $set = set $set "HYPERCACHE_SENTINEL_LOCAL_ZONE" "true" -}}
+{{- end -}}
 {{- if .Values.sentinel.anonymous -}}
 {{- $set = set $set "HYPERCACHE_SENTINEL_ANONYMOUS" "true" -}}
 {{- end -}}

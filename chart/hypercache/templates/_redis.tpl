@@ -168,8 +168,8 @@ first pod, an upgrade must be able to undo it. They are listed only when in doub
 {{- fail (printf "extraEnv has %s, which the chart must know about: set %s instead" .name (get $values .name)) -}}
 {{- end -}}
 {{- end -}}
-{{- if and (or .Values.sentinel.names .Values.sentinel.anonymous) (not .Values.ports.redis) -}}
-{{- fail "sentinel.names and sentinel.anonymous need the port that answers Sentinel: set ports.redis=6379" -}}
+{{- if and (or .Values.sentinel.names .Values.sentinel.anonymous .Values.sentinel.localZone) (not .Values.ports.redis) -}}
+{{- fail "sentinel.names, sentinel.anonymous and sentinel.localZone need the port that answers Sentinel: set ports.redis=6379" -}}
 {{- end -}}
 {{- with .Values.redisCluster -}}
 {{- if and .localZone (not .enabled) -}}

@@ -131,12 +131,14 @@ settings! {
             accepts("a whole number from 0 to 64", |v| number(v, 0..=64)),
             "ports to open after those of the cores, for Redisson to fail over to; one fewer than the cores is enough";
         pub redis_cluster_local_zone: bool = "HYPERCACHE_REDIS_CLUSTER_LOCAL_ZONE", "false", BOOLEAN,
-            "name owners in this node's zone in the slot map, and its nodes to Sentinel clients, so that reads stay there";
+            "name owners in this node's zone in the slot map, so that reads stay there";
         pub sentinel_names: Vec<String> = "HYPERCACHE_SENTINEL_NAMES", "mymaster",
             accepts("a comma list of 1 to 64 names, each of up to 128 visible ASCII characters", sentinel_names).list(),
             "names of the primary that SENTINEL MASTERS lists and +switch-master announces";
         pub sentinel_anonymous: bool = "HYPERCACHE_SENTINEL_ANONYMOUS", "false", BOOLEAN,
             "answer SENTINEL, and subscriptions to its channels, without a login; anybody can then learn the addresses of the nodes";
+        pub sentinel_local_zone: bool = "HYPERCACHE_SENTINEL_LOCAL_ZONE", "false", BOOLEAN,
+            "name a primary in this node's zone to Sentinel clients, which should then ask through a Service that prefers their zone";
         pub redis_compatibility: bool = "HYPERCACHE_REDIS_COMPATIBILITY", "false", BOOLEAN,
             "answer HELLO as Redis 7.4.0, for clients that check the server's name, such as redis-py with client-side caching";
         pub memcached_addr: Option<ListenAddr> = "HYPERCACHE_MEMCACHED_ADDR", "", OPTIONAL_ADDRESS,

@@ -31,7 +31,7 @@ if "glide" in NAMES:
 class SentinelZones(unittest.TestCase):
     def test_sentinel_clients_keep_to_one_node(self):
         work = self.enterContext(tempfile.TemporaryDirectory())
-        settings = {"HYPERCACHE_PLACEMENT": "slots", "HYPERCACHE_REDIS_CLUSTER_LOCAL_ZONE": "true"}
+        settings = {"HYPERCACHE_PLACEMENT": "slots", "HYPERCACHE_SENTINEL_LOCAL_ZONE": "true"}
         cluster = self.enterContext(Cluster(os.environ["NODE"], work, [1] * 3, redis_cluster=True, zones="abc", **settings))
         nodes = [self.enterContext(Redis(cluster.address(number, REDIS))) for number in (1, 2, 3)]
 

@@ -112,7 +112,7 @@ SCENARIOS = {
     "no zones": ["--set", "cluster.zoneLabel=,service.client.trafficDistribution="],
     "no budget": ["--set", "podDisruptionBudget.enabled=false"],
     "long goodbyes": ["--set", "terminationGracePeriodSeconds=300,preStopSleepSeconds=0"],
-    "sentinel": ["--set", "ports.redis=6379,sentinel.names={shop,harbor},sentinel.anonymous=true"],
+    "sentinel": ["--set", "ports.redis=6379,sentinel.names={shop,harbor},sentinel.anonymous=true,sentinel.localZone=true"],
     "volumes besides": ["--set-json", 'extraVolumes=[{"name":"ca","configMap":{"name":"ca"}}]',
                         "--set-json", 'extraEnv=[{"name":"OTEL_SDK_DISABLED","value":"true"}]'],
     "what values files have": [

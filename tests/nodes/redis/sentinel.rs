@@ -7,6 +7,7 @@ use crate::support::node::Node;
 const TOKEN: (&str, &str) = ("HYPERCACHE_AUTH_TOKEN", "a-token-of-this-test");
 const NAMES: (&str, &str) = ("HYPERCACHE_SENTINEL_NAMES", "shop, harbor");
 const ANONYMOUS: (&str, &str) = ("HYPERCACHE_SENTINEL_ANONYMOUS", "true");
+const LOCAL: (&str, &str) = ("HYPERCACHE_SENTINEL_LOCAL_ZONE", "true");
 const PRIMARY: &str = "SENTINEL GET-MASTER-ADDR-BY-NAME shop";
 
 #[test]
@@ -44,8 +45,7 @@ fn anonymous_discovery_opens_nothing_else() {
 }
 
 /// Three nodes in three zones, and their addresses as Sentinel writes them.
-fn zoned() -> (Cluster, [String; 3]) {
-    let local = ("HYPERCACHE_REDIS_CLUSTER_LOCAL_ZONE", "true");
+fn zoned(local: (&str, &str)) -> (Cluster, [String; 3]) {
     let mut cluster = Cluster::prepare(3, &[LISTENS, TOKEN, NAMES, ANONYMOUS, local]);
     for (node, zone) in ["a", "b", "c"].into_iter().enumerate() {
         cluster.launch_with(node, &[("HYPERCACHE_ZONE", zone)]);
@@ -66,7 +66,7 @@ fn zoned() -> (Cluster, [String; 3]) {
 
 #[test]
 fn a_node_names_its_own_zone_unless_the_library_would_flap() {
-    let (cluster, addresses) = zoned();
+    let (cluster, addresses) = zoned(LOCAL);
     let named = |greeting| {
         [0, 1, 2].map(|node| {
             let mut client = Client::of(cluster.node(node));
@@ -86,7 +86,7 @@ fn a_node_names_its_own_zone_unless_the_library_would_flap() {
 
 #[test]
 fn a_subscriber_hears_under_every_name_that_the_primary_of_another_zone_is_gone() {
-    let (mut cluster, [own, gone, _]) = zoned();
+    let (mut cluster, [own, gone, _]) = zoned(LOCAL);
     let mut client = Client::of(cluster.node(0));
     assert_eq!(
         client.ask("SUBSCRIBE +switch-master"),
@@ -99,4 +99,15 @@ fn a_subscriber_hears_under_every_name_that_the_primary_of_another_zone_is_gone(
             format!("[message +switch-master {name} {gone} {own}]")
         );
     }
+}
+
+#[test]
+fn nodes_with_zonal_slot_maps_name_the_same_primary() {
+    let (cluster, _) = zoned(("HYPERCACHE_REDIS_CLUSTER_LOCAL_ZONE", "true"));
+    let [first, others @ ..] = [0, 1, 2].map(|node| {
+        let mut client = Client::of(cluster.node(node));
+        client.ask("CLIENT SETINFO LIB-NAME redis-py");
+        client.ask(PRIMARY)
+    });
+    assert_eq!(others, [&*first; 2]);
 }

@@ -129,7 +129,7 @@ fn own_address(call: &Call<'_, '_>) -> Option<RedisAddress> {
 pub fn find_primary(call: &Call<'_, '_>, name: Option<&[u8]>) -> Option<KnownPrimary> {
     let (own, settings) = (own_address(call)?, call.context.settings);
     let library = Library::of(&call.session.profile.labels.borrow());
-    let is_zonal = settings.redis_cluster_local_zone && !library.follows_every_sentinel;
+    let is_zonal = settings.sentinel_local_zone && !library.follows_every_sentinel;
     let client = Asker {
         ip: (call.endpoint)()
             .socket
