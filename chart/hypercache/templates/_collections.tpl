@@ -32,7 +32,9 @@ keep their small pages (src/protocols/clients/redis/time.rs). A restore sends ea
 {{- end -}}
 {{- if and $mib (not (hasKey $given "HYPERCACHE_COLLECTION_LIMIT")) -}}
 {{- $larger := 0 -}}
-{{- if not (or (hasKey $given "HYPERCACHE_VALUE_LIMIT") (hasKey $given "HYPERCACHE_BODY_LIMIT")) -}}
+{{- /* Up to 0.9.0, nodes do not count the memory that large commands work in. */ -}}
+{{- $isEarlier := regexMatch "^v?0[.][1-9]([.-]|$)" (include "hypercache.imageTag" .) -}}
+{{- if not (or $isEarlier (hasKey $given "HYPERCACHE_VALUE_LIMIT") (hasKey $given "HYPERCACHE_BODY_LIMIT")) -}}
 {{- range list 128 256 -}}
 {{- if le (mul . 4 1048576) $room }}{{ $larger = . }}{{ end -}}
 {{- end -}}

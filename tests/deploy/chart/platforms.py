@@ -138,6 +138,9 @@ class LargeCollections(unittest.TestCase):
         for setting in "VALUE_LIMIT=8MiB", "BODY_LIMIT=128MiB":
             self.assertEqual(("64MiB", "128MiB"), self.limits(f"settings.HYPERCACHE_{setting}", files=[THREE_PODS]))
 
+    def test_an_earlier_image_keeps_its_limits(self):
+        self.assertEqual(("64MiB", "128MiB"), self.limits("image.tag=0.9.0", files=[THREE_PODS]))
+
     def test_limits_that_are_set_stay(self):
         for setting, size, expected in (
             ("COLLECTION", "2MiB", ("2MiB", None)),
