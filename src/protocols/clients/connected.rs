@@ -39,6 +39,8 @@ pub enum ReplyUse {
     Reads,
     /// It has asked for a write without a reply.
     Declines,
+    /// It ends its runs of quiet requests with one that is answered.
+    Confirms,
 }
 
 /// When a draining node closes a Redis or memcached connection.
@@ -83,7 +85,7 @@ impl Profile {
     /// If not, the client may notice a close only when a write fails.
     #[inline]
     pub fn reads_replies(&self) -> bool {
-        self.reply_use.get() == ReplyUse::Reads
+        matches!(self.reply_use.get(), ReplyUse::Reads | ReplyUse::Confirms)
     }
 
     pub fn is_subscriber(&self) -> bool {

@@ -265,6 +265,19 @@ fn a_stopping_node_fails_no_write_of_a_client_that_has_yet_to_read() {
 }
 
 #[test]
+fn a_stopping_node_fails_no_write_of_a_client_that_confirms_its_quiet_requests() {
+    let mut node = Node::start(&[MEMCACHED]);
+    let mut client = node::connect(node.address("memcached"));
+    client.write_all(b"ms k 1 q\r\nv\r\nmn\r\n").unwrap();
+    client.peek(&mut [0]).unwrap();
+    node.signal(libc::SIGTERM);
+    client.read_to_end(&mut Vec::new()).unwrap();
+    (0..20).for_each(|_| client.write_all(b"ma n\r\n").unwrap());
+    drop(client);
+    assert!(node.wait().success());
+}
+
+#[test]
 fn a_stopping_node_fails_the_writes_of_a_client_that_reads_no_replies() {
     let quiet_delete = [&[0x80, 0x14, 0, 1][..], &[0; 7], &[1], &[0; 12], b"k"].concat();
     for (listener, requests) in [

@@ -127,6 +127,9 @@ impl Request<'_> {
                 }
                 _ => ReplyUse::Reads,
             },
+            Self::Other {
+                other: Other::Noop, ..
+            } => ReplyUse::Confirms,
             _ => ReplyUse::Unknown,
         }
     }
