@@ -9,17 +9,29 @@ use percent_encoding::percent_decode;
 use serde_json::{Value, json};
 
 use super::failure::Failure;
-use super::server::{Response, Server};
+use super::server::{Response, Server, path_segment};
 
-/// The key that a stored name stands for. One that is no valid segment of a path has come in a batch.
+/// The key that a stored name stands for. One that no client would spell so in a path has come in a batch.
 pub fn key_of(name: &[u8]) -> Cow<'_, [u8]> {
-    let fits_path = |byte: &u8| byte.is_ascii_graphic() && !b"/?#".contains(byte);
-    let escapes = name.iter().filter(|&&byte| byte == b'%').count();
     let decoded = Cow::from(percent_decode(name));
-    match name.iter().all(fits_path) && decoded.len() + 2 * escapes == name.len() {
+    match path_segment(&decoded).as_bytes() == name || is_escaped_text(name, &decoded) {
         true => decoded,
         false => Cow::Borrowed(name),
     }
+}
+
+/// Other clients than the SDK escape other signs, but each sign either always or never.
+fn is_escaped_text(name: &[u8], decoded: &[u8]) -> bool {
+    let count = |bytes: &[u8], sign: u8| bytes.iter().filter(|&&it| it == sign).count();
+    let may_be_bare = |&byte: &u8| match byte {
+        b'/' | b'?' | b'#' => false,
+        b'%' => true,
+        _ if byte.is_ascii_punctuation() => count(name, byte) == count(decoded, byte),
+        _ => byte.is_ascii_alphanumeric(),
+    };
+    name.iter().all(may_be_bare)
+        && decoded.len() + 2 * count(name, b'%') == name.len()
+        && str::from_utf8(decoded).is_ok_and(|text| !text.contains(char::is_control))
 }
 
 /// Only a batch can spell every name.

@@ -67,6 +67,10 @@ class GoServer(Check):
         self.assertEqual((moved, summary["copied"]), (list(names), len(names)))
         self.assertIn("--literal-keys", summary["warnings"][0])
 
+    def test_names_that_only_a_batch_can_have_stored_are_not_decoded(self):
+        names = ["like:%abc%de", "off%10,eu", "page:https%3A%2F%2Fx"]
+        self.assertEqual(self.move({name: name for name in names})[0], names)
+
     def test_literal_keys_are_not_decoded(self):
         self.assertEqual(self.move({key: key for key in ESCAPED}, "--literal-keys")[0], list(ESCAPED))
 
