@@ -1,4 +1,4 @@
-//! What a slot map for each zone costs a counter that clients in all zones change.
+//! What the Service, or a slot map for each zone, costs a counter that clients in all zones change.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -19,18 +19,28 @@ const CLIENTS: usize = 4 * ZONES;
 pub fn run(options: &Options) -> io::Result<()> {
     options.distance().enter()?;
     let mut running = Vec::new();
-    for server in [Server::Cluster, Server::ClusterLocal, Server::Valkey] {
-        running.push((name_of(&server), deploy(server, None, options)?));
+    for server in [
+        Server::Service,
+        Server::Cluster,
+        Server::ClusterLocal,
+        Server::Valkey,
+    ] {
+        running.push((server, deploy(server, None, options)?));
     }
     let mut table = Table::default();
-    for (name, deployment) in (0..options.rounds.get()).flat_map(|_| &running) {
+    for (server, deployment) in (0..options.rounds.get()).flat_map(|_| &running) {
+        let name = &name_of(server);
         let Some(hosts) = &deployment.cluster.hosts else {
             return fail("the servers have no zones");
         };
         // The first servers are one in each zone.
         let clients = Vec::from_iter((0..ZONES).cycle().take(CLIENTS).map(|node| {
             let (seed, lasts) = (deployment.addresses[node].clone(), options.seconds);
-            hosts.spawn_on(node, move || increment(&seed, lasts))
+            let plain = (*server == Server::Service)
+                .then(|| deployment.cluster.addresses[node].redis.clone());
+            hosts.spawn_on(node, move || {
+                increment(&plain.map_or_else(|| find_shard(&seed), Ok)?, lasts)
+            })
         }));
         let mut latencies = Latencies::default();
         for client in clients {
@@ -50,11 +60,15 @@ pub fn run(options: &Options) -> io::Result<()> {
     Ok(())
 }
 
-/// Sends one `INCR` after the other to the shard that the seed names, and returns how long each took.
-fn increment(seed: &str, lasts: Duration) -> io::Result<Vec<Duration>> {
+fn find_shard(seed: &str) -> io::Result<String> {
     let mut shards = Vec::new();
     let shard = Slots::ask(seed, &mut shards)?.server(slot(KEY));
-    let mut connection = Connection::open(&shards[shard])?;
+    Ok(shards.swap_remove(shard))
+}
+
+/// Sends one `INCR` after the other, and returns how long each took.
+fn increment(address: &str, lasts: Duration) -> io::Result<Vec<Duration>> {
+    let mut connection = Connection::open(address)?;
     let (began, mut latencies) = (Instant::now(), Vec::new());
     while began.elapsed() < lasts {
         let sent = Instant::now();
