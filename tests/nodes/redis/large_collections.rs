@@ -177,6 +177,67 @@ fn a_collection_beyond_the_work_limit_is_renamed_and_copied() {
 }
 
 #[test]
+fn a_bulky_collection_leaves_its_source_after_its_destination_has_it() {
+    let events = ("HYPERCACHE_REDIS_KEY_EVENTS", "Eg");
+    let node = Node::start(&[
+        LISTENS,
+        SMALL_VALUES,
+        LARGE_COLLECTIONS,
+        events,
+        ("HYPERCACHE_CORES", "1"),
+    ]);
+    let (mut client, mut listener) = (Client::of(&node), Client::of(&node));
+    (0..3).for_each(|_| fill(&mut client, "RPUSH", "list"));
+    listener.ask("PSUBSCRIBE __keyevent@0__:rename*");
+    assert_eq!(client.ask("RENAME list other"), "OK");
+    for event in ["rename_to other]", "rename_from list]"] {
+        assert!(listener.reply().ends_with(event), "{event}");
+    }
+}
+
+#[test]
+fn a_bulky_collection_keeps_what_is_added_during_its_rename() {
+    let cluster = Cluster::start(4, &[LISTENS, SMALL_VALUES, LARGE_COLLECTIONS]);
+    let [mut mover, mut writer] = [0, 1].map(|it| Client::of(cluster.node(it)));
+    (0..3).for_each(|_| fill(&mut writer, "RPUSH", "list"));
+    mover.send("RENAME list other\r\n");
+    let mut length = 3 * MEMBERS;
+    until("the source begins anew", || {
+        let is_new = writer.ask("RPUSH list more") == "1";
+        length += usize::from(!is_new);
+        is_new
+    });
+    assert_eq!(mover.reply(), "OK");
+    assert_eq!(mover.ask("RPUSH other last"), (length + 1).to_string());
+}
+
+#[test]
+fn an_item_above_a_lowered_limit_stays_at_its_source() {
+    let mut cluster = Cluster::prepare(2, &[LISTENS, ("HYPERCACHE_PLACEMENT", "slots")]);
+    cluster.launch(0);
+    cluster.launch_with(1, &[SMALL_VALUES]);
+    cluster.settle();
+    let [mut raised, mut lowered] = [0, 1].map(|it| Client::of(cluster.node(it)));
+    fill(&mut raised, "RPUSH", "list");
+    assert_eq!(
+        raised.ask_words(["SET", "page", &"v".repeat(100_000)]),
+        "OK"
+    );
+    for keys in [
+        "list {list}next",
+        "list other",
+        "page {page}next",
+        "page other",
+    ] {
+        assert!(
+            lowered.ask(&format!("RENAME {keys}")).starts_with('-'),
+            "{keys}"
+        );
+        assert_eq!(lowered.ask("EXISTS list page"), "2", "{keys}");
+    }
+}
+
+#[test]
 fn a_move_beyond_its_nodes_limit_leaves_its_source() {
     let mut cluster = Cluster::prepare(2, &[LISTENS, SMALL_VALUES]);
     cluster.launch_with(0, &[LARGE_COLLECTIONS]);

@@ -7,7 +7,7 @@ use crate::bytes::{Malformed, Reader, put_part};
 use crate::commands::Outcome;
 use crate::http::{push_line, push_signed};
 use crate::server::{ApiError, Responses};
-use crate::store::ValueView;
+use crate::store::{TooLarge, ValueView};
 use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::protocols::Event;
 use crate::telemetry::refusals::{self, Refusal};
@@ -91,6 +91,13 @@ impl Error {
             (self.refusal, self.called) = (Some(refusal), called);
         }
         self
+    }
+
+    /// A value exceeds the limit of its type.
+    #[cold]
+    pub fn too_large(bytes: usize, bytes_max: usize) -> Self {
+        let error = ApiError::of(&Outcome::TooLarge(TooLarge { bytes, bytes_max }), false);
+        Self::from(error).refused(Refusal::ValueLimit)
     }
 
     /// Whether a command has changed nothing, because it exceeds the work limit or the value limit.
@@ -213,7 +220,12 @@ impl Error {
     /// The error of a script that has committed some of its changes.
     #[must_use]
     pub fn after_changes(self) -> Self {
-        let remain = "the script's earlier changes remain";
+        self.after("the script's earlier changes remain")
+    }
+
+    /// Says which changes `remain`.
+    #[must_use]
+    pub fn after(self, remain: &str) -> Self {
         let message = match self.message.contains("nothing was changed") {
             true => self.message.replacen("nothing was changed", remain, 1),
             false => format!("{}; {remain}", self.message.trim_end_matches('.')),

@@ -77,12 +77,17 @@ impl Moment {
 
     /// How many bytes one request may copy, replies included. That work blocks its core.
     pub fn work_bytes_max(&self) -> usize {
-        (1 << 20) + 4 * self.value_bytes_max as usize
+        work_limit(self.value_bytes_max)
     }
 
     /// The size of the largest item that RENAME and COPY take.
     pub fn moved_bytes_max(&self) -> usize {
         (self.work_bytes_max()).max(self.collection_bytes_max.min(MOVED_BYTES_MAX) as usize)
+    }
+
+    /// Whether so many bytes exceed the work limit, as it is before it is [raised for strings](Self::has_huge_collections).
+    pub fn is_bulky(&self, bytes: usize) -> bool {
+        bytes > work_limit(self.page_bytes_max())
     }
 
     /// Whether the limits are the chart's. The value limit is then meant for rare strings, and programs work on
@@ -98,6 +103,10 @@ impl Moment {
             false => self.value_bytes_max,
         }
     }
+}
+
+fn work_limit(value_bytes_max: u64) -> usize {
+    (1 << 20) + 4 * value_bytes_max as usize
 }
 
 /// Writes the reply to TIME.

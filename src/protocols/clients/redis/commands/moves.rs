@@ -7,13 +7,15 @@ use crate::clients::keyspace::keys::check;
 use crate::clients::redis::execution::Lookup;
 use crate::clients::redis::execution::procedure::{Item, Key, Keys, Running, undo, working_bytes};
 use crate::clients::redis::reply::{Error, OK};
+use crate::clients::redis::time::Moment;
 use crate::commands::Event;
-use crate::commands::change::Made;
+use crate::commands::change::{Made, Present};
 
 /// RENAME and RENAMENX
 ///
 /// The source is taken first. If it were copied first, two renames could both succeed, and a
-/// concurrent delete could be undone.
+/// concurrent delete could be undone. But a [bulky](Moment::is_bulky) item can keep its owners too busy to
+/// store or restore it in time. So that leaves its source only once the destination has a copy.
 pub fn rename(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
         let args = keys.args();
@@ -31,7 +33,25 @@ pub fn rename(mut keys: Keys<'_>) -> Running<'_> {
                 _ => {}
             }
         }
-        let item = take(&mut keys).await?.ok_or_else(no_such_key)?;
+        let mut bytes_max = COUNTED_BYTES_MIN;
+        let item = loop {
+            match take(&mut keys, bytes_max).await? {
+                Taken::Nothing => return Err(no_such_key()),
+                Taken::Item(item) => break item,
+                Taken::Larger { bytes, needs } => {
+                    keys.reserve(needs).await;
+                    if keys.moment.is_bulky(bytes) {
+                        let copy = keys
+                            .read(1..2)
+                            .await?
+                            .swap_remove(0)
+                            .ok_or_else(no_such_key)?;
+                        return reply(move_bulky(&mut keys, copy, replaces).await?);
+                    }
+                    bytes_max = usize::MAX;
+                }
+            }
+        };
         let stored = put(&mut keys, 2.into(), &item, replaces).await;
         let restore = put(&mut keys, 1.into(), &item, false);
         match stored {
@@ -43,28 +63,75 @@ pub fn rename(mut keys: Keys<'_>) -> Running<'_> {
     })
 }
 
-/// Removes the first key's item, and returns it. A large one stays until there is memory for its copies.
-async fn take(keys: &mut Keys<'_>) -> Result<Option<Item>, Error> {
-    let (mut has_memory, bytes_max) = (false, keys.copied_bytes_max);
-    loop {
-        let take = move |lookup: &Lookup<'_>| match lookup.present {
-            None => Ok((None, Ok(None))),
-            Some(large) if large.size() >= COUNTED_BYTES_MIN && !has_memory => {
-                Ok((None, Err(working_bytes(large))))
-            }
-            Some(present) => {
-                let item = Item::within(present, bytes_max)?;
-                Ok((
-                    Some(Made::default().announcing(Event::RenameFrom)),
-                    Ok(Some(item)),
-                ))
-            }
+/// Stores a copy of the source, and then removes the source. Returns whether the destination was free.
+async fn move_bulky(keys: &mut Keys<'_>, copy: Item, replaces: bool) -> Result<bool, Error> {
+    if !put(keys, 2.into(), &copy, replaces).await? {
+        return Ok(false);
+    }
+    let (copied, bytes_max) = (copy.present().version, keys.copied_bytes_max);
+    drop(copy);
+    let remove = move |lookup: &Lookup<'_>| {
+        let changed = match lookup.present {
+            None => return Err(Error::new("the source was removed while it was copied")),
+            Some(same) if same.version == copied => None,
+            Some(changed) => Some(Item::within(changed, bytes_max)?),
         };
-        match keys.change(1, take).await? {
-            Ok(item) => return Ok(item),
-            Err(bytes) => keys.reserve(bytes).await,
+        Ok((Some(Made::default().announcing(Event::RenameFrom)), changed))
+    };
+    let after_copy = |error: Error| error.after("the destination has a copy");
+    let Some(changed) = keys.change(1, remove).await.map_err(after_copy)? else {
+        return Ok(true);
+    };
+    match put(keys, 2.into(), &changed, true).await {
+        Err(error) => Err(after_copy(
+            undo(error, put(keys, 1.into(), &changed, false)).await,
+        )),
+        stored => stored,
+    }
+}
+
+enum Taken {
+    Nothing,
+    Item(Item),
+    /// The item has stayed. Its copies take `needs` bytes of working memory.
+    Larger {
+        bytes: usize,
+        needs: usize,
+    },
+}
+
+/// Removes the first key's item, if it has at most `bytes_max` and can be stored again.
+async fn take(keys: &mut Keys<'_>, bytes_max: usize) -> Result<Taken, Error> {
+    let copied_bytes_max = keys.copied_bytes_max;
+    let take = move |lookup: &Lookup<'_>| {
+        let Some(present) = lookup.present else {
+            return Ok((None, Taken::Nothing));
+        };
+        let bytes = present.size();
+        Item::check_size(bytes, copied_bytes_max)?;
+        check_limit(present, &lookup.moment)?;
+        if bytes > bytes_max {
+            let needs = working_bytes(present);
+            return Ok((None, Taken::Larger { bytes, needs }));
         }
-        has_memory = true;
+        let item = Item::within(present, copied_bytes_max)?;
+        Ok((
+            Some(Made::default().announcing(Event::RenameFrom)),
+            Taken::Item(item),
+        ))
+    };
+    keys.change(1, take).await
+}
+
+/// Refuses an item from before its limit was lowered, which no key would take again.
+fn check_limit(item: Present<'_>, moment: &Moment) -> Result<(), Error> {
+    let bytes_max = match item.attributes.is_collection() {
+        true => moment.collection_bytes_max.max(moment.value_bytes_max),
+        false => moment.value_bytes_max,
+    } as usize;
+    match item.size() {
+        bytes if bytes > bytes_max => Err(Error::too_large(bytes, bytes_max)),
+        _ => Ok(()),
     }
 }
 

@@ -18,11 +18,10 @@ use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clock::{UnixMs, Version};
+use crate::commands::Action;
 use crate::commands::change::{Decide, LOCK_BYTES_MAX, Made, Present};
-use crate::commands::{Action, Outcome};
 use crate::hash::splitmix64;
-use crate::server::ApiError;
-use crate::store::{Attributes, TooLarge};
+use crate::store::Attributes;
 use crate::telemetry::refusals::Refusal;
 
 /// The fixed cost charged per request, even if it fails.
@@ -198,6 +197,16 @@ impl<'a> Draft<'a> {
     /// How many bytes may still be copied.
     pub fn bytes_left(&self) -> usize {
         self.bytes_left
+    }
+
+    /// Whether a collection has taken part of the budget that is [meant for strings](Moment::is_bulky).
+    #[inline]
+    pub fn is_bulky_collection(&self) -> bool {
+        let spent = self.moment.work_bytes_max().saturating_sub(self.bytes_left);
+        self.moment.is_bulky(spent)
+            && self
+                .present()
+                .is_some_and(|it| it.attributes.is_collection())
     }
 
     /// Whether the copy budget has run out.
@@ -548,8 +557,7 @@ impl<'a> Draft<'a> {
             is_collection && old.attributes.is_collection() && bytes <= old.size()
         };
         if bytes > bytes_max && !self.present().is_some_and(may_stay) {
-            let error = ApiError::of(&Outcome::TooLarge(TooLarge { bytes, bytes_max }), false);
-            return Err(Error::from(error).refused(Refusal::ValueLimit));
+            return Err(Error::too_large(bytes, bytes_max));
         }
         Ok(())
     }

@@ -115,13 +115,23 @@ impl Item {
     ///
     /// If it exceeds `bytes_max`, or its elements are not here.
     pub fn within(present: Present<'_>, bytes_max: usize) -> Result<Self, Error> {
-        match present.size() {
-        _ if present.is_stub() => Err(elsewhere()),
-        bytes if bytes > bytes_max => Err(Error::new(format!(
-            "the key holds {bytes} bytes, and a command on several keys copies at most {bytes_max}; nothing was changed"
-        )).refused(Refusal::WorkLimit)),
-        _ => Ok(Self::of(present)),
+        if present.is_stub() {
+            return Err(elsewhere());
+        }
+        Self::check_size(present.size(), bytes_max).map(|()| Self::of(present))
     }
+
+    /// # Errors
+    ///
+    /// If an item of `bytes` is too large to copy.
+    pub fn check_size(bytes: usize, bytes_max: usize) -> Result<(), Error> {
+        if bytes > bytes_max {
+            let text = format!(
+                "the key holds {bytes} bytes, and a command on several keys copies at most {bytes_max}; nothing was changed"
+            );
+            return Err(Error::new(text).refused(Refusal::WorkLimit));
+        }
+        Ok(())
     }
 
     /// What a read has found.
