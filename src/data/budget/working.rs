@@ -4,6 +4,8 @@
 //! Commands share a fixed amount. One that finds no room there runs in the node's one *turn*, whatever it
 //! needs. So a node holds at most that amount and one command, and refuses none.
 //!
+//! A transaction may have to write replies in its turn. If its client does not read them, others pass it.
+//!
 //! It is apart from the buffers, which the requests that wait for it may have filled.
 
 use std::sync::Arc;
@@ -27,6 +29,8 @@ pub(super) struct WorkingMemory {
     shared: AtomicUsize,
     /// 0 while the turn is free.
     pub(super) in_turn: AtomicUsize,
+    /// The part of that whose connections are [writing](Writing).
+    writing: AtomicUsize,
 }
 
 impl WorkingMemory {
@@ -46,7 +50,9 @@ pub struct WorkingGrant {
 impl WorkingGrant {
     /// A command `may_take_turn` only if it waits for no other request, which might need the turn too.
     pub fn try_take(budget: &Arc<Budget>, bytes: usize, may_take_turn: bool) -> Option<Self> {
-        let WorkingMemory { shared, in_turn } = &budget.working;
+        let WorkingMemory {
+            shared, in_turn, ..
+        } = &budget.working;
         let add = |taken| Some(taken + bytes).filter(|&sum| sum <= budget.base / SHARE);
         let has_turn = shared.fetch_update(Relaxed, Relaxed, add).is_err();
         let take_turn = || in_turn.compare_exchange(0, bytes, Relaxed, Relaxed).is_ok();
@@ -57,14 +63,55 @@ impl WorkingGrant {
         })
     }
 
+    /// Takes the turn beside those that have it, if they are all writing.
+    pub fn try_pass(budget: &Arc<Budget>, bytes: usize) -> Option<Self> {
+        let writing = budget.working.writing.load(Relaxed);
+        let taken =
+            budget
+                .working
+                .in_turn
+                .compare_exchange(writing, writing + bytes, Relaxed, Relaxed);
+        taken.is_ok().then(|| Self {
+            budget: Arc::clone(budget),
+            bytes,
+            has_turn: true,
+        })
+    }
+
     pub fn has_turn(&self) -> bool {
         self.has_turn
     }
 }
 
+/// Says that a connection with the turn is writing to its client.
+pub struct Writing(Arc<WorkingGrant>);
+
+impl Writing {
+    pub fn begin(turn: Arc<WorkingGrant>) -> Self {
+        turn.budget.working.writing.fetch_add(turn.bytes, Relaxed);
+        Self(turn)
+    }
+
+    pub fn is_any(budget: &Budget) -> bool {
+        budget.working.writing.load(Relaxed) > 0
+    }
+}
+
+impl Drop for Writing {
+    fn drop(&mut self) {
+        self.0
+            .budget
+            .working
+            .writing
+            .fetch_sub(self.0.bytes, Relaxed);
+    }
+}
+
 impl Drop for WorkingGrant {
     fn drop(&mut self) {
-        let WorkingMemory { shared, in_turn } = &self.budget.working;
+        let WorkingMemory {
+            shared, in_turn, ..
+        } = &self.budget.working;
         let taken = if self.has_turn { in_turn } else { shared };
         taken.fetch_sub(self.bytes, Relaxed);
     }

@@ -16,6 +16,7 @@ use std::rc::Rc;
 use super::service::KeyService;
 use super::{ClientProtocol, counted};
 use crate::budget::ConnectionBudget;
+use crate::budget::working::Writing;
 use crate::server::connection::{Limits, Next, Protocol};
 use crate::server::input::Input;
 use crate::server::pushes::Pushes;
@@ -62,6 +63,11 @@ pub trait KeyProtocol<S: KeyService> {
     /// See [`Input::is_open_ended`]. `received` begins with the next request.
     fn is_open_ended(&self, _received: &[u8]) -> bool {
         false
+    }
+
+    /// See [`Protocol::begin_write`].
+    fn begin_write(&self) -> Option<Writing> {
+        None
     }
 
     /// Frees the memory allocated for a large request.
@@ -210,6 +216,11 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
     #[inline]
     fn pushes(&self) -> Option<&Pushes> {
         self.protocol.pushes()
+    }
+
+    #[inline]
+    fn begin_write(&self) -> Option<Writing> {
+        self.protocol.begin_write()
     }
 
     fn must_finish(&self) -> bool {

@@ -40,6 +40,7 @@ use super::input::{INPUT_BYTES_IDLE, Input, Read};
 use super::pipeline::{Format, LaterWrite, Lone, PIPELINE_BYTES_KEPT};
 use super::pushes::Pushes;
 use super::{ApiError, Pipeline, Responses};
+use crate::budget::working::Writing;
 use crate::budget::{ConnectionBudget, CoreBudget, RESPONSES_BYTES_MAX, SMALL_BYTES_MAX};
 use crate::commands::Batch;
 use crate::http;
@@ -206,6 +207,11 @@ pub trait Protocol<S: Service> {
     /// Whether it is in the middle of requests that must all run, even if the client has gone.
     fn must_finish(&self) -> bool {
         false
+    }
+
+    /// Called before a write, until whose end the result is kept.
+    fn begin_write(&self) -> Option<Writing> {
+        None
     }
 
     /// The queue of a connection that gets pushes. It has no idle timeout, and each push has
@@ -616,6 +622,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
 
     /// False when the client is gone or too slow.
     async fn send(&mut self, responses: &mut Responses) -> bool {
+        let _writing = self.protocol.begin_write();
         self.watch.wait_for(Wait::Write);
         if let Some(pushes) = self.protocol.pushes() {
             // It has not asked for this, so it may be busy. Its backlog has a limit instead.

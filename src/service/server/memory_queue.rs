@@ -9,7 +9,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use crate::budget::working::WorkingGrant;
+use crate::budget::working::{WorkingGrant, Writing};
 use crate::budget::{ConnectionBudget, CoreBudget, MemoryQueue};
 use crate::runtime;
 
@@ -18,6 +18,8 @@ const STUCK_AFTER: Duration = Duration::from_secs(2);
 const WORKING_STUCK_AFTER: Duration = Duration::from_secs(10);
 /// Beyond a soft limit nothing is refused. So a peer that has stopped in a frame holds up others only briefly.
 const SOFT_STUCK_AFTER: Duration = Duration::from_millis(250);
+/// A write that the socket takes at once ends sooner.
+const PASS_WRITER_AFTER: Duration = Duration::from_millis(20);
 /// Other cores return memory too, and wake nobody.
 const CHECK_EVERY: Duration = Duration::from_millis(1);
 const CHECK_ASIDE_EVERY: Duration = Duration::from_millis(10);
@@ -80,8 +82,18 @@ async fn reach_front<'a>(queue: impl Fn() -> RefMut<'a, MemoryQueue>) {
 /// while the core runs.
 pub async fn wait_to_work(budget: &CoreBudget, bytes: usize) -> WorkingGrant {
     reach_front(|| budget.working_queue()).await;
+    let (node, mut writing_since) = (budget.budget(), Instant::now());
     loop {
-        if let Some(grant) = WorkingGrant::try_take(budget.budget(), bytes, true) {
+        if !Writing::is_any(node) {
+            writing_since = Instant::now();
+        }
+        let grant = match WorkingGrant::try_take(node, bytes, true) {
+            None if writing_since.elapsed() >= PASS_WRITER_AFTER => {
+                WorkingGrant::try_pass(node, bytes)
+            }
+            grant => grant,
+        };
+        if let Some(grant) = grant {
             budget.working_queue().leave();
             return grant;
         }

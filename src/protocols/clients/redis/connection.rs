@@ -29,6 +29,7 @@ use super::time::Moment;
 use super::{Job, RedisFormat, login, pushing, table, unsupported};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
+use crate::budget::working::Writing;
 use crate::clients::ClientProtocol;
 use crate::clients::connected::{Profile, ReplyUse};
 use crate::clients::requests::{Handled, KeyProtocol};
@@ -785,6 +786,11 @@ impl<S: KeyService<Format = RedisFormat, Job = Job>> KeyProtocol<S> for Connecti
         // Only short options follow the value of a SET.
         let is_set = || (self.parser.args(received).get(0)).eq_ignore_ascii_case(b"set");
         self.session.queue.is_some() || self.parser.awaits_arguments() && !is_set()
+    }
+
+    #[inline]
+    fn begin_write(&self) -> Option<Writing> {
+        self.session.admission.turn.upgrade().map(Writing::begin)
     }
 
     #[inline]

@@ -1,6 +1,7 @@
 //! Has a large command take its [working memory](working) before it copies or builds anything.
 
 use std::rc::Rc;
+use std::sync::{Arc, Weak};
 
 use super::command::{Command, Run};
 use super::{Job, Steps};
@@ -16,11 +17,13 @@ use crate::telemetry::latency::Operation;
 #[derive(Debug, Default)]
 pub struct Admission {
     /// Whatever outlasts the request's handler takes this along.
-    pub grant: Option<Box<WorkingGrant>>,
+    pub grant: Option<Arc<WorkingGrant>>,
     /// What the large commands of the open transaction will need.
     queued_bytes: usize,
     /// Whether the last request has the node's turn. It keeps that until its reply, which must not wait for a later one.
     has_turn: bool,
+    /// That turn, wherever it is kept.
+    pub turn: Weak<WorkingGrant>,
     /// Where the job that waits for it leaves it.
     awaited: Option<Rc<Shared<Option<WorkingGrant>>>>,
 }
@@ -60,10 +63,13 @@ impl Admission {
         let may_take_turn = is_first && budget.working_queue().is_empty();
         self.grant = (awaited
             .or_else(|| WorkingGrant::try_take(budget.budget(), bytes, may_take_turn)))
-        .map(Box::new);
+        .map(Arc::new);
         match &self.grant {
             Some(grant) => {
                 self.has_turn = grant.has_turn();
+                if self.has_turn {
+                    self.turn = Arc::downgrade(grant);
+                }
                 None
             }
             None if !is_first => Some(Next::Drain),

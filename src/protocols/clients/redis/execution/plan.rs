@@ -46,7 +46,7 @@ pub struct Plan {
     reply: Shared<Vec<u8>>,
     /// Only valid while the reply is an error.
     refusal: Shared<Option<Refusal>>,
-    pub working_memory: Option<Box<WorkingGrant>>,
+    pub working_memory: Option<Arc<WorkingGrant>>,
 }
 
 impl Decide for Plan {

@@ -275,7 +275,7 @@ impl Question {
 struct Waiting {
     question: Question,
     args: OwnedArgs,
-    _working_memory: Option<Box<WorkingGrant>>,
+    _working_memory: Option<Arc<WorkingGrant>>,
 }
 
 impl Replier for Waiting {

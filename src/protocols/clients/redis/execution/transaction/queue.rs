@@ -1,5 +1,7 @@
 //! The requests between MULTI and EXEC.
 
+use std::sync::Arc;
+
 use crate::auth::Scope;
 use crate::budget::working::WorkingGrant;
 use crate::clients::redis::execution::Command;
@@ -21,7 +23,7 @@ pub struct Queue {
 pub struct Requests {
     commands: Vec<&'static Command>,
     args: ArgsList,
-    pub working_memory: Option<Box<WorkingGrant>>,
+    pub working_memory: Option<Arc<WorkingGrant>>,
 }
 
 impl Requests {
