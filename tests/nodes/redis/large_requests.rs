@@ -93,3 +93,62 @@ fn large_commands_take_turns_and_keep_their_order() {
         cluster.node(0).metric("buffer_waits_total") > 0
     });
 }
+
+#[test]
+fn a_transaction_whose_replies_are_not_read_holds_up_no_large_command() {
+    let node = Node::start(&[
+        LISTENS,
+        ("HYPERCACHE_BUFFER_LIMIT", "64MiB"),
+        ("HYPERCACHE_WRITE_TIMEOUT", "10m"),
+        ("HYPERCACHE_PLACEMENT", "slots"),
+    ]);
+    let (mut paused, mut other) = (Client::of(&node), Client::of(&node));
+    let mut requests = vec![request(["MULTI"])];
+    requests
+        .extend((0..50).map(|it| with_members("SADD", &format!("set{it}"), &members(1, 100_000))));
+    for key in (0..8).map(|it| format!("page{it}")) {
+        assert_eq!(other.ask_words(["SET", &key, &"v".repeat(3_000_000)]), "OK");
+        requests.push(request(["GET", &key]));
+    }
+    paused.send([requests.concat(), request(["EXEC"])].concat());
+    until("the transaction runs", || other.ask("EXISTS set49") == "1");
+    assert_eq!(other.ask("COPY page0 {page0}copy"), "1");
+}
+
+#[test]
+fn the_names_of_a_hash_need_no_room_for_its_values() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_BUFFER_LIMIT", "16MiB")]);
+    let (mut client, names) = (Client::of(&node), members(2_600, 100));
+    let fields = Vec::from_iter(names.iter().flat_map(|it| [it.clone(), "v".repeat(1_400)]));
+    for key in [key_on(0, "hash"), key_on(1, "hash")] {
+        for some in fields.chunks(200) {
+            client.send(with_members("HSET", &key, some));
+            assert_eq!(client.reply(), "100");
+        }
+        client.send(format!("HKEYS {key}\r\nEXPIRE {key} 600\r\n").repeat(8));
+        for _ in 0..8 {
+            assert!(client.reply() == format!("[{}]", names.join(" ")));
+            assert_eq!(client.reply(), "1");
+        }
+    }
+}
+
+#[test]
+fn a_limit_raised_for_strings_lets_a_transaction_write_no_more_of_a_collection_at_once() {
+    let node = Node::start(&[
+        LISTENS,
+        ("HYPERCACHE_VALUE_LIMIT", "16MiB"),
+        ("HYPERCACHE_COLLECTION_LIMIT", "128MiB"),
+        ("HYPERCACHE_BODY_LIMIT", "128MiB"),
+    ]);
+    let (mut client, page) = (Client::of(&node), "v".repeat(4_000_000));
+    for (command, splits) in [("SET", 0), ("RPUSH", 1)] {
+        assert_eq!(client.ask("MULTI"), "OK");
+        for _ in 0..7 {
+            assert_eq!(client.ask_words([command, command, &page]), "QUEUED");
+        }
+        assert!(!client.ask("EXEC").contains('-'));
+        assert_eq!(node.metric("redis_split_transactions_total"), splits);
+    }
+    assert_eq!(client.ask("LLEN RPUSH"), "7");
+}

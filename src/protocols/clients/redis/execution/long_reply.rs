@@ -11,7 +11,7 @@ use crate::telemetry::commands::CommandIndex;
 /// Making a piece takes about a tenth of a millisecond.
 const PIECE_BYTES: usize = 120 << 10;
 
-/// The largest snapshot that may exceed its reply.
+/// The largest snapshot that may have up to twice the size of its reply.
 const SPARSE_BYTES_MAX: usize = 12 << 20;
 
 /// Appends one element to a reply.
@@ -44,7 +44,8 @@ impl ReplyEnd<'_> {
         match (self.selected, run) {
             // A snapshot has values that the reply may lack, and must find room as the reply would.
             (None, Collection::Rope(span))
-                if bytes > 2 * PIECE_BYTES && run.bytes() <= bytes.max(SPARSE_BYTES_MAX) =>
+                if bytes > 2 * PIECE_BYTES
+                    && run.bytes() <= SPARSE_BYTES_MAX.clamp(bytes, 2 * bytes) =>
             {
                 Some(span.snapshot())
             }
