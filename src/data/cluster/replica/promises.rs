@@ -84,13 +84,44 @@ const RECOVERED_BYTES_PER_MS: u64 = 4 << 10;
 /// Old promises checked for removal per new promise.
 const MAKE_ROOM_STEPS: usize = 8;
 
-/// Promises are in so many tables, because growing a single one would hold the core for milliseconds.
+/// From [`SPLIT_AT`] on, promises are in so many tables. Growing a single one would hold the core for milliseconds.
 const TABLES: usize = 32;
+const SPLIT_AT: usize = 3_500;
 
-/// By bits that a table itself does not use.
-#[inline]
-fn table_of(hash: KeyHash) -> usize {
-    (hash.for_table() >> 40) as usize % TABLES
+#[derive(Debug, Default)]
+struct Tables {
+    all: [HashTable<Promise>; TABLES],
+    /// 0 while all promises are in the first.
+    mask: usize,
+}
+
+impl Tables {
+    /// By bits that a table itself does not use.
+    #[inline]
+    fn index(&self, hash: KeyHash) -> usize {
+        ((hash.for_table() >> 40) as usize & self.mask) % TABLES
+    }
+
+    #[inline]
+    fn of(&self, hash: KeyHash) -> &HashTable<Promise> {
+        &self.all[self.index(hash)]
+    }
+
+    #[inline]
+    fn of_mut(&mut self, hash: KeyHash) -> &mut HashTable<Promise> {
+        &mut self.all[self.index(hash)]
+    }
+
+    #[cold]
+    fn split(&mut self) {
+        if std::mem::replace(&mut self.mask, TABLES - 1) == 0 {
+            let hash_of = |promise: &Promise| promise.hash.for_table();
+            for promise in std::mem::take(&mut self.all[0]) {
+                self.of_mut(promise.hash)
+                    .insert_unique(hash_of(&promise), promise, hash_of);
+            }
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -206,7 +237,7 @@ impl Promise {
 /// The promises of one core.
 #[derive(Debug, Default)]
 pub struct Promises {
-    tables: [HashTable<Promise>; TABLES],
+    tables: Tables,
     /// Keys in the order they are checked for removal, with the time each was queued.
     order: VecDeque<(KeyHash, UnixMs)>,
     /// The greatest forgotten ballot.
@@ -231,7 +262,9 @@ impl Promises {
         if self.is_empty() {
             return None;
         }
-        self.tables[table_of(hash)].find(hash.for_table(), |promise| promise.hash == hash)
+        self.tables
+            .of(hash)
+            .find(hash.for_table(), |promise| promise.hash == hash)
     }
 
     /// Loads the promises of these keys into the CPU cache.
@@ -299,7 +332,9 @@ impl Promises {
         let may_adopt = in_transaction && op.reserves;
         let is_full = self.len() >= PROMISES_MAX;
         let same = |promise: &Promise| promise.hash == hash;
-        match self.tables[table_of(hash)]
+        match self
+            .tables
+            .of_mut(hash)
             .entry(hash.for_table(), same, |promise| promise.hash.for_table())
         {
             Entry::Occupied(mut known) => {
@@ -330,11 +365,14 @@ impl Promises {
                     since: now,
                 });
                 self.order.push_back((hash, now));
+                if self.len() == SPLIT_AT {
+                    self.tables.split();
+                }
             }
         }
         debug_assert_eq!(
             self.order.len(),
-            self.tables.iter().map(HashTable::len).sum::<usize>(),
+            self.tables.all.iter().map(HashTable::len).sum::<usize>(),
             "each is queued once"
         );
         true
@@ -343,7 +381,10 @@ impl Promises {
     /// Renews a guard for one more inquiry. Returns false unless it is raised.
     fn share_guard(&mut self, hash: KeyHash, guard: Stamp, since: UnixMs) -> bool {
         let is_raised = |it: &Promise| it.hash == hash && it.ballot == guard && !it.is_withdrawn;
-        let Some(promise) = self.tables[table_of(hash)].find_mut(hash.for_table(), is_raised)
+        let Some(promise) = self
+            .tables
+            .of_mut(hash)
+            .find_mut(hash.for_table(), is_raised)
         else {
             return false;
         };
@@ -354,7 +395,7 @@ impl Promises {
     /// Records that nothing will be written under `ballot`.
     pub(super) fn withdraw(&mut self, hash: KeyHash, ballot: Stamp) {
         let same = |promise: &Promise| promise.hash == hash && promise.ballot == ballot;
-        if let Some(promise) = self.tables[table_of(hash)].find_mut(hash.for_table(), same) {
+        if let Some(promise) = self.tables.of_mut(hash).find_mut(hash.for_table(), same) {
             if promise.sharers > 0 && !planted(Mutation::LowerSharedGuard) {
                 promise.sharers -= 1;
                 return;
@@ -373,7 +414,7 @@ impl Promises {
     /// Records that the write of `ballot` is a patch. A transaction commits those only on a proven base.
     fn note_patch(&mut self, hash: KeyHash, ballot: Stamp) {
         let same = |promise: &Promise| promise.hash == hash && promise.ballot == ballot;
-        if let Some(promise) = self.tables[table_of(hash)].find_mut(hash.for_table(), same) {
+        if let Some(promise) = self.tables.of_mut(hash).find_mut(hash.for_table(), same) {
             promise.may_adopt = false;
         }
     }
@@ -382,7 +423,7 @@ impl Promises {
     fn note_accepted(&mut self, hash: KeyHash, write: Stamp, made_from: Stamp, votes: bool) {
         self.votes.add(hash, write, acceptance(made_from, votes));
         let same = |promise: &Promise| promise.hash == hash;
-        if let Some(promise) = self.tables[table_of(hash)].find_mut(hash.for_table(), same) {
+        if let Some(promise) = self.tables.of_mut(hash).find_mut(hash.for_table(), same) {
             debug_assert_eq!(promise.ballot, write, "only the last promise is accepted");
             promise.accepted = Some((write, made_from));
         }
@@ -402,7 +443,9 @@ impl Promises {
                 return;
             };
             self.order.pop_front();
-            let Ok(found) = self.tables[table_of(hash)]
+            let Ok(found) = self
+                .tables
+                .of_mut(hash)
                 .find_entry(hash.for_table(), |promise| promise.hash == hash)
             else {
                 continue;
@@ -912,4 +955,45 @@ pub(super) fn cleared(env: &Env, key: &[u8], now: UnixMs) -> Option<Held<'static
         attributes: Attributes::NONE,
         body: HeldBody::Tombstone,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_promise_is_found_after_the_table_has_split() {
+        let (mut tables, hashes) = (
+            Tables::default(),
+            (0..SPLIT_AT).map(|it| KeyHash::of(&it.to_le_bytes())),
+        );
+        for hash in hashes.clone() {
+            let promise = Promise {
+                hash,
+                ballot: NO_BALLOT,
+                is_withdrawn: false,
+                sharers: 0,
+                in_transaction: (false, false),
+                may_adopt: false,
+                votes: false,
+                earlier: NO_BALLOT,
+                told: None,
+                accepted: None,
+                since: UnixMs::default(),
+            };
+            tables
+                .of_mut(hash)
+                .insert_unique(hash.for_table(), promise, |it| it.hash.for_table());
+        }
+        tables.split();
+        assert!(tables.all.iter().all(|it| it.len() < 2 * SPLIT_AT / TABLES));
+        for hash in hashes {
+            assert!(
+                tables
+                    .of(hash)
+                    .find(hash.for_table(), |it| it.hash == hash)
+                    .is_some()
+            );
+        }
+    }
 }
