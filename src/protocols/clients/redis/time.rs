@@ -85,9 +85,9 @@ impl Moment {
         (self.work_bytes_max()).max(self.collection_bytes_max.min(MOVED_BYTES_MAX) as usize)
     }
 
-    /// Whether so many bytes exceed the work limit, as it is before it is [raised for strings](Self::has_huge_collections).
-    pub fn is_bulky(&self, bytes: usize) -> bool {
-        bytes > work_limit(self.page_bytes_max())
+    /// The work limit before it is [raised for strings](Self::has_huge_collections). More than that is *bulky*.
+    pub fn bulky_bytes(&self) -> usize {
+        work_limit(self.page_bytes_max())
     }
 
     /// Whether the limits are the chart's. The value limit is then meant for rare strings, and programs work on

@@ -14,7 +14,7 @@ use crate::commands::change::{Made, Present};
 /// RENAME and RENAMENX
 ///
 /// The source is taken first. If it were copied first, two renames could both succeed, and a
-/// concurrent delete could be undone. But a [bulky](Moment::is_bulky) item can keep its owners too busy to
+/// concurrent delete could be undone. But a [bulky](Moment::bulky_bytes) item can keep its owners too busy to
 /// store or restore it in time. So that leaves its source only once the destination has a copy.
 pub fn rename(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
@@ -40,7 +40,7 @@ pub fn rename(mut keys: Keys<'_>) -> Running<'_> {
                 Taken::Item(item) => break item,
                 Taken::Larger { bytes, needs } => {
                     keys.reserve(needs).await;
-                    if keys.moment.is_bulky(bytes) {
+                    if bytes > keys.moment.bulky_bytes() {
                         let copy = keys
                             .read(1..2)
                             .await?

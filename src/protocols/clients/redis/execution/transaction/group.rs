@@ -460,7 +460,7 @@ impl Group {
                 // As in Redis, a command that fails does not stop the others.
                 reply => progress.decided.push(reply),
             }
-            if draft.is_bulky_collection() && !matches!(self.access, Access::Watched(_)) {
+            if draft.is_bulky() && !matches!(self.access, Access::Watched(_)) {
                 break;
             }
         }
