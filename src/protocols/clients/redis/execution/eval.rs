@@ -336,7 +336,9 @@ impl ToRun {
             .key
             .as_deref()
             .is_some_and(|key| call.pipeline.schedule().uses(KeyHash::of(key)));
-        let Some(script) = known.filter(|it| is_busy && self.may_queue(it, &call)) else {
+        let stores_early = is_given && call.session.scripts.is_searching();
+        let Some(script) = known.filter(|it| is_busy && !stores_early && self.may_queue(it, &call))
+        else {
             return self.job(footprint, find);
         };
         let invocation = self.enqueue(script, &mut call);
@@ -383,7 +385,7 @@ impl ToRun {
     /// The job for a script that has to be looked up. Its keys are known only if this core has run it before.
     fn fetching_job(self, hash: &[u8], call: Call<'_, '_>) -> Job {
         let (key, note) = (script_key(hash), call.session.scripts.note(call.context));
-        let moment = self.moment;
+        let (moment, search) = (self.moment, call.session.scripts.begin_search());
         self.look_up(lua::compiled(hash), false, call, async move |steps| {
             let was_ahead = steps.is_ahead();
             let mut found = fetch(&key, &moment, steps).await;
@@ -392,6 +394,7 @@ impl ToRun {
                 steps.wait_for_turn().await;
                 found = fetch(&key, &moment, steps).await;
             }
+            drop(search);
             found.inspect(|script| note.is_stored(script))
         })
     }

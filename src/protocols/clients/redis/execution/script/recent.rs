@@ -20,7 +20,11 @@ type Entries = Rc<RefCell<Vec<(Weak<Script>, Lookup)>>>;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub struct Recent(Option<Entries>);
+pub struct Recent {
+    entries: Option<Entries>,
+    /// Each lookup by a hash has a reference.
+    searches: Option<Rc<()>>,
+}
 
 /// When a lookup began.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +57,7 @@ impl Lookup {
 impl Recent {
     /// A script, and whether it is known to be stored. If not, an earlier request is storing it.
     pub fn find(&self, source: Source<'_>, context: &Context<'_>) -> Option<(Arc<Script>, bool)> {
-        let (entries, now) = (self.0.as_ref()?.borrow(), Lookup::now(context));
+        let (entries, now) = (self.entries.as_ref()?.borrow(), Lookup::now(context));
         let valid = entries.iter().filter(|(_, lookup)| lookup.holds(&now));
         let mut scripts = valid.filter_map(|(script, it)| Some((script.upgrade()?, it.has_ended)));
         scripts.find(|(script, _)| match source {
@@ -62,9 +66,21 @@ impl Recent {
         })
     }
 
+    /// Counts a lookup by a hash until the result is dropped.
+    pub fn begin_search(&mut self) -> Rc<()> {
+        Rc::clone(self.searches.get_or_insert_default())
+    }
+
+    /// Whether an earlier request could still find a script that is stored now.
+    pub fn is_searching(&self) -> bool {
+        self.searches
+            .as_ref()
+            .is_some_and(|it| Rc::strong_count(it) > 1)
+    }
+
     /// Call this before the lookup, so that a flush during it counts.
     pub fn note(&mut self, context: &Context<'_>) -> Note {
-        let entries = Rc::clone(self.0.get_or_insert_default());
+        let entries = Rc::clone(self.entries.get_or_insert_default());
         Note(entries, Lookup::now(context))
     }
 }
