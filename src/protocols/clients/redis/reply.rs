@@ -266,6 +266,8 @@ impl Error {
     /// Counts the refusal that it is, if any.
     pub fn report(&self, command: impl FnOnce() -> CommandIndex) {
         match self.refusal {
+            // An owner that has run the script does not say what it called.
+            Some(Refusal::UnsupportedCommand) => Refusal::UnsupportedCommand.report(self.called),
             Some(refusal) if self.called == CommandIndex::NONE => refusal.report(command()),
             Some(refusal) => refusal.report(self.called),
             None => {}
