@@ -43,7 +43,7 @@ impl NoRoom {
 pub struct ReplyMemory {
     budget: Arc<Budget>,
     mode: ReplyMode,
-    grant: Option<CopyGrant>,
+    pub(super) grant: Option<CopyGrant>,
 }
 
 impl ReplyMemory {

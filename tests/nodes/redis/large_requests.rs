@@ -3,6 +3,7 @@
 use hypercache_perf::in_parallel;
 
 use super::client::{Client, LISTENS, request};
+use super::scripts_that_clean_up::peak_bytes;
 use crate::support::cluster::{Cluster, until};
 use crate::support::node::{Node, key_on};
 
@@ -151,4 +152,26 @@ fn a_limit_raised_for_strings_lets_a_transaction_write_no_more_of_a_collection_a
         assert_eq!(node.metric("redis_split_transactions_total"), splits);
     }
     assert_eq!(client.ask("LLEN RPUSH"), "7");
+}
+
+#[test]
+fn the_large_replies_of_pipelined_writes_are_freed_as_they_are_sent() {
+    let cluster = Cluster::start(3, &[LISTENS, ("HYPERCACHE_BUFFER_LIMIT", "32MiB")]);
+    let (node, value) = (cluster.node(0), "v".repeat(200_000));
+    for key in members(64, 0) {
+        assert_eq!(Client::of(node).ask_words(["SET", &key, &value]), "OK");
+    }
+    let before = peak_bytes(node);
+    in_parallel(0..20, |_| {
+        let mut client = Client::of(node);
+        client.send(String::from_iter(
+            members(64, 0)
+                .iter()
+                .map(|key| format!("GETEX {key} EX 600\r\n")),
+        ));
+        assert!((0..64).all(|_| client.reply() == value));
+        Ok(())
+    })
+    .unwrap();
+    assert!(peak_bytes(node) - before < 64 << 20);
 }

@@ -92,7 +92,7 @@ fn a_script_flushes_a_group_on_five_nodes() {
     on_five_nodes("slots", &["posts:", "{posts}:"], 3000);
 }
 
-fn peak_bytes(node: &Node) -> usize {
+pub fn peak_bytes(node: &Node) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     1024 * peak

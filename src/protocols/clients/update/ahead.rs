@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::{Shared, command};
 use crate::branches::{Branch, reached};
-use crate::budget::OverBudget;
+use crate::budget::{CopyGrant, OverBudget};
 use crate::clients::job::{IfOverBudget, Steps};
 use crate::clients::reply_memory::{NoRoom, ReplyMemory};
 use crate::clock::UnixMs;
@@ -37,7 +37,7 @@ pub trait RunAhead: Decide + 'static {
         0
     }
 
-    /// Frees that reply, because the decision does not count.
+    /// Frees that reply, because it is written or its decision does not count.
     fn drop_reply(&self) {}
 
     /// Whether what it has just made of an item may take effect before earlier requests on other keys.
@@ -112,6 +112,12 @@ impl<D: RunAhead> Attempt<D> {
             memory: memory.into(),
             put_off: OnceLock::new(),
         })
+    }
+
+    /// What pays for its reply. Both must go with the response: its batch keeps the attempt until all commands are answered.
+    #[inline]
+    pub fn take_grant(&self) -> Option<CopyGrant> {
+        self.memory.get().grant.take()
     }
 
     fn is_put_off(&self) -> bool {

@@ -146,6 +146,9 @@ impl<R: Request> Replier for Attempt<R> {
         context: &Context<'_>,
     ) {
         self.change.respond(key, outcome, responses, context);
+        if self.take_grant().is_some() {
+            self.change.drop_reply();
+        }
     }
 }
 
@@ -165,6 +168,7 @@ impl<R: Request> Tentative for Attempt<R> {
     }
 
     fn job(&self, key: &[u8], outcome: &Outcome<ValueView<'_>>) -> Box<dyn Any> {
+        let grant = self.take_grant();
         let (request, key) = (Arc::clone(&self.change), Box::<[u8]>::from(key));
         let is_put_off = matches!(outcome, Outcome::PutOff);
         Box::new(Job::<R::Format>::new(
@@ -173,11 +177,14 @@ impl<R: Request> Tentative for Attempt<R> {
             async move |steps| {
                 // Its command is counted.
                 steps.operation = None;
-                if !is_put_off {
-                    return request.go_on(steps).await;
+                if is_put_off {
+                    steps.wait_for_turn().await;
+                    Arc::clone(&request).run(&key, steps).await;
+                } else {
+                    Arc::clone(&request).go_on(steps).await;
                 }
-                steps.wait_for_turn().await;
-                request.run(&key, steps).await;
+                request.drop_reply();
+                drop(grant);
             },
         ))
     }
