@@ -1,6 +1,6 @@
 //! Two releases get the same generated requests. Their replies, key events and counters of requests must be equal.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use hypercache_perf::resp;
@@ -89,8 +89,10 @@ fn is_corrected(what: &str, client: &Client) -> bool {
     };
     let is_pipelined = client.pace.depth > 1 || uses("noreply");
     match what {
-        // Writes that shared a round counted once.
-        "sets_total" | "removes_total" => is_pipelined,
+        // Writes that shared a round counted once. Those around a WATCH are sent together, and a DEL may repeat a key.
+        "sets_total" | "removes_total" if is_pipelined || uses("WATCH") => true,
+        "removes_total" => client.requests.iter().any(deletes_twice),
+        "sets_total" => false,
         // Large sets counted twice.
         "gets_total" | "hits_total" => uses("INTER") || uses("DIFF"),
         // A plain delete of a missing key had no event behind a conditional write.
@@ -100,6 +102,16 @@ fn is_corrected(what: &str, client: &Client) -> bool {
                 && client.requests[0].protocol != Protocol::Redis
         }
     }
+}
+
+fn deletes_twice(request: &Request) -> bool {
+    String::from_utf8_lossy(&request.bytes)
+        .split('*')
+        .any(|command| {
+            let words = Vec::from_iter(command.lines().skip(2).step_by(2));
+            matches!(words[..], ["DEL" | "UNLINK", ..])
+                && BTreeSet::from_iter(&words).len() < words.len()
+        })
 }
 
 fn play(seed: u64, program: &Path, clock: &Clock) -> Checked<Vec<Round>> {
