@@ -369,12 +369,14 @@ fn scripts_can_be_turned_off() {
 
 #[test]
 fn evalsha_does_not_find_the_script_of_a_later_eval() {
-    let cluster = cluster();
+    let cluster = Cluster::start(3, &[LISTENS, ("HYPERCACHE_SCRIPT_ORDER", "key")]);
     let mut client = Client::of(cluster.node(0));
     for number in 0..12 {
         let hash = client.ask(&format!("SCRIPT LOAD 'return {number}'"));
+        client.ask(&format!("EVALSHA {hash} 1 other"));
         let key = format!("key{number}");
-        client.send(format!("SCRIPT FLUSH\r\nINCR {key}\r\nEVALSHA {hash} 1 {key}\r\nEVAL 'return {number}' 1 {key}\r\n"));
+        client.send(format!(
+            "SCRIPT FLUSH\r\nINCR {key}\r\nEVALSHA {hash} 1 {key}\r\nEVAL 'return {number}' 1 {key}\r\n"));
         let [_, _, by_hash, by_text] = [(); 4].map(|()| client.reply());
         assert!(by_hash.starts_with("-NOSCRIPT"), "{by_hash}");
         assert_eq!(by_text, number.to_string());
