@@ -330,8 +330,9 @@ impl Schedule {
         let before = joined.and(before).unwrap_or(claim.entry);
         // As a link, a leader on a busy key can share its batch with the writes that have to follow it. Those wait only
         // for the last link, so a read that may overtake other reads cannot be one.
-        let leads =
-            newest.is_some() && self.order.rank < Rank::Plain && (!reads || joined.is_some());
+        let follows_reads =
+            |last: Claim| !reads || joined.is_some() || last.access == Access::Write;
+        let leads = newest.is_some_and(|it| follows_reads(it.1)) && self.order.rank < Rank::Plain;
         let is_link = is_tentative || leads || before != claim.entry;
         let asked = self.push_command(claim.entry, command, context, is_link);
         if is_link {
