@@ -52,6 +52,8 @@ const CONNECTION_GROWTH_BYTES: u64 = 1 << 10;
 struct Usage {
     /// Resident, with idle sockets, but without requests in flight and files, which the kernel can drop.
     lasting: u64,
+    /// Those requests, at the same moment. One that came later would count twice.
+    buffers: u64,
     items: u64,
     connections: u64,
 }
@@ -61,8 +63,10 @@ impl Usage {
         let anonymous = between_large_scripts(runtime::anonymous_bytes)?;
         let connections = node.connections.load(Ordering::Relaxed) as u64;
         let sockets = connections * SOCKET_BYTES;
+        let buffers = node.buffers.in_flight() as u64;
         Some(Self {
-            lasting: (anonymous + sockets).saturating_sub(node.buffers.in_flight() as u64),
+            lasting: (anonymous + sockets).saturating_sub(buffers),
+            buffers,
             items: node.item_bytes(),
             connections,
         })
@@ -125,8 +129,7 @@ impl ResidentWatcher {
         let usage = self.with_socket_data(usage, memory);
         self.publish_room(node, usage, memory);
         let current = node.memory.items.get();
-        let buffers = node.buffers.in_flight() as u64;
-        let limit = limit_under_pressure(memory, current, usage, buffers);
+        let limit = limit_under_pressure(memory, current, usage);
         node.memory.items.set(limit);
         if limit < current {
             for mailbox in &node.mailboxes {
@@ -202,13 +205,13 @@ fn room_for_connections(process: u64, items_limit: u64, usage: Usage) -> [u64; 2
 }
 
 /// The next limit for items, after `current`.
-fn limit_under_pressure(memory: Memory, current: u64, usage: Usage, buffers: u64) -> u64 {
+fn limit_under_pressure(memory: Memory, current: u64, usage: Usage) -> u64 {
     let Some(process) = memory.process else {
         return memory.items;
     };
     let headroom = headroom(process, memory.items);
     // A burst must not end at the container's limit, where the kernel drops packets.
-    let ceiling = process.saturating_sub(headroom.max(buffers + headroom / 2));
+    let ceiling = process.saturating_sub(headroom.max(usage.buffers + headroom / 2));
     let limit = match usage.lasting.checked_sub(ceiling) {
         // From what items take, so that looks do not add up while the cores have yet to follow.
         Some(excess) => current.min(usage.items.saturating_sub(excess)),
@@ -234,8 +237,8 @@ mod tests {
                 lasting,
                 items,
                 connections: 0,
+                buffers: 0,
             },
-            0,
         )
     }
 
@@ -244,6 +247,7 @@ mod tests {
         let (lasting, items) = (lasting << 20, items << 20);
         let usage = Usage {
             lasting,
+            buffers: 0,
             items,
             connections,
         };
