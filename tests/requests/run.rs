@@ -15,7 +15,7 @@ use crate::world::{Checked, GUARD, World, address};
 const CALM_ROUNDS: usize = 12;
 
 /// Each takes so large a share of scarce buffers that it is rightly refused.
-const LISTINGS: [&str; 3] = ["KEYS", "GET /v1/scan", "GET /v1/cache/keys"];
+const LISTINGS: [&str; 4] = ["KEYS", "DBSIZE", "GET /v1/scan", "GET /v1/cache/keys"];
 
 /// What runs have done.
 #[derive(Default)]
