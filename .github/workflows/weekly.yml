@@ -17,7 +17,7 @@ jobs:
         # Each stage of the group release has a result of its own, and so has each other group.
         part: [kubernetes, container, cgroup-v2, cost, soak, simulate-all-slots, simulate-pairs, libraries, linearizable, simulate-all, defaults,
                upgrade-all, runbooks-all, clippy-all-features, glommio-runtime, rust-slow, polling, clients-accepted, dashboard, cluster-redis-py,
-               requests-more, requests-planted, requests-release,
+               requests-more, requests-planted, requests-release, sizes,
                released-clients, collections, pipelines, copy, scripts, examples-languages, node, glommio, sanitizers, endurance, ecosystem, platforms, speed]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
