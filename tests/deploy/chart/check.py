@@ -551,7 +551,7 @@ class Chart(unittest.TestCase):
 
     def test_sentinel_gets_its_settings(self):
         variables = self.rendered["sentinel"].variables
-        self.assertEqual(["shop,harbor", "true"], [variables[f"HYPERCACHE_SENTINEL_{it}"] for it in ("NAMES", "ANONYMOUS")])
+        self.assertEqual(["shop,harbor", "true", "true"], [variables[f"HYPERCACHE_SENTINEL_{it}"] for it in ("NAMES", "ANONYMOUS", "LOCAL_ZONE")])
 
     def test_of_few_pods_all_are_seeds(self):
         seeds = self.rendered["three nodes, two copies"].variables["HYPERCACHE_SEEDS"]
