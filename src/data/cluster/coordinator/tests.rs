@@ -403,6 +403,46 @@ fn a_value_whose_node_dies_before_it_sends_it_is_got_from_another_owner() {
 }
 
 #[test]
+fn a_read_asks_again_if_its_fetch_times_out() {
+    for level in [Consistency::One, Consistency::Quorum] {
+        let mut views = (0..4).map(|me| view_of(me, 4, 3));
+        let partition = KeyHash::of(b"k").partition();
+        let view = views.find(|view| !view.owns(partition)).unwrap();
+        let [first, frozen, third] = view.owners(partition)[..] else {
+            panic!("three own it");
+        };
+        let mut cluster = coordinator("n", &view);
+        let started = start(&mut cluster, Action::Get, level);
+        if level == Consistency::One {
+            // Every owner is behind, so it compares them.
+            for _ in 0..3 {
+                let is_asked = |it: &NodeIx| !cluster.env.peers.links[it.index()].data.is_idle();
+                let asked = [first, frozen, third].into_iter().find(is_asked).unwrap();
+                answer(&mut cluster, asked.0, &Answer::Refused(Refusal::Behind));
+            }
+        }
+        let old = Version::at(NOW);
+        answer(&mut cluster, frozen.0, &held(old.next(), HeldBody::Omitted));
+        answer(&mut cluster, first.0, &held(old, HeldBody::Value(b"v")));
+        answer(&mut cluster, third.0, &held(old, HeldBody::Omitted));
+        let (fetch, _) = cluster.poll(frozen, Lane::Data).unwrap();
+        for step in 0..=1 + PATIENCE_MS / STEADY_STEP_MS_MAX {
+            cluster
+                .env
+                .steady
+                .advance(UnixMs(NOW.0 + step * STEADY_STEP_MS_MAX));
+        }
+        cluster.failed(frozen, Lane::Data, fetch, NOW);
+
+        assert_eq!(cluster.waiting(), 1, "{level:?}");
+        answer(&mut cluster, first.0, &held(old, HeldBody::Value(b"v")));
+        answer(&mut cluster, third.0, &held(old, HeldBody::Omitted));
+        let outcome = outcome_of(&mut cluster, started).unwrap();
+        assert!(outcome.starts_with("Found"), "{level:?}: {outcome}");
+    }
+}
+
+#[test]
 fn reference_defect_06_a_write_that_a_node_refuses_to_own_is_not_acknowledged() {
     let mut cluster = coordinator("n0", &view(3));
     let started = start(&mut cluster, put(), Consistency::Quorum);

@@ -41,6 +41,8 @@ pub(super) struct CollectWork {
     is_lenient: bool,
     /// Whether enough have answered and only the value is missing.
     fetching: bool,
+    /// Whether a fetch has failed. The first may always be repeated, because a timeout uses up all of `patience`.
+    has_failed_fetch: bool,
     /// Whether a responding owner uses a different roster.
     refused: bool,
     /// Deadline for retries after a roster mismatch or a failed fetch.
@@ -128,22 +130,18 @@ impl Quorum {
         let Work::Collect(work) = &mut self.work[slot] else {
             return;
         };
-        let patience = work.patience;
+        let (patience, has_failed_fetch) = (work.patience, work.has_failed_fetch || work.fetching);
         env.operations.collected_bytes -= work.best_bytes();
         work.best = None;
         let (batch, index) = env.operations.place(slot);
         let Some(held) = env.operations.batches[batch].take() else {
             return;
         };
-        let call = env.operations.renew_call(slot);
-        let work = collect(
-            env,
-            replica,
-            &held.batch.command(index),
-            call,
-            patience,
-            now,
-        );
+        let (call, command) = (env.operations.renew_call(slot), held.batch.command(index));
+        let work = CollectWork {
+            has_failed_fetch,
+            ..collect(env, replica, &command, call, patience, now)
+        };
         env.operations.batches[batch] = Some(held);
         self.work[slot] = Work::Collect(work);
         self.check_collect(env, replica, slot, now);
@@ -237,7 +235,10 @@ impl Quorum {
             Work::Write(_) | Work::Lease(_) | Work::Spread(_) | Work::Disputed | Work::Vacant => {}
             Work::Forward(_) => self.forward_on(env, replica, slot, true, now),
             // Other owners may have the value: a quorum has just answered.
-            Work::Collect(work) if work.fetching && env.steady.now() < work.patience => {
+            Work::Collect(work)
+                if work.fetching
+                    && (!work.has_failed_fetch || env.steady.now() < work.patience) =>
+            {
                 self.collect_again(env, replica, slot, now);
             }
             Work::Collect(work) if work.fetching => {
