@@ -3,6 +3,7 @@
 import contextlib
 import difflib
 import io
+import itertools
 import json
 import os
 import random
@@ -21,7 +22,7 @@ from kinds import Kind
 from lockstep import Lockstep
 from network import Network, NetworkedCluster
 from nodes import API, MANAGEMENT, MEMCACHED, REDIS, listens, redis_server, running, until
-from protocols import ask_http, connect
+from protocols import ask_http, connect, send
 from threads import Threads
 
 ROUND_TRIPS_MAX = 10
@@ -49,12 +50,12 @@ def send_at_once(kind: Kind, address: str, requests: list[str]) -> list[str]:
         return kind.protocol.exchange(stream, requests)
 
 
-def transcript(kind: Kind, key: str, requests: list[str], send: Sender, address: str, witness: str) -> list[str]:
+def transcript(kind: Kind, key: str, requests: list[str], sender: Sender, address: str, witness: str) -> list[str]:
     """The first value, the replies, and the final value as `witness` has it."""
     setup, *inspection = (it.replace("<key>", key) for it in [kind.setup, *kind.protocol.inspection])
     first = send_at_once(kind, address, [setup, *inspection])
     version = next(iter(VERSION.findall(" ".join(first))), "")
-    replies = send(kind, address, [it.replace("<key>", key).replace("<cas>", version) for it in requests])
+    replies = sender(kind, address, [it.replace("<key>", key).replace("<cas>", version) for it in requests])
     final = send_at_once(kind, witness, inspection)
     lines = [f"{part} {at}: {it}" for part, lines in (("first", first), ("reply", replies), ("final", final)) for at, it in enumerate(lines)]
     # Servers choose their own versions, but must agree on which replies have the same one.
@@ -107,8 +108,30 @@ class Pods:
         print(f"{len(self.numbers)} pods: 20 single writes take {connection.round_trips} round trips")
         assert connection.round_trips >= 20, "round trips go uncounted"
 
+    def race(self, request: str, one: str, other: str) -> list[str]:
+        """The responses of two nodes that both get an HTTP request before either hears from its peers."""
+        with connect(other) as stream:
+            with Lockstep(one, self.network, self.threads) as connection:
+                send(stream, http_pipelines.encode(request).encode())
+                replies = http_pipelines.exchange(io.BufferedRWPair(connection, connection), [request])
+            return [*replies, http_pipelines.read_response(stream, request)]
+
+    def check_racing_writes(self) -> None:
+        """Two nodes learn from the owners of a newer version. If both went on from it alike, If-Match would take one's write for the other's."""
+        for key in ("race:1", "race:2", "race:3"):
+            owners = self.owners(key)
+            others = [self.cluster.address(number, API) for number in self.numbers if f"n{number}" not in owners]
+            for first, *rivals in itertools.permutations(others, 3):
+                assert ask_http(first, "PUT", f"/v1/cache/{key}", b"first").status == 200
+                replies = self.race(f"PUT {key}; rival", *rivals)
+                assert len({VERSION.findall(it)[0] for it in replies}) == 2, f"racing writes have one version: {replies}"
+        print(f"{len(self.numbers)} pods: racing writes get distinct versions")
+
+    def owners(self, key: str) -> list[str]:
+        return json.loads(ask_http(self.cluster.address(1, API), "GET", f"/v1/owners/{key}").body)["owners"]
+
     def choose_node(self, key: str, is_owner: bool, dice: random.Random) -> int:
-        owners = json.loads(ask_http(self.cluster.address(1, API), "GET", f"/v1/owners/{key}").body)["owners"]
+        owners = self.owners(key)
         return dice.choice([number for number in self.numbers if (f"n{number}" in owners) == is_owner])
 
     def differences(self, kind: Kind, requests: list[str], through_owner: bool, dice: random.Random) -> list[str]:
@@ -156,6 +179,8 @@ def main() -> None:
         with contextlib.ExitStack() as stack:
             pods = Pods(count, stack)
             pods.check_the_count()
+            if count >= 6:
+                pods.check_racing_writes()
             ways = (True, False) if count > 3 else (True,)
             passed += [pods.passes(kind, seed, through_owner) for seed in SEEDS for kind in kinds for through_owner in ways]
     print(f"{sum(passed)} of {len(passed)} pipelines pass")
