@@ -30,17 +30,21 @@ pub struct Profile {
     reply_use: Cell<ReplyUse>,
 }
 
-/// What its requests tell about a client's use of replies. A later variant overrules an earlier one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+/// What its requests tell about a client's use of replies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyUse {
     /// It has only sent writes that are of use without their replies, and harmless to repeat.
     #[default]
     Unknown,
     Reads,
-    /// It has asked for a write without a reply.
+    /// It has asked for a write without a reply, and for nothing since that needs one.
     Declines,
+    /// It has declined a reply, and needed a later one.
+    Alternates,
     /// It ends its runs of quiet requests with one that is answered.
     Confirms,
+    /// It has turned all replies off.
+    Off,
 }
 
 /// When a draining node closes a Redis or memcached connection.
@@ -79,13 +83,23 @@ impl Profile {
 
     #[inline]
     pub fn note_reply_use(&self, shown: ReplyUse) {
-        self.reply_use.set(self.reply_use.get().max(shown));
+        use ReplyUse::{Alternates, Confirms, Declines, Off, Reads, Unknown};
+        self.reply_use.set(match (self.reply_use.get(), shown) {
+            (kept @ (Confirms | Off), _) | (kept, Unknown) => kept,
+            (Declines | Alternates, Reads) => Alternates,
+            _ => shown,
+        });
+    }
+
+    pub fn reply_use(&self) -> ReplyUse {
+        self.reply_use.get()
     }
 
     /// If not, the client may notice a close only when a write fails.
     #[inline]
     pub fn reads_replies(&self) -> bool {
-        matches!(self.reply_use.get(), ReplyUse::Reads | ReplyUse::Confirms)
+        use ReplyUse::{Alternates, Confirms, Reads};
+        matches!(self.reply_use.get(), Reads | Alternates | Confirms)
     }
 
     pub fn is_subscriber(&self) -> bool {

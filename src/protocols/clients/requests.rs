@@ -54,6 +54,11 @@ pub trait KeyProtocol<S: KeyService> {
         false
     }
 
+    /// See [`Protocol::writes_in_vain`].
+    fn writes_in_vain(&self, _received: &[u8]) -> bool {
+        false
+    }
+
     /// Writes an error that ends the connection.
     fn write_error(&self, error: &ApiError, out: &mut Vec<u8>);
 
@@ -225,6 +230,10 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
 
     fn must_finish(&self) -> bool {
         self.protocol.has_queued()
+    }
+
+    fn writes_in_vain(&self, received: &[u8]) -> bool {
+        self.protocol.writes_in_vain(received)
     }
 
     #[inline]

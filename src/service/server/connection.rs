@@ -209,6 +209,11 @@ pub trait Protocol<S: Service> {
         false
     }
 
+    /// Whether a client whose first input after a close is `received` would notice that only when a write fails.
+    fn writes_in_vain(&self, _received: &[u8]) -> bool {
+        false
+    }
+
     /// Called before a write, until whose end the result is kept.
     fn begin_write(&self) -> Option<Writing> {
         None
@@ -677,6 +682,8 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
     /// Closes our side and reads on for a while. Closing a socket with unread input makes the
     /// kernel send a reset, which can overtake the last response (RFC 9112 section 9.6).
     async fn linger(&mut self) {
+        let mut is_first = self.input.unread().is_empty();
+        let mut is_in_vain = self.protocol.writes_in_vain(self.input.unread());
         self.input = Input::default();
         self.budget.hold(0);
         // With TLS, closing writes something.
@@ -686,10 +693,12 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         self.watch.wait_for(Wait::Linger);
         let mut discarded = 0;
         let mut buffer = Vec::with_capacity(INPUT_BYTES_IDLE);
-        while discarded < LINGER_BYTES_MAX && self.watch.expired().is_none() {
+        while !is_in_vain && discarded < LINGER_BYTES_MAX && self.watch.expired().is_none() {
             buffer.clear();
             let (read, returned) = self.stream.read(buffer).await;
             buffer = returned;
+            is_in_vain = is_first && self.protocol.writes_in_vain(&buffer);
+            is_first = false;
             match read {
                 Ok(count) if count > 0 => discarded += count,
                 _ => return,

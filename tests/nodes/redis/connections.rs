@@ -265,15 +265,39 @@ fn a_stopping_node_fails_no_write_of_a_client_that_has_yet_to_read() {
 }
 
 #[test]
-fn a_stopping_node_fails_no_write_of_a_client_that_confirms_its_quiet_requests() {
-    let mut node = Node::start(&[MEMCACHED]);
+fn a_stopping_node_fails_no_write_of_a_client_whose_replies_matter() {
+    for (listener, first, next) in [
+        ("memcached", "ms k 1 q\r\nv\r\nmn\r\n", "ma n\r\n"),
+        ("memcached", "ms k 1 q\r\nv\r\nmn\r\n", "md k q\r\n"),
+        ("memcached", "delete k noreply\r\nget k\r\n", "incr n 1\r\n"),
+        ("memcached", "md k q\r\nmg k\r\n", "ma n\r\n"),
+        ("redis", "SADD seen a\r\n", "SADD seen b\r\n"),
+        ("redis", "HDEL jobs a\r\n", "HDEL jobs b\r\n"),
+    ] {
+        let mut node = Node::start(&[LISTENS, MEMCACHED, ONE_CORE]);
+        let mut client = node::connect(node.address(listener));
+        client.write_all(first.as_bytes()).unwrap();
+        client.peek(&mut [0]).unwrap();
+        node.signal(libc::SIGTERM);
+        client.read_to_end(&mut Vec::new()).unwrap();
+        let all_pass = (0..20).all(|_| client.write_all(next.as_bytes()).is_ok());
+        assert!(all_pass, "{first:?}, then {next:?}");
+        drop(client);
+        assert!(node.wait().success());
+    }
+}
+
+#[test]
+fn a_stopping_node_fails_the_writes_of_a_client_that_declines_replies_again() {
+    let mut node = Node::start(&[MEMCACHED, ONE_CORE]);
     let mut client = node::connect(node.address("memcached"));
-    client.write_all(b"ms k 1 q\r\nv\r\nmn\r\n").unwrap();
+    client.write_all(b"delete k noreply\r\nget k\r\n").unwrap();
     client.peek(&mut [0]).unwrap();
     node.signal(libc::SIGTERM);
     client.read_to_end(&mut Vec::new()).unwrap();
-    (0..20).for_each(|_| client.write_all(b"ma n\r\n").unwrap());
-    drop(client);
+    // These are fewer bytes than a lingering node discards, and more than the sockets hold.
+    let request = format!("set k 0 0 60000 noreply\r\n{}\r\n", "v".repeat(60_000));
+    assert!((0..130).any(|_| client.write_all(request.as_bytes()).is_err()));
     assert!(node.wait().success());
 }
 

@@ -41,7 +41,7 @@ pub mod table;
 
 use std::rc::Rc;
 
-use super::connected::Profile;
+use super::connected::{Profile, ReplyUse};
 use super::requests::{Handled, KeyProtocol};
 use super::service::KeyService;
 use super::{ClientProtocol, counted, execute, job, write_level};
@@ -221,6 +221,15 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
     /// whose last request was quiet has yet to send the end of its batch.
     fn must_stay_open(&self) -> bool {
         self.has_used_noreply || self.last_binary.is_quiet
+    }
+
+    fn writes_in_vain(&self, received: &[u8]) -> bool {
+        let next = match self.is_binary {
+            _ if self.profile.reply_use() != ReplyUse::Alternates || received.is_empty() => None,
+            Some(true) => binary::parse::parse(received).ok(),
+            _ => self.parser.parse(received).ok(),
+        };
+        next.is_some_and(|it| it.request.reply_use() == ReplyUse::Declines)
     }
 
     fn write_error(&self, error: &ApiError, out: &mut Vec<u8>) {

@@ -379,8 +379,9 @@ fn needs_reply(command: &Command, args: Args<'_>) -> bool {
     match command.name {
         // Only a TTL may follow the value.
         "set" => args.len() != 3 && !matches!((args.len(), args.get(4)), (5, [b'0'..=b'9', ..])),
+        // A repeat gets the same reply, except that of a delete, whose loss would leave stale data.
         "auth" | "select" | "setex" | "psetex" | "mset" | "del" | "unlink" | "expire"
-        | "pexpire" | "hset" | "hdel" | "sadd" | "srem" => false,
+        | "pexpire" => false,
         _ => true,
     }
 }

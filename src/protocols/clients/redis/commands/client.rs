@@ -49,7 +49,7 @@ pub fn client(call: Call<'_, '_>) -> Called {
         (subcommand, _) => {
             if subcommand == b"REPLY" && args.get(2).eq_ignore_ascii_case(b"OFF") {
                 // The client will not read this error either.
-                profile.note_reply_use(ReplyUse::Declines);
+                profile.note_reply_use(ReplyUse::Off);
             }
             return Err(Error::new(
                 "unknown subcommand: CLIENT supports ID, INFO, GETNAME, SETNAME, SETINFO, LIST, KILL, TRACKING, CACHING, TRACKINGINFO and GETREDIR",
