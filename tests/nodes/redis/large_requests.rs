@@ -135,6 +135,25 @@ fn the_names_of_a_hash_need_no_room_for_its_values() {
 }
 
 #[test]
+fn the_names_of_a_hash_of_half_the_buffer_limit_fit_in_a_pipeline() {
+    let node = Node::start(&[
+        LISTENS,
+        ("HYPERCACHE_BUFFER_LIMIT", "24MiB"),
+        ("HYPERCACHE_COLLECTION_LIMIT", "16MiB"),
+    ]);
+    let (mut client, names) = (Client::of(&node), members(6_000, 1_000));
+    let fields = Vec::from_iter(names.iter().flat_map(|it| [it.clone(), "v".repeat(990)]));
+    for some in fields.chunks(2_000) {
+        client.send(with_members("HSET", "hash", some));
+        assert_eq!(client.reply(), "1000");
+    }
+    client.send("HKEYS hash\r\n".repeat(3));
+    for _ in 0..3 {
+        assert!(client.reply() == format!("[{}]", names.join(" ")));
+    }
+}
+
+#[test]
 fn a_limit_raised_for_strings_lets_a_transaction_write_no_more_of_a_collection_at_once() {
     let node = Node::start(&[
         LISTENS,

@@ -11,8 +11,8 @@ use crate::telemetry::commands::CommandIndex;
 /// Making a piece takes about a tenth of a millisecond.
 const PIECE_BYTES: usize = 120 << 10;
 
-/// The largest snapshot that may have up to twice the size of its reply.
-const SPARSE_BYTES_MAX: usize = 12 << 20;
+/// By how much a snapshot may be larger than its reply.
+const EXCESS_BYTES_MAX: usize = 1 << 20;
 
 /// Appends one element to a reply.
 pub type PushElement = fn(&mut Vec<u8>, Element<'_>, Kind, Resp);
@@ -45,7 +45,7 @@ impl ReplyEnd<'_> {
             // A snapshot has values that the reply may lack, and must find room as the reply would.
             (None, Collection::Rope(span))
                 if bytes > 2 * PIECE_BYTES
-                    && run.bytes() <= SPARSE_BYTES_MAX.clamp(bytes, 2 * bytes) =>
+                    && run.bytes() <= bytes + bytes.min(EXCESS_BYTES_MAX) =>
             {
                 Some(span.snapshot())
             }
