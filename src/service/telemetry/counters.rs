@@ -127,6 +127,7 @@ counters! {
     buffered_bytes = "buffered": Gauge "Memory used by client requests and responses in flight" in BYTES;
     requests_over_budget = "requests_crowded": Counter "Client requests refused because requests in flight were over the memory budget";
     memory_waits = "buffer_waits": Counter "Large requests and responses that took a turn because over half of the memory budget was in use";
+    working_memory_waits: Counter "Large commands that took a turn because they did not fit into the shared working memory";
     pipelines_full: Counter "Times that a connection was not read because too many of its requests were waiting";
     subscriptions = "pubsub_subscriptions": Gauge "Subscriptions to channels and patterns";
     subscription_bytes = "pubsub_subscriptions.size": Gauge "Memory used by subscriptions" in BYTES;

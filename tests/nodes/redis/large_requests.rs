@@ -91,7 +91,7 @@ fn large_commands_take_turns_and_keep_their_order() {
     })
     .unwrap();
     until("some have waited", || {
-        cluster.node(0).metric("buffer_waits_total") > 0
+        cluster.node(0).metric("working_memory_waits_total") > 0
     });
 }
 

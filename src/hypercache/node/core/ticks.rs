@@ -228,9 +228,9 @@ impl Core {
         budget.set_lent(shard.lent_bytes());
         counters.buffered_bytes.set(budget.held() as u64);
         counters.requests_over_budget.set(budget.refused());
-        counters
-            .memory_waits
-            .set(budget.queue().entered() + budget.working_queue().entered());
+        counters.memory_waits.set(budget.queue().entered());
+        let working_waits = budget.working_queue().entered();
+        counters.working_memory_waits.set(working_waits);
         let refused = self.env.access.refused();
         counters.requests_unauthorized.set(refused.unauthorized);
         counters.requests_forbidden.set(refused.forbidden);
