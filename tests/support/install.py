@@ -24,4 +24,8 @@ SIZES = {
 
 
 def size_limits(gib):
-    return {f"HYPERCACHE_{name}_LIMIT": f"{mib}MiB" for name, mib in SIZES[gib].items()}
+    limits = {f"HYPERCACHE_{name}_LIMIT": f"{mib}MiB" for name, mib in SIZES[gib].items()}
+    # The chart adds 1 KiB to a value limit that it raises.
+    if gib >= 4:
+        limits["HYPERCACHE_VALUE_LIMIT"] = f"{SIZES[gib]['VALUE'] * 1024 + 1}KiB"
+    return limits

@@ -6,8 +6,9 @@ requests. They get half of what items and the process leave (src/service/setting
 With its index a collection takes up to four times its size, and must fit half of a core's memory.
 Nodes with the default limits still pass 64 MiB to each other, so a rollback keeps a collection of that size.
 
-Large pods allow collections beyond what one request can name, and strings of an eighth of that. With these limits, scans
-keep their small pages (src/protocols/clients/redis/time.rs). A restore sends each collection in one body.
+Large pods allow collections beyond what one request can name, and strings of an eighth of that and 1 KiB. By that odd
+size, nodes know that no user has set it, and scans keep their small pages (src/protocols/clients/redis/time.rs).
+A restore sends each collection in one body.
 */}}
 {{- define "hypercache.collectionLimits" -}}
 {{- $memory := .Values.resources.limits.memory -}}
@@ -33,15 +34,15 @@ keep their small pages (src/protocols/clients/redis/time.rs). A restore sends ea
 {{- if and $mib (not (hasKey $given "HYPERCACHE_COLLECTION_LIMIT")) -}}
 {{- $larger := 0 -}}
 {{- /* Up to 0.9.0, nodes do not count the memory that large commands work in. */ -}}
-{{- $isEarlier := regexMatch "^v?0[.][1-9]([.-]|$)" (include "hypercache.imageTag" .) -}}
-{{- if not (or $isEarlier (hasKey $given "HYPERCACHE_VALUE_LIMIT") (hasKey $given "HYPERCACHE_BODY_LIMIT")) -}}
+{{- $mayBeEarlier := not (regexMatch "^v?(0[.][1-9][0-9]|[1-9][.][0-9]+)([.-]|$)" (include "hypercache.imageRelease" .)) -}}
+{{- if not (or $mayBeEarlier (hasKey $given "HYPERCACHE_VALUE_LIMIT") (hasKey $given "HYPERCACHE_BODY_LIMIT")) -}}
 {{- range list 128 256 -}}
 {{- if le (mul . 4 1048576) $room }}{{ $larger = . }}{{ end -}}
 {{- end -}}
 {{- end -}}
 HYPERCACHE_COLLECTION_LIMIT: {{ max $mib $larger }}MiB
 {{- if $larger }}
-HYPERCACHE_VALUE_LIMIT: {{ div $larger 8 }}MiB
+HYPERCACHE_VALUE_LIMIT: {{ add1 (mul $larger 128) }}KiB
 {{- end -}}
 {{- if not (hasKey $given "HYPERCACHE_BODY_LIMIT") }}
 HYPERCACHE_BODY_LIMIT: {{ max (mul 2 $mib) $larger }}MiB

@@ -38,8 +38,7 @@ that the operator routes, or with another listener in the way.
 */}}
 {{- define "hypercache.sparePorts" -}}
 {{- $count := include "hypercache.sparePortsNeeded" . | int -}}
-{{- $release := include "hypercache.imageTag" . | default (empty .Values.image.digest | ternary .Chart.AppVersion "") -}}
-{{- $hasSetting := regexMatch "^v?(0[.]([5-9]|[1-9][0-9])|[1-9][.][0-9]+)([.-]|$)" $release -}}
+{{- $hasSetting := regexMatch "^v?(0[.]([5-9]|[1-9][0-9])|[1-9][.][0-9]+)([.-]|$)" (include "hypercache.imageRelease" .) -}}
 {{- if or (not $hasSetting) (include "hypercache.given" (list . "HYPERCACHE_REDIS_ADVERTISE_HOST")) }}{{ $count = 0 }}{{ end -}}
 {{- $first := add (include "hypercache.seedPort" .) (include "hypercache.cores" .) 1 -}}
 {{- range append (values .Values.ports) 65536 -}}

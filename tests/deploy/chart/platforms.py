@@ -138,8 +138,12 @@ class LargeCollections(unittest.TestCase):
         for setting in "VALUE_LIMIT=8MiB", "BODY_LIMIT=128MiB":
             self.assertEqual(("64MiB", "128MiB"), self.limits(f"settings.HYPERCACHE_{setting}", files=[THREE_PODS]))
 
-    def test_an_earlier_image_keeps_its_limits(self):
-        self.assertEqual(("64MiB", "128MiB"), self.limits("image.tag=0.9.0", files=[THREE_PODS]))
+    def test_an_image_that_may_be_earlier_keeps_its_limits(self):
+        digest = f"image.digest=sha256:{'0' * 64}"
+        for image in "image.tag=0.9.0", "image.tag=stable", digest:
+            self.assertEqual(("64MiB", "128MiB"), self.limits(image, files=[THREE_PODS]), image)
+        for tag in "0.10.0", "v1.0.0":
+            self.assertEqual(("256MiB", "256MiB"), self.limits(f"image.tag={tag}", digest, files=[THREE_PODS]), tag)
 
     def test_limits_that_are_set_stay(self):
         for setting, size, expected in (

@@ -255,11 +255,11 @@ fn a_move_beyond_its_nodes_limit_leaves_its_source() {
 
 #[test]
 fn scans_keep_small_pages_only_under_the_limits_of_the_chart() {
-    for (collections, is_whole) in [("64MiB", true), ("128MiB", false), ("256MiB", true)] {
+    for (values, is_whole) in [("16385KiB", false), ("16MiB", true)] {
         let node = Node::start(&[
             LISTENS,
-            ("HYPERCACHE_VALUE_LIMIT", "16MiB"),
-            ("HYPERCACHE_COLLECTION_LIMIT", collections),
+            ("HYPERCACHE_VALUE_LIMIT", values),
+            ("HYPERCACHE_COLLECTION_LIMIT", "128MiB"),
         ]);
         let fields = (0..500).flat_map(|it| [it.to_string(), "v".repeat(10_000)]);
         assert_eq!(
@@ -274,7 +274,7 @@ fn scans_keep_small_pages_only_under_the_limits_of_the_chart() {
                     .ask(&format!("HSCAN {key} 0 NOVALUES"))
                     .starts_with("[0 "),
                 is_whole,
-                "{collections}, {key}"
+                "{values}, {key}"
             );
         }
     }

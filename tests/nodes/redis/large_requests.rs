@@ -157,7 +157,7 @@ fn the_names_of_a_hash_of_half_the_buffer_limit_fit_in_a_pipeline() {
 fn a_limit_raised_for_strings_lets_a_transaction_write_no_more_of_a_collection_at_once() {
     let node = Node::start(&[
         LISTENS,
-        ("HYPERCACHE_VALUE_LIMIT", "16MiB"),
+        ("HYPERCACHE_VALUE_LIMIT", "16385KiB"),
         ("HYPERCACHE_COLLECTION_LIMIT", "128MiB"),
         ("HYPERCACHE_BODY_LIMIT", "128MiB"),
     ]);

@@ -11,8 +11,8 @@ const MOVED_BYTES_MAX: u64 = 64 << 20;
 
 /// See [`Moment::has_huge_collections`].
 const PAGE_BYTES_MAX: u64 = 4 << 20;
-/// The limits of values and collections that the chart gives large pods.
-const HUGE_LIMITS: [(u64, u64); 2] = [(16 << 20, 128 << 20), (32 << 20, 256 << 20)];
+/// The limits of values and collections that the chart gives large pods. The odd KiB tells them from those that users set.
+const HUGE_LIMITS: [(u64, u64); 2] = [(16_385 << 10, 128 << 20), (32_769 << 10, 256 << 20)];
 
 /// A snapshot of the time and limits that apply to a request.
 #[derive(Clone, Copy, Debug)]
