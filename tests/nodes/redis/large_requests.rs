@@ -141,11 +141,11 @@ fn the_names_of_a_hash_of_half_the_buffer_limit_fit_in_a_pipeline() {
         ("HYPERCACHE_BUFFER_LIMIT", "24MiB"),
         ("HYPERCACHE_COLLECTION_LIMIT", "16MiB"),
     ]);
-    let (mut client, names) = (Client::of(&node), members(6_000, 1_000));
-    let fields = Vec::from_iter(names.iter().flat_map(|it| [it.clone(), "v".repeat(990)]));
-    for some in fields.chunks(2_000) {
+    let (mut client, names) = (Client::of(&node), members(100_000, 55));
+    let fields = Vec::from_iter(names.iter().flat_map(|it| [it.clone(), "v".repeat(58)]));
+    for some in fields.chunks(4_000) {
         client.send(with_members("HSET", "hash", some));
-        assert_eq!(client.reply(), "1000");
+        assert_eq!(client.reply(), "2000");
     }
     client.send("HKEYS hash\r\n".repeat(3));
     for _ in 0..3 {
