@@ -49,7 +49,9 @@ pub fn law(bytes: &[u8]) {
     match asked {
         Ok(entries) => {
             assert!(entries.len() <= ITEMS_MAX && keys.len() <= entries.len());
-            let read: Value = match serde_json::from_slice(body) {
+            // The node allows a byte order mark, and serde_json does not.
+            let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+            let read: Value = match serde_json::from_slice(json) {
                 Err(error) if error.to_string().contains("hex escape") => return,
                 read => read.expect("another reader accepts it"),
             };
