@@ -427,6 +427,7 @@ impl Inquiry {
             key: &self.write.key,
             value: false,
             takes_stub: false,
+            is_retry: false,
             ballot: Some(guard_above(self.write.stamp)),
             queues: false,
             in_transaction: false,

@@ -280,7 +280,19 @@ impl LocalStore {
         request: &[u8],
         now: UnixMs,
     ) -> Option<ItemView<'_>> {
-        if !is_second_read(request) {
+        self.fetch(hash, key, is_second_read(request), now)
+    }
+
+    /// Reads a key. That counts as no further read if the command `has_read` it before.
+    #[inline]
+    pub fn fetch(
+        &mut self,
+        hash: KeyHash,
+        key: &[u8],
+        has_read: bool,
+        now: UnixMs,
+    ) -> Option<ItemView<'_>> {
+        if !has_read {
             return self.get(hash, key, now);
         }
         self.shard.heed_soft_marks(hash, key, now);

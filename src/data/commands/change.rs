@@ -121,6 +121,8 @@ pub struct Inputs {
     pub sources: bool,
     /// The level of the read that it stands for, if any. It then counts as no conditional write.
     pub read_level: Option<Consistency>,
+    /// Whether its command has fetched the value before, and so has counted the hit.
+    pub is_retry: bool,
 }
 
 impl Inputs {
@@ -142,6 +144,7 @@ impl Inputs {
             stub: parts,
             sources: false,
             read_level: None,
+            is_retry: false,
         }
     }
 }
@@ -423,6 +426,14 @@ impl<V> Change<V> {
                 elements: false,
                 ..Inputs::on_parts(matches!(other, Self::Touch { .. }))
             },
+        }
+    }
+
+    /// See [`Inputs::is_retry`].
+    pub fn is_retry(&self) -> bool {
+        match self {
+            Self::Transaction(transaction) => transaction.is_retry(),
+            other => other.inputs().is_retry,
         }
     }
 

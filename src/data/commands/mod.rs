@@ -162,14 +162,17 @@ impl<V> KeyAction<V> {
 /// The request of a query that nobody computes.
 pub const WHOLE: &[u8] = &[u8::MAX];
 
+/// The same as a [second read](is_second_read).
+pub const WHOLE_AGAIN: &[u8] = &[u8::MAX, 0];
+
 /// The first byte of the request for a value up to a size, which follows as u64.
 pub const UP_TO: u8 = 2;
 
 /// Whether a query belongs to a command that has read its key before, and so has counted its hit.
-/// Those are the requests with anything after that size.
+/// Those are [`WHOLE_AGAIN`], and the requests with anything after that size.
 #[inline]
 pub fn is_second_read(request: &[u8]) -> bool {
-    matches!(request, [UP_TO, rest @ ..] if rest.len() > size_of::<u64>())
+    request == WHOLE_AGAIN || matches!(request, [UP_TO, rest @ ..] if rest.len() > size_of::<u64>())
 }
 
 impl Action<'_> {

@@ -13,6 +13,26 @@ fn field(client: &mut Client, name: &str) -> Option<String> {
     line.map(|(_, value)| value.to_owned())
 }
 
+/// The hits of both nodes. A core publishes its counters together, so a miss after a request marks that.
+fn hits(cluster: &Cluster, client: &mut Client) -> u64 {
+    let total = |name| {
+        (0..2)
+            .map(|node| {
+                field(&mut Client::of(cluster.node(node)), name)
+                    .unwrap()
+                    .parse::<u64>()
+                    .unwrap()
+            })
+            .sum::<u64>()
+    };
+    let misses = total("keyspace_misses");
+    (0..64).for_each(|key| assert_eq!(client.ask(&format!("GET {key}")), "nil"));
+    until("the misses show", || {
+        total("keyspace_misses") >= misses + 64
+    });
+    total("keyspace_hits")
+}
+
 #[test]
 fn info_counts_the_commands_and_errors_of_all_connections() {
     let node = Node::start(&[LISTENS]);
@@ -47,27 +67,8 @@ fn set_algebra_counts_one_hit_for_each_set() {
         clients[0].send(request(format!("SADD {key}{members}").split(' ')));
         assert_eq!(clients[0].reply(), size.to_string());
     }
-    // A core publishes its counters together, so a miss after the request marks that.
-    let hits = |client: &mut Client| {
-        let total = |name| {
-            (0..2)
-                .map(|node| {
-                    field(&mut Client::of(cluster.node(node)), name)
-                        .unwrap()
-                        .parse::<u64>()
-                        .unwrap()
-                })
-                .sum::<u64>()
-        };
-        let misses = total("keyspace_misses");
-        (0..64).for_each(|key| assert_eq!(client.ask(&format!("GET {key}")), "nil"));
-        until("the misses show", || {
-            total("keyspace_misses") >= misses + 64
-        });
-        total("keyspace_hits")
-    };
     for client in &mut clients {
-        let before = hits(client);
+        let before = hits(&cluster, client);
         for line in [
             "SINTER small large",
             "SDIFF large other",
@@ -75,8 +76,48 @@ fn set_algebra_counts_one_hit_for_each_set() {
         ] {
             assert!(!client.ask(line).starts_with('-'));
         }
-        assert_eq!(hits(client) - before, 6);
+        assert_eq!(hits(&cluster, client) - before, 6);
     }
+}
+
+#[test]
+fn a_command_that_needs_working_memory_counts_the_hits_of_a_smaller_one() {
+    let cluster = Cluster::start(
+        2,
+        &[
+            LISTENS,
+            ("HYPERCACHE_REPLICATION", "1"),
+            ("HYPERCACHE_PLACEMENT", "slots"),
+            ("HYPERCACHE_COLLECTION_LIMIT", "16MiB"),
+        ],
+    );
+    let mut clients = [0, 1].map(|node| Client::of(cluster.node(node)));
+    let string = |bytes| vec!["x".repeat(bytes)];
+    let set = |members| Vec::from_iter((0..members).map(|it| format!("{it:0100}")));
+    let strings = ("SET", [string(1_000), string(300_000)]);
+    let sets = ("SADD", [set(400), set(22_000)]);
+    let mut differences = Vec::new();
+    for ((write, contents), source, line) in [
+        (&strings, "a", "RENAME a b"),
+        (&sets, "a", "RENAME a b"),
+        (&strings, "{t}a", "RENAME {t}a {t}b"),
+        (&strings, "{t}a", "BITOP NOT {t}b {t}a"),
+        (&sets, "{t}a", "SUNIONSTORE {t}b {t}a"),
+    ] {
+        for (node, client) in clients.iter_mut().enumerate() {
+            let [small, large] = contents.each_ref().map(|contents| {
+                client.ask("DEL a b {t}a {t}b");
+                let contents = contents.iter().map(String::as_str);
+                client.send(request([*write, source].into_iter().chain(contents)));
+                assert!(!client.reply().starts_with('-'));
+                let before = hits(&cluster, client);
+                assert!(!client.ask(line).starts_with('-'), "{line}");
+                hits(&cluster, client) - before
+            });
+            differences.extend((small != large).then_some((write, line, node, small, large)));
+        }
+    }
+    assert_eq!(differences, []);
 }
 
 #[test]

@@ -87,6 +87,7 @@ impl Race {
                 key: &key,
                 value: false,
                 takes_stub: false,
+                is_retry: false,
                 ballot: Some(ballot),
                 queues: false,
                 in_transaction: false,

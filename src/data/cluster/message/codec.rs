@@ -19,6 +19,7 @@ pub(super) const ABSENT_HERE: u8 = 32;
 pub(super) const MADE_FROM: u8 = 64;
 pub(super) const RESERVES: u8 = 1;
 pub(super) const TAKES_STUB: u8 = 2;
+pub(super) const IS_RETRY: u8 = 4;
 pub(super) const QUEUES: u8 = 32;
 pub(super) const IN_TRANSACTION: u8 = 64;
 pub(super) const IS_BEHIND: u8 = 128;

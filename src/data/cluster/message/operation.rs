@@ -5,7 +5,7 @@ use super::codec::{
     EXPIRES, HEAT_SHIFT, OF_MISSING, PROMISED, QUEUES, STAMP_BYTES, TOMBSTONE, UNLESS_BEHIND,
     WITH_VALUE, flag, kind_len, put_body, put_kind, put_length, put_stamp,
 };
-use super::codec::{IN_TRANSACTION, IS_BEHIND, RESERVES, TAKES_STUB};
+use super::codec::{IN_TRANSACTION, IS_BEHIND, IS_RETRY, RESERVES, TAKES_STUB};
 use super::comparison::{Entries, Hashes, PartitionDigests, read_span, span_bytes};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
@@ -103,6 +103,8 @@ pub struct PrepareOp<'a> {
     pub value: bool,
     /// Whether the stub of a large string will do for that.
     pub takes_stub: bool,
+    /// Whether the sender has fetched the value for this command before. Older releases count another hit.
+    pub is_retry: bool,
     /// The ballot to promise, if any. The receiver then refuses older writes.
     pub ballot: Option<(Version, Origin)>,
     /// Whether the receiver is asked as the first owner, which admits competing nodes in order.
@@ -518,6 +520,7 @@ impl<'a> PeerOp<'a> {
                 let flags = flag(PROMISED, op.ballot.is_some())
                     | flag(WITH_VALUE, op.value)
                     | flag(TAKES_STUB, op.takes_stub)
+                    | flag(IS_RETRY, op.is_retry)
                     | flag(QUEUES, op.queues)
                     | flag(IN_TRANSACTION, op.in_transaction)
                     | flag(IS_BEHIND, op.is_behind)
@@ -678,6 +681,7 @@ impl<'a> PeerOp<'a> {
                     key: reader.key(reader.0.len())?,
                     value: flags & WITH_VALUE != 0,
                     takes_stub: flags & TAKES_STUB != 0,
+                    is_retry: flags & IS_RETRY != 0,
                     ballot,
                     queues: flags & QUEUES != 0,
                     in_transaction: flags & IN_TRANSACTION != 0,

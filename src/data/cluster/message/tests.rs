@@ -84,6 +84,7 @@ fn op<'a>(
             key,
             value: expires,
             takes_stub: !expires,
+            is_retry: value.is_some(),
             ballot: value.map(|_| (write.version, write.origin)),
             queues: !expires,
             in_transaction: false,

@@ -19,7 +19,7 @@ use crate::cluster::replica::runs::{Decision, put_change, read_result};
 use crate::cluster::view::NodeIx;
 use crate::collections::patch::{HEAD_BYTES, Head};
 use crate::commands::change::Made;
-use crate::commands::{Action, Change, Command, Transact, WHOLE};
+use crate::commands::{Action, Change, Command, Transact, WHOLE, WHOLE_AGAIN};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, Heat};
 
@@ -117,6 +117,7 @@ impl ChangeWork {
                 }
                 PeerOp::Run(op(&request))
             }
+            Action::Change(_, change) if change.is_retry() => PeerOp::Query(op(WHOLE_AGAIN)),
             _ => PeerOp::Query(op(WHOLE)),
         };
         match self.ask_owner(env, owner, &op) {

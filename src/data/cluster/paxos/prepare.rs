@@ -132,11 +132,17 @@ impl ChangeWork {
             _ => self.op.works_on_parts,
         };
         let takes_stub = sources.any() && !self.survey.needs_whole && wants_stub();
+        let is_retry = sources.any()
+            && match &command.action {
+                Action::Change(_, change) if !self.op.in_transaction => change.is_retry(),
+                _ => self.op.is_retry,
+            };
         let mut op = PrepareOp {
             configuration: self.survey.configuration,
             key,
             value: false,
             takes_stub,
+            is_retry,
             ballot,
             queues: false,
             in_transaction: self.op.in_transaction,

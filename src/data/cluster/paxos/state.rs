@@ -67,6 +67,8 @@ pub(super) struct Operation {
     pub(super) in_transaction: bool,
     /// For such a key: whether a transaction [works on parts](crate::commands::Transact::works_on_parts).
     pub(super) works_on_parts: bool,
+    /// For such a key: whether all transactions are [retries](crate::commands::Transact::is_retry).
+    pub(super) is_retry: bool,
     /// The operation that this transaction clears the way for.
     pub(super) resumes: Option<Call>,
     /// Whether it is a change that [stands for a read](crate::commands::QueuedRead).

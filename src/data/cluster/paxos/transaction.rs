@@ -163,6 +163,7 @@ impl ChangeWork {
         transaction.owed.fill(0);
         transaction.key_set.events = Messages::default();
         let works_on_parts = transaction.members.iter().any(|it| it.works_on_parts());
+        let is_retry = transaction.members.iter().all(|it| it.is_retry());
         for key in &mut transaction.key_set.keys {
             key.clear(env);
             let Key {
@@ -177,6 +178,7 @@ impl ChangeWork {
             work.op.values |= self.op.values && self.round.phase == Phase::Look && *needs_value;
             (work.survey.targets, work.survey.configuration) = (targets, self.survey.configuration);
             (work.op.reserves, work.op.works_on_parts) = (self.op.outruns > 0, works_on_parts);
+            work.op.is_retry = is_retry;
             // In the line of a busy key, it gets its turn among the changes of that key alone.
             (work.round.votes, work.op.line) = (Votes::default(), first.map(|(_, owner)| owner));
             let command = Key::command(name, work.hash, *needs_value);

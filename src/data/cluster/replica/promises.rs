@@ -707,7 +707,7 @@ impl Replica {
         if let Answer::Promised { held, .. } = &mut answer {
             *held = held.or_else(|| cleared(env, op.key, now));
             if op.value
-                && let Some(item) = env.local.get(hash, op.key, now)
+                && let Some(item) = env.local.fetch(hash, op.key, op.is_retry, now)
                 && let Some(held) = held
             {
                 held.attributes = item.attributes;

@@ -66,6 +66,7 @@ impl Replica {
                 key: op.write.key,
                 value: false,
                 takes_stub: false,
+                is_retry: false,
                 ballot: Some(ballot),
                 queues: false,
                 in_transaction: false,

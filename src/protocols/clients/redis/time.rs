@@ -27,6 +27,8 @@ pub struct Moment {
     pub script_cpu_limit: ScriptCpuLimit,
     /// Whether the request is part of a script or follows WATCH, and so may already have read the key.
     pub has_looked: bool,
+    /// Whether a change runs again, now that it has working memory.
+    pub is_retry: bool,
 }
 
 impl Moment {
@@ -40,6 +42,7 @@ impl Moment {
             scripts: context.settings.scripts,
             script_cpu_limit: context.settings.script_cpu_limit,
             has_looked: false,
+            is_retry: false,
         }
     }
 
@@ -54,6 +57,7 @@ impl Moment {
             scripts: Scripts::Off,
             script_cpu_limit: ScriptCpuLimit::Auto,
             has_looked: false,
+            is_retry: false,
         }
     }
 

@@ -48,10 +48,11 @@ pub fn rename(mut keys: Keys<'_>) -> Running<'_> {
                             .ok_or_else(no_such_key)?;
                         return reply(move_bulky(&mut keys, copy, replaces).await?);
                     }
-                    bytes_max = usize::MAX;
+                    (bytes_max, keys.moment.is_retry) = (usize::MAX, true);
                 }
             }
         };
+        keys.moment.is_retry = false;
         let stored = put(&mut keys, 2.into(), &item, replaces).await;
         let restore = put(&mut keys, 1.into(), &item, false);
         match stored {

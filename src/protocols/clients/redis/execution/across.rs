@@ -161,7 +161,8 @@ async fn in_slot(
         Err(error) if error.is_too_large() && value_bytes_max < moment.value_bytes_max => {
             let bytes = working::estimate(moment.work_bytes_max(), 0);
             let _memory = admission::wait(steps, bytes).await;
-            commit(moment, steps).await
+            let is_retry = true;
+            commit(Moment { is_retry, ..moment }, steps).await
         }
         reply => reply,
     }

@@ -77,6 +77,7 @@ pub fn read_beginning(reader: &mut Reader<'_>) -> Result<(u8, Resp, Moment), Mal
         },
         scripts: *SCRIPTS.get(usize::from(scripts)).ok_or(Malformed)?,
         has_looked: has_looked != 0,
+        is_retry: false,
     };
     let resp = if is_resp3 == 0 { Resp::V2 } else { Resp::V3 };
     Ok((kind, resp, moment))

@@ -14,7 +14,7 @@ use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
 use crate::clock::{UnixMs, Version};
-use crate::commands::change::{Decide, Made, Present, Unchanged};
+use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use crate::commands::{Event, Outcome};
 use crate::namespace::Namespace;
 use crate::store::{Attributes, ValueView};
@@ -336,6 +336,13 @@ where
     F: Fn(&Lookup<'_>) -> Result<(Decision<'static>, T), Error> + Send + Sync,
     T: Send,
 {
+    fn inputs(&self) -> Inputs {
+        Inputs {
+            is_retry: self.moment.is_retry,
+            ..Inputs::ALL
+        }
+    }
+
     fn decide(&self, present: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
         let lookup = Lookup {
             args: self.args.get(),

@@ -91,6 +91,7 @@ impl Decide for GuardedChange {
             version: sources || own.version,
             elements: own.elements,
             sources,
+            is_retry: own.is_retry,
             ..Inputs::ALL
         }
     }

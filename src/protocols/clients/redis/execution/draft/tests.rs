@@ -18,6 +18,7 @@ fn draft_of(item: Option<&Made<'static>>) -> Draft<'static> {
         scripts: Scripts::SingleKey,
         script_cpu_limit: ScriptCpuLimit::Auto,
         has_looked: false,
+        is_retry: false,
     };
     let mut draft = Draft::new(None, moment, Resp::V3);
     draft.made = item.cloned();

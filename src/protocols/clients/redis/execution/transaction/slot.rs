@@ -363,6 +363,10 @@ impl Transact for Group {
         self.has_command_on_parts()
     }
 
+    fn is_retry(&self) -> bool {
+        self.common.moment.is_retry
+    }
+
     fn delegate(&self, request: &mut Vec<u8>) -> bool {
         self.put_request(request);
         true
