@@ -2,7 +2,7 @@
 //!
 //! * What is decoded, encoded and decoded again is the same.
 //! * A frame that is cut up for several cores gives every core what is its own, all of
-//!   it and nothing else, and takes no more memory than twice the frame.
+//!   it and nothing else, and takes no more memory than twice the frame. Only notices go to all cores.
 //! * The answers to the parts make one answer, in order.
 //! * A listing of keys comes back as it was.
 
@@ -136,11 +136,22 @@ fn answer(body: &[u8]) {
 fn cut_up(frame: &[u8], bodies: &[&[u8]], cut: &Split, cores: CoreCount) {
     assert_eq!(cut.order.len(), bodies.len());
     let bytes: usize = cut.parts.iter().map(|(_, part)| part.len()).sum();
-    assert!(bytes <= 2 * frame.len() + cores.get(), "{bytes}");
+    let notices = Vec::from_iter(bodies.iter().copied().filter(|body| is_notice(body)));
+    let notice_bytes: usize = notices.iter().map(|body| 1 + body.len()).sum();
+    assert!(
+        bytes <= 2 * frame.len() + cores.get() * (1 + notice_bytes),
+        "{bytes}"
+    );
+    assert!(notices.is_empty() || cut.parts.len() == cores.get());
     let mut digests = 0;
     for (core, part) in &cut.parts {
-        for body in Frames::new(part).expect("a frame") {
-            match PeerOp::decode(body.expect("whole")) {
+        let (own_notices, others): (Vec<_>, Vec<_>) = Frames::new(part)
+            .expect("a frame")
+            .map(|body| body.expect("whole"))
+            .partition(|body| is_notice(body));
+        assert_eq!(own_notices, notices);
+        for body in others {
+            match PeerOp::decode(body) {
                 Ok(PeerOp::CompareMany { digests: named }) => {
                     for (partition, _) in named.iter() {
                         assert_eq!(partition.core(cores), *core);
@@ -185,6 +196,14 @@ fn cut_up(frame: &[u8], bodies: &[&[u8]], cut: &Split, cores: CoreCount) {
     }
 }
 
+/// Whether it says that an owner is behind, which every core has to learn.
+fn is_notice(body: &[u8]) -> bool {
+    matches!(
+        PeerOp::decode(body),
+        Ok(PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. })
+    )
+}
+
 /// An answer to each operation that says which it was: its own bytes, or its digests.
 fn echo(frame: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
@@ -192,6 +211,7 @@ fn echo(frame: &[u8]) -> Vec<u8> {
     for body in Frames::new(frame).expect("a frame") {
         let body = body.expect("whole");
         match PeerOp::decode(body) {
+            _ if is_notice(body) => Answer::Stored { holding: false }.encode(&mut out),
             Ok(PeerOp::Touch { .. } | PeerOp::Evicted(_)) => {
                 Answer::Stored { holding: false }.encode(&mut out)
             }
