@@ -16,6 +16,7 @@ use super::identity::{Identity, PartialScope, Scope, Scopes};
 use super::mistakes::{TokenMistake, may_be_secret};
 use super::names::{Certificates, Patterns};
 use super::secret::{Mac, MacKey};
+use crate::settings::one_line;
 
 /// The identity behind a token that was given without one.
 const DEFAULT_ID: &str = "default";
@@ -59,7 +60,7 @@ pub struct Policy {
 
 /// Why a policy is refused, in one line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
+#[error("{}", one_line(.0))]
 pub struct PolicyError(String);
 
 /// An error in one field of an entry.
@@ -561,6 +562,7 @@ mod tests {
             ("", "lets nobody in"),
             ("allow_anonymous: false", "lets nobody in"),
             ("[]", "wrong type"),
+            (r#""to\nkens": []"#, r"unknown field `to\nkens`"),
             (
                 "tokens: [{id: a, token: t, scopes: [read]}]\ntoken: x",
                 "unknown field",

@@ -51,7 +51,8 @@ pub enum Invocation {
 #[error("{}", one_line(.0))]
 pub struct SettingsError(String);
 
-fn one_line(text: &str) -> String {
+/// The text with its control characters escaped.
+pub(crate) fn one_line(text: &str) -> String {
     let shown = |char: char| match char.is_control() {
         true => char.escape_default().to_string(),
         false => char.to_string(),
