@@ -155,6 +155,21 @@ impl<F: 'static> Job<F> {
         }
     }
 
+    /// Keeps `guard` until the job ends.
+    #[must_use]
+    pub fn holding(self, guard: impl Sized + 'static) -> Self {
+        let function = self.function;
+        Self {
+            function: Box::new(|steps| {
+                Box::pin(async {
+                    function(steps).await;
+                    drop(guard);
+                })
+            }),
+            ..self
+        }
+    }
+
     /// Lets requests overlap the job, unless they use the keys of its `footprint`.
     #[must_use]
     pub fn naming(self, footprint: Option<Footprint>) -> Self {

@@ -382,3 +382,34 @@ fn evalsha_does_not_find_the_script_of_a_later_eval() {
         assert_eq!(by_text, number.to_string());
     }
 }
+
+#[test]
+fn evalsha_does_not_find_the_script_of_a_later_eval_on_another_key() {
+    let cluster = cluster();
+    let mut client = Client::of(cluster.node(0));
+    let slow = "HINCRBYFLOAT hash field 1\r\nSDIFF one other\r\n";
+    for number in 0..12 {
+        let hash = client.ask(&format!("SCRIPT LOAD 'return {number}'"));
+        let (by_hash, by_text) = (
+            format!("EVALSHA {hash} 1 hash\r\n"),
+            format!("EVAL 'return {number}' 1 key{number}\r\n"),
+        );
+        for (earlier, replies) in [
+            (format!("MULTI\r\nINCR count\r\n{by_hash}EXEC\r\n"), 4),
+            (by_hash, 1),
+        ] {
+            for (later, later_replies) in [
+                (by_text.clone(), 1),
+                (format!("MULTI\r\n{by_text}EXEC\r\n"), 3),
+            ] {
+                assert_eq!(client.ask("SCRIPT FLUSH"), "OK");
+                client.send(format!("{slow}{earlier}{later}"));
+                let all = Vec::from_iter((0..2 + replies + later_replies).map(|_| client.reply()));
+                assert!(
+                    all[1 + replies].contains("NOSCRIPT"),
+                    "{earlier}{later}{all:?}"
+                );
+            }
+        }
+    }
+}

@@ -638,7 +638,10 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
             service.begin_span(pipeline, || traced(session, "batch"));
             return Handled::Job(0, commit.job(is_tracked));
         }
-        Turn::Job(job, requests) => {
+        Turn::Job(mut job, requests) => {
+            if requests.clone().any(|index| exec.searches_script(index)) {
+                job = job.holding(session.scripts.begin_search());
+            }
             requests.for_each(|index| count(exec.requests.get(index).0, pipeline));
             session.exec.take_if(|exec| exec.is_done());
             service.begin_span(pipeline, || traced(session, "batch"));

@@ -81,13 +81,14 @@ pub fn begin(call: Call<'_, '_>, source: Source<'_>) -> Called {
     };
     let note = call.session.scripts.note(call.context);
     note.is_being_stored(&script);
+    let follows_search = call.session.scripts.is_searching();
     Ok(Some(to_run.look_up(
         Some(Arc::clone(&script)),
         true,
         call,
         async move |steps| {
             // It runs even if its text cannot be looked up or stored.
-            if store(&script, steps).await {
+            if store(&script, follows_search, steps).await {
                 note.is_stored(&script);
             }
             Ok(script)

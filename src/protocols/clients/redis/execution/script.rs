@@ -156,10 +156,14 @@ pub struct Place {
 }
 
 /// Stores the text that came with EVAL if it is missing. Returns whether it is now stored.
-pub(super) async fn store(script: &Script, steps: &mut Steps<'_>) -> bool {
+/// If it `follows_search`, an earlier EVALSHA must not find it.
+pub(super) async fn store(script: &Script, follows_search: bool, steps: &mut Steps<'_>) -> bool {
     let key = script_key(&script.hash);
     let mut outcome = (steps.ask(Command::new(&key, Action::Get, Consistency::One))).await;
     if matches!(outcome, Outcome::Missing) {
+        if follows_search {
+            steps.wait_for_turn().await;
+        }
         let put = put_if_missing(&script.text);
         outcome = (steps.ask(Command::new(&key, put, Consistency::Quorum))).await;
     }

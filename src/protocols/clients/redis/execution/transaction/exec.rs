@@ -315,6 +315,12 @@ impl Exec {
         }
     }
 
+    /// Whether a request names a script by its hash.
+    pub fn searches_script(&self, request: usize) -> bool {
+        let (command, args) = self.requests.get(request);
+        matches!(command.run, Run::Script(source) if matches!(source(args), Source::Hash(_)))
+    }
+
     /// The command of the request that was answered last.
     pub fn answered(&self) -> &'static Command {
         self.requests.get(self.next - 1).0
