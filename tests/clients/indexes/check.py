@@ -18,7 +18,7 @@ EXAMPLES = install.VALUES.parent
 # More than 4 MiB hold of either application's keys.
 KEYS = 60_000
 # An empty variable counts as unset.
-DEFAULT_LIMITS = {"HYPERCACHE_COLLECTION_LIMIT": "", "HYPERCACHE_BODY_LIMIT": ""}
+DEFAULT_LIMITS = {"HYPERCACHE_COLLECTION_LIMIT": "", "HYPERCACHE_VALUE_LIMIT": "", "HYPERCACHE_BODY_LIMIT": ""}
 GITEA = """
 I_AM_BEING_UNSAFE_RUNNING_AS_ROOT = {is_root}
 [server]
@@ -102,10 +102,20 @@ class Indexes(unittest.TestCase):
         self.assertIn("HYPERCACHE_COLLECTION_LIMIT", self.ask("SADD", "index", "x" * 1000))
         return members
 
-    def assert_whole(self, members):
+    def members(self, node):
+        return self.ask("SMEMBERS", "index", node=node)
+
+    def scanned_members(self, node):
+        cursor, members = self.ask("SSCAN", "index", 0, node=node)
+        while cursor != "0":
+            cursor, page = self.ask("SSCAN", "index", cursor, node=node)
+            members += page
+        return sorted(members)
+
+    def assert_whole(self, members, read):
         for node in self.cluster.processes:
             until(f"n{node} has every member", lambda node=node: self.ask("SCARD", "index", node=node) == len(members))
-            self.assertTrue(self.ask("SMEMBERS", "index", node=node) == members, f"n{node}")
+            self.assertTrue(read(node) == members, f"n{node}")
 
     def test_gitea_serves_new_pages_beyond_4_mib(self):
         self.install("three-pods")
@@ -138,15 +148,16 @@ class Indexes(unittest.TestCase):
         # They share a zone, so only one of them has the key.
         for node in 1, 4:
             members = self.fill_set(32)
-            self.assert_whole(members)
+            self.assert_whole(members, self.members)
             self.assertEqual(len(members), self.ask("SREM", "index", *members, node=node))
 
     def test_a_rollback_keeps_the_largest_collection(self):
         self.install("three-pods")
-        members = self.fill_set(64)
+        members = self.fill_set(256)
         self.cluster.settings |= DEFAULT_LIMITS
         for node in self.cluster.processes:
             self.cluster.replace(node, RELEASED)
             self.assertEqual(500, self.ask("SREM", "index", *members[100:600], node=3))
             del members[100:600]
-        self.assert_whole(members)
+        # The default buffer limit has no room for all members in one reply.
+        self.assert_whole(members, self.scanned_members)
