@@ -16,7 +16,7 @@ use super::identity::{Identity, PartialScope, Scope, Scopes};
 use super::mistakes::{TokenMistake, may_be_secret};
 use super::names::{Certificates, Patterns};
 use super::secret::{Mac, MacKey};
-use crate::settings::one_line;
+use crate::telemetry::logs::one_line;
 
 /// The identity behind a token that was given without one.
 const DEFAULT_ID: &str = "default";

@@ -34,6 +34,7 @@ pub use value::{
 use crate::cluster::hints::HintLimits;
 use crate::duration::GoText;
 use crate::hash::KeyHash;
+use crate::telemetry::logs::one_line;
 use budgets::AutoBudgets;
 use given::Given;
 
@@ -50,15 +51,6 @@ pub enum Invocation {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", one_line(.0))]
 pub struct SettingsError(String);
-
-/// The text with its control characters escaped.
-pub(crate) fn one_line(text: &str) -> String {
-    let shown = |char: char| match char.is_control() {
-        true => char.escape_default().to_string(),
-        false => char.to_string(),
-    };
-    text.chars().map(shown).collect()
-}
 
 /// How many of the largest bodies must fit into the buffer limit: a batch request takes three
 /// times its body, and a part of the limit is for small requests only.

@@ -62,6 +62,15 @@ pub fn printable(line: &str) -> String {
     out + "\n"
 }
 
+/// An error's text with its control characters escaped. It may be printed before logging starts.
+pub(crate) fn one_line(text: &str) -> String {
+    let shown = |char: char| match char.is_control() {
+        true => char.escape_default().to_string(),
+        false => char.to_string(),
+    };
+    text.chars().map(shown).collect()
+}
+
 /// Takes one event's line per write.
 struct Queue;
 
