@@ -697,10 +697,12 @@ const CROWDED: [(&str, &str); 2] = [
 fn scripts_overlap_while_memory_is_crowded() {
     let cluster = Cluster::start(3, &[&PATIENT[..], &CROWDED, &[BY_KEY]].concat());
     let (node, script) = (cluster.node(0), format!("EVAL \"{LIMITER}\" 1 a#"));
-    let (_uploads, mut client) = (crowd(node), node.connect_to("redis"));
-    assert!(client.ask(&["EVAL", LIMITER, "1", "first"]).is_ok());
+    let _uploads = crowd(node);
+    let mut client = pipelining(node, &numbered("DEL #", "warm"));
+    assert_eq!(client.ask(&script.replace('#', "first")), "1");
     freeze_peers(&cluster);
-    assert_overlap(node, &mut client, &numbered(&script, "k"), b"INCR last\r\n");
+    let scripts = numbered(&script, "k");
+    assert_overlap(node, &mut client.0, &scripts, b"INCR last\r\n");
 }
 
 #[test]
