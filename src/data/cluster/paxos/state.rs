@@ -234,7 +234,7 @@ pub(super) struct Unconfirmed {
     pub(super) is_accepted: bool,
 }
 
-/// A proposal that some owners were not sent. Its write is in [`ChangeWork::missed`].
+/// A proposal that some owners were not sent. Its write is in [`Ballot::missed`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Withheld {
     pub(super) owners: OwnerSet,

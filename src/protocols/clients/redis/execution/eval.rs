@@ -5,7 +5,7 @@
 //!  EVALSHA: look the script up ────────────────────────┘
 //! ```
 //!
-//! A script that this core knows, and that names one key, skips these steps and is [queued](crate::clients::update::queued).
+//! A script that this core knows, and that names one key, skips these steps and is [queued].
 //! On a busy key, its lookup then runs beside it.
 //!
 //! A script waits for all earlier requests of its connection. With `HYPERCACHE_SCRIPT_ORDER=key` it first
