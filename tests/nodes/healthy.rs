@@ -16,10 +16,15 @@ use crate::support::node::GUARD;
 const MIB: usize = 1 << 20;
 
 fn start(nodes: usize, more: &[(&str, &str)]) -> Cluster {
+    // glommio has no epoll.
+    let driver = match cfg!(feature = "glommio") {
+        true => "auto",
+        false => "epoll",
+    };
     let usual = [
         ("PIN_CORES", "false"),
         ("CORES", "2"),
-        ("IO_DRIVER", "epoll"),
+        ("IO_DRIVER", driver),
     ];
     let mut cluster = Cluster::new(nodes, EVERY_CPU, &[&usual, more].concat()).unwrap();
     cluster.all_protocols = true;
