@@ -2,13 +2,14 @@
 
 Requests come in rounds, and between two rounds all threads come to rest. A lone client's round is one request or
 pipeline, so it is counted with every wake-up that it can cause. In a busy round, many connections to each core of one
-node have a request each.
+node have a request each. Contended requests come from all nodes, and are also counted in round trips.
 """
 
 import argparse
 import binascii
 import collections
 import contextlib
+import functools
 import hashlib
 import itertools
 import json
@@ -17,6 +18,7 @@ import re
 import shutil
 import signal
 import socket
+import statistics
 import subprocess
 import tempfile
 import time
@@ -25,7 +27,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from contended import Rivals
 from install import RECOMMENDED
+from network import Network, NetworkedCluster
 from nodes import API, GUARD_S, MEMCACHED, PEERS, REDIS, Cluster, until
 from protocols import Redis
 
@@ -41,6 +45,7 @@ ORDER_DEPENDENT = ("system calls", "allocations")
 LONE_REQUESTS = 320
 BUSY_CONNECTIONS_PER_CORE = 50
 BUSY_ROUNDS = 3
+CONTENDED_REQUESTS = 240
 # The slots of a run have the same owners, whose cores divide them in order.
 RUN_SLOTS = 128
 MGET_KEYS = 20
@@ -109,6 +114,13 @@ LONE_CASES = [
 ]
 # A request and its client. A cluster client asks a core only for that core's keys.
 BUSY_CASES = [("GET", "cluster"), *[(verb, "Service") for verb in EXCHANGES if verb != "SETs"]]
+
+# What all nodes change, and the request that does so.
+TWO_COUNTERS = b"redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])"
+CONTENDED_CASES = {
+    "INCR, one key, contended": resp(b"INCR", b"hot"),
+    "script, one hash tag, contended": resp(b"EVAL", TWO_COUNTERS, b"2", b"{tag}a", b"{tag}b"),
+}
 
 
 def fetch(url: str) -> str:
@@ -256,9 +268,17 @@ class Counted:
             self.send(verb, rounds[:1])
             return self.count(verb, rounds[1:], profiles)
 
+    def count_contended(self, request: bytes, network: Network, profiles: Path) -> Counts:
+        with Rivals(self.cluster, network, self.await_rest) as rivals:
+            rivals.run(request, rb":\d+\r\n", len(rivals.clients))
+            self.dump(profiles)
+            round_trips = rivals.run(request, rb":\d+\r\n", CONTENDED_REQUESTS)
+            instructions = sum(read_profile(it.read_text(errors="replace"))["instructions"] for it in self.dump(profiles))
+        return {"instructions": round(instructions / CONTENDED_REQUESTS), "round trips": statistics.median(round_trips)}
+
 
 @contextlib.contextmanager
-def under_callgrind(node: Path, cores: list[int], **options: str) -> Iterator[Counted]:
+def under_callgrind(node: Path, cores: list[int], start: Callable[..., Cluster] = Cluster, **options: str) -> Iterator[Counted]:
     with tempfile.TemporaryDirectory() as work, socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
         listener.bind(f"{work}/agents")
         listener.listen()
@@ -272,7 +292,7 @@ def under_callgrind(node: Path, cores: list[int], **options: str) -> Iterator[Co
         # An older release refuses a setting that it lacks.
         known = subprocess.check_output([node, "--help"], text=True)
         settings = {name: value for name, value in SETTINGS.items() if name in known}
-        with Cluster(wrapper, work, cores, **settings, **options) as cluster:
+        with start(wrapper, work, cores, **settings, **options) as cluster:
             yield Counted(cluster, listener)
 
 
@@ -282,7 +302,8 @@ def count_rows(node: Path, pattern: str, folder: Path) -> Iterator[tuple[str, Co
 
     lone = {row: case for case in LONE_CASES if re.search(pattern, row := "{}, {}, {} at once".format(*case))}
     busy = {row: case for case in BUSY_CASES if re.search(pattern, row := "{}, {}, busy".format(*case))}
-    if not lone and not busy:
+    contended = {row: request for row, request in CONTENDED_CASES.items() if re.search(pattern, row)}
+    if not (lone or busy or contended):
         raise SystemExit(f"no row matches {pattern}: {RECORDED} has their names")
     if lone:
         with under_callgrind(node, [2] * 5) as counted:
@@ -290,6 +311,12 @@ def count_rows(node: Path, pattern: str, folder: Path) -> Iterator[tuple[str, Co
     if busy:
         with under_callgrind(node, [4] * 3, zones="abc", HYPERCACHE_MEMORY_LIMIT="1GiB") as counted:
             yield from ((row, counted.count_busy(*case, profiles(row))) for row, case in busy.items())
+    # Last, because this thread stays in the network's namespace. The delay opens the window of frames, as between zones.
+    if contended:
+        with Network([[1], [2], [3]], delay_s=0.002) as network:
+            start = functools.partial(NetworkedCluster, network)
+            with under_callgrind(node, [1] * 3, start, zones="abc", HYPERCACHE_PEER_RTO_MIN="0") as counted:
+                yield from ((row, counted.count_contended(it, network, profiles(row))) for row, it in contended.items())
 
 
 def release_build() -> Path:
@@ -309,10 +336,11 @@ def main() -> None:
         print("Without root, threads run in no fixed order, so system calls and allocations are not judged.")
     counts = {}
     for node in options.nodes or [release_build()]:
-        print(f"\n| {node} | {' | '.join(COLUMNS)} |\n|---|{'---|' * len(COLUMNS)}")
+        columns = [*COLUMNS, "round trips"]
+        print(f"\n| {node} | {' | '.join(columns)} |\n|---|{'---|' * len(columns)}")
         for case, row in count_rows(node.resolve(), options.rows, options.profiles):
             counts[case] = row
-            print(f"| {case} | {' | '.join(f'{value:,}' for value in row.values())} |", flush=True)
+            print(f"| {case} | {' | '.join(f'{row[name]:,}' if name in row else '' for name in columns)} |", flush=True)
     recorded = json.loads(RECORDED.read_text())
     if options.record:
         recorded |= counts
