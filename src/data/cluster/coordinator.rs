@@ -80,9 +80,9 @@ use super::outbox::Outbox;
 use super::paxos::Paxos;
 use super::quorum::Quorum;
 use super::repair::Repair;
-use super::replica::Replica;
 use super::replica::promises::Promises;
 use super::replica::retired::Retired;
+use super::replica::{Here, Replica};
 use super::rng::Rng;
 use super::snapshot::{Restored, Saved, Snapshots, Unusable};
 use super::view::{Node, NodeIx, View};
@@ -418,8 +418,8 @@ impl Coordinator {
             self.start_expiries(now);
         }
         loop {
-            self.paxos
-                .go_on_with_changes(&mut self.env, &mut self.replica, &mut self.quorum, now);
+            let here = &mut Here::new(&mut self.env, &mut self.replica, now);
+            self.paxos.go_on_with_changes(here, &mut self.quorum);
             if self.replica.reservations_mut().take_released() {
                 self.resume_paused(now);
             } else if let Some((key, newest)) = self.replica.next_rewrite() {
@@ -444,7 +444,8 @@ impl Coordinator {
         self.env.local.shard_mut().clear_step(CLEAR_STEPS, now);
         self.repair.tick_hints(&mut self.env, now);
         self.env.tick_touches();
-        self.repair.sync_tick(&mut self.env, &mut self.replica, now);
+        self.repair
+            .sync_tick(&mut Here::new(&mut self.env, &mut self.replica, now));
         while let Some((key, disputed)) = self.replica.next_dispute(&self.env, now) {
             let is_new = self.paxos.settle(&mut self.env, &key, disputed);
             self.env.counters.disputes += u64::from(is_new && !is_record(&key));

@@ -23,7 +23,7 @@ mod evidence;
 use self::evidence::{Evidence, Finding};
 use super::env::{Call, Env, Lane, OwnerSet, PeerAnswer, Stamp, Targets, ViewNumber, is_ballot};
 use super::message::{Answer, InquireOp, PeerOp, PrepareOp, Refusal, Testimony, WriteOp};
-use super::replica::Replica;
+use super::replica::Here;
 use super::replica::testimony::testify;
 use super::view::{Configuration, NodeIx};
 use crate::clock::{Origin, SteadyMs, UnixMs};
@@ -266,15 +266,13 @@ impl Inquiry {
     /// `copy` is the write, if it may be written back.
     pub fn advance(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         stored: OwnerSet,
         copy: Option<WriteOp<'_>>,
-        now: UnixMs,
     ) -> Option<Verdict> {
         let SplitWrite { stamp, level, .. } = self.write;
         debug_assert!(copy.is_none_or(|it| (it.version, it.origin) == stamp));
-        self.update(env, stored);
+        self.update(here.env, stored);
         let targets = self.evidence.targets;
         let could_suffice = |owners: OwnerSet| targets.suffice(level, owners, owners);
         loop {
@@ -285,33 +283,33 @@ impl Inquiry {
                 return Some(Verdict::Effective { owners });
             }
             if finding == Finding::Void {
-                self.observe_versions(env, now);
+                self.observe_versions(here.env, here.now);
                 return Some(Verdict::Void);
             }
             let left = targets.all() & !self.lost;
             let is_spent = self.missing().any() && self.rounds >= QUICK_ROUNDS;
-            if !could_suffice(left) || is_spent || env.steady.now() >= self.deadline {
+            if !could_suffice(left) || is_spent || here.env.steady.now() >= self.deadline {
                 break;
             }
             if self.is_paused || !could_suffice(left & !self.open) {
                 return None;
             }
-            let is_written_back = copy.is_some_and(|it| self.write_back(env, replica, &it, now));
+            let is_written_back = copy.is_some_and(|it| self.write_back(here, &it));
             let unheard = self.open & !self.heard & !self.evidence.abstainers;
             let awaits_owner = match finding {
-                Finding::NoCut => unheard != env.slow_among(&targets, unheard),
+                Finding::NoCut => unheard != here.env.slow_among(&targets, unheard),
                 Finding::Undecidable if self.rounds >= 2 * QUICK_ROUNDS => break,
                 Finding::Undecidable => true,
                 // No cut changes how an owner has voted.
                 _ => (unheard | self.missing()).any(),
             };
             let is_stuck = !is_written_back && self.lagging.is_empty() && self.is_stuck();
-            if is_stuck && !awaits_owner && !self.force_cut(env, replica, now) {
+            if is_stuck && !awaits_owner && !self.force_cut(here) {
                 break;
             }
-            self.ask(env, replica, now);
+            self.ask(here);
         }
-        env.counters.inquiries_failed += 1;
+        here.env.counters.inquiries_failed += 1;
         Some(Verdict::Unknown)
     }
 
@@ -326,38 +324,35 @@ impl Inquiry {
     }
 
     /// Asks the owners that owe no answer.
-    fn ask(&mut self, env: &mut Env, replica: &Replica, now: UnixMs) {
+    fn ask(&mut self, here: &mut Here<'_>) {
         let (slot, targets) = (self.write.slot, self.evidence.targets);
-        let call = env.operations.call(slot);
+        let call = here.env.operations.call(slot);
         for (bit, owner) in targets.among(!(self.open | self.lost)) {
             let op = InquireOp {
                 configuration: self.configuration,
                 key: &self.write.key,
                 write: self.write.stamp,
             };
-            if owner == env.view.me() {
-                self.note(bit, &testify(env, replica, &op, &mut Vec::new(), now));
-            } else if env.push(owner, Lane::Data, call, &PeerOp::Inquire(op)) {
+            if owner == here.env.view.me() {
+                self.note(
+                    bit,
+                    &testify(here.env, here.replica, &op, &mut Vec::new(), here.now),
+                );
+            } else if here.env.push(owner, Lane::Data, call, &PeerOp::Inquire(op)) {
                 self.open |= bit;
             } else {
-                self.note_failure(env, bit, owner);
+                self.note_failure(here.env, bit, owner);
             }
         }
         self.rounds += u32::from(self.lagging.is_empty());
         if self.rounds >= QUICK_ROUNDS || self.lagging.any() {
             self.is_paused = true;
-            env.operations.pause(slot);
+            here.env.operations.pause(slot);
         }
     }
 
     /// Sends the write to the owners that would no longer refuse it. Returns whether there are any.
-    fn write_back(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        write: &WriteOp<'_>,
-        now: UnixMs,
-    ) -> bool {
+    fn write_back(&mut self, here: &mut Here<'_>, write: &WriteOp<'_>) -> bool {
         let stamp = self.write.stamp;
         let configuration = self.configuration;
         let lacking = self.evidence.owners(|it| it.sealed.0 < stamp.0);
@@ -374,12 +369,13 @@ impl Inquiry {
             write: *write,
         };
         for (_, owner) in self.evidence.targets.among(willing) {
-            if owner == env.view.me() {
+            if owner == here.env.view.me() {
                 let hash = KeyHash::of(write.key);
-                replica.accept(env, hash, configuration, None, write, now);
+                here.replica
+                    .accept(here.env, hash, configuration, None, write, here.now);
             } else {
                 // The owner's next testimony tells what came of it.
-                env.push(owner, Lane::Data, Call::Repair, &op);
+                here.env.push(owner, Lane::Data, Call::Repair, &op);
             }
         }
         self.has_written_back |= willing.any();
@@ -396,7 +392,7 @@ impl Inquiry {
     }
 
     /// Takes the next step towards a cut. Returns false if there is none.
-    fn force_cut(&mut self, env: &mut Env, replica: &mut Replica, now: UnixMs) -> bool {
+    fn force_cut(&mut self, here: &mut Here<'_>) -> bool {
         let stamp = self.write.stamp;
         let has_ballot = self
             .evidence
@@ -405,21 +401,20 @@ impl Inquiry {
         self.idle_rounds = 0;
         self.heard = OwnerSet::NONE;
         match self.guard {
-            Guard::Unused if !is_ballot(stamp) && !has_ballot => {
-                self.raise_guard(env, replica, now)
-            }
-            Guard::Raised => self.lower_guard(env, replica),
+            Guard::Unused if !is_ballot(stamp) && !has_ballot => self.raise_guard(here),
+            Guard::Raised => self.lower_guard(here),
             // A key without conditional writes keeps its versions, also while owners are away.
             _ if !is_ballot(stamp) && !has_ballot && self.missing().any() => return false,
             _ => {
                 let items = self.evidence.witnesses.iter().map(|it| it.sealed.0);
-                replica.request_rewrite(&self.write.key, items.fold(stamp.0, Ord::max));
+                here.replica
+                    .request_rewrite(&self.write.key, items.fold(stamp.0, Ord::max));
             }
         }
         true
     }
 
-    fn raise_guard(&mut self, env: &mut Env, replica: &mut Replica, now: UnixMs) {
+    fn raise_guard(&mut self, here: &mut Here<'_>) {
         debug_assert!(self.guard == Guard::Unused && !is_ballot(self.write.stamp));
         self.guard = Guard::Raised;
         let op = PrepareOp {
@@ -435,16 +430,18 @@ impl Inquiry {
             reserves: false,
         };
         for (_, owner) in self.evidence.targets.among(!self.lost) {
-            if owner == env.view.me() {
-                replica.promise(env, KeyHash::of(op.key), &op, now);
+            if owner == here.env.view.me() {
+                here.replica
+                    .promise(here.env, KeyHash::of(op.key), &op, here.now);
             } else {
-                env.push(owner, Lane::Data, Call::Repair, &PeerOp::Prepare(op));
+                here.env
+                    .push(owner, Lane::Data, Call::Repair, &PeerOp::Prepare(op));
             }
         }
     }
 
     /// Lets conditional writes go on, because the next version of the write is stored, or none follows.
-    pub fn lower_guard(&mut self, env: &mut Env, replica: &mut Replica) {
+    pub fn lower_guard(&mut self, here: &mut Here<'_>) {
         if !self.is_guarded() {
             return;
         }
@@ -453,11 +450,11 @@ impl Inquiry {
         let key = &self.write.key;
         let ballot = guard_above(self.write.stamp);
         for (_, owner) in self.evidence.targets.among(!self.lost) {
-            if owner == env.view.me() {
-                replica.take_withdrawal(KeyHash::of(key), ballot);
+            if owner == here.env.view.me() {
+                here.replica.take_withdrawal(KeyHash::of(key), ballot);
             } else {
                 let op = PeerOp::Withdraw { key, ballot };
-                env.push(owner, Lane::Data, Call::Repair, &op);
+                here.env.push(owner, Lane::Data, Call::Repair, &op);
             }
         }
     }

@@ -63,7 +63,7 @@ use super::env::{Env, HeldBatch, PeerAnswer, Runner, Targets, found};
 use super::message::PeerOp;
 use super::quorum::Quorum;
 use super::quorum::spread::Committed;
-use super::replica::Replica;
+use super::replica::{Here, Replica};
 use super::view::NodeIx;
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::env::Call;
@@ -304,15 +304,9 @@ impl Paxos {
 
     /// Advances all ready changes.
     #[inline]
-    pub fn go_on_with_changes(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        quorum: &mut Quorum,
-        now: UnixMs,
-    ) {
+    pub fn go_on_with_changes(&mut self, here: &mut Here<'_>, quorum: &mut Quorum) {
         while let Some(slot) = self.resumed.pop().or_else(|| self.queues.ready.pop()) {
-            self.advance_change(env, replica, quorum, slot, now);
+            self.advance_change(here, quorum, slot);
         }
     }
 
@@ -376,39 +370,32 @@ impl Paxos {
     }
 
     /// Takes a change as far as the responses so far allow.
-    pub fn advance_change(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        quorum: &mut Quorum,
-        slot: usize,
-        now: UnixMs,
-    ) {
+    pub fn advance_change(&mut self, here: &mut Here<'_>, quorum: &mut Quorum, slot: usize) {
         // A wakeup may outlive its change.
         let Some(mut work) = self.changes[slot].take() else {
             return;
         };
-        let (batch, index) = env.operations.place(slot);
+        let (batch, index) = here.env.operations.place(slot);
         // Take the batch out, so that its commands can be read while the rounds send.
-        let held = env.operations.batches[batch].take();
+        let held = here.env.operations.batches[batch].take();
         let step = held.as_ref().map_or(Step::Wait, |HeldBatch { batch, .. }| {
-            env.operations.context = batch.context(index);
+            here.env.operations.context = batch.context(index);
             let request = Request {
                 command: batch.command(index),
                 batch,
                 queues: &self.queues,
             };
-            work.run_rounds(env, replica, &request, now)
+            work.run_rounds(here, &request)
         });
-        env.operations.context = None;
-        env.operations.batches[batch] = held;
+        here.env.operations.context = None;
+        here.env.operations.batches[batch] = held;
         let work = self.changes[slot].insert(work);
         if work.op.queued && matches!(step, Step::Found | Step::Committed(_) | Step::Unchanged(_)) {
             debug_assert!(
                 self.queues.is_first(work.hash, slot),
                 "a key's changes are decided in the order of their arrival"
             );
-            self.queues.note_progress(work.hash, env.patience());
+            self.queues.note_progress(work.hash, here.env.patience());
         }
         match step {
             Step::Wait | Step::Sent | Step::Ask(_) | Step::CommitRecord => {}
@@ -416,11 +403,11 @@ impl Paxos {
                 work.round.phase = Phase::Start;
                 work.round.awaits_room_since = None;
                 // A late answer would end the pause.
-                env.operations.renew_call(slot);
+                here.env.operations.renew_call(slot);
                 if work.op.queued {
                     self.queues.pause(work.hash);
                 }
-                env.operations.wait_for_rosters(slot);
+                here.env.operations.wait_for_rosters(slot);
             }
             Step::Queue => {
                 work.op.queued = true;
@@ -429,41 +416,40 @@ impl Paxos {
             Step::Defer => {
                 (work.round.phase, work.round.votes) = Default::default();
                 work.round.awaits_room_since = None;
-                self.defer(env, slot);
+                self.defer(here.env, slot);
             }
             Step::Found => {
-                env.operations.collected_bytes -= work.newest_bytes();
+                here.env.operations.collected_bytes -= work.newest_bytes();
                 let newest = work.survey.newest.take();
-                self.drop_change(env, slot);
+                self.drop_change(here.env, slot);
                 match newest {
-                    Some(newest) => quorum.finish_with_best(env, replica, slot, &newest, now),
-                    None => quorum.finish(env, replica, slot, Outcome::Missing),
+                    Some(newest) => quorum.finish_with_best(here, slot, &newest),
+                    None => quorum.finish(here, slot, Outcome::Missing),
                 }
             }
-            Step::Committed(outcome) => self.commit(env, replica, quorum, slot, outcome, now),
+            Step::Committed(outcome) => self.commit(here, quorum, slot, outcome),
             Step::Unchanged(outcome) => {
-                self.complete_followers(env, slot);
-                self.finish_change(env, replica, quorum, slot, outcome);
+                self.complete_followers(here.env, slot);
+                self.finish_change(here, quorum, slot, outcome);
             }
-            Step::Done(outcome) => self.finish_change(env, replica, quorum, slot, outcome),
+            Step::Done(outcome) => self.finish_change(here, quorum, slot, outcome),
         }
     }
 
     fn commit(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         quorum: &mut Quorum,
         slot: usize,
         outcome: Outcome<ValueView<'static>>,
-        now: UnixMs,
     ) {
-        let followers = self.finish_followers(env, slot);
-        self.count_change(env, slot, &outcome);
+        let followers = self.finish_followers(here.env, slot);
+        self.count_change(here.env, slot, &outcome);
         if let Some(work) = &mut self.changes[slot] {
-            env.events.commit(&work.op.events);
+            here.env.events.commit(&work.op.events);
             if work.ballot.group.overwritten != (0, 0) {
-                env.count_overwritten(work.hash.partition(), work.ballot.group.overwritten);
+                here.env
+                    .count_overwritten(work.hash.partition(), work.ballot.group.overwritten);
             }
             let committed = Committed {
                 targets: work.survey.targets,
@@ -477,8 +463,8 @@ impl Paxos {
                 followers,
             };
             // The outcome is final, so the key's next change need not wait for the reply.
-            self.drop_change(env, slot);
-            quorum.spread(env, replica, slot, committed, outcome, now);
+            self.drop_change(here.env, slot);
+            quorum.spread(here, slot, committed, outcome);
         }
     }
 
@@ -519,8 +505,7 @@ impl Paxos {
     /// Ends a change that has committed no write. If one is unconfirmed, the outcome is unknown.
     fn finish_change(
         &mut self,
-        env: &mut Env,
-        replica: &Replica,
+        here: &mut Here<'_>,
         quorum: &mut Quorum,
         slot: usize,
         mut outcome: Outcome<ValueView<'static>>,
@@ -531,8 +516,8 @@ impl Paxos {
             let end = |(member, &was_put_off): (usize, &bool)| match was_put_off {
                 true => Some(Outcome::PutOff),
                 false => failed_reads::conclude(
-                    env,
-                    replica,
+                    here.env,
+                    here.replica,
                     self.queues.member(work.hash, member)?,
                     Some(unconfirmed.first),
                 ),
@@ -547,14 +532,14 @@ impl Paxos {
                 .first_outcome()
                 .unwrap_or(Outcome::Unknown);
             // If the write has taken effect, nobody announces it. To announce it here could repeat an expiry.
-            env.events.count_dropped(work.op.events.len() as u64);
-            self.complete_followers(env, slot);
+            here.env.events.count_dropped(work.op.events.len() as u64);
+            self.complete_followers(here.env, slot);
         } else if outcome.lacks_owners() {
-            outcome = failed_reads::conclude(env, replica, slot, None).unwrap_or(outcome);
+            outcome = failed_reads::conclude(here.env, here.replica, slot, None).unwrap_or(outcome);
         }
-        self.count_change(env, slot, &outcome);
-        self.drop_change(env, slot);
-        quorum.finish(env, replica, slot, outcome);
+        self.count_change(here.env, slot, &outcome);
+        self.drop_change(here.env, slot);
+        quorum.finish(here, slot, outcome);
     }
 
     /// Takes another look at a change that waits for an owner which has turned slow.
@@ -580,15 +565,13 @@ impl Paxos {
     /// Records an owner's response. Advance the change afterwards.
     pub fn note_answer(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         slot: usize,
         op: &PeerOp<'_>,
         peer: &PeerAnswer<'_>,
-        now: UnixMs,
     ) {
         if let Some(mut work) = self.changes[slot].take() {
-            work.note_response(env, replica, op, peer, now);
+            work.note_response(here, op, peer);
             self.changes[slot] = Some(work);
         }
     }

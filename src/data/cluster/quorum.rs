@@ -16,9 +16,9 @@ pub mod writes;
 use std::collections::HashMap;
 
 use super::env::{Env, Runner, found};
-use super::replica::Replica;
+use super::replica::Here;
 use super::view::NodeIx;
-use crate::clock::{SteadyMs, UnixMs, Version};
+use crate::clock::{SteadyMs, Version};
 use crate::commands::{LeaseAsk, Outcome};
 use crate::store::ValueView;
 use forward::{ForwardWork, Preference, peers_in_ring_order};
@@ -112,32 +112,20 @@ impl Quorum {
     }
 
     /// Restarts an operation after a roster change. Returns false if it needs no restart.
-    pub fn restart_plain(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        slot: usize,
-        now: UnixMs,
-    ) -> bool {
+    pub fn restart_plain(&mut self, here: &mut Here<'_>, slot: usize) -> bool {
         match self.work[slot] {
-            Work::Write(_) => self.repeat_write(env, replica, slot, now),
-            Work::Collect(_) => self.collect_again(env, replica, slot, now),
+            Work::Write(_) => self.repeat_write(here, slot),
+            Work::Collect(_) => self.collect_again(here, slot),
             _ => return false,
         }
         true
     }
 
     /// Lets an operation go on without the owners that have been left behind.
-    pub fn pass_over_laggards(
-        &mut self,
-        env: &mut Env,
-        replica: &Replica,
-        slot: usize,
-        now: UnixMs,
-    ) {
+    pub fn pass_over_laggards(&mut self, here: &mut Here<'_>, slot: usize) {
         match self.work[slot] {
-            Work::Spread(_) => self.check_spread(env, slot),
-            Work::Lease(_) => self.pass_over_grantor(env, replica, slot, now),
+            Work::Spread(_) => self.check_spread(here.env, slot),
+            Work::Lease(_) => self.pass_over_grantor(here, slot),
             _ => {}
         }
     }
@@ -148,20 +136,21 @@ impl Quorum {
     }
 
     /// Ends a slot's operation, unless it is a read that goes on to request a lease.
-    pub fn finish(
-        &mut self,
-        env: &mut Env,
-        replica: &Replica,
-        slot: usize,
-        outcome: Outcome<ValueView<'_>>,
-    ) {
+    pub fn finish(&mut self, here: &mut Here<'_>, slot: usize, outcome: Outcome<ValueView<'_>>) {
         let may_ask = self.may_ask(slot);
-        if let Some(place) = self.release(env, slot) {
-            let now = env.steady.told();
-            let ask = env.operations.batches[place.0].as_mut().and_then(|held| {
-                held.finish(place.1, outcome, may_ask, env.config.answer_query, now)
-            });
-            self.complete_or_ask_lease(env, replica, place, ask);
+        if let Some(place) = self.release(here.env, slot) {
+            let ask = here.env.operations.batches[place.0]
+                .as_mut()
+                .and_then(|held| {
+                    held.finish(
+                        place.1,
+                        outcome,
+                        may_ask,
+                        here.env.config.answer_query,
+                        here.now,
+                    )
+                });
+            self.complete_or_ask_lease(here, place, ask);
         }
     }
 
@@ -172,28 +161,33 @@ impl Quorum {
 
     fn complete_or_ask_lease(
         &mut self,
-        env: &mut Env,
-        replica: &Replica,
+        here: &mut Here<'_>,
         place: (usize, usize),
         ask: Option<LeaseAsk>,
     ) {
         match ask {
-            None => env.operations.count_completed(place.0),
-            Some(ask) => self.ask_after_read(env, replica, place, ask),
+            None => here.env.operations.count_completed(place.0),
+            Some(ask) => self.ask_after_read(here, place, ask),
         }
     }
 
     /// Like `finish`, reading the outcome from the local store.
-    fn finish_from_local(&mut self, env: &mut Env, replica: &Replica, slot: usize, now: UnixMs) {
+    fn finish_from_local(&mut self, here: &mut Here<'_>, slot: usize) {
         let may_ask = self.may_ask(slot);
-        if let Some(place) = self.release(env, slot) {
+        if let Some(place) = self.release(here.env, slot) {
             let mut ask = None;
-            if let Some(held) = &mut env.operations.batches[place.0] {
+            if let Some(held) = &mut here.env.operations.batches[place.0] {
                 let command = held.batch.command(place.1);
-                let outcome = found(env.local.get_for(&command, now));
-                ask = held.finish(place.1, outcome, may_ask, env.config.answer_query, now);
+                let outcome = found(here.env.local.get_for(&command, here.now));
+                ask = held.finish(
+                    place.1,
+                    outcome,
+                    may_ask,
+                    here.env.config.answer_query,
+                    here.now,
+                );
             }
-            self.complete_or_ask_lease(env, replica, place, ask);
+            self.complete_or_ask_lease(here, place, ask);
         }
     }
 

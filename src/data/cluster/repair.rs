@@ -67,7 +67,7 @@ use std::sync::Arc;
 use super::activity::{Activity, Done, Told};
 use super::env::Env;
 use super::membership::Stage;
-use super::replica::Replica;
+use super::replica::{Here, Replica};
 use super::view::{NodeIx, View};
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::commands::Consistency;
@@ -541,29 +541,29 @@ impl Repair {
         );
     }
 
-    pub(super) fn sync_tick(&mut self, env: &mut Env, replica: &mut Replica, now: UnixMs) {
-        if env.view.solo() || !env.view.joined() {
+    pub(super) fn sync_tick(&mut self, here: &mut Here<'_>) {
+        if here.env.view.solo() || !here.env.view.joined() {
             return;
         }
         if self.missing_count > 0 {
-            self.end_overdue_bootstrap(env, replica);
+            self.end_overdue_bootstrap(here.env, here.replica);
         }
-        self.drop_retired(env, replica);
-        self.time_copying(env);
-        self.give_credit(env, replica, now);
-        for index in 0..env.peers.links.len() {
+        self.drop_retired(here.env, here.replica);
+        self.time_copying(here.env);
+        self.give_credit(here);
+        for index in 0..here.env.peers.links.len() {
             let node = NodeIx(index as u16);
-            let due = env.steady.now();
+            let due = here.env.steady.now();
             let peer = self.peer(node);
-            if node != env.view.me()
+            if node != here.env.view.me()
                 && peer.running.is_none()
                 && peer.due <= due
-                && env.view.reachable(node)
+                && here.env.view.reachable(node)
             {
-                self.start_session(env, replica, node, now);
+                self.start_session(here, node);
             }
             if let Some(session) = self.take_session(node, Session::is_waiting) {
-                self.go_on(env, replica, session, now);
+                self.go_on(here, session);
             }
         }
     }
@@ -624,18 +624,18 @@ impl Repair {
     }
 
     /// Adds transfer credit for the time since the last call, and resumes throttled sessions.
-    fn give_credit(&mut self, env: &mut Env, replica: &Replica, now: UnixMs) {
-        let steady = env.steady.now();
-        let rate = i64::try_from(env.config.transfer_rate).unwrap_or(i64::MAX);
+    fn give_credit(&mut self, here: &mut Here<'_>) {
+        let steady = here.env.steady.now();
+        let rate = i64::try_from(here.env.config.transfer_rate).unwrap_or(i64::MAX);
         let passed = i64::try_from(steady.since(self.credited)).unwrap_or(i64::MAX);
         let due = rate.saturating_mul(passed.min(CREDIT_MS_MAX)) / 1000;
         self.credited = steady;
         let waited = self.credit < 0;
         self.credit = self.credit.saturating_add(due).min(due);
         if waited && self.credit >= 0 {
-            for index in 0..env.peers.links.len() {
+            for index in 0..here.env.peers.links.len() {
                 if let Some(session) = self.take_session(NodeIx(index as u16), |_| true) {
-                    self.go_on(env, replica, session, now);
+                    self.go_on(here, session);
                 }
             }
         }
@@ -672,22 +672,22 @@ impl Repair {
     }
 
     /// Starts a session over the partitions shared with `node`.
-    fn start_session(&mut self, env: &mut Env, replica: &Replica, node: NodeIx, now: UnixMs) {
-        let (view, me) = (&env.view, env.view.me());
+    fn start_session(&mut self, here: &mut Here<'_>, node: NodeIx) {
+        let (view, me) = (&here.env.view, here.env.view.me());
         let shared = |partition: &PartitionId| {
             view.takes(me, *partition) && view.takes(node, *partition)
-                || replica.retired().is_offered_to(*partition, node, view)
+                || here.replica.retired().is_offered_to(*partition, node, view)
         };
-        let mut to_compare: VecDeque<_> = env.own_partitions().filter(shared).collect();
+        let mut to_compare: VecDeque<_> = here.env.own_partitions().filter(shared).collect();
         let is_missing = |partition: &PartitionId| self.missing[partition.index()].is_some();
         to_compare
             .make_contiguous()
             .sort_by_key(|partition| !is_missing(partition));
-        let steady = env.steady.now();
+        let steady = here.env.steady.now();
         let peer = self.peer(node);
         debug_assert!(peer.running.is_none(), "one session at a time with a peer");
         peer.sessions = peer.sessions.wrapping_add(1);
-        peer.due = steady.later(env.config.sync_interval_ms);
+        peer.due = steady.later(here.env.config.sync_interval_ms);
         peer.backoff = peer.backoff.max(1);
         let needs = std::mem::take(&mut peer.next);
         if to_compare.is_empty() {
@@ -698,7 +698,7 @@ impl Repair {
             node,
             number: peer.sessions,
             needs,
-            counts: env.view.copying(),
+            counts: here.env.view.copying(),
             told: Told {
                 partitions: to_compare.len() as u64,
                 ..Told::default()
@@ -706,22 +706,16 @@ impl Repair {
             to_compare,
             started: steady,
             compared: steady,
-            pending_horizon: Some(horizon_of_session(env, now)),
+            pending_horizon: Some(horizon_of_session(here.env, here.now)),
             ..Session::default()
         };
-        self.go_on(env, replica, Box::new(session), now);
+        self.go_on(here, Box::new(session));
     }
 
-    pub(super) fn sync_failed(
-        &mut self,
-        env: &mut Env,
-        replica: &Replica,
-        node: NodeIx,
-        number: u32,
-    ) {
+    pub(super) fn sync_failed(&mut self, here: &mut Here<'_>, node: NodeIx, number: u32) {
         if let Some(mut session) = self.take_session(node, |it| it.number == number) {
             session.failed = true;
-            self.end_session(env, replica, &session);
+            self.end_session(here.env, here.replica, &session);
         }
     }
 

@@ -59,6 +59,21 @@ pub struct Replica {
     is_notice_relayed: bool,
 }
 
+/// What the parts above `replica` act on during one event: this core, and the time.
+#[derive(Debug)]
+pub struct Here<'a> {
+    pub env: &'a mut Env,
+    pub replica: &'a mut Replica,
+    pub now: UnixMs,
+}
+
+impl<'a> Here<'a> {
+    #[inline]
+    pub fn new(env: &'a mut Env, replica: &'a mut Replica, now: UnixMs) -> Self {
+        Self { env, replica, now }
+    }
+}
+
 impl Replica {
     pub fn new() -> Self {
         Self {

@@ -7,6 +7,7 @@ use crate::cluster::message::{
     Answer, Held, HeldBody, LeaseOp, PeerOp, PrepareOp, QueryOp, Refusal,
 };
 use crate::cluster::quorum::writes::keep_hint_of_untaken;
+use crate::cluster::replica::Here;
 use crate::cluster::view::NodeIx;
 use crate::store::{Attributes, Fate, NewAttributes};
 
@@ -45,50 +46,49 @@ impl Coordinator {
             paxos,
             ..
         } = self;
+        let here = &mut Here::new(env, replica, now);
         match call {
             Call::Pending { slot, generation } => {
                 let slot = slot as usize;
-                let runner = env.operations.runner_of_call(slot, generation);
+                let runner = here.env.operations.runner_of_call(slot, generation);
                 match op {
                     // The operation sends it again itself. A hint would ignore reservations.
                     PeerOp::Write(write) if runner.is_some() && answer.outbids(write) => {}
-                    PeerOp::Write(write) => keep_hint_of_untaken(env, node, write, answer),
-                    _ => quorum.hint_if_committed(env, node, op, Some(answer)),
+                    PeerOp::Write(write) => keep_hint_of_untaken(here.env, node, write, answer),
+                    _ => quorum.hint_if_committed(here.env, node, op, Some(answer)),
                 }
                 match (runner, op) {
                     (None, _) => {}
                     (Some(Runner::Quorum), PeerOp::Inquire(op)) => {
-                        quorum.inquiry_answered(env, replica, slot, node, (op, Some(peer)), now)
+                        quorum.inquiry_answered(here, slot, node, (op, Some(peer)))
                     }
                     (Some(Runner::Quorum), _) if quorum.is_spreading(slot) => {
-                        quorum.spread_answered(env, slot, node, op, Some(answer))
+                        quorum.spread_answered(here.env, slot, node, op, Some(answer))
                     }
-                    (_, PeerOp::Write(write)) => {
-                        quorum.write_answered(env, replica, slot, write, peer, now)
-                    }
+                    (_, PeerOp::Write(write)) => quorum.write_answered(here, slot, write, peer),
                     _ if *answer == Answer::Refused(Refusal::Later)
-                        && env.push(node, Lane::Data, call, op) => {}
+                        && here.env.push(node, Lane::Data, call, op) => {}
                     (Some(Runner::Paxos), _) => {
-                        paxos.note_answer(env, replica, slot, op, peer, now);
-                        paxos.advance_change(env, replica, quorum, slot, now);
+                        paxos.note_answer(here, slot, op, peer);
+                        paxos.advance_change(here, quorum, slot);
                     }
-                    (_, PeerOp::Lease(_)) => quorum.lease_answered(env, replica, slot, answer, now),
+                    (_, PeerOp::Lease(_)) => quorum.lease_answered(here, slot, answer),
                     _ => {
-                        quorum.read_answered(env, replica, slot, peer, now);
+                        quorum.read_answered(here, slot, peer);
                         self.vote_if_disputed(slot);
                     }
                 }
             }
-            Call::Repair if matches!(op, PeerOp::Behind { .. }) => env.notice_answered(node),
+            Call::Repair if matches!(op, PeerOp::Behind { .. }) => here.env.notice_answered(node),
             Call::Repair => {}
-            Call::Ping { sent } => env.ping_answered(node, sent),
+            Call::Ping { sent } => here.env.ping_answered(node, sent),
             Call::Pull => {
                 if let PeerOp::Pull(op) = op {
-                    repair.pull_answered(env, replica, op, peer, now);
+                    repair.pull_answered(here, op, peer);
                 }
             }
-            Call::Hint { number } => repair.hint_answered(env, number, op, peer, now),
-            Call::Sync { session } => repair.sync_answered(env, replica, session, op, peer, now),
+            Call::Hint { number } => repair.hint_answered(here.env, number, op, peer, now),
+            Call::Sync { session } => repair.sync_answered(here, session, op, peer),
         }
     }
 
@@ -150,46 +150,47 @@ impl Coordinator {
             paxos,
             ..
         } = self;
+        let here = &mut Here::new(env, replica, now);
         match call {
             Call::Pending { slot, generation } => {
                 let slot = slot as usize;
                 match op {
-                    PeerOp::Write(write) => env.note_missed(node, write),
-                    _ => quorum.hint_if_committed(env, node, op, None),
+                    PeerOp::Write(write) => here.env.note_missed(node, write),
+                    _ => quorum.hint_if_committed(here.env, node, op, None),
                 }
                 if matches!(op, PeerOp::Accept { .. } | PeerOp::Propose(_)) {
                     // The peer may have missed a write that is never known to be committed.
                     repair.hurry(node);
                 }
-                match (env.operations.runner_of_call(slot, generation), op) {
+                match (here.env.operations.runner_of_call(slot, generation), op) {
                     (None, _) => {}
                     (Some(Runner::Paxos), _) => {
-                        paxos.note_failure(env, slot, node, op);
-                        paxos.advance_change(env, replica, quorum, slot, now);
+                        paxos.note_failure(here.env, slot, node, op);
+                        paxos.advance_change(here, quorum, slot);
                     }
                     (_, PeerOp::Inquire(op)) => {
-                        quorum.inquiry_answered(env, replica, slot, node, (op, None), now)
+                        quorum.inquiry_answered(here, slot, node, (op, None))
                     }
                     _ if quorum.is_spreading(slot) => {
-                        quorum.spread_answered(env, slot, node, op, None)
+                        quorum.spread_answered(here.env, slot, node, op, None)
                     }
                     (_, PeerOp::Write(write)) => {
-                        quorum.write_failed(env, replica, slot, node, write.version, now)
+                        quorum.write_failed(here, slot, node, write.version)
                     }
-                    (_, PeerOp::Lease(_)) => quorum.lease_failed(env, replica, slot, now),
+                    (_, PeerOp::Lease(_)) => quorum.lease_failed(here, slot),
                     _ => {
-                        quorum.read_failed(env, replica, slot, now);
+                        quorum.read_failed(here, slot);
                         self.vote_if_disputed(slot);
                     }
                 }
             }
             Call::Repair if matches!(op, PeerOp::Behind { lost_hints: true }) => {
-                env.notice_of_loss_failed(node)
+                here.env.notice_of_loss_failed(node)
             }
             Call::Repair | Call::Ping { .. } => {}
-            Call::Pull => repair.pull_failed(env, replica),
-            Call::Hint { .. } => repair.hint_done(env, node, now),
-            Call::Sync { session } => repair.sync_failed(env, replica, node, session),
+            Call::Pull => repair.pull_failed(here.env, here.replica),
+            Call::Hint { .. } => repair.hint_done(here.env, node, now),
+            Call::Sync { session } => repair.sync_failed(here, node, session),
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::cluster::message::{Answer, Frames, Malformed, PeerOp, QueryOp, Refusa
 use crate::cluster::repair::exchange::scan_cost;
 use crate::cluster::repair::pull::handle_pull;
 use crate::cluster::repair::serve::{Budget, handle_compare_many, handle_fetch};
+use crate::cluster::replica::Here;
 use crate::cluster::replica::restore_value;
 use crate::cluster::replica::testimony::testify;
 use crate::hash::KeyHash;
@@ -196,7 +197,7 @@ impl Coordinator {
                 paxos.wake(hash);
             }
             PeerOp::Offer(write) => repair
-                .take_offered(env, replica, hash, &write, now)
+                .take_offered(&mut Here::new(env, replica, now), hash, &write)
                 .encode(reply),
             PeerOp::Read { key, value } => replica.handle_read(env, hash, key, value, now, reply),
             PeerOp::Get { key } => replica.handle_get(env, hash, key, now, reply),
@@ -210,7 +211,7 @@ impl Coordinator {
                 budget.charge_search(if was_slow { usize::MAX } else { 0 });
             }
             PeerOp::Inquire(op) => testify(env, replica, &op, &mut Vec::new(), now).encode(reply),
-            PeerOp::Pull(op) => handle_pull(env, replica, hash, &op, now, reply),
+            PeerOp::Pull(op) => handle_pull(&mut Here::new(env, replica, now), hash, &op, reply),
             PeerOp::Behind { lost_hints } => {
                 replica.handle_notice(env);
                 if lost_hints {
@@ -268,12 +269,14 @@ impl Coordinator {
                 Answer::Stored { holding: false }.encode(reply);
             }
             PeerOp::CompareMany { digests } => {
-                handle_compare_many(env, replica, digests, now, reply)
+                handle_compare_many(&mut Here::new(env, replica, now), digests, reply)
             }
             PeerOp::Compare { span, digest } => {
                 repair.handle_compare(env, replica, (span, digest), budget, now, reply)
             }
-            PeerOp::Exchange(op) => repair.handle_exchange(env, replica, &op, budget, now, reply),
+            PeerOp::Exchange(op) => {
+                repair.handle_exchange(&mut Here::new(env, replica, now), &op, budget, reply)
+            }
             PeerOp::Fetch { partition, hashes } => {
                 handle_fetch(env, replica, partition, hashes, budget, now, reply);
             }

@@ -13,6 +13,7 @@
 use super::Coordinator;
 use crate::clock::{SteadyMs, UnixMs};
 use crate::cluster::env::{Call, DELAY_MS, Runner};
+use crate::cluster::replica::Here;
 use crate::cluster::view::NodeIx;
 
 impl Coordinator {
@@ -76,15 +77,13 @@ impl Coordinator {
         if waits.is_empty() {
             return;
         }
-        for slot in self.env.operations.slots() {
-            match self.env.operations.runner(slot) {
-                Some(Runner::Quorum) => {
-                    self.quorum
-                        .pass_over_laggards(&mut self.env, &self.replica, slot, now)
-                }
+        let here = &mut Here::new(&mut self.env, &mut self.replica, now);
+        for slot in here.env.operations.slots() {
+            match here.env.operations.runner(slot) {
+                Some(Runner::Quorum) => self.quorum.pass_over_laggards(here, slot),
                 Some(Runner::Paxos) => {
                     self.paxos
-                        .pass_over_first_owner(&self.env, &self.replica, slot)
+                        .pass_over_first_owner(here.env, here.replica, slot)
                 }
                 None => {}
             }
@@ -152,24 +151,20 @@ impl Coordinator {
             return;
         };
         let slot = slot as usize;
-        match self.env.operations.runner_of_call(slot, generation) {
-            Some(Runner::Quorum) => {
-                self.quorum
-                    .resume_write(&mut self.env, &mut self.replica, slot, now)
-            }
-            Some(Runner::Paxos) => self.paxos.resume(&self.env, slot),
+        let here = &mut Here::new(&mut self.env, &mut self.replica, now);
+        match here.env.operations.runner_of_call(slot, generation) {
+            Some(Runner::Quorum) => self.quorum.resume_write(here, slot),
+            Some(Runner::Paxos) => self.paxos.resume(here.env, slot),
             None => {}
         }
     }
 
     /// `waits` is true if the operation itself has asked for the retry.
     fn restart(&mut self, slot: usize, waits: bool, now: UnixMs) {
-        match self.env.operations.runner(slot) {
+        let here = &mut Here::new(&mut self.env, &mut self.replica, now);
+        match here.env.operations.runner(slot) {
             Some(Runner::Quorum) => {
-                if !self
-                    .quorum
-                    .restart_plain(&mut self.env, &mut self.replica, slot, now)
-                {
+                if !self.quorum.restart_plain(here, slot) {
                     return;
                 }
                 self.vote_if_disputed(slot);

@@ -6,7 +6,7 @@ use super::state::{ChangeWork, Phase, Request, Step};
 use crate::clock::{Origin, UnixMs};
 use crate::cluster::env::{Best, Env, OwnerSet, PeerAnswer, Stamp, is_plain};
 use crate::cluster::message::{Answer, PeerOp, Refusal, WriteOp};
-use crate::cluster::replica::Replica;
+use crate::cluster::replica::Here;
 use crate::commands::change::Made;
 use crate::commands::{Command, Outcome};
 use crate::store::{Attributes, Heat};
@@ -15,11 +15,9 @@ impl ChangeWork {
     /// Sends the new item to all owners, once a quorum has promised.
     pub(super) fn have_accepted(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         command: &Request<'_>,
         made: &Made<'_>,
-        now: UnixMs,
     ) -> Step {
         debug_assert!(
             self.suffices(self.round.votes.done),
@@ -27,17 +25,20 @@ impl ChangeWork {
         );
         debug_assert!(self.ballot.version.is_conditional());
         let (hash, key) = (command.hash, command.key);
-        let content = content(env, key, made, now);
-        let write = env.local.own_write(hash, key, self.ballot.version, content);
-        if let Err(too_large) = env.local.shard().accepts(&write) {
+        let content = content(here.env, key, made, here.now);
+        let write = here
+            .env
+            .local
+            .own_write(hash, key, self.ballot.version, content);
+        if let Err(too_large) = here.env.local.shard().accepts(&write) {
             return Step::Done(Outcome::TooLarge(too_large));
         }
         let write = WriteOp::of(&write);
-        self.begin_accepting(env, made, &write);
+        self.begin_accepting(here.env, made, &write);
         // Count cleared versions as seen, or a cleared write would look as if never accepted.
-        let cleared = (env.local.shard().kept_from(key), Origin(u32::MAX));
+        let cleared = (here.env.local.shard().kept_from(key), Origin(u32::MAX));
         let made_from = self.survey.newest.as_ref().map_or(cleared, Best::stamp);
-        self.send_accept(env, replica, command, Some(made_from), &write, now);
+        self.send_accept(here, command, Some(made_from), &write);
         match self.round.votes.open {
             // No response is coming, for example because this node promised a newer ballot.
             OwnerSet::NONE => Step::Sent,
@@ -46,17 +47,11 @@ impl ChangeWork {
     }
 
     /// Writes the newest item back to the owners not known to have it.
-    pub(super) fn confirm(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        command: &Command<'_>,
-        now: UnixMs,
-    ) {
+    pub(super) fn confirm(&mut self, here: &mut Here<'_>, command: &Command<'_>) {
         let Some(newest) = &self.survey.newest else {
             return;
         };
-        let Some(copy) = renewed(env, command, Some(newest), now) else {
+        let Some(copy) = renewed(here.env, command, Some(newest), here.now) else {
             // Look again, this time requesting the value.
             (self.op.values, self.round.votes.heard) = (true, true);
             self.round.votes.is_outrun = !newest.is_elsewhere() && is_plain(newest.stamp());
@@ -70,26 +65,29 @@ impl ChangeWork {
                 Some(_) => newest.expires_at,
                 None if newest.is_denial() => newest.expires_at,
                 // Deleted or expired: a tombstone keeps older values from reappearing.
-                None => newest.expires_at.max(Some(env.local.tombstone_expiry(now))),
+                None => newest
+                    .expires_at
+                    .max(Some(here.env.local.tombstone_expiry(here.now))),
             },
             value: copy.value.as_deref(),
             attributes: Attributes::of(&copy.attributes),
             heat: Heat::UNKNOWN,
         };
-        self.send_accept(env, replica, command, None, &write, now);
+        self.send_accept(here, command, None, &write);
     }
 
     /// Sends a new item to all owners or, without `made_from`, the newest to those that may lack it.
     fn send_accept(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         command: &Command<'_>,
         made_from: Option<Stamp>,
         write: &WriteOp<'_>,
-        now: UnixMs,
     ) {
-        let (call, configuration) = (env.operations.call(self.slot), self.survey.configuration);
+        let (call, configuration) = (
+            here.env.operations.call(self.slot),
+            self.survey.configuration,
+        );
         let op = PeerOp::Accept {
             configuration,
             made_from,
@@ -97,13 +95,23 @@ impl ChangeWork {
         };
         let targets = self.survey.targets;
         let (whom, delta) = match made_from {
-            Some(_) => (targets.all(), self.delta_of(env, command, &op, now)),
+            Some(_) => (
+                targets.all(),
+                self.delta_of(here.env, command, &op, here.now),
+            ),
             None => (targets.all() & !self.survey.same, None),
         };
-        let me = targets.bit(env.view.me()) & whom;
+        let me = targets.bit(here.env.view.me()) & whom;
         if me.any() {
-            let answer = replica.accept(env, self.hash, configuration, made_from, write, now);
-            self.note_accepted(env, me, write, &answer, now);
+            let answer = here.replica.accept(
+                here.env,
+                self.hash,
+                configuration,
+                made_from,
+                write,
+                here.now,
+            );
+            self.note_accepted(here.env, me, write, &answer, here.now);
             if made_from.is_some() && !self.round.votes.may_have_effect() {
                 // This node has since promised a newer ballot, so skip the other owners.
                 return;
@@ -111,7 +119,7 @@ impl ChangeWork {
         }
         self.ballot.promised = OwnerSet::NONE;
         for (bit, owner) in targets.among(whom & !me) {
-            if push_change(env, owner, call, &op, delta.as_ref()) {
+            if push_change(here.env, owner, call, &op, delta.as_ref()) {
                 self.round.votes.open |= bit;
             } else if made_from.is_some() {
                 self.ballot.missed.note(bit, write);
@@ -122,11 +130,9 @@ impl ChangeWork {
     /// Records an owner's response to the present round.
     pub(super) fn note_vote(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         op: &PeerOp<'_>,
         peer: &PeerAnswer<'_>,
-        now: UnixMs,
     ) {
         let PeerAnswer { node, answer, .. } = *peer;
         let bit = self.survey.targets.bit(node);
@@ -137,8 +143,8 @@ impl ChangeWork {
             (write, Answer::Stored { .. } | Answer::Promised { .. }) if !peer.agrees => {
                 self.lose(bit, write)
             }
-            (Some(write), _) => self.note_accepted(env, bit, write, answer, now),
-            (None, _) => self.note_promised(env, replica, node, answer, now),
+            (Some(write), _) => self.note_accepted(here.env, bit, write, answer, here.now),
+            (None, _) => self.note_promised(here, node, answer),
         }
     }
 

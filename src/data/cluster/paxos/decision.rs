@@ -7,7 +7,7 @@ use super::state::{ChangeWork, Phase, Request, Step};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::{Best, BestBody, Env};
 use crate::cluster::pubsub::Messages;
-use crate::cluster::replica::Replica;
+use crate::cluster::replica::Here;
 use crate::commands::change::{Made, Unchanged};
 use crate::commands::{Action, Command, Outcome};
 
@@ -96,29 +96,23 @@ impl ChangeWork {
             && matches!(&command.action, Action::Change(_, change) if change.inputs().sources)
     }
 
-    pub(super) fn after_promises(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        command: &Request<'_>,
-        now: UnixMs,
-    ) -> Step {
+    pub(super) fn after_promises(&mut self, here: &mut Here<'_>, command: &Request<'_>) -> Step {
         debug_assert!(self.ballot.version.is_conditional());
         if self.survey.unasked.any()
             && self.round.votes.open.is_empty()
             && self.round.votes.may_have_effect()
         {
             // The first owner has promised or is unreachable: ask the rest.
-            self.ask_to_promise(env, replica, command, self.survey.unasked, now);
+            self.ask_to_promise(here, command, self.survey.unasked);
         }
         if self.transaction.is_some()
-            && let Some(step) = self.ask_for_keys(env, replica, command, now)
+            && let Some(step) = self.ask_for_keys(here, command)
         {
             return step;
         }
         if !self.suffices(self.round.votes.done) {
             let is_refused = self.survey.unasked.any() && self.round.votes.open.is_empty();
-            return match self.is_worth_waiting(env, self.round.votes.done) && !is_refused {
+            return match self.is_worth_waiting(here.env, self.round.votes.done) && !is_refused {
                 true => Step::Wait,
                 false => {
                     // The withdrawal and the next ballot travel together, so the key stays reserved.
@@ -127,30 +121,31 @@ impl ChangeWork {
                 }
             };
         }
-        if !self.weigh_denials(env, now) {
+        if !self.weigh_denials(here.env, here.now) {
             return self.await_verdict();
         }
-        if self.awaits_room(env) {
+        if self.awaits_room(here.env) {
             return Step::Wait;
         }
         if self.transaction.is_some() {
-            return self.transact(env, replica, command, now);
+            return self.transact(here, command);
         }
-        if !self.may_write(env, command, now) {
+        if !self.may_write(here.env, command, here.now) {
             return Step::Ask(Phase::Look);
         }
-        if self.awaits_invalidation(env, command, now) {
+        if self.awaits_invalidation(here.env, command, here.now) {
             return Step::Pause;
         }
-        let decided = self.make(env, command, now);
+        let decided = self.make(here.env, command, here.now);
         let of_follower = match decided {
             Some(Err(unchanged)) if self.op.unconfirmed.is_none() => {
-                self.write_of_follower(env, command, unchanged, now)
+                self.write_of_follower(here.env, command, unchanged, here.now)
             }
             _ => None,
         };
         // A follower's lock that has no room fails alone, in its own turn.
-        let of_follower = of_follower.and_then(|it| self.complete(env, command, it, now).ok());
+        let of_follower =
+            of_follower.and_then(|it| self.complete(here.env, command, it, here.now).ok());
         let newest = self.survey.newest.as_ref();
         let made = match decided {
             _ if of_follower.is_some() => {
@@ -159,7 +154,7 @@ impl ChangeWork {
             }
             Some(Ok(made)) => {
                 self.op.renews = false;
-                match self.complete(env, command, (made, Vec::new()), now) {
+                match self.complete(here.env, command, (made, Vec::new()), here.now) {
                     Ok(made) => Some(made),
                     Err(NoRoom) => return Step::Done(Outcome::NoRoomForLock),
                 }
@@ -167,7 +162,7 @@ impl ChangeWork {
             // An unmet condition is final only once the unconfirmed write is superseded.
             Some(Err(_)) if self.op.unconfirmed.is_some() => {
                 self.op.renews = true;
-                renewed(env, command, newest, now)
+                renewed(here.env, command, newest, here.now)
             }
             None if self.op.unconfirmed.is_some() => None,
             _ if let Some(disputed) = self.op.settles => {
@@ -176,34 +171,36 @@ impl ChangeWork {
                     return Step::Done(Outcome::Missing);
                 }
                 self.op.renews = true;
-                renewed(env, command, newest, now)
+                renewed(here.env, command, newest, here.now)
             }
             _ if self.suffices(self.proofs()) => {
-                self.spread_denial(env, command.key);
-                return self.answer_by_newest(env, command, now);
+                self.spread_denial(here.env, command.key);
+                return self.answer_by_newest(here.env, command, here.now);
             }
-            _ if self.op.renews => renewed(env, command, newest, now),
+            _ if self.op.renews => renewed(here.env, command, newest, here.now),
             // Plain writes would outrun a write-back too.
             _ if self.op.reserves && (decided.is_some() || command.action.reads()) => {
                 self.op.renews = true;
-                renewed(env, command, newest, now)
+                renewed(here.env, command, newest, here.now)
             }
             Some(Err(_)) => return Step::Ask(Phase::Look),
             None => None,
         };
         match made {
-            Some(made) if self.has_base_for(env, replica, command.key, &made, now) => {
-                self.have_accepted(env, replica, command, &made, now)
+            Some(made) if self.has_base_for(here, command.key, &made) => {
+                self.have_accepted(here, command, &made)
             }
             Some(_)
                 if (self.round.votes.open
-                    & !env.slow_among(&self.survey.targets, self.round.votes.open))
+                    & !here
+                        .env
+                        .slow_among(&self.survey.targets, self.round.votes.open))
                 .any() =>
             {
                 Step::Wait
             }
             Some(_) => self.await_base(),
-            None => self.fetch(env, command),
+            None => self.fetch(here.env, command),
         }
     }
 }

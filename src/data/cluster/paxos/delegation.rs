@@ -14,7 +14,7 @@ use crate::bytes::{Reader, put_part};
 use crate::clock::UnixMs;
 use crate::cluster::env::{Best, Call, Env, Lane, OwnerSet};
 use crate::cluster::message::{Answer, HeldBody, PeerOp, QueryOp, WriteOp};
-use crate::cluster::replica::Replica;
+use crate::cluster::replica::Here;
 use crate::cluster::replica::runs::{Decision, put_change, read_result};
 use crate::cluster::view::NodeIx;
 use crate::collections::patch::{HEAD_BYTES, Head};
@@ -163,15 +163,13 @@ impl ChangeWork {
     /// step, or `None` to ask for the keys again.
     pub(super) fn run_elsewhere(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         record: &[u8],
         (key_set, members): (&TransactionKeys, &[Arc<dyn Transact>]),
-        now: UnixMs,
     ) -> Result<Vec<u8>, Option<Step>> {
         let (delegation, stamps) = (
             self.round.delegation.get_or_insert_default(),
-            key_set.stamps(now),
+            key_set.stamps(here.now),
         );
         if *delegation.stamps.get_or_insert_with(|| stamps.clone()) != stamps {
             // A late answer has reported a newer item.
@@ -185,10 +183,10 @@ impl ChangeWork {
             key_set
                 .keys
                 .iter()
-                .filter(|key| !key.put_item(env, &mut items, REQUEST_BYTES_MAX, now)),
+                .filter(|key| !key.put_item(here.env, &mut items, REQUEST_BYTES_MAX, here.now)),
         );
         left_out.iter().for_each(|key| have &= key.work.survey.have);
-        while let Some(owner) = self.whom_to_ask(env, have) {
+        while let Some(owner) = self.whom_to_ask(here.env, have) {
             let (mut request, mut own) =
                 (self.ballot.version.get().to_le_bytes().to_vec(), Vec::new());
             put_part(&mut request, &items);
@@ -203,7 +201,7 @@ impl ChangeWork {
                 }
             }
             self.ask_owner(
-                env,
+                here.env,
                 owner,
                 &PeerOp::Run(QueryOp {
                     key: record,
@@ -222,9 +220,9 @@ impl ChangeWork {
         }
         // Each owner lacks one of the items.
         for key in left_out {
-            key.renewed(env, now)
+            key.renewed(here.env, here.now)
                 .iter()
-                .for_each(|made| key.work.urge_to_pull(env, replica, &key.name, made, now));
+                .for_each(|made| key.work.urge_to_pull(here, &key.name, made));
         }
         Err(Some(self.await_base()))
     }
@@ -272,30 +270,16 @@ impl ChangeWork {
 
     /// Whether a quorum has the base of what was `made`, if that is a patch. Otherwise the others are
     /// told to pull it: a patch that too few can apply would leave its outcome unknown.
-    pub(super) fn has_base_for(
-        &self,
-        env: &mut Env,
-        replica: &mut Replica,
-        key: &[u8],
-        made: &Made<'_>,
-        now: UnixMs,
-    ) -> bool {
+    pub(super) fn has_base_for(&self, here: &mut Here<'_>, key: &[u8], made: &Made<'_>) -> bool {
         let has_base = made.patch().is_none() || self.suffices(self.survey.have);
         if !has_base {
-            self.urge_to_pull(env, replica, key, made, now);
+            self.urge_to_pull(here, key, made);
         }
         has_base
     }
 
     /// Tells the owners that lack the base of a patch to pull it.
-    fn urge_to_pull(
-        &self,
-        env: &mut Env,
-        replica: &mut Replica,
-        key: &[u8],
-        made: &Made<'_>,
-        now: UnixMs,
-    ) {
+    fn urge_to_pull(&self, here: &mut Here<'_>, key: &[u8], made: &Made<'_>) {
         let Some((
             patch,
             Head {
@@ -323,10 +307,11 @@ impl ChangeWork {
             .targets
             .among(self.round.votes.done & !self.survey.have)
         {
-            if owner == env.view.me() {
-                replica.take_in(env, self.hash, &write, now);
+            if owner == here.env.view.me() {
+                here.replica.take_in(here.env, self.hash, &write, here.now);
             } else {
-                env.push(owner, Lane::Data, Call::Repair, &PeerOp::Apply(write));
+                here.env
+                    .push(owner, Lane::Data, Call::Repair, &PeerOp::Apply(write));
             }
         }
     }

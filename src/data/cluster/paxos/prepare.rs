@@ -2,12 +2,12 @@
 
 use super::deltas::DELTA_BYTES_MIN;
 use super::state::{ChangeWork, Denial, Phase, Request, Survey};
-use crate::clock::{UnixMs, Version};
+use crate::clock::Version;
 use crate::cluster::env::{
     Best, BestBody, COLLECTED_BYTES_MAX, Env, Lane, OwnerSet, Targets, is_plain,
 };
 use crate::cluster::message::{Answer, HeldBody, PeerOp, PrepareOp, Refusal};
-use crate::cluster::replica::Replica;
+use crate::cluster::replica::Here;
 use crate::cluster::view::NodeIx;
 use crate::commands::{Action, Command};
 use crate::mutation::{Mutation, planted};
@@ -56,14 +56,8 @@ impl ChangeWork {
     }
 
     /// Asks the spare owner if the other one is slow, has failed or has proven nothing.
-    pub(super) fn hedge_look(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        command: &Command<'_>,
-        now: UnixMs,
-    ) {
-        let is_prompt = |owner| !env.is_slow(owner) && !env.is_stalled(owner);
+    pub(super) fn hedge_look(&mut self, here: &mut Here<'_>, command: &Command<'_>) {
+        let is_prompt = |owner| !here.env.is_slow(owner) && !here.env.is_stalled(owner);
         if self.survey.unasked.is_empty()
             || self
                 .survey
@@ -75,15 +69,15 @@ impl ChangeWork {
         }
         let spare = std::mem::take(&mut self.survey.unasked);
         let is_proven = self.suffices(self.round.votes.done)
-            && self.weigh_denials(env, now)
+            && self.weigh_denials(here.env, here.now)
             && self.suffices(self.proofs());
         if is_proven {
             self.survey
                 .targets
                 .among(spare)
-                .for_each(|(_, owner)| env.share_hit(owner, self.hash));
+                .for_each(|(_, owner)| here.env.share_hit(owner, self.hash));
         } else {
-            self.ask_to_promise(env, replica, command, spare, now);
+            self.ask_to_promise(here, command, spare);
         }
     }
 
@@ -99,27 +93,25 @@ impl ChangeWork {
     /// Asks the owners in `whom` for their items and, in the Prepare round, for a promise.
     pub(super) fn ask_to_promise(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         command: &Command<'_>,
         whom: OwnerSet,
-        now: UnixMs,
     ) {
-        let call = env.operations.call(self.slot);
+        let call = here.env.operations.call(self.slot);
         let (hash, key) = (command.hash, command.key);
-        let ballot =
-            (self.round.phase == Phase::Prepare).then(|| (self.ballot.version, env.local.origin()));
+        let ballot = (self.round.phase == Phase::Prepare)
+            .then(|| (self.ballot.version, here.env.local.origin()));
         let targets = self.survey.targets;
-        let me = targets.bit(env.view.me());
+        let me = targets.bit(here.env.view.me());
         let needs_value = match &command.action {
             Action::Change(_, change) => change.needs_value(),
             _ => true,
         };
-        let has_value = || me.any() && env.local.shard().peek(hash, key, now).is_some();
+        let has_value = || me.any() && here.env.local.shard().peek(hash, key, here.now).is_some();
         // The first owner has sent it. Another copy is worth its cost only if it is small.
         let has_fetched = self.newest_bytes() >= DELTA_BYTES_MIN;
         let mut sources = match whom != me && needs_value && !has_fetched && !has_value() {
-            true => self.value_sources(env, whom & !me),
+            true => self.value_sources(here.env, whom & !me),
             false => OwnerSet::NONE,
         };
         // Any owner may have a live record. One that is here too is not sent again: it can be large.
@@ -147,7 +139,7 @@ impl ChangeWork {
             queues: false,
             in_transaction: self.op.in_transaction,
             // If a brief turn ended before the commit, no owner could tell which write the transaction has used.
-            is_behind: replica.is_behind() && !(self.op.in_transaction && self.op.reserves),
+            is_behind: here.replica.is_behind() && !(self.op.in_transaction && self.op.reserves),
             reserves: self.op.reserves && ballot.is_some(),
         };
         let line = self
@@ -161,12 +153,12 @@ impl ChangeWork {
         for (bit, owner) in targets.among(whom) {
             op.queues = line == Some(owner);
             if bit == me {
-                let answer = replica.promise(env, hash, &op, now);
-                self.note_promised(env, replica, owner, &answer, now);
+                let answer = here.replica.promise(here.env, hash, &op, here.now);
+                self.note_promised(here, owner, &answer);
                 continue;
             }
             op.value = (sources & bit).any();
-            if env.push(owner, Lane::Data, call, &PeerOp::Prepare(op)) {
+            if here.env.push(owner, Lane::Data, call, &PeerOp::Prepare(op)) {
                 self.round.votes.open |= bit;
             } else {
                 self.round.votes.lost |= bit;
@@ -175,26 +167,19 @@ impl ChangeWork {
     }
 
     /// Records an owner's response in a Look or Prepare round.
-    pub(super) fn note_promised(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        node: NodeIx,
-        answer: &Answer<'_>,
-        now: UnixMs,
-    ) {
+    pub(super) fn note_promised(&mut self, here: &mut Here<'_>, node: NodeIx, answer: &Answer<'_>) {
         let bit = self.survey.targets.bit(node);
         match *answer {
             Answer::Promised { held, .. } => {
                 if self.round.phase == Phase::Prepare && self.op.line == Some(node) {
                     self.op.line = None;
                 }
-                if held.is_none_or(|held| held.version.is_credible(now)) {
-                    self.note_told(env, node, answer);
+                if held.is_none_or(|held| held.version.is_credible(here.now)) {
+                    self.note_told(here.env, node, answer);
                 }
             }
             // The owner knows of a clear that we do not. The others may still form a quorum.
-            Answer::Refused(Refusal::Skewed) if node != env.view.me() => {
+            Answer::Refused(Refusal::Skewed) if node != here.env.view.me() => {
                 self.round.votes.lost |= bit;
                 self.round.votes.heard = false;
             }
@@ -210,14 +195,16 @@ impl ChangeWork {
             Answer::Refused(Refusal::Busy) => {
                 self.ballot.promised &= !bit;
                 self.round.votes.refused = true;
-                replica.lines_mut().note_refusal(self.hash, None, now);
+                here.replica
+                    .lines_mut()
+                    .note_refusal(self.hash, None, here.now);
             }
             Answer::Stale {
                 version, origin, ..
-            } if version.is_credible(now) => {
+            } if version.is_credible(here.now) => {
                 self.round.votes.is_outrun |= is_plain((version, origin));
                 self.round.votes.refused = true;
-                env.local.observe(version);
+                here.env.local.observe(version);
             }
             _ => {}
         }

@@ -17,10 +17,10 @@
 use super::deltas::{Delta, push_change};
 use super::making::content;
 use super::state::{ChangeWork, Phase, Request, Step, Withheld};
-use crate::clock::{Origin, UnixMs, Version};
+use crate::clock::{Origin, Version};
 use crate::cluster::env::{Env, Lane, OwnerSet};
 use crate::cluster::message::{PeerOp, ProposeOp, WriteOp};
-use crate::cluster::replica::Replica;
+use crate::cluster::replica::{Here, Replica};
 use crate::commands::change::Made;
 use crate::commands::{Condition, Outcome};
 use crate::mutation::{Mutation, planted};
@@ -41,27 +41,28 @@ impl ChangeWork {
     /// Proposes `made`, which was computed from the local item.
     pub(super) fn propose(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         request: &Request<'_>,
         made: Made<'_>,
-        now: UnixMs,
     ) -> Step {
         let (hash, key) = (request.hash, request.key);
-        self.begin_asking(env, request);
-        self.stamp_ballot(env, false, now);
+        self.begin_asking(here.env, request);
+        self.stamp_ballot(here.env, false, here.now);
         self.round.phase = Phase::Prepare;
-        let me = self.survey.targets.bit(env.view.me());
-        self.ask_to_promise(env, replica, request, me, now);
+        let me = self.survey.targets.bit(here.env.view.me());
+        self.ask_to_promise(here, request, me);
         if self.survey.held != me {
             return Step::Ask(Phase::Prepare);
         }
-        let Ok(made) = self.complete(env, request, (made, Vec::new()), now) else {
+        let Ok(made) = self.complete(here.env, request, (made, Vec::new()), here.now) else {
             return Step::Done(Outcome::NoRoomForLock);
         };
-        let content = content(env, key, &made, now);
-        let write = env.local.own_write(hash, key, self.ballot.version, content);
-        if let Err(too_large) = env.local.shard().accepts(&write) {
+        let content = content(here.env, key, &made, here.now);
+        let write = here
+            .env
+            .local
+            .own_write(hash, key, self.ballot.version, content);
+        if let Err(too_large) = here.env.local.shard().accepts(&write) {
             return Step::Done(Outcome::TooLarge(too_large));
         }
         let newest = self.survey.newest.as_ref();
@@ -70,16 +71,16 @@ impl ChangeWork {
         let op = ProposeOp {
             configuration: self.survey.configuration,
             base: newest.map_or((absent, Origin::DENIAL), |newest| newest.stamp()),
-            has_value: newest.is_some_and(|newest| newest.is_visible(now)),
+            has_value: newest.is_some_and(|newest| newest.is_visible(here.now)),
             write: WriteOp::of(&write),
         };
-        self.begin_accepting(env, &made, &op.write);
+        self.begin_accepting(here.env, &made, &op.write);
         self.survey.unasked = me;
-        let delta = self.delta_of(env, request, &PeerOp::Propose(op), now);
+        let delta = self.delta_of(here.env, request, &PeerOp::Propose(op), here.now);
         if planted(Mutation::AcceptOwnProposal) {
-            self.accept_own_proposal(env, replica, &op, now);
+            self.accept_own_proposal(here, &op);
         }
-        self.send_proposal(env, &op, delta.as_ref());
+        self.send_proposal(here.env, &op, delta.as_ref());
         Step::Sent
     }
 
@@ -163,24 +164,18 @@ impl ChangeWork {
     }
 
     /// Stores a proposal here once another owner has it.
-    pub(super) fn accept_own_proposal(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        op: &ProposeOp<'_>,
-        now: UnixMs,
-    ) {
+    pub(super) fn accept_own_proposal(&mut self, here: &mut Here<'_>, op: &ProposeOp<'_>) {
         let me = std::mem::take(&mut self.survey.unasked);
         if me.any() {
-            let answer = replica.accept(
-                env,
+            let answer = here.replica.accept(
+                here.env,
                 self.hash,
                 op.configuration,
                 Some(op.base),
                 &op.write,
-                now,
+                here.now,
             );
-            self.note_accepted(env, me, &op.write, &answer, now);
+            self.note_accepted(here.env, me, &op.write, &answer, here.now);
         }
     }
 }

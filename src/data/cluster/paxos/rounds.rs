@@ -7,7 +7,7 @@ use crate::clock::{UnixMs, Version};
 use crate::cluster::env::{Best, Env, OwnerSet, PeerAnswer};
 use crate::cluster::inquiry::Verdict;
 use crate::cluster::message::PeerOp;
-use crate::cluster::replica::Replica;
+use crate::cluster::replica::Here;
 use crate::commands::{Action, Change, Consistency, Outcome};
 use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
@@ -18,15 +18,9 @@ const READ_OUTRUNS_MAX: u8 = 3;
 
 impl ChangeWork {
     /// Runs rounds until the change has to wait, pause or end. Never returns [`Step::Ask`].
-    pub(super) fn run_rounds(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        command: &Request<'_>,
-        now: UnixMs,
-    ) -> Step {
+    pub(super) fn run_rounds(&mut self, here: &mut Here<'_>, command: &Request<'_>) -> Step {
         loop {
-            let step = match self.step_of_change(env, replica, command, now) {
+            let step = match self.step_of_change(here, command) {
                 Step::Wait => return Step::Wait,
                 Step::Sent => continue,
                 step => step,
@@ -35,102 +29,88 @@ impl ChangeWork {
             let is_outrun = std::mem::take(&mut self.round.votes.is_outrun);
             self.op.outruns = self.op.outruns.saturating_add(u8::from(is_outrun));
             // The round is over. An unused promise would make other nodes wait for its timeout.
-            self.withdraw(env, replica, command);
+            self.withdraw(here, command);
             // A change that will ask for a promise again keeps its place in the line.
             if !matches!(step, Step::Pause | Step::Ask(Phase::Start | Phase::Prepare)) {
-                self.leave_line(env, replica, command);
+                self.leave_line(here, command);
             }
-            if matches!(step, Step::Defer) && self.is_overdue(env, command) {
+            if matches!(step, Step::Defer) && self.is_overdue(here.env, command) {
                 return Step::Done(self.survey.targets.none_reached(Consistency::Quorum));
             }
             let Step::Ask(round) = step else {
                 return step;
             };
             let begins = matches!(round, Phase::Look | Phase::Prepare);
-            if begins && self.is_overdue(env, command) {
+            if begins && self.is_overdue(here.env, command) {
                 return Step::Done(self.survey.targets.none_reached(Consistency::Quorum));
             }
-            self.ask(env, replica, command, round, now);
+            self.ask(here, command, round);
         }
     }
 
-    fn step_of_change(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        command: &Request<'_>,
-        now: UnixMs,
-    ) -> Step {
+    fn step_of_change(&mut self, here: &mut Here<'_>, command: &Request<'_>) -> Step {
         debug_assert!(
             (self.round.votes.open & self.round.votes.done).is_empty(),
             "an owner answers a round once"
         );
         match self.round.phase {
-            Phase::Start => self.start(env, replica, command, now),
-            Phase::Look if self.transaction.is_some() => {
-                self.after_looking_at_keys(env, replica, command, now)
-            }
-            Phase::Look => self.after_looking(env, replica, command, now),
-            Phase::Confirm => self.after_confirming(env, command, now),
-            Phase::Prepare => self.after_promises(env, replica, command, now),
+            Phase::Start => self.start(here, command),
+            Phase::Look if self.transaction.is_some() => self.after_looking_at_keys(here, command),
+            Phase::Look => self.after_looking(here, command),
+            Phase::Confirm => self.after_confirming(here.env, command, here.now),
+            Phase::Prepare => self.after_promises(here, command),
             Phase::Accept { .. } if self.suffices(self.round.votes.done) => {
-                self.after_acceptance(env, replica, command, now)
+                self.after_acceptance(here, command)
             }
-            Phase::Accept { expires_at, .. } => self.await_acceptance(env, expires_at),
-            Phase::Inquire => self.await_inquiry(env, replica, command, now),
-            Phase::Install => self.after_installing(env, replica, command, now),
+            Phase::Accept { expires_at, .. } => self.await_acceptance(here.env, expires_at),
+            Phase::Inquire => self.await_inquiry(here, command),
+            Phase::Install => self.after_installing(here, command),
         }
     }
 
-    fn start(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        command: &Request<'_>,
-        now: UnixMs,
-    ) -> Step {
+    fn start(&mut self, here: &mut Here<'_>, command: &Request<'_>) -> Step {
         debug_assert!(self.round.inquiry.is_none(), "no restart ends an inquiry");
         // The wakeup may have been meant for the slot's previous change.
         if self.op.queued && !command.queues.is_first(self.hash, self.slot) {
             return Step::Wait;
         }
-        if command.batch.is_finished(env.operations.place(self.slot).1) && self.op.queued {
+        if command
+            .batch
+            .is_finished(here.env.operations.place(self.slot).1)
+            && self.op.queued
+        {
             // An earlier command of its batch has taken it along.
             return Step::Done(Outcome::PutOff);
         }
         // A restart may have interrupted a Prepare round.
-        self.withdraw(env, replica, command);
-        match self.awaits_room(env) {
+        self.withdraw(here, command);
+        match self.awaits_room(here.env) {
             true => Step::Wait,
-            false => self.first_step(env, replica, command, now),
+            false => self.first_step(here, command),
         }
     }
 
-    fn after_looking(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        command: &Request<'_>,
-        now: UnixMs,
-    ) -> Step {
+    fn after_looking(&mut self, here: &mut Here<'_>, command: &Request<'_>) -> Step {
         debug_assert!(self.ballot.promised.is_empty(), "a Look holds no promise");
-        self.hedge_look(env, replica, command, now);
+        self.hedge_look(here, command);
         let is_told = self.suffices(self.round.votes.done);
-        if is_told && !self.weigh_denials(env, now) {
+        if is_told && !self.weigh_denials(here.env, here.now) {
             return self.await_verdict();
         }
         let proofs = self.proofs();
         if self.suffices(proofs) || is_told && planted(Mutation::AnswerUnproven) {
-            self.spread_denial(env, command.key);
-            return self.answer_by_newest(env, command, now);
+            self.spread_denial(here.env, command.key);
+            return self.answer_by_newest(here.env, command, here.now);
         }
         // This node's own promise may be what keeps the item from being proven.
-        if is_told && self.op.unconfirmed.is_some() && self.may_write(env, command, now) {
+        if is_told && self.op.unconfirmed.is_some() && self.may_write(here.env, command, here.now) {
             return Step::Ask(Phase::Prepare);
         }
         // Floors often differ, so waiting for an owner with the same one seldom helps.
         let is_denied = self.survey.newest.as_ref().is_some_and(Best::is_denial);
-        let slow = env.slow_among(&self.survey.targets, self.round.votes.open);
+        let slow = here
+            .env
+            .slow_among(&self.survey.targets, self.round.votes.open);
         match self.round.votes.open {
             _ if self.may_suffice_without(proofs, slow) && !is_denied => Step::Wait,
             _ if is_told => Step::Ask(Phase::Confirm),
@@ -157,17 +137,11 @@ impl ChangeWork {
     }
 
     /// A quorum has the write. That also supersedes any earlier write of this change.
-    fn after_acceptance(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        command: &Request<'_>,
-        now: UnixMs,
-    ) -> Step {
+    fn after_acceptance(&mut self, here: &mut Here<'_>, command: &Request<'_>) -> Step {
         debug_assert!(self.ballot.version.is_conditional());
         (self.ballot.promised, self.op.unconfirmed) = (OwnerSet::NONE, None);
         if self.transaction.is_some() {
-            return self.install(env, replica, command, now);
+            return self.install(here, command);
         }
         if !self.op.renews {
             return committed(command, self);
@@ -176,9 +150,9 @@ impl ChangeWork {
             return Step::Done(Outcome::Stored(self.ballot.version));
         }
         if let Some(newest) = &mut self.survey.newest {
-            (newest.version, newest.origin) = (self.ballot.version, env.local.origin());
+            (newest.version, newest.origin) = (self.ballot.version, here.env.local.origin());
         }
-        self.answer_by_newest(env, command, now)
+        self.answer_by_newest(here.env, command, here.now)
     }
 
     /// No quorum has the write, whose item expires at `expires_at`.
@@ -216,13 +190,7 @@ impl ChangeWork {
         self.again()
     }
 
-    fn first_step(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        command: &Request<'_>,
-        now: UnixMs,
-    ) -> Step {
+    fn first_step(&mut self, here: &mut Here<'_>, command: &Request<'_>) -> Step {
         let hash = command.hash;
         let is_read = command.action.reads() && self.op.settles.is_none();
         self.op.reserves = self.op.outruns > if is_read { READ_OUTRUNS_MAX } else { 0 };
@@ -235,42 +203,36 @@ impl ChangeWork {
             };
         };
         if self.transaction.is_some() {
-            return self.begin_transaction(env, command, now);
+            return self.begin_transaction(here.env, command, here.now);
         }
-        let is_owner = env.view.owns(hash.partition()) && replica.holds(hash.partition());
+        let is_owner = here.env.view.owns(hash.partition()) && here.replica.holds(hash.partition());
         if self.op.unconfirmed.is_some() {
             // Its fate must be known before anything else is written.
             return Step::Ask(Phase::Look);
         }
         match (is_owner && !self.op.reserves)
-            .then(|| make_here(env, command, *condition, change, now))
+            .then(|| make_here(here.env, command, *condition, change, here.now))
         {
             Some(Err(Outcome::PutOff)) => Step::Done(Outcome::PutOff),
             // It will most likely write nothing, and a promise would only hold up other nodes.
             Some(Err(_)) => Step::Ask(Phase::Look),
             Some(Ok(made))
-                if self.may_propose(env, replica, *condition)
-                    && !may_outrank_invalidation(env, change, now) =>
+                if self.may_propose(here.env, here.replica, *condition)
+                    && !may_outrank_invalidation(here.env, change, here.now) =>
             {
-                self.propose(env, replica, command, made, now)
+                self.propose(here, command, made)
             }
             _ => Step::Ask(Phase::Prepare),
         }
     }
 
-    fn await_inquiry(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        request: &Request<'_>,
-        now: UnixMs,
-    ) -> Step {
+    fn await_inquiry(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
         debug_assert!(self.op.unconfirmed.is_some() && self.round.inquiry.is_some());
         // A proposal that no owner has accepted may have an outdated base.
         let is_accepted = self.op.unconfirmed.is_some_and(|it| it.is_accepted);
         let copy = self.ballot.missed.write().filter(|_| is_accepted);
         let inquiry = self.round.inquiry.as_mut();
-        let verdict = inquiry.and_then(|it| it.advance(env, replica, OwnerSet::NONE, copy, now));
+        let verdict = inquiry.and_then(|it| it.advance(here, OwnerSet::NONE, copy));
         // The inquiries of other writes wait to learn which keys the transaction has left alone.
         if let Some(transaction) = &mut self.transaction
             && verdict.is_some_and(|it| it != Verdict::Unknown)
@@ -282,7 +244,7 @@ impl ChangeWork {
             Some(Verdict::Effective { owners }) => {
                 self.op.unconfirmed = None;
                 if self.transaction.is_some() {
-                    return self.install(env, replica, request, now);
+                    return self.install(here, request);
                 }
                 self.ballot.missed.owners = self.survey.targets.all() & !owners;
                 committed(request, self)
@@ -302,37 +264,30 @@ impl ChangeWork {
     }
 
     /// Begins any other round.
-    fn ask(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        command: &Request<'_>,
-        round: Phase,
-        now: UnixMs,
-    ) {
-        self.begin_round(env, round);
+    fn ask(&mut self, here: &mut Here<'_>, command: &Request<'_>, round: Phase) {
+        self.begin_round(here.env, round);
         if round == Phase::Start {
             return;
         }
         if round == Phase::Inquire {
-            return self.begin_inquiry(env, command);
+            return self.begin_inquiry(here.env, command);
         }
         if round == Phase::Confirm {
-            return self.confirm(env, replica, command, now);
+            return self.confirm(here, command);
         }
-        self.begin_asking(env, command);
-        self.survey.needs_whole = self.has_follower_on_whole(env, command);
+        self.begin_asking(here.env, command);
+        self.survey.needs_whole = self.has_follower_on_whole(here.env, command);
         let mut first = self.survey.unasked;
         if round == Phase::Look && self.transaction.is_none() {
-            first &= !self.spare_owner(env, command);
+            first &= !self.spare_owner(here.env, command);
         }
         if round == Phase::Prepare {
-            let has_rivals = replica.lines().is_contended(self.hash);
-            self.stamp_ballot(env, has_rivals, now);
+            let has_rivals = here.replica.lines().is_contended(self.hash);
+            self.stamp_ballot(here.env, has_rivals, here.now);
             // While nobody competes, the line would only cost a round trip.
             let skips_line = self.transaction.is_none() && !self.op.is_contended && !has_rivals;
             if !std::mem::take(&mut self.op.has_turn) && !skips_line {
-                let owner = first_owner(env, replica, &self.survey.targets);
+                let owner = first_owner(here.env, here.replica, &self.survey.targets);
                 self.op.line = self
                     .survey
                     .targets
@@ -346,40 +301,41 @@ impl ChangeWork {
                 }
             }
         }
-        self.ask_to_promise(env, replica, command, first, now);
+        self.ask_to_promise(here, command, first);
     }
 
     /// Records an owner's response.
     pub(super) fn note_response(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         op: &PeerOp<'_>,
         peer: &PeerAnswer<'_>,
-        now: UnixMs,
     ) {
         let PeerAnswer { node, answer, .. } = *peer;
         let bit = self.survey.targets.bit(node);
         if matches!(op, PeerOp::Query(_) | PeerOp::Run(_)) {
-            return self.note_fetched(env, bit, op, Some(answer));
+            return self.note_fetched(here.env, bit, op, Some(answer));
         }
         if let (Some(inquiry), PeerOp::Inquire(op)) = (&mut self.round.inquiry, op) {
-            return inquiry.note_answer(env, node, op, Some(peer));
+            return inquiry.note_answer(here.env, node, op, Some(peer));
         }
         if self.transaction.is_some() && !op.key().is_some_and(is_record) {
-            return self.note_key_response(env, replica, op, peer, now);
+            return self.note_key_response(here, op, peer);
         }
-        self.note_vote(env, replica, op, peer, now);
+        self.note_vote(here, op, peer);
         match op {
             // Stored here first, a proposal that all others refuse could still take effect.
             PeerOp::Propose(op) if self.round.votes.done.any() => {
-                self.accept_own_proposal(env, replica, op, now)
+                self.accept_own_proposal(here, op)
             }
             PeerOp::Accept { .. } if self.transaction.is_some() && self.round.votes.done.any() => {
-                self.accept_own_record(env, replica, op, now)
+                self.accept_own_record(here, op)
             }
             // Another node wants the key too, so the next changes go through the line.
-            PeerOp::Propose(_) => replica.lines_mut().note_refusal(self.hash, None, now),
+            PeerOp::Propose(_) => here
+                .replica
+                .lines_mut()
+                .note_refusal(self.hash, None, here.now),
             _ => {}
         }
     }

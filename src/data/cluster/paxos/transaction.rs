@@ -47,7 +47,7 @@ use crate::cluster::env::{Best, Call, Env, Lane, OwnerSet, PeerAnswer};
 use crate::cluster::message::{Answer, Items, PeerOp, Refusal, WriteOp};
 use crate::cluster::pubsub::Messages;
 use crate::cluster::quorum::spread::resend;
-use crate::cluster::replica::Replica;
+use crate::cluster::replica::Here;
 use crate::cluster::replica::runs::read_writes;
 use crate::cluster::view::NodeIx;
 use crate::commands::change::{Made, Present};
@@ -121,10 +121,8 @@ impl ChangeWork {
     /// Asks for the keys once all owners are asked for the record. Returns a step if that is all for now.
     pub(super) fn ask_for_keys(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         first: &Request<'_>,
-        now: UnixMs,
     ) -> Option<Step> {
         self.with_transaction(|work, transaction| {
             if std::mem::take(&mut transaction.is_mid_answer) {
@@ -135,29 +133,23 @@ impl ChangeWork {
             {
                 return None;
             }
-            for member in queued_transactions(env, first, work.survey.followers) {
+            for member in queued_transactions(here.env, first, work.survey.followers) {
                 transaction.key_set.add_all(&*member);
                 transaction.members.push(member);
                 if transaction.key_set.keys.len() >= SHARED_KEYS_MAX {
                     break;
                 }
             }
-            work.prepare_keys(env, replica, transaction, now);
+            work.prepare_keys(here, transaction);
             None
         })
     }
 
     /// Asks all owners to report every key and, in a Prepare, to promise it, also those that have done so before.
-    fn prepare_keys(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        transaction: &mut Transaction,
-        now: UnixMs,
-    ) {
+    fn prepare_keys(&mut self, here: &mut Here<'_>, transaction: &mut Transaction) {
         let targets = self.survey.targets;
         let first = targets
-            .among(first_owner(env, replica, &targets) & !transaction.behind)
+            .among(first_owner(here.env, here.replica, &targets) & !transaction.behind)
             .next()
             .filter(|_| self.round.phase == Phase::Prepare);
         transaction.owed.fill(0);
@@ -165,14 +157,17 @@ impl ChangeWork {
         let works_on_parts = transaction.members.iter().any(|it| it.works_on_parts());
         let is_retry = transaction.members.iter().all(|it| it.is_retry());
         for key in &mut transaction.key_set.keys {
-            key.clear(env);
+            key.clear(here.env);
             let Key {
                 name,
                 work,
                 needs_value,
                 ..
             } = key;
-            env.local.shard_mut().heed_soft_marks(work.hash, name, now);
+            here.env
+                .local
+                .shard_mut()
+                .heed_soft_marks(work.hash, name, here.now);
             (work.slot, work.ballot.version, work.round.phase) =
                 (self.slot, self.ballot.version, self.round.phase);
             work.op.values |= self.op.values && self.round.phase == Phase::Look && *needs_value;
@@ -182,7 +177,7 @@ impl ChangeWork {
             // In the line of a busy key, it gets its turn among the changes of that key alone.
             (work.round.votes, work.op.line) = (Votes::default(), first.map(|(_, owner)| owner));
             let command = Key::command(name, work.hash, *needs_value);
-            work.ask_to_promise(env, replica, &command, targets.all(), now);
+            work.ask_to_promise(here, &command, targets.all());
             for (bit, _) in targets.among(work.round.votes.open) {
                 transaction.owed[bit.position()] += 1;
             }
@@ -190,40 +185,32 @@ impl ChangeWork {
     }
 
     /// Goes on once a quorum has promised the record.
-    pub(super) fn transact(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        first: &Request<'_>,
-        now: UnixMs,
-    ) -> Step {
+    pub(super) fn transact(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
         let step = self.with_transaction(|work, transaction| {
             loop {
-                if let Some(step) = work.await_keys(env, transaction, now) {
+                if let Some(step) = work.await_keys(here.env, transaction, here.now) {
                     return step;
                 }
                 let keys = transaction.key_set.keys.len();
-                if let Some(step) = work.decide(env, replica, transaction, first, now) {
+                if let Some(step) = work.decide(here, transaction, first) {
                     return step;
                 }
-                if work.is_overdue(env, first) {
+                if work.is_overdue(here.env, first) {
                     return Step::Done(work.survey.targets.none_reached(Consistency::Quorum));
                 }
                 // The record's promises stand. Late answers on the keys would be taken for new ones.
-                env.operations.renew_call(work.slot);
+                here.env.operations.renew_call(work.slot);
                 (
                     work.round.votes.open,
                     work.round.delegation,
                     transaction.held_keys,
                 ) = (OwnerSet::NONE, None, keys);
-                work.prepare_keys(env, replica, transaction, now);
+                work.prepare_keys(here, transaction);
             }
         });
         match step {
-            Step::CommitRecord if planted(Mutation::NoRecord) => {
-                self.install(env, replica, first, now)
-            }
-            Step::CommitRecord => self.commit_record(env, replica, first, now),
+            Step::CommitRecord if planted(Mutation::NoRecord) => self.install(here, first),
+            Step::CommitRecord => self.commit_record(here, first),
             step => step,
         }
     }
@@ -279,22 +266,20 @@ impl ChangeWork {
     /// Computes the record. `None` if the owners have to be asked again first.
     fn decide(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         transaction: &mut Transaction,
         first: &Request<'_>,
-        now: UnixMs,
     ) -> Option<Step> {
         let newest = self.survey.newest.as_ref();
         let is_own = |it: &Best| {
-            it.origin == env.local.origin() && transaction.decided.0.contains(&it.version)
+            it.origin == here.env.local.origin() && transaction.decided.0.contains(&it.version)
         };
         let has_decided = self.op.unconfirmed.is_some() && newest.is_some_and(is_own);
-        if !has_decided && !self.may_write(env, first, now) {
+        if !has_decided && !self.may_write(here.env, first, here.now) {
             return Some(Step::Done(Outcome::Unknown));
         }
-        let live = match newest.filter(|it| it.is_visible(now)) {
-            Some(newest) => match env.value_of(first, newest, now) {
+        let live = match newest.filter(|it| it.is_visible(here.now)) {
+            Some(newest) => match here.env.value_of(first, newest, here.now) {
                 Some((value, _)) => Some(value.bytes().to_vec()),
                 None => return Some(self.again_with_values()),
             },
@@ -319,12 +304,12 @@ impl ChangeWork {
             return None;
         }
         if self.survey.is_undecidable {
-            return Some(self.evict_keys_of(env, transaction, entries, now));
+            return Some(self.evict_keys_of(here.env, transaction, entries, here.now));
         }
         let is_awaited = |entry: WriteOp<'_>| {
             key_set
                 .position(entry.key)
-                .is_some_and(|at| key_set.keys[at].awaits(env, &entry))
+                .is_some_and(|at| key_set.keys[at].awaits(here.env, &entry))
         };
         if has_decided || entries.iter().any(is_awaited) {
             transaction
@@ -338,49 +323,48 @@ impl ChangeWork {
             (transaction.record, transaction.renewals) = (entries.0.to_vec(), Some(Vec::new()));
             return Some(Step::CommitRecord);
         }
-        if key_set.is_torn(env, now) && !planted(Mutation::TearByClear) {
+        if key_set.is_torn(here.env, here.now) && !planted(Mutation::TearByClear) {
             return Some(Step::Pause);
         }
-        let outcomes = match self.run_group(env, replica, transaction, first, now) {
+        let outcomes = match self.run_group(here, transaction, first) {
             Ok(outcomes) => outcomes,
             Err(step) => return step,
         };
         let record = self.survey.newest.as_ref().filter(|it| !it.is_denial());
-        env.read_history
+        here.env
+            .read_history
             .note_turn(self.hash, record.map(Best::stamp));
         let live = live.as_ref().map(|_| entries.0);
-        self.make_record(env, transaction, outcomes, live, now)
+        self.make_record(here.env, transaction, outcomes, live, here.now)
     }
 
     /// Runs the members on the reported items, here or on an owner. Until they have outcomes, returns what to do: a
     /// step, or `None` to ask for the keys again.
     pub(super) fn run_group(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         transaction: &mut Transaction,
         first: &Request<'_>,
-        now: UnixMs,
     ) -> Result<Vec<Outcome<ValueView<'static>>>, Option<Step>> {
         let key_set = &mut transaction.key_set;
         if lacks_values(
-            env,
+            here.env,
             key_set,
-            |key| key.needs_value && !key.found_no_room(now),
-            now,
+            |key| key.needs_value && !key.found_no_room(here.now),
+            here.now,
         ) {
             return Err(None);
         }
         let (members, mut results) = (&transaction.members[..], None);
         if members
             .first()
-            .is_some_and(|it| key_set.lacks_value_for(&**it, now))
+            .is_some_and(|it| key_set.lacks_value_for(&**it, here.now))
         {
-            results = Some(self.run_elsewhere(env, replica, first.key, (key_set, members), now)?);
+            results = Some(self.run_elsewhere(here, first.key, (key_set, members))?);
         }
         // The members forget their last decisions, so no earlier record stands for them.
         transaction.decided.0.clear();
-        self.run_members(env, transaction, results.as_deref(), now)
+        self.run_members(here.env, transaction, results.as_deref(), here.now)
             .ok_or(None)
     }
 
@@ -518,40 +502,34 @@ impl ChangeWork {
 
     /// Sends the record to the other owners. This one stores it last, like a proposal: if all others
     /// refuse, nobody has it.
-    fn commit_record(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        first: &Request<'_>,
-        now: UnixMs,
-    ) -> Step {
+    fn commit_record(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
         self.with_transaction(|work, transaction| {
             let write = WriteOp {
                 key: first.key,
                 version: work.ballot.version,
-                origin: env.local.origin(),
+                origin: here.env.local.origin(),
                 value: Some(&transaction.record),
                 attributes: Attributes::KEPT,
                 expires_at: None,
                 heat: Heat::UNKNOWN,
             };
-            work.begin_accepting(env, &Made::default(), &write);
+            work.begin_accepting(here.env, &Made::default(), &write);
             transaction.owed.fill(0);
-            let (op, call) = (work.accept_op(write), env.operations.call(work.slot));
+            let (op, call) = (work.accept_op(write), here.env.operations.call(work.slot));
             let targets = work.survey.targets;
-            work.survey.unasked = targets.bit(env.view.me());
+            work.survey.unasked = targets.bit(here.env.view.me());
             // A record that is committed once more is not sent to the owners that have it.
             let is_repeated = transaction.renewals.is_some();
             let delta = is_repeated
-                .then(|| work.delta_of(env, first, &op, now))
+                .then(|| work.delta_of(here.env, first, &op, here.now))
                 .flatten();
             for (bit, owner) in targets.among(!work.survey.unasked) {
-                if push_change(env, owner, call, &op, delta.as_ref()) {
+                if push_change(here.env, owner, call, &op, delta.as_ref()) {
                     work.round.votes.open |= bit;
                 }
             }
             if work.suffices(work.survey.unasked) {
-                work.accept_own_record(env, replica, &op, now);
+                work.accept_own_record(here, &op);
             }
         });
         Step::Sent
@@ -567,13 +545,7 @@ impl ChangeWork {
         }
     }
 
-    pub(super) fn accept_own_record(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        op: &PeerOp<'_>,
-        now: UnixMs,
-    ) {
+    pub(super) fn accept_own_record(&mut self, here: &mut Here<'_>, op: &PeerOp<'_>) {
         let me = std::mem::take(&mut self.survey.unasked);
         if me.any()
             && let PeerOp::Accept {
@@ -582,23 +554,24 @@ impl ChangeWork {
                 write,
             } = op
         {
-            let answer = replica.accept(env, self.hash, *configuration, *made_from, write, now);
-            self.note_accepted(env, me, write, &answer, now);
+            let answer = here.replica.accept(
+                here.env,
+                self.hash,
+                *configuration,
+                *made_from,
+                write,
+                here.now,
+            );
+            self.note_accepted(here.env, me, write, &answer, here.now);
         }
     }
 
     /// Sends the keys of a committed record to all owners. `votes.lost` are those that refuse any.
-    pub(super) fn install(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        first: &Request<'_>,
-        now: UnixMs,
-    ) -> Step {
-        self.begin_round(env, Phase::Install);
+    pub(super) fn install(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
+        self.begin_round(here.env, Phase::Install);
         (self.survey.unasked, self.ballot.missed) = Default::default();
         if planted(Mutation::RetireEarly) {
-            self.retire(env, replica, first, now);
+            self.retire(here, first);
         }
         self.with_transaction(|work, transaction| {
             let record = std::mem::take(&mut transaction.record);
@@ -608,35 +581,28 @@ impl ChangeWork {
                 None => (Vec::new(), record),
             };
             for write in Items(&delivered).iter() {
-                work.send_key(env, replica, transaction, &PeerOp::Apply(write), now);
+                work.send_key(here, transaction, &PeerOp::Apply(write));
             }
             for write in Items(&new).iter() {
                 if let Some(position) = transaction.key_set.position(write.key) {
                     let key = &mut transaction.key_set.keys[position].work;
                     key.ballot.promised = OwnerSet::NONE;
                     let op = key.accept_op(write);
-                    work.send_key(env, replica, transaction, &op, now);
+                    work.send_key(here, transaction, &op);
                 }
             }
-            transaction.withdraw(env, replica);
+            transaction.withdraw(here);
         });
-        self.after_installing(env, replica, first, now)
+        self.after_installing(here, first)
     }
 
-    fn send_key(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        transaction: &mut Transaction,
-        op: &PeerOp<'_>,
-        now: UnixMs,
-    ) {
-        let (Some(write), call) = (op.write(), env.operations.call(self.slot)) else {
+    fn send_key(&mut self, here: &mut Here<'_>, transaction: &mut Transaction, op: &PeerOp<'_>) {
+        let (Some(write), call) = (op.write(), here.env.operations.call(self.slot)) else {
             return;
         };
         let targets = self.survey.targets;
         for (bit, owner) in targets.among(targets.all() & !transaction.key_set.holders_of(write)) {
-            if owner == env.view.me() {
+            if owner == here.env.view.me() {
                 let hash = KeyHash::of(write.key);
                 if let PeerOp::Accept {
                     configuration,
@@ -644,17 +610,24 @@ impl ChangeWork {
                     ..
                 } = *op
                 {
-                    let answer = replica.accept(env, hash, configuration, made_from, write, now);
+                    let answer = here.replica.accept(
+                        here.env,
+                        hash,
+                        configuration,
+                        made_from,
+                        write,
+                        here.now,
+                    );
                     self.note_installed(bit, &answer);
                     if matches!(answer, Answer::Stored { .. }) {
                         continue;
                     }
                 }
-                replica.take_in(env, hash, write, now);
-            } else if env.push(owner, Lane::Data, call, op) {
+                here.replica.take_in(here.env, hash, write, here.now);
+            } else if here.env.push(owner, Lane::Data, call, op) {
                 *transaction.owed_by(bit) += 1;
             } else {
-                env.note_missed(owner, write);
+                here.env.note_missed(owner, write);
                 self.round.votes.lost |= bit;
             }
         }
@@ -668,13 +641,7 @@ impl ChangeWork {
         }
     }
 
-    pub(super) fn after_installing(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        first: &Request<'_>,
-        now: UnixMs,
-    ) -> Step {
+    pub(super) fn after_installing(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
         debug_assert!(self.op.unconfirmed.is_none(), "the record is committed");
         self.round.votes.open = self
             .transaction
@@ -684,7 +651,7 @@ impl ChangeWork {
             self.survey.targets.all() & !self.round.votes.open & !self.round.votes.lost;
         self.round.votes.refused = self.round.votes.lost.any();
         let is_installed = self.suffices(self.round.votes.done);
-        if !is_installed && self.is_worth_waiting(env, self.round.votes.done) {
+        if !is_installed && self.is_worth_waiting(here.env, self.round.votes.done) {
             return Step::Wait;
         }
         if self.op.renews {
@@ -698,25 +665,26 @@ impl ChangeWork {
                 .as_ref()
                 .is_some_and(|it| it.renewals.is_none())
         {
-            self.retire(env, replica, first, now);
+            self.retire(here, first);
         }
         // A record that stays live is left to the next transaction.
         committed(first, self)
     }
 
-    fn retire(&self, env: &mut Env, replica: &mut Replica, first: &Request<'_>, now: UnixMs) {
+    fn retire(&self, here: &mut Here<'_>, first: &Request<'_>) {
         let retired = Resident {
             version: self.ballot.version.next(),
-            origin: env.local.origin(),
+            origin: here.env.local.origin(),
             tombstone: true,
-            expires_at: Some(env.local.tombstone_expiry(now)),
+            expires_at: Some(here.env.local.tombstone_expiry(here.now)),
         };
         let write = WriteOp::tombstone(first.key, retired);
         for (_, owner) in self.survey.targets.among(self.survey.targets.all()) {
-            if owner == env.view.me() {
-                replica.take_in(env, self.hash, &write, now);
+            if owner == here.env.view.me() {
+                here.replica.take_in(here.env, self.hash, &write, here.now);
             } else {
-                env.push(owner, Lane::Data, Call::Repair, &PeerOp::Apply(write));
+                here.env
+                    .push(owner, Lane::Data, Call::Repair, &PeerOp::Apply(write));
             }
         }
     }
@@ -724,11 +692,9 @@ impl ChangeWork {
     /// Records an owner's answer on one of the keys.
     pub(super) fn note_key_response(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         op: &PeerOp<'_>,
         peer: &PeerAnswer<'_>,
-        now: UnixMs,
     ) {
         let bit = self.survey.targets.bit(peer.node);
         self.round.votes.heard = true;
@@ -738,7 +704,7 @@ impl ChangeWork {
                 work.round.votes.lost |= bit.when(!peer.agrees);
                 // The write is committed, so an owner that refuses it gets it as a repair.
                 if !matches!(peer.answer, Answer::Stored { .. })
-                    && resend(env, work.slot, peer.node, write)
+                    && resend(here.env, work.slot, peer.node, write)
                 {
                     return;
                 }
@@ -748,7 +714,7 @@ impl ChangeWork {
             ) {
                 transaction.key_set.keys[position]
                     .work
-                    .note_vote(env, replica, op, peer, now);
+                    .note_vote(here, op, peer);
                 let (frames, frame) = (&mut transaction.looks.frames, (peer.node, peer.frame));
                 if work.round.phase == Phase::Look && !frames.contains(&frame) {
                     frames.push(frame);

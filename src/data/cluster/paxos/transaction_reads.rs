@@ -19,7 +19,7 @@ use super::transaction::queued_transactions;
 use crate::branches::{Branch, reached};
 use crate::clock::{UnixMs, Version};
 use crate::cluster::env::{Best, Env};
-use crate::cluster::replica::Replica;
+use crate::cluster::replica::Here;
 use crate::mutation::{Mutation, planted};
 
 /// Enough to outlast the turn of one writer.
@@ -52,21 +52,19 @@ impl ChangeWork {
 
     pub(super) fn after_looking_at_keys(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         first: &Request<'_>,
-        now: UnixMs,
     ) -> Step {
         debug_assert!(self.ballot.version == Version::ZERO && self.op.unconfirmed.is_none());
-        if let Some(step) = self.ask_for_keys(env, replica, first, now) {
+        if let Some(step) = self.ask_for_keys(here, first) {
             return step;
         }
         self.with_transaction(|work, transaction| {
-            if let Some(step) = work.await_proofs(env, transaction, now) {
+            if let Some(step) = work.await_proofs(here.env, transaction, here.now) {
                 return step;
             }
-            if work.is_one_moment(env, transaction, now)
-                && let Some(step) = work.run_readers(env, replica, transaction, first, now)
+            if work.is_one_moment(here.env, transaction, here.now)
+                && let Some(step) = work.run_readers(here, transaction, first)
             {
                 return step;
             }
@@ -139,13 +137,11 @@ impl ChangeWork {
     /// Runs the members. `None` if the owners have to be asked again first.
     fn run_readers(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         transaction: &mut Transaction,
         first: &Request<'_>,
-        now: UnixMs,
     ) -> Option<Step> {
-        let outcomes = match self.run_group(env, replica, transaction, first, now) {
+        let outcomes = match self.run_group(here, transaction, first) {
             Ok(outcomes) => outcomes,
             Err(step) => {
                 self.op.values |= transaction

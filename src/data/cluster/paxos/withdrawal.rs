@@ -2,60 +2,54 @@
 
 use super::state::{ChangeWork, Key, Transaction};
 use crate::clock::Version;
-use crate::cluster::env::{Call, Env, Lane, OwnerSet, Stamp};
+use crate::cluster::env::{Call, Lane, OwnerSet, Stamp};
 use crate::cluster::message::PeerOp;
-use crate::cluster::replica::Replica;
+use crate::cluster::replica::Here;
 use crate::cluster::replica::lines::in_line;
 use crate::cluster::view::NodeIx;
 use crate::commands::Command;
 
 impl ChangeWork {
     /// Tells the owners that may have promised the ballot that nothing will be written under it.
-    pub(super) fn withdraw(&mut self, env: &mut Env, replica: &mut Replica, command: &Command<'_>) {
+    pub(super) fn withdraw(&mut self, here: &mut Here<'_>, command: &Command<'_>) {
         let promised = std::mem::take(&mut self.ballot.promised);
         if let Some(transaction) = &mut self.transaction {
-            transaction.withdraw(env, replica);
+            transaction.withdraw(here);
         }
         for (_, owner) in self.survey.targets.among(promised) {
             send_withdrawal(
-                env,
-                replica,
+                here,
                 command,
                 owner,
-                (self.ballot.version, env.local.origin()),
+                (self.ballot.version, here.env.local.origin()),
             );
         }
     }
 
     /// Gives up this node's place in the first owner's line, so that nobody waits for it.
-    pub(super) fn leave_line(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        command: &Command<'_>,
-    ) {
+    pub(super) fn leave_line(&mut self, here: &mut Here<'_>, command: &Command<'_>) {
         if let Some(transaction) = &mut self.transaction {
-            transaction.leave_lines(env, replica);
+            transaction.leave_lines(here);
         }
         if let Some(owner) = self.op.line.take() {
-            let waiting = in_line(env.local.origin(), self.op.in_transaction);
-            send_withdrawal(env, replica, command, owner, (Version::ZERO, waiting));
+            let waiting = in_line(here.env.local.origin(), self.op.in_transaction);
+            send_withdrawal(here, command, owner, (Version::ZERO, waiting));
         }
     }
 }
 
 impl Transaction {
     /// Withdraws the promises that are not used.
-    pub(super) fn withdraw(&mut self, env: &mut Env, replica: &mut Replica) {
+    pub(super) fn withdraw(&mut self, here: &mut Here<'_>) {
         for Key { name, work, .. } in &mut self.key_set.keys {
-            work.withdraw(env, replica, &Key::command(name, work.hash, false));
+            work.withdraw(here, &Key::command(name, work.hash, false));
         }
     }
 
     /// Gives up the places in the lines of keys whose first owner has refused them.
-    pub(super) fn leave_lines(&mut self, env: &mut Env, replica: &mut Replica) {
+    pub(super) fn leave_lines(&mut self, here: &mut Here<'_>) {
         for Key { name, work, .. } in &mut self.key_set.keys {
-            work.leave_line(env, replica, &Key::command(name, work.hash, false));
+            work.leave_line(here, &Key::command(name, work.hash, false));
         }
     }
 
@@ -75,18 +69,12 @@ impl Transaction {
     }
 }
 
-fn send_withdrawal(
-    env: &mut Env,
-    replica: &mut Replica,
-    command: &Command<'_>,
-    owner: NodeIx,
-    ballot: Stamp,
-) {
+fn send_withdrawal(here: &mut Here<'_>, command: &Command<'_>, owner: NodeIx, ballot: Stamp) {
     let key = command.key;
-    if owner == env.view.me() {
-        replica.take_withdrawal(command.hash, ballot);
+    if owner == here.env.view.me() {
+        here.replica.take_withdrawal(command.hash, ballot);
     } else {
-        env.push(
+        here.env.push(
             owner,
             Lane::Data,
             Call::Repair,

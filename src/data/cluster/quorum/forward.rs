@@ -13,7 +13,7 @@ use super::{Quorum, Work};
 use crate::clock::UnixMs;
 use crate::cluster::env::{Call, Env, Lane, OwnerSet, Targets, found};
 use crate::cluster::membership::State;
-use crate::cluster::replica::Replica;
+use crate::cluster::replica::{Here, Replica};
 use crate::cluster::view::{NodeIx, View};
 use crate::commands::{Command, Outcome};
 use crate::hash::PartitionId;
@@ -168,40 +168,33 @@ impl Quorum {
     }
 
     /// Tries the next owner after one could not answer.
-    pub(super) fn forward_on(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        slot: usize,
-        failed: bool,
-        now: UnixMs,
-    ) {
-        let call = env.operations.call(slot);
+    pub(super) fn forward_on(&mut self, here: &mut Here<'_>, slot: usize, failed: bool) {
+        let call = here.env.operations.call(slot);
         let Work::Forward(work) = &mut self.work[slot] else {
             return;
         };
         let mut work = std::mem::take(work);
         work.failed |= failed;
         work.open -= 1;
-        let (batch, index) = env.operations.place(slot);
-        let Some(held) = env.operations.batches[batch].take() else {
+        let (batch, index) = here.env.operations.place(slot);
+        let Some(held) = here.env.operations.batches[batch].take() else {
             return;
         };
         let command = held.batch.command(index);
-        let asked = self.forward(env, &command, &mut work, call);
-        let knows = !asked && knows(env, replica, &command, &work);
-        env.operations.batches[batch] = Some(held);
+        let asked = self.forward(here.env, &command, &mut work, call);
+        let knows = !asked && knows(here.env, here.replica, &command, &work);
+        here.env.operations.batches[batch] = Some(held);
         self.work[slot] = Work::Forward(work);
         if asked || work.open > 0 && !work.met_behind {
             return;
         }
         if work.met_behind {
-            self.collect_instead(env, replica, slot, now);
+            self.collect_instead(here, slot);
         } else if knows {
-            self.finish_from_local(env, replica, slot, now);
+            self.finish_from_local(here, slot);
         } else {
-            let outcome = unanswered(env);
-            self.finish(env, replica, slot, outcome);
+            let outcome = unanswered(here.env);
+            self.finish(here, slot, outcome);
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::cluster::env::{Env, HeldBatch, Lane, OwnerSet, Targets, found};
 use crate::cluster::leases::LeaseAnswer;
 use crate::cluster::membership::State;
 use crate::cluster::message::{Answer, LeaseOp, PeerOp, Refusal};
-use crate::cluster::replica::Replica;
+use crate::cluster::replica::{Here, Replica};
 use crate::cluster::view::NodeIx;
 use crate::commands::lease::{LeaseAsk, LeaseToken};
 use crate::commands::{Command, Found, Outcome};
@@ -79,70 +79,56 @@ impl Quorum {
     }
 
     /// Asks the next owner if the one that a slot waits for has been left behind.
-    pub(super) fn pass_over_grantor(
-        &mut self,
-        env: &mut Env,
-        replica: &Replica,
-        slot: usize,
-        now: UnixMs,
-    ) {
-        let (place, work) = (env.operations.place(slot), &self.work[slot]);
-        let (Work::Lease(work), Some(held)) = (work, &env.operations.batches[place.0]) else {
+    pub(super) fn pass_over_grantor(&mut self, here: &mut Here<'_>, slot: usize) {
+        let (place, work) = (here.env.operations.place(slot), &self.work[slot]);
+        let (Work::Lease(work), Some(held)) = (work, &here.env.operations.batches[place.0]) else {
             return;
         };
-        let owners = Targets::of(&env.view, held.batch.command(place.1).hash.partition());
+        let owners = Targets::of(&here.env.view, held.batch.command(place.1).hash.partition());
         // Asked again, the same owner would say that the lease is taken: by the abandoned request.
         let has_other = (owners.among(owners.reading & !work.tried))
-            .any(|(_, owner)| is_preferred_grantor(env, replica, owner));
-        if env.waits_for(work.grantor) || !has_other {
+            .any(|(_, owner)| is_preferred_grantor(here.env, here.replica, owner));
+        if here.env.waits_for(work.grantor) || !has_other {
             return;
         }
         if let Work::Lease(work) = &mut self.work[slot] {
             work.met_behind = true;
         }
-        env.operations.renew_call(slot);
-        self.lease_failed(env, replica, slot, now);
+        here.env.operations.renew_call(slot);
+        self.lease_failed(here, slot);
     }
 
     /// Requests the lease after a read found the value missing or stale.
     pub(super) fn ask_after_read(
         &mut self,
-        env: &mut Env,
-        replica: &Replica,
+        here: &mut Here<'_>,
         (batch, index): (usize, usize),
         ask: LeaseAsk,
     ) {
-        let now = env.steady.told();
+        let now = here.env.steady.told();
         let mut work = LeaseWork {
             has_read: true,
             ..LeaseWork::default()
         };
-        let Some(mut held) = env.operations.batches[batch].take() else {
+        let Some(mut held) = here.env.operations.batches[batch].take() else {
             return;
         };
-        env.operations.context = held.batch.context(index);
+        here.env.operations.context = held.batch.context(index);
         let command = held.batch.command(index);
-        let grantor = ask_grantor(env, replica, &command, ask, &mut work, None);
-        env.operations.context = None;
+        let grantor = ask_grantor(here.env, here.replica, &command, ask, &mut work, None);
+        here.env.operations.context = None;
         if grantor == Grantor::Here {
-            let lease = lease_after_read(env, &command, ask, now);
+            let lease = lease_after_read(here.env, &command, ask, now);
             held.batch.set_due(index, lease);
         }
-        env.operations.batches[batch] = Some(held);
+        here.env.operations.batches[batch] = Some(held);
         match grantor {
-            Grantor::There => self.wait(env, (batch, index), Work::Lease(work)),
-            _ => env.operations.count_completed(batch),
+            Grantor::There => self.wait(here.env, (batch, index), Work::Lease(work)),
+            _ => here.env.operations.count_completed(batch),
         }
     }
 
-    pub fn lease_answered(
-        &mut self,
-        env: &mut Env,
-        replica: &Replica,
-        slot: usize,
-        answer: &Answer<'_>,
-        now: UnixMs,
-    ) {
+    pub fn lease_answered(&mut self, here: &mut Here<'_>, slot: usize, answer: &Answer<'_>) {
         let Work::Lease(work) = &mut self.work[slot] else {
             return;
         };
@@ -151,56 +137,51 @@ impl Quorum {
             Answer::Due { held, .. } | Answer::Read { held, .. } => *held,
             _ => None,
         };
-        if held.is_some_and(|held| !held.version.is_credible(now)) {
-            env.counters.versions_refused += 1;
-            return self.lease_failed(env, replica, slot, now);
+        if held.is_some_and(|held| !held.version.is_credible(here.now)) {
+            here.env.counters.versions_refused += 1;
+            return self.lease_failed(here, slot);
         }
         match *answer {
-            Answer::Due { lease, .. } if work.has_read => self.finish_read(env, slot, lease),
+            Answer::Due { lease, .. } if work.has_read => self.finish_read(here.env, slot, lease),
             Answer::Due { lease, held } => {
-                let found = held.and_then(|held| visible(&held, now));
-                self.finish(env, replica, slot, Outcome::Due { lease, found });
+                let found = held.and_then(|held| visible(&held, here.now));
+                self.finish(here, slot, Outcome::Due { lease, found });
             }
             // The owner has a fresh value by now.
             Answer::Read { holding: true, .. } if work.has_read => {
-                self.finish_read(env, slot, None)
+                self.finish_read(here.env, slot, None)
             }
             Answer::Read {
                 holding: true,
                 held,
             } => {
-                let found = held.and_then(|held| visible(&held, now));
-                self.finish(
-                    env,
-                    replica,
-                    slot,
-                    found.map_or(Outcome::Missing, Outcome::Found),
-                );
+                let found = held.and_then(|held| visible(&held, here.now));
+                self.finish(here, slot, found.map_or(Outcome::Missing, Outcome::Found));
             }
-            _ => self.lease_failed(env, replica, slot, now),
+            _ => self.lease_failed(here, slot),
         }
     }
 
     /// Tries the next owner after one failed or could not answer.
-    pub fn lease_failed(&mut self, env: &mut Env, replica: &Replica, slot: usize, now: UnixMs) {
+    pub fn lease_failed(&mut self, here: &mut Here<'_>, slot: usize) {
         let Work::Lease(work) = &mut self.work[slot] else {
             return;
         };
         let mut work = std::mem::take(work);
-        let (batch, index) = env.operations.place(slot);
+        let (batch, index) = here.env.operations.place(slot);
         let has_read = work.has_read;
-        let mut held = env.operations.batches[batch].take();
+        let mut held = here.env.operations.batches[batch].take();
         let grantor = held.as_mut().and_then(|HeldBatch { batch, .. }| {
             let ask = batch.lease_ask(index)?;
             let command = batch.command(index);
-            let grantor = ask_grantor(env, replica, &command, ask, &mut work, Some(slot));
+            let grantor = ask_grantor(here.env, here.replica, &command, ask, &mut work, Some(slot));
             match grantor {
                 Grantor::Here if has_read => {
-                    let lease = lease_after_read(env, &command, ask, now);
+                    let lease = lease_after_read(here.env, &command, ask, here.now);
                     batch.set_due(index, lease);
                 }
                 Grantor::Here => {
-                    let outcome = lease_here(env, &batch.command(index), ask, now);
+                    let outcome = lease_here(here.env, &batch.command(index), ask, here.now);
                     batch.finish(index, outcome);
                 }
                 Grantor::Nobody if !has_read => {
@@ -210,13 +191,13 @@ impl Quorum {
             }
             Some(grantor)
         });
-        env.operations.batches[batch] = held;
+        here.env.operations.batches[batch] = held;
         if grantor == Some(Grantor::There) {
             self.work[slot] = Work::Lease(work);
             return;
         }
-        if self.release(env, slot).is_some() {
-            env.operations.count_completed(batch);
+        if self.release(here.env, slot).is_some() {
+            here.env.operations.count_completed(batch);
         }
     }
 

@@ -10,7 +10,7 @@ use crate::cluster::env::{
     Best, BestBody, COLLECTED_BYTES_MAX, Call, Env, Lane, Link, PeerAnswer, Stamp, Targets, found,
 };
 use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, QueryOp, Refusal, WriteOp};
-use crate::cluster::replica::Replica;
+use crate::cluster::replica::{Here, Replica};
 use crate::cluster::view::NodeIx;
 use crate::commands::{Action, Command, Consistency, Found, Outcome};
 use crate::mutation::{Mutation, planted};
@@ -64,18 +64,12 @@ impl CollectWork {
 impl Quorum {
     pub(super) fn unreached(
         &mut self,
-        env: &mut Env,
-        replica: &Replica,
+        here: &mut Here<'_>,
         slot: usize,
         reached: usize,
         needed: usize,
     ) {
-        self.finish(
-            env,
-            replica,
-            slot,
-            Outcome::TooFewOwners { reached, needed },
-        );
+        self.finish(here, slot, Outcome::TooFewOwners { reached, needed });
     }
 
     pub fn start_collect<'a>(
@@ -104,57 +98,41 @@ impl Quorum {
     }
 
     /// Turns a forwarded read into one that compares the owners.
-    pub(super) fn collect_instead(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        slot: usize,
-        now: UnixMs,
-    ) {
+    pub(super) fn collect_instead(&mut self, here: &mut Here<'_>, slot: usize) {
         let work = CollectWork {
-            patience: env.patience(),
+            patience: here.env.patience(),
             ..CollectWork::default()
         };
         self.work[slot] = Work::Collect(work);
-        self.collect_again(env, replica, slot, now);
+        self.collect_again(here, slot);
     }
 
     /// Restarts the read after a roster change or a failed fetch, discarding earlier responses.
-    pub(super) fn collect_again(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        slot: usize,
-        now: UnixMs,
-    ) {
+    pub(super) fn collect_again(&mut self, here: &mut Here<'_>, slot: usize) {
         let Work::Collect(work) = &mut self.work[slot] else {
             return;
         };
         let (patience, has_failed_fetch) = (work.patience, work.has_failed_fetch || work.fetching);
-        env.operations.collected_bytes -= work.best_bytes();
+        here.env.operations.collected_bytes -= work.best_bytes();
         work.best = None;
-        let (batch, index) = env.operations.place(slot);
-        let Some(held) = env.operations.batches[batch].take() else {
+        let (batch, index) = here.env.operations.place(slot);
+        let Some(held) = here.env.operations.batches[batch].take() else {
             return;
         };
-        let (call, command) = (env.operations.renew_call(slot), held.batch.command(index));
+        let (call, command) = (
+            here.env.operations.renew_call(slot),
+            held.batch.command(index),
+        );
         let work = CollectWork {
             has_failed_fetch,
-            ..collect(env, replica, &command, call, patience, now)
+            ..collect(here.env, here.replica, &command, call, patience, here.now)
         };
-        env.operations.batches[batch] = Some(held);
+        here.env.operations.batches[batch] = Some(held);
         self.work[slot] = Work::Collect(work);
-        self.check_collect(env, replica, slot, now);
+        self.check_collect(here, slot);
     }
 
-    pub fn read_answered(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        slot: usize,
-        peer: &PeerAnswer<'_>,
-        now: UnixMs,
-    ) {
+    pub fn read_answered(&mut self, here: &mut Here<'_>, slot: usize, peer: &PeerAnswer<'_>) {
         let PeerAnswer {
             node,
             answer,
@@ -172,25 +150,25 @@ impl Quorum {
             work.met_behind |= *answer == Answer::Refused(Refusal::Behind);
         }
         let Answer::Read { holding, held } = *answer else {
-            self.read_failed(env, replica, slot, now);
+            self.read_failed(here, slot);
             return;
         };
         // `holding` means nothing from a peer that uses different rosters.
         let holding = holding && agrees;
-        if held.is_some_and(|held| !held.version.is_credible(now)) {
-            env.counters.versions_refused += 1;
-            self.read_failed(env, replica, slot, now);
+        if held.is_some_and(|held| !held.version.is_credible(here.now)) {
+            here.env.counters.versions_refused += 1;
+            self.read_failed(here, slot);
             return;
         }
         match &mut self.work[slot] {
             Work::Write(_) | Work::Lease(_) | Work::Spread(_) | Work::Disputed | Work::Vacant => {}
             Work::Forward(_) => match held.filter(|held| !held.is_denial()) {
-                Some(held) => self.finish_with(env, replica, slot, &held, now),
+                Some(held) => self.finish_with(here, slot, &held),
                 None if holding => {
-                    env.counters.replica_get_miss += 1;
-                    self.finish(env, replica, slot, Outcome::Missing);
+                    here.env.counters.replica_get_miss += 1;
+                    self.finish(here, slot, Outcome::Missing);
                 }
-                None => self.forward_on(env, replica, slot, false, now),
+                None => self.forward_on(here, slot, false),
             },
             Work::Collect(work) if work.fetching => {
                 let sought = work.best.as_ref().map(Best::stamp);
@@ -200,14 +178,14 @@ impl Quorum {
                         let best = Best::from_held(&held, node, usize::MAX);
                         if best.is_elsewhere() {
                             // The owner omitted the requested value: it expired by its clock.
-                            self.finish(env, replica, slot, Outcome::Missing);
+                            self.finish(here, slot, Outcome::Missing);
                             return;
                         }
-                        env.operations.collected_bytes += best.bytes();
+                        here.env.operations.collected_bytes += best.bytes();
                         work.best = Some(best);
-                        self.conclude(env, replica, slot, now);
+                        self.conclude(here, slot);
                     }
-                    _ => self.read_failed(env, replica, slot, now),
+                    _ => self.read_failed(here, slot),
                 }
             }
             Work::Collect(work) => {
@@ -216,73 +194,74 @@ impl Quorum {
                     work.count(holding);
                 }
                 work.seen.push((node, held.as_ref().map(Held::stamp)));
-                work.has_kept |= held.is_some_and(|held| held.is_kept_value(now));
+                work.has_kept |= held.is_some_and(|held| held.is_kept_value(here.now));
                 if let Some(held) = &held
                     && work.best.as_ref().is_none_or(|best| best.yields_to(held))
                 {
-                    env.operations.collected_bytes -= work.best_bytes();
-                    let room = COLLECTED_BYTES_MAX.saturating_sub(env.operations.collected_bytes);
+                    here.env.operations.collected_bytes -= work.best_bytes();
+                    let room =
+                        COLLECTED_BYTES_MAX.saturating_sub(here.env.operations.collected_bytes);
                     work.best = Some(Best::from_held(held, node, room));
-                    env.operations.collected_bytes += work.best_bytes();
+                    here.env.operations.collected_bytes += work.best_bytes();
                 }
-                self.check_collect(env, replica, slot, now);
+                self.check_collect(here, slot);
             }
         }
     }
 
-    pub fn read_failed(&mut self, env: &mut Env, replica: &mut Replica, slot: usize, now: UnixMs) {
+    pub fn read_failed(&mut self, here: &mut Here<'_>, slot: usize) {
         match &mut self.work[slot] {
             Work::Write(_) | Work::Lease(_) | Work::Spread(_) | Work::Disputed | Work::Vacant => {}
-            Work::Forward(_) => self.forward_on(env, replica, slot, true, now),
+            Work::Forward(_) => self.forward_on(here, slot, true),
             // Other owners may have the value: a quorum has just answered.
             Work::Collect(work)
                 if work.fetching
-                    && (!work.has_failed_fetch || env.steady.now() < work.patience) =>
+                    && (!work.has_failed_fetch || here.env.steady.now() < work.patience) =>
             {
-                self.collect_again(env, replica, slot, now);
+                self.collect_again(here, slot);
             }
             Work::Collect(work) if work.fetching => {
                 let needed = work.needed;
-                self.unreached(env, replica, slot, needed - 1, needed);
+                self.unreached(here, slot, needed - 1, needed);
             }
             Work::Collect(work) => {
                 work.open -= 1;
-                self.check_collect(env, replica, slot, now);
+                self.check_collect(here, slot);
             }
         }
     }
 
-    fn check_collect(&mut self, env: &mut Env, replica: &mut Replica, slot: usize, now: UnixMs) {
+    fn check_collect(&mut self, here: &mut Here<'_>, slot: usize) {
         let Work::Collect(work) = &self.work[slot] else {
             return;
         };
         debug_assert!(work.got <= work.seen.len(), "only an answer counts");
         let has_any = work.is_lenient && !work.seen.is_empty();
         if work.got >= work.needed || has_any && work.open == 0 {
-            self.conclude(env, replica, slot, now);
+            self.conclude(here, slot);
         } else if work.is_lenient && work.open == 0 {
-            self.unreached(env, replica, slot, 0, 1);
+            self.unreached(here, slot, 0, 1);
         } else if !work.is_lenient && work.got + work.open < work.needed {
-            if work.refused && env.steady.now() < work.patience {
-                env.operations.wait_for_rosters(slot);
+            if work.refused && here.env.steady.now() < work.patience {
+                here.env.operations.wait_for_rosters(slot);
                 return;
             }
-            self.unreached(env, replica, slot, work.got, work.needed);
+            self.unreached(here, slot, work.got, work.needed);
         }
     }
 
     /// Finishes a read with enough responses: fetches the value if needed and does read repair.
-    fn conclude(&mut self, env: &mut Env, replica: &mut Replica, slot: usize, now: UnixMs) {
+    fn conclude(&mut self, here: &mut Here<'_>, slot: usize) {
         let Work::Collect(work) = &mut self.work[slot] else {
             return;
         };
         let Some(mut best) = work.best.take() else {
-            self.finish(env, replica, slot, Outcome::Missing);
+            self.finish(here, slot, Outcome::Missing);
             return;
         };
-        env.operations.collected_bytes -= best.bytes();
+        here.env.operations.collected_bytes -= best.bytes();
         if best.is_denial() && work.has_kept && work.is_lenient {
-            return self.finish_from_local(env, replica, slot, now);
+            return self.finish_from_local(here, slot);
         }
         if best.is_denial() && work.has_kept {
             // A lock must not look free because one owner denies it.
@@ -290,14 +269,14 @@ impl Quorum {
             return;
         }
         let seen = std::mem::take(&mut work.seen);
-        let (batch, index) = env.operations.place(slot);
-        let Some(held) = env.operations.batches[batch].take() else {
+        let (batch, index) = here.env.operations.place(slot);
+        let Some(held) = here.env.operations.batches[batch].take() else {
             return;
         };
         let command = held.batch.command(index);
-        if matches!(best.body, BestBody::Local) && !still_holds(env, &command, &best) {
+        if matches!(best.body, BestBody::Local) && !still_holds(here.env, &command, &best) {
             // Evicted meanwhile: fall back to an owner that reported the same stamp.
-            let me = env.view.me();
+            let me = here.env.view.me();
             let same = |(node, stamp): &&(NodeIx, Option<Stamp>)| {
                 *node != me && *stamp == Some(best.stamp())
             };
@@ -307,34 +286,27 @@ impl Quorum {
             };
         }
         if let BestBody::At(node) = best.body
-            && best.is_visible(now)
+            && best.is_visible(here.now)
         {
-            let asked = fetch(env, slot, node, &command);
-            env.operations.batches[batch] = Some(held);
+            let asked = fetch(here.env, slot, node, &command);
+            here.env.operations.batches[batch] = Some(held);
             if let Work::Collect(work) = &mut self.work[slot] {
                 (work.best, work.seen, work.fetching) = (Some(best), seen, true);
             }
             if !asked {
-                self.read_failed(env, replica, slot, now);
+                self.read_failed(here, slot);
             }
             return;
         }
-        repair_owners(env, replica, &command, &best, &seen, now);
-        env.operations.batches[batch] = Some(held);
-        self.finish_with_best(env, replica, slot, &best, now);
+        repair_owners(here, &command, &best, &seen);
+        here.env.operations.batches[batch] = Some(held);
+        self.finish_with_best(here, slot, &best);
     }
 
     /// Finishes with the newest item, whose value must be on this core.
-    pub fn finish_with_best(
-        &mut self,
-        env: &mut Env,
-        replica: &Replica,
-        slot: usize,
-        best: &Best,
-        now: UnixMs,
-    ) {
+    pub fn finish_with_best(&mut self, here: &mut Here<'_>, slot: usize, best: &Best) {
         match &best.body {
-            _ if !best.is_visible(now) => self.finish(env, replica, slot, Outcome::Missing),
+            _ if !best.is_visible(here.now) => self.finish(here, slot, Outcome::Missing),
             BestBody::Value(value) | BestBody::Reply(value) => {
                 let attributes = &best.attributes;
                 let item = Found {
@@ -348,26 +320,19 @@ impl Quorum {
                     BestBody::Reply(_) => Outcome::Computed(item),
                     _ => Outcome::Found(item),
                 };
-                self.finish(env, replica, slot, outcome);
+                self.finish(here, slot, outcome);
             }
-            _ => self.finish_from_local(env, replica, slot, now),
+            _ => self.finish_from_local(here, slot),
         }
     }
 
-    fn finish_with(
-        &mut self,
-        env: &mut Env,
-        replica: &Replica,
-        slot: usize,
-        held: &Held<'_>,
-        now: UnixMs,
-    ) {
-        let outcome = match (visible(held, now), held.body) {
+    fn finish_with(&mut self, here: &mut Here<'_>, slot: usize, held: &Held<'_>) {
+        let outcome = match (visible(held, here.now), held.body) {
             (None, _) => Outcome::Missing,
             (Some(item), HeldBody::Reply(_)) => Outcome::Computed(item),
             (Some(item), _) => Outcome::Found(item),
         };
-        self.finish(env, replica, slot, outcome);
+        self.finish(here, slot, outcome);
     }
 }
 
@@ -450,16 +415,14 @@ fn fetch(env: &mut Env, slot: usize, node: NodeIx, command: &Command<'_>) -> boo
 
 /// Read repair: sends the newest item to the outdated owners.
 fn repair_owners(
-    env: &mut Env,
-    replica: &mut Replica,
+    here: &mut Here<'_>,
     command: &Command<'_>,
     best: &Best,
     seen: &[(NodeIx, Option<Stamp>)],
-    now: UnixMs,
 ) {
     let Command { hash, key, .. } = *command;
     // An owner without an item has nothing that a denial or an expired value could replace.
-    let has_ended = best.expires_at.is_some_and(|at| at <= now);
+    let has_ended = best.expires_at.is_some_and(|at| at <= here.now);
     let is_older = |(_, stamp): &&(NodeIx, Option<Stamp>)| {
         let has_item = stamp.is_some_and(|(_, origin)| origin != Origin::DENIAL);
         *stamp < Some(best.stamp()) && (has_item || !has_ended)
@@ -474,7 +437,7 @@ fn repair_owners(
         BestBody::Tombstone => (None, &best.attributes),
         BestBody::Value(value) => (Some(value.as_slice()), &best.attributes),
         BestBody::Local => {
-            let Some((value, attributes)) = env.value_of(command, best, now) else {
+            let Some((value, attributes)) = here.env.value_of(command, best, here.now) else {
                 return;
             };
             copy = (value.bytes().to_vec(), attributes.bytes().to_vec());
@@ -493,26 +456,26 @@ fn repair_owners(
         heat: Heat::UNKNOWN,
     };
     for &(node, _) in seen.iter().filter(is_older) {
-        env.counters.read_repair += 1;
+        here.env.counters.read_repair += 1;
         let waits = |link: &Link| !link.data.is_idle();
-        let coalesced = env.peers.links.get(node.index()).is_some_and(waits);
-        if node == env.view.me() {
-            replica.take_in(env, hash, &write, now);
+        let coalesced = here.env.peers.links.get(node.index()).is_some_and(waits);
+        if node == here.env.view.me() {
+            here.replica.take_in(here.env, hash, &write, here.now);
             continue;
         }
         // An unacknowledged conditional write must not reach an owner that has promised a newer
         // ballot, or has forgotten its promise.
         let op = match best.version.is_conditional() {
             true => PeerOp::Accept {
-                configuration: env.view.configuration(hash.partition()),
+                configuration: here.env.view.configuration(hash.partition()),
                 made_from: None,
                 write,
             },
             false => PeerOp::Apply(write),
         };
-        if env.push(node, Lane::Data, Call::Repair, &op) {
-            env.counters.read_repair_batched += 1;
-            env.counters.read_repair_coalesced += u64::from(coalesced);
+        if here.env.push(node, Lane::Data, Call::Repair, &op) {
+            here.env.counters.read_repair_batched += 1;
+            here.env.counters.read_repair_coalesced += u64::from(coalesced);
         }
     }
 }

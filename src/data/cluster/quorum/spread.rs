@@ -8,11 +8,11 @@
 use std::collections::HashMap;
 
 use super::{Quorum, Work};
-use crate::clock::{SteadyMs, UnixMs, Version};
+use crate::clock::{SteadyMs, Version};
 use crate::cluster::env::{Env, Lane, OwnerSet, Runner, Targets};
 use crate::cluster::message::Refusal;
 use crate::cluster::message::{Answer, Items, PeerOp, WriteOp};
-use crate::cluster::replica::Replica;
+use crate::cluster::replica::Here;
 use crate::cluster::view::NodeIx;
 use crate::commands::Outcome;
 use crate::hash::KeyHash;
@@ -82,37 +82,36 @@ impl Quorum {
     /// write has spread.
     pub fn spread(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         slot: usize,
         committed: Committed,
         outcome: Outcome<ValueView<'_>>,
-        now: UnixMs,
     ) {
         let mut work = SpreadWork {
             targets: committed.targets,
             version: committed.version,
             open: committed.open,
             more: committed.more,
-            since: env.peers.wait_clock.now(),
+            since: here.env.peers.wait_clock.now(),
             followers: committed.followers,
         };
         if let Some(write) = committed.missed.write() {
             for (bit, owner) in committed.targets.among(committed.missed.owners) {
-                if owner == env.view.me() {
-                    replica.take_in(env, KeyHash::of(write.key), &write, now);
-                } else if resend(env, slot, owner, &write) {
+                if owner == here.env.view.me() {
+                    here.replica
+                        .take_in(here.env, KeyHash::of(write.key), &write, here.now);
+                } else if resend(here.env, slot, owner, &write) {
                     work.open |= bit;
                 }
             }
         }
-        let (batch, index) = env.operations.place(slot);
-        env.operations.hand_to(slot, Runner::Quorum);
+        let (batch, index) = here.env.operations.place(slot);
+        here.env.operations.hand_to(slot, Runner::Quorum);
         self.put(slot, Work::Spread(work));
-        if let Some(held) = &mut env.operations.batches[batch] {
+        if let Some(held) = &mut here.env.operations.batches[batch] {
             held.batch.finish(index, outcome);
         }
-        self.check_spread(env, slot);
+        self.check_spread(here.env, slot);
     }
 
     /// Handles an owner's response to a committed write, or the failure of the call (`None`).

@@ -43,8 +43,8 @@ use crate::cluster::env::{Call, Env, OwnerSet, PeerAnswer, Targets, ViewNumber, 
 use crate::cluster::inquiry::{Inquiry, SplitWrite, Verdict};
 use crate::cluster::message::{Answer, InquireOp, PeerOp, Refusal, WriteOp};
 use crate::cluster::outbox::{Backlog, Delivery};
-use crate::cluster::replica::Replica;
 use crate::cluster::replica::promises::reserved;
+use crate::cluster::replica::{Here, Replica};
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::mutation::{Mutation, planted};
@@ -142,27 +142,22 @@ impl WriteWork {
         }
     }
 
-    fn repeat(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        slot: usize,
-        write: &Write<'_>,
-        now: UnixMs,
-    ) {
-        let (partition, node) = (write.hash.partition(), env.view.me());
+    fn repeat(&mut self, here: &mut Here<'_>, slot: usize, write: &Write<'_>) {
+        let (partition, node) = (write.hash.partition(), here.env.view.me());
         (self.targets, self.configuration) = (
-            Targets::of(&env.view, partition),
-            env.view.configuration(partition),
+            Targets::of(&here.env.view, partition),
+            here.env.view.configuration(partition),
         );
         (self.answers, self.missed, self.newer) = Default::default();
         self.repeats += 1;
-        let call = env.operations.renew_call(slot);
-        self.answers.open = send_to_peers(env, write, &self.targets, call, self.level, true);
+        let call = here.env.operations.renew_call(slot);
+        self.answers.open = send_to_peers(here.env, write, &self.targets, call, self.level, true);
         if self.targets.bit(node).any() {
             // The version is no longer the newest here, so this node answers like any owner.
             let op = WriteOp::of(write);
-            let answer = &replica.handle_write(env, write.hash, &op, now);
+            let answer = &here
+                .replica
+                .handle_write(here.env, write.hash, &op, here.now);
             let own = PeerAnswer {
                 node,
                 answer,
@@ -170,7 +165,7 @@ impl WriteWork {
                 frame: 0,
                 configuration: None,
             };
-            self.note_answer(env, &op, &own, now);
+            self.note_answer(here.env, &op, &own, here.now);
         }
     }
 
@@ -321,13 +316,7 @@ impl WriteWork {
     }
 
     /// The outcome of a version that too few owners have stored. `None` while an inquiry goes on.
-    fn verdict(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        slot: usize,
-        now: UnixMs,
-    ) -> Option<Verdict> {
+    fn verdict(&mut self, here: &mut Here<'_>, slot: usize) -> Option<Verdict> {
         if self.is_void() || planted(Mutation::RestampBlindly) {
             return Some(Verdict::Void);
         }
@@ -336,17 +325,17 @@ impl WriteWork {
             return Some(Verdict::Unknown);
         };
         if self.inquiry.is_none() {
-            let (batch, index) = env.operations.place(slot);
-            let held = env.operations.batches[batch].as_ref()?;
+            let (batch, index) = here.env.operations.place(slot);
+            let held = here.env.operations.batches[batch].as_ref()?;
             let write = SplitWrite {
                 slot,
                 key: held.batch.command(index).key.into(),
-                stamp: (self.version, env.local.origin()),
+                stamp: (self.version, here.env.local.origin()),
                 level: self.level,
                 targets: self.targets,
                 sent_in: (sent.view, sent.configuration),
             };
-            self.inquiry = Some(Inquiry::new(env, write));
+            self.inquiry = Some(Inquiry::new(here.env, write));
         }
         let inquiry = self.inquiry.as_mut()?;
         // An acknowledgement stands for a vote only under one configuration.
@@ -354,7 +343,7 @@ impl WriteWork {
             .answers
             .stored
             .when(self.learned.is_empty() && self.repeats == 0);
-        inquiry.advance(env, replica, stored, self.missed.write(), now)
+        inquiry.advance(here, stored, self.missed.write())
     }
 
     /// Keeps hints for the owners that have refused a write which will not be sent again.
@@ -466,12 +455,10 @@ impl Quorum {
 
     pub fn write_answered(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         slot: usize,
         write: &WriteOp<'_>,
         peer: &PeerAnswer<'_>,
-        now: UnixMs,
     ) {
         let Work::Write(work) = &mut self.work[slot] else {
             return;
@@ -479,65 +466,61 @@ impl Quorum {
         if work.version != write.version {
             return;
         }
-        work.note_answer(env, write, peer, now);
-        self.check_write(env, replica, slot, now);
+        work.note_answer(here.env, write, peer, here.now);
+        self.check_write(here, slot);
     }
 
     pub fn write_failed(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         slot: usize,
         node: NodeIx,
         version: Version,
-        now: UnixMs,
     ) {
         if let Work::Write(work) = &mut self.work[slot]
             && work.version == version
         {
             work.answers.open &= !work.targets.bit(node);
-            self.check_write(env, replica, slot, now);
+            self.check_write(here, slot);
         }
     }
 
     /// Handles an owner's answer to a write's inquiry, or the failure of the call (`None`).
     pub fn inquiry_answered(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         slot: usize,
         node: NodeIx,
         (op, peer): (&InquireOp<'_>, Option<&PeerAnswer<'_>>),
-        now: UnixMs,
     ) {
         if let Work::Write(work) = &mut self.work[slot]
             && let Some(inquiry) = &mut work.inquiry
         {
-            inquiry.note_answer(env, node, op, peer);
-            self.check_write(env, replica, slot, now);
+            inquiry.note_answer(here.env, node, op, peer);
+            self.check_write(here, slot);
         }
     }
 
     /// Goes on with a write that has paused its inquiry, or has not been sent.
-    pub fn resume_write(&mut self, env: &mut Env, replica: &mut Replica, slot: usize, now: UnixMs) {
+    pub fn resume_write(&mut self, here: &mut Here<'_>, slot: usize) {
         let Work::Write(work) = &mut self.work[slot] else {
             return;
         };
         match &mut work.inquiry {
             Some(inquiry) => {
                 inquiry.resume();
-                self.check_write(env, replica, slot, now);
+                self.check_write(here, slot);
             }
             None => {
                 if work.restamps == 0 {
-                    work.patience = env.patience();
+                    work.patience = here.env.patience();
                 }
-                self.send_write_again(env, replica, slot, now);
+                self.send_write_again(here, slot);
             }
         }
     }
 
-    fn check_write(&mut self, env: &mut Env, replica: &mut Replica, slot: usize, now: UnixMs) {
+    fn check_write(&mut self, here: &mut Here<'_>, slot: usize) {
         let Work::Write(work) = &mut self.work[slot] else {
             return;
         };
@@ -557,67 +540,68 @@ impl Quorum {
             "an owner answers a version once"
         );
         let spent = work.restamps >= RESTAMPS_MAX
-            && (work.outbids == 0 || env.steady.now() >= env.under_contention(work.patience));
+            && (work.outbids == 0
+                || here.env.steady.now() >= here.env.under_contention(work.patience));
         if work.is_merged {
             // The last write may yet be stored by another quorum than has answered so far.
-            let awaited = work.targets.filter(open, |owner| env.waits_for(owner));
+            let awaited = work.targets.filter(open, |owner| here.env.waits_for(owner));
             if awaited.is_empty() || work.is_met() || work.level == Consistency::One {
-                self.end_merged(env, slot);
+                self.end_merged(here.env, slot);
             }
         } else if work.is_met() {
-            self.acknowledge(env, replica, slot, now);
+            self.acknowledge(here, slot);
         } else if work.is_answered() && work.answers.has_news && work.inquiry.is_none() {
-            self.repeat_write(env, replica, slot, now);
+            self.repeat_write(here, slot);
         } else if work.is_answered() && !spent {
-            if work.inquiry.is_none() && work.merge(env, slot) {
-                return self.check_write(env, replica, slot, now);
+            if work.inquiry.is_none() && work.merge(here.env, slot) {
+                return self.check_write(here, slot);
             }
-            match work.verdict(env, replica, slot, now) {
+            match work.verdict(here, slot) {
                 None => {}
-                Some(Verdict::Effective { .. }) => self.acknowledge(env, replica, slot, now),
+                Some(Verdict::Effective { .. }) => self.acknowledge(here, slot),
                 Some(Verdict::Void | Verdict::Unknown) => {
-                    env.counters.write_restamps += 1;
+                    here.env.counters.write_restamps += 1;
                     work.restamps += 1;
                     work.outbids += u32::from(work.answers.is_outbid);
                     // A write at ONE is resent for as long as a reservation lasts.
                     if work.outbids > 1 && work.answers.declined.any() {
-                        work.take_lead(env, now);
+                        work.take_lead(here.env, here.now);
                     }
-                    self.send_write_again(env, replica, slot, now);
+                    self.send_write_again(here, slot);
                 }
             }
         } else if !work.can_be_met(!spent) || work.answers.are_outdated {
-            if work.answers.refused && env.steady.now() < work.patience {
-                env.operations.wait_for_rosters(slot);
+            if work.answers.refused && here.env.steady.now() < work.patience {
+                here.env.operations.wait_for_rosters(slot);
                 return;
             }
             let outcome = work.targets.shortage(work.level, stored, held);
             // Other owners may have stored it all the same.
-            work.keep_hints(env);
-            self.finish(env, replica, slot, outcome);
+            work.keep_hints(here.env);
+            self.finish(here, slot, outcome);
         }
     }
 
     #[inline]
-    fn acknowledge(&mut self, env: &mut Env, replica: &mut Replica, slot: usize, now: UnixMs) {
-        let (batch, index) = env.operations.place(slot);
+    fn acknowledge(&mut self, here: &mut Here<'_>, slot: usize) {
+        let (batch, index) = here.env.operations.place(slot);
         let Work::Write(work) = &mut self.work[slot] else {
             return;
         };
-        let batch = env.operations.batches[batch].as_ref();
+        let batch = here.env.operations.batches[batch].as_ref();
         let deletes =
             batch.is_some_and(|held| matches!(held.batch.command(index).action, Action::Delete));
-        if let Some(held) = batch.filter(|_| env.events.is_on()) {
-            env.events.commit_plain(&held.batch.command(index));
+        if let Some(held) = batch.filter(|_| here.env.events.is_on()) {
+            here.env.events.commit_plain(&held.batch.command(index));
         }
         let outcome = written(deletes, work.version);
-        env.counters.write_acks += 1;
+        here.env.counters.write_acks += 1;
         for inquiry in [&mut work.guarded, &mut work.inquiry].into_iter().flatten() {
-            inquiry.lower_guard(env, replica);
+            inquiry.lower_guard(here);
         }
         if work.level == Consistency::One {
-            work.keep_hints(env);
-            return self.finish(env, replica, slot, outcome);
+            work.keep_hints(here.env);
+            return self.finish(here, slot, outcome);
         }
         let committed = Committed {
             more: Vec::new(),
@@ -628,7 +612,7 @@ impl Quorum {
             followers: Vec::new(),
         };
         self.work[slot] = Work::Vacant;
-        self.spread(env, replica, slot, committed, outcome, now);
+        self.spread(here, slot, committed, outcome);
     }
 
     /// Stops a merged write's wait for a late owner, once the last write of its key has done without that one.
@@ -657,81 +641,92 @@ impl Quorum {
     }
 
     /// Goes on with a write under the present configuration. Earlier responses are discarded.
-    pub(super) fn repeat_write(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        slot: usize,
-        now: UnixMs,
-    ) {
+    pub(super) fn repeat_write(&mut self, here: &mut Here<'_>, slot: usize) {
         let Work::Write(work) = &mut self.work[slot] else {
             return;
         };
         let keeps_version = work.level != Consistency::One && !planted(Mutation::RestampInNewView);
         let Some(sent) = work.sent.filter(|_| keeps_version) else {
-            return self.send_write_again(env, replica, slot, now);
+            return self.send_write_again(here, slot);
         };
-        let (batch, index) = env.operations.place(slot);
+        let (batch, index) = here.env.operations.place(slot);
         if work.inquiry.is_some() {
             work.answers.are_outdated = true;
-        } else if let Some(held) = env.operations.batches[batch].take() {
+        } else if let Some(held) = here.env.operations.batches[batch].take() {
             let command = held.batch.command(index);
             // The same version must have the same expiry.
-            let write = write_of(env, &command, work.version, sent.at);
-            work.repeat(env, replica, slot, &write, now);
-            env.operations.batches[batch] = Some(held);
+            let write = write_of(here.env, &command, work.version, sent.at);
+            work.repeat(here, slot, &write);
+            here.env.operations.batches[batch] = Some(held);
         }
-        self.check_write(env, replica, slot, now);
+        self.check_write(here, slot);
     }
 
     /// Restamps and resends a write because an owner has a newer version.
     /// Earlier responses are discarded. (Under the old version, the write could appear stored where
     /// only its hint had won a tie.)
-    fn send_write_again(&mut self, env: &mut Env, replica: &mut Replica, slot: usize, now: UnixMs) {
+    fn send_write_again(&mut self, here: &mut Here<'_>, slot: usize) {
         let Work::Write(work) = &mut self.work[slot] else {
             return;
         };
-        if work.merge(env, slot) {
-            if work.sent.is_some() || work.level == Consistency::One || !is_first_open(env, slot) {
-                return self.end_merged(env, slot);
+        if work.merge(here.env, slot) {
+            if work.sent.is_some()
+                || work.level == Consistency::One
+                || !is_first_open(here.env, slot)
+            {
+                return self.end_merged(here.env, slot);
             }
             // One of those that were held back has to learn what the owners have.
-            let call = env.operations.renew_call(slot);
-            if !env.wait_for_room(call, &work.targets, work.level, Backlog::Long) {
+            let call = here.env.operations.renew_call(slot);
+            if !here
+                .env
+                .wait_for_room(call, &work.targets, work.level, Backlog::Long)
+            {
                 work.sent = Some(Sent {
-                    at: now,
-                    view: env.operations.view(),
+                    at: here.now,
+                    view: here.env.operations.view(),
                     configuration: work.configuration,
                 });
-                self.repeat_write(env, replica, slot, now);
+                self.repeat_write(here, slot);
             }
             return;
         }
-        let version = restamp(env, slot, now);
+        let version = restamp(here.env, slot, here.now);
         work.newer.clear();
         (work.version, work.missed) = (version, Missed::default());
         if let Some(inquiry) = work.inquiry.take().filter(|it| it.is_guarded()) {
             work.guarded = Some(inquiry);
         }
-        let (batch_slot, index) = env.operations.place(slot);
+        let (batch_slot, index) = here.env.operations.place(slot);
         // Take the batch out so it can be read while the write is sent.
-        let Some(held) = env.operations.batches[batch_slot].take() else {
+        let Some(held) = here.env.operations.batches[batch_slot].take() else {
             return;
         };
         let command = held.batch.command(index);
         let partition = command.hash.partition();
-        let targets = Targets::of(&env.view, partition);
-        let call = env.operations.renew_call(slot);
+        let targets = Targets::of(&here.env.view, partition);
+        let call = here.env.operations.renew_call(slot);
         // It has had its turn in the queue.
-        env.operations.allowed = Backlog::Long;
-        let sent = send_write(env, replica, &command, version, &targets, call, now);
-        env.operations.batches[batch_slot] = Some(held);
+        here.env.operations.allowed = Backlog::Long;
+        let sent = send_write(
+            here.env,
+            here.replica,
+            &command,
+            version,
+            &targets,
+            call,
+            here.now,
+        );
+        here.env.operations.batches[batch_slot] = Some(held);
         if let Work::Write(work) = &mut self.work[slot] {
             work.targets = targets;
-            let (view, configuration) = (env.operations.view(), env.view.configuration(partition));
+            let (view, configuration) = (
+                here.env.operations.view(),
+                here.env.view.configuration(partition),
+            );
             (work.configuration, work.repeats) = (configuration, 0);
             work.sent = matches!(sent, Ok(Some(_))).then_some(Sent {
-                at: now,
+                at: here.now,
                 view,
                 configuration,
             });
@@ -739,7 +734,7 @@ impl Quorum {
             work.answers = sent.unwrap_or_default().unwrap_or_default();
         }
         if !matches!(sent, Ok(None)) {
-            self.check_write(env, replica, slot, now);
+            self.check_write(here, slot);
         }
     }
 }

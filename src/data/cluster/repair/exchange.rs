@@ -19,7 +19,7 @@ use crate::cluster::message::{
     Answer, Entries, Entry, ExchangeOp, Hashes, Items, LEAVES, PeerOp, Refusal, Takes, Verdict,
     leaf_of, partition_digests, put_entry, put_hash, put_partition_digests,
 };
-use crate::cluster::replica::{Replica, encode_stored};
+use crate::cluster::replica::{Here, Replica, encode_stored};
 use crate::cluster::view::NodeIx;
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
@@ -78,12 +78,10 @@ pub(super) struct Fetching {
 impl Repair {
     pub(in crate::cluster) fn sync_answered(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         number: u32,
         op: &PeerOp<'_>,
         peer: &PeerAnswer<'_>,
-        now: UnixMs,
     ) {
         let PeerAnswer { node, answer, .. } = *peer;
         let Some(mut running) = self.take_session(node, |it| it.number == number) else {
@@ -94,10 +92,10 @@ impl Repair {
         match *op {
             PeerOp::CompareMany { digests } => {
                 session.comparing = false;
-                session.compared = env.steady.now();
+                session.compared = here.env.steady.now();
                 if let Answer::Compared { verdicts } = *answer {
                     for ((partition, _), verdict) in digests.iter().zip(verdicts.iter()) {
-                        self.compared(env, replica, session, partition, verdict, now);
+                        self.compared(here, session, partition, verdict);
                     }
                 } else {
                     session.failed = true;
@@ -108,7 +106,7 @@ impl Repair {
                 if later {
                     session.steps.push_front(Step::Compare(span));
                 } else {
-                    self.span_compared(env, replica, session, span, answer, now);
+                    self.span_compared(here, session, span, answer);
                 }
             }
             PeerOp::Exchange(op) => {
@@ -116,9 +114,9 @@ impl Repair {
                 match *answer {
                     _ if later => session.steps.push_front(Step::Exchange(op.span, op.leaves)),
                     Answer::Large { floor, .. } => {
-                        Self::halve(env, replica, session, op.span, floor)
+                        Self::halve(here.env, here.replica, session, op.span, floor)
                     }
-                    _ => self.exchanged(env, replica, session, &op, answer, now),
+                    _ => self.exchanged(here, session, &op, answer),
                 }
             }
             PeerOp::Fetch { partition, hashes } => {
@@ -137,7 +135,7 @@ impl Repair {
                             items,
                         },
                     ) if done > 0 => {
-                        let refused = self.pull(env, replica, session, partition, items, now);
+                        let refused = self.pull(here, session, partition, items);
                         let is_missing = self.is_missing(partition);
                         let mut fetching = session.fetching.iter_mut();
                         if let Some(one) = fetching.find(|one| one.span == span) {
@@ -148,7 +146,7 @@ impl Repair {
                             one.gave_up |= is_missing && items.iter().count() < done as usize;
                             one.hashes.drain(..one.hashes.len().min(done as usize));
                         }
-                        self.fetch_more(env, replica, session, span, now);
+                        self.fetch_more(here, session, span);
                     }
                     _ => {
                         session.failed = true;
@@ -160,12 +158,12 @@ impl Repair {
             // A session sends nothing else.
             _ => {}
         }
-        self.go_on(env, replica, running, now);
+        self.go_on(here, running);
         if self.missing_count > 0 {
             // This answer may have unblocked sessions with other peers.
-            for index in 0..env.peers.links.len() {
+            for index in 0..here.env.peers.links.len() {
                 if let Some(other) = self.take_session(NodeIx(index as u16), Session::is_waiting) {
-                    self.go_on(env, replica, other, now);
+                    self.go_on(here, other);
                 }
             }
         }
@@ -173,18 +171,16 @@ impl Repair {
 
     fn compared(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         session: &mut Session,
         partition: PartitionId,
         verdict: Verdict,
-        now: UnixMs,
     ) {
         // Whoever copies or hands over a partition needs its floor and all its tombstones.
         let may_recheck = !self.is_missing(partition)
-            && !replica.retired().contains(partition)
+            && !here.replica.retired().contains(partition)
             && !planted(Mutation::ScanWithoutRecheck);
-        let is_rebalancing = self.missing_count > 0 || !replica.retired().is_empty();
+        let is_rebalancing = self.missing_count > 0 || !here.replica.retired().is_empty();
         let is_urgent = is_rebalancing
             || session.needs.is_hurried
             || session.needs.catches_up
@@ -192,7 +188,7 @@ impl Repair {
         match verdict {
             Verdict::Same { holding } if may_recheck || !session.rechecks.have_begun() => {
                 let same = Outcome::same(holding, Version::ZERO);
-                self.span_done(env, replica, session, partition.into(), same, now);
+                self.span_done(here, session, partition.into(), same);
             }
             Verdict::Differs if may_recheck && session.rechecks.add(partition, is_urgent) => {}
             Verdict::Differs | Verdict::Same { .. } => {
@@ -205,46 +201,34 @@ impl Repair {
 
     fn span_compared(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         session: &mut Session,
         span: Span,
         answer: &Answer<'_>,
-        now: UnixMs,
     ) {
         match *answer {
-            Answer::Same { holding, floor } => self.span_done(
-                env,
-                replica,
-                session,
-                span,
-                Outcome::same(holding, floor),
-                now,
-            ),
+            Answer::Same { holding, floor } => {
+                self.span_done(here, session, span, Outcome::same(holding, floor))
+            }
             Answer::Differs { holding: false, .. } | Answer::Large { holding: false, .. }
                 if span.is_whole()
-                    && self.leaves_copying_to(replica, session, span.partition()) =>
+                    && self.leaves_copying_to(here.replica, session, span.partition()) =>
             {
                 session.skipped = true;
             }
-            Answer::Large { floor, .. } => Self::halve(env, replica, session, span, floor),
-            Answer::Differs { floor, .. } if is_large(env, span) => {
-                Self::halve(env, replica, session, span, floor)
+            Answer::Large { floor, .. } => {
+                Self::halve(here.env, here.replica, session, span, floor)
+            }
+            Answer::Differs { floor, .. } if is_large(here.env, span) => {
+                Self::halve(here.env, here.replica, session, span, floor)
             }
             Answer::Differs {
                 holding,
                 floor,
                 leaves,
-            } => match leaves.differing(&self.leaf_digests(env, span, now)) {
-                0 => self.span_done(
-                    env,
-                    replica,
-                    session,
-                    span,
-                    Outcome::same(holding, floor),
-                    now,
-                ),
-                leaves => self.queue_exchange(env, session, span, floor, leaves),
+            } => match leaves.differing(&self.leaf_digests(here.env, span, here.now)) {
+                0 => self.span_done(here, session, span, Outcome::same(holding, floor)),
+                leaves => self.queue_exchange(here.env, session, span, floor, leaves),
             },
             _ => session.failed = true,
         }
@@ -272,16 +256,14 @@ impl Repair {
     /// Records that a span is done. After the last of its partition, adopts the peer's floor.
     fn span_done(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         session: &mut Session,
         span: Span,
         outcome: Outcome,
-        now: UnixMs,
     ) {
         let partition = span.partition();
         let is_missing = self.is_missing(partition);
-        let last_write = replica.retired().last_write(partition);
+        let last_write = here.replica.retired().last_write(partition);
         let sweeps = &mut session.sweeps;
         let Some((outcome, is_final)) = sweeps.finish(span, outcome, is_missing, last_write) else {
             return;
@@ -295,18 +277,18 @@ impl Repair {
             floor: outcome.floor,
             ..PeerFloor::default()
         };
-        adopt_floor(env, replica, partition.into(), &peer, now);
+        adopt_floor(here, partition.into(), &peer);
         if !is_final {
             let steps = &mut session.steps;
             return steps.push_front(Step::Compare(partition.into()));
         }
         self.copied(partition, session.node);
         if !outcome.wants {
-            replica
+            here.replica
                 .retired_mut()
                 .in_step(partition, session.node, outcome.holding);
         }
-        self.in_step(env, replica, partition, session, outcome.holding);
+        self.in_step(here.env, here.replica, partition, session, outcome.holding);
     }
 
     /// Queues the exchange of the `leaves` that differ. `floor` is the peer's.
@@ -337,12 +319,10 @@ impl Repair {
     /// Stores the peer's newer items, and queues the keys to offer and to fetch.
     fn exchanged(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         session: &mut Session,
         op: &ExchangeOp<'_>,
         answer: &Answer<'_>,
-        now: UnixMs,
     ) {
         let (span, partition) = (op.span, op.span.partition());
         let Answer::Exchanged {
@@ -359,17 +339,17 @@ impl Repair {
             return;
         };
         if planted(Mutation::AdoptBeforeFetch) {
-            env.local.raise_floor(partition, floor);
+            here.env.local.raise_floor(partition, floor);
         }
         let is_whole = op.leaves == u64::MAX;
-        let gave_up = !is_whole && self.needs_whole(env, span, floor);
-        let refused = self.pull(env, replica, session, partition, items, now);
-        let here = |hashes: Hashes<'_>| -> VecDeque<KeyHash> {
+        let gave_up = !is_whole && self.needs_whole(here.env, span, floor);
+        let refused = self.pull(here, session, partition, items);
+        let within = |hashes: Hashes<'_>| -> VecDeque<KeyHash> {
             let hashes = hashes.iter();
             hashes.filter(|&hash| span.contains(hash)).collect()
         };
         let wants = wanted.iter().next().is_some();
-        let is_retired = replica.retired().contains(partition);
+        let is_retired = here.replica.retired().contains(partition);
         // The other leaves are known to be equal only under the floor that came with their digests.
         let compared = session
             .floors
@@ -384,7 +364,7 @@ impl Repair {
             Version::ZERO => Vec::new(),
             _ => undenied(op.entries, denied, left, items),
         };
-        session.wanted.extend(here(wanted));
+        session.wanted.extend(within(wanted));
         session.fetching.push(Fetching {
             span,
             // A partition that retires during the fetch may take writes until then.
@@ -392,25 +372,18 @@ impl Repair {
             holding,
             refused,
             gave_up,
-            hashes: here(left),
+            hashes: within(left),
             floor: PeerFloor {
                 floor,
                 leaves: op.leaves,
                 undenied,
             },
         });
-        self.fetch_more(env, replica, session, span, now);
+        self.fetch_more(here, session, span);
     }
 
     /// Queues the next fetch for a span, or finishes its exchange.
-    fn fetch_more(
-        &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
-        session: &mut Session,
-        span: Span,
-        now: UnixMs,
-    ) {
+    fn fetch_more(&mut self, here: &mut Here<'_>, session: &mut Session, span: Span) {
         let mut fetching = session.fetching.iter();
         let Some(at) = fetching.position(|one| one.span == span) else {
             return;
@@ -423,9 +396,9 @@ impl Repair {
             self.copied(span.partition(), session.node);
         }
         // Finding what the peer denies takes a scan, for which the span may have grown too large.
-        let is_too_large = done.floor.floor > Version::ZERO && is_large(env, span);
+        let is_too_large = done.floor.floor > Version::ZERO && is_large(here.env, span);
         if !done.refused && !is_too_large {
-            adopt_floor(env, replica, span, &done.floor, now);
+            adopt_floor(here, span, &done.floor);
         }
         if !done.refused && (done.gave_up || is_too_large) {
             let steps = &mut session.steps;
@@ -437,18 +410,16 @@ impl Repair {
             wants: done.wants,
             refused: done.refused,
         };
-        self.span_done(env, replica, session, span, outcome, now);
+        self.span_done(here, session, span, outcome);
     }
 
     /// Stores the peer's newer items. Returns whether any was refused.
     fn pull(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         session: &mut Session,
         partition: PartitionId,
         items: Items<'_>,
-        now: UnixMs,
     ) -> bool {
         let (mut pulled, mut refused) = (0, false);
         for write in items.iter() {
@@ -456,13 +427,17 @@ impl Repair {
             if hash.partition() != partition {
                 continue;
             }
-            match self.take_offered(env, replica, hash, &write, now) {
+            match self.take_offered(here, hash, &write) {
                 Answer::Stored { .. } => pulled += 1,
                 // The key is in dispute, which a quorum decides.
                 Answer::Refused(Refusal::Busy) => {}
                 // A busy rope is often a patch ahead. That must not hold back the horizon for good.
                 Answer::Refused(Refusal::Pulling) => {
-                    let own = env.local.resident(hash, write.key).map(|item| item.version);
+                    let own = here
+                        .env
+                        .local
+                        .resident(hash, write.key)
+                        .map(|item| item.version);
                     let is_recent = own > session.pending_horizon;
                     refused |= (self.is_missing(partition) || !is_recent)
                         && !planted(Mutation::HoldBeforePull);
@@ -472,8 +447,8 @@ impl Repair {
             }
         }
         let bytes = items.0.len();
-        self.charge(env, bytes);
-        let is_primary = env.view.owners(partition).first() == Some(&env.view.me());
+        self.charge(here.env, bytes);
+        let is_primary = here.env.view.owners(partition).first() == Some(&here.env.view.me());
         let counters = &mut self.counters;
         counters.keys_pulled += pulled;
         if self.missing[partition.index()].is_some() && bytes > 0 {
@@ -482,7 +457,7 @@ impl Repair {
             counters.copies += 1;
             counters.bytes_copied += bytes as u64;
             if !refused {
-                self.note_progress(env, partition, session.node);
+                self.note_progress(here.env, partition, session.node);
             }
             let told = &mut session.told;
             told.copied += pulled;
@@ -493,36 +468,24 @@ impl Repair {
     }
 
     /// Sends as many requests as allowed, and ends the session when no work is left.
-    pub(super) fn go_on(
-        &mut self,
-        env: &mut Env,
-        replica: &Replica,
-        mut session: Box<Session>,
-        now: UnixMs,
-    ) {
-        while let Some(is_sent) = self.next_request(env, replica, &mut session, now) {
+    pub(super) fn go_on(&mut self, here: &mut Here<'_>, mut session: Box<Session>) {
+        while let Some(is_sent) = self.next_request(here, &mut session) {
             if !is_sent {
                 session.failed = true;
-                return self.end_session(env, replica, &session);
+                return self.end_session(here.env, here.replica, &session);
             }
         }
         if self.is_throttled() || !session.is_idle() || session.is_waiting() {
             let peer = self.peer(session.node);
             peer.running = Some(session);
         } else {
-            self.end_session(env, replica, &session);
+            self.end_session(here.env, here.replica, &session);
         }
     }
 
     /// Sends the next request. Returns `None` if none can be sent now, and `Some(false)` if the
     /// peer is unreachable.
-    fn next_request(
-        &mut self,
-        env: &mut Env,
-        replica: &Replica,
-        session: &mut Session,
-        now: UnixMs,
-    ) -> Option<bool> {
+    fn next_request(&mut self, here: &mut Here<'_>, session: &mut Session) -> Option<bool> {
         if self.is_throttled() {
             return None;
         }
@@ -530,20 +493,20 @@ impl Repair {
             session: session.number,
         };
         if session.offers_open == 0 && !session.wanted.is_empty() {
-            return Some(self.offer_wanted(env, replica, session, call, now));
+            return Some(self.offer_wanted(here, session, call));
         }
         let open = session.exchanges_open;
         if let Some((at, step)) = self.next_step(session) {
-            let keys = scan_cost(env, step.span());
+            let keys = scan_cost(here.env, step.span());
             if open == 0 || open < EXCHANGES_MAX && (open + 1) * keys <= OPEN_KEYS_MAX {
                 session.steps.remove(at);
                 session.exchanges_open += 1;
-                return Some(self.take_step(env, replica, session, call, step, now));
+                return Some(self.take_step(here, session, call, step));
             }
             return None;
         }
         if !session.comparing && session.to_compare.is_empty() {
-            let (steady, interval_ms) = (env.steady.now(), env.config.sync_interval_ms);
+            let (steady, interval_ms) = (here.env.steady.now(), here.env.config.sync_interval_ms);
             let due = session
                 .rechecks
                 .take_due(session.compared, steady, interval_ms);
@@ -551,7 +514,7 @@ impl Repair {
         }
         if !session.comparing && !session.to_compare.is_empty() {
             session.comparing = true;
-            return Some(Self::compare_next(env, session, call));
+            return Some(Self::compare_next(here.env, session, call));
         }
         None
     }
@@ -605,16 +568,14 @@ impl Repair {
 
     fn take_step(
         &mut self,
-        env: &mut Env,
-        replica: &Replica,
+        here: &mut Here<'_>,
         session: &mut Session,
         call: Call,
         step: Step,
-        now: UnixMs,
     ) -> bool {
-        let few_keys = |span| env.local.shard().stored_len(span) <= WHOLE_KEYS_MAX;
+        let few_keys = |span| here.env.local.shard().stored_len(span) <= WHOLE_KEYS_MAX;
         let step = match step {
-            Step::Compare(span) | Step::Exchange(span, _) if is_large(env, span) => {
+            Step::Compare(span) | Step::Exchange(span, _) if is_large(here.env, span) => {
                 Step::Compare(span)
             }
             Step::Compare(span) if few_keys(span) => Step::Exchange(span, u64::MAX),
@@ -622,29 +583,29 @@ impl Repair {
         };
         match step {
             Step::Compare(span) => {
-                let digest = compared_digest(env, span);
+                let digest = compared_digest(here.env, span);
                 let op = PeerOp::Compare { span, digest };
-                env.push(session.node, Lane::Bulk, call, &op)
+                here.env.push(session.node, Lane::Bulk, call, &op)
             }
             Step::Exchange(span, leaves) => {
                 let partition = span.partition();
                 self.copy_from(partition, session.node);
                 let mut bytes = Vec::new();
-                self.for_each_entry(env, span, leaves, now, |entry, _| {
+                self.for_each_entry(here.env, span, leaves, here.now, |entry, _| {
                     put_entry(&mut bytes, entry);
                 });
                 let op = PeerOp::Exchange(ExchangeOp {
                     span,
                     leaves,
-                    takes: match replica.retired().contains(partition) {
+                    takes: match here.replica.retired().contains(partition) {
                         true => Takes::Nothing,
-                        false => Takes::Above(env.local.shard().floor(partition)),
+                        false => Takes::Above(here.env.local.shard().floor(partition)),
                     },
                     entries: Entries(&bytes),
                 });
-                env.push(session.node, Lane::Bulk, call, &op)
+                here.env.push(session.node, Lane::Bulk, call, &op)
             }
-            Step::Fetch(span) => Self::fetch_next(env, session, call, span),
+            Step::Fetch(span) => Self::fetch_next(here.env, session, call, span),
         }
     }
 
@@ -662,14 +623,7 @@ impl Repair {
     }
 
     /// Offers the peer some of the items it wants. Returns false if it is unreachable.
-    fn offer_wanted(
-        &mut self,
-        env: &mut Env,
-        replica: &Replica,
-        session: &mut Session,
-        call: Call,
-        now: UnixMs,
-    ) -> bool {
+    fn offer_wanted(&mut self, here: &mut Here<'_>, session: &mut Session, call: Call) -> bool {
         let mut bytes = Vec::new();
         for _ in 0..OFFERS_MAX {
             if bytes.len() >= OFFERED_BYTES_MAX {
@@ -678,16 +632,19 @@ impl Repair {
             let Some(hash) = session.wanted.pop_front() else {
                 break;
             };
-            for item in with_hash(env, hash, now) {
-                encode_stored(item, env.config.piece_bytes, &mut bytes);
+            for item in with_hash(here.env, hash, here.now) {
+                encode_stored(item, here.env.config.piece_bytes, &mut bytes);
             }
         }
-        self.charge(env, bytes.len());
+        self.charge(here.env, bytes.len());
         for write in Items(&bytes).iter() {
             let partition = KeyHash::of(write.key).partition();
-            let is_retired = replica.retired().contains(partition);
+            let is_retired = here.replica.retired().contains(partition);
             self.counters.keys_handed_over += u64::from(is_retired);
-            if !env.push(session.node, Lane::Bulk, call, &PeerOp::Offer(write)) {
+            if !here
+                .env
+                .push(session.node, Lane::Bulk, call, &PeerOp::Offer(write))
+            {
                 return false;
             }
             self.counters.keys_pushed += 1;

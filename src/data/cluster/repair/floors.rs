@@ -14,8 +14,8 @@ use super::Repair;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::env::Env;
 use crate::cluster::message::{WriteOp, leaf_of};
-use crate::cluster::replica::Replica;
 use crate::cluster::replica::disputes::is_claim;
+use crate::cluster::replica::{Here, Replica};
 use crate::cluster::view::{NodeIx, View};
 use crate::hash::{KeyHash, PartitionId, splitmix64};
 use crate::mutation::{Mutation, planted};
@@ -132,18 +132,12 @@ pub(super) fn horizon_of_session(env: &Env, now: UnixMs) -> Version {
 
 /// Drops what a peer denies in a span. If that is a whole partition, raises the floor to the
 /// peer's.
-pub(super) fn adopt_floor(
-    env: &mut Env,
-    replica: &mut Replica,
-    span: Span,
-    peer: &PeerFloor,
-    now: UnixMs,
-) {
+pub(super) fn adopt_floor(here: &mut Here<'_>, span: Span, peer: &PeerFloor) {
     let partition = span.partition();
-    let is_ignored = planted(Mutation::FloorNotInherited) && !replica.holds(partition);
+    let is_ignored = planted(Mutation::FloorNotInherited) && !here.replica.holds(partition);
     if peer.floor == Version::ZERO
-        || !peer.floor.is_credible(now)
-        || replica.retired().contains(partition)
+        || !peer.floor.is_credible(here.now)
+        || here.replica.retired().contains(partition)
         || is_ignored
     {
         return;
@@ -151,37 +145,32 @@ pub(super) fn adopt_floor(
     // The other spans may have items to fetch. Above this floor, tombstones stand in for it.
     let floor = match span.is_whole() {
         true => peer.floor,
-        false => env.local.shard().floor(partition),
+        false => here.env.local.shard().floor(partition),
     };
     let mut to_deny = Vec::new();
     if peer.leaves != 0 && !planted(Mutation::SyncIgnoresFloor) {
-        let shard = env.local.shard_mut();
+        let shard = here.env.local.shard_mut();
         shard.drop_denied(span, peer.floor, |item| {
             let hash = KeyHash::of(item.key());
             let is_denied = peer.leaves & 1 << leaf_of(span, hash) != 0
                 && peer.undenied.binary_search(&hash).is_err();
             let is_above = item.resident().version > floor && !planted(Mutation::DropAboveFloor);
-            if is_denied && (is_above || is_claim(item, now)) {
+            if is_denied && (is_above || is_claim(item, here.now)) {
                 to_deny.push(item.key().to_vec());
                 return false;
             }
             is_denied
         });
     }
-    env.local.raise_floor(partition, floor);
-    deny(env, replica, &to_deny, peer.floor, now);
+    here.env.local.raise_floor(partition, floor);
+    deny(here, &to_deny, peer.floor);
 }
 
 /// Applies a peer's denial to each of these keys.
-pub(super) fn deny(
-    env: &mut Env,
-    replica: &mut Replica,
-    keys: &[Vec<u8>],
-    floor: Version,
-    now: UnixMs,
-) {
+pub(super) fn deny(here: &mut Here<'_>, keys: &[Vec<u8>], floor: Version) {
     for key in keys.iter().filter(|_| !planted(Mutation::SyncIgnoresFloor)) {
         let denial = WriteOp::tombstone(key, Resident::denial(floor));
-        replica.take_in(env, KeyHash::of(key), &denial, now);
+        here.replica
+            .take_in(here.env, KeyHash::of(key), &denial, here.now);
     }
 }

@@ -15,7 +15,7 @@ use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::cluster::env::{Call, Env, Lane, PeerAnswer, Stamp};
 use crate::cluster::message::{Answer, Items, PeerOp, PullOp, Refusal, WriteOp};
 use crate::cluster::replica::outdated::Lack;
-use crate::cluster::replica::{Replica, encode_stored};
+use crate::cluster::replica::{Here, Replica, encode_stored};
 use crate::cluster::view::NodeIx;
 use crate::collections::Kind;
 use crate::hash::KeyHash;
@@ -109,39 +109,37 @@ impl Repair {
 
     pub(in crate::cluster) fn pull_answered(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         op: &PullOp<'_>,
         peer: &PeerAnswer<'_>,
-        now: UnixMs,
     ) {
         let hash = KeyHash::of(op.key);
         let (items, left) = match *peer.answer {
             Answer::Fetched { items, done, .. } => (items, done),
             Answer::Refused(Refusal::Busy | Refusal::Later) => {
-                return self.pull_failed(env, replica);
+                return self.pull_failed(here.env, here.replica);
             }
             _ => (Items(&[]), 0),
         };
         self.pull.is_in_flight = false;
-        self.charge(env, items.0.len());
+        self.charge(here.env, items.0.len());
         let mut has_progressed = false;
         for write in items.iter().filter(|write| write.key == op.key) {
             has_progressed |= match op.received > 0 || left > 0 {
-                true => self.take_piece(env, replica, op, (peer.node, &write), left, now),
-                false => is_stored(self.take_offered(env, replica, hash, &write, now)),
+                true => self.take_piece(here, op, (peer.node, &write), left),
+                false => is_stored(self.take_offered(here, hash, &write)),
             };
         }
         if has_progressed && self.is_missing(hash.partition()) {
-            self.note_progress(env, hash.partition(), peer.node);
+            self.note_progress(here.env, hash.partition(), peer.node);
             self.counters.bytes_copied += items.0.len() as u64;
         }
-        if !has_progressed && let Some(lack) = replica.outdated_mut().get_mut(hash) {
+        if !has_progressed && let Some(lack) = here.replica.outdated_mut().get_mut(hash) {
             lack.asked.push(peer.node);
         }
         if !has_progressed || left == 0 {
-            self.stop_receiving(env);
-            replica.outdated_mut().rotate();
+            self.stop_receiving(here.env);
+            here.replica.outdated_mut().rotate();
         }
     }
 
@@ -149,15 +147,13 @@ impl Repair {
     /// that was of any use.
     fn take_piece(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         op: &PullOp<'_>,
         (source, piece): (NodeIx, &WriteOp<'_>),
         left: u32,
-        now: UnixMs,
     ) -> bool {
         let (hash, stamp) = (KeyHash::of(op.key), (piece.version, piece.origin));
-        let shard = env.local.shard_mut();
+        let shard = here.env.local.shard_mut();
         let kind = piece.attributes.collection().and_then(Kind::of_number);
         let Some((kind, value)) = kind.zip(piece.value) else {
             return false;
@@ -180,7 +176,7 @@ impl Repair {
                 }
             }
         };
-        is_stored(self.take_offered(env, replica, hash, &write, now))
+        is_stored(self.take_offered(here, hash, &write))
     }
 }
 
@@ -190,22 +186,22 @@ fn is_stored(answer: Answer<'_>) -> bool {
 
 /// Serves a [`PeerOp::Pull`].
 pub(in crate::cluster) fn handle_pull(
-    env: &mut Env,
-    replica: &Replica,
+    here: &mut Here<'_>,
     hash: KeyHash,
     op: &PullOp<'_>,
-    now: UnixMs,
     reply: &mut Vec<u8>,
 ) {
-    let (holding, mut items) = (replica.holds(hash.partition()), Vec::new());
-    let done = match op.received == 0 && put_following(env, hash, op, holding, now, &mut items) {
+    let (holding, mut items) = (here.replica.holds(hash.partition()), Vec::new());
+    let done = match op.received == 0
+        && put_following(here.env, hash, op, holding, here.now, &mut items)
+    {
         true => {
-            if items.len() < env.config.piece_bytes {
-                env.local.shard_mut().release_pins(hash);
+            if items.len() < here.env.config.piece_bytes {
+                here.env.local.shard_mut().release_pins(hash);
             }
             Some(0)
         }
-        false => put_piece(env, hash, op, now, &mut items),
+        false => put_piece(here.env, hash, op, here.now, &mut items),
     };
     let items = Items(&items);
     let answer = done.map(|done| Answer::Fetched {

@@ -11,7 +11,7 @@ use crate::cluster::message::{
     WriteOp, pack_verdicts, put_differs, put_hash,
 };
 use crate::cluster::replica::disputes::is_claim;
-use crate::cluster::replica::{Replica, encode_stored};
+use crate::cluster::replica::{Here, Replica, encode_stored};
 use crate::hash::{KeyHash, PartitionId};
 use crate::store::{Digest, Span, StoredItem};
 
@@ -113,17 +113,18 @@ impl Repair {
 
     pub(in crate::cluster) fn handle_exchange(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         op: &ExchangeOp<'_>,
         budget: &mut Budget,
-        now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
         let partition = op.span.partition();
-        budget.charge_keys(scan_cost(env, op.span));
-        let (floor, holding) = (env.local.shard().floor(partition), replica.holds(partition));
-        if is_large(env, op.span) {
+        budget.charge_keys(scan_cost(here.env, op.span));
+        let (floor, holding) = (
+            here.env.local.shard().floor(partition),
+            here.replica.holds(partition),
+        );
+        if is_large(here.env, op.span) {
             return Answer::Large { holding, floor }.encode(reply);
         }
         let their_floor = match op.takes {
@@ -135,7 +136,7 @@ impl Repair {
         let mut denied_keys = Vec::new();
         // A holder takes no doubts, so asking for them would never end.
         let wants = |origin: Origin| origin != Origin::DOUBT || !holding;
-        self.for_each_entry(env, op.span, op.leaves, now, |entry, item| {
+        self.for_each_entry(here.env, op.span, op.leaves, here.now, |entry, item| {
             let own = (entry.version, entry.origin);
             // A sender that denies a claim must hear of it all the same, to record its doubt.
             let hands_over = match theirs.take(entry.hash) {
@@ -143,14 +144,14 @@ impl Repair {
                     if wants(known.1) {
                         put_hash(&mut wanted, entry.hash);
                     }
-                    known.1 == Origin::DENIAL && is_claim(item, now)
+                    known.1 == Origin::DENIAL && is_claim(item, here.now)
                 }
                 Some(known) => known < own,
                 None if their_floor > Version::ZERO && entry.version <= their_floor => {
-                    if item.value().is_some() || is_claim(item, now) {
+                    if item.value().is_some() || is_claim(item, here.now) {
                         denied_keys.push(item.key().to_vec());
                     }
-                    is_claim(item, now)
+                    is_claim(item, here.now)
                 }
                 None => true,
             };
@@ -160,7 +161,7 @@ impl Repair {
                 false => {}
             }
         });
-        deny(env, replica, &denied_keys, their_floor, now);
+        deny(here, &denied_keys, their_floor);
         let mut denied = Vec::new();
         for entry in theirs.untaken() {
             if floor > Version::ZERO && entry.version <= floor {
@@ -183,19 +184,23 @@ impl Repair {
     /// Applies a write from anti-entropy.
     pub(in crate::cluster) fn take_offered(
         &mut self,
-        env: &mut Env,
-        replica: &mut Replica,
+        here: &mut Here<'_>,
         hash: KeyHash,
         write: &WriteOp<'_>,
-        now: UnixMs,
     ) -> Answer<'static> {
-        replica.doubt_if_denied(env, hash, write, now);
-        let evicted = env.local.shard().stats().evicted_items;
-        let answer = replica.take_in_with(env, LocalStore::apply_copied, hash, write, now);
-        self.counters.keys_evicted += env.local.shard().stats().evicted_items - evicted;
+        here.replica
+            .doubt_if_denied(here.env, hash, write, here.now);
+        let evicted = here.env.local.shard().stats().evicted_items;
+        let answer =
+            here.replica
+                .take_in_with(here.env, LocalStore::apply_copied, hash, write, here.now);
+        self.counters.keys_evicted += here.env.local.shard().stats().evicted_items - evicted;
         if matches!(answer, Answer::Stored { .. }) {
-            env.local.shard_mut().set_heat(hash, write.key, write.heat);
-        } else if let Some(lack) = replica.outdated_mut().get_mut(hash) {
+            here.env
+                .local
+                .shard_mut()
+                .set_heat(hash, write.key, write.heat);
+        } else if let Some(lack) = here.replica.outdated_mut().get_mut(hash) {
             lack.is_offered = true;
         }
         answer
@@ -203,21 +208,19 @@ impl Repair {
 }
 
 pub(in crate::cluster) fn handle_compare_many(
-    env: &mut Env,
-    replica: &mut Replica,
+    here: &mut Here<'_>,
     digests: PartitionDigests<'_>,
-    now: UnixMs,
     reply: &mut Vec<u8>,
 ) {
     let compared = digests.iter().zip(digests.floors());
     let packed = pack_verdicts(compared.map(|((partition, digest), floor)| {
-        if replica.refusal(env, partition).is_some() {
+        if here.replica.refusal(here.env, partition).is_some() {
             return Verdict::Refused;
         }
-        let holding = replica.holds(partition);
-        let shard = env.local.shard();
+        let holding = here.replica.holds(partition);
+        let shard = here.env.local.shard();
         let is_same = match floor {
-            None => compared_digest(env, partition.into()) == digest,
+            None => compared_digest(here.env, partition.into()) == digest,
             Some(_) => {
                 holding && [shard.live_digest(partition), shard.digest(partition)].contains(&digest)
             }
@@ -228,7 +231,7 @@ pub(in crate::cluster) fn handle_compare_many(
                 floor,
                 ..PeerFloor::default()
             };
-            adopt_floor(env, replica, partition.into(), &peer, now);
+            adopt_floor(here, partition.into(), &peer);
         }
         match is_same {
             true => Verdict::Same { holding },
