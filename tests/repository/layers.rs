@@ -29,7 +29,7 @@ const MEMBERSHIP: &str = "tenure waits room abstention founding member_list zone
 
 /// The files of `src/data/cluster/paxos`, from the top to the bottom.
 const PAXOS: &str = "failed_reads rounds transaction_reads propose decision transaction unconfirmed delegation accept prepare withdrawal group denials
-    deltas alone transaction_keys work state making protection queues";
+    deltas alone transaction_keys work state making protection queues contention";
 
 /// The parts of `src/hypercache/node/core`, from the top to the bottom.
 const CORE: &str =

@@ -36,6 +36,7 @@
 
 mod accept;
 pub mod alone;
+mod contention;
 mod decision;
 mod delegation;
 pub mod deltas;
@@ -73,6 +74,7 @@ use crate::hash::KeyHash;
 use crate::namespace::is_record;
 use crate::store::ValueView;
 use alone::change_alone;
+use contention::Setback;
 use queues::Queues;
 use state::{ChangeWork, Phase, Request, Step};
 use work::first_owner;
@@ -334,7 +336,7 @@ impl Paxos {
             && let Some(deferred) = &mut self.changes[slot as usize]
         {
             // It asks before the next transaction does.
-            deferred.op.has_turn = true;
+            deferred.op.contention.note(Setback::Interrupted);
             self.resumed.push(slot as usize);
         }
         if self.spare.len() < SPARE_MAX {

@@ -1,5 +1,6 @@
 //! The rounds in which owners store an item: Accept and Confirm.
 
+use super::contention::Setback;
 use super::deltas::push_change;
 use super::making::{content, renewed};
 use super::state::{ChangeWork, Phase, Request, Step};
@@ -179,7 +180,7 @@ impl ChangeWork {
                 self.round.votes.is_outrun |=
                     is_plain((version, origin)) || is_plain((write.version, write.origin));
                 match self.is_accepting() && self.transaction.is_none() && !self.op.in_transaction {
-                    true => self.op.outbid_by = version.max(self.op.outbid_by),
+                    true => self.op.contention.note(Setback::Outbid(version)),
                     false => env.local.observe(version),
                 }
             }

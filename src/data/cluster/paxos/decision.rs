@@ -1,5 +1,6 @@
 //! What a change does with the newest item that the owners have reported.
 
+use super::contention::Setback;
 use super::group::Outcomes;
 use super::making::{make, renewed};
 use super::protection::{NoRoom, protect};
@@ -116,7 +117,9 @@ impl ChangeWork {
                 true => Step::Wait,
                 false => {
                     // The withdrawal and the next ballot travel together, so the key stays reserved.
-                    self.op.has_turn |= self.round.votes.is_outrun && self.round.votes.done.any();
+                    if self.round.votes.is_outrun && self.round.votes.done.any() {
+                        self.op.contention.note(Setback::Interrupted);
+                    }
                     self.again()
                 }
             };
@@ -179,7 +182,7 @@ impl ChangeWork {
             }
             _ if self.op.renews => renewed(here.env, command, newest, here.now),
             // Plain writes would outrun a write-back too.
-            _ if self.op.reserves && (decided.is_some() || command.action.reads()) => {
+            _ if self.op.contention.reserves() && (decided.is_some() || command.action.reads()) => {
                 self.op.renews = true;
                 renewed(here.env, command, newest, here.now)
             }

@@ -73,7 +73,7 @@ impl ChangeWork {
 
     /// Stamps the ballot, and leaves versions below it for the group's changes.
     pub(super) fn stamp_ballot(&mut self, env: &mut Env, has_rivals: bool, now: UnixMs) {
-        env.local.observe(self.op.outbid_by);
+        env.local.observe(self.op.contention.begin_ballot());
         debug_assert!(
             self.ballot.promised.is_empty(),
             "the last ballot is used or withdrawn"

@@ -2,7 +2,6 @@
 
 use super::deltas::DELTA_BYTES_MIN;
 use super::state::{ChangeWork, Denial, Phase, Request, Survey};
-use crate::clock::Version;
 use crate::cluster::env::{
     Best, BestBody, COLLECTED_BYTES_MAX, Env, Lane, OwnerSet, Targets, is_plain,
 };
@@ -18,8 +17,7 @@ impl ChangeWork {
     pub(super) fn spare_owner(&self, env: &Env, command: &Command<'_>) -> OwnerSet {
         let targets = &self.survey.targets;
         let peers = targets.all() & !targets.bit(env.view.me());
-        let is_first =
-            self.ballot.version == Version::ZERO && !self.op.is_contended && !self.op.values;
+        let is_first = self.op.contention.expects_agreement() && !self.op.values;
         if !is_first || command.action.reads() || targets.len != 3 || peers.len() != 2 {
             return OwnerSet::NONE;
         }
@@ -129,6 +127,7 @@ impl ChangeWork {
                 Action::Change(_, change) if !self.op.in_transaction => change.is_retry(),
                 _ => self.op.is_retry,
             };
+        let reserves = self.op.is_reserved || self.op.contention.reserves();
         let mut op = PrepareOp {
             configuration: self.survey.configuration,
             key,
@@ -139,8 +138,8 @@ impl ChangeWork {
             queues: false,
             in_transaction: self.op.in_transaction,
             // If a brief turn ended before the commit, no owner could tell which write the transaction has used.
-            is_behind: here.replica.is_behind() && !(self.op.in_transaction && self.op.reserves),
-            reserves: self.op.reserves && ballot.is_some(),
+            is_behind: here.replica.is_behind() && !(self.op.in_transaction && reserves),
+            reserves: reserves && ballot.is_some(),
         };
         let line = self
             .op

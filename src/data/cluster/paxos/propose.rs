@@ -17,25 +17,22 @@
 use super::deltas::{Delta, push_change};
 use super::making::content;
 use super::state::{ChangeWork, Phase, Request, Step, Withheld};
-use crate::clock::{Origin, Version};
+use crate::clock::Origin;
 use crate::cluster::env::{Env, Lane, OwnerSet};
 use crate::cluster::message::{PeerOp, ProposeOp, WriteOp};
-use crate::cluster::replica::{Here, Replica};
+use crate::cluster::replica::Here;
 use crate::commands::change::Made;
 use crate::commands::{Condition, Outcome};
 use crate::mutation::{Mutation, planted};
 
 impl ChangeWork {
     /// Whether a change that this node could make alone may try a single round trip.
-    pub(super) fn may_propose(&self, env: &Env, replica: &Replica, condition: Condition) -> bool {
+    pub(super) fn may_propose(&self, env: &Env, condition: Condition) -> bool {
         let partition = self.hash.partition();
-        self.ballot.version == Version::ZERO
-            && matches!(env.view.owners(partition).len(), 2 | 3)
+        matches!(env.view.owners(partition).len(), 2 | 3)
             && env.view.owners_also(partition).is_none()
             // A lease also depends on the floors of the other owners.
             && !matches!(condition, Condition::Lease(_))
-            // A proposal would overtake the nodes in the first owner's line.
-            && !replica.lines().is_contended(self.hash)
     }
 
     /// Proposes `made`, which was computed from the local item.

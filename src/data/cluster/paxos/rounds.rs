@@ -1,5 +1,6 @@
 //! One change's way through its rounds. [`super`] has the diagram.
 
+use super::contention::{Start, Try};
 use super::making::make_here;
 use super::state::{ChangeWork, Phase, Request, Step};
 use super::work::{committed, first_owner};
@@ -13,9 +14,6 @@ use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
 use crate::store::ValueIn;
 
-/// A read reserves its key after plain writes have outrun it so often. It then waits like a change.
-const READ_OUTRUNS_MAX: u8 = 3;
-
 impl ChangeWork {
     /// Runs rounds until the change has to wait, pause or end. Never returns [`Step::Ask`].
     pub(super) fn run_rounds(&mut self, here: &mut Here<'_>, command: &Request<'_>) -> Step {
@@ -25,9 +23,7 @@ impl ChangeWork {
                 Step::Sent => continue,
                 step => step,
             };
-            self.op.is_contended |= self.round.votes.refused;
-            let is_outrun = std::mem::take(&mut self.round.votes.is_outrun);
-            self.op.outruns = self.op.outruns.saturating_add(u8::from(is_outrun));
+            self.round.votes.tell(&mut self.op.contention);
             // The round is over. An unused promise would make other nodes wait for its timeout.
             self.withdraw(here, command);
             // A change that will ask for a promise again keeps its place in the line.
@@ -193,9 +189,10 @@ impl ChangeWork {
     fn first_step(&mut self, here: &mut Here<'_>, command: &Request<'_>) -> Step {
         let hash = command.hash;
         let is_read = command.action.reads() && self.op.settles.is_none();
-        self.op.reserves = self.op.outruns > if is_read { READ_OUTRUNS_MAX } else { 0 };
+        let has_rivals = here.replica.lines().is_contended(hash);
+        let start = self.op.contention.start(is_read, has_rivals);
         let Action::Change(condition, change) = &command.action else {
-            return match self.op.reserves {
+            return match start == Start::Reserve {
                 false if is_read => Step::Ask(Phase::Look),
                 // Its ballot would outbid this node's changes.
                 true if is_read && !self.op.queued => Step::Queue,
@@ -210,14 +207,15 @@ impl ChangeWork {
             // Its fate must be known before anything else is written.
             return Step::Ask(Phase::Look);
         }
-        match (is_owner && !self.op.reserves)
+        match (is_owner && start != Start::Reserve)
             .then(|| make_here(here.env, command, *condition, change, here.now))
         {
             Some(Err(Outcome::PutOff)) => Step::Done(Outcome::PutOff),
             // It will most likely write nothing, and a promise would only hold up other nodes.
             Some(Err(_)) => Step::Ask(Phase::Look),
             Some(Ok(made))
-                if self.may_propose(here.env, here.replica, *condition)
+                if start == Start::Propose
+                    && self.may_propose(here.env, *condition)
                     && !may_outrank_invalidation(here.env, change, here.now) =>
             {
                 self.propose(here, command, made)
@@ -284,9 +282,11 @@ impl ChangeWork {
         if round == Phase::Prepare {
             let has_rivals = here.replica.lines().is_contended(self.hash);
             self.stamp_ballot(here.env, has_rivals, here.now);
-            // While nobody competes, the line would only cost a round trip.
-            let skips_line = self.transaction.is_none() && !self.op.is_contended && !has_rivals;
-            if !std::mem::take(&mut self.op.has_turn) && !skips_line {
+            let next = self
+                .op
+                .contention
+                .next_try(self.transaction.is_some(), has_rivals);
+            if next != Try::AskAll {
                 let owner = first_owner(here.env, here.replica, &self.survey.targets);
                 self.op.line = self
                     .survey
@@ -294,9 +294,7 @@ impl ChangeWork {
                     .among(owner)
                     .next()
                     .map(|(_, owner)| owner);
-                // Ask only the first owner for now: it admits competing nodes in order. A transaction takes
-                // its place in the line even while it asks all owners at once.
-                if self.transaction.is_none() || has_rivals {
+                if next == Try::Queue {
                     first = owner;
                 }
             }

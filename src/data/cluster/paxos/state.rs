@@ -4,6 +4,7 @@ use std::collections::{HashMap, VecDeque};
 use std::ops::Deref;
 use std::sync::Arc;
 
+use super::contention::{Contention, Setback};
 use super::queues::Queues;
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::env::{Best, Call, OwnerSet, Stamp, Targets, ViewNumber};
@@ -48,17 +49,9 @@ pub(super) struct Operation {
     pub(super) were_put_off: Vec<bool>,
     /// The first owner, if this node may be in its line.
     pub(super) line: Option<NodeIx>,
-    /// Whether the next Prepare goes to all owners at once, past the line: it is this operation's turn.
-    pub(super) has_turn: bool,
-    /// In how many rounds a plain write has replaced the item, or got ahead of the ballot.
-    pub(super) outruns: u8,
-    /// The newest version for which an owner has refused its write. Only a retry goes above it: it may
-    /// be that of an invalidation, which this node's writes must not outrank before it knows.
-    pub(super) outbid_by: Version,
-    /// Whether its Prepare reserves the key.
-    pub(super) reserves: bool,
-    /// Whether an owner has refused it for another write of the key.
-    pub(super) is_contended: bool,
+    pub(super) contention: Contention,
+    /// For a key of a transaction: whether its Prepare reserves it.
+    pub(super) is_reserved: bool,
     /// The backlog at which it may still send.
     pub(super) allowed: Backlog,
     /// Whether too few owners had the base of a patch.
@@ -184,6 +177,16 @@ pub(super) struct Votes {
 }
 
 impl Votes {
+    /// Reports the setbacks of a round that is over.
+    pub(super) fn tell(&mut self, contention: &mut Contention) {
+        if self.refused {
+            contention.note(Setback::Refused);
+        }
+        if std::mem::take(&mut self.is_outrun) {
+            contention.note(Setback::Outrun);
+        }
+    }
+
     /// Whether an owner has done what the round asks, or may have.
     pub(super) fn may_have_effect(&self) -> bool {
         (self.done | self.lost).any()

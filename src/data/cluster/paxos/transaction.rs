@@ -36,6 +36,7 @@
 
 use std::sync::Arc;
 
+use super::contention::Setback;
 use super::deltas::push_change;
 use super::group::follower;
 use super::state::{ChangeWork, Key, Phase, Request, Step, Transaction, TransactionKeys, Votes};
@@ -172,7 +173,8 @@ impl ChangeWork {
                 (self.slot, self.ballot.version, self.round.phase);
             work.op.values |= self.op.values && self.round.phase == Phase::Look && *needs_value;
             (work.survey.targets, work.survey.configuration) = (targets, self.survey.configuration);
-            (work.op.reserves, work.op.works_on_parts) = (self.op.outruns > 0, works_on_parts);
+            (work.op.is_reserved, work.op.works_on_parts) =
+                (self.op.contention.reserves_keys(), works_on_parts);
             work.op.is_retry = is_retry;
             // In the line of a busy key, it gets its turn among the changes of that key alone.
             (work.round.votes, work.op.line) = (Votes::default(), first.map(|(_, owner)| owner));
@@ -237,27 +239,32 @@ impl ChangeWork {
             if work.is_worth_waiting(env, work.round.votes.done) {
                 return Some(Step::Wait);
             }
+            work.round.votes.tell(&mut self.op.contention);
+            if !work.round.votes.heard {
+                return Some(Step::Pause);
+            }
             // The withdrawals and the next ballot travel together, so nobody gets in between.
-            self.op.has_turn = work.round.votes.heard;
-            self.round.votes.is_outrun |= work.round.votes.is_outrun;
-            self.op.is_contended |= work.round.votes.refused;
-            return Some(if self.op.has_turn {
-                Step::Ask(Phase::Prepare)
-            } else {
-                Step::Pause
-            });
+            self.op.contention.note(Setback::Interrupted);
+            return Some(Step::Ask(Phase::Prepare));
         }
         let is_in_progress = |key: &Key| {
             let newest = key.work.survey.newest.as_ref();
             newest.is_some_and(|it| !it.is_denial() && !env.is_late(it.version, now))
                 && !key.is_proven()
         };
-        if self.op.outruns == 0
-            && transaction.key_set.keys.iter().any(is_in_progress)
+        if transaction
+            .key_set
+            .keys
+            .iter()
+            .any(|key| !key.work.op.is_reserved && is_in_progress(key))
             && !planted(Mutation::AdoptUnreserved)
         {
-            self.round.votes.is_outrun = true;
-            self.op.has_turn = true;
+            self.op.contention.note(Setback::Outrun);
+            self.op.contention.note(Setback::Interrupted);
+            debug_assert!(
+                self.op.contention.reserves_keys(),
+                "rule 6 holds in the next round"
+            );
             return Some(Step::Ask(Phase::Prepare));
         }
         None
@@ -655,7 +662,7 @@ impl ChangeWork {
             return Step::Wait;
         }
         if self.op.renews {
-            self.op.has_turn = true;
+            self.op.contention.note(Setback::Interrupted);
             return self.await_base();
         }
         // Deliveries ignore promises, so they prove nothing to the next transaction.

@@ -14,6 +14,7 @@
 //! The members then run on those items. If one writes after all, the group starts over with a Prepare. A group that
 //! meets a promise first looks again: with promises of their own, readers would keep each other taking turns for ever.
 
+use super::contention::Setback;
 use super::state::{ChangeWork, Key, Phase, Request, Step, Transaction};
 use super::transaction::queued_transactions;
 use crate::branches::{Branch, reached};
@@ -104,7 +105,7 @@ impl ChangeWork {
             }
         }
         if keys.iter().any(|key| key.work.survey.has_doubt) {
-            self.op.is_contended = true;
+            self.op.contention.note(Setback::Refused);
             return Some(Step::Ask(Phase::Start));
         }
         let is_proven = |key: &mut Key| key.work.weigh_denials(env, now) && key.is_proven();

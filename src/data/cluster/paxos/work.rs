@@ -138,7 +138,9 @@ impl ChangeWork {
         let targets = &self.survey.targets;
         let abstainers = env.continuity.abstainers(self.survey.view, targets);
         now >= match self.op.unconfirmed {
-            _ if self.op.is_contended && env.in_reach(targets) | abstainers == targets.all() => {
+            _ if self.op.contention.extends_deadline()
+                && env.in_reach(targets) | abstainers == targets.all() =>
+            {
                 env.under_contention(deadline)
             }
             // A possibly applied change gets twice the time, to learn its fate.

@@ -1,0 +1,198 @@
+//! Decides how an operation tries again when other writes of its key are in the way.
+//!
+//! The rounds report their setbacks, and ask what to try next. The answers affect only speed and fairness:
+//! an owner checks every ballot, whatever way it has come.
+//!
+//! | the operation | its next ballot |
+//! |---|---|
+//! | has met nobody | is proposed in one round if possible, and otherwise goes to all owners at once |
+//! | was refused, or its key has rivals | waits in the line of the key's first owner (`replica::lines`) |
+//! | was admitted, and then interrupted | goes past the line, once |
+//! | was outrun by a plain write | reserves the key (`replica::reservations`) |
+
+use crate::clock::Version;
+
+/// A read reserves its key after plain writes have outrun it so often. It then waits like a change.
+const READ_OUTRUNS_MAX: u8 = 3;
+
+/// What has kept a round from succeeding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Setback {
+    /// An owner has refused it, or doubts its item, because of another write of the key.
+    Refused,
+    /// A plain write has replaced the item, or has got ahead of the ballot.
+    Outrun,
+    /// An owner has refused its write for this newer version.
+    Outbid(Version),
+    /// It has to start over although its turn had come.
+    Interrupted,
+}
+
+/// How an operation starts, or starts over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Start {
+    /// It may write in one round.
+    Propose,
+    /// It may look at the key, but a write needs promises first.
+    Prepare,
+    /// It needs promises that keep plain writes away, even to read.
+    Reserve,
+}
+
+/// Whom a Prepare asks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Try {
+    /// All owners at once, past the line.
+    AskAll,
+    /// The first owner alone. The others follow once it has admitted this node.
+    Queue,
+    /// All owners at once. If the first refuses, it keeps a place in its line.
+    QueueAndAskAll,
+}
+
+/// What one operation has learned of its rivals.
+#[derive(Debug, Default)]
+pub(super) struct Contention {
+    has_tried: bool,
+    was_refused: bool,
+    has_turn: bool,
+    outruns: u8,
+    reserves: bool,
+    outbid_by: Version,
+}
+
+impl Contention {
+    pub(super) fn note(&mut self, setback: Setback) {
+        match setback {
+            Setback::Refused => self.was_refused = true,
+            Setback::Outrun => self.outruns = self.outruns.saturating_add(1),
+            Setback::Outbid(version) => self.outbid_by = version.max(self.outbid_by),
+            Setback::Interrupted => self.has_turn = true,
+        }
+    }
+
+    /// `has_rivals` tells whether any change of the key was refused recently, by this core or to it.
+    pub(super) fn start(&mut self, is_read: bool, has_rivals: bool) -> Start {
+        self.reserves = self.outruns > if is_read { READ_OUTRUNS_MAX } else { 0 };
+        match self.reserves {
+            true => Start::Reserve,
+            // A proposal would overtake the nodes in the line.
+            false if self.has_tried || has_rivals => Start::Prepare,
+            false => Start::Propose,
+        }
+    }
+
+    pub(super) fn next_try(&mut self, is_transaction: bool, has_rivals: bool) -> Try {
+        match std::mem::take(&mut self.has_turn) {
+            true => Try::AskAll,
+            false if has_rivals => Try::Queue,
+            false if is_transaction => Try::QueueAndAskAll,
+            false if self.was_refused => Try::Queue,
+            // While nobody competes, the line would only cost a round trip.
+            false => Try::AskAll,
+        }
+    }
+
+    /// Returns the version that the next ballot has to exceed. Only a retry goes above it: it may be that of an
+    /// invalidation, which this node's other writes must not outrank before it knows.
+    pub(super) fn begin_ballot(&mut self) -> Version {
+        self.has_tried = true;
+        self.outbid_by
+    }
+
+    /// Whether a Prepare reserves the operation's own key.
+    pub(super) fn reserves(&self) -> bool {
+        self.reserves
+    }
+
+    /// Whether a transaction reserves its keys. Unlike its record, they need not wait for a new start.
+    pub(super) fn reserves_keys(&self) -> bool {
+        self.outruns > 0
+    }
+
+    /// Whether the owners will most likely agree, so that a bare quorum is worth asking.
+    pub(super) fn expects_agreement(&self) -> bool {
+        !self.has_tried && !self.was_refused
+    }
+
+    /// Whether the operation gets more time, as long as the owners answer.
+    pub(super) fn extends_deadline(&self) -> bool {
+        self.was_refused
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn after(setbacks: &[Setback]) -> Contention {
+        let mut contention = Contention::default();
+        setbacks.iter().for_each(|&it| contention.note(it));
+        contention
+    }
+
+    #[test]
+    fn quiet_key_skips_the_line() {
+        let mut contention = after(&[]);
+        assert_eq!(contention.start(false, false), Start::Propose);
+        assert_eq!(contention.next_try(false, false), Try::AskAll);
+        assert!(contention.expects_agreement() && !contention.extends_deadline());
+    }
+
+    #[test]
+    fn only_the_first_ballot_is_proposed() {
+        let mut contention = after(&[]);
+        contention.begin_ballot();
+        assert_eq!(contention.start(false, false), Start::Prepare);
+    }
+
+    #[test]
+    fn rivals_send_everybody_to_the_line() {
+        assert_eq!(after(&[]).start(false, true), Start::Prepare);
+        for is_transaction in [false, true] {
+            assert_eq!(after(&[]).next_try(is_transaction, true), Try::Queue);
+        }
+    }
+
+    #[test]
+    fn refusal_leads_to_the_line() {
+        let mut contention = after(&[Setback::Refused]);
+        assert_eq!(contention.next_try(false, false), Try::Queue);
+        assert!(contention.extends_deadline() && !contention.expects_agreement());
+    }
+
+    #[test]
+    fn transaction_always_takes_a_place() {
+        assert_eq!(after(&[]).next_try(true, false), Try::QueueAndAskAll);
+    }
+
+    #[test]
+    fn interruption_skips_the_line_once() {
+        let mut contention = after(&[Setback::Refused, Setback::Interrupted]);
+        let tries = [(); 2].map(|()| contention.next_try(false, true));
+        assert_eq!(tries, [Try::AskAll, Try::Queue]);
+    }
+
+    #[test]
+    fn outrun_write_reserves() {
+        let mut contention = after(&[Setback::Outrun]);
+        assert!(contention.reserves_keys());
+        assert_eq!(contention.start(false, false), Start::Reserve);
+        assert!(contention.reserves());
+    }
+
+    #[test]
+    fn read_reserves_after_four_outruns() {
+        let reserves = |count| after(&vec![Setback::Outrun; count]).start(true, false);
+        assert_ne!(reserves(3), Start::Reserve);
+        assert_eq!(reserves(4), Start::Reserve);
+        assert_eq!(reserves(300), Start::Reserve);
+    }
+
+    #[test]
+    fn retry_exceeds_the_highest_bid() {
+        let [low, high] = [3, 5].map(|it| Version::new(it).unwrap());
+        let mut contention = after(&[Setback::Outbid(high), Setback::Outbid(low)]);
+        assert_eq!(contention.begin_ballot(), high);
+    }
+}
