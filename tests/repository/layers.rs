@@ -27,9 +27,9 @@ const MEMBERSHIP_METHODS: &str = "beliefs incompatible joining lease news reach 
 const MEMBERSHIP: &str = "tenure waits room abstention founding member_list zones saved placing roll_call waves fence sealing away situation
     probing partners members grants clocks watch message tag_log_fields member standing roster_change roster";
 
-/// The files of `src/data/cluster/paxos`, from the top to the bottom.
-const PAXOS: &str = "failed_reads rounds transaction_reads propose decision transaction unconfirmed delegation accept prepare withdrawal group denials
-    deltas alone transaction_keys work state making protection queues contention";
+/// The modules in `src/data/cluster/paxos`, from the top to the bottom.
+const PAXOS: &str = "failed_reads rounds transaction change proposer unconfirmed group delegation alone keys register step deltas making
+    protection queues contention";
 
 /// The parts of `src/hypercache/node/core`, from the top to the bottom.
 const CORE: &str =
@@ -160,23 +160,27 @@ fn the_parts_of_membership_form_no_cycle() {
     }
 }
 
-/// They all add methods to one struct, so a call of one counts like an import.
 #[test]
-fn the_files_of_paxos_form_no_cycle() {
+fn the_parts_of_paxos_form_no_cycle() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/data/cluster/paxos");
-    assert_eq!(sources(&root).len(), PAXOS.split_whitespace().count());
-    let mut above: Vec<String> = Vec::new();
-    for file in PAXOS.split_whitespace() {
-        let text = fs::read_to_string(root.join(file).with_extension("rs")).unwrap();
-        let code = String::from_iter(text.split_whitespace());
-        let upwards = above.iter().find(|it| code.contains(*it));
-        assert_eq!(upwards, None, "in {file}");
-        above.push(format!("super::{file}::"));
-        for function in text.split("    pub(super) fn ").skip(1) {
-            let name = function.split(['(', '<']).next().unwrap();
-            above.extend([format!("self.{name}("), format!("work.{name}(")]);
-        }
+    let parts: Vec<&str> = PAXOS.split_whitespace().collect();
+    let mut seen = BTreeSet::new();
+    for source in sources(&root) {
+        let importer = module(&root, &source);
+        let own = parts.iter().position(|part| *part == importer);
+        let own = own.unwrap_or_else(|| panic!("{importer} has no layer"));
+        let text = fs::read_to_string(&source).unwrap();
+        let code = String::from_iter(text.lines().filter(|it| !it.trim_start().starts_with("//")));
+        let is_imported = |part| {
+            ["super", "paxos"]
+                .iter()
+                .any(|from| code.contains(&format!("{from}::{part}::")))
+        };
+        let upwards = parts[..own].iter().find(|part| is_imported(**part));
+        assert_eq!(upwards, None, "in {}", source.display());
+        seen.insert(own);
     }
+    assert_eq!(seen.len(), parts.len(), "a layer without a module");
 }
 
 #[test]

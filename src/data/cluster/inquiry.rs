@@ -420,14 +420,8 @@ impl Inquiry {
         let op = PrepareOp {
             configuration: self.configuration,
             key: &self.write.key,
-            value: false,
-            takes_stub: false,
-            is_retry: false,
             ballot: Some(guard_above(self.write.stamp)),
-            queues: false,
-            in_transaction: false,
-            is_behind: false,
-            reserves: false,
+            ..PrepareOp::default()
         };
         for (_, owner) in self.evidence.targets.among(!self.lost) {
             if owner == here.env.view.me() {

@@ -17,14 +17,14 @@
 //! - A read returns, and a condition fails on, only a *proven* item: a quorum reports the same
 //!   newest item and is sure of it. No later read finds an older one, and no change in progress can
 //!   undo it.
-//! - An owner without an item reports its floor (`denials`). Absence is then proven like an item,
+//! - An owner without an item reports its floor (`register::denials`). Absence is then proven like an item,
 //!   so an owner that missed the key's last value cannot receive it afterwards.
 //! - While writes go to two rosters, every round needs a quorum of each, even for reads.
 //! - If a change is abandoned between rounds and repairs arrive below its promise, nothing can be
 //!   proven. After a while, the newest item is rewritten with a version above that promise.
 //! - A change that an owner may have stored is repeated only if it has had no effect (`unconfirmed`).
-//! - A change that plain writes have outrun reserves its key for the next try (`replica::reservations`).
-//! - An owner whose own item meets the condition first tries a single round trip (`propose`).
+//! - A change that plain writes have outrun reserves its key for the next try (`contention`).
+//! - An owner whose own item meets the condition first tries a single round trip (`register::propose`).
 //! - Each core queues changes per key, and the queued ones share a write (`group`). Owners admit one
 //!   node at a time and refuse the others. Those retry at the key's first owner, and ask the rest only
 //!   once it has admitted them (`replica::lines`).
@@ -34,73 +34,90 @@
 //! - An unused ballot is withdrawn, so the next node need not wait for that turn to time out.
 //! - Only a committed change leaves hints (`quorum::spread`): any other could be resurrected.
 
-mod accept;
 pub mod alone;
+mod change;
 mod contention;
-mod decision;
 mod delegation;
 pub mod deltas;
-mod denials;
 mod failed_reads;
 mod group;
+mod keys;
 mod making;
-mod prepare;
-mod propose;
+mod proposer;
 mod protection;
 mod queues;
+mod register;
 mod rounds;
-mod state;
+mod step;
 mod transaction;
-mod transaction_keys;
-mod transaction_reads;
 mod unconfirmed;
-mod withdrawal;
-mod work;
 
 use std::sync::Arc;
 
+use self::alone::change_alone;
+use self::contention::Setback;
+use self::proposer::{Proposer, first_owner};
+use self::queues::Queues;
+use self::rounds::{Rounds, Spare};
+use self::step::{Phase, Request, Step};
 use self::transaction::Empty;
-use super::env::{Env, HeldBatch, PeerAnswer, Runner, Targets, found};
+use super::env::{Call, Env, HeldBatch, OwnerSet, PeerAnswer, Runner, Targets, found};
 use super::message::PeerOp;
+use super::outbox::Backlog;
 use super::quorum::Quorum;
-use super::quorum::spread::Committed;
 use super::replica::{Here, Replica};
 use super::view::NodeIx;
 use crate::clock::{SteadyMs, UnixMs, Version};
-use crate::cluster::env::Call;
 use crate::commands::transaction::command as transaction_command;
 use crate::commands::{Action, Change, Command, Condition, Consistency, Fanout, Outcome};
 use crate::hash::KeyHash;
 use crate::namespace::is_record;
 use crate::store::ValueView;
-use alone::change_alone;
-use contention::Setback;
-use queues::Queues;
-use state::{ChangeWork, Phase, Request, Step};
-use work::first_owner;
 
-/// The most finished changes whose memory a core keeps for new ones: under a megabyte.
-const SPARE_MAX: usize = 1024;
-
-/// One core's changes in progress. Each is a proposer for its key.
+/// One core's changes and transactions in progress.
 #[derive(Debug, Default)]
 pub struct Paxos {
     /// By slot.
-    changes: Vec<Option<Box<ChangeWork>>>,
+    changes: Vec<Option<Operation>>,
     queues: Queues,
     /// Deferred changes that may go on. They come before those that are ready.
     resumed: Vec<usize>,
-    /// Blank work for the next changes.
-    #[allow(clippy::vec_box, reason = "an operation holds its work in a box")]
-    spare: Vec<Box<ChangeWork>>,
+    spare: Spare,
     /// How many of the changes [`Paxos::expire`] has started.
     expiries: usize,
+}
+
+#[derive(Debug)]
+struct Operation {
+    hash: KeyHash,
+    purpose: Purpose,
+    /// Whether it is in its key's queue.
+    is_queued: bool,
+    rounds: Rounds,
+}
+
+/// Why an operation runs.
+#[derive(Clone, Copy, Debug)]
+enum Purpose {
+    Command,
+    /// It is a change that [stands for a read](crate::commands::QueuedRead).
+    QueuedRead,
+    /// It announces an expiry.
+    Expiry,
+    /// It ends the dispute over this version.
+    Settle(Version),
+    /// It is a transaction that clears the way for this deferred change.
+    Resume(Call),
 }
 
 impl Paxos {
     /// Whether this part has work for a slot.
     pub fn runs(&self, slot: usize) -> bool {
         self.changes.get(slot).is_some_and(Option::is_some)
+    }
+
+    fn proposer(&mut self, slot: usize) -> Option<&mut Proposer> {
+        Some(self.changes[slot].as_mut()?.rounds.proposer_mut())
     }
 
     /// Resumes a paused change, because another node's turn on the key has ended.
@@ -110,28 +127,27 @@ impl Paxos {
 
     /// The first owners that changes wait for, and since when.
     pub fn awaited_first_owners(&self) -> impl Iterator<Item = (NodeIx, SteadyMs)> {
-        self.changes
-            .iter()
-            .flatten()
-            .filter_map(|work| work.awaited_first_owner())
+        let changes = self.changes.iter().flatten();
+        changes.filter_map(|it| it.rounds.proposer().awaited_first_owner())
+    }
+
+    /// Records an owner's response. Advance the change afterwards.
+    pub fn note_answer(
+        &mut self,
+        here: &mut Here<'_>,
+        slot: usize,
+        op: &PeerOp<'_>,
+        peer: &PeerAnswer<'_>,
+    ) {
+        if let Some(change) = &mut self.changes[slot] {
+            change.rounds.note_answer(here, op, peer);
+        }
     }
 
     /// Records a failed call, which the owner may still have executed.
     pub fn note_failure(&mut self, env: &mut Env, slot: usize, node: NodeIx, op: &PeerOp<'_>) {
-        if let Some(work) = &mut self.changes[slot] {
-            let bit = work.survey.targets.bit(node);
-            if matches!(op, PeerOp::Query(_) | PeerOp::Run(_)) {
-                return work.note_fetched(env, bit, op, None);
-            }
-            if let (Some(inquiry), PeerOp::Inquire(op)) = (&mut work.round.inquiry, op) {
-                return inquiry.note_answer(env, node, op, None);
-            }
-            if work.transaction.is_some() && !op.key().is_some_and(is_record) {
-                return work.note_key_failure(env, node, op);
-            }
-            work.round.votes.open &= !bit;
-            work.round.votes.heard = true;
-            work.lose(bit, op.write());
+        if let Some(change) = &mut self.changes[slot] {
+            change.rounds.note_failure(env, node, op);
         }
     }
 
@@ -174,29 +190,30 @@ impl Paxos {
         }
         env.touch_before_write();
         let slot = env.operations.wait(place, Runner::Paxos);
-        let work = self.new_change(env, slot, command.hash, &targets);
-        work.op.queued = !reads;
-        work.op.is_queued_read = matches!(&command.action, Action::Change(_, Change::Decided(it)) if it.inputs().read_level.is_some());
-        work.op.allowed = env.operations.allowed;
-        if is_transaction {
-            work.transaction = Some(Box::default());
-        }
-        match reads {
-            true => self.queues.ready.push(slot),
-            false => self.queues.enter(command.hash, slot),
-        }
+        let purpose = match &command.action {
+            Action::Change(_, Change::Decided(it)) if it.inputs().read_level.is_some() => {
+                Purpose::QueuedRead
+            }
+            _ => Purpose::Command,
+        };
+        let change = self.add(slot, command, purpose, !reads);
+        change.assign(env, slot, command.hash, &targets, env.operations.allowed);
         None
     }
 
     /// Takes over a plain read that has met a dispute, and makes it linearizable.
     pub fn read_by_vote(&mut self, env: &mut Env, slot: usize) {
         let (batch, index) = env.operations.place(slot);
+        env.operations.renew_call(slot);
+        env.operations.hand_to(slot, Runner::Paxos);
         if let Some(held) = &env.operations.batches[batch] {
-            let hash = held.batch.command(index).hash;
-            env.operations.renew_call(slot);
-            env.operations.hand_to(slot, Runner::Paxos);
-            self.new_change(env, slot, hash, &Targets::of(&env.view, hash.partition()));
-            self.queues.ready.push(slot);
+            self.add_own(
+                env,
+                slot,
+                &held.batch.command(index),
+                Purpose::Command,
+                false,
+            );
         }
     }
 
@@ -204,25 +221,21 @@ impl Paxos {
     /// that is an empty transaction. Returns whether it has started one.
     pub fn settle(&mut self, env: &mut Env, key: &[u8], disputed: Version) -> bool {
         let hash = KeyHash::of(key);
-        let mut changes = self.changes.iter().flatten();
-        let is_settling = |work: &ChangeWork| work.op.settles.is_some() && work.hash == hash;
-        let head = self
-            .queues
-            .head(hash)
-            .and_then(|it| self.changes[it].as_ref());
+        let head = self.queues.head(hash);
+        let head = head.and_then(|it| self.changes[it].as_ref());
         // The head of the queue may be waiting for this round.
-        let queues = is_record(key) && head.is_none_or(|work| work.round.inquiry.is_none());
-        if env.view.fenced() || changes.any(|work| is_settling(work) && (queues || !work.op.queued))
-        {
+        let queues = is_record(key) && head.is_none_or(|it| !it.rounds.proposer().is_inquiring());
+        let is_settling = |it: &Operation| {
+            matches!(it.purpose, Purpose::Settle(_)) && it.hash == hash && (queues || !it.is_queued)
+        };
+        if env.view.fenced() || self.changes.iter().flatten().any(is_settling) {
             return false;
         }
         let command = match is_record(key) {
             true => transaction_command(hash.partition(), Arc::new(Empty(None))),
             false => Command::new(key, Action::Get, Consistency::Linearizable),
         };
-        if let Some(work) = self.start_own(env, command, queues) {
-            work.op.settles = Some(disputed);
-        }
+        self.start_own(env, command, Purpose::Settle(disputed), queues);
         true
     }
 
@@ -236,9 +249,8 @@ impl Paxos {
             && env.view.has_lease(now)
             && !env.view.fenced()
             && targets.suffice(Consistency::Quorum, in_reach, in_reach)
-            && let Some(work) = self.start_own(env, command, true)
         {
-            work.op.is_expiry = true;
+            self.start_own(env, command, Purpose::Expiry, true);
             self.expiries += 1;
         }
     }
@@ -257,51 +269,58 @@ impl Paxos {
         let Command { hash, key, .. } = held.batch.command(index);
         let command = transaction_command(hash.partition(), Arc::new(Empty(Some(key.into()))));
         let call = env.operations.renew_call(slot);
-        if let Some(work) = self.start_own(env, command, true) {
-            work.op.resumes = Some(call);
-        }
+        self.start_own(env, command, Purpose::Resume(call), true);
     }
 
     /// Starts an operation that no client waits for.
-    fn start_own(
-        &mut self,
-        env: &mut Env,
-        command: Command<'_>,
-        queues: bool,
-    ) -> Option<&mut ChangeWork> {
-        let (hash, reads) = (command.hash, command.action.reads());
-        let is_transaction = matches!(command.action, Action::Change(_, Change::Transaction(_)));
+    fn start_own(&mut self, env: &mut Env, command: Command<'_>, purpose: Purpose, queues: bool) {
         let mut fanout = Fanout::new(env.config.cores);
         fanout.add(env.config.core, command);
-        let batch = fanout.take(0)?;
-        let place = (env.operations.batch_slot(), 0);
-        env.operations.batches[place.0] = Some(HeldBatch::new(batch, None, 1));
-        let slot = env.operations.wait(place, Runner::Paxos);
-        match queues {
-            true => self.queues.enter(hash, slot),
-            false => self.queues.ready.push(slot),
+        if let Some(batch) = fanout.take(0) {
+            let place = (env.operations.batch_slot(), 0);
+            let slot = env.operations.wait(place, Runner::Paxos);
+            self.add_own(env, slot, &batch.command(0), purpose, queues);
+            env.operations.batches[place.0] = Some(HeldBatch::new(batch, None, 1));
         }
-        let work = self.new_change(env, slot, hash, &Targets::of(&env.view, hash.partition()));
-        work.op.queued = queues && !reads;
-        work.transaction = is_transaction.then(Box::default);
-        Some(work)
     }
 
-    fn new_change(
+    fn add_own(
         &mut self,
         env: &Env,
         slot: usize,
-        hash: KeyHash,
-        targets: &Targets,
-    ) -> &mut ChangeWork {
+        command: &Command<'_>,
+        purpose: Purpose,
+        queues: bool,
+    ) {
+        let targets = Targets::of(&env.view, command.hash.partition());
+        let change = self.add(slot, command, purpose, queues);
+        change.assign(env, slot, command.hash, &targets, Backlog::Short);
+    }
+
+    /// Makes an operation ready, or puts it into its key's queue. Its proposer is blank.
+    fn add(
+        &mut self,
+        slot: usize,
+        command: &Command<'_>,
+        purpose: Purpose,
+        is_queued: bool,
+    ) -> &mut Proposer {
         debug_assert!(!self.runs(slot), "a slot has one operation");
         if self.changes.len() <= slot {
             self.changes.resize_with(slot + 1, || None);
         }
-        let mut work = self.spare.pop().unwrap_or_default();
-        (work.slot, work.hash, work.survey.targets) = (slot, hash, *targets);
-        work.op.patience = env.patience();
-        self.changes[slot].insert(work)
+        let (hash, rounds) = (command.hash, Rounds::of(command, &mut self.spare));
+        match is_queued {
+            true => self.queues.enter(hash, slot),
+            false => self.queues.ready.push(slot),
+        }
+        let change = self.changes[slot].insert(Operation {
+            hash,
+            purpose,
+            is_queued,
+            rounds,
+        });
+        change.rounds.proposer_mut()
     }
 
     /// Advances all ready changes.
@@ -314,67 +333,56 @@ impl Paxos {
 
     /// Drops a finished change and passes the turn to the next in its queue. The slot stays taken.
     fn drop_change(&mut self, env: &mut Env, slot: usize) {
-        let Some(mut work) = self.changes[slot].take() else {
+        let Some(change) = self.changes[slot].take() else {
             return;
         };
-        env.operations.collected_bytes -= work.newest_bytes();
-        self.expiries -= usize::from(work.op.is_expiry);
-        if work.op.queued {
+        if change.is_queued {
             debug_assert!(
-                self.queues.is_first(work.hash, slot),
+                self.queues.is_first(change.hash, slot),
                 "only the head of a queue ends"
             );
-            self.queues.leave(work.hash);
+            self.queues.leave(change.hash);
         }
-        if let Some(transaction) = &mut work.transaction {
-            // No frame tells this core's changes that their keys are free.
-            transaction.hashes().for_each(|hash| self.queues.wake(hash));
-            transaction.clear(env);
-        }
-        if let Some(Call::Pending { slot, generation }) = work.op.resumes
-            && env.operations.runner_of_call(slot as usize, generation) == Some(Runner::Paxos)
-            && let Some(deferred) = &mut self.changes[slot as usize]
-        {
-            // It asks before the next transaction does.
-            deferred.op.contention.note(Setback::Interrupted);
-            self.resumed.push(slot as usize);
-        }
-        if self.spare.len() < SPARE_MAX {
-            *work = ChangeWork::default();
-            self.spare.push(work);
+        // No frame tells this core's changes that their keys are free.
+        let wake = |hash| self.queues.wake(hash);
+        change.rounds.end(env, &mut self.spare, wake);
+        match change.purpose {
+            Purpose::Expiry => self.expiries -= 1,
+            Purpose::Resume(Call::Pending { slot, generation })
+                if env.operations.runner_of_call(slot as usize, generation)
+                    == Some(Runner::Paxos)
+                    && let Some(deferred) = self.proposer(slot as usize) =>
+            {
+                // It asks before the next transaction does.
+                deferred.contention.note(Setback::Interrupted);
+                self.resumed.push(slot as usize);
+            }
+            _ => {}
         }
     }
 
     /// Goes on with a change that has paused.
     pub fn resume(&mut self, env: &Env, slot: usize) {
-        if let Some(work) = &mut self.changes[slot] {
-            if let Some(since) = work.round.awaits_room_since.take() {
-                work.op.patience = work.op.patience.later(env.steady.now().since(since));
-            }
-            work.round.inquiry.iter_mut().for_each(|it| it.resume());
+        if let Some(proposer) = self.proposer(slot) {
+            proposer.resume(env);
             self.queues.ready.push(slot);
         }
     }
 
     /// Restarts a change after a roster change or, if `waits`, after a pause.
     pub fn restart_change(&mut self, slot: usize, waits: bool) {
-        if let Some(work) = &mut self.changes[slot] {
-            // An Accept in flight must finish: owners may already have stored the write.
-            let asks = matches!(
-                work.round.phase,
-                Phase::Look | Phase::Prepare | Phase::Confirm
-            );
-            if asks || waits {
-                work.round.phase = Phase::Start;
-                self.queues.ready.push(slot);
-            }
+        // An Accept in flight must finish: owners may already have stored the write.
+        let asks = |phase| matches!(phase, Phase::Look | Phase::Prepare | Phase::Confirm);
+        if let Some(proposer) = self.proposer(slot).filter(|it| waits || asks(it.phase())) {
+            proposer.restart();
+            self.queues.ready.push(slot);
         }
     }
 
     /// Takes a change as far as the responses so far allow.
     pub fn advance_change(&mut self, here: &mut Here<'_>, quorum: &mut Quorum, slot: usize) {
         // A wakeup may outlive its change.
-        let Some(mut work) = self.changes[slot].take() else {
+        let Some(change) = &mut self.changes[slot] else {
             return;
         };
         let (batch, index) = here.env.operations.place(slot);
@@ -386,43 +394,47 @@ impl Paxos {
                 command: batch.command(index),
                 batch,
                 queues: &self.queues,
+                is_queued: change.is_queued,
+                settles: match change.purpose {
+                    Purpose::Settle(disputed) => Some(disputed),
+                    _ => None,
+                },
             };
-            work.run_rounds(here, &request)
+            change.rounds.run(here, &request)
         });
         here.env.operations.context = None;
         here.env.operations.batches[batch] = held;
-        let work = self.changes[slot].insert(work);
-        if work.op.queued && matches!(step, Step::Found | Step::Committed(_) | Step::Unchanged(_)) {
+        let (hash, proposer) = (change.hash, change.rounds.proposer_mut());
+        if change.is_queued && matches!(step, Step::Found | Step::Committed(_) | Step::Unchanged(_))
+        {
             debug_assert!(
-                self.queues.is_first(work.hash, slot),
+                self.queues.is_first(hash, slot),
                 "a key's changes are decided in the order of their arrival"
             );
-            self.queues.note_progress(work.hash, here.env.patience());
+            self.queues.note_progress(hash, here.env.patience());
         }
         match step {
-            Step::Wait | Step::Sent | Step::Ask(_) | Step::CommitRecord => {}
+            Step::Wait | Step::Sent | Step::Ask(_) => {}
             Step::Pause => {
-                work.round.phase = Phase::Start;
-                work.round.awaits_room_since = None;
+                proposer.pause();
                 // A late answer would end the pause.
                 here.env.operations.renew_call(slot);
-                if work.op.queued {
-                    self.queues.pause(work.hash);
+                if change.is_queued {
+                    self.queues.pause(hash);
                 }
                 here.env.operations.wait_for_rosters(slot);
             }
             Step::Queue => {
-                work.op.queued = true;
-                self.queues.enter(work.hash, slot);
+                change.is_queued = true;
+                self.queues.enter(hash, slot);
             }
             Step::Defer => {
-                (work.round.phase, work.round.votes) = Default::default();
-                work.round.awaits_room_since = None;
+                proposer.pause();
+                proposer.register.begin_round();
                 self.defer(here.env, slot);
             }
             Step::Found => {
-                here.env.operations.collected_bytes -= work.newest_bytes();
-                let newest = work.survey.newest.take();
+                let newest = proposer.register.replace_newest(here.env, None);
                 self.drop_change(here.env, slot);
                 match newest {
                     Some(newest) => quorum.finish_with_best(here, slot, &newest),
@@ -447,23 +459,8 @@ impl Paxos {
     ) {
         let followers = self.finish_followers(here.env, slot);
         self.count_change(here.env, slot, &outcome);
-        if let Some(work) = &mut self.changes[slot] {
-            here.env.events.commit(&work.op.events);
-            if work.ballot.group.overwritten != (0, 0) {
-                here.env
-                    .count_overwritten(work.hash.partition(), work.ballot.group.overwritten);
-            }
-            let committed = Committed {
-                targets: work.survey.targets,
-                version: work.ballot.version,
-                open: work.round.votes.open,
-                more: work
-                    .transaction
-                    .as_ref()
-                    .map_or(Vec::new(), |it| it.more_owed()),
-                missed: std::mem::take(&mut work.ballot.missed),
-                followers,
-            };
+        if let Some(change) = &mut self.changes[slot] {
+            let committed = change.rounds.commit(here.env, followers);
             // The outcome is final, so the key's next change need not wait for the reply.
             self.drop_change(here.env, slot);
             quorum.spread(here, slot, committed, outcome);
@@ -473,18 +470,21 @@ impl Paxos {
     /// Gives the followers of a slot's change their outcomes. Returns the batch of each, where it
     /// must still be counted as completed.
     fn finish_followers(&mut self, env: &mut Env, slot: usize) -> Vec<usize> {
-        let work = match &mut self.changes[slot] {
-            Some(work) if work.ballot.group.members() > 0 => work,
-            _ => return Vec::new(),
+        let Some(proposer) = self
+            .proposer(slot)
+            .filter(|it| it.group.outcomes().len() > 1)
+        else {
+            return Vec::new();
         };
-        let (hash, outcomes) = (work.hash, work.ballot.group.take_outcomes());
+        let hash = proposer.register.hash();
+        let outcomes = proposer.group.replace_outcomes(Vec::new());
         let mut batches = Vec::new();
         for outcome in outcomes.into_iter().skip(1) {
             let Some(follower) = self.queues.take_follower(hash) else {
                 break;
             };
-            if let Some(work) = &mut self.changes[follower] {
-                work.op.queued = false;
+            if let Some(change) = &mut self.changes[follower] {
+                change.is_queued = false;
             }
             self.count_change(env, follower, &outcome);
             self.drop_change(env, follower);
@@ -512,32 +512,26 @@ impl Paxos {
         slot: usize,
         mut outcome: Outcome<ValueView<'static>>,
     ) {
-        if let Some(work) = &mut self.changes[slot]
-            && let Some(unconfirmed) = work.op.unconfirmed
+        if let Some(change) = &mut self.changes[slot]
+            && let Some(unconfirmed) = change.rounds.proposer().unconfirmed()
         {
             let end = |(member, &was_put_off): (usize, &bool)| match was_put_off {
                 true => Some(Outcome::PutOff),
                 false => failed_reads::conclude(
-                    here.env,
-                    here.replica,
-                    self.queues.member(work.hash, member)?,
-                    Some(unconfirmed.first),
+                    here,
+                    self.queues.member(change.hash, member)?,
+                    Some(unconfirmed.first()),
                 ),
             };
-            let outcomes = work.op.were_put_off.iter().enumerate().map(end);
-            work.ballot
-                .group
-                .set_outcomes(outcomes.map(|it| it.unwrap_or(Outcome::Unknown)).collect());
-            outcome = work
-                .ballot
-                .group
-                .first_outcome()
-                .unwrap_or(Outcome::Unknown);
-            // If the write has taken effect, nobody announces it. To announce it here could repeat an expiry.
-            here.env.events.count_dropped(work.op.events.len() as u64);
+            let outcomes = unconfirmed.were_put_off().iter().enumerate().map(end);
+            let outcomes = Vec::from_iter(outcomes.map(|it| it.unwrap_or(Outcome::Unknown)));
+            outcome = outcomes[0];
+            let group = &mut change.rounds.proposer_mut().group;
+            group.replace_outcomes(outcomes);
+            group.drop_events(here.env);
             self.complete_followers(here.env, slot);
         } else if outcome.lacks_owners() {
-            outcome = failed_reads::conclude(here.env, here.replica, slot, None).unwrap_or(outcome);
+            outcome = failed_reads::conclude(here, slot, None).unwrap_or(outcome);
         }
         self.count_change(here.env, slot, &outcome);
         self.drop_change(here.env, slot);
@@ -546,9 +540,11 @@ impl Paxos {
 
     /// Takes another look at a change that waits for an owner which has turned slow.
     pub fn review_change(&mut self, env: &Env, slot: usize) {
-        if let Some(work) = &self.changes[slot]
-            && env.slow_among(&work.survey.targets, work.awaited()).any()
-            && work.round.phase != Phase::Start
+        if let Some(Operation { rounds, .. }) = &self.changes[slot]
+            && env
+                .slow_among(rounds.proposer().register.targets(), rounds.awaited())
+                .any()
+            && rounds.proposer().phase() != Phase::Start
         {
             self.queues.ready.push(slot);
         }
@@ -556,32 +552,23 @@ impl Paxos {
 
     /// Starts a change over if the first owner that it waits for has been left behind.
     pub fn pass_over_first_owner(&mut self, env: &Env, replica: &Replica, slot: usize) {
-        if let Some(work) = &self.changes[slot]
-            && work.awaited_first_owner().is_some()
-            && first_owner(env, replica, &work.survey.targets) != work.round.votes.open
-        {
-            self.restart_change(slot, false);
-        }
-    }
-
-    /// Records an owner's response. Advance the change afterwards.
-    pub fn note_answer(
-        &mut self,
-        here: &mut Here<'_>,
-        slot: usize,
-        op: &PeerOp<'_>,
-        peer: &PeerAnswer<'_>,
-    ) {
-        if let Some(mut work) = self.changes[slot].take() {
-            work.note_response(here, op, peer);
-            self.changes[slot] = Some(work);
+        let waiting = self
+            .proposer(slot)
+            .filter(|it| it.awaited_first_owner().is_some());
+        if let Some(Proposer { register, .. }) = waiting {
+            let first = first_owner(env, replica, register.targets());
+            if first.map_or(OwnerSet::NONE, |it| register.targets().bit(it))
+                != register.votes().open
+            {
+                self.restart_change(slot, false);
+            }
         }
     }
 
     fn count_change(&self, env: &mut Env, slot: usize, outcome: &Outcome<ValueView<'static>>) {
         if self.changes[slot]
             .as_ref()
-            .is_some_and(|it| it.op.is_queued_read)
+            .is_some_and(|it| matches!(it.purpose, Purpose::QueuedRead))
         {
             let (batch, index) = env.operations.place(slot);
             if let (Outcome::Unmet { present }, Some(held)) =

@@ -1,5 +1,5 @@
 //! Predicts which transactions will only read, so that those which write pay nothing for the attempt to do without
-//! promises (`paxos::transaction_reads`). A wrong prediction only costs time.
+//! promises (`paxos::transaction::reads`). A wrong prediction only costs time.
 
 use std::collections::HashMap;
 

@@ -93,7 +93,7 @@ impl<'a> WriteOp<'a> {
 }
 
 /// The first request of a conditional write or linearizable read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PrepareOp<'a> {
     /// The sender's view of the owners.
     pub configuration: Configuration,

@@ -1,16 +1,14 @@
 //! Changes of keys whose only owner is this node.
 
+use super::keys::{Keys, RunResult};
 use super::making::{content, make_here};
 use super::protection::protect;
-use super::state::{Key, TransactionKeys};
-use super::transaction_keys::RunResult;
 use crate::clock::UnixMs;
-use crate::cluster::env::{Best, Env};
-use crate::cluster::message::Held;
+use crate::cluster::env::Env;
 use crate::cluster::pubsub::Messages;
 use crate::cluster::replica::disputes::is_claim;
 use crate::commands::{Action, Change, Command, Outcome, Transact};
-use crate::store::{Attributes, StoredItem, ValueView};
+use crate::store::{StoredItem, ValueView};
 
 /// Changes a key whose only owner is this node.
 pub fn change_alone(
@@ -60,41 +58,24 @@ fn transact_alone(
     transaction: &dyn Transact,
     now: UnixMs,
 ) -> Outcome<ValueView<'static>> {
-    let (mut key_set, version) = (TransactionKeys::default(), env.local.stamp_conditional(now));
-    key_set.add_all(transaction);
+    let (mut keys, version) = (Keys::default(), env.local.stamp_conditional(now));
+    keys.add_all(transaction);
     let works_on_parts = transaction.works_on_parts();
     loop {
-        for Key { name, work, .. } in &mut key_set.keys {
-            env.local.shard_mut().heed_soft_marks(work.hash, name, now);
-            env.local.shard_mut().touch(work.hash);
-            (work.survey.full, work.op.works_on_parts) =
-                (env.local.shard().full_tiers(), works_on_parts);
-            work.survey.newest = env.local.shard().entry(work.hash, name).map(|item| {
-                let attributes = if item.is_kept() {
-                    Attributes::KEPT
-                } else {
-                    Attributes::NONE
-                };
-                Best::local(
-                    &Held {
-                        attributes,
-                        ..Held::of(item.resident())
-                    },
-                    env.view.me(),
-                )
-            });
+        for key in keys.iter_mut() {
+            key.look_here(env, works_on_parts, now);
         }
-        match key_set.run(env, (transaction, None), version, &mut 0, now) {
+        match keys.run(env, (transaction, None), version, &mut 0, now) {
             RunResult::Decided | RunResult::Declined => break,
-            RunResult::Guessed | RunResult::Widened => drop(key_set.add_all(transaction)),
+            RunResult::Guessed | RunResult::Widened => drop(keys.add_all(transaction)),
             RunResult::Failed(outcome) => return outcome,
         }
     }
-    let writes = key_set
-        .keys
-        .iter_mut()
-        .filter_map(|key| Some((key.write.take()?.made, &key.name, key.work.hash)));
-    for (made, name, hash) in Vec::from_iter(writes) {
+    for key in keys.iter_mut() {
+        let Some(made) = key.take_write() else {
+            continue;
+        };
+        let (hash, name) = (key.register.hash(), &key.name);
         // A stamp for each, because making room for one may raise the floor to its version.
         let version = env.local.stamp_conditional(now);
         let write = env
@@ -103,6 +84,6 @@ fn transact_alone(
         // It was admitted. A patch whose base has just been evicted leaves a miss.
         let _ = env.local.apply(write, now);
     }
-    env.events.commit(&key_set.events);
+    env.events.commit(&keys.take_events());
     Outcome::Stored(version)
 }

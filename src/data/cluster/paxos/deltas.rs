@@ -5,12 +5,11 @@
 
 use std::sync::Arc;
 
-use super::state::ChangeWork;
-use crate::clock::UnixMs;
 use crate::cluster::delta;
-use crate::cluster::env::{Call, Env, Lane};
+use crate::cluster::env::{Best, Call, Env, Lane};
 use crate::cluster::message::{DeltaOp, Frames, PeerOp};
 use crate::cluster::outbox::Backlog;
+use crate::cluster::replica::Here;
 use crate::cluster::view::NodeIx;
 use crate::commands::{Action, Command};
 
@@ -25,34 +24,32 @@ pub(super) struct Delta {
     whole: Arc<Vec<u8>>,
 }
 
-impl ChangeWork {
-    /// The short form of a proposal or an Accept, if it is worth having. Call it before this node
-    /// stores the write.
-    pub(super) fn delta_of(
-        &self,
-        env: &Env,
-        command: &Command<'_>,
-        op: &PeerOp<'_>,
-        now: UnixMs,
-    ) -> Option<Delta> {
-        let (value, attributes) = (op.write()?.value?, op.write()?.attributes);
-        let is_derived = matches!(&command.action, Action::Change(_, it) if it.needs_value());
-        let is_large = value.len() >= env.config.delta_bytes_min;
-        let may_pay = is_large || value.len() >= UNCHANGED_BYTES_MIN;
-        if !may_pay || !is_derived {
-            return None;
-        }
-        attributes.patch(value).is_none().then_some(())?;
-        let (base, _) = env.value_of(command, self.survey.newest.as_ref()?, now)?;
-        let base = base.flat(env.local.shard().value_bytes_max());
-        (is_large || *base == *value).then_some(())?;
-        let (mut short, mut whole) = (Vec::new(), Vec::new());
-        op.with_value(&delta::between(&base, value)?)
-            .encode(&mut short);
-        op.encode(&mut whole);
-        let whole = Arc::new(whole);
-        Some(Delta { short, whole })
+/// The short form of a proposal or an Accept that replaces `base`, if it is worth having. Call it before this node
+/// stores the write.
+pub(super) fn delta_of(
+    here: &Here<'_>,
+    command: &Command<'_>,
+    base: Option<&Best>,
+    op: &PeerOp<'_>,
+) -> Option<Delta> {
+    let env = &*here.env;
+    let (value, attributes) = (op.write()?.value?, op.write()?.attributes);
+    let is_derived = matches!(&command.action, Action::Change(_, it) if it.needs_value());
+    let is_large = value.len() >= env.config.delta_bytes_min;
+    let may_pay = is_large || value.len() >= UNCHANGED_BYTES_MIN;
+    if !may_pay || !is_derived {
+        return None;
     }
+    attributes.patch(value).is_none().then_some(())?;
+    let (base, _) = env.value_of(command, base?, here.now)?;
+    let base = base.flat(env.local.shard().value_bytes_max());
+    (is_large || *base == *value).then_some(())?;
+    let (mut short, mut whole) = (Vec::new(), Vec::new());
+    op.with_value(&delta::between(&base, value)?)
+        .encode(&mut short);
+    op.encode(&mut whole);
+    let whole = Arc::new(whole);
+    Some(Delta { short, whole })
 }
 
 /// Like `push`, in the short form if there is one.

@@ -2,8 +2,8 @@
 
 use super::making::make_here;
 use crate::clock::Version;
-use crate::cluster::env::Env;
-use crate::cluster::replica::Replica;
+
+use crate::cluster::replica::Here;
 use crate::commands::queued_read::FailedRead;
 use crate::commands::{Action, Outcome};
 use crate::mutation::{Mutation, planted};
@@ -13,11 +13,11 @@ use crate::store::ValueView;
 /// ballot under which that may have written.
 #[cold]
 pub(super) fn conclude(
-    env: &Env,
-    replica: &Replica,
+    here: &Here<'_>,
     slot: usize,
     unconfirmed: Option<Version>,
 ) -> Option<Outcome<ValueView<'static>>> {
+    let (env, replica) = (&*here.env, &*here.replica);
     let (batch, index) = env.operations.place(slot);
     let command = env.operations.batches[batch].as_ref()?.batch.command(index);
     let Action::Change(condition, change) = &command.action else {

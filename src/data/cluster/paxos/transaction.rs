@@ -32,38 +32,40 @@
 //! unless all owners have answered, they are asked again: the *validation*.
 //!
 //! The transactions queued behind the first share its rounds, as the changes of one key do. Those that only read
-//! mostly need no promises (`transaction_reads`).
+//! mostly need no promises (`reads`).
+
+mod install;
+mod reads;
+mod record;
 
 use std::sync::Arc;
 
+use self::reads::Looks;
 use super::contention::Setback;
-use super::deltas::push_change;
-use super::group::follower;
-use super::state::{ChangeWork, Key, Phase, Request, Step, Transaction, TransactionKeys, Votes};
-use super::transaction_keys::RunResult;
-use super::work::{committed, first_owner};
-use crate::bytes::Reader;
-use crate::clock::{Origin, UnixMs};
-use crate::cluster::env::{Best, Call, Env, Lane, OwnerSet, PeerAnswer};
-use crate::cluster::message::{Answer, Items, PeerOp, Refusal, WriteOp};
-use crate::cluster::pubsub::Messages;
-use crate::cluster::quorum::spread::resend;
+use super::group::Outcomes;
+use super::keys::{Key, Keys};
+use super::proposer::{Proposer, await_verdict, first_owner};
+use super::register::{Ask, Role};
+use super::step::{Phase, Request, Step};
+use crate::clock::{UnixMs, Version};
+use crate::cluster::env::{Env, OwnerSet, PeerAnswer};
+use crate::cluster::inquiry::Verdict;
+use crate::cluster::message::{Answer, PeerOp, Refusal};
 use crate::cluster::replica::Here;
-use crate::cluster::replica::runs::read_writes;
 use crate::cluster::view::NodeIx;
-use crate::commands::change::{Made, Present};
+use crate::commands::change::Present;
 use crate::commands::transaction::Writes;
-use crate::commands::{Action, Change, Command, Consistency, Outcome, Transact};
+use crate::commands::{Action, Change, Command, Transact};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
-use crate::store::{Attributes, Heat, Resident, Tiers, ValueView};
+use crate::namespace::is_record;
 
 /// No follower joins a group that has so many keys.
 const SHARED_KEYS_MAX: usize = 1024;
 
 /// A transaction that only takes its turn on a key, or on none.
 #[derive(Debug)]
-pub(super) struct Empty(pub(super) Option<Box<[u8]>>);
+pub struct Empty(pub Option<Box<[u8]>>);
 
 impl Transact for Empty {
     fn keys(&self, visit: &mut dyn FnMut(&[u8], bool)) {
@@ -75,715 +77,294 @@ impl Transact for Empty {
     }
 }
 
-fn transaction_of(command: &Command<'_>) -> Option<Arc<dyn Transact>> {
-    match &command.action {
-        Action::Change(_, Change::Transaction(transaction)) => Some(Arc::clone(transaction)),
-        _ => None,
-    }
-}
-
-/// The first transaction, and up to so many followers.
-pub(super) fn queued_transactions(
-    env: &Env,
-    first: &Request<'_>,
-    followers: usize,
-) -> impl Iterator<Item = Arc<dyn Transact>> {
-    let followers = (0..followers).map_while(|at| transaction_of(&follower(env, first, at)?));
-    transaction_of(first).into_iter().chain(followers)
+/// The change of a commit record, and the registers of its keys.
+#[derive(Debug, Default)]
+pub struct Transaction {
+    pub proposer: Proposer,
+    /// The first transaction and its followers. Empty until the keys are asked for.
+    members: Vec<Arc<dyn Transact>>,
+    keys: Keys,
+    /// How many answers on keys each owner owes, by the number of its bit.
+    owed: [u32; OwnerSet::CAPACITY],
+    /// Set by an answer that more of the same owner follow: there is nothing to look at yet.
+    is_mid_answer: bool,
+    /// How many keys a quorum had promised when the owners were last asked.
+    held_keys: usize,
+    /// The owners that are too far behind to keep the lines of keys.
+    behind: OwnerSet,
+    /// The record's value, from the Accept round on.
+    record: Vec<u8>,
+    /// Whether that only clears the way, so that the members have yet to run.
+    renews: bool,
+    /// Set if it is an earlier transaction's, or empty: the items to rewrite beside it.
+    renewals: Option<Vec<u8>>,
+    /// Whether the members have changed nothing. The record only rewrites keys, and can be made again.
+    only_reads: bool,
+    /// The ballots of the records that may hold the last decisions, and the members' outcomes.
+    decided: (Vec<Version>, Outcomes),
+    looks: Looks,
 }
 
 impl Transaction {
-    fn owed_by(&mut self, bit: OwnerSet) -> &mut u32 {
-        &mut self.owed[bit.position() % OwnerSet::CAPACITY]
+    /// Weighs the responses to the present round.
+    pub fn step(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
+        match self.proposer.phase() {
+            Phase::Start => self.first_step(here, first),
+            Phase::Look => self.after_looking(here, first),
+            Phase::Prepare => self.after_promises(here, first),
+            Phase::Accept if self.proposer.is_accepted() => self.install(here, first),
+            Phase::Accept => self.await_acceptance(here.env),
+            Phase::Inquire => self.await_inquiry(here, first),
+            Phase::Install => self.after_installing(here, first),
+            Phase::Confirm => unreachable!("a record is rewritten, not written back"),
+        }
     }
 
-    /// See [`Committed::more`](crate::cluster::quorum::spread::Committed::more).
-    pub(super) fn more_owed(&self) -> Vec<u32> {
-        Vec::from(self.owed.map(|owed| owed.saturating_sub(1)))
+    /// Sends the requests of a Look or a Prepare for the record. Those for the keys follow.
+    pub fn ask(&mut self, here: &mut Here<'_>, first: &Request<'_>) {
+        self.keys.clear(here.env);
+        (self.members, self.owed, self.is_mid_answer, self.held_keys) = Default::default();
+        (self.record, self.renewals, self.only_reads) = Default::default();
+        if self.proposer.phase() == Phase::Prepare {
+            return self.proposer.prepare(here, first, Role::Record);
+        }
+        self.proposer.begin_survey(here.env, first, Role::Record);
+        let owners = self.proposer.register.targets().all();
+        self.proposer.ask(here, first, owners);
     }
 
-    pub(super) fn hashes(&self) -> impl Iterator<Item = KeyHash> {
-        self.key_set.keys.iter().map(|key| key.work.hash)
-    }
-}
-
-impl ChangeWork {
-    /// Runs `step` with the transaction taken out.
-    pub(super) fn with_transaction<T>(
-        &mut self,
-        step: impl FnOnce(&mut Self, &mut Transaction) -> T,
-    ) -> T {
-        let mut transaction = self.transaction.take().unwrap_or_default();
-        let result = step(self, &mut transaction);
-        self.transaction = Some(transaction);
-        result
+    pub fn end(mut self: Box<Self>, env: &mut Env, is_free: impl FnMut(KeyHash)) {
+        self.keys
+            .iter()
+            .map(|it| it.register.hash())
+            .for_each(is_free);
+        self.keys.clear(env);
     }
 
-    /// Asks for the keys once all owners are asked for the record. Returns a step if that is all for now.
-    pub(super) fn ask_for_keys(
-        &mut self,
-        here: &mut Here<'_>,
-        first: &Request<'_>,
-    ) -> Option<Step> {
-        self.with_transaction(|work, transaction| {
-            if std::mem::take(&mut transaction.is_mid_answer) {
-                return Some(Step::Wait);
-            }
-            if work.survey.unasked.any() && work.round.votes.done.is_empty()
-                || !transaction.members.is_empty()
-            {
-                return None;
-            }
-            for member in queued_transactions(here.env, first, work.survey.followers) {
-                transaction.key_set.add_all(&*member);
-                transaction.members.push(member);
-                if transaction.key_set.keys.len() >= SHARED_KEYS_MAX {
-                    break;
-                }
-            }
-            work.prepare_keys(here, transaction);
-            None
+    pub fn withdraw_keys(&mut self, here: &mut Here<'_>) {
+        for key in self.keys.iter_mut() {
+            key.register.withdraw(here, &key.name);
+        }
+    }
+
+    pub fn leave_lines_of_keys(&mut self, here: &mut Here<'_>) {
+        for key in self.keys.iter_mut() {
+            key.register.leave_line(here, &key.name);
+        }
+    }
+
+    /// The owners that owe answers on keys.
+    pub fn open(&self) -> OwnerSet {
+        let owed = self.owed.iter().enumerate();
+        owed.fold(OwnerSet::NONE, |open, (number, owed)| {
+            open | OwnerSet::only(number).when(*owed > 0)
         })
     }
 
+    /// See [`Committed::more`](crate::cluster::quorum::spread::Committed::more).
+    pub fn more_owed(&self) -> Vec<u32> {
+        Vec::from(self.owed.map(|owed| owed.saturating_sub(1)))
+    }
+
+    /// Asks for the keys once all owners are asked for the record. Returns false while an answer is incomplete.
+    fn ask_for_keys(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> bool {
+        if std::mem::take(&mut self.is_mid_answer) {
+            return false;
+        }
+        let record = &self.proposer.register;
+        if self.members.is_empty()
+            && (record.survey().unasked.is_empty() || record.votes().done.any())
+        {
+            for member in queued_transactions(here.env, first, self.proposer.group.followers()) {
+                self.keys.add_all(&*member);
+                self.members.push(member);
+                if self.keys.len() >= SHARED_KEYS_MAX {
+                    break;
+                }
+            }
+            self.prepare_keys(here);
+        }
+        true
+    }
+
     /// Asks all owners to report every key and, in a Prepare, to promise it, also those that have done so before.
-    fn prepare_keys(&mut self, here: &mut Here<'_>, transaction: &mut Transaction) {
-        let targets = self.survey.targets;
-        let first = targets
-            .among(first_owner(here.env, here.replica, &targets) & !transaction.behind)
-            .next()
-            .filter(|_| self.round.phase == Phase::Prepare);
-        transaction.owed.fill(0);
-        transaction.key_set.events = Messages::default();
-        let works_on_parts = transaction.members.iter().any(|it| it.works_on_parts());
-        let is_retry = transaction.members.iter().all(|it| it.is_retry());
-        for key in &mut transaction.key_set.keys {
-            key.clear(here.env);
-            let Key {
-                name,
-                work,
-                needs_value,
-                ..
-            } = key;
-            here.env
-                .local
-                .shard_mut()
-                .heed_soft_marks(work.hash, name, here.now);
-            (work.slot, work.ballot.version, work.round.phase) =
-                (self.slot, self.ballot.version, self.round.phase);
-            work.op.values |= self.op.values && self.round.phase == Phase::Look && *needs_value;
-            (work.survey.targets, work.survey.configuration) = (targets, self.survey.configuration);
-            (work.op.is_reserved, work.op.works_on_parts) =
-                (self.op.contention.reserves_keys(), works_on_parts);
-            work.op.is_retry = is_retry;
-            // In the line of a busy key, it gets its turn among the changes of that key alone.
-            (work.round.votes, work.op.line) = (Votes::default(), first.map(|(_, owner)| owner));
-            let command = Key::command(name, work.hash, *needs_value);
-            work.ask_to_promise(here, &command, targets.all());
-            for (bit, _) in targets.among(work.round.votes.open) {
-                transaction.owed[bit.position()] += 1;
+    fn prepare_keys(&mut self, here: &mut Here<'_>) {
+        let (proposer, record) = (&self.proposer, &self.proposer.register);
+        let (targets, call) = (record.targets(), proposer.call(here.env));
+        let ask = Ask {
+            role: Role::KeyOfTransaction,
+            promises: proposer.phase() == Phase::Prepare,
+            takes_stub: self.members.iter().any(|it| it.works_on_parts()),
+            is_retry: self.members.iter().all(|it| it.is_retry()),
+            reserves: proposer.contention.reserves_keys(),
+            ..Ask::default()
+        };
+        // In the line of a busy key, it gets its turn among the changes of that key alone.
+        let line = first_owner(here.env, here.replica, targets);
+        let line = line.filter(|&it| ask.promises && (targets.bit(it) & self.behind).is_empty());
+        self.owed.fill(0);
+        self.keys.take_events();
+        for key in self.keys.iter_mut() {
+            if proposer.wants_all_values() && !ask.promises && key.needs_value() {
+                key.want_all_values();
+            }
+            key.ask(here, call, record, ask, line);
+            for (bit, _) in targets.among(key.register.votes().open) {
+                self.owed[bit.position()] += 1;
             }
         }
     }
 
-    /// Goes on once a quorum has promised the record.
-    pub(super) fn transact(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
-        let step = self.with_transaction(|work, transaction| {
-            loop {
-                if let Some(step) = work.await_keys(here.env, transaction, here.now) {
-                    return step;
-                }
-                let keys = transaction.key_set.keys.len();
-                if let Some(step) = work.decide(here, transaction, first) {
-                    return step;
-                }
-                if work.is_overdue(here.env, first) {
-                    return Step::Done(work.survey.targets.none_reached(Consistency::Quorum));
-                }
-                // The record's promises stand. Late answers on the keys would be taken for new ones.
-                here.env.operations.renew_call(work.slot);
-                (
-                    work.round.votes.open,
-                    work.round.delegation,
-                    transaction.held_keys,
-                ) = (OwnerSet::NONE, None, keys);
-                work.prepare_keys(here, transaction);
+    fn after_promises(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
+        self.proposer.ask_behind_first_owner(here, first);
+        if !self.ask_for_keys(here, first) {
+            return Step::Wait;
+        }
+        if let Some(step) = self.proposer.await_promises(here) {
+            return step;
+        }
+        loop {
+            if let Some(step) = self.await_keys(here) {
+                return step;
             }
-        });
-        match step {
-            Step::CommitRecord if planted(Mutation::NoRecord) => self.install(here, first),
-            Step::CommitRecord => self.commit_record(here, first),
-            step => step,
+            let keys = self.keys.len();
+            if let Some(step) = self.decide(here, first) {
+                return step;
+            }
+            if self.proposer.is_overdue(here.env, first) {
+                return self.proposer.give_up();
+            }
+            // The record's promises stand. Late answers on the keys would be taken for new ones.
+            here.env.operations.renew_call(self.proposer.slot());
+            self.proposer.register.stop_waiting();
+            self.proposer.delegation.clear();
+            self.held_keys = keys;
+            self.prepare_keys(here);
         }
     }
 
     /// `None` once a quorum has promised every key, and the prompt owners have all answered.
-    fn await_keys(
-        &mut self,
-        env: &mut Env,
-        transaction: &mut Transaction,
-        now: UnixMs,
-    ) -> Option<Step> {
-        let open = transaction.open();
-        if (open & !env.slow_among(&self.survey.targets, open)).any() {
+    fn await_keys(&mut self, here: &mut Here<'_>) -> Option<Step> {
+        if self.proposer.register.has_prompt(here.env, self.open()) {
             return Some(Step::Wait);
         }
-        for Key { work, .. } in &mut transaction.key_set.keys {
-            if work.suffices(work.round.votes.done) {
-                match work.weigh_denials(env, now) {
+        let contention = &mut self.proposer.contention;
+        for Key { register, .. } in self.keys.iter_mut() {
+            if register.has_quorum() {
+                match register.weigh_denials(here.env, here.now) {
                     true => continue,
-                    false => return Some(work.await_verdict()),
+                    false => return Some(await_verdict(register)),
                 }
             }
-            work.survey.unasked = OwnerSet::NONE;
-            if work.is_worth_waiting(env, work.round.votes.done) {
+            register.take_unasked();
+            if register.is_worth_waiting(here.env, register.votes().done) {
                 return Some(Step::Wait);
             }
-            work.round.votes.tell(&mut self.op.contention);
-            if !work.round.votes.heard {
+            register.end_round(contention);
+            if !register.votes().heard {
                 return Some(Step::Pause);
             }
             // The withdrawals and the next ballot travel together, so nobody gets in between.
-            self.op.contention.note(Setback::Interrupted);
+            contention.note(Setback::Interrupted);
             return Some(Step::Ask(Phase::Prepare));
         }
-        let is_in_progress = |key: &Key| {
-            let newest = key.work.survey.newest.as_ref();
-            newest.is_some_and(|it| !it.is_denial() && !env.is_late(it.version, now))
-                && !key.is_proven()
-        };
-        if transaction
-            .key_set
-            .keys
-            .iter()
-            .any(|key| !key.work.op.is_reserved && is_in_progress(key))
-            && !planted(Mutation::AdoptUnreserved)
-        {
-            self.op.contention.note(Setback::Outrun);
-            self.op.contention.note(Setback::Interrupted);
-            debug_assert!(
-                self.op.contention.reserves_keys(),
-                "rule 6 holds in the next round"
-            );
+        if self.keys.iter().any(|it| it.lacks_reservation(here)) {
+            contention.note(Setback::Outrun);
+            contention.note(Setback::Interrupted);
+            debug_assert!(contention.reserves_keys(), "the next try satisfies rule 6");
             return Some(Step::Ask(Phase::Prepare));
         }
         None
     }
 
-    /// Computes the record. `None` if the owners have to be asked again first.
-    fn decide(
-        &mut self,
-        here: &mut Here<'_>,
-        transaction: &mut Transaction,
-        first: &Request<'_>,
-    ) -> Option<Step> {
-        let newest = self.survey.newest.as_ref();
-        let is_own = |it: &Best| {
-            it.origin == here.env.local.origin() && transaction.decided.0.contains(&it.version)
-        };
-        let has_decided = self.op.unconfirmed.is_some() && newest.is_some_and(is_own);
-        if !has_decided && !self.may_write(here.env, first, here.now) {
-            return Some(Step::Done(Outcome::Unknown));
+    fn await_acceptance(&mut self, env: &Env) -> Step {
+        if let Some(step) = self.proposer.await_acceptance(env) {
+            return step;
         }
-        let live = match newest.filter(|it| it.is_visible(here.now)) {
-            Some(newest) => match here.env.value_of(first, newest, here.now) {
-                Some((value, _)) => Some(value.bytes().to_vec()),
-                None => return Some(self.again_with_values()),
-            },
-            None => None,
-        };
-        let entries = Items(
-            live.as_deref()
-                .filter(|_| !planted(Mutation::NoWidening))
-                .unwrap_or_default(),
-        );
-        let key_set = &mut transaction.key_set;
-        let is_held = transaction.held_keys == key_set.keys.len() || key_set.keys.len() < 2;
-        let is_valid = is_held
-            || key_set
-                .keys
-                .iter()
-                .all(|key| key.work.round.votes.done == self.survey.targets.all());
-        let has_grown = entries
-            .iter()
-            .fold(false, |grown, it| grown | key_set.add(it.key, false).1);
-        if has_grown || !is_valid && !planted(Mutation::SkipValidation) {
-            return None;
+        // An owner may have the record, so the keys must go on awaiting it. If it only repeats an earlier
+        // record, they await that one.
+        if self.renewals.is_none() && !planted(Mutation::WithdrawLostProposal) {
+            self.keys.set_promised(OwnerSet::NONE);
         }
-        if self.survey.is_undecidable {
-            return Some(self.evict_keys_of(here.env, transaction, entries, here.now));
-        }
-        let is_awaited = |entry: WriteOp<'_>| {
-            key_set
-                .position(entry.key)
-                .is_some_and(|at| key_set.keys[at].awaits(here.env, &entry))
-        };
-        if has_decided || entries.iter().any(is_awaited) {
-            transaction
-                .decided
-                .0
-                .extend(has_decided.then_some(self.ballot.version));
-            self.ballot
-                .group
-                .set_outcomes(transaction.decided.1.clone());
-            self.op.renews = !has_decided;
-            (transaction.record, transaction.renewals) = (entries.0.to_vec(), Some(Vec::new()));
-            return Some(Step::CommitRecord);
-        }
-        if key_set.is_torn(here.env, here.now) && !planted(Mutation::TearByClear) {
-            return Some(Step::Pause);
-        }
-        let outcomes = match self.run_group(here, transaction, first) {
-            Ok(outcomes) => outcomes,
-            Err(step) => return step,
-        };
-        let record = self.survey.newest.as_ref().filter(|it| !it.is_denial());
-        here.env
-            .read_history
-            .note_turn(self.hash, record.map(Best::stamp));
-        let live = live.as_ref().map(|_| entries.0);
-        self.make_record(here.env, transaction, outcomes, live, here.now)
+        // A transaction that only rewrites its keys has yet to tell the owners their bases.
+        let changes = !self.renews && (self.proposer.may_inquire(env) || !self.only_reads);
+        self.proposer.after_split(env, changes)
     }
 
-    /// Runs the members on the reported items, here or on an owner. Until they have outcomes, returns what to do: a
-    /// step, or `None` to ask for the keys again.
-    pub(super) fn run_group(
-        &mut self,
-        here: &mut Here<'_>,
-        transaction: &mut Transaction,
-        first: &Request<'_>,
-    ) -> Result<Vec<Outcome<ValueView<'static>>>, Option<Step>> {
-        let key_set = &mut transaction.key_set;
-        if lacks_values(
-            here.env,
-            key_set,
-            |key| key.needs_value && !key.found_no_room(here.now),
-            here.now,
-        ) {
-            return Err(None);
-        }
-        let (members, mut results) = (&transaction.members[..], None);
-        if members
-            .first()
-            .is_some_and(|it| key_set.lacks_value_for(&**it, here.now))
-        {
-            results = Some(self.run_elsewhere(here, first.key, (key_set, members))?);
-        }
-        // The members forget their last decisions, so no earlier record stands for them.
-        transaction.decided.0.clear();
-        self.run_members(here.env, transaction, results.as_deref(), here.now)
-            .ok_or(None)
-    }
-
-    /// Encodes the members' writes, and rewrites of the keys that are not proven. `live` is the record
-    /// that it replaces. `None` if the owners have to be asked for values first.
-    fn make_record(
-        &mut self,
-        env: &Env,
-        transaction: &mut Transaction,
-        outcomes: Vec<Outcome<ValueView<'static>>>,
-        live: Option<&[u8]>,
-        now: UnixMs,
-    ) -> Option<Step> {
-        let key_set = &mut transaction.key_set;
-        let has_writes =
-            |key_set: &TransactionKeys| key_set.keys.iter().any(|key| key.write.is_some());
-        transaction.only_reads = !has_writes(key_set);
-        if has_writes(key_set) && self.survey.full.with(Tiers::RECORDS) == self.survey.full {
-            return Some(Step::Done(Outcome::OverBudget));
-        }
-        if !planted(Mutation::ReadUnproven) {
-            let is_doubted =
-                |key: &Key| key.write.is_none() && (key.work.survey.has_doubt || !key.is_proven());
-            if key_set
-                .keys
-                .iter()
-                .any(|key| is_doubted(key) && key.found_no_room(now))
-            {
-                return Some(Step::Done(Outcome::OverBudget));
-            }
-            if lacks_values(env, key_set, is_doubted, now) {
-                return None;
-            }
-            key_set
-                .keys
-                .iter_mut()
-                .filter(|key| is_doubted(key))
-                .for_each(|key| key.rewrite(env, now));
-        }
-        let is_premature = |key: &Key| {
-            let is_patch = key
-                .write
-                .as_ref()
-                .is_some_and(|it| it.made.patch().is_some());
-            is_patch && !key.is_proven() && !planted(Mutation::PatchUnproven)
-        };
-        self.op.renews = key_set.keys.iter().any(is_premature);
-        if self.op.renews {
-            for key in &mut key_set.keys {
-                let is_renewed = is_premature(key);
-                key.write = None;
-                if is_renewed {
-                    key.rewrite(env, now);
-                }
-            }
-            transaction.renewals = Some(key_set.encode(env, self.ballot.version, now));
-            transaction.record = live.unwrap_or_default().to_vec();
-            return Some(Step::CommitRecord);
-        }
-        self.ballot.group.set_outcomes(outcomes.clone());
-        if !has_writes(key_set)
-            && live.is_none()
-            && self.op.unconfirmed.is_none()
-            && self.op.settles.is_none()
-        {
-            return Some(Step::Unchanged(outcomes[0]));
-        }
-        transaction.record = key_set.encode(env, self.ballot.version, now);
-        self.op.events = std::mem::take(&mut key_set.events);
-        transaction.decided = (vec![self.ballot.version], outcomes);
-        Some(Step::CommitRecord)
-    }
-
-    /// Runs the first transaction and as many followers as can share its record, unless there are an
-    /// owner's `results`. `None` if they have found further keys.
-    fn run_members(
-        &self,
-        env: &mut Env,
-        transaction: &mut Transaction,
-        results: Option<&[u8]>,
-        now: UnixMs,
-    ) -> Option<Vec<Outcome<ValueView<'static>>>> {
-        let (key_set, mut results) = (&mut transaction.key_set, results.map(Reader));
-        let (mut outcomes, mut bytes, mut has_widened) = (Vec::new(), 0, false);
-        for member in &transaction.members {
-            let had_widened = member.has_widened();
-            if has_widened && had_widened && results.is_none() {
-                continue;
-            }
-            let (is_alone, bytes_before) = (outcomes.is_empty(), bytes);
-            let reported = match results.as_mut().map(read_writes) {
-                Some(Ok(reported)) => Some(reported),
-                None if !key_set.lacks_value_for(&**member, now) => None,
-                _ => break,
-            };
-            match key_set.run(
-                env,
-                (&**member, reported),
-                self.ballot.version,
-                &mut bytes,
-                now,
-            ) {
-                // The owner has run the others on its writes.
-                RunResult::Declined => {
-                    outcomes.push(Outcome::Stored(self.ballot.version));
-                    break;
-                }
-                RunResult::Decided => {
-                    env.read_history
-                        .note_run(self.hash, &**member, bytes > bytes_before);
-                    outcomes.push(Outcome::Stored(self.ballot.version));
-                }
-                // Its keys may depend on those before it, as on a counter. They commit first.
-                RunResult::Guessed if had_widened && !has_widened && !is_alone => break,
-                // The others run too, so that one more round finds the keys of all.
-                RunResult::Guessed | RunResult::Widened => {
-                    key_set.add_all(&**member);
-                    has_widened = true;
-                }
-                RunResult::Failed(outcome) if is_alone => {
-                    outcomes.push(outcome);
-                    if results.is_some() {
-                        break;
-                    }
-                }
-                // It may fit in a record of its own.
-                RunResult::Failed(_) => break,
-            }
-            if results.is_none() && member.was_slow() {
-                break;
-            }
-        }
-        (!has_widened && !outcomes.is_empty()).then_some(outcomes)
-    }
-
-    /// Sends the record to the other owners. This one stores it last, like a proposal: if all others
-    /// refuse, nobody has it.
-    fn commit_record(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
-        self.with_transaction(|work, transaction| {
-            let write = WriteOp {
-                key: first.key,
-                version: work.ballot.version,
-                origin: here.env.local.origin(),
-                value: Some(&transaction.record),
-                attributes: Attributes::KEPT,
-                expires_at: None,
-                heat: Heat::UNKNOWN,
-            };
-            work.begin_accepting(here.env, &Made::default(), &write);
-            transaction.owed.fill(0);
-            let (op, call) = (work.accept_op(write), here.env.operations.call(work.slot));
-            let targets = work.survey.targets;
-            work.survey.unasked = targets.bit(here.env.view.me());
-            // A record that is committed once more is not sent to the owners that have it.
-            let is_repeated = transaction.renewals.is_some();
-            let delta = is_repeated
-                .then(|| work.delta_of(here.env, first, &op, here.now))
-                .flatten();
-            for (bit, owner) in targets.among(!work.survey.unasked) {
-                if push_change(here.env, owner, call, &op, delta.as_ref()) {
-                    work.round.votes.open |= bit;
-                }
-            }
-            if work.suffices(work.survey.unasked) {
-                work.accept_own_record(here, &op);
-            }
-        });
-        Step::Sent
-    }
-
-    /// The operation that stores a write over the newest item.
-    fn accept_op<'a>(&self, write: WriteOp<'a>) -> PeerOp<'a> {
-        let newest = self.survey.newest.as_ref().map(Best::stamp);
-        PeerOp::Accept {
-            configuration: self.survey.configuration,
-            made_from: Some(newest.unwrap_or((write.version.previous(), Origin::DENIAL))),
-            write,
-        }
-    }
-
-    pub(super) fn accept_own_record(&mut self, here: &mut Here<'_>, op: &PeerOp<'_>) {
-        let me = std::mem::take(&mut self.survey.unasked);
-        if me.any()
-            && let PeerOp::Accept {
-                configuration,
-                made_from,
-                write,
-            } = op
-        {
-            let answer = here.replica.accept(
-                here.env,
-                self.hash,
-                *configuration,
-                *made_from,
-                write,
-                here.now,
-            );
-            self.note_accepted(here.env, me, write, &answer, here.now);
-        }
-    }
-
-    /// Sends the keys of a committed record to all owners. `votes.lost` are those that refuse any.
-    pub(super) fn install(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
-        self.begin_round(here.env, Phase::Install);
-        (self.survey.unasked, self.ballot.missed) = Default::default();
-        if planted(Mutation::RetireEarly) {
-            self.retire(here, first);
-        }
-        self.with_transaction(|work, transaction| {
-            let record = std::mem::take(&mut transaction.record);
-            transaction.owed.fill(0);
-            let (delivered, new) = match transaction.renewals.as_mut().map(std::mem::take) {
-                Some(renewals) => (record, renewals),
-                None => (Vec::new(), record),
-            };
-            for write in Items(&delivered).iter() {
-                work.send_key(here, transaction, &PeerOp::Apply(write));
-            }
-            for write in Items(&new).iter() {
-                if let Some(position) = transaction.key_set.position(write.key) {
-                    let key = &mut transaction.key_set.keys[position].work;
-                    key.ballot.promised = OwnerSet::NONE;
-                    let op = key.accept_op(write);
-                    work.send_key(here, transaction, &op);
-                }
-            }
-            transaction.withdraw(here);
-        });
-        self.after_installing(here, first)
-    }
-
-    fn send_key(&mut self, here: &mut Here<'_>, transaction: &mut Transaction, op: &PeerOp<'_>) {
-        let (Some(write), call) = (op.write(), here.env.operations.call(self.slot)) else {
-            return;
-        };
-        let targets = self.survey.targets;
-        for (bit, owner) in targets.among(targets.all() & !transaction.key_set.holders_of(write)) {
-            if owner == here.env.view.me() {
-                let hash = KeyHash::of(write.key);
-                if let PeerOp::Accept {
-                    configuration,
-                    made_from,
-                    ..
-                } = *op
-                {
-                    let answer = here.replica.accept(
-                        here.env,
-                        hash,
-                        configuration,
-                        made_from,
-                        write,
-                        here.now,
-                    );
-                    self.note_installed(bit, &answer);
-                    if matches!(answer, Answer::Stored { .. }) {
-                        continue;
-                    }
-                }
-                here.replica.take_in(here.env, hash, write, here.now);
-            } else if here.env.push(owner, Lane::Data, call, op) {
-                *transaction.owed_by(bit) += 1;
-            } else {
-                here.env.note_missed(owner, write);
-                self.round.votes.lost |= bit;
-            }
-        }
-    }
-
-    fn note_installed(&mut self, bit: OwnerSet, answer: &Answer<'_>) {
-        self.round.votes.lost |= bit.when(!is_installed(answer));
-        // It may have refused the record, and so not have told before.
-        if let Answer::Stored { holding: true } | Answer::Stale { holding: true, .. } = answer {
-            self.survey.held |= bit;
-        }
-    }
-
-    pub(super) fn after_installing(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
-        debug_assert!(self.op.unconfirmed.is_none(), "the record is committed");
-        self.round.votes.open = self
-            .transaction
-            .as_ref()
-            .map_or(OwnerSet::NONE, |it| it.open());
-        self.round.votes.done =
-            self.survey.targets.all() & !self.round.votes.open & !self.round.votes.lost;
-        self.round.votes.refused = self.round.votes.lost.any();
-        let is_installed = self.suffices(self.round.votes.done);
-        if !is_installed && self.is_worth_waiting(here.env, self.round.votes.done) {
+    fn await_inquiry(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
+        let Some(verdict) = self.proposer.await_inquiry(here) else {
             return Step::Wait;
-        }
-        if self.op.renews {
-            self.op.contention.note(Setback::Interrupted);
-            return self.await_base();
-        }
-        // Deliveries ignore promises, so they prove nothing to the next transaction.
-        if is_installed
-            && self
-                .transaction
-                .as_ref()
-                .is_some_and(|it| it.renewals.is_none())
-        {
-            self.retire(here, first);
-        }
-        // A record that stays live is left to the next transaction.
-        committed(first, self)
-    }
-
-    fn retire(&self, here: &mut Here<'_>, first: &Request<'_>) {
-        let retired = Resident {
-            version: self.ballot.version.next(),
-            origin: here.env.local.origin(),
-            tombstone: true,
-            expires_at: Some(here.env.local.tombstone_expiry(here.now)),
         };
-        let write = WriteOp::tombstone(first.key, retired);
-        for (_, owner) in self.survey.targets.among(self.survey.targets.all()) {
-            if owner == here.env.view.me() {
-                here.replica.take_in(here.env, self.hash, &write, here.now);
-            } else {
-                here.env
-                    .push(owner, Lane::Data, Call::Repair, &PeerOp::Apply(write));
-            }
+        if verdict != Verdict::Unknown {
+            // The inquiries of other writes wait to learn which keys the transaction has left alone.
+            self.keys
+                .set_promised(self.proposer.register.targets().all());
+        } else if self.only_reads {
+            self.proposer.forget_unconfirmed();
+        }
+        match verdict {
+            Verdict::Effective { .. } => self.install(here, first),
+            Verdict::Void | Verdict::Unknown => Step::Ask(Phase::Start),
         }
     }
 
-    /// Records an owner's answer on one of the keys.
-    pub(super) fn note_key_response(
-        &mut self,
-        here: &mut Here<'_>,
-        op: &PeerOp<'_>,
-        peer: &PeerAnswer<'_>,
-    ) {
-        let bit = self.survey.targets.bit(peer.node);
-        self.round.votes.heard = true;
-        self.with_transaction(|work, transaction| {
-            if let PeerOp::Accept { write, .. } = op {
-                work.note_installed(bit, peer.answer);
-                work.round.votes.lost |= bit.when(!peer.agrees);
-                // The write is committed, so an owner that refuses it gets it as a repair.
-                if !matches!(peer.answer, Answer::Stored { .. })
-                    && resend(here.env, work.slot, peer.node, write)
-                {
-                    return;
-                }
-            } else if let (PeerOp::Prepare(_), Some(position)) = (
-                op,
-                op.key().and_then(|key| transaction.key_set.position(key)),
-            ) {
-                transaction.key_set.keys[position]
-                    .work
-                    .note_vote(here, op, peer);
-                let (frames, frame) = (&mut transaction.looks.frames, (peer.node, peer.frame));
-                if work.round.phase == Phase::Look && !frames.contains(&frame) {
-                    frames.push(frame);
-                }
-                if *peer.answer == Answer::Refused(Refusal::Behind) {
-                    transaction.behind |= bit;
-                }
+    /// Records an owner's answer on the record or on one of the keys.
+    pub fn note_answer(&mut self, here: &mut Here<'_>, op: &PeerOp<'_>, peer: &PeerAnswer<'_>) {
+        let record = &mut self.proposer.register;
+        if op.key().is_some_and(is_record) {
+            record.note_answer(here, op, peer);
+            if matches!(op, PeerOp::Accept { .. }) && record.votes().done.any() {
+                record.store_last(here, op);
             }
-            *transaction.owed_by(bit) -= 1;
-            transaction.is_mid_answer = matches!(work.round.phase, Phase::Look | Phase::Prepare)
-                && *transaction.owed_by(bit) > 0;
-        });
+            return;
+        }
+        let bit = record.targets().bit(peer.node);
+        record.note_heard(OwnerSet::NONE);
+        match op {
+            PeerOp::Accept { write, .. } if self.note_installed(here.env, write, peer) => return,
+            PeerOp::Prepare(asked) if let Some(key) = self.keys.get_mut(asked.key) => {
+                key.register.note_answer(here, op, peer);
+                if self.proposer.phase() == Phase::Look {
+                    self.looks.note_frame(peer);
+                }
+                self.behind |= bit.when(*peer.answer == Answer::Refused(Refusal::Behind));
+            }
+            _ => {}
+        }
+        self.count_answer(bit);
     }
 
-    /// Records a failed call on one of the keys.
-    pub(super) fn note_key_failure(&mut self, env: &mut Env, node: NodeIx, op: &PeerOp<'_>) {
-        let bit = self.survey.targets.bit(node);
-        self.with_transaction(|work, transaction| {
-            if let Some(write) = op.write() {
-                work.round.votes.lost |= bit;
-                env.note_missed(node, write);
-            } else if let Some(position) =
-                op.key().and_then(|key| transaction.key_set.position(key))
-            {
-                let votes = &mut transaction.key_set.keys[position].work.round.votes;
-                (votes.open, votes.heard) = (votes.open & !bit, true);
-            }
-            *transaction.owed_by(bit) -= 1;
-            transaction.is_mid_answer = matches!(work.round.phase, Phase::Look | Phase::Prepare)
-                && *transaction.owed_by(bit) > 0;
-        });
+    pub fn note_failure_of_key(&mut self, env: &mut Env, node: NodeIx, op: &PeerOp<'_>) {
+        let bit = self.proposer.register.targets().bit(node);
+        if let Some(write) = op.write() {
+            self.proposer.register.lose(bit, None);
+            env.note_missed(node, write);
+        } else if let Some(key) = op.key().and_then(|key| self.keys.get_mut(key)) {
+            key.register.note_heard(bit);
+        }
+        self.count_answer(bit);
+    }
+
+    fn count_answer(&mut self, bit: OwnerSet) {
+        let owed = &mut self.owed[bit.position() % OwnerSet::CAPACITY];
+        *owed -= 1;
+        self.is_mid_answer =
+            *owed > 0 && matches!(self.proposer.phase(), Phase::Look | Phase::Prepare);
     }
 }
 
-/// Whether the next transaction will find a key's write or a later one at this owner. An owner that
-/// refuses it for a promise may have reported the older item already.
-fn is_installed(answer: &Answer<'_>) -> bool {
-    match *answer {
-        Answer::Stored { .. } => true,
-        Answer::Stale {
-            version, origin, ..
-        } => {
-            !version.is_conditional()
-                || origin == Origin::DENIAL
-                || planted(Mutation::InstallIgnoresPromises)
-        }
-        _ => false,
-    }
-}
-
-/// Whether any key that `is_meant` has its value on other nodes. They are then all asked for it.
-fn lacks_values(
-    env: &Env,
-    key_set: &mut TransactionKeys,
-    mut is_meant: impl FnMut(&Key) -> bool,
-    now: UnixMs,
-) -> bool {
-    let mut lacks_any = false;
-    for key in &mut key_set.keys {
-        if is_meant(key) && key.lacks_value(env, now) {
-            (key.needs_value, key.work.op.values, lacks_any) = (true, true, true);
-        }
-    }
-    lacks_any
+/// The first transaction, and up to so many followers.
+fn queued_transactions<'a>(
+    env: &'a Env,
+    first: &Request<'a>,
+    followers: usize,
+) -> impl Iterator<Item = Arc<dyn Transact>> {
+    let transaction_of = |command: &Command<'_>| match &command.action {
+        Action::Change(_, Change::Transaction(transaction)) => Some(Arc::clone(transaction)),
+        _ => None,
+    };
+    let followers = first
+        .followers(env, followers)
+        .map_while(move |it| transaction_of(&it));
+    transaction_of(first).into_iter().chain(followers)
 }

@@ -15,117 +15,94 @@
 //! stays unconfirmed until that write is committed. A new ballot replaces the change's outcome, so
 //! that is unknown if the earlier write then turns up after all.
 
-use super::state::{ChangeWork, Phase, Step, Survey, Unconfirmed};
-use super::work::committed;
-use crate::clock::{Origin, UnixMs};
-use crate::cluster::env::{Best, Env, OwnerSet};
-use crate::cluster::inquiry::{Inquiry, SplitWrite};
-use crate::commands::{Command, Consistency, Outcome};
+use super::register::Register;
+use crate::clock::{Origin, UnixMs, Version};
+use crate::cluster::env::Stamp;
+use crate::cluster::replica::Here;
+use crate::commands::Outcome;
 use crate::mutation::{Mutation, planted};
+use crate::store::ValueView;
+
+/// The unconfirmed writes of one operation.
+#[derive(Debug, Default)]
+pub struct Unconfirmed {
+    /// The lowest and the highest of their ballots.
+    first: Version,
+    last: Version,
+    /// When the first of their items expires.
+    expires_at: Option<UnixMs>,
+    /// Whether an owner is known to have accepted the last.
+    is_accepted: bool,
+    /// For each change that has shared such a write: whether it was put off in all of them.
+    were_put_off: Vec<bool>,
+}
 
 impl Unconfirmed {
+    pub fn new(register: &Register) -> Self {
+        Self {
+            first: register.ballot(),
+            ..Self::default()
+        }
+    }
+
+    /// Records that an Accept round has ended without a quorum. The other arguments are of its write.
+    pub fn add(
+        &mut self,
+        register: &Register,
+        outcomes: &[Outcome<ValueView<'_>>],
+        expires_at: Option<UnixMs>,
+    ) {
+        let members = &mut self.were_put_off;
+        members.resize(members.len().max(outcomes.len()).max(1), true);
+        members[0] &= !outcomes.is_empty();
+        for (was, outcome) in members.iter_mut().zip(outcomes) {
+            *was &= matches!(outcome, Outcome::PutOff);
+        }
+        self.expires_at = [expires_at, self.expires_at].into_iter().flatten().min();
+        (self.last, self.is_accepted) = (register.ballot(), register.votes().done.any());
+    }
+
+    pub fn first(&self) -> Version {
+        self.first
+    }
+
+    pub fn is_accepted(&self) -> bool {
+        self.is_accepted
+    }
+
+    pub fn were_put_off(&self) -> &[bool] {
+        &self.were_put_off
+    }
+
     /// Whether an item may be gone without a trace.
     fn has_expired(&self, now: UnixMs) -> bool {
         self.expires_at.is_some_and(|at| at <= now)
     }
-}
 
-impl ChangeWork {
-    /// Records that the Accept round has ended without a quorum. `expires_at` is its item's.
-    pub(super) fn note_unconfirmed(&mut self, expires_at: Option<UnixMs>) {
-        let (before, members) = (self.op.unconfirmed, &mut self.op.were_put_off);
-        members.retain(|_| before.is_some());
-        members.resize(members.len().max(self.ballot.group.members()).max(1), true);
-        let outcomes = self.ballot.group.outcomes.iter();
-        members[0] &= outcomes.len() > 0;
-        members
-            .iter_mut()
-            .zip(outcomes)
-            .for_each(|(was, now)| *was &= matches!(now, Outcome::PutOff));
-        let expiries = [expires_at, before.and_then(|it| it.expires_at)];
-        self.op.unconfirmed = Some(Unconfirmed {
-            first: before.map_or(self.ballot.version, |it| it.first),
-            last: self.ballot.version,
-            expires_at: expiries.into_iter().flatten().min(),
-
-            is_accepted: self.round.votes.done.any(),
-        });
+    /// Whether the register's proven item shows that the last write has succeeded, and its outcome is still known.
+    pub fn has_succeeded(&self, here: &Here<'_>, register: &Register) -> bool {
+        let own = Some((register.ballot(), here.env.local.origin()));
+        (register.ballot() == self.last || planted(Mutation::RenewalIsChange))
+            && register
+                .newest()
+                .is_some_and(|it| [Some(it.stamp()), it.made_from].contains(&own))
     }
 
-    /// Whether an inquiry can decide the write of the Accept round.
-    pub(super) fn may_inquire(&self, env: &Env) -> bool {
-        let (votes, Survey { view, targets, .. }) = (&self.round.votes, &self.survey);
-        let has_failed = |owner| !env.view.is_starting(owner);
-        let failed = || {
-            targets.filter(votes.lost & !env.in_reach(targets), has_failed)
-                & !env.continuity.abstainers(*view, targets)
-        };
-        self.op.unconfirmed.is_none()
-            && (votes.done.any() || votes.lost.is_empty() || failed().is_empty())
+    /// Whether the owners that promised the proven item had not seen these writes, and now refuse them.
+    pub fn is_superseded(&self, here: &Here<'_>, register: &Register) -> bool {
+        let own = |ballot| (ballot, here.env.local.origin());
+        let made_from = register.newest().and_then(|it| it.made_from);
+        made_from.is_some_and(|it| it < own(self.first))
+            && register.stamp() > Some(own(self.last))
+            && !self.has_expired(here.now)
     }
 
-    pub(super) fn begin_inquiry(&mut self, env: &mut Env, command: &Command<'_>) {
-        let write = SplitWrite {
-            slot: self.slot,
-            key: command.key.into(),
-            stamp: (self.ballot.version, env.local.origin()),
-            level: Consistency::Quorum,
-            targets: self.survey.targets,
-            sent_in: (self.survey.view, self.survey.configuration),
-        };
-        self.round.inquiry = Some(Inquiry::new(env, write));
-    }
-
-    /// Decides the next step once the newest item is proven.
-    pub(super) fn learn_fate(
-        &mut self,
-        env: &Env,
-        command: &Command<'_>,
-        unconfirmed: Unconfirmed,
-        now: UnixMs,
-    ) -> Step {
-        let own = |ballot| (ballot, env.local.origin());
-        let newest = self.survey.newest.as_ref();
-        let stamp = newest.map(Best::stamp);
-        let made_from = newest.and_then(|newest| newest.made_from);
-        let has_outcome =
-            self.ballot.version == unconfirmed.last || planted(Mutation::RenewalIsChange);
-        if has_outcome && [stamp, made_from].contains(&Some(own(self.ballot.version))) {
-            // The answers that are still to come are about another round.
-            (self.ballot.missed.owners, self.round.votes.open) = (
-                self.survey.targets.all() & !self.survey.same,
-                OwnerSet::NONE,
-            );
-            return committed(command, self);
-        }
-        // The owners that promised the newest item had not seen ours, and now refuse it.
-        let is_superseded = made_from.is_some_and(|it| it < own(unconfirmed.first))
-            && stamp > Some(own(unconfirmed.last));
-        if is_superseded && !unconfirmed.has_expired(now) {
-            self.op.unconfirmed = None;
-            return Step::Ask(Phase::Start);
-        }
-        match self.may_write(env, command, now) {
-            true => Step::Ask(Phase::Prepare),
-            false => Step::Done(Outcome::Unknown),
-        }
-    }
-
-    /// Whether the newest item that a quorum reports shows that no unconfirmed write has had an effect.
-    pub(super) fn may_write(&self, env: &Env, command: &Command<'_>, now: UnixMs) -> bool {
-        let Some(unconfirmed) = self.op.unconfirmed else {
-            return true;
-        };
-        let first = (unconfirmed.first, env.local.origin());
-        let is_older = self
-            .survey
-            .newest
-            .as_ref()
-            .is_none_or(|it| it.stamp() < first)
-            || self.round.phase == Phase::Prepare && planted(Mutation::RepeatOverNewer);
-        let cleared = (env.local.shard().kept_from(command.key), Origin(u32::MAX));
-        is_older
-            && !unconfirmed.has_expired(now)
+    /// Whether the `newest` item that a quorum reports shows that none has had an effect so far.
+    pub fn has_had_no_effect(&self, here: &Here<'_>, key: &[u8], newest: Option<Stamp>) -> bool {
+        let first = (self.first, here.env.local.origin());
+        let cleared = (here.env.local.shard().kept_from(key), Origin(u32::MAX));
+        newest < Some(first)
+            && !self.has_expired(here.now)
             && (cleared < first || planted(Mutation::RepeatCleared))
     }
 }

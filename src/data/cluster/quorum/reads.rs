@@ -119,10 +119,8 @@ impl Quorum {
         let Some(held) = here.env.operations.batches[batch].take() else {
             return;
         };
-        let (call, command) = (
-            here.env.operations.renew_call(slot),
-            held.batch.command(index),
-        );
+        let call = here.env.operations.renew_call(slot);
+        let command = held.batch.command(index);
         let work = CollectWork {
             has_failed_fetch,
             ..collect(here.env, here.replica, &command, call, patience, here.now)

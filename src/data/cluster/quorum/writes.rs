@@ -720,10 +720,8 @@ impl Quorum {
         here.env.operations.batches[batch_slot] = Some(held);
         if let Work::Write(work) = &mut self.work[slot] {
             work.targets = targets;
-            let (view, configuration) = (
-                here.env.operations.view(),
-                here.env.view.configuration(partition),
-            );
+            let view = here.env.operations.view();
+            let configuration = here.env.view.configuration(partition);
             (work.configuration, work.repeats) = (configuration, 0);
             work.sent = matches!(sent, Ok(Some(_))).then_some(Sent {
                 at: here.now,

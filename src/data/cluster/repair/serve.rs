@@ -120,10 +120,8 @@ impl Repair {
     ) {
         let partition = op.span.partition();
         budget.charge_keys(scan_cost(here.env, op.span));
-        let (floor, holding) = (
-            here.env.local.shard().floor(partition),
-            here.replica.holds(partition),
-        );
+        let floor = here.env.local.shard().floor(partition);
+        let holding = here.replica.holds(partition);
         if is_large(here.env, op.span) {
             return Answer::Large { holding, floor }.encode(reply);
         }

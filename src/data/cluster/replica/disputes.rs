@@ -2,7 +2,7 @@
 //!
 //! An ordinary value loses to a denial, which at worst causes a miss. For a lock it would cause a
 //! second holder. But the denial may be right: the lock may have been overwritten, and that write
-//! forgotten. Only a quorum can tell (`paxos::denials`), so the owner starts a round that rewrites
+//! forgotten. Only a quorum can tell (`paxos::register::denials`), so the owner starts a round that rewrites
 //! the value, or deletes it, above all floors.
 //!
 //! A node that copies a partition and hears both sides must not tip the balance, because its former

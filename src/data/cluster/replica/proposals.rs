@@ -1,4 +1,4 @@
-//! The owner's side of a conditional write in one round trip (`paxos::propose`): it promises and
+//! The owner's side of a conditional write in one round trip (`paxos::register::propose`): it promises and
 //! accepts in one step, or refuses for good.
 
 use super::Replica;
@@ -64,14 +64,8 @@ impl Replica {
             let prepare = PrepareOp {
                 configuration: op.configuration,
                 key: op.write.key,
-                value: false,
-                takes_stub: false,
-                is_retry: false,
                 ballot: Some(ballot),
-                queues: false,
-                in_transaction: false,
-                is_behind: false,
-                reserves: false,
+                ..PrepareOp::default()
             };
             match self.give_promise(env, hash, &prepare, ballot, item, now) {
                 // Nothing comes between the promise and its write, so the item is still older.

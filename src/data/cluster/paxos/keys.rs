@@ -1,15 +1,20 @@
 //! The keys of the transactions that share a write: what the owners report, and what is made of it.
 
+use std::collections::HashMap;
+
 use super::making::{content, renewed};
 use super::protection::protect;
-use super::state::{ChangeWork, Key, Operation, Survey, Transaction, TransactionKeys};
+use super::register::{Ask, Register, Wants};
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::env::{Best, BestBody, Env, OwnerSet, Stamp};
+use crate::cluster::env::{Best, BestBody, Call, Env, OwnerSet, Stamp, Targets};
 use crate::cluster::message::WriteOp;
+use crate::cluster::pubsub::Messages;
+use crate::cluster::replica::Here;
 use crate::cluster::replica::runs::{Reported, put_item};
+use crate::cluster::view::NodeIx;
 use crate::commands::change::{Made, Present};
 use crate::commands::transaction::Writes;
-use crate::commands::{Action, Change, Command, Condition, Consistency, Outcome, Series, Transact};
+use crate::commands::{Action, Command, Consistency, Outcome, Series, Transact};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, TooLarge, ValueView};
@@ -21,62 +26,106 @@ const RECORD_BYTES_MAX: usize = 20 << 20;
 /// About what a write takes in a record besides its key, attributes and value.
 const ENTRY_BYTES: usize = 32;
 
+/// One key of a group of transactions.
+#[derive(Debug)]
+pub struct Key {
+    pub name: Box<[u8]>,
+    pub register: Register,
+    wants: Wants,
+    /// Whether a transaction [works on parts](Transact::works_on_parts).
+    works_on_parts: bool,
+    write: Option<Series<'static>>,
+}
+
 impl Key {
-    /// The command by which the owners are asked.
-    pub(super) fn command(name: &[u8], hash: KeyHash, needs_value: bool) -> Command<'_> {
-        let action = match needs_value {
-            true => Action::Get,
-            false => Action::Change(Condition::Any, Change::Delete),
-        };
-        let consistency = Consistency::Linearizable;
+    /// Asks all owners of the `record` anew, and forgets what the transactions have made.
+    pub fn ask(
+        &mut self,
+        here: &mut Here<'_>,
+        call: Call,
+        record: &Register,
+        mut ask: Ask,
+        line: Option<NodeIx>,
+    ) {
+        let register = &mut self.register;
+        let owners = (record.targets(), record.survey().configuration);
+        (ask.wants, self.works_on_parts, self.write) = (self.wants, ask.takes_stub, None);
+        (here.env.local.shard_mut()).heed_soft_marks(register.hash(), &self.name, here.now);
+        register.begin_round();
+        register.begin_survey(here.env, owners, ask);
+        register.begin_ballot(record.ballot(), line);
+        register.ask(here, call, &self.name, owners.0.all());
+    }
+
+    /// Takes the local item, on a node that has no peers to ask.
+    pub fn look_here(&mut self, env: &mut Env, works_on_parts: bool, now: UnixMs) {
+        let (shard, hash) = (env.local.shard_mut(), self.register.hash());
+        shard.heed_soft_marks(hash, &self.name, now);
+        shard.touch(hash);
+        self.works_on_parts = works_on_parts;
+        self.register.look_here(env, &self.name);
+    }
+
+    pub fn needs_value(&self) -> bool {
+        self.wants != Wants::Stamp
+    }
+
+    pub fn wants_all_values(&self) -> bool {
+        self.wants == Wants::AllValues
+    }
+
+    pub fn want_all_values(&mut self) {
+        self.wants = Wants::AllValues;
+    }
+
+    /// Whether rule 6 forbids building on the newest item: its write may be in progress, and the key is not reserved.
+    pub fn lacks_reservation(&self, here: &Here<'_>) -> bool {
+        let is_recent = |it: &Best| !it.is_denial() && !here.env.is_late(it.version, here.now);
+        !self.register.is_reserved()
+            && self.register.newest().is_some_and(is_recent)
+            && !self.register.is_proven()
+            && !planted(Mutation::AdoptUnreserved)
+    }
+
+    /// Whether the key was only read, and has to be rewritten for that to count.
+    pub fn is_doubted(&self) -> bool {
+        self.write.is_none() && (self.register.survey().has_doubt || !self.register.is_proven())
+    }
+
+    pub fn take_write(&mut self) -> Option<Made<'static>> {
+        Some(self.write.take()?.made)
+    }
+
+    fn as_read(&self) -> Command<'_> {
         Command {
-            hash,
-            key: name,
-            action,
-            consistency,
+            hash: self.register.hash(),
+            key: &self.name,
+            action: Action::Get,
+            consistency: Consistency::Linearizable,
         }
     }
 
-    fn newest(&self, now: UnixMs) -> Option<&Best> {
-        self.work
-            .survey
-            .newest
-            .as_ref()
-            .filter(|it| it.is_visible(now))
-    }
-
-    /// That of the newest item, even if it is deleted or expired.
-    pub(super) fn stamp(&self) -> Option<Stamp> {
-        self.work.survey.newest.as_ref().map(Best::stamp)
-    }
-
     fn value<'a>(&'a self, env: &'a Env, now: UnixMs) -> Option<(ValueView<'a>, Attributes<'a>)> {
-        let command = Self::command(&self.name, self.work.hash, true);
-        env.value_of(&command, self.newest(now)?, now)
-    }
-
-    /// Whether the key has a value that is on other nodes.
-    pub(super) fn lacks_value(&self, env: &Env, now: UnixMs) -> bool {
-        self.newest(now).is_some() && self.value(env, now).is_none()
+        env.value_of(&self.as_read(), self.register.visible(now)?, now)
     }
 
     /// Whether the owners were asked for the value, and this core had no room for it.
-    pub(super) fn found_no_room(&self, now: UnixMs) -> bool {
-        self.work.op.values && self.newest(now).is_some_and(Best::is_elsewhere)
+    pub fn found_no_room(&self, now: UnixMs) -> bool {
+        self.wants_all_values() && self.register.visible(now).is_some_and(Best::is_elsewhere)
     }
 
     /// Whether only an owner can compute with the value.
     fn is_remote(&self, now: UnixMs) -> bool {
-        self.newest(now).is_some_and(Best::is_stub) || self.found_no_room(now)
+        self.register.visible(now).is_some_and(Best::is_stub) || self.found_no_room(now)
     }
 
     /// The key as the transactions so far have left it. Their writes have the version `ballot`.
     fn present<'a>(&'a self, env: &'a Env, ballot: Version, now: UnixMs) -> Option<Present<'a>> {
-        let stored = self.newest(now).map(|newest| {
+        let stored = self.register.visible(now).map(|newest| {
             let unknown = (ValueView::Bytes(&[]), Attributes::of(&newest.attributes));
             let value = self.value(env, now).unwrap_or(unknown);
             env.present(newest.stamp(), value, newest.expires_at)
-                .for_change(|| self.work.op.works_on_parts)
+                .for_change(|| self.works_on_parts)
         });
         match &self.write {
             Some(write) => write.present(stored.and_then(|it| it.base), ballot, now),
@@ -86,37 +135,28 @@ impl Key {
 
     /// Appends the newest item, if there is one, for an owner that is to run transactions. Returns false
     /// if that owner needs its own: the value takes patches, is not here, or would make `items` larger than `bytes_max`.
-    pub(super) fn put_item(
-        &self,
-        env: &Env,
-        items: &mut Vec<u8>,
-        bytes_max: usize,
-        now: UnixMs,
-    ) -> bool {
-        let Some((newest, item)) = self.newest(now).zip(self.present(env, Version::ZERO, now))
+    pub fn put_item(&self, here: &Here<'_>, items: &mut Vec<u8>, bytes_max: usize) -> bool {
+        let (env, now) = (&*here.env, here.now);
+        let Some((newest, item)) =
+            self.register
+                .visible(now)
+                .zip(self.present(env, Version::ZERO, now))
         else {
             return true;
         };
-        let is_sent = !self.needs_value
+        let is_sent = !self.needs_value()
             || item.rope.is_none()
                 && item.base.is_none()
                 && !self.is_remote(now)
                 && items.len() + item.value.len() <= bytes_max;
         let made = Made {
-            value: is_sent.then(|| if self.needs_value { item.value } else { &[] }.into()),
+            value: is_sent.then(|| if self.needs_value() { item.value } else { &[] }.into()),
             attributes: item.attributes.bytes().into(),
             expires_at: item.expires_at,
             ..Made::default()
         };
         put_item(items, &self.name, newest.stamp(), &made);
         is_sent
-    }
-
-    /// Forgets what the owners have reported.
-    pub(super) fn clear(&mut self, env: &mut Env) {
-        env.operations.collected_bytes -= self.work.newest_bytes();
-        self.work.survey = Survey::default();
-        self.write = None;
     }
 
     fn push(&mut self, env: &Env, made: Made<'static>, now: UnixMs) {
@@ -131,8 +171,8 @@ impl Key {
 
     /// Whether a write of a live record has yet to be stored. It never will be if it was cleared, or if
     /// it is a patch whose base was evicted or overwritten. Owners keep a base that has only expired.
-    pub(super) fn awaits(&self, env: &Env, entry: &WriteOp<'_>) -> bool {
-        let newest = self.work.survey.newest.as_ref();
+    pub fn awaits(&self, env: &Env, entry: &WriteOp<'_>) -> bool {
+        let newest = self.register.newest();
         let value = newest.filter(|it| !matches!(it.body, BestBody::Tombstone | BestBody::Gone));
         let patch = entry.value.and_then(|value| entry.attributes.patch(value));
         newest.map(Best::stamp) < Some((entry.version, entry.origin))
@@ -140,20 +180,14 @@ impl Key {
             && patch.is_none_or(|head| value.map(Best::stamp) == Some(head.base))
     }
 
-    /// Whether a quorum has the newest item, and no earlier ballot can replace it any more.
-    pub(super) fn is_proven(&self) -> bool {
-        self.work.suffices(self.work.proofs())
-    }
-
-    pub(super) fn renewed(&self, env: &Env, now: UnixMs) -> Option<Made<'static>> {
-        let command = Self::command(&self.name, self.work.hash, true);
-        renewed(env, &command, self.work.survey.newest.as_ref(), now)
+    pub fn renewed(&self, here: &Here<'_>) -> Option<Made<'static>> {
+        renewed(here.env, &self.as_read(), self.register.newest(), here.now)
     }
 
     /// Writes the newest item again, under the ballot.
-    pub(super) fn rewrite(&mut self, env: &Env, now: UnixMs) {
-        if let Some(made) = self.renewed(env, now) {
-            self.push(env, made, now);
+    pub fn rewrite(&mut self, here: &Here<'_>) {
+        if let Some(made) = self.renewed(here) {
+            self.push(here.env, made, here.now);
         }
     }
 
@@ -164,7 +198,7 @@ impl Key {
 }
 
 /// What came of one transaction of a group.
-pub(super) enum RunResult {
+pub enum RunResult {
     /// Its writes, if it has any, are with their keys.
     Decided,
     /// It does not take the writes that an owner has made for it.
@@ -177,40 +211,112 @@ pub(super) enum RunResult {
     Failed(Outcome<ValueView<'static>>),
 }
 
-impl TransactionKeys {
-    pub(super) fn position(&self, name: &[u8]) -> Option<usize> {
-        self.positions.get(name).copied()
+/// The keys of a group of transactions, in the order in which they were found.
+#[derive(Debug, Default)]
+pub struct Keys {
+    keys: Vec<Key>,
+    positions: HashMap<Box<[u8]>, usize>,
+    /// The key events of the transactions that have run.
+    events: Messages,
+}
+
+impl Keys {
+    pub fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Key> {
+        self.keys.iter()
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Key> {
+        self.keys.iter_mut()
+    }
+
+    pub fn get(&self, name: &[u8]) -> Option<&Key> {
+        Some(&self.keys[*self.positions.get(name)?])
+    }
+
+    pub fn get_mut(&mut self, name: &[u8]) -> Option<&mut Key> {
+        Some(&mut self.keys[*self.positions.get(name)?])
+    }
+
+    pub fn clear(&mut self, env: &mut Env) {
+        for key in self.iter_mut() {
+            key.register.replace_newest(env, None);
+        }
+        *self = Self::default();
+    }
+
+    pub fn take_events(&mut self) -> Messages {
+        std::mem::take(&mut self.events)
+    }
+
+    pub fn has_writes(&self) -> bool {
+        self.iter().any(|key| key.write.is_some())
+    }
+
+    /// See [`Register::set_promised`].
+    pub fn set_promised(&mut self, owners: OwnerSet) {
+        self.iter_mut()
+            .for_each(|it| it.register.set_promised(owners));
     }
 
     /// Returns the key's position, and whether the owners have to be asked for more than before.
-    pub(super) fn add(&mut self, name: &[u8], needs_value: bool) -> (usize, bool) {
-        if let Some(position) = self.position(name) {
-            let needed = &mut self.keys[position].needs_value;
-            let is_more = needs_value && !*needed;
-            *needed |= needs_value;
+    pub fn add(&mut self, name: &[u8], needs_value: bool) -> (usize, bool) {
+        let wants = Wants::value_if(needs_value);
+        if let Some(&position) = self.positions.get(name) {
+            let key = &mut self.keys[position];
+            let is_more = wants > key.wants;
+            key.wants = wants.max(key.wants);
             return (position, is_more);
         }
-        self.positions.insert(name.into(), self.keys.len());
-        let (hash, in_transaction) = (KeyHash::of(name), true);
+        self.positions.insert(name.into(), self.len());
         self.keys.push(Key {
             name: name.into(),
-            needs_value,
-            work: ChangeWork {
-                hash,
-                op: Operation {
-                    in_transaction,
-                    ..Operation::default()
-                },
-                ..ChangeWork::default()
-            },
-
+            register: Register::new(KeyHash::of(name), &Targets::default()),
+            wants,
+            works_on_parts: false,
             write: None,
         });
-        (self.keys.len() - 1, true)
+        (self.len() - 1, true)
+    }
+
+    /// Whether any key that `is_meant` has its value on other nodes. They will then all be asked for it.
+    pub fn want_missing_values(
+        &mut self,
+        here: &Here<'_>,
+        is_meant: impl Fn(&Key) -> bool,
+    ) -> bool {
+        let is_missing = |key: &Key| {
+            key.register.visible(here.now).is_some() && key.value(here.env, here.now).is_none()
+        };
+        let missing = self.iter_mut().filter(|it| is_meant(it) && is_missing(it));
+        missing.map(Key::want_all_values).count() > 0
+    }
+
+    /// If any patch has a base that is not proven, replaces all writes by rewrites of those bases (rule 5).
+    pub fn rewrite_unproven_bases(&mut self, here: &Here<'_>) -> bool {
+        let is_premature = |key: &Key| {
+            key.write
+                .as_ref()
+                .is_some_and(|it| it.made.patch().is_some())
+                && !key.register.is_proven()
+                && !planted(Mutation::PatchUnproven)
+        };
+        let has_any = self.iter().any(is_premature);
+        for key in self.iter_mut().filter(|_| has_any) {
+            let is_renewed = is_premature(key);
+            key.write = None;
+            if is_renewed {
+                key.rewrite(here);
+            }
+        }
+        has_any
     }
 
     /// Adds a transaction's keys. Returns their positions, and whether the owners have to be asked.
-    pub(super) fn add_all(&mut self, transaction: &dyn Transact) -> (Vec<usize>, bool) {
+    pub fn add_all(&mut self, transaction: &dyn Transact) -> (Vec<usize>, bool) {
         let (mut positions, mut has_grown) = (Vec::new(), false);
         transaction.keys(&mut |name, needs_value| {
             let (position, is_more) = self.add(name, needs_value);
@@ -222,12 +328,16 @@ impl TransactionKeys {
 
     /// Deletes the key of a record's write, unless a quorum has that write or a later one. Returns false if
     /// it may be a lock, which must not look free.
-    pub(super) fn evict(&mut self, env: &Env, entry: &WriteOp<'_>, now: UnixMs) -> bool {
-        let key = self.position(entry.key).map(|at| &mut self.keys[at]);
-        let Some(key) = key.filter(|key| !key.is_proven() || key.awaits(env, entry)) else {
+    pub fn evict(&mut self, here: &Here<'_>, entry: &WriteOp<'_>) -> bool {
+        let (key, env, now) = (self.get_mut(entry.key), &*here.env, here.now);
+        let Some(key) = key.filter(|key| !key.register.is_proven() || key.awaits(env, entry))
+        else {
             return true;
         };
-        let is_kept = key.newest(now).is_some_and(|it| it.is_kept_value(now));
+        let is_kept = key
+            .register
+            .visible(now)
+            .is_some_and(|it| it.is_kept_value(now));
         if (is_kept || entry.attributes.is_kept()) && !planted(Mutation::EvictUndecidedLock) {
             return false;
         }
@@ -236,16 +346,16 @@ impl TransactionKeys {
     }
 
     /// Whether some keys were reported before a clear, and others may have been reported after it.
-    pub(super) fn is_torn(&self, env: &Env, now: UnixMs) -> bool {
-        let shard = env.local.shard();
+    pub fn is_torn(&self, here: &Here<'_>) -> bool {
+        let (shard, now) = (here.env.local.shard(), here.now);
         let unknown_clear = |key: &Key| {
-            let newest = key.work.survey.newest.as_ref()?;
+            let newest = key.register.newest()?;
             (newest.origin == Origin::CLEAR && shard.keeps(&key.name, newest.version))
                 .then_some(newest.version)
         };
         let cleared = self.keys.iter().filter_map(unknown_clear).max();
         let is_cleared = |key: &Key| {
-            key.newest(now).is_some_and(|it| {
+            key.register.visible(now).is_some_and(|it| {
                 Some(it.version) <= cleared || !shard.keeps(&key.name, it.version)
             })
         };
@@ -253,28 +363,27 @@ impl TransactionKeys {
     }
 
     /// The owners that have reported this very write.
-    pub(super) fn holders_of(&self, write: &WriteOp<'_>) -> OwnerSet {
-        let seen = self
-            .position(write.key)
-            .map(|at| &self.keys[at].work.survey);
-        seen.filter(|it| it.newest.as_ref().map(Best::stamp) == Some((write.version, write.origin)))
-            .map_or(OwnerSet::NONE, |it| it.have)
+    pub fn holders_of(&self, write: &WriteOp<'_>) -> OwnerSet {
+        let seen = self.get(write.key).map(|it| &it.register);
+        seen.filter(|it| it.stamp() == Some((write.version, write.origin)))
+            .map_or(OwnerSet::NONE, |it| it.survey().have)
     }
 
     /// The keys' newest items.
-    pub(super) fn stamps(&self, now: UnixMs) -> Vec<Option<Stamp>> {
-        Vec::from_iter(self.keys.iter().map(|key| key.newest(now).map(Best::stamp)))
+    pub fn stamps(&self, now: UnixMs) -> Vec<Option<Stamp>> {
+        Vec::from_iter(
+            self.keys
+                .iter()
+                .map(|key| key.register.visible(now).map(Best::stamp)),
+        )
     }
 
     /// Whether a transaction reads a value that only an owner can compute with.
-    pub(super) fn lacks_value_for(&self, transaction: &dyn Transact, now: UnixMs) -> bool {
+    pub fn lacks_value_for(&self, transaction: &dyn Transact, now: UnixMs) -> bool {
         let mut lacks_any = false;
         if self.keys.iter().any(|key| key.is_remote(now)) {
             transaction.keys(&mut |name, needs_value| {
-                lacks_any |= needs_value
-                    && self
-                        .position(name)
-                        .is_some_and(|at| self.keys[at].is_remote(now));
+                lacks_any |= needs_value && self.get(name).is_some_and(|key| key.is_remote(now));
             });
         }
         lacks_any
@@ -282,7 +391,7 @@ impl TransactionKeys {
 
     /// Runs a transaction on what those before have left, or takes what an owner has `reported` of it.
     /// `bytes` is the size of the record so far.
-    pub(super) fn run(
+    pub fn run(
         &mut self,
         env: &mut Env,
         (transaction, reported): (&dyn Transact, Option<Reported<'_>>),
@@ -316,7 +425,7 @@ impl TransactionKeys {
         }
         for (position, made) in writes {
             let key = &mut self.keys[position];
-            let newest = key.work.survey.newest.as_ref();
+            let newest = key.register.newest();
             let replaced = || newest.filter(|_| key.write.is_none()).map(Best::resident);
             (env.events).stage(&mut self.events, (&key.name, replaced), &made, now);
             key.push(env, made, now);
@@ -361,14 +470,15 @@ impl TransactionKeys {
                 bytes_max = bytes_max.min(env.local.shard().charge_max_of(&key.name));
             }
             let kept = key
-                .newest(now)
+                .register
+                .visible(now)
                 .filter(|it| it.is_kept_value(now))
                 .map(Best::resident);
-            protect(env, &key.name, made, kept, key.work.survey.full, now)
+            protect(env, &key.name, made, kept, key.register.survey().full, now)
                 .map_err(|_| Outcome::NoRoomForLock)?;
             made.expires_at = env.end_of(&key.name, made.expires_at, now);
             let write = env.local.own_write(
-                key.work.hash,
+                key.register.hash(),
                 &key.name,
                 ballot,
                 content(env, &key.name, made, now),
@@ -386,33 +496,19 @@ impl TransactionKeys {
     }
 
     /// Takes the writes, as the value of a record.
-    pub(super) fn encode(&mut self, env: &Env, ballot: Version, now: UnixMs) -> Vec<u8> {
+    pub fn encode(&mut self, here: &Here<'_>, ballot: Version) -> Vec<u8> {
+        let (env, now) = (&*here.env, here.now);
         let mut record = Vec::new();
         for key in &mut self.keys {
             // The store changes a rope in place only if nothing else refers to it.
-            if let Some(Series { made, .. }) = key.write.take() {
+            if let Some(made) = key.take_write() {
                 let content = content(env, &key.name, &made, now);
-                WriteOp::of(
-                    &env.local
-                        .own_write(key.work.hash, &key.name, ballot, content),
-                )
-                .encode(&mut record);
+                let write = env
+                    .local
+                    .own_write(key.register.hash(), &key.name, ballot, content);
+                WriteOp::of(&write).encode(&mut record);
             }
         }
         record
-    }
-}
-
-impl Transaction {
-    /// Forgets the keys.
-    pub(super) fn clear(&mut self, env: &mut Env) {
-        self.key_set.keys.iter_mut().for_each(|key| key.clear(env));
-        let (decided, behind) = (std::mem::take(&mut self.decided), self.behind);
-        *self = Self {
-            decided,
-            behind,
-            looks: std::mem::take(&mut self.looks),
-            ..Self::default()
-        };
     }
 }

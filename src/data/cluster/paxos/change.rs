@@ -1,0 +1,295 @@
+//! The rounds of a change of one key, and of a linearizable read. [`super`] has the diagram.
+
+mod decision;
+
+use super::contention::Start;
+use super::making::{content, make_here};
+use super::proposer::{Proposer, await_verdict};
+use super::register::Role;
+use super::step::{Phase, Request, Step};
+use crate::clock::{Origin, Version};
+use crate::cluster::env::{Best, Env, OwnerSet, PeerAnswer};
+use crate::cluster::inquiry::Verdict;
+use crate::cluster::message::{PeerOp, ProposeOp, WriteOp};
+use crate::cluster::replica::Here;
+use crate::cluster::view::NodeIx;
+use crate::commands::change::Made;
+use crate::commands::{Action, Change, Condition, Outcome};
+use crate::hash::KeyHash;
+use crate::mutation::{Mutation, planted};
+use crate::store::ValueIn;
+
+/// A conditional write of one key, or a linearizable read.
+#[derive(Debug, Default)]
+pub struct KeyChange {
+    pub proposer: Proposer,
+    /// Whether the newest item cannot be proven and must be rewritten.
+    renews: bool,
+    /// The result of a counter.
+    number: Option<i128>,
+}
+
+impl KeyChange {
+    /// Weighs the responses to the present round.
+    pub fn step(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
+        match self.proposer.phase() {
+            Phase::Start => self.first_step(here, request),
+            Phase::Install => unreachable!("only a transaction installs"),
+            Phase::Look => self.after_looking(here, request),
+            Phase::Confirm => self.after_confirming(here, request),
+            Phase::Prepare => self.after_promises(here, request),
+            Phase::Accept if self.proposer.is_accepted() => self.after_acceptance(here, request),
+            Phase::Accept => {
+                let call = self.proposer.call(here.env);
+                self.proposer.register.hedge_proposal(here.env, call);
+                let step = self.proposer.await_acceptance(here.env);
+                step.unwrap_or_else(|| self.proposer.after_split(here.env, !self.renews))
+            }
+            Phase::Inquire => match self.proposer.await_inquiry(here) {
+                None => Step::Wait,
+                Some(Verdict::Effective { .. }) => self.committed(request),
+                Some(Verdict::Void | Verdict::Unknown) => Step::Ask(Phase::Start),
+            },
+        }
+    }
+
+    /// Sends the requests of a Look, a Prepare or a Confirm.
+    pub fn ask(&mut self, here: &mut Here<'_>, request: &Request<'_>) {
+        let proposer = &mut self.proposer;
+        match proposer.phase() {
+            Phase::Look => {
+                proposer.begin_survey(here.env, request, Role::OnlyKey);
+                let whom =
+                    proposer.register.targets().all() & !spare_owner(here.env, request, proposer);
+                proposer.ask(here, request, whom);
+            }
+            Phase::Confirm => {
+                let call = proposer.call(here.env);
+                if !proposer.register.write_back(here, call, request) {
+                    proposer.want_all_values();
+                }
+            }
+            _ => proposer.prepare(here, request, Role::OnlyKey),
+        }
+    }
+
+    pub fn note_answer(&mut self, here: &mut Here<'_>, op: &PeerOp<'_>, peer: &PeerAnswer<'_>) {
+        let register = &mut self.proposer.register;
+        register.note_answer(here, op, peer);
+        match op {
+            PeerOp::Propose(_) if register.votes().done.any() => register.store_last(here, op),
+            // Another node wants the key too, so the next changes go through the line.
+            PeerOp::Propose(_) => {
+                (here.replica.lines_mut()).note_refusal(register.hash(), None, here.now)
+            }
+            _ => {}
+        }
+    }
+
+    fn first_step(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
+        let hash = request.hash;
+        let is_read = request.action.reads() && request.settles.is_none();
+        let has_rivals = here.replica.lines().is_contended(hash);
+        let start = self.proposer.contention.start(is_read, has_rivals);
+        let Action::Change(condition, change) = &request.action else {
+            return match start == Start::Reserve {
+                false if is_read => Step::Ask(Phase::Look),
+                // Its ballot would outbid this node's changes.
+                true if is_read && !request.is_queued => Step::Queue,
+                _ => Step::Ask(Phase::Prepare),
+            };
+        };
+        if self.proposer.unconfirmed().is_some() {
+            // Its fate must be known before anything else is written.
+            return Step::Ask(Phase::Look);
+        }
+        let is_owner = here.env.view.owns(hash.partition()) && here.replica.holds(hash.partition());
+        if !is_owner || start == Start::Reserve {
+            return Step::Ask(Phase::Prepare);
+        }
+        match make_here(here.env, request, *condition, change, here.now) {
+            Err(Outcome::PutOff) => Step::Done(Outcome::PutOff),
+            // It will most likely write nothing, and a promise would only hold up other nodes.
+            Err(_) => Step::Ask(Phase::Look),
+            Ok(made) if start == Start::Propose && may_propose(here, hash, *condition, change) => {
+                self.propose(here, request, made)
+            }
+            Ok(_) => Step::Ask(Phase::Prepare),
+        }
+    }
+
+    /// Proposes `made`, which was computed from the local item (`register::propose`).
+    fn propose(&mut self, here: &mut Here<'_>, request: &Request<'_>, made: Made<'_>) -> Step {
+        if !self.proposer.promise_here(here, request) {
+            return Step::Ask(Phase::Prepare);
+        }
+        let Ok(made) = self.complete(here, request, (made, Vec::new())) else {
+            return Step::Done(Outcome::NoRoomForLock);
+        };
+        self.write(here, request, &made, true)
+    }
+
+    /// Begins the Accept round. Unless it `proposes`, a quorum has promised.
+    fn write(
+        &mut self,
+        here: &mut Here<'_>,
+        request: &Request<'_>,
+        made: &Made<'_>,
+        proposes: bool,
+    ) -> Step {
+        debug_assert!(proposes || self.proposer.register.has_quorum());
+        let (key, ballot) = (request.key, self.proposer.register.ballot());
+        let content = content(here.env, key, made, here.now);
+        let write = here.env.local.own_write(request.hash, key, ballot, content);
+        if let Err(too_large) = here.env.local.shard().accepts(&write) {
+            return Step::Done(Outcome::TooLarge(too_large));
+        }
+        let write = WriteOp::of(&write);
+        let call = self.proposer.begin_accepting(here.env, write.expires_at);
+        self.number = made.number;
+        let Proposer {
+            register, group, ..
+        } = &mut self.proposer;
+        if !proposes {
+            register.send_write(here, call, request, write);
+            return match register.votes().open {
+                // No response is coming, for example because this node promised a newer ballot.
+                OwnerSet::NONE => Step::Sent,
+                _ => Step::Wait,
+            };
+        }
+        // Absence is not proven up to any particular floor, so claim it for all older versions.
+        let absent = (group.first_version(ballot).previous(), Origin::DENIAL);
+        let op = ProposeOp {
+            configuration: register.survey().configuration,
+            base: register.stamp().unwrap_or(absent),
+            has_value: register.visible(here.now).is_some(),
+            write,
+        };
+        register.send_proposal(here, call, request, &op);
+        Step::Sent
+    }
+
+    fn after_looking(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
+        self.hedge_look(here, request);
+        let register = &mut self.proposer.register;
+        let is_told = register.has_quorum();
+        if is_told && !register.weigh_denials(here.env, here.now) {
+            return await_verdict(register);
+        }
+        if register.is_proven() || is_told && planted(Mutation::AnswerUnproven) {
+            register.spread_denial(here, request.key);
+            return self.answer_by_newest(here, request);
+        }
+        let (proposer, register) = (&self.proposer, &self.proposer.register);
+        // This node's own promise may be what keeps the item from being proven.
+        if is_told && proposer.unconfirmed().is_some() && proposer.may_write(here, request.key) {
+            return Step::Ask(Phase::Prepare);
+        }
+        // Floors often differ, so waiting for an owner with the same one seldom helps.
+        let is_denied = register.newest().is_some_and(Best::is_denial);
+        let open = register.votes().open;
+        let slow = here.env.slow_among(register.targets(), open);
+        match open {
+            _ if register.may_suffice(register.proofs(), slow) && !is_denied => Step::Wait,
+            _ if is_told => Step::Ask(Phase::Confirm),
+            OwnerSet::NONE => proposer.again(),
+            _ => Step::Wait,
+        }
+    }
+
+    /// Asks the spare owner if the other one is slow, has failed or has proven nothing.
+    fn hedge_look(&mut self, here: &mut Here<'_>, request: &Request<'_>) {
+        let register = &mut self.proposer.register;
+        let is_prompt = |owner| !here.env.is_slow(owner) && !here.env.is_stalled(owner);
+        let (unasked, open) = (register.survey().unasked, register.votes().open);
+        if unasked.is_empty() || register.targets().filter(open, is_prompt).any() {
+            return;
+        }
+        let spare = register.take_unasked();
+        if register.has_quorum()
+            && register.weigh_denials(here.env, here.now)
+            && register.is_proven()
+        {
+            for (_, owner) in register.targets().among(spare) {
+                here.env.share_hit(owner, request.hash);
+            }
+        } else {
+            self.proposer.ask(here, request, spare);
+        }
+    }
+
+    fn after_confirming(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
+        let (proposer, register) = (&self.proposer, &self.proposer.register);
+        if register.is_proven() {
+            return self.answer_by_newest(here, request);
+        }
+        if register.is_worth_waiting(here.env, register.proofs()) {
+            return Step::Wait;
+        }
+        // After a while, the change that blocks the proof was likely abandoned between its rounds.
+        let left_ms = proposer.deadline(request).since(here.env.steady.now());
+        if proposer.unconfirmed().is_none() && left_ms < here.env.config.patience_ms * 3 / 4 {
+            self.renews = true;
+            return Step::Ask(Phase::Prepare);
+        }
+        proposer.again()
+    }
+
+    fn after_acceptance(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
+        if !self.renews {
+            return self.committed(request);
+        }
+        if request.settles.is_some() {
+            return Step::Done(Outcome::Stored(self.proposer.register.ballot()));
+        }
+        self.proposer
+            .register
+            .note_rewritten(here.env.local.origin());
+        self.answer_by_newest(here, request)
+    }
+
+    fn committed(&self, request: &Request<'_>) -> Step {
+        let ballot = self.proposer.register.ballot();
+        Step::Committed(match (self.proposer.group.outcomes(), &request.action) {
+            ([first, ..], _) => *first,
+            (_, Action::Change(_, change)) => change.outcome(ballot, self.number),
+            _ => Outcome::Stored(ballot),
+        })
+    }
+}
+
+/// Whether a change that this node could make alone may try a single round trip.
+fn may_propose(
+    here: &Here<'_>,
+    hash: KeyHash,
+    condition: Condition,
+    change: &Change<ValueIn<'_>>,
+) -> bool {
+    // This node's versions run ahead after an invalidation. It may not know of that one yet, and only a Prepare would tell.
+    let may_outrank_invalidation = || here.env.local.newest() > Version::at(here.now).later(1);
+    matches!(here.env.view.owners(hash.partition()).len(), 2 | 3)
+        && here.env.view.owners_also(hash.partition()).is_none()
+        // A lease also depends on the floors of the other owners.
+        && !matches!(condition, Condition::Lease(_))
+        && !(change.inputs().sources && may_outrank_invalidation())
+}
+
+/// An owner that a change's first Look can do without. This node and one peer are a quorum of three, and nearly always
+/// agree. A read asks all, so that no stall delays it.
+fn spare_owner(env: &Env, request: &Request<'_>, proposer: &Proposer) -> OwnerSet {
+    let targets = proposer.register.targets();
+    let peers = targets.all() & !targets.bit(env.view.me());
+    let is_first = proposer.contention.expects_agreement() && !proposer.wants_all_values();
+    if !is_first || request.action.reads() || targets.len != 3 || peers.len() != 2 {
+        return OwnerSet::NONE;
+    }
+    let needs_frame = |owner: NodeIx| {
+        let link = env.peers.links.get(owner.index());
+        link.is_none_or(|link| !link.data.has_awaited_frame())
+    };
+    let dearest = targets
+        .among(peers)
+        .max_by_key(|&(_, owner)| needs_frame(owner));
+    dearest.map_or(OwnerSet::NONE, |(bit, _)| bit)
+}

@@ -1,0 +1,426 @@
+//! What a change and a transaction have in common: the rounds on one register, and the time that they may take.
+
+use super::contention::{Contention, Setback, Try};
+use super::delegation::Delegation;
+use super::group::Group;
+use super::register::{Ask, Register, Role, Wants};
+use super::step::{Phase, Request, Step};
+use super::unconfirmed::Unconfirmed;
+use crate::clock::{SteadyMs, UnixMs};
+use crate::cluster::env::{Call, Env, OwnerSet, PeerAnswer, Targets, ViewNumber};
+use crate::cluster::inquiry::{Inquiry, SplitWrite, Verdict};
+use crate::cluster::message::PeerOp;
+use crate::cluster::outbox::Backlog;
+use crate::cluster::replica::{Here, Replica};
+use crate::cluster::view::NodeIx;
+use crate::commands::{Action, Consistency};
+use crate::hash::KeyHash;
+use crate::mutation::{Mutation, planted};
+
+/// The proposer for the key of a change, or for the record of a transaction.
+#[derive(Debug, Default)]
+pub struct Proposer {
+    pub register: Register,
+    pub contention: Contention,
+    pub group: Group,
+    pub delegation: Delegation,
+    slot: usize,
+    phase: Phase,
+    patience: SteadyMs,
+    /// In which view the owners were asked for their items, and when, by the `WaitClock`.
+    asked: (ViewNumber, SteadyMs),
+    /// The backlog at which it may still send.
+    allowed: Backlog,
+    awaits_room_since: Option<SteadyMs>,
+    /// Whether every owner is asked for the value.
+    wants_all_values: bool,
+    /// Whether too few owners had the base of a patch.
+    lacked_base: bool,
+    /// When the item of the Accept round expires.
+    expires_at: Option<UnixMs>,
+    /// Set while an owner may have the new item.
+    unconfirmed: Option<Box<Unconfirmed>>,
+    inquiry: Option<Box<Inquiry>>,
+}
+
+impl Proposer {
+    /// Gives a blank proposer its operation.
+    pub fn assign(
+        &mut self,
+        env: &Env,
+        slot: usize,
+        hash: KeyHash,
+        targets: &Targets,
+        allowed: Backlog,
+    ) {
+        self.register = Register::new(hash, targets);
+        (self.slot, self.patience, self.allowed) = (slot, env.patience(), allowed);
+    }
+
+    pub fn slot(&self) -> usize {
+        self.slot
+    }
+
+    pub fn call(&self, env: &Env) -> Call {
+        env.operations.call(self.slot)
+    }
+
+    pub fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    pub fn begin_round(&mut self, env: &mut Env, phase: Phase) {
+        // Ignore late responses to the previous round.
+        env.operations.renew_call(self.slot);
+        self.register.begin_round();
+        self.delegation.clear();
+        (self.phase, self.awaits_room_since, self.inquiry) = (phase, None, None);
+    }
+
+    /// Has the operation start over when it is next advanced.
+    pub fn restart(&mut self) {
+        self.phase = Phase::Start;
+    }
+
+    /// The same, and it no longer waits for room.
+    pub fn pause(&mut self) {
+        (self.phase, self.awaits_room_since) = (Phase::Start, None);
+    }
+
+    /// Ends a wait for room, or the pause of an inquiry.
+    pub fn resume(&mut self, env: &Env) {
+        if let Some(since) = self.awaits_room_since.take() {
+            self.patience = self.patience.later(env.steady.now().since(since));
+        }
+        self.inquiry.iter_mut().for_each(|it| it.resume());
+    }
+
+    /// Whether the operation has to wait before it sends a value. [`Proposer::resume`] ends that.
+    pub fn awaits_room(&mut self, env: &mut Env) -> bool {
+        let allowed = std::mem::replace(&mut self.allowed, Backlog::Long);
+        let call = self.call(env);
+        if self.awaits_room_since.is_none()
+            && env.wait_for_room(call, self.register.targets(), Consistency::Quorum, allowed)
+        {
+            self.awaits_room_since = Some(env.steady.now());
+        }
+        self.awaits_room_since.is_some()
+    }
+
+    /// Whether the operation may begin no further round.
+    pub fn is_overdue(&self, env: &Env, request: &Request<'_>) -> bool {
+        let now = env.steady.now();
+        if now < self.patience {
+            return false;
+        }
+        let (deadline, targets) = (self.deadline(request), self.register.targets());
+        let answering = env.in_reach(targets) | env.continuity.abstainers(self.asked.0, targets);
+        now >= match self.unconfirmed {
+            _ if self.contention.extends_deadline() && answering == targets.all() => {
+                env.under_contention(deadline)
+            }
+            // A possibly applied change gets twice the time, to learn its fate.
+            Some(_) => deadline.later(env.config.patience_ms),
+            None => deadline,
+        }
+    }
+
+    pub fn deadline(&self, request: &Request<'_>) -> SteadyMs {
+        match request.is_queued {
+            true => self.patience.max(request.queues.patience(request.hash)),
+            false => self.patience,
+        }
+    }
+
+    pub fn give_up(&self) -> Step {
+        Step::Done(self.register.targets().none_reached(Consistency::Quorum))
+    }
+
+    /// Restarts the operation. Pauses first if no peer was heard from, or it would spin forever.
+    pub fn again(&self) -> Step {
+        match self.register.votes() {
+            votes if votes.met_transaction => Step::Defer,
+            votes if votes.heard => Step::Ask(Phase::Start),
+            _ => Step::Pause,
+        }
+    }
+
+    /// Restarts the operation because the newest item's value is on another node.
+    pub fn again_with_values(&mut self) -> Step {
+        self.register.note_missing_value();
+        self.want_all_values();
+        self.again()
+    }
+
+    pub fn want_all_values(&mut self) {
+        self.wants_all_values = true;
+    }
+
+    pub fn wants_all_values(&self) -> bool {
+        self.wants_all_values
+    }
+
+    /// What to do while too few owners have an item. Usually it is on its way to them.
+    pub fn await_base(&mut self) -> Step {
+        match std::mem::replace(&mut self.lacked_base, true) {
+            true => Step::Pause,
+            false => self.again(),
+        }
+    }
+
+    /// Forgets what the owners have reported, and counts the followers that their next reports are good for.
+    pub fn begin_survey(&mut self, env: &mut Env, request: &Request<'_>, role: Role) {
+        self.group.begin(env, request);
+        let mut ask = Ask {
+            role,
+            promises: self.phase == Phase::Prepare,
+            wants: Wants::Value,
+            reserves: self.contention.reserves(),
+            ..Ask::default()
+        };
+        if let Action::Change(_, change) = &request.action {
+            ask.takes_stub = change.inputs().stub && !self.group.needs_whole(env, request);
+            ask.is_retry = change.is_retry();
+            ask.wants = Wants::value_if(change.needs_value());
+        }
+        if self.wants_all_values {
+            ask.wants = Wants::AllValues;
+        }
+        self.survey_owners(env, ask);
+    }
+
+    fn survey_owners(&mut self, env: &mut Env, ask: Ask) {
+        let partition = self.register.hash().partition();
+        let targets = Targets::of(&env.view, partition);
+        let configuration = env.view.configuration(partition);
+        self.asked = (env.operations.view(), env.peers.wait_clock.now());
+        self.register
+            .begin_survey(env, (&targets, configuration), ask);
+    }
+
+    /// Asks the owners in `whom`.
+    pub fn ask(&mut self, here: &mut Here<'_>, request: &Request<'_>, whom: OwnerSet) {
+        self.register
+            .ask(here, self.call(here.env), request.key, whom);
+    }
+
+    /// Asks for promises, in the way that the contention calls for.
+    pub fn prepare(&mut self, here: &mut Here<'_>, request: &Request<'_>, role: Role) {
+        self.begin_survey(here.env, request, role);
+        let targets = *self.register.targets();
+        let has_rivals = here.replica.lines().is_contended(request.hash);
+        let first = || first_owner(here.env, here.replica, &targets);
+        let (line, whom) = match self.contention.next_try(role == Role::Record, has_rivals) {
+            Try::AskAll => (self.register.line(), targets.all()),
+            Try::QueueAndAskAll => (first(), targets.all()),
+            Try::Queue => first().map_or((None, OwnerSet::NONE), |it| (Some(it), targets.bit(it))),
+        };
+        self.begin_ballot(here, has_rivals, line);
+        self.ask(here, request, whom);
+    }
+
+    /// Asks only this node for a promise. Returns whether it has given one that counts.
+    pub fn promise_here(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> bool {
+        self.phase = Phase::Prepare;
+        self.group.begin(here.env, request);
+        let ask = Ask {
+            promises: true,
+            ..Ask::default()
+        };
+        self.survey_owners(here.env, ask);
+        self.begin_ballot(here, false, None);
+        let me = self.register.targets().bit(here.env.view.me());
+        self.ask(here, request, me);
+        self.register.survey().held == me
+    }
+
+    fn begin_ballot(&mut self, here: &mut Here<'_>, has_rivals: bool, line: Option<NodeIx>) {
+        here.env.local.observe(self.contention.begin_ballot());
+        let ballot = self.group.stamp_ballot(here.env, has_rivals, here.now);
+        self.register.begin_ballot(ballot, line);
+    }
+
+    /// The first owner and the time when it was asked, if nothing else can happen until it answers.
+    pub fn awaited_first_owner(&self) -> Option<(NodeIx, SteadyMs)> {
+        let is_waiting = self.phase == Phase::Prepare && self.register.survey().unasked.any();
+        let open = self.register.votes().open.when(is_waiting);
+        let (_, owner) = self.register.targets().among(open).next()?;
+        Some((owner, self.asked.1))
+    }
+
+    /// Asks the other owners once the first has promised, or is unreachable.
+    pub fn ask_behind_first_owner(&mut self, here: &mut Here<'_>, request: &Request<'_>) {
+        let (unasked, votes) = (self.register.survey().unasked, self.register.votes());
+        if unasked.any() && votes.open.is_empty() && votes.may_have_effect() {
+            self.ask(here, request, unasked);
+        }
+    }
+
+    /// `None` once a quorum has promised, and the operation may write.
+    pub fn await_promises(&mut self, here: &mut Here<'_>) -> Option<Step> {
+        debug_assert!(self.register.ballot().is_conditional());
+        let (register, votes) = (&self.register, self.register.votes());
+        if !register.has_quorum() {
+            let is_refused = register.survey().unasked.any() && votes.open.is_empty();
+            if register.is_worth_waiting(here.env, votes.done) && !is_refused {
+                return Some(Step::Wait);
+            }
+            if votes.is_outrun && votes.done.any() {
+                // The withdrawal and the next ballot travel together, so the key stays reserved.
+                self.contention.note(Setback::Interrupted);
+            }
+            return Some(self.again());
+        }
+        if !self.register.weigh_denials(here.env, here.now) {
+            return Some(await_verdict(&self.register));
+        }
+        self.awaits_room(here.env).then_some(Step::Wait)
+    }
+
+    /// Begins the Accept round, for an item that expires then. The caller sends it.
+    pub fn begin_accepting(&mut self, env: &mut Env, expires_at: Option<UnixMs>) -> Call {
+        self.begin_round(env, Phase::Accept);
+        self.register.begin_accepting();
+        self.expires_at = expires_at;
+        self.call(env)
+    }
+
+    /// Whether a quorum has the write. That also supersedes any earlier write of this operation.
+    pub fn is_accepted(&mut self) -> bool {
+        let has_quorum = self.register.has_quorum();
+        if has_quorum {
+            self.register.set_promised(OwnerSet::NONE);
+            self.unconfirmed = None;
+        }
+        has_quorum
+    }
+
+    /// What to do while no quorum has the write. `None` if it is *split*: none will, but an owner may have it.
+    pub fn await_acceptance(&self, env: &Env) -> Option<Step> {
+        let votes = self.register.votes();
+        let may_suffice = match self.may_inquire(env) {
+            true => self.register.is_worth_waiting(env, votes.done),
+            false => self.register.may_suffice(votes.done, OwnerSet::NONE),
+        };
+        match votes.may_have_effect() {
+            _ if may_suffice => Some(Step::Wait),
+            true => None,
+            // Even if a quorum is impossible, wait while all may refuse: a retry is then safe.
+            false if votes.open.any() => Some(Step::Wait),
+            false => Some(self.again()),
+        }
+    }
+
+    /// Goes on after a split write. `must_not_repeat` is false if that has only rewritten an item.
+    pub fn after_split(&mut self, env: &Env, must_not_repeat: bool) -> Step {
+        // An owner may have the write, so its ballot must go on binding the others.
+        if !planted(Mutation::WithdrawLostProposal) {
+            self.register.set_promised(OwnerSet::NONE);
+        }
+        // It may yet take effect. Made again blindly, it could take effect twice.
+        if must_not_repeat && !planted(Mutation::RepeatUnknown) {
+            let may_inquire = self.may_inquire(env);
+            let unconfirmed = self
+                .unconfirmed
+                .get_or_insert_with(|| Box::new(Unconfirmed::new(&self.register)));
+            unconfirmed.add(&self.register, self.group.outcomes(), self.expires_at);
+            if may_inquire {
+                return Step::Ask(Phase::Inquire);
+            }
+        }
+        self.again()
+    }
+
+    pub fn unconfirmed(&self) -> Option<&Unconfirmed> {
+        self.unconfirmed.as_deref()
+    }
+
+    /// Records that the unconfirmed writes have had no effect that matters, and never will.
+    pub fn forget_unconfirmed(&mut self) {
+        self.unconfirmed = None;
+    }
+
+    /// Whether the newest item that a quorum reports shows that no unconfirmed write has had an effect.
+    pub fn may_write(&self, here: &Here<'_>, key: &[u8]) -> bool {
+        let ignores_item = self.phase == Phase::Prepare && planted(Mutation::RepeatOverNewer);
+        let newest = self.register.stamp().filter(|_| !ignores_item);
+        self.unconfirmed()
+            .is_none_or(|it| it.has_had_no_effect(here, key, newest))
+    }
+
+    /// Whether an inquiry can decide the write of the Accept round.
+    pub fn may_inquire(&self, env: &Env) -> bool {
+        let (votes, targets) = (self.register.votes(), self.register.targets());
+        let has_failed = |owner| !env.view.is_starting(owner);
+        let failed = || {
+            targets.filter(votes.lost & !env.in_reach(targets), has_failed)
+                & !env.continuity.abstainers(self.asked.0, targets)
+        };
+        self.unconfirmed.is_none()
+            && (votes.done.any() || votes.lost.is_empty() || failed().is_empty())
+    }
+
+    pub fn begin_inquiry(&mut self, env: &mut Env, key: &[u8]) {
+        let write = SplitWrite {
+            slot: self.slot,
+            key: key.into(),
+            stamp: (self.register.ballot(), env.local.origin()),
+            level: Consistency::Quorum,
+            targets: *self.register.targets(),
+            sent_in: (self.asked.0, self.register.survey().configuration),
+        };
+        self.inquiry = Some(Inquiry::new(env, write));
+    }
+
+    pub fn is_inquiring(&self) -> bool {
+        self.inquiry.is_some()
+    }
+
+    /// Returns the inquiry's verdict, once there is one.
+    pub fn await_inquiry(&mut self, here: &mut Here<'_>) -> Option<Verdict> {
+        debug_assert!(self.unconfirmed.is_some() && self.inquiry.is_some());
+        // A proposal that no owner has accepted may have an outdated base.
+        let is_accepted = self.unconfirmed().is_some_and(Unconfirmed::is_accepted);
+        let copy = self.register.missed_write().filter(|_| is_accepted);
+        let verdict = self.inquiry.as_mut()?.advance(here, OwnerSet::NONE, copy)?;
+        if let Verdict::Effective { owners } = verdict {
+            self.register.note_effective(owners);
+        }
+        self.unconfirmed.take_if(|_| verdict != Verdict::Unknown);
+        Some(verdict)
+    }
+
+    /// Records an owner's answer, or the failure of the call (`None`), unless it is a vote. Returns whether it has.
+    pub fn note_aside(
+        &mut self,
+        env: &mut Env,
+        node: NodeIx,
+        op: &PeerOp<'_>,
+        peer: Option<&PeerAnswer<'_>>,
+    ) -> bool {
+        match (op, &mut self.inquiry) {
+            (PeerOp::Query(_) | PeerOp::Run(_), _) => {
+                self.delegation
+                    .note_answer(env, &mut self.register, node, op, peer)
+            }
+            (PeerOp::Inquire(op), Some(inquiry)) => inquiry.note_answer(env, node, op, peer),
+            _ => return false,
+        }
+        true
+    }
+}
+
+/// Waits for an owner that can decide a dispute. If none is left, tries again later.
+pub fn await_verdict(register: &Register) -> Step {
+    match register.votes().open {
+        OwnerSet::NONE => Step::Pause,
+        _ => Step::Wait,
+    }
+}
+
+/// The owner that admits one conditional write at a time.
+pub fn first_owner(env: &Env, replica: &Replica, targets: &Targets) -> Option<NodeIx> {
+    let owners = || targets.among(env.in_reach(targets)).map(|(_, owner)| owner);
+    let first = owners().find(|&owner| replica.may_lead(env, owner));
+    first.or_else(|| owners().next())
+}

@@ -1,0 +1,287 @@
+//! Runs a group of transactions on what the owners have reported, and makes their commit record.
+
+use super::Transaction;
+use crate::bytes::Reader;
+use crate::cluster::env::Best;
+use crate::cluster::message::{Items, WriteOp};
+use crate::cluster::paxos::delegation::REQUEST_BYTES_MAX;
+use crate::cluster::paxos::deltas::delta_of;
+use crate::cluster::paxos::group::Outcomes;
+use crate::cluster::paxos::keys::{Key, RunResult};
+use crate::cluster::paxos::step::{Request, Step};
+use crate::cluster::replica::Here;
+use crate::cluster::replica::runs::read_writes;
+use crate::commands::Outcome;
+use crate::mutation::{Mutation, planted};
+use crate::store::{Attributes, Heat, Tiers};
+
+impl Transaction {
+    /// Computes the record, and sends it. `None` if the owners have to be asked again first.
+    pub(super) fn decide(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Option<Step> {
+        debug_assert!(
+            !self.keys.iter().any(|it| it.lacks_reservation(here)),
+            "rule 6"
+        );
+        let (proposer, record, keys) = (&self.proposer, &self.proposer.register, &mut self.keys);
+        let is_own = |it: &Best| {
+            it.origin == here.env.local.origin() && self.decided.0.contains(&it.version)
+        };
+        let has_decided = proposer.unconfirmed().is_some() && record.newest().is_some_and(is_own);
+        if !has_decided && !proposer.may_write(here, first.key) {
+            return Some(Step::Done(Outcome::Unknown));
+        }
+        let live = match record.visible(here.now) {
+            Some(newest) => match here.env.value_of(first, newest, here.now) {
+                Some((value, _)) => Some(value.bytes().to_vec()),
+                None => return Some(self.proposer.again_with_values()),
+            },
+            None => None,
+        };
+        let entries = live.as_deref().filter(|_| !planted(Mutation::NoWidening));
+        let entries = Items(entries.unwrap_or_default());
+        let is_unanimous = |key: &Key| key.register.votes().done == record.targets().all();
+        let is_valid =
+            self.held_keys == keys.len() || keys.len() < 2 || keys.iter().all(is_unanimous);
+        let has_grown = (entries.iter()).fold(false, |grown, it| grown | keys.add(it.key, false).1);
+        if has_grown || !is_valid && !planted(Mutation::SkipValidation) {
+            return None;
+        }
+        if record.survey().is_undecidable {
+            return Some(self.evict_keys_of(here, first, entries));
+        }
+        let is_awaited = |it: WriteOp<'_>| {
+            keys.get(it.key)
+                .is_some_and(|key| key.awaits(here.env, &it))
+        };
+        if has_decided || entries.iter().any(is_awaited) {
+            self.decided
+                .0
+                .extend(has_decided.then_some(record.ballot()));
+            self.proposer.group.replace_outcomes(self.decided.1.clone());
+            (self.renews, self.renewals) = (!has_decided, Some(Vec::new()));
+            return Some(self.commit_record(here, first, entries.0.to_vec()));
+        }
+        if keys.is_torn(here) && !planted(Mutation::TearByClear) {
+            return Some(Step::Pause);
+        }
+        let outcomes = match self.run_group(here, first) {
+            Ok(outcomes) => outcomes,
+            Err(step) => return step,
+        };
+        let found = self.proposer.register.newest().filter(|it| !it.is_denial());
+        (here.env.read_history).note_turn(first.hash, found.map(Best::stamp));
+        self.make_record(here, first, outcomes, live.as_ref().map(|_| entries.0))
+    }
+
+    /// Replaces an undecidable record with one that deletes those of its keys that may lack its writes
+    /// (`register::denials`).
+    fn evict_keys_of(
+        &mut self,
+        here: &mut Here<'_>,
+        first: &Request<'_>,
+        entries: Items<'_>,
+    ) -> Step {
+        // The record may be this transaction's own.
+        if self.proposer.unconfirmed().is_some() {
+            return Step::Done(Outcome::Unknown);
+        }
+        for entry in entries.iter() {
+            if !planted(Mutation::DropUndecidable) && !self.keys.evict(here, &entry) {
+                return Step::Pause;
+            }
+        }
+        // An owner takes a write over the record itself as proof that it was committed.
+        self.proposer.register.follow_denial(here.env);
+        let record = self.keys.encode(here, self.proposer.register.ballot());
+        self.renews = true;
+        self.commit_record(here, first, record)
+    }
+
+    /// Runs the members on the reported items, here or on an owner. Until they have outcomes, returns what to do: a
+    /// step, or `None` to ask for the keys again.
+    pub(super) fn run_group(
+        &mut self,
+        here: &mut Here<'_>,
+        first: &Request<'_>,
+    ) -> Result<Outcomes, Option<Step>> {
+        let now = here.now;
+        if (self.keys).want_missing_values(here, |key| key.needs_value() && !key.found_no_room(now))
+        {
+            return Err(None);
+        }
+        let is_remote =
+            (self.members.first()).is_some_and(|it| self.keys.lacks_value_for(&**it, now));
+        let results = is_remote
+            .then(|| self.run_elsewhere(here, first))
+            .transpose()?;
+        // The members forget their last decisions, so no earlier record stands for them.
+        self.decided.0.clear();
+        self.run_members(here, results.as_deref()).ok_or(None)
+    }
+
+    /// Has an owner run some members (`delegation`), and returns its results. The error is as for `run_group`.
+    fn run_elsewhere(
+        &mut self,
+        here: &mut Here<'_>,
+        first: &Request<'_>,
+    ) -> Result<Vec<u8>, Option<Step>> {
+        let call = self.proposer.call(here.env);
+        let (record, delegation) = (&self.proposer.register, &mut self.proposer.delegation);
+        if !delegation.is_current(self.keys.stamps(here.now)) {
+            // A late answer has reported a newer item.
+            return Err(None);
+        }
+        if let Some(results) = delegation.take_results() {
+            return Ok(results);
+        }
+        let mut items = Vec::new();
+        let is_left_out = |key: &&Key| !key.put_item(here, &mut items, REQUEST_BYTES_MAX);
+        let left_out = Vec::from_iter(self.keys.iter().filter(is_left_out));
+        let holders = left_out.iter().map(|key| key.register.survey().have);
+        let have = holders.fold(record.targets().all(), |all, have| all & have);
+        delegation.ask_for_transactions(
+            here.env,
+            call,
+            (record, first.key),
+            (&items, have),
+            &self.members,
+        );
+        if delegation.open().any() {
+            return Err(Some(Step::Wait));
+        }
+        // Each owner lacks one of the items.
+        for key in left_out {
+            if let Some(made) = key.renewed(here) {
+                key.register.urge_to_pull(here, &key.name, &made);
+            }
+        }
+        Err(Some(self.proposer.await_base()))
+    }
+
+    /// Runs the first transaction and as many followers as can share its record, unless there are an
+    /// owner's `results`. `None` if they have found further keys.
+    fn run_members(&mut self, here: &mut Here<'_>, results: Option<&[u8]>) -> Option<Outcomes> {
+        let hash = self.proposer.register.hash();
+        let ballot = self.proposer.register.ballot();
+        let (keys, mut results) = (&mut self.keys, results.map(Reader));
+        let (mut outcomes, mut bytes, mut has_widened) = (Vec::new(), 0, false);
+        for member in &self.members {
+            let had_widened = member.has_widened();
+            if has_widened && had_widened && results.is_none() {
+                continue;
+            }
+            let (is_alone, bytes_before) = (outcomes.is_empty(), bytes);
+            let reported = match results.as_mut().map(read_writes) {
+                Some(Ok(reported)) => Some(reported),
+                None if !keys.lacks_value_for(&**member, here.now) => None,
+                _ => break,
+            };
+            match keys.run(
+                here.env,
+                (&**member, reported),
+                ballot,
+                &mut bytes,
+                here.now,
+            ) {
+                // The owner has run the others on its writes.
+                RunResult::Declined => {
+                    outcomes.push(Outcome::Stored(ballot));
+                    break;
+                }
+                RunResult::Decided => {
+                    (here.env.read_history).note_run(hash, &**member, bytes > bytes_before);
+                    outcomes.push(Outcome::Stored(ballot));
+                }
+                // Its keys may depend on those before it, as on a counter. They commit first.
+                RunResult::Guessed if had_widened && !has_widened && !is_alone => break,
+                // The others run too, so that one more round finds the keys of all.
+                RunResult::Guessed | RunResult::Widened => {
+                    keys.add_all(&**member);
+                    has_widened = true;
+                }
+                RunResult::Failed(outcome) if is_alone => {
+                    outcomes.push(outcome);
+                    if results.is_some() {
+                        break;
+                    }
+                }
+                // It may fit in a record of its own.
+                RunResult::Failed(_) => break,
+            }
+            if results.is_none() && member.was_slow() {
+                break;
+            }
+        }
+        (!has_widened && !outcomes.is_empty()).then_some(outcomes)
+    }
+
+    /// Encodes the members' writes, and rewrites of the keys that are not proven. `live` is the record
+    /// that it replaces. `None` if the owners have to be asked for values first.
+    fn make_record(
+        &mut self,
+        here: &mut Here<'_>,
+        first: &Request<'_>,
+        outcomes: Outcomes,
+        live: Option<&[u8]>,
+    ) -> Option<Step> {
+        let (record, keys, now) = (&self.proposer.register, &mut self.keys, here.now);
+        let (ballot, full) = (record.ballot(), record.survey().full);
+        self.only_reads = !keys.has_writes();
+        if !self.only_reads && full.with(Tiers::RECORDS) == full {
+            return Some(Step::Done(Outcome::OverBudget));
+        }
+        if !planted(Mutation::ReadUnproven) {
+            if keys
+                .iter()
+                .any(|it| it.is_doubted() && it.found_no_room(now))
+            {
+                return Some(Step::Done(Outcome::OverBudget));
+            }
+            if keys.want_missing_values(here, Key::is_doubted) {
+                return None;
+            }
+            let doubted = keys.iter_mut().filter(|it| it.is_doubted());
+            doubted.for_each(|key| key.rewrite(here));
+        }
+        self.renews = keys.rewrite_unproven_bases(here);
+        if self.renews {
+            self.renewals = Some(keys.encode(here, ballot));
+            return Some(self.commit_record(here, first, live.unwrap_or_default().to_vec()));
+        }
+        self.proposer.group.replace_outcomes(outcomes.clone());
+        let replaces_any =
+            live.is_some() || self.proposer.unconfirmed().is_some() || first.settles.is_some();
+        if !keys.has_writes() && !replaces_any {
+            return Some(Step::Unchanged(outcomes[0]));
+        }
+        let record = keys.encode(here, ballot);
+        self.proposer.group.set_events(keys.take_events());
+        self.decided = (vec![ballot], outcomes);
+        Some(self.commit_record(here, first, record))
+    }
+
+    /// Begins the Accept round.
+    fn commit_record(&mut self, here: &mut Here<'_>, first: &Request<'_>, record: Vec<u8>) -> Step {
+        self.record = record;
+        if planted(Mutation::NoRecord) {
+            return self.install(here, first);
+        }
+        let call = self.proposer.begin_accepting(here.env, None);
+        self.owed.fill(0);
+        let register = &mut self.proposer.register;
+        let op = register.successor(WriteOp {
+            key: first.key,
+            version: register.ballot(),
+            origin: here.env.local.origin(),
+            value: Some(&self.record),
+            attributes: Attributes::KEPT,
+            expires_at: None,
+            heat: Heat::UNKNOWN,
+        });
+        // A record that is committed once more is not sent to the owners that have it.
+        let base = register.newest().filter(|_| self.renewals.is_some());
+        let delta = delta_of(here, first, base, &op);
+        register.send_record(here, call, &op, delta.as_ref());
+        Step::Sent
+    }
+}
