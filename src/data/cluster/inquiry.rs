@@ -21,7 +21,7 @@
 mod evidence;
 
 use self::evidence::{Evidence, Finding};
-use super::env::{Call, Env, Lane, OwnerSet, PeerAnswer, Stamp, Targets, ViewNumber, is_ballot};
+use super::env::{Env, Lane, OwnerSet, PeerAnswer, Stamp, Targets, ViewNumber, is_ballot};
 use super::message::{Answer, InquireOp, PeerOp, PrepareOp, Refusal, Testimony, WriteOp};
 use super::replica::Here;
 use super::replica::testimony::testify;
@@ -368,16 +368,8 @@ impl Inquiry {
             made_from: None,
             write: *write,
         };
-        for (_, owner) in self.evidence.targets.among(willing) {
-            if owner == here.env.view.me() {
-                let hash = KeyHash::of(write.key);
-                here.replica
-                    .accept(here.env, hash, configuration, None, write, here.now);
-            } else {
-                // The owner's next testimony tells what came of it.
-                here.env.push(owner, Lane::Data, Call::Repair, &op);
-            }
-        }
+        // Their next testimonies tell what came of it.
+        self.tell(here, willing, &op);
         self.has_written_back |= willing.any();
         willing.any() && self.rounds < QUICK_ROUNDS
     }
@@ -423,15 +415,7 @@ impl Inquiry {
             ballot: Some(guard_above(self.write.stamp)),
             ..PrepareOp::default()
         };
-        for (_, owner) in self.evidence.targets.among(!self.lost) {
-            if owner == here.env.view.me() {
-                here.replica
-                    .promise(here.env, KeyHash::of(op.key), &op, here.now);
-            } else {
-                here.env
-                    .push(owner, Lane::Data, Call::Repair, &PeerOp::Prepare(op));
-            }
-        }
+        self.tell(here, !self.lost, &PeerOp::Prepare(op));
     }
 
     /// Lets conditional writes go on, because the next version of the write is stored, or none follows.
@@ -443,13 +427,12 @@ impl Inquiry {
         self.evidence.witnesses.clear();
         let key = &self.write.key;
         let ballot = guard_above(self.write.stamp);
-        for (_, owner) in self.evidence.targets.among(!self.lost) {
-            if owner == here.env.view.me() {
-                here.replica.take_withdrawal(KeyHash::of(key), ballot);
-            } else {
-                let op = PeerOp::Withdraw { key, ballot };
-                here.env.push(owner, Lane::Data, Call::Repair, &op);
-            }
+        self.tell(here, !self.lost, &PeerOp::Withdraw { key, ballot });
+    }
+
+    fn tell(&self, here: &mut Here<'_>, whom: OwnerSet, op: &PeerOp<'_>) {
+        for (_, owner) in self.evidence.targets.among(whom) {
+            here.tell(owner, KeyHash::of(&self.write.key), op);
         }
     }
 }

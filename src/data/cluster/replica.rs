@@ -2,6 +2,7 @@
 //! own node alike. Every response is immediate: a replica never calls another node.
 
 pub mod disputes;
+mod here;
 pub mod lines;
 pub mod outdated;
 pub mod promises;
@@ -12,6 +13,7 @@ pub mod runs;
 pub mod testimony;
 mod votes;
 
+pub use self::here::Here;
 use self::outdated::Outdated;
 use super::delta;
 use super::env::Env;
@@ -57,21 +59,6 @@ pub struct Replica {
     behind_until: Option<SteadyMs>,
     /// Whether the last notice came through a relay, so that its sender cannot replay its hints.
     is_notice_relayed: bool,
-}
-
-/// What the parts above `replica` act on during one event: this core, and the time.
-#[derive(Debug)]
-pub struct Here<'a> {
-    pub env: &'a mut Env,
-    pub replica: &'a mut Replica,
-    pub now: UnixMs,
-}
-
-impl<'a> Here<'a> {
-    #[inline]
-    pub fn new(env: &'a mut Env, replica: &'a mut Replica, now: UnixMs) -> Self {
-        Self { env, replica, now }
-    }
 }
 
 impl Replica {

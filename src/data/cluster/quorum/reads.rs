@@ -458,7 +458,7 @@ fn repair_owners(
         let waits = |link: &Link| !link.data.is_idle();
         let coalesced = here.env.peers.links.get(node.index()).is_some_and(waits);
         if node == here.env.view.me() {
-            here.replica.take_in(here.env, hash, &write, here.now);
+            here.take_in(hash, &write);
             continue;
         }
         // An unacknowledged conditional write must not reach an owner that has promised a newer

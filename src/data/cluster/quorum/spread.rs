@@ -98,8 +98,7 @@ impl Quorum {
         if let Some(write) = committed.missed.write() {
             for (bit, owner) in committed.targets.among(committed.missed.owners) {
                 if owner == here.env.view.me() {
-                    here.replica
-                        .take_in(here.env, KeyHash::of(write.key), &write, here.now);
+                    here.take_in(KeyHash::of(write.key), &write);
                 } else if resend(here.env, slot, owner, &write) {
                     work.open |= bit;
                 }

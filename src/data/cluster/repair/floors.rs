@@ -170,7 +170,6 @@ pub(super) fn adopt_floor(here: &mut Here<'_>, span: Span, peer: &PeerFloor) {
 pub(super) fn deny(here: &mut Here<'_>, keys: &[Vec<u8>], floor: Version) {
     for key in keys.iter().filter(|_| !planted(Mutation::SyncIgnoresFloor)) {
         let denial = WriteOp::tombstone(key, Resident::denial(floor));
-        here.replica
-            .take_in(here.env, KeyHash::of(key), &denial, here.now);
+        here.take_in(KeyHash::of(key), &denial);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{Register, Role};
 use crate::clock::Origin;
-use crate::cluster::env::{Call, Env, Lane, OwnerSet, Stamp, is_plain};
+use crate::cluster::env::{Call, Env, OwnerSet, Stamp, is_plain};
 use crate::cluster::message::{Answer, PeerOp, Refusal, WriteOp};
 use crate::cluster::paxos::deltas::{Delta, delta_of, push_change};
 use crate::cluster::paxos::making::renewed;
@@ -248,12 +248,7 @@ impl Register {
     /// Sends a write that ignores promises, and waits for no answer.
     pub fn repair(&self, here: &mut Here<'_>, whom: OwnerSet, write: &WriteOp<'_>) {
         for (_, owner) in self.targets().among(whom) {
-            if owner == here.env.view.me() {
-                here.replica.take_in(here.env, self.hash, write, here.now);
-            } else {
-                here.env
-                    .push(owner, Lane::Data, Call::Repair, &PeerOp::Apply(*write));
-            }
+            here.tell(owner, self.hash, &PeerOp::Apply(*write));
         }
     }
 }

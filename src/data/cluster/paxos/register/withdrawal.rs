@@ -2,7 +2,7 @@
 
 use super::{Register, Role};
 use crate::clock::Version;
-use crate::cluster::env::{Call, Lane, OwnerSet, Stamp};
+use crate::cluster::env::OwnerSet;
 use crate::cluster::message::PeerOp;
 use crate::cluster::replica::Here;
 use crate::cluster::replica::lines::in_line;
@@ -18,7 +18,8 @@ impl Register {
     pub fn withdraw(&mut self, here: &mut Here<'_>, key: &[u8]) {
         let promised = std::mem::take(&mut self.promised);
         for (_, owner) in self.targets().among(promised) {
-            self.send_withdrawal(here, key, owner, (self.ballot, here.env.local.origin()));
+            let ballot = (self.ballot, here.env.local.origin());
+            here.tell(owner, self.hash, &PeerOp::Withdraw { key, ballot });
         }
     }
 
@@ -30,20 +31,12 @@ impl Register {
     /// Gives up this node's place in the first owner's line, so that nobody waits for it.
     pub fn leave_line(&mut self, here: &mut Here<'_>, key: &[u8]) {
         if let Some(owner) = self.line.take() {
-            let waiting = in_line(
-                here.env.local.origin(),
-                self.ask.role == Role::KeyOfTransaction,
+            let in_transaction = self.ask.role == Role::KeyOfTransaction;
+            let ballot = (
+                Version::ZERO,
+                in_line(here.env.local.origin(), in_transaction),
             );
-            self.send_withdrawal(here, key, owner, (Version::ZERO, waiting));
-        }
-    }
-
-    fn send_withdrawal(&self, here: &mut Here<'_>, key: &[u8], owner: NodeIx, ballot: Stamp) {
-        if owner == here.env.view.me() {
-            here.replica.take_withdrawal(self.hash, ballot);
-        } else {
-            let op = PeerOp::Withdraw { key, ballot };
-            here.env.push(owner, Lane::Data, Call::Repair, &op);
+            here.tell(owner, self.hash, &PeerOp::Withdraw { key, ballot });
         }
     }
 }
