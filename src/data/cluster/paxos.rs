@@ -204,16 +204,11 @@ impl Paxos {
     /// Takes over a plain read that has met a dispute, and makes it linearizable.
     pub fn read_by_vote(&mut self, env: &mut Env, slot: usize) {
         let (batch, index) = env.operations.place(slot);
-        env.operations.renew_call(slot);
-        env.operations.hand_to(slot, Runner::Paxos);
         if let Some(held) = &env.operations.batches[batch] {
-            self.add_own(
-                env,
-                slot,
-                &held.batch.command(index),
-                Purpose::Command,
-                false,
-            );
+            let command = held.batch.command(index);
+            self.add_own(env, slot, &command, Purpose::Command, false);
+            env.operations.renew_call(slot);
+            env.operations.hand_to(slot, Runner::Paxos);
         }
     }
 

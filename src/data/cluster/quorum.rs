@@ -139,16 +139,11 @@ impl Quorum {
     pub fn finish(&mut self, here: &mut Here<'_>, slot: usize, outcome: Outcome<ValueView<'_>>) {
         let may_ask = self.may_ask(slot);
         if let Some(place) = self.release(here.env, slot) {
+            let now = here.env.steady.told();
             let ask = here.env.operations.batches[place.0]
                 .as_mut()
                 .and_then(|held| {
-                    held.finish(
-                        place.1,
-                        outcome,
-                        may_ask,
-                        here.env.config.answer_query,
-                        here.now,
-                    )
+                    held.finish(place.1, outcome, may_ask, here.env.config.answer_query, now)
                 });
             self.complete_or_ask_lease(here, place, ask);
         }

@@ -171,6 +171,7 @@ impl KeyChange {
     }
 
     fn after_looking(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
+        debug_assert!(!self.proposer.register.holds_promise(), "this is a Look");
         self.hedge_look(here, request);
         let register = &mut self.proposer.register;
         let is_told = register.has_quorum();
@@ -237,6 +238,7 @@ impl KeyChange {
     }
 
     fn after_acceptance(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
+        debug_assert!(self.proposer.register.ballot().is_conditional());
         if !self.renews {
             return self.committed(request);
         }

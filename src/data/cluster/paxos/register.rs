@@ -195,6 +195,11 @@ impl Register {
         self.suffices(self.proofs())
     }
 
+    /// Whether an owner may wait for this node's write.
+    pub fn holds_promise(&self) -> bool {
+        self.promised.any()
+    }
+
     pub fn begin_round(&mut self) {
         self.votes = Votes::default();
     }

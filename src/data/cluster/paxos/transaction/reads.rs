@@ -73,6 +73,7 @@ impl Transaction {
 
     pub(super) fn after_looking(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
         debug_assert!(self.proposer.register.ballot() == Version::ZERO);
+        debug_assert!(self.proposer.unconfirmed().is_none());
         if !self.ask_for_keys(here, first) {
             return Step::Wait;
         }
