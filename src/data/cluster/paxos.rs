@@ -7,7 +7,7 @@
 //!        ▼                                                     ├─ a quorum agrees         │
 //!  Prepare at all owners ◄──────────────────── condition met ──┤  ──► found, or unmet     │
 //!        │ a quorum has promised                               │                          │
-//!        ├── the newest item fails the condition ──► Look      └─ else: Confirm ──────────┤
+//!        ├── an unproven item fails the condition ──► Look     └─ else: Confirm ──────────┤
 //!        ▼                                                        (write the newest back) │
 //!  Accept at all ──► a quorum has stored it ──► done                                      │
 //!        ├── all refused, so no owner has it ──► start over                               │

@@ -1,19 +1,28 @@
 //! Decides how an operation tries again when other writes of its key are in the way.
 //!
-//! The rounds report their setbacks, and ask what to try next. The answers affect only speed and fairness:
+//! The rounds report their setbacks, and ask what to try next. No answer can make a write count twice or get lost:
 //! an owner checks every ballot, whatever way it has come.
 //!
 //! | the operation | its next ballot |
 //! |---|---|
-//! | has met nobody | is proposed in one round if possible, and otherwise goes to all owners at once |
-//! | was refused, or its key has rivals | waits in the line of the key's first owner (`replica::lines`) |
+//! | is a change that has met nobody | is proposed in one round if possible, and otherwise goes to all owners at once |
+//! | is a transaction whose record has no rivals | goes to all owners at once, and takes a place in the line if it is refused |
+//! | is a change that was refused, or has rivals | goes to the key's first owner alone, which admits nodes in order (`replica::lines`) |
 //! | was admitted, and then interrupted | goes past the line, once |
 //! | was outrun by a plain write | reserves the key (`replica::reservations`) |
+//!
+//! An owner holds no request. It refuses at once, so a node in its line polls, once in each round trip. The first
+//! owner's own changes pause instead, until `Paxos::wake` tells that a turn has ended, or else for 50 ms.
 
+use super::step::{Phase, Step};
 use crate::clock::Version;
 
 /// A read reserves its key after plain writes have outrun it so often. It then waits like a change.
 const READ_OUTRUNS_MAX: u8 = 3;
+/// How often a transaction tries to read without promises: enough to outlast the turn of one writer.
+const LOOKS_MAX: u8 = 5;
+/// A contended key's ballot is often just above its item. So it leaves versions for this many late followers.
+const LATE_VERSIONS: usize = 8;
 
 /// What has kept a round from succeeding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +66,7 @@ pub(super) struct Contention {
     was_refused: bool,
     has_turn: bool,
     outruns: u8,
+    looks: u8,
     reserves: bool,
     outbid_by: Version,
 }
@@ -91,6 +101,32 @@ impl Contention {
             // While nobody competes, the line would only cost a round trip.
             false => Try::AskAll,
         }
+    }
+
+    /// When to start over after a round that has failed. Unless it has waited for a peer, trying at once would spin.
+    pub(super) fn retry(&self, has_heard_peer: bool, met_transaction: bool) -> Step {
+        match has_heard_peer {
+            _ if met_transaction => Step::Defer,
+            true => Step::Ask(Phase::Start),
+            false => Step::Pause,
+        }
+    }
+
+    /// Whether the operation stays in the line when it takes this step: it will ask for a promise again.
+    pub(super) fn keeps_place(&self, step: &Step) -> bool {
+        matches!(step, Step::Pause | Step::Ask(Phase::Start | Phase::Prepare))
+    }
+
+    /// Whether a transaction that is expected only to read tries once more without promises.
+    pub(super) fn take_look(&mut self) -> bool {
+        let has_any = self.looks < LOOKS_MAX;
+        self.looks += u8::from(has_any);
+        has_any
+    }
+
+    /// How many versions a ballot leaves for the changes that are queued while it waits.
+    pub(super) fn late_versions(&self, has_rivals: bool) -> usize {
+        LATE_VERSIONS * usize::from(has_rivals)
     }
 
     /// Returns the version that the next ballot has to exceed. Only a retry goes above it: it may be that of an
@@ -187,6 +223,32 @@ mod tests {
         assert_ne!(reserves(3), Start::Reserve);
         assert_eq!(reserves(4), Start::Reserve);
         assert_eq!(reserves(300), Start::Reserve);
+    }
+
+    #[test]
+    fn first_owner_pauses_and_others_poll() {
+        let retry = |has_heard_peer| after(&[Setback::Refused]).retry(has_heard_peer, false);
+        assert!(matches!(
+            [true, false].map(retry),
+            [Step::Ask(Phase::Start), Step::Pause]
+        ));
+        assert!(
+            [true, false]
+                .iter()
+                .all(|&it| after(&[]).keeps_place(&retry(it)))
+        );
+    }
+
+    #[test]
+    fn deferred_change_leaves_the_line() {
+        let step = after(&[]).retry(true, true);
+        assert!(matches!(step, Step::Defer) && !after(&[]).keeps_place(&step));
+    }
+
+    #[test]
+    fn readers_look_five_times() {
+        let mut contention = after(&[]);
+        assert_eq!((0..300).filter(|_| contention.take_look()).count(), 5);
     }
 
     #[test]

@@ -32,8 +32,6 @@ use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::store::{Resident, ValueView};
 
-/// A contended key's ballot is often just above its item. So it leaves versions for this many late followers.
-const LATE_VERSIONS: usize = 8;
 /// Maximum bytes of values that a group's followers work on. It bounds how long they hold the core.
 const WORKED_BYTES_MAX: usize = 4 << 20;
 
@@ -123,9 +121,9 @@ impl Group {
         }
     }
 
-    /// Stamps a ballot, and leaves versions below it for the members.
-    pub fn stamp_ballot(&mut self, env: &mut Env, has_rivals: bool, now: UnixMs) -> Version {
-        if let count @ 1.. = self.followers + LATE_VERSIONS * usize::from(has_rivals) {
+    /// Stamps a ballot, and leaves versions below it for the members, and for so many `late` ones.
+    pub fn stamp_ballot(&mut self, env: &mut Env, late: usize, now: UnixMs) -> Version {
+        if let count @ 1.. = self.followers + late {
             // Use adjacent versions: a stamp each would exhaust a millisecond's versions after a clear.
             let first = env.local.stamp_conditional(now);
             let last = Version::new(first.get() + 2 * (count as u64 - 1));

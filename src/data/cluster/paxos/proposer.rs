@@ -136,13 +136,10 @@ impl Proposer {
         Step::Done(self.register.targets().none_reached(Consistency::Quorum))
     }
 
-    /// Restarts the operation. Pauses first if no peer was heard from, or it would spin forever.
+    /// Starts over, at once or later.
     pub fn again(&self) -> Step {
-        match self.register.votes() {
-            votes if votes.met_transaction => Step::Defer,
-            votes if votes.heard => Step::Ask(Phase::Start),
-            _ => Step::Pause,
-        }
+        let votes = self.register.votes();
+        self.contention.retry(votes.heard, votes.met_transaction)
     }
 
     /// Restarts the operation because the newest item's value is on another node.
@@ -236,7 +233,8 @@ impl Proposer {
 
     fn begin_ballot(&mut self, here: &mut Here<'_>, has_rivals: bool, line: Option<NodeIx>) {
         here.env.local.observe(self.contention.begin_ballot());
-        let ballot = self.group.stamp_ballot(here.env, has_rivals, here.now);
+        let late = self.contention.late_versions(has_rivals);
+        let ballot = self.group.stamp_ballot(here.env, late, here.now);
         self.register.begin_ballot(ballot, line);
     }
 

@@ -1,4 +1,4 @@
-//! Takes an operation through its rounds. This is the one place that tells a change from a transaction.
+//! Takes an operation through its rounds. Only this file chooses between a change's rounds and a transaction's.
 
 use super::change::KeyChange;
 use super::proposer::Proposer;
@@ -70,8 +70,7 @@ impl Rounds {
             };
             let proposer = self.proposer_mut();
             proposer.register.end_round(&mut proposer.contention);
-            // An operation that will ask for a promise again keeps its place in the line.
-            let stays = matches!(step, Step::Pause | Step::Ask(Phase::Start | Phase::Prepare));
+            let stays = proposer.contention.keeps_place(&step);
             self.give_back(here, request.key, !stays);
             let goes_on = matches!(step, Step::Defer | Step::Ask(Phase::Look | Phase::Prepare));
             if goes_on && self.proposer().is_overdue(here.env, request) {

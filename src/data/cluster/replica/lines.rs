@@ -23,12 +23,12 @@ pub fn in_line(node: Origin, in_transaction: bool) -> Origin {
 /// One core's lines.
 #[derive(Debug, Default)]
 pub struct Lines {
-    contended: HashMap<KeyHash, Contention>,
+    contended: HashMap<KeyHash, ContendedKey>,
 }
 
 /// A key that several nodes want to change.
 #[derive(Debug, Default)]
-struct Contention {
+struct ContendedKey {
     last_refusal: UnixMs,
     /// Each node with the time when it last asked.
     line: VecDeque<(Origin, UnixMs)>,

@@ -27,13 +27,9 @@ use crate::cluster::replica::Here;
 use crate::cluster::view::NodeIx;
 use crate::mutation::{Mutation, planted};
 
-/// Enough to outlast the turn of one writer.
-const LOOKS_MAX: u8 = 5;
-
 /// A transaction's attempts to read without promises.
 #[derive(Debug, Default)]
 pub(super) struct Looks {
-    count: u8,
     /// When the last began, and the frames in which peers have reported its keys.
     began: UnixMs,
     frames: Vec<(NodeIx, u64)>,
@@ -62,11 +58,11 @@ impl Transaction {
         if !only_reads {
             return Step::Ask(Phase::Prepare);
         }
-        if looks.count == LOOKS_MAX {
+        if !self.proposer.contention.take_look() {
             (here.env.read_history).note_outrun(first.hash, record.stamp());
             return Step::Ask(Phase::Prepare);
         }
-        (looks.count, looks.began) = (looks.count + 1, here.now);
+        looks.began = here.now;
         looks.frames.clear();
         Step::Ask(Phase::Look)
     }
