@@ -26,6 +26,7 @@ pub(super) struct Delta {
 
 /// The short form of a proposal or an Accept that replaces `base`, if it is worth having. Call it before this node
 /// stores the write.
+#[inline]
 pub(super) fn delta_of(
     here: &Here<'_>,
     command: &Command<'_>,

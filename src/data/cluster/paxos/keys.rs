@@ -6,7 +6,7 @@ use super::making::{content, renewed};
 use super::protection::protect;
 use super::register::{Ask, Register, Wants};
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::env::{Best, BestBody, Call, Env, OwnerSet, Stamp, Targets};
+use crate::cluster::env::{Best, BestBody, Call, Env, OwnerSet, Stamp};
 use crate::cluster::message::WriteOp;
 use crate::cluster::pubsub::Messages;
 use crate::cluster::replica::Here;
@@ -274,7 +274,7 @@ impl Keys {
         self.positions.insert(name.into(), self.len());
         self.keys.push(Key {
             name: name.into(),
-            register: Register::new(KeyHash::of(name), &Targets::default()),
+            register: Register::new(KeyHash::of(name)),
             wants,
             works_on_parts: false,
             write: None,

@@ -53,7 +53,7 @@ impl Proposer {
         targets: &Targets,
         allowed: Backlog,
     ) {
-        self.register = Register::new(hash, targets);
+        self.register.assign(hash, targets);
         (self.slot, self.patience, self.allowed) = (slot, env.patience(), allowed);
     }
 
@@ -284,6 +284,7 @@ impl Proposer {
     }
 
     /// Whether a quorum has the write. That also supersedes any earlier write of this operation.
+    #[inline]
     pub fn is_accepted(&mut self) -> bool {
         let has_quorum = self.register.has_quorum();
         if has_quorum {
@@ -296,6 +297,10 @@ impl Proposer {
     /// What to do while no quorum has the write. `None` if it is *split*: none will, but an owner may have it.
     pub fn await_acceptance(&self, env: &Env) -> Option<Step> {
         let votes = self.register.votes();
+        // Even if a quorum is impossible, wait while all may refuse: a retry is then safe.
+        if votes.open.any() && !votes.may_have_effect() {
+            return Some(Step::Wait);
+        }
         let may_suffice = match self.may_inquire(env) {
             true => self.register.is_worth_waiting(env, votes.done),
             false => self.register.may_suffice(votes.done, OwnerSet::NONE),
@@ -303,8 +308,7 @@ impl Proposer {
         match votes.may_have_effect() {
             _ if may_suffice => Some(Step::Wait),
             true => None,
-            // Even if a quorum is impossible, wait while all may refuse: a retry is then safe.
-            false if votes.open.any() => Some(Step::Wait),
+
             false => Some(self.again()),
         }
     }

@@ -101,10 +101,16 @@ impl Votes {
 }
 
 impl Register {
-    pub fn new(hash: KeyHash, targets: &Targets) -> Self {
-        let mut register = Self::default();
-        (register.hash, register.survey.targets) = (hash, *targets);
-        register
+    pub fn new(hash: KeyHash) -> Self {
+        Self {
+            hash,
+            ..Self::default()
+        }
+    }
+
+    /// Gives a blank register its key. That is cheaper than replacing it.
+    pub fn assign(&mut self, hash: KeyHash, targets: &Targets) {
+        (self.hash, self.survey.targets) = (hash, *targets);
     }
 
     pub fn hash(&self) -> KeyHash {

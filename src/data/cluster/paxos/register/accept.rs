@@ -112,6 +112,7 @@ impl Register {
     }
 
     /// Returns those of `peers` to which it could not be sent.
+    #[inline]
     pub(super) fn send(
         &mut self,
         env: &mut Env,

@@ -65,6 +65,7 @@ impl Register {
     }
 
     /// Sends a proposal to the owner that it was withheld from, if the other has stalled or failed.
+    #[inline]
     pub fn hedge_proposal(&mut self, env: &mut Env, call: Call) {
         let (votes, missed, targets) = (&mut self.votes, &mut self.missed, &self.survey.targets);
         let Some(withheld) = votes
