@@ -5,8 +5,5 @@
 /// This release's version of the peer protocol.
 pub const PROTOCOL: u8 = 15;
 
-/// The first version that has [`PeerOp::Overwritten`](super::message::PeerOp::Overwritten).
-pub(super) const COUNTS_OVERWRITTEN: u8 = 15;
-
-/// The version of release 0.9.0, the oldest that can be a member.
-pub(super) const OLDEST_PROTOCOL: u8 = 14;
+/// The version of release 0.10.0, the oldest that can be a member.
+pub(super) const OLDEST_PROTOCOL: u8 = 15;

@@ -12,7 +12,6 @@ use super::Env;
 use super::links::{Call, Lane};
 use crate::cluster::message::{Entries, Entry, Hashes, PeerOp, put_entry, put_hash};
 use crate::cluster::outbox::{Delivery, Outbox};
-use crate::cluster::protocol::COUNTS_OVERWRITTEN;
 use crate::cluster::view::NodeIx;
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
@@ -116,13 +115,9 @@ impl Env {
     /// Has all owners count the writes that a group has replaced, as if each had come alone.
     pub fn count_overwritten(&mut self, partition: PartitionId, (sets, removes): (u32, u32)) {
         for &owner in self.view.owners(partition) {
-            let may_be_told = self
-                .view
-                .node(owner)
-                .is_some_and(|it| it.protocol >= COUNTS_OVERWRITTEN);
             if owner == self.view.me() {
                 self.local.shard_mut().count_writes(sets, removes);
-            } else if may_be_told && let Some(link) = self.peers.links.get_mut(owner.index()) {
+            } else if let Some(link) = self.peers.links.get_mut(owner.index()) {
                 let untold = link.touches.overwritten.get_or_insert((partition, 0, 0));
                 *untold = (partition, untold.1 + sets, untold.2 + removes);
             }

@@ -42,9 +42,6 @@ const RESULTS_BYTES_MAX: usize = 1 << 20;
 /// In the first byte of a result.
 const HAS_EVENTS: u8 = 128;
 
-/// The first byte of a change's own request that only sets an expiry. Only nodes of 0.9.0 send it.
-const DELEGATED_TOUCH: u8 = DELEGATED_READ - 1;
-
 /// What a change has made of its key.
 pub type Decision = Result<Made<'static>, Unchanged>;
 
@@ -88,10 +85,6 @@ fn read_change(env: &Env, key: &[u8], reader: &mut Reader<'_>) -> Option<Change<
         [DELEGATED_READ, request @ ..] => {
             let read = QueuedRead::delegated(key, request, env.config.answer_query);
             Some(Change::Decided(Arc::new(read)))
-        }
-        [DELEGATED_TOUCH, expiry @ ..] => {
-            let expires_at = Reader(expiry).optional_time().ok()?;
-            Some(Change::Touch { expires_at })
         }
         request => (env.config.read_change)(request),
     }

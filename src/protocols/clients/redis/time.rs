@@ -95,7 +95,7 @@ impl Moment {
     }
 
     /// Whether the limits are the chart's. The value limit is then meant for rare strings, and programs work on
-    /// collections in parts. No setting says so, because 0.9.0 would not start with it after a rollback.
+    /// collections in parts. No setting says so, because 0.10.0 would not start with it after a rollback.
     pub fn has_huge_collections(&self) -> bool {
         HUGE_LIMITS.contains(&(self.value_bytes_max, self.collection_bytes_max))
     }
