@@ -10,15 +10,26 @@ permissions:
   contents: read
 
 jobs:
+  parts:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      parts: ${{ steps.list.outputs.parts }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: list
+        run: |
+          parts=$(./test --weekly)
+          echo "parts=$parts" >>"$GITHUB_OUTPUT"
+
   long:
+    needs: parts
     strategy:
       fail-fast: false
       matrix:
-        # Each stage of the group release has a result of its own, and so has each other group.
-        part: [kubernetes, container, cgroup-v2, cost, soak, simulate-all-slots, simulate-pairs, libraries, linearizable, simulate-all, defaults,
-               upgrade-all, runbooks-all, clippy-all-features, glommio-runtime, rust-slow, polling, clients-accepted, dashboard, cluster-redis-py,
-               requests-more, requests-planted, requests-release, sizes,
-               released-clients, collections, pipelines, copy, scripts, examples-languages, node, glommio, sanitizers, endurance, ecosystem, platforms, speed]
+        part: ${{ fromJSON(needs.parts.outputs.parts) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:

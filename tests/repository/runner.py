@@ -1,8 +1,11 @@
 """./test and CI's cache, in repositories of their own; and the stages of this one."""
 
+import contextlib
 import fnmatch
+import json
 import os
 import re
+import runpy
 import shutil
 import subprocess
 import sys
@@ -115,6 +118,16 @@ class Runner(unittest.TestCase):
         (self.tree / "tests/stages.toml").write_text(STAGES.replace("slow.parallel", "slow.first"))
         self.assertEqual(self.order("--long"), "cab")
 
+    def test_depths_are_stages_of_their_groups(self):
+        deeper = """'true'\nquick.parallel.b.slow.serial.long = 'false'"""
+        (self.tree / "tests/stages.toml").write_text(STAGES.replace("""b = 'eval "$b"'""", f"b.command = {deeper}"))
+        self.assertEqual(self.ran("quick"), "ab")
+        self.assertRegex(self.call(sys.executable, "test", "slow").stdout, r"\A== b-long: false\nFAILED .*\n== c: ")
+
+    def test_weekly_names_release_stages_and_other_groups(self):
+        (self.tree / "tests/stages.toml").write_text(STAGES + 'ci = ["quick"]\nrelease.serial = {d = "", e = ""}\nslow.serial.f = ""')
+        self.assertEqual(json.loads(self.call(sys.executable, "test", "--weekly").stdout), ["slow", "d", "e"])
+
     def test_the_rotation_begins_with_the_oldest_pass(self):
         (self.tree / "tests/stages.toml").write_text(STAGES.replace("parallel", "serial") + 'rotation = ["b", "quick"]')
         self.commit()
@@ -165,19 +178,18 @@ class Cache(unittest.TestCase):
 
 class Stages(unittest.TestCase):
     def setUp(self):
-        self.groups = tomllib.loads((ROOT / "tests/stages.toml").read_text())
-        self.rules = self.groups.pop("irrelevant")
-        self.rotation = self.groups.pop("rotation")
-        self.stages = [stage for modes in self.groups.values() for stages in modes.values() for stage in stages.items()]
-        self.commands = "\n".join(command for _, command in self.stages)
+        self.rules = tomllib.loads((ROOT / "tests/stages.toml").read_text())["irrelevant"]
+        with contextlib.chdir(ROOT):
+            stages, self.in_ci, self.rotation = runpy.run_path("test")["read_stages"]()
+        self.groups, self.names = {stage.group for stage in stages}, [stage.name for stage in stages]
+        self.commands = "\n".join(stage.command for stage in stages)
 
     def test_names_are_unique(self):
-        names = [*self.groups, *(name for name, _ in self.stages)]
+        names = [*self.groups, *self.names]
         self.assertCountEqual(names, set(names))
 
     def test_rules_name_stages_that_exist(self) -> None:
-        names = [name for name, _ in self.stages]
-        self.assertEqual([it for rule in self.rules for it in rule["stages"] if not fnmatch.filter(names, it)], [])
+        self.assertEqual([it for rule in self.rules for it in rule["stages"] if not fnmatch.filter(self.names, it)], [])
 
     def test_every_suite_has_a_stage(self):
         suites = {str(path.relative_to(ROOT)) for path in ROOT.glob("tests/**/run")}
@@ -185,10 +197,8 @@ class Stages(unittest.TestCase):
 
     def test_every_group_runs_in_ci_or_weekly(self):
         in_ci = " ".join(re.findall(r"\./test ([a-z ]+)", re.sub("#.*", "", (ROOT / ".ci/run").read_text()))).split()
-        weekly = re.search(r"part: \[([^]]*)", (ROOT / ".github/workflows/weekly.yml").read_text())[1].replace(",", "").split()
-        of_release = [name for stages in self.groups.pop("release").values() for name in stages]
-        self.assertCountEqual([*self.groups, *of_release], ["quick", *(it for it in in_ci if it != "build"), *weekly])
-        self.assertEqual(set(weekly) - {*of_release, "sanitizers"}, set(self.rotation) - {name for name, _ in self.stages})
+        self.assertCountEqual(self.in_ci, ["quick", *(it for it in in_ci if it != "build")])
+        self.assertEqual(self.groups - {*self.in_ci, "release", "sanitizers"}, set(self.rotation) - set(self.names))
 
     def test_a_stage_runs_every_linearizability_test(self):
         self.assertIn("tests/conformance/linearizable/run", self.commands.splitlines())
