@@ -50,7 +50,7 @@ fn any_node_serves_any_key() {
 }
 
 /// Where containers' seccomp profiles refuse io_uring.
-#[cfg(not(feature = "glommio"))]
+#[cfg(not(feature = "glommio"))] // Which has no epoll.
 #[test]
 fn a_cluster_on_epoll_outlives_a_node_as_well() {
     let mut cluster = Cluster::start(3, &short_timers(&[("HYPERCACHE_IO_DRIVER", "epoll")]));

@@ -11,20 +11,15 @@ use hypercache_perf::mixed::{self, Round};
 use hypercache_perf::resp::{Value, request};
 use hypercache_perf::servers::{Addresses, Cluster, EVERY_CPU};
 
-use crate::support::node::GUARD;
+use crate::support::node::{CONTAINER_DRIVER, GUARD};
 
 const MIB: usize = 1 << 20;
 
 fn start(nodes: usize, more: &[(&str, &str)]) -> Cluster {
-    // glommio has no epoll.
-    let driver = match cfg!(feature = "glommio") {
-        true => "auto",
-        false => "epoll",
-    };
     let usual = [
         ("PIN_CORES", "false"),
         ("CORES", "2"),
-        ("IO_DRIVER", driver),
+        ("IO_DRIVER", CONTAINER_DRIVER),
     ];
     let mut cluster = Cluster::new(nodes, EVERY_CPU, &[&usual, more].concat()).unwrap();
     cluster.all_protocols = true;

@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 use hypercache::hash::{CoreCount, KeyHash};
 use hypercache::node::core::mailbox_capacity;
 
-use crate::support::node::{self, Answer, Client, Node, StopOnDrop, key_on};
+use crate::support::node::{self, Answer, Client, DRIVERS, Node, StopOnDrop, key_on};
 
 /// How many reads make a key hot for certain.
 const OFTEN: usize = 50;
@@ -167,11 +167,7 @@ fn without_memory_for_them_there_are_no_copies() {
 
 #[test]
 fn of_64_connections_no_core_has_more_than_a_quarter_above_the_mean() {
-    let drivers = match cfg!(feature = "glommio") {
-        true => &["auto"][..],
-        false => &["auto", "epoll"],
-    };
-    for &driver in drivers {
+    for &driver in DRIVERS {
         let node = Node::start(&[("HYPERCACHE_IO_DRIVER", driver)]);
         let mut clients: Vec<_> = (0..64).map(|_| node.connect()).collect();
         let mut served = [0; 2];

@@ -8,7 +8,7 @@ use crate::commands::run;
 use crate::redis::client::{Client, LISTENS};
 use crate::support::cluster::{Cluster, MANAGEMENT, until};
 use crate::support::files::Folder;
-use crate::support::node::{ALL, Node, bearer, key_on};
+use crate::support::node::{ALL, CONTAINER_DRIVER, Node, bearer, key_on};
 
 fn management(node: &Node) -> String {
     format!("http://{}", node.address("mgmt"))
@@ -55,12 +55,8 @@ pub fn check_profile_under_load(node: &Node) {
 
 #[test]
 fn a_profile_has_whole_stacks() {
-    let driver = if cfg!(feature = "glommio") {
-        "auto"
-    } else {
-        "epoll"
-    };
-    check_profile_under_load(&Node::start(&[LISTENS, ("HYPERCACHE_IO_DRIVER", driver)]));
+    let driver = ("HYPERCACHE_IO_DRIVER", CONTAINER_DRIVER);
+    check_profile_under_load(&Node::start(&[LISTENS, driver]));
 }
 
 #[test]

@@ -346,7 +346,7 @@ fn a_core_is_let_go_when_its_cpus_turn_out_to_be_shared() {
 }
 
 #[test]
-#[cfg(not(feature = "glommio"))]
+#[cfg(not(feature = "glommio"))] // Which has no epoll.
 fn epoll_can_be_asked_for() {
     let node = Node::start(&[("HYPERCACHE_IO_DRIVER", "epoll")]);
     expect_driver(&node, "epoll", "");
@@ -354,7 +354,7 @@ fn epoll_can_be_asked_for() {
 
 /// As newer container runtimes do: `io_uring_setup` answers EPERM.
 #[test]
-#[cfg(not(feature = "glommio"))]
+#[cfg(not(feature = "glommio"))] // Which has no epoll.
 fn where_seccomp_refuses_io_uring_the_node_runs_on_epoll() {
     use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
     let refused = SeccompFilter::new(
@@ -378,7 +378,7 @@ fn where_seccomp_refuses_io_uring_the_node_runs_on_epoll() {
 /// As an unprivileged container: no root, 64 KiB of locked memory. Which driver it
 /// gets is the kernel's to say; it must serve on one.
 #[test]
-#[cfg(not(feature = "glommio"))]
+#[cfg(not(feature = "glommio"))] // Which does not start with so little locked memory.
 fn without_privileges_and_with_little_locked_memory_the_node_serves() {
     let folder = std::env::temp_dir().join(format!("hypercache-lifecycle-{}", std::process::id()));
     std::fs::create_dir_all(&folder).unwrap();

@@ -9,14 +9,9 @@ use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::support::cluster::{Cluster, until};
-use crate::support::node::{Node, command};
+use crate::support::node::{DRIVERS, Node, command};
 
 const KEY: &str = "/v1/cache/a";
-
-const DRIVERS: &[&str] = match cfg!(feature = "glommio") {
-    true => &["auto"],
-    false => &["auto", "epoll"],
-};
 
 /// The last CPU that this test may use.
 fn one_cpu() -> CpuSet {

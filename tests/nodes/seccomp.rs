@@ -18,7 +18,7 @@ use socket2::{Domain, Socket, Type};
 use crate::support::certificates::{Authority, client_config};
 use crate::support::cluster::{Cluster, Loopback, Place, until};
 use crate::support::files::Folder;
-use crate::support::node::{self, Client, Node, bearer, connect, tls};
+use crate::support::node::{self, Client, DRIVERS, Node, bearer, connect, tls};
 
 const PROFILE: &str = include_str!("../../chart/hypercache/files/seccomp-io-uring.json");
 
@@ -223,10 +223,7 @@ impl Place for Confined {
 
 /// A driver, and the one that a node reports which was asked for it and is not confined.
 fn drivers() -> Vec<(&'static str, Value)> {
-    let asked = match cfg!(feature = "glommio") {
-        true => &["auto", "io_uring"][..],
-        false => &["auto", "io_uring", "epoll"],
-    };
+    let asked = [DRIVERS, &["io_uring"]].concat();
     let reported = |driver: &str| {
         let node = Node::start(&[("HYPERCACHE_IO_DRIVER", driver)]);
         node.serving["driver"].clone()

@@ -26,6 +26,15 @@ pub const ALL: &str = "X-Cache-Consistency: ALL\r\n";
 /// The setting that opens memcached's listener.
 pub const MEMCACHED: (&str, &str) = ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0");
 
+/// The values of `HYPERCACHE_IO_DRIVER` that give different drivers. glommio has no epoll.
+pub const DRIVERS: &[&str] = match cfg!(feature = "glommio") {
+    true => &["auto"],
+    false => &["auto", "epoll"],
+};
+
+/// epoll, as containers get it, if the runtime has it.
+pub const CONTAINER_DRIVER: &str = DRIVERS[DRIVERS.len() - 1];
+
 /// The header that shows a token.
 pub fn bearer(token: &str) -> String {
     format!("Authorization: Bearer {token}\r\n")

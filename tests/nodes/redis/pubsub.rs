@@ -9,7 +9,7 @@ use super::client::{Client, LISTENS, request};
 use crate::support::certificates::{Authority, client_config};
 use crate::support::cluster::{Cluster, short_timers, until};
 use crate::support::files::Folder;
-use crate::support::node::{Node, connect, tls};
+use crate::support::node::{DRIVERS, Node, connect, tls};
 
 /// Publishers wait for every node, so that counts are exact on a busy machine.
 const PATIENT: (&str, &str) = ("HYPERCACHE_PEER_TIMEOUT", "10m");
@@ -28,9 +28,7 @@ fn drain(mut client: Client) -> usize {
 
 #[test]
 fn subscribers_on_every_core_get_a_message_with_either_driver() {
-    // glommio has no epoll.
-    let drivers = ["auto", "epoll"].into_iter();
-    for driver in drivers.take(if cfg!(feature = "glommio") { 1 } else { 2 }) {
+    for &driver in DRIVERS {
         let node = Node::start(&[LISTENS, ("HYPERCACHE_IO_DRIVER", driver)]);
         // The node spreads so many over its cores.
         let mut subscribers = [(); 40].map(|()| subscribed(&node, "subscribe", "news"));

@@ -262,7 +262,7 @@ fn other_clients_get_a_turn_between_the_runaway_scripts_of_one() {
 
 #[test]
 #[ignore = "slow"]
-#[cfg(not(feature = "glommio"))]
+#[cfg(not(feature = "glommio"))] // Which has no epoll.
 fn other_clients_get_a_turn_with_epoll_too() {
     assert_others_get_a_turn("epoll");
 }
