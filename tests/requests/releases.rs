@@ -1,6 +1,6 @@
 //! Two releases get the same generated requests. Their replies, key events and counters of requests must be equal.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use hypercache_perf::resp;
@@ -53,10 +53,7 @@ pub fn compare(seed: u64, program: &Path, release: &Path, clock: &Clock) -> Chec
             serial::compare(client, reference)?;
             requests += client.replies.len();
         }
-        let differs = |event: &&String| {
-            new.events.get(*event) != old.events.get(*event)
-                && !is_corrected(event, &new.clients[0])
-        };
+        let differs = |event: &&String| new.events.get(*event) != old.events.get(*event);
         if let Some(event) = new.events.keys().chain(old.events.keys()).find(differs) {
             return Err(format!(
                 "{event} came {:?} times, and from the release {:?}",
@@ -68,7 +65,7 @@ pub fn compare(seed: u64, program: &Path, release: &Path, clock: &Clock) -> Chec
             .into_iter()
             .zip(new.counted.into_iter().zip(old.counted))
         {
-            if counted != expected && !is_corrected(name, &new.clients[0]) {
+            if counted != expected {
                 return Err(format!(
                     "{name} has grown by {counted}, and in the release by {expected}{}",
                     new.clients[0].history(10)
@@ -77,41 +74,6 @@ pub fn compare(seed: u64, program: &Path, release: &Path, clock: &Clock) -> Chec
         }
     }
     Ok(requests)
-}
-
-/// The counters and events that this release has corrected. Empty this list when the next one begins.
-fn is_corrected(what: &str, client: &Client) -> bool {
-    let uses = |word: &str| {
-        client
-            .requests
-            .iter()
-            .any(|it| String::from_utf8_lossy(&it.bytes).contains(word))
-    };
-    let is_pipelined = client.pace.depth > 1 || uses("noreply");
-    match what {
-        // Writes that shared a round counted once. Those around a WATCH are sent together, and a DEL may repeat a key.
-        "sets_total" | "removes_total" if is_pipelined || uses("WATCH") => true,
-        "removes_total" => client.requests.iter().any(deletes_twice),
-        "sets_total" => false,
-        // Large sets counted twice.
-        "gets_total" | "hits_total" => uses("INTER") || uses("DIFF"),
-        // A plain delete of a missing key had no event behind a conditional write.
-        event => {
-            event.ends_with(" del]")
-                && is_pipelined
-                && client.requests[0].protocol != Protocol::Redis
-        }
-    }
-}
-
-fn deletes_twice(request: &Request) -> bool {
-    String::from_utf8_lossy(&request.bytes)
-        .split('*')
-        .any(|command| {
-            let words = Vec::from_iter(command.lines().skip(2).step_by(2));
-            matches!(words[..], ["DEL" | "UNLINK", ..])
-                && BTreeSet::from_iter(&words).len() < words.len()
-        })
 }
 
 fn play(seed: u64, program: &Path, clock: &Clock) -> Checked<Vec<Round>> {
