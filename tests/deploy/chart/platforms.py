@@ -16,7 +16,7 @@ import readme
 import yaml
 from helm import CHART, in_chart, template
 
-RELEASES = ("954beed", "510ad7c", "1954cdaa", "8ddee2e6", "35537b43", "bea34aa3", "4c10de1c", "40036f20", "924d08ab")
+RELEASES = ("954beed", "510ad7c", "1954cdaa", "8ddee2e6", "35537b43", "bea34aa3", "4c10de1c", "40036f20", "924d08ab", "ab6841d0")
 THREE_PODS = "chart/hypercache/examples/three-pods.yaml"
 TRIAL = "chart/hypercache/examples/trial.yaml"
 EVERYTHING = (

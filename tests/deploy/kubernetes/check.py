@@ -29,7 +29,7 @@ from kubelet import run_pods
 from metrics import serve_metrics
 from running import Running, provide_images
 
-RELEASES = ["954beed", "510ad7c", "1954cdaa", "8ddee2e6", "35537b43", "bea34aa3", "4c10de1c", "40036f20", "924d08ab"]
+RELEASES = ["954beed", "510ad7c", "1954cdaa", "8ddee2e6", "35537b43", "bea34aa3", "4c10de1c", "40036f20", "924d08ab", "ab6841d0"]
 HELMS = ["helm3", "helm4"]
 RBAC = "rbac.authorization.k8s.io"
 # What the chart makes by default, as the contract of the chart names it for a release "hyc".
