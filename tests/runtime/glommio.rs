@@ -9,6 +9,7 @@ use hypercache_test_support::allocations::Counting;
 use hypercache_test_support::certificates;
 
 mod mailbox;
+mod socket_buffers;
 mod sockets;
 #[allow(dead_code, reason = "main.rs has more tests")]
 mod support;

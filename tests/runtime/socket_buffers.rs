@@ -10,6 +10,7 @@ const QUEUED_MAX: usize = 8 << 20;
 /// Any growth of a buffer uses it up.
 const TINY_ROOM: usize = 16;
 const SOCKETS: usize = 40;
+const RECEIVERS_MAX: usize = 200;
 
 /// A connection whose first end shares the room.
 async fn bound_pair(party: Party) -> (Stream, Stream) {
@@ -50,11 +51,12 @@ async fn idle_pool() -> Vec<(Stream, Stream)> {
 
 /// Whether the kernel enlarges a buffer that it may depends on timing, so this waits for one.
 async fn grown_receiver(party: Party) -> (Stream, Stream) {
-    loop {
+    for _ in 0..RECEIVERS_MAX {
         if let (stream, true) = busy_receiver(party).await {
             return stream;
         }
     }
+    panic!("the kernel has enlarged none of {RECEIVERS_MAX} buffers");
 }
 
 #[test]

@@ -7,7 +7,8 @@
 //!   itself ends the process.
 //! - Reads and writes wait for readiness and then make the system call, so a dropped
 //!   future loses nothing; the rule against it holds all the same.
-//! - A read first zeroes the room it reads into, at most [`READ_BYTES_MAX`].
+//! - glommio reads only into zeroed room, so it reads [`FIRST_READ_BYTES`] at most. A second call
+//!   takes what has arrived beyond that.
 //! - A listener makes three system calls per accept more, and streams have no vectored
 //!   write: ours makes the call itself and waits through glommio.
 //! - A core that ends leaks an eventfd (<https://github.com/DataDog/glommio/issues/448>).
@@ -30,7 +31,7 @@ use socket2::SockRef;
 use super::driver::{DriverChoice, DriverKind, DriverReport};
 use super::pending::RunningCore;
 use super::segment::{Cursor, Segment};
-use super::sockets::Steering;
+use super::sockets::{Steering, receive_now};
 
 /// Entries of each of the three rings glommio makes per core.
 const RING_ENTRIES: usize = 256;
@@ -38,8 +39,8 @@ const RING_ENTRIES: usize = 256;
 /// Registered buffers for file I/O, which is not done here: the least there can be.
 const IO_MEMORY_BYTES: usize = 64 << 10;
 
-/// The most bytes one read takes: the room for them is zeroed first.
-const READ_BYTES_MAX: usize = 64 << 10;
+/// Most requests fit in so many bytes, and zeroing them costs less than a system call.
+const FIRST_READ_BYTES: usize = 4 << 10;
 
 /// The most parts one vectored write takes (`IOV_MAX`).
 const VECTORED_PARTS_MAX: usize = 1024;
@@ -146,6 +147,11 @@ impl RawStream {
         self.0.as_raw_fd()
     }
 
+    fn borrow_fd(&self) -> BorrowedFd<'_> {
+        // SAFETY: `self` owns the descriptor and is borrowed for as long as the answer.
+        unsafe { BorrowedFd::borrow_raw(self.fd()) }
+    }
+
     /// Only a read asks io_uring for input.
     pub(super) fn ignore_input(&self) -> io::Result<()> {
         Ok(())
@@ -168,11 +174,16 @@ impl RawStream {
     #[inline]
     pub(super) async fn read(&mut self, mut buf: Vec<u8>) -> (io::Result<usize>, Vec<u8>) {
         let begin = buf.len();
-        let end = buf.capacity().min(begin.saturating_add(READ_BYTES_MAX));
+        let end = buf.capacity().min(begin.saturating_add(FIRST_READ_BYTES));
         buf.resize(end, 0);
         let read = self.0.read(&mut buf[begin..]).await;
         buf.truncate(begin + read.as_ref().map_or(0, |&count| count));
-        (read, buf)
+        // The kernel enlarges a receive buffer only for a reader that keeps up with the sender.
+        if buf.len() == end && end < buf.capacity() {
+            // If the connection has broken, the next read finds its end.
+            let _ = receive_now(&SockRef::from(&self.borrow_fd()), &mut buf);
+        }
+        (read.map(|_| buf.len() - begin), buf)
     }
 
     #[inline]
@@ -217,10 +228,8 @@ impl RawStream {
             .take(VECTORED_PARTS_MAX)
             .map(IoSlice::new)
             .collect();
-        // SAFETY: `self` owns the descriptor and is borrowed for longer than this call.
-        let fd = unsafe { BorrowedFd::borrow_raw(self.0.as_raw_fd()) };
         let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-        match SockRef::from(&fd).send_vectored_with_flags(&views, flags) {
+        match SockRef::from(&self.borrow_fd()).send_vectored_with_flags(&views, flags) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
             wrote => Poll::Ready(wrote),
         }

@@ -224,11 +224,7 @@ impl Aborter {
 
     /// Appends what has arrived to `buf`, without waiting. No read may be pending.
     pub(super) fn receive_now(&self, buf: &mut Vec<u8>) -> io::Result<usize> {
-        let spare = buf.spare_capacity_mut();
-        let count = self.with_socket(|socket| socket.recv_with_flags(spare, libc::MSG_DONTWAIT))?;
-        // SAFETY: the kernel has written `count` bytes to the start of the spare room.
-        unsafe { buf.set_len(buf.len() + count) };
-        Ok(count)
+        self.with_socket(|socket| receive_now(socket, buf))
     }
 
     /// Whether the kernel holds bytes that have arrived.
@@ -272,6 +268,14 @@ impl Aborter {
     fn count_written(&self, bytes: usize) {
         self.0.written.set(self.0.written.get() + bytes as u64);
     }
+}
+
+/// Appends what has arrived to `buf`, without waiting or growing it.
+pub(super) fn receive_now(socket: &Socket, buf: &mut Vec<u8>) -> io::Result<usize> {
+    let count = socket.recv_with_flags(buf.spare_capacity_mut(), libc::MSG_DONTWAIT)?;
+    // SAFETY: the kernel has written `count` bytes to the start of the spare room.
+    unsafe { buf.set_len(buf.len() + count) };
+    Ok(count)
 }
 
 /// After so many connections a listener lets other tasks run: while more are queued, accepting does
