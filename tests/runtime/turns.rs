@@ -253,3 +253,26 @@ fn a_peer_that_does_not_read_holds_up_no_other_large_write() {
         assert_eq!(read_to_end(&mut there).await.len(), LARGE);
     });
 }
+
+/// A CPU limit or a busy machine stops cores like this. Only a stop at one place of a turn is a
+/// danger, so there are several cores and stops.
+#[test]
+#[cfg(feature = "glommio")] // The other drivers have no preemption timer.
+fn stopped_cores_resume_their_tasks() {
+    static HAS_ENDED: AtomicBool = AtomicBool::new(false);
+    let run = || {
+        on_each_driver(async || {
+            while !HAS_ENDED.load(Ordering::Relaxed) {
+                yield_to_io().await;
+            }
+        });
+    };
+    crate::support::in_child("turns::stopped_cores_resume_their_tasks", || {
+        let cores = [(); 8].map(|()| thread::spawn(run));
+        let stops = "sleep 0.03; kill -STOP $PPID; sleep 0.11; kill -CONT $PPID;".repeat(20);
+        let mut shell = std::process::Command::new("sh");
+        assert!(shell.args(["-c", &stops]).status().unwrap().success());
+        HAS_ENDED.store(true, Ordering::Relaxed);
+        cores.into_iter().for_each(|core| core.join().unwrap());
+    });
+}

@@ -39,6 +39,11 @@ const RING_ENTRIES: usize = 256;
 /// Registered buffers for file I/O, which is not done here: the least there can be.
 const IO_MEMORY_BYTES: usize = 64 << 10;
 
+/// If glommio's preemption timer ends before a turn's first task, the core parks although tasks can
+/// run. With the default of 100 ms, that happens whenever the thread gets no CPU for so long. Our
+/// tasks need no preemption, because they yield through I/O.
+const NO_PREEMPTION: Duration = Duration::from_secs(365 * 24 * 3600);
+
 /// Most requests fit in so many bytes, and zeroing them costs less than a system call.
 const FIRST_READ_BYTES: usize = 4 << 10;
 
@@ -64,6 +69,7 @@ where
     let executor = LocalExecutorBuilder::new(Placement::Unbound)
         .ring_depth(RING_ENTRIES)
         .io_memory(IO_MEMORY_BYTES)
+        .preempt_timer(NO_PREEMPTION)
         .make()
         .map_err(|error| refused(error.into()))?;
     let report = DriverReport {
