@@ -2,7 +2,10 @@
 
 import contextlib
 import functools
+import re
 import tempfile
+import time
+import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -14,6 +17,8 @@ from protocols import Redis  # type: ignore[import-not-found]
 ZONES = "abc"
 # What the chart sets for pods of 2Gi.
 LIMITS = {"HYPERCACHE_MEMORY_LIMIT": "1433MiB", "HYPERCACHE_COLLECTION_LIMIT": "32MiB", "HYPERCACHE_BODY_LIMIT": "64MiB"}
+# A core publishes its counters every 100 ms.
+PUBLISHED_S = 0.13
 
 
 @dataclass(frozen=True)
@@ -21,6 +26,22 @@ class Servers:
     # Of the servers that take writes.
     addresses: list[str]
     pids: list[int]
+    # None for Valkey.
+    cluster: Cluster = None
+
+    def non_owner(self, tag: str) -> str:
+        """The address of a pod that lacks this hash tag."""
+        owners = self.cluster.report(1, f"dist/owners?key=%7B{tag}%7D")["owners"]
+        return next(address for number, address in enumerate(self.addresses, 1) if f"n{number}" not in owners)
+
+    def peer_bytes(self) -> float:
+        """Of all frames between the pods so far, and of their answers."""
+        time.sleep(PUBLISHED_S)
+        total = 0.0
+        for number in self.cluster.processes:
+            with urllib.request.urlopen(f"{self.cluster.page(number)}metrics", timeout=GUARD_S) as page:
+                total += sum(map(float, re.findall(rb"(?m)^hypercache_dist_peer_(?:sent|received)_bytes_total\S* (\S+)", page.read())))
+        return total
 
 
 @contextlib.contextmanager
@@ -32,23 +53,23 @@ def pods(binary: str, count: int, cores: int, network: Network | None = None, of
         start(binary, work, [cores] * count, zones=ZONES, redis_cluster=True, **RECOMMENDED, **LIMITS) as cluster,
     ):
         addresses = [cluster.address(number, REDIS) for number in cluster.processes]
-        yield Servers(addresses, [process.pid for process in cluster.processes.values()])
+        yield Servers(addresses, [process.pid for process in cluster.processes.values()], cluster)
 
 
 @contextlib.contextmanager
-def valkey(network: Network | None = None) -> Iterator[Servers]:
-    """A primary and two replicas. In a network they are the hosts 1 to 3."""
+def valkey(network: Network | None = None, replicas: int = 2) -> Iterator[Servers]:
+    """A primary and its replicas. In a network they are the hosts from 1 on."""
     prefix, claim = (PREFIX, contextlib.nullcontext()) if network else claim_network()
     primary = f"{prefix}.1:{REDIS}"
     with claim, contextlib.ExitStack() as stack:
         pids = []
-        for number in (1, 2, 3):
+        for number in range(1, replicas + 2):
             work = stack.enter_context(tempfile.TemporaryDirectory())
             role = ["--repl-diskless-sync-delay", "0"] if number == 1 else ["--replicaof", *primary.split(":")]
             with network.at(number) if network else contextlib.nullcontext():
                 server = redis_server("valkey-server", f"{prefix}.{number}:{REDIS}", work, *role)
                 pids.append(stack.enter_context(server).pid)
         with Redis(primary) as client:
-            if client.pipeline([["FLUSHALL"], ["WAIT", 2, GUARD_S * 1000]])[1] != b":2\r\n":
+            if client.pipeline([["FLUSHALL"], ["WAIT", replicas, GUARD_S * 1000]])[1] != b":%d\r\n" % replicas:
                 raise SystemExit("Valkey's replicas did not connect")
         yield Servers([primary], pids)

@@ -8,17 +8,29 @@ import socket
 import statistics
 import sys
 import time
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from nodes import GUARD_S  # type: ignore[import-not-found]
 from threads import Threads  # type: ignore[import-not-found]
 
 from .servers import Servers, pods, valkey
-from .sweep_cases import CASES, LARGE_STRING, MEMBERS, READ_SCRIPT, VALUES, WRITE_SCRIPT, Case, member, uncovered_rows
+from .sweep_cases import CASES, LARGE_STRING, MEMBERS, READ_SCRIPT, VALUES, WRITE_SCRIPT, Case
+from .sweep_cases import member, sized_cases, sized_values, uncovered_rows
 
 # In a wave, each connection sends one request. A round has as many waves as fit in this CPU time.
 ROUND_US = 40_000
 WAVES_MAX = 25
+# The cases of --sizes have one connection, and cost little.
+SIZED_WAVES = 300
+# Servers go on working for a while after a large collection was filled.
+SETTLED_S = 2
+
+# One pod's CPU time to Valkey's: for pipelines on up to SMALL_SIZE members, and otherwise.
+SMALL_SIZE, SMALL_TO_VALKEY_MAX, TO_VALKEY_MAX = 100, 1.0, 1.5
+# At the largest size a request may cost GROWTH_MAX times what it does at BASE_SIZE.
+BASE_SIZE, GROWTH_MAX = 10_000, 2.0
+
 KEY = re.compile(r"(@@?)(\w+)")
 
 Commands = list[list[str]]
@@ -71,7 +83,7 @@ class Connection:
         return b"%d" % items
 
 
-def expand(request: str, connection: int, number: int) -> Commands:
+def expand(request: str, connection: int, number: int, size: int = 0) -> Commands:
     """The commands of a request, with the words replaced that `sweep_cases` describes."""
     request = KEY.sub(lambda it: f"{{{connection}}}{it[2]}" if it[1] == "@@" else f"{it[2]}:{connection}", request)
     if "<100" in request:
@@ -80,18 +92,24 @@ def expand(request: str, connection: int, number: int) -> Commands:
         request = request.replace("<100pairs>", " ".join(f"{key} {LARGE_STRING[:100]}" for key in keys))
     rank = MEMBERS // 2 + number
     request = request.replace("<old>", member(rank)).replace("<score>", str(rank)).replace("<n>", str(number))
+    request = request.replace("<n-1>", str(number - 1)).replace("<any>", str(number * 7919 % (size or MEMBERS)))
     # Each string differs from the last throughout, so that it cannot travel as a small delta.
     large = LARGE_STRING[number:] + LARGE_STRING[:number]
     return [[large if word == "<100KB>" else word for word in it.split()] for it in request.split(";") if it]
 
 
-class Side:
-    """Servers, and the connections to the first of them."""
+def pipeline(case: Case, connection: int, wave: int) -> Commands:
+    numbers = range(wave * case.depth, (wave + 1) * case.depth)
+    return [command for number in numbers for command in expand(case.request, connection, number, case.size)]
 
-    def __init__(self, servers: Servers) -> None:
-        self.threads = Threads(servers.pids)
-        self.connections = [Connection(servers.addresses[0]) for _ in range(max(case.connections for case in CASES))]
-        self.loader = Connection(servers.addresses[0])
+
+class Side:
+    """Servers, and the connections to one of them."""
+
+    def __init__(self, servers: Servers, address: str) -> None:
+        self.servers, self.threads = servers, Threads(servers.pids)
+        self.connections = [Connection(address) for _ in range(max(case.connections for case in CASES))]
+        self.loader = Connection(address)
         self.loader.run([["SCRIPT", "LOAD", script] for script in (READ_SCRIPT, WRITE_SCRIPT)])
         for name, (command, arguments) in VALUES.items():
             self.loader.run([[command, name, *arguments[at : at + 1000]] for at in range(0, len(arguments), 1000)])
@@ -119,7 +137,8 @@ class Side:
     def prepare(self, case: Case) -> None:
         if case.crowded and not self.is_crowded:
             self.crowd()
-        self.restore_values(case)
+        if not case.size:
+            self.restore_values(case)
         for connection in self.connections[: case.connections]:
             connection.run([["SELECT", str(case.database)]])
 
@@ -135,7 +154,7 @@ class Side:
             self.restore_values(case)
         for index, connection in enumerate(connections):
             connection.run(expand(case.before, index, numbers[0]))
-        waves = [[expand(case.request, index, number) for index in range(case.connections)] for number in numbers]
+        waves = [[pipeline(case, index, number) for index in range(case.connections)] for number in numbers]
         encoded = [[encode(request) for request in wave] for wave in waves]
         replies = []
         began_us = self.cpu_us()
@@ -146,13 +165,14 @@ class Side:
             for connection, request in zip(connections, requests, strict=True):
                 connection.socket.sendall(request)
             replies += [connection.skip_reply() for connection in connections for _ in wave[0]]
-        return (self.cpu_us() - began_us) / len(numbers) / case.connections, replies
+        return (self.cpu_us() - began_us) / len(numbers) / case.connections / case.depth, replies
 
 
 class Cost(NamedTuple):
     ratio: float
     ours_us: float
     valkey_us: float
+    peer_bytes: float = 0
 
 
 def compare_round(case: Case, sides: list[Side], numbers: range) -> Cost:
@@ -170,8 +190,52 @@ def measure(case: Case, sides: list[Side], rounds: int) -> Cost:
     warm_up = compare_round(case, sides, range(1, 2))
     fitting = int(ROUND_US / max(warm_up.ours_us, warm_up.valkey_us) / case.connections)
     waves = 1 if case.consumes or case.before else max(1, min(fitting, WAVES_MAX))
+    waves = SIZED_WAVES if case.size else waves
+    before = sides[0].servers.peer_bytes() if case.size else 0
     costs = [compare_round(case, sides, range(first, first + waves)) for first in range(2, 2 + rounds * waves, waves)]
-    return Cost(*map(statistics.median, zip(*costs, strict=True)))
+    sent = sides[0].servers.peer_bytes() - before if case.size else 0
+    return Cost(*map(statistics.median, zip(*costs, strict=True)))._replace(peer_bytes=sent / (rounds * waves * case.depth))
+
+
+def fill(cases: list[Case], sides: list[Side]) -> None:
+    for case in {case.request.split()[1]: case for case in cases}.values():
+        for command, side in itertools.product(sized_values(case), sides):
+            side.loader.run([command])
+    time.sleep(SETTLED_S)
+
+
+def targets(costs: dict[Case, Cost], pod_count: int) -> Iterator[tuple[str, float, float]]:
+    """Of one request at several sizes: each target's name, what was reached, and its bound."""
+    for case, cost in costs.items():
+        if pod_count == 1:
+            is_small = case.size <= SMALL_SIZE and case.depth > 1
+            yield f"`{case.name}`: CPU, to Valkey", cost.ratio, SMALL_TO_VALKEY_MAX if is_small else TO_VALKEY_MAX
+    largest = max(costs, key=lambda case: case.size)
+    base = next((cost for case, cost in costs.items() if case.size == BASE_SIZE), None)
+    if base and largest.size > BASE_SIZE:
+        yield f"`{largest.name}`: CPU, to {BASE_SIZE:,} members", costs[largest].ours_us / base.ours_us, GROWTH_MAX
+        # An owner reads without its peers.
+        if pod_count == 6 or (pod_count == 3 and largest.writes):
+            yield f"`{largest.name}`: peer bytes, to {BASE_SIZE:,} members", costs[largest].peer_bytes / base.peer_bytes, GROWTH_MAX
+
+
+def report_sizes(series: list[list[Case]], costs: dict[Case, Cost], pod_count: int) -> None:
+    print("| request | times Valkey's CPU | hypercache, us | Valkey, us | peer bytes |\n|---|---|---|---|---|")
+    for case, cost in costs.items():
+        print(f"| `{case.name}` | {cost.ratio:.2f} | {cost.ours_us:,.1f} | {cost.valkey_us:,.1f} | {cost.peer_bytes:,.0f} |")
+    judged = [target for cases in series for target in targets({case: costs[case] for case in cases}, pod_count)]
+    print("\n| target | reached | bound |\n|---|---|---|")
+    for name, reached, bound in judged:
+        print(f"| {name} | {reached:.2f}{', **missed**' * (reached > bound)} | at most {bound} |")
+    if missed := sum(reached > bound for _, reached, bound in judged):
+        raise SystemExit(f"{missed} of {len(judged)} targets missed")
+
+
+def size_list(text: str) -> list[int]:
+    sizes = sorted({int(size) for size in text.split(",")})
+    if not 1 <= sizes[0] <= sizes[-1] <= 1_000_000:
+        raise argparse.ArgumentTypeError("a size is from 1 to 1000000")
+    return sizes
 
 
 def main() -> None:
@@ -180,24 +244,34 @@ def main() -> None:
     parser.add_argument("patterns", nargs="*", default=[""], help="regular expressions that choose cases, such as ^ZINTER")
     parser.add_argument("--rounds", type=int, default=3, choices=range(1, 31), metavar="1..30")
     parser.add_argument("--cores", type=int, default=2, help="of each pod")
+    parser.add_argument("--pods", type=int, default=3, choices=(1, 3, 6), help="beside one pod, Valkey has no replicas")
+    parser.add_argument("--sizes", type=size_list, nargs="?", const="100,1000,10000,100000,1000000",
+                        help="judge commands on single members, in collections of these sizes (default: %(const)s)")
     options = parser.parse_intermixed_args()
     if uncovered := uncovered_rows():
         raise SystemExit(f"perf/cliffs/sweep_cases.py has neither a case nor a reason for {', '.join(uncovered)}")
-    chosen = [case for case in CASES if any(re.search(pattern, case.name) for pattern in options.patterns)]
-    if not chosen:
+    series = sized_cases(options.sizes) if options.sizes else [[case] for case in CASES]
+    series = [cases for cases in series if any(re.search(pattern, cases[0].name) for pattern in options.patterns)]
+    if not series:
         parser.error("no case matches")
+    chosen = sorted(itertools.chain(*series), key=lambda case: case.crowded)
 
-    costs = []
-    with pods(options.node, 3, options.cores) as ours, valkey() as theirs:
-        sides = [Side(ours), Side(theirs)]
-        for case in sorted(chosen, key=lambda case: case.crowded):
+    costs = {}
+    with pods(options.node, options.pods, options.cores) as ours, valkey(replicas=0 if options.pods == 1 else 2) as theirs:
+        # The first connection's hash tag is 0.
+        sides = [Side(ours, ours.non_owner("0") if options.pods == 6 else ours.addresses[0]), Side(theirs, theirs.addresses[0])]
+        if options.sizes:
+            fill(chosen, sides)
+        for case in chosen:
             print(case.name, end=": ", file=sys.stderr, flush=True)
             began = time.monotonic()
-            cost = measure(case, sides, options.rounds)
-            print(f"{cost.ratio:.1f} times, measured in {time.monotonic() - began:.1f} s", file=sys.stderr)
-            costs.append((cost, case.name))
+            costs[case] = measure(case, sides, options.rounds)
+            print(f"{costs[case].ratio:.1f} times, measured in {time.monotonic() - began:.1f} s", file=sys.stderr)
+    if options.sizes:
+        report_sizes(series, costs, options.pods)
+        return
     print("| request | times Valkey's CPU | hypercache, us | Valkey, us |\n|---|---|---|---|")
-    for cost, name in sorted(costs, reverse=True):
+    for cost, name in sorted(((cost, case.name) for case, cost in costs.items()), reverse=True):
         print(f"| `{name}` | {cost.ratio:.1f} | {cost.ours_us:,.0f} | {cost.valkey_us:,.0f} |")
 
 

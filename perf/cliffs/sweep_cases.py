@@ -5,7 +5,8 @@ A request is a line of words, and `;` separates the commands of one request. The
     @hash       the connection's own key of that name, which holds what VALUES says
     @@hash      the same, in the connection's hash tag
     <old>       a member in the middle of each collection, another in each request; <score> is its score and its rank
-    <n>         the number of the request
+    <n>         the number of the request; <n-1> is that of the one before
+    <any>       a number below the size of the case's collection, another in each request
     <100KB>     a string of that size
     <100keys>   so many keys, others in each request; <100pairs> gives each of them a value
     <cursor>    0, and then each cursor that is returned, until the scan ends
@@ -13,7 +14,7 @@ A request is a line of words, and `;` separates the commands of one request. The
 
 import hashlib
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -62,6 +63,10 @@ class Case:
     database: int = 0
     # Database 0 has 200,000 keys other:* and 2,000 keys page:*, and database 1 has 100 keys page:*.
     crowded: bool = False
+    # So many requests form a pipeline.
+    depth: int = 1
+    # The request uses the collection of this size that `sized_values` makes, and leaves its size as it is.
+    size: int = 0
     note: str = ""
 
     @property
@@ -146,6 +151,38 @@ CASES = [
     Case("DBSIZE", crowded=True, varies=True),
     Case("FLUSHDB", before="MSET <100pairs>", connections=1, crowded=True, database=2, note="database of 100"),
 ]
+
+# Commands on single members, for --sizes. Each collection's key ends in its size.
+SIZED_REQUESTS = [
+    "HGET @@hash{size} member:<any>",
+    "HSET @@hash{size} member:<any> <n>.{depth}",
+    "LINDEX @@list{size} <any>",
+    "RPUSH @@list{size} member:<any>; LPOP @@list{size}",
+    "SISMEMBER @@set{size} member:<any>",
+    "SADD @@set{size} new<n>; SREM @@set{size} new<n-1>",
+    "ZSCORE @@zset{size} member:<any>",
+    "ZADD @@zset{size} <n>.{depth} member:<any>",
+]
+SIZED_FILLS = {"hash": "HSET member:{0} {0}", "list": "RPUSH member:{0}", "set": "SADD member:{0}", "zset": "ZADD {0} member:{0}"}
+
+
+def sized_cases(sizes: list[int]) -> list[list[Case]]:
+    """For each request, alone and pipelined, a case of each size."""
+    return [
+        [Case(request.format(size=size, depth=depth), connections=1, depth=depth, size=size, note=note) for size in sizes]
+        for request in SIZED_REQUESTS
+        for depth, note in ((1, "alone"), (16, "pipelined"))
+    ]
+
+
+def sized_values(case: Case) -> Iterator[list[str]]:
+    """The commands that fill the case's collection."""
+    key = case.request.split()[1].removeprefix("@@")
+    command, words = SIZED_FILLS[key.removesuffix(str(case.size))].split(" ", 1)
+    for first in range(0, case.size, 1000):
+        numbers = range(first, min(case.size, first + 1000))
+        yield [command, f"{{0}}{key}", *" ".join(map(words.format, numbers)).split()]
+
 
 # Why a section or a row of the table has no case.
 LEFT_OUT = {

@@ -1,5 +1,5 @@
-//! What hashes, lists, sets and sorted sets cost beside Valkey: CPU time by size, the time to fill a
-//! tag set, and the memory of small ones.
+//! What hashes, lists, sets and sorted sets cost beside Valkey: the time to fill a tag set, and the memory
+//! of small ones.
 //!
 //! The servers share CPU 0, and the load has CPU 1.
 
@@ -8,7 +8,6 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
-use hypercache_perf::chance::Random;
 use hypercache_perf::connection::Connection;
 use hypercache_perf::fail;
 use hypercache_perf::http::ask;
@@ -16,7 +15,6 @@ use hypercache_perf::servers::{
     ALL_THREADS, Cluster, READY_MAX, Settings, id, pin, resident_bytes, this_build, usage,
 };
 
-use crate::cases::Timing;
 use crate::files::Folder;
 use crate::load::Load;
 use crate::peer::Peer;
@@ -34,7 +32,7 @@ const KEYS: usize = 8;
 /// The most members that one request adds.
 const MEMBERS_AT_ONCE: usize = 10_000;
 
-/// Up to this size, one node may take as much CPU time and memory as Valkey.
+/// Up to this size, one node may take as much memory as Valkey.
 const SMALL: usize = 100;
 
 /// The allocators take a moment to return what a burst of requests needed.
@@ -42,8 +40,6 @@ pub const SETTLED: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// CPU time per write and per read, by size
-    Cpu,
     /// The time to fill a set with one SADD after another
     Fill,
     /// Bytes per small collection
@@ -55,54 +51,37 @@ enum Part {
 pub struct Options {
     #[arg(value_enum, default_values_t = Part::value_variants().iter().copied())]
     parts: Vec<Part>,
-    /// The sizes for which CPU time is measured
-    #[arg(long, value_delimiter = ',', default_value = "100,1000,10000,100000")]
-    sizes: Vec<usize>,
     /// The sizes to which a set is filled
     #[arg(long, value_delimiter = ',', default_value = "1000,10000,30000")]
     fills: Vec<usize>,
     /// How many members the small collections of one measurement have in all
     #[arg(long, default_value_t = 1_000_000)]
     members: usize,
-    #[command(flatten)]
-    timing: Timing,
 }
 
-/// Commands on one type. In their words `M` is a member, `N` its number, and `X` a member that the
-/// collection does not have.
+/// A type of collection.
 pub struct Family {
     pub name: &'static str,
-    /// The command that fills a key, and its words for each member.
+    /// The command that fills a key, and its words for each member: `M` is a member, and `N` its number.
     pub fill: (&'static str, &'static str),
-    /// Writes that together leave the size as it is. `R` is a random number.
-    pub writes: &'static [&'static str],
-    pub read: &'static str,
 }
 
 pub const FAMILIES: [Family; 4] = [
     Family {
         name: "hash",
         fill: ("HSET", "M value:N"),
-        writes: &["HSET M value:R"],
-        read: "HGET M",
     },
     Family {
         name: "list",
         fill: ("RPUSH", "M"),
-        writes: &["RPUSH M", "LPOP"],
-        read: "LINDEX N",
     },
     Family {
         name: "set",
         fill: ("SADD", "M"),
-        writes: &["SADD X", "SREM X"],
-        read: "SISMEMBER M",
     },
     Family {
         name: "zset",
         fill: ("ZADD", "N M"),
-        writes: &["ZADD R M"],
-        read: "ZSCORE M",
     },
 ];
 
@@ -110,23 +89,16 @@ pub const FAMILIES: [Family; 4] = [
 const INTEGER_SET: (&str, &str) = ("SADD", "N");
 
 /// Replaces the placeholder in a word. Members have 24 bytes.
-fn word(template: &str, number: usize, random: usize) -> String {
-    match template.split_at(template.len() - 1) {
-        ("", "M") => format!("cache:entry:{number:012}"),
-        ("", "X") => format!("cache:other:{number:012}"),
-        (prefix, "N") => format!("{prefix}{number}"),
-        (prefix, _) => format!("{prefix}{random}"),
+fn word(template: &str, number: usize) -> String {
+    match template.strip_suffix('N') {
+        Some(prefix) => format!("{prefix}{number}"),
+        None => format!("cache:entry:{number:012}"),
     }
-}
-
-fn push_request(out: &mut Vec<u8>, command: &str, key: &str, arguments: Vec<String>) {
-    let arguments = arguments.iter().map(String::as_str);
-    out.extend(resp::request([command, key].into_iter().chain(arguments)));
 }
 
 /// The request that adds the members with these numbers.
 pub fn fill_request((command, words): (&str, &str), key: &str, numbers: Range<usize>) -> Vec<u8> {
-    let member = |number| words.split(' ').map(move |one| word(one, number, 0));
+    let member = |number| words.split(' ').map(move |one| word(one, number));
     let head = [command, key].map(str::to_owned);
     resp::request(head.into_iter().chain(numbers.flat_map(member)))
 }
@@ -246,80 +218,14 @@ impl Server {
         }
         Ok(((self.cpu_s()? - before) * 1e6 / count, count))
     }
-
-    /// Repeats these requests on keys of `size` members, in pipelines of one for each of `keys`.
-    pub fn repeat_on_members(
-        &mut self,
-        templates: &[&str],
-        keys: &[String],
-        size: usize,
-        lasts: Duration,
-    ) -> io::Result<(f64, f64)> {
-        // Another seed each time, or ZADD would find its scores unchanged.
-        let mut random = Random::new(self.cpu_s()?.to_bits());
-        self.repeat(lasts, |server| {
-            let draw = |key| (key, random.below(size), random.below(size));
-            let drawn = Vec::from_iter(keys.iter().map(draw));
-            for template in templates {
-                let (command, words) = template.split_once(' ').unwrap_or((template, ""));
-                let mut requests = Vec::new();
-                for &(key, number, other) in &drawn {
-                    let arguments = words.split_whitespace().map(|one| word(one, number, other));
-                    push_request(&mut requests, command, key, arguments.collect());
-                }
-                server.ask(&requests, keys.len())?;
-            }
-            Ok(templates.len() * keys.len())
-        })
-    }
 }
 
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     pin(&[1])?;
     options.parts.iter().try_for_each(|part| match part {
-        Part::Cpu => cpu(&options.sizes, options.timing, targets),
         Part::Fill => fill(&options.fills),
         Part::Memory => memory(options.members, targets),
     })
-}
-
-/// Bounds one node's figure by Valkey's, if that was measured.
-fn at_most_valkeys(targets: &mut Targets, table: &Table, row: &str, unit: &str) {
-    let ratio = table.get(row, ONE_NODE).median() / table.get(row, VALKEY).median();
-    if !ratio.is_nan() {
-        targets.at_most(&format!("{row}: {unit}, to Valkey"), ratio, 1.0);
-    }
-}
-
-fn cpu(sizes: &[usize], timing: Timing, targets: &mut Targets) -> io::Result<()> {
-    let (mut servers, mut table) = (Server::start_all()?, Table::default());
-    let keys = Vec::from_iter((0..KEYS).map(|key| key.to_string()));
-    for (family, &size) in FAMILIES
-        .iter()
-        .flat_map(|one| std::iter::repeat(one).zip(sizes))
-    {
-        for server in &mut servers {
-            server.for_each_key(|out, key| {
-                push_request(out, "DEL", key, Vec::new());
-                1 + push_fill(out, family.fill, key, size)
-            })?;
-        }
-        for (what, templates) in [("write", family.writes), ("read", &[family.read][..])] {
-            let row = format!("{} of {size}, {what}", family.name);
-            for _ in 0..timing.rounds {
-                for server in &mut servers {
-                    let (cpu_us, _) =
-                        server.repeat_on_members(templates, &keys, size, timing.seconds)?;
-                    table.push(&row, server.name, cpu_us);
-                }
-            }
-            if size <= SMALL {
-                at_most_valkeys(targets, &table, &row, "CPU");
-            }
-        }
-    }
-    print!("\n**CPU us/request**\n{table}");
-    Ok(())
 }
 
 fn fill(sizes: &[usize]) -> io::Result<()> {
@@ -328,9 +234,7 @@ fn fill(sizes: &[usize]) -> io::Result<()> {
         for &size in sizes {
             let (began, key) = (Instant::now(), format!("tag:{size}"));
             for number in 0..size {
-                let mut request = Vec::new();
-                push_request(&mut request, "SADD", &key, vec![word("M", number, 0)]);
-                server.ask(&request, 1)?;
+                server.ask(&fill_request(("SADD", "M"), &key, number..number + 1), 1)?;
             }
             let seconds = began.elapsed().as_secs_f64();
             table.push(&format!("{size} members"), server.name, seconds);
@@ -352,7 +256,10 @@ fn memory(members: usize, targets: &mut Targets) -> io::Result<()> {
                     table.push(&row, server.name, bytes);
                 }
             }
-            at_most_valkeys(targets, &table, &row, "memory");
+            let ratio = table.column_ratio(&row, ONE_NODE, VALKEY).median();
+            if !ratio.is_nan() {
+                targets.at_most(&format!("{row}: memory, to Valkey"), ratio, 1.0);
+            }
         }
     }
     print!("\n**Resident bytes per key**\n{table}");

@@ -53,13 +53,9 @@ pub struct Options {
 
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     let mut table = Table::default();
-    let trace = Trace {
-        keys: KEYS,
-        warm_up: options.reads,
-        reads: options.reads,
-    };
+    let reads = options.reads;
     let mut measure = |row: &str, cluster: &Cluster, nodes: usize| {
-        let hits = hit_ratio(cluster, nodes, trace)?;
+        let hits = hit_ratio(cluster, nodes, reads)?;
         table.push(row, HITS, hits);
         table.push(row, "hottest keys, %", share(cached_hottest(cluster)?));
         io::Result::Ok(hits)
@@ -99,7 +95,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     // clients store them again. The table shows that state if the trace ends before the sync.
     let began = Instant::now();
     while began.elapsed() < QUIET {
-        hit_ratio(&cluster, 1, trace)?;
+        hit_ratio(&cluster, 1, reads)?;
     }
     let busy = last_comparison(&cluster)?.as_secs_f64();
     targets.at_most(
@@ -129,7 +125,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
 
     let beside_slow = start(&[""; NODES], ITEMS_PER_NODE)?;
     std::thread::scope(|scope| {
-        let load = scope.spawn(|| hit_ratio(&beside_slow, NODES - 1, trace));
+        let load = scope.spawn(|| hit_ratio(&beside_slow, NODES - 1, reads));
         slow_down(&beside_slow, NODES - 1, || load.is_finished())?;
         load.join().or_else(|_| fail("the load has panicked"))?
     })?;
@@ -143,7 +139,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
 }
 
 /// Starts one node in each of these zones.
-pub fn start(zones: &[&str], items: usize) -> io::Result<Cluster> {
+fn start(zones: &[&str], items: usize) -> io::Result<Cluster> {
     start_with(zones, items, &[])
 }
 
@@ -192,22 +188,13 @@ fn key(rank: usize) -> String {
     format!("key{rank}")
 }
 
-/// How many keys clients read, and how often.
-#[derive(Clone, Copy)]
-pub struct Trace {
-    pub keys: usize,
-    pub warm_up: usize,
-    /// Those that are counted.
-    pub reads: usize,
-}
-
-/// The percentage of hits with clients on the first `nodes` nodes.
-pub fn hit_ratio(cluster: &Cluster, nodes: usize, trace: Trace) -> io::Result<f64> {
+/// The percentage of hits among `reads`, after as many to warm up, with clients on the first `nodes` nodes.
+fn hit_ratio(cluster: &Cluster, nodes: usize, reads: usize) -> io::Result<f64> {
     let clients = (0..nodes).map(|node| Connection::open(&cluster.addresses[node].redis));
     let mut clients = clients.collect::<io::Result<Vec<_>>>()?;
-    let (zipf, mut random) = (Zipf::new(SKEW, trace.keys), Random::new(1));
-    let (warm_up, batches, mut misses) = (trace.warm_up / BATCH, trace.reads / BATCH, 0);
-    for batch in 0..warm_up + batches {
+    let (zipf, mut random) = (Zipf::new(SKEW, KEYS), Random::new(1));
+    let (batches, mut misses) = (reads / BATCH, 0);
+    for batch in 0..2 * batches {
         let client = &mut clients[batch % nodes];
         let keys: Vec<String> = (0..BATCH).map(|_| key(zipf.draw(&mut random))).collect();
         let replies = Redis.ask_for_all(client, &keys, Request::Get)?;
@@ -220,7 +207,7 @@ pub fn hit_ratio(cluster: &Cluster, nodes: usize, trace: Trace) -> io::Result<f6
         if let Some(failed) = stored.iter().find(|reply| **reply != Reply::Done) {
             return fail(format!("a SET: {failed:?}"));
         }
-        misses += if batch < warm_up { 0 } else { missed.len() };
+        misses += if batch < batches { 0 } else { missed.len() };
     }
     Ok(100.0 - 100.0 * misses as f64 / (batches * BATCH) as f64)
 }

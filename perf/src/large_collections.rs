@@ -1,5 +1,5 @@
-//! What one large collection costs: CPU time and peer bytes by size, memory, and the longest piece
-//! of work while it is written, repaired, copied and freed.
+//! What one large collection costs: its memory, and the longest piece of work while it is written,
+//! repaired, copied and freed.
 //!
 //! The servers share CPU 0, and the load has CPU 1.
 
@@ -7,40 +7,28 @@ use std::io;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, sleep};
-use std::time::Duration;
 
 use clap::ValueEnum;
 use hypercache_perf::servers::{
-    Cluster, Settings, await_that, number_after, output, pin, resident_bytes, samples_of,
-    this_build,
+    Cluster, Settings, await_that, number_after, output, pin, resident_bytes, this_build,
 };
 use hypercache_perf::{fail, joined};
 
-use crate::cases::{Timing, timed};
+use crate::cases::timed;
 use crate::collections::{
-    FAMILIES, FIVE_NODES, Family, ONE_NODE, SETTLED, Server, THREE_NODES, VALKEY, fill_request,
+    FAMILIES, Family, ONE_NODE, SETTLED, Server, THREE_NODES, VALKEY, fill_request,
 };
 use crate::files::Folder;
-use crate::report::{Rounds, Table, Targets};
+use crate::report::{Table, Targets};
 use crate::resp::Value;
 use crate::stalls::{FORGOTTEN, longer_than, longest};
 
 const SETTINGS: Settings = &[("COLLECTION_LIMIT", "512MiB")];
 
-const OWNER: &str = "five nodes, owner";
-const NON_OWNER: &str = "five nodes, non-owner";
-
 /// The members that one request adds while a key is filled.
 const MEMBERS_AT_ONCE: usize = 1_000;
 
-/// Requests in a pipeline, all on one key.
-const PIPELINE: usize = 16;
-
-/// At the largest size a command may cost `GROWTH_MAX` times what it does at `BASE_SIZE`.
-const BASE_SIZE: usize = 10_000;
-const GROWTH_MAX: f64 = 2.0;
-
-/// One node's CPU time and memory, to Valkey's.
+/// One node's memory, to Valkey's.
 const TO_VALKEY_MAX: f64 = 1.5;
 
 /// Resident memory, to the counted. The rest is buffers and the allocator's slack.
@@ -52,16 +40,11 @@ const THRESHOLDS: [&str; 3] = ["2ms", "5ms", "10ms"];
 /// A field of the hash in `stalls` and its value have at least so many bytes together.
 const FIELD_BYTES: usize = 100;
 
-/// A core publishes its counters every 100 ms.
-const PUBLISHED: Duration = Duration::from_millis(130);
-
 /// The owner that restarts.
 const RESTARTED: usize = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// CPU time and peer bytes of commands on single members, by size
-    Cpu,
     /// Counted and resident bytes per member
     Memory,
     /// The longest piece of work while a hash of 100 bytes per member is written, repaired, copied
@@ -71,38 +54,27 @@ enum Part {
 
 /// Measures collections of up to a million members
 #[derive(clap::Args)]
-#[command(mut_arg("rounds", |rounds| rounds.default_value("3")))]
-#[command(mut_arg("seconds", |seconds| seconds.default_value("0.05")))]
 pub struct Options {
     #[arg(value_enum, default_values_t = Part::value_variants().iter().copied())]
     parts: Vec<Part>,
-    /// The types for `cpu` and `memory`
+    /// The types for `memory`
     #[arg(long, value_delimiter = ',', default_value = "hash,list,set,zset")]
     #[arg(value_parser = FAMILIES.map(|family| family.name))]
     types: Vec<String>,
-    /// The sizes for `cpu`. The other parts take the largest
-    #[arg(
-        long,
-        value_delimiter = ',',
-        default_value = "100,1000,10000,100000,1000000"
-    )]
-    sizes: Vec<usize>,
+    #[arg(long, default_value_t = 1_000_000)]
+    members: usize,
     /// In `stalls`, wait before each phase until the nodes have forgotten their longest pieces
     #[arg(long)]
     forget: bool,
-    #[command(flatten)]
-    timing: Timing,
 }
 
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     pin(&[1])?;
     let is_chosen = |family: &&Family| options.types.iter().any(|name| name == family.name);
     let families = Vec::from_iter(FAMILIES.iter().filter(is_chosen));
-    let largest = options.sizes.iter().copied().max().unwrap_or(BASE_SIZE);
     options.parts.iter().try_for_each(|part| match part {
-        Part::Cpu => (families.iter()).try_for_each(|one| cpu(one, options, largest, targets)),
-        Part::Memory => memory(&families, largest, targets),
-        Part::Stalls => stalls(largest, options.forget, targets),
+        Part::Memory => memory(&families, options.members, targets),
+        Part::Stalls => stalls(options.members, options.forget, targets),
     })
 }
 
@@ -116,95 +88,6 @@ fn fill(servers: &mut [Server], words: (&str, &str), key: &str, size: usize) -> 
 fn start(names: &[&'static str]) -> io::Result<Vec<Server>> {
     let servers = names.iter().map(|name| Server::start(name, SETTINGS));
     servers.filter_map(Result::transpose).collect()
-}
-
-/// The bytes of all frames between nodes, and of their answers.
-fn peer_bytes(nodes: &Cluster) -> io::Result<f64> {
-    sleep(PUBLISHED);
-    let of_node = |node| {
-        let metrics = nodes.metrics(node)?;
-        let names = [
-            "dist_peer_sent_bytes_total",
-            "dist_peer_received_bytes_total",
-        ];
-        let samples = names.iter().flat_map(|name| samples_of(&metrics, name));
-        Ok(samples.map(|(_, bytes)| bytes).sum::<f64>())
-    };
-    (0..nodes.nodes.len()).map(of_node).sum()
-}
-
-fn cpu(
-    family: &Family,
-    options: &Options,
-    largest: usize,
-    targets: &mut Targets,
-) -> io::Result<()> {
-    let mut servers = start(&[ONE_NODE, VALKEY, FIVE_NODES])?;
-    for &size in &options.sizes {
-        fill(&mut servers, family.fill, &size.to_string(), size)?;
-    }
-    sleep(SETTLED);
-    let (mut cpu, mut bytes, read) = (Table::default(), Table::default(), [family.read]);
-    for (verb, templates, depth) in [
-        ("write", family.writes, 1),
-        ("write, pipelined", family.writes, PIPELINE),
-        ("read", &read[..], 1),
-        ("read, pipelined", &read[..], PIPELINE),
-    ] {
-        let what = format!("{} {verb}", family.name);
-        let row = |size: usize| format!("{what}, {size} members");
-        let measure = |server: &mut Server, column: &str, size: usize| {
-            let keys = vec![size.to_string(); depth];
-            if server.name == FIVE_NODES {
-                server.connect_for(&keys[0], column == OWNER)?;
-            }
-            server.repeat_on_members(templates, &keys, size, options.timing.seconds)
-        };
-        for &size in (0..options.timing.rounds).flat_map(|_| &options.sizes) {
-            for server in &mut servers {
-                let columns = match server.name {
-                    FIVE_NODES => vec![OWNER, NON_OWNER],
-                    name => vec![name],
-                };
-                for column in columns {
-                    cpu.push(&row(size), column, measure(server, column, size)?.0);
-                }
-            }
-        }
-        for server in servers.iter_mut().filter(|it| it.name == FIVE_NODES) {
-            let mut before = peer_bytes(&server.processes)?;
-            for &size in &options.sizes {
-                for column in [OWNER, NON_OWNER] {
-                    let (_, count) = measure(server, column, size)?;
-                    let after = peer_bytes(&server.processes)?;
-                    bytes.push(&row(size), column, (after - before) / count);
-                    before = after;
-                }
-            }
-        }
-        if servers.iter().any(|server| server.name == VALKEY) {
-            let to_valkey = |&size| cpu.column_ratio(&row(size), ONE_NODE, VALKEY).median();
-            let worst = Rounds(options.sizes.iter().map(to_valkey).collect()).max();
-            let name = format!("{what}: CPU to Valkey, at the worst size");
-            targets.at_most(&name, worst, TO_VALKEY_MAX);
-        }
-        if largest > BASE_SIZE && options.sizes.contains(&BASE_SIZE) {
-            // An owner reads without its peers.
-            let sending = &[NON_OWNER, OWNER][..if templates == read { 1 } else { 2 }];
-            let all = &[ONE_NODE, OWNER, NON_OWNER][..];
-            for (table, unit, columns) in [(&cpu, "CPU", all), (&bytes, "peer bytes", sending)] {
-                let growth = |column: &&str| table.ratio(&row(largest), &row(BASE_SIZE), column);
-                let worst = Rounds(columns.iter().map(|it| growth(it).median()).collect()).max();
-                let name = format!(
-                    "{}: {unit} to {BASE_SIZE}, on the worst route",
-                    row(largest)
-                );
-                targets.at_most(&name, worst, GROWTH_MAX);
-            }
-        }
-    }
-    print!("\n**CPU us/request**\n{cpu}\n**Peer bytes/request**\n{bytes}");
-    Ok(())
 }
 
 /// The bytes that a server counts, and those that are resident.

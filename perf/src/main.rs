@@ -10,7 +10,6 @@ mod collections;
 mod compare;
 mod conditional;
 mod copy;
-mod curve;
 mod faults;
 mod floor;
 mod full;
@@ -45,7 +44,6 @@ mod soak;
 mod socket;
 mod stale_reads;
 mod stalls;
-mod stampede;
 mod tags;
 mod tail;
 mod tls;
@@ -95,7 +93,6 @@ enum Command {
     HotKeys(hot_keys::Options),
     Overload(overload::Options),
     Tags(tags::Options),
-    Curve(curve::Options),
     /// Measures what it costs that a key belongs to another core
     Hop(Timing),
     /// Measures conditional writes, linearizable reads and a contended counter
@@ -111,8 +108,6 @@ enum Command {
     Tls(tls::Options),
     Stalls(stalls::Options),
     Neighbours(neighbours::Options),
-    /// Measures what a value costs that all clients ask for and that expires each second
-    Stampede,
     AtRest(at_rest::Options),
     Memory(memory::Options),
     Full(full::Options),
@@ -168,7 +163,6 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Footprint(options) => shapes::footprint::run(&options, targets),
         Command::Instructions(options) => instructions::run(&options),
         Command::Tail(options) => tail::run(&options, targets),
-        Command::Curve(options) => curve::run(&options, targets),
         Command::Tags(options) => tags::run(&options, targets),
         Command::StaleReads(options) => stale_reads::run(&options, targets),
         Command::HotKeys(options) => hot_keys::run(&options, targets),
@@ -186,7 +180,6 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Stalls(options) => stalls::run(&options, targets),
         Command::Neighbours(options) => neighbours::run(&options, targets),
         Command::Size(options) => size::run(&options, targets),
-        Command::Stampede => stampede::run(targets),
         Command::AtRest(options) => at_rest::run(&options, targets),
         Command::Memory(options) => memory::run(&options, targets),
         Command::Full(options) => full::run(&options, targets),
