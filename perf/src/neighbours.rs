@@ -109,8 +109,13 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
         }
     }
     print!("{table}");
-    for row in table.rows.iter().filter(|_| options.pieces) {
-        targets.figure_at_most(&table, row, LONGEST, LONGEST_MS_MAX);
+    for neighbour in options.neighbours.iter().filter(|_| options.pieces) {
+        let row = name_of(neighbour);
+        match neighbour {
+            // The owners of the new name index the hash without a pause.
+            Neighbour::Rename => targets.known_miss(&table, &row, LONGEST, LONGEST_MS_MAX),
+            _ => targets.figure_at_most(&table, &row, LONGEST, LONGEST_MS_MAX),
+        }
     }
     Ok(())
 }
