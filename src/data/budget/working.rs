@@ -2,11 +2,12 @@
 //! frames of their writes.
 //!
 //! Commands share a fixed amount. One that finds no room there runs in the node's one *turn*, whatever it
-//! needs. So a node holds at most that amount and one command, and refuses none.
+//! needs. While another has the turn, it borrows from the buffers, as long as that leaves them uncrowded. So beside
+//! its buffers a node holds at most that amount and one command, and refuses none.
 //!
 //! A transaction may have to write replies in its turn. If its client does not read them, others pass it.
 //!
-//! It is apart from the buffers, which the requests that wait for it may have filled.
+//! No command depends on the buffers, which the requests that wait for working memory may have filled.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -44,7 +45,14 @@ impl WorkingMemory {
 pub struct WorkingGrant {
     budget: Arc<Budget>,
     bytes: usize,
-    has_turn: bool,
+    pool: Pool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pool {
+    Shared,
+    Turn,
+    Buffers,
 }
 
 impl WorkingGrant {
@@ -53,13 +61,23 @@ impl WorkingGrant {
         let WorkingMemory {
             shared, in_turn, ..
         } = &budget.working;
-        let add = |taken| Some(taken + bytes).filter(|&sum| sum <= budget.base / SHARE);
-        let has_turn = shared.fetch_update(Relaxed, Relaxed, add).is_err();
-        let take_turn = || in_turn.compare_exchange(0, bytes, Relaxed, Relaxed).is_ok();
-        (!has_turn || may_take_turn && take_turn()).then(|| Self {
+        let take = |taken: &AtomicUsize, bytes_max| {
+            let add = |taken| Some(taken + bytes).filter(|&sum| sum <= bytes_max);
+            taken.fetch_update(Relaxed, Relaxed, add).is_ok()
+        };
+        let pool = if take(shared, budget.base / SHARE) {
+            Pool::Shared
+        } else if may_take_turn && in_turn.compare_exchange(0, bytes, Relaxed, Relaxed).is_ok() {
+            Pool::Turn
+        } else if budget.is_working() && take(&budget.taken, budget.limit() / 2) {
+            Pool::Buffers
+        } else {
+            return None;
+        };
+        Some(Self {
             budget: Arc::clone(budget),
             bytes,
-            has_turn,
+            pool,
         })
     }
 
@@ -74,12 +92,17 @@ impl WorkingGrant {
         taken.is_ok().then(|| Self {
             budget: Arc::clone(budget),
             bytes,
-            has_turn: true,
+            pool: Pool::Turn,
         })
     }
 
     pub fn has_turn(&self) -> bool {
-        self.has_turn
+        self.pool == Pool::Turn
+    }
+
+    /// Whether its command may take so much.
+    pub fn covers(&self, bytes: usize) -> bool {
+        self.has_turn() || bytes <= self.bytes
     }
 }
 
@@ -109,10 +132,11 @@ impl Drop for Writing {
 
 impl Drop for WorkingGrant {
     fn drop(&mut self) {
-        let WorkingMemory {
-            shared, in_turn, ..
-        } = &self.budget.working;
-        let taken = if self.has_turn { in_turn } else { shared };
+        let taken = match self.pool {
+            Pool::Shared => &self.budget.working.shared,
+            Pool::Turn => &self.budget.working.in_turn,
+            Pool::Buffers => &self.budget.taken,
+        };
         taken.fetch_sub(self.bytes, Relaxed);
     }
 }
@@ -128,11 +152,24 @@ mod tests {
         assert!(take(1_000, false).is_none());
         let large = take(1_000, true).unwrap();
         let modest = take(100, false).unwrap();
-        assert!(take(1, true).is_none());
+        assert!(take(201, true).is_none());
         assert_eq!(budget.in_flight(), 1_100);
         drop(large);
         assert!(take(1_000, true).is_some());
         drop(modest);
         assert_eq!(budget.in_flight(), 0);
+    }
+
+    #[test]
+    fn commands_beside_the_turn_borrow_uncrowded_buffers() {
+        let budget = Budget::new(400);
+        assert!(WorkingGrant::try_take(&budget, 101, false).is_none());
+        let take = |bytes| WorkingGrant::try_take(&budget, bytes, true);
+        budget.take(50);
+        let grants = [100, 1_000, 100, 50].map(|bytes| take(bytes).unwrap());
+        assert!(take(1).is_none() && !budget.is_crowded());
+        assert_eq!((budget.taken(), budget.in_flight()), (200, 1_300));
+        drop(grants);
+        assert_eq!(budget.in_flight(), 50);
     }
 }
