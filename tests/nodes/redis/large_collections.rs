@@ -15,6 +15,7 @@ pub const WAITS: (&str, &str) = ("HYPERCACHE_PEER_TIMEOUT", "1m");
 pub const NO_SYNC: (&str, &str) = ("HYPERCACHE_SYNC_INTERVAL", "1h");
 const SMALL_VALUES: (&str, &str) = ("HYPERCACHE_VALUE_LIMIT", "64KiB");
 const LARGE_COLLECTIONS: (&str, &str) = ("HYPERCACHE_COLLECTION_LIMIT", "8MiB");
+const ONE_OWNER: (&str, &str) = ("HYPERCACHE_REPLICATION", "1");
 /// Half a megabyte of them.
 const MEMBERS: usize = 10_000;
 
@@ -30,6 +31,12 @@ fn fill(client: &mut Client, command: &str, key: &str) {
         let reply = client.ask_words(words);
         assert!(!reply.starts_with('-'), "{reply}");
     }
+}
+
+/// A key that only this node owns.
+pub fn key_of(cluster: &Cluster, node: usize, prefix: &str) -> String {
+    let mut keys = (0..1_000).map(|it| format!("{prefix}{it}"));
+    keys.find(|key| cluster.owners(key) == [node]).unwrap()
 }
 
 /// The bytes between nodes, once every core has published its counters again.
@@ -209,6 +216,94 @@ fn a_bulky_collection_keeps_what_is_added_during_its_rename() {
     });
     assert_eq!(mover.reply(), "OK");
     assert_eq!(mover.ask("RPUSH other last"), (length + 1).to_string());
+}
+
+#[test]
+fn a_rename_fetches_its_item_once() {
+    let values = ("HYPERCACHE_VALUE_LIMIT", "512KiB");
+    let slots = ("HYPERCACHE_PLACEMENT", "slots");
+    let cluster = Cluster::start(
+        2,
+        &[
+            LISTENS,
+            values,
+            LARGE_COLLECTIONS,
+            ONE_OWNER,
+            NO_SYNC,
+            slots,
+        ],
+    );
+    let [mut mover, mut owner] = [0, 1].map(|it| Client::of(cluster.node(it)));
+    let [from, to] = ["from", "to"].map(|it| key_of(&cluster, 1, it));
+    let (tagged, part) = (format!("{{{from}}}next"), "v".repeat(500_000));
+    let mut excess = Vec::new();
+    // The first list is bulky. The next two items replace a large one.
+    for (write, parts, to) in [
+        ("RPUSH", 7, &to),
+        ("RPUSH", 1, &to),
+        ("SET", 1, &to),
+        ("SET", 1, &tagged),
+    ] {
+        (0..parts).for_each(|_| assert!(!owner.ask_words([write, &from, &part]).starts_with('-')));
+        let before = peer_bytes(&cluster);
+        assert_eq!(mover.ask(&format!("RENAME {from} {to}")), "OK");
+        // It is fetched, and sent to its destination; within a hash tag also in the commit record.
+        let trips = (peer_bytes(&cluster) - before) / (parts * 500_000);
+        excess.extend((trips != 2 + u64::from(*to == tagged)).then_some((write, parts, to, trips)));
+    }
+    assert_eq!(excess, []);
+}
+
+/// The source cannot leave because it outgrows the mover's limit, while the destination's owner is frozen.
+#[test]
+fn a_bulky_rename_that_fails_restores_its_destination() {
+    let mut cluster = Cluster::prepare(3, &[LISTENS, SMALL_VALUES, ONE_OWNER, NO_SYNC]);
+    cluster.launch_with(0, &[("HYPERCACHE_COLLECTION_LIMIT", "2MiB")]);
+    (1..3).for_each(|node| cluster.launch_with(node, &[LARGE_COLLECTIONS]));
+    cluster.settle();
+    let [mut mover, mut writer] = [0, 1].map(|it| Client::of(cluster.node(it)));
+    for old in ["nil", "old"] {
+        let (from, to) = (key_of(&cluster, 1, old), key_of(&cluster, 2, old));
+        if old != "nil" {
+            assert_eq!(writer.ask(&format!("SET {to} {old} EX 900")), "OK");
+        }
+        (0..3).for_each(|_| fill(&mut writer, "RPUSH", &from));
+        peer_bytes(&cluster);
+        let received = || cluster.metric(0, "PeerBytesReceived");
+        let before = received();
+        cluster.node(2).signal(libc::SIGSTOP);
+        mover.send(format!("RENAME {from} {to}\r\n"));
+        until("the mover has a copy", || received() > before + 1_500_000);
+        (0..2).for_each(|_| fill(&mut writer, "RPUSH", &from));
+        cluster.node(2).signal(libc::SIGCONT);
+        let reply = mover.reply();
+        assert!(reply.ends_with("nothing was changed"), "{reply}");
+        assert_eq!(mover.ask(&format!("LLEN {from}")), "50000");
+        assert_eq!(mover.ask(&format!("GET {to}")), old);
+        assert_ne!(mover.ask(&format!("TTL {to}")), "-1");
+    }
+}
+
+/// Frozen owners let other clients create the destination after it was read, and the source after it was taken.
+#[test]
+fn a_rename_says_if_neither_key_takes_its_collection() {
+    let cluster = Cluster::start(3, &[LISTENS, ONE_OWNER]);
+    let [mut mover, mut writer] = [0, 0].map(|it| Client::of(cluster.node(it)));
+    let (from, to) = (key_of(&cluster, 1, "from"), key_of(&cluster, 2, "to"));
+    assert_eq!(writer.ask(&format!("RPUSH {from} job")), "1");
+    cluster.node(1).signal(libc::SIGSTOP);
+    mover.send(format!("RENAMENX {from} {to}\r\n"));
+    until("it runs", || {
+        writer.ask("CLIENT LIST").contains("cmd=renamenx")
+    });
+    assert_eq!(writer.ask(&format!("RPUSH {to} other")), "1");
+    cluster.node(2).signal(libc::SIGSTOP);
+    cluster.node(1).signal(libc::SIGCONT);
+    until("it is taken", || writer.ask(&format!("LLEN {from}")) == "0");
+    assert_eq!(writer.ask(&format!("RPUSH {from} next")), "1");
+    cluster.node(2).signal(libc::SIGCONT);
+    let reply = mover.reply();
+    assert!(reply.starts_with("-ERR the collection is lost"), "{reply}");
 }
 
 #[test]

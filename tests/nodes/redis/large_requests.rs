@@ -3,6 +3,7 @@
 use hypercache_perf::in_parallel;
 
 use super::client::{Client, LISTENS, request};
+use super::large_collections::{NO_SYNC, key_of, peer_bytes};
 use super::scripts_that_clean_up::peak_bytes;
 use crate::support::cluster::{Cluster, until};
 use crate::support::node::{Node, key_on};
@@ -71,7 +72,16 @@ fn large_commands_take_turns_and_keep_their_order() {
         ("HYPERCACHE_CORES", "2"),
     ];
     let (cluster, names) = (Cluster::start(3, &limits), members(250, 4_400));
-    in_parallel(0..4, |number| {
+    // The first commands keep their memory until a later one has waited.
+    (1..3).for_each(|node| cluster.node(node).signal(libc::SIGSTOP));
+    in_parallel(0..5, |number| {
+        if number == 4 {
+            until("some have waited", || {
+                cluster.node(0).metric("working_memory_waits_total") > 0
+            });
+            (1..3).for_each(|node| cluster.node(node).signal(libc::SIGCONT));
+            return Ok(());
+        }
         let (mut client, first, second) = (
             Client::of(cluster.node(0)),
             format!("a{number}"),
@@ -90,9 +100,24 @@ fn large_commands_take_turns_and_keep_their_order() {
         Ok(())
     })
     .unwrap();
-    until("some have waited", || {
-        cluster.node(0).metric("working_memory_waits_total") > 0
+}
+
+/// Returns a client that reads no replies, and whose transaction keeps 400 KB of working memory for each of its `sets`.
+pub fn hold_working_memory(node: &Node, sets: usize) -> Client {
+    let (mut paused, mut other) = (Client::of(node), Client::of(node));
+    let mut requests = vec![request(["MULTI"])];
+    requests.extend(
+        (0..sets).map(|it| with_members("SADD", &format!("set{it}"), &members(1, 100_000))),
+    );
+    for key in (0..8).map(|it| format!("page{it}")) {
+        assert_eq!(other.ask_words(["SET", &key, &"v".repeat(3_000_000)]), "OK");
+        requests.push(request(["GET", &key]));
+    }
+    paused.send([requests.concat(), request(["EXEC"])].concat());
+    until("the transaction runs", || {
+        other.ask(&format!("EXISTS set{}", sets - 1)) == "1"
     });
+    paused
 }
 
 #[test]
@@ -103,17 +128,88 @@ fn a_transaction_whose_replies_are_not_read_holds_up_no_large_command() {
         ("HYPERCACHE_WRITE_TIMEOUT", "10m"),
         ("HYPERCACHE_PLACEMENT", "slots"),
     ]);
-    let (mut paused, mut other) = (Client::of(&node), Client::of(&node));
-    let mut requests = vec![request(["MULTI"])];
-    requests
-        .extend((0..50).map(|it| with_members("SADD", &format!("set{it}"), &members(1, 100_000))));
-    for key in (0..8).map(|it| format!("page{it}")) {
-        assert_eq!(other.ask_words(["SET", &key, &"v".repeat(3_000_000)]), "OK");
-        requests.push(request(["GET", &key]));
+    let _paused = hold_working_memory(&node, 50);
+    let mut client = Client::of(&node);
+    assert_eq!(
+        ["COPY page0 {page0}a", "COPY page0 {page0}b"].map(|it| client.ask(it)),
+        ["1"; 2]
+    );
+    let reply = client.ask("BITOP OR {page0}all page0 {page0}a {page0}b");
+    assert_eq!(reply, "3000000");
+    until("it has waited", || {
+        node.metric("working_memory_waits_total") > 0
+    });
+}
+
+/// The turn is taken, so a command would wait if it asked for all that the work limit allows.
+#[test]
+fn commands_on_a_hash_tag_reserve_what_they_need() {
+    let cluster = Cluster::start(
+        2,
+        &[
+            LISTENS,
+            NO_SYNC,
+            ("HYPERCACHE_REPLICATION", "1"),
+            ("HYPERCACHE_MEMORY_LIMIT", "256MiB"),
+            ("HYPERCACHE_BUFFER_LIMIT", "128MiB"),
+            ("HYPERCACHE_WRITE_TIMEOUT", "10m"),
+            ("HYPERCACHE_PLACEMENT", "slots"),
+        ],
+    );
+    let _paused = hold_working_memory(cluster.node(0), 90);
+    let mut client = Client::of(cluster.node(0));
+    for owner in 0..2 {
+        let tag = format!("{{{}}}", key_of(&cluster, owner, "tag"));
+        assert_eq!(client.ask(&format!("SETBIT {tag}bits 2399999 1")), "0");
+        client.send(with_members(
+            "SADD",
+            &format!("{tag}set"),
+            &members(220, 10_000),
+        ));
+        assert_eq!(client.reply(), "220");
+        for (line, reply) in [
+            ("BITOP NOT #inverse #bits", "300000"),
+            ("SUNIONSTORE #union #set", "220"),
+            ("COPY #set #copy", "1"),
+            ("RENAME #copy #moved", "OK"),
+        ] {
+            assert_eq!(client.ask(&line.replace('#', &tag)), reply, "{line}");
+        }
     }
-    paused.send([requests.concat(), request(["EXEC"])].concat());
-    until("the transaction runs", || other.ask("EXISTS set49") == "1");
-    assert_eq!(other.ask("COPY page0 {page0}copy"), "1");
+    // By then the counters are published.
+    peer_bytes(&cluster);
+    assert_eq!(cluster.node(0).metric("working_memory_waits_total"), 0);
+}
+
+/// Four of them fill the shared working memory, and the fifth has the turn.
+#[test]
+fn writes_that_wait_for_a_frozen_node_hold_up_no_other_key() {
+    let cluster = Cluster::start(
+        2,
+        &[
+            LISTENS,
+            ("HYPERCACHE_REPLICATION", "1"),
+            ("HYPERCACHE_BUFFER_LIMIT", "64MiB"),
+        ],
+    );
+    let (node, field) = (cluster.node(0), ["field".into(), "v".repeat(1_000_000)]);
+    let keys = ["a", "b", "c", "d", "e"].map(|it| key_of(&cluster, 1, it));
+    let (mut client, own) = (Client::of(node), key_of(&cluster, 0, "own"));
+    cluster.node(1).signal(libc::SIGSTOP);
+    let waiting = keys.map(|key| {
+        let mut client = Client::of(node);
+        client.send(with_members("HSET", &key, &field));
+        client
+    });
+    until("all five run", || {
+        client.ask("CLIENT LIST").matches("cmd=hset").count() == 5
+    });
+    client.send(with_members("HSET", &own, &field));
+    assert_eq!(client.reply(), "1");
+    cluster.node(1).signal(libc::SIGCONT);
+    assert_eq!(waiting.map(|mut it| it.reply()), ["1"; 5]);
+    peer_bytes(&cluster);
+    assert_eq!(node.metric("working_memory_waits_total"), 0);
 }
 
 #[test]

@@ -9,6 +9,9 @@ use crate::settings::{ScriptCpuLimit, Scripts};
 /// An item travels in one frame, and nodes take this much whatever their own limits are.
 const MOVED_BYTES_MAX: u64 = 64 << 20;
 
+/// The value limit of a transaction that has no working memory.
+const TRIED_VALUE_BYTES: u64 = 256 << 10;
+
 /// See [`Moment::has_huge_collections`].
 const PAGE_BYTES_MAX: u64 = 4 << 20;
 /// The limits of values and collections that the chart gives large pods. The odd KiB tells them from those that users set.
@@ -27,7 +30,7 @@ pub struct Moment {
     pub script_cpu_limit: ScriptCpuLimit,
     /// Whether the request is part of a script or follows WATCH, and so may already have read the key.
     pub has_looked: bool,
-    /// Whether a change runs again, now that it has working memory.
+    /// Whether a transaction runs again, now that it has working memory.
     pub is_retry: bool,
 }
 
@@ -75,6 +78,15 @@ impl Moment {
         Self {
             has_looked: true,
             calendar: self.calendar.corrected(),
+            ..self
+        }
+    }
+
+    /// The lower limits under which a command on a hash tag is tried while it has no working memory.
+    #[must_use]
+    pub fn tried(self) -> Self {
+        Self {
+            value_bytes_max: self.value_bytes_max.min(TRIED_VALUE_BYTES),
             ..self
         }
     }

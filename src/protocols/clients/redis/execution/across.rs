@@ -3,17 +3,18 @@
 mod sources;
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
+use super::admission::JobMemory;
 use super::command::Command as Row;
 use super::plan::{Plan, Work};
 use super::procedure::{
     Extent, Item, Items, Keys, Keyspace, Procedure, Running, Visit, working_bytes,
 };
 use super::transaction::slot;
-use super::{Call, Called, Steps, admission, hash_tag, job, query};
+use super::{Call, Called, Steps, hash_tag, job, query};
 use crate::budget::ConnectionBudget;
-use crate::budget::working::{self, COUNTED_BYTES_MIN, WorkingGrant};
+use crate::budget::working::{self, COUNTED_BYTES_MIN};
 use crate::clients::job::{Boxed, IfOverBudget};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
@@ -22,7 +23,7 @@ use crate::clients::redis::render::over_budget;
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::{self};
-use crate::clock::UnixMs;
+use crate::clock::{UnixMs, Version};
 use crate::commands::change::{Decide, Made, Present};
 use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::namespace::Namespace;
@@ -35,9 +36,6 @@ const ATTEMPTS_MAX: usize = 16;
 
 /// How many keys [`Keyspace::read_each`] reads before it knows how large they are.
 const FIRST_READS: usize = 8;
-
-/// The value limit of a transaction that has no working memory.
-const TRIED_VALUE_BYTES: u64 = 256 << 10;
 
 /// Runs a command on the cluster.
 pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
@@ -64,18 +62,20 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
     let copies = if slot.is_some() { 3 } else { 1 };
     let weight = copies * call.args.held() + keys * ITEM_BYTES;
     job(operation, weight, async move |steps| {
+        let working_memory = (!has_turn).then(|| JobMemory::new(steps));
         if let Some(number) = slot {
-            let commit = async |moment, steps: &mut Steps<'_>| {
+            let commit = async |moment, memory, steps: &mut Steps<'_>| {
                 slot::run(
                     number,
                     (command, args.get()),
                     (database, resp),
                     (table, moment),
+                    memory,
                     steps,
                 )
                 .await
             };
-            match in_slot(commit, moment, has_turn, steps).await {
+            match in_slot(commit, moment, working_memory.as_ref(), steps).await {
                 // An item that no transaction holds moves as it does between slots.
                 Err(error) if error.is_too_large() && command.moves_item() => {}
                 reply => {
@@ -90,8 +90,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
         let mut cluster = OnCluster {
             memory: steps.memory(),
             working_bytes: 0,
-            working_memory: None,
-            has_turn,
+            working_memory,
             steps,
             database,
             level,
@@ -110,6 +109,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
                 database: Some(database),
                 copied_bytes_max,
                 event,
+                written: None,
                 keyspace: &mut cluster,
             };
             let reply = procedure(keys).await;
@@ -137,35 +137,26 @@ fn slot_of(call: &Call<'_, '_>) -> Option<u16> {
     hash_tag::common_slot(slot::keys_of(call.command, call.args)?)
 }
 
-/// A transaction cannot wait once it sees its keys. So it is tried under lower limits, and if it exceeds
-/// them, again with working memory.
+/// A transaction cannot wait once it sees its keys. If it finds no working memory then, or another node computes
+/// it, it is [tried](Moment::tried) under lower limits. If it exceeds them, it runs again with that memory.
 async fn in_slot(
-    commit: impl AsyncFn(Moment, &mut Steps<'_>) -> Result<Vec<u8>, Error>,
+    commit: impl AsyncFn(Moment, Weak<JobMemory>, &mut Steps<'_>) -> Result<Vec<u8>, Error>,
     moment: Moment,
-    has_turn: bool,
+    memory: Option<&Arc<JobMemory>>,
     steps: &mut Steps<'_>,
 ) -> Result<Vec<u8>, Error> {
-    if has_turn {
-        return commit(moment, steps).await;
-    }
-    let value_bytes_max = moment.value_bytes_max.min(TRIED_VALUE_BYTES);
-    match commit(
-        Moment {
-            value_bytes_max,
-            ..moment
-        },
-        steps,
-    )
-    .await
+    let reply = commit(moment, memory.map_or_else(Weak::new, Arc::downgrade), steps).await;
+    if reply.as_ref().is_err_and(Error::is_too_large)
+        && moment.tried().value_bytes_max < moment.value_bytes_max
+        && let Some(memory) = memory
+        && let Some(bytes) = { memory.lacking.get().take() }
     {
-        Err(error) if error.is_too_large() && value_bytes_max < moment.value_bytes_max => {
-            let bytes = working::estimate(moment.work_bytes_max(), 0);
-            let _memory = admission::wait(steps, bytes).await;
-            let is_retry = true;
-            commit(Moment { is_retry, ..moment }, steps).await
-        }
-        reply => reply,
+        let bytes_max = working::estimate(moment.work_bytes_max(), 0);
+        memory.cover(bytes.min(bytes_max), steps).await;
+        let is_retry = true;
+        return commit(Moment { is_retry, ..moment }, Weak::new(), steps).await;
     }
+    reply
 }
 
 /// The keys of a job.
@@ -179,9 +170,8 @@ struct OnCluster<'a, 's> {
     memory: ConnectionBudget,
     /// What it takes to work on them.
     working_bytes: usize,
-    working_memory: Option<WorkingGrant>,
-    /// With the node's turn it may take any amount.
-    has_turn: bool,
+    /// `None` if its transaction has the node's turn, with which it may take any amount.
+    working_memory: Option<Arc<JobMemory>>,
     sources: Vec<Arc<Source>>,
     /// Whether a change was refused because one of them has been invalidated.
     is_outdated: bool,
@@ -189,18 +179,21 @@ struct OnCluster<'a, 's> {
 }
 
 impl Keyspace for OnCluster<'_, '_> {
+    fn working_memory(&self) -> Weak<JobMemory> {
+        (self.working_memory.as_ref()).map_or_else(Weak::new, Arc::downgrade)
+    }
+
     fn reserve(&mut self, bytes: usize) -> Boxed<'_, ()> {
         Box::pin(async move {
-            self.working_bytes += bytes;
-            if !self.has_turn {
-                self.working_memory = None;
-                self.working_memory = admission::wait(self.steps, self.working_bytes).await;
-                self.has_turn = self
-                    .working_memory
-                    .as_ref()
-                    .is_some_and(WorkingGrant::has_turn);
+            if let Some(memory) = &self.working_memory {
+                memory.cover(bytes, self.steps).await;
             }
         })
+    }
+
+    fn add_source(&mut self, key: &[u8], item: Present<'_>) {
+        let key = self.database.stored(key);
+        (self.sources).push(Source::new(&key, item.version, item.attributes));
     }
 
     fn run<'a>(
@@ -252,7 +245,8 @@ impl Keyspace for OnCluster<'_, '_> {
                     }
                     _ => 0,
                 });
-                self.reserve(needs.sum()).await;
+                self.working_bytes += needs.sum::<usize>();
+                self.reserve(self.working_bytes).await;
             }
             let bytes_max = self.read_bytes_max;
             let too_large = || {
@@ -322,7 +316,7 @@ impl Keyspace for OnCluster<'_, '_> {
         key: &'a [u8],
         database: Option<Namespace>,
         change: Arc<dyn Decide>,
-    ) -> Boxed<'a, Result<(), Error>> {
+    ) -> Boxed<'a, Result<Option<Version>, Error>> {
         Box::pin(async move {
             match keys::stored(&database.unwrap_or(self.database), key) {
                 Ok(key) => {
@@ -337,7 +331,10 @@ impl Keyspace for OnCluster<'_, '_> {
                     let outcome = self.steps.outcome(asked);
                     self.has_written |= !matches!(outcome, Outcome::Unmet { .. });
                     match outcome {
-                        Outcome::Stored(version) => self.sources.push(change.source(&key, version)),
+                        Outcome::Stored(version) => {
+                            self.sources.push(change.source(&key, version));
+                            return Ok(Some(version));
+                        }
                         Outcome::Unmet { .. } if change.was_outdated() => {
                             self.is_outdated = true;
                             return Err(Error::new(
@@ -346,12 +343,12 @@ impl Keyspace for OnCluster<'_, '_> {
                         }
                         _ => {}
                     }
-                    Error::of(&outcome, false).map_or(Ok(()), Err)
+                    Error::of(&outcome, false).map_or(Ok(None), Err)
                 }
                 // A key that cannot exist is missing, and takes no value.
                 Err(error) => match change.decide(None, UnixMs::default()) {
                     Ok(Made { value: Some(_), .. }) => Err(error.into()),
-                    _ => Ok(()),
+                    _ => Ok(None),
                 },
             }
         })

@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 
 use super::command::{Command, Run};
 use super::{Job, Steps};
-use crate::budget::CoreBudget;
 use crate::budget::working::{self, COUNTED_BYTES_MIN, WorkingGrant};
+use crate::budget::{Budget, CoreBudget};
 use crate::clients::redis::parser::Args;
 use crate::clients::update::Shared;
 use crate::server::connection::Next;
@@ -96,7 +96,7 @@ fn needs(command: &Command, args: Args<'_>) -> Option<usize> {
 }
 
 /// Takes the working memory of a job, which must hold none.
-pub async fn wait(steps: &mut Steps<'_>, bytes: usize) -> Option<WorkingGrant> {
+async fn wait(steps: &mut Steps<'_>, bytes: usize) -> Option<WorkingGrant> {
     let mut grant = WorkingGrant::try_take(steps.budget().budget(), bytes, false);
     if grant.is_none() {
         steps.wait_for_turn().await;
@@ -104,4 +104,56 @@ pub async fn wait(steps: &mut Steps<'_>, bytes: usize) -> Option<WorkingGrant> {
         (steps.wait(async { grant = Some(wait_to_work(memory.core(), bytes).await) })).await;
     }
     grant
+}
+
+/// The working memory of a job that learns what it needs from its keys. A decision cannot wait, so it takes
+/// the memory if that is free, and otherwise notes what is lacking.
+#[derive(Debug)]
+pub struct JobMemory {
+    budget: Arc<Budget>,
+    may_take_turn: bool,
+    grant: Shared<Option<WorkingGrant>>,
+    pub lacking: Shared<Option<usize>>,
+}
+
+impl JobMemory {
+    /// Decisions get only weak references, because their batches outlast the job.
+    pub fn new(steps: &Steps<'_>) -> Arc<Self> {
+        Arc::new(Self {
+            budget: Arc::clone(steps.budget().budget()),
+            may_take_turn: !steps.is_ahead() && steps.budget().working_queue().is_empty(),
+            grant: Shared::default(),
+            lacking: Shared::default(),
+        })
+    }
+
+    /// Returns whether the job may take `bytes` in all. If not, it holds none.
+    pub fn try_cover(&self, bytes: usize) -> bool {
+        let mut grant = self.grant.get();
+        let mut is_covered = bytes < working::estimate(COUNTED_BYTES_MIN, 0)
+            || grant.as_ref().is_some_and(|it| it.covers(bytes));
+        if !is_covered {
+            *grant = None;
+            *grant = WorkingGrant::try_take(&self.budget, bytes, self.may_take_turn);
+            is_covered = grant.is_some();
+        }
+        *self.lacking.get() = (!is_covered).then_some(bytes);
+        is_covered
+    }
+
+    /// Waits until it may.
+    pub async fn cover(&self, bytes: usize, steps: &mut Steps<'_>) {
+        if !self.try_cover(bytes) {
+            let grant = wait(steps, bytes).await;
+            (*self.grant.get(), *self.lacking.get()) = (grant, None);
+        }
+    }
+
+    /// Trades what the job holds for `bytes`, if those are free.
+    pub fn shrink_to(&self, bytes: usize) {
+        let held = self.grant.get().take();
+        if !self.try_cover(bytes) {
+            *self.grant.get() = held;
+        }
+    }
 }

@@ -90,6 +90,8 @@ impl Decide for GuardedChange {
         Inputs {
             version: sources || own.version,
             elements: own.elements,
+            parts: own.parts,
+            stub: own.stub,
             sources,
             is_retry: own.is_retry,
             ..Inputs::ALL

@@ -105,7 +105,11 @@ impl Group {
         } else {
             Delegated::Group
         };
-        delegation::begin(out, kind, common.resp, &common.moment);
+        let moment = match &slot {
+            Some(slot) if slot.memory.strong_count() > 0 => common.moment.tried(),
+            _ => common.moment,
+        };
+        delegation::begin(out, kind, common.resp, &moment);
         slot.iter().for_each(|slot| slot.put(out));
         common.publisher.put(out);
         out.extend(common.seed.to_le_bytes());
@@ -232,6 +236,10 @@ impl Group {
                 None => Messages::default().write(out),
             }
         }
+        // All parts have a reply then, after which nodes of 0.10.0 stop reading.
+        if let (Some(slot), Some(Aborted::Failed(_))) = (&self.slot, &progress.aborted) {
+            out.extend((slot.get().working_bytes as u64).to_le_bytes());
+        }
     }
 
     /// Makes the owner's decision this group's. Returns whether its write is to be made.
@@ -297,6 +305,10 @@ impl Group {
             progress
                 .published
                 .extend((!messages.is_empty()).then_some((part.request, messages)));
+        }
+        if let Some(memory) = self.slot.as_ref().and_then(|it| it.get().memory.upgrade()) {
+            // Nodes of 0.10.0 do not say what a failed command needs.
+            *memory.lacking.get() = Some(reader.u64().map_or(usize::MAX, |it| it as usize));
         }
         Ok(aborted)
     }

@@ -6,18 +6,21 @@
 //! group runs again with that key.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use super::group::{Aborted, Access, Applied, Common, Group, Part, PartReply, Progress};
 use super::queue::Requests;
+use crate::budget::working;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
+use crate::clients::redis::execution::admission::JobMemory;
 use crate::clients::redis::execution::command::{Combine, Command, Run, Source};
 use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::draft::Drafts;
 use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::hash_tag::KEYS_MAX;
+use crate::clients::redis::execution::procedure::working_bytes;
 use crate::clients::redis::execution::script::{self, Invocation, ReadSet, Restart, STAND_IN};
 use crate::clients::redis::execution::{Called, Effect, Steps, Table, job};
 use crate::clients::redis::lua;
@@ -87,6 +90,10 @@ pub struct Slot {
     pub(super) script: Option<script::Request>,
     /// How the last script has to start over, if it needs more than the slot.
     pub(super) restart: Option<Restart>,
+    /// Where a command that comes alone takes its working memory, unless it has that already.
+    pub(super) memory: Weak<JobMemory>,
+    /// The working memory for the items of the last decision, if that has failed.
+    pub(super) working_bytes: usize,
 }
 
 /// Keys that a script has guessed, each with whether it reads it.
@@ -103,6 +110,8 @@ impl Slot {
             times: BTreeMap::new(),
             script: None,
             restart: None,
+            memory: Weak::new(),
+            working_bytes: 0,
         }
     }
 
@@ -386,6 +395,14 @@ impl Transact for Group {
         (slot.guessed, slot.restart) = Default::default();
         let refused = |message: String| Err(Error::new(message).refused(Refusal::WorkLimit));
         let version = |item: &Option<Present<'_>>| item.map(|known| known.version);
+        let needs = || {
+            let bytes_max = working::estimate(self.common.moment.work_bytes_max(), 0);
+            bytes_max.min(items.iter().flatten().copied().map(working_bytes).sum())
+        };
+        let (memory, mut moment) = (slot.memory.upgrade(), self.common.moment.at(now));
+        if memory.as_ref().is_some_and(|it| !it.try_cover(needs())) {
+            moment = moment.tried();
+        }
         let ran = if slot.known.count() > KEYS_MAX {
             refused(format!(
                 "a transaction on one hash tag may have at most {KEYS_MAX} keys; nothing was changed"
@@ -405,8 +422,7 @@ impl Transact for Group {
         } else {
             let items = [&None].into_iter().chain(&items[slot.watched.len()..]);
             let draft = |(item, position): (&_, u64)| {
-                Draft::new(*item, self.common.moment.at(now), self.common.resp)
-                    .with_seed(self.common.seed ^ position)
+                Draft::new(*item, moment, self.common.resp).with_seed(self.common.seed ^ position)
             };
             self.apply_all(slot, items.zip(0..).map(draft).collect(), progress)
         };
@@ -417,9 +433,17 @@ impl Transact for Group {
             }
             Ok(RunResult::Whole(writes)) => {
                 slot.times.clear();
+                if let Some(memory) = memory {
+                    // Only the writes outlast the decision.
+                    let values = writes.iter().filter_map(|(_, made)| made.value.as_deref());
+                    memory.shrink_to(working::estimate(values.map(<[u8]>::len).sum(), 0));
+                }
                 (writes, Ok(()))
             }
-            Err(error) => (Writes::new(), Err(error)),
+            Err(error) => {
+                slot.working_bytes = needs();
+                (Writes::new(), Err(error))
+            }
         };
         Some(if self.end_decision(progress, applied) {
             writes
@@ -477,10 +501,14 @@ pub async fn run(
     request: (&'static Command, Args<'_>),
     (database, resp): (Namespace, Resp),
     (table, moment): (&'static Table, Moment),
+    memory: Weak<JobMemory>,
     steps: &mut Steps<'_>,
 ) -> Result<Vec<u8>, Error> {
     let common = |requests| Common::new(requests, table, moment, resp, Publisher::default());
     let group = Arc::new(alone(number, request, database, common));
+    if let Some(slot) = &group.slot {
+        slot.get().memory = memory;
+    }
     Ok(commit(&group, steps).await?.reply)
 }
 
