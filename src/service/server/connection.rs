@@ -37,7 +37,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use super::input::{INPUT_BYTES_IDLE, Input, Read};
-use super::pipeline::{Format, LaterWrite, Lone, PIPELINE_BYTES_KEPT};
+use super::pipeline::{Format, LaterWrite, Lone, LongBody, PIPELINE_BYTES_KEPT};
 use super::pushes::Pushes;
 use super::{ApiError, Pipeline, Responses};
 use crate::budget::working::Writing;
@@ -157,6 +157,9 @@ pub trait Service {
 
     /// For measuring only. Called before the last responses of those requests are written.
     fn answered(&self, _state: &Self::State, _pipeline: &Pipeline<Self::Format>) {}
+
+    /// For measuring only. Called when the last piece of a body is written, or its client is gone.
+    fn sent_pieces(&self, _state: &Self::State, _body: &LongBody) {}
 
     /// How much memory a job takes, besides its response.
     fn weight(&self, _job: &Self::Job) -> usize {
@@ -666,12 +669,20 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
 
     /// The stream paces these writes, so other tasks run between the pieces.
     async fn send_pieces(&mut self, writes: Vec<LaterWrite>) -> std::io::Result<()> {
-        for (mut pieces, behind) in writes {
-            while let (began, Some(piece)) = (runtime::BootNs::now(), pieces.next()) {
-                (self.shared.counters.protocols).add_time(pieces.command(), began.elapsed_ns());
+        for (mut body, behind) in writes {
+            let mut written = Ok(());
+            while written.is_ok()
+                && let (began, Some(piece)) = (runtime::BootNs::now(), body.pieces.next())
+            {
+                let took_ns = began.elapsed_ns();
+                (self.shared.counters.protocols).add_time(body.command, took_ns);
                 self.shared.counters.sent_bytes.add(piece.len() as u64);
-                self.stream.write_all(piece).await.0?;
+                body.took_ns += took_ns;
+                body.sent_bytes += piece.len();
+                written = self.stream.write_all(piece).await.0;
             }
+            self.service.sent_pieces(&self.state, &body);
+            written?;
             if !behind.is_empty() {
                 self.stream.write_vectored_all(behind).await.0?;
             }

@@ -29,6 +29,7 @@ pub use tentative::{FollowUp, Tentative};
 
 use super::Context;
 use crate::budget::CoreBudget;
+use crate::bytes::Excerpt;
 use crate::clock::UnixMs;
 use crate::commands::schedule::EntryId;
 use crate::commands::{Batch, Command, CommandId, Fanout, Outcome, Schedule};
@@ -149,19 +150,31 @@ struct SharedBody {
 enum Body {
     Whole(Arc<[u8]>),
     /// `None` once it has moved to other responses.
-    Pieces(Option<Box<dyn Pieces>>),
+    Pieces(Option<Box<LongBody>>),
 }
 
 /// A long body that is made piece by piece, while it is written.
 pub trait Pieces: Iterator<Item = Vec<u8>> + Debug {
     /// The memory that it keeps in use.
     fn held(&self) -> usize;
-
-    /// The command that is charged the time of making it.
-    fn command(&self) -> CommandIndex;
 }
 
-pub(super) type LaterWrite = (Box<dyn Pieces>, Vec<Segment>);
+/// Such a body, and what is measured of its request, whose work ends only with the last piece.
+#[derive(Debug)]
+pub struct LongBody {
+    pub(super) pieces: Box<dyn Pieces>,
+    pub command: CommandIndex,
+    /// The beginning of the stored key.
+    pub key: Excerpt,
+    pub subject: Subject,
+    /// How the request was answered, and whether it was counted as slow then.
+    pub answered: Option<(Via, bool)>,
+    /// The request's time without that of sending.
+    pub took_ns: u64,
+    pub sent_bytes: usize,
+}
+
+pub(super) type LaterWrite = (Box<LongBody>, Vec<Segment>);
 
 impl Default for Responses {
     fn default() -> Self {
@@ -224,12 +237,39 @@ impl Responses {
         }
     }
 
-    pub fn push_pieces(&mut self, pieces: Box<dyn Pieces>) {
-        self.shared_bytes += pieces.held();
-        self.pieces_bytes += pieces.held();
+    /// Appends the end of the running command's response to a read of `key`.
+    pub fn push_pieces(&mut self, key: &[u8], pieces: Box<dyn Pieces>) {
+        let mut excerpt = Excerpt::default();
+        excerpt.set(key);
+        self.push_long(Box::new(LongBody {
+            pieces,
+            command: self.events.running,
+            key: excerpt,
+            subject: Subject::of(KeyHash::of(key), key),
+            answered: None,
+            took_ns: 0,
+            sent_bytes: 0,
+        }));
+    }
+
+    #[inline]
+    pub fn has_pieces(&self) -> bool {
+        self.pieces_bytes > 0
+    }
+
+    pub fn long_bodies(&mut self) -> impl Iterator<Item = &mut LongBody> {
+        self.shared.iter_mut().filter_map(|it| match &mut it.body {
+            Body::Pieces(body) => body.as_deref_mut(),
+            Body::Whole(_) => None,
+        })
+    }
+
+    fn push_long(&mut self, body: Box<LongBody>) {
+        self.shared_bytes += body.pieces.held();
+        self.pieces_bytes += body.pieces.held();
         self.shared.push(SharedBody {
             at: self.bytes.len(),
-            body: Body::Pieces(Some(pieces)),
+            body: Body::Pieces(Some(body)),
         });
     }
 
@@ -303,10 +343,7 @@ impl Responses {
             start = shared.at;
             match &mut shared.body {
                 Body::Whole(body) => self.push_body(ValueView::Shared(body)),
-                Body::Pieces(pieces) => pieces
-                    .take()
-                    .into_iter()
-                    .for_each(|it| self.push_pieces(it)),
+                Body::Pieces(pieces) => pieces.take().into_iter().for_each(|it| self.push_long(it)),
             }
             *next_shared += 1;
         }
@@ -497,6 +534,16 @@ pub struct Subject {
     pub key_bytes: u16,
 }
 
+impl Subject {
+    #[inline]
+    fn of(hash: KeyHash, key: &[u8]) -> Self {
+        Self {
+            partition: hash.partition(),
+            key_bytes: key.len() as u16,
+        }
+    }
+}
+
 impl<F: Format> Pipeline<F> {
     pub fn new(fanout: Fanout) -> Self {
         Self {
@@ -556,10 +603,7 @@ impl<F: Format> Pipeline<F> {
         measured.keyed += 1;
         measured.subject = None;
         if measured.keyed == 1 {
-            measured.subject = Some(Subject {
-                partition: hash.partition(),
-                key_bytes: key.len() as u16,
-            });
+            measured.subject = Some(Subject::of(hash, key));
             measured.note_first_key(self.responses.events.running, key);
         }
     }

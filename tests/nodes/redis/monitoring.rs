@@ -1,10 +1,12 @@
 //! What monitors learn from INFO, SLOWLOG and memcached's `stats`. tests/clients/exporters runs the
 //! real exporters.
 
+use std::time::{Duration, Instant};
+
 use super::client::{Client, LISTENS, request};
 use crate::support::cluster::{Cluster, until};
 use crate::support::files::Folder;
-use crate::support::node::{MEMCACHED, Node};
+use crate::support::node::{MEMCACHED, Node, key_on};
 
 fn field(client: &mut Client, name: &str) -> Option<String> {
     let info = client.ask("INFO all");
@@ -302,6 +304,52 @@ fn the_slow_log_names_commands_keys_and_clients() {
     }
     assert_eq!(client.ask("SLOWLOG RESET"), "OK");
     assert_eq!(client.ask("SLOWLOG LEN"), "0");
+}
+
+/// The reply is larger than the sockets' buffers, so the node has to wait for its reader.
+#[test]
+fn the_slow_log_has_the_work_on_a_reply_in_pieces() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_COLLECTION_LIMIT", "32MiB")]);
+    let (mut client, mut monitor) = (Client::of(&node), Client::of(&node));
+    let number = |text: &str| text.parse::<u64>().unwrap();
+    let worked_us = |client: &mut Client| {
+        let stats = field(client, "cmdstat_lrange");
+        stats.map_or(0, |it| number(it.split([',', '=']).nth(3).unwrap()))
+    };
+    let (elements, mut count) = (vec!["v".repeat(1_500); 1_000], 0);
+    for key in [key_on(0, "list"), key_on(1, "list")] {
+        monitor.ask("CONFIG SET slowlog-log-slower-than -1");
+        for _ in 0..10 {
+            client.ask_words(
+                ["RPUSH", &key]
+                    .into_iter()
+                    .chain(elements.iter().map(|it| &**it)),
+            );
+        }
+        // With the second threshold, the request is slow before its first piece.
+        for threshold_us in [1_000, 1] {
+            monitor.ask(&format!(
+                "CONFIG SET slowlog-log-slower-than {threshold_us}"
+            ));
+            let (before, began) = (worked_us(&mut client), Instant::now());
+            client.send(format!("LRANGE {key} 0 -1\r\n"));
+            assert_eq!(client.0.line(), "*10000");
+            let until_head_us = began.elapsed().as_micros() as u64;
+            std::thread::sleep(Duration::from_millis(100));
+            assert!((0..10_000).all(|_| client.reply() == elements[0]));
+            let (worked, log) = (worked_us(&mut client) - before, client.ask("SLOWLOG GET"));
+            count += 1;
+            assert_eq!(client.ask("SLOWLOG LEN"), count.to_string(), "{log}");
+            assert!(log.contains(&format!("[lrange {key} via=")), "{log}");
+            let logged = number(log.split(' ').nth(2).unwrap());
+            assert!(
+                (worked - 2..worked + until_head_us).contains(&logged),
+                "{worked} {log}"
+            );
+        }
+    }
+    assert_eq!(node.metric("slow_requests_total"), count);
+    assert!(node.has_logged_soon("\"answer_bytes\":15090000"));
 }
 
 #[test]

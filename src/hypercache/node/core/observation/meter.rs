@@ -13,14 +13,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::stalls::{Length, SUSPICIOUS, StallWatch};
+use crate::bytes::Excerpt;
 use crate::clock::UnixMs;
 use crate::commands::Via;
 use crate::hash::CoreId;
 use crate::node::core::connection::{ConnectionState, Source};
 use crate::runtime::{self, BootNs, ClusterClock};
 use crate::server::Pipeline;
-use crate::server::pipeline::{Format, LoneAnswer};
+use crate::server::pipeline::{Format, LoneAnswer, LongBody, Subject};
 use crate::settings::Settings;
+use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::latency::Operation;
 use crate::telemetry::live;
@@ -295,6 +297,10 @@ impl Meter {
         let took = started.elapsed_ns();
         if live::is_slow(took) {
             self.note_slow_pass(state, pipeline, ways, took);
+        } else if pipeline.responses.has_pieces() {
+            let has = |via: &&Via| pipeline.measured.tally.has(**via);
+            let via = ways.iter().rfind(has).map_or(Via::Local, |it| *it);
+            leave_to_pieces(pipeline, via, took);
         }
         for &via in ways {
             let tally = &mut pipeline.measured.tally;
@@ -308,7 +314,7 @@ impl Meter {
     pub fn done<F: Format>(
         &self,
         state: &ConnectionState,
-        pipeline: &Pipeline<F>,
+        pipeline: &mut Pipeline<F>,
         operation: Operation,
         via: Via,
         took: u64,
@@ -316,7 +322,28 @@ impl Meter {
         self.counters.latencies.record(operation, via, took, 1);
         if live::is_slow(took) {
             self.counters.slow_requests.add(1);
-            self.log_slow(state, pipeline, operation, via, 1, took);
+            if !leave_to_pieces(pipeline, via, took) {
+                self.log_slow_pass(state, pipeline, operation, via, 1, took);
+            }
+        } else if pipeline.responses.has_pieces() {
+            leave_to_pieces(pipeline, via, took);
+        }
+    }
+
+    /// Counts and logs a read whose response was written in pieces, if it was slow with the time of making them.
+    pub fn sent_pieces(&self, state: &ConnectionState, body: &LongBody) {
+        if live::is_slow(body.took_ns) {
+            let (via, is_counted) = body.answered.unwrap_or((Via::Local, false));
+            self.counters.slow_requests.add(u64::from(!is_counted));
+            let blamed = (body.command, body.key, Some(body.subject));
+            self.log_slow(
+                state,
+                blamed,
+                (Operation::Get, via),
+                1,
+                body.took_ns,
+                body.sent_bytes,
+            );
         }
     }
 
@@ -337,20 +364,21 @@ impl Meter {
                 farthest = Some((operation, via));
             }
         }
+        let is_left = farthest.is_some_and(|(_, via)| leave_to_pieces(pipeline, via, took));
         let Some((operation, via)) = farthest.filter(|_| !pipeline.is_completing()) else {
             return;
         };
         let requests = std::mem::take(&mut pipeline.measured.unlogged);
         // Requests for other cores are not to blame for the time of those that were answered before them.
         let logged_ns = std::mem::replace(&mut pipeline.measured.logged_ns, took);
-        if live::is_slow(took.saturating_sub(logged_ns)) {
-            self.log_slow(state, pipeline, operation, via, requests, took);
+        if !is_left && live::is_slow(took.saturating_sub(logged_ns)) {
+            self.log_slow_pass(state, pipeline, operation, via, requests, took);
         }
         pipeline.measured.heaviest.set_weight(0);
     }
 
     #[cold]
-    fn log_slow<F: Format>(
+    fn log_slow_pass<F: Format>(
         &self,
         state: &ConnectionState,
         pipeline: &Pipeline<F>,
@@ -360,11 +388,30 @@ impl Meter {
         took: u64,
     ) {
         let measured = &pipeline.measured;
-        let subject = measured.subject;
         let (command, key) = match measured.keyed {
             0 => (pipeline.responses.events.running, Default::default()),
             _ => (measured.heaviest.command, measured.heaviest.key),
         };
+        let (blamed, answer_bytes) = ((command, key, measured.subject), pipeline.responses.len());
+        self.log_slow(
+            state,
+            blamed,
+            (operation, via),
+            requests,
+            took,
+            answer_bytes,
+        );
+    }
+
+    fn log_slow(
+        &self,
+        state: &ConnectionState,
+        (command, key, subject): (CommandIndex, Excerpt, Option<Subject>),
+        (operation, via): (Operation, Via),
+        requests: u64,
+        took: u64,
+        answer_bytes: usize,
+    ) {
         self.counters.slow_log.record(SlowRequest {
             ended: runtime::wall_time(),
             duration_us: took / 1000,
@@ -388,11 +435,28 @@ impl Meter {
             requests,
             partition = subject.map(|subject| subject.partition.index()),
             key_bytes = subject.map(|subject| subject.key_bytes),
-            answer_bytes = pipeline.responses.len(),
+            answer_bytes,
             left_out,
             "slow request"
         );
     }
+}
+
+/// Tells the new responses in pieces how their requests were answered. Returns whether such a request was the only
+/// one, so that [`Meter::sent_pieces`] logs all that it `took`.
+#[cold]
+fn leave_to_pieces<F: Format>(pipeline: &mut Pipeline<F>, via: Via, took: u64) -> bool {
+    let (is_alone, mut is_left) = (pipeline.measured.keyed == 1, false);
+    for body in pipeline
+        .responses
+        .long_bodies()
+        .filter(|it| it.answered.is_none())
+    {
+        body.answered = Some((via, live::is_slow(took)));
+        body.took_ns = if is_alone { took } else { 0 };
+        is_left = is_alone;
+    }
+    is_left
 }
 
 /// Lets a number of log lines through in each second, and counts the others.

@@ -22,7 +22,7 @@ use crate::node::core::observation::spans;
 use crate::runtime::{self, Aborter, Transport, Watch};
 use crate::server::connection::{self, Next, Service, Shared};
 use crate::server::http::AccessDecision;
-use crate::server::pipeline::{Format, Lone};
+use crate::server::pipeline::{Format, Lone, LongBody};
 use crate::server::{ApiError, Context, Pipeline};
 use crate::settings::ScriptOrder;
 use crate::telemetry::counters::CoreCounters;
@@ -158,6 +158,10 @@ impl<F: Format + 'static> Service for Clients<F> {
     #[inline]
     fn answered(&self, state: &ConnectionState, pipeline: &Pipeline<F>) {
         self.env.sampler.costs.charge(state, pipeline);
+    }
+
+    fn sent_pieces(&self, state: &ConnectionState, body: &LongBody) {
+        self.env.meter.sent_pieces(state, body);
     }
 
     fn weight(&self, job: &Job<F>) -> usize {

@@ -303,7 +303,6 @@ impl Layout {
                 left,
                 from_back,
                 push,
-                command: end.command,
                 resp,
             })));
             return Ok(());

@@ -6,7 +6,6 @@ use std::cell::Cell;
 use crate::clients::collections::{Collection, Element, Kind, Rope};
 use crate::clients::redis::reply::Resp;
 use crate::server::pipeline::Pieces;
-use crate::telemetry::commands::CommandIndex;
 
 /// Making a piece takes about a tenth of a millisecond.
 const PIECE_BYTES: usize = 120 << 10;
@@ -22,7 +21,6 @@ pub type PushElement = fn(&mut Vec<u8>, Element<'_>, Kind, Resp);
 pub struct ReplyEnd<'a> {
     /// That run, if the key's core has run the query before. The query then only says how to write it.
     pub selected: Option<&'a Rope>,
-    pub command: CommandIndex,
     pub long: Cell<Option<Box<LongReply>>>,
 }
 
@@ -34,7 +32,6 @@ pub struct LongReply {
     pub from_back: bool,
     pub push: PushElement,
     pub resp: Resp,
-    pub command: CommandIndex,
 }
 
 impl ReplyEnd<'_> {
@@ -75,9 +72,5 @@ impl Iterator for LongReply {
 impl Pieces for LongReply {
     fn held(&self) -> usize {
         self.elements.size() + PIECE_BYTES
-    }
-
-    fn command(&self) -> CommandIndex {
-        self.command
     }
 }

@@ -49,7 +49,7 @@ pub fn run(call: Call<'_, '_>, query: Query) -> Called {
         seed: call.context.now.0 ^ reads << 20 ^ call.session.queries << 40,
     };
     let Ok(key) = call.session.stored(args.get(1)) else {
-        question.answer(args, Outcome::Missing, &mut call.pipeline.responses);
+        question.answer(b"", args, Outcome::Missing, &mut call.pipeline.responses);
         return Ok(None);
     };
     let reply = Reply::Value;
@@ -61,7 +61,7 @@ pub fn run(call: Call<'_, '_>, query: Query) -> Called {
         call.context,
         Read {
             answer: |outcome: Outcome<ValueView<'_>>, responses: &mut Responses| {
-                question.answer(args, outcome, responses);
+                question.answer(&key, args, outcome, responses);
             },
             request: |out: &mut Vec<u8>| encode(args, resp, question.seed, call.context, out),
             replier: || {
@@ -226,11 +226,14 @@ struct Question {
 
 impl Question {
     #[inline]
-    fn answer(&self, args: Args<'_>, outcome: Outcome<ValueView<'_>>, responses: &mut Responses) {
-        let mut end = ReplyEnd {
-            command: responses.events.running,
-            ..ReplyEnd::default()
-        };
+    fn answer(
+        &self,
+        key: &[u8],
+        args: Args<'_>,
+        outcome: Outcome<ValueView<'_>>,
+        responses: &mut Responses,
+    ) {
+        let mut end = ReplyEnd::default();
         let present = match outcome {
             Outcome::Found(found) => Some(found.present()),
             Outcome::Missing => None,
@@ -260,7 +263,9 @@ impl Question {
         let bytes = long.as_ref().map_or(0, |it| it.elements.size());
         // The key's core has paid for what it has selected.
         if result.is_ok() && (end.selected.is_some() || responses.has_room_for(bytes)) {
-            return long.into_iter().for_each(|it| responses.push_pieces(it));
+            return long
+                .into_iter()
+                .for_each(|it| responses.push_pieces(key, it));
         }
         responses.bytes.truncate(start);
         match result {
@@ -281,11 +286,12 @@ struct Waiting {
 impl Replier for Waiting {
     fn reply(
         &self,
-        _: &[u8],
+        key: &[u8],
         outcome: Outcome<ValueView<'_>>,
         responses: &mut Responses,
         _: &Context<'_>,
     ) {
-        self.question.answer(self.args.get(), outcome, responses);
+        self.question
+            .answer(key, self.args.get(), outcome, responses);
     }
 }
