@@ -9,6 +9,8 @@ use std::process::{Command, Stdio};
 use hypercache_perf::resp::request;
 use hypercache_perf::servers::number_after;
 
+use crate::redis::client::{Client, LISTENS};
+use crate::redis::large_requests::hold_working_memory;
 use crate::support::cluster::until;
 use crate::support::files::Folder;
 use crate::support::node::{Node, command};
@@ -222,4 +224,26 @@ fn memory_between_the_collections_that_stay_is_returned() {
     until("it is returned", || {
         anonymous_bytes(&node) < empty + 11 * MIB
     });
+}
+
+#[test]
+fn scripts_leave_working_memory_alone() {
+    let cgroups = Folder::new();
+    set_limit(&cgroups, 192 * MIB);
+    let settings = [
+        LISTENS,
+        ("HYPERCACHE_MEMORY_LIMIT", "128MiB"),
+        ("HYPERCACHE_BUFFER_LIMIT", "128MiB"),
+        ("HYPERCACHE_WRITE_TIMEOUT", "10m"),
+        ("HYPERCACHE_SCRIPT_CPU_LIMIT", "1s"),
+    ];
+    let Some(node) = start_in(&cgroups, &settings) else {
+        return;
+    };
+    let mut client = Client::of(&node);
+    let mut run = || client.ask_words(["EVAL", "return #('v'):rep(2e7)", "0"]);
+    let paused = hold_working_memory(&node, 250);
+    until("it is refused", || run().contains("leaves no more"));
+    drop(paused);
+    until("it runs", || run() == "20000000");
 }

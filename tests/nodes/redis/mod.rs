@@ -10,7 +10,7 @@ mod errors;
 mod hash_tags;
 mod key_events;
 mod large_collections;
-mod large_requests;
+pub mod large_requests;
 mod large_strings;
 mod many_keys;
 mod message_order;

@@ -106,7 +106,7 @@ impl Env {
 
     fn script_room(&self) -> u64 {
         let margin = self.node.memory.process.get() / MARGIN_SHARE;
-        let taken = margin + self.node.item_bytes() + self.node.buffers.taken() as u64;
+        let taken = margin + self.node.item_bytes() + self.node.buffers.in_flight() as u64;
         self.node.memory.usable.get().saturating_sub(taken)
     }
 
