@@ -5,6 +5,7 @@
 
 use std::fs;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use hypercache_perf::resp::request;
 use hypercache_perf::servers::number_after;
@@ -13,7 +14,7 @@ use crate::redis::client::{Client, LISTENS};
 use crate::redis::large_requests::hold_working_memory;
 use crate::support::cluster::until;
 use crate::support::files::Folder;
-use crate::support::node::{Node, command};
+use crate::support::node::{Node, command, connect_from, key_on};
 use crate::support::skip::skip;
 
 const MIB: u64 = 1 << 20;
@@ -246,4 +247,59 @@ fn scripts_leave_working_memory_alone() {
     until("it is refused", || run().contains("leaves no more"));
     drop(paused);
     until("it runs", || run() == "20000000");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_large_script_waits_for_another_without_its_core() {
+    let cgroups = Folder::new();
+    set_limit(&cgroups, 256 * MIB);
+    let settings = [
+        LISTENS,
+        ("HYPERCACHE_MEMORY_LIMIT", "128MiB"),
+        ("HYPERCACHE_SCRIPT_CPU_LIMIT", "1s"),
+        ("HYPERCACHE_PLACEMENT", "slots"),
+    ];
+    let Some(node) = start_in(&cgroups, &settings) else {
+        return;
+    };
+    let on_core = |core| {
+        Client::over(connect_from(node.address("redis"), |port| {
+            port / 2 % 2 == core
+        }))
+    };
+    let (mut endless, mut probe, has_ended) = (on_core(0), on_core(1), AtomicBool::new(false));
+    let mut clients = [(); 3].map(|()| on_core(1));
+    let key = key_on(1, "count");
+    let [first, second] = ["a", "b"].map(|it| format!("{{{key}}}{it}"));
+    let script = "for _, key in ipairs(KEYS) do redis.call('incr', key) end
+        return select(2, pcall(function() return #('v'):rep(16e6) end))";
+    let requests = [vec!["0"], vec!["1", &key], vec!["2", &first, &second]];
+    let requests = requests.map(|keys| request(["EVAL", script].iter().chain(&keys)));
+    // Its lookup might need the other core.
+    for (client, request) in clients.iter_mut().zip(&requests) {
+        client.send(request);
+        assert_eq!(client.reply(), "16000000");
+    }
+    let before = anonymous_bytes(&node);
+    endless.send(request([
+        "EVAL",
+        "local s = ('v'):rep(24e6) while #s > 0 do end",
+        "0",
+    ]));
+    until("it is large", || anonymous_bytes(&node) > before + 20 * MIB);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            assert!(endless.reply().contains("of CPU time"));
+            has_ended.store(true, Relaxed);
+        });
+        for (client, request) in clients.iter_mut().zip(&requests) {
+            client.send(request);
+        }
+        assert!((0..50).all(|_| probe.ask("PING") == "PONG"));
+        assert!(!has_ended.load(Relaxed));
+    });
+    assert_eq!(clients.map(|mut it| it.reply()), ["16000000"; 3]);
+    assert_eq!(probe.ask_words(["MGET", &key, &first, &second]), "[2 2 2]");
+    assert_eq!(node.metric("scripts_stopped_total"), 1);
 }

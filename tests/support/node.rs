@@ -320,7 +320,7 @@ pub fn handshake(stream: TcpStream, config: &Arc<ClientConfig>) -> io::Result<Tl
 }
 
 /// A connection from a source port by which clients choose their core.
-fn connect_from(address: &str, is_wanted: impl Fn(usize) -> bool) -> TcpStream {
+pub fn connect_from(address: &str, is_wanted: impl Fn(usize) -> bool) -> TcpStream {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     let address: SocketAddr = address.parse().expect("an address");
     let (first, count) = (16_384, 16_384);

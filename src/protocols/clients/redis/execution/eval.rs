@@ -24,6 +24,7 @@ use super::script::{
 use super::transaction::slot;
 use super::{Call, Called, Command as Row, Job, Steps, Table};
 
+use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::lua::HASH_DIGITS;
 use crate::clients::redis::lua::{self, Script};
@@ -162,7 +163,7 @@ async fn finish(invocation: Arc<Invocation>, steps: &mut Steps<'_>) {
 /// Runs a script that needs more than its first key, in the most atomic way that reaches its keys.
 async fn go_on(
     mut restart: Restart,
-    invocation: Arc<Invocation>,
+    mut invocation: Arc<Invocation>,
     place: Place,
     steps: &mut Steps<'_>,
 ) -> Result<(), Error> {
@@ -171,6 +172,14 @@ async fn go_on(
             Some(wider) => restart = wider,
             None => return Ok(()),
         }
+    }
+    if restart == Restart::Later {
+        invocation = Arc::new(invocation.again());
+        let Some(wider) = Box::pin(run_later(&invocation, place, steps)).await? else {
+            publish(invocation.take_messages(), invocation.take_ticket(), steps).await;
+            return Ok(());
+        };
+        restart = wider;
     }
     // All are boxed, or a script on one key would pay for their size.
     if restart == Restart::OnSeveralKeys
@@ -185,6 +194,27 @@ async fn go_on(
         return Ok(());
     }
     Box::pin(incremental::run(invocation, place, steps)).await
+}
+
+/// Runs a script that was put off, on its first key or in its slot. The result says how it goes on if it needs more.
+async fn run_later(
+    invocation: &Arc<Invocation>,
+    place: Place,
+    steps: &mut Steps<'_>,
+) -> Result<Option<Restart>, Error> {
+    // An earlier request may have been put off too.
+    steps.wait_for_turn().await;
+    let mut _rival = None;
+    (steps.wait(async { _rival = Some(lua::wait_to_run().await) })).await;
+    let first = declared_keys(invocation.args.get())?.from(0).next();
+    match first.and_then(|key| keys::stored(&place.database, key).ok()) {
+        Some(key) => queued::write(&key, invocation, steps).await,
+        None => invocation.run_without_keys_in_job(steps).await?,
+    }
+    match invocation.restart() {
+        Some(Restart::InSlot) => slot::run_script(invocation, place.database, steps).await,
+        restart => Ok(restart),
+    }
 }
 
 impl ToRun {
@@ -237,6 +267,7 @@ impl ToRun {
             publisher: self.publisher,
             reads: self.reads,
             seed: fresh_seed(),
+            may_be_put_off: self.place.is_some(),
         };
         let mut invocation = Invocation::new(request, self.args, self.moment, self.bad_key)
             .going_on_if(self.place.is_some());

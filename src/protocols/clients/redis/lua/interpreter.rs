@@ -274,14 +274,18 @@ impl Interpreter {
         }
         adapters::begin_run(input.keys.len() + input.arguments.len() > 0);
         let ran = stack::with(lua, &self.on_error, function, |stack| {
+            let mut heap_bytes_max = bytes_max;
             let schedule = resumed.map(|(_, schedule)| schedule).unwrap_or_else(|| {
                 push_texts(stack, input.keys);
                 push_texts(stack, input.arguments);
-                Schedule::new(stack.heap_bytes(), bytes_max)
+                if input.may_be_put_off {
+                    heap_bytes_max = room::allow_put_off(bytes_max);
+                }
+                Schedule::new(stack.heap_bytes(), heap_bytes_max)
             });
             let limit = match &mut paused {
                 Some(paused) => *paused.limit.get_or_insert(lua.used_memory() + bytes_max),
-                None => lua.used_memory() + bytes_max,
+                None => lua.used_memory() + heap_bytes_max,
             };
             // This fails only for an allocator that is not mlua's.
             let _ = lua.set_memory_limit(limit);
@@ -322,12 +326,14 @@ impl Interpreter {
                 .inspect(|_| refusal.report_caught(command, input.seed))
                 .map_err(|error| error.after_refusal(refusal, command));
         }
-        if meter::stopped().is_some() && refusal.is_none() {
+        if meter::stopped().is_some_and(|it| it != Stop::PutOff) && refusal.is_none() {
             protocols::count_stopped_script();
         }
         match meter::stopped() {
             Some(Stop::CpuTime) => Err(meter::out_of_time(input.cpu_limit.run())),
-            Some(Stop::Memory | Stop::Refused) => Err(refusal.unwrap_or_else(meter::out_of_memory)),
+            Some(Stop::Memory | Stop::Refused | Stop::PutOff) => {
+                Err(refusal.unwrap_or_else(meter::out_of_memory))
+            }
             None => ran.map_err(internal).and(result),
         }
     }

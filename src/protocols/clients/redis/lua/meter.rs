@@ -30,6 +30,8 @@ pub enum Stop {
     Memory,
     /// The host refused a command, and has the error.
     Refused,
+    /// It needs much memory beside another large run, and has to run again after that.
+    PutOff,
 }
 
 #[derive(Clone, Copy)]
@@ -68,7 +70,11 @@ pub fn start(limit: ScriptCpuLimit) {
 
 /// Stops the run. The first reason counts.
 pub fn stop(reason: Stop) {
-    STOP.set(STOP.get().or(Some(reason)));
+    let is_put_off = reason == Stop::Memory && room::puts_off();
+    STOP.set(
+        STOP.get()
+            .or(Some(if is_put_off { Stop::PutOff } else { reason })),
+    );
     check_soon();
 }
 
@@ -79,6 +85,11 @@ pub fn stopped() -> Option<Stop> {
 /// Whether this thread's last run was stopped for its CPU time or memory.
 pub fn exceeded_limit() -> bool {
     matches!(stopped(), Some(Stop::CpuTime | Stop::Memory))
+}
+
+/// Whether this thread's last run was [put off](super::room).
+pub fn was_put_off() -> bool {
+    stopped() == Some(Stop::PutOff)
 }
 
 /// The CPU time of this thread's last run, roughly. `None` if it was too short to be measured.

@@ -42,8 +42,8 @@ mod values;
 mod varargs;
 
 pub use interpreter::{Coroutine, Progress, compile, compiled, run};
-pub use meter::{exceeded_limit, last_cpu_time};
-pub use room::{between_large_runs, set_room};
+pub use meter::{exceeded_limit, last_cpu_time, was_put_off};
+pub use room::{between_large_runs, set_room, wait_to_run};
 pub use script::{HASH_DIGITS, NamedKeys, Script, hash_of};
 
 use super::parser::Args;
@@ -91,4 +91,6 @@ pub struct Input<'a> {
     pub cpu_limit: ScriptCpuLimit,
     /// The size of the largest value that a command can return.
     pub value_bytes_max: usize,
+    /// Whether its request runs again if it [is put off](was_put_off).
+    pub may_be_put_off: bool,
 }

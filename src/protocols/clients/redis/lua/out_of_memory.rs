@@ -74,6 +74,7 @@ fn reply_to(script: &std::sync::Arc<Script>, failing: Range<usize>) -> Result<St
         seed: 1,
         cpu_limit: ScriptCpuLimit::Given(Duration::from_secs(60)),
         value_bytes_max: 0,
+        may_be_put_off: false,
     };
     COUNT.set(0);
     FAILING.set((failing.start, failing.end));

@@ -2,11 +2,15 @@
 //! a script on every core.
 //!
 //! So a run may use all of that room, but cores take turns at large runs. A run that outgrows its core's
-//! share blocks its thread until the large runs of other cores have ended, each within its CPU limit.
+//! share beside another large one is put off: it stops, and its request [waits](wait_to_run) and runs again. One
+//! that cannot be put off blocks its thread until the large runs of other cores have ended, each within its CPU limit.
 
 use std::cell::{Cell, RefCell};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
+use std::time::Duration;
 
+use super::meter::{self, Stop};
 use super::tokens;
 use crate::clients::redis::reply::Error;
 use crate::runtime;
@@ -25,9 +29,44 @@ const UNTRIMMED_BYTES_MAX: usize = 8 << 20;
 const COMPILED_BYTES_PER_BYTE: usize = 8;
 const COMPILED_BYTES_PER_TOKEN: usize = 150;
 
+/// Other cores end their runs, and wake nobody.
+const CHECK_EVERY: Duration = Duration::from_millis(1);
+
 static LARGE_RUN: Mutex<()> = Mutex::new(());
+/// The large runs, and the requests that were put off and have not ended.
+static RIVALS: AtomicUsize = AtomicUsize::new(0);
+/// Whether one of those requests is running again.
+static IS_RERUNNING: AtomicBool = AtomicBool::new(false);
+
+/// Counts among the [`RIVALS`] until it is dropped.
+pub struct Rival {
+    reruns: bool,
+}
+
+impl Rival {
+    fn new() -> Self {
+        RIVALS.fetch_add(1, Relaxed);
+        Self { reruns: false }
+    }
+}
+
+impl Drop for Rival {
+    fn drop(&mut self) {
+        RIVALS.fetch_sub(1, Relaxed);
+        IS_RERUNNING.fetch_and(!self.reruns, Relaxed);
+    }
+}
+
+/// What becomes of a run that outgrows its core's share.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfLarge {
+    Waits,
+    MayBePutOff,
+    IsPutOff,
+}
 
 struct Turn {
+    _rival: Rival,
     _guard: MutexGuard<'static, ()>,
     peak_bytes: usize,
 }
@@ -37,6 +76,7 @@ thread_local! {
     static SHARE: Cell<usize> = const { Cell::new(usize::MAX) };
     /// The heap's size when the run began. `None` between runs.
     static HEAP_BEFORE: Cell<Option<usize>> = const { Cell::new(None) };
+    static IF_LARGE: Cell<IfLarge> = const { Cell::new(IfLarge::Waits) };
     static TURN: RefCell<Option<Turn>> = const { RefCell::new(None) };
 }
 
@@ -52,6 +92,40 @@ pub fn between_large_runs<R>(measure: impl FnOnce() -> R) -> R {
     measure()
 }
 
+/// Waits until a request that was put off may run again. Other large runs are put off while it keeps the result.
+pub async fn wait_to_run() -> Rival {
+    let mut rival = Rival::new();
+    while matches!(LARGE_RUN.try_lock(), Err(TryLockError::WouldBlock))
+        || IS_RERUNNING.swap(true, Relaxed)
+    {
+        runtime::sleep(CHECK_EVERY).await;
+    }
+    rival.reruns = true;
+    rival
+}
+
+/// Lets the run that begins be put off, and returns by how much its heap may grow. An allocation can fail but
+/// cannot be taken back, so beside a rival the limit is the core's share.
+#[inline]
+pub fn allow_put_off(bytes_max: usize) -> usize {
+    if !has_rival() {
+        IF_LARGE.set(IfLarge::MayBePutOff);
+        return bytes_max;
+    }
+    IF_LARGE.set(IfLarge::IsPutOff);
+    bytes_max.min(SHARE.get())
+}
+
+#[inline]
+fn has_rival() -> bool {
+    RIVALS.load(Relaxed) > 0 && TURN.with_borrow(Option::is_none)
+}
+
+/// Whether the run is put off if it lacks memory.
+pub fn puts_off() -> bool {
+    IF_LARGE.get() == IfLarge::IsPutOff
+}
+
 /// A run or a compilation. Its turn ends with it.
 pub struct Run(());
 
@@ -65,6 +139,7 @@ impl Run {
 impl Drop for Run {
     fn drop(&mut self) {
         HEAP_BEFORE.set(None);
+        IF_LARGE.set(IfLarge::Waits);
         if let Some(turn) = TURN.take()
             && turn.peak_bytes > UNTRIMMED_BYTES_MAX
         {
@@ -83,8 +158,7 @@ pub fn bytes_max() -> usize {
 /// Whether a run may build `bytes` outside its heap.
 #[inline]
 pub fn admits(bytes: usize) -> bool {
-    wait_if_large(bytes);
-    bytes <= bytes_max()
+    wait_if_large(bytes) && bytes <= bytes_max()
 }
 
 /// Called after each allocation, before its memory is touched.
@@ -95,23 +169,30 @@ pub fn note_heap(bytes: usize) {
     }
 }
 
+/// Returns false if the run is put off instead.
 #[inline]
-fn wait_if_large(bytes: usize) {
-    if bytes > SHARE.get() {
-        take_turn(bytes);
-    }
+fn wait_if_large(bytes: usize) -> bool {
+    bytes <= SHARE.get() || take_turn(bytes)
 }
 
 #[cold]
-fn take_turn(bytes: usize) {
+fn take_turn(bytes: usize) -> bool {
     debug_assert!(HEAP_BEFORE.get().is_some(), "only a run ends a turn");
+    // A run that is stopped still touches the memory that it has just allocated.
+    let may_stop = IF_LARGE.get() == IfLarge::MayBePutOff && bytes <= 2 * SHARE.get();
+    if puts_off() || may_stop && has_rival() {
+        meter::stop(Stop::PutOff);
+        return false;
+    }
     TURN.with_borrow_mut(|turn| {
         let turn = turn.get_or_insert_with(|| Turn {
+            _rival: Rival::new(),
             _guard: LARGE_RUN.lock().unwrap_or_else(PoisonError::into_inner),
             peak_bytes: 0,
         });
         turn.peak_bytes = turn.peak_bytes.max(bytes);
     });
+    true
 }
 
 /// The compiler cannot be stopped, so its memory is estimated beforehand.

@@ -43,6 +43,7 @@ fn run_within(cpu_limit: Duration, text: &str, arguments: &[&[u8]]) -> Result<Ve
         seed: 1,
         cpu_limit: ScriptCpuLimit::Given(cpu_limit),
         value_bytes_max: 0,
+        may_be_put_off: false,
     };
     let mut reply = Vec::new();
     let script = compile(hash_of(text.as_bytes()), text.as_bytes());

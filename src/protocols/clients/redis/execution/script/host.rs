@@ -66,6 +66,8 @@ pub enum Restart {
     InSlot,
     OnSeveralKeys,
     Incrementally,
+    /// After the large runs of other cores. An owner never tells this to another node.
+    Later,
 }
 
 impl Restart {

@@ -47,6 +47,8 @@ pub struct Request {
     pub reads: ScriptReads,
     /// Every run of one request draws the same random numbers.
     pub seed: u64,
+    /// Whether it can [start over later](Restart::Later).
+    pub may_be_put_off: bool,
 }
 
 /// A seed that no other request has.
@@ -109,7 +111,14 @@ impl Request {
         });
         drafts[STAND_IN].leave_script(before, true);
         charge_cpu_time(&mut drafts[STAND_IN]);
+        if ran.is_err() && self.was_put_off() {
+            effects.restart = Some(Restart::Later);
+        }
         (ran, effects)
+    }
+
+    fn was_put_off(&self) -> bool {
+        self.may_be_put_off && lua::was_put_off()
     }
 
     fn run_on_first(
@@ -162,6 +171,8 @@ impl Request {
             seed: self.seed,
             cpu_limit: moment.script_cpu_limit,
             value_bytes_max: moment.value_bytes_max as usize,
+            may_be_put_off: self.may_be_put_off
+                && matches!(reach, Reach::FirstKey | Reach::Slot(..)),
         };
         let may_write = self.command.writes() && !self.script.is_read_only;
         let publisher = &self.publisher;
@@ -244,8 +255,16 @@ impl Invocation {
             publisher,
             reads: ScriptReads::default(),
             seed,
+            may_be_put_off: false,
         };
         Ok(Self::new(request, OwnedArgs::new(args.get()), moment, None).going_on_if(may_go_on))
+    }
+
+    /// The same request for its run after it was put off, which happens only once.
+    pub fn again(&self) -> Self {
+        let (mut request, args) = (self.request.clone(), OwnedArgs::new(self.args.get()));
+        request.may_be_put_off = false;
+        Self::new(request, args, self.moment, self.bad_key.clone()).going_on_if(true)
     }
 
     pub fn moment(&self) -> Moment {
@@ -417,6 +436,7 @@ impl Decide for Invocation {
                 let ticket = self.ticket_for(&effects.messages);
                 Ended::Replied(reply, effects.messages, ticket)
             }
+            (Err(_), _) if self.request.was_put_off() => Ended::Restarts(Restart::Later),
             (Err(_), Some(restart)) if self.may_go_on => Ended::Restarts(restart),
             (Err(error), _) if lua::exceeded_limit() || draft.is_exhausted() => {
                 Ended::Stopped(error)

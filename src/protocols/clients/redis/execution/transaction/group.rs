@@ -391,6 +391,7 @@ impl Group {
             publisher: self.common.publisher.clone(),
             reads: self.common.reads.clone(),
             seed: self.common.seed.wrapping_add(request as u64),
+            may_be_put_off: false,
         })
     }
 
