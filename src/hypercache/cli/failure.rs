@@ -31,6 +31,9 @@ pub enum Failure {
     /// The server is unreachable or busy. A later try may succeed.
     #[error("{0}")]
     Unavailable(String),
+    /// The source of a copy has lost its keys, so what was read is all that is left of them.
+    #[error("{0}")]
+    Emptied(String),
     /// Credentials are missing, wrong or insufficient.
     #[error("{0}")]
     Denied(String),
@@ -45,7 +48,7 @@ impl Failure {
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
             Self::Usage(_) => 2,
-            Self::Failed(_) | Self::Unavailable(_) | Self::OutputClosed => 3,
+            Self::Failed(_) | Self::Unavailable(_) | Self::Emptied(_) | Self::OutputClosed => 3,
             Self::Denied(_) => 4,
             Self::Interrupted => 130,
         })

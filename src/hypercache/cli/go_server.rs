@@ -1,7 +1,9 @@
-//! The names under which the Go server stores keys.
+//! The names under which the Go server stores keys, and how to ask it for them.
 //!
 //! It does not decode a path. So its SDK's `Set("a/b")` stores `a%2Fb`, whereas a batch stores `a/b`. For our nodes
 //! both calls mean `a/b`.
+//!
+//! A read of an expired key makes it delete every key. A listing reads none, and has expired keys too.
 
 use std::borrow::Cow;
 
@@ -9,7 +11,14 @@ use percent_encoding::percent_decode;
 use serde_json::{Value, json};
 
 use super::failure::Failure;
-use super::server::{Response, Server, path_segment};
+use super::listing::{Page, escaped};
+use super::server::{Response, Server, encoded, path_segment};
+
+/// It asks for a larger body with 100 Continue, but then closes the connection.
+pub const BODY_BYTES_MAX: usize = 4 << 20;
+
+/// How much of a name a query spells. Escaped twice, that still fits the server's 4 KiB of headers.
+const QUERY_BYTES_MAX: usize = 400;
 
 /// The key that a stored name stands for. One that no client would spell so in a path has come in a batch.
 pub fn key_of(name: &[u8]) -> Cow<'_, [u8]> {
@@ -35,13 +44,39 @@ fn is_escaped_text(name: &[u8], decoded: &[u8]) -> bool {
 }
 
 /// Only a batch can spell every name.
-pub fn send_batch(server: &Server, verb: &str, body: &Value) -> Result<Response, Failure> {
-    let (target, body) = (format!("/v1/cache/batch/{verb}"), body.to_string());
+pub fn send_batch(server: &Server, verb: &str, body: &str) -> Result<Response, Failure> {
+    let target = format!("/v1/cache/batch/{verb}");
     let media_type = [("Content-Type", &b"application/json"[..])];
     server.send_retrying("POST", &target, &media_type, body.as_bytes())
 }
 
-pub fn has(server: &Server, name: &str) -> Result<bool, Failure> {
-    let reply: Value = send_batch(server, "get", &json!({"keys": [name]}))?.json()?;
+/// Before v0.8.7, the path of a listing is that of the key `keys`, which may exist.
+pub fn can_list(server: &Server) -> Result<bool, Failure> {
+    let response = server.send_retrying("GET", "/v1/cache/keys?max=1", &[], &[])?;
+    Ok(match response.status {
+        200 => response
+            .json()
+            .is_ok_and(|page: Value| page.get("keys").is_some()),
+        status => status != 404,
+    })
+}
+
+/// Reads the key, so it is only for a server that cannot list.
+pub fn finds(server: &Server, name: &str) -> Result<bool, Failure> {
+    let reply: Value = send_batch(server, "get", &json!({"keys": [name]}).to_string())?.json()?;
     Ok(reply["results"][0]["found"] == true)
+}
+
+/// False only if all nodes, and so the key's owners, answer that they do not hold it.
+pub fn lists(server: &Server, name: &str) -> Result<bool, Failure> {
+    let (first, rest) = name.split_at(name.ceil_char_boundary(1));
+    let (head, tail) = rest.split_at(rest.floor_char_boundary(QUERY_BYTES_MAX));
+    // Without the class, the query would be a prefix. A `*` stops at a slash.
+    let class = format!("[\\{first}]").into_bytes();
+    let any = vec!["*"; tail.split('/').count()].join("/");
+    let any = if tail.is_empty() { "" } else { &any };
+    let glob = [&class, &escaped(head.as_bytes()), any.as_bytes()].concat();
+    let target = format!("/v1/cache/keys?q={}", encoded(&glob));
+    let page: Page = server.send_retrying("GET", &target, &[], &[])?.json()?;
+    Ok(page.keys().iter().any(|it| it == name) || page.is_partial())
 }

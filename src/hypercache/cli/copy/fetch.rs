@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::feed::{BATCH_BYTES_MAX, BATCH_KEYS_MAX};
 use super::report::{Reason, Report};
+use super::sample::Sample;
 use super::{Item, RESPELLED};
 use crate::cli::failure::Failure;
 use crate::cli::go_server;
@@ -27,8 +28,17 @@ const FIRST_KEYS: usize = 8;
 /// Enough to meet the only owner among 12 nodes, if each connection reaches one at random.
 const CONNECTIONS_MAX: usize = 200;
 
-const NO_OWNER: &str = "only its owners know its TTL, and this address of the Go server leads to none; \
+/// Applications may have deleted so many of the keys that the Go server has listed.
+const VANISHED_PERCENT_MAX: usize = 10;
+
+const NO_OWNER: &str = "only its owners know its TTL, and this address of the Go server leads to none that has it; \
     copy from a Service or load balancer of all nodes, or from each node in turn";
+
+const RISK: &str = "reading one expired key makes the Go server delete every key, and it lists expired keys \
+    like live ones, so this copy can empty its source; the longer it takes, the more keys expire";
+
+const VANISHED: &str = "keys have vanished since the Go server listed them; unless they were deleted, \
+    they had expired, and it may have deleted live keys with them";
 
 #[derive(Clone)]
 pub struct Fetcher<'a> {
@@ -36,11 +46,15 @@ pub struct Fetcher<'a> {
     generation: Generation,
     consistency: &'a str,
     decodes: bool,
+    /// Of the keys that the Go server has listed, and then given out or lost.
+    sample: &'a Sample,
     report: &'a Report,
     /// How many keys the next request asks for. It adapts to the size of the values.
     keys_at_once: usize,
     /// How many connections are tried to meet a key's owner.
     connections_max: usize,
+    /// Whether the Go server has lost a key of the last request.
+    has_vanished: bool,
 }
 
 /// The server will not answer for so many keys at once, and says why.
@@ -75,8 +89,12 @@ impl<'a> Fetcher<'a> {
         generation: Generation,
         consistency: &'a str,
         decodes: bool,
+        sample: &'a Sample,
         report: &'a Report,
     ) -> Self {
+        if generation == Generation::Go {
+            report.warn(RISK);
+        }
         if generation == Generation::Namespaces {
             report.doubt(
                 "this release of the source does not give out tags, memcached flags, keep=true and \
@@ -88,9 +106,11 @@ impl<'a> Fetcher<'a> {
             generation,
             consistency,
             decodes,
+            sample,
             report,
             keys_at_once: FIRST_KEYS,
             connections_max: CONNECTIONS_MAX,
+            has_vanished: false,
         }
     }
 
@@ -111,6 +131,9 @@ impl<'a> Fetcher<'a> {
                 (Ok(items), _) => {
                     self.adapt(some.len(), items.iter().map(Item::encoded_len).sum());
                     write(items)?;
+                    if self.has_vanished {
+                        self.check_not_emptied()?;
+                    }
                 }
                 (Err(TooLarge(why)), [key]) => {
                     self.report
@@ -124,6 +147,22 @@ impl<'a> Fetcher<'a> {
             keys = rest;
         }
         Ok(())
+    }
+
+    /// Fails if the Go server has lost many of the keys that it listed.
+    pub fn check_not_emptied(&self) -> Result<(), Failure> {
+        let lists = |name: &str| go_server::lists(self.server, name);
+        let (missing, checked) = self.sample.count_missing(lists)?;
+        let is_one_delete = missing == 1 && checked > 1;
+        if is_one_delete || missing * 100 <= checked * VANISHED_PERCENT_MAX {
+            return Ok(());
+        }
+        Err(Failure::Emptied(format!(
+            "{} has lost {missing} of {checked} sampled keys since it listed them. Unless they were deleted, \
+             a read of an expired key has made it delete live ones. Keep what was copied: \
+             another copy cannot bring those back, even if it exits with 0",
+            self.server.url()
+        )))
     }
 
     fn adapt(&mut self, keys: usize, bytes: usize) {
@@ -185,21 +224,31 @@ impl<'a> Fetcher<'a> {
     }
 
     /// A Go node reports a million times the TTL of a key that it does not own, or none if that overflows.
+    /// It also calls such a key missing whenever it cannot ask an owner.
     fn get_from_owners(&mut self, keys: &[Key]) -> Result<Result<Vec<Item>, TooLarge>, Failure> {
         let (mut items, mut answered, mut open) = (Vec::new(), Vec::new(), keys.to_vec());
-        for _ in 0..self.connections_max {
+        for round in 1..=self.connections_max {
             let envelopes = match retrying(|| self.get_batch(&open))? {
                 Ok(envelopes) => envelopes,
                 Err(too_large) => return Ok(Err(too_large)),
             };
             let received = wall_time();
             for (key, envelope) in std::mem::take(&mut open).into_iter().zip(envelopes) {
-                if envelope.as_ref().is_some_and(|it| it.is_forwarded) {
+                let name = String::from_utf8_lossy(&key.bytes);
+                let is_open = match &envelope {
+                    Some(envelope) => envelope.is_forwarded,
+                    // A listing scans all keys, so it is asked ever less often.
+                    None => !round.is_power_of_two() || go_server::lists(self.server, &name)?,
+                };
+                if is_open {
                     open.push(key);
-                } else {
-                    items.extend(self.complete(&key, envelope, received)?);
-                    answered.push(key);
+                    continue;
                 }
+                let item = self.complete(&key, envelope, received)?;
+                let expires_at = item.as_ref().and_then(|item| item.expires_at);
+                self.sample.add(&key.bytes, || name.into(), expires_at);
+                items.extend(item);
+                answered.push(key);
             }
             if open.is_empty() {
                 break;
@@ -209,6 +258,10 @@ impl<'a> Fetcher<'a> {
             self.connections_max = 1;
             self.report
                 .skip(&key.namespace, &key.bytes, Reason::Unreadable, NO_OWNER)?;
+        }
+        self.has_vanished = items.len() < answered.len();
+        if self.has_vanished {
+            self.report.warn(VANISHED);
         }
         self.report_missing(&answered, &items)?;
         for item in items.iter_mut().filter(|_| self.decodes) {

@@ -398,6 +398,17 @@ impl Writer {
         written.map_err(|error| unwritable(&self.name, &error))
     }
 
+    /// Ends a backup that lacks keys, under a name that says so. Returns the name.
+    pub fn finish_incomplete(mut self) -> Result<String, Failure> {
+        if let Some(draft) = &mut self.draft {
+            draft.final_path.clone_from(&draft.path);
+            draft.final_path.set_extension("incomplete");
+            self.name = draft.final_path.display().to_string();
+        }
+        let name = self.name.clone();
+        self.finish().map(|()| name)
+    }
+
     /// Ends the backup. Without this, readers refuse what was written.
     pub fn finish(mut self) -> Result<(), Failure> {
         if !self.payload.is_empty() {

@@ -15,6 +15,7 @@
 //! | [`feed`] | cuts what is read into batches, at the allowed rate |
 //! | [`fetch`], [`store`] | read and write the items of an HTTP server |
 //! | [`redis`], [`mod@file`] | Redis as a source; backup files |
+//! | [`sample`] | notices that a server has lost keys |
 //! | [`report`] | progress, skipped keys and the summary |
 
 mod feed;
@@ -24,6 +25,7 @@ mod overlap;
 mod place;
 mod redis;
 mod report;
+mod sample;
 mod store;
 
 use std::os::unix::ffi::OsStrExt;
@@ -47,6 +49,7 @@ use feed::{Batch, Feed};
 use fetch::Fetcher;
 use place::Place;
 use report::{Reason, Report};
+use sample::Sample;
 
 /// Enough to hide the round trips, and few enough to leave a live cluster room for its clients.
 const WORKERS: usize = 4;
@@ -194,15 +197,29 @@ fn copy(
             generation,
             management,
         } => {
-            let fetcher = Fetcher::new(&server, generation, &consistency, filter.decodes, report);
-            run(Some(fetcher), &mut |feed| {
+            let (sample, decodes) = (Sample::default(), filter.decodes);
+            let fetcher = Fetcher::new(&server, generation, &consistency, decodes, &sample, report);
+            run(Some(fetcher.clone()), &mut |feed| {
                 listing::list(&server, generation, &management, &filter, feed)
             });
+            // The listing of an emptied source just ends early.
+            if first_failure.get().is_none()
+                && let Err(failure) = fetcher.check_not_emptied()
+            {
+                let _ = first_failure.set(failure);
+            }
         }
         Source::Redis(mut redis) => run(None, &mut |feed| redis.read(&filter, feed)),
         Source::File(mut file) => run(None, &mut |feed| file.read(&filter, feed)),
     }
     match (first_failure.into_inner(), destination) {
+        (Some(Failure::Emptied(why)), Destination::File(file)) => {
+            let file = file.into_inner().unwrap_or_else(PoisonError::into_inner);
+            let name = file.finish_incomplete()?;
+            Err(Failure::Emptied(format!(
+                "{why}; what was read is in {name}"
+            )))
+        }
         (Some(failure), _) => Err(failure),
         (None, Destination::Server(server)) => server.check_sample(report),
         (None, Destination::File(file)) => file

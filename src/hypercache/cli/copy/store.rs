@@ -1,8 +1,6 @@
 //! Writes items to an HTTP server.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -11,33 +9,38 @@ use serde_json::{Value, json};
 
 use super::feed::BATCH_BYTES_MAX;
 use super::report::{Reason, Report};
+use super::sample::Sample;
 use super::{Item, RESPELLED, unexpired};
 use crate::cli::arguments::Copy;
 use crate::cli::failure::Failure;
 use crate::cli::go_server;
+use crate::cli::listing::{self, Filter};
 use crate::cli::retry::retrying;
 use crate::cli::server::{Generation, Server, is_transient, key_path, path_segment};
 use crate::clients::collections::Kind;
 use crate::clients::keyspace::record::{self, STRING};
 use crate::clock::UnixMs;
-use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::runtime::wall_time;
 use crate::store::{Attributes, KEY_BYTES_MAX};
 
-/// How many of the copied keys are looked up at the end, to notice a destination that is too small.
-const SAMPLE_KEYS: usize = 200;
+const TOO_LARGE_FOR_GO: &str = "the Go server takes no request above 4 MiB";
 
-/// The longest that this may take.
-const SAMPLE_TIME_MAX: Duration = Duration::from_secs(5);
+const MAY_HAVE_EXPIRED: &str = "the Go server lists some of the keys already, but they may have expired, \
+    and reading such a key makes it delete every key; --overwrite replaces them";
+
+const MUST_READ: &str = "this Go server cannot list its keys, so the copy reads each key there first, \
+    and reading an expired one can make it delete every key; --overwrite avoids that";
 
 pub struct Destination {
     server: Server,
     generation: Generation,
     overwrites: bool,
     has_literal_keys: bool,
-    /// The copied keys with the smallest hashes, and when they expire.
-    sample: Mutex<BTreeSet<(u64, String, Option<UnixMs>)>>,
+    /// What a Go server listed before the copy. `None` for a server that must be read instead.
+    listed: Option<BTreeSet<Vec<u8>>>,
+    /// Of the copied keys, to notice a destination that is too small.
+    sample: Sample,
 }
 
 #[derive(Deserialize)]
@@ -64,12 +67,22 @@ enum Outcome {
 
 impl Destination {
     pub fn open(server: Server, options: &Copy) -> Result<Self, Failure> {
+        let generation = server.generation()?;
+        let can_list = generation == Generation::Go && go_server::can_list(&server)?;
+        let mut listed = can_list.then(BTreeSet::new);
+        if let Some(listed) = listed.as_mut().filter(|_| !options.overwrite) {
+            let mut all = Filter::new(Vec::new(), b"*");
+            // The keys of a lost node have other owners.
+            all.needs_quorum = false;
+            listing::list(&server, generation, &[], &all, listed)?;
+        }
         Ok(Self {
-            generation: server.generation()?,
+            generation,
+            listed,
             server,
             overwrites: options.overwrite,
             has_literal_keys: options.literal_keys,
-            sample: Mutex::default(),
+            sample: Sample::default(),
         })
     }
 
@@ -118,7 +131,10 @@ impl Destination {
                 }
             }
             report.copied(&stored);
-            self.add_to_sample(&stored);
+            for item in stored.iter().filter(|item| self.may_look_up(item)) {
+                self.sample
+                    .add(&item.key, || self.name_of(item), item.expires_at);
+            }
             failure.map_or(Ok(()), Err)
         })
     }
@@ -201,13 +217,16 @@ impl Destination {
         }
         let name = self.name_of(item);
         // Without conditional writes, a write between these two requests is overwritten.
-        if is_plain && !self.overwrites && self.has(&name)? {
+        if is_plain && !self.overwrites && self.had(&name, report)? {
             return Ok(Outcome::Skipped(Reason::Exists, String::new()));
         }
         let ttl_ms = item
             .expires_at
             .map_or(0, |at| at.0.saturating_sub(wall_time().0).max(1));
         let path = match self.generation {
+            Generation::Go if item.value.len() > go_server::BODY_BYTES_MAX => {
+                return Ok(Outcome::Skipped(Reason::Refused, TOO_LARGE_FOR_GO.into()));
+            }
             Generation::Go if name != path_segment(&item.key) => {
                 return self.put_in_batch(&name, &item.value, ttl_ms);
             }
@@ -244,7 +263,11 @@ impl Destination {
         match response.status {
             200 => Ok(Outcome::Stored),
             412 => Ok(Outcome::Skipped(Reason::Exists, String::new())),
-            400 | 413 | 414 => Ok(Outcome::Skipped(Reason::Refused, response.message())),
+            400 | 413 | 414 | 431 => Ok(Outcome::Skipped(Reason::Refused, response.message())),
+            // Until it notices that the key's first owner is lost.
+            500 if self.generation == Generation::Go => {
+                Ok(Outcome::Unavailable(response.message()))
+            }
             _ => Err(response.failure()),
         }
     }
@@ -253,13 +276,22 @@ impl Destination {
         let value = STANDARD.encode(value);
         let item =
             json!({"key": name, "value": value, "value_encoding": "base64", "ttl_ms": ttl_ms});
-        let response = go_server::send_batch(&self.server, "put", &json!({"items": [item]}))?;
-        if response.status == 413 {
-            return Ok(Outcome::Skipped(Reason::Refused, response.message()));
+        let body = json!({"items": [item]}).to_string();
+        if body.len() > go_server::BODY_BYTES_MAX {
+            return Ok(Outcome::Skipped(Reason::Refused, TOO_LARGE_FOR_GO.into()));
+        }
+        let response = go_server::send_batch(&self.server, "put", &body)?;
+        match response.status {
+            413 => return Ok(Outcome::Skipped(Reason::Refused, response.message())),
+            500 => return Ok(Outcome::Unavailable(response.message())),
+            _ => {}
         }
         let result = &response.json::<Value>()?["results"][0];
         Ok(match result["stored"] == true {
             true => Outcome::Stored,
+            false if result["code"] == "INTERNAL" => {
+                Outcome::Unavailable(result["error"].to_string())
+            }
             false => Outcome::Skipped(Reason::Refused, result["error"].to_string()),
         })
     }
@@ -274,56 +306,56 @@ impl Destination {
     }
 
     fn has(&self, name: &str) -> Result<bool, Failure> {
-        match self.generation {
-            Generation::Go => go_server::has(&self.server, name),
+        match (self.generation, &self.listed) {
+            (Generation::Go, Some(_)) => go_server::lists(&self.server, name),
+            (Generation::Go, None) => go_server::finds(&self.server, name),
             _ => self.server.has(name),
         }
     }
 
-    fn add_to_sample(&self, items: &[Item]) {
-        let mut sample = self.sample.lock().unwrap_or_else(PoisonError::into_inner);
-        for item in items {
-            // The low bits, because the high ones select the partition.
-            let rank = KeyHash::of(&item.key).0.reverse_bits();
-            if sample.len() < SAMPLE_KEYS || sample.last().is_some_and(|(last, ..)| rank < *last) {
-                sample.insert((rank, self.name_of(item), item.expires_at));
+    /// Whether the key was there before the copy. Listing each one would scan all keys each time.
+    fn had(&self, name: &str, report: &Report) -> Result<bool, Failure> {
+        let Some(listed) = &self.listed else {
+            if self.generation == Generation::Go {
+                report.warn(MUST_READ);
             }
-            if sample.len() > SAMPLE_KEYS {
-                sample.pop_last();
-            }
+            return self.has(name);
+        };
+        let is_listed = listed.contains(name.as_bytes());
+        if is_listed {
+            report.warn(MAY_HAVE_EXPIRED);
         }
+        Ok(is_listed)
+    }
+
+    /// Whether [`Self::has`] cannot come to read an expired key on the Go server.
+    fn may_look_up(&self, item: &Item) -> bool {
+        self.generation != Generation::Go || self.listed.is_some() || item.expires_at.is_none()
     }
 
     /// A full cache accepts every write and evicts other keys. Only a read can tell.
     pub fn check_sample(&self, report: &Report) -> Result<(), Failure> {
         /// Of a live destination, its clients may have deleted a few.
         const MISSING_PERCENT_MAX: usize = 2;
-        let sample =
-            std::mem::take(&mut *self.sample.lock().unwrap_or_else(PoisonError::into_inner));
-        let (started, mut checked, mut missing) = (Instant::now(), 0, 0);
-        for (_, name, expires_at) in sample
-            .into_iter()
-            .take_while(|_| started.elapsed() < SAMPLE_TIME_MAX)
-        {
-            let is_there = match self.has(&name) {
-                Err(Failure::Denied(_)) => {
-                    report.warn(
-                        "this identity may not read the destination, \
-                         so the copy cannot tell whether it had room for all keys",
-                    );
-                    return Ok(());
-                }
-                result => result?,
-            };
-            if expires_at.is_none_or(|at| at > wall_time()) {
-                checked += 1;
-                missing += usize::from(!is_there);
+        let (missing, checked) = match self.sample.count_missing(|name| self.has(name)) {
+            Err(Failure::Denied(_)) => {
+                report.warn(
+                    "this identity may not read the destination, \
+                     so the copy cannot tell whether it had room for all keys",
+                );
+                return Ok(());
             }
-        }
+            result => result?,
+        };
+        let cause = match self.generation {
+            Generation::Go => {
+                "a read of an expired key makes it delete every key, so stop its readers, and copy with --overwrite"
+            }
+            _ => "it may have too little memory",
+        };
         if missing * 100 > checked * MISSING_PERCENT_MAX {
             report.doubt(&format!(
-                "{missing} of {checked} sampled keys are already gone from the destination; \
-                 it may have too little memory"
+                "{missing} of {checked} sampled keys are already gone from the destination; {cause}"
             ));
         }
         Ok(())

@@ -13,12 +13,15 @@ mod pages;
 mod partitions;
 mod prefixes;
 
+use std::collections::BTreeSet;
+
 use super::failure::Failure;
 use super::go_server;
 use super::server::{Generation, Server};
 use crate::clients::keyspace::glob::KeyFilter;
 use crate::namespace::Namespace;
 use pages::Lister;
+pub use pages::{Page, escaped};
 
 /// The namespaces that Redis clients can select.
 pub const REDIS_DATABASES: u32 = 16;
@@ -90,6 +93,18 @@ pub trait Observer {
 
     /// The listing may lack keys that cannot be named.
     fn doubt(&mut self, _text: &str) {}
+}
+
+/// Collects the keys of one namespace that can be named.
+impl Observer for BTreeSet<Vec<u8>> {
+    fn keys(&mut self, keys: Vec<Key>) -> Result<(), Failure> {
+        self.extend(keys.into_iter().map(|key| key.bytes));
+        Ok(())
+    }
+
+    fn unreadable(&mut self, _key: &Key, _why: &str) -> Result<(), Failure> {
+        Ok(())
+    }
 }
 
 /// Tells what a listing without a quorum lacks. `is_lossy` if some partitions have no owner left.

@@ -6,6 +6,7 @@ use serde::Deserialize;
 
 use super::{Filter, Key, Observer, note_lost_quorum, without_quorum};
 use crate::cli::failure::Failure;
+use crate::cli::go_server;
 use crate::cli::retry::retrying;
 use crate::cli::server::{Generation, Server, cache_path, encoded};
 use crate::namespace::Namespace;
@@ -33,6 +34,11 @@ pub struct Page {
 impl Page {
     pub fn keys(&self) -> &[String] {
         self.keys.as_deref().unwrap_or_default()
+    }
+
+    /// Whether matching keys may be on a later page, or on a node that did not answer.
+    pub fn is_partial(&self) -> bool {
+        !self.next_cursor.is_empty() || self.partial_nodes.as_ref().is_some_and(|it| !it.is_empty())
     }
 }
 
@@ -82,6 +88,13 @@ impl<'a> Lister<'a> {
         filter: &'a Filter,
         observer: &'a mut dyn Observer,
     ) -> Result<Self, Failure> {
+        if generation == Generation::Go && !go_server::can_list(server)? {
+            return Err(Failure::Failed(format!(
+                "{} cannot list its keys: the Go server does that from v0.8.7 on, and its chart \
+                 installs v0.5.0. Upgrade it first, or let the new cluster start empty",
+                server.url()
+            )));
+        }
         let cluster: Members = match server.send_retrying("GET", "/cluster/members", &[], &[])? {
             // The Go server has this route only on its management port. The number of owners is
             // then unknown, so every node must answer a listing.
@@ -128,13 +141,6 @@ impl<'a> Lister<'a> {
             let response = self.server.get(&target)?;
             if matches!(response.status, 400 | 414 | 431) {
                 return Ok(None);
-            }
-            if response.status == 404 && self.generation == Generation::Go {
-                return Err(Failure::Failed(format!(
-                    "{} cannot list its keys: the Go server does that from v0.8.7 on, and its chart \
-                     installs v0.5.0. Upgrade it first, or let the new cluster start empty",
-                    self.server.url()
-                )));
             }
             let page: Page = response.json()?;
             self.check_silent(page.partial_nodes.as_deref().unwrap_or_default())?;

@@ -124,7 +124,9 @@ fn split(
     match part {
         Part::Prefix(_) if !bytes.is_empty() && is_wanted(&String::from_utf8_lossy(&bytes)) => {
             let exists = match lister.generation {
-                Generation::Go => go_server::has(lister.server, &String::from_utf8_lossy(&bytes))?,
+                Generation::Go => {
+                    go_server::lists(lister.server, &String::from_utf8_lossy(&bytes))?
+                }
                 _ => lister.server.has(&key_path(&namespace, &bytes))?,
             };
             if exists {
