@@ -1,14 +1,21 @@
 import java.util.Arrays;
+import java.util.concurrent.CompletableFuture;
 import org.redisson.Redisson;
 import org.redisson.api.RedissonClient;
 import org.redisson.client.codec.StringCodec;
 import org.redisson.config.Config;
+import org.redisson.config.Credentials;
 
 final class RedissonDriver extends Driver {
   private final RedissonClient client;
 
   RedissonDriver(Options options) {
     var config = new Config().setCodec(StringCodec.INSTANCE);
+    if (System.getenv("RESOLVER") == null) {
+      config.setPassword(PASSWORD);
+    } else {
+      config.setCredentialsResolver(address -> CompletableFuture.completedFuture(new Credentials(null, PASSWORD)));
+    }
     var seed = "redis://" + options.host() + ":" + options.port();
     if (options.sentinel()) {
       config.useSentinelServers().setMasterName("mymaster").addSentinelAddress(seed);

@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
 import redis
-from drivers import NAMES, Driver, Failed, make_certificate
+from drivers import ALL_NAMES, NAMES, Driver, Failed, make_certificate
 from nodes import API, GUARD_S, MANAGEMENT, REDIS, REDIS_CLUSTER, Cluster, until
 from redis.backoff import NoBackoff
 from redis.crc import key_slot
@@ -217,6 +217,19 @@ class WithoutRouting(unittest.TestCase):
 
     def test_sentinel_clients_write_under_slots(self):
         self.check(SENTINEL_NAMES, "sentinel", REDIS, "slots")
+
+    if "redisson" in ALL_NAMES:
+
+        def test_redisson_uses_sentinel_with_a_password(self):
+            """It sends Sentinel a configured password only if a PING needs one."""
+            for settings, options in [({}, {"RESOLVER": "1"}), ({"HYPERCACHE_SENTINEL_ANONYMOUS": "true"}, {})]:
+                with (
+                    self.subTest(settings | options),
+                    tempfile.TemporaryDirectory() as work,
+                    Cluster(os.environ["NODE"], work, [1] * 3, HYPERCACHE_AUTH_TOKEN=TOKEN, **settings) as cluster,
+                    Driver("redisson", cluster.address(1, REDIS), options | {"PASSWORD": TOKEN}, "sentinel") as client,
+                ):
+                    self.assertEqual(client("pipeline", "counter", "counter"), ["1", "2"])
 
 
 class Application:

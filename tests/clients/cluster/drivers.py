@@ -1,7 +1,8 @@
 """The clients, each in a process of its own that runs the commands on its standard input.
 
 A driver's arguments are the client, `cluster` or `sentinel`, a host, a port, a timeout and a refresh period. The last two
-are in seconds, and 0 leaves the client's defaults. PASSWORD, TLS and SCRIPT are in its environment, and for glide ZONE. It prints `connected`,
+are in seconds, and 0 leaves the client's defaults. PASSWORD, TLS and SCRIPT are in its environment, for glide ZONE, and for
+Redisson RESOLVER, to give the password by a credentials resolver. It prints `connected`,
 and then one line for each command: the values, or `!` and the error that an application would get.
 
     get, set, incr, mget, del, dbsize, flushall     as in Redis, on the whole cluster

@@ -44,6 +44,17 @@ fn anonymous_discovery_opens_nothing_else() {
     }
 }
 
+/// Health checks and redis-rs' check of a primary rely on these replies, so Redisson and redis-rs need their own ways.
+#[test]
+fn a_sentinel_greets_as_a_primary() {
+    let node = Node::start(&[LISTENS, TOKEN]);
+    assert_eq!(Client::of(&node).ask("PING"), "PONG");
+    let url = format!("redis://:{}@{}", TOKEN.1, node.address("redis"));
+    let mut plain = redis::Client::open(url).unwrap().get_connection().unwrap();
+    let role = redis::cmd("ROLE").query(&mut plain).unwrap();
+    assert!(matches!(role, redis::Role::Primary { .. }), "{role:?}");
+}
+
 /// Three nodes in three zones, and their addresses as Sentinel writes them.
 fn zoned(local: (&str, &str)) -> (Cluster, [String; 3]) {
     let mut cluster = Cluster::prepare(3, &[LISTENS, TOKEN, NAMES, ANONYMOUS, local]);
