@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use hypercache_perf::resp::request;
 use hypercache_perf::servers::number_after;
+use serde_json::json;
 
+use crate::commands::run;
 use crate::redis::client::{Client, LISTENS};
 use crate::redis::large_requests::hold_working_memory;
 use crate::support::cluster::until;
@@ -102,6 +104,41 @@ fn the_store_shrinks_and_grows_with_its_container() {
     });
     fill(&node, "c");
     assert!(node.metric("store_bytes") > 64 * MIB);
+}
+
+/// Writes a quota of so many thousandths of a CPU where version 1 and version 2 have it.
+fn set_quota(cgroups: &Folder, millis: u32) {
+    fs::create_dir_all(cgroups.path("cpu")).unwrap();
+    cgroups.file("cpu.max", &format!("{millis} 1000"));
+    cgroups.file("cpu/cpu.cfs_period_us", "1000");
+    cgroups.file("cpu/cpu.cfs_quota_us", &millis.to_string());
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_changed_cpu_limit_is_reported_until_it_is_back() {
+    let cgroups = Folder::new();
+    set_quota(&cgroups, 2000);
+    let Some(node) = start_in(&cgroups, &[("HYPERCACHE_CORES", "2")]) else {
+        return;
+    };
+    node.await_ready();
+    let status = || run(&["status", &node.mgmt, "--json"]).exits(0).json();
+    assert_eq!(node.metric("cpu_limit_changed"), 0);
+
+    set_quota(&cgroups, 350);
+    until("it has noticed", || node.metric("cpu_limit_changed") == 1);
+    assert!(node.metrics().contains(r#"cpu_quota="0.35""#));
+    let change = "changed from 2 to 0.35, and the node still runs 2 cores: raise the limit to 2, or clients wait under load";
+    assert!(node.has_logged_soon(change));
+    let note = format!("the CPU limit of test-node has {change}");
+    assert_eq!(status()["notes"], json!([note]));
+    let stats = node.connect_management().get("/cluster/stats").json();
+    assert_eq!(stats["verdict"]["reasons"][0]["text"], note);
+
+    set_quota(&cgroups, 2000);
+    until("it is back", || node.metric("cpu_limit_changed") == 0);
+    assert_eq!(status()["notes"], json!([]));
 }
 
 #[test]

@@ -14,6 +14,7 @@ use serde::Serialize;
 use super::status::{Member, Status};
 pub use crate::cluster::health::Health;
 use crate::cluster::health::{Finding, assess};
+use crate::node::cpu_limit::CpuLimitChange;
 use crate::node::symptoms::Symptoms;
 use crate::telemetry::refusals::Refusal;
 
@@ -23,6 +24,9 @@ const QUEUED_SCRIPTS_MIN: u64 = 1000;
 /// From these shares of their limits on, a member is short of memory.
 const BUFFERS_PERCENT_MIN: u64 = 90;
 const RESIDENT_PERCENT_MIN: u64 = 95;
+
+/// A member with less than this share of another's memory limits the cluster.
+const SMALL_MEMBER_PERCENT: u128 = 90;
 
 #[derive(Serialize)]
 #[serde(remote = "Health", rename_all = "snake_case")]
@@ -35,7 +39,7 @@ enum HealthName {
     Critical,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(tag = "cause", rename_all = "snake_case")]
 pub enum Cause<'s> {
     Joining,
@@ -116,6 +120,17 @@ pub enum Cause<'s> {
     UnevenZones {
         usable: usize,
         even: usize,
+    },
+    /// This member is full long before the `largest`. The bytes are their limits for items.
+    SmallMember {
+        id: &'s str,
+        bytes: u64,
+        largest: &'s str,
+        largest_bytes: u64,
+    },
+    CpuLimitChanged {
+        id: &'s str,
+        change: CpuLimitChange,
     },
     /// Fixed partners make each change of members move data in all zones.
     FixedPartnersInZones,
@@ -259,6 +274,7 @@ impl<'s> Verdict<'s> {
         let advice = [
             founding_size,
             uneven_zones,
+            small_member,
             fixed_partners_in_zones,
             loss_would_evict,
             full_grace_unset,
@@ -271,6 +287,7 @@ impl<'s> Verdict<'s> {
             .chain(permissive_modes(status))
             .chain(status.members.iter().flat_map(refused_credentials))
             .chain(disagreements(status))
+            .chain(status.members.iter().filter_map(changed_cpu_limit))
             .chain(misplaced)
             .chain(found(Finding::CriticalZone, Cause::CriticalZone { zone }).map(|it| it.cause))
             .chain(advice.into_iter().filter_map(|rule| rule(status)));
@@ -469,6 +486,42 @@ fn zone_sizes(status: &Status) -> BTreeMap<&str, usize> {
     zones
 }
 
+/// Whether all zones have equally many copies of each key, which their members divide.
+fn has_copies_in_each_zone(zones: &BTreeMap<&str, usize>, copies: usize) -> bool {
+    copies.is_multiple_of(zones.len()) && !zones.contains_key("")
+}
+
+/// Shares of the keys do not depend on memory, and what one owner evicts, all do.
+fn small_member(status: &Status) -> Option<Cause<'_>> {
+    let zones = zone_sizes(status);
+    let divides_zone = has_copies_in_each_zone(&zones, status.replication);
+    let sizes = status.members.iter().filter_map(|member| {
+        let bytes = member.figures.as_ref()?.memory_limit_bytes;
+        // The members of a larger zone have fewer keys each, and need less memory.
+        let sharers = if divides_zone {
+            zones[&*member.zone]
+        } else {
+            1
+        };
+        (bytes > 0).then_some((u128::from(bytes) * sharers as u128, bytes, &*member.id))
+    });
+    let ((least, bytes, id), (most, largest_bytes, largest)) = (sizes.clone().min()?, sizes.max()?);
+    let is_below = |one: u128, other: u128| one * 100 < other * SMALL_MEMBER_PERCENT;
+    // Equal members in zones of different sizes are the case of `uneven_zones`.
+    let is_small = is_below(least, most) && is_below(bytes.into(), largest_bytes.into());
+    is_small.then_some(Cause::SmallMember {
+        id,
+        bytes,
+        largest,
+        largest_bytes,
+    })
+}
+
+fn changed_cpu_limit(member: &Member) -> Option<Cause<'_>> {
+    let (id, change) = (&*member.id, member.figures.as_ref()?.cpu_limit_change?);
+    Some(Cause::CpuLimitChanged { id, change })
+}
+
 fn fixed_partners_in_zones(status: &Status) -> Option<Cause<'_>> {
     let zones = zone_sizes(status);
     let has_choice = (2..status.members.len()).contains(&status.replication);
@@ -483,7 +536,7 @@ fn loss_would_evict(status: &Status) -> Option<Cause<'_>> {
     if status.rebalancing || members <= copies {
         return None;
     }
-    let stays_in_zone = copies % zones.len() == 0 && !zones.contains_key("");
+    let stays_in_zone = has_copies_in_each_zone(&zones, copies);
     let needs = status.members.iter().filter_map(|member| {
         let (figures, size) = (member.figures.as_ref()?, zones[&*member.zone]);
         let per_zone = copies / zones.len();
@@ -665,6 +718,27 @@ mod tests {
             let status = Status::of(&json!({"replication": copies, "members": members})).unwrap();
             let expected = expected.map(|(usable, even)| Cause::UnevenZones { usable, even });
             assert_eq!(uneven_zones(&status), expected, "{zones} with {copies}");
+        }
+    }
+
+    #[test]
+    fn a_member_is_small_for_its_share_of_the_keys() {
+        for (zones, limits, expected) in [
+            ("abc", &[800, 25, 800][..], Some("1")),
+            ("aaaa", &[800, 400, 200, 800], Some("2")),
+            ("abc", &[800, 750, 800], None),
+            // The release of one member does not tell its limit.
+            ("abc", &[800, 0, 800], None),
+            ("abcab", &[400, 400, 800, 400, 400], None),
+            ("abcab", &[800, 800, 800, 800, 800], None),
+            ("abcab", &[400, 400, 800, 200, 400], Some("3")),
+            ("", &[], None),
+        ] {
+            let member = |(id, (zone, limit)): (usize, _)| json!({"id": id.to_string(), "zone": zone, "report": {"memory_limit_bytes": limit}});
+            let members = Vec::from_iter(zones.chars().zip(limits).enumerate().map(member));
+            let status = Status::of(&json!({"replication": 3, "members": members})).unwrap();
+            let named = small_member(&status).map(|cause| json!(cause)["id"].take());
+            assert_eq!(named, expected.map(Value::from), "{zones} with {limits:?}");
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use indicatif::HumanCount;
+use indicatif::{HumanBytes, HumanCount};
 use serde_json::{Value, json};
 
 use super::status::Status;
@@ -97,6 +97,17 @@ pub fn describe(status: &Status, cause: Cause<'_>) -> String {
         Cause::UnevenZones { usable, even } => format!(
             "zones are uneven, so {nodes} nodes hold what {usable} would: run {even}, as many in each zone"
         ),
+        Cause::SmallMember {
+            id,
+            bytes,
+            largest,
+            largest_bytes,
+        } => format!(
+            "{id} limits the cluster's capacity, with {} for items where {largest} has {}: give it as much memory",
+            HumanBytes(bytes),
+            HumanBytes(largest_bytes),
+        ),
+        Cause::CpuLimitChanged { id, change } => format!("the CPU limit of {id} has {change}"),
         Cause::FixedPartnersInZones => {
             "with HYPERCACHE_PARTNERS=spread, a change of nodes would move less data between zones"
                 .to_owned()

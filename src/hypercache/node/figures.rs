@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::LocalNode;
+use super::cpu_limit::CpuLimitChange;
 use super::symptoms::Symptoms;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::histogram::Counts;
@@ -76,6 +77,7 @@ pub struct Figures {
     pub crowded_core: Option<usize>,
     /// See [`hung_cores`].
     pub hung_core: Option<usize>,
+    pub cpu_limit_change: Option<CpuLimitChange>,
     /// Scripts that have waited for requests on other keys.
     pub queued_scripts: u64,
     pub symptoms: Symptoms,
@@ -117,6 +119,7 @@ impl Figures {
             broken_links: node.broken_links().clone(),
             crowded_core: StoreUsage::of(&node.counters).crowded_core,
             hung_core: hung_cores::first(),
+            cpu_limit_change: *node.cpu_limit_change(),
             queued_scripts: protocols::queued_scripts(),
             symptoms: node.symptoms.read(),
             refusals: refusals::occurred(true),

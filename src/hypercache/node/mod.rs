@@ -10,12 +10,14 @@
 //! | [`verifying`] | threads that check passwords and identity tokens |
 //! | [`readiness`] | whether the node has its data and is reachable |
 //! | [`symptoms`] | what has gone wrong lately |
+//! | [`cpu_limit`] | a CPU limit that has changed since the start |
 //! | [`limits`] | connection limits and timeouts |
 //! | [`newest`] | hands the newest view, or policy, to every thread |
 
 pub mod access;
 pub mod control;
 pub mod core;
+pub mod cpu_limit;
 pub mod figures;
 pub mod limits;
 pub mod messages;
@@ -44,6 +46,7 @@ use crate::telemetry::snapshot::MemoryLimits;
 use crate::telemetry::trace::Tracing;
 use control::Clear;
 use core::{Balancer, Lingering, mailbox_capacity};
+use cpu_limit::CpuLimitChange;
 use messages::{ControlMessage, CoreMessage, Event};
 use readiness::Readiness;
 use symptoms::SharedSymptoms;
@@ -64,6 +67,7 @@ pub struct LocalNode {
     pub readiness: Readiness,
     pub credential_mismatches: security::Mismatches,
     broken_links: Mutex<Vec<String>>,
+    cpu_limit_change: Mutex<Option<CpuLimitChange>>,
     /// Set once it is about to leave: it refuses writes.
     pub draining: AtomicBool,
     /// How many cores have yet to send their clients away, which they do once it drains.
@@ -128,6 +132,13 @@ impl LocalNode {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The main thread writes it.
+    pub fn cpu_limit_change(&self) -> MutexGuard<'_, Option<CpuLimitChange>> {
+        self.cpu_limit_change
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Only the threads that verify credentials run yet.
     pub fn new(
         settings: Settings,
@@ -148,6 +159,7 @@ impl LocalNode {
             readiness: Readiness::new(cores.get()),
             credential_mismatches: security::Mismatches::default(),
             broken_links: Mutex::default(),
+            cpu_limit_change: Mutex::default(),
             draining: AtomicBool::new(false),
             cores_with_clients: AtomicUsize::new(cores.cores().count()),
             checkpoint: OnceLock::new(),

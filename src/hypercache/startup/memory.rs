@@ -13,7 +13,7 @@ use crate::settings::{MemoryLimit, Settings};
 use crate::telemetry::snapshot::MemoryLimits;
 
 /// How often the limit of the process is read.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Assumed where no memory limit can be read.
 const MEMORY_FALLBACK: u64 = 1 << 30;

@@ -5,6 +5,7 @@
 //! | this one | the startup sequence |
 //! | [`config`] | derives each component's configuration from the settings |
 //! | [`memory`] | the memory limit, and how it follows the container's |
+//! | [`cpu_quota`] | reports a change of the container's CPU quota |
 //! | [`resident`] | keeps the resident memory within the container |
 //! | [`sockets`] | binds the listeners |
 //! | [`threads`] | starts the threads, and turns signals into events |
@@ -15,6 +16,7 @@
 //! After startup the main thread only waits for events, so it does not compete with the data cores.
 
 mod config;
+mod cpu_quota;
 mod memory;
 mod report;
 mod resident;

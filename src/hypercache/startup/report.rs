@@ -30,6 +30,7 @@ pub(super) fn sources(
         driver: driver.kind.name(),
         driver_reason: driver.fallback_reason.unwrap_or_default(),
         cores: plan.cpus.len(),
+        first_quota_cores: plan.quota_cores,
         members_min: settings.members_min() as u64,
         capacity: settings.capacity as u64,
         connection_bytes_max: limits::clients(settings).connection_bytes_max() as u64,

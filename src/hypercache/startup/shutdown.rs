@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use signal_hook::consts::SIGHUP;
 
 use super::StartError;
+use super::cpu_quota::QuotaWatcher;
 use super::memory::LimitWatcher;
 use crate::node::LocalNode;
 use crate::node::messages::{ControlMessage, CoreMessage, Event, Thread};
@@ -52,11 +53,13 @@ pub(super) fn run_until_stopped(
     let mut neighbours = Neighbours::default();
     let mut memory_limit = LimitWatcher::new(&node.memory);
     memory_limit.follow(node);
+    let mut cpu_quota = QuotaWatcher::new(sources);
     let mut cpus_looked = Instant::now();
     loop {
         match inbox.recv_timeout(memory_limit.interval()) {
             Err(RecvTimeoutError::Timeout) => {
                 memory_limit.follow(node);
+                cpu_quota.follow(node, sources);
                 if cpus_looked.elapsed() >= CPUS_LOOK_INTERVAL {
                     cpus_looked = Instant::now();
                     follow_cpus(node, sources, &mut neighbours, &cores);

@@ -68,9 +68,14 @@ pub fn read_facts() -> io::Result<CoreFacts> {
         mask: affinity_mask()?,
         cpuset_effective: cgroup::cpuset_effective(&cgroup::real_files),
         machine_cpus: cgroup::machine_cpus(&cgroup::real_files),
-        quota_cores: cgroup::quota_cores(&cgroup::real_files),
+        quota_cores: quota_cores(),
         ..CoreFacts::default()
     })
+}
+
+/// See [`CoreFacts::quota_cores`].
+pub fn quota_cores() -> Option<f64> {
+    cgroup::quota_cores(&cgroup::real_files)
 }
 
 impl CoreFacts {

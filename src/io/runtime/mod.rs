@@ -58,8 +58,8 @@ pub use self::clocks::{
 };
 pub use self::connection_timeouts::{CUT_MAX, Deadlines, Timeouts, Wait, Watch};
 pub use self::cores::{
-    CORES_MAX, CoreFacts, CorePlan, CorePlanError, Ownership, PlanReason, plan, read_facts,
-    set_affinity,
+    CORES_MAX, CoreFacts, CorePlan, CorePlanError, Ownership, PlanReason, plan, quota_cores,
+    read_facts, set_affinity,
 };
 pub use self::driver::{DriverChoice, DriverKind, DriverReport};
 pub use self::mailbox::{RECEIVE_BATCH_MAX, Receiver, Sender, TrySendError, mailbox};

@@ -31,6 +31,8 @@ pub struct ProcessFacts {
     /// Why a better driver could not be used; empty if this is the best.
     pub driver_reason: String,
     pub cores: usize,
+    /// The CPU quota at the start. [`Sources::plan`] has the present one.
+    pub first_quota_cores: Option<f64>,
     /// How many members the cluster should have at least.
     pub members_min: u64,
     /// Items the shards together may hold; 0 for no bound.

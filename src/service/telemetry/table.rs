@@ -62,6 +62,7 @@ const OTHERS: &[Metric] = &[
     })),
     gauge("busy_poll", "How long a core polls for the next request before it sleeps; 0 if it does not poll", Node(|s| s.plan.busy_poll_us())).unit(Unit::US),
     gauge("cores", "Data cores", Node(|s| s.facts().cores as u64)),
+    gauge("cpu_limit_changed", "1 while the CPU quota differs from the one at the start; the number of cores changes only at a restart", Node(|s| (s.plan.quota_cores != s.facts().first_quota_cores).into())),
     gauge("process.resident_memory", "Resident memory of the process", Node(|s| s.process().resident_bytes)).unit(Unit::BYTES),
     gauge("process.virtual_memory", "Virtual memory of the process", Node(|s| s.process().virtual_bytes)).unit(Unit::BYTES),
     counter("process.cpu", "CPU time of the process", Node(|s| s.process().cpu_ms)).unit(Unit::MS),

@@ -18,6 +18,19 @@ fn health_exits_with_0_or_1_as_docker_expects() {
 }
 
 #[test]
+fn status_names_a_small_node_and_stays_healthy() {
+    let mut cluster = Cluster::prepare(3, &[]);
+    cluster.launch(0);
+    cluster.launch_with(1, &[("HYPERCACHE_MEMORY_LIMIT", "32MiB")]);
+    cluster.launch(2);
+    cluster.settle();
+    let status = || run(&["status", &cluster.address(0, MANAGEMENT), "--json"]);
+    until("it is healthy", || status().json()["verdict"] == "healthy");
+    let note = "node-1 limits the cluster's capacity, with 32.00 MiB for items where node-2 has 64.00 MiB: give it as much memory";
+    assert_eq!(status().exits(0).json()["notes"], json!([note]));
+}
+
+#[test]
 fn status_shows_the_figures_of_a_node() {
     let node = ready(&[("HYPERCACHE_ZONE", "eu-1")]);
     let mut client = node.connect();

@@ -23,6 +23,7 @@ const RUNBOOKS = {
   misplaced: ["A node is in the wrong zone"], memory_full: ["Memory"], hints_dropped: ["Hint queue overflow"],
   critical_zone: ["A node is in the wrong zone"], broken_links: ["A broken link"], founders_missing: ["Bootstrap stuck"],
   versions_refused: ["Clocks apart"], collection_writes_refused: ["Refused requests"], requests_refused: ["Refused requests"],
+  small_member: ["Memory"], cpu_limit_changed: ["Slow requests"],
 };
 
 /** @param {Model} model @param {Cluster<StatsReport>} cluster @returns {Verdict} */
