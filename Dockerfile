@@ -13,7 +13,8 @@ RUN apt-get update \
     && apt-get install --yes --no-install-recommends g++ python3 \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /build
-ENV RUSTFLAGS="-C target-feature=+crt-static"
+# RUSTFLAGS replaces the flags of .cargo/config.toml, so it repeats them.
+ENV RUSTFLAGS="-C target-feature=+crt-static -C force-frame-pointers=yes"
 
 # The dependencies, from the manifests alone: a change of sources does not build them again.
 # Tables of tests and benches name files that are not here, so they are cut out.

@@ -91,6 +91,22 @@ fn the_image_and_contributors_build_by_the_release_of_rust_that_the_manifest_nam
     assert!(TOOLCHAIN.contains(&format!("channel = \"{version}.")));
 }
 
+/// RUSTFLAGS replaces the flags of .cargo/config.toml, which `cargo install --git` does not even read.
+#[test]
+fn every_build_has_frame_pointers() {
+    for (path, setting) in [
+        (".cargo/config.toml", "rustflags ="),
+        ("Dockerfile", "RUSTFLAGS="),
+        ("deploy/release/build", "RUSTFLAGS="),
+        ("docs/start.md", "cargo install --locked --git"),
+    ] {
+        let text = fs::read_to_string(Path::new(ROOT).join(path)).unwrap();
+        let lines = Vec::from_iter(text.lines().filter(|line| line.contains(setting)));
+        let has_flag = |line: &&str| line.contains("force-frame-pointers=yes");
+        assert!(!lines.is_empty() && lines.iter().all(has_flag), "{path}");
+    }
+}
+
 #[test]
 fn the_image_says_which_ports_a_node_has_by_default() {
     let exposed = ports().map(|port| port.to_string()).join(" ");
