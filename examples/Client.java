@@ -22,6 +22,11 @@ class Client {
         this.nodes = nodes;
     }
 
+    /** A write that got 500 may have been applied, so a POST, such as an increment, is not sent again after that. */
+    static boolean mayRepeat(String method, int status) {
+        return status == 503 || status == 500 && !method.equals("POST");
+    }
+
     /** Returns the answer. When a node is gone or cannot serve now, the next one gets the same request. */
     HttpResponse<String> ask(String method, String path, String body) throws IOException, InterruptedException {
         for (int attempt = 1; ; attempt++) {
@@ -34,7 +39,7 @@ class Client {
             try {
                 // Values that are no text take BodyPublishers.ofByteArray and BodyHandlers.ofByteArray.
                 HttpResponse<String> answer = http.send(request, HttpResponse.BodyHandlers.ofString());
-                if (answer.statusCode() != 503 || attempt == ATTEMPTS) {
+                if (!mayRepeat(method, answer.statusCode()) || attempt == ATTEMPTS) {
                     return answer;
                 }
                 waitSeconds = answer.headers().firstValueAsLong("Retry-After").orElse(0);

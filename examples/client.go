@@ -24,6 +24,11 @@ type Cache struct {
 	http  http.Client
 }
 
+// A write that got 500 may have been applied, so a POST, such as an increment, is not sent again after that.
+func mayRepeat(method string, status int) bool {
+	return status == http.StatusServiceUnavailable || status == http.StatusInternalServerError && method != http.MethodPost
+}
+
 // Ask returns the answer. When a node is gone or cannot serve now, the next one gets the same request.
 func (c *Cache) Ask(method, path string, body []byte) (*http.Response, error) {
 	for attempt := 1; ; attempt++ {
@@ -33,7 +38,7 @@ func (c *Cache) Ask(method, path string, body []byte) (*http.Response, error) {
 			return nil, err
 		}
 		answer, err := c.http.Do(request)
-		if attempt == attempts || err == nil && answer.StatusCode != http.StatusServiceUnavailable {
+		if attempt == attempts || err == nil && !mayRepeat(method, answer.StatusCode) {
 			return answer, err
 		}
 		c.turn.CompareAndSwap(turn, turn+1)

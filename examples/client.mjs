@@ -6,12 +6,14 @@ const nodes = process.argv.slice(2);
 if (nodes.length === 0) nodes.push("http://localhost:8080");
 
 // Returns the answer. When a node is gone or cannot serve now, the next one gets the same request.
+// A write that got 500 may have been applied, so a POST, such as an increment, is not sent again after that.
 async function ask(method, path, body) {
   for (let attempt = 1; ; attempt++) {
     let waitSeconds = 0;
     try {
       const answer = await fetch(nodes[0] + path, { method, body, signal: AbortSignal.timeout(5000) });
-      if (answer.status !== 503 || attempt === ATTEMPTS) return answer;
+      const mayRepeat = answer.status === 503 || (answer.status === 500 && method !== "POST");
+      if (!mayRepeat || attempt === ATTEMPTS) return answer;
       await answer.text();
       waitSeconds = Number(answer.headers.get("Retry-After"));
     } catch (error) {

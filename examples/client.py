@@ -19,7 +19,8 @@ class Cache:
     def ask(self, method, path, body=None, headers={}):
         """Returns the answer and its body.
 
-        When a node is gone or cannot serve now, the next one gets the same request.
+        When a node is gone or cannot serve now, the next one gets the same request. A write that got 500 may have been
+        applied, so a POST, such as an increment, is not sent again after that.
         """
         for attempts_left in reversed(range(ATTEMPTS)):
             connection, wait_s = self.connections[0], 0
@@ -27,7 +28,8 @@ class Cache:
                 connection.request(method, path, body, headers)
                 answer = connection.getresponse()
                 content = answer.read()
-                if answer.status != 503 or not attempts_left:
+                may_repeat = answer.status == 503 or (answer.status == 500 and method != "POST")
+                if not may_repeat or not attempts_left:
                     return answer, content
                 wait_s = int(answer.headers.get("Retry-After", 0))
             except (OSError, http.client.HTTPException):

@@ -26,7 +26,9 @@ impl Cache {
             let address = format!("{}{path}", self.nodes[0]);
             let request = Request::builder().method(method).uri(address).body(body)?;
             let answer = self.http.run(request);
-            let is_final = answer.as_ref().is_ok_and(|answer| answer.status() != 503);
+            // A write that got 500 may have been applied, so a POST, such as an increment, is not sent again.
+            let may_repeat = |status| status == 503 || status == 500 && method != "POST";
+            let is_final = answer.as_ref().is_ok_and(|it| !may_repeat(it.status()));
             if is_final || attempts_left == 0 {
                 return answer;
             }

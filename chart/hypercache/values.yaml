@@ -51,6 +51,10 @@ ports:
   # Port for clients of Redis Cluster. 0 means 7000 with redisCluster.enabled, and otherwise disables it. Without redisCluster.enabled it announces one shard.
   redisCluster: 0
 
+http:
+  # "standard" suits stock clients: Axios and Spring read raw values, and a write that may have been applied gets 500 instead of 503. Choose it for a new release; a running one changes its responses.
+  semantics: legacy
+
 redisCluster:
   # Cluster mode: place keys by slot, and open ports.redisCluster and up to two further ports for each core. A running release cannot change this.
   enabled: false

@@ -29,7 +29,7 @@ fn type_and_encoding_come_back_through_every_core_until_the_next_put() {
             assert_eq!(told(&client.get(&key)), IS_JSON_GZIP);
         }
         assert_eq!(told(&client.request("HEAD", &key, "", b"")), IS_JSON_GZIP);
-        client.post(&format!("{key}/append"), "0");
+        client.request("POST", &format!("{key}/append"), JSON_GZIP, b"0");
         client.post(&format!("{key}/add"), "");
         client.request("PATCH", &format!("{key}?ttl=1h"), "", b"");
         let changed = client.get(&key);
@@ -42,6 +42,84 @@ fn type_and_encoding_come_back_through_every_core_until_the_next_put() {
         assert_eq!(told(&client.get(&key)), IS_JSON_GZIP);
         client.put(&key, b"3");
         assert_eq!(told(&client.get(&key)), IS_OCTETS);
+    }
+}
+
+/// An empty gzip member.
+const GZIPPED: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x03\0\0\0\0\0\0\0\0\0";
+
+fn encoded(encoding: &str) -> String {
+    match encoding {
+        "" => String::new(),
+        _ => format!("Content-Encoding: {encoding}\r\n"),
+    }
+}
+
+#[test]
+fn append_needs_the_encoding_of_its_value() {
+    let cluster = Cluster::start(4, &[]);
+    let (text, none): (&[u8], &[u8]) = (b"text", b"");
+    // A value that takes patches, of which another node gets only parts.
+    let large = &vec![b'v'; 300_000][..];
+    let cases = [
+        (("", text), ("gzip", GZIPPED), false),
+        (("", large), ("gzip", GZIPPED), false),
+        (("gzip", GZIPPED), ("", text), false),
+        (("gzip", GZIPPED), ("identity", text), false),
+        (("gzip", GZIPPED), ("br", text), false),
+        (("br", large), ("", GZIPPED), false),
+        (("br", large), ("BR", text), true),
+        (("gzip", GZIPPED), ("", GZIPPED), true),
+        (("", GZIPPED), ("gzip", GZIPPED), true),
+        (("", GZIPPED), ("", text), true),
+        (("", text), ("UTF-8", text), true),
+        (("gzip", GZIPPED), ("", none), true),
+    ];
+    for (number, ((stored, value), (given, part), fits)) in cases.into_iter().enumerate() {
+        for node in 0..4 {
+            let (mut client, key) = (cluster.connect(node), format!("/v1/cache/{number}"));
+            let (verb, joined) = match node % 2 {
+                0 => ("append", [value, part].concat()),
+                _ => ("prepend", [part, value].concat()),
+            };
+            client.request("PUT", &key, &encoded(stored), value);
+            let answer = client.request("POST", &format!("{key}/{verb}"), &encoded(given), part);
+            assert_eq!(answer.status, if fits { 200 } else { 415 }, "case {number}");
+            assert!(fits || answer.text().contains("Content-Encoding"));
+            let read = client.get(&key);
+            assert!(
+                read.body == if fits { &joined } else { value },
+                "case {number}"
+            );
+            assert_eq!(told(&read).1.unwrap_or_default(), stored);
+        }
+    }
+}
+
+#[test]
+fn append_gives_a_new_value_its_encoding() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    client.request("POST", "/v1/cache/log/append", &encoded("gzip"), GZIPPED);
+    assert_eq!(told(&client.get("/v1/cache/log")).1, Some("gzip"));
+}
+
+#[test]
+fn json_body_is_refused_only_if_it_is_encoded() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    for (path, json) in [
+        ("/v1/cache/batch/get", r#"{"keys":[]}"#),
+        ("/v1/ns/a/cache/batch/put", r#"{"items":[]}"#),
+        ("/v1/invalidate", r#"{"prefix":"a"}"#),
+    ] {
+        let refused = client.request("POST", path, &encoded("gzip"), GZIPPED);
+        refused.expect_error(415, "BAD_REQUEST");
+        assert!(refused.text().contains("Content-Encoding"), "{refused:?}");
+        for encoding in ["identity", "UTF-8", "gzip"] {
+            let answer = client.request("POST", path, &encoded(encoding), json.as_bytes());
+            assert_eq!(answer.status, 200, "{answer:?}");
+        }
     }
 }
 

@@ -6,7 +6,8 @@ use std::net::Shutdown;
 use hypercache::cluster::message::{FORMAT, PeerOp};
 
 use crate::support::cluster::Cluster;
-use crate::support::node::{Client, Node, request};
+use crate::support::files::Folder;
+use crate::support::node::{Client, Node, bearer, request};
 
 const POISON: &str = "GET /v1/cache/poison HTTP/1.1\r\nHost: x\r\n\r\n";
 
@@ -88,6 +89,61 @@ fn a_client_that_asks_is_told_to_continue() {
     assert_eq!(client.get("/v1/cache/k").text(), "hi");
     client.send("PUT /v1/cache/k HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 99999999\r\n\r\n");
     client.answer().expect_error(413, "TOO_LARGE");
+}
+
+#[test]
+fn certain_refusal_comes_before_the_body() {
+    let folder = Folder::new();
+    let rights = "tokens: [{id: a, token: secret, scopes: [read, 'write:0/k', 'write:small']}]";
+    let node = Node::start(&[
+        (
+            "HYPERCACHE_AUTH_CONFIG",
+            &folder.file("policy.yaml", rights),
+        ),
+        ("HYPERCACHE_VALUE_LIMIT", "2000000"),
+        ("HYPERCACHE_NAMESPACE_QUOTA", "small=1MiB"),
+    ]);
+    for (line, fields, bytes, status) in [
+        ("PUT /v1/cache/k", "", 2_000_000, 200),
+        ("PUT /v1/cache/k", "", 2_000_001, 413),
+        ("POST /v1/cache/k/append", "", 2_000_001, 413),
+        ("PUT /v1/ns/small/cache/k", "", 1_500_000, 413),
+        ("POST /v1/cache/batch/put", "", 2_000_001, 200),
+        ("PUT /v1/cache/other", "", 20, 403),
+        ("PUT /v1/cache/k%zz", "", 20, 400),
+        ("PUT /v1/ns/-/cache/k", "", 20, 400),
+        ("PUT /v1/cache/k?ttl=soon", "", 20, 400),
+        ("PUT /v1/cache/k?expire=1", "", 20, 400),
+        ("PUT /v1/cache/k", "X-Cache-Tags: ,\r\n", 20, 400),
+        ("PUT /v1/cache/k", "If-Match: a\r\n", 20, 400),
+        ("POST /v1/cache/batch/put", "If-Match: *\r\n", 20, 501),
+        (
+            "POST /v1/cache/batch/get",
+            "X-Cache-Consistency: 2\r\n",
+            20,
+            400,
+        ),
+        ("POST /v1/cache/k", "", 20, 405),
+    ] {
+        let head = format!(
+            "{line} HTTP/1.1\r\nHost: x\r\n{}{fields}Content-Length: {bytes}\r\n",
+            bearer("secret")
+        );
+        let body = format!("{{\"items\":[]}}{}", " ".repeat(bytes - 12));
+        let mut client = node.connect();
+        client.send(format!("{head}\r\n{body}"));
+        assert_eq!(client.answer().status, status, "{line} without asking");
+        let mut client = node.connect();
+        client.send(format!("{head}Expect: 100-continue\r\n\r\n"));
+        if status == 200 {
+            assert_eq!(client.answer().status, 100, "{line}");
+            client.send(body);
+        }
+        assert_eq!(client.answer().status, status, "{line}");
+        if status != 200 {
+            client.expect_closed();
+        }
+    }
 }
 
 #[test]

@@ -24,6 +24,7 @@ mod hop;
 mod hostile;
 mod http_api;
 mod http_framing;
+mod http_semantics;
 mod http_smuggling;
 mod hung_cores;
 mod identity;

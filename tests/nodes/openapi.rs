@@ -547,6 +547,17 @@ fn real_answers_are_as_documented() {
 
     check_conditions(&mut client, &mut checker);
     check_invalidation(&mut client, &mut checker);
+    for (id, path) in [
+        ("appendToCacheItem", "cache/plain/append"),
+        ("prependToCacheItem", "cache/plain/prepend"),
+        ("batchGet", "cache/batch/get"),
+        ("batchPut", "cache/batch/put"),
+        ("batchDelete", "cache/batch/delete"),
+        ("invalidate", "invalidate"),
+    ] {
+        let (target, gzip) = (format!("/v1/{path}"), "Content-Encoding: gzip\r\n");
+        checker.check(id, &client.request("POST", &target, gzip, b"\x1f\x8b"));
+    }
 
     // A node that waits for its cluster, and one that is going to leave.
     let joining = Node::start(&[
@@ -579,6 +590,8 @@ fn real_answers_are_as_documented() {
     checker.check_refusals();
     // It takes ten seconds and a debugger's rights, so `hung_cores` checks it.
     checker.unseen.remove(&("getHealthz".into(), "503".into()));
+    // These take stalled owners or full buffers, so `http_semantics` checks them.
+    checker.unseen.retain(|(_, status)| status != "500");
 
     assert!(
         checker.unseen.is_empty(),

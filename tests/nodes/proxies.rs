@@ -10,6 +10,11 @@ fn draining_node_serves_writes_on_request() {
     let mut cluster = Cluster::start(3, &[]);
     let mut peer = Client::connect(&cluster.peer_address(2));
     assert_eq!(peer.request("POST", "/dist/drain", "", b"").status, 200);
+    let mut asking = cluster.connect(2);
+    asking.send(
+        "PUT /v1/cache/k HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\n",
+    );
+    asking.answer().expect_error(503, "DRAINING");
     for refused in ["", "X-Cache-Draining: refuse\r\n"] {
         let answer = cluster.connect(2).request("PUT", KEY, refused, b"0");
         answer.expect_error(503, "DRAINING");

@@ -1,7 +1,10 @@
 # The install that the manual recommends, and that the tests run. The other examples add to it.
 #
 #   helm install hyc chart/hypercache --namespace hyc-prod --create-namespace \
-#     --values chart/hypercache/examples/recommended.yaml
+#     --values chart/hypercache/examples/recommended.yaml \
+#     --set http.semantics=standard
+#
+# That last value is not in this file, because an upgrade with it would change the HTTP responses of a running release.
 
 # Two pods in each of three zones. Five would hold only what three do.
 replicaCount: 6

@@ -4,6 +4,7 @@ image: {registry: ""}
 commonLabels: {}
 commonAnnotations: {}
 ports: {redis: 0, memcached: 0, redisCluster: 0}
+http: {semantics: legacy}
 redisCluster: {enabled: false, localZone: false}
 sentinel: {names: [], anonymous: false, localZone: false}
 cluster: {largeCollections: false, memberList: true, zoneLabel: topology.kubernetes.io/zone}

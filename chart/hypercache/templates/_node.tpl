@@ -165,6 +165,9 @@ seeing that as a difference, and adding them would replace every pod.
 {{- if .Values.sentinel.localZone -}}
 {{- $set = set $set "HYPERCACHE_SENTINEL_LOCAL_ZONE" "true" -}}
 {{- end -}}
+{{- if eq .Values.http.semantics "standard" -}}
+{{- $set = set $set "HYPERCACHE_HTTP_SEMANTICS" "standard" -}}
+{{- end -}}
 {{- if .Values.sentinel.anonymous -}}
 {{- $set = set $set "HYPERCACHE_SENTINEL_ANONYMOUS" "true" -}}
 {{- end -}}

@@ -47,6 +47,13 @@ pub enum Change<V> {
     Append(V),
     /// Prepends to the value, creating it if absent.
     Prepend(V),
+    /// Appends or prepends a part with this content encoding, unless the value has another.
+    Extend {
+        part: V,
+        /// Empty for none.
+        encoding: V,
+        at_front: bool,
+    },
     Add(Addition),
     /// Sets only the expiry. The value is fresh until then, unless it was made stale.
     Touch {
@@ -357,7 +364,7 @@ impl Made<'_> {
 pub enum Unchanged {
     /// The condition is not met.
     Unmet,
-    /// The value is not a number, or the sum is out of bounds.
+    /// The value is not a number, or the sum is out of bounds. For [`Change::Extend`], the value has another encoding.
     NotANumber,
     /// The change needs a string, and the value is a collection.
     WrongType,
@@ -413,7 +420,7 @@ impl<V> Change<V> {
     fn needs_flat(&self) -> bool {
         match self {
             Self::Decided(decides) => !decides.inputs().parts,
-            Self::Append(_) | Self::Prepend(_) | Self::Add(_) => true,
+            Self::Append(_) | Self::Prepend(_) | Self::Extend { .. } | Self::Add(_) => true,
             _ => false,
         }
     }
@@ -457,6 +464,15 @@ impl<V> Change<V> {
             Self::Delete => Change::Delete,
             Self::Append(value) => Change::Append(value_of(value)),
             Self::Prepend(value) => Change::Prepend(value_of(value)),
+            Self::Extend {
+                part,
+                encoding,
+                at_front,
+            } => Change::Extend {
+                part: value_of(part),
+                encoding: value_of(encoding),
+                at_front: *at_front,
+            },
             Self::Add(addition) => Change::Add(*addition),
             Self::Touch { expires_at } => Change::Touch {
                 expires_at: *expires_at,
@@ -550,11 +566,28 @@ impl Change<ValueIn<'_>> {
                 ),
                 ..Made::default()
             }),
-            Self::Append(_) | Self::Prepend(_) if is_collection(present) => {
+            Self::Append(_) | Self::Prepend(_) | Self::Extend { .. } if is_collection(present) => {
                 Err(Unchanged::WrongType)
             }
             Self::Append(value) => Ok(joined([before, value.bytes()])),
             Self::Prepend(value) => Ok(joined([value.bytes(), before])),
+            Self::Extend {
+                part,
+                encoding,
+                at_front,
+            } => {
+                let part = part.bytes();
+                let attributes = extended_attributes(present, part, encoding.bytes())?;
+                let parts = if *at_front {
+                    [part, before]
+                } else {
+                    [before, part]
+                };
+                Ok(Made {
+                    attributes,
+                    ..joined(parts)
+                })
+            }
             Self::Add(addition) => addition.make(present),
             Self::Decided(decides) => decides.decide(present, now),
             // It is no change of one key.
@@ -599,6 +632,44 @@ fn carried(present: Option<Present<'_>>) -> Cow<'static, [u8]> {
     match attributes.is_empty() {
         true => Cow::Borrowed(&[]),
         false => Cow::Owned(attributes.for_another_value().get().bytes().to_vec()),
+    }
+}
+
+/// The attributes of a value that gains `part`. A new value takes the part's encoding.
+fn extended_attributes(
+    present: Option<Present<'_>>,
+    part: &[u8],
+    encoding: &[u8],
+) -> Result<Cow<'static, [u8]>, Unchanged> {
+    let given = coding(encoding);
+    let Some(known) = present else {
+        let encoded = given.and_then(|it| NewAttributes::default().with_content_encoding(it).ok());
+        return Ok(encoded.map_or(Cow::default(), |it| it.get().bytes().to_vec().into()));
+    };
+    let fits = match (known.attributes.content_encoding().and_then(coding), given) {
+        (None, None) => true,
+        (Some(stored), Some(given)) => stored.eq_ignore_ascii_case(given),
+        (Some(stored), None) => has_signature(part, stored),
+        (None, Some(given)) => has_signature(known.value, given),
+    };
+    match fits || part.is_empty() {
+        true => Ok(carried(present)),
+        false => Err(Unchanged::NotANumber),
+    }
+}
+
+/// `None` for a content encoding that leaves bytes as they are. Some clients name their charset there.
+fn coding(encoding: &[u8]) -> Option<&[u8]> {
+    let plain: [&[u8]; 4] = [b"", b"identity", b"utf-8", b"utf8"];
+    (!plain.iter().any(|it| encoding.eq_ignore_ascii_case(it))).then_some(encoding)
+}
+
+/// Whether bytes without a declared encoding begin a gzip member (RFC 1952) or a Zstandard frame (RFC 8878).
+fn has_signature(bytes: &[u8], coding: &[u8]) -> bool {
+    match bytes {
+        [0x1f, 0x8b, 8, ..] => coding.eq_ignore_ascii_case(b"gzip"),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => coding.eq_ignore_ascii_case(b"zstd"),
+        _ => false,
     }
 }
 

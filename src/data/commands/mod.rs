@@ -227,6 +227,7 @@ pub enum Outcome<V> {
         present: Option<Version>,
     },
     /// The key holds no number, or the result would be out of bounds; nothing was changed.
+    /// For [`Change::Extend`], the value has another encoding.
     NotANumber,
     /// The operation needs a string, and the key holds a collection; nothing was changed.
     WrongType,

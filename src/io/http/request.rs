@@ -632,7 +632,7 @@ pub fn says_type(value: &[u8]) -> bool {
 }
 
 /// A `Content-Type` without its parameters.
-fn media_type(value: &[u8]) -> &[u8] {
+pub fn media_type(value: &[u8]) -> &[u8] {
     let end = value.iter().position(|&byte| byte == b';');
     value[..end.unwrap_or(value.len())].trim_ascii()
 }

@@ -9,6 +9,7 @@ use crate::budget::OverBudget;
 use crate::clock::Version;
 use crate::commands::{NotCleared, Outcome};
 use crate::http::{RequestError, Status};
+use crate::settings::HttpSemantics;
 use crate::store::ValueView;
 
 /// More about an error, for programs.
@@ -127,6 +128,11 @@ impl ApiError {
     /// 413
     pub fn too_large(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(Status::PayloadTooLarge, "TOO_LARGE", message)
+    }
+
+    /// 415: the body's `Content-Encoding` does not fit (RFC 9110 section 8.4).
+    pub fn unsupported_encoding(message: impl Into<Cow<'static, str>>) -> Self {
+        Self::new(Status::UnsupportedMediaType, "BAD_REQUEST", message)
     }
 
     /// 501: HTTP has this, but the node does not support it.
@@ -298,6 +304,15 @@ impl ApiError {
     #[must_use]
     pub fn with_nothing_written(mut self) -> Self {
         self.outcome = Some(WriteOutcome::None);
+        self
+    }
+
+    /// For a write that may have been applied. Clients and meshes repeat a 503 by themselves, and a 500 only if told to.
+    #[must_use]
+    pub fn maybe_applied(mut self, semantics: HttpSemantics) -> Self {
+        if semantics == HttpSemantics::Standard && self.status == Status::ServiceUnavailable {
+            self.status = Status::InternalServerError;
+        }
         self
     }
 

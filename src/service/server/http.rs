@@ -63,6 +63,15 @@ pub trait HttpService: Service {
         false
     }
 
+    /// The error that an admitted request is sure to get, whatever its body. Its client has not sent that yet.
+    fn refusal_before_body(
+        &self,
+        _state: &Self::State,
+        _request: &Request<'_, Self::Route<'_>>,
+    ) -> Option<ApiError> {
+        None
+    }
+
     /// Responds to a request, or returns the job that it takes.
     fn handle(
         &self,
@@ -175,7 +184,24 @@ impl<S: HttpService> Protocol<S> for Http {
                 (None, AccessDecision::Open) => (Cow::default(), head.len, false),
                 (None, _) => {
                     let (head_len, body) = (head.len, head.body);
-                    let asks = head.expects_continue;
+                    let asks = head.expects_continue
+                        && input.unread().len() == head_len
+                        && !std::mem::replace(&mut self.continued, true);
+                    if asks {
+                        let request = Request {
+                            head: &head,
+                            raw_head: input.unread(),
+                            route,
+                            body: Cow::default(),
+                            form: Form {
+                                connection: http::Connection::Close,
+                                head_only: false,
+                            },
+                        };
+                        if let Some(error) = service.refusal_before_body(state, &request) {
+                            return Next::Refuse(error);
+                        }
+                    }
                     match self.begin_body(head_len, body, asks, input) {
                         Some(next) => return next,
                         None => continue,
@@ -278,7 +304,7 @@ impl Http {
         &mut self,
         head_len: usize,
         framing: BodyFraming,
-        expects_continue: bool,
+        awaits_continue: bool,
         input: &mut Input,
     ) -> Option<Next<J>> {
         let received = input.unread().len();
@@ -296,8 +322,7 @@ impl Http {
             }
             input.wait_for(head_len + 1);
         }
-        let asks = expects_continue && received == head_len;
-        if asks && !std::mem::replace(&mut self.continued, true) {
+        if awaits_continue {
             return Some(Next::Send(http::CONTINUE));
         }
         Some(Next::Read)

@@ -28,7 +28,8 @@ use std::time::Duration;
 pub use budgets::PROCESS_BYTES;
 pub use table::{Setting, Settings, TABLE, slow_threshold};
 pub use value::{
-    ByteSize, DrainWrites, ListenAddr, MemoryLimit, Pinning, ScriptCpuLimit, ScriptOrder, Scripts,
+    ByteSize, DrainWrites, HttpSemantics, ListenAddr, MemoryLimit, Pinning, ScriptCpuLimit,
+    ScriptOrder, Scripts,
 };
 
 use crate::cluster::hints::HintLimits;

@@ -291,6 +291,9 @@ settings! {
         pub drain_writes: DrainWrites = "HYPERCACHE_DRAIN_WRITES", "refuse",
             accepts("refuse or serve", drain_writes),
             "what a draining node does with HTTP writes; refuse answers 503 unless the request has X-Cache-Draining: serve; serve takes them all, at QUORUM or above";
+        pub http_semantics: HttpSemantics = "HYPERCACHE_HTTP_SEMANTICS", "legacy",
+            accepts("legacy or standard", http_semantics),
+            "with standard, a GET gives the raw value to a client that accepts its type as much as JSON, and a write that may have been applied gets 500; with legacy, these get the JSON envelope and 503";
         // Zero stands for `auto` until [`Settings::complete`].
         pub body_limit: ByteSize = "HYPERCACHE_BODY_LIMIT", "auto",
             accepts(

@@ -410,6 +410,18 @@ pub(super) fn drain_writes(text: &str) -> Option<DrainWrites> {
     word(text, &[("refuse", Refuse), ("serve", Serve)])
 }
 
+/// Which requests get an envelope, and which status a write with an unknown outcome has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HttpSemantics {
+    Legacy,
+    Standard,
+}
+
+pub(super) fn http_semantics(text: &str) -> Option<HttpSemantics> {
+    use HttpSemantics::{Legacy, Standard};
+    word(text, &[("legacy", Legacy), ("standard", Standard)])
+}
+
 pub(super) fn scripts(text: &str) -> Option<Scripts> {
     use Scripts::{Auto, MultiKey, Off, SingleKey};
     // YAML turns an unquoted `off` into `false`.

@@ -24,12 +24,12 @@ CLIENT_S_MAX = 300
 
 
 class Busy(BaseHTTPRequestHandler):
-    """Answers as a node does that cannot serve now."""
+    """Answers as a node does that cannot serve now, or cannot tell whether it has."""
 
     def do_PUT(self):
         self.rfile.read(int(self.headers["Content-Length"]))
         self.server.refused_at.append(time.monotonic())
-        self.send_response(503)
+        self.send_response(503 if len(self.server.refused_at) == 1 else 500)
         self.send_header("Retry-After", str(RETRY_AFTER_S))
         self.end_headers()
 
@@ -54,7 +54,7 @@ class Clients(unittest.TestCase):
             busy.refused_at = []
             threading.Thread(target=busy.serve_forever, daemon=True).start()
             gone = cluster.address(2, API)
-            addresses = [gone, f"127.0.0.1:{busy.server_port}", cluster.address(1, API)]
+            addresses = [gone, *[f"127.0.0.1:{busy.server_port}"] * 2, cluster.address(1, API)]
             client = subprocess.run(
                 [*command, *(f"http://{address}" for address in addresses)],
                 cwd=EXAMPLES, capture_output=True, text=True, timeout=CLIENT_S_MAX,
@@ -72,8 +72,8 @@ class Clients(unittest.TestCase):
         self.assertTrue(refused.startswith("refused: 400 "), refused)
         self.assertEqual(json.loads(refused.removeprefix("refused: 400 "))["code"], "BAD_REQUEST")
 
-        # Asked once, and then left alone for as long as it said.
-        [refused_at] = busy.refused_at
+        # Asked once at each of its addresses, and then left alone for as long as it said.
+        _, refused_at = busy.refused_at
         self.assertGreaterEqual(ended_at - refused_at, RETRY_AFTER_S)
 
     def test_go(self):

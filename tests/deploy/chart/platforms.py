@@ -185,6 +185,14 @@ class Manual(unittest.TestCase):
                 self.assertEqual("key", rendered.variables["HYPERCACHE_SCRIPT_ORDER"])
                 self.assertEqual([8080, 6379, 7000], [it["port"] for it in rendered.one("Service", "hyc-hypercache")["spec"]["ports"]])
 
+    def test_only_new_installs_get_standard_http_semantics(self):
+        commands = [pages.words(it.text) for it in pages.commands(pages.ROOT / "README.md") if "helm install" in it.text]
+        installs = [template(in_chart(words[words.index("--values") :])) for words in commands]
+        self.assertEqual(["standard"] * 2, [it.variables["HYPERCACHE_HTTP_SEMANTICS"] for it in installs])
+        for example in (CHART / "examples").iterdir():
+            self.assertNotIn("http", yaml.safe_load(example.read_text()), example)
+        self.assertNotIn("HYPERCACHE_HTTP_SEMANTICS", template(["--values", str(install.VALUES)]).variables)
+
     def test_the_readme_builds_and_delivers_each_image_that_it_installs(self):
         built, delivered, installed = [], [], []
         for words in (pages.words(it.text) for it in pages.commands(pages.ROOT / "README.md")):

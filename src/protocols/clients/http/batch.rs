@@ -179,8 +179,14 @@ impl Request {
         let mut body = Vec::with_capacity(64 + entries.len() * 64);
         match self.results(entries, fanout, writer, &mut body) {
             Ok(()) => writer.respond(Status::Ok, "application/json", &body, &[]),
-            Err(error) if error == ApiError::over_budget() => writer.over_budget(),
-            Err(error) => writer.error(&error),
+            Err(mut error) => {
+                writer.responses.over_budget += u64::from(error == ApiError::over_budget());
+                // The items have run, although their results cannot be sent.
+                if self.kind != Kind::Get {
+                    error = error.maybe_applied(writer.context.settings.http_semantics);
+                }
+                writer.error(&error);
+            }
         }
     }
 

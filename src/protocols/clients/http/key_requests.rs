@@ -2,13 +2,14 @@
 
 use std::borrow::Cow;
 
+use super::accept::{self, Representation};
 use super::condition::given_twice;
 use super::render::Body;
 use super::router::Operation;
-use super::{Request, condition, tags};
+use super::{Request, condition, encoding, tags};
 use crate::clients::keyspace::keys::value_in;
 use crate::clients::write_level;
-use crate::clock::UnixMs;
+use crate::clock::{UnixMs, Version};
 use crate::commands::{Action, Addition, Beyond, Change, Condition, Consistency};
 use crate::duration::GoDuration;
 use crate::http::{Head, Query, fields, percent_decode, says_type};
@@ -158,7 +159,7 @@ pub fn is_plain_get(operation: Operation, head: &Head<'_>) -> bool {
         && head.query.is_none()
         && head.rare.restriction.is_none()
         && !head.rare.describes_body()
-        && !head.accept.is_some_and(accepts_json)
+        && !head.accept.is_some_and(accept::names_json)
 }
 
 /// Translates a request to an action and the kind of response body. A PUT stores `attributes` with
@@ -173,19 +174,24 @@ pub fn action<'r>(
     request: &'r Request<'_>,
     life: Life,
     attributes: Option<&'r NewAttributes>,
-    now: UnixMs,
+    context: &Context<'_>,
 ) -> Result<(Action<'r>, Body), ApiError> {
-    let head = request.head;
+    let (head, now) = (request.head, context.now);
     let is_restricted = head.rare.restriction.is_some();
     match operation {
-        Operation::GetKey if head.accept.is_some_and(accepts_json) => {
-            Ok((Action::Get, Body::Envelope))
+        Operation::GetKey => {
+            let known = is_restricted
+                .then(|| condition::known_version(request))
+                .flatten();
+            let body = match accept::representation(head, context.settings.http_semantics)? {
+                Representation::Value => known.map_or(Body::Value, Body::ValueUnless),
+                Representation::Envelope => Body::Envelope,
+                Representation::ByType(preferred) => {
+                    Body::ByType(preferred, known.unwrap_or(Version::ZERO))
+                }
+            };
+            Ok((Action::Get, body))
         }
-        Operation::GetKey if is_restricted => {
-            let known = condition::known_version(request);
-            Ok((Action::Get, known.map_or(Body::Value, Body::ValueUnless)))
-        }
-        Operation::GetKey => Ok((Action::Get, Body::Value)),
         Operation::HeadKey => Ok((Action::Get, Body::None)),
         Operation::PutKey => {
             let condition = match is_restricted {
@@ -217,8 +223,14 @@ fn change<'r>(
             (Change::Touch { expires_at }, Body::Touched { ttl_ms })
         }
         Operation::AddToKey => (Change::Add(addition(request, now)?), Body::Number),
-        Operation::AppendToKey => (Change::Append(value_in(&request.body)), Body::Length),
-        Operation::PrependToKey => (Change::Prepend(value_in(&request.body)), Body::Length),
+        Operation::AppendToKey | Operation::PrependToKey => {
+            let extend = Change::Extend {
+                part: value_in(&request.body),
+                encoding: value_in(encoding::of(request)?),
+                at_front: operation == Operation::PrependToKey,
+            };
+            (extend, Body::Length)
+        }
         _ => (Change::Delete, Body::Deleted),
     };
     Ok((Action::Change(condition::of_write(request)?, change), body))
@@ -291,17 +303,6 @@ pub fn decode(raw_key: &[u8]) -> Result<Cow<'_, [u8]>, ApiError> {
         .map_err(|_| ApiError::bad_request("the key has a malformed percent escape"))
 }
 
-/// Whether an `Accept` header lists `application/json` with a nonzero quality.
-fn accepts_json(accept: &[u8]) -> bool {
-    accept.split(|&byte| byte == b',').any(|range| {
-        let mut parts = range.split(|&byte| byte == b';').map(<[u8]>::trim_ascii);
-        let names_json = parts
-            .next()
-            .is_some_and(|name| name.eq_ignore_ascii_case(b"application/json"));
-        names_json && !parts.any(|part| matches!(part, b"q=0" | b"q=0.0" | b"q=0.00" | b"q=0.000"))
-    })
-}
-
 /// When a value put now with this `ttl_ms` expires; `None` for 0.
 #[inline]
 pub fn expiry(ttl_ms: u64, now: UnixMs) -> Option<UnixMs> {
@@ -332,15 +333,6 @@ pub fn duration_ms(name: &str, value: &[u8]) -> Result<u64, ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn json_is_chosen_only_when_it_is_named() {
-        assert!(accepts_json(b"application/json"));
-        assert!(accepts_json(b"text/html, Application/JSON;q=0.9"));
-        assert!(!accepts_json(b"*/*"));
-        assert!(!accepts_json(b"application/json;q=0"));
-        assert!(!accepts_json(b"application/jsonp"));
-    }
 
     #[test]
     fn a_ttl_is_rounded_up_to_whole_milliseconds() {

@@ -7,6 +7,9 @@
 //! |---|---|
 //! | [`router`] | the endpoints |
 //! | [`key_requests`], [`condition`] | single-key requests to commands; TTL parsing |
+//! | [`accept`] | the raw value or its envelope |
+//! | [`encoding`] | `Content-Encoding` of requests |
+//! | [`expectation`] | refusals before the body |
 //! | [`render`] | command outcomes to responses |
 //! | [`jobs`] | requests of several steps |
 //! | [`batch`], [`batch_body`] | many keys in one request |
@@ -19,9 +22,12 @@
 //! | [`proxy`] | the headers by which a proxy hides a restart |
 //! | [`prefetch`] | for speed only |
 
+pub mod accept;
 pub mod batch;
 mod batch_body;
 pub mod condition;
+mod encoding;
+pub mod expectation;
 pub mod identity;
 pub mod invalidate;
 mod jobs;
@@ -96,7 +102,6 @@ pub fn handle(
     }
 }
 
-/// Runs the checks that all endpoints share, then dispatches the request.
 #[inline]
 fn respond(
     request: Request<'_>,
@@ -104,24 +109,8 @@ fn respond(
     pipeline: &mut Pipeline<HttpFormat>,
     context: &Context<'_>,
 ) -> Result<Option<Job>, ApiError> {
-    let head = request.head;
-    let (endpoint, raw_key) =
-        routes::endpoint(&ENDPOINTS, request.route).map_err(|error| match head.path {
-            b"/" => router::with_way_to_dashboard(error, context.settings.mgmt_addr.port),
-            _ => router::with_advice(error, request.route),
-        })?;
-    endpoint.check_query(head)?;
-    let operation = endpoint.operation;
-    if operation.writes() {
-        if context.draining && !proxy::serves_write_while_draining(&request, context.settings) {
-            return Err(ApiError::draining());
-        }
-        match operation.is_on_key() {
-            true => checks::same_site(head)?,
-            false => checks::write(head)?,
-        }
-    }
-    let namespace = match router::in_namespace(head.path) {
+    let (operation, raw_key) = checked_route(&request, context)?;
+    let namespace = match router::in_namespace(request.head.path) {
         None => &Namespace::DEFAULT,
         Some((name, _)) => &keys::namespace(name)?,
     };
@@ -133,6 +122,32 @@ fn respond(
             request, operation, namespace, raw_key, cluster, pipeline, context,
         ),
     }
+}
+
+/// Runs the checks that all endpoints share. Returns the operation and its encoded key.
+#[inline(always)]
+fn checked_route<'r>(
+    request: &Request<'r>,
+    context: &Context<'_>,
+) -> Result<(Operation, &'r [u8]), ApiError> {
+    let head = request.head;
+    let (endpoint, raw_key) =
+        routes::endpoint(&ENDPOINTS, request.route).map_err(|error| match head.path {
+            b"/" => router::with_way_to_dashboard(error, context.settings.mgmt_addr.port),
+            _ => router::with_advice(error, request.route),
+        })?;
+    endpoint.check_query(head)?;
+    let operation = endpoint.operation;
+    if operation.writes() {
+        if context.draining && !proxy::serves_write_while_draining(request, context.settings) {
+            return Err(ApiError::draining());
+        }
+        match operation.is_on_key() {
+            true => checks::same_site(head)?,
+            false => checks::write(head)?,
+        }
+    }
+    Ok((operation, raw_key))
 }
 
 /// Turns a request on one key into a command, and executes it.
@@ -168,7 +183,7 @@ fn respond_on_key(
     let mut attributes = None;
     key_requests::note_attributes(operation, namespace, request, life, now, &mut attributes)?;
     let (action, mut body) =
-        key_requests::action(operation, request, life, attributes.as_ref(), now)?;
+        key_requests::action(operation, request, life, attributes.as_ref(), context)?;
     let namespace_ttls = &context.settings.namespace_ttl;
     if !namespace_ttls.is_empty() {
         body = body.with_ttl(|ttl_ms| namespace_ttls.of(key, ttl_ms));
@@ -213,6 +228,9 @@ fn respond_otherwise(
     let (head, form, caller) = (request.head, request.form, context.caller);
     if head.rare.describes_body() {
         key_requests::no_tags(request.raw_head)?;
+        if !matches!(operation, Operation::Export | Operation::Import) {
+            encoding::check_json(&request)?;
+        }
     }
     let (cores, items_max) = (cluster.config().cores, context.settings.batch_limit);
     let kind = match operation {

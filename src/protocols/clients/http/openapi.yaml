@@ -59,12 +59,18 @@ paths:
       operationId: getCacheItem
       tags: [ cache ]
       x-scope: read
-      summary: Returns the raw value with its stored type, or an envelope if Accept includes application/json.
+      summary: Returns the raw value with its stored type, or its JSON envelope.
+      description: >-
+        The parameter `as` chooses the form. Without it, an Accept that includes application/json gives the envelope.
+        With HYPERCACHE_HTTP_SEMANTICS=standard, an Accept that also has other types gives the raw value if it rates
+        the stored type at least as high as application/json. The schema for application/json is that of the envelope;
+        a raw value has whatever type and content were stored.
       parameters: [ { $ref: "#/components/parameters/PathKey" } ]
-      x-parameters: &leaseParameters
+      x-parameters: &getParameters
         - { $ref: "#/components/parameters/QueryLease" }
         - { $ref: "#/components/parameters/QueryWait" }
         - { $ref: "#/components/parameters/QueryRefresh" }
+        - { $ref: "#/components/parameters/QueryAs" }
       responses: &getCacheItem
         "200":
           description: the value
@@ -120,6 +126,7 @@ paths:
         "413": { $ref: "#/components/responses/TooLarge" }
         "414": { $ref: "#/components/responses/TargetTooLong" }
         "431": { $ref: "#/components/responses/HeadTooLarge" }
+        "500": { $ref: "#/components/responses/MaybeApplied" }
         "501": { $ref: "#/components/responses/Conditional" }
         "503": { $ref: "#/components/responses/Unavailable" }
     head:
@@ -163,6 +170,7 @@ paths:
         "412": { $ref: "#/components/responses/PreconditionFailed" }
         "414": { $ref: "#/components/responses/TargetTooLong" }
         "431": { $ref: "#/components/responses/HeadTooLarge" }
+        "500": { $ref: "#/components/responses/MaybeApplied" }
         "501": { $ref: "#/components/responses/Conditional" }
         "503": { $ref: "#/components/responses/Unavailable" }
     patch:
@@ -192,6 +200,7 @@ paths:
         "412": { $ref: "#/components/responses/PreconditionFailed" }
         "414": { $ref: "#/components/responses/TargetTooLong" }
         "431": { $ref: "#/components/responses/HeadTooLarge" }
+        "500": { $ref: "#/components/responses/MaybeApplied" }
         "501": { $ref: "#/components/responses/Conditional" }
         "503": { $ref: "#/components/responses/Unavailable" }
   /v1/cache/{key}/add:
@@ -219,6 +228,7 @@ paths:
         "412": { $ref: "#/components/responses/PreconditionFailed" }
         "414": { $ref: "#/components/responses/TargetTooLong" }
         "431": { $ref: "#/components/responses/HeadTooLarge" }
+        "500": { $ref: "#/components/responses/MaybeApplied" }
         "501": { $ref: "#/components/responses/Conditional" }
         "503": { $ref: "#/components/responses/Unavailable" }
   /v1/cache/{key}/append:
@@ -229,7 +239,7 @@ paths:
       summary: Appends the body to the value, creating the key if it is missing.
       parameters: [ { $ref: "#/components/parameters/PathKey" } ]
       requestBody: &appendToCacheItemBody
-        description: The bytes to add.
+        description: The bytes to add, in the value's Content-Encoding. A new value takes that of the request.
         content:
           application/octet-stream: { schema: { type: string, format: binary } }
       responses: &appendToCacheItem
@@ -245,7 +255,9 @@ paths:
         "412": { $ref: "#/components/responses/PreconditionFailed" }
         "413": { $ref: "#/components/responses/TooLarge" }
         "414": { $ref: "#/components/responses/TargetTooLong" }
+        "415": { $ref: "#/components/responses/OtherEncoding" }
         "431": { $ref: "#/components/responses/HeadTooLarge" }
+        "500": { $ref: "#/components/responses/MaybeApplied" }
         "501": { $ref: "#/components/responses/Conditional" }
         "503": { $ref: "#/components/responses/Unavailable" }
   /v1/cache/{key}/prepend:
@@ -256,7 +268,7 @@ paths:
       summary: Prepends the body to the value, creating the key if missing.
       parameters: [ { $ref: "#/components/parameters/PathKey" } ]
       requestBody: &prependToCacheItemBody
-        description: The bytes to add.
+        description: The bytes to add, in the value's Content-Encoding. A new value takes that of the request.
         content:
           application/octet-stream: { schema: { type: string, format: binary } }
       responses: &prependToCacheItem
@@ -272,7 +284,9 @@ paths:
         "412": { $ref: "#/components/responses/PreconditionFailed" }
         "413": { $ref: "#/components/responses/TooLarge" }
         "414": { $ref: "#/components/responses/TargetTooLong" }
+        "415": { $ref: "#/components/responses/OtherEncoding" }
         "431": { $ref: "#/components/responses/HeadTooLarge" }
+        "500": { $ref: "#/components/responses/MaybeApplied" }
         "501": { $ref: "#/components/responses/Conditional" }
         "503": { $ref: "#/components/responses/Unavailable" }
   /v1/cache/keys:
@@ -319,6 +333,7 @@ paths:
         "403": { $ref: "#/components/responses/Forbidden" }
         "408": { $ref: "#/components/responses/TooSlow" }
         "413": { $ref: "#/components/responses/TooLarge" }
+        "415": { $ref: "#/components/responses/EncodedJson" }
         "431": { $ref: "#/components/responses/HeadTooLarge" }
         "503": { $ref: "#/components/responses/Unavailable" }
   /v1/cache/batch/put:
@@ -339,7 +354,9 @@ paths:
         "403": { $ref: "#/components/responses/Forbidden" }
         "408": { $ref: "#/components/responses/TooSlow" }
         "413": { $ref: "#/components/responses/TooLarge" }
+        "415": { $ref: "#/components/responses/EncodedJson" }
         "431": { $ref: "#/components/responses/HeadTooLarge" }
+        "500": { $ref: "#/components/responses/MaybeApplied" }
         "501": { $ref: "#/components/responses/Conditional" }
         "503": { $ref: "#/components/responses/Unavailable" }
   /v1/cache/batch/delete:
@@ -360,7 +377,9 @@ paths:
         "403": { $ref: "#/components/responses/Forbidden" }
         "408": { $ref: "#/components/responses/TooSlow" }
         "413": { $ref: "#/components/responses/TooLarge" }
+        "415": { $ref: "#/components/responses/EncodedJson" }
         "431": { $ref: "#/components/responses/HeadTooLarge" }
+        "500": { $ref: "#/components/responses/MaybeApplied" }
         "501": { $ref: "#/components/responses/Conditional" }
         "503": { $ref: "#/components/responses/Unavailable" }
   /v1/invalidate:
@@ -384,6 +403,7 @@ paths:
           description: The cluster cannot track any more names in this namespace; nothing was invalidated.
           content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } }
         "413": { $ref: "#/components/responses/TooLarge" }
+        "415": { $ref: "#/components/responses/EncodedJson" }
         "431": { $ref: "#/components/responses/HeadTooLarge" }
         "501": { $ref: "#/components/responses/Conditional" }
         "503": { $ref: "#/components/responses/Unavailable" }
@@ -476,7 +496,7 @@ paths:
                       required: [ index, status, error, code ]
                       properties:
                         index: { type: integer }
-                        status: { type: integer, description: What a PUT would answer. Retry on 503. }
+                        status: { type: integer, description: "What a PUT would answer, but always 503 if the record may have been stored. Retry on 503." }
                         error: { type: string }
                         code: { type: string }
         "400": { $ref: "#/components/responses/BadRequest" }
@@ -494,7 +514,7 @@ paths:
       x-scope: read
       summary: getCacheItem within a namespace.
       parameters: [ { $ref: "#/components/parameters/PathNamespace" }, { $ref: "#/components/parameters/PathKey" } ]
-      x-parameters: *leaseParameters
+      x-parameters: *getParameters
       responses: *getCacheItem
     put:
       operationId: putNamespaceItem
@@ -773,6 +793,11 @@ components:
       in: query
       description: Fraction of the ttl after which one caller gets the lease even if the value is fresh. Requires lease.
       schema: { type: number, exclusiveMinimum: 0, exclusiveMaximum: 1, examples: [ 0.8 ] }
+    QueryAs:
+      name: as
+      in: query
+      description: Asks for the raw value or for its JSON envelope, whatever Accept and the node's settings say.
+      schema: { type: string, enum: [ value, envelope ] }
     Lease:
       name: X-Cache-Lease
       in: header
@@ -826,10 +851,19 @@ components:
     NotANumber: { description: "The value is not an integer, or the result would be out of bounds; nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     WrongType: { description: "The key holds a hash, list, set or sorted set, which only Redis commands can use.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     Conditional: { description: "This write does not support the condition (such as If-Unmodified-Since); nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
+    OtherEncoding: { description: "The body's Content-Encoding differs from that of the stored value; nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
+    EncodedJson: { description: "The body has a Content-Encoding, and the node takes only plain JSON; nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
+    MaybeApplied:
+      description: >-
+        The write may have been applied, or may yet be. Only a node with HYPERCACHE_HTTP_SEMANTICS=standard sends this
+        status; any other sends 503 with the same body.
+      headers: { Retry-After: { $ref: "#/components/headers/RetryAfter" } }
+      content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } }
     Unavailable:
       description: >-
         Too few owners responded, credentials cannot be verified right now, or the node is joining the cluster or is
-        draining and rejects writes. Retry unless the code is DRAINING.
+        draining and rejects writes. Retry unless the code is DRAINING. With HYPERCACHE_HTTP_SEMANTICS=standard, nothing
+        was applied; otherwise a write may have been.
       headers: { Retry-After: { $ref: "#/components/headers/RetryAfter" } }
       content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } }
     UnavailableHead:

@@ -1,7 +1,7 @@
 //! The headers by which a proxy hides the restart of a node.
 //!
-//! A node that stops or starts refuses requests with 503. A proxy must not retry that status, because it also
-//! stands for a write that may have been applied.
+//! A node that stops or starts refuses requests with 503. A proxy must not retry that status, because under the
+//! legacy semantics it also stands for a write that may have been applied.
 
 use super::Request;
 use crate::http::{Status, fields};

@@ -6,6 +6,7 @@ use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Serialize, Serializer};
 
+use super::accept::Preferred;
 use super::leases::{Notes, TOKEN};
 use super::prefetch;
 use crate::clock::Version;
@@ -48,6 +49,8 @@ pub enum Body {
     ValueUnless(Version),
     /// The value in its JSON envelope.
     Envelope,
+    /// As [`Body::ValueUnless`] for a value of these types, and otherwise the envelope. No item has the version zero.
+    ByType(Preferred, Version),
     /// No body: the item's metadata is in the headers.
     None,
     /// Confirms a put.
@@ -85,7 +88,9 @@ impl Format for HttpFormat {
     #[inline]
     fn operation(self) -> Operation {
         match self.body {
-            Body::Value | Body::ValueUnless(_) | Body::Envelope | Body::None => Operation::Get,
+            Body::Value | Body::ValueUnless(_) | Body::Envelope | Body::ByType(..) | Body::None => {
+                Operation::Get
+            }
             Body::Deleted => Operation::Delete,
             Body::Stored { .. } | Body::Touched { .. } | Body::Number | Body::Length => {
                 Operation::Put
@@ -94,7 +99,7 @@ impl Format for HttpFormat {
     }
 
     fn copies_value(self) -> bool {
-        matches!(self.body, Body::Envelope)
+        matches!(self.body, Body::Envelope | Body::ByType(..))
     }
 
     #[inline]
@@ -191,6 +196,13 @@ impl HttpFormat {
             (_, Outcome::TooFewOwners { .. }) if self.is_conditional => {
                 writer.error(&ApiError::of(&outcome, false).with_nothing_written());
             }
+            (_, Outcome::TooFewOwners { .. } | Outcome::Unknown) if self.operation() != Operation::Get => {
+                let semantics = writer.context.settings.http_semantics;
+                writer.error(&ApiError::of(&outcome, true).maybe_applied(semantics));
+            }
+            (Body::Length, Outcome::NotANumber) => writer.error(&ApiError::unsupported_encoding(
+                "the body's Content-Encoding differs from that of the stored value; nothing was changed",
+            )),
             (_, Outcome::OverBudget) => writer.over_budget(),
             _ => writer.error(&ApiError::of(&outcome, self.operation() != Operation::Get)),
         }
@@ -212,9 +224,15 @@ fn item(
     found: &Found<ValueView<'_>>,
     lease: Option<LeaseToken>,
 ) {
+    let content_type = || found.attributes().content_type().unwrap_or(OCTETS);
     match body {
-        Body::ValueUnless(known) if known == found.version => not_modified(writer, found, lease),
-        Body::Value | Body::ValueUnless(_) => value(writer, found, lease),
+        Body::ByType(preferred, _) if !preferred.includes(content_type()) => {
+            envelope(writer, key, found, lease)
+        }
+        Body::ValueUnless(known) | Body::ByType(_, known) if known == found.version => {
+            not_modified(writer, found, lease)
+        }
+        Body::Value | Body::ValueUnless(_) | Body::ByType(..) => value(writer, found, lease),
         Body::Envelope => envelope(writer, key, found, lease),
         _ => metadata(writer, key, found),
     }

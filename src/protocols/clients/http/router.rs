@@ -119,7 +119,7 @@ pub static ENDPOINTS: [Endpoint<Operation>; 22] = {
     [
         Endpoint::new(Get, KEY_PATH, GetKey, READ)
             .guarding(READS)
-            .taking(&["lease", "wait", "refresh"]),
+            .taking(&["lease", "wait", "refresh", "as"]),
         Endpoint::new(Put, KEY_PATH, PutKey, WRITE)
             .guarding(STORES)
             .taking(&["ttl", "stale", "keep"]),

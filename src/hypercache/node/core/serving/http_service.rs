@@ -16,7 +16,7 @@ use crate::http::{Head, Method};
 use crate::node::core::connection::ConnectionState;
 use crate::node::core::observation::spans;
 use crate::server::http::{AccessDecision, Form, HttpService};
-use crate::server::{ApiError, Pipeline, ResponseWriter};
+use crate::server::{ApiError, Context, Pipeline, ResponseWriter};
 use crate::store::SHARED_VALUE_BYTES;
 use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::trace::ActiveSpan;
@@ -54,6 +54,26 @@ impl HttpService for Clients<HttpFormat> {
 
     fn closes_connections(&self) -> bool {
         self.env.is_draining()
+    }
+
+    #[cold]
+    fn refusal_before_body(
+        &self,
+        state: &ConnectionState,
+        request: &Request<'_>,
+    ) -> Option<ApiError> {
+        if self.env.node.readiness.bootstrapping()
+            && let Some(error) = http::proxy::refusal_while_starting(request)
+        {
+            return Some(error);
+        }
+        let caller = state.session.caller().identity();
+        let caller = caller.as_deref().map(|caller| &**caller);
+        let cluster = self.env.cluster.borrow();
+        self.env.with_context(self.env.now(), |context| {
+            let context = Context { caller, ..*context };
+            http::expectation::check(request, cluster.local().shard(), &context).err()
+        })
     }
 
     #[inline]

@@ -1,0 +1,199 @@
+//! What stock HTTP clients get under each value of `HYPERCACHE_HTTP_SEMANTICS`. `tests/clients/http` has real ones.
+
+use crate::openapi::Checker;
+use crate::support::cluster::Cluster;
+use crate::support::node::{Answer, Client, Node, key_on};
+
+const STANDARD: (&str, &str) = ("HYPERCACHE_HTTP_SEMANTICS", "standard");
+
+const AXIOS: &str = "application/json, text/plain, */*";
+const SPRING_OBJECT: &str = "application/json, application/*+json";
+
+fn get(client: &mut Client, target: &str, accept: &str) -> Answer {
+    client.request("GET", target, &format!("Accept: {accept}\r\n"), b"")
+}
+
+/// Whether a hit on the value `1` is its envelope.
+fn is_envelope(answer: &Answer) -> bool {
+    assert_eq!(answer.status, 200, "{answer:?}");
+    assert!(answer.text() == "1" || answer.json()["value"] == "MQ==");
+    answer.text() != "1"
+}
+
+#[test]
+fn accept_chooses_the_form_on_every_core() {
+    for env in [&[][..], &[STANDARD]] {
+        let node = Node::start(env);
+        let mut client = node.connect_to_core(0);
+        for (stored, accept, is_standard_envelope) in [
+            ("application/json", "application/json", true),
+            ("application/json", AXIOS, false),
+            ("application/json", SPRING_OBJECT, false),
+            ("text/plain; charset=utf-8", SPRING_OBJECT, true),
+            ("text/plain", "text/plain, application/json;q=0.1", false),
+            ("text/plain", "text/plain;q=0.9, application/json", true),
+            ("", AXIOS, false),
+            ("", "application/octet-stream, application/json", false),
+        ] {
+            for core in [0, 1] {
+                let key = format!("/v1/cache/{}", key_on(core, "k"));
+                client.request("PUT", &key, &format!("Content-Type: {stored}\r\n"), b"1");
+                for query in ["", "?lease=1s&wait=1s"] {
+                    let answer = get(&mut client, &format!("{key}{query}"), accept);
+                    let expected = env.is_empty() || is_standard_envelope;
+                    assert_eq!(is_envelope(&answer), expected, "{stored} for {accept}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn parameter_overrides_accept_and_the_setting() {
+    for env in [&[][..], &[STANDARD]] {
+        let node = Node::start(env);
+        let mut client = node.connect();
+        client.put("/v1/ns/shop/cache/k", b"1");
+        for accept in ["*/*", "application/json", AXIOS] {
+            let mut read = |form| {
+                get(
+                    &mut client,
+                    &format!("/v1/ns/shop/cache/k?as={form}"),
+                    accept,
+                )
+            };
+            assert!(is_envelope(&read("envelope")) && !is_envelope(&read("value")));
+            read("raw").expect_error(400, "BAD_REQUEST");
+        }
+    }
+}
+
+#[test]
+fn only_a_negotiated_value_can_be_unmodified() {
+    let node = Node::start(&[STANDARD]);
+    let mut client = node.connect();
+    let stored = client.put("/v1/cache/k", b"1");
+    let tag = stored.header("ETag").unwrap();
+    for (accept, known, status) in [
+        (AXIOS, tag, 304),
+        (AXIOS, "1", 200),
+        (SPRING_OBJECT, tag, 200),
+    ] {
+        let headers = format!("Accept: {accept}\r\nIf-None-Match: {known}\r\n");
+        assert_eq!(
+            client.request("GET", "/v1/cache/k", &headers, b"").status,
+            status
+        );
+    }
+}
+
+/// The writes on one key, by their names in the OpenAPI document.
+const WRITES: [(&str, &str, &str); 6] = [
+    ("putCacheItem", "PUT", ""),
+    ("deleteCacheItem", "DELETE", ""),
+    ("touchCacheItem", "PATCH", "?ttl=1h"),
+    ("addToCacheItem", "POST", "/add"),
+    ("appendToCacheItem", "POST", "/append"),
+    ("prependToCacheItem", "POST", "/prepend"),
+];
+
+/// The answers to [`WRITES`] that have reached two stalled owners.
+fn writes_beside_stalled_owners(env: &[(&str, &str)]) -> Vec<(&'static str, Answer)> {
+    let timers = [
+        ("HYPERCACHE_PEER_TIMEOUT", "1s"),
+        ("HYPERCACHE_HEARTBEAT", "3s"),
+    ];
+    let cluster = Cluster::start(3, &[env, &timers].concat());
+    let mut clients = WRITES.map(|(id, ..)| {
+        let mut client = cluster.connect(0);
+        let all = "X-Cache-Consistency: ALL\r\n";
+        assert_eq!(client.at(all, "PUT", id, b"1").status, 200);
+        client
+    });
+    (1..3).for_each(|node| cluster.node(node).signal(libc::SIGSTOP));
+    for (client, (id, method, rest)) in clients.iter_mut().zip(WRITES) {
+        client.send(format!(
+            "{method} /v1/cache/{id}{rest} HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n1"
+        ));
+    }
+    let answers = clients.iter_mut().map(Client::answer);
+    WRITES.map(|(id, ..)| id).into_iter().zip(answers).collect()
+}
+
+#[test]
+#[ignore = "slow"]
+fn write_that_may_be_applied_gets_500_only_if_set() {
+    for (env, status) in [(&[][..], 503), (&[STANDARD], 500)] {
+        let answers = writes_beside_stalled_owners(env);
+        for (id, answer) in &answers {
+            let is_known = answer.json()["outcome"] == "none";
+            answer.expect_error(if is_known { 503 } else { status }, "INTERNAL");
+            assert_eq!(answer.header("Retry-After"), Some("1"), "{id}");
+            Checker::new().check(id, answer);
+        }
+        assert!(
+            answers
+                .iter()
+                .any(|(_, it)| it.json()["outcome"] == "unknown")
+        );
+    }
+}
+
+#[test]
+fn write_that_is_not_applied_keeps_503() {
+    let mut cluster = Cluster::prepare(2, &[STANDARD]);
+    cluster.launch(0);
+    for (_, method, rest) in WRITES {
+        let answer = (cluster.connect(0)).request(method, &format!("/v1/cache/k{rest}"), "", b"1");
+        answer.expect_error(503, "INTERNAL");
+    }
+}
+
+/// The answer to a batch that has run, and for whose results a stalled upload has left no memory.
+fn batch_without_room_for_results(verb: &str, env: &[(&str, &str)]) -> Answer {
+    let long_id = "n".repeat(250);
+    let limits = [
+        ("HYPERCACHE_NODE_ID", &*long_id),
+        ("HYPERCACHE_CORES", "1"),
+        ("HYPERCACHE_BUFFER_LIMIT", "16MiB"),
+        ("HYPERCACHE_READ_TIMEOUT", "1h"),
+    ];
+    let node = Node::start(&[env, &limits].concat());
+    let body = match verb {
+        "put" => {
+            serde_json::json!({"items": vec![serde_json::json!({"key": "k", "value": ""}); 1000]})
+        }
+        _ => serde_json::json!({"keys": vec!["k"; 1000]}),
+    };
+    let mut uploads = Vec::new();
+    loop {
+        assert_eq!(node.connect().put("/v1/cache/k", b"old").status, 200);
+        let answer = node
+            .connect()
+            .post(&format!("/v1/cache/batch/{verb}"), &body.to_string());
+        if answer.status != 200 {
+            assert_ne!(
+                node.connect().get("/v1/cache/k").text(),
+                "old",
+                "{answer:?}"
+            );
+            return answer;
+        }
+        let mut upload = node.connect();
+        upload.send("PUT /v1/cache/u HTTP/1.1\r\nHost: x\r\nContent-Length: 200000\r\n\r\n");
+        upload.send([0; 199_999]);
+        uploads.push(upload);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn batch_that_has_run_gets_500_only_if_set() {
+    for (env, status) in [(&[][..], 503), (&[STANDARD], 500)] {
+        for (verb, id) in [("put", "batchPut"), ("delete", "batchDelete")] {
+            let answer = batch_without_room_for_results(verb, env);
+            answer.expect_error(status, "INTERNAL");
+            Checker::new().check(id, &answer);
+        }
+    }
+}
