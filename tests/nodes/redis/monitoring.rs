@@ -342,10 +342,8 @@ fn the_slow_log_has_the_work_on_a_reply_in_pieces() {
             assert_eq!(client.ask("SLOWLOG LEN"), count.to_string(), "{log}");
             assert!(log.contains(&format!("[lrange {key} via=")), "{log}");
             let logged = number(log.split(' ').nth(2).unwrap());
-            assert!(
-                (worked - 2..worked + until_head_us).contains(&logged),
-                "{worked} {log}"
-            );
+            // Both have the same time for the pieces. They measure the work before those apart.
+            assert!(logged.abs_diff(worked) <= until_head_us, "{worked} {log}");
         }
     }
     assert_eq!(node.metric("slow_requests_total"), count);
