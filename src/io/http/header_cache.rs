@@ -17,14 +17,29 @@
 //! else goes to [`parse_head`], which decides what is refused and why. A property test and fuzzing compare
 //! the two.
 //!
+//! **IDs.** Meshes and tracers give each request new IDs of the same length. [`parse_head`] never looks into the values of
+//! [`ID_FIELDS`], so visible characters may replace visible characters there.
+//!
 //! **Who owns it.** One connection: it never compares with the credentials of another. It keeps the fields
 //! of requests with a body and of those without, each up to [`FIELDS_BYTES_MAX`]; longer ones are parsed
-//! each time. Fields that change with each request (a `traceparent`) are cached less and less often.
+//! each time. Fields that otherwise change with each request are cached less and less often.
 
 use super::request::{BodyFraming, Head, Limits, Method, Rare, RequestError, parse_head};
 
 /// The longest fields that are kept, with the empty line.
 const FIELDS_BYTES_MAX: usize = 512;
+
+/// The fields whose values differ from request to request.
+const ID_FIELDS: [&str; 8] = [
+    "traceparent",
+    "x-request-id",
+    "x-correlation-id",
+    "x-amzn-trace-id",
+    "b3",
+    "x-b3-traceid",
+    "x-b3-spanid",
+    "x-b3-parentspanid",
+];
 
 /// What follows the target in a request line.
 const LINE_END: &[u8] = b" HTTP/1.1\r\n";
@@ -40,6 +55,8 @@ pub struct HeaderCache {
 struct CachedFields {
     /// With the empty line at the end.
     bytes: Vec<u8>,
+    /// The values that may differ, in their order.
+    ids: Box<[Span]>,
     parsed: Option<ParsedFields>,
     /// Heads with other fields since these were cached or matched.
     misses: u32,
@@ -116,7 +133,7 @@ impl CachedFields {
     fn head<'b>(&self, line: &Line<'b>, buf: &'b [u8]) -> Option<Head<'b>> {
         let parsed = self.parsed.as_ref()?;
         let fields = buf[line.len..].get(..self.bytes.len())?;
-        if fields != self.bytes {
+        if fields != self.bytes && !self.differ_only_in_ids(fields) {
             return None;
         }
         let value = |span: Option<Span>| {
@@ -142,6 +159,20 @@ impl CachedFields {
         })
     }
 
+    /// `fields` are as long as the cached ones.
+    #[inline(never)]
+    fn differ_only_in_ids(&self, fields: &[u8]) -> bool {
+        let mut at = 0;
+        for id in &self.ids {
+            let (start, end) = (usize::from(id.start), usize::from(id.start + id.len));
+            if fields[at..start] != self.bytes[at..start] || !is_visible(&fields[start..end]) {
+                return false;
+            }
+            at = end;
+        }
+        fields[at..] == self.bytes[at..]
+    }
+
     /// Caches the fields of a parsed head, less often while they keep changing.
     fn cache(&mut self, head: &Head<'_>, buf: &[u8]) {
         self.misses = self.misses.saturating_add(1);
@@ -164,8 +195,28 @@ impl CachedFields {
         }
         // Exactly as large as needed: no budget has this memory.
         self.bytes = fields.to_vec();
+        let ids = fields.split(|&byte| byte == b'\n').filter_map(id_in);
+        self.ids = ids.filter_map(|id| Span::of(id, fields)).collect();
         self.parsed = ParsedFields::of(head, fields);
     }
+}
+
+/// The value in a line, if that is one of [`ID_FIELDS`].
+fn id_in(line: &[u8]) -> Option<&[u8]> {
+    let (name, rest) = line.split_at(memchr::memchr(b':', line)?);
+    let value = rest[1..].trim_ascii();
+    let is_id = ID_FIELDS
+        .iter()
+        .any(|it| name.eq_ignore_ascii_case(it.as_bytes()));
+    (is_id && !value.is_empty() && is_visible(value)).then_some(value)
+}
+
+/// Without a branch for each byte, so that the compiler can check many at once.
+#[inline]
+fn is_visible(bytes: &[u8]) -> bool {
+    bytes
+        .iter()
+        .fold(true, |all, byte| all & byte.is_ascii_graphic())
 }
 
 impl ParsedFields {
@@ -353,6 +404,24 @@ mod tests {
     }
 
     #[test]
+    fn only_visible_characters_of_ids_may_change() {
+        let first = b"GET /k HTTP/1.1\r\nHost: x\r\nTraceparent: 1234\r\nAccept: a\r\nb3:  56 \r\nx-request-id: 7 8\r\n\r\n";
+        for (at, byte) in (17..first.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte)))
+        {
+            let (mut headers, mut next) = (HeaderCache::default(), first.to_vec());
+            headers.parse_head(first, &LIMITS).unwrap();
+            next[at] = byte;
+            let is_in_id = b"123456".contains(&first[at]) && first[at - 1] != b'b';
+            let expected = byte == first[at] || is_in_id && byte.is_ascii_graphic();
+            assert_eq!(is_cached(&mut headers, &next), expected, "{byte} at {at}");
+            if expected {
+                let cached = told(headers.parse_head(&next, &LIMITS));
+                assert_eq!(cached, told(parse_head(&next, &LIMITS)));
+            }
+        }
+    }
+
+    #[test]
     fn long_fields_are_parsed_each_time() {
         let limits = Limits {
             head_bytes_max: 2000,
@@ -400,6 +469,7 @@ mod tests {
             1 => Just("Connection: close\r\n".to_owned()),
             1 => Just("Expect: 100-continue\r\n".to_owned()),
             1 => Just("traceparent:\r\n".to_owned()),
+            2 => "(traceparent|X-Request-Id): [a-b ]{2}\r\n",
             1 => "(Accept|Authorization|traceparent|X-Cache-Consistency|Origin|If-Match|Content-Type): [ -~]{0,20}\r?\n",
             1 => "[ -~]{0,20}\r\n",
         ];

@@ -316,7 +316,7 @@ fn eight_digits(number: u64) -> u64 {
 pub struct ResponseHead<'a> {
     pub status: Status,
     /// `Content-Type`, if there is a body or would be one.
-    pub content_type: Option<&'a str>,
+    pub content_type: Option<&'static str>,
     pub content_length: u64,
     pub connection: Connection,
     pub date: &'a HttpDate,
@@ -329,17 +329,18 @@ impl ResponseHead<'_> {
     /// Appends the head and the empty line behind it.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(b"HTTP/1.1 ");
-        push_number(out, u64::from(self.status.code()));
-        out.push(b' ');
+        let digit = |place: u16| b'0' + (self.status.code() / place % 10) as u8;
+        out.extend_from_slice(&[digit(100), digit(10), digit(1), b' ']);
         out.extend_from_slice(self.status.reason().as_bytes());
         out.extend_from_slice(b"\r\n");
         if let Some(content_type) = self.content_type {
-            push_field(out, "Content-Type", content_type.as_bytes());
+            out.extend_from_slice(b"Content-Type: ");
+            out.extend_from_slice(content_type.as_bytes());
+            out.extend_from_slice(b"\r\n");
         }
         out.extend_from_slice(b"Content-Length: ");
         push_number(out, self.content_length);
-        out.extend_from_slice(b"\r\n");
-        push_field(out, "Date", self.date.as_bytes());
+        out.extend_from_slice(&self.date.0);
         for (name, value) in self.extra {
             push_field(out, name, value);
         }

@@ -56,6 +56,20 @@ impl<'a> Query<'a> {
         let (_, value) = pairs.find(|(name, _)| name.as_ref() == wanted)?;
         Some(value)
     }
+
+    /// The same for several names, in one pass.
+    pub fn firsts<const N: usize>(
+        query: Option<&'a [u8]>,
+        wanted: [&str; N],
+    ) -> [Option<Cow<'a, [u8]>>; N] {
+        let mut values = [const { None }; N];
+        for (name, value) in Self::new(query.unwrap_or_default()).flatten() {
+            if let Some(at) = wanted.iter().position(|it| it.as_bytes() == &*name) {
+                values[at].get_or_insert(value);
+            }
+        }
+        values
+    }
 }
 
 pub type Pair<'a> = (Cow<'a, [u8]>, Cow<'a, [u8]>);
@@ -63,18 +77,21 @@ pub type Pair<'a> = (Cow<'a, [u8]>, Cow<'a, [u8]>);
 impl<'a> Iterator for Query<'a> {
     type Item = Result<Pair<'a>, BadEscape>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
+        // Pairs are too short for a vector search to pay.
+        let end_of = |bytes: &[u8], mark| {
+            bytes
+                .iter()
+                .position(|&byte| byte == mark)
+                .unwrap_or(bytes.len())
+        };
         while !self.rest.is_empty() {
-            let (pair, rest) = match memchr::memchr(b'&', self.rest) {
-                Some(at) => (&self.rest[..at], &self.rest[at + 1..]),
-                None => (self.rest, &[][..]),
-            };
-            self.rest = rest;
+            let (pair, rest) = self.rest.split_at(end_of(self.rest, b'&'));
+            self.rest = rest.get(1..).unwrap_or_default();
             if !pair.is_empty() {
-                let (name, value) = match memchr::memchr(b'=', pair) {
-                    Some(at) => (&pair[..at], &pair[at + 1..]),
-                    None => (pair, &[][..]),
-                };
+                let (name, rest) = pair.split_at(end_of(pair, b'='));
+                let value = rest.get(1..).unwrap_or_default();
                 let decoded = form_decode(name).and_then(|name| Ok((name, form_decode(value)?)));
                 return Some(decoded);
             }
@@ -83,8 +100,9 @@ impl<'a> Iterator for Query<'a> {
     }
 }
 
+#[inline]
 fn form_decode(raw: &[u8]) -> Result<Cow<'_, [u8]>, BadEscape> {
-    match memchr::memchr2(b'%', b'+', raw) {
+    match raw.iter().position(|byte| matches!(byte, b'%' | b'+')) {
         None => Ok(Cow::Borrowed(raw)),
         Some(first) => decode_from(raw, first, true).map(Cow::Owned),
     }

@@ -1,9 +1,7 @@
 //! Converts cluster time to this node's wall clock time for display.
 
 use std::fmt;
-use std::time::{Duration, UNIX_EPOCH};
 
-use humantime::format_rfc3339_millis;
 use serde::{Serialize, Serializer};
 
 use crate::clock::UnixMs;
@@ -70,10 +68,39 @@ impl Calendar {
 #[derive(Clone, Copy, Debug)]
 pub struct Rfc3339(pub UnixMs);
 
+impl Rfc3339 {
+    /// A batch has two for each item, so this does without a formatter and without loops.
+    pub fn to_ascii(self) -> [u8; 24] {
+        let ms = self.0.0.min(CALENDAR_END_S * 1000);
+        let (days, ms) = ((ms / 86_400_000) as u32, (ms % 86_400_000) as u32);
+        // Years begin in March here, so that a leap day is their last. Four centuries have 146,097 days, four years
+        // 1,461, and five months 153.
+        let quarters = 4 * (days + 719_468) + 3;
+        let (century, quarters) = (quarters / 146_097, (quarters % 146_097) | 3);
+        let (year, fifths) = (quarters / 1_461, quarters % 1_461 / 4 * 5 + 2);
+        let (month, day) = (fifths / 153 + 2, fifths % 153 / 5 + 1);
+        let (year, month) = (100 * century + year + month / 12, month % 12 + 1);
+        let mut text = *b"0000-00-00T00:00:00.000Z";
+        let mut put = |at: usize, number: u32| {
+            text[at] += (number / 10) as u8;
+            text[at + 1] += (number % 10) as u8;
+        };
+        put(0, year / 100);
+        put(2, year % 100);
+        put(5, month);
+        put(8, day);
+        put(11, ms / 3_600_000);
+        put(14, ms / 60_000 % 60);
+        put(17, ms / 1000 % 60);
+        put(20, ms % 1000 / 10);
+        put(21, ms % 10);
+        text
+    }
+}
+
 impl fmt::Display for Rfc3339 {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let since = Duration::from_millis(self.0.0.min(CALENDAR_END_S * 1000));
-        format_rfc3339_millis(UNIX_EPOCH + since).fmt(f)
+        f.write_str(&String::from_utf8_lossy(&self.to_ascii()))
     }
 }
 
@@ -105,6 +132,16 @@ mod tests {
     fn skew_is_corrected_only_once() {
         let calendar = Calendar::new(UnixMs(NOW.0 + 5_000), NOW).with_skew(5_000);
         assert_eq!(calendar.corrected().corrected().shown(NOW).0, NOW);
+    }
+
+    #[test]
+    fn times_match_those_of_humantime() {
+        let days = (0..200_000).chain(2_900_000..CALENDAR_END_S / 86_400);
+        for ms in days.map(|day| day * 86_400_000 + day * 7_919_017 % 86_400_000) {
+            let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(ms);
+            let expected = humantime::format_rfc3339_millis(time).to_string();
+            assert_eq!(Rfc3339(UnixMs(ms)).to_string(), expected);
+        }
     }
 
     #[test]

@@ -22,7 +22,11 @@ pub struct OwnerIds<'a> {
 impl<'a> OwnerIds<'a> {
     /// The owners of a key in stored form.
     pub fn of(view: &'a View, key: &[u8]) -> Self {
-        let partition = KeyHash::of(key).partition();
+        Self::of_hash(view, KeyHash::of(key))
+    }
+
+    pub fn of_hash(view: &'a View, hash: KeyHash) -> Self {
+        let partition = hash.partition();
         Self { view, partition }
     }
 

@@ -69,16 +69,10 @@ impl<'a> ResponseWriter<'a> {
     }
 
     pub fn json(&mut self, status: Status, body: &impl Serialize) {
-        self.json_with(status, body, &[]);
-    }
-
-    /// The same with further header fields.
-    pub fn json_with(&mut self, status: Status, body: &impl Serialize, extra: &[(&str, &[u8])]) {
         let mut scratch = std::mem::take(&mut self.responses.scratch);
         scratch.clear();
-        let extra = &[extra, &[NO_STORE]].concat();
         match to_json(&mut scratch, body) {
-            Ok(()) => self.respond(status, "application/json", &scratch, extra),
+            Ok(()) => self.respond(status, "application/json", &scratch, &[NO_STORE]),
             Err(error) => self.error(&error),
         }
         self.keep_scratch(scratch);

@@ -6,6 +6,7 @@ node have a request each. Contended requests come from all nodes, and are also c
 """
 
 import argparse
+import base64
 import binascii
 import collections
 import contextlib
@@ -88,6 +89,34 @@ def keys_of_tag(tag: bytes) -> list[bytes]:
     return [b"{%b}%d" % (tag, number) for number in range(MGET_KEYS)]
 
 
+def go(method: bytes, path: bytes, fields: bytes = b"", body: bytes = b"") -> bytes:
+    """As Go's client sends it."""
+    if method != b"GET":
+        fields += b"Content-Length: %d\r\n" % len(body)
+    return (
+        b"%b /v1/cache/%b HTTP/1.1\r\nHost: hyc-hypercache.hyc-prod:8080\r\nUser-Agent: Go-http-client/1.1\r\n"
+        b"%bAccept-Encoding: gzip\r\n\r\n%b" % (method, path, fields, body)
+    )
+
+
+def traced_get(key: bytes) -> bytes:
+    digits = hashlib.sha512(key).hexdigest().encode()
+    ids = b"Traceparent: 00-%b-%b-00\r\nX-Request-Id: %b\r\n" % (digits[:32], digits[32:48], digits[48:84])
+    return go(b"GET", key, ids + b"X-Forwarded-Proto: http\r\nX-Envoy-Attempt-Count: 1\r\n")
+
+
+def batch(verb: bytes, key: bytes) -> bytes:
+    keys = [f"{key.decode()}.{number}" for number in range(MGET_KEYS)]
+    item = {"value": base64.b64encode(VALUE).decode(), "value_encoding": "base64", "ttl_ms": 3600000}
+    body = {"keys": keys} if verb == b"get" else {"items": [{"key": it, **item} for it in keys]}
+    return go(b"POST", b"batch/" + verb, b"Content-Type: application/json\r\n", json.dumps(body, separators=(",", ":")).encode())
+
+
+def all_results(member: bytes) -> bytes:
+    return rb'HTTP/1.1 200.*\[(\{"key":"[^"]*","%b":true[^}]*\},?){%d}\],"node":"n1"\}' % (member, MGET_KEYS)
+
+
+AS_JSON, ENVELOPE = b"Accept: application/json\r\n", rb'HTTP/1.1 200.*"value_encoding".*\]\}'
 HTTP_GET = b"GET /v1/cache/%b HTTP/1.1\r\nHost: c\r\n\r\n"
 HTTP_PUT = b"PUT /v1/cache/%b?ttl=1h HTTP/1.1\r\nHost: c\r\nContent-Length: 100\r\n\r\n%b"
 OK, HIT = rb"\+OK\r\n", rb"\$100\r\nv+\r\n"
@@ -102,6 +131,14 @@ EXCHANGES = {
     "SETs": Exchange(REDIS, lambda tag: b"".join(map(redis_set, keys_of_tag(tag))), OK * MGET_KEYS),
     "HTTP GET": Exchange(API, lambda key: HTTP_GET % key, rb"HTTP/1.1 200.*\r\n\r\nv{100}", "HTTP PUT"),
     "HTTP PUT": Exchange(API, lambda key: HTTP_PUT % (key, VALUE), rb"HTTP/1.1 200.*\}"),
+    "Go GET traced": Exchange(API, traced_get, rb"HTTP/1.1 200.*\r\n\r\nv{100}", "HTTP PUT"),
+    "Go GET missing": Exchange(API, lambda key: go(b"GET", key), rb"HTTP/1.1 404.*\}"),
+    "Go GET JSON": Exchange(API, lambda key: go(b"GET", key, AS_JSON), ENVELOPE, "HTTP PUT"),
+    "Go GET JSON 1 KB": Exchange(API, lambda key: go(b"GET", key, AS_JSON), ENVELOPE, "Go PUT 1 KB"),
+    "Go PUT 1 KB": Exchange(API, lambda key: go(b"PUT", key + b"?ttl=1h", body=VALUE * 10), rb"HTTP/1.1 200.*\}"),
+    "Go add": Exchange(API, lambda key: go(b"POST", key + b"/add?by=1&initial=0&ttl=1m"), rb"HTTP/1.1 200.*\}"),
+    "Go batch get": Exchange(API, lambda key: batch(b"get", key), all_results(b"found"), "Go batch put"),
+    "Go batch put": Exchange(API, lambda key: batch(b"put", key), all_results(b"stored")),
     "memcached get": Exchange(MEMCACHED, lambda key: b"get %b\r\n" % key, rb"VALUE .*v{100}\r\nEND\r\n", "memcached set"),
     "memcached set": Exchange(MEMCACHED, lambda key: b"set %b 0 3600 100\r\n%b\r\n" % (key, VALUE), rb"STORED\r\n"),
 }
@@ -113,7 +150,7 @@ LONE_CASES = [
     *[(verb, "own core", 1) for verb in ("script", "HTTP PUT", "memcached set")],
 ]
 # A request and its client. A cluster client asks a core only for that core's keys.
-BUSY_CASES = [("GET", "cluster"), *[(verb, "Service") for verb in EXCHANGES if verb != "SETs"]]
+BUSY_CASES = [("GET", "cluster"), *[(verb, "Service") for verb in EXCHANGES if verb not in ("SETs", "Go PUT 1 KB")]]
 
 # What all nodes change, and the request that does so.
 TWO_COUNTERS = b"redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])"

@@ -41,11 +41,12 @@ pub fn representation(
 
 /// Whether an `Accept` header lists `application/json` with a nonzero quality.
 pub fn names_json(accept: &[u8]) -> bool {
-    accept.split(|&byte| byte == b',').any(|range| {
-        let mut parts = range.split(|&byte| byte == b';').map(<[u8]>::trim_ascii);
-        parts.next().is_some_and(is_json)
-            && !parts.any(|part| matches!(part, b"q=0" | b"q=0.0" | b"q=0.00" | b"q=0.000"))
-    })
+    accept == JSON
+        || accept.split(|&byte| byte == b',').any(|range| {
+            let mut parts = range.split(|&byte| byte == b';').map(<[u8]>::trim_ascii);
+            parts.next().is_some_and(is_json)
+                && !parts.any(|part| matches!(part, b"q=0" | b"q=0.0" | b"q=0.00" | b"q=0.000"))
+        })
 }
 
 fn is_json(name: &[u8]) -> bool {

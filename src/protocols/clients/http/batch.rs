@@ -5,27 +5,22 @@
 //! `HYPERCACHE_BATCH_LIMIT` items, and a response over [`RESPONSE_BYTES_MAX`] is refused with 413
 //! rather than built.
 
-use std::borrow::Cow;
-
-use serde::Serialize;
-
 use super::batch_body::{Body, Fields};
 use super::json::{Text, parse};
 use super::key_requests::expiry;
-use super::render::ItemFields;
-use super::tags;
+use super::{members, tags};
 use crate::auth::{Identity, Scope};
 use crate::budget::SMALL_BYTES_MAX;
 use crate::clients::keyspace::batch::{COPIES_BYTES_MAX, ITEM_BYTES, Kind, RESPONSE_BYTES_MAX};
 use crate::clients::keyspace::keys::{check_right, stored, value_in};
-use crate::clock::{UnixMs, Version};
+use crate::clock::UnixMs;
 use crate::commands::Consistency;
 use crate::commands::{Action, Command, CommandId, Fanout, Outcome};
+use crate::hash::KeyHash;
 use crate::http::Status;
 use crate::namespace::{self, Namespace};
-use crate::server::errors::WriteOutcome;
 use crate::server::owners::OwnerIds;
-use crate::server::response::{as_text, to_json};
+use crate::server::response::{push_text, to_json};
 use crate::server::{ApiError, Context, ResponseWriter};
 use crate::store::NewAttributes;
 
@@ -50,6 +45,7 @@ pub enum Entry {
     Asked {
         /// The command's id in the fanout.
         command: CommandId,
+        hash: KeyHash,
         /// The length of the value, for a put.
         bytes: usize,
     },
@@ -164,9 +160,16 @@ impl Request {
         };
         let asked = check_right(self.caller.as_ref(), scope, &self.namespace, key.as_bytes())
             .and_then(|()| stored(&self.namespace, key.as_bytes()))
-            .and_then(|key| Ok(fanout.ask(Command::new(&key, action?, self.consistency))));
+            .and_then(|key| {
+                let command = Command::new(&key, action?, self.consistency);
+                Ok((command.hash, fanout.ask(command)))
+            });
         match asked {
-            Ok(command) => Entry::Asked { command, bytes },
+            Ok((hash, command)) => Entry::Asked {
+                command,
+                hash,
+                bytes,
+            },
             Err(error) => Entry::Refused {
                 key: key.to_owned(),
                 error,
@@ -176,7 +179,8 @@ impl Request {
 
     /// Writes the response; every batch of `fanout` must have returned.
     pub fn respond(&self, entries: &[Entry], fanout: &Fanout, writer: &mut ResponseWriter<'_>) {
-        let mut body = Vec::with_capacity(64 + entries.len() * 64);
+        let mut body = std::mem::take(&mut writer.responses.scratch);
+        body.clear();
         match self.results(entries, fanout, writer, &mut body) {
             Ok(()) => writer.respond(Status::Ok, "application/json", &body, &[]),
             Err(mut error) => {
@@ -188,6 +192,7 @@ impl Request {
                 writer.error(&error);
             }
         }
+        writer.keep_scratch(body);
     }
 
     fn results(
@@ -202,7 +207,8 @@ impl Request {
             if index > 0 {
                 out.push(b',');
             }
-            to_json(out, &self.result(entry, fanout, writer.context)?)?;
+            self.result(entry, fanout, writer.context, out)?;
+            out.push(b'}');
             if out.len() > RESPONSE_BYTES_MAX {
                 return Err(response_too_large());
             }
@@ -212,76 +218,88 @@ impl Request {
                 return Err(fanout.refusal(copies * out.len()).into());
             }
         }
-        out.extend_from_slice(b"],\"node\":");
-        to_json(out, &writer.context.settings.node_id)?;
+        out.push(b']');
+        members::text(out, "node", &writer.context.settings.node_id);
         out.push(b'}');
         Ok(())
     }
 
-    /// Builds the result of one item. An error fails the whole batch.
-    fn result<'a>(
+    /// Appends the result of one item, without its closing brace. An error fails the whole batch.
+    fn result(
         &self,
-        entry: &'a Entry,
-        fanout: &'a Fanout,
-        context: &Context<'a>,
-    ) -> Result<ItemResult<'a>, ApiError> {
-        let (command, bytes) = match entry {
-            Entry::Asked { command, bytes } => (*command, *bytes),
-            Entry::Refused { key, error } => return Ok(self.failed(key.into(), error.clone())),
+        entry: &Entry,
+        fanout: &Fanout,
+        context: &Context<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), ApiError> {
+        let (command, hash, bytes) = match entry {
+            Entry::Asked {
+                command,
+                hash,
+                bytes,
+            } => (*command, *hash, *bytes),
+            Entry::Refused { key, error } => return self.failed(key.as_bytes(), error, out),
         };
-        let (key, outcome) = fanout
+        let (stored, outcome) = fanout
             .outcome(command)
             .ok_or_else(|| ApiError::internal("the owning core did not answer"))?;
-        let owners = Some(OwnerIds::of(context.view, key));
-        let key = as_text(namespace::split(key).1);
-        Ok(match outcome {
-            Outcome::Missing => self.done(key, false),
+        let (key, owners) = (
+            namespace::split(stored).1,
+            OwnerIds::of_hash(context.view, hash),
+        );
+        match outcome {
+            Outcome::Missing => self.begin(key, false, out),
             Outcome::Found(found) if found.is_collection() => {
-                self.failed(key, ApiError::of(&Outcome::WrongType, false))
+                self.failed(key, &ApiError::of(&Outcome::WrongType, false), out)?;
             }
-            Outcome::Found(found) => ItemResult {
-                value: Some(ItemFields::of(&found, context)),
-                owners,
-                ..self.done(key, true)
-            },
-            Outcome::Stored(version) => ItemResult {
-                bytes: Some(bytes),
-                version: Some(version.get()),
-                owners,
-                ..self.done(key, true)
-            },
-            Outcome::Deleted(_) => ItemResult {
-                owners,
-                ..self.done(key, true)
-            },
-            Outcome::Unmet { present } => ItemResult {
-                version: present.map(Version::get),
-                ..self.failed(key, ApiError::of(&outcome, false))
-            },
+            Outcome::Found(found) => {
+                self.begin(key, true, out);
+                members::item(out, &found, context);
+                members::owners(out, owners);
+            }
+            Outcome::Stored(version) => {
+                self.begin(key, true, out);
+                members::number(out, "bytes", bytes as u64);
+                members::owners(out, owners);
+                members::number(out, "version", version.get());
+            }
+            Outcome::Deleted(_) => {
+                self.begin(key, true, out);
+                members::owners(out, owners);
+            }
             Outcome::OverRequestLimit => return Err(response_too_large()),
             Outcome::OverBudget => return Err(fanout.refusal(2 * fanout.found_bytes()).into()),
-            _ => self.failed(key, ApiError::of(&outcome, self.kind != Kind::Get)),
-        })
+            _ => self.failed(key, &ApiError::of(&outcome, self.kind != Kind::Get), out)?,
+        }
+        if let Outcome::Unmet {
+            present: Some(version),
+        } = outcome
+        {
+            members::number(out, "version", version.get());
+        }
+        Ok(())
     }
 
-    fn done<'a>(&self, key: Cow<'a, str>, success: bool) -> ItemResult<'a> {
-        let if_kind = |kind| (self.kind == kind).then_some(success);
-        ItemResult {
-            key,
-            found: if_kind(Kind::Get),
-            stored: if_kind(Kind::Put),
-            deleted: if_kind(Kind::Delete),
-            ..ItemResult::default()
+    fn begin(&self, key: &[u8], success: bool, out: &mut Vec<u8>) {
+        out.extend_from_slice(b"{\"key\":");
+        push_text(out, key);
+        match self.kind {
+            Kind::Get => members::name(out, "found"),
+            Kind::Put => members::name(out, "stored"),
+            Kind::Delete => members::name(out, "deleted"),
         }
+        out.extend_from_slice(if success { b"true" } else { b"false" });
     }
 
-    fn failed<'a>(&self, key: Cow<'a, str>, error: ApiError) -> ItemResult<'a> {
-        ItemResult {
-            error: Some(error.message),
-            code: Some(error.code),
-            outcome: error.outcome,
-            ..self.done(key, false)
+    fn failed(&self, key: &[u8], error: &ApiError, out: &mut Vec<u8>) -> Result<(), ApiError> {
+        self.begin(key, false, out);
+        members::text(out, "error", &error.message);
+        members::text(out, "code", error.code);
+        if let Some(outcome) = &error.outcome {
+            members::name(out, "outcome");
+            to_json(out, outcome)?;
         }
+        Ok(())
     }
 }
 
@@ -298,31 +316,4 @@ fn response_too_large() -> ApiError {
     ApiError::too_large(format!(
         "the answer would exceed {RESPONSE_BYTES_MAX} bytes; ask for fewer keys at once"
     ))
-}
-
-/// The result of one item. Fields that do not apply are omitted.
-#[derive(Default, Serialize)]
-struct ItemResult<'a> {
-    key: Cow<'a, str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    found: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    stored: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    deleted: Option<bool>,
-    #[serde(flatten)]
-    value: Option<ItemFields<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    bytes: Option<usize>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    owners: Option<OwnerIds<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<Cow<'static, str>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    code: Option<&'static str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    outcome: Option<WriteOutcome>,
-    /// The version written, or the current version if the precondition failed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<u64>,
 }

@@ -10,12 +10,13 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use base64::Engine;
-use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use base64::engine::general_purpose::STANDARD_NO_PAD;
 use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use super::json::{Loose, Text, Whole};
 use super::key_requests::duration_ms;
+use super::members::BASE64;
 use crate::clients::keyspace::batch::Kind;
 use crate::clock::Version;
 use crate::commands::Condition;
@@ -325,7 +326,7 @@ fn is_base64(encoding: &str) -> bool {
 
 /// Also decodes base64 that is URL-safe, unpadded or wrapped in lines, as other tools write it.
 fn base64(text: &str) -> Result<Vec<u8>, ApiError> {
-    let decoded = STANDARD.decode(text).or_else(|_| {
+    let decoded = BASE64.decode(text).or_else(|_| {
         let plain = text.trim_end().trim_end_matches('=').bytes();
         let standard = plain.filter_map(|byte| match byte {
             b'\r' | b'\n' => None,

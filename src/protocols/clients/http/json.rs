@@ -294,20 +294,12 @@ fn escaped_unit(text: &[u8]) -> Option<u16> {
 /// The maximum nesting depth of arrays and objects, and an upper bound on the values in them.
 /// Malformed JSON is left for the parser to reject.
 fn depth_and_values(body: &[u8]) -> (usize, usize) {
-    let mut values = 0;
-    let (mut depth, mut deepest, mut in_string, mut escaped) = (0_usize, 0, false, false);
-    for &byte in body {
-        if in_string {
-            match byte {
-                _ if escaped => escaped = false,
-                b'\\' => escaped = true,
-                b'"' => in_string = false,
-                _ => {}
-            }
-            continue;
-        }
+    let (mut values, mut depth, mut deepest) = (0, 0_usize, 0);
+    let mut rest = body;
+    while let [byte, behind @ ..] = rest {
+        rest = behind;
         match byte {
-            b'"' => in_string = true,
+            b'"' => rest = behind_string(rest),
             b',' => values += 1,
             b'[' | b'{' => {
                 values += 1;
@@ -319,6 +311,17 @@ fn depth_and_values(body: &[u8]) -> (usize, usize) {
         }
     }
     (deepest, values)
+}
+
+/// What follows the closing quote of a string whose contents `text` begins with.
+fn behind_string(mut text: &[u8]) -> &[u8] {
+    while let Some(at) = memchr::memchr2(b'"', b'\\', text) {
+        if text[at] == b'"' {
+            return &text[at + 1..];
+        }
+        text = text.get(at + 2..).unwrap_or_default();
+    }
+    &[]
 }
 
 #[cfg(test)]

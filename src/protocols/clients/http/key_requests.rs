@@ -37,9 +37,9 @@ pub fn life(operation: Operation, request: &Request<'_>) -> Result<Life, ApiErro
     if operation != Operation::PutKey || request.head.query.is_none() {
         return Ok(Life::default());
     }
-    let ttl_ms = ttl_of(request)?.unwrap_or(0);
-    let stale = Query::first(request.head.query, b"stale");
-    let stale_ms = stale.map_or(Ok(0), |value| duration_ms("stale", &value))?;
+    let [ttl, stale] = Query::firsts(request.head.query, ["ttl", "stale"]);
+    let ttl_ms = duration_ms("ttl", &ttl.unwrap_or_default())?;
+    let stale_ms = duration_ms("stale", &stale.unwrap_or_default())?;
     match (ttl_ms, stale_ms) {
         (0, 1..) => Err(ApiError::bad_request(
             "stale needs a ttl: a value that never expires cannot become stale",
@@ -238,8 +238,10 @@ fn change<'r>(
 
 /// Parses the parameters of `/add`. By default it adds 1 to an `i64`; a missing key counts as 0.
 fn addition(request: &Request<'_>, now: UnixMs) -> Result<Addition, ApiError> {
-    let number = |name: &'static str| {
-        let Some(value) = Query::first(request.head.query, name.as_bytes()) else {
+    let [by, min, max, initial, ttl] =
+        Query::firsts(request.head.query, ["by", "min", "max", "initial", "ttl"]);
+    let number = |name: &str, value: Option<Cow<'_, [u8]>>| {
+        let Some(value) = value else {
             return Ok(None);
         };
         let text = as_text(&value);
@@ -247,21 +249,18 @@ fn addition(request: &Request<'_>, now: UnixMs) -> Result<Addition, ApiError> {
         let number: i64 = text.parse().map_err(refuse)?;
         Ok::<_, ApiError>(Some(i128::from(number)))
     };
-    let by = number("by")?.unwrap_or(1);
+    let by = number("by", by)?.unwrap_or(1);
     Ok(Addition {
         by,
-        min: number("min")?.unwrap_or(i64::MIN.into()),
-        max: number("max")?.unwrap_or(i64::MAX.into()),
+        min: number("min", min)?.unwrap_or(i64::MIN.into()),
+        max: number("max", max)?.unwrap_or(i64::MAX.into()),
         beyond: Beyond::Refuse,
-        initial: Some(number("initial")?.unwrap_or(by)),
-        expires_at: expiry(ttl_of(request)?.unwrap_or(0), now),
+        initial: Some(number("initial", initial)?.unwrap_or(by)),
+        expires_at: expiry(duration_ms("ttl", &ttl.unwrap_or_default())?, now),
     })
 }
 
 fn ttl_of(request: &Request<'_>) -> Result<Option<u64>, ApiError> {
-    if request.head.query.is_none() {
-        return Ok(None);
-    }
     let value = Query::first(request.head.query, b"ttl");
     value.map(|value| duration_ms("ttl", &value)).transpose()
 }

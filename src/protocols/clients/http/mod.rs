@@ -11,6 +11,7 @@
 //! | [`encoding`] | `Content-Encoding` of requests |
 //! | [`expectation`] | refusals before the body |
 //! | [`render`] | command outcomes to responses |
+//! | [`members`] | writes the JSON of items |
 //! | [`jobs`] | requests of several steps |
 //! | [`batch`], [`batch_body`] | many keys in one request |
 //! | [`json`] | reads JSON bodies |
@@ -35,6 +36,7 @@ mod json;
 pub mod key_requests;
 pub mod leases;
 pub mod list;
+mod members;
 pub mod prefetch;
 pub mod proxy;
 pub mod render;

@@ -1,23 +1,17 @@
 //! Writes the outcomes of commands as HTTP responses.
 
-use std::borrow::Cow;
-
-use base64::display::Base64Display;
-use base64::engine::general_purpose::STANDARD;
-use serde::{Serialize, Serializer};
-
 use super::accept::Preferred;
 use super::leases::{Notes, TOKEN};
+use super::members::{self, Times};
 use super::prefetch;
 use crate::clock::Version;
 use crate::commands::{Found, LeaseToken, Outcome};
-use crate::http::{self, Status, push_number};
+use crate::http::{self, NO_STORE, Status, push_signed};
 use crate::namespace;
-use crate::server::calendar::Rfc3339;
 use crate::server::http::Form;
 use crate::server::owners::{OwnerIds, origin_name};
 use crate::server::pipeline::Format;
-use crate::server::response::{as_text, push_text};
+use crate::server::response::push_text;
 use crate::server::{ApiError, Context, ResponseWriter, Responses};
 use crate::store::{Attributes, SHARED_VALUE_BYTES, ValueView};
 use crate::telemetry::latency::Operation;
@@ -27,6 +21,9 @@ const OCTETS: &[u8] = b"application/octet-stream";
 
 /// The content security policy for values: a browser may load nothing and run nothing.
 const NO_RIGHTS: &[u8] = b"default-src 'none'; sandbox";
+
+/// The body of a miss, which is too frequent to be serialized as other errors are.
+const MISS: &[u8] = br#"{"error":"key not found","code":"NOT_FOUND"}"#;
 
 /// How the outcome of a command on a key is written.
 #[derive(Clone, Copy, Debug)]
@@ -168,10 +165,10 @@ impl HttpFormat {
                     out.extend_from_slice(done);
                     out.extend_from_slice(b"\":true");
                     if ttl_ms > 0 {
-                        push_member(out, b"ttl_ms", ttl_ms);
+                        members::number(out, "ttl_ms", ttl_ms);
                     }
                     if let Some(bytes) = bytes {
-                        push_member(out, b"bytes", bytes as u64);
+                        members::number(out, "bytes", bytes as u64);
                     }
                 });
             }
@@ -181,8 +178,10 @@ impl HttpFormat {
                         Body::Length => "bytes",
                         _ => "value",
                     };
-                    let members = format!(",\"{name}\":{number},\"version\":{}", version.get());
-                    out.extend_from_slice(members.as_bytes());
+                    members::name(out, name);
+                    // HTTP bounds its sums by those of an `i64`.
+                    push_signed(out, number as i64);
+                    members::number(out, "version", version.get());
                 });
             }
             (_, Outcome::Deleted(_)) => {
@@ -191,7 +190,7 @@ impl HttpFormat {
                 });
             }
             (_, Outcome::Missing) | (Body::Touched { .. }, Outcome::Unmet { present: None }) => {
-                writer.error(&ApiError::not_found("key not found"));
+                writer.respond(Status::NotFound, "application/json", MISS, &[NO_STORE]);
             }
             (_, Outcome::TooFewOwners { .. }) if self.is_conditional => {
                 writer.error(&ApiError::of(&outcome, false).with_nothing_written());
@@ -299,37 +298,32 @@ fn not_modified(
     writer.head(Status::NotModified, None, length, &extra);
 }
 
-#[inline]
-fn push_member(out: &mut Vec<u8>, name: &[u8], number: u64) {
-    out.extend_from_slice(b",\"");
-    out.extend_from_slice(name);
-    out.extend_from_slice(b"\":");
-    push_number(out, number);
+/// Builds the object about a key in the writer's scratch buffer; `rest` adds the operation's own members.
+#[inline(always)]
+fn about_key(
+    writer: &mut ResponseWriter<'_>,
+    key: &[u8],
+    rest: impl FnOnce(&mut Vec<u8>),
+) -> Vec<u8> {
+    let mut body = std::mem::take(&mut writer.responses.scratch);
+    body.clear();
+    body.extend_from_slice(b"{\"key\":");
+    push_text(&mut body, namespace::split(key).1);
+    rest(&mut body);
+    members::text(&mut body, "node", &writer.context.settings.node_id);
+    members::owners(&mut body, OwnerIds::of(writer.context.view, key));
+    body.push(b'}');
+    body
 }
 
-/// Responds to a successful write; `rest` adds the operation's own fields. The JSON is built by
-/// hand because this is a hot path.
+/// Responds to a successful write.
 fn written(
     writer: &mut ResponseWriter<'_>,
     key: &[u8],
     version: Option<Version>,
     rest: impl FnOnce(&mut Vec<u8>),
 ) {
-    let mut body = std::mem::take(&mut writer.responses.scratch);
-    body.clear();
-    body.extend_from_slice(b"{\"key\":");
-    push_text(&mut body, namespace::split(key).1);
-    rest(&mut body);
-    body.extend_from_slice(b",\"node\":");
-    push_text(&mut body, writer.context.settings.node_id.as_bytes());
-    body.extend_from_slice(b",\"owners\":[");
-    for (index, owner) in OwnerIds::of(writer.context.view, key).iter().enumerate() {
-        if index > 0 {
-            body.push(b',');
-        }
-        push_text(&mut body, owner.as_bytes());
-    }
-    body.extend_from_slice(b"]}");
+    let body = about_key(writer, key, rest);
     let (date, connection) = (&writer.context.calendar.date, writer.form.connection);
     let responses = &mut *writer.responses;
     responses.status = 200;
@@ -349,16 +343,15 @@ fn envelope(
         return writer.over_budget();
     }
     let context = writer.context;
-    let body = ItemEnvelope {
-        key: as_text(namespace::split(key).1),
-        item: ItemFields::of(found, context),
-        node: &context.settings.node_id,
-        owners: OwnerIds::of(context.view, key),
-    };
+    let body = about_key(writer, key, |out| members::item(out, found, context));
     let notes = Notes::of(found, lease, context.now);
     writer.responses.stale += u64::from(notes.is_stale());
-    let extra: Vec<_> = notes.fields().collect();
-    writer.json_with(Status::Ok, &body, &extra);
+    let extra = match notes.fields().next() {
+        None => &[NO_STORE][..],
+        Some(_) => &Vec::from_iter(notes.fields().chain([NO_STORE])),
+    };
+    writer.respond(Status::Ok, "application/json", &body, extra);
+    writer.keep_scratch(body);
 }
 
 /// A large envelope briefly needs three times the value's size: the value is base64-encoded, then
@@ -372,22 +365,26 @@ fn has_room_for_envelope(responses: &Responses, value: ValueView<'_>) -> bool {
 /// Responds to HEAD with the item's metadata.
 fn metadata(writer: &mut ResponseWriter<'_>, key: &[u8], found: &Found<ValueView<'_>>) {
     let context = writer.context;
-    let item = ItemFields::of(found, context);
-    let version = item.version.to_string();
+    let (times, origin) = (
+        Times::of(found, context),
+        origin_name(context.view, found.origin),
+    );
+    let version = found.version.get().to_string();
     let tag = format!("\"{version}\"");
-    let last_updated = item.last_updated.to_string();
+    let last_updated = times.last_updated.to_string();
     let owners: Vec<&str> = OwnerIds::of(context.view, key).iter().collect();
     let owners = owners.join(",");
     let mut extra: Vec<(&str, &[u8])> = vec![
         ("ETag", tag.as_bytes()),
         ("X-Cache-Version", version.as_bytes()),
-        ("X-Cache-Origin", item.origin.as_bytes()),
+        ("X-Cache-Origin", origin.as_bytes()),
         ("X-Cache-Last-Updated", last_updated.as_bytes()),
         ("X-Cache-Owners", owners.as_bytes()),
         ("X-Cache-Node", context.settings.node_id.as_bytes()),
     ];
-    let expiry = item.ttl_ms.zip(item.expires_at);
-    let expiry = expiry.map(|(ttl_ms, at)| (ttl_ms.to_string(), at.to_string()));
+    let expiry = times
+        .expiry
+        .map(|(ttl_ms, at)| (ttl_ms.to_string(), at.to_string()));
     if let Some((ttl_ms, expires_at)) = &expiry {
         extra.push(("X-Cache-Ttl-Ms", ttl_ms.as_bytes()));
         extra.push(("X-Cache-Expires-At", expires_at.as_bytes()));
@@ -397,53 +394,4 @@ fn metadata(writer: &mut ResponseWriter<'_>, key: &[u8], found: &Found<ValueView
     extra.extend(description(found.attributes()));
     let length = found.size() as u64;
     writer.head(Status::Ok, None, length, &extra);
-}
-
-#[derive(Serialize)]
-struct ItemEnvelope<'a> {
-    key: Cow<'a, str>,
-    #[serde(flatten)]
-    item: ItemFields<'a>,
-    node: &'a str,
-    owners: OwnerIds<'a>,
-}
-
-/// The value and its metadata in envelopes and batch results.
-#[derive(Debug, Serialize)]
-pub struct ItemFields<'a> {
-    value: Base64Text<'a>,
-    value_encoding: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    ttl_ms: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    expires_at: Option<Rfc3339>,
-    version: u64,
-    origin: Cow<'a, str>,
-    last_updated: Rfc3339,
-}
-
-impl<'a> ItemFields<'a> {
-    pub fn of(found: &Found<ValueView<'a>>, context: &Context<'a>) -> Self {
-        let (calendar, now) = (context.calendar, context.now);
-        Self {
-            value: Base64Text(found.value.bytes()),
-            value_encoding: "base64",
-            ttl_ms: found.expires_at.map(|at| at.0.saturating_sub(now.0)),
-            expires_at: found.expires_at.map(|at| calendar.shown(at)),
-            version: found.version.get(),
-            origin: origin_name(context.view, found.origin),
-            // Versions can run ahead of cluster time.
-            last_updated: calendar.shown(found.version.stamped_at().min(now)),
-        }
-    }
-}
-
-/// Serializes bytes as base64 without an intermediate buffer.
-#[derive(Clone, Copy, Debug)]
-struct Base64Text<'a>(&'a [u8]);
-
-impl Serialize for Base64Text<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(&Base64Display::new(self.0, &STANDARD))
-    }
 }
