@@ -68,8 +68,19 @@ impl Calendar {
 #[derive(Clone, Copy, Debug)]
 pub struct Rfc3339(pub UnixMs);
 
+/// The numbers from 00 to 99.
+static TWO_DIGITS: [[u8; 2]; 100] = {
+    let (mut table, mut number) = ([[0; 2]; 100], 0);
+    while number < 100 {
+        table[number as usize] = [b'0' + number / 10, b'0' + number % 10];
+        number += 1;
+    }
+    table
+};
+
 impl Rfc3339 {
     /// A batch has two for each item, so this does without a formatter and without loops.
+    #[inline]
     pub fn to_ascii(self) -> [u8; 24] {
         let ms = self.0.0.min(CALENDAR_END_S * 1000);
         let (days, ms) = ((ms / 86_400_000) as u32, (ms % 86_400_000) as u32);
@@ -82,8 +93,7 @@ impl Rfc3339 {
         let (year, month) = (100 * century + year + month / 12, month % 12 + 1);
         let mut text = *b"0000-00-00T00:00:00.000Z";
         let mut put = |at: usize, number: u32| {
-            text[at] += (number / 10) as u8;
-            text[at + 1] += (number % 10) as u8;
+            text[at..at + 2].copy_from_slice(&TWO_DIGITS[number as usize]);
         };
         put(0, year / 100);
         put(2, year % 100);
@@ -93,7 +103,7 @@ impl Rfc3339 {
         put(14, ms / 60_000 % 60);
         put(17, ms / 1000 % 60);
         put(20, ms % 1000 / 10);
-        put(21, ms % 10);
+        put(21, ms % 100);
         text
     }
 }

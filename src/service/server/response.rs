@@ -157,6 +157,7 @@ pub fn to_json(out: &mut Vec<u8>, body: &impl Serialize) -> Result<(), ApiError>
 }
 
 /// Appends any bytes as a JSON string.
+#[inline]
 pub fn push_text(out: &mut Vec<u8>, text: &[u8]) {
     /// The bytes that need no escape. For texts as short as keys a table beats vector instructions.
     static IS_PLAIN: [bool; 256] = {

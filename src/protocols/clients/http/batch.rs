@@ -20,6 +20,7 @@ use crate::hash::KeyHash;
 use crate::http::Status;
 use crate::namespace::{self, Namespace};
 use crate::server::owners::OwnerIds;
+use crate::server::pipeline::PIPELINE_BYTES_KEPT;
 use crate::server::response::{push_text, to_json};
 use crate::server::{ApiError, Context, ResponseWriter};
 use crate::store::NewAttributes;
@@ -54,7 +55,7 @@ pub enum Entry {
         /// The key as the client sent it.
         key: String,
         /// Why the item was rejected.
-        error: ApiError,
+        error: Box<ApiError>,
     },
 }
 
@@ -172,15 +173,16 @@ impl Request {
             },
             Err(error) => Entry::Refused {
                 key: key.to_owned(),
-                error,
+                error: Box::new(error),
             },
         }
     }
 
     /// Writes the response; every batch of `fanout` must have returned.
     pub fn respond(&self, entries: &[Entry], fanout: &Fanout, writer: &mut ResponseWriter<'_>) {
-        let mut body = std::mem::take(&mut writer.responses.scratch);
-        body.clear();
+        // A larger body grows as its memory is counted.
+        let likely_bytes = entries.len() * ITEM_BYTES + 2 * fanout.found_bytes();
+        let mut body = Vec::with_capacity(64 + likely_bytes.min(PIPELINE_BYTES_KEPT));
         match self.results(entries, fanout, writer, &mut body) {
             Ok(()) => writer.respond(Status::Ok, "application/json", &body, &[]),
             Err(mut error) => {
@@ -192,7 +194,6 @@ impl Request {
                 writer.error(&error);
             }
         }
-        writer.keep_scratch(body);
     }
 
     fn results(
@@ -288,7 +289,10 @@ impl Request {
             Kind::Put => members::name(out, "stored"),
             Kind::Delete => members::name(out, "deleted"),
         }
-        out.extend_from_slice(if success { b"true" } else { b"false" });
+        match success {
+            true => out.extend_from_slice(b"true"),
+            false => out.extend_from_slice(b"false"),
+        }
     }
 
     fn failed(&self, key: &[u8], error: &ApiError, out: &mut Vec<u8>) -> Result<(), ApiError> {

@@ -66,13 +66,9 @@ pub fn item(out: &mut Vec<u8>, found: &Found<ValueView<'_>>, context: &Context<'
     /// Room for the usual other members, so that they do not double the buffer of a large value.
     const REST_BYTES: usize = 512;
     let (value, times) = (found.value.bytes(), Times::of(found, context));
-    let encoded_bytes = value.len().div_ceil(3) * 4;
-    out.reserve(encoded_bytes + REST_BYTES);
+    out.reserve(value.len() / 3 * 4 + REST_BYTES);
     out.extend_from_slice(b",\"value\":\"");
-    let start = out.len();
-    out.resize(start + encoded_bytes, 0);
-    // The room is exactly enough.
-    let _ = BASE64.encode_slice(value, &mut out[start..]);
+    push_base64(out, value);
     out.extend_from_slice(b"\",\"value_encoding\":\"base64\"");
     if let Some((ttl_ms, expires_at)) = times.expiry {
         number(out, "ttl_ms", ttl_ms);
@@ -81,6 +77,25 @@ pub fn item(out: &mut Vec<u8>, found: &Found<ValueView<'_>>, context: &Context<'
     number(out, "version", found.version.get());
     text(out, "origin", &origin_name(context.view, found.origin));
     time(out, "last_updated", times.last_updated);
+}
+
+fn push_base64(out: &mut Vec<u8>, value: &[u8]) {
+    /// The engine uses no vectors on less. From a third of this on, it is quicker to fill up with zeros.
+    const VECTOR_BYTES_MIN: usize = 128;
+    let mut filled = [0; VECTOR_BYTES_MIN];
+    let input = match filled.get_mut(..value.len()) {
+        Some(start) if value.len() > VECTOR_BYTES_MIN / 3 => {
+            start.copy_from_slice(value);
+            &filled
+        }
+        _ => value,
+    };
+    let start = out.len();
+    out.resize(start + input.len().div_ceil(3) * 4, 0);
+    // The room is exactly enough.
+    let _ = BASE64.encode_slice(input, &mut out[start..]);
+    out.truncate(start + value.len().div_ceil(3) * 4);
+    out[start + (value.len() * 4).div_ceil(3)..].fill(b'=');
 }
 
 /// An item's times, as clients see them.
@@ -97,6 +112,22 @@ impl Times {
             expiry: (found.expires_at).map(|at| (at.0.saturating_sub(now.0), calendar.shown(at))),
             // Versions can run ahead of cluster time.
             last_updated: calendar.shown(found.version.stamped_at().min(now)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn base64_matches_the_scalar_engine_at_every_length() {
+        let bytes = Vec::from_iter((0..300_u32).map(|at| (255 + at * 37) as u8));
+        for length in 0..bytes.len() {
+            let mut out = b"before".to_vec();
+            push_base64(&mut out, &bytes[..length]);
+            let expected = base64::engine::general_purpose::STANDARD.encode(&bytes[..length]);
+            assert_eq!(out, format!("before{expected}").as_bytes());
         }
     }
 }
