@@ -69,7 +69,7 @@ impl Timing {
 pub const SCENARIOS: &str = "\
 A scenario is get, put or mix (10 % PUT), and what differs from 10,000 keys of 100 bytes, used alike, \
 over 64 connections, one request at a time on each, as many as the server answers: \
-get-16b, get-64k, get-million (keys), get-zipf (0.99), get-c1000 (connections), get-p16 (pipelined), get-m100 (by MGET), \
+get-16b, get-64k, get-million (keys), get-zipf (0.99), get-c1000 (connections), get-p16 (pipelined), get-m100 (by MGET or an HTTP batch), \
 get-50000/s (a fixed rate), or several of these: mix-zipf-16k-c8.
 
 For servers that speak RESP it can also be incr, expire, limiter (a script), hget, hset, sadd or zadd: \

@@ -97,7 +97,7 @@ pub struct Load {
     pub connections: usize,
     /// Requests outstanding on each connection, at most.
     pub pipeline: usize,
-    /// Whether these are the keys of one MGET, where the protocol has it.
+    /// Whether these are the keys of one MGET or HTTP batch, where the protocol has one.
     pub is_mget: bool,
     /// Requests due in a second; `None` for a closed loop.
     pub rate: Option<u32>,

@@ -95,8 +95,10 @@ impl Peer {
     /// Whether it is measured under this load.
     pub fn takes(self, load: &Load) -> bool {
         match self {
+            Self::Hypercache | Self::HypercacheEpoll if load.is_mget => load.put_percent == 0,
             _ if load.is_mget || load.command.is_some() => self.protocol() == Protocol::Resp,
             Self::HypercacheQuorum | Self::RedisWait => load.put_percent == 100,
+            Self::Nginx => true,
             _ => !self.is_static() || load.put_percent == 0,
         }
     }
@@ -240,7 +242,7 @@ fn memcached(host: &str, port: &str) -> Command {
     command
 }
 
-/// nginx with one process that gives the same answer to every GET.
+/// nginx with one process that gives the same answer to every request.
 fn nginx(address: &str, value_bytes: usize, files: &Folder) -> Command {
     let folder = files.path("");
     // A string of the settings may have 4096 bytes.

@@ -12,6 +12,12 @@ use crate::resp::request;
 /// Bytes of an answer's head or line. A server that sends more speaks something else.
 const HEAD_BYTES_MAX: usize = 8192;
 
+/// Spaces pad each key of an HTTP batch to this length, so that the head can be written before the keys are drawn.
+const BATCH_KEY_BYTES: usize = r#""key999999""#.len();
+
+/// The least that a hit in a batch has beside its value.
+const BATCH_HIT_BYTES_MIN: usize = 150;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Protocol {
     /// HTTP/1.1 GET or PUT of `/v1/cache/{key}`.
@@ -54,6 +60,9 @@ impl Load {
         }
         let (bytes, query, headers) = (self.value_bytes, self.query, self.headers);
         let head = match (self.protocol, put) {
+            (Protocol::Http, false) if self.is_mget => {
+                format!("{:<BATCH_KEY_BYTES$},", format!("\"key{key}\""))
+            }
             (Protocol::Http, false) => {
                 format!("GET /v1/cache/key{key} HTTP/1.1\r\nHost: perf\r\n{headers}\r\n")
             }
@@ -98,8 +107,13 @@ impl Load {
         Answers {
             pipeline: self.pipeline,
             may_miss: self.may_miss,
+            batch_value_bytes: self.is_http_batch().then_some(self.value_bytes),
             ..Answers::new(self.protocol)
         }
+    }
+
+    fn is_http_batch(&self) -> bool {
+        self.is_mget && self.protocol == Protocol::Http
     }
 
     /// Writes what comes before the first request of a pipeline.
@@ -107,12 +121,24 @@ impl Load {
         if self.is_mget && self.protocol == Protocol::Resp {
             out.extend(format!("*{}\r\n$4\r\nMGET\r\n", self.pipeline + 1).into_bytes());
         }
+        if self.is_http_batch() {
+            let bytes = r#"{"keys":[]}"#.len() + self.pipeline * (BATCH_KEY_BYTES + 1) - 1;
+            let head = format!(
+                "POST /v1/cache/batch/get HTTP/1.1\r\nHost: perf\r\n{}Content-Length: {bytes}\r\n\r\n{{\"keys\":[",
+                self.headers
+            );
+            out.extend(head.into_bytes());
+        }
     }
 
     /// Writes what follows the last request of a pipeline.
     pub fn end_pipeline(&self, out: &mut Vec<u8>) {
         if let Protocol::RespWait(replicas) = self.protocol {
             out.extend(request(["WAIT", &replicas.to_string(), "0"]));
+        }
+        if self.is_http_batch() {
+            out.pop();
+            out.extend(b"]}");
         }
     }
 }
@@ -188,6 +214,8 @@ pub struct Answers {
     /// How many writes come before each `WAIT`.
     pipeline: usize,
     may_miss: bool,
+    /// The size of each value, if a response is that of an HTTP batch of `pipeline` keys.
+    batch_value_bytes: Option<usize>,
     /// A head that is not complete.
     cut: Vec<u8>,
     /// The answer whose head was taken, and how much of it is to come.
@@ -229,6 +257,12 @@ impl Answers {
                 Some(Answer::Replicated) => {
                     (0..std::mem::take(&mut self.unreplicated))
                         .try_for_each(|_| complete(Answer::Stored))?;
+                }
+                Some(Answer::Value(length)) if let Some(bytes) = self.batch_value_bytes => {
+                    if length < self.pipeline * (bytes * 4 / 3 + BATCH_HIT_BYTES_MIN) {
+                        return Err(refused(b"a batch that is too short to have all values"));
+                    }
+                    (0..self.pipeline).try_for_each(|_| complete(Answer::Value(bytes)))?;
                 }
                 Some(answer) => complete(answer)?,
             }
