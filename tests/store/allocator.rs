@@ -56,3 +56,22 @@ fn holes_between_large_blocks_take_no_more_memory_than_the_cache() {
     let taken = resident() - before;
     assert!(taken < used + 2 * CACHE_BYTES, "{taken} bytes for {used}");
 }
+
+#[test]
+fn idle_caches_give_their_memory_back() {
+    const CACHE_BYTES: usize = 16 << 20;
+    let _turn = TURN.lock();
+    Allocator::cache_on_this_thread(CACHE_BYTES);
+    let resident = || resident_bytes(std::process::id()).unwrap() as usize;
+    let tick_for = |seconds: std::ops::Range<u64>| {
+        let ticks = (1000 * seconds.start..1000 * seconds.end).step_by(100);
+        ticks.for_each(Allocator::shrink_idle_caches);
+    };
+    drop(vec![vec![1_u8; 64 << 10]; CACHE_BYTES >> 16]);
+    let full = resident();
+    tick_for(0..25);
+    assert!(resident() > full - CACHE_BYTES / 8, "a pause costs nothing");
+    tick_for(25..35);
+    assert!(resident() < full - CACHE_BYTES / 8 * 7);
+    Allocator::cache_on_this_thread(0);
+}

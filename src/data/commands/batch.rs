@@ -20,6 +20,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::BatchPool;
+use super::chunks::{Chunk, Chunks, Slice};
 use super::{AnswerQuery, Found};
 use super::{Command, Consistency, KeyAction, LeaseAsk, LeaseToken, Outcome, Via};
 use crate::budget::{Budget, CopyBudget, CopyGrant, OverBudget};
@@ -47,8 +48,9 @@ fn key_bit(hash: KeyHash) -> u64 {
 struct Arena {
     bytes: Vec<u8>,
     shared: Vec<Arc<[u8]>>,
-    /// Only in outcomes.
+    /// These two are only in outcomes.
     snapshots: Vec<Rope>,
+    chunks: Chunks,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +58,7 @@ enum Value {
     Copied(Span),
     Shared(usize),
     Snapshot(usize),
+    Chunked(Slice),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -71,6 +74,14 @@ impl Arena {
         self.bytes.extend_from_slice(bytes);
         let end = self.bytes.len();
         Span { start, end }
+    }
+
+    #[inline(always)]
+    fn copy_found(&mut self, value: &[u8]) -> Value {
+        match Chunks::suit(value, &self.bytes) {
+            true => Value::Chunked(self.chunks.copy(value)),
+            false => Value::Copied(self.copy(value)),
+        }
     }
 
     /// Copies a small value, and shares a large one.
@@ -98,6 +109,7 @@ impl Arena {
             Value::Copied(span) => ValueView::Bytes(self.bytes(span)),
             Value::Shared(index) => ValueView::Shared(&self.shared[index]),
             Value::Snapshot(index) => ValueView::Rope(&self.snapshots[index]),
+            Value::Chunked(slice) => ValueView::Bytes(self.chunks.bytes(slice)),
         }
     }
 
@@ -106,7 +118,7 @@ impl Arena {
         match value {
             Value::Copied(span) => ValueIn::Bytes(self.bytes(span)),
             Value::Shared(index) => ValueIn::Shared(Arc::clone(&self.shared[index])),
-            Value::Snapshot(_) => unreachable!("no command has a snapshot"),
+            Value::Snapshot(_) | Value::Chunked(_) => unreachable!("only outcomes have these"),
         }
     }
 
@@ -115,6 +127,7 @@ impl Arena {
         self.bytes.truncate(bytes);
         self.shared.truncate(shared);
         self.snapshots.clear();
+        self.chunks.clear();
     }
 
     fn lengths(&self) -> (usize, usize) {
@@ -302,7 +315,7 @@ impl Batch {
                 origin,
                 expires_at,
             }) if self.grant.take_free(bytes.len()) => {
-                let (value, attributes) = (Value::Copied(self.arena.copy(bytes)), None);
+                let (value, attributes) = (self.arena.copy_found(bytes), None);
                 self.commands[index].outcome = Some(Outcome::Found(Found {
                     value,
                     attributes,
@@ -378,7 +391,7 @@ impl Batch {
                 }
                 value => {
                     grant.ask(value.bytes().len())?;
-                    Ok(Value::Copied(arena.copy(value.bytes())))
+                    Ok(arena.copy_found(value.bytes()))
                 }
             },
         );
@@ -528,6 +541,18 @@ impl Batch {
         Some((self.arena.bytes(command.key), outcome))
     }
 
+    /// Where the value is that a read has found, if its response can refer to it.
+    #[inline]
+    pub(super) fn chunked(&self, index: usize) -> Option<(&Chunk, Range<usize>)> {
+        match self.commands[index].outcome {
+            Some(Outcome::Found(Found {
+                value: Value::Chunked(slice),
+                ..
+            })) => Some(self.arena.chunks.get(slice)),
+            _ => None,
+        }
+    }
+
     /// Whether a write may have reached fewer owners than it needed.
     #[inline]
     pub fn has_failed_write(&self) -> bool {
@@ -615,24 +640,22 @@ impl Batch {
     /// connections could hold all the memory that their next responses wait for.
     #[inline]
     pub(super) fn trim(&mut self) {
-        let bytes = &mut self.arena.bytes;
+        let Arena { bytes, chunks, .. } = &mut self.arena;
         if self.grant.taken() > 0
             && !self
                 .grant
                 .budget()
-                .is_roomy_with(bytes.capacity() - bytes.len())
+                .is_roomy_with(bytes.capacity() - bytes.len() + chunks.held - chunks.len)
         {
             bytes.shrink_to_fit();
+            chunks.trim();
         }
     }
 
     /// The batch's memory use, excluding bytes charged to its grant.
     #[inline]
     pub(super) fn held(&self) -> usize {
-        self.arena
-            .bytes
-            .capacity()
-            .saturating_sub(self.grant.taken())
+        (self.arena.bytes.capacity() + self.arena.chunks.held).saturating_sub(self.grant.taken())
             + self.commands.capacity() * size_of::<StoredCommand>()
             + self.contexts.capacity() * size_of::<(Range<usize>, Context)>()
     }
@@ -802,7 +825,8 @@ impl Fanout {
     /// The size of the values in the outcomes.
     pub fn found_bytes(&self) -> usize {
         let found = |batch: &Batch| {
-            batch.arena.bytes.len() - batch.asked.0 + batch.shared_bytes(batch.asked.1)
+            batch.arena.bytes.len() + batch.arena.chunks.len - batch.asked.0
+                + batch.shared_bytes(batch.asked.1)
         };
         self.batches.iter().flatten().map(|it| found(it)).sum()
     }

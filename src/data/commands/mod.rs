@@ -9,6 +9,7 @@
 pub mod batch;
 mod batch_pool;
 pub mod change;
+pub mod chunks;
 mod claims;
 mod clearing;
 mod consistency;

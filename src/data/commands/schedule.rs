@@ -24,9 +24,11 @@ mod lone;
 pub use lone::Packed;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::rc::Rc;
 
 use super::batch::Postponed;
+use super::chunks::Chunk;
 use super::claims::{Claim, Claims};
 use super::order::{Order, Rank};
 use super::{Batch, BatchPool, Command, CommandId, Fanout, Outcome, Via};
@@ -689,6 +691,12 @@ impl Schedule {
     #[inline(always)]
     pub fn outcome(&self, id: CommandId) -> Option<(&[u8], Outcome<ValueView<'_>>)> {
         self.batch(id)?.outcome(id.index as usize)
+    }
+
+    /// See [`Batch::chunked`].
+    #[inline]
+    pub fn chunked(&self, id: CommandId) -> Option<(&Chunk, Range<usize>)> {
+        self.batch(id)?.chunked(id.index as usize)
     }
 
     /// How far it went from this core.

@@ -18,6 +18,8 @@
 //!   mappings. Page tables stay too: at most 0.4 % of the peak of each slot size.
 //! * **Only the caches hold unused memory**, and each has a [bound](Allocator::cache_on_this_thread). They save page
 //!   faults and the lock on vacant slots. Any thread may free any block.
+//! * One core often frees what another has allocated. So most of each bound is for a cache that all threads share,
+//!   and that takes what their own ones have no room for. Nobody waits for its lock.
 //! * The layout alone decides where a block belongs, so blocks have no header.
 //!
 //! Pages here are 4 KiB. Where the system's are larger, slots share them instead ([`packed`]).
@@ -28,6 +30,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::collections::LinkedList;
 use std::ptr::{self, NonNull};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous};
@@ -41,6 +44,13 @@ const STEPS_PER_DOUBLING: usize = 16;
 const CLASSES: usize = Class::of_pages(LARGE_PAGES_MAX).0 + 1;
 const SLOT_SIZES: usize = LARGE_PAGES_MAX.ilog2() as usize + 1;
 
+/// For each byte that a thread may cache itself, the shared cache may have so many.
+const SHARED_PARTS: usize = 3;
+
+/// A cache that has got no block for so long shrinks, in steps that hold up no request.
+const IDLE_MS: u64 = 30_000;
+const IDLE_STEP_BYTES: usize = 1 << 20;
+
 /// For `#[global_allocator]`. A shard counts its large values as this allocator rounds them.
 pub struct Allocator;
 
@@ -48,10 +58,17 @@ impl Allocator {
     /// Lets this thread keep up to `bytes` of freed blocks for reuse. Threads start with 0. A thread that ends
     /// leaks what it keeps.
     pub fn cache_on_this_thread(bytes: usize) {
-        CACHE.with(|cache| {
-            cache.bytes_max.set(bytes);
-            cache.shrink_to(bytes);
-        });
+        let own = bytes / (1 + SHARED_PARTS);
+        let before = CACHE.with(|cache| cache.resize(own));
+        OWN_BYTES_MAX.fetch_add(own.wrapping_sub(before), Ordering::Relaxed);
+    }
+
+    /// Gives back a part of this thread's cache and of the shared one, if they are idle. Call it several times a second.
+    pub fn shrink_idle_caches(now_ms: u64) {
+        CACHE.with(|cache| cache.shrink_if_idle(now_ms));
+        if let Some(shared) = shared_cache() {
+            shared.shrink_if_idle(now_ms);
+        }
     }
 }
 
@@ -113,7 +130,8 @@ unsafe impl GlobalAlloc for Allocator {
 /// A block that begins with `zeros` zero bytes; null if the system has no address space left.
 #[inline(never)]
 fn allocate(class: Class, zeros: usize) -> *mut u8 {
-    if let Some(block) = CACHE.with(|cache| cache.pop(class)) {
+    let own = CACHE.with(|cache| cache.pop(class));
+    if let Some(block) = own.or_else(|| shared_cache()?.pop(class)) {
         block.zero(zeros);
         return block.start.as_ptr();
     }
@@ -127,7 +145,11 @@ fn allocate(class: Class, zeros: usize) -> *mut u8 {
 
 #[inline(never)]
 fn free(block: FreeBlock) {
-    CACHE.with(|cache| cache.push(block));
+    let share = |block: FreeBlock| match shared_cache() {
+        Some(shared) => shared.push(block, FreeBlock::vacate),
+        None => block.vacate(),
+    };
+    CACHE.with(|cache| cache.push(block, share));
 }
 
 /// Maps address space that reads as zeros and takes no memory until it is written.
@@ -278,27 +300,48 @@ struct Cache {
     bytes_max: Cell<usize>,
     /// The class that gave up a block last. Classes take turns, so one that is no longer used drains.
     victim: Cell<usize>,
+    /// When it was first seen idle, unless it has got a block since.
+    idle_since_ms: Cell<Option<u64>>,
+}
+
+// SAFETY: it owns its blocks, and any thread may use them.
+unsafe impl Send for Cache {}
+
+/// The sum of the bounds of all threads' own caches.
+static OWN_BYTES_MAX: AtomicUsize = AtomicUsize::new(0);
+
+/// `None` while another thread uses it.
+fn shared_cache() -> Option<MutexGuard<'static, Cache>> {
+    static SHARED: Mutex<Cache> = Mutex::new(Cache::new());
+    let shared = SHARED.try_lock().ok()?;
+    shared.resize(SHARED_PARTS * OWN_BYTES_MAX.load(Ordering::Relaxed));
+    Some(shared)
 }
 
 thread_local! {
     // It has no destructor, so the allocator can use it at any point in a thread's life.
-    static CACHE: Cache = const {
-        Cache {
+    static CACHE: Cache = const { Cache::new() };
+}
+
+impl Cache {
+    const fn new() -> Self {
+        Self {
             stacks: [const { Cell::new(None) }; _],
             bytes: Cell::new(0),
             bytes_max: Cell::new(0),
             victim: Cell::new(0),
+            idle_since_ms: Cell::new(None),
         }
-    };
-}
+    }
 
-impl Cache {
-    fn push(&self, block: FreeBlock) {
+    /// Blocks that have no room go to `overflow`.
+    fn push(&self, block: FreeBlock, overflow: impl Fn(FreeBlock)) {
+        self.idle_since_ms.set(None);
         let bytes = block.class.bytes();
         let Some(others_max) = self.bytes_max.get().checked_sub(bytes) else {
-            return block.vacate();
+            return overflow(block);
         };
-        self.shrink_to(others_max);
+        self.shrink_to(others_max, overflow);
         let next = self.stacks[block.class.0].replace(Some(block.start));
         // SAFETY: the block is ours, and aligned to a page.
         unsafe { block.start.cast::<Link>().write(next) };
@@ -313,11 +356,28 @@ impl Cache {
         Some(FreeBlock { start, class })
     }
 
-    fn shrink_to(&self, bytes: usize) {
+    /// Returns the bound that it had.
+    fn resize(&self, bytes: usize) -> usize {
+        self.shrink_to(bytes, FreeBlock::vacate);
+        self.bytes_max.replace(bytes)
+    }
+
+    fn shrink_if_idle(&self, now_ms: u64) {
+        let since_ms = self.idle_since_ms.get().unwrap_or(now_ms);
+        self.idle_since_ms.set(Some(since_ms));
+        if now_ms >= since_ms + IDLE_MS {
+            self.shrink_to(
+                self.bytes.get().saturating_sub(IDLE_STEP_BYTES),
+                FreeBlock::vacate,
+            );
+        }
+    }
+
+    fn shrink_to(&self, bytes: usize, overflow: impl Fn(FreeBlock)) {
         while self.bytes.get() > bytes {
             self.victim.set((self.victim.get() + 1) % CLASSES);
             if let Some(block) = self.pop(Class(self.victim.get())) {
-                block.vacate();
+                overflow(block);
             }
         }
     }

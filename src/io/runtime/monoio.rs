@@ -216,7 +216,7 @@ impl Gather {
 }
 
 // SAFETY: the views lie in a heap allocation, and what they point to lies in the heap
-// allocations of `parts` (`Vec<u8>` or `Arc<[u8]>`), which nothing changes until the
+// allocations of `parts` (a `Vec` or an `Arc`), which nothing changes until the
 // operation gives `self` back: all stay put when `self` moves.
 unsafe impl IoVecBuf for Gather {
     fn read_iovec_ptr(&self) -> *const libc::iovec {

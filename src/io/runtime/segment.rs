@@ -1,5 +1,6 @@
 //! The parts of a vectored write: owned bytes, or a share of a reference-counted body.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 /// One part of a vectored write. A large body is shared until the write is done, and never copied.
@@ -7,6 +8,7 @@ use std::sync::Arc;
 pub enum Segment {
     Owned(Vec<u8>),
     Shared(Arc<[u8]>),
+    Slice(Arc<Vec<u8>>, Range<usize>),
 }
 
 impl AsRef<[u8]> for Segment {
@@ -15,6 +17,7 @@ impl AsRef<[u8]> for Segment {
         match self {
             Self::Owned(bytes) => bytes,
             Self::Shared(bytes) => bytes,
+            Self::Slice(bytes, range) => &bytes[range.clone()],
         }
     }
 }

@@ -234,11 +234,25 @@ impl TlsStream {
         Ok(())
     }
 
-    /// Encrypts each part into records of its own. Returns what the socket did not take at once.
-    fn send_now<'p>(&mut self, mut parts: impl Iterator<Item = &'p [u8]>) -> io::Result<Vec<u8>> {
+    /// Encrypts the parts, of which short ones share records. Returns what the socket did not take at once.
+    fn send_now<'p>(&mut self, parts: impl Iterator<Item = &'p [u8]>) -> io::Result<Vec<u8>> {
         SEALED.with_borrow_mut(|sealed| {
             sealed.clear();
-            parts.try_for_each(|part| self.seal(part, sealed))?;
+            let (mut parts, mut joined) = (parts.peekable(), Vec::new());
+            while let Some(part) = parts.next() {
+                let next = parts.peek().map_or(RECORD_DATA_MAX, |it| it.len());
+                let is_last = joined.len() + part.len() + next > RECORD_DATA_MAX;
+                if is_last && joined.is_empty() {
+                    self.seal(part, sealed)?;
+                    continue;
+                }
+                joined.reserve_exact(RECORD_DATA_MAX - joined.len());
+                joined.extend_from_slice(part);
+                if is_last {
+                    self.seal(&joined, sealed)?;
+                    joined.clear();
+                }
+            }
             let sent = match self.stream.write_now(sealed.as_slice()) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
                 sent => sent?,

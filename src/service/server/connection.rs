@@ -642,12 +642,15 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
             .sent_bytes
             .add((responses.len() - responses.pieces_bytes) as u64);
         let written = if responses.has_shared() {
-            let (segments, later) = responses.take_segments();
-            match self.stream.write_vectored_all(segments).await.0 {
+            let bytes = Arc::new(std::mem::take(&mut responses.bytes));
+            let (segments, later) = responses.take_segments(&bytes);
+            let written = match self.stream.write_vectored_all(segments).await.0 {
                 // Boxed, or each idle connection would reserve memory for it.
                 Ok(()) if !later.is_empty() => Box::pin(self.send_pieces(later)).await,
                 written => written,
-            }
+            };
+            responses.bytes = Arc::into_inner(bytes).unwrap_or_default();
+            written
         } else {
             let bytes = std::mem::take(&mut responses.bytes);
             let (written, bytes) = self.stream.write_all(bytes).await;

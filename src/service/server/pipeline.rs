@@ -6,8 +6,8 @@
 //! a queue ([`passes`]), and the next one can begin. Once the oldest has all its outcomes,
 //! [`Pipeline::complete`] merges its responses in order. A [`lone`] request needs none of that.
 //!
-//! Small bodies are copied into the response bytes; large ones (those the store
-//! keeps by reference) are only referenced, and written from where they are.
+//! Small bodies are copied into the response bytes. Large ones, which the store keeps by reference, and those in
+//! [`Chunks`] are written from where they are.
 
 mod blame;
 mod job_place;
@@ -17,6 +17,7 @@ mod tentative;
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
+use std::ops::Range;
 use std::sync::Arc;
 
 pub use blame::{Heaviest, Shares};
@@ -31,6 +32,7 @@ use super::Context;
 use crate::budget::CoreBudget;
 use crate::bytes::Excerpt;
 use crate::clock::UnixMs;
+use crate::commands::chunks::{Chunk, Chunks, Slice};
 use crate::commands::schedule::EntryId;
 use crate::commands::{Batch, Command, CommandId, Fanout, Outcome, Schedule};
 use crate::hash::{CoreId, KeyHash, PartitionId};
@@ -127,6 +129,8 @@ pub struct Responses {
     pub status: u16,
     /// Whether the client is known to have only one request in flight, so that it would retry no other.
     pub is_for_lone_request: bool,
+    /// Whether all bodies that are copied have to be in `bytes`.
+    pub is_flat: bool,
     /// Everything but the shared bodies.
     pub bytes: Vec<u8>,
     /// In ascending order.
@@ -134,11 +138,15 @@ pub struct Responses {
     shared_bytes: usize,
     /// The part of that which [`Pieces`] hold.
     pub(super) pieces_bytes: usize,
+    /// Its own copies, and those that it shares with batches or earlier responses.
+    chunks: Chunks,
+    /// The value of the outcome that is being written, if its batch has it in a chunk.
+    offered: Option<(Chunk, Range<usize>)>,
     /// To build a body whose length must be known before its head is written.
     pub scratch: Vec<u8>,
 }
 
-/// A large body that is written from where the store keeps it.
+/// A body that is written from where it is.
 #[derive(Debug)]
 struct SharedBody {
     /// Where in [`Responses::bytes`] it belongs.
@@ -149,6 +157,7 @@ struct SharedBody {
 #[derive(Debug)]
 enum Body {
     Whole(Arc<[u8]>),
+    Chunked(Slice),
     /// `None` once it has moved to other responses.
     Pieces(Option<Box<LongBody>>),
 }
@@ -185,26 +194,29 @@ impl Default for Responses {
             events: Events::default(),
             status: 0,
             is_for_lone_request: false,
+            is_flat: false,
             bytes: Vec::new(),
             shared: Vec::new(),
             shared_bytes: 0,
             pieces_bytes: 0,
+            chunks: Chunks::default(),
+            offered: None,
             scratch: Vec::new(),
         }
     }
 }
 
 impl Responses {
-    /// Without shared bodies.
+    /// Without the bodies that it shares with the store.
     #[inline]
     fn held(&self) -> usize {
-        self.bytes.capacity() + self.scratch.capacity() + self.pieces_bytes
+        self.bytes.capacity() + self.scratch.capacity() + self.pieces_bytes + self.chunks.held
     }
 
     /// Whether a response with so many bytes of its own still fits.
     #[inline]
     pub fn has_room_for(&self, bytes: usize) -> bool {
-        self.bytes.len() + bytes <= self.room
+        self.bytes.len() + self.chunks.len + bytes <= self.room
     }
 
     /// With shared bodies.
@@ -226,15 +238,22 @@ impl Responses {
     #[inline]
     pub fn push_body(&mut self, body: ValueView<'_>) {
         match body {
-            ValueView::Bytes(_) | ValueView::Rope(_) => self.bytes.extend_from_slice(body.bytes()),
-            ValueView::Shared(body) => {
-                self.shared_bytes += body.len();
-                self.shared.push(SharedBody {
-                    at: self.bytes.len(),
-                    body: Body::Whole(Arc::clone(body)),
-                });
-            }
+            ValueView::Shared(body) => self.refer(body.len(), Body::Whole(Arc::clone(body))),
+            _ if Chunks::may_have(body.bytes()) => self.push_kilobytes(body.bytes()),
+            _ => self.bytes.extend_from_slice(body.bytes()),
         }
+    }
+
+    #[inline(never)]
+    fn push_kilobytes(&mut self, body: &[u8]) {
+        let slice = match self.offered.take() {
+            Some((chunk, range)) if std::ptr::eq(&chunk[range.clone()], body) => {
+                self.chunks.share((&chunk, range))
+            }
+            _ if Chunks::suit(body, &self.bytes) && !self.is_flat => self.chunks.copy(body),
+            _ => return self.bytes.extend_from_slice(body),
+        };
+        self.refer(body.len(), Body::Chunked(slice));
     }
 
     /// Appends the end of the running command's response to a read of `key`.
@@ -260,37 +279,46 @@ impl Responses {
     pub fn long_bodies(&mut self) -> impl Iterator<Item = &mut LongBody> {
         self.shared.iter_mut().filter_map(|it| match &mut it.body {
             Body::Pieces(body) => body.as_deref_mut(),
-            Body::Whole(_) => None,
+            Body::Whole(_) | Body::Chunked(_) => None,
         })
     }
 
     fn push_long(&mut self, body: Box<LongBody>) {
-        self.shared_bytes += body.pieces.held();
         self.pieces_bytes += body.pieces.held();
-        self.shared.push(SharedBody {
-            at: self.bytes.len(),
-            body: Body::Pieces(Some(body)),
-        });
+        self.refer(body.pieces.held(), Body::Pieces(Some(body)));
     }
 
-    /// Takes everything as the parts of one vectored write, and of one more behind each [`Pieces`].
-    pub(super) fn take_segments(&mut self) -> (Vec<Segment>, Vec<LaterWrite>) {
-        let mut bytes = std::mem::take(&mut self.bytes);
+    fn refer(&mut self, bytes: usize, body: Body) {
+        self.shared_bytes += bytes;
+        let at = self.bytes.len();
+        self.shared.push(SharedBody { at, body });
+    }
+
+    /// Takes everything as the parts of one vectored write, and of one more behind each [`Pieces`]. The caller has
+    /// taken the `bytes`.
+    pub(super) fn take_segments(
+        &mut self,
+        bytes: &Arc<Vec<u8>>,
+    ) -> (Vec<Segment>, Vec<LaterWrite>) {
         let (mut segments, mut later) = (Vec::with_capacity(2 * self.shared.len() + 1), Vec::new());
-        // From the back, so that each split moves only what follows the last body.
+        let mut end = bytes.len();
         for shared in self.shared.drain(..).rev() {
-            let behind = bytes.split_off(shared.at);
+            let behind = shared.at..std::mem::replace(&mut end, shared.at);
             if !behind.is_empty() {
-                segments.push(Segment::from(behind));
+                segments.push(Segment::Slice(Arc::clone(bytes), behind));
             }
             match shared.body {
                 Body::Whole(body) => segments.push(Segment::from(body)),
+                Body::Chunked(slice) => {
+                    let (chunk, range) = self.chunks.get(slice);
+                    segments.push(Segment::Slice(Arc::clone(chunk), range));
+                }
                 Body::Pieces(pieces) => {
                     later.extend(pieces.map(|it| (it, segments.drain(..).rev().collect())))
                 }
             }
         }
-        segments.push(Segment::from(bytes));
+        segments.push(Segment::Slice(Arc::clone(bytes), 0..end));
         segments.reverse();
         later.reverse();
         (segments, later)
@@ -300,6 +328,7 @@ impl Responses {
     #[inline]
     pub fn clear(&mut self, capacity_kept: usize) {
         self.shared.clear();
+        self.chunks.clear();
         (self.shared_bytes, self.pieces_bytes) = (0, 0);
         (self.over_budget, self.stale) = (0, 0);
         self.is_for_lone_request = false;
@@ -325,6 +354,7 @@ impl Responses {
         self.take_counts(&mut other);
         if self.is_empty() && other.bytes.len() > self.bytes.capacity() {
             (self.bytes, self.shared) = (other.bytes, other.shared);
+            self.chunks = other.chunks;
             (self.shared_bytes, self.pieces_bytes) = (other.shared_bytes, other.pieces_bytes);
         } else {
             let end = other.bytes.len();
@@ -343,6 +373,10 @@ impl Responses {
             start = shared.at;
             match &mut shared.body {
                 Body::Whole(body) => self.push_body(ValueView::Shared(body)),
+                Body::Chunked(slice) => {
+                    let slice = self.chunks.share(other.chunks.get(*slice));
+                    self.refer(self.chunks.bytes(slice).len(), Body::Chunked(slice));
+                }
                 Body::Pieces(pieces) => pieces.take().into_iter().for_each(|it| self.push_long(it)),
             }
             *next_shared += 1;
@@ -771,6 +805,20 @@ mod tests {
         assert_eq!(second.shared.len(), 1);
         assert_eq!(second.shared[0].at, 4);
         assert_eq!(second.len(), 10);
+    }
+
+    #[test]
+    fn responses_count_the_chunks_that_they_keep() {
+        let (mut batch, mut responses) = (Chunks::default(), Responses::default());
+        let slices = [1, 2, 3].map(|fill| batch.copy(&[fill; 9_000]));
+        let (chunk, range) = batch.get(slices[1]);
+        responses.offered = Some((Arc::clone(chunk), range));
+        responses.push_body(ValueView::Bytes(batch.bytes(slices[1])));
+        assert_eq!((responses.len(), responses.held()), (9_000, batch.held));
+        responses.room = 10_000;
+        assert!(responses.has_room_for(1_000) && !responses.has_room_for(1_001));
+        responses.clear(0);
+        assert_eq!((responses.held(), Arc::strong_count(chunk)), (0, 1));
     }
 
     #[test]

@@ -6,6 +6,18 @@ use crate::support::eventually;
 use crate::support::node::Node;
 
 #[test]
+fn a_transaction_returns_values_of_kilobytes_whole() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    let value = "v".repeat(9_000);
+    client.ask_words(["SET", "k", &value]);
+    let replies = client.transaction(&["DEL other", "GET k", "GET k", "GET k", "GET k"]);
+    assert!(replies == format!("[0 {}]", [&*value; 4].join(" ")));
+    let replies = client.transaction(&["GETEX k EX 100", "GET k", "GET k", "GET k"]);
+    assert!(replies == format!("[{}]", [&*value; 4].join(" ")));
+}
+
+#[test]
 fn pipelined_updates_keep_their_order_on_each_key() {
     let (cluster, alone) = (cluster(), Node::start(&[LISTENS]));
     let steps = [

@@ -11,6 +11,7 @@ use super::env::idle::IDLE_MAX;
 use crate::clock::UnixMs;
 use crate::node::readiness::CoreReport;
 use crate::runtime::{self, Deadlines, Wait};
+use crate::store::Allocator;
 use crate::telemetry::cluster::ClusterCounts;
 use crate::telemetry::work::Work;
 
@@ -167,6 +168,7 @@ impl Core {
                 .sampler
                 .age(&mut self.env.cluster.borrow_mut(), now);
             self.collect_lent();
+            Allocator::shrink_idle_caches(self.env.uptime_ms());
             self.env.cluster.borrow_mut().tick_copies(time);
             self.env.node.change_logs[self.env.id.index()]
                 .names

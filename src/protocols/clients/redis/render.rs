@@ -185,6 +185,7 @@ impl RedisFormat {
         out: &mut Vec<u8>,
     ) {
         let mut responses = Responses::default();
+        responses.is_flat = true;
         std::mem::swap(&mut responses.bytes, out);
         self.write_rare(key, outcome, &mut responses, moment);
         *out = responses.bytes;

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::budget::{CoreBudget, SMALL_BYTES_MAX};
 use crate::clock::UnixMs;
+use crate::commands::chunks::Chunks;
 use crate::commands::order::Order;
 use crate::commands::schedule::{EntryId, Footprint, Start};
 use crate::commands::{Batch, Command, Outcome};
@@ -371,6 +372,12 @@ impl<F: Format> Pipeline<F> {
                 super::blame::weight(next.format, &outcome),
                 responses.bytes.len(),
             );
+            if let Outcome::Found(found) = &outcome
+                && Chunks::may_have(found.value.bytes())
+                && let Some((chunk, range)) = schedule.chunked(next.command)
+            {
+                responses.offered = Some((Arc::clone(chunk), range));
+            }
             match repliers.pop_front_if(|_| has_replier) {
                 _ if let Some(place) =
                     passes.jobs.pop_front_if(|it| Some(it.entry) == next.job)
@@ -387,6 +394,7 @@ impl<F: Format> Pipeline<F> {
                 None => next.format.write(key, outcome, responses, context),
                 Some((_, replier)) => replier.reply(key, outcome, responses, context),
             }
+            responses.offered = None;
             let weight = weight + responses.bytes.len().saturating_sub(response_at) as u64;
             measured.weigh(next.counted_as, key, via, weight);
             shares.add(next.counted_as, weight);
