@@ -46,6 +46,12 @@ pub enum Peer {
     /// Valkey with two asynchronous replicas
     #[value(name = "valkey-3")]
     ValkeyThree,
+    /// One of three pods of four cores, as through the Service, by redis' protocol
+    PodsRedis,
+    /// The same by memcached's protocol
+    PodsMemcached,
+    /// The same by HTTP
+    PodsHttp,
 }
 
 /// How servers are run.
@@ -107,6 +113,8 @@ impl Peer {
         match self {
             Self::Redis | Self::Valkey | Self::HypercacheRedis => Protocol::Resp,
             Self::HypercacheThree | Self::ValkeyThree => Protocol::Resp,
+            Self::PodsRedis => Protocol::Resp,
+            Self::PodsMemcached => Protocol::Memcached,
             Self::RedisWait => Protocol::RespWait(1),
             Self::Memcached | Self::HypercacheMemcached => Protocol::Memcached,
             _ => Protocol::Http,
@@ -143,7 +151,7 @@ impl Peer {
         };
         let mut load = load.on(&servers);
         (load.name, load.protocol) = (name_of(&self), self.protocol());
-        if servers.all_protocols {
+        if servers.all_protocols && load.protocol != Protocol::Http {
             let addresses = servers.addresses.iter();
             load.targets = match load.protocol {
                 Protocol::Memcached => addresses.map(|at| at.memcached.clone()).collect(),
@@ -168,6 +176,7 @@ impl Peer {
         let count = match self {
             Self::HypercacheQuorum | Self::HypercacheThree => 3,
             Self::RedisWait | Self::ValkeyThree => 3,
+            Self::PodsRedis | Self::PodsMemcached | Self::PodsHttp => 3,
             _ => 1,
         };
         let mut servers = Cluster::new(count, &[0], settings)?;
@@ -184,6 +193,9 @@ impl Peer {
             Self::HypercacheRedis | Self::HypercacheMemcached | Self::HypercacheThree => {
                 servers.all_protocols = true;
                 return launcher.nodes(servers);
+            }
+            Self::PodsRedis | Self::PodsMemcached | Self::PodsHttp => {
+                return pods(launcher, servers);
             }
             Self::Floor => floor(&at[0], "io_uring", bytes)?,
             Self::FloorEpoll => floor(&at[0], "epoll", bytes)?,
@@ -205,6 +217,24 @@ impl Peer {
         }
         Ok(servers)
     }
+}
+
+/// Three pods of the recommended install, of which the first gets all load.
+fn pods(launcher: &Launcher, mut servers: Cluster) -> io::Result<Cluster> {
+    let shape = [
+        ("CORES", "4"),
+        ("PIN_CORES", "false"),
+        ("MEMORY_LIMIT", "2GiB"),
+        ("IO_DRIVER", "epoll"),
+    ];
+    servers
+        .env
+        .extend(shape.map(|(name, value)| (format!("HYPERCACHE_{name}"), value.into())));
+    (servers.all_protocols, servers.cluster_mode, servers.zones) = (true, true, 3);
+    let mut servers = launcher.nodes(servers)?;
+    servers.await_rebalance(0.0)?;
+    servers.addresses.truncate(1);
+    Ok(servers)
 }
 
 fn await_replicas(primary: &str, count: usize) -> io::Result<()> {
