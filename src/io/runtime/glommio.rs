@@ -25,7 +25,7 @@ use std::time::Duration;
 use futures_lite::io::{AsyncReadExt, AsyncWrite};
 use glommio::net::{TcpListener, TcpStream};
 use glommio::nop::NopSubmitter;
-use glommio::{LocalExecutorBuilder, Placement};
+use glommio::{LocalExecutorBuilder, Placement, TaskQueueHandle};
 use socket2::SockRef;
 
 use super::driver::{DriverChoice, DriverKind, DriverReport};
@@ -99,8 +99,12 @@ fn probe() -> io::Result<()> {
     Ok(())
 }
 
+/// Queues the task, as the other drivers do. `spawn_local` would run it at once, inside its caller.
 pub(super) fn spawn(future: impl Future<Output = ()> + 'static) {
-    glommio::spawn_local(future).detach();
+    // It fails only for a queue that was removed, and the default one cannot be.
+    if let Ok(task) = glommio::spawn_local_into(future, TaskQueueHandle::default()) {
+        task.detach();
+    }
 }
 
 pub(super) async fn sleep(duration: Duration) {
