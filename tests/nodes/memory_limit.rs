@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::commands::run;
 use crate::redis::client::{Client, LISTENS};
 use crate::redis::large_requests::hold_working_memory;
-use crate::support::cluster::until;
+use crate::support::cluster::{Cluster, until};
 use crate::support::files::Folder;
 use crate::support::node::{Node, command, connect_from, key_on};
 use crate::support::skip::skip;
@@ -33,6 +33,10 @@ fn set_limit(cgroups: &Folder, bytes: u64) {
 
 /// `None` if this machine cannot.
 fn start_in(cgroups: &Folder, settings: &[(&str, &str)]) -> Option<Node> {
+    command_in(cgroups, settings).map(Node::spawn)
+}
+
+fn command_in(cgroups: &Folder, settings: &[(&str, &str)]) -> Option<Command> {
     let tried = Command::new("unshare")
         .args(NAMESPACES)
         .arg("true")
@@ -54,7 +58,7 @@ fn start_in(cgroups: &Folder, settings: &[(&str, &str)]) -> Option<Node> {
         .arg(node.get_program())
         .envs(settings)
         .stderr(Stdio::piped());
-    Some(Node::spawn(unshare))
+    Some(unshare)
 }
 
 /// Writes 78 MB, and waits until the node has counted them.
@@ -339,4 +343,53 @@ fn a_large_script_waits_for_another_without_its_core() {
     assert_eq!(clients.map(|mut it| it.reply()), ["16000000"; 3]);
     assert_eq!(probe.ask_words(["MGET", &key, &first, &second]), "[2 2 2]");
     assert_eq!(node.metric("scripts_stopped_total"), 1);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_put_off_script_of_a_frozen_owner_holds_up_no_other() {
+    let cgroups = Folder::new();
+    set_limit(&cgroups, 256 * MIB);
+    let Some(command) = command_in(&cgroups, &[]) else {
+        return;
+    };
+    let settings = [
+        LISTENS,
+        ("HYPERCACHE_MEMORY_LIMIT", "128MiB"),
+        ("HYPERCACHE_SCRIPT_CPU_LIMIT", "1s"),
+        ("HYPERCACHE_REPLICATION", "1"),
+    ];
+    let mut cluster = Cluster::prepare(2, &settings);
+    cluster.launch_by(0, command, &[]);
+    cluster.launch(1);
+    cluster.settle();
+    let node = cluster.node(0);
+    let on_core = |core| {
+        Client::over(connect_from(node.address("redis"), |port| {
+            port / 2 % 2 == core
+        }))
+    };
+    let (mut endless, mut stalled, mut other) = (on_core(0), on_core(1), on_core(1));
+    let mut keys = (0..1_000).map(|it| key_on(1, &format!("count{it}-")));
+    let key = keys.find(|key| cluster.owners(key) == [1]).unwrap();
+    let script = "if KEYS[1] then redis.call('incr', KEYS[1]) end return #('v'):rep(16e6)";
+    assert_eq!(stalled.ask_words(["EVAL", script, "1", &key]), "16000000");
+    let before = anonymous_bytes(node);
+    endless.send(request([
+        "EVAL",
+        "local s = ('v'):rep(24e6) while #s > 0 do end",
+        "0",
+    ]));
+    until("it is large", || anonymous_bytes(node) > before + 20 * MIB);
+    stalled.send(request(["EVAL", script, "1", &key]));
+    // These take the same way, so the script has been put off by their end.
+    (0..3).for_each(|_| drop(other.ask_words(["GET", &key])));
+    cluster.node(1).signal(libc::SIGSTOP);
+    assert!(endless.reply().contains("of CPU time"));
+    for _ in 0..3 {
+        assert_eq!(other.ask_words(["EVAL", script, "0"]), "16000000");
+    }
+    cluster.node(1).signal(libc::SIGCONT);
+    assert_eq!(stalled.reply(), "16000000");
+    assert_eq!(other.ask_words(["GET", &key]), "2");
 }

@@ -204,8 +204,7 @@ async fn run_later(
 ) -> Result<Option<Restart>, Error> {
     // An earlier request may have been put off too.
     steps.wait_for_turn().await;
-    let mut _rival = None;
-    (steps.wait(async { _rival = Some(lua::wait_to_run().await) })).await;
+    steps.wait(lua::wait_to_run()).await;
     let first = declared_keys(invocation.args.get())?.from(0).next();
     match first.and_then(|key| keys::stored(&place.database, key).ok()) {
         Some(key) => queued::write(&key, invocation, steps).await,

@@ -6,8 +6,8 @@
 //! that cannot be put off blocks its thread until the large runs of other cores have ended, each within its CPU limit.
 
 use std::cell::{Cell, RefCell};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::meter::{self, Stop};
@@ -33,29 +33,10 @@ const COMPILED_BYTES_PER_TOKEN: usize = 150;
 const CHECK_EVERY: Duration = Duration::from_millis(1);
 
 static LARGE_RUN: Mutex<()> = Mutex::new(());
-/// The large runs, and the requests that were put off and have not ended.
-static RIVALS: AtomicUsize = AtomicUsize::new(0);
-/// Whether one of those requests is running again.
-static IS_RERUNNING: AtomicBool = AtomicBool::new(false);
-
-/// Counts among the [`RIVALS`] until it is dropped.
-pub struct Rival {
-    reruns: bool,
-}
-
-impl Rival {
-    fn new() -> Self {
-        RIVALS.fetch_add(1, Relaxed);
-        Self { reruns: false }
-    }
-}
-
-impl Drop for Rival {
-    fn drop(&mut self) {
-        RIVALS.fetch_sub(1, Relaxed);
-        IS_RERUNNING.fetch_and(!self.reruns, Relaxed);
-    }
-}
+/// Whether a run holds that lock.
+static IS_RUNNING: AtomicBool = AtomicBool::new(false);
+/// The last millisecond in which a request that was put off went on.
+static RERUN_MS: AtomicU64 = AtomicU64::new(0);
 
 /// What becomes of a run that outgrows its core's share.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -66,9 +47,14 @@ enum IfLarge {
 }
 
 struct Turn {
-    _rival: Rival,
     _guard: MutexGuard<'static, ()>,
     peak_bytes: usize,
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        IS_RUNNING.store(false, Relaxed);
+    }
 }
 
 thread_local! {
@@ -92,16 +78,16 @@ pub fn between_large_runs<R>(measure: impl FnOnce() -> R) -> R {
     measure()
 }
 
-/// Waits until a request that was put off may run again. Other large runs are put off while it keeps the result.
-pub async fn wait_to_run() -> Rival {
-    let mut rival = Rival::new();
-    while matches!(LARGE_RUN.try_lock(), Err(TryLockError::WouldBlock))
-        || IS_RERUNNING.swap(true, Relaxed)
-    {
+/// Waits until a request that was put off may run again. It reserves nothing, because its key's owners may be slow.
+/// Such requests go on one at a time, so that the next mostly finds the first running.
+pub async fn wait_to_run() {
+    loop {
+        let now_ms = runtime::wall_time().0;
+        if !IS_RUNNING.load(Relaxed) && RERUN_MS.swap(now_ms, Relaxed) != now_ms {
+            return;
+        }
         runtime::sleep(CHECK_EVERY).await;
     }
-    rival.reruns = true;
-    rival
 }
 
 /// Lets the run that begins be put off, and returns by how much its heap may grow. An allocation can fail but
@@ -118,7 +104,7 @@ pub fn allow_put_off(bytes_max: usize) -> usize {
 
 #[inline]
 fn has_rival() -> bool {
-    RIVALS.load(Relaxed) > 0 && TURN.with_borrow(Option::is_none)
+    IS_RUNNING.load(Relaxed) && TURN.with_borrow(Option::is_none)
 }
 
 /// Whether the run is put off if it lacks memory.
@@ -186,10 +172,10 @@ fn take_turn(bytes: usize) -> bool {
     }
     TURN.with_borrow_mut(|turn| {
         let turn = turn.get_or_insert_with(|| Turn {
-            _rival: Rival::new(),
             _guard: LARGE_RUN.lock().unwrap_or_else(PoisonError::into_inner),
             peak_bytes: 0,
         });
+        IS_RUNNING.store(true, Relaxed);
         turn.peak_bytes = turn.peak_bytes.max(bytes);
     });
     true
