@@ -74,6 +74,9 @@ fn append_needs_the_encoding_of_its_value() {
         (("", GZIPPED), ("", text), true),
         (("", text), ("UTF-8", text), true),
         (("gzip", GZIPPED), ("", none), true),
+        (("", none), ("gzip", GZIPPED), true),
+        (("", GZIPPED), ("x-gzip", GZIPPED), true),
+        (("", text), ("ISO-8859-1", text), true),
     ];
     for (number, ((stored, value), (given, part), fits)) in cases.into_iter().enumerate() {
         for node in 0..4 {

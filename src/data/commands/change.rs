@@ -650,7 +650,7 @@ fn extended_attributes(
         (None, None) => true,
         (Some(stored), Some(given)) => stored.eq_ignore_ascii_case(given),
         (Some(stored), None) => has_signature(part, stored),
-        (None, Some(given)) => has_signature(known.value, given),
+        (None, Some(given)) => known.value.is_empty() || has_signature(known.value, given),
     };
     match fits || part.is_empty() {
         true => Ok(carried(present)),
@@ -660,8 +660,20 @@ fn extended_attributes(
 
 /// `None` for a content encoding that leaves bytes as they are. Some clients name their charset there.
 fn coding(encoding: &[u8]) -> Option<&[u8]> {
-    let plain: [&[u8]; 4] = [b"", b"identity", b"utf-8", b"utf8"];
-    (!plain.iter().any(|it| encoding.eq_ignore_ascii_case(it))).then_some(encoding)
+    let begins = |it: &str| {
+        encoding
+            .get(..it.len())
+            .is_some_and(|head| head.eq_ignore_ascii_case(it.as_bytes()))
+    };
+    let is_plain = ["identity", "utf", "iso-", "us-ascii", "windows-"]
+        .into_iter()
+        .any(begins);
+    match encoding {
+        _ if is_plain || encoding.is_empty() => None,
+        // RFC 9110 section 8.4.1.3
+        _ if encoding.eq_ignore_ascii_case(b"x-gzip") => Some(b"gzip"),
+        _ => Some(encoding),
+    }
 }
 
 /// Whether bytes without a declared encoding begin a gzip member (RFC 1952) or a Zstandard frame (RFC 8878).

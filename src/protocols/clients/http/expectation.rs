@@ -14,7 +14,7 @@ use crate::store::{Shard, TooLarge};
 ///
 /// # Errors
 ///
-/// What the whole request would get.
+/// A refusal that follows from the head alone. With its body, the request might fail for another reason first.
 pub fn check(request: &Request<'_>, shard: &Shard, context: &Context<'_>) -> Result<(), ApiError> {
     let (operation, raw_key) = checked_route(request, context)?;
     let namespace = match router::in_namespace(request.head.path) {
