@@ -387,7 +387,7 @@ fn without_privileges_and_with_little_locked_memory_the_node_serves() {
     let mut copy = Command::new("install");
     copy.arg(env!("CARGO_BIN_EXE_hypercache")).arg(&program);
     assert!(copy.status().unwrap().success());
-    let template = command(&[]);
+    let template = command(&[("HYPERCACHE_IO_DRIVER", "auto")]);
     let mut command = Command::new(&program);
     command.env_clear();
     for (name, value) in template.get_envs() {
