@@ -357,7 +357,9 @@ fn a_put_off_script_of_a_frozen_owner_holds_up_no_other() {
         LISTENS,
         ("HYPERCACHE_MEMORY_LIMIT", "128MiB"),
         ("HYPERCACHE_SCRIPT_CPU_LIMIT", "1s"),
-        ("HYPERCACHE_REPLICATION", "1"),
+        ("HYPERCACHE_CORES", "2"),
+        // A write then needs both nodes, and the lookup of a script's text only the one that is asked.
+        ("HYPERCACHE_REPLICATION", "2"),
     ];
     let mut cluster = Cluster::prepare(2, &settings);
     cluster.launch_by(0, command, &[]);
@@ -370,8 +372,7 @@ fn a_put_off_script_of_a_frozen_owner_holds_up_no_other() {
         }))
     };
     let (mut endless, mut stalled, mut other) = (on_core(0), on_core(1), on_core(1));
-    let mut keys = (0..1_000).map(|it| key_on(1, &format!("count{it}-")));
-    let key = keys.find(|key| cluster.owners(key) == [1]).unwrap();
+    let key = key_on(1, "count");
     let script = "if KEYS[1] then redis.call('incr', KEYS[1]) end return #('v'):rep(16e6)";
     assert_eq!(stalled.ask_words(["EVAL", script, "1", &key]), "16000000");
     let before = anonymous_bytes(node);
