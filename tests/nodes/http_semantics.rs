@@ -166,24 +166,26 @@ fn batch_without_room_for_results(verb: &str, env: &[(&str, &str)]) -> Answer {
         _ => serde_json::json!({"keys": vec!["k"; 1000]}),
     };
     let mut uploads = Vec::new();
-    loop {
+    for _ in 0..2_000 {
         assert_eq!(node.connect().put("/v1/cache/k", b"old").status, 200);
         let answer = node
             .connect()
             .post(&format!("/v1/cache/batch/{verb}"), &body.to_string());
         if answer.status != 200 {
-            assert_ne!(
-                node.connect().get("/v1/cache/k").text(),
-                "old",
-                "{answer:?}"
-            );
-            return answer;
+            if node.connect().get("/v1/cache/k").text() != "old" {
+                return answer;
+            }
+            // The uploads have left no memory for the request itself, so it has not run.
+            answer.expect_error(503, "INTERNAL");
+            uploads.pop();
+            continue;
         }
         let mut upload = node.connect();
         upload.send("PUT /v1/cache/u HTTP/1.1\r\nHost: x\r\nContent-Length: 200000\r\n\r\n");
         upload.send([0; 199_999]);
         uploads.push(upload);
     }
+    panic!("no batch ran without room for its results");
 }
 
 #[test]
