@@ -61,7 +61,7 @@ def words(command):
     return shlex.split(command.replace("\\\n", ""))
 
 
-def helm_install(page="README.md", example="trial.yaml"):
+def helm_install(page, example):
     """The words of the page's one command that installs this example of the chart."""
     (found,) = (words(it.text) for it in commands(ROOT / page) if it.text.startswith("helm install") and example in it.text)
     return found

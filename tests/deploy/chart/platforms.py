@@ -19,6 +19,7 @@ from helm import CHART, in_chart, template
 RELEASES = ("954beed", "510ad7c", "1954cdaa", "8ddee2e6", "35537b43", "bea34aa3", "4c10de1c", "40036f20", "924d08ab", "ab6841d0")
 THREE_PODS = "chart/hypercache/examples/three-pods.yaml"
 TRIAL = "chart/hypercache/examples/trial.yaml"
+INSTALL_PAGES = [pages.ROOT / "README.md", pages.ROOT / "docs/kubernetes.md"]
 EVERYTHING = (
     "auth.token.value=t,networkPolicy.enabled=true,serviceMonitor.enabled=true,prometheusRule.enabled=true,"
     "grafanaDashboard.enabled=true,autoscaling.enabled=true,snapshots.enabled=true"
@@ -186,25 +187,26 @@ class Manual(unittest.TestCase):
                 self.assertEqual([8080, 6379, 7000], [it["port"] for it in rendered.one("Service", "hyc-hypercache")["spec"]["ports"]])
 
     def test_only_new_installs_get_standard_http_semantics(self):
-        commands = [pages.words(it.text) for it in pages.commands(pages.ROOT / "README.md") if "helm install" in it.text]
+        commands = [pages.words(it.text) for page in INSTALL_PAGES for it in pages.commands(page) if "helm install" in it.text]
         installs = [template(in_chart(words[words.index("--values") :])) for words in commands]
-        self.assertEqual(["standard"] * 2, [it.variables["HYPERCACHE_HTTP_SEMANTICS"] for it in installs])
+        self.assertEqual(["standard"] * 3, [it.variables["HYPERCACHE_HTTP_SEMANTICS"] for it in installs])
         for example in (CHART / "examples").iterdir():
             self.assertNotIn("http", yaml.safe_load(example.read_text()), example)
         self.assertNotIn("HYPERCACHE_HTTP_SEMANTICS", template(["--values", str(install.VALUES)]).variables)
 
-    def test_the_readme_builds_and_delivers_each_image_that_it_installs(self):
-        built, delivered, installed = [], [], []
-        for words in (pages.words(it.text) for it in pages.commands(pages.ROOT / "README.md")):
-            match words:
-                case ["docker", "build", *_, "--tag", image, "."]:
-                    built.append(image)
-                case ["docker", "push", image] | ["kind", "load", "docker-image", image]:
-                    delivered.append(image)
-                case ["helm", "install", *_]:
-                    installed.append(template(in_chart(words[words.index("--values") :])).container["image"])
-        self.assertTrue(installed)
-        self.assertEqual((installed, installed), (built, delivered))
+    def test_pages_build_and_deliver_each_image_that_they_install(self):
+        for page in INSTALL_PAGES:
+            built, delivered, installed = [], [], []
+            for words in (pages.words(it.text) for it in pages.commands(page)):
+                match words:
+                    case ["docker", "build", *_, "--tag", image, "."]:
+                        built.append(image)
+                    case ["docker", "push", image] | ["kind", "load", "docker-image", image]:
+                        delivered.append(image)
+                    case ["helm", "install", *_]:
+                        installed.append(template(in_chart(words[words.index("--values") :])).container["image"])
+            self.assertTrue(installed, page)
+            self.assertEqual((installed, installed), (built, delivered), page)
 
     def test_the_move_from_the_go_server_keeps_its_values_and_replaces_its_image(self):
         (words,) = (pages.words(it.text) for it in pages.commands(pages.ROOT / "docs/moving-from-go.md") if "helm install" in it.text)
@@ -225,7 +227,7 @@ class Manual(unittest.TestCase):
             self.assertEqual(added, {name: service["environment"].get(name) for name in added})
 
     def test_every_address_is_a_port_of_the_installed_service(self):
-        _, _, release, _, _, namespace, _, *options = pages.helm_install(example=THREE_PODS)
+        _, _, release, _, _, namespace, _, *options = pages.helm_install("README.md", THREE_PODS)
         services = template(in_chart(options), release, namespace).all("Service")
         served = {f"{it['metadata']['name']}.{namespace}:{port['port']}" for it in services for port in it["spec"]["ports"]}
         for page in ("README.md", "docs/kubernetes.md", "docs/libraries.md"):

@@ -1,4 +1,4 @@
-"""Installs the README's trial with an image of the Dockerfile, and uses it.
+"""Installs the manual's trial with an image of the Dockerfile, and uses it.
 
     trial.py PROGRAMS ARCHIVE REVISION
 """
