@@ -15,6 +15,8 @@ pub struct Pace {
     pub burst: usize,
     /// The longest time between two writes.
     pub gap: Time,
+    /// The further time after a request that gets no reply.
+    pub noreply_pause: Time,
     /// Whether it stops reading now and then, behind a small window.
     pub dawdles: bool,
     /// Whether it closes once it has sent all.
@@ -26,8 +28,15 @@ impl Pace {
         depth: 1,
         burst: 1,
         gap: 0,
+        noreply_pause: 0,
         dawdles: false,
         leaves: false,
+    };
+
+    /// On a calm cluster, each request ends before the next one begins, even if it gets no reply.
+    pub const APART: Self = Self {
+        noreply_pause: 20 * MILLISECOND,
+        ..Self::ONE_BY_ONE
     };
 
     pub fn any(dice: &mut Dice) -> Self {
@@ -35,6 +44,7 @@ impl Pace {
             depth: dice.pick(&[2, 4, 10, 50, 500, 500]),
             burst: dice.pick(&[1, 1, 3, 10, 200]),
             gap: dice.pick(&[50, 300, 1000, 3000]) * MICROSECOND,
+            noreply_pause: 0,
             dawdles: dice.one_in(8),
             leaves: false,
         }
@@ -121,6 +131,9 @@ impl Client {
                 self.sent_at.push(now);
             }
             self.next_write = now + dice.time(self.pace.gap);
+            if self.requests[self.sent_at.len() - 1].replies == 0 {
+                self.next_write += self.pace.noreply_pause;
+            }
             kernel.wake_client_at(number, self.next_write);
         }
         self.output

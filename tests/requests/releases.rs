@@ -1,4 +1,7 @@
 //! Two releases get the same generated requests. Their replies, key events and counters of requests must be equal.
+//!
+//! Timing decides which requests of a pipeline share a round, and it differs between any two binaries. So the other
+//! release gets its requests [apart](Pace::APART), and this one has to match it at every pace.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -41,9 +44,10 @@ struct Round {
 /// Returns how many requests were compared.
 pub fn compare(seed: u64, program: &Path, release: &Path, clock: &Clock) -> Checked<usize> {
     let mut requests = 0;
-    for (new, old) in play(seed, program, clock)?
-        .iter()
-        .zip(play(seed, release, clock)?)
+    for (new, old) in
+        play(seed, program, None, clock)?
+            .iter()
+            .zip(play(seed, release, Some(Pace::APART), clock)?)
     {
         if !old.is_serial && new.is_serial {
             println!("seed {seed}: a wrong answer of the release is corrected");
@@ -76,7 +80,8 @@ pub fn compare(seed: u64, program: &Path, release: &Path, clock: &Clock) -> Chec
     Ok(requests)
 }
 
-fn play(seed: u64, program: &Path, clock: &Clock) -> Checked<Vec<Round>> {
+/// Without a `pace`, the seed chooses one for each round.
+fn play(seed: u64, program: &Path, pace: Option<Pace>, clock: &Clock) -> Checked<Vec<Round>> {
     let mut dice = Dice::new(seed);
     let (shape, world) = (
         Shape::of(seed, &mut dice),
@@ -106,6 +111,7 @@ fn play(seed: u64, program: &Path, clock: &Clock) -> Checked<Vec<Round>> {
         if dice.one_in(3) {
             client.pace = Pace::ONE_BY_ONE;
         }
+        client.pace = pace.unwrap_or(client.pace);
         let clients = [
             world.serve(client)?,
             world.one_by_one(0, serial::final_reads(&keys))?,
