@@ -30,6 +30,15 @@ pub fn start(count: usize, env: &[(&str, &str)]) -> Cluster {
     let mut cluster = Cluster::prepare(count, &[&[SLOTS, TWO_CORES, LISTENS], env].concat());
     (0..count).for_each(|node| launch(&mut cluster, node, &[]));
     cluster.settle();
+    // A node is ready before it reports its data. Until one does, the map names all owners for want of a better one.
+    // It then names only those that have reported, so that first map is no sign that the cluster has its last.
+    for node in 0..count {
+        let mut management = cluster.connect_management(node);
+        eventually(
+            || management.get("/cluster/rebalance").json()["copyingMembers"].take(),
+            |copying| copying.as_array().unwrap().is_empty(),
+        );
+    }
     cluster
 }
 
@@ -39,7 +48,11 @@ pub struct Map(BTreeMap<u16, String>);
 
 impl Map {
     fn of(node: &Node) -> Self {
-        let mut client = seed(node);
+        Self::at(node.address("redis_cluster"))
+    }
+
+    fn at(address: &str) -> Self {
+        let mut client = Client::at(address);
         assert_eq!(client.ask("CLIENT SETINFO LIB-NAME tests"), "OK");
         Self::read(client)
     }
@@ -61,6 +74,13 @@ impl Map {
     /// Waits until a node announces so many shards.
     pub fn with_shards(node: &Node, count: usize) -> Self {
         eventually(|| Self::of(node), |map| map.shards().len() == count)
+    }
+
+    /// Waits until each of its shards has this map too.
+    pub fn await_spread(&self) {
+        for shard in self.shards() {
+            eventually(|| Self::at(shard), |map| map == self);
+        }
     }
 
     pub fn shards(&self) -> BTreeSet<&str> {

@@ -272,6 +272,7 @@ fn an_eviction_is_announced() {
 fn each_shard_announces_its_own_slots() {
     let cluster = cluster_mode::start(2, &[("HYPERCACHE_REDIS_KEY_EVENTS", "E$")]);
     let map = Map::with_shards(cluster.node(0), 4);
+    map.await_spread();
     let listen = |shard| (shard, subscriber(Client::at(shard), "__keyevent@0__:*"));
     let listeners = Vec::from_iter(map.shards().into_iter().map(listen));
     map.expect(60, |key| format!("SET {key} v"), "OK");
