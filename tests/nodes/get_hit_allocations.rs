@@ -6,20 +6,16 @@
 #![cfg(not(feature = "glommio"))]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test may fail")]
 
-use std::ffi::OsString;
+mod in_process;
+
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use hypercache::settings::{Invocation, Settings};
-use hypercache::startup;
 use hypercache_perf::servers::claim_network;
 use hypercache_test_support::allocations::Counting;
-use hypercache_test_support::{node, until};
 
-const HTTP: u16 = 18080;
-const REDIS: u16 = 18082;
-const MEMCACHED: u16 = 18083;
+use crate::in_process::{HTTP, MEMCACHED, REDIS, connect, start_node};
 
 /// Requests in one series: many times the period of anything that is sampled, such as hot keys.
 const REQUESTS: usize = 256;
@@ -38,31 +34,6 @@ fn count_if_on_core() {
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting::with(count_if_on_core);
-
-/// Starts a node with one core, which runs until this process ends.
-fn start_node(host: &str) {
-    let settings = [
-        ("API_ADDR", format!("{host}:{HTTP}")),
-        ("REDIS_ADDR", format!("{host}:{REDIS}")),
-        ("MEMCACHED_ADDR", format!("{host}:{MEMCACHED}")),
-        ("MGMT_ADDR", format!("{host}:0")),
-        ("DIST_ADDR", format!("{host}:0")),
-        ("CORES", "1".to_owned()),
-        ("MEMORY_LIMIT", "64MiB".to_owned()),
-    ];
-    let variables =
-        settings.map(|(name, value)| (OsString::from(format!("HYPERCACHE_{name}")), value.into()));
-    let Ok(Invocation::Run(settings)) = Settings::from([], variables, "n") else {
-        panic!("the settings are refused");
-    };
-    std::thread::spawn(move || startup::run(*settings).unwrap());
-}
-
-fn connect(host: &str, port: u16) -> TcpStream {
-    let address = format!("{host}:{port}");
-    until("it listens", || TcpStream::connect(&address).is_ok());
-    node::connect(&address)
-}
 
 /// Sends a request, and reads until the reply ends with `end`.
 fn exchange(stream: &mut TcpStream, request: &str, end: &str) {
@@ -86,7 +57,7 @@ fn calls_of_series(stream: &mut TcpStream, request: &str, end: &str) -> usize {
 fn a_get_hit_allocates_nothing_in_any_protocol() {
     let (network, _claim) = claim_network().unwrap();
     let host = format!("{network}.1");
-    start_node(&host);
+    start_node(&host, &[("CORES", "1"), ("MEMORY_LIMIT", "64MiB")]);
     let mut writer = connect(&host, MEMCACHED);
     let set = "set k 7 0 5\r\nvalue\r\n";
     exchange(&mut writer, set, "STORED\r\n");

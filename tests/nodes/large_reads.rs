@@ -5,23 +5,20 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test may fail")]
 
+mod in_process;
+
 use std::cell::Cell;
-use std::ffi::{OsString, c_void};
+use std::ffi::c_void;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use hypercache::settings::{Invocation, Settings};
-use hypercache::startup;
 use hypercache::store::{Allocator, SHARED_VALUE_BYTES};
 use hypercache_perf::resp::request;
 use hypercache_perf::servers::claim_network;
-use hypercache_test_support::{node, until};
 
-const HTTP: u16 = 18080;
-const REDIS: u16 = 18082;
-const MEMCACHED: u16 = 18083;
+use crate::in_process::{HTTP, MEMCACHED, REDIS, connect, start_node};
 
 /// What values consist of.
 const FILL: u8 = b'~';
@@ -54,33 +51,6 @@ unsafe extern "C" fn memcpy(to: *mut c_void, from: *const c_void, len: usize) ->
         }
         libc::memmove(to, from, len)
     }
-}
-
-/// Starts a node with four cores, which runs until this process ends.
-fn start_node(host: &str) {
-    let settings = [
-        ("API_ADDR", format!("{host}:{HTTP}")),
-        ("REDIS_ADDR", format!("{host}:{REDIS}")),
-        ("MEMCACHED_ADDR", format!("{host}:{MEMCACHED}")),
-        ("MGMT_ADDR", format!("{host}:0")),
-        ("DIST_ADDR", format!("{host}:0")),
-        ("CORES", "4".to_owned()),
-        ("MEMORY_LIMIT", "256MiB".to_owned()),
-        // Reading the same keys again would make them hot, and copy them to the reader's core for good.
-        ("HOT_COPIES", "0".to_owned()),
-    ];
-    let variables =
-        settings.map(|(name, value)| (OsString::from(format!("HYPERCACHE_{name}")), value.into()));
-    let Ok(Invocation::Run(settings)) = Settings::from([], variables, "n") else {
-        panic!("the settings are refused");
-    };
-    std::thread::spawn(move || startup::run(*settings).unwrap());
-}
-
-fn connect(host: &str, port: u16) -> BufReader<TcpStream> {
-    let address = format!("{host}:{port}");
-    until("it listens", || TcpStream::connect(&address).is_ok());
-    BufReader::new(node::connect(&address))
 }
 
 /// The page faults of the node's cores so far.
@@ -150,8 +120,14 @@ fn reads_copy_values_once_and_take_no_fresh_pages() {
     IS_CLIENT.set(true);
     let (network, _claim) = claim_network().unwrap();
     let host = format!("{network}.1");
-    start_node(&host);
-    let mut writer = connect(&host, REDIS);
+    let settings = [
+        ("CORES", "4"),
+        ("MEMORY_LIMIT", "256MiB"),
+        // Reading the same keys again would make them hot, and copy them to the reader's core for good.
+        ("HOT_COPIES", "0"),
+    ];
+    start_node(&host, &settings);
+    let mut writer = BufReader::new(connect(&host, REDIS));
     let mut failures = Vec::new();
     for len in [
         1_000,
@@ -171,7 +147,7 @@ fn reads_copy_values_once_and_take_no_fresh_pages() {
             skip_line(&mut writer, "+OK");
         }
         for port in [HTTP, REDIS, MEMCACHED] {
-            let mut stream = connect(&host, port);
+            let mut stream = BufReader::new(connect(&host, port));
             let mut count = || {
                 let before = (COPIED_BYTES.load(Ordering::Relaxed), page_faults());
                 (0..ROUNDS).for_each(|_| read_all(&mut stream, port, &keys, len));

@@ -1,7 +1,7 @@
 //! Real nodes, alone and in clusters, as their clients and operators meet them. Each module is a
 //! subject: `cargo test --test nodes tls::` runs one.
 //!
-//! `get_hit_allocations.rs`, `network_faults.rs` and `orphans.rs` need a process each: see Cargo.toml.
+//! `get_hit_allocations.rs`, `large_reads.rs`, `network_faults.rs` and `orphans.rs` need a process each: see Cargo.toml.
 
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "a test may fail")]
 
