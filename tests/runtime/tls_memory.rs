@@ -197,3 +197,36 @@ async fn send(mut stream: TlsStream, go_on: mpsc::Sender<()>) -> usize {
     sent.take().unwrap().unwrap();
     usize::try_from(allocations::peak_bytes() - before).unwrap()
 }
+
+#[test]
+fn short_parts_allocate_no_more_than_one_part() {
+    let (authority, tls) = setup();
+    let config = client_config(&authority, None, &TLS13);
+    for choice in choices() {
+        let (tls, config) = (tls.clone(), Arc::clone(&config));
+        finishes(move || {
+            let (listener, address) = listener();
+            let client = thread::spawn(move || {
+                let mut client = node::tls(connect(&address.to_string()), "localhost", &config);
+                client.read_exact(&mut [0; 3 * 1_000]).unwrap();
+            });
+            let [_, whole, joined] = run_core(None, choice, |_| async move {
+                let listener = Listener::from_std(listener).unwrap();
+                let mut stream = accept_one(&listener, &tls, &Handshakes::new(10)).await;
+                let mut calls = [0; 3];
+                // The first write lets the core's buffers grow.
+                for (calls, count) in calls.iter_mut().zip([10, 1, 10]) {
+                    let parts = vec![Segment::from(vec![7; 1_000 / count]); count];
+                    let before = allocations::calls();
+                    let (written, _parts) = stream.write_vectored_all(parts).await;
+                    *calls = allocations::calls() - before;
+                    written.unwrap();
+                }
+                calls
+            })
+            .unwrap();
+            client.join().unwrap();
+            assert_eq!(joined, whole, "on {choice:?}");
+        });
+    }
+}

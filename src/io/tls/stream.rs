@@ -234,31 +234,41 @@ impl TlsStream {
         Ok(())
     }
 
-    /// Encrypts the parts, of which short ones share records. Returns what the socket did not take at once.
+    /// Encrypts and sends the parts. Returns what the socket did not take at once.
     fn send_now<'p>(&mut self, parts: impl Iterator<Item = &'p [u8]>) -> io::Result<Vec<u8>> {
         SEALED.with_borrow_mut(|sealed| {
             sealed.clear();
-            let (mut parts, mut joined) = (parts.peekable(), Vec::new());
-            while let Some(part) = parts.next() {
-                let next = parts.peek().map_or(RECORD_DATA_MAX, |it| it.len());
-                let is_last = joined.len() + part.len() + next > RECORD_DATA_MAX;
-                if is_last && joined.is_empty() {
-                    self.seal(part, sealed)?;
-                    continue;
-                }
-                joined.reserve_exact(RECORD_DATA_MAX - joined.len());
-                joined.extend_from_slice(part);
-                if is_last {
-                    self.seal(&joined, sealed)?;
-                    joined.clear();
-                }
-            }
+            with_scratch(|joined| self.seal_parts(parts, joined, sealed))?;
             let sent = match self.stream.write_now(sealed.as_slice()) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
                 sent => sent?,
             };
             Ok(sealed.as_slice()[sent..].to_vec())
         })
+    }
+
+    /// Short parts are `joined` first, so that they share records.
+    fn seal_parts<'p>(
+        &mut self,
+        parts: impl Iterator<Item = &'p [u8]>,
+        joined: &mut Vec<u8>,
+        sealed: &mut Sealed,
+    ) -> io::Result<()> {
+        let mut parts = parts.peekable();
+        while let Some(part) = parts.next() {
+            let next = parts.peek().map_or(RECORD_DATA_MAX, |it| it.len());
+            let is_last = joined.len() + part.len() + next > RECORD_DATA_MAX;
+            if is_last && joined.is_empty() {
+                self.seal(part, sealed)?;
+                continue;
+            }
+            joined.extend_from_slice(part);
+            if is_last {
+                self.seal(joined, sealed)?;
+                joined.clear();
+            }
+        }
+        Ok(())
     }
 
     fn seal(&mut self, plain: &[u8], sealed: &mut Sealed) -> io::Result<()> {
