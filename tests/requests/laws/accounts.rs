@@ -42,15 +42,18 @@ pub fn check(world: &mut World, pod: usize) -> Checked {
 }
 
 /// On a new cluster: each of a key's three owners counts all writes of a pipeline, also those that shared a round.
+/// One whose value has expired already counts as a delete.
 pub fn check_writes(world: &mut World, pods: Range<usize>, dice: &mut Dice) -> Checked {
     let kinds = [
         &["SET", "k", "1"][..],
+        &["INCR", "k"],
+        &["SET", "k", "1", "PXAT", "1"],
         &["INCR", "k"],
         &["GET", "k"],
         &["DEL", "k"],
     ]
     .map(Request::redis);
-    let requests = kinds.into_iter().cycle().take(40).collect();
+    let requests = kinds.into_iter().cycle().take(60).collect();
     world.serve(Client::new(dice.below(pods.end), requests, Pace::any(dice)))?;
     world.wait_until(|world| {
         let counts = pods.clone().map(|pod| {
@@ -60,8 +63,8 @@ pub fn check_writes(world: &mut World, pods: Range<usize>, dice: &mut Dice) -> C
         });
         let mut counts: Vec<_> = counts.collect::<Checked<_>>()?;
         counts.retain(|&it| it != (0, 0));
-        (counts == [(20, 10); 3]).then_some(()).ok_or(format!(
-            "of 20 writes and 10 deletes, the owners count {counts:?}"
+        (counts == [(30, 20); 3]).then_some(()).ok_or(format!(
+            "of 30 writes and 20 deletes, the owners count {counts:?}"
         ))
     })
 }

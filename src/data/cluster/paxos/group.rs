@@ -228,6 +228,8 @@ impl Group {
                     continue;
                 }
             };
+            // A value that has expired already would have been stored as a tombstone.
+            let replaces_value = present.is_some();
             // A follower that cannot be stored fails alone, in its own turn.
             let kept = present.and_then(as_kept);
             if !fits(env, first, &after, now)
@@ -246,7 +248,7 @@ impl Group {
             outcomes.push(outcome);
             (env.events).stage(&mut self.events, (first.key, || None), &after, now);
             let (sets, removes) = &mut self.overwritten;
-            *series.made.value.as_ref().map_or(removes, |_| sets) += 1;
+            *if replaces_value { sets } else { removes } += 1;
             series.push(after);
             version = next;
             versions.next();
