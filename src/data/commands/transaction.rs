@@ -26,9 +26,9 @@ pub trait Transact: fmt::Debug + Send + Sync {
         None
     }
 
-    /// Whether a run has found further keys.
-    fn has_widened(&self) -> bool {
-        false
+    /// How many of its runs have found further keys.
+    fn guesses(&self) -> usize {
+        0
     }
 
     /// See [`Inputs::parts`](super::change::Inputs::parts). It may also meet the patches and

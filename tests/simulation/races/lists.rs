@@ -199,8 +199,8 @@ impl Transact for Job {
         (self.pushes.is_empty() || self.number.is_multiple_of(5)).then_some(0)
     }
 
-    fn has_widened(&self) -> bool {
-        self.number.is_multiple_of(2)
+    fn guesses(&self) -> usize {
+        usize::MAX * usize::from(self.number.is_multiple_of(2))
     }
 
     fn report(&self, report: &mut Vec<u8>) {

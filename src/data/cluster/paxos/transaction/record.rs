@@ -15,6 +15,10 @@ use crate::commands::Outcome;
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, Heat, Tiers};
 
+/// Transactions follow their indexes side by side, so many steps deep. One that guesses more often most likely depends on
+/// those before it.
+const SHARED_GUESSES_MAX: usize = 4;
+
 impl Transaction {
     /// Computes the record, and sends it. `None` if the owners have to be asked again first.
     pub(super) fn decide(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Option<Step> {
@@ -166,8 +170,8 @@ impl Transaction {
         let (keys, mut results) = (&mut self.keys, results.map(Reader));
         let (mut outcomes, mut bytes, mut has_widened) = (Vec::new(), 0, false);
         for member in &self.members {
-            let had_widened = member.has_widened();
-            if has_widened && had_widened && results.is_none() {
+            let keeps_guessing = member.guesses() >= SHARED_GUESSES_MAX;
+            if has_widened && keeps_guessing && results.is_none() {
                 continue;
             }
             let (is_alone, bytes_before) = (outcomes.is_empty(), bytes);
@@ -193,7 +197,7 @@ impl Transaction {
                     outcomes.push(Outcome::Stored(ballot));
                 }
                 // Its keys may depend on those before it, as on a counter. They commit first.
-                RunResult::Guessed if had_widened && !has_widened && !is_alone => break,
+                RunResult::Guessed if keeps_guessing && !has_widened && !is_alone => break,
                 // The others run too, so that one more round finds the keys of all.
                 RunResult::Guessed | RunResult::Widened => {
                     keys.add_all(&**member);

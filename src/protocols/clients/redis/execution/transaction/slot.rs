@@ -360,8 +360,8 @@ impl Transact for Group {
         })
     }
 
-    fn has_widened(&self) -> bool {
-        self.slot.as_ref().is_some_and(|slot| slot.get().runs > 0)
+    fn guesses(&self) -> usize {
+        self.slot.as_ref().map_or(0, |slot| slot.get().runs)
     }
 
     fn was_slow(&self) -> bool {
