@@ -379,6 +379,8 @@ pub struct View {
     summands: Vec<u64>,
     /// What the rosters add; `None` if this node serves no quorums.
     rosters_summand: Option<u64>,
+    /// By partition; 0 until it is first needed. A write needs it several times on each owner.
+    configurations: Box<[AtomicU64]>,
     solo: bool,
     /// See [`Membership::lease_end`].
     lease_end: AtomicU64,
@@ -403,6 +405,7 @@ impl View {
         let mut view = Self {
             summands: nodes.iter().map(summand).collect(),
             rosters_summand: None,
+            configurations: PartitionId::all().map(|_| AtomicU64::new(0)).collect(),
             parts,
             nodes,
             processes,
@@ -781,7 +784,21 @@ impl View {
     }
 
     /// A partition's configuration. The switch within a rebalance changes it only if that changes who votes.
+    #[inline]
     pub fn configuration(&self, partition: PartitionId) -> Configuration {
+        let known = &self.configurations[partition.index()];
+        match known.load(Ordering::Relaxed) {
+            0 => {
+                let configuration = self.sum_configuration(partition);
+                known.store(configuration.0, Ordering::Relaxed);
+                configuration
+            }
+            sum => Configuration(sum),
+        }
+    }
+
+    #[cold]
+    fn sum_configuration(&self, partition: PartitionId) -> Configuration {
         let Some(rosters) = self.rosters_summand else {
             return Configuration::default();
         };
