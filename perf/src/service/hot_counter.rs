@@ -43,11 +43,16 @@ pub fn run(options: &Options) -> io::Result<()> {
             })
         }));
         let mut latencies = Latencies::default();
-        for client in clients {
+        let mut by_zone = [(); ZONES].map(|()| Latencies::default());
+        for (client, zone) in clients.into_iter().zip((0..ZONES).cycle()) {
             for latency in joined(client.join())? {
                 latencies.record(latency);
+                by_zone[zone].record(latency);
             }
         }
+        // The clients beside a primary send most requests, and so set the median.
+        let slowest = by_zone.iter().map(|it| it.ms(50.0)).fold(0.0, f64::max);
+        table.push(name, "slowest zone p50 ms", slowest);
         table.push(name, "INCR p50 ms", latencies.ms(50.0));
         table.push(name, "INCR p99 ms", latencies.ms(99.0));
         table.push(
