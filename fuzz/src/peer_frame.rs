@@ -70,6 +70,7 @@ fn operation(body: &[u8]) {
         PeerOp::Withdraw { key, .. } | PeerOp::Get { key } => assert!(!key.is_empty()),
         PeerOp::Query(op) | PeerOp::Run(op) => assert!(!op.key.is_empty()),
         PeerOp::Pull(op) => assert!(!op.key.is_empty()),
+        PeerOp::Tour(op) => assert!(usize::from(op.lap.stop) < op.stops().count()),
         PeerOp::Lease(op) => assert!(!op.key.is_empty()),
         PeerOp::Write(write)
         | PeerOp::Apply(write)

@@ -8,6 +8,18 @@
 /// A fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
+    /// A node stores its proposal when any other arrives, whatever that was made from.
+    AcceptWithoutSuccessor,
+    /// A node has its sponsor store a proposal before another owner has.
+    SponsorAcceptsFirst,
+    /// An owner accepts the proposal of a tour's stop, whatever that was made from.
+    TrustTheTurn,
+    /// A write of a tour gets no inquiry if only a failed owner may have it.
+    ToursDoNotInquire,
+    /// An owner does not remember the base of a proposal that it refuses.
+    ForgetRefusedBase,
+    /// An owner confirms the write-back of a toured key's item that it has never had.
+    ConfirmUnshown,
     /// No hint is queued for an owner that missed a write.
     SkipHints,
     /// A hint is not replaced by a newer write of its key.

@@ -64,6 +64,7 @@ mod snapshot;
 mod snapshot_files;
 mod tag_log;
 mod tls;
+mod tours;
 mod transfer;
 mod twins;
 mod usage;

@@ -1,7 +1,8 @@
 //! A model of what nodes do not do: hand the changes of a contended key to its first owner.
 //!
 //! One client of each of six nodes appends to one key, over and over. The owners are the real ones, and only the
-//! handover is modelled. `./perf/simulate handover:: --nocapture` prints the figures.
+//! handover is modelled. It would be quicker than a tour of six nodes, but is not exact unless the owner also replicates
+//! which requests it has made. `./perf/simulate handover:: --nocapture` prints the figures.
 
 use std::ops::Range;
 
@@ -15,7 +16,7 @@ const LASTS_MS: u64 = 1_500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Route {
-    /// The nodes take turns, as they really do.
+    /// The nodes take turns, as they really do, on a tour.
     Turns,
     /// After the peer timeout, the client gets an error.
     HandOverOrFail,

@@ -17,6 +17,7 @@ mod readers;
 mod ropes;
 mod scripted;
 mod serial;
+mod tours;
 mod transactions;
 mod turns;
 
@@ -77,6 +78,8 @@ struct Race {
     stopped: Vec<usize>,
     promises_kept: usize,
     turn_ms: u64,
+    /// Whether the nodes are in three zones, in turn.
+    has_zones: bool,
     now: UnixMs,
     /// The clock of the history: it counts steps.
     step: u64,
@@ -112,6 +115,7 @@ impl Race {
             stopped: Vec::new(),
             promises_kept,
             turn_ms,
+            has_zones: seed / 4 % 2 == 1,
             now: UnixMs(EPOCH_MS),
             step: EPOCH_MS,
             flights: BTreeMap::new(),
@@ -161,7 +165,10 @@ impl Race {
             holding: true,
             draining: false,
             protocol: PROTOCOL,
-            zone: Zone::NONE,
+            zone: match self.has_zones {
+                true => Zone::parse(["a", "b", "c"][node % 3]).unwrap(),
+                false => Zone::NONE,
+            },
         };
         let nodes = (0..self.lives.len()).map(|index| (ix(index), node(index)));
         Arc::new(View::settled(ix(me), nodes.collect(), 3, 8))

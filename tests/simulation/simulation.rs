@@ -36,6 +36,7 @@ mod size;
 mod slow;
 mod stops;
 mod tag_log;
+mod tours;
 mod tracking;
 mod world;
 mod zones;

@@ -41,6 +41,8 @@ use hypercache_data::store::{
 
 thread_local! {
     static PLACEMENTS: RefCell<Placements> = RefCell::default();
+    /// `Config::starts_tours` of the nodes that this thread starts. Without, they take turns as those of 0.10.0 do.
+    pub static STARTS_TOURS: Cell<bool> = const { Cell::new(true) };
     /// `Config::large_write_bytes_min` of the nodes that this thread starts.
     pub static LARGE_WRITE_BYTES_MIN: Cell<usize> = const { Cell::new(usize::MAX) };
     /// `Config::span_keys_max` of the nodes that this thread starts.
@@ -528,6 +530,7 @@ pub fn core_config(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> 
         ack_window_ms: ACK_WINDOW_MS,
         promises_kept: PROMISES_KEPT,
         turn_ms: TURN_MS,
+        starts_tours: STARTS_TOURS.get(),
         span_keys_max: SPAN_KEYS_MAX.get(),
         large_write_bytes_min: LARGE_WRITE_BYTES_MIN.get(),
         peer_bytes_max: usize::MAX,

@@ -392,6 +392,11 @@ impl Coordinator {
         self.run_ready(now);
     }
 
+    /// How many tours come by this core.
+    pub fn tours(&self) -> usize {
+        self.replica.tours().len()
+    }
+
     /// Takes the background activities recorded since the last call.
     pub fn take_activities(&mut self) -> Vec<Activity> {
         self.env.activities.take()
@@ -479,6 +484,8 @@ impl Coordinator {
             self.repair.catch_up(&mut self.env, &mut self.replica);
         }
         self.leave_laggards(now);
+        self.paxos
+            .drop_lapsed_tours(&mut Here::new(&mut self.env, &mut self.replica, now));
         self.retry_refused(now);
         self.replica.forget_contention(&self.env, now);
         self.resume_paused(now);
@@ -502,6 +509,7 @@ impl Coordinator {
         let is_quiet = env.operations.is_empty()
             && self.expiries.is_empty()
             && !replica.has_disputes()
+            && replica.tours().is_empty()
             && replica.outdated().is_empty()
             && env.local.records().is_empty()
             && !shard.has_rope_work()

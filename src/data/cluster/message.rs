@@ -25,6 +25,7 @@ mod comparison;
 mod operation;
 mod split;
 mod testimony;
+mod tour;
 
 pub use crate::bytes::Malformed;
 pub use answer::{Answer, Held, HeldBody, Refusal, put_differs};
@@ -37,6 +38,7 @@ pub use operation::{
 };
 pub use split::{Place, Split, join, split};
 pub use testimony::{InquireOp, Testimony, Vote, VoteKind};
+pub use tour::{Lap, Stop, TourOp};
 
 /// The first byte of every frame.
 pub const FORMAT: u8 = 2;

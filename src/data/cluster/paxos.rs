@@ -28,6 +28,7 @@
 //! - Each core queues changes per key, and the queued ones share a write (`group`). Owners admit one
 //!   node at a time and refuse the others. Those retry at the key's first owner, and ask the rest only
 //!   once it has admitted them (`replica::lines`).
+//! - While several nodes keep changing a key, they pass the turn on with their writes instead (`tours`).
 //! - A large value travels as its difference from the old one (`deltas`).
 //! - A change of a rope is a patch, which an owner computes if this node cannot (`delegation`).
 //! - Several keys change at once through a commit record (`transaction`).
@@ -49,6 +50,7 @@ mod queues;
 mod register;
 mod rounds;
 mod step;
+mod tours;
 mod transaction;
 mod unconfirmed;
 
@@ -61,10 +63,11 @@ use self::queues::Queues;
 use self::rounds::{Rounds, Spare};
 use self::step::{Phase, Request, Step};
 use self::transaction::Empty;
-use super::env::{Call, Env, HeldBatch, OwnerSet, PeerAnswer, Runner, Targets, found};
-use super::message::PeerOp;
+use super::env::{Call, Env, HeldBatch, OwnerSet, PeerAnswer, Runner, Stamp, Targets, found};
+use super::message::{PeerOp, TourOp};
 use super::outbox::Backlog;
 use super::quorum::Quorum;
+use super::replica::tours::Turn;
 use super::replica::{Here, Replica};
 use super::view::NodeIx;
 use crate::clock::{SteadyMs, UnixMs, Version};
@@ -82,6 +85,8 @@ pub struct Paxos {
     queues: Queues,
     /// Deferred changes that may go on. They come before those that are ready.
     resumed: Vec<usize>,
+    /// The keys whose tours have just come or ended.
+    toured: Vec<KeyHash>,
     spare: Spare,
     /// How many of the changes [`Paxos::expire`] has started.
     expiries: usize,
@@ -123,6 +128,29 @@ impl Paxos {
     /// Resumes a paused change, because another node's turn on the key has ended.
     pub fn wake(&mut self, hash: KeyHash) {
         self.queues.wake(hash);
+    }
+
+    /// Takes a tour, or its end, from a peer.
+    pub fn receive_tour(&mut self, here: &mut Here<'_>, hash: KeyHash, op: &TourOp<'_>) {
+        tours::receive(here, hash, op);
+        self.toured.push(hash);
+    }
+
+    /// Has the changes go on whose tours have stayed away.
+    pub fn drop_lapsed_tours(&mut self, here: &mut Here<'_>) {
+        self.toured.extend(tours::take_lapsed(here));
+    }
+
+    /// Stores this node's proposal if a peer has made another from it, which shows that an owner has accepted it.
+    #[inline(always)]
+    pub fn note_successor(&mut self, here: &mut Here<'_>, hash: KeyHash, base: Stamp) {
+        if here.replica.tours().turn(hash) != Turn::Open
+            && let Some(proposer) = self.queues.head(hash).and_then(|it| self.proposer(it))
+            && proposer.phase() == Phase::Accept
+        {
+            let call = proposer.call(here.env);
+            proposer.register.store_if_base(here, call, base);
+        }
     }
 
     /// The first owners that changes wait for, and since when.
@@ -221,7 +249,10 @@ impl Paxos {
         // The head of the queue may be waiting for this round.
         let queues = is_record(key) && head.is_none_or(|it| !it.rounds.proposer().is_inquiring());
         let is_settling = |it: &Operation| {
-            matches!(it.purpose, Purpose::Settle(_)) && it.hash == hash && (queues || !it.is_queued)
+            // One that inquires may be waiting for this round too.
+            matches!(it.purpose, Purpose::Settle(_))
+                && it.hash == hash
+                && (queues || !it.is_queued && !it.rounds.proposer().is_inquiring())
         };
         if env.view.fenced() || self.changes.iter().flatten().any(is_settling) {
             return false;
@@ -321,8 +352,48 @@ impl Paxos {
     /// Advances all ready changes.
     #[inline]
     pub fn go_on_with_changes(&mut self, here: &mut Here<'_>, quorum: &mut Quorum) {
-        while let Some(slot) = self.resumed.pop().or_else(|| self.queues.ready.pop()) {
-            self.advance_change(here, quorum, slot);
+        loop {
+            if let Some(slot) = self.resumed.pop().or_else(|| self.queues.ready.pop()) {
+                self.advance_change(here, quorum, slot);
+            } else if let Some(key) = here.replica.tours_mut().next_to_start() {
+                let hash = KeyHash::of(&key);
+                tours::start(here, hash, key);
+                self.follow_tour(here, quorum, hash);
+            } else if let Some(hash) = self.toured.pop() {
+                self.follow_tour(here, quorum, hash);
+            } else {
+                return;
+            }
+        }
+    }
+
+    /// Lets the first operation of a key go on, because the key's tour has come or ended.
+    fn follow_tour(&mut self, here: &mut Here<'_>, quorum: &mut Quorum, hash: KeyHash) {
+        let turn = here.replica.tours().turn(hash);
+        if turn == Turn::Awaited {
+            return;
+        }
+        if let Some(slot) = self.queues.head(hash) {
+            let is_paused = self.queues.end_pause(hash);
+            if self
+                .proposer(slot)
+                .is_some_and(|it| it.follow_tour(here.env, turn, is_paused))
+            {
+                here.env.counters.tour_turns += u64::from(turn == Turn::Held);
+                return self.advance_change(here, quorum, slot);
+            }
+        }
+        self.pass_tour(here, hash);
+    }
+
+    /// Hands a tour on, unless the next node would get in the way of the key's first operation.
+    fn pass_tour(&self, here: &mut Here<'_>, hash: KeyHash) {
+        let head = self
+            .queues
+            .head(hash)
+            .and_then(|it| self.changes[it].as_ref());
+        if !head.is_some_and(|it| it.rounds.needs_turn(here)) {
+            tours::pass(here, hash);
         }
     }
 
@@ -331,6 +402,10 @@ impl Paxos {
         let Some(change) = self.changes[slot].take() else {
             return;
         };
+        let now = env.steady.now();
+        let was_in_long_queue = matches!(change.purpose, Purpose::Resume(_))
+            && change.rounds.proposer().has_used_up_patience(now)
+            && now < self.queues.patience(change.hash);
         if change.is_queued {
             debug_assert!(
                 self.queues.is_first(change.hash, slot),
@@ -346,10 +421,15 @@ impl Paxos {
             Purpose::Resume(Call::Pending { slot, generation })
                 if env.operations.runner_of_call(slot as usize, generation)
                     == Some(Runner::Paxos)
-                    && let Some(deferred) = self.proposer(slot as usize) =>
+                    && let Some(deferred) = &mut self.changes[slot as usize] =>
             {
+                let proposer = deferred.rounds.proposer_mut();
+                // A long queue is no failure while it moves, and nor is waiting for one.
+                if was_in_long_queue && proposer.renew_patience(env) {
+                    self.queues.note_progress(deferred.hash, env.patience());
+                }
                 // It asks before the next transaction does.
-                deferred.contention.note(Setback::Interrupted);
+                proposer.contention.note(Setback::Interrupted);
                 self.resumed.push(slot as usize);
             }
             _ => {}
@@ -380,6 +460,7 @@ impl Paxos {
         let Some(change) = &mut self.changes[slot] else {
             return;
         };
+        let (hash, turn) = (change.hash, here.replica.tours().turn(change.hash));
         let (batch, index) = here.env.operations.place(slot);
         // Take the batch out, so that its commands can be read while the rounds send.
         let held = here.env.operations.batches[batch].take();
@@ -394,12 +475,23 @@ impl Paxos {
                     Purpose::Settle(disputed) => Some(disputed),
                     _ => None,
                 },
+                turn,
             };
             change.rounds.run(here, &request)
         });
         here.env.operations.context = None;
         here.env.operations.batches[batch] = held;
-        let (hash, proposer) = (change.hash, change.rounds.proposer_mut());
+        let has_turn = turn == Turn::Held && change.rounds.proposer().contention.has_toured();
+        if has_turn {
+            let (ballot, writes) = (
+                change.rounds.proposer().register.ballot(),
+                change.rounds.is_writing(),
+            );
+            here.replica
+                .tours_mut()
+                .note_use(here.env, hash, ballot, writes);
+        }
+        let proposer = change.rounds.proposer_mut();
         if change.is_queued && matches!(step, Step::Found | Step::Committed(_) | Step::Unchanged(_))
         {
             debug_assert!(
@@ -407,6 +499,9 @@ impl Paxos {
                 "a key's changes are decided in the order of their arrival"
             );
             self.queues.note_progress(hash, here.env.patience());
+            here.replica
+                .tours_mut()
+                .note_unmet(hash, matches!(step, Step::Unchanged(_)));
         }
         match step {
             Step::Wait | Step::Sent | Step::Ask(_) => {}
@@ -442,6 +537,9 @@ impl Paxos {
                 self.finish_change(here, quorum, slot, outcome);
             }
             Step::Done(outcome) => self.finish_change(here, quorum, slot, outcome),
+        }
+        if has_turn {
+            self.pass_tour(here, hash);
         }
     }
 

@@ -11,6 +11,7 @@ mod reservations;
 pub mod retired;
 pub mod runs;
 pub mod testimony;
+pub mod tours;
 mod votes;
 
 pub use self::here::Here;
@@ -34,6 +35,7 @@ use promises::Promises;
 use proposals::Refusals;
 use reservations::Reservations;
 use retired::Retired;
+use tours::Tours;
 
 /// How long an owner is behind after a notice.
 const NOTICE_MS: u64 = 3_000;
@@ -50,6 +52,7 @@ pub struct Replica {
     promises: Promises,
     refusals: Refusals,
     lines: Lines,
+    tours: Tours,
     reservations: Reservations,
     /// The keys that inquiries need rewritten, unless they get a newer version than this meanwhile.
     rewrites: Vec<(Box<[u8]>, Version)>,
@@ -69,6 +72,7 @@ impl Replica {
             promises: Promises::default(),
             refusals: Refusals::default(),
             lines: Lines::default(),
+            tours: Tours::default(),
             reservations: Reservations::default(),
             rewrites: Vec::new(),
             disputes: Disputes::default(),
@@ -125,6 +129,16 @@ impl Replica {
 
     pub fn retired_mut(&mut self) -> &mut Retired {
         &mut self.retired
+    }
+
+    #[inline]
+    pub fn tours(&self) -> &Tours {
+        &self.tours
+    }
+
+    #[inline]
+    pub fn tours_mut(&mut self) -> &mut Tours {
+        &mut self.tours
     }
 
     pub fn lines(&self) -> &Lines {

@@ -209,6 +209,7 @@ fn cluster_config(
         rope_bytes_min: crate::store::ROPE_BYTES_MIN,
         piece_bytes: crate::cluster::repair::PIECE_BYTES,
         turn_ms: TURN_MS,
+        starts_tours: settings.tours,
         transfer_rate: settings.transfer_rate.0.div_ceil(cores.get() as u64),
         span_keys_max: crate::cluster::repair::span_keys_max(settings.placement),
         drop_grace_ms: ms(settings.drop_grace),

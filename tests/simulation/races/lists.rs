@@ -326,7 +326,6 @@ impl Lists {
         job: Option<Arc<Job>>,
         read: Option<usize>,
     ) {
-        self.race.step += 1;
         let (core, node, started) = (CoreId::new(0), operation.node, self.race.step);
         let mut fanout = Fanout::new(CoreCount::ONE);
         let (id, batch) = (fanout.add(core, command), fanout.take(0).unwrap());
@@ -364,7 +363,25 @@ impl Lists {
         pushes: &[usize],
         declared: Option<usize>,
     ) {
-        let (number, pushes) = (self.operations.len() as u8, pushes.to_vec());
+        self.race.step += 1;
+        self.change_as(self.operations.len() as u8, node, keys, pushes, declared);
+    }
+
+    /// Begins a transaction on two keys that has none of the quirks which some numbers bring.
+    pub fn transact_plainly(&mut self, node: usize, pushes: &[usize]) {
+        self.change_as(1, node, &[0, 1], pushes, Some(2));
+    }
+
+    /// The same as `change`, with the quirks of this number.
+    pub fn change_as(
+        &mut self,
+        number: u8,
+        node: usize,
+        keys: &[usize],
+        pushes: &[usize],
+        declared: Option<usize>,
+    ) {
+        let pushes = pushes.to_vec();
         let names = Vec::from_iter(keys.iter().map(|&key| (key, self.keys[key].clone())));
         let job = Arc::new(Job::new(number, names, pushes.clone()));
         let command = match declared {
@@ -391,6 +408,7 @@ impl Lists {
     }
 
     pub fn read(&mut self, node: usize, key: usize, level: Consistency) {
+        self.race.step += 1;
         let name = self.keys[key].clone();
         let command = Command::new(&name, Action::Query(ValueIn::Bytes(b"all")), level);
         self.begin(
@@ -410,6 +428,7 @@ impl Lists {
     }
 
     pub fn put_until(&mut self, node: usize, key: usize, len: usize, expires_at: Option<UnixMs>) {
+        self.race.step += 1;
         let (name, list) = (
             self.keys[key].clone(),
             vec![self.operations.len() as u8; len],

@@ -25,6 +25,24 @@ fn busy_keys_starve_neither_transactions_nor_changes() {
     }
 }
 
+/// A change that meets a transaction waits at the end of its node's transactions, which take a turn each.
+#[test]
+fn a_change_outlasts_a_long_queue_of_transactions() {
+    let mut lists = Lists::new(1, TURN_MS);
+    let [owner, ..] = lists.nodes();
+    // Jobs with even numbers share no turn while they find their keys.
+    (0..200).for_each(|_| lists.change_as(2, owner, &[0, 1], &[0], Some(1)));
+    lists.change_as(1, owner, &[0], &[0], None);
+    while lists.is_busy() {
+        lists.race.pass(TURN_MS / 2);
+        for (from, to) in Vec::from_iter(lists.race.flights.keys().copied()) {
+            lists.race.move_on(from, to, Delivery::Arrives);
+        }
+        lists.collect();
+    }
+    assert_eq!(lists.outcomes, [201, 0]);
+}
+
 /// Moves the frames of those links on that have a `rule`, until they are all idle.
 pub fn carry(lists: &mut Lists, rule: impl Fn(usize, usize) -> Option<Delivery>) {
     lists.collect();

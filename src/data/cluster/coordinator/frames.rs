@@ -177,6 +177,8 @@ impl Coordinator {
             | PeerOp::Evicted(_)
             | PeerOp::Behind { .. }
             | PeerOp::RelayedNotice { .. } => None,
+            // A stop need not be an owner.
+            PeerOp::Tour(_) if env.is_here(hash.partition()) => None,
             _ if op.key().is_some() => replica.refusal(env, hash.partition()),
             _ => replica.refusal(env, op.partition()),
         };
@@ -227,12 +229,20 @@ impl Coordinator {
                 }
                 Answer::Stored { holding: false }.encode(reply);
             }
-            PeerOp::Propose(op) => replica.handle_proposal(env, hash, &op, now).encode(reply),
+            PeerOp::Tour(op) => {
+                paxos.receive_tour(&mut Here::new(env, replica, now), hash, &op);
+                Answer::Stored { holding: false }.encode(reply);
+            }
+            PeerOp::Propose(op) => {
+                paxos.note_successor(&mut Here::new(env, replica, now), hash, op.base);
+                replica.handle_proposal(env, hash, &op, now).encode(reply)
+            }
             PeerOp::Delta(op) => {
-                match (
-                    PeerOp::decode(op.body),
-                    restore_value(env, hash, &op.write, now),
-                ) {
+                let whole = PeerOp::decode(op.body);
+                if let Ok(PeerOp::Propose(proposal)) = whole {
+                    paxos.note_successor(&mut Here::new(env, replica, now), hash, proposal.base);
+                }
+                match (whole, restore_value(env, hash, &op.write, now)) {
                     (Ok(op), Some(value)) => {
                         self.handle_one(&op.with_value(&value), hash, budget, now, reply)
                     }

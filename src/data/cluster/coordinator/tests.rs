@@ -80,6 +80,7 @@ fn coordinator_with(
         rope_bytes_min: 16 << 10,
         piece_bytes: 64 << 10,
         turn_ms: TURN_MS,
+        starts_tours: true,
         span_keys_max: usize::MAX,
         transfer_rate: 0,
         drop_grace_ms: 1_000,

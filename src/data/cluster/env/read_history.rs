@@ -49,6 +49,10 @@ impl ReadHistory {
         self.outrun.insert(record, newest);
     }
 
+    pub fn forget_outrun(&mut self, record: KeyHash) {
+        self.outrun.remove(&record);
+    }
+
     /// Records the record that a turn has found.
     pub fn note_turn(&mut self, record: KeyHash, newest: Option<Stamp>) {
         if let Some(seen) = self.outrun.get_mut(&record)

@@ -86,7 +86,10 @@ impl Evidence {
     }
 
     pub(super) fn finding(&self) -> Finding {
-        let mut writes: Vec<Stamp> = self.votes().map(|vote| vote.write).collect();
+        let cast = self
+            .votes()
+            .filter(|it| !matches!(it.kind, VoteKind::Proposed { .. }));
+        let mut writes: Vec<Stamp> = cast.map(|vote| vote.write).collect();
         writes.push(self.write);
         writes.sort_unstable();
         writes.dedup();
@@ -125,6 +128,14 @@ impl Evidence {
             VoteKind::Accepted { base } | VoteKind::Refused { base } if base < vote.write => {
                 Some((vote.write, base))
             }
+            _ => None,
+        })
+    }
+
+    /// Each refused proposal with its base. An owner that has failed since may have accepted it, and built on it.
+    fn proposed_bases(&self) -> impl Iterator<Item = (Stamp, Stamp)> {
+        self.votes().filter_map(|vote| match vote.kind {
+            VoteKind::Proposed { base } if base < vote.write => Some((vote.write, base)),
             _ => None,
         })
     }
@@ -173,7 +184,7 @@ impl Evidence {
             // Only its own coordinator counts the acceptances of a write.
             VoteKind::Accepted { .. } => write != self.write,
             VoteKind::Shown | VoteKind::Possible => true,
-            VoteKind::Refused { .. } => false,
+            VoteKind::Refused { .. } | VoteKind::Proposed { .. } => false,
         };
         let undecided = self.targets.all() & !self.owners(|witness| witness.sealed > write);
         self.is_majority(self.voters(write, counts) | undecided & !self.abstainers)
@@ -182,7 +193,8 @@ impl Evidence {
     /// Whether a write is ours or was computed from it. `None` if no witness knows one of the bases.
     fn descends(&self, mut write: Stamp) -> Option<bool> {
         while write > self.write && is_ballot(write) && !planted(Mutation::IgnoreBases) {
-            (_, write) = self.bases().find(|&(of, _)| of == write)?;
+            let mut bases = self.bases().chain(self.proposed_bases());
+            (_, write) = bases.find(|&(of, _)| of == write)?;
         }
         Some(write == self.write)
     }

@@ -1,12 +1,12 @@
 //! The operations of a frame, and their encoding.
 
-use super::InquireOp;
 use super::codec::{
     EXPIRES, HEAT_SHIFT, OF_MISSING, PROMISED, QUEUES, STAMP_BYTES, TOMBSTONE, UNLESS_BEHIND,
     WITH_VALUE, flag, kind_len, put_body, put_kind, put_length, put_stamp,
 };
 use super::codec::{IN_TRANSACTION, IS_BEHIND, IS_RETRY, RESERVES, TAKES_STUB};
 use super::comparison::{Entries, Hashes, PartitionDigests, read_span, span_bytes};
+use super::{InquireOp, TourOp};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::membership::ProcessId;
@@ -330,6 +330,8 @@ pub enum PeerOp<'a> {
     Pull(PullOp<'a>),
     /// Answered [`super::Answer::Testimony`].
     Inquire(InquireOp<'a>),
+    /// Answered [`super::Answer::Stored`].
+    Tour(TourOp<'a>),
 }
 
 pub(super) const WRITE: u8 = 1;
@@ -357,6 +359,7 @@ const EVICTED: u8 = 22;
 const LOST_HINTS: u8 = 23;
 const RELAYED_NOTICE: u8 = 24;
 const OVERWRITTEN: u8 = 25;
+const TOUR: u8 = 26;
 /// Set in the kind of a write whose value is a patch.
 const PATCH: u8 = 0x40;
 
@@ -398,6 +401,7 @@ impl<'a> PeerOp<'a> {
             | Self::Run(QueryOp { key, .. })
             | Self::Pull(PullOp { key, .. })
             | Self::Inquire(InquireOp { key, .. })
+            | Self::Tour(TourOp { key, .. })
             | Self::Propose(ProposeOp {
                 write: WriteOp { key, .. },
                 ..
@@ -451,6 +455,7 @@ impl<'a> PeerOp<'a> {
                 put_stamp(out, op.write);
                 out.extend_from_slice(op.key);
             }
+            Self::Tour(op) => op.encode(TOUR, out),
             Self::Pull(op) => {
                 put_length(out, 1 + STAMP_BYTES + 4 + op.key.len());
                 out.push(PULL);
@@ -619,6 +624,7 @@ impl<'a> PeerOp<'a> {
                 write: reader.stamp()?,
                 key: reader.key(reader.0.len())?,
             })),
+            TOUR => TourOp::decode(&mut reader).map(Self::Tour),
             PULL => Ok(Self::Pull(PullOp {
                 has: reader.stamp()?,
                 received: reader.u32()?,

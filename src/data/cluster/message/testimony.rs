@@ -12,6 +12,7 @@ const ACCEPTED: u8 = 0;
 const SHOWN: u8 = 1;
 const POSSIBLE: u8 = 2;
 const REFUSED: u8 = 3;
+const PROPOSED: u8 = 4;
 
 /// A request for an owner's votes on a key, from one write on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +40,8 @@ pub enum VoteKind {
     Possible,
     /// No vote for the write, but the owner has learned its base.
     Refused { base: (Version, Origin) },
+    /// The same for a proposal. Unlike the other bases, no quorum has promised over this one.
+    Proposed { base: (Version, Origin) },
 }
 
 impl Vote {
@@ -53,6 +56,10 @@ impl Vote {
                 out.push(REFUSED);
                 put_stamp(out, base);
             }
+            VoteKind::Proposed { base } => {
+                out.push(PROPOSED);
+                put_stamp(out, base);
+            }
             VoteKind::Shown => out.push(SHOWN),
             VoteKind::Possible => out.push(POSSIBLE),
         }
@@ -65,6 +72,9 @@ impl Vote {
                 base: reader.stamp()?,
             },
             REFUSED => VoteKind::Refused {
+                base: reader.stamp()?,
+            },
+            PROPOSED => VoteKind::Proposed {
                 base: reader.stamp()?,
             },
             SHOWN => VoteKind::Shown,

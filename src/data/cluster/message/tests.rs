@@ -33,7 +33,18 @@ fn op<'a>(
     };
     let offsets = 0..POSITIONS_PER_PARTITION >> (seed % 3);
     let span = Span::new(partition, offsets).unwrap();
-    match seed % 19 {
+    match seed % 20 {
+        19 => PeerOp::Tour(TourOp {
+            key,
+            lap: Lap {
+                number: seed,
+                stop: 1,
+                unwritten_laps: seed as u8,
+                ballot: write.version,
+            },
+            has_ended: expires,
+            route: &[7; 27],
+        }),
         18 => PeerOp::Inquire(InquireOp {
             configuration: Configuration(seed),
             key,

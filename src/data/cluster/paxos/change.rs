@@ -7,11 +7,13 @@ use super::making::{content, make_here};
 use super::proposer::{Proposer, await_verdict};
 use super::register::Role;
 use super::step::{Phase, Request, Step};
+use super::tours::sponsor_of;
 use crate::clock::{Origin, Version};
-use crate::cluster::env::{Best, Env, OwnerSet, PeerAnswer};
+use crate::cluster::env::{Best, Env, OwnerSet, PeerAnswer, Targets};
 use crate::cluster::inquiry::Verdict;
 use crate::cluster::message::{PeerOp, ProposeOp, WriteOp};
 use crate::cluster::replica::Here;
+use crate::cluster::replica::tours::Turn;
 use crate::cluster::view::NodeIx;
 use crate::commands::change::Made;
 use crate::commands::{Action, Change, Condition, Outcome};
@@ -34,6 +36,7 @@ impl KeyChange {
     pub fn step(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
         match self.proposer.phase() {
             Phase::Start => self.first_step(here, request),
+            Phase::Turn => Step::Ask(Phase::Prepare),
             Phase::Install => unreachable!("only a transaction installs"),
             Phase::Look => self.after_looking(here, request),
             Phase::Confirm => self.after_confirming(here, request),
@@ -69,15 +72,38 @@ impl KeyChange {
                     proposer.want_all_values();
                 }
             }
-            _ => proposer.prepare(here, request, Role::OnlyKey),
+            _ => {
+                let sponsor = self.sponsor(here, request);
+                self.proposer.prepare(here, request, Role::OnlyKey, sponsor);
+            }
         }
     }
 
+    /// The owner with whose promise the change could be proposed in this node's turn of a tour.
+    #[cold]
+    fn sponsor(&self, here: &Here<'_>, request: &Request<'_>) -> Option<NodeIx> {
+        let (env, hash) = (&*here.env, request.hash);
+        let (Action::Change(condition, change), Turn::Held) = (&request.action, request.turn)
+        else {
+            return None;
+        };
+        let is_simple = !self.renews && self.proposer.unconfirmed().is_none();
+        // Another sponsor often gets the next write before this one, so the quorum needs both other owners.
+        let targets = Targets::of(&env.view, hash.partition());
+        let running = targets.filter(env.in_reach(&targets), |it| !env.is_stalled(it));
+        sponsor_of(env, hash, env.view.me())
+            .filter(|&it| it == env.view.me() || running.len() == 3)
+            .filter(|_| is_simple && may_propose(here, hash, *condition, change))
+    }
+
     pub fn note_answer(&mut self, here: &mut Here<'_>, op: &PeerOp<'_>, peer: &PeerAnswer<'_>) {
+        let call = self.proposer.call(here.env);
         let register = &mut self.proposer.register;
         register.note_answer(here, op, peer);
         match op {
-            PeerOp::Propose(_) if register.votes().done.any() => register.store_last(here, op),
+            PeerOp::Propose(_) if register.votes().done.any() => {
+                register.store_last(here, call, op)
+            }
             // Another node wants the key too, so the next changes go through the line.
             PeerOp::Propose(_) => {
                 (here.replica.lines_mut()).note_refusal(register.hash(), None, here.now)
@@ -89,7 +115,7 @@ impl KeyChange {
     fn first_step(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
         let hash = request.hash;
         let is_read = request.action.reads() && request.settles.is_none();
-        let has_rivals = here.replica.lines().is_contended(hash);
+        let has_rivals = request.turn != Turn::Open || here.replica.lines().is_contended(hash);
         let start = self.proposer.contention.start(is_read, has_rivals);
         let Action::Change(condition, change) = &request.action else {
             return match start == Start::Reserve {
@@ -104,8 +130,16 @@ impl KeyChange {
             return Step::Ask(Phase::Look);
         }
         let is_owner = here.env.view.owns(hash.partition()) && here.replica.holds(hash.partition());
-        if !is_owner || start == Start::Reserve {
+        let is_toured = request.turn != Turn::Open;
+        // A condition that is unmet needs no turn, and where one was, the next mostly is too.
+        let looks_first = is_toured
+            && here.replica.tours().was_unmet(hash)
+            && self.proposer.contention.take_look();
+        if start == Start::Reserve || !looks_first && (is_toured || !is_owner) {
             return Step::Ask(Phase::Prepare);
+        }
+        if !is_owner {
+            return Step::Ask(Phase::Look);
         }
         match make_here(here.env, request, *condition, change, here.now) {
             Err(Outcome::PutOff) => Step::Done(Outcome::PutOff),

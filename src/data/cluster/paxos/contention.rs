@@ -10,19 +10,24 @@
 //! | is a change that was refused, or has rivals | goes to the key's first owner alone, which admits nodes in order (`replica::lines`) |
 //! | was admitted, and then interrupted | goes past the line, once |
 //! | was outrun by a plain write | reserves the key (`replica::reservations`) |
+//! | is on a node that the key's tour comes by | waits for that (`tours`) unless its last write is unconfirmed; the first is proposed if possible, and the others go to all owners at once |
 //!
 //! An owner holds no request. It refuses at once, so a node in its line polls, once in each round trip. The first
 //! owner's own changes pause instead, until `Paxos::wake` tells that a turn has ended, or else for 50 ms.
 
 use super::step::{Phase, Step};
 use crate::clock::Version;
+use crate::cluster::replica::tours::Turn;
 
 /// A read reserves its key after plain writes have outrun it so often. It then waits like a change.
 const READ_OUTRUNS_MAX: u8 = 3;
-/// How often a transaction tries to read without promises: enough to outlast the turn of one writer.
+/// How often an operation tries to read without promises: enough to outlast the turn of one writer.
 const LOOKS_MAX: u8 = 5;
 /// A contended key's ballot is often just above its item. So it leaves versions for this many late followers.
 const LATE_VERSIONS: usize = 8;
+
+/// The ballots that an operation may try in one turn of a tour: a proposal, two rounds, and those with a reservation.
+const TRIES_PER_TURN: u8 = 3;
 
 /// What has kept a round from succeeding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +62,8 @@ pub(super) enum Try {
     Queue,
     /// All owners at once. If the first refuses, it keeps a place in its line.
     QueueAndAskAll,
+    /// The owner in this node's zone alone, whose promise is enough for a proposal.
+    AskSponsor,
 }
 
 /// What one operation has learned of its rivals.
@@ -69,6 +76,9 @@ pub(super) struct Contention {
     looks: u8,
     reserves: bool,
     outbid_by: Version,
+    /// How many ballots it may still try in the present turn of a tour; `None` before the first.
+    tries_left: Option<u8>,
+    has_tried_on_tour: bool,
 }
 
 impl Contention {
@@ -89,6 +99,32 @@ impl Contention {
             // A proposal would overtake the nodes in the line.
             false if self.has_tried || has_rivals => Start::Prepare,
             false => Start::Propose,
+        }
+    }
+
+    /// Records that the key's tour has come.
+    pub(super) fn begin_turn(&mut self) {
+        (self.tries_left, self.was_refused) = (Some(TRIES_PER_TURN), true);
+    }
+
+    /// Whether it has had a turn of a tour.
+    pub(super) fn has_toured(&self) -> bool {
+        self.tries_left.is_some()
+    }
+
+    /// Whether a queued operation has to wait for the key's tour before it asks for promises.
+    pub(super) fn awaits_tour(&self, turn: Turn) -> bool {
+        turn == Turn::Awaited || turn == Turn::Held && self.tries_left.unwrap_or(0) == 0
+    }
+
+    /// Like `next_try`, on a node that the key's tour comes by.
+    pub(super) fn next_try_on_tour(&mut self) -> Try {
+        self.tries_left = self.tries_left.map(|it| it.saturating_sub(1));
+        self.has_turn = false;
+        let is_first = !std::mem::replace(&mut self.has_tried_on_tour, true);
+        match is_first && self.has_toured() && self.outruns == 0 {
+            true => Try::AskSponsor,
+            false => Try::AskAll,
         }
     }
 
@@ -114,10 +150,13 @@ impl Contention {
 
     /// Whether the operation stays in the line when it takes this step: it will ask for a promise again.
     pub(super) fn keeps_place(&self, step: &Step) -> bool {
-        matches!(step, Step::Pause | Step::Ask(Phase::Start | Phase::Prepare))
+        matches!(
+            step,
+            Step::Pause | Step::Ask(Phase::Start | Phase::Turn | Phase::Prepare)
+        )
     }
 
-    /// Whether a transaction that is expected only to read tries once more without promises.
+    /// Whether an operation that is expected only to read tries once more without promises.
     pub(super) fn take_look(&mut self) -> bool {
         let has_any = self.looks < LOOKS_MAX;
         self.looks += u8::from(has_any);
@@ -151,8 +190,8 @@ impl Contention {
         !self.has_tried && !self.was_refused
     }
 
-    /// Whether the operation gets more time, as long as the owners answer.
-    pub(super) fn extends_deadline(&self) -> bool {
+    /// Whether other writes of the key have been in its way.
+    pub(super) fn has_met_rivals(&self) -> bool {
         self.was_refused
     }
 }
@@ -172,7 +211,7 @@ mod tests {
         let mut contention = after(&[]);
         assert_eq!(contention.start(false, false), Start::Propose);
         assert_eq!(contention.next_try(false, false), Try::AskAll);
-        assert!(contention.expects_agreement() && !contention.extends_deadline());
+        assert!(contention.expects_agreement() && !contention.has_met_rivals());
     }
 
     #[test]
@@ -194,7 +233,7 @@ mod tests {
     fn refusal_leads_to_the_line() {
         let mut contention = after(&[Setback::Refused]);
         assert_eq!(contention.next_try(false, false), Try::Queue);
-        assert!(contention.extends_deadline() && !contention.expects_agreement());
+        assert!(contention.has_met_rivals() && !contention.expects_agreement());
     }
 
     #[test]

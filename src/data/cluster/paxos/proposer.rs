@@ -11,11 +11,15 @@ use crate::cluster::env::{Call, Env, OwnerSet, PeerAnswer, Targets, ViewNumber};
 use crate::cluster::inquiry::{Inquiry, SplitWrite, Verdict};
 use crate::cluster::message::PeerOp;
 use crate::cluster::outbox::Backlog;
+use crate::cluster::replica::tours::Turn;
 use crate::cluster::replica::{Here, Replica};
 use crate::cluster::view::NodeIx;
 use crate::commands::{Action, Consistency};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
+
+/// How often an operation may get its time anew after it has waited for others.
+const RENEWALS_MAX: u8 = 4;
 
 /// The proposer for the key of a change, or for the record of a transaction.
 #[derive(Debug, Default)]
@@ -34,6 +38,10 @@ pub struct Proposer {
     awaits_room_since: Option<SteadyMs>,
     /// Whether every owner is asked for the value.
     wants_all_values: bool,
+    /// Whether only the sponsor is asked for a promise, so that a proposal can follow.
+    asks_sponsor: bool,
+    /// How often it has got its time anew.
+    renewals: u8,
     /// Whether too few owners had the base of a patch.
     lacked_base: bool,
     /// When the item of the Accept round expires.
@@ -75,6 +83,7 @@ impl Proposer {
         self.register.begin_round();
         self.delegation.clear();
         (self.phase, self.awaits_room_since, self.inquiry) = (phase, None, None);
+        self.asks_sponsor = false;
     }
 
     /// Has the operation start over when it is next advanced.
@@ -85,6 +94,27 @@ impl Proposer {
     /// The same, and it no longer waits for room.
     pub fn pause(&mut self) {
         (self.phase, self.awaits_room_since) = (Phase::Start, None);
+    }
+
+    /// Whether the operation has to wait for the key's tour before it asks for promises.
+    pub fn awaits_tour(&self, request: &Request<'_>) -> bool {
+        // The writes of further turns would hide the fate of an unconfirmed one.
+        request.is_queued && self.unconfirmed.is_none() && self.contention.awaits_tour(request.turn)
+    }
+
+    /// Learns that the key's tour has come or ended. Returns whether the operation has waited for its turn.
+    pub fn follow_tour(&mut self, env: &Env, turn: Turn, is_paused: bool) -> bool {
+        let is_in_line = self.awaited_first_owner().is_some() && turn == Turn::Held;
+        if is_in_line {
+            self.restart();
+        }
+        if turn == Turn::Held {
+            self.contention.begin_turn();
+        } else if self.renewals == 0 {
+            // A tour that has stayed away must not use up the time that the line may need.
+            self.renew_patience(env);
+        }
+        is_in_line || is_paused || self.phase == Phase::Turn
     }
 
     /// Ends a wait for room, or the pause of an inquiry.
@@ -110,19 +140,34 @@ impl Proposer {
     /// Whether the operation may begin no further round.
     pub fn is_overdue(&self, env: &Env, request: &Request<'_>) -> bool {
         let now = env.steady.now();
-        if now < self.patience {
+        if !self.has_used_up_patience(now) {
             return false;
         }
         let (deadline, targets) = (self.deadline(request), self.register.targets());
         let answering = env.in_reach(targets) | env.continuity.abstainers(self.asked.0, targets);
         now >= match self.unconfirmed {
-            _ if self.contention.extends_deadline() && answering == targets.all() => {
+            _ if self.contention.has_met_rivals()
+                && (answering == targets.all() || request.turn != Turn::Open) =>
+            {
                 env.under_contention(deadline)
             }
             // A possibly applied change gets twice the time, to learn its fate.
             Some(_) => deadline.later(env.config.patience_ms),
             None => deadline,
         }
+    }
+
+    pub fn has_used_up_patience(&self, now: SteadyMs) -> bool {
+        now >= self.patience
+    }
+
+    /// Gives the operation its time anew, unless it has had that too often. Returns whether it has.
+    pub fn renew_patience(&mut self, env: &Env) -> bool {
+        let may_renew = self.renewals < RENEWALS_MAX;
+        if may_renew {
+            (self.patience, self.renewals) = (env.patience(), self.renewals + 1);
+        }
+        may_renew
     }
 
     pub fn deadline(&self, request: &Request<'_>) -> SteadyMs {
@@ -180,7 +225,9 @@ impl Proposer {
             ask.is_retry = change.is_retry();
             ask.wants = Wants::value_if(change.needs_value());
         }
-        if self.wants_all_values {
+        // On a tour, the owner that is asked for the value often has an older item than another.
+        let is_moving = request.turn != Turn::Open && role == Role::OnlyKey && !ask.promises;
+        if self.wants_all_values || is_moving && ask.wants == Wants::Value {
             ask.wants = Wants::AllValues;
         }
         self.survey_owners(env, ask);
@@ -201,13 +248,27 @@ impl Proposer {
             .ask(here, self.call(here.env), request.key, whom);
     }
 
-    /// Asks for promises, in the way that the contention calls for.
-    pub fn prepare(&mut self, here: &mut Here<'_>, request: &Request<'_>, role: Role) {
+    /// Asks for promises, in the way that the contention calls for. With the promise of a `sponsor` it could propose.
+    #[inline(never)]
+    pub fn prepare(
+        &mut self,
+        here: &mut Here<'_>,
+        request: &Request<'_>,
+        role: Role,
+        sponsor: Option<NodeIx>,
+    ) {
         self.begin_survey(here.env, request, role);
         let targets = *self.register.targets();
-        let has_rivals = here.replica.lines().is_contended(request.hash);
+        let is_toured = request.turn != Turn::Open;
+        let has_rivals = is_toured || here.replica.lines().is_contended(request.hash);
+        let next = match is_toured {
+            true => self.contention.next_try_on_tour(),
+            false => self.contention.next_try(role == Role::Record, has_rivals),
+        };
+        self.asks_sponsor = sponsor.is_some() && next == Try::AskSponsor;
         let first = || first_owner(here.env, here.replica, &targets);
-        let (line, whom) = match self.contention.next_try(role == Role::Record, has_rivals) {
+        let (line, whom) = match next {
+            Try::AskSponsor => (None, sponsor.map_or(targets.all(), |it| targets.bit(it))),
             Try::AskAll => (self.register.line(), targets.all()),
             Try::QueueAndAskAll => (first(), targets.all()),
             Try::Queue => first().map_or((None, OwnerSet::NONE), |it| (Some(it), targets.bit(it))),
@@ -244,6 +305,14 @@ impl Proposer {
         let open = self.register.votes().open.when(is_waiting);
         let (_, owner) = self.register.targets().among(open).next()?;
         Some((owner, self.asked.1))
+    }
+
+    /// Whether a proposal can follow, because the sponsor has just given a promise that counts.
+    pub fn take_sponsored(&mut self) -> bool {
+        let register = &self.register;
+        register.votes().open.is_empty()
+            && std::mem::take(&mut self.asks_sponsor)
+            && register.survey().held.any()
     }
 
     /// Asks the other owners once the first has promised, or is unreachable.
@@ -299,7 +368,10 @@ impl Proposer {
         let votes = self.register.votes();
         // Even if a quorum is impossible, wait while all may refuse: a retry is then safe.
         if votes.open.any() && !votes.may_have_effect() {
-            return Some(Step::Wait);
+            let gives_up = self.must_hurry(env)
+                && self.register.awaits_only_stalled(env)
+                && self.may_inquire(env);
+            return (!gives_up).then_some(Step::Wait);
         }
         let may_suffice = match self.may_inquire(env) {
             true => self.register.is_worth_waiting(env, votes.done),
@@ -350,6 +422,13 @@ impl Proposer {
             .is_none_or(|it| it.has_had_no_effect(here, key, newest))
     }
 
+    /// Whether a split write gets an inquiry even if only a late or failed owner may have it. The writes of a tour soon
+    /// hide what the newest item could tell.
+    fn must_hurry(&self, env: &Env) -> bool {
+        let may_tour = env.config.starts_tours && self.contention.has_met_rivals();
+        (may_tour || self.contention.has_toured()) && !planted(Mutation::ToursDoNotInquire)
+    }
+
     /// Whether an inquiry can decide the write of the Accept round.
     pub fn may_inquire(&self, env: &Env) -> bool {
         let (votes, targets) = (self.register.votes(), self.register.targets());
@@ -359,7 +438,10 @@ impl Proposer {
                 & !env.continuity.abstainers(self.asked.0, targets)
         };
         self.unconfirmed.is_none()
-            && (votes.done.any() || votes.lost.is_empty() || failed().is_empty())
+            && (self.must_hurry(env)
+                || votes.done.any()
+                || votes.lost.is_empty()
+                || failed().is_empty())
     }
 
     pub fn begin_inquiry(&mut self, env: &mut Env, key: &[u8]) {

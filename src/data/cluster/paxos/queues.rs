@@ -130,11 +130,14 @@ impl Queues {
 
     /// Resumes a paused change, because another node's turn on the key has ended.
     pub fn wake(&mut self, hash: KeyHash) {
-        if let Some(queue) = self.queue_mut(hash)
-            && std::mem::take(&mut queue.is_paused)
-        {
-            let head = queue.head;
-            self.ready.push(head);
+        if self.end_pause(hash) {
+            self.ready.extend(self.head(hash));
         }
+    }
+
+    /// Returns whether the head was paused. The caller then advances it.
+    pub fn end_pause(&mut self, hash: KeyHash) -> bool {
+        self.queue_mut(hash)
+            .is_some_and(|it| std::mem::take(&mut it.is_paused))
     }
 }

@@ -11,7 +11,7 @@ mod withdrawal;
 
 use self::denials::Denial;
 pub use self::prepare::{Ask, Role, Wants};
-use self::propose::Withheld;
+use self::propose::Proposal;
 use super::contention::{Contention, Setback};
 use crate::clock::{UnixMs, Version};
 use crate::cluster::env::{Best, BestBody, Env, OwnerSet, PeerAnswer, Stamp, Targets};
@@ -46,7 +46,7 @@ pub struct Register {
 pub struct Survey {
     pub configuration: Configuration,
     pub targets: Targets,
-    /// Owners not asked yet. After a proposal that is this node, until another owner has stored it.
+    /// Owners not asked yet. After a proposal that is its sponsor, until another owner has stored it.
     pub unasked: OwnerSet,
     newest: Option<Best>,
     /// Owners that hold the partition.
@@ -72,7 +72,7 @@ pub struct Survey {
 pub struct Votes {
     /// Whether the round is an Accept.
     is_on_new_item: bool,
-    withheld: Option<Withheld>,
+    proposal: Option<Proposal>,
     /// Owners that have yet to respond.
     pub open: OwnerSet,
     /// Owners that completed the round.
@@ -180,6 +180,14 @@ impl Register {
     pub fn is_worth_waiting(&self, env: &Env, owners: OwnerSet) -> bool {
         let open = self.votes.open.when(self.votes.refused);
         self.may_suffice(owners, env.slow_among(self.targets(), open))
+    }
+
+    /// Whether an owner has refused, and all that have yet to answer are late.
+    pub fn awaits_only_stalled(&self, env: &Env) -> bool {
+        let running = self
+            .targets()
+            .filter(self.votes.open, |it| !env.is_stalled(it));
+        self.votes.refused && running.is_empty()
     }
 
     /// Whether any of these owners is not slow.

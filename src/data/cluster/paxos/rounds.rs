@@ -3,11 +3,13 @@
 use super::change::KeyChange;
 use super::proposer::Proposer;
 use super::step::{Phase, Request, Step};
+use super::tours::is_next_beside;
 use super::transaction::Transaction;
 use crate::cluster::env::{Env, OwnerSet, PeerAnswer};
 use crate::cluster::message::PeerOp;
 use crate::cluster::quorum::spread::Committed;
 use crate::cluster::replica::Here;
+use crate::cluster::replica::tours::Turn;
 use crate::cluster::view::NodeIx;
 use crate::commands::{Action, Change, Command, Outcome};
 use crate::hash::KeyHash;
@@ -61,6 +63,7 @@ impl Rounds {
     }
 
     /// Runs rounds until the operation has to wait, pause or end. Never returns [`Step::Ask`].
+    #[inline(always)]
     pub fn run(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
         loop {
             let step = match self.step(here, request) {
@@ -71,17 +74,19 @@ impl Rounds {
             let proposer = self.proposer_mut();
             proposer.register.end_round(&mut proposer.contention);
             let stays = proposer.contention.keeps_place(&step);
-            self.give_back(here, request.key, !stays);
+            self.give_back(here, request, !stays);
             let goes_on = matches!(step, Step::Defer | Step::Ask(Phase::Look | Phase::Prepare));
             if goes_on && self.proposer().is_overdue(here.env, request) {
                 return self.proposer().give_up();
             }
-            let Step::Ask(phase) = step else {
-                return step;
+            let phase = match step {
+                Step::Ask(Phase::Prepare) if self.proposer().awaits_tour(request) => Phase::Turn,
+                Step::Ask(phase) => phase,
+                _ => return step,
             };
             self.proposer_mut().begin_round(here.env, phase);
             match (phase, &mut *self) {
-                (Phase::Start, _) => {}
+                (Phase::Start | Phase::Turn, _) => {}
                 (Phase::Inquire, any) => any.proposer_mut().begin_inquiry(here.env, request.key),
                 (_, Self::Change(it)) => it.ask(here, request),
                 (_, Self::Transaction(it)) => it.ask(here, request),
@@ -89,16 +94,18 @@ impl Rounds {
         }
     }
 
+    #[inline(always)]
     fn step(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
         let votes = self.proposer().register.votes();
         debug_assert!(
             (votes.open & votes.done).is_empty(),
             "an owner answers a round once"
         );
-        if self.proposer().phase() == Phase::Start
-            && let Some(step) = self.await_start(here, request)
-        {
-            return step;
+        match self.proposer().phase() {
+            Phase::Start if let Some(step) = self.await_start(here, request) => return step,
+            Phase::Turn if request.turn == Turn::Open => return Step::Ask(Phase::Start),
+            Phase::Turn if self.proposer().awaits_tour(request) => return Step::Wait,
+            _ => {}
         }
         match self {
             Self::Change(it) => it.step(here, request),
@@ -122,24 +129,41 @@ impl Rounds {
             return Some(Step::Done(Outcome::PutOff));
         }
         // A restart may have interrupted a Prepare round.
-        self.give_back(here, request.key, false);
+        self.give_back(here, request, false);
         self.proposer_mut()
             .awaits_room(here.env)
             .then_some(Step::Wait)
     }
 
     /// Withdraws unused promises, which would make other nodes wait for their timeout.
-    fn give_back(&mut self, here: &mut Here<'_>, key: &[u8], leaves_lines: bool) {
+    #[inline(always)]
+    fn give_back(&mut self, here: &mut Here<'_>, request: &Request<'_>, leaves_lines: bool) {
         if let Self::Transaction(it) = self {
             it.withdraw_keys(here);
         }
-        self.proposer_mut().register.withdraw(here, key);
-        if leaves_lines {
-            if let Self::Transaction(it) = self {
-                it.leave_lines_of_keys(here);
-            }
-            self.proposer_mut().register.leave_line(here, key);
+        self.proposer_mut().register.withdraw(here, request.key);
+        if leaves_lines && let Self::Transaction(it) = self {
+            it.leave_lines_of_keys(here);
         }
+        if leaves_lines || request.turn != Turn::Open {
+            self.proposer_mut().register.leave_line(here, request.key);
+        }
+    }
+
+    /// Whether another node's ballot would get in the way of the present round.
+    pub fn needs_turn(&self, here: &Here<'_>) -> bool {
+        let proposer = self.proposer();
+        match (self, proposer.phase()) {
+            (_, Phase::Prepare) | (Self::Transaction(_), Phase::Accept) => true,
+            (_, Phase::Accept | Phase::Install) => is_next_beside(here, proposer.register.hash()),
+            _ => false,
+        }
+    }
+
+    /// Whether a client's write is on its way to the owners.
+    pub fn is_writing(&self) -> bool {
+        self.proposer().phase() == Phase::Accept
+            && !matches!(self, Self::Transaction(it) if it.only_reads())
     }
 
     /// Records an owner's response.

@@ -5,6 +5,7 @@ use std::ops::Deref;
 use super::queues::Queues;
 use crate::clock::Version;
 use crate::cluster::env::Env;
+use crate::cluster::replica::tours::Turn;
 use crate::commands::{Action, Batch, Change, Command, Outcome};
 use crate::store::ValueView;
 
@@ -19,6 +20,8 @@ pub enum Phase {
     /// About to start or restart.
     #[default]
     Start,
+    /// It waits for the key's tour.
+    Turn,
     /// Owners report their items.
     Look,
     /// Owners report their items and promise a ballot.
@@ -67,6 +70,7 @@ pub struct Request<'a> {
     pub is_queued: bool,
     /// The disputed version, if the operation exists to end a dispute by rewriting what it finds.
     pub settles: Option<Version>,
+    pub turn: Turn,
 }
 
 impl<'a> Deref for Request<'a> {

@@ -110,6 +110,7 @@ impl Transaction {
     pub fn step(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
         match self.proposer.phase() {
             Phase::Start => self.first_step(here, first),
+            Phase::Turn => self.begin_turn(here, first),
             Phase::Look => self.after_looking(here, first),
             Phase::Prepare => self.after_promises(here, first),
             Phase::Accept if self.proposer.is_accepted() => self.install(here, first),
@@ -126,7 +127,7 @@ impl Transaction {
         (self.members, self.owed, self.is_mid_answer, self.held_keys) = Default::default();
         (self.record, self.renewals, self.only_reads) = Default::default();
         if self.proposer.phase() == Phase::Prepare {
-            return self.proposer.prepare(here, first, Role::Record);
+            return self.proposer.prepare(here, first, Role::Record, None);
         }
         self.proposer.begin_survey(here.env, first, Role::Record);
         let owners = self.proposer.register.targets().all();
@@ -151,6 +152,10 @@ impl Transaction {
         for key in self.keys.iter_mut() {
             key.register.leave_line(here, &key.name);
         }
+    }
+
+    pub fn only_reads(&self) -> bool {
+        self.only_reads
     }
 
     /// The owners that owe answers on keys.
@@ -310,11 +315,12 @@ impl Transaction {
 
     /// Records an owner's answer on the record or on one of the keys.
     pub fn note_answer(&mut self, here: &mut Here<'_>, op: &PeerOp<'_>, peer: &PeerAnswer<'_>) {
+        let call = self.proposer.call(here.env);
         let record = &mut self.proposer.register;
         if op.key().is_some_and(is_record) {
             record.note_answer(here, op, peer);
             if matches!(op, PeerOp::Accept { .. }) && record.votes().done.any() {
-                record.store_last(here, op);
+                record.store_last(here, call, op);
             }
             return;
         }

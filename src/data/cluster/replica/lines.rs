@@ -32,10 +32,13 @@ struct ContendedKey {
     last_refusal: UnixMs,
     /// Each node with the time when it last asked.
     line: VecDeque<(Origin, UnixMs)>,
+    /// No tour starts before this.
+    kept_until: UnixMs,
 }
 
 impl Lines {
     /// Whether a change of the key was refused recently, by this core or to it.
+    #[inline]
     pub fn is_contended(&self, hash: KeyHash) -> bool {
         !self.contended.is_empty() && self.contended.contains_key(&hash)
     }
@@ -64,6 +67,35 @@ impl Lines {
         let mut line = self.contended[&hash].line.iter();
         let next = line.find(|(other, asked)| *other == node || asked.0 + PLACE_MS > now.0);
         next.is_none_or(|(other, _)| *other == node)
+    }
+
+    /// The nodes and transactions that have a place in the key's line.
+    pub fn waiting(&self, hash: KeyHash, now: UnixMs) -> impl Iterator<Item = Origin> {
+        let places = self
+            .contended
+            .get(&hash)
+            .into_iter()
+            .flat_map(|it| &it.line);
+        places.filter_map(move |&(node, asked)| (asked.0 + PLACE_MS > now.0).then_some(node))
+    }
+
+    /// Whether a tour should replace the line, because `node` asks while another waits.
+    pub(super) fn is_worth_a_tour(&self, hash: KeyHash, node: Origin, now: UnixMs) -> bool {
+        self.is_contended(hash)
+            && now >= self.contended[&hash].kept_until
+            && self.waiting(hash, now).any(|other| other != node)
+    }
+
+    /// Has the key's changes use the line, and starts no tour of it for the time of a turn.
+    pub fn keep_for_a_while(&mut self, hash: KeyHash, now: UnixMs) {
+        self.note_refusal(hash, None, now);
+        if let Some(contention) = self.contended.get_mut(&hash) {
+            contention.kept_until = UnixMs(now.0 + TURN_MS);
+        }
+    }
+
+    pub fn forget(&mut self, hash: KeyHash) {
+        self.contended.remove(&hash);
     }
 
     pub fn leave_line(&mut self, hash: KeyHash, node: Origin) {

@@ -29,6 +29,9 @@
 //!    the key (`paxos::transaction`).
 //! 7. Remember each write that is accepted, written back or reported as sure (`replica::votes`). An
 //!    item that is reported with a promise counts only if nothing is accepted under that promise.
+//! 8. On a tour, a write is often replaced before it comes a second time, or overtaken on its way to its sponsor. So
+//!    vouch for a write when accepting it while the key is being read, and when accepting its successor in its place.
+//!    Confirm such a write when it comes.
 //!
 //! **Restarts and ownership changes.** A restarted owner has forgotten what it promised and
 //! accepted. That is safe because all messages of an operation carry one [`Configuration`], which
@@ -54,11 +57,12 @@ use super::Replica;
 use super::lines::{PLACE_MS, in_line};
 use super::votes::VoteLog;
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::env::{Env, Stamp, is_plain};
+use crate::cluster::env::{Env, Stamp, is_ballot, is_plain};
 use crate::cluster::message::{
     Answer, Held, HeldBody, PrepareOp, Refusal, Vote, VoteKind, WriteOp,
 };
 use crate::cluster::view::Configuration;
+use crate::commands::transaction::record_key;
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
@@ -318,6 +322,13 @@ impl Promises {
         votes.is_none_or(|mut votes| votes.any(|vote| vote.write == write))
     }
 
+    /// Whether this owner has given readers its word on a conditional write.
+    fn has_shown(&self, hash: KeyHash, write: Stamp) -> bool {
+        let kind = VoteKind::Shown;
+        let votes = self.votes.since(hash, write).filter(|_| is_ballot(write));
+        votes.is_some_and(|mut votes| votes.any(|it| it == Vote { write, kind }))
+    }
+
     /// Records a promise. Returns false if the table is full.
     fn give(
         &mut self,
@@ -409,6 +420,32 @@ impl Promises {
         } else {
             self.votes.retract(hash, ballot);
         }
+    }
+
+    /// Lets other nodes go on, if a change has its turn under a ballot up to `highest`. The promise still binds.
+    pub(super) fn end_turn(&mut self, env: &Env, hash: KeyHash, highest: Stamp, now: UnixMs) {
+        let is_change = |it: &Promise| is_ballot(it.ballot) && !it.in_transaction.0;
+        let is_open = |it: &Promise| {
+            it.hash == hash && it.ballot <= highest && is_change(it) && it.is_open(None)
+        };
+        if let Some(promise) = self.tables.of_mut(hash).find_mut(hash.for_table(), is_open) {
+            promise.since = promise.since.min(UnixMs(now.0 - env.config.turn_ms));
+        }
+    }
+
+    /// Whether `ballot` is a change's, is the last one promised, and has yet to write.
+    pub(super) fn awaits_write(&self, hash: KeyHash, ballot: Stamp, item: Option<Stamp>) -> bool {
+        self.get(hash)
+            .is_some_and(|it| it.ballot == ballot && !it.in_transaction.0 && it.is_open(item))
+    }
+
+    pub(super) fn note_shown(&mut self, hash: KeyHash, write: Stamp) {
+        self.votes.add(hash, write, VoteKind::Shown);
+    }
+
+    /// Records the base of a proposal that this owner has refused.
+    pub(super) fn note_proposed(&mut self, hash: KeyHash, write: Stamp, base: Stamp) {
+        self.votes.add(hash, write, VoteKind::Proposed { base });
     }
 
     /// Records that the write of `ballot` is a patch. A transaction commits those only on a proven base.
@@ -521,6 +558,7 @@ impl Replica {
         let promise = self.promises.get(hash);
         let awaits = awaits_transaction(env, hash, promise, item, op.ballot, now);
         if awaits && !op.in_transaction {
+            self.keep_record_in_line(hash, now);
             return Answer::Refused(Refusal::InTransaction);
         }
         let is_repeated = op.in_transaction
@@ -552,6 +590,10 @@ impl Replica {
             // A read, or a change that writes nothing, such as a limiter that refuses. The coordinator
             // asks or tells every owner, so none need tell the others.
             env.local.shard_mut().touch(hash);
+            match is_record(op.key) {
+                true => self.tours.note_progress(env, hash),
+                false => self.tours.note_read(env, hash),
+            }
             return told;
         };
         if is_repeated {
@@ -620,17 +662,19 @@ impl Replica {
         let newer = known.or((floor >= ballot).then_some(floor));
         // Outbidding a write in progress could leave its outcome unknown.
         let is_taken = promised.is_some_and(|other| {
-            // A transaction's turn lasts until its record is retired.
+            // A transaction's turn lasts until its record is retired, or until it passes a tour on.
             let is_open = other.is_open(item)
                 || other.is_adopting()
                 || is_record(key)
+                    && self.tours.get(hash).is_none()
                     && env.local.records().version(hash.partition()) == Some(other.ballot.0);
             let is_own =
                 !is_guard && other.ballot.1 == ballot.1 && other.in_transaction.0 == in_transaction;
             is_open && !is_own && other.is_recent(env, now)
         });
+        let has_rivals = !self.tours.is_empty() || self.lines.is_contended(hash);
+        let must_wait = is_taken || has_rivals && self.is_out_of_turn(env, hash, op, ballot, now);
         let (lines, waiting) = (&mut self.lines, in_line(ballot.1, in_transaction));
-        let must_wait = is_taken || queues && !lines.is_next(hash, waiting, now);
         // Also if the ballot is too low, so that the next one is not.
         if op.reserves && !must_wait && !planted(Mutation::IgnoreReservations) {
             let until = UnixMs(since(env.config.turn_ms).0 + env.config.turn_ms);
@@ -641,7 +685,9 @@ impl Replica {
             let busy = Answer::Refused(Refusal::Busy);
             return Err(newer.map_or(busy, |newer| self.stale(hash, newer)));
         }
-        lines.leave_line(hash, waiting);
+        if has_rivals {
+            self.begin_turn(env, hash, waiting, in_transaction);
+        }
         let votes = self.votes(env, hash.partition());
         if !planted(Mutation::ForgetPromises)
             && !self
@@ -653,6 +699,53 @@ impl Replica {
         // Keep this node's future stamps above the ballot.
         env.local.observe(ballot.0);
         Ok(())
+    }
+
+    /// Whether the key's tour or its line keeps a ballot waiting. It may start a tour.
+    #[cold]
+    fn is_out_of_turn(
+        &mut self,
+        env: &Env,
+        hash: KeyHash,
+        op: &PrepareOp<'_>,
+        ballot: Stamp,
+        now: UnixMs,
+    ) -> bool {
+        let (waiting, is_guard) = (
+            in_line(ballot.1, op.in_transaction),
+            ballot.1 == Origin::DOUBT,
+        );
+        if let Some(is_stop) = self.tours.admits(env, hash, waiting) {
+            return op.queues || !is_stop && !is_guard;
+        }
+        // Also if it asks past the line. A node that is never refused could do that again and again.
+        let is_worth_a_tour =
+            !op.in_transaction && !is_guard && self.lines.is_worth_a_tour(hash, waiting, now);
+        is_worth_a_tour && self.tours.ask_to_start(env, op.key)
+            || op.queues && !self.lines.is_next(hash, waiting, now)
+    }
+
+    /// Records that a node has been admitted, from the line or on a tour.
+    #[cold]
+    fn begin_turn(&mut self, env: &Env, hash: KeyHash, waiting: Origin, in_transaction: bool) {
+        self.lines.leave_line(hash, waiting);
+        let record = in_transaction.then(|| KeyHash::of(record_key(hash.partition())));
+        self.tours.note_progress(env, record.unwrap_or(hash));
+    }
+
+    /// Has a key's transactions use the line, because another request waits for them. On a tour they would leave it no gap.
+    #[cold]
+    fn keep_record_in_line(&mut self, key: KeyHash, now: UnixMs) {
+        let record = KeyHash::of(record_key(key.partition()));
+        if self.tours.note_in_the_way(record) || self.lines.is_contended(record) {
+            self.lines.keep_for_a_while(record, now);
+        }
+    }
+
+    /// Stops waiting for the write that has a key's turn, because its tour has lapsed.
+    pub fn end_turn(&mut self, env: &Env, hash: KeyHash, now: UnixMs) {
+        let any = (Version::MAX, Origin(u32::MAX));
+        self.promises.end_turn(env, hash, any, now);
     }
 
     /// Whether a key awaits a transaction (rule 6).
@@ -742,7 +835,18 @@ impl Replica {
             }
             return Answer::Refused(Refusal::Reconfigured);
         }
+        // On a tour, the next write often comes before a write-back, and before the write that a sponsor stores last.
+        let has_voted = self.tours.get(hash).is_some()
+            && (made_from.is_none()
+                || env
+                    .local
+                    .known(hash, write.key)
+                    .is_some_and(|it| it.version > stamp.0))
+            && (self.promises.has_shown(hash, stamp) || planted(Mutation::ConfirmUnshown));
         let mut answer = match made_from {
+            _ if has_voted => Answer::Stored {
+                holding: self.holds(hash.partition()),
+            },
             Some(base) => self.accept_ballot(env, hash, base, write, votes, now),
             None => self.heed_promises(env, hash, write, now),
         };
@@ -851,6 +955,9 @@ impl Replica {
         if matches!(answer, Answer::Stored { .. }) {
             let stamp = (write.version, write.origin);
             self.promises.note_accepted(hash, stamp, made_from, votes);
+            if self.tours.is_read(env, hash) && votes {
+                self.promises.votes.add(hash, stamp, VoteKind::Shown);
+            }
         }
         answer
     }

@@ -11,7 +11,7 @@ use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::store::Tier;
 
-/// The highest refused proposal of each origin. A core's ballots grow, so this refuses no later one.
+/// The highest refused proposal of each origin. A core's ballots grow, so this seldom refuses another.
 #[derive(Debug, Default)]
 pub struct Refusals(Vec<Stamp>);
 
@@ -47,14 +47,18 @@ impl Replica {
             // A duplicate frame, or a repair has overtaken it. A newer promise still binds.
             return self.accept(env, hash, op.configuration, Some(op.base), &op.write, now);
         }
-        let is_final = self.refusals.covers(ballot) && !planted(Mutation::ForgetRefusals);
         let item = held.as_ref().map(Held::stamp);
+        let is_stop = self.tours.admits(env, hash, ballot.1);
+        let skips_base = is_stop.is_some() && self.end_turn_of_base(env, hash, op, item, now);
+        let is_final = self.refusals.covers(ballot) && !planted(Mutation::ForgetRefusals);
         let may_accept = (holding && self.counts(env, hash.partition())
             || planted(Mutation::AcceptWhileCopying))
             && !is_final
-            && (fits_base(env, op, held, now) || planted(Mutation::SkipBaseCheck))
+            && (fits_base(env, op, held, now)
+                || planted(Mutation::SkipBaseCheck)
+                || is_stop.is_some() && planted(Mutation::TrustTheTurn))
             && has_room_for(env, &op.write, now)
-            && self.lines.is_next(hash, ballot.1, now)
+            && is_stop.unwrap_or_else(|| self.lines.is_next(hash, ballot.1, now))
             && !self.awaits_transaction(env, hash, item, now);
         let answer = if !may_accept {
             Answer::Refused(Refusal::Busy)
@@ -82,12 +86,33 @@ impl Replica {
         };
         if !matches!(answer, Answer::Stored { .. }) {
             self.promises.withdraw(hash, ballot);
+            if ballot.0.is_credible(now) && !planted(Mutation::ForgetRefusedBase) {
+                self.promises.note_proposed(hash, ballot, op.base);
+            }
             // A late write is refused anyway.
             let Refusals(refusals) = &mut self.refusals;
             refusals.retain(|known| !env.is_late(known.0, now));
             self.refusals.add(ballot);
+        } else if skips_base {
+            // It is as if the base had arrived first.
+            self.promises.note_shown(hash, op.base);
         }
         answer
+    }
+
+    /// On a tour, a proposal's base may be a write that this owner has promised, and stores last. Returns whether it would
+    /// vote for that now.
+    #[cold]
+    fn end_turn_of_base(
+        &mut self,
+        env: &Env,
+        hash: KeyHash,
+        op: &ProposeOp<'_>,
+        item: Option<Stamp>,
+        now: UnixMs,
+    ) -> bool {
+        self.promises.end_turn(env, hash, op.base, now);
+        self.promises.awaits_write(hash, op.base, item) && self.votes(env, hash.partition())
     }
 }
 

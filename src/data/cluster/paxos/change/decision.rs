@@ -3,7 +3,9 @@
 use super::KeyChange;
 use crate::clock::{Origin, Version};
 use crate::cluster::env::{Best, BestBody};
+use crate::cluster::paxos::contention::Setback;
 use crate::cluster::paxos::delegation::delegates_for_followers;
+use crate::cluster::paxos::deltas::DELTA_BYTES_MIN;
 use crate::cluster::paxos::group::{Basis, Group, Outcomes};
 use crate::cluster::paxos::making::{make, renewed};
 use crate::cluster::paxos::protection::NoRoom;
@@ -101,10 +103,14 @@ impl KeyChange {
             };
         }
         delegation.ask_for_change(here.env, call, register, request);
-        match (votes.open | delegation.open()).any() {
-            true => Step::Wait,
-            false => self.proposer.again(),
+        if (votes.open | delegation.open()).any() {
+            return Step::Wait;
         }
+        if request.action.reads() {
+            // No owner has that item any more. Changes that follow each other closely would starve the read.
+            self.proposer.contention.note(Setback::Outrun);
+        }
+        self.proposer.again()
     }
 
     /// Whether an owner knows of a recent invalidation that this node does not. It may cover the change's sources.
@@ -119,6 +125,11 @@ impl KeyChange {
     }
 
     pub(super) fn after_promises(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
+        if self.proposer.take_sponsored()
+            && let Some(step) = self.propose_in_turn(here, request)
+        {
+            return step;
+        }
         self.proposer.ask_behind_first_owner(here, request);
         if let Some(step) = self.proposer.await_promises(here) {
             return step;
@@ -146,6 +157,26 @@ impl KeyChange {
             decided => return self.without_write(here, request, decided.is_some()),
         };
         self.write_on_base(here, request, &made)
+    }
+
+    /// Proposes what the group makes of the sponsor's item. `None` if that takes the promises of a quorum.
+    #[inline(never)]
+    fn propose_in_turn(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Option<Step> {
+        let base = self.proposer.register.newest()?;
+        // Another sponsor may not have stored this write when the next patch or delta needs it. A local item has no bytes.
+        let is_small = !base.is_stub() && base.bytes() < DELTA_BYTES_MIN;
+        if base.origin >= Origin::DENIAL || !is_small || self.proposer.awaits_room(here.env) {
+            return None;
+        }
+        let made = match self.make(here, request)? {
+            Ok(made) => self.complete(here, request, (made, Vec::new())).ok()?,
+            Err(unchanged) => match self.write_of_follower(here, request, unchanged) {
+                Some(made) => made,
+                // The Look travels ahead of the tour, and so finds the key at rest.
+                None => return Some(Step::Ask(Phase::Look)),
+            },
+        };
+        Some(self.write(here, request, &made, true))
     }
 
     /// The write of a follower that can use the promises, which the first change has no use for.

@@ -3,7 +3,7 @@
 use super::{Register, Role};
 use crate::clock::Origin;
 use crate::cluster::env::{Call, Env, OwnerSet, Stamp, is_plain};
-use crate::cluster::message::{Answer, PeerOp, Refusal, WriteOp};
+use crate::cluster::message::{Answer, PeerOp, ProposeOp, Refusal, WriteOp};
 use crate::cluster::paxos::deltas::{Delta, delta_of, push_change};
 use crate::cluster::paxos::making::renewed;
 use crate::cluster::quorum::spread::Missed;
@@ -59,7 +59,7 @@ impl Register {
         self.survey.unasked = self.targets().bit(here.env.view.me());
         self.send(here.env, call, !self.survey.unasked, op, delta);
         if self.suffices(self.survey.unasked) {
-            self.store_last(here, op);
+            self.store_last(here, call, op);
         }
     }
 
@@ -127,11 +127,31 @@ impl Register {
         peers & self.targets().all() & !self.votes.open
     }
 
-    /// Stores a proposal or a record here, if that is still to do. Stored here first, a write that all others refuse could
-    /// still take effect.
-    pub fn store_last(&mut self, here: &mut Here<'_>, op: &PeerOp<'_>) {
-        let me = self.take_unasked();
-        self.store_here(here, me, op);
+    /// Stores a proposal at its sponsor, or a record here, if that is still to do. Stored there first, a write that all
+    /// others refuse could still take effect.
+    #[inline(always)]
+    pub fn store_last(&mut self, here: &mut Here<'_>, call: Call, op: &PeerOp<'_>) {
+        let last = self.take_unasked();
+        match op {
+            PeerOp::Propose(op) if last.any() && last != self.targets().bit(here.env.view.me()) => {
+                self.send_to_sponsor(here.env, call, last, op)
+            }
+            _ => self.store_here(here, last, op),
+        }
+    }
+
+    #[inline(never)]
+    fn send_to_sponsor(
+        &mut self,
+        env: &mut Env,
+        call: Call,
+        sponsor: OwnerSet,
+        op: &ProposeOp<'_>,
+    ) {
+        let accept = self.accept_op(Some(op.base), op.write);
+        if self.send(env, call, sponsor, &accept, None).any() {
+            self.missed.note(sponsor, &op.write);
+        }
     }
 
     fn store_here(&mut self, here: &mut Here<'_>, me: OwnerSet, op: &PeerOp<'_>) {

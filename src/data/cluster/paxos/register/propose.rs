@@ -11,65 +11,107 @@
 //!
 //! A slow owner is sent the proposal only once the other has stalled or failed.
 //!
+//! On a tour (`tours`), a node that is no owner lets the owner in its zone play its part. Either is the proposal's
+//! *sponsor*. The next node's proposal arrives together with the first answer. If it was made from this one, it shows
+//! just as well that an owner has accepted that.
+//!
 //! If all refuse, the change starts over with two rounds. So a refusal must be final: an owner also
 //! refuses a delayed copy of the proposal (`replica::proposals`).
 
 use super::Register;
 use crate::cluster::env::{Call, Env, Lane, OwnerSet, Stamp};
-use crate::cluster::message::{PeerOp, ProposeOp};
+use crate::cluster::message::{PeerOp, ProposeOp, WriteOp};
 use crate::cluster::paxos::deltas::delta_of;
+use crate::cluster::paxos::step::Request;
 use crate::cluster::replica::Here;
-use crate::commands::Command;
+use crate::cluster::replica::tours::Turn;
+use crate::cluster::view::Configuration;
 use crate::mutation::{Mutation, planted};
 
-/// A proposal that some owners were not sent. Its write is in [`Register::missed`].
+/// A proposal that may have to be sent to a further owner, or stored here, before an owner answers.
+/// Its write is in [`Register::missed`].
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Withheld {
-    owners: OwnerSet,
+pub(super) struct Proposal {
+    /// The owners that were not sent it.
+    withheld: OwnerSet,
     base: Stamp,
     has_value: bool,
 }
 
+impl Proposal {
+    fn op<'a>(&self, configuration: Configuration, write: WriteOp<'a>) -> PeerOp<'a> {
+        PeerOp::Propose(ProposeOp {
+            configuration,
+            base: self.base,
+            has_value: self.has_value,
+
+            write,
+        })
+    }
+}
+
 impl Register {
+    /// Sends a write to the other owners, once its sponsor has promised.
     pub fn send_proposal(
         &mut self,
         here: &mut Here<'_>,
         call: Call,
-        command: &Command<'_>,
+        request: &Request<'_>,
         op: &ProposeOp<'_>,
     ) {
         let (targets, proposal) = (self.survey.targets, PeerOp::Propose(*op));
-        self.survey.unasked = targets.bit(here.env.view.me());
+        self.survey.unasked = self.survey.held;
         let peers = targets.all() & !self.survey.unasked;
-        let delta = delta_of(here, command, self.newest(), &proposal);
-        if planted(Mutation::AcceptOwnProposal) {
-            self.store_last(here, &proposal);
+        let delta = delta_of(here, request, self.newest(), &proposal);
+        let is_own = self.survey.unasked == targets.bit(here.env.view.me());
+        if planted(Mutation::AcceptOwnProposal) || !is_own && planted(Mutation::SponsorAcceptsFirst)
+        {
+            self.store_last(here, call, &proposal);
         }
         // If the others refused, nothing could be done until a slow owner had answered too.
         let env = &mut *here.env;
         let in_reach = peers & env.in_reach(&targets);
         let any = |owners: OwnerSet| owners.any().then_some(owners);
-        let whom = any(targets.filter(in_reach, |owner| !env.is_slow(owner)))
+        let is_toured = request.turn != Turn::Open;
+        // On a tour, a slow owner needs the write for its own turn.
+        let whom = any(targets.filter(in_reach, |owner| !is_toured && !env.is_slow(owner)))
             .or_else(|| any(targets.filter(in_reach, |owner| !env.is_stalled(owner))))
             .or_else(|| any(targets.filter(in_reach, |owner| env.waits_for(owner))))
             .unwrap_or(peers);
         self.send(env, call, whom, &proposal, delta.as_ref());
-        if self.votes.open != peers {
+        if self.votes.open != peers || is_toured && is_own {
             self.missed.note(peers & !self.votes.open, &op.write);
-            self.votes.withheld = Some(Withheld {
-                owners: peers & !whom,
+            self.votes.proposal = Some(Proposal {
+                withheld: peers & !whom,
                 base: op.base,
                 has_value: op.has_value,
             });
         }
     }
 
+    /// Stores this node's proposal here, if it is the `base` of another node's.
+    #[inline(never)]
+    pub fn store_if_base(&mut self, here: &mut Here<'_>, call: Call, base: Stamp) {
+        let is_base = base == (self.ballot, here.env.local.origin())
+            || planted(Mutation::AcceptWithoutSuccessor);
+        let Some(proposal) = self.votes.proposal.filter(|_| is_base) else {
+            return;
+        };
+        let mut missed = self.take_missed();
+        if let Some(write) = missed.write() {
+            self.store_last(here, call, &proposal.op(self.survey.configuration, write));
+        }
+        missed.owners |= self.missed.owners;
+        self.missed = missed;
+    }
+
     /// Sends a proposal to the owner that it was withheld from, if the other has stalled or failed.
     #[inline]
     pub fn hedge_proposal(&mut self, env: &mut Env, call: Call) {
         let (votes, missed, targets) = (&mut self.votes, &mut self.missed, &self.survey.targets);
-        let Some(withheld) = votes
-            .withheld
+        let Some(proposal) = votes
+            .proposal
+            .as_mut()
             .filter(|_| !votes.refused && votes.done.is_empty())
         else {
             return;
@@ -78,19 +120,14 @@ impl Register {
         let Some(write) = missed.write().filter(|_| running(votes.open).is_empty()) else {
             return;
         };
-        let op = PeerOp::Propose(ProposeOp {
-            configuration: self.survey.configuration,
-            base: withheld.base,
-            has_value: withheld.has_value,
-            write,
-        });
+        let op = proposal.op(self.survey.configuration, write);
         let mut sent = OwnerSet::NONE;
-        for (bit, owner) in targets.among(running(withheld.owners)) {
+        for (bit, owner) in targets.among(running(proposal.withheld)) {
             sent |= bit.when(env.push(owner, Lane::Data, call, &op));
         }
         if sent.any() {
             env.counters.hedges += 1;
-            (votes.open, votes.withheld) = (votes.open | sent, None);
+            (votes.open, proposal.withheld) = (votes.open | sent, OwnerSet::NONE);
             missed.owners &= !sent;
         }
     }

@@ -36,6 +36,7 @@ pub(super) struct Looks {
     /// The items that an earlier one has proven, and the count of invalidations then.
     proven: HashMap<Box<[u8]>, Option<Stamp>>,
     invalidations: u32,
+    has_had_turn: bool,
 }
 
 impl Looks {
@@ -51,19 +52,38 @@ impl Transaction {
     pub(super) fn first_step(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
         let has_rivals = here.replica.lines().is_contended(first.hash);
         self.proposer.contention.start(false, has_rivals);
-        let (record, looks) = (&self.proposer.register, &mut self.looks);
-        let only_reads = record.ballot() == Version::ZERO
-            && queued_transactions(here.env, first, first.count_followers())
-                .all(|it| here.env.read_history.expects_read(first.hash, &*it));
-        if !only_reads {
+        if self.proposer.awaits_tour(first) {
+            return Step::Ask(Phase::Turn);
+        }
+        if !self.expects_reads(here, first) {
             return Step::Ask(Phase::Prepare);
         }
         if !self.proposer.contention.take_look() {
-            (here.env.read_history).note_outrun(first.hash, record.stamp());
+            (here.env.read_history).note_outrun(first.hash, self.proposer.register.stamp());
             return Step::Ask(Phase::Prepare);
         }
-        looks.began = here.now;
-        looks.frames.clear();
+        self.look(here.now)
+    }
+
+    /// Uses this node's turn of a tour. A Look travels ahead of the tour, and so meets no promise.
+    pub(super) fn begin_turn(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
+        here.env.read_history.forget_outrun(first.hash);
+        let is_first = !std::mem::replace(&mut self.looks.has_had_turn, true);
+        match is_first && self.expects_reads(here, first) {
+            true => self.look(here.now),
+            false => Step::Ask(Phase::Prepare),
+        }
+    }
+
+    fn expects_reads(&self, here: &Here<'_>, first: &Request<'_>) -> bool {
+        self.proposer.register.ballot() == Version::ZERO
+            && queued_transactions(here.env, first, first.count_followers())
+                .all(|it| here.env.read_history.expects_read(first.hash, &*it))
+    }
+
+    fn look(&mut self, now: UnixMs) -> Step {
+        self.looks.began = now;
+        self.looks.frames.clear();
         Step::Ask(Phase::Look)
     }
 

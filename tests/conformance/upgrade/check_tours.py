@@ -1,0 +1,62 @@
+"""An upgrade and a rollback while all nodes change one key, and two keys of one hash tag."""
+
+import os
+import re
+import tempfile
+import threading
+import unittest
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+
+from nodes import GUARD_S, REDIS, Cluster, until
+from protocols import Redis
+
+NODE = os.environ["NODE"]
+RELEASE = os.environ["RELEASE"]
+NODES = (1, 2, 3, 4)
+REQUESTS = [("INCR", "counter")]
+if os.environ["HC_PLACEMENT"] == "slots":
+    REQUESTS.append(("EVAL", "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])", 2, "{tag}a", "{tag}b"))
+
+
+class Tours(unittest.TestCase):
+    def repeat(self, node, request, has_ended):
+        with Redis(self.cluster.address(node, REDIS)) as client:
+            while not has_ended.is_set():
+                self.replies[request].append(client(*request))
+
+    def contend(self, nodes, action):
+        """Runs the action while clients of these nodes count, and lets them count on for a while."""
+        has_ended = threading.Event()
+        with ThreadPoolExecutor(len(nodes) * len(REQUESTS)) as pool:
+            clients = [pool.submit(self.repeat, node, request, has_ended) for node in nodes for request in REQUESTS]
+            try:
+                action()
+                goals = {request: len(replies) + 200 for request, replies in self.replies.items()}
+                until("the clients count on", lambda: all(len(self.replies[it]) >= goals[it] for it in REQUESTS))
+            finally:
+                has_ended.set()
+        for client in clients:
+            client.result()
+
+    def tours(self, nodes):
+        """How many tours these nodes have started."""
+        pages = [urllib.request.urlopen(self.cluster.page(it) + "metrics", timeout=GUARD_S).read().decode() for it in nodes]
+        return sum(float(it) for page in pages for it in re.findall(r"^hypercache_dist_tours_started_total\S* (\S+)", page, re.M))
+
+    def replace(self, node, binary):
+        self.contend([it for it in NODES if it != node], lambda: self.cluster.replace(node, binary))
+
+    def test_each_change_counts_once_through_an_upgrade_and_a_rollback(self):
+        work = self.enterContext(tempfile.TemporaryDirectory())
+        self.cluster = self.enterContext(Cluster(RELEASE, work, [2, 1, 1, 1]))
+        self.replies = {request: [] for request in REQUESTS}
+        for node in NODES:
+            self.assertEqual(self.tours(NODES), 0, "a tour has started beside the last release")
+            self.replace(node, NODE)
+        self.contend(NODES, lambda: until("tours start", lambda: self.tours(NODES) > 0))
+        for node in NODES:
+            self.replace(node, RELEASE)
+            self.contend(NODES, lambda: None)
+        for replies in self.replies.values():
+            self.assertEqual(sorted(replies), sorted(b":%d\r\n" % it for it in range(1, len(replies) + 1)))
