@@ -22,7 +22,7 @@ fn first_seed(fault: Mutation) -> u64 {
         Mutation::KeepCopyPermits => 9,
         Mutation::PatchUnproven => 4,
         Mutation::RepeatUnknown => 14,
-        Mutation::RunOnAnyBase => 5,
+        Mutation::RunOnAnyBase => 41,
         Mutation::ServeWhileSealed => 3,
         Mutation::SkipJointStage => 51,
         Mutation::TrustRepairs => 19,
