@@ -718,9 +718,12 @@ impl Replica {
         if let Some(is_stop) = self.tours.admits(env, hash, waiting) {
             return op.queues || !is_stop && !is_guard;
         }
-        // Also if it asks past the line. A node that is never refused could do that again and again.
-        let is_worth_a_tour =
-            !op.in_transaction && !is_guard && self.lines.is_worth_a_tour(hash, waiting, now);
+        // A node that is never refused could skip the line with one change after the other. A transaction skips it only to go on.
+        let asks_anew = op.queues || !is_record(op.key);
+        let is_worth_a_tour = asks_anew
+            && !op.in_transaction
+            && !is_guard
+            && self.lines.is_worth_a_tour(hash, waiting, now);
         is_worth_a_tour && self.tours.ask_to_start(env, op.key)
             || op.queues && !self.lines.is_next(hash, waiting, now)
     }
