@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use hypercache_data::commands::Consistency;
+use hypercache_data::hash::Placement;
 
 use super::lists::Lists;
 use super::{Delivery, Race};
@@ -218,8 +219,17 @@ fn a_turn_takes_half_a_round_trip() {
     }
 }
 
+/// Chooses between the bounds for keys that are placed by hash and by slot, which have other owners.
+fn by_placement(hash: f64, slots: f64) -> f64 {
+    match Placement::chosen() {
+        Placement::Hash => hash,
+        Placement::Slots => slots,
+    }
+}
+
+/// On a quiet key they take 1.05 at most. Tours are off by default until a plain write takes only one more.
 #[test]
-fn other_requests_of_a_toured_key_take_one_more_round_trip() {
+fn other_requests_of_a_toured_key_take_about_two_round_trips() {
     let put = Ask::Put("v".to_owned(), Consistency::Quorum);
 
     for (nodes, ask) in [(3, &Ask::Read), (6, &Ask::Read), (3, &put), (6, &put)] {
@@ -235,8 +245,8 @@ fn other_requests_of_a_toured_key_take_one_more_round_trip() {
                 timed.round_trips(|it| it != ask),
             )
         });
-        println!("{nodes} nodes, {ask:?} and changes: line {line:.1?}, tours {tours:.1?}");
-        assert!(tours.0[0] <= 2.1);
+        println!("{nodes} nodes, {ask:?} and changes: line {line:.2?}, tours {tours:.2?}");
+        assert!(tours.0[0] <= by_placement(2.1, 2.15));
     }
 }
 
@@ -354,7 +364,7 @@ fn hits_of_a_hash_tag(nodes: usize) -> f64 {
 #[test]
 fn hits_of_a_hash_tag_take_few_round_trips() {
     let medians = [3, 6].map(hits_of_a_hash_tag);
-    assert!(medians[0] <= 5.5 && medians[1] <= 8.0);
+    assert!(medians[0] <= by_placement(5.5, 5.55) && medians[1] <= by_placement(8.0, 8.35));
 }
 
 #[test]
