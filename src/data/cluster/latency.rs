@@ -10,7 +10,7 @@ use crate::clock::SteadyMs;
 /// No frame counts as late before this.
 pub(super) const LATE_MS_MIN: u64 = 10;
 /// A frame is late after this many usual round trips.
-const LATE_ROUND_TRIPS: u64 = 4;
+pub(super) const LATE_ROUND_TRIPS: u64 = 4;
 /// How long a peer stays slow after a late frame. A node under a CPU quota is prompt for part of
 /// every period, and must not be trusted again each time.
 const SLOW_MS: u64 = 5_000;

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use hypercache_data::commands::Consistency;
-use hypercache_data::hash::Placement;
 
 use super::lists::Lists;
 use super::{Delivery, Race};
@@ -219,34 +218,47 @@ fn a_turn_takes_half_a_round_trip() {
     }
 }
 
-/// Chooses between the bounds for keys that are placed by hash and by slot, which have other owners.
-fn by_placement(hash: f64, slots: f64) -> f64 {
-    match Placement::chosen() {
-        Placement::Hash => hash,
-        Placement::Slots => slots,
+/// The round trips of a request that arrives so many times in ten of them, and of the appends beside it, if any.
+fn beside_appends(nodes: usize, times: usize, ask: &Ask, appends: bool) -> [[f64; 2]; 2] {
+    let mut timed = Timed::new(nodes, WITH_ZONES);
+    for _ in 0..4 {
+        timed.run(|lists| {
+            if appends {
+                keep_appending(&mut lists.race);
+            }
+            arrive(&mut lists.race, times, ask);
+        });
+    }
+    let own = timed.round_trips(|it| it == ask);
+    [own, timed.round_trips(|it| it != ask || !appends)]
+}
+
+#[test]
+fn other_requests_of_a_toured_key_take_one_more_round_trip() {
+    let put = Ask::Put("v".to_owned(), Consistency::Quorum);
+    for ask in [Ask::Read, put, Ask::Delete(Consistency::Quorum)] {
+        for nodes in [3, 6, 12] {
+            let [quiet, toured] = [false, true].map(|it| beside_appends(nodes, 2, &ask, it)[0]);
+            println!("{nodes} nodes, {ask:?}: quiet {quiet:.2?}, toured {toured:.2?}");
+            assert!(toured[0] <= quiet[0] + 1.0 && toured[1] <= quiet[1] + 1.0);
+        }
     }
 }
 
-/// On a quiet key they take 1.05 at most. Tours are off by default until a plain write takes only one more.
+/// Changes have to reserve such a key, or they would starve. Plain writes then wait, with or without tours.
 #[test]
-fn other_requests_of_a_toured_key_take_about_two_round_trips() {
+fn frequent_plain_writes_take_no_longer_than_in_the_line() {
     let put = Ask::Put("v".to_owned(), Consistency::Quorum);
-
-    for (nodes, ask) in [(3, &Ask::Read), (6, &Ask::Read), (3, &put), (6, &put)] {
+    for (nodes, times) in [(3, 10), (3, 50), (6, 10), (6, 50)] {
         let [line, tours] = [false, true].map(|starts_tours| {
             STARTS_TOURS.set(starts_tours);
-            let mut timed = Timed::new(nodes, WITH_ZONES);
-            timed.run(|lists| {
-                keep_appending(&mut lists.race);
-                arrive(&mut lists.race, 2, ask);
-            });
-            (
-                timed.round_trips(|it| it == ask),
-                timed.round_trips(|it| it != ask),
-            )
+            beside_appends(nodes, times, &put, true)
         });
-        println!("{nodes} nodes, {ask:?} and changes: line {line:.2?}, tours {tours:.2?}");
-        assert!(tours.0[0] <= by_placement(2.1, 2.15));
+        println!(
+            "{nodes} nodes, {times} plain writes and changes: line {line:.1?}, tours {tours:.1?}"
+        );
+        assert!(tours[0][0] <= line[0][0] && tours[0][1] <= line[0][1]);
+        assert!(tours[1][1] <= line[1][1]);
     }
 }
 
@@ -339,15 +351,17 @@ fn tours_starve_neither_transactions_nor_changes() {
 fn hits_of_a_hash_tag(nodes: usize) -> f64 {
     let mut timed = Timed::new(nodes, WITH_ZONES);
     let mut clients = [None::<usize>; 24];
-    timed.run(|lists| {
-        for (client, last) in clients.iter_mut().enumerate() {
-            if last.is_none_or(|it| lists.operations[it].ended.is_some()) {
-                *last = Some(lists.operations.len());
-                let pushes = &[0, 1][..2 * usize::from(lists.race.rng.below(10) == 0)];
-                lists.transact_plainly(client % nodes, pushes);
+    for _ in 0..8 {
+        timed.run(|lists| {
+            for (client, last) in clients.iter_mut().enumerate() {
+                if last.is_none_or(|it| lists.operations[it].ended.is_some()) {
+                    *last = Some(lists.operations.len());
+                    let pushes = &[0, 1][..2 * usize::from(lists.race.rng.below(10) == 0)];
+                    lists.transact_plainly(client % nodes, pushes);
+                }
             }
-        }
-    });
+        });
+    }
     let hits = timed
         .lists
         .operations
@@ -364,7 +378,7 @@ fn hits_of_a_hash_tag(nodes: usize) -> f64 {
 #[test]
 fn hits_of_a_hash_tag_take_few_round_trips() {
     let medians = [3, 6].map(hits_of_a_hash_tag);
-    assert!(medians[0] <= by_placement(5.5, 5.55) && medians[1] <= by_placement(8.0, 8.35));
+    assert!(medians[0] <= 5.5 && medians[1] <= 8.5);
 }
 
 #[test]

@@ -9,8 +9,8 @@
 //! | is a transaction whose record has no rivals | goes to all owners at once, and takes a place in the line if it is refused |
 //! | is a change that was refused, or has rivals | goes to the key's first owner alone, which admits nodes in order (`replica::lines`) |
 //! | was admitted, and then interrupted | goes past the line, once |
-//! | was outrun by a plain write | reserves the key (`replica::reservations`) |
-//! | is on a node that the key's tour comes by | waits for that (`tours`) unless its last write is unconfirmed; the first is proposed if possible, and the others go to all owners at once |
+//! | was outrun by a plain write, on a tour twice | reserves the key (`replica::reservations`) |
+//! | is on a node that the key's tour comes by | waits for that (`tours`) unless its last write is unconfirmed; the first two are proposed if possible, and the others go to all owners at once |
 //!
 //! An owner holds no request. It refuses at once, so a node in its line polls, once in each round trip. The first
 //! owner's own changes pause instead, until `Paxos::wake` tells that a turn has ended, or else for 50 ms.
@@ -26,8 +26,10 @@ const LOOKS_MAX: u8 = 5;
 /// A contended key's ballot is often just above its item. So it leaves versions for this many late followers.
 const LATE_VERSIONS: usize = 8;
 
-/// The ballots that an operation may try in one turn of a tour: a proposal, two rounds, and those with a reservation.
-const TRIES_PER_TURN: u8 = 3;
+/// The ballots that an operation may try in one turn of a tour: proposals, two rounds, and those with a reservation.
+const TRIES_PER_TURN: u8 = 5;
+/// A proposal that a plain write has outrun mostly succeeds the second time, and holds up no other plain write.
+const PROPOSALS_ON_TOUR: u8 = 2;
 
 /// What has kept a round from succeeding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +80,7 @@ pub(super) struct Contention {
     outbid_by: Version,
     /// How many ballots it may still try in the present turn of a tour; `None` before the first.
     tries_left: Option<u8>,
-    has_tried_on_tour: bool,
+    tries_on_tour: u8,
 }
 
 impl Contention {
@@ -93,7 +95,12 @@ impl Contention {
 
     /// `has_rivals` tells whether any change of the key was refused recently, by this core or to it.
     pub(super) fn start(&mut self, is_read: bool, has_rivals: bool) -> Start {
-        self.reserves = self.outruns > if is_read { READ_OUTRUNS_MAX } else { 0 };
+        let outruns_max = match is_read {
+            true => READ_OUTRUNS_MAX,
+            false if self.has_toured() => PROPOSALS_ON_TOUR - 1,
+            false => 0,
+        };
+        self.reserves = self.outruns > outruns_max;
         match self.reserves {
             true => Start::Reserve,
             // A proposal would overtake the nodes in the line.
@@ -121,8 +128,8 @@ impl Contention {
     pub(super) fn next_try_on_tour(&mut self) -> Try {
         self.tries_left = self.tries_left.map(|it| it.saturating_sub(1));
         self.has_turn = false;
-        let is_first = !std::mem::replace(&mut self.has_tried_on_tour, true);
-        match is_first && self.has_toured() && self.outruns == 0 {
+        self.tries_on_tour = self.tries_on_tour.saturating_add(1);
+        match self.tries_on_tour <= PROPOSALS_ON_TOUR && self.has_toured() && !self.reserves {
             true => Try::AskSponsor,
             false => Try::AskAll,
         }
@@ -254,6 +261,20 @@ mod tests {
         assert!(contention.reserves_keys());
         assert_eq!(contention.start(false, false), Start::Reserve);
         assert!(contention.reserves());
+    }
+
+    #[test]
+    fn outrun_write_on_a_tour_proposes_once_more() {
+        let mut contention = after(&[]);
+        contention.begin_turn();
+        let tries = [(); 3].map(|()| {
+            let start = contention.start(false, true);
+            let next = contention.next_try_on_tour();
+            contention.note(Setback::Outrun);
+            (start, next)
+        });
+        let proposal = (Start::Prepare, Try::AskSponsor);
+        assert_eq!(tries, [proposal, proposal, (Start::Reserve, Try::AskAll)]);
     }
 
     #[test]

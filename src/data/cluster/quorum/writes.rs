@@ -41,9 +41,11 @@ use super::{Quorum, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::cluster::env::{Call, Env, OwnerSet, PeerAnswer, Targets, ViewNumber, is_plain};
 use crate::cluster::inquiry::{Inquiry, SplitWrite, Verdict};
+use crate::cluster::latency::LATE_ROUND_TRIPS;
 use crate::cluster::message::{Answer, InquireOp, PeerOp, Refusal, WriteOp};
 use crate::cluster::outbox::{Backlog, Delivery};
 use crate::cluster::replica::promises::reserved;
+use crate::cluster::replica::tours::Tour;
 use crate::cluster::replica::{Here, Replica};
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::{Action, Command, Consistency, Outcome};
@@ -54,6 +56,8 @@ use crate::store::{Attributes, Content, TooLarge, ValueIn, ValueView, Write};
 pub const RESTAMPS_MAX: u32 = 8;
 /// How far a write that is outbid again and again is stamped ahead of the clock at most.
 const LEAD_MS_MAX: u64 = 200;
+/// How far a write is stamped above the last ballot of its key's tour. It matters while versions are ahead of the time.
+const TOUR_LEAD_VERSIONS: u64 = 256;
 
 /// A write that waits for owners.
 #[derive(Debug)]
@@ -407,6 +411,9 @@ impl Quorum {
             }
         }
         env.touch_before_write();
+        if let Some(tour) = replica.tours().get(command.hash) {
+            get_ahead_of(env, tour, now);
+        }
         let version = env.local.stamp(now);
         let call = env.operations.next_call();
         let sent = match send_write(env, replica, command, version, &targets, call, now) {
@@ -735,6 +742,16 @@ impl Quorum {
             self.check_write(here, slot);
         }
     }
+}
+
+/// Moves the clock past the ballots that a tour will stamp while a write is on its way. They would refuse most writes.
+#[cold]
+fn get_ahead_of(env: &mut Env, tour: &Tour, now: UnixMs) {
+    let round_trip_ms = (env.peers.late_ms / LATE_ROUND_TRIPS).min(LEAD_MS_MAX);
+    // Counted from the clock instead, a stream of plain writes would make versions run away from the time.
+    let counted = tour.lap.ballot.get() + TOUR_LEAD_VERSIONS;
+    env.local.observe(Version::at(now).later(round_trip_ms));
+    env.local.observe(Version::new(counted).unwrap_or_default());
 }
 
 /// Whether the write of its key before a slot's write, if there is one, has its outcome.
