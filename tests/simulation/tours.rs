@@ -33,7 +33,8 @@ struct Figures {
     requests: usize,
     unknown: usize,
     refused: usize,
-    longest_ms: u64,
+    /// The longest request of each history.
+    longest_ms: Vec<u64>,
 }
 
 fn start(nodes: usize, seed: u64) -> World {
@@ -87,13 +88,15 @@ fn history(case: Case, seed: u64, figures: &mut Figures) -> Result<(), Broken> {
     world.attempt((victim + 1) % case.nodes, KEY, Ask::Read);
     run(&mut world, 30);
 
+    let mut longest_ms = 0;
     for attempt in world.attempts.iter().filter(|it| it.node != victim) {
         figures.requests += 1;
         figures.unknown += usize::from(attempt.came == Came::Unknown);
         figures.refused += usize::from(attempt.came == Came::Refused);
         let took_ms = attempt.ended.min(world.now) - attempt.started;
-        figures.longest_ms = figures.longest_ms.max(took_ms);
+        longest_ms = took_ms.max(longest_ms);
     }
+    figures.longest_ms.push(longest_ms);
     is_linearizable(&Vec::from_iter(&world.attempts))
         .map_err(|broken| format!("seed {seed}, {case:?}: {broken}"))
 }
@@ -139,12 +142,17 @@ fn tours_fare_no_worse_than_the_line() {
             STARTS_TOURS.set(starts_tours);
             let mut figures = Figures::default();
             (0..60).for_each(|seed| history(case, seed, &mut figures).unwrap());
+            figures.longest_ms.sort_unstable();
             println!("{case:?}, tours {starts_tours}: {figures:?}");
             let (unknown, refused) = &mut failures[usize::from(starts_tours)];
             (*unknown, *refused) = (*unknown + figures.unknown, *refused + figures.refused);
             figures
         });
-        assert!(tours.requests > line.requests && 5 * tours.longest_ms <= 6 * line.longest_ms);
+        let ratio = |rank: usize| tours.longest_ms[rank] as f64 / line.longest_ms[rank] as f64;
+        let (median, worst) = (ratio(30), ratio(59));
+        assert!(tours.requests > line.requests && median <= 1.2 && worst <= 1.2);
+        // Real nodes in the line wait less than these. Three keep the law only if the wait for a lapse counts as the owner's.
+        assert!(case.nodes > 3 || case.fault == Fault::Restart || median <= 0.7);
     }
     let [line, tours] = failures;
     assert!(tours.0 <= line.0 && tours.1 <= line.1, "{failures:?}");

@@ -138,7 +138,11 @@ impl Paxos {
 
     /// Has the changes go on whose tours have stayed away.
     pub fn drop_lapsed_tours(&mut self, here: &mut Here<'_>) {
-        self.toured.extend(tours::take_lapsed(here));
+        for hash in tours::take_lapsed(here) {
+            let head = self.queues.head(hash).and_then(|it| self.proposer(it));
+            head.into_iter().for_each(Proposer::note_lost_tour);
+            self.toured.push(hash);
+        }
     }
 
     /// Stores this node's proposal if a peer has made another from it, which shows that an owner has accepted it.

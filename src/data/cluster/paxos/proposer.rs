@@ -20,6 +20,8 @@ use crate::mutation::{Mutation, planted};
 
 /// How often an operation may get its time anew after it has waited for others.
 const RENEWALS_MAX: u8 = 4;
+/// How much of its wait for a lapsed tour counts against an owner. That must still be late by itself (`env::lagging`).
+const LAPSE_CREDIT_MS: u64 = 25;
 
 /// The proposer for the key of a change, or for the record of a transaction.
 #[derive(Debug, Default)]
@@ -33,6 +35,8 @@ pub struct Proposer {
     patience: SteadyMs,
     /// In which view the owners were asked for their items, and when, by the `WaitClock`.
     asked: (ViewNumber, SteadyMs),
+    /// Whether it has waited in vain for a tour.
+    has_lost_tour: bool,
     /// The backlog at which it may still send.
     allowed: Backlog,
     awaits_room_since: Option<SteadyMs>,
@@ -115,6 +119,16 @@ impl Proposer {
             self.renew_patience(env);
         }
         is_in_line || is_paused || self.phase == Phase::Turn
+    }
+
+    pub fn note_lost_tour(&mut self) {
+        self.has_lost_tour = true;
+    }
+
+    /// When a wait for an owner counts as begun. Whoever is late after a lapse has most likely caused that too.
+    pub fn backdated(&self, since: SteadyMs) -> SteadyMs {
+        let credit_ms = LAPSE_CREDIT_MS * u64::from(self.has_lost_tour);
+        SteadyMs(since.0.saturating_sub(credit_ms))
     }
 
     /// Ends a wait for room, or the pause of an inquiry.
@@ -304,7 +318,7 @@ impl Proposer {
         let is_waiting = self.phase == Phase::Prepare && self.register.survey().unasked.any();
         let open = self.register.votes().open.when(is_waiting);
         let (_, owner) = self.register.targets().among(open).next()?;
-        Some((owner, self.asked.1))
+        Some((owner, self.backdated(self.asked.1)))
     }
 
     /// Whether a proposal can follow, because the sponsor has just given a promise that counts.

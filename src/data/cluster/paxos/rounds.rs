@@ -209,6 +209,7 @@ impl Rounds {
             Self::Change(_) => Vec::new(),
             Self::Transaction(it) => it.more_owed(),
         };
+        let since = self.proposer().backdated(env.peers.wait_clock.now());
         let Proposer {
             register, group, ..
         } = self.proposer_mut();
@@ -218,6 +219,7 @@ impl Rounds {
             version: register.ballot(),
             open: register.votes().open,
             more,
+            since,
             missed: register.take_missed(),
             followers,
         }

@@ -51,7 +51,7 @@ pub(super) struct SpreadWork {
     open: OwnerSet,
     /// See [`Committed::more`].
     more: Vec<u32>,
-    /// When the write was committed, by the `WaitClock`.
+    /// See [`Committed::since`].
     pub(super) since: SteadyMs,
     /// The batch of each further operation that shares the write.
     followers: Vec<usize>,
@@ -72,6 +72,8 @@ pub struct Committed {
     pub open: OwnerSet,
     /// For a transaction: how many answers each owner owes besides one.
     pub more: Vec<u32>,
+    /// When the wait for those owners counts as begun, by the `WaitClock`.
+    pub since: SteadyMs,
     pub missed: Missed,
     /// The batch of each further operation that shares the write.
     pub followers: Vec<usize>,
@@ -92,7 +94,7 @@ impl Quorum {
             version: committed.version,
             open: committed.open,
             more: committed.more,
-            since: here.env.peers.wait_clock.now(),
+            since: committed.since,
             followers: committed.followers,
         };
         if let Some(write) = committed.missed.write() {

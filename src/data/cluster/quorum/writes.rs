@@ -612,6 +612,7 @@ impl Quorum {
         }
         let committed = Committed {
             more: Vec::new(),
+            since: here.env.peers.wait_clock.now(),
             targets: work.targets,
             version: work.version,
             open: work.answers.open,
