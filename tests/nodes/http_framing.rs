@@ -6,6 +6,7 @@ use std::net::Shutdown;
 use hypercache::cluster::message::{FORMAT, PeerOp};
 
 use crate::support::cluster::Cluster;
+use crate::support::eventually;
 use crate::support::files::Folder;
 use crate::support::node::{Client, Node, bearer, request};
 
@@ -144,6 +145,21 @@ fn certain_refusal_comes_before_the_body() {
             client.expect_closed();
         }
     }
+}
+
+#[test]
+fn early_refusal_reaches_a_client_that_does_not_wait() {
+    let node = Node::start(&[("HYPERCACHE_BODY_LIMIT", "32MiB")]);
+    let (mut client, body) = (node.connect(), vec![b'v'; 30 << 20]);
+    client.send(format!(
+        "PUT /v1/cache/k HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: {}\r\n\r\n",
+        body.len()
+    ));
+    // The refusal is under way by then, and counts like one after the body.
+    eventually(|| node.metric("values_too_large_total"), |&it| it == 1);
+    client.send(body);
+    client.answer().expect_error(413, "TOO_LARGE");
+    assert_eq!(node.metric("requests_refused_total"), 0);
 }
 
 #[test]

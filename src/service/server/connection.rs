@@ -217,6 +217,11 @@ pub trait Protocol<S: Service> {
         false
     }
 
+    /// How much a client may still send of a request that has its response, because it need not wait for that.
+    fn refused_bytes(&self) -> usize {
+        0
+    }
+
     /// Called before a write, until whose end the result is kept.
     fn begin_write(&self) -> Option<Writing> {
         None
@@ -705,9 +710,9 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         // That fails if a dismissal has closed our side already. If the client is gone, the read fails too.
         let _ = self.stream.shutdown_write().await;
         self.watch.wait_for(Wait::Linger);
-        let mut discarded = 0;
+        let (mut discarded, bytes_max) = (0, LINGER_BYTES_MAX + self.protocol.refused_bytes());
         let mut buffer = Vec::with_capacity(INPUT_BYTES_IDLE);
-        while !is_in_vain && discarded < LINGER_BYTES_MAX && self.watch.expired().is_none() {
+        while !is_in_vain && discarded < bytes_max && self.watch.expired().is_none() {
             buffer.clear();
             let (read, returned) = self.stream.read(buffer).await;
             buffer = returned;

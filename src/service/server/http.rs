@@ -92,7 +92,7 @@ pub trait HttpService: Service {
         None
     }
 
-    /// Responds to a whole request that was not admitted.
+    /// Responds to a well-formed request that is not run.
     fn deny(
         &self,
         request: &Request<'_, Self::Route<'_>>,
@@ -117,6 +117,8 @@ pub struct Http {
     chunked: Option<Chunked>,
     /// Whether the client was told to send the next body (`100 Continue`).
     continued: bool,
+    /// The length of a body that was refused before it came.
+    refused_bytes: usize,
 }
 
 struct Chunked {
@@ -199,7 +201,12 @@ impl<S: HttpService> Protocol<S> for Http {
                             },
                         };
                         if let Some(error) = service.refusal_before_body(state, &request) {
-                            return Next::Refuse(error);
+                            service.deny(&request, &error, pipeline);
+                            if let BodyFraming::Length(length) = body {
+                                self.refused_bytes = length as usize;
+                            }
+                            pipeline.closes = true;
+                            return Next::Read;
                         }
                     }
                     match self.begin_body(head_len, body, asks, input) {
@@ -259,6 +266,10 @@ impl<S: HttpService> Protocol<S> for Http {
         service.refuse(error, form, pipeline);
     }
 
+    fn refused_bytes(&self) -> usize {
+        self.refused_bytes
+    }
+
     fn held(&self) -> usize {
         let chunked = self.chunked.as_ref();
         chunked.map_or(0, |chunked| {
@@ -274,6 +285,7 @@ impl Http {
             headers: HeaderCache::default(),
             chunked: None,
             continued: false,
+            refused_bytes: 0,
         }
     }
 

@@ -59,6 +59,11 @@ impl Shard {
         self.stats.removes += u64::from(removes);
     }
 
+    /// Counts a write that was refused for its size before it got here.
+    pub fn count_too_large(&mut self) {
+        self.stats.too_large += 1;
+    }
+
     /// Counts a read that the writes around it have answered.
     pub fn count_read(&mut self, key: &[u8], is_hit: bool) {
         self.stats.gets += 1;

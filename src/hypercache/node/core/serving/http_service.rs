@@ -12,7 +12,7 @@ use crate::clients::counted;
 use crate::clients::http::{self, HttpFormat, Job, Request, Route, prefetch, router};
 use crate::commands::Via;
 use crate::hash::RoughCores;
-use crate::http::{Head, Method};
+use crate::http::{Head, Method, Status};
 use crate::node::core::connection::ConnectionState;
 use crate::node::core::observation::spans;
 use crate::server::http::{AccessDecision, Form, HttpService};
@@ -69,11 +69,19 @@ impl HttpService for Clients<HttpFormat> {
         }
         let caller = state.session.caller().identity();
         let caller = caller.as_deref().map(|caller| &**caller);
-        let cluster = self.env.cluster.borrow();
-        self.env.with_context(self.env.now(), |context| {
-            let context = Context { caller, ..*context };
+        let error = self.env.with_context(self.env.now(), |context| {
+            let (context, cluster) = (Context { caller, ..*context }, self.env.cluster.borrow());
             http::expectation::check(request, cluster.local().shard(), &context).err()
-        })
+        })?;
+        if error.status == Status::PayloadTooLarge {
+            self.env
+                .cluster
+                .borrow_mut()
+                .local_mut()
+                .shard_mut()
+                .count_too_large();
+        }
+        Some(error)
     }
 
     #[inline]
