@@ -77,6 +77,9 @@ fn append_needs_the_encoding_of_its_value() {
         (("", none), ("gzip", GZIPPED), true),
         (("", GZIPPED), ("x-gzip", GZIPPED), true),
         (("", text), ("ISO-8859-1", text), true),
+        (("", text), ("binary", text), true),
+        (("Shift_JIS", text), ("", text), true),
+        (("", text), ("latin1, br", text), false),
     ];
     for (number, ((stored, value), (given, part), fits)) in cases.into_iter().enumerate() {
         for node in 0..4 {
@@ -96,6 +99,19 @@ fn append_needs_the_encoding_of_its_value() {
             );
             assert_eq!(told(&read).1.unwrap_or_default(), stored);
         }
+    }
+}
+
+#[test]
+fn rest_of_a_stream_needs_no_header_by_default() {
+    let (first, rest) = GZIPPED.split_at(9);
+    for (semantics, status, value) in [("legacy", 200, GZIPPED), ("standard", 415, first)] {
+        let node = Node::start(&[("HYPERCACHE_HTTP_SEMANTICS", semantics)]);
+        let mut client = node.connect();
+        client.request("PUT", "/v1/cache/log", &encoded("gzip"), first);
+        let answer = client.request("POST", "/v1/cache/log/append", "", rest);
+        assert_eq!(answer.status, status);
+        assert_eq!(client.get("/v1/cache/log").body, value);
     }
 }
 

@@ -658,31 +658,46 @@ fn extended_attributes(
     }
 }
 
-/// `None` for a content encoding that leaves bytes as they are. Some clients name their charset there.
+/// `None` unless a content encoding names a way to compress or encrypt. Some clients put their charset or `binary` there.
 fn coding(encoding: &[u8]) -> Option<&[u8]> {
-    let begins = |it: &str| {
-        encoding
-            .get(..it.len())
-            .is_some_and(|head| head.eq_ignore_ascii_case(it.as_bytes()))
+    const CODINGS: [&str; 14] = [
+        "gzip",
+        "deflate",
+        "br",
+        "zstd",
+        "compress",
+        "dcb",
+        "dcz",
+        "aes128gcm",
+        "exi",
+        "bzip2",
+        "lz4",
+        "lzma",
+        "snappy",
+        "xz",
+    ];
+    // RFC 9110 section 8.4.1
+    let encoding = match encoding {
+        [b'x' | b'X', b'-', name @ ..] => name,
+        _ => encoding,
     };
-    let is_plain = ["identity", "utf", "iso-", "us-ascii", "windows-"]
-        .into_iter()
-        .any(begins);
-    match encoding {
-        _ if is_plain || encoding.is_empty() => None,
-        // RFC 9110 section 8.4.1.3
-        _ if encoding.eq_ignore_ascii_case(b"x-gzip") => Some(b"gzip"),
-        _ => Some(encoding),
+    let is_coding = |name: &[u8]| {
+        (CODINGS.iter()).any(|it| name.trim_ascii().eq_ignore_ascii_case(it.as_bytes()))
+    };
+    (encoding.split(|&it| it == b',').any(is_coding)).then_some(encoding)
+}
+
+/// The coding of bytes that begin a gzip member (RFC 1952) or a Zstandard frame (RFC 8878).
+pub fn signed_coding(bytes: &[u8]) -> Option<&'static [u8]> {
+    match bytes {
+        [0x1f, 0x8b, 8, ..] => Some(b"gzip"),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => Some(b"zstd"),
+        _ => None,
     }
 }
 
-/// Whether bytes without a declared encoding begin a gzip member (RFC 1952) or a Zstandard frame (RFC 8878).
 fn has_signature(bytes: &[u8], coding: &[u8]) -> bool {
-    match bytes {
-        [0x1f, 0x8b, 8, ..] => coding.eq_ignore_ascii_case(b"gzip"),
-        [0x28, 0xb5, 0x2f, 0xfd, ..] => coding.eq_ignore_ascii_case(b"zstd"),
-        _ => false,
-    }
+    signed_coding(bytes).is_some_and(|it| it.eq_ignore_ascii_case(coding))
 }
 
 impl Addition {

@@ -16,6 +16,7 @@ use crate::http::{Head, Query, fields, percent_decode, says_type};
 use crate::namespace::Namespace;
 use crate::server::response::as_text;
 use crate::server::{ApiError, Context};
+use crate::settings::HttpSemantics;
 use crate::store::NewAttributes;
 
 /// The lifetime of a new value.
@@ -205,7 +206,7 @@ pub fn action<'r>(
             Ok((put, Body::Stored { bytes, ttl_ms }))
         }
         Operation::DeleteKey if !is_restricted => Ok((Action::Delete, Body::Deleted)),
-        _ => change(operation, request, now),
+        _ => change(operation, request, context),
     }
 }
 
@@ -213,8 +214,9 @@ pub fn action<'r>(
 fn change<'r>(
     operation: Operation,
     request: &'r Request<'_>,
-    now: UnixMs,
+    context: &Context<'_>,
 ) -> Result<(Action<'r>, Body), ApiError> {
+    let now = context.now;
     let (change, body) = match operation {
         Operation::TouchKey => {
             let ttl_ms = ttl_of(request)?
@@ -224,10 +226,19 @@ fn change<'r>(
         }
         Operation::AddToKey => (Change::Add(addition(request, now)?), Body::Number),
         Operation::AppendToKey | Operation::PrependToKey => {
-            let extend = Change::Extend {
-                part: value_in(&request.body),
-                encoding: value_in(encoding::of(request)?),
-                at_front: operation == Operation::PrependToKey,
+            let (part, encoding) = (value_in(&request.body), encoding::of(request)?);
+            let at_front = operation == Operation::PrependToKey;
+            let is_unchecked = context.settings.http_semantics == HttpSemantics::Legacy
+                && encoding.is_empty()
+                && encoding::may_continue_stream(&request.body);
+            let extend = match (is_unchecked, at_front) {
+                (true, false) => Change::Append(part),
+                (true, true) => Change::Prepend(part),
+                (false, _) => Change::Extend {
+                    part,
+                    encoding: value_in(encoding),
+                    at_front,
+                },
             };
             (extend, Body::Length)
         }
