@@ -31,7 +31,7 @@ pub use best::{Best, BestBody};
 pub use config::{ACK_WINDOW_MS, Config, LARGE_WRITE_BYTES_MIN};
 pub use continuity::{Continuity, ViewNumber};
 pub use counters::Counters;
-pub use lagging::DELAY_MS;
+pub use lagging::{DELAY_MS, LAPSE_MS, Wait};
 pub use links::{Call, Lane, Link, PeerAnswer, Peers};
 pub use operations::{COLLECTED_BYTES_MAX, HeldBatch, Operations, Runner, found};
 pub use owner_set::OwnerSet;

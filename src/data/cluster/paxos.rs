@@ -63,14 +63,14 @@ use self::queues::Queues;
 use self::rounds::{Rounds, Spare};
 use self::step::{Phase, Request, Step};
 use self::transaction::Empty;
-use super::env::{Call, Env, HeldBatch, OwnerSet, PeerAnswer, Runner, Stamp, Targets, found};
+use super::env::{Call, Env, HeldBatch, OwnerSet, PeerAnswer, Runner, Stamp, Targets, Wait, found};
 use super::message::{PeerOp, TourOp};
 use super::outbox::Backlog;
 use super::quorum::Quorum;
 use super::replica::tours::Turn;
 use super::replica::{Here, Replica};
 use super::view::NodeIx;
-use crate::clock::{SteadyMs, UnixMs, Version};
+use crate::clock::{UnixMs, Version};
 use crate::commands::transaction::command as transaction_command;
 use crate::commands::{Action, Change, Command, Condition, Consistency, Fanout, Outcome};
 use crate::hash::KeyHash;
@@ -145,6 +145,11 @@ impl Paxos {
         }
     }
 
+    /// Has the changes go on whose tours a failed peer may have lost.
+    pub fn end_tours_through(&mut self, here: &mut Here<'_>, node: NodeIx) {
+        self.toured.extend(tours::end_through(here, node));
+    }
+
     /// Stores this node's proposal if a peer has made another from it, which shows that an owner has accepted it.
     #[inline(always)]
     pub fn note_successor(&mut self, here: &mut Here<'_>, hash: KeyHash, base: Stamp) {
@@ -157,8 +162,8 @@ impl Paxos {
         }
     }
 
-    /// The first owners that changes wait for, and since when.
-    pub fn awaited_first_owners(&self) -> impl Iterator<Item = (NodeIx, SteadyMs)> {
+    /// The first owners that changes wait for.
+    pub fn awaited_first_owners(&self) -> impl Iterator<Item = Wait> {
         let changes = self.changes.iter().flatten();
         changes.filter_map(|it| it.rounds.proposer().awaited_first_owner())
     }

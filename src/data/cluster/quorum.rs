@@ -15,10 +15,9 @@ pub mod writes;
 
 use std::collections::HashMap;
 
-use super::env::{Env, Runner, found};
+use super::env::{Env, Runner, Wait, found};
 use super::replica::Here;
-use super::view::NodeIx;
-use crate::clock::{SteadyMs, Version};
+use crate::clock::Version;
 use crate::commands::{LeaseAsk, Outcome};
 use crate::store::ValueView;
 use forward::{ForwardWork, Preference, peers_in_ring_order};
@@ -83,19 +82,23 @@ impl Quorum {
         is_disputed
     }
 
-    /// The owners that replies wait for, and since when.
-    pub fn awaited_owners(&self) -> impl Iterator<Item = (NodeIx, SteadyMs)> {
+    /// The owners that replies wait for.
+    pub fn awaited_owners(&self) -> impl Iterator<Item = Wait> {
         let spreads = self.work.iter().filter_map(|work| match work {
             Work::Spread(work) => Some(work),
             _ => None,
         });
-        spreads.flat_map(|work| work.open_owners().map(|node| (node, work.since)))
+        spreads.flat_map(SpreadWork::waits)
     }
 
-    /// The owners that were asked for a lease, and since when.
-    pub fn awaited_grantors(&self) -> impl Iterator<Item = (NodeIx, SteadyMs)> {
+    /// The owners that were asked for a lease.
+    pub fn awaited_grantors(&self) -> impl Iterator<Item = Wait> {
         self.work.iter().filter_map(|work| match work {
-            Work::Lease(work) => Some((work.grantor, work.since)),
+            Work::Lease(work) => Some(Wait {
+                node: work.grantor,
+                since: work.since,
+                follows_lapse: false,
+            }),
             _ => None,
         })
     }

@@ -26,6 +26,7 @@ struct Timed {
     /// When each frame or answer arrives.
     arrivals: BTreeMap<(usize, usize, u64, bool), u64>,
     frames: usize,
+    round_trip_ms: u64,
 }
 
 /// It adds nothing, so that the value stays small.
@@ -51,6 +52,7 @@ impl Timed {
             lists,
             arrivals,
             frames,
+            round_trip_ms: 1,
         }
     }
 
@@ -59,10 +61,10 @@ impl Timed {
     }
 
     fn step(&mut self) {
-        let race = self.race();
+        let (round_trip_ms, race) = (self.round_trip_ms, self.race());
         race.step += 1;
-        race.now.0 += u64::from(race.step.is_multiple_of(ROUND_TRIP));
-        if race.step.is_multiple_of(TICK_STEPS) {
+        race.now.0 += u64::from(race.step.is_multiple_of(ROUND_TRIP / round_trip_ms));
+        if race.step.is_multiple_of(TICK_STEPS / round_trip_ms) {
             race.pass(0);
         }
         if race.step.is_multiple_of(ROUND_TRIP) {
@@ -379,6 +381,27 @@ fn hits_of_a_hash_tag(nodes: usize) -> f64 {
 fn hits_of_a_hash_tag_take_few_round_trips() {
     let medians = [3, 6].map(hits_of_a_hash_tag);
     assert!(medians[0] <= 5.5 && medians[1] <= 8.5);
+}
+
+/// Stops give up on a lap of transactions now and then, although no owner is late.
+#[test]
+fn long_laps_leave_no_owner_behind() {
+    for (nodes, round_trip_ms) in [(6, 2), (6, 4), (9, 2), (9, 4)] {
+        let mut timed = Timed::new(nodes, WITH_ZONES);
+        timed.round_trip_ms = round_trip_ms;
+        let mut clients = vec![None::<usize>; nodes];
+        for _ in 0..4 {
+            timed.run(|lists| {
+                for (node, last) in clients.iter_mut().enumerate() {
+                    if last.is_none_or(|it| lists.operations[it].ended.is_some()) {
+                        *last = Some(lists.operations.len());
+                        lists.transact_plainly(node, &[0, 1]);
+                    }
+                }
+                assert!(!lists.race.nodes.iter().any(|it| it.is_behind()));
+            });
+        }
+    }
 }
 
 #[test]

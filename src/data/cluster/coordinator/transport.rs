@@ -6,6 +6,7 @@ use crate::clock::UnixMs;
 use crate::cluster::env::{Call, Lane, PeerAnswer};
 use crate::cluster::message::{self, Answer, PeerOp, Refusal};
 use crate::cluster::outbox::{Backlog, Frame, Leeway, Outbox};
+use crate::cluster::replica::Here;
 use crate::cluster::view::NodeIx;
 
 /// At least one write that waits for room is sent in so many frames.
@@ -234,6 +235,10 @@ impl Coordinator {
         self.env.counters.peer_failures += u64::from(!frames.is_empty());
         for frame in &frames {
             self.fail_frame(node, frame, now);
+        }
+        if lane == Lane::Data && !frames.is_empty() {
+            let here = &mut Here::new(&mut self.env, &mut self.replica, now);
+            self.paxos.end_tours_through(here, node);
         }
         self.run_ready(now);
         self.env.peers.dirty.push((node, lane));

@@ -11,8 +11,8 @@
 //! first owner is passed over only once it is behind (`env::lagging`), which all nodes agree on.
 
 use super::Coordinator;
-use crate::clock::{SteadyMs, UnixMs};
-use crate::cluster::env::{Call, DELAY_MS, Runner};
+use crate::clock::UnixMs;
+use crate::cluster::env::{Call, DELAY_MS, LAPSE_MS, Runner, Wait};
 use crate::cluster::replica::Here;
 use crate::cluster::view::NodeIx;
 
@@ -99,7 +99,7 @@ impl Coordinator {
         if env.operations.is_empty() {
             return waits;
         }
-        let is_behind = |&(node, _): &(NodeIx, SteadyMs)| !env.waits_for(node);
+        let is_behind = |wait: &Wait| !env.waits_for(wait.node);
         // A write has seen other owners answer. A first request has not, and may be late because of
         // this node's own network. That must not leave behind one peer after another.
         let blames_first = env.peers_behind().next().is_none();
@@ -108,10 +108,13 @@ impl Coordinator {
         // A stampede makes a grantor late, and must not get a second lease for it.
         let grantors = quorum.awaited_grantors().filter(is_behind);
         let awaited = quorum.awaited_owners().chain(first_owners).chain(grantors);
-        let awaited = awaited.map(|(node, since)| (node, env.peers.wait_clock.now().since(since)));
-        for (node, waited_ms) in awaited.chain(env.waits_for_room()) {
+        let now = env.peers.wait_clock.now();
+        let awaited = awaited.map(|it| (it.node, now.since(it.since), it.follows_lapse));
+        let for_room = env.waits_for_room().map(|(node, ms)| (node, ms, false));
+        for (node, waited_ms, follows_lapse) in awaited.chain(for_room) {
             let waited_ms = waited_ms.saturating_sub(env.excused_ms(node));
             if waited_ms > least_ms {
+                let waited_ms = waited_ms + LAPSE_MS * u64::from(follows_lapse);
                 waits.resize(env.peers.links.len(), 0);
                 waits[node.index()] = waited_ms.max(waits[node.index()]);
             }

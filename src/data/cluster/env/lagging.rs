@@ -30,12 +30,24 @@ const STEP_MS_MAX: u64 = 25;
 pub const DELAY_MS: u64 = 20;
 /// A wait is a stall once it is this much longer than a late frame.
 const STALL_MS: u64 = 50;
+/// An owner that causes a delay after a tour has lapsed has most likely caused that too. The delay counts so much longer.
+pub const LAPSE_MS: u64 = 25;
 /// How much longer a responsive owner has to confirm a notice.
 const CONFIRM_MS: u64 = 40;
 /// An owner is not late while it takes so many bytes in a millisecond.
 const BYTES_PER_MS_MIN: usize = 8 << 10;
 /// Nor within so many times the delay that most peers have had recently, beyond a late frame.
 const EXCUSED_PEAKS: u64 = 4;
+
+/// An operation's wait for one owner.
+#[derive(Clone, Copy, Debug)]
+pub struct Wait {
+    pub node: NodeIx,
+    /// By the [`WaitClock`].
+    pub since: SteadyMs,
+    /// Whether the operation has first waited in vain for a tour.
+    pub follows_lapse: bool,
+}
 
 /// The clock by which waits for an owner are timed. It advances with ticks.
 #[derive(Debug, Default)]

@@ -7,7 +7,7 @@ use super::register::{Ask, Register, Role, Wants};
 use super::step::{Phase, Request, Step};
 use super::unconfirmed::Unconfirmed;
 use crate::clock::{SteadyMs, UnixMs};
-use crate::cluster::env::{Call, Env, OwnerSet, PeerAnswer, Targets, ViewNumber};
+use crate::cluster::env::{Call, Env, OwnerSet, PeerAnswer, Targets, ViewNumber, Wait};
 use crate::cluster::inquiry::{Inquiry, SplitWrite, Verdict};
 use crate::cluster::message::PeerOp;
 use crate::cluster::outbox::Backlog;
@@ -20,8 +20,6 @@ use crate::mutation::{Mutation, planted};
 
 /// How often an operation may get its time anew after it has waited for others.
 const RENEWALS_MAX: u8 = 4;
-/// How much of its wait for a lapsed tour counts against an owner. That must still be late by itself (`env::lagging`).
-const LAPSE_CREDIT_MS: u64 = 25;
 
 /// The proposer for the key of a change, or for the record of a transaction.
 #[derive(Debug, Default)]
@@ -125,10 +123,8 @@ impl Proposer {
         self.has_lost_tour = true;
     }
 
-    /// When a wait for an owner counts as begun. Whoever is late after a lapse has most likely caused that too.
-    pub fn backdated(&self, since: SteadyMs) -> SteadyMs {
-        let credit_ms = LAPSE_CREDIT_MS * u64::from(self.has_lost_tour);
-        SteadyMs(since.0.saturating_sub(credit_ms))
+    pub fn has_lost_tour(&self) -> bool {
+        self.has_lost_tour
     }
 
     /// Ends a wait for room, or the pause of an inquiry.
@@ -313,12 +309,16 @@ impl Proposer {
         self.register.begin_ballot(ballot, line);
     }
 
-    /// The first owner and the time when it was asked, if nothing else can happen until it answers.
-    pub fn awaited_first_owner(&self) -> Option<(NodeIx, SteadyMs)> {
+    /// The wait for the first owner, if nothing else can happen until that answers.
+    pub fn awaited_first_owner(&self) -> Option<Wait> {
         let is_waiting = self.phase == Phase::Prepare && self.register.survey().unasked.any();
         let open = self.register.votes().open.when(is_waiting);
-        let (_, owner) = self.register.targets().among(open).next()?;
-        Some((owner, self.backdated(self.asked.1)))
+        let (_, node) = self.register.targets().among(open).next()?;
+        Some(Wait {
+            node,
+            since: self.asked.1,
+            follows_lapse: self.has_lost_tour,
+        })
     }
 
     /// Whether a proposal can follow, because the sponsor has just given a promise that counts.

@@ -209,7 +209,7 @@ impl Rounds {
             Self::Change(_) => Vec::new(),
             Self::Transaction(it) => it.more_owed(),
         };
-        let since = self.proposer().backdated(env.peers.wait_clock.now());
+        let follows_lapse = self.proposer().has_lost_tour();
         let Proposer {
             register, group, ..
         } = self.proposer_mut();
@@ -219,7 +219,7 @@ impl Rounds {
             version: register.ballot(),
             open: register.votes().open,
             more,
-            since,
+            follows_lapse,
             missed: register.take_missed(),
             followers,
         }

@@ -13,7 +13,7 @@
 //! | another node asks for a promise | the owners refuse, so it joins the line |
 //! | the line has a transaction, or a node that cannot be a stop | the tour ends, and all nodes use the line for a while |
 //! | the tour is a commit record's, and its transactions hold up a request on one key | the same |
-//! | the key has become quiet, or owners change | the tour ends |
+//! | the key has become quiet, owners change, or a frame to a stop fails | the tour ends |
 //! | it stays away for too long | it has *lapsed*, and each node goes back to the line |
 //!
 //! A tour only says when to ask, and binds no owner. So one that is lost, late or doubled costs only time.
@@ -161,6 +161,20 @@ fn forget(here: &mut Here<'_>, hash: KeyHash, tour: &Tour) {
         true => lines.forget(hash),
         false => lines.keep_for_a_while(hash, here.now),
     }
+}
+
+/// Ends the tours that come by a node, and returns their keys.
+pub fn end_through(here: &mut Here<'_>, node: NodeIx) -> Vec<KeyHash> {
+    let Some(process) = here.env.view.node(node).map(|it| it.process) else {
+        return Vec::new();
+    };
+    let tours = here.replica.tours_mut().take_through(process);
+    let end_one = |tour: Tour| {
+        let hash = KeyHash::of(&tour.key);
+        end(here, hash, &tour);
+        hash
+    };
+    tours.into_iter().map(end_one).collect()
 }
 
 /// Sends the keys whose tours have lapsed back to the line, and returns them.

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 
 use super::{Quorum, Work};
 use crate::clock::{SteadyMs, Version};
-use crate::cluster::env::{Env, Lane, OwnerSet, Runner, Targets};
+use crate::cluster::env::{Env, Lane, OwnerSet, Runner, Targets, Wait};
 use crate::cluster::message::Refusal;
 use crate::cluster::message::{Answer, Items, PeerOp, WriteOp};
 use crate::cluster::replica::Here;
@@ -51,13 +51,22 @@ pub(super) struct SpreadWork {
     open: OwnerSet,
     /// See [`Committed::more`].
     more: Vec<u32>,
-    /// See [`Committed::since`].
-    pub(super) since: SteadyMs,
+    /// When the write was committed, by the `WaitClock`.
+    since: SteadyMs,
+    follows_lapse: bool,
     /// The batch of each further operation that shares the write.
     followers: Vec<usize>,
 }
 
 impl SpreadWork {
+    pub(super) fn waits(&self) -> impl Iterator<Item = Wait> {
+        self.open_owners().map(|node| Wait {
+            node,
+            since: self.since,
+            follows_lapse: self.follows_lapse,
+        })
+    }
+
     pub(super) fn open_owners(&self) -> impl Iterator<Item = NodeIx> {
         self.targets.among(self.open).map(|(_, owner)| owner)
     }
@@ -72,8 +81,8 @@ pub struct Committed {
     pub open: OwnerSet,
     /// For a transaction: how many answers each owner owes besides one.
     pub more: Vec<u32>,
-    /// When the wait for those owners counts as begun, by the `WaitClock`.
-    pub since: SteadyMs,
+    /// See [`Wait::follows_lapse`].
+    pub follows_lapse: bool,
     pub missed: Missed,
     /// The batch of each further operation that shares the write.
     pub followers: Vec<usize>,
@@ -94,7 +103,8 @@ impl Quorum {
             version: committed.version,
             open: committed.open,
             more: committed.more,
-            since: committed.since,
+            since: here.env.peers.wait_clock.now(),
+            follows_lapse: committed.follows_lapse,
             followers: committed.followers,
         };
         if let Some(write) = committed.missed.write() {

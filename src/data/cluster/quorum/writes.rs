@@ -612,7 +612,7 @@ impl Quorum {
         }
         let committed = Committed {
             more: Vec::new(),
-            since: here.env.peers.wait_clock.now(),
+            follows_lapse: false,
             targets: work.targets,
             version: work.version,
             open: work.answers.open,

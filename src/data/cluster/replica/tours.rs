@@ -240,8 +240,17 @@ impl Tours {
 
     /// Forgets the tours that have stayed away for too long, and returns them.
     pub fn take_lapsed(&mut self, now: SteadyMs) -> Vec<Tour> {
-        let lapsed = self.visits.extract_if(|_, it| now >= it.lapses_at);
-        let mut tours = Vec::from_iter(lapsed.map(|(_, visit)| visit.tour));
+        self.take_if(|it| now >= it.lapses_at)
+    }
+
+    /// The same for those that come by a process.
+    pub fn take_through(&mut self, process: ProcessId) -> Vec<Tour> {
+        self.take_if(|it| it.tour.route.iter().any(|stop| stop.process == process))
+    }
+
+    fn take_if(&mut self, is_meant: impl Fn(&Visit) -> bool) -> Vec<Tour> {
+        let taken = self.visits.extract_if(|_, it| is_meant(it));
+        let mut tours = Vec::from_iter(taken.map(|(_, visit)| visit.tour));
         // The order of a hash map would keep a simulation from repeating.
         tours.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         tours
