@@ -589,8 +589,18 @@ impl CoreBudget {
 
     /// Whether the first in the queue may go on, if it is known to need `bytes`.
     pub fn has_room_for_turn(&self, bytes: usize) -> bool {
+        self.budget.taken() <= self.taken_max_for_turn(bytes)
+    }
+
+    /// Whether it may once the requests with reservations have ended.
+    pub fn will_have_room_for_turn(&self, bytes: usize) -> bool {
+        let reserved = self.budget.reserved.load(Ordering::Relaxed);
+        self.budget.taken() <= self.taken_max_for_turn(bytes) + reserved
+    }
+
+    fn taken_max_for_turn(&self, bytes: usize) -> usize {
         let eighth = self.budget.limit() / 8;
-        self.budget.taken() + bytes.clamp(2 * eighth, 6 * eighth) <= 7 * eighth
+        7 * eighth - bytes.clamp(2 * eighth, 6 * eighth)
     }
 
     pub fn queue(&self) -> RefMut<'_, MemoryQueue> {

@@ -1,7 +1,7 @@
 //! Has large requests and responses take turns while memory is crowded ([`crate::budget`]).
 //!
 //! The first in a core's queue waits until others have returned memory. If for [`STUCK_AFTER`] none is
-//! returned, and no request that has had its turn gets on, clients hold it that neither send nor read.
+//! returned, and no request gets on whose end would make room, clients hold it that neither send nor read.
 //! Then nobody waits any more until there is room again, and what does not fit is refused.
 
 use std::cell::RefMut;
@@ -45,7 +45,7 @@ impl MemoryTurn<'_> {
         while !budget.has_room_for_turn(bytes) {
             let taken = budget.budget().taken();
             let before = std::mem::replace(&mut progress, budget.budget().progress());
-            if taken < least || progress != before {
+            if taken < least || progress != before && budget.will_have_room_for_turn(bytes) {
                 least = least.min(taken);
                 since = Instant::now();
             }
