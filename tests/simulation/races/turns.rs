@@ -72,7 +72,10 @@ impl Timed {
         }
         self.lists.collect();
         for (from, to) in Vec::from_iter(self.lists.race.flights.keys().copied()) {
-            self.carry(from, to);
+            let stopped = &self.lists.race.stopped;
+            if !stopped.contains(&from) && !stopped.contains(&to) {
+                self.carry(from, to);
+            }
         }
     }
 
@@ -383,25 +386,50 @@ fn hits_of_a_hash_tag_take_few_round_trips() {
     assert!(medians[0] <= 5.5 && medians[1] <= 8.5);
 }
 
+/// Has one client of each node run a transaction, as soon as its last one has ended.
+fn keep_transacting(lists: &mut Lists, clients: &mut [Option<usize>]) {
+    for (node, last) in clients.iter_mut().enumerate() {
+        if last.is_none_or(|it| lists.operations[it].ended.is_some()) {
+            *last = Some(lists.operations.len());
+            lists.transact_plainly(node, &[0, 1]);
+        }
+    }
+}
+
 /// Stops give up on a lap of transactions now and then, although no owner is late.
 #[test]
 fn long_laps_leave_no_owner_behind() {
     for (nodes, round_trip_ms) in [(6, 2), (6, 4), (9, 2), (9, 4)] {
-        let mut timed = Timed::new(nodes, WITH_ZONES);
+        let (mut timed, mut clients) = (Timed::new(nodes, WITH_ZONES), vec![None; nodes]);
         timed.round_trip_ms = round_trip_ms;
-        let mut clients = vec![None::<usize>; nodes];
-        for _ in 0..4 {
-            timed.run(|lists| {
-                for (node, last) in clients.iter_mut().enumerate() {
-                    if last.is_none_or(|it| lists.operations[it].ended.is_some()) {
-                        *last = Some(lists.operations.len());
-                        lists.transact_plainly(node, &[0, 1]);
-                    }
-                }
-                assert!(!lists.race.nodes.iter().any(|it| it.is_behind()));
-            });
+        for _ in 0..4 * LOAD_STEPS {
+            keep_transacting(&mut timed.lists, &mut clients);
+            timed.step();
+            assert!(!timed.race().nodes.iter().any(|it| it.is_behind()));
         }
     }
+}
+
+#[test]
+fn tours_starve_no_node_that_is_behind() {
+    let [line, tours] = [false, true].map(|starts_tours| {
+        STARTS_TOURS.set(starts_tours);
+        let (mut timed, mut clients) = (Timed::new(6, WITH_ZONES), [None; 6]);
+        timed.round_trip_ms = 4;
+        let partition = timed.lists.partition();
+        let victim = timed.race().nodes[0].view().owners(partition)[0].index();
+        let mut turns = std::collections::BTreeSet::new();
+        for step in 0..7 * LOAD_STEPS {
+            let is_frozen = (LOAD_STEPS..LOAD_STEPS + 40 * ROUND_TRIP).contains(&step);
+            timed.race().stopped = is_frozen.then_some(victim).into_iter().collect();
+            keep_transacting(&mut timed.lists, &mut clients);
+            timed.step();
+            turns.extend(clients[victim].filter(|_| timed.race().nodes[victim].is_behind()));
+        }
+        turns.len()
+    });
+    println!("turns while it is behind: line {line}, tours {tours}");
+    assert!(line > 10 && 5 * tours >= 4 * line);
 }
 
 #[test]

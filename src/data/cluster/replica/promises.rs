@@ -682,6 +682,11 @@ impl Replica {
         }
         if newer.is_some() || must_wait {
             lines.note_refusal(hash, queues.then(|| (waiting, since(PLACE_MS))), now);
+            // It can be no stop, and a tour would overlook its brief place.
+            if queues && is_behind {
+                lines.keep_for_a_while(hash, now);
+                self.tours.note_in_the_way(hash);
+            }
             let busy = Answer::Refused(Refusal::Busy);
             return Err(newer.map_or(busy, |newer| self.stale(hash, newer)));
         }

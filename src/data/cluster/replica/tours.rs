@@ -68,7 +68,7 @@ struct Visit {
     read_until: SteadyMs,
     /// Whether the last change of this node has found its condition unmet.
     was_unmet: bool,
-    /// Whether the transactions of this tour hold up another request.
+    /// Whether this tour holds up a request that it cannot serve.
     is_in_the_way: bool,
 }
 
@@ -223,9 +223,9 @@ impl Tours {
         self.visit(hash).is_some_and(|it| it.was_unmet)
     }
 
-    /// Has this node end a record's tour when it next comes by. Returns whether there is one.
-    pub(super) fn note_in_the_way(&mut self, record: KeyHash) -> bool {
-        self.visit_mut(record)
+    /// Has this node end a tour when it next comes by. Returns whether there is one.
+    pub(super) fn note_in_the_way(&mut self, hash: KeyHash) -> bool {
+        self.visit_mut(hash)
             .map(|it| it.is_in_the_way = true)
             .is_some()
     }
