@@ -76,9 +76,10 @@ impl Arena {
         Span { start, end }
     }
 
+    /// Copies the value that one of so many `commands` has found.
     #[inline(always)]
-    fn copy_found(&mut self, value: &[u8]) -> Value {
-        match Chunks::suit(value, &self.bytes) {
+    fn copy_found(&mut self, value: &[u8], commands: usize) -> Value {
+        match Chunks::suit_batch(value, &self.bytes, commands) {
             true => Value::Chunked(self.chunks.copy(value)),
             false => Value::Copied(self.copy(value)),
         }
@@ -315,7 +316,7 @@ impl Batch {
                 origin,
                 expires_at,
             }) if self.grant.take_free(bytes.len()) => {
-                let (value, attributes) = (self.arena.copy_found(bytes), None);
+                let (value, attributes) = (self.arena.copy_found(bytes, self.commands.len()), None);
                 self.commands[index].outcome = Some(Outcome::Found(Found {
                     value,
                     attributes,
@@ -380,7 +381,7 @@ impl Batch {
             return self.put_off(index);
         }
         let (arena, grant) = (&mut self.arena, &mut self.grant);
-        let command = &self.commands[index];
+        let (command, commands) = (&self.commands[index], self.commands.len());
         let can_wait = || command.is_plain_read() && self.repeatable & key_bit(command.hash) != 0;
         let outcome = outcome.try_map(
             #[inline(always)]
@@ -391,7 +392,7 @@ impl Batch {
                 }
                 value => {
                     grant.ask(value.bytes().len())?;
-                    Ok(arena.copy_found(value.bytes()))
+                    Ok(arena.copy_found(value.bytes(), commands))
                 }
             },
         );

@@ -13,9 +13,16 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// At this length, a second copy costs as much as two more parts of a vectored write.
 const VALUE_BYTES_MIN: usize = 1_000;
 
-/// Batches and responses first fill so much of the buffer that they reuse. A read of few values then allocates
-/// nothing and needs no vectored write, which saves more than a second copy costs.
+/// Batches and responses first fill so much of the buffer that they reuse.
 const BUFFERED_BYTES: usize = 16 << 10;
+
+/// A smaller read stays in those buffers. It then allocates nothing and needs no vectored write, which saves more than
+/// a second copy costs.
+const READ_BYTES_MIN: usize = 64 << 10;
+
+/// A short value saves less, so its read has to be larger.
+const SHORT_BYTES_MAX: usize = 2_000;
+const SHORT_READ_BYTES_MIN: usize = 100 << 10;
 
 pub type Chunk = Arc<Vec<u8>>;
 
@@ -30,9 +37,11 @@ pub struct Slice {
 #[derive(Debug, Default)]
 pub struct Chunks {
     chunks: Vec<Chunk>,
+    /// Which of those other chunks have made.
+    borrowed: Vec<usize>,
     /// The chunk that takes the next copy, unless it is full or shared.
     open: Option<usize>,
-    /// The size of the values, and the memory of their chunks.
+    /// The size of the values, and the memory of the chunks that were made here.
     pub len: usize,
     pub held: usize,
 }
@@ -43,10 +52,29 @@ impl Chunks {
         (VALUE_BYTES_MIN..SHARED_VALUE_BYTES).contains(&value.len())
     }
 
-    /// Whether a value belongs here, rather than behind the bytes of `buffer`.
+    /// Whether it is cheaper to refer to such a value than to copy it again, in a read of `read_bytes`.
     #[inline]
-    pub fn suit(value: &[u8], buffer: &[u8]) -> bool {
-        Self::may_have(value) && buffer.len() >= BUFFERED_BYTES
+    pub fn pay(value: &[u8], read_bytes: usize) -> bool {
+        match value.len() < SHORT_BYTES_MAX {
+            true => read_bytes >= SHORT_READ_BYTES_MIN,
+            false => read_bytes >= READ_BYTES_MIN,
+        }
+    }
+
+    /// Whether a value belongs here, rather than behind the bytes of `buffer`. Its read is expected to have `read_bytes`.
+    #[inline]
+    pub fn suit(value: &[u8], buffer: &[u8], read_bytes: usize) -> bool {
+        Self::may_have(value) && buffer.len() >= BUFFERED_BYTES && Self::pay(value, read_bytes)
+    }
+
+    /// The same for the value that one of a batch's `commands` has found. Longer values are mostly part of a larger read.
+    #[inline]
+    pub fn suit_batch(value: &[u8], buffer: &[u8], commands: usize) -> bool {
+        let read_bytes = match value.len() < SHORT_BYTES_MAX {
+            true => buffer.len().max(commands * value.len()),
+            false => READ_BYTES_MIN,
+        };
+        Self::suit(value, buffer, read_bytes)
     }
 
     /// Copies a value that they [suit](Chunks::suit).
@@ -65,14 +93,20 @@ impl Chunks {
                     end: bytes.len() as u32,
                 };
             }
-            self.open = Some(self.push(Arc::new(Vec::with_capacity(CHUNK_BYTES))));
+            self.held += CHUNK_BYTES;
+            self.open = Some(self.chunks.len());
+            self.chunks.push(Arc::new(Vec::with_capacity(CHUNK_BYTES)));
         }
     }
 
-    /// Refers to a value of other chunks. That keeps its whole chunk, which therefore counts as held.
+    /// Refers to a value of other chunks. That keeps its whole chunk.
     pub fn share(&mut self, (chunk, range): (&Chunk, Range<usize>)) -> Slice {
         let known = self.chunks.iter().rposition(|it| Arc::ptr_eq(it, chunk));
-        let chunk = known.unwrap_or_else(|| self.push(Arc::clone(chunk))) as u32;
+        let chunk = known.unwrap_or_else(|| {
+            self.borrowed.push(self.chunks.len());
+            self.chunks.push(Arc::clone(chunk));
+            self.chunks.len() - 1
+        }) as u32;
         self.len += range.len();
         Slice {
             chunk,
@@ -81,10 +115,12 @@ impl Chunks {
         }
     }
 
-    fn push(&mut self, chunk: Chunk) -> usize {
-        self.held += chunk.capacity();
-        self.chunks.push(chunk);
-        self.chunks.len() - 1
+    /// The memory of the borrowed chunks that their makers have dropped, and so no longer count.
+    #[inline]
+    pub fn inherited(&self) -> usize {
+        let borrowed = self.borrowed.iter().map(|&it| &self.chunks[it]);
+        let inherited = borrowed.filter(|it| Arc::strong_count(it) == 1);
+        inherited.map(|it| it.capacity()).sum()
     }
 
     pub fn get(&self, slice: Slice) -> (&Chunk, Range<usize>) {
@@ -113,7 +149,7 @@ impl Chunks {
 
     #[inline]
     pub fn clear(&mut self) {
-        if self.held > 0 {
+        if !self.chunks.is_empty() {
             *self = Self::default();
         }
     }

@@ -142,6 +142,8 @@ pub struct Responses {
     chunks: Chunks,
     /// The value of the outcome that is being written, if its batch has it in a chunk.
     offered: Option<(Chunk, Range<usize>)>,
+    /// The length of the longest recent write, which the next may have too.
+    recent_len: usize,
     /// To build a body whose length must be known before its head is written.
     pub scratch: Vec<u8>,
 }
@@ -201,6 +203,7 @@ impl Default for Responses {
             pieces_bytes: 0,
             chunks: Chunks::default(),
             offered: None,
+            recent_len: 0,
             scratch: Vec::new(),
         }
     }
@@ -210,7 +213,8 @@ impl Responses {
     /// Without the bodies that it shares with the store.
     #[inline]
     fn held(&self) -> usize {
-        self.bytes.capacity() + self.scratch.capacity() + self.pieces_bytes + self.chunks.held
+        let chunks = self.chunks.held + self.chunks.inherited();
+        self.bytes.capacity() + self.scratch.capacity() + self.pieces_bytes + chunks
     }
 
     /// Whether a response with so many bytes of its own still fits.
@@ -246,11 +250,18 @@ impl Responses {
 
     #[inline(never)]
     fn push_kilobytes(&mut self, body: &[u8]) {
-        let slice = match self.offered.take() {
+        let read_bytes = self.len().max(self.recent_len);
+        let slice = match self
+            .offered
+            .take()
+            .filter(|_| Chunks::pay(body, read_bytes))
+        {
             Some((chunk, range)) if std::ptr::eq(&chunk[range.clone()], body) => {
                 self.chunks.share((&chunk, range))
             }
-            _ if Chunks::suit(body, &self.bytes) && !self.is_flat => self.chunks.copy(body),
+            _ if Chunks::suit(body, &self.bytes, read_bytes) && !self.is_flat => {
+                self.chunks.copy(body)
+            }
             _ => return self.bytes.extend_from_slice(body),
         };
         self.refer(body.len(), Body::Chunked(slice));
@@ -327,6 +338,7 @@ impl Responses {
     /// Keeps buffers of at most `capacity_kept`.
     #[inline]
     pub fn clear(&mut self, capacity_kept: usize) {
+        self.recent_len = self.len().max(self.recent_len - self.recent_len / 8);
         self.shared.clear();
         self.chunks.clear();
         (self.shared_bytes, self.pieces_bytes) = (0, 0);
@@ -808,17 +820,20 @@ mod tests {
     }
 
     #[test]
-    fn responses_count_the_chunks_that_they_keep() {
+    fn responses_count_a_chunk_once_its_batch_is_gone() {
         let (mut batch, mut responses) = (Chunks::default(), Responses::default());
         let slices = [1, 2, 3].map(|fill| batch.copy(&[fill; 9_000]));
         let (chunk, range) = batch.get(slices[1]);
-        responses.offered = Some((Arc::clone(chunk), range));
+        (responses.offered, responses.recent_len) = (Some((Arc::clone(chunk), range)), 1 << 20);
         responses.push_body(ValueView::Bytes(batch.bytes(slices[1])));
-        assert_eq!((responses.len(), responses.held()), (9_000, batch.held));
+        assert_eq!((responses.len(), responses.held()), (9_000, 0));
+        let (held, chunk) = (batch.held, Arc::downgrade(chunk));
+        drop(batch);
+        assert_eq!(responses.held(), held);
         responses.room = 10_000;
         assert!(responses.has_room_for(1_000) && !responses.has_room_for(1_001));
         responses.clear(0);
-        assert_eq!((responses.held(), Arc::strong_count(chunk)), (0, 1));
+        assert_eq!((responses.held(), chunk.strong_count()), (0, 0));
     }
 
     #[test]
