@@ -62,11 +62,16 @@ fn history(race: &mut Race, number: usize) -> Result<(), Broken> {
     is_linearizable(&Vec::from_iter(&race.attempts))
 }
 
-/// Returns how many turns of tours the nodes have used.
+/// Returns how many turns of tours the nodes have used. While one is behind they keep to the line, so it then goes on.
 fn busy_key(seed: u64) -> Result<u64, Broken> {
     let mut race = start(seed);
-    (0..HISTORIES).try_for_each(|number| history(&mut race, number))?;
-    Ok(race.nodes.iter().map(|it| it.counters().tour_turns).sum())
+    let turns = |race: &Race| race.nodes.iter().map(|it| it.counters().tour_turns).sum();
+    for number in 0..4 * HISTORIES {
+        if number < HISTORIES || turns(&race) == 0 {
+            history(&mut race, number)?;
+        }
+    }
+    Ok(turns(&race))
 }
 
 #[test]
