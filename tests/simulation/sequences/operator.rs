@@ -322,6 +322,12 @@ impl Operator {
         if self.moving.remove(&pod) {
             self.world.pod_zones[pod] = (self.world.pod_zones[pod] + 1) % ZONES;
             self.links.follow_pods(&mut self.world);
+            // It had the only copy that both ends of a broken link could write to. At one of them, its copying times out.
+            let world = &self.world;
+            let others = self.running().into_iter();
+            let others = others.filter(|&it| world.pod_zones[it] != world.pod_zones[pod]);
+            let links = BTreeSet::from_iter(others.map(|it| are_linked(world, pod, it)));
+            self.may_lose_writes |= links.len() == 2;
         }
 
         self.out_since.remove(&pod);
