@@ -176,7 +176,8 @@ impl KeyChange {
                 None => return Some(Step::Ask(Phase::Look)),
             },
         };
-        Some(self.write(here, request, &made, true))
+        // A patch waits for a quorum's promises, which show that enough owners have its base. Proposed patches lose ropes on full nodes.
+        (made.patch().is_none()).then(|| self.write(here, request, &made, true))
     }
 
     /// The write of a follower that can use the promises, which the first change has no use for.
