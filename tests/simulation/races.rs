@@ -6,6 +6,7 @@
 //! those that write.
 //! Coordinators and stores are real; only `pods` adds the membership protocol. Each history must be linearizable.
 
+mod full_owners;
 mod guards;
 mod healthy;
 mod lists;
@@ -36,11 +37,12 @@ use hypercache_data::cluster::zone::Zone;
 use hypercache_data::cluster::{Coordinator, LocalStore, NodeIx, View};
 use hypercache_data::commands::{Batch, Command, CommandId, Consistency, Fanout, ReplyTo};
 use hypercache_data::hash::{CoreCount, CoreId, KeyHash};
+use hypercache_data::store::{EvictionPolicy, Shard, ShardConfig};
 
 use crate::history::Broken;
 use crate::register::{Ask, Attempt, Came, is_linearizable};
 use crate::scenarios::SETTINGS;
-use crate::world::{EPOCH_MS, action, came, core_config, shard};
+use crate::world::{EPOCH_MS, action, came, core_config, shard_config};
 use crate::{seeds, window_of};
 
 /// Three own a key, and two do not.
@@ -78,6 +80,7 @@ struct Race {
     stopped: Vec<usize>,
     promises_kept: usize,
     turn_ms: u64,
+    eviction: EvictionPolicy,
     /// Whether the nodes are in three zones, in turn.
     has_zones: bool,
     now: UnixMs,
@@ -115,6 +118,7 @@ impl Race {
             stopped: Vec::new(),
             promises_kept,
             turn_ms,
+            eviction: EvictionPolicy::default(),
             has_zones: seed / 4 % 2 == 1,
             now: UnixMs(EPOCH_MS),
             step: EPOCH_MS,
@@ -190,7 +194,11 @@ impl Race {
             ..core_config(CoreCount::ONE, CoreId::new(0), &SETTINGS)
         };
         let origin = Origin::of(&format!("n{node}"), self.lives[node]);
-        let local = LocalStore::new(shard(CoreCount::ONE, CoreId::new(0), &SETTINGS), origin);
+        let shard = Shard::new(ShardConfig {
+            eviction: self.eviction,
+            ..shard_config(CoreCount::ONE, CoreId::new(0), &SETTINGS)
+        });
+        let local = LocalStore::new(shard.unwrap(), origin);
         Coordinator::new(config, local, view, node as u64, self.now)
     }
 

@@ -542,7 +542,11 @@ pub fn core_config(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> 
 }
 
 pub fn shard(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> Shard {
-    Shard::new(ShardConfig {
+    Shard::new(shard_config(cores, core, settings)).unwrap()
+}
+
+pub fn shard_config(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> ShardConfig {
+    ShardConfig {
         cores,
         core,
         items_max: settings.items_max,
@@ -551,8 +555,7 @@ pub fn shard(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> Shard 
         tombstones_max: settings.tombstones_max,
         tombstone_ttl_ms: settings.remember_ms.min(3_600_000),
         eviction: EvictionPolicy::default(),
-    })
-    .unwrap()
+    }
 }
 
 /// Names the time since a machine was started: none is started anew.

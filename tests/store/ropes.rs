@@ -227,7 +227,7 @@ fn rewrites_free_ropes_as_fast_as_they_make_them() {
 }
 
 #[test]
-fn a_received_rope_evicts_the_one_that_it_replaces_first() {
+fn a_received_rope_takes_its_room_as_a_write_does() {
     let (mut shard, value) = (shard(16 << 20), flat(200_000));
     for number in 0..1_000_u64 {
         set(&mut shard, &number.to_le_bytes(), 1, &[0; 9_000]).unwrap();
@@ -235,8 +235,8 @@ fn a_received_rope_evicts_the_one_that_it_replaces_first() {
     store(&mut shard, 2, &value).unwrap();
     assert_eq!(shard.len(), 1_001);
     assert_eq!(shard.receive(KEY, Kind::Set, &value), Ok(200_000));
-    assert!(peek(&shard, KEY, NOW).is_none());
-    assert_eq!(shard.len(), 1_000);
+    assert!(peek(&shard, KEY, NOW).is_some() && shard.len() < 1_001);
+    assert_eq!(shard.stats().evicted_items, 1_001 - shard.len() as u64);
 }
 
 #[test]

@@ -201,27 +201,12 @@ impl Shard {
             self.drop_received();
         }
         self.count_transit();
-        if self.bytes() > self.bytes_max {
-            self.evict_outdated(key);
-        }
+        // The outdated rope stays meanwhile. Without it, this owner would report its floor, which can outrank the newer rope too.
         self.make_room(self.items_max, &mut ItemId::default());
         self.free_ropes_for(|| piece.len());
         match bytes > bytes_max {
             true => Err(TooLarge { bytes, bytes_max }),
             false => Ok(self.received_len()),
-        }
-    }
-
-    /// Evicts the item that the received rope will replace. It is no longer served, unlike the others.
-    fn evict_outdated(&mut self, key: &[u8]) {
-        let hash = KeyHash::of(key);
-        if let Some(id) = self.find(hash, key)
-            && self.slab.item(id).large().is_some()
-            && !self.slab[id].is_kept()
-        {
-            self.unschedule(id);
-            self.unlist(hash, id);
-            self.retire_over_quota(hash, id);
         }
     }
 
