@@ -40,6 +40,22 @@ fn in_flight(node: &Node) -> u64 {
     node.metric("dist_operations_in_flight")
 }
 
+/// Waits until every core has published its counts anew. Each does so at its own time.
+fn await_all_counts(node: &Node) {
+    let cpu_times = || {
+        let stats = node.connect_management().get("/stats/cores").json();
+        let cores = stats["cores"].as_array().unwrap().iter();
+        Vec::from_iter(cores.map(|core| core["cpu_us"].as_u64().unwrap()))
+    };
+    let before = cpu_times();
+    until("every core publishes", || {
+        cpu_times()
+            .iter()
+            .zip(&before)
+            .all(|(now, then)| now > then)
+    });
+}
+
 fn signal(cluster: &Cluster, nodes: &[usize], signal: i32) {
     nodes
         .iter()
@@ -62,6 +78,7 @@ fn assert_overlap(node: &Node, client: &mut node::Client, requests: &[Vec<u8>], 
         until(&String::from_utf8_lossy(first), || {
             in_flight(node) > expected
         });
+        await_all_counts(node);
         let each = in_flight(node) - expected;
         client.send(others.concat());
         expected += each * requests.len() as u64;
