@@ -11,7 +11,7 @@
 //! * **Room.** New connections and scripts can take memory faster than items give way. So they get
 //!   only what is left.
 //!
-//! Returning holes locks a core's heap, which is the one lock that a core may wait for at length.
+//! Returning holes locks a core's heap, and the core may wait for that lock at length.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
