@@ -2,7 +2,6 @@
 
 import contextlib
 import functools
-import os
 import re
 import tempfile
 import time
@@ -18,7 +17,6 @@ from protocols import Redis  # type: ignore[import-not-found]
 ZONES = "abc"
 # What the chart sets for pods of 2Gi.
 LIMITS = {"HYPERCACHE_MEMORY_LIMIT": "1433MiB", "HYPERCACHE_COLLECTION_LIMIT": "32MiB", "HYPERCACHE_BODY_LIMIT": "64MiB"}
-TOURS = {name: value for name, value in os.environ.items() if name == "HYPERCACHE_TOURS"}
 # A core publishes its counters every 100 ms.
 PUBLISHED_S = 0.13
 
@@ -52,7 +50,7 @@ def pods(binary: str, count: int, cores: int, network: Network | None = None, of
     start = functools.partial(NetworkedCluster, network, offset=offset) if network else Cluster
     with (
         tempfile.TemporaryDirectory() as work,
-        start(binary, work, [cores] * count, zones=ZONES, redis_cluster=True, **RECOMMENDED, **LIMITS, **TOURS) as cluster,
+        start(binary, work, [cores] * count, zones=ZONES, redis_cluster=True, **RECOMMENDED, **LIMITS) as cluster,
     ):
         addresses = [cluster.address(number, REDIS) for number in cluster.processes]
         yield Servers(addresses, [process.pid for process in cluster.processes.values()], cluster)

@@ -1,4 +1,4 @@
-//! Real nodes that all change one key pass the turn on in tours, if those are turned on.
+//! Real nodes that all change one key pass the turn on in tours, unless those are turned off.
 
 use std::path::Path;
 

@@ -352,8 +352,7 @@ def count_rows(node: Path, pattern: str, folder: Path) -> Iterator[tuple[str, Co
     if contended:
         with Network([[1], [2], [3]], delay_s=0.002) as network:
             start = functools.partial(NetworkedCluster, network)
-            settings = {"HYPERCACHE_PEER_RTO_MIN": "0", "HYPERCACHE_TOURS": "true"}
-            with under_callgrind(node, [1] * 3, start, zones="abc", **settings) as counted:
+            with under_callgrind(node, [1] * 3, start, zones="abc", HYPERCACHE_PEER_RTO_MIN="0") as counted:
                 yield from ((row, counted.count_contended(it, network, profiles(row))) for row, it in contended.items())
 
 

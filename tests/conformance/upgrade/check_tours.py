@@ -45,10 +45,6 @@ class Tours(unittest.TestCase):
         return sum(float(it) for page in pages for it in re.findall(r"^hypercache_dist_tours_started_total\S* (\S+)", page, re.M))
 
     def replace(self, node, binary):
-        # The last release does not start with this setting.
-        self.cluster.settings.pop("HYPERCACHE_TOURS", None)
-        if binary == NODE:
-            self.cluster.settings["HYPERCACHE_TOURS"] = "true"
         self.contend([it for it in NODES if it != node], lambda: self.cluster.replace(node, binary))
 
     def test_each_change_counts_once_through_an_upgrade_and_a_rollback(self):

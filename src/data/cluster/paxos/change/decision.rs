@@ -176,7 +176,7 @@ impl KeyChange {
                 None => return Some(Step::Ask(Phase::Look)),
             },
         };
-        // A patch waits for a quorum's promises, which show that enough owners have its base. Proposed patches lose ropes on full nodes.
+        // A patch waits for a quorum's promises. Otherwise a tour outruns the owners that lack its base, and they pull whole ropes.
         (made.patch().is_none()).then(|| self.write(here, request, &made, true))
     }
 
