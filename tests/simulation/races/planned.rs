@@ -259,9 +259,9 @@ fn wrong_voters_of_moving_keys_are_found() {
     use hypercache_data::mutation::Mutation;
 
     let mut missed = vec![Mutation::ForgetOldRoster, Mutation::LearnersVote];
-    // A key can get three new owners here.
+    // A key can get three new owners here. About one seed in 200 shows the first fault.
     missed.retain(|&fault| {
-        !crate::planted::is_found(fault, 200, |seed| play(seed, Plan::JoinAtOnce, 3, false))
+        !crate::planted::is_found(fault, 1000, |seed| play(seed, Plan::JoinAtOnce, 3, false))
     });
     assert!(missed.is_empty(), "not found: {missed:?}");
 }
