@@ -23,7 +23,7 @@ pub struct Discovery {
 
 impl Discovery {
     pub fn parse(body: &[u8], issuer: &Issuer) -> Result<Self, DiscoveryError> {
-        let found: Self = serde_json::from_slice(body).map_err(|_| DiscoveryError::Document)?;
+        let found: Self = super::parse_object(body).ok_or(DiscoveryError::Document)?;
         if found.issuer != issuer.as_str() {
             let told = found.issuer.chars().take(TOLD_CHARS_MAX).collect();
             return Err(DiscoveryError::Issuer(told));
@@ -113,6 +113,7 @@ mod tests {
             "",
             "null",
             "[]",
+            r#"["https://a","https://a"]"#,
             "{}",
             r#"{"issuer":"https://a"}"#,
             r#"{"issuer":"https://a","jwks_uri":7}"#,

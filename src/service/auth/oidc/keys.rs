@@ -62,7 +62,7 @@ struct Document {
 impl KeySet {
     /// Reads a key set. Keys of no use are skipped.
     pub fn parse(body: &[u8]) -> Result<Self, KeysError> {
-        let document: Document = serde_json::from_slice(body).map_err(|_| KeysError::Document)?;
+        let document: Document = super::parse_object(body).ok_or(KeysError::Document)?;
         let listed = document.keys.len();
         let usable: Vec<_> = document.keys.into_iter().filter_map(usable).collect();
         let skipped = listed - usable.len();
@@ -341,6 +341,7 @@ mod tests {
             "",
             "null",
             "[]",
+            "[[]]",
             "{}",
             r#"{"keys":{}}"#,
             r#"{"keys":[]} x"#,

@@ -13,6 +13,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
+
 pub mod discovery;
 pub mod fetch;
 pub mod issuer;
@@ -26,6 +28,12 @@ pub use issuer::{Issuer, Scheme};
 pub use keys::KeySet;
 pub use proxy::HttpsProxy;
 pub use token::{Refusal, Verified, verify};
+
+/// Reads a JSON object. Serde alone would also take an array of its members' values.
+fn parse_object<T: DeserializeOwned>(json: &[u8]) -> Option<T> {
+    let is_object = json.trim_ascii_start().starts_with(b"{");
+    serde_json::from_slice(json).ok().filter(|_| is_object)
+}
 
 /// Which issuer is trusted, and for what.
 #[derive(Clone, Debug)]
