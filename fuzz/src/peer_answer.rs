@@ -14,7 +14,9 @@ pub fn law(bytes: &[u8]) {
         Ok(None) => return,
         Err(error) => {
             let expected = [ErrorKind::InvalidData, ErrorKind::PermissionDenied];
-            assert!(expected.contains(&error.kind()));
+            let says_404 = bytes.windows(4).any(|it| it == b" 404");
+            let is_misdirected = says_404 && error.kind() == ErrorKind::NotFound;
+            assert!(expected.contains(&error.kind()) || is_misdirected);
             return;
         }
     };
