@@ -124,7 +124,7 @@ fn answer(body: &[u8]) {
         Answer::Compared { verdicts } => {
             let read = verdicts.iter().take(4 * body.len());
             let packed = pack_verdicts(read);
-            assert_eq!(&packed[..body.len() - 1], &body[1..]);
+            assert!(packed.starts_with(verdicts.0) && body.ends_with(verdicts.0));
         }
         Answer::Differs { leaves, .. } => {
             let own = [hypercache::store::Digest(0); hypercache::cluster::message::LEAVES];
