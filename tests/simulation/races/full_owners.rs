@@ -1,4 +1,4 @@
-//! Under a `volatile-` policy, full owners lose no rope without a TTL, however many of them fall behind.
+//! Under a `volatile-` policy, full owners lose no rope without a TTL, when one after the other falls behind.
 
 use hypercache_data::clock::UnixMs;
 use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
