@@ -192,6 +192,8 @@ pub enum Mutation {
     OverdueNeverCompared,
     /// An owner does not tell the others what it evicts.
     EvictSilently,
+    /// A future owner does not tell the others which copies it evicts.
+    EvictCopiesSilently,
     /// A node that finishes a large transaction of another has only the usual turn.
     OutbidRecovery,
     /// The guard of an inquiry has only the usual turn.

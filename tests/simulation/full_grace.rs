@@ -9,7 +9,7 @@ use hypercache_data::hash::{KeyHash, PartitionId};
 use crate::full::{self, Operate};
 use crate::history::{Broken, Done, Kind};
 use crate::scenarios::{isolate, put, run};
-use crate::world::{HEARTBEAT_MS, What, World, WorldSettings};
+use crate::world::{HEARTBEAT_MS, TRANSFER_RATE, What, World, WorldSettings};
 use crate::{Driver, GRACE_MS, quiet, seeds, serves, settle};
 
 const SEEDS: u64 = 20;
@@ -381,6 +381,37 @@ fn the_wait_outlasts_a_quick_restart_in_any_zone() {
 }
 
 /// Two pods that were removed during a partition are a quorum of their old roster.
+/// Three pods take over all keys, and have room for half of them. Reads make their orders of eviction differ.
+fn half_of_the_pods_remain(seed: u64) -> Result<(), Broken> {
+    let settings = WorldSettings {
+        keys: 2_000,
+        items_max: 600,
+        ..SETTINGS
+    };
+    TRANSFER_RATE.set(20_000);
+    let world = filled(seed, settings);
+    TRANSFER_RATE.set(0);
+    let mut world = world?;
+    serves(&mut world)?;
+    ZONE.into_iter().for_each(|pod| world.kill(pod));
+    run(&mut world, 2 * GRACE_MS);
+    awaits(&world, ZONE.len())?;
+    world.kill(4);
+    settle(&mut world, 10 * GRACE_MS)?;
+    run(&mut world, 2 * GRACE_MS);
+    let cores = world.up().flat_map(|pod| &world.nodes[pod].cores);
+    let items = Vec::from_iter(cores.map(|core| core.local().shard().len()));
+    let are_full = items.iter().all(|it| it * 100 >= settings.items_max * 95);
+    ensure(are_full, &format!("the cores hold {items:?} items"))
+}
+
+#[test]
+fn pods_that_take_over_evict_only_what_does_not_fit() {
+    for seed in seeds(3) {
+        assert_eq!(half_of_the_pods_remain(seed), Ok(()), "seed {seed}");
+    }
+}
+
 fn removed_pods_return(seed: u64) -> Result<(), Broken> {
     let mut world = started(seed, SETTINGS)?;
     let epoch = world.nodes[0].view.epoch();
@@ -504,6 +535,7 @@ fn faults_of_the_wait_are_found() {
             Mutation::TrustEndOfRelays,
             writer_stops_beside_a_broken_link,
         ),
+        (Mutation::EvictCopiesSilently, half_of_the_pods_remain),
         (Mutation::UnfenceOnPing, removed_pods_return),
         (Mutation::IgnoreFence, removed_pods_return),
         (Mutation::SyncIgnoresFloor, |seed| {

@@ -45,6 +45,8 @@ thread_local! {
     pub static STARTS_TOURS: Cell<bool> = const { Cell::new(true) };
     /// `Config::large_write_bytes_min` of the nodes that this thread starts.
     pub static LARGE_WRITE_BYTES_MIN: Cell<usize> = const { Cell::new(usize::MAX) };
+    /// `Config::transfer_rate` of the nodes that this thread starts. Without one, a copy can be over within a tick.
+    pub static TRANSFER_RATE: Cell<u64> = const { Cell::new(0) };
     /// `Config::span_keys_max` of the nodes that this thread starts.
     pub static SPAN_KEYS_MAX: Cell<usize> = Cell::new(match Placement::chosen() {
         Placement::Hash => usize::MAX,
@@ -532,6 +534,7 @@ pub fn core_config(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> 
         turn_ms: TURN_MS,
         starts_tours: STARTS_TOURS.get(),
         span_keys_max: SPAN_KEYS_MAX.get(),
+        transfer_rate: TRANSFER_RATE.get(),
         large_write_bytes_min: LARGE_WRITE_BYTES_MIN.get(),
         peer_bytes_max: usize::MAX,
         drop_grace_ms: 500,

@@ -752,6 +752,12 @@ impl View {
         self.solo || self.owners(partition).contains(&self.parts.me)
     }
 
+    /// Whether this node is among a partition's owners, or will be once the rebalance is over.
+    pub fn owns_or_gains(&self, partition: PartitionId) -> bool {
+        let gains = self.stage().reads_old() && self.takes(self.me(), partition);
+        self.owns(partition) || gains && !planted(Mutation::EvictCopiesSilently)
+    }
+
     /// The terms under which this node answers and counts answers; empty while fenced or sealed.
     #[inline]
     pub fn terms(&self) -> Terms {

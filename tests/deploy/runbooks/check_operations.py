@@ -3,7 +3,7 @@
 import subprocess
 
 from nodes import API, GUARD_S, PEERS, listens
-from runbook import KEYS, NODE, VALUE, Runbook, until
+from runbook import KEYS, LARGER, NODE, VALUE, Runbook, until
 
 
 class LostNodes(Runbook):
@@ -47,7 +47,7 @@ class LostNodes(Runbook):
 
     def test_a_majority_is_replaced(self):
         # For a while three nodes own everything, and have room for half of it.
-        with self.full_cluster(keeps=0.45) as site, site.allowing("errors", "old values", "misses"):
+        with self.full_cluster(keeps=0.48, **LARGER) as site, site.allowing("errors", "old values", "misses"):
             self.lose_majority(site)
             site.ask(1, "POST", "/cluster/recover?lost=n3", status=409)
             lost = site.report(1, "cluster/rebalance")["unreachableOwners"]
@@ -126,7 +126,7 @@ class Contents(Runbook):
 
     def test_new_limits_on_every_node(self):
         # Of 17 MiB, two go to the tenant, and one is taken away.
-        with self.full_cluster(memory_limit="17MiB", value_limit="100KiB", full_grace=None, keeps=0.75) as site:
+        with self.full_cluster(memory_limit="17MiB", value_limit="100KiB", full_grace=None, keeps=0.78) as site:
             too_large = ("SET", "large", 2 * VALUE)
             self.assertEqual(site.redis(too_large)[0][:1], b"-")
             site.await_log(site.endpoints[0], "HYPERCACHE_VALUE_LIMIT")
@@ -134,4 +134,8 @@ class Contents(Runbook):
             site.roll(value_limit="200KiB", namespace_quota="2=2MiB", memory_limit="16MiB", full_grace="1h", transfer_rate="32MiB")
             self.assertEqual(site.redis(too_large), [b"+OK\r\n"])
             self.assertNotIn("HYPERCACHE_FULL_GRACE", site.status())
-            site.write(KEYS, database=2)
+            # If the tenant reached its quota within two ticks, each owner would evict other keys for it.
+            for at in range(0, 100, 10):
+                site.write(KEYS[at : at + 10], database=2)
+                site.go_on(1)
+            site.write(KEYS[100:], database=2)

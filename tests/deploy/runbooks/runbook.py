@@ -24,8 +24,10 @@ SETTINGS = RECOMMENDED | {
     "HYPERCACHE_DROP_GRACE": "1s",
 }
 VALUE = b"v" * 60_000
-# A quarter more than six nodes hold.
+# A quarter more than six nodes of 16 MiB hold.
 KEYS = [f"fill-{number}" for number in range(700)]
+# Owners hear of each other's victims two ticks late, and a copy to the smaller nodes is over by then.
+LARGER = {"memory_limit": "64MiB", "keys": [f"fill-{number}" for number in range(4 * len(KEYS))]}
 # Each question costs a debug build milliseconds.
 until = functools.partial(nodes.until, pause_s=0.1)
 
@@ -90,17 +92,17 @@ class Site(Cluster):
         assert set(replies) <= {b":0\r\n", b":%d\r\n" % len(VALUE)}, set(replies)
         return [key for key, reply in zip(keys, replies, strict=True) if reply != b":0\r\n"]
 
-    def fill(self):
-        self.write(KEYS)
+    def fill(self, keys=KEYS):
+        self.write(keys)
         until("nodes evict", lambda: any(self.metric(it, "evicted_items_total") for it in self.processes))
         for number in self.processes:
             until(f"n{number} is full", lambda it=number: self.metric(it, "store_bytes") > 0.8 * self.metric(it, "memory_limit_bytes"))
         # A key that one owner has evicted is about to go on all, so only those count that three nodes serve.
-        self.keys = KEYS
+        self.keys = keys
         for _ in range(3):
             self.endpoints = self.endpoints[1:] + self.endpoints[:1]
             self.keys = self.present(self.keys)
-        assert len(self.keys) > len(KEYS) / 2, len(self.keys)
+        assert len(self.keys) > len(keys) / 2, len(self.keys)
 
     def withdraw(self, *numbers):
         self.endpoints = [it for it in self.endpoints if it not in numbers]
@@ -186,12 +188,12 @@ class Runbook(unittest.TestCase):
         self.work = Path(self.enterContext(tempfile.TemporaryDirectory()))
 
     @contextlib.contextmanager
-    def full_cluster(self, token=None, tls=None, keeps=0.95, **options):
+    def full_cluster(self, token=None, tls=None, keeps=0.95, keys=KEYS, **options):
         """Afterwards it must be whole and have that share of its keys, and no request may have failed."""
         site = Site(self.work, **options)
         site.token, site.tls = token, tls
         with site:
-            site.fill()
+            site.fill(keys)
             try:
                 site.start_load()
                 yield site

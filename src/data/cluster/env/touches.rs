@@ -83,11 +83,12 @@ impl Env {
         }
     }
 
-    /// The same for the victims. A former owner does not speak for a key.
+    /// The same for the victims. A former owner does not speak for a key. A future one does: its
+    /// evictions will deny those keys, so the others should not evict further ones to keep them.
     fn sort_victims(&mut self) {
         let view = &self.view;
         for (hash, version, origin) in self.local.shard_mut().take_victims() {
-            if !view.owns(hash.partition()) || planted(Mutation::EvictSilently) {
+            if !view.owns_or_gains(hash.partition()) || planted(Mutation::EvictSilently) {
                 continue;
             }
             for owner in view.co_owners(hash.partition()) {
