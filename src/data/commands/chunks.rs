@@ -150,7 +150,12 @@ impl Chunks {
     #[inline]
     pub fn clear(&mut self) {
         if !self.chunks.is_empty() {
-            *self = Self::default();
+            self.free();
         }
+    }
+
+    #[inline(never)]
+    fn free(&mut self) {
+        *self = Self::default();
     }
 }

@@ -336,7 +336,7 @@ impl Responses {
     }
 
     /// Keeps buffers of at most `capacity_kept`.
-    #[inline]
+    #[inline(always)]
     pub fn clear(&mut self, capacity_kept: usize) {
         self.recent_len = self.len().max(self.recent_len - self.recent_len / 8);
         self.shared.clear();
