@@ -338,6 +338,8 @@ pub enum Mutation {
     NoBackpressure,
     /// Each node places keys by its own replication factor.
     OwnReplicationFactor,
+    /// The replication factor changes as soon as the last restarted member is heard of.
+    ChangeFactorAtOnce,
     /// A node that missed a failover completes another one.
     LaterEpochIsConsent,
     /// Both owners of a key can be away at once.

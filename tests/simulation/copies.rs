@@ -363,6 +363,40 @@ fn a_rolling_restart_with_two_copies_moves_nothing_and_fails_nothing() {
     }
 }
 
+/// Nodes with three copies restart in turn with two. The links to the last one go down, because a client writes meanwhile.
+fn rollout_of_two_copies(seed: u64) -> Result<(), Broken> {
+    let mut trial = filled(3, 3, 0);
+    trial.world.set_replication(2);
+    for node in 0..2 {
+        trial.world.restart(node);
+        settle(&mut trial.world, 20_000)?;
+        trial.pass(1_000);
+    }
+    trial.world.rng = Rng::new(seed);
+    trial.world.network.delay_ms_max = 1 + seed % 4;
+    let first = trial.world.requests.len();
+    trial.world.kill(2);
+    for ms in 0..2_500 {
+        if ms == 1_500 + seed % 100 {
+            trial.world.restart(2);
+        }
+        let (key, kind) = (ms as usize % 40, Kind::Put(b"old".into()));
+        trial.world.request(0, key, kind, Consistency::Quorum);
+        trial.pass(1);
+    }
+    let requests = &trial.world.requests[first..];
+    match requests.iter().find(|it| it.result == Some(Done::Failed)) {
+        Some(failed) => Err(format!("failed: {failed}")),
+        None if trial.world.owners(0).len() == 3 => Err("the factor has stayed".into()),
+        None => Ok(()),
+    }
+}
+
+#[test]
+fn a_rollout_of_two_copies_fails_no_write() {
+    for_seeds(8, rollout_of_two_copies);
+}
+
 #[test]
 fn snapshots_open_whole_under_another_factor() {
     for (from, to) in [(3, 1), (1, 3), (3, 2), (2, 3)] {
@@ -777,6 +811,7 @@ fn faults_with_fewer_copies_are_found() {
         (Mutation::EmptyOwnerWithoutFloor, hint_after_restart),
         (Mutation::BothOwnersAway, both_owners_cut_off),
         (Mutation::OwnReplicationFactor, change),
+        (Mutation::ChangeFactorAtOnce, rollout_of_two_copies),
         (Mutation::ShrinkWithoutSync, shrink_after_missed_write),
         (Mutation::ReadyWithoutRollCall, crash_during_join),
         (Mutation::HandoverAwaitsAway, drain_after_crash),

@@ -28,6 +28,13 @@ impl Situation<'_> {
         self.base().copies() < 3 && self.base().members.len() > 2
     }
 
+    /// Whether this node asks for so few copies that a write needs each owner, and that change has yet to begin.
+    pub(super) fn would_need_every_owner(&self) -> bool {
+        self.members.me.standing.copies < 3
+            && self.base().copies().min(self.target().copies()) >= 3
+            && !planted(Mutation::ChangeFactorAtOnce)
+    }
+
     /// Whether the running change of the roster is a failover.
     pub(super) fn is_failing_over(&self) -> bool {
         self.target().replication.away.len() > self.base().replication.away.len()

@@ -227,7 +227,7 @@ impl Membership {
         if self.waits.follow(self.placing.situation(&self.members)) {
             self.mark_changed();
         }
-        if self.placing.needs_polling() {
+        if self.placing.needs_polling() || self.situation().would_need_every_owner() {
             self.placing.review_again();
         }
         while self.placing.begin_review(&self.members) {

@@ -286,7 +286,14 @@ impl Tenure<'_> {
 
         let asked = members.me.standing.copies;
         let mut placed = members.all().filter(|it| it.state.is_placed());
-        let is_agreed = away.is_empty() && placed.all(|it| it.standing.copies == asked);
+        // The links to a member that has just started may still be down.
+        let is_linked =
+            |it: &Member| members.serves(it) && members.heartbeats_passed(1, it.since_ms);
+        let is_agreed = away.is_empty()
+            && placed.all(|it| {
+                it.standing.copies == asked
+                    && (is_linked(it) || !situation.would_need_every_owner())
+            });
         let replication = Replication {
             copies: if is_agreed {
                 asked
