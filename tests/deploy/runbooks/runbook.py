@@ -193,6 +193,8 @@ class Runbook(unittest.TestCase):
         site = Site(self.work, **options)
         site.token, site.tls = token, tls
         with site:
+            # The node that is no seed can be ready before it has its whole share.
+            site.settle()
             site.fill(keys)
             try:
                 site.start_load()
