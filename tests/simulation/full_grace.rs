@@ -380,7 +380,6 @@ fn the_wait_outlasts_a_quick_restart_in_any_zone() {
     }
 }
 
-/// Two pods that were removed during a partition are a quorum of their old roster.
 /// Three pods take over all keys, and have room for half of them. Reads make their orders of eviction differ.
 fn half_of_the_pods_remain(seed: u64) -> Result<(), Broken> {
     let settings = WorldSettings {
@@ -412,6 +411,7 @@ fn pods_that_take_over_evict_only_what_does_not_fit() {
     }
 }
 
+/// Two pods that were removed during a partition are a quorum of their old roster.
 fn removed_pods_return(seed: u64) -> Result<(), Broken> {
     let mut world = started(seed, SETTINGS)?;
     let epoch = world.nodes[0].view.epoch();
