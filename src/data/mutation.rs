@@ -192,8 +192,10 @@ pub enum Mutation {
     OverdueNeverCompared,
     /// An owner does not tell the others what it evicts.
     EvictSilently,
-    /// A future owner does not tell the others which copies it evicts.
+    /// A node that takes over does not tell the others which copies it evicts.
     EvictCopiesSilently,
+    /// A node that joins tells the others which copies it evicts.
+    JoinTakesOver,
     /// A node that finishes a large transaction of another has only the usual turn.
     OutbidRecovery,
     /// The guard of an inquiry has only the usual turn.

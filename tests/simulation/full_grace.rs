@@ -411,6 +411,39 @@ fn pods_that_take_over_evict_only_what_does_not_fit() {
     }
 }
 
+/// A new pod has no room for its copies, and dies before it owns them.
+fn small_pod_dies_while_it_joins(seed: u64) -> Result<(), Broken> {
+    const EVICTED: usize = 50;
+    TRANSFER_RATE.set(2_000);
+    let world = filled(seed, SETTINGS).map(|mut world| {
+        world.restart_empty(PODS);
+        world
+    });
+    TRANSFER_RATE.set(0);
+    let mut world = world?;
+    let deadline = world.now + 20_000;
+    while world.evicted() < EVICTED as u64 {
+        ensure(world.now < deadline, "the pod gets no copies")?;
+        run(&mut world, 10);
+        world.evict(PODS, 1);
+    }
+    run(&mut world, 100);
+    ensure(world.nodes[PODS].view.stage().reads_old(), "it has joined")?;
+    world.kill(PODS);
+    settle(&mut world, 10 * GRACE_MS)?;
+    run(&mut world, 2 * GRACE_MS);
+    let is_lost = |&key: &usize| world.up().all(|pod| world.value(pod, key).is_none());
+    let lost = (0..SETTINGS.keys).filter(is_lost).count();
+    ensure(lost * 4 < EVICTED, &format!("{lost} keys are lost"))
+}
+
+#[test]
+fn owners_keep_most_of_what_a_dead_newcomer_has_evicted() {
+    for seed in seeds(3) {
+        assert_eq!(small_pod_dies_while_it_joins(seed), Ok(()), "seed {seed}");
+    }
+}
+
 /// Two pods that were removed during a partition are a quorum of their old roster.
 fn removed_pods_return(seed: u64) -> Result<(), Broken> {
     let mut world = started(seed, SETTINGS)?;
@@ -536,6 +569,7 @@ fn faults_of_the_wait_are_found() {
             writer_stops_beside_a_broken_link,
         ),
         (Mutation::EvictCopiesSilently, half_of_the_pods_remain),
+        (Mutation::JoinTakesOver, small_pod_dies_while_it_joins),
         (Mutation::UnfenceOnPing, removed_pods_return),
         (Mutation::IgnoreFence, removed_pods_return),
         (Mutation::SyncIgnoresFloor, |seed| {

@@ -752,10 +752,14 @@ impl View {
         self.solo || self.owners(partition).contains(&self.parts.me)
     }
 
-    /// Whether this node is among a partition's owners, or will be once the rebalance is over.
-    pub fn owns_or_gains(&self, partition: PartitionId) -> bool {
-        let gains = self.stage().reads_old() && self.takes(self.me(), partition);
-        self.owns(partition) || gains && !planted(Mutation::EvictCopiesSilently)
+    /// Whether this node is a future owner of a partition, in a rebalance to fewer members.
+    pub fn takes_over(&self, partition: PartitionId) -> bool {
+        let count = |shares: &Shares| shares.roster.members().len();
+        let shrinks = |next| count(next) < count(&self.parts.reading);
+        self.stage().reads_old()
+            && (self.parts.also.as_ref().is_some_and(shrinks) || planted(Mutation::JoinTakesOver))
+            && self.takes(self.me(), partition)
+            && !planted(Mutation::EvictCopiesSilently)
     }
 
     /// The terms under which this node answers and counts answers; empty while fenced or sealed.

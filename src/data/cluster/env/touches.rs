@@ -83,12 +83,14 @@ impl Env {
         }
     }
 
-    /// The same for the victims. A former owner does not speak for a key. A future one does: its
-    /// evictions will deny those keys, so the others should not evict further ones to keep them.
+    /// The same for the victims. A former owner does not speak for a key. One that takes over does:
+    /// all members need room then, and should not evict further keys to keep those that it will deny.
+    /// In a join the owners need no room, and still have the keys if the newcomer dies.
     fn sort_victims(&mut self) {
         let view = &self.view;
         for (hash, version, origin) in self.local.shard_mut().take_victims() {
-            if !view.owns_or_gains(hash.partition()) || planted(Mutation::EvictSilently) {
+            let speaks = view.owns(hash.partition()) || view.takes_over(hash.partition());
+            if !speaks || planted(Mutation::EvictSilently) {
                 continue;
             }
             for owner in view.co_owners(hash.partition()) {
