@@ -294,10 +294,11 @@ impl Input {
             false => known,
         };
         watch.wait_for(Wait::Nothing);
-        let _turn = wait_to_receive(&core, self.needed).await;
+        let turn = wait_to_receive(&core, self.needed).await;
+        // Another core may have taken the room meanwhile.
+        let has_room = turn.wait_for_room(self.needed).await;
         self.has_waited = true;
         watch.wait_for(Wait::Request);
-        let has_room = core.has_room_for_turn(self.needed);
         if has_room {
             budget.reserve(reservation(budget, likely));
             self.queued = Some(0);
