@@ -151,7 +151,9 @@ fn key_set(input: &[u8]) {
 fn discovery(input: &[u8]) {
     let issuer = Issuer::parse("https://i").expect("an issuer");
     if let Ok(found) = Discovery::parse(input, &issuer) {
-        assert!(found.jwks_uri.starts_with("https://") && !found.jwks_uri.contains('@'));
+        let rest = found.jwks_uri.strip_prefix("https://").expect("encrypted");
+        let authority = rest.split(['/', '?']).next().unwrap_or(rest);
+        assert!(!authority.contains('@'), "it names no user");
         assert!(
             !found
                 .jwks_uri
