@@ -296,8 +296,16 @@ impl Connection {
         pipeline: &mut Pipeline<MemcachedFormat>,
     ) -> Handled<Job> {
         let received_bytes = received.len();
+        let is_long = match why {
+            Unparsed::Long(_) => true,
+            // It would have been long, had it arrived in pieces.
+            Unparsed::Refused(..) => {
+                (received.get(..LINE_BYTES_MAX)).is_some_and(|line| !line.contains(&b'\n'))
+            }
+            Unparsed::Incomplete | Unparsed::Lost(_) => false,
+        };
         // An unauthorized client must not make the node buffer a long list of keys.
-        if let Unparsed::Long(_) = why {
+        if is_long {
             let scope = match received.starts_with(b"gat") {
                 true => Scope::Write,
                 false => Scope::Read,
