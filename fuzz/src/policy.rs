@@ -41,7 +41,8 @@ pub fn law(bytes: &[u8]) {
             assert!(!line.contains(char::is_control), "{line:?}");
         }
     }
-    // The same with a secret where its values stand.
+    // The same with a secret where its values stand, and nowhere else: an error may quote a scope.
+    let text = &text.replace(SECRET, "word");
     for field in ["token", "password_bcrypt"] {
         let with_secret = replace_values(text, field);
         if let Err(error) = Policy::parse(&with_secret, &mac_key) {
