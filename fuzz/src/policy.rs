@@ -12,6 +12,8 @@ use hypercache::auth::secret::MacKey;
 
 /// A word that stands in the input for every secret.
 const SECRET: &str = "5ECRET";
+/// As long as a generated token, because an error quotes an unknown scope that is shorter, such as `"token: a"`.
+const PLANTED: &str = "5ECRET0123456789";
 
 /// See the module's comment.
 pub fn law(bytes: &[u8]) {
@@ -41,7 +43,7 @@ pub fn law(bytes: &[u8]) {
             assert!(!line.contains(char::is_control), "{line:?}");
         }
     }
-    // The same with a secret where its values stand, and nowhere else: an error may quote a scope.
+    // The same with a secret where its values stand, and nowhere else.
     let text = &text.replace(SECRET, "word");
     for field in ["token", "password_bcrypt"] {
         let with_secret = replace_values(text, field);
@@ -61,7 +63,7 @@ fn replace_values(text: &str, field: &str) -> String {
     for part in parts {
         let end = part.find(|c: char| !c.is_ascii_alphanumeric());
         out.push_str(&field);
-        out.push_str(SECRET);
+        out.push_str(PLANTED);
         out.push_str(&part[end.unwrap_or(part.len())..]);
     }
     out

@@ -473,13 +473,12 @@ fn invisible_cause(text: &str) -> &'static str {
 /// secret: then only the place is named.
 fn yaml_error(error: &serde_norway::Error) -> PolicyError {
     let message = error.to_string();
-    let key = message
+    let (key, expected) = message
         .split_once("unknown field `")
-        .and_then(|(_, rest)| rest.split_once('`'))
-        .map_or("", |(key, _)| key);
+        .and_then(|(_, rest)| rest.rsplit_once("`, expected "))
+        .unwrap_or_default();
     let shows_value = message.contains("invalid type") || message.contains("invalid value");
     // Any other key may be a token, as in `my-token: [read]`.
-    let expected = message.rsplit_once("`, expected ").map_or("", |it| it.1);
     let is_close = |known: &str| strsim::osa_distance(known, &key.to_ascii_lowercase()) <= 2;
     let is_typo = expected.split('`').skip(1).step_by(2).any(is_close);
     if !shows_value && (key.is_empty() || is_typo) {
