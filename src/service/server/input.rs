@@ -316,7 +316,8 @@ impl Input {
             self.queued = Some(parsed);
         } else {
             self.queued = None;
-            budget.reserve(0);
+            let has_begun = self.is_open_ended || self.needed > SMALL_BYTES_MAX;
+            budget.release(if has_begun { self.held() + parsed } else { 0 });
         }
     }
 
