@@ -706,7 +706,7 @@ impl ConnectionBudget {
             return;
         }
         if self.passing != [0; 2] || bytes > SMALL_BYTES_MAX && self.core.is_crowded() {
-            self.count_passing(kind, bytes, bytes > self.held);
+            self.count_passing(kind, bytes);
         }
         self.count(bytes, self.reserved);
     }
@@ -715,13 +715,6 @@ impl ConnectionBudget {
     pub fn reserve(&mut self, bytes: usize) {
         set_part(&self.core.budget.reserved, self.reserved, bytes);
         self.count(self.held, bytes);
-    }
-
-    /// Ends a reservation. The `input` that stays has passed the queue, if memory is crowded: a request of many
-    /// parts reserves for each, and would otherwise grow past the share of those that pass.
-    pub fn release(&mut self, input: usize) {
-        self.reserve(0);
-        self.count_passing(Passing::Input, input, true);
     }
 
     #[inline]
@@ -743,14 +736,14 @@ impl ConnectionBudget {
     /// A connection has passed the queue if it grows without a turn while memory is crowded. It has had
     /// a turn if it takes more than may pass, even with a buffer of twice the size.
     #[cold]
-    fn count_passing(&mut self, kind: Passing, bytes: usize, has_grown: bool) {
+    fn count_passing(&mut self, kind: Passing, bytes: usize) {
         let node = &self.core.budget;
         let may_pass = (SMALL_BYTES_MAX + 1..=node.limit() / PASSING_SHARE).contains(&bytes)
             && !self.is_reserved()
             && node.is_crowded();
         let most = if may_pass { bytes } else { 0 };
         let mut parts = self.passing.map(|part| part.min(most));
-        if has_grown && bytes / 2 <= node.passing_max(kind) {
+        if bytes > self.held && bytes / 2 <= node.passing_max(kind) {
             parts[kind as usize] = most;
         }
         for ((sum, old), new) in node.passing.iter().zip(self.passing).zip(parts) {

@@ -12,7 +12,6 @@ use hypercache_perf::resp::{Value, request};
 use hypercache_perf::servers::{Addresses, Cluster, EVERY_CPU};
 
 use crate::support::node::{CONTAINER_DRIVER, GUARD};
-use crate::support::until;
 
 const MIB: usize = 1 << 20;
 
@@ -149,58 +148,6 @@ fn requests_of_many_parts_wait_for_memory() {
     for pipeline in [mset, transaction] {
         let replies = burst(&cluster, 60, |_| pipeline.clone());
         assert_eq!(errors(&replies), [&Value::Null; 0]);
-    }
-}
-
-/// Has a hundred clients send `request` at once and `read` their responses, while slow ones fill nearly half of
-/// the buffers with its start.
-fn burst_beside_slow_clients<T: Send>(
-    address: impl Fn(&Addresses) -> &str,
-    request: &[u8],
-    read: impl Fn(&mut Connection) -> io::Result<T> + Sync,
-) -> Vec<T> {
-    let cluster = start(1, &[("BUFFER_LIMIT", "32MiB")]);
-    let metric = |name| cluster.total(name).unwrap() as usize;
-    let connect = || Connection::connect(address(&cluster.addresses[0]), GUARD).unwrap();
-    let (mut slow, start) = (Vec::new(), &request[..MIB / 2]);
-    while metric("buffer_taken_bytes") < 14 * MIB {
-        slow.push(connect());
-        slow.last_mut().unwrap().stream.write_all(start).unwrap();
-        until("the node has read it", || {
-            metric("client_received_bytes_total") >= slow.len() * start.len()
-        });
-    }
-    let clients = Vec::from_iter((0..100).map(|_| connect()));
-    let barrier = Barrier::new(clients.len());
-    let responses = in_parallel(clients.into_iter(), |mut connection| {
-        barrier.wait();
-        connection.stream.write_all(request)?;
-        read(&mut connection)
-    });
-    responses.unwrap()
-}
-
-#[test]
-#[ignore = "slow"]
-fn transactions_that_pass_the_queue_leave_room_for_its_turns() {
-    let set = request(["SET", "key", &"v".repeat(2000)]);
-    let transaction = [request(["MULTI"]), set.repeat(500), request(["EXEC"])].concat();
-    let replies = burst_beside_slow_clients(
-        |node| &node.redis,
-        &transaction,
-        |connection| io::Result::<Vec<_>>::from_iter((0..502).map(|_| connection.reply())),
-    );
-    assert_eq!(errors(&replies.concat()), [&Value::Null; 0]);
-}
-
-#[test]
-#[ignore = "slow"]
-fn chunked_bodies_wait_for_memory() {
-    let head = "PUT /v1/cache/key HTTP/1.1\r\nHost: cache\r\nTransfer-Encoding: chunked\r\n\r\n";
-    let chunks = format!("4000\r\n{}\r\n", "v".repeat(0x4000)).repeat(120);
-    let put = format!("{head}{chunks}0\r\n\r\n");
-    for answer in burst_beside_slow_clients(|node| &node.api, put.as_bytes(), Connection::answer) {
-        assert_eq!(answer.status, 200, "{}", answer.text());
     }
 }
 

@@ -366,7 +366,6 @@ impl Http {
         };
         input.remove(chunked.head_len, decoded.consumed);
         chunked.finished = decoded.finished;
-        input.is_open_ended = !decoded.finished;
         if decoded.finished {
             input.wait_for(0);
             return None;

@@ -316,8 +316,7 @@ impl Input {
             self.queued = Some(parsed);
         } else {
             self.queued = None;
-            let has_begun = self.is_open_ended || self.needed > SMALL_BYTES_MAX;
-            budget.release(if has_begun { self.held() + parsed } else { 0 });
+            budget.reserve(0);
         }
     }
 
