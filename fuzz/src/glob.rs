@@ -1,6 +1,7 @@
 //! Patterns of listings: the first line is the pattern, the rest the key.
 //!
-//! * A second matcher, which tries everything and remembers what it tried, agrees.
+//! * A second matcher, which tries everything and remembers what it tried, agrees. As in Go's `path.Match`, what
+//!   stands between two stars takes the first place that fits. That matters only if a class takes a slash.
 //! * What is malformed is malformed for every key, and what has no wildcard is a prefix.
 
 use std::collections::HashMap;
@@ -114,6 +115,17 @@ struct Slow<'a> {
 }
 
 impl Slow<'_> {
+    /// Whether the parts up to the next star fit here.
+    fn reaches_star(&self, part: usize, at: usize) -> bool {
+        let parts = &self.parts[part..];
+        let len = parts.iter().position(|part| matches!(part, Part::Star));
+        let text = len.and_then(|len| self.text.get(at..at + len));
+        text.is_some_and(|text| {
+            let (parts, known) = (&parts[..text.len()], HashMap::new());
+            Slow { parts, text, known }.matches(0, 0)
+        })
+    }
+
     fn matches(&mut self, part: usize, at: usize) -> bool {
         if let Some(&known) = self.known.get(&(part, at)) {
             return known;
@@ -123,7 +135,9 @@ impl Slow<'_> {
             (None, char) => char.is_none(),
             (Some(Part::Star), char) => {
                 self.matches(part + 1, at)
-                    || char.is_some_and(|char| char != slash) && self.matches(part, at + 1)
+                    || char.is_some_and(|char| char != slash)
+                        && !self.reaches_star(part + 1, at)
+                        && self.matches(part, at + 1)
             }
             (Some(_), None) => false,
             (Some(Part::One), Some(char)) => char != slash && self.matches(part + 1, at + 1),
