@@ -45,3 +45,22 @@ fn small_writes_do_not_keep_a_stuck_queue_waiting() {
         assert!(is_writing.get());
     });
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_queue_beside_small_writes_waits_for_slow_readers() {
+    on_each_driver(async || {
+        let core = Rc::new(CoreBudget::new(Budget::new(22 << 20)));
+        let [mut readers, mut writer] = [(); 2].map(|()| ConnectionBudget::new(Rc::clone(&core)));
+        readers.hold(18 << 20);
+        spawn(async move {
+            for bytes in [30_000, 0].repeat(150) {
+                writer.reserve(bytes);
+                sleep(Duration::from_millis(10)).await;
+            }
+            drop(readers);
+        });
+        wait_for_memory(&core, 90_000).await;
+        assert!(core.has_room_for_turn(90_000));
+    });
+}

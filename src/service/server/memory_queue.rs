@@ -1,7 +1,7 @@
 //! Has large requests and responses take turns while memory is crowded ([`crate::budget`]).
 //!
 //! The first in a core's queue waits until others have returned memory. If for [`STUCK_AFTER`] none is
-//! returned, and no request gets on whose end would make room, clients hold it that neither send nor read.
+//! returned, and no request with a reservation gets on, clients hold it that neither send nor read.
 //! Then nobody waits any more until there is room again, and what does not fit is refused.
 
 use std::cell::RefMut;
@@ -16,6 +16,9 @@ use crate::runtime;
 const STUCK_AFTER: Duration = Duration::from_secs(2);
 /// A large command may run for seconds, and the requests behind it hold their memory meanwhile.
 const WORKING_STUCK_AFTER: Duration = Duration::from_secs(10);
+/// Requests whose end would not make room keep the queue waiting only so long. Slow readers may need that time,
+/// but those who wait may also hold the memory themselves.
+const BUSY_STUCK_AFTER: Duration = Duration::from_secs(10);
 /// Beyond a soft limit nothing is refused. So a peer that has stopped in a frame holds up others only briefly.
 const SOFT_STUCK_AFTER: Duration = Duration::from_millis(250);
 /// A write that the socket takes at once ends sooner.
@@ -41,18 +44,22 @@ impl MemoryTurn<'_> {
         };
         let mut least = usize::MAX;
         let mut progress = budget.budget().progress();
-        let mut since = Instant::now();
+        let [mut since, mut helped_at] = [Instant::now(); 2];
         while !budget.has_room_for_turn(bytes) {
             let taken = budget.budget().taken();
             let before = std::mem::replace(&mut progress, budget.budget().progress());
-            if taken < least || progress != before && budget.will_have_room_for_turn(bytes) {
-                least = least.min(taken);
+            if taken < least || progress != before {
                 since = Instant::now();
+                if taken < least || budget.will_have_room_for_turn(bytes) {
+                    (least, helped_at) = (least.min(taken), since);
+                }
             }
             if budget.budget().is_working() {
                 stuck_after = WORKING_STUCK_AFTER;
             }
-            if budget.queue().is_stuck || since.elapsed() >= stuck_after {
+            let is_in_vain =
+                since.elapsed() >= stuck_after || helped_at.elapsed() >= BUSY_STUCK_AFTER;
+            if budget.queue().is_stuck || is_in_vain {
                 budget.queue().is_stuck = true;
                 return false;
             }
