@@ -143,8 +143,14 @@ class Site:
     def expect_pods(self, count, name="hyc-hypercache"):
         """That the pods of the StatefulSet are there, each Guaranteed and waiting for a machine."""
         found = self.settled(count, name)
-        pods = self.pods(found["spec"]["selector"]["matchLabels"])
-        expect("pods", set(pods), {f"{name}-{ordinal}" for ordinal in range(count)})
+        names = {f"{name}-{ordinal}" for ordinal in range(count)}
+
+        def listed():
+            # The status still counts a pod that a rollout has deleted, and is about to make anew.
+            pods = self.pods(found["spec"]["selector"]["matchLabels"])
+            return [pods] if set(pods) == names else None
+
+        [pods] = wait_for(f"the pods to be {sorted(names)}", listed)
         for pod in pods.values():
             about = pod["metadata"]["name"]
             expect(f"QoS class of {about}", pod["status"]["qosClass"], "Guaranteed")
