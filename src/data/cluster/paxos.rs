@@ -261,7 +261,8 @@ impl Paxos {
             // One that inquires may be waiting for this round too.
             matches!(it.purpose, Purpose::Settle(_))
                 && it.hash == hash
-                && (queues || !it.is_queued && !it.rounds.proposer().is_inquiring())
+                && !it.rounds.proposer().is_inquiring()
+                && (queues || !it.is_queued)
         };
         if env.view.fenced() || self.changes.iter().flatten().any(is_settling) {
             return false;

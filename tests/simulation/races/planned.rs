@@ -236,6 +236,15 @@ fn planned_operations_keep_writes_exactly_once() {
     );
 }
 
+/// In these seeds, the rewrite of a commit record needs a rewrite itself, after its key's queue has gone on.
+#[test]
+#[ignore = "slow"]
+fn a_rewrite_that_inquires_holds_up_no_drain() {
+    for seed in [428, 1364] {
+        assert_eq!(race(seed), Ok(()), "seed {seed}");
+    }
+}
+
 #[cfg(feature = "mutations")]
 #[test]
 fn faults_of_planned_changes_are_found() {
