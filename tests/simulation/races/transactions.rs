@@ -55,13 +55,17 @@ pub fn carry(lists: &mut Lists, rule: impl Fn(usize, usize) -> Option<Delivery>)
     }
 }
 
+fn leave_behind(lists: &mut Lists, node: usize) {
+    let mut notice = vec![FORMAT];
+    PeerOp::Behind { lost_hints: false }.encode(&mut notice);
+    lists.race.handle_frame(node, &notice);
+}
+
 #[test]
 fn a_node_that_is_behind_has_only_a_brief_turn() {
     let mut lists = Lists::new(1, TURN_MS);
     let [.., stalling, other] = lists.nodes();
-    let mut notice = vec![FORMAT];
-    PeerOp::Behind { lost_hints: false }.encode(&mut notice);
-    lists.race.handle_frame(stalling, &notice);
+    leave_behind(&mut lists, stalling);
     lists.change(stalling, &[0, 1], &[0, 1], Some(2));
     for owner in &lists.nodes()[..3] {
         lists.race.move_on(stalling, *owner, Delivery::Arrives);
@@ -72,6 +76,33 @@ fn a_node_that_is_behind_has_only_a_brief_turn() {
     assert_eq!(lists.outcomes, [1, 0]);
     lists.finish();
     lists.check(false).unwrap();
+}
+
+/// The transaction meets a plain write that only one owner has, and so reserves its keys. A rival that took its
+/// record, but could not have its keys, might keep it inquiring until the reservations had expired.
+#[test]
+fn a_transaction_that_reserves_keys_keeps_its_record_although_behind() {
+    for seed in 0..20 {
+        let mut lists = Lists::new(seed, TURN_MS);
+        let [writer, .., behind, rival] = lists.nodes();
+        leave_behind(&mut lists, behind);
+        lists.put(writer, 0, 2);
+        lists.race.pass(1);
+        lists.change(behind, &[0, 1], &[0, 1], Some(2));
+        while (lists.race.nodes.iter()).all(|it| it.local().records().is_empty()) {
+            lists.collect();
+            let links = Vec::from_iter(lists.race.flights.keys().filter(|it| it.0 != writer));
+            let &(from, to) = links[lists.race.rng.below(links.len())];
+            lists.race.move_on(from, to, Delivery::Arrives);
+        }
+        lists.race.pass(BRIEF_TURN_MS);
+        lists.change(rival, &[0, 1], &[0, 1], Some(2));
+        lists.deliver_all(|from, _| from == behind || from == writer);
+        (0..4).for_each(|_| lists.rest(TURN_MS / 5));
+        let inquiries = lists.race.nodes[behind].counters().inquiries;
+        assert_eq!((lists.outcomes, inquiries), ([3, 0], 0), "seed {seed}");
+        lists.check(false).unwrap();
+    }
 }
 
 /// Has a node that owns nothing begin a transaction on two new keys, until so many owners have its record.

@@ -228,6 +228,7 @@ impl Proposer {
             promises: self.phase == Phase::Prepare,
             wants: Wants::Value,
             reserves: self.contention.reserves(),
+            needs_whole_turn: role == Role::Record && self.contention.reserves_keys(),
             ..Ask::default()
         };
         if let Action::Change(_, change) = &request.action {

@@ -202,6 +202,7 @@ impl Transaction {
             takes_stub: self.members.iter().any(|it| it.works_on_parts()),
             is_retry: self.members.iter().all(|it| it.is_retry()),
             reserves: proposer.contention.reserves_keys(),
+            needs_whole_turn: proposer.contention.reserves_keys(),
             ..Ask::default()
         };
         // In the line of a busy key, it gets its turn among the changes of that key alone.

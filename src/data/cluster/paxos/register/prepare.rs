@@ -24,6 +24,8 @@ pub struct Ask {
     pub takes_stub: bool,
     pub is_retry: bool,
     pub reserves: bool,
+    /// Whether the turn is never a brief one, because its transaction reserves keys.
+    pub needs_whole_turn: bool,
 }
 
 /// What a register's key is to its operation.
@@ -105,8 +107,9 @@ impl Register {
                 .then_some((self.ballot, here.env.local.origin())),
             queues: false,
             in_transaction,
-            // If a brief turn ended before the commit, no owner could tell which write the transaction has used.
-            is_behind: here.replica.is_behind() && !(in_transaction && ask.reserves),
+            // If a key's brief turn ended before the commit, no owner could tell which write the transaction has used.
+            // If the record's did, a rival could delay the commit until the keys' turns had ended too.
+            is_behind: here.replica.is_behind() && !ask.needs_whole_turn,
             reserves: ask.reserves && ask.promises,
         };
         let line = self.line.filter(|_| !self.votes.may_have_effect());
