@@ -4,6 +4,7 @@ import os
 import re
 import tempfile
 import threading
+import time
 import unittest
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
@@ -23,7 +24,11 @@ class Tours(unittest.TestCase):
     def repeat(self, node, request, has_ended):
         with Redis(self.cluster.address(node, REDIS)) as client:
             while not has_ended.is_set():
-                self.replies[request].append(client(*request))
+                began = time.monotonic()
+                reply = client(*request)
+                self.replies[request].append(reply)
+                if reply.startswith(b"-"):
+                    self.errors.append(f"{self.step}: {request[0]} through n{node} got {reply} after {time.monotonic() - began:.3f} s")
 
     def contend(self, nodes, action):
         """Runs the action while clients of these nodes count, and lets them count on for a while."""
@@ -45,18 +50,22 @@ class Tours(unittest.TestCase):
         return sum(float(it) for page in pages for it in re.findall(r"^hypercache_dist_tours_started_total\S* (\S+)", page, re.M))
 
     def replace(self, node, binary):
+        self.step = f"{'upgrade' if binary == NODE else 'rollback'} of n{node}"
         self.contend([it for it in NODES if it != node], lambda: self.cluster.replace(node, binary))
 
     def test_each_change_counts_once_through_an_upgrade_and_a_rollback(self):
         work = self.enterContext(tempfile.TemporaryDirectory())
         self.cluster = self.enterContext(Cluster(RELEASE, work, [2, 1, 1, 1]))
         self.replies = {request: [] for request in REQUESTS}
+        self.errors = []
         for node in NODES:
             self.assertEqual(self.tours(NODES), 0, "a tour has started beside the last release")
             self.replace(node, NODE)
+        self.step = "all upgraded"
         self.contend(NODES, lambda: until("tours start", lambda: self.tours(NODES) > 0))
         for node in NODES:
             self.replace(node, RELEASE)
             self.contend(NODES, lambda: None)
+        self.assertFalse(self.errors)
         for replies in self.replies.values():
             self.assertEqual(sorted(replies), sorted(b":%d\r\n" % it for it in range(1, len(replies) + 1)))
