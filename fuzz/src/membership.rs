@@ -92,5 +92,10 @@ fn one(bytes: &[u8]) -> Option<Message> {
 fn says(message: &Message) {
     let mut bytes = Vec::new();
     message.encode(&mut bytes);
-    assert_eq!(Message::decode(&bytes).as_ref(), Ok(message));
+    // Only old checkpoints have stand-ins, so they are read and never written.
+    let written = Message {
+        stand_ins: 0,
+        ..message.clone()
+    };
+    assert_eq!(Message::decode(&bytes), Ok(written));
 }
