@@ -131,7 +131,7 @@ mod watching;
 mod waves;
 mod zones;
 
-pub use super::protocol::PROTOCOL;
+pub use super::protocol::{PROTOCOL, TOKEN_PROOFS};
 use abstention::Confirmation;
 use clocks::Clocks;
 use fence::Fence;

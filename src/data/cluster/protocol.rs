@@ -3,10 +3,10 @@
 //! Consecutive releases run in one cluster, so a node may use what a version adds only with peers that have it.
 
 /// This release's version of the peer protocol.
-pub const PROTOCOL: u8 = 16;
+pub const PROTOCOL: u8 = 17;
 
-/// The first version that has tours (`paxos::tours`).
-pub(super) const TOURS: u8 = 16;
+/// The first version whose nodes take a proof of the peer token in place of the token.
+pub const TOKEN_PROOFS: u8 = 17;
 
-/// The version of release 0.10.0, the oldest that can be a member.
-pub(super) const OLDEST_PROTOCOL: u8 = 15;
+/// The version of release 0.11.0, the oldest that can be a member.
+pub(super) const OLDEST_PROTOCOL: u8 = 16;

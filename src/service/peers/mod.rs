@@ -70,8 +70,7 @@ pub const KEYS_PARAMETERS: &[&str] = &[
 ];
 /// The same as [`RECEIVER`] for a listing, where `to` is a partition.
 pub const KEYS_RECEIVER: &str = "receiver=";
-/// The same as [`receiver::NAME`] for a listing. Releases 0.5.0 and 0.6.0 reject new parameters there, but
-/// ignore the value of this one.
+/// The same as [`receiver::NAME`] for a listing.
 pub const KEYS_NAME: &str = "versions=name.";
 
 pub const MESSAGES_PATH: &str = "/peer/v1/messages";

@@ -2,7 +2,7 @@
 //!
 //! An address may lead to a node of another cluster by now, even to one with the same ID. One membership
 //! message would merge the two clusters. So a request has hashes of what its sender expects, and any
-//! other node answers 404. Release 0.6.0 does neither for membership messages.
+//! other node answers 404.
 //!
 //! | the address is that of | the receiver must have |
 //! |---|---|
@@ -26,7 +26,7 @@ use crate::settings::Settings;
 pub const NAME: &str = "name=";
 /// The parameter with the entry of the sender's seeds that has led to the receiver.
 pub const SEED: &str = "seed=";
-/// The parameter with that seed's address, if the sender has a cluster already. Releases before 0.9.0 ignore it.
+/// The parameter with that seed's address, if the sender has a cluster already.
 pub const SOUGHT: &str = "sought=";
 
 /// The query of a request for the node with this ID and this advertised address.

@@ -2,10 +2,9 @@
 
 use super::Replica;
 use super::promises::{NO_BALLOT, cleared, is_configured};
-use super::tours;
 use crate::clock::UnixMs;
 use crate::cluster::env::{Env, Targets, is_ballot};
-use crate::cluster::message::{Answer, InquireOp, Refusal, Testimony, VoteKind};
+use crate::cluster::message::{Answer, InquireOp, Refusal, Testimony};
 use crate::hash::KeyHash;
 
 /// The most votes in a testimony. The first few decide, unless their writes all failed.
@@ -33,8 +32,7 @@ pub fn testify<'a>(
     };
     // Another plain write was computed from nothing, so it tells nothing of this one.
     let votes = votes.filter(|vote| vote.write == op.write || is_ballot(vote.write));
-    let is_understood = |kind| !matches!(kind, VoteKind::Proposed { .. }) || tours::are_known(env);
-    let mut votes: Vec<_> = votes.filter(|vote| is_understood(vote.kind)).collect();
+    let mut votes: Vec<_> = votes.collect();
     votes.sort_by_key(|vote| vote.write);
     votes.dedup();
     for vote in votes.iter().take(LISTED_MAX) {

@@ -9,7 +9,6 @@ use crate::clock::{Origin, SteadyMs, Version};
 use crate::cluster::env::Env;
 use crate::cluster::membership::ProcessId;
 use crate::cluster::message::{Lap, Stop};
-use crate::cluster::protocol::TOURS;
 use crate::hash::KeyHash;
 
 /// A core that takes part in so many tours starts no further one.
@@ -257,12 +256,7 @@ impl Tours {
     }
 }
 
-/// Whether every node understands tours.
-pub fn are_known(env: &Env) -> bool {
-    env.view.nodes().all(|(_, node)| node.protocol >= TOURS)
-}
-
 /// Whether tours may start or go on.
 pub fn may_run(env: &Env) -> bool {
-    are_known(env) && !env.view.is_rebalancing()
+    !env.view.is_rebalancing()
 }

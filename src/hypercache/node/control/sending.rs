@@ -159,7 +159,7 @@ impl Control {
             tracing::error!(
                 %address,
                 placement = self.node.settings.placement.name(),
-                advice = "upgrade all nodes one release at a time until they run 0.10.0 or later, or move the data with `hypercache copy`",
+                advice = "upgrade all nodes one release at a time until they run 0.11.0 or later, or move the data with `hypercache copy`",
                 "incompatible peer: it runs a release that cannot form a cluster with this one, or has another HYPERCACHE_PLACEMENT"
             );
         }

@@ -8,7 +8,6 @@ use crate::clock::Origin;
 use crate::cluster::env::Env;
 use crate::cluster::membership::{Abstention, ProcessId};
 use crate::cluster::message::Stop;
-use crate::cluster::protocol::TOURS;
 use crate::cluster::replica::Here;
 use crate::cluster::replica::tours::Tour;
 use crate::cluster::view::NodeIx;
@@ -26,9 +25,8 @@ pub fn node_of(env: &Env, process: ProcessId) -> Option<NodeIx> {
 
 /// Whether a node can be trusted to pass a tour on: it is prompt, and not about to leave.
 pub fn takes_part(env: &Env, node: NodeIx) -> bool {
-    let stays = (env.view.node(node)).is_some_and(|it| {
-        it.protocol >= TOURS && !it.draining && it.abstention == Abstention::None
-    });
+    let stays =
+        (env.view.node(node)).is_some_and(|it| !it.draining && it.abstention == Abstention::None);
     stays && (node == env.view.me() || env.view.reachable(node) && !env.is_stalled(node))
 }
 
