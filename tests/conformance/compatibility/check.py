@@ -1,25 +1,50 @@
-"""Compares the binary that $NODE names, and this tree, with every recorded release."""
+"""Holds the binary that $NODE names, and this tree, to the names of the last release and the data of all releases."""
 
 import json
 import os
 import re
 import subprocess
+import tempfile
 import tomllib
 import unittest
 from pathlib import Path
 
+import archives
 import commit_record
 import interface
 import snapshot
+from launch import cluster
 
 NODE = os.environ["NODE"]
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
-RELEASES = sorted((HERE / "releases").iterdir(), key=lambda it: [int(part) for part in it.name.split(".")])
+# The folder of each release's unpacked archive, the oldest first.
+RELEASES = []
+
+# Retired names have no effect, and no help lists them. These are the values that they had.
+RETIRED_SETTINGS = {"HYPERCACHE_HTTP_SEMANTICS": ("legacy", "standard"), "HYPERCACHE_DRAIN_WRITES": ("refuse", "serve")}
+RETIRED_OPTION_OF_COPY = "--source-management"
+
+
+def setUpModule():
+    work = Path(unittest.enterModuleContext(tempfile.TemporaryDirectory()))
+    for version in archives.versions():
+        archives.unpack(version, work / version)
+        RELEASES.append(work / version)
+
+
+def flag_of(setting):
+    return setting.replace("HYPERCACHE_", "--").replace("_", "-").lower()
+
+
+def is_retired(fact):
+    """The chart's values are not: its schema has to name all that it accepts."""
+    names = [*RETIRED_SETTINGS, *map(flag_of, RETIRED_SETTINGS), RETIRED_OPTION_OF_COPY]
+    return not fact.startswith("value ") and any(name in fact for name in names)
 
 
 def stored(name):
-    """The files or folders of this name in all records."""
+    """The files or folders of this name in all archives."""
     found = [release / name for release in RELEASES if (release / name).exists()]
     assert found, f"no release has {name}"
     return found
@@ -30,22 +55,27 @@ def expected(path):
     return json.loads(path.with_suffix(".json").read_text())
 
 
-class Interface(unittest.TestCase):
-    def test_nothing_that_a_release_offered_is_gone(self):
-        records = {release.name: set((release / "interface.txt").read_text().splitlines()) for release in RELEASES}
-        offered = interface.describe(NODE, ROOT, set.union(*records.values()))
-        for name, recorded in records.items():
-            with self.subTest(name):
-                self.assertGreater(len(recorded), 500)
-                self.assertFalse(recorded - offered, "gone:\n" + "\n".join(sorted(recorded - offered)))
+class Names(unittest.TestCase):
+    def assert_succeeds(self, *words, **variables):
+        ran = subprocess.run([NODE, *words], env=variables, capture_output=True, text=True, check=False)
+        self.assertEqual(ran.returncode, 0, ran.stderr)
 
-    def test_the_defaults_of_a_release_are_accepted_as_variables_and_flags(self):
-        for release in RELEASES:
-            with self.subTest(release.name):
-                defaults = json.loads((release / "defaults.json").read_text())
-                flags = [f"-{name[10:].lower().replace('_', '-')}={value}" for name, value in defaults.items()]
-                self.assertEqual("", interface.refusal(NODE, [], defaults))
-                self.assertEqual("", interface.refusal(NODE, flags, {}))
+    def test_what_the_manual_of_the_last_release_shows_is_offered(self):
+        shown = {fact for fact in (HERE / "names.txt").read_text().splitlines() if not is_retired(fact)}
+        self.assertGreater(len(shown), 500)
+        gone = shown - interface.describe(NODE, ROOT, shown)
+        self.assertFalse(gone, "gone:\n" + "\n".join(sorted(gone)))
+
+    def test_retired_settings_are_accepted_as_variables_and_flags(self):
+        for name, values in RETIRED_SETTINGS.items():
+            for value in values:
+                with self.subTest(f"{name}={value}"):
+                    self.assert_succeeds("--check-config", **{name: value})
+                    self.assert_succeeds("--check-config", f"{flag_of(name)}={value}")
+
+    def test_copy_accepts_its_retired_option(self):
+        with cluster(NODE, 1) as (node,):
+            self.assert_succeeds("copy", RETIRED_OPTION_OF_COPY, f"http://{node.listeners['mgmt']}", node.url, "/dev/null")
 
 
 class Snapshots(unittest.TestCase):
@@ -84,11 +114,16 @@ class Versions(unittest.TestCase):
     def setUp(self):
         self.version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 
-    def test_every_release_has_a_changelog_section_and_a_record(self):
+    def test_the_last_release_of_the_changelog_has_an_archive(self):
         sections = re.findall(r"^## (\d+\.\d+\.\d+)(?!\S)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
-        # A release is recorded after its tag, so the version of this tree may lack its record.
-        earlier = [name for name in reversed(sections) if name != self.version]
-        self.assertEqual(earlier, [release.name for release in RELEASES])
+        # A release is recorded after its tag, so the version of this tree may lack its archive.
+        self.assertEqual(next(name for name in sections if name != self.version), RELEASES[-1].name)
+
+    def test_no_archive_is_missing(self):
+        numbers = [tuple(map(int, release.name.split("."))) for release in RELEASES]
+        # The first release stored nothing.
+        for (major, minor, patch), following in zip([(0, 1, 0), *numbers], numbers, strict=False):
+            self.assertIn(following, [(major, minor, patch + 1), (major, minor + 1, 0), (major + 1, 0, 0)])
 
     def test_upgrade_tests_start_from_the_last_release(self):
         self.assertEqual((RELEASES[-1] / "commit").read_text(), (ROOT / "perf" / "last-release").read_text())

@@ -3,7 +3,6 @@
 import contextlib
 import json
 import re
-import subprocess
 import tempfile
 
 from launch import Node, Text, cluster, help_text
@@ -35,8 +34,7 @@ def describe(binary, tree, recorded=frozenset()):
         # On a busy machine the cores are soon unpinned, and lose a field.
         facts.update(exchange(node, "mgmt", "GET", "/stats/cores"))
         facts.update(client_api(node))
-        if "redis" in node.listeners:
-            facts.update(redis(node), memcached(node, tree))
+        facts.update(redis(node), memcached(node, tree))
         until("a client is sampled", lambda: is_client_sampled(node))
         facts.update(management(node, tree))
         # The caller reports what is still missing.
@@ -57,19 +55,6 @@ def command_line(binary):
         yield f"command hypercache {command}"
         for flag in set(re.findall(r"^ +(?:-\w, )?(--[-\w]+)", help_text(binary, command), re.MULTILINE)):
             yield f"command hypercache {command} {flag}"
-
-
-def accepted_defaults(binary):
-    """Each default that the binary also takes when it is given, as a manifest would give it."""
-    found = re.findall(r"^  --\S+, (HYPERCACHE_\w+)\n.*\n.*; default (.*)$", help_text(binary), re.MULTILINE)
-    return {name: value for name, value in found if value != "empty" and not refusal(binary, [], {name: value})}
-
-
-def refusal(binary, flags, environment):
-    checked = subprocess.run(
-        [binary, "--check-config", *flags], env=environment, capture_output=True, text=True, check=False
-    )
-    return checked.stderr if checked.returncode else ""
 
 
 def fields(value, path=""):

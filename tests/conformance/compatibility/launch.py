@@ -1,4 +1,4 @@
-"""Starts nodes of any release, and talks to them in each protocol."""
+"""Starts nodes, and talks to them in each protocol."""
 
 import contextlib
 import socket
@@ -21,7 +21,6 @@ class OnOneHost(Cluster):
     def __init__(self, stack, binary, count, cores=2, **settings):
         super().__init__(binary, stack.enter_context(tempfile.TemporaryDirectory()), [cores] * count, **settings)
         self.stack, self.ports = stack, {}
-        self.lacks = {f"HYPERCACHE_{it}_ADDR" for it in ("REDIS", "MEMCACHED") if f"{it}_ADDR" not in help_text(binary)}
 
     def address(self, number, port):
         if (number, port) not in self.ports:
@@ -33,8 +32,10 @@ class OnOneHost(Cluster):
         return f"{HOST}:{self.ports[number, port]}"
 
     def environment(self, number):
-        left_out = self.lacks | ({"HYPERCACHE_SEEDS"} if len(self.cores) == 1 else set())
-        return {name: value for name, value in super().environment(number).items() if name not in left_out}
+        environment = super().environment(number)
+        if len(self.cores) == 1:
+            del environment["HYPERCACHE_SEEDS"]
+        return environment
 
 
 class Text(Redis):
@@ -45,8 +46,7 @@ class Text(Redis):
 class Node:
     def __init__(self, nodes, number):
         self.process, self.log = nodes.processes[number], nodes.log(number)
-        addresses = {name: nodes.address(number, port) for name, port in PORTS.items()}
-        self.listeners = {name: at for name, at in addresses.items() if at in nodes.environment(number).values()}
+        self.listeners = {name: nodes.address(number, port) for name, port in PORTS.items()}
         self.url = f"http://{self.listeners['api']}"
 
     def http(self, listener, *request):
@@ -63,6 +63,6 @@ class Node:
 
 @contextlib.contextmanager
 def cluster(binary, count, **settings):
-    """Ready nodes n1, n2, … with every listener that the release has."""
+    """Ready nodes n1, n2, … with every listener."""
     with contextlib.ExitStack() as stack, OnOneHost(stack, binary, count, **settings) as nodes:
         yield [Node(nodes, number) for number in nodes.processes]

@@ -1,14 +1,15 @@
-"""Writes releases/VERSION from a release's own binary and tree: record VERSION REV BINARY."""
+"""Writes the archive of a release, and names.txt, from its own binary and tree: record VERSION REV BINARY."""
 
 import json
-import shutil
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
+import archives
 import commit_record
 import interface
+import manual
 import snapshot
 
 HERE = Path(__file__).resolve().parent
@@ -24,16 +25,14 @@ def write_json(path, value):
     path.write_text(json.dumps(value, indent=1) + "\n")
 
 
-def record(version, revision, binary):
-    folder = HERE / "releases" / version
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir()
+def record_names(revision, binary, tree):
+    subprocess.run(["tar", "-xC", tree], input=git("archive", revision, "README.md", "chart", "docs", "src"), check=True)
+    facts = set.intersection(*(interface.describe(binary, tree) for _ in range(RUNS)))
+    (HERE / "names.txt").write_text("".join(f"{fact}\n" for fact in sorted(manual.shown(facts, tree))))
+
+
+def record_data(revision, binary, folder):
     (folder / "commit").write_bytes(git("rev-parse", f"{revision}^{{commit}}"))
-    with tempfile.TemporaryDirectory() as tree:
-        subprocess.run(["tar", "-xC", tree], input=git("archive", revision, "src", "chart"), check=True)
-        facts = set.intersection(*(interface.describe(binary, Path(tree)) for _ in range(RUNS)))
-    (folder / "interface.txt").write_text("".join(f"{fact}\n" for fact in sorted(facts)))
-    write_json(folder / "defaults.json", interface.accepted_defaults(binary))
     for name, (count, settings) in snapshot.CLUSTERS.items():
         (folder / name).mkdir()
         # Backups do not depend on the placement.
@@ -44,6 +43,13 @@ def record(version, revision, binary):
     committed = commit_record.write(binary, folder / "commit-record")
     assert commit_record.read(binary, folder / "commit-record") == committed
     write_json(folder / "commit-record.json", committed)
+
+
+def record(version, revision, binary):
+    with tempfile.TemporaryDirectory() as tree, tempfile.TemporaryDirectory() as folder:
+        record_names(revision, binary, Path(tree))
+        record_data(revision, binary, Path(folder))
+        archives.pack(version, folder)
 
 
 if __name__ == "__main__":
