@@ -65,6 +65,7 @@ fn append_needs_the_encoding_of_its_value() {
         (("", text), ("gzip", GZIPPED), false),
         (("", large), ("gzip", GZIPPED), false),
         (("gzip", GZIPPED), ("", text), false),
+        (("gzip", GZIPPED), ("", &GZIPPED[9..]), false),
         (("gzip", GZIPPED), ("identity", text), false),
         (("gzip", GZIPPED), ("br", text), false),
         (("br", large), ("", GZIPPED), false),
@@ -99,19 +100,6 @@ fn append_needs_the_encoding_of_its_value() {
             );
             assert_eq!(told(&read).1.unwrap_or_default(), stored);
         }
-    }
-}
-
-#[test]
-fn rest_of_a_stream_needs_no_header_by_default() {
-    let (first, rest) = GZIPPED.split_at(9);
-    for (semantics, status, value) in [("legacy", 200, GZIPPED), ("standard", 415, first)] {
-        let node = Node::start(&[("HYPERCACHE_HTTP_SEMANTICS", semantics)]);
-        let mut client = node.connect();
-        client.request("PUT", "/v1/cache/log", &encoded("gzip"), first);
-        let answer = client.request("POST", "/v1/cache/log/append", "", rest);
-        assert_eq!(answer.status, status);
-        assert_eq!(client.get("/v1/cache/log").body, value);
     }
 }
 

@@ -1,10 +1,8 @@
-//! What stock HTTP clients get under each value of `HYPERCACHE_HTTP_SEMANTICS`. `tests/clients/http` has real ones.
+//! What stock HTTP clients get: the form of a value, and the status of a failed write. `tests/clients/http` has real ones.
 
 use crate::openapi::Checker;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, short_timers};
 use crate::support::node::{Answer, Client, Node, key_on};
-
-const STANDARD: (&str, &str) = ("HYPERCACHE_HTTP_SEMANTICS", "standard");
 
 const AXIOS: &str = "application/json, text/plain, */*";
 const SPRING_OBJECT: &str = "application/json, application/*+json";
@@ -22,55 +20,50 @@ fn is_envelope(answer: &Answer) -> bool {
 
 #[test]
 fn accept_chooses_the_form_on_every_core() {
-    for env in [&[][..], &[STANDARD]] {
-        let node = Node::start(env);
-        let mut client = node.connect_to_core(0);
-        for (stored, accept, is_standard_envelope) in [
-            ("application/json", "application/json", true),
-            ("application/json", AXIOS, false),
-            ("application/json", SPRING_OBJECT, false),
-            ("text/plain; charset=utf-8", SPRING_OBJECT, true),
-            ("text/plain", "text/plain, application/json;q=0.1", false),
-            ("text/plain", "text/plain;q=0.9, application/json", true),
-            ("", AXIOS, false),
-            ("", "application/octet-stream, application/json", false),
-        ] {
-            for core in [0, 1] {
-                let key = format!("/v1/cache/{}", key_on(core, "k"));
-                client.request("PUT", &key, &format!("Content-Type: {stored}\r\n"), b"1");
-                for query in ["", "?lease=1s&wait=1s"] {
-                    let answer = get(&mut client, &format!("{key}{query}"), accept);
-                    let expected = env.is_empty() || is_standard_envelope;
-                    assert_eq!(is_envelope(&answer), expected, "{stored} for {accept}");
-                }
+    let node = Node::start(&[]);
+    let mut client = node.connect_to_core(0);
+    for (stored, accept, expected) in [
+        ("application/json", "application/json", true),
+        ("application/json", AXIOS, false),
+        ("application/json", SPRING_OBJECT, false),
+        ("text/plain; charset=utf-8", SPRING_OBJECT, true),
+        ("text/plain", "text/plain, application/json;q=0.1", false),
+        ("text/plain", "text/plain;q=0.9, application/json", true),
+        ("", AXIOS, false),
+        ("", "application/octet-stream, application/json", false),
+    ] {
+        for core in [0, 1] {
+            let key = format!("/v1/cache/{}", key_on(core, "k"));
+            client.request("PUT", &key, &format!("Content-Type: {stored}\r\n"), b"1");
+            for query in ["", "?lease=1s&wait=1s"] {
+                let answer = get(&mut client, &format!("{key}{query}"), accept);
+                assert_eq!(is_envelope(&answer), expected, "{stored} for {accept}");
             }
         }
     }
 }
 
 #[test]
-fn parameter_overrides_accept_and_the_setting() {
-    for env in [&[][..], &[STANDARD]] {
-        let node = Node::start(env);
-        let mut client = node.connect();
-        client.put("/v1/ns/shop/cache/k", b"1");
-        for accept in ["*/*", "application/json", AXIOS] {
-            let mut read = |form| {
-                get(
-                    &mut client,
-                    &format!("/v1/ns/shop/cache/k?as={form}"),
-                    accept,
-                )
-            };
-            assert!(is_envelope(&read("envelope")) && !is_envelope(&read("value")));
-            read("raw").expect_error(400, "BAD_REQUEST");
-        }
+fn parameter_overrides_accept() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    client.put("/v1/ns/shop/cache/k", b"1");
+    for accept in ["*/*", "application/json", AXIOS] {
+        let mut read = |form| {
+            get(
+                &mut client,
+                &format!("/v1/ns/shop/cache/k?as={form}"),
+                accept,
+            )
+        };
+        assert!(is_envelope(&read("envelope")) && !is_envelope(&read("value")));
+        read("raw").expect_error(400, "BAD_REQUEST");
     }
 }
 
 #[test]
 fn only_a_negotiated_value_can_be_unmodified() {
-    let node = Node::start(&[STANDARD]);
+    let node = Node::start(&[]);
     let mut client = node.connect();
     let stored = client.put("/v1/cache/k", b"1");
     let tag = stored.header("ETag").unwrap();
@@ -98,12 +91,12 @@ const WRITES: [(&str, &str, &str); 6] = [
 ];
 
 /// The answers to [`WRITES`] that have reached two stalled owners.
-fn writes_beside_stalled_owners(env: &[(&str, &str)]) -> Vec<(&'static str, Answer)> {
+fn writes_beside_stalled_owners() -> Vec<(&'static str, Answer)> {
     let timers = [
         ("HYPERCACHE_PEER_TIMEOUT", "1s"),
         ("HYPERCACHE_HEARTBEAT", "3s"),
     ];
-    let cluster = Cluster::start(3, &[env, &timers].concat());
+    let cluster = Cluster::start(3, &timers);
     let mut clients = WRITES.map(|(id, ..)| {
         let mut client = cluster.connect(0);
         let all = "X-Cache-Consistency: ALL\r\n";
@@ -122,26 +115,28 @@ fn writes_beside_stalled_owners(env: &[(&str, &str)]) -> Vec<(&'static str, Answ
 
 #[test]
 #[ignore = "slow"]
-fn write_that_may_be_applied_gets_500_only_if_set() {
-    for (env, status) in [(&[][..], 503), (&[STANDARD], 500)] {
-        let answers = writes_beside_stalled_owners(env);
-        for (id, answer) in &answers {
-            let is_known = answer.json()["outcome"] == "none";
-            answer.expect_error(if is_known { 503 } else { status }, "INTERNAL");
-            assert_eq!(answer.header("Retry-After"), Some("1"), "{id}");
-            Checker::new().check(id, answer);
-        }
-        assert!(
-            answers
-                .iter()
-                .any(|(_, it)| it.json()["outcome"] == "unknown")
-        );
+fn write_that_may_be_applied_gets_500() {
+    let answers = writes_beside_stalled_owners();
+    for (id, answer) in &answers {
+        let status = match answer.json()["outcome"].as_str() {
+            Some("none") => 503,
+            Some("unknown") => 500,
+            _ => panic!("{id}: {answer:?}"),
+        };
+        answer.expect_error(status, "INTERNAL");
+        assert_eq!(answer.header("Retry-After"), Some("1"), "{id}");
+        Checker::new().check(id, answer);
     }
+    assert!(
+        answers
+            .iter()
+            .any(|(_, it)| it.json()["outcome"] == "unknown")
+    );
 }
 
 #[test]
-fn write_that_is_not_applied_keeps_503() {
-    let mut cluster = Cluster::prepare(2, &[STANDARD]);
+fn write_that_is_not_applied_gets_503() {
+    let mut cluster = Cluster::prepare(2, &[]);
     cluster.launch(0);
     for (_, method, rest) in WRITES {
         let answer = (cluster.connect(0)).request(method, &format!("/v1/cache/k{rest}"), "", b"1");
@@ -149,8 +144,22 @@ fn write_that_is_not_applied_keeps_503() {
     }
 }
 
+#[test]
+fn item_of_a_batch_says_that_it_may_be_applied() {
+    let mut cluster = Cluster::start(3, &short_timers(&[]));
+    (1..3).for_each(|node| cluster.kill(node));
+    for (verb, id, body) in [
+        ("put", "batchPut", r#"{"items":[{"key":"k","value":"1"}]}"#),
+        ("delete", "batchDelete", r#"{"keys":["k"]}"#),
+    ] {
+        let answer = (cluster.connect(0)).post(&format!("/v1/cache/batch/{verb}"), body);
+        assert_eq!(answer.json()["results"][0]["outcome"], "unknown", "{id}");
+        Checker::new().check(id, &answer);
+    }
+}
+
 /// The answer to a batch that has run, and for whose results a stalled upload has left no memory.
-fn batch_without_room_for_results(verb: &str, env: &[(&str, &str)]) -> Answer {
+fn batch_without_room_for_results(verb: &str) -> Answer {
     let long_id = "n".repeat(250);
     let limits = [
         ("HYPERCACHE_NODE_ID", &*long_id),
@@ -158,7 +167,7 @@ fn batch_without_room_for_results(verb: &str, env: &[(&str, &str)]) -> Answer {
         ("HYPERCACHE_BUFFER_LIMIT", "16MiB"),
         ("HYPERCACHE_READ_TIMEOUT", "1h"),
     ];
-    let node = Node::start(&[env, &limits].concat());
+    let node = Node::start(&limits);
     let body = match verb {
         "put" => {
             serde_json::json!({"items": vec![serde_json::json!({"key": "k", "value": ""}); 1000]})
@@ -190,12 +199,10 @@ fn batch_without_room_for_results(verb: &str, env: &[(&str, &str)]) -> Answer {
 
 #[test]
 #[ignore = "slow"]
-fn batch_that_has_run_gets_500_only_if_set() {
-    for (env, status) in [(&[][..], 503), (&[STANDARD], 500)] {
-        for (verb, id) in [("put", "batchPut"), ("delete", "batchDelete")] {
-            let answer = batch_without_room_for_results(verb, env);
-            answer.expect_error(status, "INTERNAL");
-            Checker::new().check(id, &answer);
-        }
+fn batch_that_has_run_gets_500() {
+    for (verb, id) in [("put", "batchPut"), ("delete", "batchDelete")] {
+        let answer = batch_without_room_for_results(verb);
+        answer.expect_error(500, "INTERNAL");
+        Checker::new().check(id, &answer);
     }
 }

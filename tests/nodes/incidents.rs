@@ -236,7 +236,7 @@ fn status_and_the_dashboard_agree_on_recent_failures() {
     let mut cluster = Cluster::start(3, &[("HYPERCACHE_PEER_TIMEOUT", "2s")]);
     cluster.kill(2);
     for _ in 0..2 {
-        assert_eq!(cluster.connect(1).at(ALL, "PUT", "k", b"v").status, 503);
+        assert_eq!(cluster.connect(1).at(ALL, "PUT", "k", b"v").status, 500);
     }
     cluster.launch(2);
     cluster.settle();

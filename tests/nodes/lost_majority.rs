@@ -63,7 +63,7 @@ fn one_request_lets_replacements_with_new_ids_take_over() {
     until("it is fenced", || cluster.metric(0, "Fenced") == 1);
 
     let (mut client, mut management) = (cluster.connect(0), cluster.connect_management(0));
-    assert_eq!(client.put("/v1/cache/new", b"v").status, 503);
+    assert_eq!(client.put("/v1/cache/new", b"v").status, 500);
     assert_eq!(client.get(&path(0)).text(), "old");
     let probe = Client::connect(&cluster.address(0, PEERS)).get("/health");
     assert_eq!((probe.status, &*probe.text()), (200, "majority lost"));

@@ -244,7 +244,7 @@ fn delete_at_quorum(majority: &mut Client, key: &str) -> Ends {
 
 fn put_without_quorum(minority: &mut Client, key: &str) -> Ends {
     let refused = minority.at(QUORUM, "PUT", key, b"refused");
-    refused.expect_error(503, "INTERNAL");
+    refused.expect_error(500, "INTERNAL");
     assert!(refused.header("Retry-After").is_some());
     &[Some(b"before"), Some(b"refused")]
 }
@@ -252,7 +252,7 @@ fn put_without_quorum(minority: &mut Client, key: &str) -> Ends {
 fn put_without_owner(minority: &mut Client, key: &str) -> Ends {
     minority
         .at(ONE, "PUT", key, b"refused")
-        .expect_error(503, "INTERNAL");
+        .expect_error(500, "INTERNAL");
     &[Some(b"before"), Some(b"refused")]
 }
 
@@ -365,7 +365,7 @@ fn a_node_that_nothing_reaches_is_found_dead_and_gets_what_it_missed() {
     }
     clients[2]
         .at(QUORUM, "PUT", "alone", b"v")
-        .expect_error(503, "INTERNAL");
+        .expect_error(500, "INTERNAL");
     network.heal();
     await_agreement(&cluster);
     for (number, key) in keys.iter().enumerate() {

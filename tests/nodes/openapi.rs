@@ -559,7 +559,7 @@ fn real_answers_are_as_documented() {
         checker.check(id, &client.request("POST", &target, gzip, b"\x1f\x8b"));
     }
 
-    // A node that waits for its cluster, and one that is going to leave.
+    // A node that waits for its cluster.
     let joining = Node::start(&[
         ("HYPERCACHE_SEEDS", "a@127.0.0.1:1,b@127.0.0.1:2"),
         ("HYPERCACHE_JOIN_TIMEOUT", "24h"),
@@ -576,16 +576,8 @@ fn real_answers_are_as_documented() {
         &client.request("DELETE", "/v1/cache/k", "", b""),
     );
     checker.check("listCacheKeys", &client.get("/v1/cache/keys"));
-    let peers = node.address("peer");
-    Client::connect(peers).post("/dist/drain", "");
-    let drained = |target, body| node.connect().post(target, body);
-    checker.check("batchPut", &drained("/v1/cache/batch/put", items));
-    let invalidated = drained("/v1/invalidate", r#"{"prefix":"a"}"#);
+    let invalidated = client.post("/v1/invalidate", r#"{"prefix":"a"}"#);
     checker.check("invalidate", &invalidated);
-    checker.check(
-        "batchDelete",
-        &drained("/v1/cache/batch/delete", r#"{"keys":["a"]}"#),
-    );
 
     checker.check_refusals();
     // It takes ten seconds and a debugger's rights, so `hung_cores` checks it.

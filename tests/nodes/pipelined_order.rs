@@ -109,5 +109,5 @@ fn each_listener_has_its_own_consistency_level() {
     }
     let mut http = cluster.connect(0);
     assert_eq!(http.get("/v1/cache/k").status, 200);
-    assert_eq!(http.put("/v1/cache/k", b"w").status, 503);
+    assert_eq!(http.put("/v1/cache/k", b"w").status, 500);
 }

@@ -6,20 +6,11 @@ use crate::support::node::{Client, Node};
 const KEY: &str = "/v1/cache/k";
 
 #[test]
-fn draining_node_serves_writes_on_request() {
+fn draining_node_serves_writes() {
     let mut cluster = Cluster::start(3, &[]);
     let mut peer = Client::connect(&cluster.peer_address(2));
     assert_eq!(peer.request("POST", "/dist/drain", "", b"").status, 200);
-    let mut asking = cluster.connect(2);
-    asking.send(
-        "PUT /v1/cache/k HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\n",
-    );
-    asking.answer().expect_error(503, "DRAINING");
-    for refused in ["", "X-Cache-Draining: refuse\r\n"] {
-        let answer = cluster.connect(2).request("PUT", KEY, refused, b"0");
-        answer.expect_error(503, "DRAINING");
-    }
-    let served = "X-Cache-Draining: serve\r\nX-Cache-Consistency: ONE\r\n";
+    let one = "X-Cache-Consistency: ONE\r\n";
     let batch = r#"{"items":[{"key":"batched","value":"1"}]}"#;
     for (method, target, body) in [
         ("PUT", KEY, "1"),
@@ -27,7 +18,7 @@ fn draining_node_serves_writes_on_request() {
         ("POST", "/v1/invalidate", r#"{"tags":["t"]}"#),
         ("POST", "/v1/cache/batch/put", batch),
     ] {
-        let answer = (cluster.connect(2)).request(method, target, served, body.as_bytes());
+        let answer = (cluster.connect(2)).request(method, target, one, body.as_bytes());
         assert_eq!(answer.status, 200, "{target}: {answer:?}");
     }
     // Although they asked for ONE, the writes are on another node by now.
@@ -39,8 +30,8 @@ fn draining_node_serves_writes_on_request() {
 }
 
 #[test]
-fn draining_node_serves_the_writes_of_kept_connections_if_set_to() {
-    let mut cluster = Cluster::start(3, &[("HYPERCACHE_DRAIN_WRITES", "serve")]);
+fn draining_node_serves_the_writes_of_kept_connections() {
+    let mut cluster = Cluster::start(3, &[]);
     let writes = [("PUT", KEY), ("DELETE", "/v1/cache/deleted")];
     let kept = writes.map(|(method, target)| {
         let mut client = cluster.connect(2);
@@ -64,6 +55,16 @@ fn draining_node_serves_the_writes_of_kept_connections_if_set_to() {
     };
     assert_eq!(get("k").text(), "");
     assert_eq!(get("deleted").status, 404);
+}
+
+#[test]
+fn draining_node_clears_the_cluster() {
+    let cluster = Cluster::start(3, &[]);
+    assert_eq!(cluster.connect(0).put(KEY, b"old").status, 200);
+    let mut peer = Client::connect(&cluster.peer_address(2));
+    assert_eq!(peer.post("/dist/drain", "").status, 200);
+    assert_eq!(cluster.connect_management(2).post("/clear", "").status, 200);
+    assert_eq!(cluster.connect(0).get(KEY).status, 404);
 }
 
 #[test]

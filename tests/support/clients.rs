@@ -135,7 +135,7 @@ fn ask(client: &mut Client, address: &str, kind: &Kind, key: usize) -> Done {
         }
         (Kind::Get, 404) => Done::Missing,
         (_, 200) => Done::Written(None),
-        (_, 503) => Done::Failed,
+        (Kind::Put(_) | Kind::Delete, 500) | (_, 503) => Done::Failed,
         _ => panic!("{kind:?}: {}", answer.head),
     }
 }

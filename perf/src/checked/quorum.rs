@@ -7,7 +7,7 @@
 //! history: what its last acknowledged write left there (docs/consistency.md, promises 1
 //! to 3).
 //!
-//! When a node refuses a request (503), cannot be reached or closes the connection before it
+//! When a node fails a request (500 or 503), cannot be reached or closes the connection before it
 //! answers, the client asks another node, once. What is not done then has failed.
 //!
 //! A write that got no answer, or one that leaves it open (too few owners took it), may take
@@ -112,7 +112,7 @@ impl Checker {
             let put = |client: &Self, index| client.put(index, 0);
             self.ask_for_all(&left, put, |_, index, answer| match answer.status {
                 200 => Ok(()),
-                503 if Instant::now() < deadline => {
+                500 | 503 if Instant::now() < deadline => {
                     refused.push(index);
                     Ok(())
                 }
@@ -209,9 +209,7 @@ impl Checker {
         match answer.status {
             200 => Attempt::Done(answer),
             404 if request.starts_with(b"GET") => Attempt::Done(answer),
-            503 if answer.json()["code"] == "DRAINING" => {
-                Attempt::Refused(format!("{address} drains"))
-            }
+            503 => Attempt::Refused(format!("{address}: 503 {}", answer.text())),
             status => Attempt::Open(format!("{address}: {status} {}", answer.text())),
         }
     }

@@ -688,7 +688,7 @@ fn coding(encoding: &[u8]) -> Option<&[u8]> {
 }
 
 /// The coding of bytes that begin a gzip member (RFC 1952) or a Zstandard frame (RFC 8878).
-pub fn signed_coding(bytes: &[u8]) -> Option<&'static [u8]> {
+fn signed_coding(bytes: &[u8]) -> Option<&'static [u8]> {
     match bytes {
         [0x1f, 0x8b, 8, ..] => Some(b"gzip"),
         [0x28, 0xb5, 0x2f, 0xfd, ..] => Some(b"zstd"),

@@ -9,7 +9,6 @@ use crate::budget::OverBudget;
 use crate::clock::Version;
 use crate::commands::{NotCleared, Outcome};
 use crate::http::{RequestError, Status};
-use crate::settings::HttpSemantics;
 use crate::store::ValueView;
 
 /// More about an error, for programs.
@@ -279,6 +278,7 @@ impl ApiError {
         };
         Self {
             details: Some(Details::Owners { reached, needed }),
+            outcome: writes.then_some(WriteOutcome::Unknown),
             ..Self::unavailable(message)
         }
     }
@@ -309,9 +309,10 @@ impl ApiError {
 
     /// For a write that may have been applied. Clients and meshes repeat a 503 by themselves, and a 500 only if told to.
     #[must_use]
-    pub fn maybe_applied(mut self, semantics: HttpSemantics) -> Self {
-        if semantics == HttpSemantics::Standard && self.status == Status::ServiceUnavailable {
+    pub fn maybe_applied(mut self) -> Self {
+        if self.status == Status::ServiceUnavailable {
             self.status = Status::InternalServerError;
+            self.outcome = Some(WriteOutcome::Unknown);
         }
         self
     }
@@ -319,15 +320,6 @@ impl ApiError {
     /// 503
     pub fn joining() -> Self {
         Self::unavailable("the node is joining its cluster")
-    }
-
-    /// 503
-    pub fn draining() -> Self {
-        Self::new(
-            Status::ServiceUnavailable,
-            "DRAINING",
-            "node is draining; redirect to a peer",
-        )
     }
 
     /// 408

@@ -40,12 +40,10 @@ class Guarded:
 
 
 class RecipesTest(unittest.TestCase):
-    SETTINGS = {}
-
     def use(self, work, is_enough):
         """Has users do `work(cache, number)` over and over until each node was killed once and
         they have done enough."""
-        settings = {"HYPERCACHE_PEER_TIMEOUT": "1s", "HYPERCACHE_HEARTBEAT": "200ms"} | self.SETTINGS
+        settings = {"HYPERCACHE_PEER_TIMEOUT": "1s", "HYPERCACHE_HEARTBEAT": "200ms"}
         with (
             tempfile.TemporaryDirectory() as directory,
             Cluster(os.environ["NODE"], directory, [1, 1, 1], **settings) as cluster,

@@ -215,7 +215,6 @@ func (c *client) operate(round, key int) operation {
 func (o *operation) understand(answer *http.Response, content []byte) {
 	var said struct {
 		Value   int64
-		Code    string
 		Outcome string
 		Details struct{ Version int64 }
 	}
@@ -239,10 +238,9 @@ func (o *operation) understand(answer *http.Response, content []byte) {
 	case status == http.StatusPreconditionFailed:
 		o.came, o.version = seen, said.Details.Version
 	case status == http.StatusServiceUnavailable:
+		o.came = refused
+	case status == http.StatusInternalServerError && said.Outcome == "unknown":
 		o.came = unknown
-		if said.Outcome == "none" || said.Code == "DRAINING" {
-			o.came = refused
-		}
 	default:
 		log.Fatalf("%v: %s %s", o, answer.Status, content)
 	}

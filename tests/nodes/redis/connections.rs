@@ -187,11 +187,11 @@ fn a_draining_node_applies_writes() {
     let mut memcached = node.connect_to("memcached");
     memcached.send(b"add c 0 0 1\r\n3\r\n");
     assert_eq!(memcached.line(), "STORED");
-    assert_eq!(cluster.connect(0).put("/v1/cache/d", b"4").status, 503);
+    assert_eq!(cluster.connect(0).put("/v1/cache/d", b"4").status, 200);
 
     let mut other = Client::of(cluster.node(1));
-    let replies = ["INCR c", "SELECT 1", "INCR a", "INCR b"].map(|line| other.ask(line));
-    assert_eq!(replies, ["4", "OK", "2", "3"]);
+    let replies = ["INCR c", "INCR d", "SELECT 1", "INCR a", "INCR b"].map(|line| other.ask(line));
+    assert_eq!(replies, ["4", "5", "OK", "2", "3"]);
 }
 
 #[test]

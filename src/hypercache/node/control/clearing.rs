@@ -5,7 +5,6 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -48,9 +47,6 @@ impl Control {
         self: &Rc<Self>,
         namespace: Option<Namespace>,
     ) -> Result<Cleared, NotCleared> {
-        if self.node.draining.load(Ordering::Relaxed) {
-            return Err(NotCleared::Draining);
-        }
         let (done, answer) = oneshot::channel();
         self.ask([(Request::clear(namespace), done)]);
         answer.await.unwrap_or(Err(NotCleared::Busy))

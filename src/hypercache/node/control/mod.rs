@@ -41,7 +41,6 @@ use crate::cluster::view::{Placements, Views};
 use crate::peers::calls::PeerCalls;
 use crate::peers::dialer::Dialing;
 use crate::runtime::{self, Alarm, Deadlines, Receiver, boot_ms, wall_time};
-use crate::settings::DrainWrites;
 use crate::telemetry::cluster::SharedCounts;
 
 /// Views that may wait in the mailbox of one core: the rest of its room belongs to the holders of
@@ -291,14 +290,7 @@ impl Control {
 
     fn drain(self: &Rc<Self>) {
         if !self.membership.borrow().draining() {
-            let http_writes = match self.node.settings.drain_writes {
-                DrainWrites::Refuse => "refused",
-                DrainWrites::Serve => "served",
-            };
-            tracing::info!(
-                http_writes,
-                "draining: refusing writes and handing off data"
-            );
+            tracing::info!("draining: handing off data");
             self.drain_began_ms.set(boot_ms());
             let mut cores = self.node.counters.iter();
             let has_subscribers = cores.any(|core| core.subscriptions.get() > 0);

@@ -3,7 +3,6 @@
 use crate::http::{Head, Query, media_type};
 use crate::server::ApiError;
 use crate::server::response::as_text;
-use crate::settings::HttpSemantics;
 
 const JSON: &[u8] = b"application/json";
 
@@ -21,10 +20,7 @@ pub enum Representation {
 /// # Errors
 ///
 /// 400 for an invalid `as`.
-pub fn representation(
-    head: &Head<'_>,
-    semantics: HttpSemantics,
-) -> Result<Representation, ApiError> {
+pub fn representation(head: &Head<'_>) -> Result<Representation, ApiError> {
     let accept = head.accept.unwrap_or_default();
     match Query::first(head.query, b"as").as_deref() {
         Some(b"value") => Ok(Representation::Value),
@@ -34,7 +30,6 @@ pub fn representation(
             as_text(other)
         ))),
         None if !names_json(accept) => Ok(Representation::Value),
-        None if semantics == HttpSemantics::Legacy => Ok(Representation::Envelope),
         None => Ok(negotiate(accept)),
     }
 }

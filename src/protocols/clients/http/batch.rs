@@ -189,7 +189,7 @@ impl Request {
                 writer.responses.over_budget += u64::from(error == ApiError::over_budget());
                 // The items have run, although their results cannot be sent.
                 if self.kind != Kind::Get {
-                    error = error.maybe_applied(writer.context.settings.http_semantics);
+                    error = error.maybe_applied();
                 }
                 writer.error(&error);
             }

@@ -2,7 +2,6 @@
 
 use super::Request;
 use super::condition::given_twice;
-use crate::commands::change::signed_coding;
 use crate::http::fields;
 use crate::server::ApiError;
 use crate::server::response::as_text;
@@ -15,13 +14,6 @@ use crate::server::response::as_text;
 pub fn of<'r>(request: &Request<'r>) -> Result<&'r [u8], ApiError> {
     let [encoding] = fields(request.raw_head, ["Content-Encoding"]).map_err(given_twice)?;
     Ok(encoding.unwrap_or_default())
-}
-
-/// Whether a part without the header may be the rest of an encoded value. Only decoding that value could tell.
-pub fn may_continue_stream(part: &[u8]) -> bool {
-    let is_printable = |it: char| !it.is_control() || it.is_whitespace();
-    let is_text = std::str::from_utf8(part).is_ok_and(|it| it.chars().all(is_printable));
-    !is_text && signed_coding(part).is_none()
 }
 
 /// Refuses a JSON body that is encoded. The header alone does not show that: some clients name their charset in it,

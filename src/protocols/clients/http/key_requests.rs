@@ -16,7 +16,6 @@ use crate::http::{Head, Query, fields, percent_decode, says_type};
 use crate::namespace::Namespace;
 use crate::server::response::as_text;
 use crate::server::{ApiError, Context};
-use crate::settings::HttpSemantics;
 use crate::store::NewAttributes;
 
 /// The lifetime of a new value.
@@ -184,7 +183,7 @@ pub fn action<'r>(
             let known = is_restricted
                 .then(|| condition::known_version(request))
                 .flatten();
-            let body = match accept::representation(head, context.settings.http_semantics)? {
+            let body = match accept::representation(head)? {
                 Representation::Value => known.map_or(Body::Value, Body::ValueUnless),
                 Representation::Envelope => Body::Envelope,
                 Representation::ByType(preferred) => {
@@ -226,19 +225,10 @@ fn change<'r>(
         }
         Operation::AddToKey => (Change::Add(addition(request, now)?), Body::Number),
         Operation::AppendToKey | Operation::PrependToKey => {
-            let (part, encoding) = (value_in(&request.body), encoding::of(request)?);
-            let at_front = operation == Operation::PrependToKey;
-            let is_unchecked = context.settings.http_semantics == HttpSemantics::Legacy
-                && encoding.is_empty()
-                && encoding::may_continue_stream(&request.body);
-            let extend = match (is_unchecked, at_front) {
-                (true, false) => Change::Append(part),
-                (true, true) => Change::Prepend(part),
-                (false, _) => Change::Extend {
-                    part,
-                    encoding: value_in(encoding),
-                    at_front,
-                },
+            let extend = Change::Extend {
+                part: value_in(&request.body),
+                encoding: value_in(encoding::of(request)?),
+                at_front: operation == Operation::PrependToKey,
             };
             (extend, Body::Length)
         }

@@ -20,7 +20,7 @@
 //! | [`list`] | key listings |
 //! | [`scan`], [`transfer`] | all keys, and whole items, for `hypercache copy` |
 //! | [`identity`] | the caller's identity |
-//! | [`proxy`] | the headers by which a proxy hides a restart |
+//! | [`proxy`] | the header by which a proxy skips a starting node |
 //! | [`prefetch`] | for speed only |
 
 pub mod accept;
@@ -141,9 +141,6 @@ fn checked_route<'r>(
     endpoint.check_query(head)?;
     let operation = endpoint.operation;
     if operation.writes() {
-        if context.draining && !proxy::serves_write_while_draining(request, context.settings) {
-            return Err(ApiError::draining());
-        }
         match operation.is_on_key() {
             true => checks::same_site(head)?,
             false => checks::write(head)?,

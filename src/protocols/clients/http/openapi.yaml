@@ -9,8 +9,7 @@ info:
     query parameters are ignored, but return 400 if they look like a TTL, a filter or a condition. Like PUT, all single-key and batch operations
     accept the X-Cache-Consistency header, and all single-key writes accept If-Match and If-None-Match. A GET
     returns 304 if If-None-Match matches the current version. Entity tags are versions; they identify the raw value,
-    not its JSON envelope. A draining node refuses a write unless it has the header "X-Cache-Draining: serve", or the
-    node has HYPERCACHE_DRAIN_WRITES=serve. Until a
+    not its JSON envelope. A draining node serves writes at QUORUM or above, and closes the connection. Until a
     node is ready, it answers 429 to a request with "X-Cache-Starting: 429", and does nothing else. Raw
     values have "Cache-Control: no-cache"; other JSON that a GET returns, stale values and leases have no-store.
 servers:
@@ -61,9 +60,9 @@ paths:
       x-scope: read
       summary: Returns the raw value with its stored type, or its JSON envelope.
       description: >-
-        The parameter `as` chooses the form. Without it, an Accept that includes application/json gives the envelope.
-        With HYPERCACHE_HTTP_SEMANTICS=standard, an Accept that also has other types gives the raw value if it rates
-        the stored type at least as high as application/json. The schema for application/json is that of the envelope;
+        The parameter `as` chooses the form. Without it, an Accept of only application/json gives the envelope.
+        An Accept that also has other types gives the raw value if it rates
+        the stored type at least as high as application/json, and otherwise the envelope. The schema for application/json is that of the envelope;
         a raw value has whatever type and content were stored.
       parameters: [ { $ref: "#/components/parameters/PathKey" } ]
       x-parameters: &getParameters
@@ -736,7 +735,7 @@ components:
     Tag: { schema: { type: string }, description: The quoted version; omitted for envelopes. }
     Version: { schema: { type: integer, format: int64, minimum: 1 }, description: "The value's position in the cluster's write order; a fencing token for conditional writes. Envelope responses carry it in the body instead." }
     Challenge: { required: true, schema: { type: string }, description: How to authenticate. }
-    RetryAfter: { schema: { type: integer, minimum: 1 }, description: In seconds; omitted while draining. }
+    RetryAfter: { schema: { type: integer, minimum: 1 }, description: In seconds. }
   parameters:
     PathNamespace:
       name: namespace
@@ -796,7 +795,7 @@ components:
     QueryAs:
       name: as
       in: query
-      description: Asks for the raw value or for its JSON envelope, whatever Accept and the node's settings say.
+      description: Asks for the raw value or for its JSON envelope, whatever Accept says.
       schema: { type: string, enum: [ value, envelope ] }
     Lease:
       name: X-Cache-Lease
@@ -854,16 +853,13 @@ components:
     OtherEncoding: { description: "The body's Content-Encoding differs from that of the stored value; nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     EncodedJson: { description: "The body has a Content-Encoding, and the node takes only plain JSON; nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     MaybeApplied:
-      description: >-
-        The write may have been applied, or may yet be. Only a node with HYPERCACHE_HTTP_SEMANTICS=standard sends this
-        status; any other sends 503 with the same body.
+      description: The write may have been applied, or may yet be.
       headers: { Retry-After: { $ref: "#/components/headers/RetryAfter" } }
       content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } }
     Unavailable:
       description: >-
-        Too few owners responded, credentials cannot be verified right now, or the node is joining the cluster or is
-        draining and rejects writes. Retry unless the code is DRAINING. With HYPERCACHE_HTTP_SEMANTICS=standard, nothing
-        was applied; otherwise a write may have been.
+        Too few owners responded, credentials cannot be verified right now, or the node is busy or is joining the
+        cluster. Nothing was applied, so retry. A 503 without this body comes from a proxy, and promises nothing.
       headers: { Retry-After: { $ref: "#/components/headers/RetryAfter" } }
       content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } }
     UnavailableHead:
@@ -877,9 +873,10 @@ components:
       required: [ error, code ]
       properties:
         error: { type: string }
+        # No node sends DRAINING. Generated callers refer to it.
         code: { type: string, enum: [ BAD_REQUEST, UNAUTHORIZED, FORBIDDEN, NOT_FOUND, METHOD_NOT_ALLOWED, TOO_LARGE, DRAINING, INTERNAL, NOT_IMPLEMENTED, PRECONDITION_FAILED, CONFLICT ] }
         details: {}
-        outcome: { type: string, enum: [ none, unknown ], description: "Outcome of a failed conditional write: none (not applied) or unknown (possibly applied)." }
+        outcome: { type: string, enum: [ none, unknown ], description: "Outcome of a failed write: none (not applied) or unknown (possibly applied)." }
     PutResponse:
       type: object
       additionalProperties: false
@@ -985,6 +982,7 @@ components:
         owners: { type: array, items: { type: string } }
         error: { type: string }
         code: { type: string, enum: [ BAD_REQUEST, TOO_LARGE, INTERNAL ] }
+        outcome: { type: string, enum: [ none, unknown ] }
     BatchGetResponse:
       type: object
       additionalProperties: false

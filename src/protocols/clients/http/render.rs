@@ -196,8 +196,7 @@ impl HttpFormat {
                 writer.error(&ApiError::of(&outcome, false).with_nothing_written());
             }
             (_, Outcome::TooFewOwners { .. } | Outcome::Unknown) if self.operation() != Operation::Get => {
-                let semantics = writer.context.settings.http_semantics;
-                writer.error(&ApiError::of(&outcome, true).maybe_applied(semantics));
+                writer.error(&ApiError::of(&outcome, true).maybe_applied());
             }
             (Body::Length, Outcome::NotANumber) => writer.error(&ApiError::unsupported_encoding(
                 "the body's Content-Encoding differs from that of the stored value; nothing was changed",

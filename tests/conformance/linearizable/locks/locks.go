@@ -62,7 +62,7 @@ func (u *user) ask(method, name, body, condition, tag string) (int, int64, strin
 			var content []byte
 			content, err = io.ReadAll(answer.Body)
 			answer.Body.Close()
-			if err == nil && answer.StatusCode != http.StatusServiceUnavailable {
+			if err == nil && answer.StatusCode != http.StatusServiceUnavailable && answer.StatusCode != http.StatusInternalServerError {
 				version, _ := strconv.ParseInt(answer.Header.Get("X-Cache-Version"), 10, 64)
 				return answer.StatusCode, version, string(content)
 			}
