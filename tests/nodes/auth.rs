@@ -302,6 +302,9 @@ fn what_is_not_admitted_is_refused_before_its_body_is_received() {
         client.send(format!(
             "PUT /v1/cache/k HTTP/1.1\r\nHost: t\r\n{headers}\r\n"
         ));
+        if headers.contains("Expect") {
+            assert_eq!(client.answer().status, 100);
+        }
         let answer = client.answer();
         answer.expect_error(401, "UNAUTHORIZED");
         assert_eq!(answer.header("Connection"), Some("close"));

@@ -88,78 +88,53 @@ fn a_client_that_asks_is_told_to_continue() {
     client.send("2\r\nhi\r\n0\r\n\r\n");
     assert_eq!(client.answer().status, 200);
     assert_eq!(client.get("/v1/cache/k").text(), "hi");
-    client.send("PUT /v1/cache/k HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 99999999\r\n\r\n");
-    client.answer().expect_error(413, "TOO_LARGE");
 }
 
 #[test]
-fn certain_refusal_comes_before_the_body() {
-    let folder = Folder::new();
-    let rights = "tokens: [{id: a, token: secret, scopes: [read, 'write:0/k', 'write:small']}]";
+fn every_response_follows_100_continue() {
     let node = Node::start(&[
-        (
-            "HYPERCACHE_AUTH_CONFIG",
-            &folder.file("policy.yaml", rights),
-        ),
+        ("HYPERCACHE_AUTH_TOKEN", "secret"),
         ("HYPERCACHE_VALUE_LIMIT", "2000000"),
-        ("HYPERCACHE_NAMESPACE_QUOTA", "small=1MiB"),
+        ("HYPERCACHE_BODY_LIMIT", "3000000"),
     ]);
-    for (line, fields, bytes, status) in [
-        ("PUT /v1/cache/k", "", 2_000_000, 200),
-        ("PUT /v1/cache/k", "", 2_000_001, 413),
-        ("POST /v1/cache/k/append", "", 2_000_001, 413),
-        ("PUT /v1/ns/small/cache/k", "", 1_500_000, 413),
-        ("POST /v1/cache/batch/put", "", 2_000_001, 200),
-        ("PUT /v1/cache/other", "", 20, 403),
-        ("PUT /v1/cache/k%zz", "", 20, 400),
-        ("PUT /v1/ns/-/cache/k", "", 20, 400),
-        ("PUT /v1/cache/k?ttl=soon", "", 20, 400),
-        ("PUT /v1/cache/k?expire=1", "", 20, 400),
-        ("PUT /v1/cache/k", "X-Cache-Tags: ,\r\n", 20, 400),
-        ("PUT /v1/cache/k", "If-Match: a\r\n", 20, 400),
-        ("POST /v1/cache/batch/put", "If-Match: *\r\n", 20, 501),
-        (
-            "POST /v1/cache/batch/get",
-            "X-Cache-Consistency: 2\r\n",
-            20,
-            400,
-        ),
-        ("POST /v1/cache/k", "", 20, 405),
+    let too_long = format!("PUT /v1/cache/k?{}", "x".repeat(9 << 10));
+    for (line, token, bytes, status) in [
+        ("PUT /v1/cache/k", "secret", 2_000_000, 200),
+        ("PUT /v1/cache/k", "secret", 0, 200),
+        ("GET /healthz", "wrong", 0, 200),
+        ("PUT /v1/cache/k?ttl=soon", "secret", 20, 400),
+        ("PUT /v1/cache/k", "wrong", 20, 401),
+        ("POST /v1/cache/k", "secret", 20, 405),
+        ("PUT /v1/cache/k", "secret", 2_000_001, 413),
+        ("PUT /v1/cache/k", "secret", 3_000_001, 413),
+        (&too_long, "secret", 20, 414),
     ] {
-        let head = format!(
-            "{line} HTTP/1.1\r\nHost: x\r\n{}{fields}Content-Length: {bytes}\r\n",
-            bearer("secret")
-        );
-        let body = format!("{{\"items\":[]}}{}", " ".repeat(bytes - 12));
         let mut client = node.connect();
-        client.send(format!("{head}\r\n{body}"));
-        assert_eq!(client.answer().status, status, "{line} without asking");
-        let mut client = node.connect();
-        client.send(format!("{head}Expect: 100-continue\r\n\r\n"));
-        if status == 200 {
-            assert_eq!(client.answer().status, 100, "{line}");
-            client.send(body);
-        }
-        assert_eq!(client.answer().status, status, "{line}");
-        if status != 200 {
-            client.expect_closed();
-        }
+        client.send(format!(
+            "{line} HTTP/1.1\r\nHost: x\r\n{}Content-Length: {bytes}\r\nExpect: 100-continue\r\n\r\n",
+            bearer(token)
+        ));
+        assert_eq!(client.answer().status, 100, "before {status}");
+        client.send(vec![b'v'; bytes]);
+        assert_eq!(client.answer().status, status);
     }
 }
 
 #[test]
-fn early_refusal_reaches_a_client_that_does_not_wait() {
-    let node = Node::start(&[("HYPERCACHE_BODY_LIMIT", "32MiB")]);
-    let (mut client, body) = (node.connect(), vec![b'v'; 30 << 20]);
+fn refused_body_that_was_asked_for_is_discarded_whole() {
+    let node = Node::start(&[
+        ("HYPERCACHE_BODY_LIMIT", "4MiB"),
+        ("HYPERCACHE_VALUE_LIMIT", "4MiB"),
+    ]);
+    let (mut client, body) = (node.connect(), vec![b'v'; 100 << 20]);
     client.send(format!(
         "PUT /v1/cache/k HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: {}\r\n\r\n",
         body.len()
     ));
-    // The refusal is under way by then, and counts like one after the body.
-    eventually(|| node.metric("values_too_large_total"), |&it| it == 1);
-    client.send(body);
+    assert_eq!(client.answer().status, 100);
+    // The refusal does not wait for the body, so the node holds none of it.
     client.answer().expect_error(413, "TOO_LARGE");
-    assert_eq!(node.metric("requests_refused_total"), 0);
+    client.stream.write_all(&body).unwrap();
 }
 
 #[test]

@@ -284,6 +284,15 @@ pub fn is_head_request(buf: &[u8]) -> bool {
         .starts_with(b"HEAD ")
 }
 
+/// Whether this is a head that [`parse_head`] has refused, and whose client waits for `100 Continue`.
+#[cold]
+pub fn awaits_continue(buf: &[u8]) -> bool {
+    let line = &buf[..memchr::memchr(b'\n', buf).unwrap_or(0)];
+    line.ends_with(b" HTTP/1.1\r")
+        && buf.ends_with(b"\r\n\r\n")
+        && matches!(fields(buf, ["Expect"]), Ok([Some(it)]) if it.eq_ignore_ascii_case(b"100-continue"))
+}
+
 /// The values of the fields with these names in a head that was parsed. For fields that few requests have:
 /// it looks through the lines again.
 ///

@@ -77,6 +77,9 @@ const SMALL_PIPELINES_KEPT: usize = 256;
 /// How much a client may send after its last response before it is cut off.
 const LINGER_BYTES_MAX: usize = 8 << 20;
 
+/// A connection that has asked for a body lingers anew whenever so much of it has come.
+const LINGER_RENEWED_BYTES: usize = 32 << 10;
+
 /// What a listener does for its connections, whatever protocol they speak.
 pub trait Service {
     type State;
@@ -217,9 +220,9 @@ pub trait Protocol<S: Service> {
         false
     }
 
-    /// How much a client may still send of a request that has its response, because it need not wait for that.
-    fn refused_bytes(&self) -> usize {
-        0
+    /// Whether the client was told to send a body that has not been received.
+    fn has_asked_for_body(&self) -> bool {
+        false
     }
 
     /// Called before a write, until whose end the result is kept.
@@ -464,7 +467,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                 Next::Write | Next::Drain => true,
                 Next::Send(bytes) => {
                     pipeline.responses.bytes.extend_from_slice(bytes);
-                    false
+                    true
                 }
                 Next::Run(job) => self.run(job, pipeline).await,
                 Next::Refuse(error) => {
@@ -710,9 +713,9 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         // That fails if a dismissal has closed our side already. If the client is gone, the read fails too.
         let _ = self.stream.shutdown_write().await;
         self.watch.wait_for(Wait::Linger);
-        let (mut discarded, bytes_max) = (0, LINGER_BYTES_MAX + self.protocol.refused_bytes());
+        let mut discarded = 0;
         let mut buffer = Vec::with_capacity(INPUT_BYTES_IDLE);
-        while !is_in_vain && discarded < bytes_max && self.watch.expired().is_none() {
+        while !is_in_vain && discarded < LINGER_BYTES_MAX && self.watch.expired().is_none() {
             buffer.clear();
             let (read, returned) = self.stream.read(buffer).await;
             buffer = returned;
@@ -721,6 +724,11 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
             match read {
                 Ok(count) if count > 0 => discarded += count,
                 _ => return,
+            }
+            // Many clients read the response only after they have sent their whole body.
+            if discarded >= LINGER_RENEWED_BYTES && self.protocol.has_asked_for_body() {
+                discarded = 0;
+                self.watch.wait_for(Wait::Linger);
             }
         }
     }

@@ -7,6 +7,10 @@
 //!
 //! A request is authorized from its headers, so an unauthorized client cannot make the node buffer
 //! a body.
+//!
+//! A client that waits for `100 Continue` always gets it, even if its request is then refused at once. RFC 9110
+//! section 10.1.1 allows a final status in its place, but the client of Java 11 and 17 waits for ever after one
+//! (JDK-8286171). The connection discards the body of a refused request.
 
 use std::borrow::Cow;
 use std::rc::Rc;
@@ -63,15 +67,6 @@ pub trait HttpService: Service {
         false
     }
 
-    /// The error that an admitted request is sure to get, whatever its body. Its client has not sent that yet.
-    fn refusal_before_body(
-        &self,
-        _state: &Self::State,
-        _request: &Request<'_, Self::Route<'_>>,
-    ) -> Option<ApiError> {
-        None
-    }
-
     /// Responds to a request, or returns the job that it takes.
     fn handle(
         &self,
@@ -117,8 +112,6 @@ pub struct Http {
     chunked: Option<Chunked>,
     /// Whether the client was told to send the next body (`100 Continue`).
     continued: bool,
-    /// The length of a body that was refused before it came.
-    refused_bytes: usize,
 }
 
 struct Chunked {
@@ -167,8 +160,18 @@ impl<S: HttpService> Protocol<S> for Http {
                     input.wait_for(input.unread().len() + 1);
                     return Next::Read;
                 }
+                Err(_) if !self.continued && http::awaits_continue(input.unread()) => {
+                    return self.ask_for_body();
+                }
                 Err(error) => return Next::Refuse(error.into()),
             };
+            if head.expects_continue
+                && input.unread().len() == head.len
+                && self.chunked.is_none()
+                && !self.continued
+            {
+                return self.ask_for_body();
+            }
             let route = service.route(head.method, head.path);
             let decision = match service.admit(state, &head, route) {
                 AccessDecision::DeniedAndClose(error) => return Next::Refuse(error),
@@ -184,36 +187,10 @@ impl<S: HttpService> Protocol<S> for Http {
                 // The body of a refused request is not waited for.
                 (None, AccessDecision::Denied(error)) => return Next::Refuse(error.clone()),
                 (None, AccessDecision::Open) => (Cow::default(), head.len, false),
-                (None, _) => {
-                    let (head_len, body) = (head.len, head.body);
-                    let asks = head.expects_continue
-                        && input.unread().len() == head_len
-                        && !std::mem::replace(&mut self.continued, true);
-                    if asks {
-                        let request = Request {
-                            head: &head,
-                            raw_head: input.unread(),
-                            route,
-                            body: Cow::default(),
-                            form: Form {
-                                connection: http::Connection::Close,
-                                head_only: false,
-                            },
-                        };
-                        if let Some(error) = service.refusal_before_body(state, &request) {
-                            service.deny(&request, &error, pipeline);
-                            if let BodyFraming::Length(length) = body {
-                                self.refused_bytes = length as usize;
-                            }
-                            pipeline.closes = true;
-                            return Next::Read;
-                        }
-                    }
-                    match self.begin_body(head_len, body, asks, input) {
-                        Some(next) => return next,
-                        None => continue,
-                    }
-                }
+                (None, _) => match self.begin_body(head.len, head.body, input) {
+                    Some(next) => return next,
+                    None => continue,
+                },
             };
             let keep_alive = keep_alive && !service.closes_connections();
             pipeline.closes |= !keep_alive;
@@ -266,8 +243,8 @@ impl<S: HttpService> Protocol<S> for Http {
         service.refuse(error, form, pipeline);
     }
 
-    fn refused_bytes(&self) -> usize {
-        self.refused_bytes
+    fn has_asked_for_body(&self) -> bool {
+        self.continued
     }
 
     fn held(&self) -> usize {
@@ -285,8 +262,13 @@ impl Http {
             headers: HeaderCache::default(),
             chunked: None,
             continued: false,
-            refused_bytes: 0,
         }
+    }
+
+    #[cold]
+    fn ask_for_body<J>(&mut self) -> Next<J> {
+        self.continued = true;
+        Next::Send(http::CONTINUE)
     }
 
     /// The body of the request at the start of `unread`, and the length of both; `None` while it is
@@ -316,7 +298,6 @@ impl Http {
         &mut self,
         head_len: usize,
         framing: BodyFraming,
-        awaits_continue: bool,
         input: &mut Input,
     ) -> Option<Next<J>> {
         let received = input.unread().len();
@@ -333,9 +314,6 @@ impl Http {
                 return None;
             }
             input.wait_for(head_len + 1);
-        }
-        if awaits_continue {
-            return Some(Next::Send(http::CONTINUE));
         }
         Some(Next::Read)
     }

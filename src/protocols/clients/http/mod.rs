@@ -9,7 +9,6 @@
 //! | [`key_requests`], [`condition`] | single-key requests to commands; TTL parsing |
 //! | [`accept`] | the raw value or its envelope |
 //! | [`encoding`] | `Content-Encoding` of requests |
-//! | [`expectation`] | refusals before the body |
 //! | [`render`] | command outcomes to responses |
 //! | [`members`] | writes the JSON of items |
 //! | [`jobs`] | requests of several steps |
@@ -28,7 +27,6 @@ pub mod batch;
 mod batch_body;
 pub mod condition;
 mod encoding;
-pub mod expectation;
 pub mod identity;
 pub mod invalidate;
 mod jobs;

@@ -12,11 +12,11 @@ use crate::clients::counted;
 use crate::clients::http::{self, HttpFormat, Job, Request, Route, prefetch, router};
 use crate::commands::Via;
 use crate::hash::RoughCores;
-use crate::http::{Head, Method, Status};
+use crate::http::{Head, Method};
 use crate::node::core::connection::ConnectionState;
 use crate::node::core::observation::spans;
 use crate::server::http::{AccessDecision, Form, HttpService};
-use crate::server::{ApiError, Context, Pipeline, ResponseWriter};
+use crate::server::{ApiError, Pipeline, ResponseWriter};
 use crate::store::SHARED_VALUE_BYTES;
 use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::trace::ActiveSpan;
@@ -54,34 +54,6 @@ impl HttpService for Clients<HttpFormat> {
 
     fn closes_connections(&self) -> bool {
         self.env.is_draining()
-    }
-
-    #[cold]
-    fn refusal_before_body(
-        &self,
-        state: &ConnectionState,
-        request: &Request<'_>,
-    ) -> Option<ApiError> {
-        if self.env.node.readiness.bootstrapping()
-            && let Some(error) = http::proxy::refusal_while_starting(request)
-        {
-            return Some(error);
-        }
-        let caller = state.session.caller().identity();
-        let caller = caller.as_deref().map(|caller| &**caller);
-        let error = self.env.with_context(self.env.now(), |context| {
-            let (context, cluster) = (Context { caller, ..*context }, self.env.cluster.borrow());
-            http::expectation::check(request, cluster.local().shard(), &context).err()
-        })?;
-        if error.status == Status::PayloadTooLarge {
-            self.env
-                .cluster
-                .borrow_mut()
-                .local_mut()
-                .shard_mut()
-                .count_too_large();
-        }
-        Some(error)
     }
 
     #[inline]
