@@ -80,6 +80,33 @@ fn only_a_negotiated_value_can_be_unmodified() {
     }
 }
 
+#[test]
+fn key_named_keys_is_stored_only_where_it_can_be_read() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    for cache in ["/v1/cache", "/v1/ns/shop/cache"] {
+        let escaped = format!("{cache}/%6Beys");
+        for (method, rest) in [
+            ("PUT", ""),
+            ("POST", "/add"),
+            ("POST", "/append"),
+            ("POST", "/prepend"),
+        ] {
+            let refused = client.request(method, &format!("{cache}/keys{rest}"), "", b"1");
+            refused.expect_error(400, "BAD_REQUEST");
+            assert!(refused.text().contains("%6Beys"), "{refused:?}");
+            assert_eq!(client.get(&escaped).status, 404);
+            client
+                .request(method, &format!("{escaped}{rest}"), "", b"1")
+                .done();
+            assert_eq!(client.get(&escaped).text(), "1");
+            client
+                .request("DELETE", &format!("{cache}/keys"), "", b"")
+                .done();
+        }
+    }
+}
+
 /// The writes on one key, by their names in the OpenAPI document.
 const WRITES: [(&str, &str, &str); 6] = [
     ("putCacheItem", "PUT", ""),

@@ -139,6 +139,7 @@ fn checked_route<'r>(
     endpoint.check_query(head)?;
     let operation = endpoint.operation;
     if operation.writes() {
+        router::check_readable(operation, raw_key)?;
         match operation.is_on_key() {
             true => checks::same_site(head)?,
             false => checks::write(head)?,

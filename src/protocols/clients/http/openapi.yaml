@@ -752,7 +752,7 @@ components:
       description: >-
         1 to 1024 bytes after percent-decoding. A slash may be sent as it is or as %2F. It must be %2F where the path would
         otherwise be that of another operation: in batch/get, batch/put and batch/delete, and before a last segment add,
-        append or prepend.
+        append or prepend. The key `keys` must be written %6Beys.
       schema: { type: string, minLength: 1, maxLength: 1024 }
     QueryTTL:
       name: ttl

@@ -1,7 +1,8 @@
 //! The client listener's route table.
 //!
 //! Tests check the OpenAPI document against [`ENDPOINTS`]. Paths are matched before decoding:
-//! `/v1/cache/%6Beys` is the key `keys` while `GET /v1/cache/keys` lists keys.
+//! `/v1/cache/%6Beys` is the key `keys` while `GET /v1/cache/keys` lists keys. So only the first spelling
+//! can create that key ([`check_readable`]).
 //!
 //! A slash is part of the key unless the path is a batch or ends in one of [`CHANGES`]. Those are
 //! routes for every method, so that a wrong method gets 405 instead of touching another key.
@@ -202,6 +203,22 @@ fn route_with_slash(method: Method, below: &[u8]) -> Option<Route<'_>> {
         Some(routes::find(&ENDPOINTS, method, path.as_bytes(), key))
     });
     Some(change.unwrap_or_else(|| whole_key(method, below)))
+}
+
+/// Refuses to store a value under a spelling that a GET takes for the listing.
+///
+/// # Errors
+///
+/// 400, with the spelling that works.
+#[inline]
+pub fn check_readable(operation: Operation, raw_key: &[u8]) -> Result<(), ApiError> {
+    use Operation::{AddToKey, AppendToKey, PrependToKey, PutKey};
+    match (raw_key, operation) {
+        (b"keys", PutKey | AddToKey | AppendToKey | PrependToKey) => Err(ApiError::bad_request(
+            "a GET of the key \"keys\" would list all keys: write it as %6Beys in the path, or use the batch routes; nothing was changed",
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Adds to the refusal of a route how to reach the key that its path hides.
