@@ -687,6 +687,13 @@ fn coding(encoding: &[u8]) -> Option<&[u8]> {
     (encoding.split(|&it| it == b',').any(is_coding)).then_some(encoding)
 }
 
+/// Whether two parts in this content encoding can be read as one. Of all codings, only gzip and zstd allow several
+/// streams in a row.
+pub fn can_be_joined(encoding: &[u8]) -> bool {
+    coding(encoding)
+        .is_none_or(|it| it.eq_ignore_ascii_case(b"gzip") || it.eq_ignore_ascii_case(b"zstd"))
+}
+
 /// The coding of bytes that begin a gzip member (RFC 1952) or a Zstandard frame (RFC 8878).
 fn signed_coding(bytes: &[u8]) -> Option<&'static [u8]> {
     match bytes {

@@ -2,6 +2,7 @@
 
 use super::Request;
 use super::condition::given_twice;
+use crate::commands::change::can_be_joined;
 use crate::http::fields;
 use crate::server::ApiError;
 use crate::server::response::as_text;
@@ -11,9 +12,26 @@ use crate::server::response::as_text;
 /// # Errors
 ///
 /// 400 if the header is repeated.
-pub fn of<'r>(request: &Request<'r>) -> Result<&'r [u8], ApiError> {
+fn of<'r>(request: &Request<'r>) -> Result<&'r [u8], ApiError> {
     let [encoding] = fields(request.raw_head, ["Content-Encoding"]).map_err(given_twice)?;
     Ok(encoding.unwrap_or_default())
+}
+
+/// The `Content-Encoding` of a part to append or prepend. The key's owner refuses a part in another encoding than
+/// its value's, so this check also protects values that cannot be joined.
+///
+/// # Errors
+///
+/// 415 if parts in that encoding cannot be joined.
+pub fn of_part<'r>(request: &Request<'r>) -> Result<&'r [u8], ApiError> {
+    let encoding = of(request)?;
+    match can_be_joined(encoding) {
+        true => Ok(encoding),
+        false => Err(ApiError::unsupported_encoding(format!(
+            "parts with Content-Encoding {:?} cannot be joined: use gzip or zstd, or PUT the whole value; nothing was changed",
+            as_text(encoding)
+        ))),
+    }
 }
 
 /// Refuses a JSON body that is encoded. The header alone does not show that: some clients name their charset in it,

@@ -227,7 +227,7 @@ fn change<'r>(
         Operation::AppendToKey | Operation::PrependToKey => {
             let extend = Change::Extend {
                 part: value_in(&request.body),
-                encoding: value_in(encoding::of(request)?),
+                encoding: value_in(encoding::of_part(request)?),
                 at_front: operation == Operation::PrependToKey,
             };
             (extend, Body::Length)

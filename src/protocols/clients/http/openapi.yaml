@@ -850,7 +850,7 @@ components:
     NotANumber: { description: "The value is not an integer, or the result would be out of bounds; nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     WrongType: { description: "The key holds a hash, list, set or sorted set, which only Redis commands can use.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     Conditional: { description: "This write does not support the condition (such as If-Unmodified-Since); nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
-    OtherEncoding: { description: "The body's Content-Encoding differs from that of the stored value; nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
+    OtherEncoding: { description: "The body's Content-Encoding differs from that of the stored value, or is a coding other than gzip and zstd; nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     EncodedJson: { description: "The body has a Content-Encoding, and the node takes only plain JSON; nothing was changed.", content: { application/json: { schema: { $ref: "#/components/schemas/ErrorResponse" } } } }
     MaybeApplied:
       description: The write may have been applied, or may yet be.
