@@ -6,8 +6,6 @@ use std::net::Shutdown;
 use hypercache::cluster::message::{FORMAT, PeerOp};
 
 use crate::support::cluster::Cluster;
-use crate::support::eventually;
-use crate::support::files::Folder;
 use crate::support::node::{Client, Node, bearer, request};
 
 const POISON: &str = "GET /v1/cache/poison HTTP/1.1\r\nHost: x\r\n\r\n";
@@ -134,7 +132,7 @@ fn refused_body_that_was_asked_for_is_discarded_whole() {
     assert_eq!(client.answer().status, 100);
     // The refusal does not wait for the body, so the node holds none of it.
     client.answer().expect_error(413, "TOO_LARGE");
-    client.stream.write_all(&body).unwrap();
+    client.send(body);
 }
 
 #[test]

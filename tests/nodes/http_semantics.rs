@@ -62,6 +62,58 @@ fn parameter_overrides_accept() {
 }
 
 #[test]
+fn lines_of_accept_are_one_list() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    client.put("/v1/cache/k", b"1");
+    for (first, second, expected) in [
+        ("text/html", "application/json", true),
+        ("application/json", "*/*", false),
+    ] {
+        // Twice, as heads that came before are read in another way.
+        for _ in 0..2 {
+            let answer = get(
+                &mut client,
+                "/v1/cache/k",
+                &format!("{first}\r\naccept: {second}"),
+            );
+            assert_eq!(is_envelope(&answer), expected, "{first} and {second}");
+        }
+    }
+    let lines = "text/plain;q=0.5\r\nAccept: application/openmetrics-text";
+    let metrics = get(&mut node.connect_management(), "/metrics", lines);
+    assert!(metrics.text().ends_with("# EOF\n"));
+}
+
+#[test]
+fn lines_of_tags_are_one_list() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    for tag in ["a", "b", "c"] {
+        let lines = "X-Cache-Tags: a\r\nX-Cache-Tags: b, c\r\n";
+        client.request("PUT", "/v1/cache/k", lines, b"1").done();
+        client
+            .post("/v1/invalidate", &format!(r#"{{"tags":["{tag}"]}}"#))
+            .done();
+        assert_eq!(client.get("/v1/cache/k").status, 404, "{tag}");
+    }
+}
+
+#[test]
+fn lines_of_content_encoding_are_one_list() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    let lines = "Content-Encoding: gzip\r\nContent-Encoding: br\r\n";
+    client.request("PUT", "/v1/cache/k", lines, b"1").done();
+    assert_eq!(
+        client.get("/v1/cache/k").header("Content-Encoding"),
+        Some("gzip, br")
+    );
+    let appended = client.request("POST", "/v1/cache/k/append", lines, b"2");
+    appended.expect_error(415, "BAD_REQUEST");
+}
+
+#[test]
 fn only_a_negotiated_value_can_be_unmodified() {
     let node = Node::start(&[]);
     let mut client = node.connect();

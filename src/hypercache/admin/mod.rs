@@ -342,11 +342,11 @@ impl Admin {
     fn answer(
         &self,
         state: &ConnectionState,
-        head: &Head<'_>,
-        route: Route<'_>,
+        request: &Request<'_, Route<'_>>,
         writer: &mut ResponseWriter<'_>,
     ) -> Result<Option<Job>, ApiError> {
-        let (endpoint, file) = endpoints::endpoint(&ENDPOINTS, route)?;
+        let head = request.head;
+        let (endpoint, file) = endpoints::endpoint(&ENDPOINTS, request.route)?;
         endpoint.check_query(head)?;
         if head.method == Method::Post {
             checks::write(head)?;
@@ -417,7 +417,7 @@ impl Admin {
             }
             Operation::Metrics => {
                 self.publish();
-                let format = Format::accepted(head.accept);
+                let format = Format::accepted(Some(&request.accept()));
                 let text = prometheus::render(&self.sources, format)
                     .map_err(|_| ApiError::internal("the metrics could not be written"))?;
                 writer.respond(Status::Ok, format.media_type(), text.as_bytes(), VARIES);
@@ -610,11 +610,9 @@ impl HttpService for Admin {
         request: Request<'_, Route<'_>>,
         pipeline: &mut Pipeline<NoFormat>,
     ) -> Option<Self::Job> {
-        let Request {
-            head, route, form, ..
-        } = request;
+        let form = request.form;
         let answered = self.respond(pipeline, form, |writer| {
-            self.answer(state, head, route, writer)
+            self.answer(state, &request, writer)
         });
         answered.flatten().map(|job| (job, form))
     }

@@ -13,7 +13,7 @@ pub use body::{ChunkedDecoder, Decoded};
 pub use header_cache::HeaderCache;
 pub use request::{
     BodyFraming, Head, Limits, Method, Rare, RequestError, Restriction, awaits_continue,
-    content_length, fields, is_head_request, media_type, parse_head, says_type,
+    content_length, fields, is_head_request, list, media_type, parse_head, says_type,
 };
 pub use response::{
     CALENDAR_END_S, CONTINUE, Connection, HttpDate, NO_CACHE, NO_STORE, ResponseHead, Status,

@@ -5,6 +5,7 @@
 //! differently, is checked here. Nothing is allocated. A head is refused as soon
 //! as it is over a limit, complete or not.
 
+use std::borrow::Cow;
 use std::mem::MaybeUninit;
 use std::num::NonZeroU16;
 
@@ -93,7 +94,7 @@ pub struct Head<'b> {
     /// Whether the client waits for `100 Continue` before it sends the body.
     pub expects_continue: bool,
     pub body: BodyFraming,
-    /// The `Accept` field; the first one if there are several.
+    /// The first `Accept` field; see [`Rare::repeats_accept`].
     pub accept: Option<&'b [u8]>,
     pub authorization: Option<&'b [u8]>,
     /// The first `X-Cache-Consistency` field, not parsed.
@@ -110,7 +111,7 @@ const _: () = assert!(size_of::<Head<'_>>() <= 128);
 /// What few handlers need, in one word, so that it costs other requests nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rare {
-    /// [`CROSS_SITE`] and [`DESCRIBES_BODY`].
+    /// [`CROSS_SITE`], [`DESCRIBES_BODY`] and [`REPEATS_ACCEPT`].
     notes: u8,
     /// What restricts a write; the last one, if there are several.
     pub restriction: Option<Restriction>,
@@ -122,6 +123,8 @@ pub struct Rare {
 const CROSS_SITE: u8 = 1;
 /// The request says what its body is.
 const DESCRIBES_BODY: u8 = 2;
+/// The request has several `Accept` fields.
+const REPEATS_ACCEPT: u8 = 4;
 
 impl Rare {
     /// Whether a browser says that it sends this for a page of another site, and no header shows
@@ -135,6 +138,12 @@ impl Rare {
     #[inline]
     pub fn describes_body(self) -> bool {
         self.notes & DESCRIBES_BODY != 0
+    }
+
+    /// Whether [`Head::accept`] is only the beginning of its [`list`].
+    #[inline]
+    pub fn repeats_accept(self) -> bool {
+        self.notes & REPEATS_ACCEPT != 0
     }
 }
 
@@ -269,7 +278,8 @@ pub fn parse_head<'b>(buf: &'b [u8], limits: &Limits) -> Result<Option<Head<'b>>
         traceparent: fields.traceparent,
         rare: Rare {
             notes: (u8::from(fields.is_cross_site() && !fields.needs_preflight) * CROSS_SITE)
-                | (u8::from(fields.describes_body) * DESCRIBES_BODY),
+                | (u8::from(fields.describes_body) * DESCRIBES_BODY)
+                | (u8::from(fields.repeats_accept) * REPEATS_ACCEPT),
             restriction: fields.restriction,
             local_port: local_port(fields.host),
         },
@@ -311,15 +321,39 @@ pub fn fields<'b, const N: usize>(
         let line = &head[start..end];
         start = end + 1;
         for (name, value) in names.iter().zip(&mut values) {
-            if let Some((found, [b':', rest @ ..])) = line.split_at_checked(name.len())
-                && found.eq_ignore_ascii_case(name.as_bytes())
-                && value.replace(rest.trim_ascii()).is_some()
+            if let Some(found) = value_in(line, name)
+                && value.replace(found).is_some()
             {
                 return Err(name);
             }
         }
     }
     Ok(values)
+}
+
+/// The value of a field that is a list, in a head that was parsed. Its lines count as one, joined by commas (RFC 9110
+/// section 5.3).
+pub fn list<'b>(head: &'b [u8], name: &str) -> Option<Cow<'b, [u8]>> {
+    let lines = head.split(|&byte| byte == b'\n').skip(1);
+    let values = lines.filter_map(|line| value_in(line, name).map(Cow::Borrowed));
+    values.reduce(|mut list, value| {
+        if !list.is_empty() && !value.is_empty() {
+            list.to_mut().extend_from_slice(b", ");
+        }
+        list.to_mut().extend_from_slice(&value);
+        list
+    })
+}
+
+/// The value in a line of a head, if its field has this name.
+#[inline]
+fn value_in<'b>(line: &'b [u8], name: &str) -> Option<&'b [u8]> {
+    match line.split_at_checked(name.len())? {
+        (found, [b':', rest @ ..]) if found.eq_ignore_ascii_case(name.as_bytes()) => {
+            Some(rest.trim_ascii())
+        }
+        _ => None,
+    }
 }
 
 /// Refuses an incomplete head that is already malformed or over a limit.
@@ -453,6 +487,7 @@ struct Fields<'b> {
     keep_alive: bool,
     expects_continue: bool,
     accept: Option<&'b [u8]>,
+    repeats_accept: bool,
     authorization: Option<&'b [u8]>,
     consistency: Option<&'b [u8]>,
     traceparent: Option<&'b [u8]>,
@@ -493,6 +528,7 @@ impl<'b> Fields<'b> {
                     fields.host = value;
                 }
                 6 if name.eq_ignore_ascii_case(b"accept") => {
+                    fields.repeats_accept = fields.accept.is_some();
                     fields.accept = fields.accept.or(Some(value));
                 }
                 6 if name.eq_ignore_ascii_case(b"origin") => {

@@ -52,6 +52,16 @@ pub struct Request<'r, R> {
     pub form: Form,
 }
 
+impl<'r, R> Request<'r, R> {
+    /// All `Accept` fields as one list; empty if there is none.
+    pub fn accept(&self) -> Cow<'r, [u8]> {
+        match self.head.rare.repeats_accept() {
+            false => self.head.accept.unwrap_or_default().into(),
+            true => http::list(self.raw_head, "Accept").unwrap_or_default(),
+        }
+    }
+}
+
 /// What a listener does with HTTP requests.
 pub trait HttpService: Service {
     /// Where a request leads. Looked up once, for admission and for handling.

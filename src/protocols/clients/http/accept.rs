@@ -1,6 +1,7 @@
 //! Chooses between a raw value and its JSON envelope, by the parameter `as` or by `Accept` (RFC 9110 section 12.5.1).
 
-use crate::http::{Head, Query, media_type};
+use super::Request;
+use crate::http::{Query, media_type};
 use crate::server::ApiError;
 use crate::server::response::as_text;
 
@@ -20,9 +21,9 @@ pub enum Representation {
 /// # Errors
 ///
 /// 400 for an invalid `as`.
-pub fn representation(head: &Head<'_>) -> Result<Representation, ApiError> {
-    let accept = head.accept.unwrap_or_default();
-    match Query::first(head.query, b"as").as_deref() {
+pub fn representation(request: &Request<'_>) -> Result<Representation, ApiError> {
+    let accept = &*request.accept();
+    match Query::first(request.head.query, b"as").as_deref() {
         Some(b"value") => Ok(Representation::Value),
         Some(b"envelope") => Ok(Representation::Envelope),
         Some(other) => Err(ApiError::bad_request(format!(

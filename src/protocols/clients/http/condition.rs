@@ -80,7 +80,7 @@ pub fn known_version(request: &Request<'_>) -> Option<Version> {
 }
 
 /// The error for a repeated header that may appear only once.
-pub(super) fn given_twice(name: &str) -> ApiError {
+fn given_twice(name: &str) -> ApiError {
     ApiError::bad_request(format!("{name} is given twice"))
 }
 

@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 
 use super::accept::{self, Representation};
-use super::condition::given_twice;
 use super::render::Body;
 use super::router::Operation;
 use super::{Request, condition, encoding, tags};
@@ -12,7 +11,7 @@ use crate::clients::write_level;
 use crate::clock::{UnixMs, Version};
 use crate::commands::{Action, Addition, Beyond, Change, Condition, Consistency};
 use crate::duration::GoDuration;
-use crate::http::{Head, Query, fields, percent_decode, says_type};
+use crate::http::{Head, Query, fields, list, percent_decode, says_type};
 use crate::namespace::Namespace;
 use crate::server::response::as_text;
 use crate::server::{ApiError, Context};
@@ -110,34 +109,38 @@ fn asks_to_keep(query: Option<&[u8]>) -> Result<bool, ApiError> {
 ///
 /// 400 if the header is present.
 pub fn no_tags(raw_head: &[u8]) -> Result<(), ApiError> {
-    match fields(raw_head, [tags::FIELD]).map_err(given_twice)? {
-        [None] => Ok(()),
-        [Some(_)] => Err(ApiError::bad_request(
+    match fields(raw_head, [tags::FIELD]) {
+        Ok([None]) => Ok(()),
+        _ => Err(ApiError::bad_request(
             "X-Cache-Tags is allowed only on PUT; in-place updates keep their tags, and batch items have a tags field",
         )),
     }
 }
 
-/// A type or an encoding that is too long or repeated is left out. Clients and proxies add these
+/// A repeated type is left out, as is a type or an encoding that is too long. Clients and proxies add these
 /// headers on their own, and the value is still good without them.
 fn description(namespace: &Namespace, raw_head: &[u8]) -> Result<NewAttributes, ApiError> {
     let mut attributes = NewAttributes::default();
     let names = [tags::FIELD, "Content-Type", "Content-Encoding"];
     let [tags, content_type, encoding] = match fields(raw_head, names) {
-        Ok(values) => values,
+        Ok(values) => values.map(|value| value.map(Cow::Borrowed)),
         Err(_) => {
-            fields(raw_head, [tags::FIELD]).map_err(given_twice)?;
-            names.map(|name| fields(raw_head, [name]).ok().and_then(|[value]| value))
+            let content_type = fields(raw_head, ["Content-Type"]).ok().and_then(|[it]| it);
+            [
+                list(raw_head, tags::FIELD),
+                content_type.map(Cow::Borrowed),
+                list(raw_head, "Content-Encoding"),
+            ]
         }
     };
-    if let Some(content_type) = content_type
+    if let Some(content_type) = &content_type
         && says_type(content_type)
     {
         attributes = attributes
             .with_content_type(content_type)
             .unwrap_or(attributes);
     }
-    if let Some(encoding) = encoding
+    if let Some(encoding) = &encoding
         && !encoding.is_empty()
         && !encoding.eq_ignore_ascii_case(b"identity")
     {
@@ -146,7 +149,7 @@ fn description(namespace: &Namespace, raw_head: &[u8]) -> Result<NewAttributes, 
             .unwrap_or(attributes);
     }
     // Last, so that too many are refused and displace nothing.
-    if let Some(tags) = tags {
+    if let Some(tags) = &tags {
         attributes = tags::with_header(attributes, namespace, tags)?;
     }
     Ok(attributes)
@@ -159,6 +162,7 @@ pub fn is_plain_get(operation: Operation, head: &Head<'_>) -> bool {
         && head.query.is_none()
         && head.rare.restriction.is_none()
         && !head.rare.describes_body()
+        && !head.rare.repeats_accept()
         && !head.accept.is_some_and(accept::names_json)
 }
 
@@ -183,7 +187,7 @@ pub fn action<'r>(
             let known = is_restricted
                 .then(|| condition::known_version(request))
                 .flatten();
-            let body = match accept::representation(head)? {
+            let body = match accept::representation(request)? {
                 Representation::Value => known.map_or(Body::Value, Body::ValueUnless),
                 Representation::Envelope => Body::Envelope,
                 Representation::ByType(preferred) => {
