@@ -340,10 +340,10 @@ fn reference_defect_08_a_write_without_its_quorum_is_told() {
     let mut client = cluster.connect(0);
     let refused = client.put("/v1/cache/k", b"v");
     refused.expect_error(500, "INTERNAL");
-    assert_eq!(
-        refused.json()["details"],
-        json!({"reached": 0, "needed": 2})
-    );
+    let body = refused.json();
+    assert_eq!([&body["reached"], &body["needed"]], [&json!(0), &json!(2)]);
+    // The Go SDK drops the code of an error whose `details` is not a string.
+    assert_eq!(body.get("details"), None);
     assert!(refused.header("Retry-After").is_some());
     until("it is counted", || {
         cluster.metric(0, "WriteQuorumFailures") > 0

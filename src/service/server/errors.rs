@@ -12,13 +12,17 @@ use crate::http::{RequestError, Status};
 use crate::store::ValueView;
 
 /// More about an error, for programs.
+///
+/// The Go SDK reads the field `details` as a string, and drops the error's code if it is none. So only the response to
+/// a condition has that field: the SDK sends no conditions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(untagged)]
 pub enum Details {
-    /// Too few owners answered.
-    Owners { reached: usize, needed: usize },
     /// The key does not meet a condition. This is the version of its value.
+    #[serde(rename = "details")]
     Present { version: Option<u64> },
+    /// Too few owners answered.
+    #[serde(untagged)]
+    Owners { reached: usize, needed: usize },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -48,7 +52,7 @@ pub struct ApiError {
     /// The value of `WWW-Authenticate`, for 401.
     #[serde(skip)]
     pub challenge: Option<&'static str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(flatten)]
     pub details: Option<Details>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outcome: Option<WriteOutcome>,

@@ -875,7 +875,9 @@ components:
         error: { type: string }
         # No node sends DRAINING. Generated callers refer to it.
         code: { type: string, enum: [ BAD_REQUEST, UNAUTHORIZED, FORBIDDEN, NOT_FOUND, METHOD_NOT_ALLOWED, TOO_LARGE, DRAINING, INTERNAL, NOT_IMPLEMENTED, PRECONDITION_FAILED, CONFLICT ] }
-        details: {}
+        details: { description: "Only with status 412: an object whose `version` is that of the key's value, or null." }
+        reached: { type: integer, minimum: 0, description: "If too few owners answered: how many did." }
+        needed: { type: integer, minimum: 0, description: "If too few owners answered: how many the request needs." }
         outcome: { type: string, enum: [ none, unknown ], description: "Outcome of a failed write: none (not applied) or unknown (possibly applied)." }
     PutResponse:
       type: object
