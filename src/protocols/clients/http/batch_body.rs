@@ -13,8 +13,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use simd_json::prelude::ValueAsScalar;
+use simd_json::{BorrowedValue as Value, StaticNode};
 
-use super::json::{Loose, Text, Whole};
+use super::json::{Text, Whole};
 use super::key_requests::duration_ms;
 use super::members::BASE64;
 use crate::clients::keyspace::batch::Kind;
@@ -56,18 +58,19 @@ pub(super) struct Fields<'a> {
     tags: Option<Vec<Text<'a>>>,
     keep: Option<bool>,
     /// Fields under other names, without those that hold zero.
-    others: Vec<(&'a str, Loose<'a>)>,
+    others: Vec<(&'a str, Value<'a>)>,
 }
 
 impl<'a> Fields<'a> {
     pub(super) fn key(&self) -> &'a str {
         let other = || {
-            self.others.iter().find_map(|(name, value)| match value {
-                Loose::Text(key) if name.eq_ignore_ascii_case("key") => Some(*key),
-                _ => None,
-            })
+            let mut keys = self
+                .others
+                .iter()
+                .filter(|(name, _)| name.eq_ignore_ascii_case("key"));
+            keys.find_map(|(_, value)| text(value))
         };
-        self.key.map(|Text(key)| key).or_else(other).unwrap_or("")
+        self.key.or_else(other).unwrap_or_default().0
     }
 
     /// The decoded value. Encodings other than base64 leave the text as it is.
@@ -175,32 +178,35 @@ impl<'a> Fields<'a> {
     }
 
     /// Takes a field for the documented one that it spells, if that is missing.
-    fn adopt(&mut self, name: &str, value: &Loose<'a>) -> bool {
-        match (name, value) {
-            ("value" | "val", Loose::Text(text)) => _ = self.value.get_or_insert(Text(text)),
-            ("valueencoding" | "encoding", Loose::Text(name)) if is_base64(name) => {
-                self.value_encoding.get_or_insert(Text(name));
+    fn adopt(&mut self, name: &str, value: &Value<'a>) -> bool {
+        let is_true = value.as_bool() == Some(true);
+        match (name, text(value), value) {
+            ("value" | "val", Some(text), _) => _ = self.value.get_or_insert(text),
+            ("valueencoding" | "encoding", Some(name), _) if is_base64(name.0) => {
+                self.value_encoding.get_or_insert(name);
             }
-            ("ifabsent" | "ifnotexists" | "nx", Loose::Bool(true)) => {
+            ("ifabsent" | "ifnotexists" | "nx", ..) if is_true => {
                 self.if_absent.get_or_insert(true);
             }
             // Versions have 53 bits, so they are exact as floats.
-            ("ifversion", Loose::Number(version)) if version.fract() == 0.0 => {
-                self.if_version.get_or_insert(Whole(*version as i64));
+            ("ifversion", ..) => match value.cast_f64().filter(|it| it.fract() == 0.0) {
+                Some(version) => _ = self.if_version.get_or_insert(Whole(version as i64)),
+                None => return false,
+            },
+            ("keep", ..) if is_true || value.cast_f64() == Some(1.0) || *value == "true" => {
+                self.keep.get_or_insert(true);
             }
-            ("keep", Loose::Bool(true) | Loose::Number(1.0) | Loose::Text("true")) => {
-                _ = self.keep.get_or_insert(true)
+            ("tag", Some(tag), _) => _ = self.tags.get_or_insert(vec![tag]),
+            ("tags", Some(tag), _) if !tag.0.contains(',') => {
+                _ = self.tags.get_or_insert(vec![tag])
             }
-            ("tag", Loose::Text(tag)) => _ = self.tags.get_or_insert(vec![Text(tag)]),
-            ("tags", Loose::Text(tag)) if !tag.contains(',') => {
-                self.tags.get_or_insert(vec![Text(tag)]);
-            }
-            ("tags", Loose::List(list)) => match list.iter().map(Loose::text).collect() {
+            ("tags", _, Value::Array(list)) => match list.iter().map(text).collect() {
                 Some(tags) => _ = self.tags.get_or_insert(tags),
                 None => return false,
             },
             // An object under this name holds a program's own labels.
-            ("tags", Loose::Object { .. }) | ("overwrite", Loose::Bool(true)) => {}
+            ("tags", _, Value::Object(_)) => {}
+            ("overwrite", ..) if is_true => {}
             _ => return false,
         }
         true
@@ -241,7 +247,7 @@ impl<'a> Fields<'a> {
             "tags" => {
                 // Fast path for the documented form.
                 let value = from.next_value()?;
-                if !matches!(value, Loose::List(_)) || !self.adopt(name, &value) {
+                if !matches!(value, Value::Array(_)) || !self.adopt(name, &value) {
                     self.note(name, value);
                 }
                 Ok(())
@@ -259,11 +265,30 @@ impl<'a> Fields<'a> {
         Ok(())
     }
 
-    fn note(&mut self, name: &'a str, value: Loose<'a>) {
+    fn note(&mut self, name: &'a str, value: Value<'a>) {
         // Of all conditions, only this one is given by `false`.
-        if !value.is_zero() || (name, &value) == ("overwrite", &Loose::Bool(false)) {
+        if !is_zero(&value) || name == "overwrite" && value == false {
             self.others.push((name, value));
         }
+    }
+}
+
+/// The parser unescapes strings in place, so all of them are borrowed from the body.
+fn text<'a>(value: &Value<'a>) -> Option<Text<'a>> {
+    match value {
+        Value::String(Cow::Borrowed(text)) => Some(Text(text)),
+        _ => None,
+    }
+}
+
+/// Whether this is what typed clients write for a field that they do not use.
+fn is_zero(value: &Value<'_>) -> bool {
+    match value {
+        Value::Static(StaticNode::Null | StaticNode::Bool(false)) => true,
+        Value::Static(_) => value.cast_f64() == Some(0.0),
+        Value::String(text) => text.is_empty(),
+        Value::Array(list) => list.is_empty(),
+        Value::Object(members) => members.is_empty(),
     }
 }
 
@@ -278,7 +303,7 @@ fn unsafe_to_ignore(name: &str, lost: &str) -> ApiError {
 }
 
 /// The TTL in milliseconds, if the name or the value of a field has a unit.
-fn ttl(name: &str, value: &Loose<'_>) -> Option<Whole> {
+fn ttl(name: &str, value: &Value<'_>) -> Option<Whole> {
     let unit = [
         "ttl",
         "expiresin",
@@ -292,10 +317,7 @@ fn ttl(name: &str, value: &Loose<'_>) -> Option<Whole> {
     .find_map(|start| name.strip_prefix(start))?;
     let unit_ms = match unit {
         "" => {
-            let Loose::Text(text) = value else {
-                return None;
-            };
-            let ms = duration_ms(name, text.as_bytes()).ok()?;
+            let ms = duration_ms(name, value.as_str()?.as_bytes()).ok()?;
             return i64::try_from(ms).ok().map(Whole);
         }
         // `expiry_ms` may be a point in time.
@@ -305,9 +327,8 @@ fn ttl(name: &str, value: &Loose<'_>) -> Option<Whole> {
         _ => return None,
     };
     let amount = match value {
-        Loose::Number(amount) => *amount,
-        Loose::Text(text) => text.parse().ok().filter(|it: &f64| it.is_finite())?,
-        _ => return None,
+        Value::String(text) => text.parse().ok().filter(|it: &f64| it.is_finite())?,
+        _ => value.cast_f64()?,
     };
     (amount > 0.0).then(|| Whole((amount * unit_ms).ceil() as i64))
 }
@@ -316,8 +337,8 @@ fn is_value(name: &str) -> bool {
     ["v", "val", "data", "body", "content", "payload"].contains(&name) || is_typo(name, "value")
 }
 
-fn is_other_namespace(name: &str, value: &Loose<'_>, namespace: &Namespace) -> bool {
-    Meaning::Namespace.is_in(name) && *value != Loose::Text(namespace.name())
+fn is_other_namespace(name: &str, value: &Value<'_>, namespace: &Namespace) -> bool {
+    Meaning::Namespace.is_in(name) && value.as_str() != Some(namespace.name())
 }
 
 fn is_base64(encoding: &str) -> bool {

@@ -1,14 +1,14 @@
 //! Reads JSON request bodies, within limits.
 //!
-//! simd-json parses bodies into borrowed strings. It builds its tape without recursion but skips
+//! simd-json parses bodies into borrowed strings. It builds its tape without recursion but reads
 //! unknown members recursively, so the nesting depth is checked first. `null` counts as absent,
 //! because Go clients encode an empty list as `null`.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
-use serde::de::{self, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use simd_json::ErrorType;
 
@@ -113,91 +113,6 @@ impl Visitor<'_> for WholeVisitor {
         } else {
             Err(E::invalid_value(de::Unexpected::Float(number), &self))
         }
-    }
-}
-
-/// Any JSON value, for a field whose meaning is not known yet.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) enum Loose<'a> {
-    Null,
-    Bool(bool),
-    Number(f64),
-    Text(&'a str),
-    List(Vec<Loose<'a>>),
-    /// Its members are skipped.
-    Object {
-        is_empty: bool,
-    },
-}
-
-impl<'a> Loose<'a> {
-    /// Whether this is what typed clients write for a field that they do not use.
-    pub(super) fn is_zero(&self) -> bool {
-        match self {
-            Self::Null | Self::Bool(false) | Self::Number(0.0) | Self::Text("") => true,
-            Self::List(list) => list.is_empty(),
-            Self::Object { is_empty } => *is_empty,
-            _ => false,
-        }
-    }
-
-    pub(super) fn text(&self) -> Option<Text<'a>> {
-        match self {
-            Self::Text(text) => Some(Text(text)),
-            _ => None,
-        }
-    }
-}
-
-impl<'de: 'a, 'a> Deserialize<'de> for Loose<'a> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(LooseVisitor)
-    }
-}
-
-struct LooseVisitor;
-
-impl<'de> Visitor<'de> for LooseVisitor {
-    type Value = Loose<'de>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("any value")
-    }
-
-    fn visit_unit<E: de::Error>(self) -> Result<Loose<'de>, E> {
-        Ok(Loose::Null)
-    }
-
-    fn visit_bool<E: de::Error>(self, value: bool) -> Result<Loose<'de>, E> {
-        Ok(Loose::Bool(value))
-    }
-
-    fn visit_i64<E: de::Error>(self, number: i64) -> Result<Loose<'de>, E> {
-        Ok(Loose::Number(number as f64))
-    }
-
-    fn visit_u64<E: de::Error>(self, number: u64) -> Result<Loose<'de>, E> {
-        Ok(Loose::Number(number as f64))
-    }
-
-    fn visit_f64<E: de::Error>(self, number: f64) -> Result<Loose<'de>, E> {
-        Ok(Loose::Number(number))
-    }
-
-    fn visit_borrowed_str<E: de::Error>(self, text: &'de str) -> Result<Loose<'de>, E> {
-        Ok(Loose::Text(text))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, list: A) -> Result<Loose<'de>, A::Error> {
-        Vec::deserialize(SeqAccessDeserializer::new(list)).map(Loose::List)
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Loose<'de>, A::Error> {
-        let mut is_empty = true;
-        while members.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {
-            is_empty = false;
-        }
-        Ok(Loose::Object { is_empty })
     }
 }
 
@@ -326,6 +241,8 @@ fn behind_string(mut text: &[u8]) -> &[u8] {
 
 #[cfg(test)]
 mod tests {
+    use serde::de::IgnoredAny;
+
     use super::*;
 
     #[test]
