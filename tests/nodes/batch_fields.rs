@@ -7,7 +7,8 @@ use crate::support::node::{Client, Node};
 /// Puts the item `k` with these fields, and those beside the list. Returns its result.
 fn put(client: &mut Client, fields: &str, beside: &str) -> Value {
     client.request("DELETE", "/v1/cache/k", "", b"");
-    let body = format!(r#"{{"items":[{{"key":"k",{fields}}},{{"key":"other"}}]{beside}}}"#);
+    let body =
+        format!(r#"{{"items":[{{"key":"k",{fields}}},{{"key":"other","value":""}}]{beside}}}"#);
     let answer = client.post("/v1/cache/batch/put", &body);
     assert_eq!(answer.status, 200, "{body}: {answer:?}");
     answer.json()["results"].clone()
@@ -39,7 +40,7 @@ fn a_ttl_with_one_meaning_is_honoured() {
         (r#""ttl_ms":0"#, r#","ttl_ms":600000"#, None),
         (r#""ttl":0,"expires_at":null"#, "", None),
     ] {
-        put(&mut client, fields, beside);
+        put(&mut client, &format!(r#""val":"v",{fields}"#), beside);
         assert_eq!(minutes_left(&mut client), minutes, "{fields} {beside}");
     }
 }
@@ -52,6 +53,7 @@ fn a_value_with_one_meaning_is_honoured() {
         (r#""val":"hi?>""#, ""),
         (r#""Value":"hi?>""#, ""),
         (r#""val":"other","value":"hi?>""#, ""),
+        (r#""value":null,"val":"h\u0069?>""#, ""),
         (r#""value":"aGk/Pg==","value_encoding":"BASE64""#, ""),
         (r#""value":"aGk_Pg","valueEncoding":"base64url""#, ""),
         (r#""value":"aGk/\nPg==\n","encoding":"base64""#, ""),
@@ -68,6 +70,22 @@ fn a_value_with_one_meaning_is_honoured() {
 }
 
 #[test]
+fn an_empty_value_is_stored() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    for fields in [
+        r#""value":"""#,
+        r#""value":null"#,
+        r#""Value":"""#,
+        r#""val":null"#,
+    ] {
+        put(&mut client, fields, "");
+        let found = client.get("/v1/cache/k");
+        assert_eq!((found.status, &*found.text()), (200, ""), "{fields}");
+    }
+}
+
+#[test]
 fn a_field_that_cannot_be_honoured_fails_its_item_alone() {
     let node = Node::start(&[]);
     let mut client = node.connect();
@@ -80,6 +98,9 @@ fn a_field_that_cannot_be_honoured_fails_its_item_alone() {
         (r#""data":"hi""#, "the value"),
         (r#""vlaue":"hi""#, "the value"),
         (r#""val":5"#, "the value"),
+        (r#""ttl_ms":600000"#, "missing value"),
+        (r#""val":0"#, "missing value"),
+        (r#""data":"""#, "missing value"),
         (r#""cas":5"#, "a condition"),
         (r#""overwrite":false"#, "a condition"),
         (r#""tags":"a, b""#, "tags"),
@@ -89,6 +110,7 @@ fn a_field_that_cannot_be_honoured_fails_its_item_alone() {
         let results = put(&mut client, fields, "");
         let error = results[0]["error"].as_str().unwrap_or_default();
         assert!(error.contains(cause), "{fields}: {results}");
+        assert_eq!(results[0]["code"], "BAD_REQUEST");
         assert_eq!(results[1]["stored"], true);
         assert_eq!(client.get("/v1/cache/k").status, 404);
     }
@@ -98,11 +120,15 @@ fn a_field_that_cannot_be_honoured_fails_its_item_alone() {
 fn a_condition_and_tags_are_honoured_in_other_spellings() {
     let node = Node::start(&[]);
     let mut client = node.connect();
-    put(&mut client, r#""tag":"a, b""#, r#","tags":["shared"]"#);
+    put(
+        &mut client,
+        r#""value":"v","tag":"a, b""#,
+        r#","tags":["shared"]"#,
+    );
     for body in [
-        json!({"items": [{"Key": "k", "ifAbsent": true}]}),
-        json!({"items": [{"key": "k", "ifVersion": 1}]}),
-        json!({"items": [{"key": "k"}], "if_absent": true}),
+        json!({"items": [{"Key": "k", "value": "", "ifAbsent": true}]}),
+        json!({"items": [{"key": "k", "value": "", "ifVersion": 1}]}),
+        json!({"items": [{"key": "k", "value": ""}], "if_absent": true}),
     ] {
         let answer = client.post("/v1/cache/batch/put", &body.to_string()).json();
         assert_eq!(

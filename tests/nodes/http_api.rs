@@ -421,7 +421,7 @@ fn numbers_of_a_batch_are_those_of_json() {
     let mut client = node.connect();
     let mut put = |ttl_ms: &str| {
         let body = format!(
-            r#"{{"items":[{{"key":"k","ttl_ms":{ttl_ms},"x":-1{}}}]}}"#,
+            r#"{{"items":[{{"key":"k","value":"","ttl_ms":{ttl_ms},"x":-1{}}}]}}"#,
             "0".repeat(40)
         );
         client.post("/v1/cache/batch/put", &body)

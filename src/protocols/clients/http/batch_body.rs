@@ -51,6 +51,8 @@ impl Listed for Fields<'_> {
 pub(super) struct Fields<'a> {
     key: Option<Text<'a>>,
     value: Option<Text<'a>>,
+    /// Whether a field for the value is `null` or empty. Another spelling may still have the value.
+    has_empty_value: bool,
     value_encoding: Option<Text<'a>>,
     ttl_ms: Option<Whole>,
     if_version: Option<Whole>,
@@ -75,7 +77,11 @@ impl<'a> Fields<'a> {
 
     /// The decoded value. Encodings other than base64 leave the text as it is.
     pub(super) fn value(&self) -> Result<Cow<'a, [u8]>, ApiError> {
-        let Text(text) = self.value.unwrap_or_default();
+        let Some(Text(text)) = self.value.or(self.has_empty_value.then(Text::default)) else {
+            return Err(ApiError::bad_request(
+                "missing value; an empty one is \"value\": \"\"",
+            ));
+        };
         match self.value_encoding {
             Some(Text(encoding)) if is_base64(encoding) => base64(text).map(Cow::Owned),
             _ => Ok(Cow::Borrowed(text.as_bytes())),
@@ -235,7 +241,11 @@ impl<'a> Fields<'a> {
     fn read<A: MapAccess<'a>>(&mut self, name: &'a str, from: &mut A) -> Result<(), A::Error> {
         match name {
             "key" => read_once(&mut self.key, ("key", "a string"), from),
-            "value" => read_once(&mut self.value, ("value", "a string"), from),
+            "value" => {
+                read_once(&mut self.value, ("value", "a string"), from)?;
+                self.has_empty_value |= self.value.is_none();
+                Ok(())
+            }
             "value_encoding" => read_once(
                 &mut self.value_encoding,
                 ("value_encoding", "a string"),
@@ -266,6 +276,8 @@ impl<'a> Fields<'a> {
     }
 
     fn note(&mut self, name: &'a str, value: Value<'a>) {
+        let is_empty = value == () || value == "";
+        self.has_empty_value |= is_empty && matches!(&*folded(name), "value" | "val");
         // Of all conditions, only this one is given by `false`.
         if !is_zero(&value) || name == "overwrite" && value == false {
             self.others.push((name, value));
