@@ -26,11 +26,9 @@ x-node: &node
 
 x-environment: &environment
   HYPERCACHE_REPLICATION: "3"
-  # These four are those of chart/hypercache/examples/recommended.yaml.
+  # These two are those of chart/hypercache/examples/recommended.yaml.
   HYPERCACHE_PLACEMENT: slots
   HYPERCACHE_SCRIPT_ORDER: key
-  HYPERCACHE_FULL_GRACE: 1h
-  HYPERCACHE_DRAIN_WRITES: serve
   HYPERCACHE_REDIS_ADDR: ":6379"
   HYPERCACHE_MEMCACHED_ADDR: ":11211"
   # Cluster clients connect to the ports that nodes announce: a seed, and the next one for each core.

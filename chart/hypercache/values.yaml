@@ -51,10 +51,6 @@ ports:
   # Port for clients of Redis Cluster. 0 means 7000 with redisCluster.enabled, and otherwise disables it. Without redisCluster.enabled it announces one shard.
   redisCluster: 0
 
-http:
-  # "standard" suits stock clients: Axios and Spring read raw values, and a write that may have been applied gets 500 instead of 503. Choose it for a new release; a running one changes its responses.
-  semantics: legacy
-
 redisCluster:
   # Cluster mode: place keys by slot, and open ports.redisCluster and up to two further ports for each core. A running release cannot change this.
   enabled: false
@@ -76,8 +72,6 @@ cluster:
   capacity: 0
   # Percentage of the memory limit for items. The rest is for request buffers, hints and the process.
   memoryShare: 70
-  # Let the size limits follow the memory limit: up to 256MiB for collections, and 32MiB for strings. If false, both are 4MiB.
-  largeCollections: false
   # Number of pods in the seed list. Other pods join through them.
   seedPods: 5
   # List the pods in a ConfigMap. If false, the installer needs no rights to ConfigMaps, but seeds that restart together can form a second cluster beside the other pods, and grant its locks again.

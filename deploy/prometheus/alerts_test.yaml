@@ -21,6 +21,8 @@ tests:
       - {series: 'hypercache_dist_hinted_discarded_total{job="hypercache", instance="a"}', values: '0x60 500x60'}
       - {series: 'hypercache_dist_write_quorum_failures_total{job="hypercache", instance="a"}', values: '3x120'}
       - {series: 'hypercache_dist_read_quorum_failures_total{job="hypercache", instance="a"}', values: '0x120'}
+      - {series: 'hypercache_dist_conditional_quorum_failures_total{job="hypercache", instance="a"}', values: '0x120'}
+      - {series: 'hypercache_dist_fenced_requests_total{job="hypercache", instance="a"}', values: '0x120'}
       - {series: 'hypercache_certificate_expires_timestamp_seconds{job="hypercache", instance="a"}', values: '0x120'}
       - {series: 'process_resident_memory_bytes{job="hypercache", instance="a"}', values: '99x120'}
       - {series: 'hypercache_process_memory_limit_bytes{job="hypercache", instance="a"}', values: '0x120'}
@@ -143,7 +145,7 @@ tests:
           - exp_labels: {severity: warning, job: hypercache}
             exp_annotations:
               summary: "1 members of hypercache run in the wrong zone"
-              description: "That zone has two replicas of some keys, and keys are evicted after HYPERCACHE_FULL_GRACE. Move back the nodes that hypercache status names."
+              description: "That zone has two replicas of some keys, and keys are evicted when the wait for those members ends, by default after an hour. Move back the nodes that hypercache status names."
               runbook: docs/operations.md#a-node-is-in-the-wrong-zone
 
   - name: three nodes are left in two zones
@@ -257,6 +259,8 @@ tests:
     input_series:
       - {series: 'hypercache_dist_write_quorum_failures_total{job="hypercache", instance="a"}', values: '0x8 15+15x40'}
       - {series: 'hypercache_dist_read_quorum_failures_total{job="hypercache", instance="a"}', values: '0x48'}
+      - {series: 'hypercache_dist_conditional_quorum_failures_total{job="hypercache", instance="a"}', values: '0x48'}
+      - {series: 'hypercache_dist_fenced_requests_total{job="hypercache", instance="a"}', values: '0x48'}
     alert_rule_test:
       - {eval_time: 2m, alertname: HypercacheQuorumFailures}
       - eval_time: 8m

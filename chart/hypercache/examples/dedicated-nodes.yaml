@@ -1,7 +1,6 @@
 # Dedicated machines with an exclusive CPU for each shard, for the lowest latency.
 #
 #   helm install hyc chart/hypercache --namespace hyc-prod --create-namespace \
-#     --values chart/hypercache/examples/recommended.yaml \
 #     --values chart/hypercache/examples/dedicated-nodes.yaml
 #
 # The machines need the label and the taint below, and kubelets with the static CPU manager policy

@@ -1,17 +1,10 @@
-# The install that the manual recommends, and that the tests run. The other examples add to it.
+# Six pods in cluster mode, for applications that use clients of Redis Cluster. A release without values needs no such file.
 #
 #   helm install hyc chart/hypercache --namespace hyc-prod --create-namespace \
-#     --values chart/hypercache/examples/recommended.yaml \
-#     --set http.semantics=standard
-#
-# That last value is not in this file, because an upgrade with it would change the HTTP responses of a running release.
+#     --values chart/hypercache/examples/recommended.yaml
 
 # Two pods in each of three zones. Five would hold only what three do.
 replicaCount: 6
-
-cluster:
-  # Applications that note all their keys in one hash or set outgrow 4 MiB. Pods of 2Gi allow 32 MiB, and those of 8Gi 256.
-  largeCollections: true
 
 redisCluster:
   # Cluster mode. A running release cannot change to it.
@@ -24,7 +17,3 @@ ports:
 settings:
   # The scripts of one connection overlap unless they share a key.
   HYPERCACHE_SCRIPT_ORDER: key
-  # While a machine is replaced, full pods wait for its pod instead of evicting keys for a third copy.
-  HYPERCACHE_FULL_GRACE: 1h
-  # A stopping pod still takes the HTTP writes of connections that were open.
-  HYPERCACHE_DRAIN_WRITES: serve

@@ -1,7 +1,6 @@
 # Cluster mode: clients of Redis Cluster go straight to the core that has a key.
 #
 #   helm install hyc chart/hypercache --namespace hyc-prod --create-namespace \
-#     --values chart/hypercache/examples/recommended.yaml \
 #     --values chart/hypercache/examples/redis-cluster.yaml
 #
 # Their seed is hyc-hypercache.hyc-prod.svc.cluster.local:7000. Choose this at install: a running

@@ -4,7 +4,6 @@
 #   kubectl create secret generic hyc-token --namespace hyc-prod --from-literal=token=$(openssl rand -base64 32)
 #   kubectl create secret generic hyc-peer-token --namespace hyc-prod --from-literal=token=$(openssl rand -base64 32)
 #   helm install hyc chart/hypercache --namespace hyc-prod \
-#     --values chart/hypercache/examples/recommended.yaml \
 #     --values chart/hypercache/examples/secured.yaml
 #
 # examples/certificates.yaml in the repository has the three certificates, as cert-manager makes them.

@@ -1,13 +1,13 @@
 # The defaults of all values that some release lacks. `helm upgrade --reuse-values` replaces values.yaml
 # with that of the installed release, so templates/_defaults.tpl fills in what is missing from here.
+# Such an upgrade stores the reused defaults again, so the last release may still run with those of the first.
 image: {registry: ""}
 commonLabels: {}
 commonAnnotations: {}
 ports: {redis: 0, memcached: 0, redisCluster: 0}
-http: {semantics: legacy}
 redisCluster: {enabled: false, localZone: false}
 sentinel: {names: [], anonymous: false, localZone: false}
-cluster: {largeCollections: false, memberList: true, zoneLabel: topology.kubernetes.io/zone}
+cluster: {memberList: true, zoneLabel: topology.kubernetes.io/zone}
 auth:
   mode: require
   oidc: {allowHttp: false, kubernetes: false}

@@ -73,7 +73,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} members of {{ $labels.job }} run in the wrong zone"
-          description: "That zone has two replicas of some keys, and keys are evicted after HYPERCACHE_FULL_GRACE. Move back the nodes that hypercache status names."
+          description: "That zone has two replicas of some keys, and keys are evicted when the wait for those members ends, by default after an hour. Move back the nodes that hypercache status names."
           runbook: docs/operations.md#a-node-is-in-the-wrong-zone
 
       - alert: HypercacheZoneCritical
@@ -101,9 +101,8 @@ groups:
         expr: |
           sum by (job) (rate(hypercache_dist_write_quorum_failures_total[2m])
             + rate(hypercache_dist_read_quorum_failures_total[2m])
-            # Releases before 0.8.0 lack the next one.
-            + (rate(hypercache_dist_conditional_quorum_failures_total[2m]) + rate(hypercache_dist_fenced_requests_total[2m])
-              or 0 * hypercache_dist_write_quorum_failures_total)) > 0
+            + rate(hypercache_dist_conditional_quorum_failures_total[2m])
+            + rate(hypercache_dist_fenced_requests_total[2m])) > 0
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -46,11 +46,6 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{ .Values.image.tag | default "" | splitList "@" | first }}
 {{- end }}
 
-{{/* What names the image's release. A digest without a tag names none. */}}
-{{- define "hypercache.imageRelease" -}}
-{{ include "hypercache.imageTag" . | default (empty .Values.image.digest | ternary .Chart.AppVersion "") }}
-{{- end }}
-
 {{- define "hypercache.labels" -}}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 | trimSuffix "-" }}
 {{ include "hypercache.selectorLabels" . }}

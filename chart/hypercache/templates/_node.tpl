@@ -22,18 +22,6 @@ there are besides, and a change of replicaCount beyond them restarts nobody.
 {{- end }}
 
 {{/*
-"yes" if pods mount the list of members. It is at the node's default path, because an earlier image would not start with
-a variable for it. Adding it replaces every pod, so pods whose image may be an earlier one get it with their next image.
-*/}}
-{{- define "hypercache.mountsMembers" -}}
-{{- $installed := include "hypercache.installedScale" . | fromYaml -}}
-{{- $image := include "hypercache.image" . -}}
-{{- $isEarlier := regexMatch "^v?0[.][1-8]([.-]|$)" (include "hypercache.imageTag" .) -}}
-{{- $isCurrent := contains (printf ":%s" .Chart.AppVersion) $image -}}
-{{- if and (not $isEarlier) (or $isCurrent $installed.mountsMembers (ne $image (toString $installed.image))) }}yes{{ end -}}
-{{- end }}
-
-{{/*
 Where the bearer token is, as a dict of `secret`, `key`, and `single`, whose value is one token;
 empty without one.
 */}}
@@ -99,25 +87,6 @@ An entry without `secret` is the pod's service account token and the CA of the A
 {{- end -}}
 {{- end }}
 
-{{/* "yes" if the image is of 0.3.0 or earlier. A node does not start with a variable that it does not know. */}}
-{{- define "hypercache.hasEarlierImage" -}}
-{{- if regexMatch "^v?0[.][1-3]([.-]|$)" (include "hypercache.imageTag" .) }}yes{{ end -}}
-{{- end }}
-
-{{/*
-Not empty if the installed StatefulSet has no divisors, which the API server stores as "0". They only keep Argo CD from
-seeing that as a difference, and adding them would replace every pod.
-*/}}
-{{- define "hypercache.lacksDivisor" -}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "hypercache.fullname" .) -}}
-{{- range (first .spec.template.spec.containers).env -}}
-{{- if has .name (list "HYPERCACHE_CPU_LIMIT" "CONTAINER_MEMORY") -}}
-{{- if eq (dig "valueFrom" "resourceFieldRef" "divisor" "" .) "0" }}yes{{ end -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-{{- end }}
-
 {{- define "hypercache.environment" -}}
 - name: HYPERCACHE_NODE_ID
   valueFrom:
@@ -165,9 +134,6 @@ seeing that as a difference, and adding them would replace every pod.
 {{- if .Values.sentinel.localZone -}}
 {{- $set = set $set "HYPERCACHE_SENTINEL_LOCAL_ZONE" "true" -}}
 {{- end -}}
-{{- if eq .Values.http.semantics "standard" -}}
-{{- $set = set $set "HYPERCACHE_HTTP_SEMANTICS" "standard" -}}
-{{- end -}}
 {{- if .Values.sentinel.anonymous -}}
 {{- $set = set $set "HYPERCACHE_SENTINEL_ANONYMOUS" "true" -}}
 {{- end -}}
@@ -194,7 +160,7 @@ seeing that as a difference, and adding them would replace every pod.
 {{- if .Values.cpuPinning.requireExclusive -}}
 {{- $set = set $set "HYPERCACHE_PIN_CORES" "required" -}}
 {{- end -}}
-{{- if and (include "hypercache.scalesOnCpu" .) (not (include "hypercache.hasEarlierImage" .)) -}}
+{{- if include "hypercache.scalesOnCpu" . -}}
 {{- $set = set $set "HYPERCACHE_BUSY_POLL" "0" -}}
 {{- end -}}
 {{- if .Values.ioUring.enabled -}}
@@ -236,9 +202,6 @@ seeing that as a difference, and adding them would replace every pod.
 {{- $set = set $set "HYPERCACHE_PEER_TLS_SERVER_NAME" .Values.tls.peer.serverName -}}
 {{- end -}}
 {{- end -}}
-{{- range $name, $value := include "hypercache.collectionLimits" . | fromYaml -}}
-{{- $set = set $set $name $value -}}
-{{- end -}}
 {{- range $name, $value := .Values.settings -}}
 {{- $set = set $set $name $value -}}
 {{- end -}}
@@ -247,20 +210,20 @@ seeing that as a difference, and adding them would replace every pod.
   value: {{ include "hypercache.plain" $value | quote }}
 {{- end }}
 {{- $limits := .Values.resources.limits }}
-{{- $divisor := include "hypercache.lacksDivisor" . | empty | ternary (nindent 6 `divisor: "1"`) "" }}
+{{- /* The API server stores a missing divisor as "0", which Argo CD sees as a difference. */}}
 {{- if $limits.cpu }}
 - name: HYPERCACHE_CPU_LIMIT
   valueFrom:
     resourceFieldRef:
       resource: limits.cpu
-      {{- $divisor }}
+      divisor: "1"
 {{- end }}
 {{- if $limits.memory }}
 - name: CONTAINER_MEMORY
   valueFrom:
     resourceFieldRef:
       resource: limits.memory
-      {{- $divisor }}
+      divisor: "1"
 - name: HYPERCACHE_MEMORY_LIMIT
   value: "{{ .Values.cluster.memoryShare }}% of $(CONTAINER_MEMORY)"
 {{- else }}

@@ -42,16 +42,10 @@ imagePullSecrets:
 
 {{/*
 The ports that Linkerd is to forward as TCP. It ignores appProtocol for a headless Service. The list replaces its own, which
-has the ports of Redis and memcached. Installed pods get it with their next image, because adding it replaces every pod.
+has the ports of Redis and memcached.
 */}}
 {{- define "hypercache.opaquePorts" -}}
 {{- $ports := list (int .Values.ports.dist) -}}
 {{- range include "hypercache.protocolPorts" . | fromYamlArray }}{{ $ports = append $ports (int .port) }}{{ end -}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "hypercache.fullname" .) -}}
-{{- $hasThem := dig "metadata" "annotations" "config.linkerd.io/opaque-ports" "" .spec.template -}}
-{{- if and (not $hasThem) (eq (first .spec.template.spec.containers).image (include "hypercache.image" $)) -}}
-{{- $ports = list -}}
-{{- end -}}
-{{- end -}}
 {{- join "," $ports -}}
 {{- end }}

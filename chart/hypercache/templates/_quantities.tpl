@@ -21,16 +21,6 @@
 {{- end }}
 {{- end }}
 
-{{/* Bytes in a size as the node reads it: 64MiB, 64mb, 1G. Empty for "auto" and for no text. */}}
-{{- define "hypercache.settingBytes" -}}
-{{- $text := include "hypercache.plain" . | lower | nospace -}}
-{{- if not (has $text (list "" "auto")) -}}
-{{- $prefix := regexFind "[kmgt]" $text -}}
-{{- $unit := ternary (printf "%si" (upper $prefix)) (upper $prefix | replace "K" "k") (regexMatch "[kmgt][ib]" $text) -}}
-{{ include "hypercache.bytes" (printf "%s%s" (regexFind "^[0-9.]+" $text) $unit) }}
-{{- end -}}
-{{- end }}
-
 {{/* Milliseconds in a duration: 250ms, 1m30s, 0. */}}
 {{- define "hypercache.milliseconds" -}}
 {{- $units := dict "ms" 1 "s" 1000 "m" 60000 "h" 3600000 "d" 86400000 -}}

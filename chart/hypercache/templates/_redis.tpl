@@ -32,14 +32,10 @@ cores are shards. It does not follow replicaCount, or scaling would restart all 
 {{ if $isNeeded }}{{ max 0 (min (sub $cores 1) (sub 20 $cores)) }}{{ else }}0{{ end }}
 {{- end }}
 
-{{/*
-How many are opened. Unasked, that is none where values from 0.4.0 could break: with an image that may lack the setting, with hosts
-that the operator routes, or with another listener in the way.
-*/}}
+{{/* How many are opened. Unasked, that is none with hosts that the operator routes, or with another listener in the way. */}}
 {{- define "hypercache.sparePorts" -}}
 {{- $count := include "hypercache.sparePortsNeeded" . | int -}}
-{{- $hasSetting := regexMatch "^v?(0[.]([5-9]|[1-9][0-9])|[1-9][.][0-9]+)([.-]|$)" (include "hypercache.imageRelease" .) -}}
-{{- if or (not $hasSetting) (include "hypercache.given" (list . "HYPERCACHE_REDIS_ADVERTISE_HOST")) }}{{ $count = 0 }}{{ end -}}
+{{- if include "hypercache.given" (list . "HYPERCACHE_REDIS_ADVERTISE_HOST") }}{{ $count = 0 }}{{ end -}}
 {{- $first := add (include "hypercache.seedPort" .) (include "hypercache.cores" .) 1 -}}
 {{- range append (values .Values.ports) 65536 -}}
 {{- if and (ge (int .) $first) (lt (int .) (add $first $count)) }}{{ $count = 0 }}{{ end -}}
@@ -111,7 +107,7 @@ another autoscaler adds.
 $(HYPERCACHE_NODE_ID)-redis.{{ $domain }}
 {{- else if .Values.redisCluster.enabled -}}
 $(POD_IP)
-{{- else if or .Values.service.client.advertiseAddress (include "hypercache.hasEarlierImage" .) -}}
+{{- else if .Values.service.client.advertiseAddress -}}
 {{- else if or .Values.ports.redis .Values.ports.redisCluster -}}
 {{ include "hypercache.fullname" . }}.{{ $domain }}
 {{- end -}}

@@ -11,7 +11,6 @@ What the installed StatefulSet says, as YAML. All are missing if there is none, 
   replicas     its number of pods
   seeds        the length of its list of seeds
   image        that of its pods
-  mountsMembers  its pods have the list of members
   handedOver   its manifest has no spec.replicas
   ofHelm       a release of Helm made it
   serverSide   Helm wrote it by server-side apply
@@ -29,9 +28,6 @@ What the installed StatefulSet says, as YAML. All are missing if there is none, 
 {{- end -}}
 {{- end -}}
 {{- $_ := set $found "image" (first .spec.template.spec.containers).image -}}
-{{- range .spec.template.spec.volumes -}}
-{{- if eq .name "hypercache-members" }}{{ $_ := set $found "mountsMembers" true }}{{ end -}}
-{{- end -}}
 {{- $operations := list -}}
 {{- range .metadata.managedFields -}}
 {{- $fields := dig "fieldsV1" "f:spec" dict . -}}
@@ -113,7 +109,7 @@ when the image or cluster.seedPods changes. With fewer pods than copies, surplus
 */}}
 {{- define "hypercache.keepsSeeds" -}}
 {{- $installed := include "hypercache.installedScale" . | fromYaml -}}
-{{- if and (include "hypercache.listsMembers" .) $installed.mountsMembers (eq (toString $installed.image) (include "hypercache.image" .)) -}}
+{{- if and (include "hypercache.listsMembers" .) (eq (toString $installed.image) (include "hypercache.image" .)) -}}
 {{- $isAsked := eq (include "hypercache.installedSeedPods" . | int) (int .Values.cluster.seedPods) -}}
 {{- if and $isAsked (ge (int .Values.replicaCount) (int .Values.cluster.replicationFactor)) }}yes{{ end -}}
 {{- end -}}

@@ -9,14 +9,7 @@
 {{- include "hypercache.validateRedisCluster" . -}}
 {{- include "hypercache.validateServices" . -}}
 {{- include "hypercache.validateAutoscaling" . -}}
-{{- include "hypercache.validateHttp" . -}}
 {{- include "hypercache.validateVariables" . -}}
-{{- end }}
-
-{{- define "hypercache.validateHttp" -}}
-{{- if and (eq .Values.http.semantics "standard") (regexMatch "^v?0[.]([1-9]|10)([.-]|$)" (include "hypercache.imageTag" .)) -}}
-{{- fail "http.semantics=standard needs an image of 0.11.0 or later: set it to legacy, once no client relies on it" -}}
-{{- end -}}
 {{- end }}
 
 {{- define "hypercache.validateVariables" -}}

@@ -33,13 +33,8 @@ spec:
       {{- $annotations = set $annotations "checksum/token" (sha256sum .value) }}
       {{- end }}
       {{- end }}
-      {{- with include "hypercache.opaquePorts" . }}
-      {{- $annotations = merge $annotations (dict "config.linkerd.io/opaque-ports" .) }}
-      {{- end }}
-      {{- with $annotations }}
       annotations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
+        {{- toYaml (merge $annotations (dict "config.linkerd.io/opaque-ports" (include "hypercache.opaquePorts" .))) | nindent 8 }}
     spec:
       serviceAccountName: {{ include "hypercache.serviceAccountName" . }}
       automountServiceAccountToken: false
@@ -122,8 +117,6 @@ spec:
                 seconds: {{ .Values.preStopSleepSeconds }}
           {{- end }}
           {{- $mounts := include "hypercache.mounts" . | fromYamlArray }}
-          {{- $mountsMembers := include "hypercache.mountsMembers" . }}
-          {{- if or $mounts $mountsMembers .Values.snapshots.enabled .Values.extraVolumeMounts }}
           volumeMounts:
             {{- if .Values.snapshots.enabled }}
             - name: snapshots
@@ -137,13 +130,9 @@ spec:
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
-            {{- if $mountsMembers }}
             - name: hypercache-members
               mountPath: /etc/hypercache-cluster
               readOnly: true
-            {{- end }}
-          {{- end }}
-      {{- if or $mounts $mountsMembers .Values.extraVolumes }}
       volumes:
         {{- range $mounts }}
         - name: {{ .name }}
@@ -172,14 +161,11 @@ spec:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-        {{- if $mountsMembers }}
         - name: hypercache-members
           configMap:
             name: {{ include "hypercache.fullname" . }}-members
             # It comes and goes with scaling and rollbacks.
             optional: true
-        {{- end }}
-      {{- end }}
   {{- if .Values.snapshots.enabled }}
   # Scaling to 0 is how a cluster is stopped as a whole, so the volumes must outlast it.
   persistentVolumeClaimRetentionPolicy:

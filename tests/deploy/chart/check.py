@@ -112,7 +112,6 @@ SCENARIOS = {
     "no zones": ["--set", "cluster.zoneLabel=,service.client.trafficDistribution="],
     "no budget": ["--set", "podDisruptionBudget.enabled=false"],
     "long goodbyes": ["--set", "terminationGracePeriodSeconds=300,preStopSleepSeconds=0"],
-    "stock HTTP clients": ["--set", "http.semantics=standard"],
     "sentinel": ["--set", "ports.redis=6379,sentinel.names={shop,harbor},sentinel.anonymous=true,sentinel.localZone=true"],
     "volumes besides": ["--set-json", 'extraVolumes=[{"name":"ca","configMap":{"name":"ca"}}]',
                         "--set-json", 'extraEnv=[{"name":"OTEL_SDK_DISABLED","value":"true"}]'],
@@ -149,7 +148,6 @@ REFUSED = {
     "resources.limits.cpu=1500m": ["resources.limits.cpu=1500m", "whole number"],
     "resources.limits.cpu=2.5": ["resources.limits.cpu=2.5", "whole number"],
     "resources.limits.cpu=0": ["cpu"],
-    "http.semantics=standard,image.tag=0.10.0": ["http.semantics=standard", "0.11.0", "legacy"],
     "resources.limits.cpu=null": ["resources.limits.cpu is not set", "cpuPinning.enabled=false"],
     "resources.limits.memory=null": ["resources.limits.memory is not set", "4Gi"],
     "resources.limits.memory=1Mi": ["resources.limits.memory=1Mi", "64Mi"],
@@ -243,6 +241,8 @@ REFUSED = {
 NO_VALUES = {
     "HYPERCACHE_AUTH_TOKEN", "HYPERCACHE_PEER_TOKEN", "HYPERCACHE_MGMT_TLS_CLIENT_AUTH",
 }
+# Settings that the node takes without effect, and that reused values may have.
+RETIRED_SETTINGS = {"HYPERCACHE_DRAIN_WRITES"}
 
 
 def settings():
@@ -537,7 +537,7 @@ class Chart(unittest.TestCase):
             lines = rendered.one("ConfigMap")["data"]["members"].splitlines()
             self.assertEqual([False] * required + [True] * optional, [it.endswith(" optional") for it in lines])
             self.assertEqual(rendered.variables["HYPERCACHE_SEEDS"].split(",")[:3], lines[:3])
-            # An image of 0.8.0 would not start with it.
+            # Only the default file may be missing, as the ConfigMap is while all pods are seeds.
             self.assertNotIn("HYPERCACHE_MEMBERS_FILE", rendered.variables)
 
     def test_reloader_ignores_the_list_of_members(self):
@@ -674,11 +674,9 @@ class Chart(unittest.TestCase):
             self.assertEqual([f"redis-core-{core}" for core in range(20)], [it["port"] for it in allowed[2:]])
             self.assertIn(f"on ports 7000 to {ports[-1]}", rendered.notes)
 
-    def test_spare_ports_open_unless_earlier_values_could_break(self):
+    def test_spare_ports_open_where_they_can_be_reached(self):
         name = "HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS"
-        digest = f"image.digest=sha256:{'a' * 64}"
-        for values, count in [("replicaCount=9", 1), ("resources.limits.cpu=8", 7), (f"{digest},image.tag=0.5.0", 1), (digest, None),
-                              ("image.tag=0.4.0", None), ("image.tag=main", None), (f"image.tag=main,settings.{name}=1", 1),
+        for values, count in [("replicaCount=9", 1), ("resources.limits.cpu=8", 7), (f"settings.{name}=2", 2),
                               (f"settings.{name}=0", 0), ("ports.redis=7003", None), ("ports.redis=7004", 1),
                               ("ports.redisCluster=65533", None), ("settings.HYPERCACHE_REDIS_ADVERTISE_HOST=$(POD_IP)", None)]:
             with self.subTest(values):
@@ -880,11 +878,10 @@ class Chart(unittest.TestCase):
         given = {"HYPERCACHE_EVICTION", "HYPERCACHE_CONNECTIONS", "HYPERCACHE_BUFFER_LIMIT",
                  "HYPERCACHE_HINT_BYTES", "HYPERCACHE_OIDC_CA", "HYPERCACHE_OIDC_JWKS_URL",
                  "HYPERCACHE_OIDC_TOKEN_FILE", "HYPERCACHE_BUSY_POLL", "HYPERCACHE_REDIS_ADVERTISE_HOST",
-                 "HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS", "HYPERCACHE_DEAD_GRACE", "HYPERCACHE_COLLECTION_LIMIT",
-                 "HYPERCACHE_BODY_LIMIT"}
+                 "HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS", "HYPERCACHE_DEAD_GRACE"}
         given |= helm.yaml.safe_load((CHART / "examples/recommended.yaml").read_text())["settings"].keys()
         self.assertLessEqual(given, owned)
-        expected = set(settings()) - (owned - given) - NO_VALUES
+        expected = (set(settings()) - (owned - given) - NO_VALUES) | RETIRED_SETTINGS
         self.assertEqual(sorted(expected), offered)
 
     def test_defaults_are_those_of_the_node(self):
@@ -908,7 +905,8 @@ class Chart(unittest.TestCase):
         # What has a meaning when it is given, and needs no default.
         silent = {("resources", "requests", "cpu"), ("resources", "requests", "memory"), ("global",),
                   ("enabled",)}
-        self.assertEqual(set(values) | silent, set(paths(schema)))
+        retired = dict(readme.leaves(readme.retired(), schema))
+        self.assertCountEqual([*values, *silent, *retired], paths(schema))
         comments = readme.described()
         for path in values:
             self.assertTrue(comments.get(path), f"{'.'.join(path)} has no comment in values.yaml")

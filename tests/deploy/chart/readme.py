@@ -50,6 +50,14 @@ def values():
     return yaml.safe_load((CHART / "values.yaml").read_text())
 
 
+def retired() -> dict[str, dict[str, object]]:
+    """The values without effect, nested as in values.yaml."""
+    found: dict[str, dict[str, object]] = {}
+    for it in yaml.safe_load((CHART / "files" / "retired-values.yaml").read_text()):
+        found.setdefault(it["parent"], {})[it["name"]] = it["earlier"]
+    return found
+
+
 def table():
     comments = described()
     lines = ["| value | default | description |", "|---|---|---|"]

@@ -20,7 +20,7 @@ from pods import expect_flamegraph
 from running import TOKEN, Running, container_of
 
 CHART = pages.ROOT / "chart/hypercache"
-VALUES = [f"--values={CHART}/examples/{name}.yaml" for name in ("recommended", "trial")]
+VALUES = [f"--values={CHART}/examples/trial.yaml", "--set=ports.redis=6379,ports.redisCluster=7000"]
 PODS = 3
 
 

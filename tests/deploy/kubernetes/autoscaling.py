@@ -9,12 +9,8 @@ from controlplane import wait_for
 from helm import RESTRICTED, expect, expect_stayed
 
 NAME = "hyc-hypercache"
-# 0.3.0, whose manifests always have spec.replicas.
-STORING_RELEASE = "1954cdaa"
 ON = ("--set", "autoscaling.enabled=true")
-# Another image would replace the pods.
-SAME_IMAGE = ("--set", "image.tag=0.3.0")
-# So would a change of polling, which autoscaling on CPU turns off.
+# A change of polling, which autoscaling on CPU turns off, would replace the pods.
 NO_POLLING = ("--set", "settings.HYPERCACHE_BUSY_POLL=0")
 WARNING = "This revision stores the number of pods"
 
@@ -61,8 +57,10 @@ def expect_safe_rollbacks(site, count):
 
 
 def install_storing_release(site):
+    """Its second revision has both the autoscaler and spec.replicas."""
     site.make_namespace(RESTRICTED)
-    site.helm("install", "hyc", site.chart_of(STORING_RELEASE), "--namespace", site.namespace, *ON, *SAME_IMAGE)
+    site.install(*NO_POLLING)
+    expect("warned of", WARNING in site.upgrade(*ON), True)
     scale_out(site, 7)
 
 
@@ -118,27 +116,27 @@ def is_turned_on(site):
 
 
 def goes_back_by_an_upgrade(site):
-    """Autoscaling: an upgrade from 0.3.0, one back to its chart and one forward again keep the pods."""
+    """Autoscaling: an upgrade from a revision that stores the number, one back to its values and one forward again keep the pods."""
     install_storing_release(site)
     with keeping(site, 7):
         site.upgrade("--reuse-values")
     scale_out(site, 9)
     with keeping(site, 9):
         earlier = site.home / "earlier.yaml"
-        earlier.write_text(site.helm("get", "values", "hyc", "--namespace", site.namespace, "--revision", "1", "--output", "yaml"))
-        site.helm("upgrade", "hyc", site.chart_of(STORING_RELEASE), "--namespace", site.namespace, "--values", str(earlier))
+        earlier.write_text(site.helm("get", "values", "hyc", "--namespace", site.namespace, "--revision", "2", "--output", "yaml"))
+        site.upgrade("--reset-values", "--values", str(earlier))
         site.upgrade("--reuse-values")
 
 
 def is_handed_over_by_an_install(site):
-    """Autoscaling: a release of 0.3.0 that is installed again over its objects keeps its pods in rollbacks."""
+    """Autoscaling: a release that stores the number and is installed again over its objects keeps its pods in rollbacks."""
     newer, site.program = site.program, site.program.with_name("helm3")
     install_storing_release(site)
     site.program = newer
     with keeping(site, 7):
         expect("warned of", WARNING in site.upgrade("--reuse-values"), True)
         site.server.delete(f"/api/v1/namespaces/{site.namespace}/secrets?labelSelector=owner%3Dhelm,name%3Dhyc")
-        expect("warned of", WARNING in site.install(*ON, *SAME_IMAGE), False)
+        expect("warned of", WARNING in site.install(*ON), False)
     expect_safe_rollbacks(site, 7)
 
 
@@ -154,12 +152,12 @@ def adopts_orphans(site):
 
 
 def is_handed_over_by_an_upgrade(site):
-    """Autoscaling: after an upgrade of a scaled release of 0.3.0, rollbacks keep the pods."""
+    """Autoscaling: after an upgrade of a scaled release that stores the number, rollbacks keep the pods."""
     install_storing_release(site)
     with keeping(site, 7):
         site.upgrade("--reuse-values")
         done = site.attempt("rollback", "hyc", "--namespace", site.namespace)
-        expect(f"the rollback to 0.3.0 is refused ({done.stderr.strip()})", ".spec.replicas" in done.stderr, True)
+        expect(f"the rollback to that revision is refused ({done.stderr.strip()})", ".spec.replicas" in done.stderr, True)
         site.upgrade("--reuse-values")
     expect_safe_rollbacks(site, 7)
 

@@ -23,13 +23,13 @@ import cluster_mode
 import outcomes
 import pods
 import three_pods
+import upgrades
 from controlplane import NAMESPACED, ControlPlane, Refused, wait_for
-from helm import RESTRICTED, Site, expect, expect_stayed
+from helm import RELEASES, RESTRICTED, Site, expect, expect_stayed
 from kubelet import run_pods
 from metrics import serve_metrics
 from running import Running, provide_images
 
-RELEASES = ["954beed", "510ad7c", "1954cdaa", "8ddee2e6", "35537b43", "bea34aa3", "4c10de1c", "40036f20", "924d08ab", "ab6841d0"]
 HELMS = ["helm3", "helm4"]
 RBAC = "rbac.authorization.k8s.io"
 # What the chart makes by default, as the contract of the chart names it for a release "hyc".
@@ -293,31 +293,6 @@ def upgrades_and_rolls_back(site):
 
 
 @case
-def reuses_the_values_of_each_release(site):
-    """`helm upgrade --reuse-values` works from each release, and with a value that it lacked."""
-    site.make_namespace(RESTRICTED)
-    for release in RELEASES:
-        name = f"of-{release}"
-        site.helm("install", name, site.chart_of(release), "--namespace", site.namespace, "--set", "replicaCount=3")
-        site.upgrade("--reuse-values", release=name)
-        site.upgrade("--reuse-values", "--set", "autoscaling.enabled=true,commonLabels.team=shop", release=name)
-        found = site.settled(3, f"{name}-hypercache")
-        expect("its label", found["metadata"]["labels"]["team"], "shop")
-
-
-@case
-def keeps_the_pods_of_an_earlier_chart(site):
-    """An upgrade from the chart of 0.5.0 or later replaces no pod if the image stays."""
-    site.make_namespace(RESTRICTED)
-    for release in RELEASES[4:]:
-        name = f"of-{release}"
-        site.helm("install", name, site.chart_of(release), "--namespace", site.namespace, "--set", "image.tag=0.5.0")
-        before = site.settled(5, f"{name}-hypercache")["spec"]["template"]
-        site.upgrade("--reset-then-reuse-values", release=name)
-        expect("the pods' template", site.settled(5, f"{name}-hypercache")["spec"]["template"], before)
-
-
-@case
 def raises_the_memory_limit_beside_snapshots(site):
     """With snapshots, the memory limit of the last release can be raised, and then the volume size."""
     site.make_namespace(RESTRICTED)
@@ -543,7 +518,7 @@ def takes_over_from_helm_3(site):
 def cases_of(helm, chart):
     yield from CASES
     of_helm_4 = autoscaling.CASES_OF_HELM_4 if helm == "helm4" else []
-    for function in autoscaling.CASES + of_helm_4 + cluster_mode.WITHOUT_MACHINES:
+    for function in autoscaling.CASES + of_helm_4 + cluster_mode.WITHOUT_MACHINES + upgrades.WITHOUT_MACHINES:
         yield function.__doc__.rstrip("."), function
     for values in files_of_values(chart):
         shown = f"{values.relative_to(chart)} installs, upgrades and uninstalls"
@@ -581,7 +556,7 @@ def check_objects(server, only, chart):
 def check_pods(server, only, chart, node, last):
     alone, together = (
         [case for case in cases if re.search(only, f"pods: {case.__doc__}")]
-        for cases in (pods.ONE_AT_A_TIME + three_pods.ONE_AT_A_TIME + outcomes.ONE_AT_A_TIME + cluster_mode.ONE_AT_A_TIME, cluster_mode.SIDE_BY_SIDE + pods.SIDE_BY_SIDE)
+        for cases in (pods.ONE_AT_A_TIME + three_pods.ONE_AT_A_TIME + outcomes.ONE_AT_A_TIME + cluster_mode.ONE_AT_A_TIME, upgrades.SIDE_BY_SIDE + cluster_mode.SIDE_BY_SIDE + pods.SIDE_BY_SIDE)
     )
     if not alone + together:
         return

@@ -14,7 +14,7 @@ from pathlib import Path
 import pages
 import redis
 from controlplane import FOLDER, condition, wait_for
-from helm import RESTRICTED, expect, expect_stayed
+from helm import RELEASES, RESTRICTED, expect, expect_stayed
 from load import Client
 from nodes import running
 from pods import SCALED, TRIAL
@@ -150,12 +150,13 @@ def is_reached_by_certified_names(site):
 
 
 def serves_at_the_manuals_addresses(site):
-    """Cluster mode: after the manual's install of six pods, stock clients work at the manual's addresses, also in a rolling restart."""
-    _, *command = pages.helm_install("docs/start.md", "recommended.yaml")
+    """After the manual's install with its flags, stock clients work at the manual's addresses, also in a rolling restart."""
+    _, *command = pages.helm_install("docs/kubernetes.md", "registry.example")
+    command += " ".join(re.findall(r"`(--set ports\S+)`", (pages.ROOT / "docs/kubernetes.md").read_text())).split()
     site.namespace = command[command.index("--namespace") + 1]
-    # This machine has no registry, and not twelve CPUs to reserve.
+    # This machine has no registry, and not ten CPUs to reserve.
     site.helm(*command, *set_values(image__repository=IMAGE, image__tag=THIS, cpuPinning__enabled="false", resources__requests__cpu="50m"))
-    site.await_size(6)
+    site.await_size(5)
 
     def address(page, pattern):
         """With the domain that a pod's resolver would add."""
@@ -165,23 +166,17 @@ def serves_at_the_manuals_addresses(site):
     host, port = address("docs/libraries.md", r'"LOCATION": "redis://(\S+)/1"')
     plain = redis.Redis.from_url(f"redis://{host}:{port}/1")
     expect("the plain client's write", plain.set("greeting", "hello"), True)
-    cluster = redis.RedisCluster(*address("docs/kubernetes.md", r"Redis Cluster clients \| `(\S+)`"))
-    site.wait("a shard for each core", lambda: cluster.nodes_manager.initialize() or len(cluster.get_primaries()) == 12)
+    cluster = redis.RedisCluster(*address("docs/kubernetes.md", r"Redis Cluster clients \|.*\| `(\S+)`"))
     with redis.Redis(host, port) as client:
-        expect("what a transaction on one hash tag returns", client.pipeline().set("{a}1", 1).incr("{a}2").execute(), [True, 1])
-    expect("what the cluster client reads of it", cluster.mget("{a}1", "{a}2"), [b"1", b"1"])
-    http = Client(*address("docs/kubernetes.md", r"HTTP \| `http://(\S+)`"), TOKEN)
+        expect("what a transaction returns", client.pipeline().set("count", 1).incr("count").execute(), [True, 2])
+    expect("what the cluster client reads of it", cluster.get("count"), b"2")
+    http = Client(*address("docs/kubernetes.md", r"HTTP \|.*\| `http://(\S+)`"), TOKEN)
     expect("what HTTP reads of the plain client", http.ask("GET", "/v1/ns/1/cache/greeting")[2], b"hello")
 
     with http_writers(site, *http.address) as outcomes:
-        seconds = restart_under_load(site, [plain, cluster], 6)
+        seconds = restart_under_load(site, [plain, cluster], 5)
     expect("the first write afterwards", plain.get("greeting"), b"hello")
     return f"{len(seconds)} reads and writes, no error; HTTP: {outcomes}"
-
-
-def expect_refused(site, options, words):
-    done = site.attempt("upgrade", "hyc", site.folder, "--namespace", site.namespace, "--reuse-values", *options)
-    expect(f"{options} is refused ({done.stderr.strip()})", done.returncode != 0 and words in done.stderr, True)
 
 
 def keeps_its_placement(site):
@@ -189,20 +184,20 @@ def keeps_its_placement(site):
     site.make_namespace(RESTRICTED)
     site.install(*ON)
     pods = site.expect_pods(5)
-    expect_refused(site, OFF, "from slots to hash")
-    expect_refused(site, OFF, "hypercache copy")
+    site.expect_refused(["--reuse-values", *OFF], "from slots to hash")
+    site.expect_refused(["--reuse-values", *OFF], "hypercache copy")
     site.server.delete(f"/apis/apps/v1/namespaces/{site.namespace}/statefulsets/hyc-hypercache?propagationPolicy=Orphan")
     wait_for("the StatefulSet to be gone", lambda: not site.stateful_set())
-    expect_refused(site, OFF, "from slots to hash")
+    site.expect_refused(["--reuse-values", *OFF], "from slots to hash")
     site.upgrade(*ON)
     expect_stayed(pods, site.expect_pods(5))
     site.uninstall()
     wait_for("the pods to be gone", lambda: not site.pods())
 
-    site.helm("install", "hyc", site.chart_of("1954cdaa"), "--namespace", site.namespace)
+    site.helm("install", "hyc", site.chart_of(RELEASES[-1]), "--namespace", site.namespace)
     site.expect_pods(5)
-    expect_refused(site, ON, "from hash to slots")
-    expect_refused(site, ["--set", "extraEnv[0].name=HYPERCACHE_PLACEMENT,extraEnv[0].value=slots"], "redisCluster.enabled")
+    site.expect_refused(["--reuse-values", *ON], "from hash to slots")
+    site.expect_refused(["--reuse-values", "--set", "extraEnv[0].name=HYPERCACHE_PLACEMENT,extraEnv[0].value=slots"], "redisCluster.enabled")
     site.upgrade("--reuse-values", *set_values(ports__redisCluster=7000))
     # The way to move.
     site.install(*ON, release="new")
@@ -217,7 +212,7 @@ def stops_a_rollback(site):
     sentinel = redis.Sentinel([(seed_of(site), 6379)], sentinel_kwargs={"password": TOKEN})
     expect("the master", sentinel.discover_master("mymaster"), (seed_of(site), 6379))
     expect("what a Sentinel client reads", sentinel.master_for("mymaster", password=TOKEN).get("key"), b"one shard")
-    expect_refused(site, ON, "from hash to slots")
+    site.expect_refused(["--reuse-values", *ON], "from hash to slots")
 
     # Without pods there is no placement to keep.
     site.change(replicas=0)
@@ -249,6 +244,6 @@ def stops_a_rollback(site):
 
 
 WITHOUT_MACHINES = [keeps_its_placement]
-# Its pods reserve 12 GiB.
+# Its pods reserve 10 GiB.
 ONE_AT_A_TIME = [serves_at_the_manuals_addresses]
 SIDE_BY_SIDE = [stops_a_rollback, is_reached_at_pod_addresses, is_reached_by_certified_names]

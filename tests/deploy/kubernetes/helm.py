@@ -8,6 +8,8 @@ from pathlib import Path
 
 from controlplane import OPERATOR, wait_for
 
+# The commit of the last release, whose chart the upgrades start from.
+RELEASES = ["d8fff900"]
 # What Kubernetes puts into every namespace.
 OF_EVERY_NAMESPACE = {("ServiceAccount", "default"), ("ConfigMap", "kube-root-ca.crt")}
 # What controllers make of other objects without saying whose it is.
@@ -84,6 +86,12 @@ class Site:
 
     def upgrade(self, *options, release="hyc"):
         return self.helm("upgrade", release, self.folder, "--namespace", self.namespace, *options)
+
+    def expect_refused(self, options: list[str], *words: str) -> None:
+        """That an upgrade with these options fails, and says these words."""
+        done = self.attempt("upgrade", "hyc", self.folder, "--namespace", self.namespace, *options)
+        said = done.returncode != 0 and all(word in done.stderr for word in words)
+        expect(f"{options} is refused with {words} ({done.stderr.strip()})", said, True)
 
     def chart_of(self, release):
         """Unpacks the chart of a release, and returns its folder."""

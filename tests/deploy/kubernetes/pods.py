@@ -13,7 +13,7 @@ from helm import expect, expect_stayed
 from kubelet import DNS_TTL_S, UNCACHED, ttl_of
 from load import QUORUM, Client, busy
 from metrics import BUSY, cpu_use
-from running import IMAGE, LAST, NODE, THIS, TOKEN, Running, cgroup_of, container_of, kill, manage, metrics_of, set_values
+from running import LAST, NODE, TOKEN, Running, cgroup_of, container_of, kill, manage, metrics_of, set_values
 
 # Three nodes that share the machine's CPUs, with each other and with the pods of other cases.
 TRIAL = ["--values", "chart/hypercache/examples/trial.yaml", *set_values(resources__requests__cpu="50m")]
@@ -47,25 +47,17 @@ class State:
         self.client.insist("PUT", f"/v1/cache/{key}{query}", key, **headers)
         self.held[key] = key.encode() if stays else None
 
-    def has_locks_and_marks(self):
-        """Whether the release that runs has them. The first one did not."""
-        return b"/v1/invalidate" in self.client.insist("GET", "/v1/openapi.yaml")[1]
-
     def write(self, name):
-        """Writes every kind that the running release knows, and says which."""
         self.put(f"{name}-value")
         self.put(f"{name}-deleted-0", stays=False)
         keys = [f"{name}-deleted-{number}" for number in range(self.TOMBSTONES)]
         self.client.insist("POST", "/v1/cache/batch/delete", json.dumps({"keys": keys}))
-        if not self.has_locks_and_marks():
-            return "values and tombstones"
         self.locks.append(f"{name}-lock")
         self.put(self.locks[-1], "?keep=true", **{"If-None-Match": "*"})
         self.put(f"{name}-tagged", stays=False, **{"X-Cache-Tags": name})
         self.put(f"{name}-below:key", stays=False)
         for mark in ({"tags": [name]}, {"prefix": f"{name}-below:"}):
             self.client.insist("POST", "/v1/invalidate", json.dumps(mark))
-        return "values, tombstones, marks and locks"
 
     def check(self):
         for key, value in self.held.items():
@@ -75,10 +67,9 @@ class State:
         # No pod has a tombstone twice, so each of three pods must have them all.
         copies = sum(min(count, self.TOMBSTONES) for count in kept.values())
         expect(f"every owner has the tombstones ({kept})", copies >= min(3, len(kept)) * self.TOMBSTONES, True)
-        if self.has_locks_and_marks():
-            for key in self.locks:
-                status, _ = self.client.insist("PUT", f"/v1/cache/{key}", "", (200, 412), **{"If-None-Match": "*"})
-                expect(f"answer to a second holder of {key}", status, 412)
+        for key in self.locks:
+            status, _ = self.client.insist("PUT", f"/v1/cache/{key}", "", (200, 412), **{"If-None-Match": "*"})
+            expect(f"answer to a second holder of {key}", status, 412)
 
 
 def has_a_cpu_of_its_own(site):
@@ -189,33 +180,8 @@ def restart_and_upgrade(site, cached):
         return load.check(PROMPT_S)
 
 
-def goes_from_the_last_release_and_back(site):
-    """An upgrade from the last release and its rollback keep what each release wrote."""
-    chart, site.chart = site.chart, site.last / "chart" / "hypercache"
-    site.start(3, *TRIAL, *set_values(image__tag=LAST))
-    site.chart = chart
-    state = State(site)
-    of_last = state.write(LAST)
-
-    def arrive_at(tag):
-        site.await_rollout(3)
-        expect("images", {pod["spec"]["containers"][0]["image"] for pod in site.pods().values()}, {f"{IMAGE}:{tag}"})
-        state.check()
-
-    with site.load() as load:
-        # As docs/administration.md has it.
-        site.upgrade("--reset-then-reuse-values")
-        arrive_at(THIS)
-        load.check()
-        expect("this release has locks and marks", state.has_locks_and_marks(), True)
-        of_this = state.write(THIS)
-        site.helm("rollback", "hyc", "--namespace", site.namespace)
-        arrive_at(LAST)
-        return f"{of_last} of the last release; {of_this} of this one; {load.check()}"
-
-
 def runs_the_last_image(site: Running) -> None:
-    """This chart runs the image of the last release, under a tag that does not tell its version."""
+    """This chart runs the image of the last release."""
     site.start(3, *TRIAL, *set_values(image__tag=LAST, minReadySeconds=0))
     site.await_size(3)
 
@@ -480,7 +446,6 @@ ONE_AT_A_TIME = [has_a_cpu_of_its_own, is_drained, survives_the_loss_of_a_zone]
 SIDE_BY_SIDE = [
     is_autoscaled_one_by_one,
     keeps_two_copies_and_changes_them,
-    goes_from_the_last_release_and_back,
     runs_the_last_image,
     is_replaced_with_cached_dns,
     is_replaced_with_uncached_dns,

@@ -97,7 +97,7 @@ class Artifacts(unittest.TestCase):
             rendered = shell(f"helm template hyc oci://$image/charts/hypercache --version $version --skip-tests {options}")
             self.assertEqual(re.findall(r'image: "(.*)"', rendered), [f"{IMAGE}:{tag}"])
 
-    def test_the_pulled_chart_has_the_recommended_install(self):
+    def test_the_pulled_chart_has_its_examples(self):
         rendered = shell("cd amd64; helm template hyc chart/hypercache --values chart/hypercache/examples/recommended.yaml")
         self.assertIn("replicas: 6", rendered)
         self.assertIn(f"{IMAGE}:{VERSION}", rendered)
