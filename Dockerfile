@@ -41,7 +41,6 @@ COPY docs/operations.md docs/operations.md
 COPY build.rs build.rs
 COPY src src
 COPY deploy/release/guided deploy/release/rustc-wrapper deploy/release/train deploy/release/
-COPY chart/hypercache/examples/recommended.yaml chart/hypercache/examples/
 # With false, the node is compiled once and not trained. It then takes about a tenth more CPU.
 ARG GUIDED=true
 # The commit that --version names.
