@@ -82,7 +82,8 @@ spec:
   {{- $distribution := .trafficDistribution }}
   {{- if eq "auto" (default "" $distribution) }}
   {{- $kubernetes := $.Capabilities.KubeVersion.Version }}
-  {{- $distribution = semverCompare ">=1.34-0" $kubernetes | ternary "PreferSameZone" (semverCompare ">=1.31-0" $kubernetes | ternary "PreferClose" "") }}
+  {{- /* An API server of 1.34 may emulate 1.33, which knows only PreferClose. */}}
+  {{- $distribution = semverCompare ">=1.35-0" $kubernetes | ternary "PreferSameZone" (semverCompare ">=1.31-0" $kubernetes | ternary "PreferClose" "") }}
   {{- end }}
   {{- with $distribution }}
   trafficDistribution: {{ . }}

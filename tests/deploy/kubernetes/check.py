@@ -421,6 +421,14 @@ def asks_older_kubernetes_for_what_it_knows(site):
 
 
 @case
+def prefers_the_zone_in_words_of_the_release_before(site):
+    """The client Service asks for its zone in a way that a server knows while it emulates its last release."""
+    for version, expected in [("1.30.0", []), ("1.31.0", ["PreferClose"]), ("1.34.3", ["PreferClose"]), ("1.35.0", ["PreferSameZone"])]:
+        rendered = site.helm("template", "hyc", site.folder, "--kube-version", version)
+        expect(f"trafficDistribution for {version}", re.findall(r"trafficDistribution: (\w+)", rendered), expected)
+
+
+@case
 def takes_shared_cpus_when_told(site):
     """Without pinning, requests below the limits are taken, and pods are Burstable."""
     site.make_namespace(RESTRICTED)
