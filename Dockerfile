@@ -75,7 +75,8 @@ COPY --from=build /usr/share/common-licenses/LGPL-2.1 /licenses/LGPL-2.1
 COPY --from=build --chown=65532:65532 /snapshots /var/lib/hypercache
 COPY --from=build /hypercache /hypercache
 USER 65532:65532
-# Clients, management, peers.
+# Clients, management, peers. Without credentials, a node whose addresses are not set listens only on the loopback.
+ENV HYPERCACHE_API_ADDR=:8080 HYPERCACHE_MGMT_ADDR=:8081 HYPERCACHE_DIST_ADDR=:7946
 EXPOSE 8080 8081 7946
 STOPSIGNAL SIGTERM
 # A starting node may take a while to load its snapshot and copy its data from its peers.

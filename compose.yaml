@@ -29,6 +29,10 @@ x-environment: &environment
   # These two are those of chart/hypercache/examples/recommended.yaml.
   HYPERCACHE_PLACEMENT: slots
   HYPERCACHE_SCRIPT_ORDER: key
+  # These listen on the container's network. Only `ports` opens them to this machine.
+  HYPERCACHE_API_ADDR: ":8080"
+  HYPERCACHE_MGMT_ADDR: ":8081"
+  HYPERCACHE_DIST_ADDR: ":7946"
   HYPERCACHE_REDIS_ADDR: ":6379"
   HYPERCACHE_MEMCACHED_ADDR: ":11211"
   # Cluster clients connect to the ports that nodes announce: a seed, and the next one for each core.

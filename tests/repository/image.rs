@@ -113,6 +113,29 @@ fn the_image_says_which_ports_a_node_has_by_default() {
     assert_eq!(all("EXPOSE"), [exposed]);
 }
 
+/// The variables that open the three ports to other machines, with their values.
+fn open_addresses() -> impl Iterator<Item = (String, String)> {
+    let listeners = ["API", "MGMT", "DIST"].into_iter().zip(ports());
+    listeners.map(|(name, port)| (format!("HYPERCACHE_{name}_ADDR"), format!(":{port}")))
+}
+
+#[test]
+fn the_image_listens_beyond_its_loopback() {
+    let expected = open_addresses().map(|(name, address)| format!("{name}={address}"));
+    let instruction = ("ENV".to_owned(), Vec::from_iter(expected).join(" "));
+    let variables = last_stage().into_iter().filter(|(name, _)| name == "ENV");
+    assert_eq!(Vec::from_iter(variables), [instruction]);
+}
+
+#[test]
+fn the_debian_package_listens_only_on_the_loopback() {
+    let settings = include_str!("../../deploy/debian/hypercache.env");
+    for (name, address) in open_addresses() {
+        let line = format!("{name}=127.0.0.1{address}");
+        assert!(settings.lines().any(|it| it == line), "{line}");
+    }
+}
+
 #[test]
 fn the_image_has_the_binary_and_licenses_and_runs_as_nobody_in_particular() {
     let stage = last_stage();
@@ -147,7 +170,7 @@ fn the_image_has_the_binary_and_licenses_and_runs_as_nobody_in_particular() {
             .concat()
             .ends_with(r#" CMD ["/hypercache", "health"]"#)
     );
-    for absent in ["RUN", "CMD", "ADD", "VOLUME", "ENV"] {
+    for absent in ["RUN", "CMD", "ADD", "VOLUME"] {
         assert_eq!(of(absent), [""; 0], "{absent}");
     }
 }
@@ -358,6 +381,9 @@ fn compose_gives_each_node_settings_that_it_takes() {
         assert_eq!(text(&environment["HYPERCACHE_NODE_ID"]), name);
         assert_eq!(text(&environment["HYPERCACHE_SEEDS"]), seeds.join(","));
         assert_eq!(text(&environment["HYPERCACHE_REPLICATION"]), "3");
+        for (variable, address) in open_addresses() {
+            assert_eq!(text(&environment[variable]), address);
+        }
         let output = Command::new(env!("CARGO_BIN_EXE_hypercache"))
             .arg("--check-config")
             .env_clear()

@@ -92,6 +92,11 @@ class Artifacts(unittest.TestCase):
         self.assertEqual(shell("jq -r .buildDefinition.resolvedDependencies[0].digest.gitCommit amd64/provenance.json"), commit)
         self.assertEqual(config("arm64")["Labels"]["org.opencontainers.image.revision"], commit)
 
+    def test_the_image_listens_beyond_its_loopback(self):
+        addresses = {"HYPERCACHE_API_ADDR=:8080", "HYPERCACHE_MGMT_ADDR=:8081", "HYPERCACHE_DIST_ADDR=:7946"}
+        for arch in EMULATORS:
+            self.assertLessEqual(addresses, set(config(arch)["Env"]))
+
     def test_the_chart_runs_the_published_image_unless_given_another_tag(self):
         for options, tag in (("", VERSION), ("--set image.tag=other", "other")):
             rendered = shell(f"helm template hyc oci://$image/charts/hypercache --version $version --skip-tests {options}")
