@@ -173,7 +173,7 @@ service:
     type: ClusterIP
     # Client Service port.
     port: 8080
-    # host:port that nodes advertise to all clients, for access from outside Kubernetes. $(HYPERCACHE_NODE_ID) is the pod's name. Defaults to the pod's DNS name.
+    # host:port that nodes advertise to all clients, for access from outside Kubernetes. $(HYPERCACHE_NODE_ID) is the pod's name, and $(POD_NAMESPACE) its namespace. Defaults to the pod's DNS name.
     advertiseAddress: ""
     # Client Service annotations, for example for a load balancer.
     annotations: {}

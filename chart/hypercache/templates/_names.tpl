@@ -31,9 +31,19 @@ long names stay two.
 {{- end }}
 {{- end }}
 
-{{/* The domain of the pods' own names. */}}
-{{- define "hypercache.podDomain" -}}
-{{ include "hypercache.headless" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{/*
+The domain of the Services, for a container's variables and command. Kubernetes fills the namespace in, so that rendered
+objects that are copied to another namespace do not lead to the original. The container needs hypercache.namespaceVariable.
+*/}}
+{{- define "hypercache.domain" -}}
+$(POD_NAMESPACE).svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "hypercache.namespaceVariable" -}}
+- name: POD_NAMESPACE
+  valueFrom:
+    fieldRef:
+      fieldPath: metadata.namespace
 {{- end }}
 
 {{- define "hypercache.selectorLabels" -}}

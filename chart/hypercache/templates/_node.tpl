@@ -15,10 +15,14 @@ there are besides, and a change of replicaCount beyond them restarts nobody.
 {{ join "," $seeds }}
 {{- end }}
 
-{{/* A pod as id@host:port. Takes a list: the root and the pod's ordinal. */}}
+{{/*
+A pod as id@host:port. Takes a list: the root and the pod's ordinal. Kubernetes expands no variable in the list of members,
+so in both lists a node replaces the namespace with its own (src/service/settings/member_list.rs).
+*/}}
 {{- define "hypercache.peer" -}}
-{{- $pod := printf "%s-%d" (include "hypercache.fullname" (first .)) (last .) -}}
-{{ printf "%s@%s.%s:%d" $pod $pod (include "hypercache.podDomain" (first .)) (int (first .).Values.ports.dist) }}
+{{- $root := first . -}}
+{{- $pod := printf "%s-%d" (include "hypercache.fullname" $root) (last .) -}}
+{{ $pod }}@{{ $pod }}.{{ include "hypercache.headless" $root }}.{{ $root.Release.Namespace }}.svc.{{ $root.Values.clusterDomain }}:{{ int $root.Values.ports.dist }}
 {{- end }}
 
 {{/*
@@ -92,6 +96,7 @@ An entry without `secret` is the pod's service account token and the CA of the A
   valueFrom:
     fieldRef:
       fieldPath: metadata.name
+{{ include "hypercache.namespaceVariable" . }}
 {{- with .Values.cluster.zoneLabel }}
 - name: HYPERCACHE_ZONE
   valueFrom:
@@ -138,7 +143,7 @@ An entry without `secret` is the pod's service account token and the CA of the A
 {{- $set = set $set "HYPERCACHE_SENTINEL_ANONYMOUS" "true" -}}
 {{- end -}}
 {{- $set = set $set "HYPERCACHE_MGMT_ADDR" (printf ":%d" (int .Values.ports.mgmt)) -}}
-{{- $set = set $set "HYPERCACHE_DIST_ADDR" (printf "$(HYPERCACHE_NODE_ID).%s:%d" (include "hypercache.podDomain" .) (int .Values.ports.dist)) -}}
+{{- $set = set $set "HYPERCACHE_DIST_ADDR" (printf "$(HYPERCACHE_NODE_ID).%s.%s:%d" (include "hypercache.headless" .) (include "hypercache.domain" .) (int .Values.ports.dist)) -}}
 {{- $set = set $set "HYPERCACHE_SEEDS" (include "hypercache.seeds" .) -}}
 {{- with .Values.service.client.advertiseAddress -}}
 {{- $set = set $set "HYPERCACHE_API_ADVERTISE_ADDR" . -}}
@@ -247,10 +252,13 @@ An entry without `secret` is the pod's service account token and the CA of the A
     fieldRef:
       fieldPath: spec.nodeName
 - name: OTEL_RESOURCE_ATTRIBUTES
-  value: "k8s.namespace.name={{ $.Release.Namespace }},k8s.statefulset.name={{ include "hypercache.fullname" $ }},k8s.pod.name=$(HYPERCACHE_NODE_ID),k8s.node.name=$(KUBERNETES_NODE_NAME)"
+  value: "k8s.namespace.name=$(POD_NAMESPACE),k8s.statefulset.name={{ include "hypercache.fullname" $ }},k8s.pod.name=$(HYPERCACHE_NODE_ID),k8s.node.name=$(KUBERNETES_NODE_NAME)"
 {{- end }}
-{{- with .Values.extraEnv }}
-{{ toYaml . }}
+{{- range .Values.extraEnv }}
+{{- /* Values often pass the namespace under the same name, which is set above. */}}
+{{- if not (and (eq .name "POD_NAMESPACE") (eq (dig "valueFrom" "fieldRef" "fieldPath" "" .) "metadata.namespace")) }}
+{{ toYaml (list .) }}
+{{- end }}
 {{- end }}
 {{- end }}
 

@@ -102,7 +102,7 @@ another autoscaler adds.
 
 {{/* The host that cluster and Sentinel clients are told. Empty leaves it to the node. */}}
 {{- define "hypercache.redisHost" -}}
-{{- $domain := printf "%s.svc.%s" .Release.Namespace .Values.clusterDomain -}}
+{{- $domain := include "hypercache.domain" . -}}
 {{- if include "hypercache.hasPodServices" . -}}
 $(HYPERCACHE_NODE_ID)-redis.{{ $domain }}
 {{- else if .Values.redisCluster.enabled -}}

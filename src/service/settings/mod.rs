@@ -128,6 +128,7 @@ impl Settings {
 
     /// Puts values in place of `auto`, and checks settings that limit each other.
     fn complete(&mut self, process_bytes: Option<u64>) -> Result<(), SettingsError> {
+        self.move_seeds_to_own_namespace();
         if self.require_exclusive_cpus {
             self.pin_cores = Pinning::Required;
         }

@@ -201,6 +201,7 @@ REFUSED = {
     "resources.limits.memory=64Mi,cluster.memoryShare=10": ["memoryShare=10", "16Mi"],
     "resources.limits.memory=64Mi,resources.limits.cpu=45": ["memoryShare=70", "1Mi for each core"],
     "extraEnv[0].name=HYPERCACHE_LOG_LEVEL,extraEnv[0].value=debug": ["HYPERCACHE_LOG_LEVEL", "settings"],
+    "extraEnv[0].name=POD_NAMESPACE,extraEnv[0].value=other": ["POD_NAMESPACE", "already sets"],
     # By the schema.
     "replicas=5": ["replicas", "not allowed"],
     "cluster.replication=3": ["replication", "not allowed"],
@@ -477,11 +478,19 @@ class Chart(unittest.TestCase):
         domain = "hyc-hypercache-headless.hyc-prod.svc.cluster.local"
         names = [f"hyc-hypercache-{ordinal}" for ordinal in range(5)]
         self.assertEqual([f"{name}@{name}.{domain}:7946" for name in names], seeds)
-        self.assertEqual(
-            f"$(HYPERCACHE_NODE_ID).{domain}:7946", self.defaults.variables["HYPERCACHE_DIST_ADDR"]
-        )
+        self.assertEqual(f"{names[1]}.{domain}:7946", pod.variables(self.defaults, names[1])["HYPERCACHE_DIST_ADDR"])
         moved = self.rendered["another domain"].variables["HYPERCACHE_SEEDS"]
         self.assertIn("hyc-cache-0@hyc-cache-0.hyc-cache-headless.hyc-prod.svc.k8s.example:7946", moved)
+
+    def test_only_the_seeds_of_a_pod_name_the_namespace_that_it_was_rendered_for(self):
+        for rendered in self.each():
+            containers = [rendered.container, *(it["spec"]["containers"][0] for it in rendered.tests)]
+            text = json.dumps(containers).replace(rendered.variables["HYPERCACHE_SEEDS"], "")
+            self.assertNotIn("hyc-prod", text)
+
+    def test_values_may_pass_the_namespace_too(self):
+        entry = "extraEnv[0].name=POD_NAMESPACE,extraEnv[0].valueFrom.fieldRef.fieldPath=metadata.namespace"
+        self.assertEqual(self.defaults.pod, template(["--set", entry]).pod)
 
     def test_reference_defect_18_scaling_beyond_the_seeds_changes_no_pod(self):
         pods = [

@@ -34,14 +34,18 @@ def secrets_of(rendered):
     }
 
 
-def variables(rendered, pod_name, secrets=None, address="10.78.0.1"):
+def expanded(text: str, known: dict[str, str]) -> str:
+    return re.sub(r"\$\((\w+)\)", lambda name: known.get(name[1], name[0]), text)
+
+
+def variables(rendered, pod_name, secrets=None, address="10.78.0.1", namespace="hyc-prod", container=None):
     """The environment, as `$(NAME)` expands to what stands above it."""
     secrets = secrets_of(rendered) | (secrets or {})
-    container, known = rendered.container, {}
+    container, known = container or rendered.container, {}
     for it in container["env"]:
         source = it.get("valueFrom", {})
         if "value" in it:
-            value = re.sub(r"\$\((\w+)\)", lambda name: known.get(name[1], name[0]), it["value"])
+            value = expanded(it["value"], known)
         elif "resourceFieldRef" in source:
             resource = source["resourceFieldRef"]["resource"]
             limit = container["resources"]["limits"][resource.removeprefix("limits.")]
@@ -50,7 +54,7 @@ def variables(rendered, pod_name, secrets=None, address="10.78.0.1"):
             reference = source["secretKeyRef"]
             value = secrets.get(reference["name"], PLACEHOLDER)[reference["key"]].decode()
         else:
-            fields = {"metadata.name": pod_name, "spec.nodeName": "machine-1", "status.podIP": address,
+            fields = {"metadata.name": pod_name, "metadata.namespace": namespace, "spec.nodeName": "machine-1", "status.podIP": address,
                       "metadata.labels['topology.kubernetes.io/zone']": "zone-1"}
             value = fields[source["fieldRef"]["fieldPath"]]
         known[it["name"]] = value

@@ -175,10 +175,10 @@ class Release:
         (test,) = self.rendered.tests
         (container,) = test["spec"]["containers"]
         *shell, script = container["command"]
-        variables = {"PATH": os.environ["PATH"], "HOSTNAME": test["metadata"]["name"]}
-        for it in container.get("env", []):
-            reference = it["valueFrom"]["secretKeyRef"]
-            variables[it["name"]] = self.secrets[reference["name"]][reference["key"]].decode()
+        name = test["metadata"]["name"]
+        variables = pod.variables(self.rendered, name, self.secrets, container=container)
+        script = pod.expanded(script, variables)
+        variables |= {"PATH": os.environ["PATH"], "HOSTNAME": name}
         for volume in test["spec"].get("volumes", []):
             files = self.work / "test-tls"
             files.mkdir(exist_ok=True)
@@ -246,6 +246,18 @@ class Pods(unittest.TestCase):
             release.await_ready([1])
             for key in keys:
                 self.assertEqual((200, key), release.ask(1, "api", "HTTP", key, headers=bearer))
+
+    def test_a_copy_of_another_namespaces_release_forms_a_cluster_where_it_runs(self):
+        """The pods run in NAMESPACE, and no name of the original resolves."""
+        rendered = template(["--set", "replicaCount=3,cluster.seedPods=2", *PROTOCOLS], namespace="original")
+        with tempfile.TemporaryDirectory() as work, Release(work, rendered, 4) as release:
+            release.publish(3, f"{NAMESPACE}.svc.cluster.local")
+            for ordinal in range(3):
+                release.start(ordinal)
+            release.await_ready(range(3))
+            self.assertNotIn("original", release.ask(0, "mgmt", "HTTP", "/cluster/members")[1])
+            done = release.helm_test()
+            self.assertEqual((0, 3), (done.returncode, done.stdout.count("and back")), done.stdout + done.stderr)
 
     def test_with_certificates_everywhere_probes_and_the_test_succeed(self):
         """Over IPv6 alone, in a cluster of another domain, with clients that must show one."""

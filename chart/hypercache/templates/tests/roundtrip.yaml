@@ -12,7 +12,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- $token = dict "secret" .existingSecret "key" .existingSecretKey }}
 {{- end }}
 {{- end }}
-{{- $host := printf "%s.%s.svc.%s" (include "hypercache.fullname" .) .Release.Namespace .Values.clusterDomain }}
+{{- $host := printf "%s.%s" (include "hypercache.fullname" .) (include "hypercache.domain" .) }}
 {{- $seed := include "hypercache.seedPort" . }}
 {{- $client := printf "%s:%d" $host (int .Values.service.client.port) }}
 # Writes and reads a value through each port of the client Service, as a client in this namespace would.
@@ -144,9 +144,10 @@ spec:
           check {{ $host }}:{{ . }} "$@" || check {{ $host }}:{{ . }} "set login 0 1 ${#token}" "$token" "$@" ||
             { echo "the memcached port answered: $got"; exit 1; }
           {{- end }}
+      env:
+        {{- include "hypercache.namespaceVariable" . | nindent 8 }}
       {{- with $token }}
       {{- if .secret }}
-      env:
         - name: TOKEN
           valueFrom:
             secretKeyRef:
