@@ -167,6 +167,9 @@ tls:
     # Name to verify in node certificates. Defaults to the pod's name, *.<name>-headless.<namespace>.svc.<clusterDomain>.
     serverName: ""
 
+# Credentials and TLS that an upgrade may remove from a running release, such as [auth.token, tls.peer]. It is refused otherwise.
+allowRemoval: []
+
 service:
   client:
     # Client Service type: ClusterIP, NodePort or LoadBalancer.
@@ -181,7 +184,7 @@ service:
     nodePort: null
     # Load balancer class, for type LoadBalancer.
     loadBalancerClass: ""
-    # CIDRs that may use the load balancer. Empty allows all.
+    # CIDRs that may use the load balancer. Empty allows all if clients need credentials, and otherwise only private addresses.
     loadBalancerSourceRanges: []
     # Cluster, or Local to keep the client's address. For type NodePort or LoadBalancer.
     externalTrafficPolicy: ""
@@ -196,6 +199,8 @@ service:
     annotations: {}
     # Node port, for type NodePort or LoadBalancer. Kubernetes picks one if null.
     nodePort: null
+    # CIDRs that may use the load balancer. Empty allows all if callers need credentials, and otherwise only private addresses.
+    loadBalancerSourceRanges: []
   # IP family policy of all Services: SingleStack, PreferDualStack or RequireDualStack. Empty uses the cluster's default.
   ipFamilyPolicy: ""
   # IP families of all Services, primary first, such as [IPv6, IPv4]. Empty uses the cluster's default.

@@ -11,8 +11,10 @@ cluster: {memberList: true, zoneLabel: topology.kubernetes.io/zone}
 auth:
   mode: require
   oidc: {allowHttp: false, kubernetes: false}
+allowRemoval: []
 service:
   client: {advertiseAddress: ""}
+  mgmt: {loadBalancerSourceRanges: []}
 snapshots: {enabled: false, storageClassName: "", size: ""}
 autoscaling:
   enabled: false

@@ -1,5 +1,6 @@
 {{/* Rejects values that would break a guarantee of the cluster. */}}
 {{- define "hypercache.validate" -}}
+{{- include "hypercache.validateRemovals" . -}}
 {{- include "hypercache.validateQos" . -}}
 {{- include "hypercache.validateSnapshots" . -}}
 {{- include "hypercache.validateDisruptions" . -}}

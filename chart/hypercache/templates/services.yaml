@@ -72,10 +72,6 @@ spec:
   {{- with .loadBalancerClass }}
   loadBalancerClass: {{ . }}
   {{- end }}
-  {{- with .loadBalancerSourceRanges }}
-  loadBalancerSourceRanges:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
   {{- with .externalTrafficPolicy }}
   externalTrafficPolicy: {{ . }}
   {{- end }}
@@ -89,7 +85,7 @@ spec:
   trafficDistribution: {{ . }}
   {{- end }}
   {{- end }}
-  {{- with include "hypercache.ipFamilies" . }}
+  {{- with include "hypercache.sources" (list $ "client") }}
   {{- . | nindent 2 }}
   {{- end }}
   selector:
@@ -113,7 +109,7 @@ metadata:
   {{- include "hypercache.metadata" (list $ (dict "app.kubernetes.io/component" "management") .Values.service.mgmt.annotations) | nindent 2 }}
 spec:
   type: {{ .Values.service.mgmt.type }}
-  {{- with include "hypercache.ipFamilies" . }}
+  {{- with include "hypercache.sources" (list $ "mgmt") }}
   {{- . | nindent 2 }}
   {{- end }}
   selector:

@@ -192,6 +192,7 @@ REFUSED = {
     "autoscaling.enabled=true,settings.HYPERCACHE_BUSY_POLL=0.5ms": ["BUSY_POLL=0.5ms", "autoscaling.busyMetric"],
     "autoscaling.enabled=true,extraEnv[0].name=HYPERCACHE_BUSY_POLL,extraEnv[0].value=1ms": ["HYPERCACHE_BUSY_POLL"],
     "service.client.nodePort=30080": ["service.client.nodePort", "service.client.type"],
+    "service.mgmt.loadBalancerSourceRanges={10.0.0.0/8}": ["service.mgmt.type=LoadBalancer"],
     "service.mgmt.nodePort=30080": ["service.mgmt.nodePort", "service.mgmt.type"],
     "service.client.type=NodePort,service.client.loadBalancerClass=x": ["type=LoadBalancer"],
     "serviceMonitor.enabled=true,podMonitor.enabled=true": ["twice", "one of them"],
@@ -203,6 +204,7 @@ REFUSED = {
     "extraEnv[0].name=HYPERCACHE_LOG_LEVEL,extraEnv[0].value=debug": ["HYPERCACHE_LOG_LEVEL", "settings"],
     "extraEnv[0].name=POD_NAMESPACE,extraEnv[0].value=other": ["POD_NAMESPACE", "already sets"],
     # By the schema.
+    "allowRemoval={auth}": ["allowRemoval", "one of"],
     "replicas=5": ["replicas", "not allowed"],
     "cluster.replication=3": ["replication", "not allowed"],
     "resources.limit.cpu=2": ["limit", "not allowed"],
@@ -932,16 +934,16 @@ class Chart(unittest.TestCase):
                 template(helm.in_chart(given[-1]))
         self.assertGreater(len(given), 2)
 
-    def test_the_manual_adds_tokens_in_two_steps(self):
+    def test_the_manual_adds_and_removes_tokens_in_two_steps(self):
         values, modes = [], []
         for command in pages.commands(pages.ROOT / "docs/kubernetes.md"):
             if command.text.startswith("helm upgrade") and "auth." in command.text:
                 words = pages.words(command.text)
                 values += words[words.index("--reuse-values") + 1 :]
                 rendered = template(values)
-                self.assertLessEqual({"HYPERCACHE_AUTH_TOKEN_FILE", "HYPERCACHE_PEER_TOKEN_FILE"}, set(rendered.variables))
-                modes.append((rendered.variables.get("HYPERCACHE_AUTH_MODE"), "auth.mode=require" in rendered.notes))
-        self.assertEqual([("accept", True), (None, False)], modes)
+                tokens = len({"HYPERCACHE_AUTH_TOKEN_FILE", "HYPERCACHE_PEER_TOKEN_FILE"} & set(rendered.variables))
+                modes.append((tokens, rendered.variables.get("HYPERCACHE_AUTH_MODE"), "auth.mode=require" in rendered.notes))
+        self.assertEqual([(2, "accept", True), (2, None, False), (2, "accept", True), (0, None, False)], modes)
 
     def test_no_renewal_of_the_examples_credentials_splits_the_peers(self):
         objects = list(helm.yaml.safe_load_all((pages.ROOT / "examples/certificates.yaml").read_text()))

@@ -22,6 +22,7 @@ import autoscaling
 import cluster_mode
 import outcomes
 import pods
+import protection
 import three_pods
 import upgrades
 from controlplane import NAMESPACED, ControlPlane, Refused, wait_for
@@ -526,7 +527,7 @@ def takes_over_from_helm_3(site):
 def cases_of(helm, chart):
     yield from CASES
     of_helm_4 = autoscaling.CASES_OF_HELM_4 if helm == "helm4" else []
-    for function in autoscaling.CASES + of_helm_4 + cluster_mode.WITHOUT_MACHINES + upgrades.WITHOUT_MACHINES:
+    for function in autoscaling.CASES + of_helm_4 + cluster_mode.WITHOUT_MACHINES + upgrades.WITHOUT_MACHINES + protection.CASES:
         yield function.__doc__.rstrip("."), function
     for values in files_of_values(chart):
         shown = f"{values.relative_to(chart)} installs, upgrades and uninstalls"

@@ -1,0 +1,133 @@
+{{/* Keeps a release from being opened by accident: by an upgrade that forgets values, or by a load balancer. */}}
+
+{{/* The variables of the pods that these values ask for, as a dict. One without a literal value has the text "set". */}}
+{{- define "hypercache.wantedVariables" -}}
+{{ include "hypercache.environment" . | fromYamlArray | include "hypercache.variablesOf" }}
+{{- end }}
+
+{{/*
+The same for the installed pods. Empty if there are none, or no cluster to ask. Pods outlive a StatefulSet that was deleted
+with --cascade=orphan, and an upgrade that forgets nameOverride looks for another one.
+*/}}
+{{- define "hypercache.installedVariables" -}}
+{{- $containers := list -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "hypercache.fullname" .) -}}
+{{- $containers = .spec.template.spec.containers -}}
+{{- else -}}
+{{- if .Release.IsUpgrade -}}
+{{- range (lookup "v1" "Pod" .Release.Namespace "").items -}}
+{{- if eq (dig "metadata" "labels" "app.kubernetes.io/instance" "" .) $.Release.Name -}}
+{{- $containers = concat $containers .spec.containers -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- $env := list -}}
+{{- range $containers }}{{ if eq .name "hypercache" }}{{ $env = concat $env (.env | default list) }}{{ end }}{{ end -}}
+{{ include "hypercache.variablesOf" $env }}
+{{- end }}
+
+{{- define "hypercache.variablesOf" -}}
+{{- $variables := dict -}}
+{{- range . }}{{ $_ := set $variables .name (.valueFrom | empty | ternary .value "set") }}{{ end -}}
+{{ toYaml $variables }}
+{{- end }}
+
+{{/* The credentials and TLS that a dict of variables turns on, as a list of their names in allowRemoval. */}}
+{{- define "hypercache.protections" -}}
+{{- $on := dict
+  "auth.token" (or .HYPERCACHE_AUTH_TOKEN_FILE .HYPERCACHE_AUTH_TOKEN)
+  "auth.peerToken" (or .HYPERCACHE_PEER_TOKEN_FILE .HYPERCACHE_PEER_TOKEN)
+  "auth.policy" .HYPERCACHE_AUTH_CONFIG
+  "auth.oidc" .HYPERCACHE_OIDC_ISSUER
+  "tls.client" .HYPERCACHE_API_TLS_CERT
+  "tls.client.caKey" .HYPERCACHE_API_TLS_CLIENT_CA
+  "tls.mgmt" .HYPERCACHE_MGMT_TLS_CERT
+  "tls.mgmt.caKey" .HYPERCACHE_MGMT_TLS_CLIENT_CA
+  "tls.peer" .HYPERCACHE_PEER_TLS_CERT
+-}}
+{{- $names := list -}}
+{{- range $name, $value := $on }}{{ if $value }}{{ $names = append $names $name }}{{ end }}{{ end -}}
+{{ toYaml $names }}
+{{- end }}
+
+{{/* Helm drops all earlier values once an upgrade gives a new one. */}}
+{{- define "hypercache.validateRemovals" -}}
+{{- $wanted := include "hypercache.wantedVariables" . | fromYaml | include "hypercache.protections" | fromYamlArray -}}
+{{- $removed := list -}}
+{{- $isAllowed := true -}}
+{{- range include "hypercache.installedVariables" . | fromYaml | include "hypercache.protections" | fromYamlArray -}}
+{{- if not (has . $wanted) -}}
+{{- $removed = append $removed . -}}
+{{- $isAllowed = and $isAllowed (has . $.Values.allowRemoval) -}}
+{{- end -}}
+{{- end -}}
+{{- if not $isAllowed -}}
+{{- fail (printf "this upgrade would remove %s from the running release: pass its earlier values again, or add --reuse-values. If you mean to remove that, add --set 'allowRemoval={%s}' (\"Removing credentials or TLS\" in docs/kubernetes.md)" (join ", " $removed) (join "," $removed)) -}}
+{{- end -}}
+{{- end }}
+
+{{/*
+"yes" if pods refuse callers without credentials. Takes a list: the root, "client" or "mgmt", and the pods' variables.
+A policy may admit everybody, so it counts only if its Secret can be read and does not.
+*/}}
+{{- define "hypercache.refusesStrangers" -}}
+{{- $root := first . -}}
+{{- $variables := last . -}}
+{{- $has := include "hypercache.protections" $variables | fromYamlArray -}}
+{{- $needsLogin := or (has "auth.token" $has) (has "auth.oidc" $has) -}}
+{{- if has "auth.policy" $has -}}
+{{- $needsLogin = false -}}
+{{- with $root.Values.auth.policy.existingSecret -}}
+{{- $policy := lookup "v1" "Secret" $root.Release.Namespace . | dig "data" $root.Values.auth.policy.existingSecretKey "" | b64dec | fromYaml -}}
+{{- $needsLogin = and $policy (not $policy.Error) (not $policy.allow_anonymous) -}}
+{{- end -}}
+{{- end -}}
+{{- $isRequired := eq ($variables.HYPERCACHE_AUTH_MODE | default "require") "require" -}}
+{{- $needsCertificate := and (eq (index . 1) "client") (has "tls.client.caKey" $has) (eq ($variables.HYPERCACHE_API_TLS_CLIENT_AUTH | default "require") "require") -}}
+{{- if or (and $needsLogin $isRequired) $needsCertificate }}yes{{ end -}}
+{{- end }}
+
+{{/*
+"yes" if the chart keeps a load balancer to private addresses. Takes a list: the root, and "client" or "mgmt".
+A Service changes at once and the pods one by one, so the installed pods must refuse strangers too.
+*/}}
+{{- define "hypercache.isKeptPrivate" -}}
+{{- $root := first . -}}
+{{- $service := get $root.Values.service (last .) -}}
+{{- $annotations := merge dict ($service.annotations | default dict) ($root.Values.commonAnnotations | default dict) -}}
+{{- $hasRanges := or $service.loadBalancerSourceRanges (get $annotations "service.beta.kubernetes.io/load-balancer-source-ranges") -}}
+{{- if and (eq $service.type "LoadBalancer") (not $hasRanges) -}}
+{{- $isOpen := false -}}
+{{- range list (include "hypercache.wantedVariables" $root) (include "hypercache.installedVariables" $root) -}}
+{{- with fromYaml . }}{{ $isOpen = or $isOpen (not (include "hypercache.refusesStrangers" (append $ .))) }}{{ end -}}
+{{- end -}}
+{{- if $isOpen }}yes{{ end -}}
+{{- end -}}
+{{- end }}
+
+{{/*
+The source ranges and IP families of a Service. Takes a list: the root, and "client" or "mgmt".
+A family without a range is open to everybody, and a load balancer may reject a range of a family that it lacks. So a
+Service that is kept private names its family: that of the values, or else the one that it has, or else IPv4.
+*/}}
+{{- define "hypercache.sources" -}}
+{{- $all := (first .).Values.service -}}
+{{- $ranges := (get $all (last .)).loadBalancerSourceRanges -}}
+{{- $families := $all.ipFamilies -}}
+{{- if include "hypercache.isKeptPrivate" . -}}
+{{- $isDual := hasSuffix "DualStack" ($all.ipFamilyPolicy | default "") -}}
+{{- if not (or $families $isDual) -}}
+{{- $name := printf "%s%s" (include "hypercache.fullname" (first .)) (eq (last .) "mgmt" | ternary "-mgmt" "") -}}
+{{- $families = lookup "v1" "Service" (first .).Release.Namespace $name | dig "spec" "ipFamilies" (list "IPv4") | first | list -}}
+{{- end -}}
+{{- $private := dict "IPv4" (list "10.0.0.0/8" "100.64.0.0/10" "172.16.0.0/12" "192.168.0.0/16") "IPv6" (list "fc00::/7") -}}
+{{- $ranges = list -}}
+{{- range $isDual | ternary (list "IPv4" "IPv6") $families }}{{ $ranges = concat $ranges (get $private .) }}{{ end -}}
+{{- end -}}
+{{- $fields := dict -}}
+{{- range $name, $value := dict "loadBalancerSourceRanges" $ranges "ipFamilies" $families "ipFamilyPolicy" $all.ipFamilyPolicy -}}
+{{- if $value }}{{ $_ := set $fields $name $value }}{{ end -}}
+{{- end -}}
+{{ with $fields }}{{ toYaml . }}{{ end }}
+{{- end }}
