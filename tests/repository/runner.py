@@ -1,4 +1,4 @@
-"""./test and CI's cache, in repositories of their own; and the stages of this one."""
+"""./test and CI's cache, in repositories of their own; the programs that suites fetch; and the stages of this repository."""
 
 import contextlib
 import fnmatch
@@ -174,6 +174,47 @@ class Cache(unittest.TestCase):
     def test_a_cache_above_its_limit_is_emptied(self):
         self.run_in("one")
         self.assertEqual(self.run_in("one", HC_CACHE_MIB="0"), ("one", ["library", "program"]))
+
+
+class FetchedPrograms(unittest.TestCase):
+    """A package `server` is unpacked with the dependencies that the machine lacks. Others are installed in `self.machine`."""
+
+    def setUp(self):
+        self.target, self.machine = (Path(self.enterContext(tempfile.TemporaryDirectory())).resolve() for _ in range(2))
+        self.unpacked = self.target / "debian/unpacked/server"
+        for folder in self.unpacked / "usr/bin", self.target / "debian/bin":
+            folder.mkdir(parents=True)
+        (self.unpacked / "complete").touch()
+
+    def program(self, path, script):
+        path.write_text(f"#!/bin/sh\n{script}\n")
+        path.chmod(0o755)
+
+    def link(self, name, target):
+        (self.unpacked / "usr/bin" / name).symlink_to(target)
+
+    def output(self):
+        script = "name=test; source tests/support/prepare.bash; need_programs fetched-server=server; fetched-server"
+        environment = os.environ | {"CARGO_TARGET_DIR": str(self.target)}
+        return subprocess.check_output(["bash", "-euc", script], cwd=ROOT, env=environment, text=True)
+
+    def test_a_program_may_link_into_an_installed_package(self):
+        # So does Debian's redis-server, which takes its role from its name.
+        self.program(self.machine / "tool", 'basename "$0"')
+        self.link("fetched-server", os.path.relpath(self.machine / "tool", "/usr/bin"))
+        self.assertEqual(self.output(), "fetched-server\n")
+
+    def test_data_may_link_into_an_installed_package(self):
+        (self.machine / "firmware").write_text("installed")
+        self.program(self.unpacked / "usr/bin/fetched-server", 'cat "$(dirname "$0")/data/firmware"')
+        self.link("data", "current")
+        self.link("current", os.path.relpath(self.machine, "/usr/bin"))
+        self.assertEqual(self.output(), "installed")
+
+    def test_an_absolute_link_finds_what_was_unpacked(self):
+        self.program(self.unpacked / "usr/bin/fetched-tool", "echo unpacked")
+        self.link("fetched-server", "/usr/bin/fetched-tool")
+        self.assertEqual(self.output(), "unpacked\n")
 
 
 class Stages(unittest.TestCase):

@@ -123,7 +123,22 @@ unpack_debian() {
         done
         touch "$root/complete"
     fi
+    redirect_links "$root" || fail "the links in $root cannot be redirected"
     echo "$root"
+}
+
+# A package's links assume that it and its dependencies share one root. But the dependencies that the machine has are under /,
+# and all else is under this folder. So point each link at the one of the two that has its target.
+redirect_links() {
+    local root=$1 link text path
+    while IFS= read -r -d '' link; do
+        text=$(readlink "$root/$link")
+        [[ $text == /* ]] || text=/$(dirname "$link")/$text
+        path=$(realpath --canonicalize-missing --no-symlinks "${text#"$root"}")
+        [[ ! -e $root$path && ! -L $root$path ]] || path=$root$path
+        # Another suite may be using a link that is right.
+        [[ $root/$link -ef $path ]] || ln --symbolic --force --no-dereference "$path" "$root/$link" || return
+    done < <(find "$root" -type l -printf '%P\0')
 }
 
 # Installs packages of Debian that are missing. Only root can, so what `.ci/run` reaches uses need_programs instead.
