@@ -1,7 +1,8 @@
 //! What nodes show each other, in clusters of real ones: certificates, tokens, and both
 //! replaced while clients write.
 
-use std::io::Read;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -11,7 +12,7 @@ use rustls::version::TLS13;
 use serde_json::{Value, json};
 
 use crate::support::certificates::{Authority, Identity, client_config};
-use crate::support::cluster::{Cluster, PEERS, until};
+use crate::support::cluster::{Cluster, PEERS, short_timers, until};
 use crate::support::eventually;
 use crate::support::files::Folder;
 use crate::support::node::{Client, QUORUM, StopOnDrop, connect, request, tls};
@@ -340,4 +341,62 @@ fn the_verdict_names_peers_that_refuse_a_token_or_a_certificate() {
             await_reason(&cluster, node, &reason);
         }
     }
+}
+
+const TOKEN: (&str, &str) = ("HYPERCACHE_AUTH_TOKEN", "of-clients-and-admins");
+
+/// Takes the next request, and refuses it as a node of 0.11.0 does. Returns its head and its body.
+fn overhear(stranger: &TcpListener) -> (String, Vec<u8>) {
+    let mut stream = BufReader::new(stranger.accept().unwrap().0);
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        assert!(stream.read_line(&mut head).unwrap() > 0, "{head}");
+    }
+    let length = head
+        .lines()
+        .find_map(|it| it.strip_prefix("Content-Length: "));
+    let mut body = vec![0; length.unwrap().parse().unwrap()];
+    stream.read_exact(&mut body).unwrap();
+    let refusal = "HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"hypercache\"\r\n\
+                   Content-Length: 0\r\n\r\n";
+    stream.get_mut().write_all(refusal.as_bytes()).unwrap();
+    (head, body)
+}
+
+#[test]
+fn a_stranger_at_a_seeds_address_never_gets_the_token() {
+    let mut cluster = Cluster::prepare(3, &short_timers(&[TOKEN]));
+    let stranger = TcpListener::bind(cluster.address(2, PEERS)).unwrap();
+    // Before and after the others have formed their cluster.
+    for node in 0..2 {
+        cluster.launch(node);
+        for _ in 0..5 {
+            let (head, _) = overhear(&stranger);
+            assert!(head.contains("Authorization: Proof ") && !head.contains(TOKEN.1));
+        }
+    }
+}
+
+#[test]
+fn an_overheard_proof_admits_no_other_request() {
+    let mut cluster = Cluster::prepare(2, &[TOKEN]);
+    let stranger = TcpListener::bind(cluster.address(1, PEERS)).unwrap();
+    cluster.launch(0);
+    let (head, mut body) = overhear(&stranger);
+    drop(stranger);
+    cluster.launch(1);
+
+    let target = head.split(' ').nth(1).unwrap();
+    let proof = head.lines().find(|it| it.starts_with("Authorization: "));
+    let proof = format!("{}\r\n", proof.unwrap());
+    let status = |listener, method, target, body: &[u8]| {
+        let mut client = cluster.node(1).connect_to(listener);
+        client.request(method, target, &proof, body).status
+    };
+    assert_eq!(status("peer", "POST", target, &body), 200);
+    body.push(0);
+    assert_eq!(status("peer", "POST", target, &body), 401);
+    assert_eq!(status("peer", "GET", "/peer/v1/keys", b""), 401);
+    assert_eq!(status("peer", "POST", "/dist/drain", b""), 401);
+    assert_eq!(status("api", "GET", "/v1/me", b""), 401);
 }

@@ -22,6 +22,8 @@ pub struct PeerAddress {
     pub advertised: Arc<str>,
     /// Where it spoke from.
     pub observed: Option<IpAddr>,
+    /// Whether it gets [the token itself](super::bearer).
+    pub gets_bearer: bool,
 }
 
 impl From<&str> for PeerAddress {
@@ -29,6 +31,7 @@ impl From<&str> for PeerAddress {
         Self {
             advertised: Arc::from(advertised),
             observed: None,
+            gets_bearer: false,
         }
     }
 }
@@ -67,10 +70,9 @@ mod tests {
     fn a_name_is_another_way_than_the_address_that_was_seen() {
         let listener = |advertised: &str, observed: Option<[u8; 4]>| {
             let observed = observed.map(IpAddr::from);
-            let advertised = Arc::from(advertised);
             PeerAddress {
-                advertised,
                 observed,
+                ..advertised.into()
             }
             .observed_listener()
         };

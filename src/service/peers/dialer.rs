@@ -83,6 +83,15 @@ pub struct Dialer {
     /// Which address to try first.
     prefers_advertised: Cell<bool>,
     steering: Option<Steering>,
+    last_proof: RefCell<Proof>,
+}
+
+/// All frames to one peer have the same target, so their proof is made once.
+#[derive(Default)]
+struct Proof {
+    token: PeerToken,
+    target: String,
+    authorization: String,
 }
 
 /// What a connection was made with.
@@ -107,6 +116,7 @@ impl Dialer {
             address: RefCell::new(address),
             prefers_advertised: Cell::new(false),
             steering,
+            last_proof: RefCell::default(),
         }
     }
 
@@ -161,7 +171,7 @@ impl Dialer {
         for part in [method, " ", target, " HTTP/1.1\r\nHost: ", address, "\r\n"] {
             out.extend_from_slice(part.as_bytes());
         }
-        out.extend_from_slice(self.dialing.auth.borrow().token.header().as_bytes());
+        self.put_authorization(out, target);
         out.extend_from_slice(b"Content-Length: ");
         push_number(out, body_len as u64);
         out.extend_from_slice(b"\r\n");
@@ -169,6 +179,28 @@ impl Dialer {
             out.extend_from_slice(b"traceparent: ");
             out.extend_from_slice(&context.header());
             out.extend_from_slice(b"\r\n");
+        }
+        out.extend_from_slice(b"\r\n");
+    }
+
+    fn put_authorization(&self, out: &mut Vec<u8>, target: &str) {
+        let token = &self.dialing.auth.borrow().token;
+        if !token.is_set() {
+            return;
+        }
+        out.extend_from_slice(b"Authorization: ");
+        if self.address.borrow().gets_bearer {
+            out.extend_from_slice(token.bearer().as_bytes());
+        } else {
+            let mut last = self.last_proof.borrow_mut();
+            if last.token != *token || last.target != target {
+                *last = Proof {
+                    token: token.clone(),
+                    target: target.to_owned(),
+                    authorization: token.proof(target),
+                };
+            }
+            out.extend_from_slice(last.authorization.as_bytes());
         }
         out.extend_from_slice(b"\r\n");
     }

@@ -2,6 +2,7 @@
 //!
 //! * [`address`]: where a peer is reached.
 //! * [`receiver`]: which node a request is for.
+//! * [`token`]: how a node proves the peer token, and [`bearer`]: who gets the token itself.
 //! * [`dialer`]: opens connections to it.
 //! * [`pipelined`]: a connection with several requests in flight, for the coordinator's frames.
 //! * [`round_trips`]: what those take, and how many may therefore be in flight.
@@ -16,7 +17,7 @@
 //! | request | body | answer |
 //! |---|---|---|
 //! | `POST /peer/v1/operations/{core}/{cores}?to&from` | a frame | the answers to it |
-//! | `POST /peer/v1/membership?to&name&seed` | a message | the reply, or nothing |
+//! | `POST /peer/v1/membership?to&name&seed&digest` | a message | the reply, or nothing |
 //! | `GET /peer/v1/keys?q&max&receiver` | | keys of this node |
 //! | `GET /peer/v1/figures` | | its load, memory and latency, in JSON |
 //! | `POST /peer/v1/messages?to&from` | [published messages](crate::cluster::pubsub::Frame) | how many subscribers got each |
@@ -29,11 +30,12 @@
 //! | `POST /dist/drain` | | `draining`; for operators, as is `/health` |
 //! | `GET /health` | | `ok`, or 503 and why not; needs no token |
 //!
-//! Everything but `/health` needs the peer token where one is configured. Every
+//! Everything but `/health` needs a proof of the peer token where one is configured. Every
 //! request has a deadline; a node that does not answer within it is taken to have failed.
 
 pub mod address;
 pub mod answer;
+pub mod bearer;
 pub mod calls;
 pub mod client;
 pub mod dialer;

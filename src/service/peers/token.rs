@@ -1,9 +1,25 @@
 //! The secret that the nodes of one cluster share.
+//!
+//! An address may lead to another program by now, and the token is often that of clients too. So a node sends a
+//! *proof* instead: the HMAC-SHA-256 of its request's target under the token. A target names its receiver. That of
+//! a membership message, which is all that a seed gets, also has the [`digest`] of its body.
+
+use aws_lc_rs::{digest, hmac};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use crate::auth::credentials::bearer;
 use crate::auth::secret::same;
 
-/// The tokens of a cluster: this node sends the first and accepts all. Without any, peers need
+const SCHEME: &str = "Proof ";
+
+/// The `WWW-Authenticate` of the peer port.
+pub const CHALLENGE: &str = "Proof realm=\"hypercache\"";
+
+/// The parameter with the [`digest`] of a request's body.
+pub const DIGEST: &str = "digest=";
+
+/// The tokens of a cluster: this node proves the first and accepts all. Without any, peers need
 /// none.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct PeerToken(Vec<String>);
@@ -24,56 +40,98 @@ impl PeerToken {
         !self.0.is_empty()
     }
 
-    /// The header line that shows the token; empty without one.
-    pub fn header(&self) -> String {
-        match self.0.first() {
-            Some(token) => format!("Authorization: Bearer {token}\r\n"),
-            None => String::new(),
-        }
+    fn first(&self) -> &str {
+        self.0.first().map_or("", |it| it)
     }
 
-    /// Whether an `Authorization` header shows one of the tokens. Takes as long for a wrong one as
-    /// for a right one.
-    pub fn admits(&self, authorization: Option<&[u8]>) -> bool {
-        if !self.is_set() {
-            return true;
-        }
-        let Some(shown) = authorization.and_then(bearer) else {
-            return false;
-        };
-        let right = |token: &String| same(token.as_bytes(), shown);
-        self.0
-            .iter()
-            .fold(false, |found, token| found | right(token))
+    /// The `Authorization` that proves the token for a request with this target.
+    pub fn proof(&self, target: &str) -> String {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        proof(self.first(), path.as_bytes(), query.as_bytes())
     }
+
+    /// The `Authorization` with the token itself, for [a node of 0.11.0](super::bearer).
+    pub fn bearer(&self) -> String {
+        format!("Bearer {}", self.first())
+    }
+
+    /// Whether an `Authorization` proves one of the tokens for this path and query, or shows it. Takes as
+    /// long for a wrong one as for a right one.
+    pub fn admits(&self, authorization: &[u8], path: &[u8], query: &[u8]) -> bool {
+        let is_right = |token: &String| match bearer(authorization) {
+            Some(shown) => same(token.as_bytes(), shown),
+            None => same(proof(token, path, query).as_bytes(), authorization),
+        };
+        let tokens = self.0.iter();
+        tokens.fold(false, |found, token| found | is_right(token))
+    }
+}
+
+fn proof(token: &str, path: &[u8], query: &[u8]) -> String {
+    let key = hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes());
+    let mut mac = hmac::Context::with_key(&key);
+    for part in [path, b"?", query] {
+        mac.update(part);
+    }
+    let mut proof = SCHEME.to_owned();
+    URL_SAFE_NO_PAD.encode_string(mac.sign(), &mut proof);
+    proof
+}
+
+/// The value of [`DIGEST`]. With it, a proof is good for no other body.
+pub fn digest(body: &[u8]) -> String {
+    URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, body))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn tokens(tokens: &[&str]) -> PeerToken {
+        PeerToken::new(tokens.iter().map(|it| (*it).to_owned()).collect())
+    }
+
     #[test]
-    fn only_the_token_itself_admits() {
-        let token = PeerToken::new(vec!["secret".to_owned(), "older".to_owned()]);
-        assert!(token.admits(Some(b"Bearer secret")));
-        assert!(token.admits(Some(b"bearer secret")));
-        assert!(token.admits(Some(b"Bearer older")));
-        assert_eq!(token.header(), "Authorization: Bearer secret\r\n");
-        for wrong in [
-            None,
-            Some(&b""[..]),
-            Some(b"Bearer "),
-            Some(b"Bearer secre"),
-            Some(b"Bearer secrets"),
-            Some(b"Basic secret"),
-        ] {
-            assert!(!token.admits(wrong), "{wrong:?}");
+    fn a_proof_admits_only_to_its_target() {
+        let token = tokens(&["secret"]);
+        let proof = token.proof("/a?to=1");
+        assert!(!proof.contains("secret"));
+        assert!(token.admits(proof.as_bytes(), b"/a", b"to=1"));
+        assert!(!token.admits(proof.as_bytes(), b"/a", b"to=2"));
+        assert!(!token.admits(proof.as_bytes(), b"/b", b"to=1"));
+    }
+
+    #[test]
+    fn every_token_is_accepted_and_the_first_is_proved() {
+        let rotating = tokens(&["secret", "older"]);
+        let admits =
+            |to: &PeerToken, from: &PeerToken| to.admits(from.proof("/").as_bytes(), b"/", b"");
+        assert!(admits(&rotating, &tokens(&["older"])));
+        assert!(admits(&tokens(&["secret"]), &rotating));
+        assert!(!admits(&tokens(&["older"]), &rotating));
+    }
+
+    #[test]
+    fn only_the_token_itself_admits_as_a_bearer() {
+        let token = tokens(&["secret", "older"]);
+        let admits = |shown: &str| token.admits(shown.as_bytes(), b"/", b"");
+        for right in ["Bearer secret", "bearer secret", "Bearer older"] {
+            assert!(admits(right), "{right}");
         }
-        assert!(PeerToken::default().admits(None));
+        for wrong in [
+            "",
+            "Bearer ",
+            "Bearer secre",
+            "Bearer secrets",
+            "Basic secret",
+            "Proof secret",
+        ] {
+            assert!(!admits(wrong), "{wrong}");
+        }
     }
 
     #[test]
     fn a_token_is_not_shown() {
-        assert!(!format!("{:?}", PeerToken::new(vec!["secret".to_owned()])).contains("secret"));
+        assert!(!format!("{:?}", tokens(&["secret"])).contains("secret"));
     }
 }

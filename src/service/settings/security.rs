@@ -104,7 +104,7 @@ pub enum PeerMode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuthMode {
     Require,
-    /// Sends its token to peers, and serves callers without valid credentials too.
+    /// Proves its token to peers, and serves callers without valid credentials too.
     Accept,
 }
 

@@ -417,13 +417,13 @@ settings! {
         let auth_token: Secret = "HYPERCACHE_AUTH_TOKEN", "", TOKEN,
             "bearer token for clients, management and other nodes; it has every scope";
         let auth_token_file: PathBuf = "HYPERCACHE_AUTH_TOKEN_FILE", "", FILE,
-            "file of bearer tokens, one per line, with # comments; all are accepted, and the first is sent to other nodes";
+            "file of bearer tokens, one per line, with # comments; all are accepted, and the first is proved to other nodes";
         let auth_config: PathBuf = "HYPERCACHE_AUTH_CONFIG", "", FILE,
             "YAML policy for clients and management";
         let peer_token: Secret = "HYPERCACHE_PEER_TOKEN", "", TOKEN,
             "token that nodes use with each other; HYPERCACHE_AUTH_TOKEN when empty";
         let peer_token_file: PathBuf = "HYPERCACHE_PEER_TOKEN_FILE", "", FILE,
-            "file of peer tokens, one per line; all are accepted, and the first is sent";
+            "file of peer tokens, one per line; all are accepted, and the first is proved";
         let auth_mode: AuthMode = "HYPERCACHE_AUTH_MODE", "require",
             accepts("require or accept", |v| word(v, &[
                 ("require", AuthMode::Require),

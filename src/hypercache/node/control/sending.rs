@@ -14,6 +14,8 @@ use crate::cluster::invalidation::RoundId;
 use crate::cluster::membership::{Kind, Message as Gossip};
 use crate::peers::address::PeerAddress;
 use crate::peers::answer::{Misdirected, Unreadable};
+use crate::peers::bearer::{self, WantsBearer};
+use crate::peers::token::{DIGEST, digest};
 use crate::peers::{MEMBERSHIP_PATH, receiver};
 use crate::runtime;
 
@@ -33,9 +35,18 @@ impl Control {
         message: &Gossip,
         round: Option<RoundId>,
     ) {
+        let (membership, settings) = (&self.membership, &self.node.settings);
+        let has_failed = |address: &str, why: &dyn ToString| {
+            self.failures.borrow().get(address) == Some(&why.to_string())
+        };
+        let gets_bearer =
+            bearer::is_for_address(&membership.borrow(), &settings.seeds, &to, |it| {
+                has_failed(it, &WantsBearer)
+            });
         let address = PeerAddress {
             advertised: Arc::clone(&to),
             observed: ip,
+            gets_bearer,
         };
         let Some(mut call) = self.gossip.try_begin(&address, SENDS_MAX) else {
             if let Some(round) = round {
@@ -45,17 +56,15 @@ impl Control {
             }
             return;
         };
-        let has_refused =
-            |it: &str| self.failures.borrow().get(it) == Some(&Misdirected.to_string());
-        let query = receiver::membership_query(
-            &self.membership.borrow(),
-            &self.node.settings,
-            &to,
-            has_refused,
-        );
-        let target = format!("{MEMBERSHIP_PATH}?{query}");
+        let query = receiver::membership_query(&membership.borrow(), settings, &to, |it| {
+            has_failed(it, &Misdirected)
+        });
         let mut body = Vec::new();
         message.encode(&mut body);
+        let target = match self.dialing.auth.borrow().token.is_set() {
+            true => format!("{MEMBERSHIP_PATH}?{query}&{DIGEST}{}", digest(&body)),
+            false => format!("{MEMBERSHIP_PATH}?{query}"),
+        };
         let is_answered = matches!(message.kind, Kind::Ping | Kind::Gossip);
         let control = Rc::clone(self);
         runtime::spawn(async move {
@@ -90,7 +99,13 @@ impl Control {
                 true => call.end(),
                 false => call.close_all(),
             }
-            control.note_failure(&to, answered.as_ref().err());
+            match &answered {
+                // That says nothing about its token.
+                Err(error) if WantsBearer::is(error) && !gets_bearer => {
+                    control.note_for_start(&to, error);
+                }
+                _ => control.note_failure(&to, answered.as_ref().err()),
+            }
             if let Some(reply) = reply {
                 control.receive(&reply);
             }
@@ -108,10 +123,7 @@ impl Control {
         if Misdirected::is(error) {
             return self.note_misdirected(to);
         }
-        if !self.view().joined() {
-            let mut failures = self.failures.borrow_mut();
-            failures.insert(Arc::clone(to), error.to_string());
-        }
+        self.note_for_start(to, error);
         match error.kind() {
             io::ErrorKind::PermissionDenied => {
                 tracing::error!(address = %to, "a peer refuses our token");
@@ -122,6 +134,14 @@ impl Control {
             }
             _ if Unreadable::is(error) => self.meet_incompatible(Arc::clone(to)),
             _ => {}
+        }
+    }
+
+    /// Keeps why an address did not answer, while this node looks for its cluster.
+    fn note_for_start(&self, to: &Arc<str>, error: &io::Error) {
+        if !self.view().joined() {
+            let mut failures = self.failures.borrow_mut();
+            failures.insert(Arc::clone(to), error.to_string());
         }
     }
 

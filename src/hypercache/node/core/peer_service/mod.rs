@@ -30,7 +30,7 @@ use crate::http::{Connection, Head, Method, Status};
 use crate::node::figures::{Figures, Topic};
 use crate::node::messages::{ControlMessage, Task};
 use crate::peers::receiver::{NAME, SEED, SOUGHT, seed_hash};
-use crate::peers::{KEYS_NAME, KEYS_PARAMETERS, KEYS_RECEIVER, RECEIVER, SENDER, head};
+use crate::peers::{KEYS_NAME, KEYS_PARAMETERS, KEYS_RECEIVER, RECEIVER, SENDER, head, token};
 use crate::runtime::oneshot;
 use crate::server::connection::Service;
 use crate::server::http::{AccessDecision, Form, HttpService, Request};
@@ -196,7 +196,13 @@ impl PeerService {
                 });
                 return Ok(None);
             }
-            PeerRoute::Membership => PeerJob::Membership(request.body.into_owned(), state.ip),
+            PeerRoute::Membership => {
+                let is_of_body = |it| it == token::digest(&request.body).as_bytes();
+                if !parameter(head.query, token::DIGEST).is_none_or(is_of_body) {
+                    return Err(unproved());
+                }
+                PeerJob::Membership(request.body.into_owned(), state.ip)
+            }
             PeerRoute::Subscribers(decode) => {
                 self.refusal(head.query).map_or(Ok(()), Err)?;
                 let decoded = decode(&request.body).ok_or_else(malformed)?;
@@ -420,6 +426,13 @@ fn process(text: &[u8]) -> Option<ProcessId> {
     u64::from_str_radix(text, 16).ok().map(ProcessId)
 }
 
+fn unproved() -> ApiError {
+    ApiError {
+        challenge: Some(token::CHALLENGE),
+        ..ApiError::unauthorized()
+    }
+}
+
 fn malformed() -> ApiError {
     ApiError::bad_request("malformed peer frame")
 }
@@ -476,7 +489,7 @@ impl HttpService for PeerService {
         routes::route(method, path)
     }
 
-    /// Nodes show the peer token or a certificate. People may drain with credentials of their own.
+    /// Nodes prove the peer token or show a certificate. People may drain with credentials of their own.
     fn admit(&self, state: &ConnectionState, head: &Head<'_>, route: PeerRoute) -> AccessDecision {
         let env = &self.env;
         if !matches!(route, PeerRoute::Membership) {
@@ -492,7 +505,8 @@ impl HttpService for PeerService {
         let token = &security.peer_auth.token;
         let is_peer = match token.is_set() {
             true => {
-                token.admits(head.authorization)
+                let query = head.query.unwrap_or_default();
+                (head.authorization).is_some_and(|shown| token.admits(shown, head.path, query))
                     || env.node.settings.security.auth_mode == AuthMode::Accept
             }
             // A node has shown its certificate, or nobody needs credentials here.
@@ -507,7 +521,7 @@ impl HttpService for PeerService {
             return env.access.admit(&state.session, head.authorization, admin);
         }
         env.counters.peer_unauthorized.add(1);
-        AccessDecision::Denied(ApiError::unauthorized())
+        AccessDecision::Denied(unproved())
     }
 
     fn handle(
