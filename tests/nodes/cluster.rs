@@ -759,7 +759,6 @@ fn per_core(cluster: &Cluster, node: usize, name: &str) -> Vec<u64> {
 fn requests_at_all_resume_while_one_of_three_nodes_is_awaited() {
     let settings = [
         ("HYPERCACHE_DEAD_GRACE", "3s"),
-        ("HYPERCACHE_FULL_GRACE", "1h"),
         ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0"),
         ("HYPERCACHE_REDIS_CONSISTENCY", "ALL"),
     ];

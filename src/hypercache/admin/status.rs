@@ -18,8 +18,6 @@ pub struct Status {
     /// The node that answers. Everything but the members' figures is its view.
     pub node: String,
     pub replication: usize,
-    /// The rule of the placement; empty if the release does not tell it.
-    pub partners: String,
     /// See [`Settings::members_min`](crate::settings::Settings::members_min).
     pub members_min: usize,
     pub joining: bool,

@@ -132,15 +132,11 @@ pub enum Cause<'s> {
         id: &'s str,
         change: CpuLimitChange,
     },
-    /// Fixed partners make each change of members move data in all zones.
-    FixedPartnersInZones,
     /// After the loss of another member, this one would need about `percent` of its memory.
     LossWouldEvict {
         id: &'s str,
         percent: u64,
     },
-    /// `HYPERCACHE_FULL_GRACE` would put that off.
-    FullGraceUnset,
     /// The members have evicted so many items since their starts, to make room for each other's.
     EvictedForCopies {
         count: u64,
@@ -275,9 +271,7 @@ impl<'s> Verdict<'s> {
             founding_size,
             uneven_zones,
             small_member,
-            fixed_partners_in_zones,
             loss_would_evict,
-            full_grace_unset,
             evicted_for_copies,
             queued_scripts,
         ];
@@ -522,13 +516,6 @@ fn changed_cpu_limit(member: &Member) -> Option<Cause<'_>> {
     Some(Cause::CpuLimitChanged { id, change })
 }
 
-fn fixed_partners_in_zones(status: &Status) -> Option<Cause<'_>> {
-    let zones = zone_sizes(status);
-    let has_choice = (2..status.members.len()).contains(&status.replication);
-    (status.partners == "fixed" && has_choice && zones.len() > 1 && !zones.contains_key(""))
-        .then_some(Cause::FixedPartnersInZones)
-}
-
 /// Estimates from even shares: the heirs of a lost member are its zone, or else all others.
 fn loss_would_evict(status: &Status) -> Option<Cause<'_>> {
     let (zones, members, copies) = (zone_sizes(status), status.members.len(), status.replication);
@@ -568,11 +555,6 @@ fn evicted_percent(status: &Status) -> usize {
         }
     };
     100_usize.saturating_sub(100 * capacity(&status.awaited) / capacity(&[]).max(1))
-}
-
-fn full_grace_unset(status: &Status) -> Option<Cause<'_>> {
-    let would_help = status.replication > 1 && loss_would_evict(status).is_some();
-    (would_help && status.full_grace_seconds == Some(0)).then_some(Cause::FullGraceUnset)
 }
 
 fn evicted_for_copies(status: &Status) -> Option<Cause<'_>> {
@@ -759,41 +741,6 @@ mod tests {
             let status = Status::of(&json!({"replication": copies, "members": members})).unwrap();
             let expected = expected.map(|percent| Cause::LossWouldEvict { id: "n", percent });
             assert_eq!(loss_would_evict(&status), expected, "{zones} at {full}");
-        }
-    }
-
-    #[test]
-    fn a_full_cluster_is_advised_to_set_its_grace() {
-        for (full, grace, expected) in [
-            (99, Some(0), true),
-            (50, Some(0), false),
-            (99, Some(3600), false),
-            (99, None, false),
-        ] {
-            let member = json!({"report": {"memory_bytes": full, "memory_limit_bytes": 100}});
-            let cluster =
-                json!({"replication": 3, "full_grace_seconds": grace, "members": vec![member; 5]});
-            let status = Status::of(&cluster).unwrap();
-            assert_eq!(full_grace_unset(&status).is_some(), expected, "{cluster}");
-        }
-    }
-
-    #[test]
-    fn spread_partners_are_advised_in_zones() {
-        for (zones, partners, expected) in [
-            ("abcabc", "fixed", true),
-            ("abcabc", "spread", false),
-            ("aaaaaa", "fixed", false),
-            ("abc", "fixed", false),
-        ] {
-            let members = Vec::from_iter(zones.chars().map(|zone| json!({"zone": zone})));
-            let cluster = json!({"replication": 3, "partners": partners, "members": members});
-            let status = Status::of(&cluster).unwrap();
-            assert_eq!(
-                fixed_partners_in_zones(&status).is_some(),
-                expected,
-                "{cluster}"
-            );
         }
     }
 

@@ -108,16 +108,9 @@ pub fn describe(status: &Status, cause: Cause<'_>) -> String {
             HumanBytes(largest_bytes),
         ),
         Cause::CpuLimitChanged { id, change } => format!("the CPU limit of {id} has {change}"),
-        Cause::FixedPartnersInZones => {
-            "with HYPERCACHE_PARTNERS=spread, a change of nodes would move less data between zones"
-                .to_owned()
-        }
         Cause::LossWouldEvict { id, percent } => format!(
             "the loss of a node would evict keys{after_grace}: {id} would need about {percent}% of its memory"
         ),
-        Cause::FullGraceUnset => {
-            "set HYPERCACHE_FULL_GRACE=1h to keep those keys while a node is replaced".to_owned()
-        }
         Cause::EvictedForCopies { count } => format!(
             "{} evicted to make room for copies from other nodes",
             counted(count, "item was", "items were")

@@ -9,8 +9,8 @@
 //! | [`failure`] | errors and exit codes |
 //! | [`access`], [`local`] | credentials and TLS; where the node on this machine listens |
 //! | [`server`], [`retry`] | HTTP requests |
-//! | [`go_server`] | how the Go server spells keys |
-//! | [`listing`] | finds all keys of a server, whatever its release |
+//! | [`go_server`] | how the Go server spells keys, and where its peer ports are |
+//! | [`listing`] | finds all keys of a server |
 //! | [`copy`], [`status`], [`top`], [`profile`], [`health`], [`items`] | the commands |
 //! | [`output`] | text for people and programs |
 
@@ -83,14 +83,8 @@ fn finish(outcome: Result<Answer, Failure>, reports_in_json: bool) -> ExitCode {
 }
 
 fn completions(shell: clap_complete::Shell) -> Result<Answer, Failure> {
-    let mut command = Arguments::command();
     // The node's flags are parsed by `settings`. They are added here only to be completed.
-    for setting in crate::settings::TABLE {
-        let name: &'static str = setting.flag().trim_start_matches('-').to_owned().leak();
-        command = command.arg(clap::Arg::new(name).long(name).help(setting.help));
-    }
-    let check = clap::Arg::new("check-config").long("check-config");
-    command = command.arg(check.action(clap::ArgAction::SetTrue));
+    let mut command = Arguments::command().args(crate::settings::flags());
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, "hypercache", &mut script);
     output::bytes(&script)?;

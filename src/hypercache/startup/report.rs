@@ -138,6 +138,8 @@ fn warn_of_open_access(settings: &Settings, security: &Security) {
     }
     if policy.is_open() {
         tracing::warn!(
+            advice =
+                "without credentials, a listener whose address is not set serves only this machine",
             "no authentication is configured: every client may read and write everything"
         );
     } else if policy.admits_anonymous() {

@@ -1,7 +1,7 @@
 //! Binds the listeners and raises the open file limit.
 
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -89,20 +89,16 @@ impl Sockets {
         let redis_cluster = cluster_addr.as_ref();
         let redis_cluster =
             redis_cluster.map(|at| listen(ClientPort::Cluster(Port::Seed), CLUSTER_ADDR, at));
-        let http = listen(ClientPort::Http, "HYPERCACHE_API_ADDR", &settings.api_addr)?;
+        let api_addr = settings.api_listener();
+        let http = listen(ClientPort::Http, "HYPERCACHE_API_ADDR", &api_addr)?;
         let redis = settings.redis_addr.as_ref();
         let redis = redis.map(|at| listen(ClientPort::Redis, "HYPERCACHE_REDIS_ADDR", at));
         let memcached = settings.memcached_addr.as_ref();
         let memcached =
             memcached.map(|at| listen(ClientPort::Memcached, "HYPERCACHE_MEMCACHED_ADDR", at));
-        let (management_at, mut management) = bind("HYPERCACHE_MGMT_ADDR", &settings.mgmt_addr, 1)?;
-        // A host name is only told to peers: it may not resolve yet. So all addresses are bound.
-        let is_ip = |host: &String| host.parse::<IpAddr>().is_ok();
-        let dist_addr = ListenAddr {
-            host: settings.dist_addr.host.clone().filter(is_ip),
-            port: settings.dist_addr.port,
-        };
-        let (peers_at, peers) = bind("HYPERCACHE_DIST_ADDR", &dist_addr, count)?;
+        let (management_at, mut management) =
+            bind("HYPERCACHE_MGMT_ADDR", &settings.mgmt_listener(), 1)?;
+        let (peers_at, peers) = bind("HYPERCACHE_DIST_ADDR", &settings.peer_listener(), count)?;
         if let Err(error) = runtime::steer(&peers[0], count as u16, Steered::All) {
             tracing::warn!(%error, "peers cannot be steered to their cores: some requests take an extra hop");
         }

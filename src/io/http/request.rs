@@ -211,7 +211,9 @@ impl RequestError {
             Self::UnknownCoding => "only the chunked transfer coding is served",
             Self::Expectation => "only the expectation 100-continue is served",
             Self::Authorization => "more than one Authorization field",
-            Self::BodyTooLarge => "the body is too large: see HYPERCACHE_BODY_LIMIT",
+            Self::BodyTooLarge => {
+                "the body is too large: raise HYPERCACHE_VALUE_LIMIT for a larger value, or HYPERCACHE_BODY_LIMIT for a larger batch"
+            }
             Self::Chunk => "malformed chunked body",
             Self::Trailer => "malformed or forbidden trailer field",
         }

@@ -25,6 +25,11 @@ pub fn is_placeholder(text: &str) -> bool {
         || ["~", "null", "<nil>", "undefined"].contains(&text)
 }
 
+/// Whether such a placeholder is a part of this text, as in `cache-${HOSTNAME}`.
+pub fn has_placeholder(text: &str) -> bool {
+    is_placeholder(text) || ["${", "$(", "{{"].iter().any(|open| text.contains(open))
+}
+
 /// What is wrong with a token. It displays as the reason, without the token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenMistake {

@@ -209,7 +209,7 @@ impl Policy {
     pub fn parse(text: &str, mac_key: &MacKey) -> Result<Self, PolicyError> {
         let file: File = serde_norway::from_str(text).map_err(|error| {
             let PolicyError(what) = yaml_error(&error);
-            PolicyError(format!("{what}{}", invisible_cause(text)))
+            PolicyError(format!("{what}; {YAML_SPACES}"))
         })?;
         let mut policy = Self::closed(mac_key);
         for (index, entry) in file.tokens.iter().enumerate() {
@@ -455,19 +455,8 @@ fn identity(
     }))
 }
 
-/// Names a character that breaks YAML and looks like a space, if the text has one.
-fn invisible_cause(text: &str) -> &'static str {
-    if text
-        .lines()
-        .any(|line| line.trim_start_matches(' ').starts_with('\t'))
-    {
-        "; the file is indented with tabs: indent with spaces"
-    } else if text.contains('\u{a0}') {
-        "; the file has a non-breaking space: replace it with a plain one"
-    } else {
-        ""
-    }
-}
+/// These look like spaces, and the parser's message does not name them.
+const YAML_SPACES: &str = "YAML takes no tab or non-breaking space in place of a space";
 
 /// Says what is wrong with the YAML, and where. A message that repeats a value, or an odd key, may repeat a
 /// secret: then only the place is named.

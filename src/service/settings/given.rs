@@ -1,15 +1,15 @@
 //! The values given by flags and environment variables.
 
 use std::collections::HashMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::time::Duration;
 
-use super::Invocation;
+use super::SettingsError;
 use super::names::{is_of_clients, is_port, is_service_link, nearest};
-use super::table::{Setting, TABLE, help, short_help};
+use super::retired::RETIRED;
+use super::table::{Setting, TABLE};
 use super::value::{Format, comma_list, duration};
-use super::{SettingsError, cause};
-use crate::auth::mistakes::{is_file_contents, may_be_secret, unquoted};
+use crate::auth::mistakes::{has_placeholder, is_file_contents, may_be_secret, unquoted};
 
 /// The value of a setting, with what it takes to check it together with others.
 pub(super) struct Part<T> {
@@ -61,8 +61,8 @@ impl Given {
             let Some(name) = name.to_str().filter(|name| name.starts_with("HYPERCACHE_")) else {
                 continue;
             };
-            match TABLE.iter().find(|setting| setting.variable == name) {
-                Some(setting) => self.take(setting, name.to_owned(), value.clone())?,
+            match variables().find(|variable| *variable == name) {
+                Some(variable) => self.take(variable, name.to_owned(), value)?,
                 None if is_service_link(name, &value.to_string_lossy()) => {}
                 None if is_of_clients(name) => {}
                 None => {
@@ -85,77 +85,29 @@ impl Given {
         Ok(())
     }
 
-    /// Reads the command line. Returns early at `--help` or `--version`.
-    pub(super) fn read_arguments(
+    /// Takes the value of one of the [`variables`].
+    pub(super) fn take(
         &mut self,
-        args: impl IntoIterator<Item = OsString>,
-    ) -> Result<Option<Invocation>, SettingsError> {
-        let mut after_secret = false;
-        let mut flags: Vec<String> = Vec::new();
-        let mut args = args.into_iter();
-        while let Some(arg) = args.next() {
-            let text = arg.to_string_lossy().into_owned();
-            match text.as_str() {
-                "-h" => return Ok(Some(Invocation::Help(short_help()))),
-                "--help" => return Ok(Some(Invocation::Help(help()))),
-                "--version" | "-V" => return Ok(Some(Invocation::Version)),
-                "--check-config" => {
-                    self.checks_only = true;
-                    continue;
-                }
-                _ => {}
-            }
-            // Without quotes, the shell splits a key into several arguments.
-            let inline_is_pem = is_file_contents(&text);
-            let (flag, inline) = match text.split_once('=') {
-                Some((flag, value)) => (flag.to_owned(), Some(OsString::from(value))),
-                None => (text, None),
-            };
-            let Some(setting) = TABLE.iter().find(|setting| setting.flag() == flag) else {
-                return Err(unknown_argument(&flag, flags.last(), after_secret));
-            };
-            after_secret |= setting.secret || inline_is_pem;
-            // A flag whose value was forgotten must not swallow the next one, which may hold
-            // a secret. A value that begins so can be given behind `=`.
-            let is_value = |next: &OsString| !next.as_encoded_bytes().starts_with(b"--");
-            let Some(value) = inline.or_else(|| args.next().filter(is_value)) else {
-                return Err(SettingsError(format!(
-                    "{flag}: the value is missing; expected {}",
-                    setting.expected
-                )));
-            };
-            if flags.contains(&flag) {
-                let warning = format!("{flag} is repeated: only its last value counts");
-                self.warnings.push(warning);
-            }
-            flags.push(flag.clone());
-            self.take(setting, flag, value)?;
-        }
-        Ok(None)
-    }
-
-    fn take(
-        &mut self,
-        setting: &'static Setting,
+        variable: &'static str,
         given_as: String,
-        value: OsString,
+        value: &OsStr,
     ) -> Result<(), SettingsError> {
-        let value = value.into_string().map_err(|value| {
-            refusal(
-                setting,
-                &given_as,
-                &value.to_string_lossy(),
-                Some("not UTF-8"),
-            )
-        })?;
+        let text = value.to_string_lossy();
+        if let Some(retired) = RETIRED.iter().find(|it| it.variable == variable) {
+            self.warnings.extend(retired.warning(&given_as, &text));
+            return Ok(());
+        }
+        let setting = named(variable);
+        let not_text = || refusal(setting, &given_as, &text, Some("not UTF-8"));
+        let value = value.to_str().ok_or_else(not_text)?;
         let value = match unquoted(value.trim()) {
             Some(inside) if !setting.keeps_quotes => inside,
             Some(_) if !setting.secret => {
                 let warning = format!("{given_as}: the quotes are part of the value: remove them");
                 self.warnings.push(warning);
-                &value
+                value
             }
-            _ => &value,
+            _ => value,
         };
         match value.trim() {
             "" => self.values.remove(setting.variable),
@@ -194,18 +146,16 @@ impl Given {
             Some((given_as, value)) => (given_as.as_str(), value.as_str()),
             None => (variable, setting.default),
         };
+        // An ID, a zone or a host would take it as it stands, and then be the same on all nodes.
+        if !setting.secret && has_placeholder(value) {
+            let cause = "nothing has replaced this placeholder";
+            return Err(refusal(setting, given_as, value, Some(cause)));
+        }
         let refused = || {
-            let accepts = |text: &str| (format.parse)(text).is_some();
-            let cause = match format.is_list {
-                true => Some(cause::of_list(value, accepts)),
-                false => cause::of(value, accepts),
-            };
-            refusal(
-                setting,
-                given_as,
-                value,
-                cause.as_deref().filter(|_| !setting.secret),
-            )
+            let mut entries = value.split(',').filter(|_| format.is_list);
+            let wrong = entries.find(|entry| (format.parse)(entry).is_none());
+            let cause = wrong.map(|entry| format!("{entry} is not valid"));
+            refusal(setting, given_as, value, cause.as_deref())
         };
         Ok(Part {
             setting,
@@ -259,39 +209,10 @@ fn refusal(setting: &Setting, given_as: &str, value: &str, cause: Option<&str>) 
     SettingsError(format!("{given_as}={shown}: {cause}expected {expected}"))
 }
 
-/// The error for an argument that is not a flag. Behind a secret it is not shown: it may be the rest
-/// of the secret.
-fn unknown_argument(
-    argument: &str,
-    last_flag: Option<&String>,
-    after_secret: bool,
-) -> SettingsError {
-    let is_hidden = may_be_secret(argument);
-    // Go's flags have one dash.
-    let has_one_dash =
-        argument.starts_with('-') && !argument.starts_with("--") && argument.len() > 2;
-    SettingsError(if has_one_dash && !is_hidden && !after_secret {
-        format!("{argument}: flags begin with two dashes; --help lists them all")
-    } else if argument.starts_with("--") && argument.len() > 2 && !is_hidden {
-        let name = argument.trim_start_matches('-').replace('-', "_");
-        let advice = nearest(&name.to_ascii_uppercase())
-            .map_or_else(String::new, |it| format!("did you mean {}? ", it.flag()));
-        format!("{argument}: there is no such flag; {advice}--help lists them all")
-    } else {
-        let shown = if after_secret || is_hidden {
-            "…"
-        } else {
-            argument
-        };
-        let last_flag = last_flag.filter(|_| !argument.starts_with('-'));
-        let advice = last_flag.map_or_else(String::new, |flag| {
-            format!("if this belongs to {flag}, put the whole value in quotes; ")
-        });
-        format!(
-            "{shown}: a node takes only flags such as --api-addr, and a command must come first; \
-             {advice}--help lists both"
-        )
-    })
+/// The variables of the settings, and the retired ones.
+pub(super) fn variables() -> impl Iterator<Item = &'static str> {
+    let retired = RETIRED.iter().map(|it| it.variable);
+    TABLE.iter().map(|it| it.variable).chain(retired)
 }
 
 /// Finds a setting that the table is known to have.

@@ -12,10 +12,12 @@
 //! [`otlp::Config`]: crate::telemetry::otlp::Config
 
 mod budgets;
-mod cause;
+mod flags;
 mod given;
+mod listeners;
 mod member_list;
 mod names;
+mod retired;
 pub mod security;
 mod table;
 mod value;
@@ -26,17 +28,15 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 pub use budgets::PROCESS_BYTES;
+pub use flags::flags;
 pub use table::{Setting, Settings, TABLE, slow_threshold};
-pub use value::{
-    ByteSize, DrainWrites, HttpSemantics, ListenAddr, MemoryLimit, Pinning, ScriptCpuLimit,
-    ScriptOrder, Scripts,
-};
+pub use value::{ByteSize, ListenAddr, MemoryLimit, Pinning, ScriptCpuLimit, ScriptOrder, Scripts};
 
 use crate::cluster::hints::HintLimits;
 use crate::duration::GoText;
 use crate::hash::KeyHash;
 use crate::telemetry::logs::one_line;
-use budgets::AutoBudgets;
+use budgets::{AutoBudgets, BUFFERED_BODIES_MIN, SizeLimits};
 use given::Given;
 
 /// What the command line asks for.
@@ -53,11 +53,6 @@ pub enum Invocation {
 #[error("{}", one_line(.0))]
 pub struct SettingsError(String);
 
-/// How many of the largest bodies must fit into the buffer limit: a batch request takes three
-/// times its body, and a part of the limit is for small requests only.
-const BUFFERED_BODIES_MIN: u64 = 4;
-/// The least that `auto` gives for `HYPERCACHE_BODY_LIMIT`.
-const BODY_LIMIT_MIN: u64 = 4 << 20;
 /// The least that `auto` gives for `HYPERCACHE_TARGET_LIMIT`.
 const TARGET_LIMIT_MIN: u64 = 8 << 10;
 /// Roughly. Limiting the number of hints too lets a node drop those for a node that left quickly.
@@ -93,7 +88,7 @@ const SHARED: &[&str] = &[
 ];
 
 impl Settings {
-    /// Like [`Settings::within`], for a process with plenty of memory.
+    /// Like [`Settings::within`], for a process whose memory is unknown.
     pub fn from(
         args: impl IntoIterator<Item = OsString>,
         env: impl IntoIterator<Item = (OsString, OsString)>,
@@ -113,7 +108,7 @@ impl Settings {
         let env: Vec<(OsString, OsString)> = env.into_iter().collect();
         let mut given = Given::default();
         given.read_environment(&env)?;
-        if let Some(invocation) = given.read_arguments(args)? {
+        if let Some(invocation) = flags::read(&Vec::from_iter(args), &mut given)? {
             return Ok(invocation);
         }
         given.set_default("HYPERCACHE_NODE_ID", hostname);
@@ -135,21 +130,9 @@ impl Settings {
         if self.target_limit.0 == 0 {
             self.target_limit.0 = TARGET_LIMIT_MIN.max(self.head_limit.0 / 2);
         }
-        if self.collection_limit.0 == 0 {
-            self.collection_limit = self.value_limit;
-        }
-        if self.body_limit.0 == 0 {
-            self.body_limit = self.auto_body_limit();
-        }
-        if self.value_limit.0 > self.body_limit.0.max(BODY_LIMIT_MIN) {
-            self.warnings.push(format!(
-                "HYPERCACHE_VALUE_LIMIT={}: larger than HYPERCACHE_BODY_LIMIT={}, which limits every \
-                 request; raise that, and HYPERCACHE_BUFFER_LIMIT to {BUFFERED_BODIES_MIN} times as much",
-                self.value_limit, self.body_limit
-            ));
-        }
-        let buffers_min = BUFFERED_BODIES_MIN * self.body_limit.0;
         let auto = AutoBudgets::of(self.memory_limit, process_bytes);
+        self.complete_size_limits(auto.room_for_bodies);
+        let buffers_min = BUFFERED_BODIES_MIN * self.body_limit.0;
         if self.buffer_limit.0 == 0 {
             self.buffer_limit.0 = buffers_min.max(auto.buffers.0);
             self.buffer_limit_max = Some(ByteSize(buffers_min.max(budgets::BUFFERS_MAX)));
@@ -184,13 +167,28 @@ impl Settings {
         self.value_limit.0.max(self.collection_limit.0)
     }
 
-    /// Room for the largest value, as far as a given buffer limit allows.
-    fn auto_body_limit(&self) -> ByteSize {
-        let buffered = match self.buffer_limit.0 {
-            0 => u64::MAX,
-            limit => limit / BUFFERED_BODIES_MIN,
-        };
-        ByteSize(self.item_limit().min(buffered).max(BODY_LIMIT_MIN))
+    /// A limit that was not set follows the memory, and makes room for those that were.
+    fn complete_size_limits(&mut self, room_for_bodies: u64) {
+        let set = |limit: ByteSize| Some(limit.0).filter(|&bytes| bytes > 0);
+        let buffers = set(self.buffer_limit).unwrap_or(u64::MAX);
+        let (auto, least) = (
+            SizeLimits::within(room_for_bodies.min(buffers)),
+            SizeLimits::LEAST,
+        );
+        let value_max = set(self.body_limit).map_or(u64::MAX, |it| it.max(least.value.0));
+        self.value_limit.0 = set(self.value_limit).unwrap_or(auto.value.0.min(value_max));
+        self.collection_limit.0 =
+            set(self.collection_limit).unwrap_or(auto.collection.0.max(self.value_limit.0));
+        let for_items = self.item_limit().min(buffers / BUFFERED_BODIES_MIN);
+        self.body_limit.0 = set(self.body_limit).unwrap_or(auto.body.0.max(for_items));
+
+        if self.value_limit.0 > self.body_limit.0.max(least.body.0) {
+            self.warnings.push(format!(
+                "HYPERCACHE_VALUE_LIMIT={}: larger than HYPERCACHE_BODY_LIMIT={}, which limits every \
+                 request; raise that, and HYPERCACHE_BUFFER_LIMIT to {BUFFERED_BODIES_MIN} times as much",
+                self.value_limit, self.body_limit
+            ));
+        }
     }
 
     /// The host at which cluster and Sentinel clients are told to reach the listener at `listens`.
@@ -267,6 +265,7 @@ impl Settings {
         let hints = self.hint_limits();
         let per_node_bytes = ByteSize(hints.per_node_bytes as u64);
         let resolved = [
+            ("HYPERCACHE_VALUE_LIMIT", self.value_limit.to_string()),
             ("HYPERCACHE_BODY_LIMIT", self.body_limit.to_string()),
             (
                 "HYPERCACHE_COLLECTION_LIMIT",

@@ -2,22 +2,6 @@
 
 use super::table::{Setting, TABLE};
 
-/// What other caches and the clients call a setting.
-const SYNONYMS: [(&str, &str); 12] = [
-    ("PORT", "API_ADDR"),
-    ("ADDR", "API_ADDR"),
-    ("BIND", "API_ADDR"),
-    ("HOST", "API_ADDR"),
-    ("LISTEN", "API_ADDR"),
-    ("HTTP_ADDR", "API_ADDR"),
-    ("PEER_ADDR", "DIST_ADDR"),
-    ("PEERS", "SEEDS"),
-    ("MAXMEMORY", "MEMORY_LIMIT"),
-    ("PASSWORD", "AUTH_TOKEN"),
-    ("REQUIREPASS", "AUTH_TOKEN"),
-    ("THREADS", "CORES"),
-];
-
 fn short(variable: &str) -> &str {
     variable.trim_start_matches("HYPERCACHE_")
 }
@@ -25,13 +9,10 @@ fn short(variable: &str) -> &str {
 /// The setting that a variable was probably meant to be; `None` if none is close.
 pub(super) fn nearest(variable: &str) -> Option<&'static Setting> {
     let name = short(variable);
-    let name = match name.strip_suffix("_PORT") {
-        Some(listener) => format!("{listener}_ADDR"),
+    let name = &match name.strip_suffix("PORT") {
+        Some(listener) => format!("{listener}ADDR"),
         None => name.to_owned(),
     };
-    let synonym = SYNONYMS.iter().find(|(synonym, _)| *synonym == name);
-    let name = synonym.map_or(&*name, |(_, setting)| setting);
-
     let distance = |setting: &&Setting| strsim::osa_distance(short(setting.variable), name);
     let within = |edits| {
         let closest = TABLE.iter().min_by_key(distance);

@@ -10,6 +10,7 @@ use tracing::Level;
 
 use super::SettingsError;
 use super::given::{Given, Part};
+use super::listeners::SetAddresses;
 use super::security::{AuthMode, ListenerTls, PeerMode, Secret, Security};
 use super::value::*;
 use crate::auth::oidc::{self, Issuer, Scheme};
@@ -41,9 +42,13 @@ pub struct Setting {
 impl Setting {
     /// Its flag: `--api-addr` for `HYPERCACHE_API_ADDR`.
     pub fn flag(&self) -> String {
-        let name = self.variable.trim_start_matches("HYPERCACHE_");
-        format!("--{}", name.to_ascii_lowercase().replace('_', "-"))
+        flag_of(self.variable)
     }
+}
+
+pub(super) fn flag_of(variable: &str) -> String {
+    let name = variable.trim_start_matches("HYPERCACHE_");
+    format!("--{}", name.to_ascii_lowercase().replace('_', "-"))
 }
 
 pub fn slow_threshold(text: &str) -> Option<Duration> {
@@ -111,7 +116,7 @@ settings! {
             accepts("1 to 253 visible characters without , @ and /", node_id).keeping_quotes(),
             "unique ID of this node in the cluster; defaults to the host name";
         pub api_addr: ListenAddr = "HYPERCACHE_API_ADDR", ":8080", ADDRESS,
-            "listen address for HTTP clients";
+            "listen address for HTTP clients; without credentials, the default is 127.0.0.1:8080";
         pub api_advertise_addr: Option<ListenAddr> = "HYPERCACHE_API_ADVERTISE_ADDR", "",
             accepts("host:port", |v| none_if("", v, advertised)),
             "client address to advertise; defaults to the host of HYPERCACHE_API_ADDR, or else the peer host, with the client port";
@@ -144,9 +149,9 @@ settings! {
         pub memcached_addr: Option<ListenAddr> = "HYPERCACHE_MEMCACHED_ADDR", "", OPTIONAL_ADDRESS,
             "listen address for memcached clients; disabled if empty";
         pub mgmt_addr: ListenAddr = "HYPERCACHE_MGMT_ADDR", ":8081", ADDRESS,
-            "listen address for management: health, metrics and the dashboard";
+            "listen address for management: health, metrics and the dashboard; without credentials, the default is 127.0.0.1:8081";
         pub dist_addr: ListenAddr = "HYPERCACHE_DIST_ADDR", ":7946", ADDRESS,
-            "listen address for other nodes, also advertised to them";
+            "listen address for other nodes, also advertised to them; without credentials, seeds or a members file, the default is 127.0.0.1:7946";
         pub seeds: Vec<Seed> = "HYPERCACHE_SEEDS", "",
             accepts("a comma list of host:port or id@host:port", seeds).list(),
             "nodes of the cluster to join";
@@ -170,7 +175,7 @@ settings! {
             "how keys are assigned to nodes and cores; slots lets clients of Redis Cluster go straight there; fixed for the life of a cluster";
         pub partners: PartnersWish = "HYPERCACHE_PARTNERS", "auto",
             accepts("auto, fixed or spread", |v| word(v, &[("auto", PartnersWish::Auto), ("fixed", PartnersWish::Fixed), ("spread", PartnersWish::Spread)])),
-            "whether a primary's replicas are on fixed nodes, which makes writes of cluster clients cheaper; auto is fixed for a new cluster with slot placement and no zones, and changes no running one; a change takes effect once every node has it";
+            "whether a primary's replicas are on fixed nodes, or spread over all, which moves less data when nodes join or leave; auto is spread for a new cluster, and changes no running one; a change takes effect once every node has it";
         pub capacity: usize = "HYPERCACHE_CAPACITY", "0",
             accepts("a whole number, 0 for no limit but memory", |v| number(v, 0..=1 << 40)),
             "maximum items on this node";
@@ -181,21 +186,18 @@ settings! {
             ),
             "memory for items, overhead included; auto is 70% of the container's memory";
         pub eviction: EvictionPolicy = "HYPERCACHE_EVICTION", "s3fifo",
-            accepts("s3fifo, sieve, lru, lfu or clock, or one of them after volatile-, as in volatile-lru", |v| v.parse().ok()),
+            accepts("s3fifo, sieve, lru, lfu or clock, or one of them after volatile-, as in volatile-lru; allkeys-lru is lru", eviction),
             "eviction policy, applied at the memory or item limit; volatile- evicts items without a TTL last; use the same value on every node";
-        pub value_limit: ByteSize = "HYPERCACHE_VALUE_LIMIT", "4MiB", BODY_SIZE,
-            "maximum value size";
-        pub collection_limit: ByteSize = "HYPERCACHE_COLLECTION_LIMIT", "auto",
-            accepts(
-                "auto, or bytes such as 128MiB, at most 1GiB",
-                |v| none_if("auto", v, BODY_SIZE.parse).map(Option::unwrap_or_default),
-            ),
-            "maximum size of a hash, list, set or sorted set; auto is HYPERCACHE_VALUE_LIMIT; use the same value on every node";
+        // Zero stands for `auto` until [`Settings::complete`].
+        pub value_limit: ByteSize = "HYPERCACHE_VALUE_LIMIT", "auto", SIZE_LIMIT,
+            "maximum value size; auto follows the node's memory: 4MiB, 8MiB from 2Gi on, 16MiB from 4Gi and 32MiB from 8Gi; the other size limits grow with it";
+        pub collection_limit: ByteSize = "HYPERCACHE_COLLECTION_LIMIT", "auto", SIZE_LIMIT,
+            "maximum size of a hash, list, set or sorted set; auto follows the node's memory, from 4MiB to 256MiB, and is at least HYPERCACHE_VALUE_LIMIT; use the same value on every node";
         pub snapshot_dir: Option<PathBuf> = "HYPERCACHE_SNAPSHOT_DIR", "",
             accepts("the path of a folder", |v| none_if("", v, path)),
             "directory for the snapshot that is written at shutdown and loaded at startup; disabled if empty";
         pub namespace_ttl: NamespaceTtls = "HYPERCACHE_NAMESPACE_TTL", "",
-            accepts("a comma list such as shop=1h/24h,0=/2h: a namespace, its default TTL and its maximum TTL", NamespaceTtls::parse).list(),
+            accepts("a comma list such as shop=1h/24h,0=/2h: each namespace once, with its default TTL and its maximum TTL", NamespaceTtls::parse).list(),
             "default and maximum TTL per namespace; use the same value on every node";
         pub namespace_quota: Vec<(Namespace, ByteSize)> = "HYPERCACHE_NAMESPACE_QUOTA", "",
             accepts("a comma list such as shop=512MiB,0=1GiB: up to 64 namespaces, each once, with at least 1MiB", quotas).list(),
@@ -290,19 +292,9 @@ settings! {
             "timeout after which an idle connection is closed; for Redis and memcached clients that are logged in, only if this is set";
         pub shutdown_timeout: Duration = "HYPERCACHE_SHUTDOWN_TIMEOUT", "30s", INTERVAL,
             "timeout for graceful shutdown: handing off data, finishing requests and writing the snapshot";
-        pub drain_writes: DrainWrites = "HYPERCACHE_DRAIN_WRITES", "refuse",
-            accepts("refuse or serve", drain_writes),
-            "what a draining node does with HTTP writes; refuse answers 503 unless the request has X-Cache-Draining: serve; serve takes them all, at QUORUM or above";
-        pub http_semantics: HttpSemantics = "HYPERCACHE_HTTP_SEMANTICS", "legacy",
-            accepts("legacy or standard", http_semantics),
-            "with standard, a GET gives the raw value to a client that accepts its type as much as JSON, and a write that may have been applied gets 500; with legacy, these get the JSON envelope and 503";
         // Zero stands for `auto` until [`Settings::complete`].
-        pub body_limit: ByteSize = "HYPERCACHE_BODY_LIMIT", "auto",
-            accepts(
-                "auto, or bytes such as 4MiB, at most 1GiB",
-                |v| none_if("auto", v, BODY_SIZE.parse).map(Option::unwrap_or_default),
-            ),
-            "maximum request body size; auto is 4MiB, or the value or collection limit if that is more";
+        pub body_limit: ByteSize = "HYPERCACHE_BODY_LIMIT", "auto", SIZE_LIMIT,
+            "maximum request body size; auto follows the node's memory, from 4MiB to 256MiB, and is at least the value and collection limits";
         pub head_limit: ByteSize = "HYPERCACHE_HEAD_LIMIT", "16KiB",
             accepts("bytes from 1KiB to 1MiB", |v| bytes(v, 1 << 10..=1 << 20)),
             "maximum size of the request line and headers";
@@ -379,7 +371,7 @@ settings! {
             "how long a starting node waits for the data of its partitions";
         pub dead_grace: Duration = "HYPERCACHE_DEAD_GRACE", "60s", INTERVAL,
             "how long a dead node keeps its partitions before others take them over";
-        pub full_grace: Duration = "HYPERCACHE_FULL_GRACE", "0",
+        pub full_grace: Duration = "HYPERCACHE_FULL_GRACE", "1h",
             accepts("0, or a duration such as 1h, at most 24h", |v| duration(v, Duration::ZERO..=DAY)),
             "how long a dead node keeps its partitions if the others would have to evict keys to take them over";
         pub drop_grace: Duration = "HYPERCACHE_DROP_GRACE", "30s", INTERVAL,
@@ -571,6 +563,11 @@ settings! {
         pub closes_all_idle: bool = given.get("HYPERCACHE_IDLE_TIMEOUT", &INTERVAL)?.is_given;
         /// What an automatic buffer limit can grow to while items leave room; `None` for one that was set.
         pub buffer_limit_max: Option<ByteSize> = None;
+        pub set_addresses: SetAddresses = SetAddresses {
+            api: given.has("HYPERCACHE_API_ADDR"),
+            mgmt: given.has("HYPERCACHE_MGMT_ADDR"),
+            dist: given.has("HYPERCACHE_DIST_ADDR"),
+        };
         pub is_join_timeout_set: bool = given.has("HYPERCACHE_JOIN_TIMEOUT");
         pub is_members_file_set: bool = given.has("HYPERCACHE_MEMBERS_FILE");
         /// What the standard `OTEL_` variables ask for.
@@ -591,7 +588,7 @@ Usage: hypercache [--flag value | --flag=value]...    runs a node
 
 const EXAMPLES: &str = "
 Examples:
-  hypercache --redis-addr 6379 --memory-limit 1GiB
+  hypercache --redis-addr 127.0.0.1:6379 --memory-limit 1GiB
   hypercache copy redis://redis.prod:6379 http://localhost:8080
   hypercache set greeting hello --ttl 10m
   hypercache status localhost:8081
@@ -602,7 +599,7 @@ Commands:
   copy                            import, back up, restore or migrate keys
   completions                     print a completion script for a shell
 
-By default a node serves HTTP on port 8080, and its dashboard on port 8081.
+By default a node serves HTTP on 127.0.0.1:8080, and its dashboard on port 8081.
 Each flag is also a variable: --redis-addr is HYPERCACHE_REDIS_ADDR.
 hypercache --help lists all flags.
 ";

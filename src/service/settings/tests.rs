@@ -128,11 +128,128 @@ fn what_does_not_exist_is_refused_with_the_nearest_name() {
 }
 
 #[test]
-fn an_argument_that_is_no_flag_is_named_with_what_there_is() {
-    let error = refusal(&["--cores", "1", "get", "a"], &[]);
-    assert!(error.starts_with("get: a node takes only flags"), "{error}");
-    assert!(error.contains("--help") && error.contains("a command must come first"));
-    assert!(refusal(&["-p", "80"], &[]).starts_with("-p: "));
+fn an_argument_that_is_no_flag_is_refused_with_what_there_is() {
+    for args in [&["--cores", "1", "get", "a"][..], &["-p", "80"]] {
+        let error = refusal(args, &[]);
+        assert!(error.contains("a node takes only flags"), "{error}");
+        assert!(error.contains("--help") && error.contains("a command must come first"));
+    }
+}
+
+#[test]
+fn a_retired_setting_is_valid_and_warns_of_its_old_value() {
+    for (name, flag, old, kept) in [
+        (
+            "HYPERCACHE_HTTP_SEMANTICS",
+            "--http-semantics",
+            "legacy",
+            "standard",
+        ),
+        (
+            "HYPERCACHE_DRAIN_WRITES",
+            "--drain-writes",
+            "refuse",
+            "serve",
+        ),
+    ] {
+        assert_eq!(settings(&[], &[(name, kept)]).warnings, [""; 0]);
+        assert!(settings(&[], &[(name, old)]).warnings[0].starts_with(name));
+        assert!(settings(&[flag, old], &[]).warnings[0].starts_with(flag));
+    }
+}
+
+#[test]
+fn an_unexpanded_placeholder_stops_the_start() {
+    for name in [
+        "HYPERCACHE_NODE_ID",
+        "HYPERCACHE_ZONE",
+        "HYPERCACHE_SNAPSHOT_DIR",
+    ] {
+        for text in ["${NAME}", "$(NAME)", "cache-${NAME}", "{{name}}"] {
+            let error = refusal(&[], &[(name, text)]);
+            assert!(error.contains("placeholder"), "{error}");
+        }
+    }
+}
+
+#[test]
+fn the_policies_of_redis_name_ours() {
+    let policy = |name| settings(&["--eviction", name], &[]).eviction;
+    assert_eq!(policy("allkeys-lru"), policy("lru"));
+    assert_eq!(policy("allkeys-lfu"), policy("lfu"));
+    refusal(&["--eviction", "allkeys-volatile-lru"], &[]);
+}
+
+/// The addresses that the client, management and peer listeners bind.
+fn listeners(args: &[&str]) -> [String; 3] {
+    let it = settings(args, &[]);
+    [it.api_listener(), it.mgmt_listener(), it.peer_listener()].map(|at| at.to_string())
+}
+
+#[test]
+fn only_an_address_or_credentials_open_a_listener() {
+    let [api, mgmt, peers] = ["127.0.0.1:8080", "127.0.0.1:8081", "127.0.0.1:7946"];
+    let token = "--auth-token=sesame";
+    for (args, expected) in [
+        (&[][..], [api, mgmt, peers]),
+        (&["--api-addr=:8080"], [":8080", mgmt, peers]),
+        (&["--mgmt-addr=8081"], [api, ":8081", peers]),
+        (&["--dist-addr=node-1:7946"], [api, mgmt, ":7946"]),
+        (&["--seeds=node-2:7946"], [api, mgmt, ":7946"]),
+        (&["--peer-token=sesame"], [api, mgmt, ":7946"]),
+        (&[token], [":8080", ":8081", ":7946"]),
+        (&[token, "--auth-mode=accept"], [api, mgmt, peers]),
+    ] {
+        assert_eq!(listeners(args), expected, "{args:?}");
+    }
+}
+
+#[test]
+fn a_name_of_the_loopback_binds_only_there() {
+    for (host, bound) in [
+        ("localhost", "127.0.0.1:1"),
+        ("LOCALHOST.", "127.0.0.1:1"),
+        ("a.localhost", "127.0.0.1:1"),
+        ("ip6-localhost", "[::1]:1"),
+    ] {
+        assert_eq!(listeners(&["--dist-addr", &format!("{host}:1")])[2], bound);
+    }
+}
+
+/// The limits of values, collections and bodies in MiB, in a container of this size.
+fn size_limits(container: &str, args: &[&str]) -> [u64; 3] {
+    let memory = format!("--memory-limit=70% of {container}");
+    let it = settings(&[&[&*memory], args].concat(), &[]);
+    assert_eq!(it.warnings, [""; 0]);
+    [it.value_limit, it.collection_limit, it.body_limit].map(|limit| limit.0 >> 20)
+}
+
+#[test]
+fn the_size_limits_follow_the_memory() {
+    for (container, expected) in [
+        ("256Mi", [4, 4, 4]),
+        ("512Mi", [4, 4, 4]),
+        ("768Mi", [4, 8, 16]),
+        ("1Gi", [4, 16, 32]),
+        ("2Gi", [8, 32, 64]),
+        ("4Gi", [16, 128, 128]),
+        ("8Gi", [32, 256, 256]),
+        ("64Gi", [32, 256, 256]),
+    ] {
+        assert_eq!(size_limits(container, &[]), expected, "{container}");
+    }
+}
+
+#[test]
+fn a_size_limit_that_is_set_lowers_no_other_and_raises_what_it_needs() {
+    for (flag, expected) in [
+        ("--value-limit=100MiB", [100, 100, 100]),
+        ("--value-limit=1MiB", [1, 32, 64]),
+        ("--collection-limit=100MiB", [8, 100, 100]),
+        ("--body-limit=100MiB", [8, 32, 100]),
+    ] {
+        assert_eq!(size_limits("2Gi", &[flag]), expected, "{flag}");
+    }
 }
 
 #[test]
@@ -489,23 +606,20 @@ fn a_quoted_node_id_keeps_its_quotes_and_is_named() {
 }
 
 #[test]
-fn the_refusal_of_an_ambiguous_value_names_the_cause() {
-    for (flag, text, cause) in [
-        ("--idle-timeout", "60", "the unit is missing, as in 60s"),
-        ("--memory-limit", "512", "counts bytes"),
-        ("--memory-limit", "1,5GiB", "a comma is ambiguous"),
-        ("--capacity", "100,000", "a comma is ambiguous"),
-        ("--memory-limit", "1GiB # half", "the comment"),
-        ("--memory-limit", "70% # most", "the comment"),
-        ("--memory-limit", "${MEMORY}", "placeholder"),
-        ("--redis-addr", "0", "port 0 is ambiguous"),
-        ("--api-addr", "http://0.0.0.0:8080/", "leave out the scheme"),
-        ("--api-addr", "::1:8080", "needs brackets"),
-        ("--api-addr", "localhost", "the port is missing"),
-        ("--seeds", "7946", "the host is missing"),
+fn the_refusal_of_an_ambiguous_value_shows_the_form_to_use() {
+    for (flag, text, form) in [
+        ("--idle-timeout", "60", "250ms or 1m30s"),
+        ("--memory-limit", "512", "512MiB"),
+        ("--memory-limit", "1,5GiB", "512MiB"),
+        ("--capacity", "100,000", "a whole number"),
+        ("--memory-limit", "70% # most", "512MiB"),
+        ("--redis-addr", "0", "host:port"),
+        ("--api-addr", "http://0.0.0.0:8080/", "host:port"),
+        ("--api-addr", "localhost", "host:port"),
+        ("--seeds", "a:1,7946", "7946 is not valid"),
     ] {
         let error = refusal(&[flag, text], &[]);
-        assert!(error.contains(cause), "{error}");
+        assert!(error.contains(form), "{error}");
     }
 }
 
@@ -551,7 +665,6 @@ fn an_unknown_flag_suggests_what_it_means_or_nothing() {
         ("--memcache", "--memcached-addr"),
         ("--port", "--api-addr"),
         ("--memory", "--memory-limit"),
-        ("--maxmemory", "--memory-limit"),
         ("--token", "--auth-token"),
         ("--seed", "--seeds"),
     ] {

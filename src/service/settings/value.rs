@@ -9,9 +9,8 @@ use super::security::Secret;
 use crate::auth::mistakes::is_file_contents;
 use crate::cluster::membership::{ID_BYTES_MAX, Seed};
 use crate::commands::Consistency;
-use crate::duration::GoDuration;
 use crate::namespace::Namespace;
-use crate::store::QUOTAS_MAX;
+use crate::store::{EvictionPolicy, QUOTAS_MAX};
 use crate::tls::ClientAuth;
 
 /// What a setting accepts.
@@ -23,7 +22,7 @@ pub(super) struct Format<T> {
     /// Whether it cannot be switched off: then 0 gives the default.
     pub(super) never_off: bool,
     /// Whether quotes around the value are part of it. Other nodes and clients compare such a value,
-    /// and those of earlier releases include the quotes.
+    /// and snapshots have it.
     pub(super) keeps_quotes: bool,
     /// Whether `parse` gets the value through [`comma_list`].
     pub(super) is_list: bool,
@@ -69,9 +68,11 @@ pub(super) const OPTIONAL_COUNT: Format<Option<usize>> =
         none_if("auto", v, COUNT.parse)
     });
 pub(super) const BOOLEAN: Format<bool> = accepts("true or false", boolean);
-pub(super) const BODY_SIZE: Format<ByteSize> = accepts("bytes such as 4MiB, at most 1GiB", |v| {
-    bytes(v, 1..=1 << 30)
-});
+/// `auto` gives zero.
+pub(super) const SIZE_LIMIT: Format<ByteSize> =
+    accepts("auto, or bytes such as 16MiB, at most 1GiB", |v| {
+        none_if("auto", v, |v| bytes(v, 1..=1 << 30)).map(Option::unwrap_or_default)
+    });
 pub(super) const INTERVAL: Format<Duration> = accepts(
     "a duration such as 250ms or 1m30s, from 1ms to 24h",
     interval,
@@ -347,13 +348,10 @@ pub(super) fn interval(text: &str) -> Option<Duration> {
     duration(text, Duration::from_millis(1)..=DAY)
 }
 
-/// A duration as Go writes it, or in words such as `5min` and `30 seconds`.
+/// A duration such as `1m30s`, `5min` or `30 seconds`.
 pub(super) fn duration(text: &str, range: RangeInclusive<Duration>) -> Option<Duration> {
-    let duration = match GoDuration::parse(text) {
-        Ok(parsed) => Duration::from_nanos(u64::try_from(parsed.as_nanos()).ok()?),
-        // In lower case, `5M` is minutes and not months.
-        Err(_) => humantime::parse_duration(&text.to_ascii_lowercase()).ok()?,
-    };
+    // In lower case, `5M` is minutes and not months.
+    let duration = humantime::parse_duration(&text.to_ascii_lowercase()).ok()?;
     range.contains(&duration).then_some(duration)
 }
 
@@ -398,28 +396,10 @@ pub(super) fn script_order(text: &str) -> Option<ScriptOrder> {
     word(text, &[("connection", Connection), ("key", Key)])
 }
 
-/// What a draining node does with HTTP writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DrainWrites {
-    Refuse,
-    Serve,
-}
-
-pub(super) fn drain_writes(text: &str) -> Option<DrainWrites> {
-    use DrainWrites::{Refuse, Serve};
-    word(text, &[("refuse", Refuse), ("serve", Serve)])
-}
-
-/// Which requests get an envelope, and which status a write with an unknown outcome has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HttpSemantics {
-    Legacy,
-    Standard,
-}
-
-pub(super) fn http_semantics(text: &str) -> Option<HttpSemantics> {
-    use HttpSemantics::{Legacy, Standard};
-    word(text, &[("legacy", Legacy), ("standard", Standard)])
+/// Redis names a policy `allkeys-` if it may evict any item.
+pub(super) fn eviction(text: &str) -> Option<EvictionPolicy> {
+    let name = text.to_ascii_lowercase();
+    name.strip_prefix("allkeys-").unwrap_or(&name).parse().ok()
 }
 
 pub(super) fn scripts(text: &str) -> Option<Scripts> {

@@ -108,7 +108,6 @@ fn status_names_an_awaited_node_and_the_request_that_removes_it() {
     let env = [
         ("HYPERCACHE_CAPACITY", "100"),
         ("HYPERCACHE_DEAD_GRACE", "1s"),
-        ("HYPERCACHE_FULL_GRACE", "1h"),
     ];
     let mut cluster = Cluster::start(4, &short_timers(&env));
     let mut client = cluster.connect(0);

@@ -43,7 +43,7 @@ fn an_mset_may_exceed_the_body_limit_up_to_a_third_of_the_buffer_limit() {
     client.send(mset(110, &value));
     assert_eq!(
         client.reply(),
-        "-ERR the request exceeds the limit of 10485760 bytes"
+        "-ERR the request exceeds the limit of 10485760 bytes: raise HYPERCACHE_BUFFER_LIMIT"
     );
     assert_eq!(client.ask("DBSIZE"), "0");
     client.send(mset(50, &value));

@@ -255,12 +255,17 @@ impl Connection {
             }
             (Ok(None), Some(needed)) => return Handled::Part(needed),
             (Ok(None), None) => {
-                let error = Error::new(format!("the request exceeds the limit of {length} bytes"));
                 // A request that runs key by key has a larger limit, from another setting.
-                error.refused(match length > self.request_bytes_max {
-                    true => Refusal::BufferLimit,
-                    false => Refusal::BodyLimit,
-                })
+                let (refusal, cure) = match length > self.request_bytes_max {
+                    true => (Refusal::BufferLimit, "HYPERCACHE_BUFFER_LIMIT"),
+                    false => (
+                        Refusal::BodyLimit,
+                        "HYPERCACHE_VALUE_LIMIT for a larger value, or else HYPERCACHE_BODY_LIMIT",
+                    ),
+                };
+                let message =
+                    format!("the request exceeds the limit of {length} bytes: raise {cure}");
+                Error::new(message).refused(refusal)
             }
             (Err(error), _) => error,
         };

@@ -12,10 +12,8 @@ const MOVED_BYTES_MAX: u64 = 64 << 20;
 /// The value limit of a transaction that has no working memory.
 const TRIED_VALUE_BYTES: u64 = 256 << 10;
 
-/// See [`Moment::has_huge_collections`].
+/// A larger value limit is meant for rare strings, and programs work on large collections in parts.
 const PAGE_BYTES_MAX: u64 = 4 << 20;
-/// The limits of values and collections that the chart gives large pods. The odd KiB tells them from those that users set.
-const HUGE_LIMITS: [(u64, u64); 2] = [(16_385 << 10, 128 << 20), (32_769 << 10, 256 << 20)];
 
 /// A snapshot of the time and limits that apply to a request.
 #[derive(Clone, Copy, Debug)]
@@ -101,23 +99,14 @@ impl Moment {
         (self.work_bytes_max()).max(self.collection_bytes_max.min(MOVED_BYTES_MAX) as usize)
     }
 
-    /// The work limit before it is [raised for strings](Self::has_huge_collections). More than that is *bulky*.
+    /// The work limit before it is raised for large strings. More than that is *bulky*.
     pub fn bulky_bytes(&self) -> usize {
         work_limit(self.page_bytes_max())
     }
 
-    /// Whether the limits are the chart's. The value limit is then meant for rare strings, and programs work on
-    /// collections in parts. No setting says so, because 0.10.0 would not start with it after a rollback.
-    pub fn has_huge_collections(&self) -> bool {
-        HUGE_LIMITS.contains(&(self.value_bytes_max, self.collection_bytes_max))
-    }
-
     /// The size of a scan's page.
     pub fn page_bytes_max(&self) -> u64 {
-        match self.has_huge_collections() {
-            true => PAGE_BYTES_MAX,
-            false => self.value_bytes_max,
-        }
+        self.value_bytes_max.min(PAGE_BYTES_MAX)
     }
 }
 

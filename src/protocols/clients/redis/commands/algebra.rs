@@ -21,7 +21,7 @@ const MEMBERS_PER_LOOKUP: usize = 16;
 /// The most bytes of candidates that a command sends, to all its sets together. Beyond that it copies the sets.
 const CANDIDATES_BYTES_MAX: usize = 256 << 10;
 
-/// More than the default work limit holds of names of three bytes.
+/// More than the least work limit holds of names of three bytes.
 const MEMBERS_MAX: usize = 5_000_000;
 
 /// How several sets or sorted sets become one.
@@ -102,9 +102,9 @@ fn len_of(item: Option<&Item>) -> usize {
 }
 
 /// Keeps a work limit that was raised for strings from letting one command hold its core for many seconds.
-fn check_members(keys: &Keys<'_>, items: &[Option<Item>]) -> Result<(), Error> {
-    let members = || items.iter().map(|it| len_of(it.as_ref())).sum::<usize>();
-    match keys.moment.has_huge_collections() && members() > MEMBERS_MAX {
+fn check_members(items: &[Option<Item>]) -> Result<(), Error> {
+    let members = items.iter().map(|it| len_of(it.as_ref())).sum::<usize>();
+    match members > MEMBERS_MAX {
         true => Err(Error::new(format!(
             "the keys hold more than {MEMBERS_MAX} members in all; nothing was changed"
         ))
@@ -175,7 +175,7 @@ pub async fn with_operands<T>(
     run: impl FnOnce(&Sources<'_>, &[usize]) -> Result<T, Error>,
 ) -> Result<T, Error> {
     let items = read_operands(keys, operator, &sources).await?;
-    check_members(keys, &items)?;
+    check_members(&items)?;
     let parts = items.iter().map(|item| match item {
         Some(item) => (Some(item.present()), item.omitted),
         None => (None, 0),
@@ -218,7 +218,7 @@ where
     }
     // The destination counts as it is when it is written, or a write in between would be lost.
     let items = keys.read(sources).await?;
-    check_members(keys, &items)?;
+    check_members(&items)?;
     let recombine = move |lookup: &Lookup<'_>| {
         let sources = items.iter().zip(&is_destination).map(|it| match it {
             (_, true) => lookup.present,

@@ -79,7 +79,7 @@ fn check_size(lookup: &Lookup<'_>, kind: Kind, bytes: usize) -> Replied {
     let limit = lookup.moment.collection_bytes_max;
     if bytes as u64 > limit && lookup.present.is_none_or(|old| bytes > old.size()) {
         return Err(Error::new(format!(
-            "the {} would have {bytes} bytes, more than {limit}; nothing was changed: see HYPERCACHE_COLLECTION_LIMIT, which is HYPERCACHE_VALUE_LIMIT unless it is set",
+            "the {} would have {bytes} bytes, more than {limit}; nothing was changed: see HYPERCACHE_COLLECTION_LIMIT",
             kind.name()
         )).refused(Refusal::CollectionLimit));
     }

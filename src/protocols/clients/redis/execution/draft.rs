@@ -52,8 +52,6 @@ pub struct Draft<'a> {
     is_in_script: bool,
     /// What commands were charged for the flat collection, since there last was a rope.
     flat_bytes: usize,
-    /// See [`Draft::is_bulky`].
-    edited_bytes: usize,
     /// Why the key cannot exist. It is then missing, and takes no value.
     bad_key: Option<Error>,
     /// How many bytes may still be copied.
@@ -102,7 +100,6 @@ impl<'a> Draft<'a> {
             steps: Vec::new(),
             is_in_script: false,
             flat_bytes: 0,
-            edited_bytes: 0,
             bad_key: None,
             bytes_left: moment.work_bytes_max(),
             seed: moment.now.0 ^ splitmix64(present.map_or(0, |it| it.version.get())),
@@ -200,12 +197,6 @@ impl<'a> Draft<'a> {
     /// How many bytes may still be copied.
     pub fn bytes_left(&self) -> usize {
         self.bytes_left
-    }
-
-    /// Whether edits of a rope have taken part of the budget that is [meant for strings](Moment::bulky_bytes).
-    #[inline]
-    pub fn is_bulky(&self) -> bool {
-        self.rope.is_some() && self.edited_bytes > self.moment.bulky_bytes()
     }
 
     /// Whether the copy budget has run out.
@@ -512,7 +503,6 @@ impl<'a> Draft<'a> {
         let size = Attributes::of(&made.attributes).size_of(value);
         let applied = rope.bytes_to_apply(patch::steps(value)).min(size);
         self.charge(reply_bytes + (scanned + applied).min(bytes_max))?;
-        self.edited_bytes += (scanned + applied).min(self.moment.bulky_bytes() / ROPE_COMMANDS_MIN);
         let head = value[..patch::HEAD_BYTES].to_vec();
         let mut steps = made
             .value

@@ -461,9 +461,6 @@ impl Group {
                 // As in Redis, a command that fails does not stop the others.
                 reply => progress.decided.push(reply),
             }
-            if draft.is_bulky() && !matches!(self.access, Access::Watched(_)) {
-                break;
-            }
         }
         Ok(())
     }

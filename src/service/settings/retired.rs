@@ -1,0 +1,30 @@
+//! Settings whose choice is gone. Their names stay valid, and have no effect.
+
+pub(super) struct Retired {
+    pub(super) variable: &'static str,
+    /// The value that describes every node.
+    always: &'static str,
+}
+
+pub(super) const RETIRED: [Retired; 2] = [
+    Retired {
+        variable: "HYPERCACHE_HTTP_SEMANTICS",
+        always: "standard",
+    },
+    Retired {
+        variable: "HYPERCACHE_DRAIN_WRITES",
+        always: "serve",
+    },
+];
+
+impl Retired {
+    /// The warning for a value that asks for something else.
+    pub(super) fn warning(&self, given_as: &str, value: &str) -> Option<String> {
+        let (always, value) = (self.always, value.trim().trim_matches(['"', '\'']));
+        (!value.is_empty() && !value.eq_ignore_ascii_case(always)).then(|| {
+            format!(
+                "{given_as} is retired and has no effect: a node always behaves as under {always}"
+            )
+        })
+    }
+}
