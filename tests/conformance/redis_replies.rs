@@ -332,7 +332,7 @@ fn all_keys_can_be_told() {
         ("KEYS s*1", "*1 $9 session/1"),
         ("SCAN 0 MATCH s* COUNT 10", "*2 $1 0 *1 $9 session/1"),
         ("SCAN 0 TYPE list", "*2 $1 0 *0"),
-        ("SCAN 4096", "*2 $1 0 *0"),
+        ("SCAN 2147483648", "*2 $1 0 *0"),
         ("SCAN x", "-ERR invalid cursor"),
         ("SCAN 0 MATCH", "-ERR syntax error"),
         (
@@ -846,7 +846,7 @@ fn a_request_that_is_too_large_is_passed_over() {
     );
     redis::law(requests.as_bytes());
     let (replies, is_closed) = redis::talk(requests.as_bytes(), std::iter::repeat(1000));
-    let refused = "-ERR the request exceeds the limit of 3600 bytes\r\n";
+    let refused = "-ERR the request exceeds the limit of 3600 bytes: raise HYPERCACHE_VALUE_LIMIT for a larger value, or else HYPERCACHE_BODY_LIMIT\r\n";
     assert_eq!(
         String::from_utf8(replies).unwrap(),
         format!("+OK\r\n{refused}{refused}$3\r\nold\r\n")

@@ -142,5 +142,7 @@ fn a_scan_for_a_rare_prefix_takes_few_calls() {
 #[test]
 #[ignore = "slow"]
 fn a_scan_of_a_small_database_skips_the_partitions_of_others() {
-    assert_eq!(calls_to_scan("slots", "1"), 1);
+    for placement in ["hash", "slots"] {
+        assert_eq!(calls_to_scan(placement, "1"), 1, "{placement}");
+    }
 }

@@ -489,7 +489,7 @@ fn keys_and_digests_come_in_pages_that_hold_each_once() {
     assert_eq!(digests.len(), 4096);
     let items = digests.iter().map(|one| one["items"].as_u64().unwrap());
     assert_eq!(items.sum::<u64>(), 3000);
-    for cursor in ["4096", "-1", "x"] {
+    for cursor in ["2147483648", "-1", "x"] {
         let answer = management.get(&format!("/internal/keys?cursor={cursor}"));
         answer.expect_error(400, "BAD_REQUEST");
         assert!(answer.text().contains(cursor));

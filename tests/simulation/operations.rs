@@ -303,8 +303,8 @@ fn run(seed: u64, shape: Shape, operations: &[Operation]) -> Result<(), Broken> 
     Ok(())
 }
 
-/// Those of a cluster without zones, or of one that release 0.5.0 has founded.
-fn default_partners() -> Partners {
+/// Those that a running cluster may have kept from an earlier release.
+fn inherited_partners() -> Partners {
     match Placement::chosen() {
         Placement::Hash => Partners::Spread,
         Placement::Slots => Partners::Fixed,
@@ -317,7 +317,7 @@ fn random_operations(seed: u64) -> Result<(), Broken> {
         pods: 3 + rng.below(PODS_MAX - 2),
         zones: [0, 3][rng.below(2)],
         copies: 2 + rng.below(2),
-        partners: [default_partners(), Partners::Spread][rng.below(2)],
+        partners: [inherited_partners(), Partners::Spread][rng.below(2)],
     };
     let mut pods = BTreeSet::from_iter(0..shape.pods);
     let operations = [(); 3].map(|()| {
@@ -357,7 +357,7 @@ fn snapshots_without_members_open_whole() {
         Shape {
             zones: 3,
             pods: 6,
-            partners: default_partners(),
+            partners: inherited_partners(),
             ..SEVEN
         },
         &[stop],
@@ -465,7 +465,7 @@ fn loss_in_zones(seed: u64) -> Result<(), Broken> {
     let shape = Shape {
         pods: 9,
         zones: 3,
-        partners: default_partners(),
+        partners: inherited_partners(),
         ..SEVEN
     };
     run(seed, shape, &[Operation::Lose(1)])

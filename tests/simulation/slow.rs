@@ -1,6 +1,5 @@
 //! One owner that is slow or frozen delays no request through another node for long, and serves no old values after that. Times are simulated.
 
-use hypercache_data::cluster::membership::PartnersWish;
 use hypercache_data::cluster::message::{FORMAT, PeerOp};
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::{Action, Consistency, LeaseAsk, Refresh};
@@ -11,7 +10,7 @@ use crate::leases::Told;
 use crate::register::{Ask, Came};
 use crate::scenarios::{SETTINGS, put, run};
 use crate::settle;
-use crate::world::{PARTNERS, World, WorldSettings};
+use crate::world::{World, WorldSettings};
 
 const KEYS: usize = 40;
 const SLOW: usize = 4;
@@ -28,8 +27,6 @@ fn start_with_replicas(replication: usize) -> World {
         keys: KEYS,
         ..SETTINGS
     };
-    // Among fixed partners no key has the owners that are looked for below.
-    PARTNERS.set(PartnersWish::Spread);
     let mut world = World::new(settings, Rng::new(1));
     settle(&mut world, 20_000).unwrap();
     // Node 0 and the reader forward their requests for key 0 to the node that becomes slow.

@@ -35,7 +35,7 @@ pub mod outbox;
 mod paxos;
 pub mod placement;
 mod prefixes;
-mod protocol;
+pub mod protocol;
 pub mod pubsub;
 mod quorum;
 mod records;

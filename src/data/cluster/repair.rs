@@ -79,7 +79,7 @@ use floors::{begin_alone, horizon_of_session};
 use replay::Replay;
 use sweep::Sweeps;
 
-pub use sweep::span_keys_max;
+pub use sweep::SPAN_KEYS_MAX;
 
 /// The longest period over which transfer credit accumulates.
 const CREDIT_MS_MAX: i64 = 100;

@@ -10,7 +10,7 @@ use hashbrown::HashTable;
 use super::groups::GroupId;
 use super::item::Item;
 use crate::clock::UnixMs;
-use crate::hash::{CoreCount, KeyHash, Placement, checksum};
+use crate::hash::{CoreCount, KeyHash, PARTITION_COUNT, checksum};
 use crate::namespace::{self, Namespace};
 
 /// How many namespaces are counted apart, besides the default one.
@@ -123,7 +123,7 @@ impl Counted {
 pub(super) struct Account {
     pub(super) usage: NamespaceUsage,
     pub(super) group: GroupId,
-    /// Under slot placement, how many values each partition of this core has. It grows as needed.
+    /// How many values each partition of this core has. Empty until the first value.
     pub(super) lens: Vec<u32>,
 }
 
@@ -136,7 +136,7 @@ impl Account {
         }
     }
 
-    /// Counts a value in or out of its partition. Under hash placement, a sample tells enough.
+    /// Counts a value in or out of its partition.
     #[inline(always)]
     pub(super) fn count_in_partition(
         &mut self,
@@ -146,12 +146,10 @@ impl Account {
         by: i32,
     ) {
         let is_own = |it: &Namespace| !namespace::may_be_named(key) || it.key(key).is_some();
-        if Placement::chosen() == Placement::Slots
-            && self.usage.namespace.as_ref().is_some_and(is_own)
-        {
+        if self.usage.namespace.as_ref().is_some_and(is_own) {
             let place = hash.partition().place(cores);
             if place >= self.lens.len() {
-                self.lens.resize(place + 1, 0);
+                self.lens = vec![0; PARTITION_COUNT.div_ceil(cores.get())];
             }
             self.lens[place] = self.lens[place].wrapping_add_signed(by);
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::clients::keyspace::{keys, scan};
+use crate::clients::keyspace::keys;
 use crate::hash::{PARTITION_COUNT, PartitionId, Placement};
 use crate::http::Query;
 use crate::namespace::{self, Namespace};
@@ -28,7 +28,7 @@ use base64::engine::general_purpose::STANDARD;
 /// How many of them callers with the scope read may have: they must not keep others from controls.
 const READERS_MAX: usize = ADMIN_REQUESTS_MAX / 2;
 
-/// A page of keys ends once it has so many. Under hash placement it ends with a partition.
+/// A page of keys ends once it has so many.
 const KEYS_PER_PAGE: usize = 1000;
 
 /// Partitions on one page of digests.
@@ -163,7 +163,7 @@ impl Cores {
 /// The position that a page of keys begins with.
 pub fn position(query: Option<&[u8]>) -> Result<Position, ApiError> {
     let number = Query::first(query, b"cursor").and_then(|value| as_text(&value).parse().ok());
-    match number.map(scan::position_of) {
+    match number.map(Position::of_cursor) {
         Some(position) if position < Position::END => Ok(position),
         _ => cursor(query).map(|partition| Position::of_partition(partition.index())),
     }

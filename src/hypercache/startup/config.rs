@@ -11,9 +11,7 @@ use crate::clients::redis::{ANSWER_QUERY, READ_CHANGE};
 use crate::clock::{Origin, UnixMs};
 use crate::cluster::coordinator::{ACK_WINDOW_MS, Config, DELTA_BYTES_MIN, LARGE_WRITE_BYTES_MIN};
 use crate::cluster::hints::HintLimits;
-use crate::cluster::membership::{
-    self, ClusterPort, Identity, Membership, PartnersWish, ProcessId,
-};
+use crate::cluster::membership::{self, ClusterPort, Identity, Membership, ProcessId};
 use crate::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use crate::cluster::{Coordinator, LocalStore, View};
 use crate::hash::{CoreCount, CoreId, Placement};
@@ -68,7 +66,7 @@ fn identity(settings: &Settings, addresses: Addresses, cores: CoreCount) -> Iden
     };
     let client_address = match &settings.api_advertise_addr {
         Some(address) => address.to_string(),
-        None => reachable(&settings.api_addr, addresses.clients.port()),
+        None => reachable(&settings.api_listener(), addresses.clients.port()),
     };
     Identity {
         id: Arc::from(&*settings.node_id),
@@ -102,10 +100,7 @@ pub(super) fn membership(
         },
         remember_ms: ms(settings.retention()),
         replication: settings.replication as usize,
-        partners: match (settings.partners, settings.placement) {
-            (PartnersWish::Auto, Placement::Hash) => PartnersWish::Spread,
-            (wish, _) => wish,
-        },
+        partners: settings.partners,
         virtual_nodes: super::VIRTUAL_NODES,
         zone: settings.zone,
     };
@@ -211,7 +206,7 @@ fn cluster_config(
         turn_ms: TURN_MS,
         starts_tours: settings.tours,
         transfer_rate: settings.transfer_rate.0.div_ceil(cores.get() as u64),
-        span_keys_max: crate::cluster::repair::span_keys_max(settings.placement),
+        span_keys_max: crate::cluster::repair::SPAN_KEYS_MAX,
         drop_grace_ms: ms(settings.drop_grace),
         bootstrap_timeout_ms: ms(settings.bootstrap_timeout),
         copies_bytes_max,

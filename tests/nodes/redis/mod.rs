@@ -6,6 +6,7 @@ mod cluster_mode;
 mod cluster_reports;
 pub mod collections;
 mod connections;
+mod counts;
 mod errors;
 mod hash_tags;
 mod key_events;

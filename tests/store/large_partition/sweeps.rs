@@ -6,11 +6,11 @@ use hypercache_data::clock::{NodeHash, Origin, UnixMs, Version};
 use hypercache_data::cluster::coordinator::{Config, Lane};
 use hypercache_data::cluster::membership::{PROTOCOL, State};
 use hypercache_data::cluster::message::{FORMAT, PeerOp, WriteOp};
-use hypercache_data::cluster::repair::span_keys_max;
+use hypercache_data::cluster::repair::SPAN_KEYS_MAX;
 use hypercache_data::cluster::view::Node;
 use hypercache_data::cluster::zone::Zone;
 use hypercache_data::cluster::{Coordinator, LocalStore, NodeIx, View};
-use hypercache_data::hash::{KeyHash, Placement};
+use hypercache_data::hash::KeyHash;
 use hypercache_data::store::Shard;
 
 use crate::configs::COORDINATOR;
@@ -84,7 +84,7 @@ impl Pair {
     fn of(view: impl Fn(u16) -> Arc<View>) -> Self {
         let nodes = [0, 1].map(|me| {
             let config = Config {
-                span_keys_max: span_keys_max(Placement::Slots),
+                span_keys_max: SPAN_KEYS_MAX,
                 ..COORDINATOR
             };
             let origin = Origin::of(&format!("n{me}"), 0);
@@ -145,7 +145,7 @@ fn one_difference_costs_one_span() {
     pair.session(|_| {});
     let [one, other] = pair.nodes.each_ref().map(shard);
     assert_eq!(one.digest(partition), other.digest(partition));
-    let most = 2 * span_keys_max(Placement::Slots);
+    let most = 2 * SPAN_KEYS_MAX;
     assert!(pair.nodes.iter().all(|node| scanned(node) <= most));
 }
 

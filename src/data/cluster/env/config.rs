@@ -57,7 +57,7 @@ pub struct Config {
     /// [`PIECE_BYTES`](crate::cluster::repair::PIECE_BYTES); the simulation far less.
     pub piece_bytes: usize,
     /// Anti-entropy halves a partition or a span with more keys than this. Nodes use
-    /// [`span_keys_max`](crate::cluster::repair::span_keys_max); the simulation also tries 1.
+    /// [`SPAN_KEYS_MAX`](crate::cluster::repair::SPAN_KEYS_MAX); the simulation also tries 1.
     pub span_keys_max: usize,
     /// Item bytes this core may transfer per second, in and out; 0 for no limit.
     pub transfer_rate: u64,

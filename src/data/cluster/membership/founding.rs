@@ -425,7 +425,8 @@ impl Founding {
             roster.replication.copies = asked().fold(own, u8::max);
             roster = roster.after(&Roster::default());
         }
-        members.with_first_partners(roster)
+        let saved = self.saved().map(|it| it.roster.partners());
+        members.with_first_partners(roster, saved)
     }
 
     /// Whether most of the `founders` propose what this node does.

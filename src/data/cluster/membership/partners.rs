@@ -1,14 +1,14 @@
 //! Which rule for [`Partners`] the roster has.
 //!
-//! A new cluster gets fixed partners unless a founder objects, or leaves the choice and has a zone: with
-//! zones, fixed partners move several times as much in each change. The rule stays until all members ask
-//! for the other one.
+//! A new cluster spreads its replicas unless all founders ask for fixed partners, which move more in each
+//! change. The rule stays until all members ask for the other one.
 
 use super::member::{Member, State};
 use super::members::Members;
 use super::roster::Roster;
 use super::standing::PartnersWish;
 use crate::cluster::placement::Partners;
+use crate::cluster::protocol::SPREAD_BY_DEFAULT;
 
 impl Members {
     fn wishes(&self) -> impl Iterator<Item = PartnersWish> {
@@ -16,17 +16,22 @@ impl Members {
         members.map(|member| member.standing.partners)
     }
 
-    /// Gives a first roster its rule. Founders who choose differently found two clusters.
-    pub(super) fn with_first_partners(&self, mut roster: Roster) -> Roster {
+    /// Gives a first roster its rule. `saved` is that of the snapshots, if any. Founders who choose differently
+    /// found two clusters.
+    pub(super) fn with_first_partners(
+        &self,
+        mut roster: Roster,
+        saved: Option<Partners>,
+    ) -> Roster {
+        let founders = || self.all().filter(|it| it.state != State::Left);
+        let has_earlier = founders().any(|it| it.standing.protocol < SPREAD_BY_DEFAULT);
         let takes_fixed = |member: &Member| match member.standing.partners {
-            PartnersWish::Auto => member.standing.zone.is_none(),
+            // This is how the earlier founder chooses.
+            PartnersWish::Auto if has_earlier => member.standing.zone.is_none(),
+            PartnersWish::Auto => saved == Some(Partners::Fixed),
             wish => wish == PartnersWish::Fixed,
         };
-        if !self
-            .all()
-            .filter(|it| it.state != State::Left)
-            .all(takes_fixed)
-        {
+        if !founders().all(takes_fixed) {
             return roster;
         }
         roster.replication.partners = Partners::Fixed;

@@ -107,21 +107,14 @@ impl Membership {
         self.remembered.former = (!self.members.joined).then_some(checkpoint.complete);
     }
 
-    /// A cluster that starts from snapshots is not a new one.
+    /// A node without seeds has founded its cluster before it read its snapshot. Other founders take the
+    /// rule from the [saved roster](super::saved).
     fn keep_partners_of(&mut self, checkpoint: &Checkpoint) {
-        let saved = checkpoint.message.replication[0].partners;
-        if self.members.config.partners != PartnersWish::Auto {
-            return;
-        }
-        self.members.config.partners = match saved {
-            Partners::Spread => PartnersWish::Spread,
-            // Its zone would otherwise make it spread them.
-            Partners::Fixed if self.members.joined => PartnersWish::Fixed,
-            Partners::Fixed => return,
-        };
-        self.members.me.standing.partners = self.members.config.partners;
-        if self.members.joined {
-            // It has no seeds, and nobody has seen its first roster.
+        let was_fixed = checkpoint.message.replication[0].partners == Partners::Fixed;
+        if was_fixed && self.members.joined && self.members.config.partners == PartnersWish::Auto {
+            self.members.config.partners = PartnersWish::Fixed;
+            self.members.me.standing.partners = PartnersWish::Fixed;
+            // Nobody has seen its first roster.
             self.found_alone();
         }
     }

@@ -52,7 +52,7 @@ pub enum PartnersWish {
     /// The node has not been met.
     #[default]
     Unknown,
-    /// Fixed partners for a new cluster without zones, and no change for a running one.
+    /// Spread partners for a new cluster, and no change for a running one.
     Auto,
     Fixed,
     Spread,

@@ -13,18 +13,12 @@
 
 use super::serve::HANDED_ITEMS_MAX;
 use crate::clock::Version;
-use crate::hash::{PartitionId, Placement};
+use crate::hash::PartitionId;
 use crate::mutation::{Mutation, planted};
 use crate::store::{POSITIONS_PER_PARTITION, Span};
 
-/// The most keys of a span that is not halved. Under `hash` no partition is much larger than the
-/// others.
-pub fn span_keys_max(placement: Placement) -> usize {
-    match placement {
-        Placement::Hash => usize::MAX,
-        Placement::Slots => HANDED_ITEMS_MAX,
-    }
-}
+/// The most keys of a span that is not halved.
+pub const SPAN_KEYS_MAX: usize = HANDED_ITEMS_MAX;
 
 /// What has come of a span or a partition.
 #[derive(Clone, Copy, Debug)]

@@ -9,7 +9,7 @@ use super::super::item::{ItemId, ItemView};
 use super::super::span::Span;
 use super::Shard;
 use crate::clock::UnixMs;
-use crate::hash::{KeyHash, Placement};
+use crate::hash::KeyHash;
 use crate::namespace::{self, Namespace};
 
 /// A slot has 5 bytes, and a table is about two thirds full.
@@ -176,16 +176,12 @@ impl Shard {
 
     /// Like [`Shard::visible_lens`], but includes expired and cleared values, and so takes no time.
     pub fn stored_lens(&self, namespace: Namespace) -> Option<&[u32]> {
-        let is_counted = Placement::chosen() == Placement::Slots;
-        self.accounts.lens(namespace).filter(|_| is_counted)
+        self.accounts.lens(namespace)
     }
 
     /// How many visible values of a namespace each partition has, by its place in this core. Those beyond
     /// the end have none. `None` if only a scan can tell.
     pub fn visible_lens(&self, namespace: Namespace, now: UnixMs) -> Option<Vec<u32>> {
-        if Placement::chosen() != Placement::Slots {
-            return None;
-        }
         if self.removing_since().is_some() {
             // The caller's scan costs as much as the round, which spares later counts theirs.
             self.rounds.deferral.end();

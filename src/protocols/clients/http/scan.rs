@@ -68,12 +68,15 @@ impl Request {
                 .map(|value| number(name, &value, least))
                 .transpose()
         };
-        let start = scan::position_of(number("cursor", 0)?.unwrap_or(0));
+        let start = Position::of_cursor(number("cursor", 0)?.unwrap_or(0));
         let partitions = number("partitions", 1)?.unwrap_or(PARTITIONS_DEFAULT);
         let end = start.partition_index().saturating_add(partitions);
         let pattern = given("match").unwrap_or(Cow::Borrowed(b"*"));
         let mut scan = scan::Request::of_partitions(start, end, scan::check_pattern(&pattern)?);
-        scan.goal = Goal::resumable(Placement::chosen(), PAGE_KEYS_MAX);
+        // Under hash placement clients may compute cursors, so a page has all the partitions that they ask for.
+        if Placement::chosen() == Placement::Slots {
+            scan.goal = Goal::Page(PAGE_KEYS_MAX);
+        }
         let namespace = given("namespace")
             .map(|name| keys::namespace(&name))
             .transpose()?;

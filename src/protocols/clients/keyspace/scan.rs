@@ -5,15 +5,17 @@
 //! ([`Matches`]). A scan by partition range ([`Request::of_partitions`]) returns every key that
 //! exists throughout the scan.
 //!
-//! Under slot placement one partition may have all keys. There each core stops after a page
+//! A partition can have any number of keys. So in a scan that can be resumed, each core stops after a page
 //! ([`Goal::Page`]), and the listing reaches only as far as all have come ([`Matches::reach`]).
 //!
 //! A replica may lag behind a delete or a clear that was acknowledged. So scans report versions and
 //! their newest deletes, and the last write of each key wins, as in a read. A delete can arrive after
 //! the limits have applied, so a truncated listing can have fewer than `max` keys.
 
+mod counts;
 mod matches;
 
+pub use counts::{Counts, Tally};
 pub use matches::Matches;
 
 use std::cmp::Reverse;
@@ -27,8 +29,8 @@ use super::partition_set::PartitionSet;
 use crate::bytes::{Malformed, Reader};
 use crate::clients::collections::{known_type, type_name};
 use crate::clock::{UnixMs, Version};
-use crate::cluster::View;
-use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId, Placement};
+use crate::cluster::{NodeIx, View};
+use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId};
 use crate::http::Query;
 use crate::namespace::{self, Namespace};
 use crate::peers::keys::{self as wire, Entry};
@@ -38,7 +40,7 @@ use crate::settings::Settings;
 use crate::store::{Position, Resident, Shard, ValueView};
 
 const MATCHES_DEFAULT: usize = 10_000;
-const MATCHES_MAX: usize = 50_000;
+pub const MATCHES_MAX: usize = 50_000;
 
 /// The memory limit for the keys of one listing, unless [the buffer limit allows more](Request::matches). Beyond it, the
 /// listing is reported as truncated.
@@ -81,24 +83,6 @@ pub enum Goal {
     Count,
     /// How many keys each partition has at most, whatever the pattern. This looks at no item.
     Occupancy,
-}
-
-impl Goal {
-    /// Of a scan that its client can resume, with about `keys` keys at a time.
-    pub fn resumable(placement: Placement, keys: usize) -> Self {
-        match placement {
-            Placement::Hash => Self::All,
-            Placement::Slots => Self::Page(keys.min(PAGE_KEYS_MAX)),
-        }
-    }
-}
-
-/// Where a client's cursor points. Under hash placement, cursors are only partitions.
-pub fn position_of(cursor: usize) -> Position {
-    match Placement::chosen() {
-        Placement::Hash => Position::of_partition(cursor),
-        Placement::Slots => Position::of_cursor(cursor),
-    }
 }
 
 /// The estimated memory use of a listing that finds so many keys: once merged, and once on their way or in
@@ -178,6 +162,8 @@ pub struct KeyScan {
     found: Vec<Entry>,
     /// The newest deletes of matching keys, oldest on top.
     deletes: BinaryHeap<Reverse<(Version, Entry)>>,
+    /// The peer that has scanned; `None` for a core of this node.
+    peer: Option<NodeIx>,
     /// Whether a peer has left matching keys out.
     truncated: bool,
 }
@@ -441,12 +427,14 @@ impl Request {
         Self { namespace, ..self }
     }
 
-    /// The request as this node carries it out. It counts only partitions that it owns, because no
-    /// delete corrects the count of a retired one.
+    /// The request as this node carries it out. It counts only the partitions whose writes it gets, because no
+    /// delete corrects the count of a retired one. Those include what it owns in the view of a peer that is a stage
+    /// of a rebalance ahead or behind.
     pub fn here(&self, view: &View) -> Self {
         let mut request = self.clone();
         if self.goal == Goal::Count {
-            let is_counted = |&one: &PartitionId| view.owns(one) && is_in(&self.scope, one);
+            let is_written = |one| view.owns(one) || view.takes(view.me(), one);
+            let is_counted = |&one: &PartitionId| is_written(one) && is_in(&self.scope, one);
             request.scope = Some(Arc::new(PartitionId::all().filter(is_counted).collect()));
         }
         request
@@ -481,6 +469,7 @@ impl Request {
             has_tried_counts: false,
             found: Vec::new(),
             deletes: BinaryHeap::new(),
+            peer: None,
             truncated: false,
         }
     }
@@ -523,9 +512,9 @@ impl Request {
     /// # Errors
     ///
     /// [`Malformed`], also for a page that has made no progress.
-    pub fn found_elsewhere(&self, body: &[u8]) -> Result<KeyScan, Malformed> {
+    pub fn found_elsewhere(&self, peer: NodeIx, body: &[u8]) -> Result<KeyScan, Malformed> {
         let (mut scan, mut reader) = (self.scan(), Reader(body));
-        scan.positions.start = self.positions.end;
+        (scan.peer, scan.positions.start) = (Some(peer), self.positions.end);
         match self.goal {
             Goal::All => {}
             Goal::Page(_) => {
@@ -644,7 +633,7 @@ mod tests {
             next = matches.merge(scan, store.shard());
         }
         let answer = matches.into_answer(usize::MAX);
-        (asked.found_elsewhere(&answer).unwrap(), items)
+        (asked.found_elsewhere(NodeIx(1), &answer).unwrap(), items)
     }
 
     /// Merges finished scans.
@@ -666,6 +655,13 @@ mod tests {
         scan
     }
 
+    /// The sum of a peer's counts, and how many items it looked at.
+    fn counted(asked: &Request, store: &LocalStore) -> (usize, usize) {
+        let (scan, looked_at) = ask_peer(asked, store);
+        let counts = scan.counts.iter().map(|&(_, keys)| keys as usize);
+        (counts.sum(), looked_at)
+    }
+
     #[test]
     fn a_scope_skips_other_partitions() {
         let store = filled(5_000);
@@ -679,15 +675,14 @@ mod tests {
         let is_in_scope = |key: &[u8]| KeyHash::of(key).partition().index().is_multiple_of(7);
         assert!(keys.iter().all(|key| is_in_scope(key)));
         asked.goal = Goal::Count;
-        assert_eq!(merged(&asked, [ask_peer(&asked, &store).0]).count(), stored);
+        assert_eq!(counted(&asked, &store), (stored, 0));
     }
 
     #[test]
-    fn occupancy_without_counts_of_namespaces_leaves_no_key_out() {
+    fn occupancy_counts_all_keys_whatever_the_pattern() {
         let mut asked = Request::of_partitions(Position::START, PARTITION_COUNT, b"1*");
         asked.goal = Goal::Occupancy;
-        let (scan, looked_at) = ask_peer(&asked, &filled(500));
-        assert_eq!((merged(&asked, [scan]).count(), looked_at), (500, 0));
+        assert_eq!(counted(&asked, &filled(500)), (500, 0));
     }
 
     #[test]

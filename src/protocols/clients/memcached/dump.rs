@@ -14,7 +14,7 @@ use super::{Job, MemcachedFormat, cas};
 use crate::clients::job::{self, Awaited, IfOverBudget};
 use crate::clients::keyspace::scan::{self, Goal, PAGE_KEYS_MAX};
 use crate::commands::{Action, Command, Consistency, Found, Outcome};
-use crate::hash::{PARTITION_COUNT, Placement};
+use crate::hash::PARTITION_COUNT;
 use crate::namespace::Namespace;
 use crate::server::calendar::Calendar;
 use crate::store::{Position, ValueView};
@@ -121,7 +121,7 @@ impl Progress {
     async fn scan(&mut self, steps: &mut Steps<'_>) -> Result<(), &'static str> {
         let end = self.next.partition_index() + self.partitions;
         let mut request = scan::Request::of_partitions(self.next, end, b"*");
-        request.goal = Goal::resumable(Placement::chosen(), PAGE_KEYS_MAX);
+        request.goal = Goal::Page(PAGE_KEYS_MAX);
         let (matches, silent) = steps.list(&request, Awaited::Quorum).await;
         let view = steps.core.context().view;
         // If fewer than a quorum are silent, every QUORUM write is on a node that answered.

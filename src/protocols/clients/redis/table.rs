@@ -71,7 +71,7 @@ const COMMANDS: &[Command] = &[
     row(Keys, "copy source destination [DB number] [REPLACE]", Across(moves::copy),
         "Copies a value of any type with its expiry.").needs(Write, TwoWithDatabase).returns(Always).announces(Event::CopyTo),
     row(Server, "dbsize", Handler(keys::dbsize),
-        "Counts the keys of the database; with hash placement, an estimate above a few thousand.").needs(Read, Database),
+        "Counts the keys of the database in the whole cluster.").needs(Read, Database),
     row(Numbers, "decr key", OnKey(numbers::add),
         "Subtracts 1 from an integer. A missing key counts as 0.").needs(Write, One),
     row(Numbers, "decrby key number", OnKey(numbers::add),

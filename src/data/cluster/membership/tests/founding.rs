@@ -1,6 +1,7 @@
 //! Clusters that are founded while nodes meet late, or not all.
 
 use super::*;
+use crate::cluster::placement::Partners;
 
 /// The clusters that nodes know, by the rosters these were founded with.
 fn clusters(net: &Net) -> Vec<RosterId> {
@@ -122,4 +123,24 @@ fn an_incompatible_peer_that_stays_silent_is_forgotten() {
     let (mut net, _) = beside_an_incompatible_peer("old:7000");
     net.run(crate::cluster::membership::incompatible::SILENT_HEARTBEATS * HEARTBEAT_MS);
     assert_eq!(clusters(&net).len(), 1);
+}
+
+#[test]
+fn a_new_cluster_has_fixed_partners_only_if_all_founders_ask() {
+    use PartnersWish::{Auto, Fixed};
+    for (wishes, rule) in [
+        ([Auto, Auto, Auto], Partners::Spread),
+        ([Fixed, Fixed, Auto], Partners::Spread),
+        ([Fixed, Fixed, Fixed], Partners::Fixed),
+    ] {
+        let (mut net, seeds) = (Net::new(1), named_seeds(3));
+        let seeds = Vec::from_iter(seeds.iter().map(String::as_str));
+        for (index, partners) in wishes.into_iter().enumerate() {
+            let config = Config { partners, ..CONFIG };
+            net.start(config, identity(&format!("n{index}")), &seeds);
+        }
+        net.run(5 * HEARTBEAT_MS);
+        assert_eq!(clusters(&net).len(), 1, "{wishes:?}");
+        assert_eq!(net.machine(0).reading().partners(), rule, "{wishes:?}");
+    }
 }

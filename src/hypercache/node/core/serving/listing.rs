@@ -158,7 +158,7 @@ impl Serving {
             let piece = env.meter.begin(Work::Jobs);
             match answer
                 .ok()
-                .and_then(|body| request.found_elsewhere(&body).ok())
+                .and_then(|body| request.found_elsewhere(ix, &body).ok())
             {
                 Some(scan) => drop(gathered.merge(scan, env.cluster.borrow().local().shard())),
                 None => gathered.silent.borrow_mut().push(id),

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{DELETES_MAX, Goal, KeyScan, Request};
+use super::{Counts, DELETES_MAX, Goal, KeyScan, Request};
 use crate::clock::{Origin, Version};
-use crate::hash::{PARTITION_COUNT, PartitionId};
 use crate::peers::keys::{self as wire, Entry};
 use crate::store::{Position, Shard};
 
@@ -57,8 +56,7 @@ pub struct Matches {
     cutoff: Option<Box<[u8]>>,
     is_truncated: bool,
     reach: Position,
-    /// See [`Matches::counts`]. Empty for other goals.
-    tallies: Vec<(u32, usize)>,
+    counts: Counts,
 }
 
 impl Matches {
@@ -72,10 +70,7 @@ impl Matches {
             cutoff: None,
             is_truncated: false,
             reach: request.positions.end,
-            tallies: match request.goal {
-                Goal::Count | Goal::Occupancy => vec![(0, 0); PARTITION_COUNT],
-                Goal::All | Goal::Page(_) => Vec::new(),
-            },
+            counts: Counts::default(),
         }
     }
 
@@ -100,13 +95,7 @@ impl Matches {
                 self.add(entry);
             }
         }
-        for (partition, count) in scan.counts {
-            let (most, owners) = &mut self.tallies[partition.index()];
-            if count > *most {
-                (*most, *owners) = (count, 0);
-            }
-            *owners += usize::from(count == *most);
-        }
+        self.counts.add(scan.peer, scan.counts);
         None
     }
 
@@ -165,15 +154,9 @@ impl Matches {
         self.reach
     }
 
-    /// The result of [`Goal::Count`] or [`Goal::Occupancy`] for each partition: the most keys of any owner,
-    /// and how many owners have so many.
-    pub fn counts(&self) -> impl Iterator<Item = (PartitionId, (u32, usize))> {
-        PartitionId::all().zip(self.tallies.iter().copied())
-    }
-
-    /// The sum of the [counts](Matches::counts).
-    pub fn count(&self) -> usize {
-        self.counts().map(|(_, (most, _))| most as usize).sum()
+    /// The result of [`Goal::Count`] or [`Goal::Occupancy`].
+    pub fn into_counts(self) -> Counts {
+        self.counts
     }
 
     /// The smallest keys that exist, in order, and whether some were left out.
@@ -196,8 +179,8 @@ impl Matches {
             Goal::All => {}
             Goal::Page(_) => body.extend(pair(self.reach.partition_index(), self.reach.offset())),
             Goal::Count | Goal::Occupancy => {
-                let counts = self.counts().filter(|&(_, (count, _))| count > 0);
-                body.extend(counts.flat_map(|(it, (count, _))| pair(it.index(), count)));
+                let counts = self.counts.reported();
+                body.extend(counts.flat_map(|(it, keys)| pair(it.index(), keys)));
                 return body;
             }
         }

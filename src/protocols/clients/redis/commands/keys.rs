@@ -3,7 +3,6 @@
 use super::cluster::{StandbyGuess, map_read};
 use super::collection::{asks_for_names, is, quoted};
 use crate::clients::collections::known_type;
-use crate::clients::keyspace::scan::position_of;
 use crate::clients::redis::cluster::Routing;
 use crate::clients::redis::cluster::map_reads::MapsGiven;
 use crate::clients::redis::execution::command::ScanOptions;
@@ -171,7 +170,7 @@ pub fn scan_options(args: Args<'_>) -> Result<ScanOptions<'_>, Error> {
             _ => return Err(Error::syntax()),
         }
     }
-    let next = position_of(usize::try_from(cursor).unwrap_or(usize::MAX));
+    let next = Position::of_cursor(usize::try_from(cursor).unwrap_or(usize::MAX));
     let only = type_name.and_then(known_type);
     let is_over = next == Position::END || type_name.is_some() && only.is_none();
     Ok(ScanOptions {

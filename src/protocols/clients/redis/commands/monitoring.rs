@@ -62,6 +62,7 @@ pub fn info(call: Call<'_, '_>) -> Called {
         &format!("uptime_in_days:{}", uptime_s / (24 * 60 * 60)),
         concat!("hypercache_version:", env!("CARGO_PKG_VERSION")),
         &format!("hypercache_node:{}", settings.node_id),
+        "hypercache_keyspace:replicas_on_this_node",
         "# Clients",
         &format!("connected_clients:{}", sum(|core| &core.connections_open)),
         &format!("maxclients:{}", settings.connections),
@@ -154,7 +155,8 @@ fn human(bytes: u64) -> String {
     }
 }
 
-/// A line for database 0 and for each other one with items on this node.
+/// A line for database 0 and for each other one with items on this node. Monitors ask each node, so the lines
+/// cost no request to another, and in a cluster a comment says what they count.
 fn keyspace_lines(call: &Call<'_, '_>, namespaces: &[NamespaceUsage]) -> String {
     let line = |usage: &NamespaceUsage| {
         let (number, keys) = (usage.namespace?.database()?, usage.items);
@@ -163,7 +165,10 @@ fn keyspace_lines(call: &Call<'_, '_>, namespaces: &[NamespaceUsage]) -> String 
         (number == 0 || keys > 0).then(|| (number, format!("db{number}:{fields}")))
     };
     let lines = BTreeMap::from_iter(namespaces.iter().filter_map(line));
-    Vec::from_iter(lines.into_values()).join("\r\n")
+    // Programs take every field of this section for a database, and Predis accepts only comments of one word.
+    let subject = "# Replicas_on_this_node_only__DBSIZE_counts_the_cluster".to_owned();
+    let subject = (!call.context.view.solo()).then_some(subject);
+    Vec::from_iter(lines.into_values().chain(subject)).join("\r\n")
 }
 
 /// The error codes that were sent, and how often.

@@ -96,8 +96,7 @@ impl Call<'_, '_> {
     ) -> Called {
         let sought = (self.session.database, scan::check_pattern(pattern)?.into());
         let scope = self.session.routing.as_ref().and_then(scope);
-        let (listing, keys) =
-            Listing::at(sought, scope, (next, keys), self.cluster, self.context.view);
+        let listing = Listing::at(sought, scope, (next, keys), self.cluster, self.context.view);
         let weight = scan::weight(keys, self.context.settings);
         job(Operation::List, weight, async |steps| {
             function(listing, steps).await

@@ -2,12 +2,14 @@
 //!
 //! They query all nodes for a range of partitions at a time, until they have enough keys.
 //! The range is sized from this core's key count. A SCAN cursor is a [`Position`]: a partition
-//! number, or under slot placement also a place in a large partition. Keys never change position, so
+//! number, or a place in a large partition. Keys never change position, so
 //! a scan returns every key that exists throughout it.
 //!
 //! A round costs more than the items that it looks at, so KEYS and SCAN widen the range after a round
 //! with few matches. In a small database they first ask which partitions have any of its keys. No owner may
 //! skip a partition by itself, because its deletes there hide the keys of an owner that lags.
+
+mod count;
 
 use std::sync::Arc;
 
@@ -17,15 +19,16 @@ use crate::clients::job::Awaited;
 use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::keyspace::scan::{self, Goal, Matches, is_in};
 use crate::clients::redis::reply::{Error, Resp, push_array, push_bulk, push_integer, push_null};
+use crate::cluster::protocol::is_cursor_of_all_versions;
 use crate::cluster::{Coordinator, View};
 use crate::commands::Consistency;
-use crate::hash::{CoreCount, CoreId, PARTITION_COUNT, PartitionId, Placement};
+use crate::hash::{CoreCount, CoreId, PARTITION_COUNT, PartitionId};
 use crate::namespace::Namespace;
 use crate::slot::{slot_of, slot_of_pattern};
 use crate::store::Position;
 
 /// The target number of keys per round for KEYS and DBSIZE, and the upper bound for COUNT.
-pub const KEYS_AT_ONCE: usize = 10_000;
+pub const KEYS_AT_ONCE: usize = scan::PAGE_KEYS_MAX;
 
 /// The target number of keys per round of a DBSIZE that has to scan. A round must end within the peer timeout.
 const KEYS_COUNTED_AT_ONCE: usize = 100_000;
@@ -34,13 +37,12 @@ const KEYS_COUNTED_AT_ONCE: usize = 100_000;
 const KEYS_SEARCHED_AT_ONCE: usize = scan::PAGE_KEYS_MAX * scan::ITEMS_PER_PAGE_KEY;
 
 /// A key listing in progress.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Listing {
     database: Namespace,
     pattern: Box<[u8]>,
-    /// The only partitions to list; `None` for all. Needs slot placement.
+    /// The only partitions to list; `None` for all.
     scope: Option<Arc<PartitionSet>>,
-    goal: Goal,
     /// Where the next round begins.
     next: Position,
     /// The number of partitions per round.
@@ -53,11 +55,9 @@ pub struct Listing {
     widening: usize,
     /// Whether to ask for [`Goal::Occupancy`], because most partitions seem to have only keys of other databases.
     is_sparse: bool,
-    /// Up to here, pages take the place of those rounds.
-    paged_until: Position,
     /// The only type to list; `None` for all.
     type_name: Option<&'static str>,
-    /// Whether the owners are likely to know how many keys they have: no clear or rebalance is under way.
+    /// Whether the owners are likely to know how many keys they have: no clear or invalidation is being swept.
     has_counts: bool,
 }
 
@@ -99,8 +99,6 @@ struct Round {
     is_truncated: bool,
     /// Where the next round begins.
     reach: Position,
-    /// The result of [`Goal::Count`].
-    count: usize,
 }
 
 /// Writes a SCAN reply. The cursor wraps to 0 after the last partition.
@@ -114,54 +112,41 @@ pub fn push_page(out: &mut Vec<u8>, next: Position, keys: &[Box<[u8]>]) {
 }
 
 impl Listing {
-    /// Begins at `next`, with at most about `keys` keys in each round. Also returns how many a round aims at.
+    /// Begins at `next`, with at most about `keys` keys in each round.
     pub fn at(
         (database, pattern): (Namespace, Box<[u8]>),
         scope: Option<PartitionSet>,
         (next, keys): (Position, usize),
         cluster: &Coordinator,
         view: &View,
-    ) -> (Self, usize) {
+    ) -> Self {
         let config = cluster.config();
         let own = PartitionId::all().filter(|one| one.core(config.cores) == config.core);
         let own = own.filter(|&partition| view.owns(partition));
         let shard = cluster.local().shard();
-        let goal = Goal::resumable(Placement::chosen(), keys);
-        let (keys, own, here) = match goal {
-            // A large partition ends its own round, and says nothing about the others.
-            Goal::Page(keys) => {
-                let lens = own.map(|partition| shard.stored_len(partition).min(keys));
-                lens.fold((keys, 0, 0), |(_, own, here), len| {
-                    (keys, own + 1, here + len)
-                })
-            }
-            _ => (keys, own.count(), shard.len()),
-        };
+        // A large partition ends its own round, and says nothing about the others.
+        let lens = own.map(|partition| shard.stored_len(partition).min(keys));
+        let (own, here) = lens.fold((0, 0), |(own, here), len| (own + 1, here + len));
         let partitions = partitions_for(keys, own, here);
         let is_sparse = |lens: &[u32]| {
             let occupied = lens.iter().filter(|&&len| len > 0).count();
             let values: usize = lens.iter().map(|&len| len as usize).sum();
             2 * occupied < own && 2 * values < shard.stored_total()
         };
-        let listing = Self {
+        Self {
             database,
             pattern,
             scope: scope.map(Arc::new),
-            goal,
             next,
             partitions,
             keys,
             widening: 1,
             is_sparse: shard.stored_lens(database).is_some_and(is_sparse),
             partitions_counted: partitions_for(KEYS_COUNTED_AT_ONCE, own, shard.len()),
-            paged_until: Position::START,
             type_name: None,
-            has_counts: goal != Goal::All
-                && shard.removing_since().is_none()
-                && view.owners_also(PartitionId::FIRST).is_none(),
+            has_counts: shard.removing_since().is_none(),
         }
-        .within_hash_tag();
-        (listing, keys)
+        .within_hash_tag()
     }
 
     /// A listing of all partitions, for a job that takes its rounds with [`Listing::next_keys`].
@@ -178,14 +163,12 @@ impl Listing {
             database,
             pattern: scan::check_pattern(options.pattern)?.into(),
             scope: None,
-            goal: Goal::resumable(Placement::chosen(), options.count),
             next: options.next,
             partitions,
             partitions_counted: partitions,
             keys: options.count,
             widening: 1,
             is_sparse: false,
-            paged_until: Position::START,
             type_name: options.only,
             has_counts: false,
         }
@@ -226,23 +209,44 @@ impl Listing {
         &mut self,
         steps: &mut Steps<'_>,
     ) -> Result<Option<Vec<Box<[u8]>>>, Error> {
-        match self.next < Position::END {
-            true => Ok(Some(self.advance(steps).await?.keys)),
-            false => Ok(None),
+        if self.next >= Position::END {
+            return Ok(None);
         }
+        let keys = self.advance(steps).await?;
+        self.advance_to_cursor(keys, steps).await.map(Some)
+    }
+
+    /// Adds to `keys` until a client may get the position as its cursor.
+    async fn advance_to_cursor(
+        &mut self,
+        mut keys: Vec<Box<[u8]>>,
+        steps: &mut Steps<'_>,
+    ) -> Result<Vec<Box<[u8]>>, Error> {
+        while !is_cursor_of_all_versions(self.next) {
+            if keys.len() > scan::MATCHES_MAX {
+                return Err(Error::new("there are too many keys to list them"));
+            }
+            keys.append(&mut self.advance(steps).await?);
+        }
+        Ok(keys)
+    }
+
+    /// In a small database, leaves out the further partitions in which no node has a key of it.
+    async fn skip_empty_partitions(&mut self, steps: &mut Steps<'_>) -> Result<(), Error> {
+        let is_at_partition = self.next.offset() == 0;
+        if self.is_sparse && is_at_partition && self.end_of(self.partitions) < PARTITION_COUNT {
+            let request = self.request_of(Goal::Occupancy, PARTITION_COUNT);
+            let counts = Self::gather(&request, steps).await?.into_counts();
+            self.scope = Some(Arc::new(counts.reported().map(|(it, _)| it).collect()));
+            self.is_sparse = false;
+        }
+        Ok(())
     }
 
     /// The keys of the next round, which also sizes the round after it.
     async fn search(&mut self, steps: &mut Steps<'_>) -> Result<Vec<Box<[u8]>>, Error> {
-        let is_at_partition = self.next.offset() == 0;
-        if self.is_sparse && is_at_partition && self.end_of(self.partitions) < PARTITION_COUNT {
-            let request = self.request_of(Goal::Occupancy, PARTITION_COUNT);
-            let matches = Self::gather(&request, steps).await?;
-            let occupied = matches.counts().filter(|&(_, (most, _))| most > 0);
-            self.scope = Some(Arc::new(occupied.map(|(it, _)| it).collect()));
-            self.is_sparse = false;
-        }
-        let keys = self.advance(steps).await?.keys;
+        self.skip_empty_partitions(steps).await?;
+        let keys = self.advance(steps).await?;
         // Aim at half a round's keys, so that two rounds make one page.
         let wanted = self.widening * self.keys / (2 * keys.len() + 1);
         let most = scan::ITEMS_PER_PAGE_KEY.min(KEYS_SEARCHED_AT_ONCE / self.keys.max(1));
@@ -262,6 +266,7 @@ impl Listing {
             keys.append(&mut self.search(steps).await?);
             keys.sort();
         }
+        let keys = self.advance_to_cursor(keys, steps).await?;
         push_page(&mut steps.pipeline.responses.bytes, self.next, &keys);
         Ok(())
     }
@@ -315,60 +320,6 @@ impl Listing {
         Ok(())
     }
 
-    /// DBSIZE. It is exact up to [`KEYS_AT_ONCE`]. Under hash placement the rest is extrapolated,
-    /// since keys are spread evenly. Under slot placement their owners count them.
-    pub async fn count(mut self, steps: &mut Steps<'_>) -> Result<(), Error> {
-        let mut count = match self.has_counts {
-            // Owners that are still sweeping have to scan, and may answer only the shorter rounds in time.
-            true => self.count_undisputed(steps).await.unwrap_or(0),
-            false => 0,
-        };
-        while self.next < Position::END {
-            let round = match self.advance(steps).await {
-                Err(_) if self.fall_back_to_pages() => continue,
-                round => round?,
-            };
-            count += round.keys.len() + round.count;
-            match (count < KEYS_AT_ONCE, self.goal) {
-                // The range was sized from all databases, and this one has fewer keys.
-                (true, _) => self.partitions = PARTITION_COUNT.min(2 * self.partitions),
-                (false, Goal::All) => break,
-                (false, _) => self.goal = Goal::Count,
-            }
-        }
-        let keys = count * PARTITION_COUNT / self.next.partition_index();
-        push_integer(&mut steps.pipeline.responses.bytes, keys as i64);
-        Ok(())
-    }
-
-    /// Has pages repeat a round that failed to count, because one partition can have more keys than its owners
-    /// count in time. Returns `false` for any other round.
-    fn fall_back_to_pages(&mut self) -> bool {
-        let was_count = self.request().goal == Goal::Count;
-        self.paged_until = Position::of_partition(self.end_of(self.partitions_counted));
-        was_count
-    }
-
-    /// Sums the counts that the owners keep. Leaves to the listing the partitions whose owners disagree,
-    /// unless the others have [`KEYS_AT_ONCE`].
-    async fn count_undisputed(&mut self, steps: &mut Steps<'_>) -> Result<usize, Error> {
-        let request = self.request_of(Goal::Count, PARTITION_COUNT);
-        let matches = Self::gather(&request, steps).await?;
-        let (context, mut count, mut disputed) = (steps.core.context(), 0, PartitionSet::EMPTY);
-        for (partition, (most, owners)) in matches.counts() {
-            match most == 0 || owners >= context.view.owners(partition).len() {
-                true => count += most as usize,
-                false => disputed.insert(partition),
-            }
-        }
-        if count >= KEYS_AT_ONCE || disputed == PartitionSet::EMPTY {
-            self.next = Position::END;
-            return Ok(matches.count());
-        }
-        self.narrow(&disputed);
-        Ok(count)
-    }
-
     /// RANDOMKEY: searches from a random partition on, and then from the start.
     pub async fn any(
         mut self,
@@ -376,6 +327,10 @@ impl Listing {
         resp: Resp,
         steps: &mut Steps<'_>,
     ) -> Result<(), Error> {
+        // The search wraps around, so the partitions before its start count too.
+        let start = std::mem::replace(&mut self.next, Position::START);
+        self.skip_empty_partitions(steps).await?;
+        self.next = start;
         let mut has_wrapped = false;
         let key = loop {
             match self.pick(random, steps).await? {
@@ -409,13 +364,13 @@ impl Listing {
         Ok(at.map(|at| round.keys.swap_remove(at)))
     }
 
-    /// The next round that leaves no key out.
-    async fn advance(&mut self, steps: &mut Steps<'_>) -> Result<Round, Error> {
+    /// The keys of the next round that leaves none out.
+    async fn advance(&mut self, steps: &mut Steps<'_>) -> Result<Vec<Box<[u8]>>, Error> {
         loop {
             let round = self.round(steps).await?;
             if !round.is_truncated {
                 self.next = round.reach;
-                return Ok(round);
+                return Ok(round.keys);
             }
             if std::mem::replace(&mut self.widening, 1) > 1 {
                 continue;
@@ -443,13 +398,12 @@ impl Listing {
 
     async fn round(&self, steps: &mut Steps<'_>) -> Result<Round, Error> {
         let matches = Self::gather(&self.request(), steps).await?;
-        let (reach, count) = (matches.reach(), matches.count());
+        let reach = matches.reach();
         let (keys, is_truncated) = matches.into_keys();
         Ok(Round {
             keys,
             is_truncated,
             reach,
-            count,
         })
     }
 
@@ -461,17 +415,12 @@ impl Listing {
 
     /// The next round.
     fn request(&self) -> scan::Request {
-        let goal = match self.goal {
-            Goal::Count if self.next < self.paged_until => Goal::Page(scan::PAGE_KEYS_MAX),
-            goal => goal,
-        };
-        let partitions = match goal {
-            Goal::Count => self.partitions_counted,
+        let partitions = match self.next.offset() {
+            0 => self.partitions * self.widening,
             // The rest of a large partition will fill the page.
-            _ if self.next.offset() > 0 => 1,
-            _ => self.partitions * self.widening,
+            _ => 1,
         };
-        self.request_of(goal, partitions)
+        self.request_of(Goal::Page(self.keys.min(scan::PAGE_KEYS_MAX)), partitions)
     }
 
     /// The index of the partition that follows a round of so many.
@@ -494,63 +443,32 @@ mod tests {
     use super::*;
 
     /// Pages take two partitions at a time, and counts three.
-    fn listing(goal: Goal) -> Listing {
+    pub(super) fn listing() -> Listing {
         let scope = [5, 900, 901, 3000].into_iter().filter_map(PartitionId::new);
         Listing {
             database: Namespace::DEFAULT,
             pattern: Box::from(*b"*"),
             scope: Some(Arc::new(scope.collect())),
-            goal,
             next: Position::START,
             partitions: 2,
             partitions_counted: 3,
             keys: 100,
             widening: 1,
             is_sparse: false,
-            paged_until: Position::START,
             type_name: None,
             has_counts: false,
         }
     }
 
-    /// Where each round ends.
-    fn cursors(goal: Goal) -> Vec<Option<usize>> {
-        let (mut listing, mut cursors) = (listing(goal), Vec::new());
+    #[test]
+    fn rounds_count_only_partitions_in_scope() {
+        let (mut listing, mut cursors) = (listing(), Vec::new());
         while listing.next < Position::END {
             let request = listing.request();
             assert_eq!(request.scope, listing.scope);
             listing.next = Matches::new(&request, 0).reach();
             cursors.push(listing.next.cursor());
         }
-        cursors
-    }
-
-    #[test]
-    fn rounds_count_only_partitions_in_scope() {
-        assert_eq!(cursors(Goal::Page(100)), [Some(901), None]);
-    }
-
-    #[test]
-    fn a_count_that_scans_takes_rounds() {
-        assert_eq!(cursors(Goal::Count), [Some(3000), None]);
-    }
-
-    #[test]
-    fn pages_repeat_only_the_range_that_a_count_failed_on() {
-        let mut listing = listing(Goal::Count);
-        assert!(listing.fall_back_to_pages());
-        for next in [Position::START, Position::of_partition(901).at_offset(7)] {
-            listing.next = next;
-            assert_eq!(listing.request().goal, Goal::Page(scan::PAGE_KEYS_MAX));
-        }
-        listing.next = Position::of_partition(3000);
-        assert_eq!(listing.request().goal, Goal::Count);
-    }
-
-    #[test]
-    fn a_page_that_fails_ends_the_count() {
-        let mut listing = listing(Goal::Count);
-        assert!(listing.fall_back_to_pages());
-        assert!(!listing.fall_back_to_pages());
+        assert_eq!(cursors, [Some(901), None]);
     }
 }
