@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::commands::{run, url};
 use crate::redis::client::{Client as Redis, LISTENS, request};
-use crate::support::cluster::{API, Cluster, MANAGEMENT, until};
+use crate::support::cluster::{Cluster, until};
 use crate::support::files::Folder;
 use crate::support::node::{Client, Node};
 
@@ -140,26 +140,6 @@ fn copy_moves_a_cache_between_placements() {
         assert_each_once(scan(&mut redis, "COUNT 5000"), &keys);
         assert_eq!(redis.ask("GET {app}:777"), "{app}:777");
     }
-}
-
-#[test]
-#[ignore = "slow"]
-fn management_listeners_give_each_key_once() {
-    let cluster = Cluster::start(3, &[LISTENS, SLOTS]);
-    let keys = keys(5_000);
-    fill(cluster.node(0), &keys);
-    let [api, management] =
-        [API, MANAGEMENT].map(|port| format!("http://{}", cluster.address(0, port)));
-    let options = [
-        "--source-consistency",
-        "ONE",
-        "--source-management",
-        &management,
-    ];
-    assert_eq!(
-        copied(&[&[&api, "/dev/null"], &options[..]].concat()),
-        keys.len()
-    );
 }
 
 #[test]

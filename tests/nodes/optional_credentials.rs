@@ -1,4 +1,4 @@
-//! Clients without credentials under `HYPERCACHE_AUTH_MODE=accept`. The stage `clients-accepted` has real ones.
+//! Clients without credentials under `HYPERCACHE_AUTH_MODE=accept`.
 
 use crate::support::node::Node;
 

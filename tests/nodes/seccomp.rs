@@ -194,10 +194,7 @@ fn programs(otherwise: &Value) -> Vec<BpfProgram> {
 /// profile does not name ends it at once: much that a runtime would answer with an error is
 /// made up for where it is called, at a price, and no test would see that it is missing.
 fn confine(command: &mut Command) {
-    confine_to(command, programs(&json!("kill_process")));
-}
-
-fn confine_to(command: &mut Command, programs: Vec<BpfProgram>) {
+    let programs = programs(&json!("kill_process"));
     // SAFETY: between fork and exec only system calls on memory prepared before.
     unsafe {
         command.pre_exec(move || {
@@ -419,15 +416,4 @@ fn a_confined_node_profiles_itself_on_every_driver() {
         confine(&mut command);
         crate::incidents::check_profile_under_load(&Node::spawn(command));
     }
-}
-
-#[test]
-fn the_profile_of_release_0_5_0_still_allows_profiling() {
-    let refusal = json!({
-        "mismatch_action": "allow", "match_action": {"errno": libc::ENOSYS},
-        "filter": [{"syscall": "timer_create"}],
-    });
-    let mut command = node::command(&[crate::redis::client::LISTENS]);
-    confine_to(&mut command, vec![compile(&refusal).unwrap()]);
-    crate::incidents::check_profile_under_load(&Node::spawn(command));
 }

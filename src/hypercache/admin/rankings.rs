@@ -1,7 +1,6 @@
 //! The cluster's top keys, prefixes and clients: the sums of the members' lists. Pure.
 //!
-//! The dashboard and `hypercache top` only show them. Both get them in `/cluster/debug`, and the command
-//! calls [`of`] itself for a node of an earlier release.
+//! The dashboard and `hypercache top` only show them. Both get them in `/cluster/debug`.
 
 use std::collections::BTreeMap;
 

@@ -191,13 +191,8 @@ async fn ask_peer(control: &Control, node: &Node, topic: Topic) -> Option<Value>
         query_for(&node.id, &node.peer_address)
     );
     let body = call.send("GET", &target, &[]).await;
-    let mut report: Option<Value> = body.ok().and_then(|it| serde_json::from_slice(&it).ok());
-    // Release 0.6.0 also answers what was meant for another node.
-    if report.take_if(|it| it["node"] != *node.id).is_some() {
-        call.client.try_other_address();
-    }
     call.end();
-    report
+    serde_json::from_slice(&body.ok()?).ok()
 }
 
 fn partitions_without_quorum(view: &View) -> usize {

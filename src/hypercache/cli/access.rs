@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::arguments::{Connection, SourceConnection};
 use super::failure::Failure;
-use crate::auth::token_file;
+use crate::auth::{text_file, token_file};
 
 #[derive(Clone)]
 pub struct Access {
@@ -70,9 +70,12 @@ fn token(
 
 /// The first token of a file in the format of `HYPERCACHE_AUTH_TOKEN_FILE`.
 pub fn token_in(flag: &str, path: &Path) -> Result<String, Failure> {
-    let bytes = read(flag, path)?;
-    let tokens = token_file::parse(&String::from_utf8_lossy(&bytes), &mut Vec::new());
-    let tokens = tokens.map_err(|error| Failure::Usage(format!("{flag}: {error}")))?;
+    first_token(&read(flag, path)?).map_err(|error| Failure::Usage(format!("{flag}: {error}")))
+}
+
+/// Reads a token file as a node does.
+pub fn first_token(file: &[u8]) -> Result<String, String> {
+    let tokens = token_file::parse(&text_file::decode(file)?, &mut Vec::new())?;
     Ok(tokens.into_iter().next().unwrap_or_default())
 }
 

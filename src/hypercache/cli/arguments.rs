@@ -194,7 +194,7 @@ pub struct Keys {
 #[derive(Args)]
 pub struct Copy {
     /// An http(s):// client address, a redis(s):// URL, a file, - for standard input, or `local`
-    /// for the node on this machine
+    /// for the node on this machine. For the Go server, its management address
     pub source: OsString,
     /// An http(s):// client address, a file, - for standard output, or `local`
     #[arg(default_value = "local")]
@@ -260,10 +260,9 @@ pub struct SourceConnection {
     )]
     #[arg(value_parser = ["ONE", "QUORUM", "ALL"])]
     pub source_consistency: String,
-    /// The management listener of a node of an earlier release, to list keys faster and find all
-    /// namespaces. Repeat it for each node, unless all use the same port
-    #[arg(long, value_name = "MGMT_URL")]
-    pub source_management: Vec<String>,
+    /// Retired: accepted, and without effect
+    #[arg(long = "source-management", hide = true)]
+    _source_management: Vec<String>,
 }
 
 fn namespace(name: &str) -> Result<Namespace, String> {

@@ -3,12 +3,14 @@
 //! It does not decode a path. So its SDK's `Set("a/b")` stores `a%2Fb`, whereas a batch stores `a/b`. For our nodes
 //! both calls mean `a/b`.
 //!
-//! A read of an expired key makes it delete every key. A listing reads none, and has expired keys too.
+//! A client's read of an expired key makes a node delete every key that it holds, so no command reads a key on the
+//! client port. A listing reads none, and has expired keys too. The peer port gives out an item unchecked.
 
 use std::borrow::Cow;
 
 use percent_encoding::percent_decode;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::Value;
 
 use super::failure::Failure;
 use super::listing::{Page, escaped};
@@ -43,13 +45,6 @@ fn is_escaped_text(name: &[u8], decoded: &[u8]) -> bool {
         && str::from_utf8(decoded).is_ok_and(|text| !text.contains(char::is_control))
 }
 
-/// Only a batch can spell every name.
-pub fn send_batch(server: &Server, verb: &str, body: &str) -> Result<Response, Failure> {
-    let target = format!("/v1/cache/batch/{verb}");
-    let media_type = [("Content-Type", &b"application/json"[..])];
-    server.send_retrying("POST", &target, &media_type, body.as_bytes())
-}
-
 /// Before v0.8.7, the path of a listing is that of the key `keys`, which may exist.
 pub fn can_list(server: &Server) -> Result<bool, Failure> {
     let response = server.send_retrying("GET", "/v1/cache/keys?max=1", &[], &[])?;
@@ -61,10 +56,49 @@ pub fn can_list(server: &Server) -> Result<bool, Failure> {
     })
 }
 
-/// Reads the key, so it is only for a server that cannot list.
-pub fn finds(server: &Server, name: &str) -> Result<bool, Failure> {
-    let reply: Value = send_batch(server, "get", &json!({"keys": [name]}).to_string())?.json()?;
-    Ok(reply["results"][0]["found"] == true)
+pub fn unsafe_to_read(server: &Server) -> Failure {
+    Failure::Failed(format!(
+        "{} is the client listener of the Go server, where reading one expired key deletes the others too, \
+         so nothing was read. Give `hypercache copy` its management listener as the source, \
+         whose default port is 8081",
+        server.url()
+    ))
+}
+
+/// The peer ports of all members. Fails at once unless each one gives out items.
+pub fn peers(management: &Server) -> Result<Vec<Server>, Failure> {
+    #[derive(Deserialize)]
+    struct Cluster {
+        members: Vec<Member>,
+    }
+    #[derive(Deserialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct Member {
+        address: String,
+        state: String,
+    }
+    let cluster: Cluster = management.get("/cluster/members")?.json()?;
+    let members = cluster.members.iter().filter(|it| it.state != "dead");
+    let peers = Vec::from_iter(members.map(|member| management.at(&member.address)));
+    for peer in &peers {
+        match peer
+            .get("/internal/get?key=0")
+            .and_then(Response::json::<Value>)
+        {
+            Ok(reply) if reply["found"].is_boolean() => {}
+            Ok(_) => return Err(unreachable_peer(&format!("{} is no peer port", peer.url()))),
+            Err(denied @ Failure::Denied(_)) => return Err(denied),
+            Err(failure) => return Err(unreachable_peer(&failure.to_string())),
+        }
+    }
+    Ok(peers)
+}
+
+fn unreachable_peer(why: &str) -> Failure {
+    Failure::Failed(format!(
+        "{why}. Only the peer ports of the Go server are safe to read, so nothing was read; \
+         run the copy where it reaches those of all members"
+    ))
 }
 
 /// False only if all nodes, and so the key's owners, answer that they do not hold it.

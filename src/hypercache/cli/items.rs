@@ -8,10 +8,11 @@ use serde_json::Value;
 use super::access::Access;
 use super::arguments::{Delete, Get, Keys, Keyspace, Set};
 use super::failure::{Answer, Failure};
+use super::go_server;
 use super::listing::{self, Filter, Key, Observer};
 use super::local::{self, Listener};
 use super::output;
-use super::server::{Response, Server, encoded, key_path};
+use super::server::{Api, Response, Server, encoded, key_path, namespaced_key_path};
 use crate::clients::http::TAG_BYTES_MAX;
 use crate::namespace::Namespace;
 use crate::store::CONTENT_TYPE_BYTES_MAX;
@@ -26,7 +27,7 @@ fn refusal(server: &Server, response: &Response) -> Failure {
     match response.status {
         400 => Failure::Usage(response.message()),
         404 => server
-            .generation()
+            .client_api()
             .err()
             .unwrap_or_else(|| response.failure()),
         _ => response.failure(),
@@ -40,7 +41,9 @@ pub fn get(options: &Get, json: bool) -> Result<Answer, Failure> {
         true => b"application/json",
         false => b"application/octet-stream",
     };
-    let response = server.send("GET", &key_path(namespace, key), &[("Accept", accept)], &[])?;
+    // With this path, the Go server reads no key.
+    let path = namespaced_key_path(namespace, key);
+    let response = server.send("GET", &path, &[("Accept", accept)], &[])?;
     match response.status {
         200 if json => {
             let mut envelope: Value = response.json()?;
@@ -53,8 +56,8 @@ pub fn get(options: &Get, json: bool) -> Result<Answer, Failure> {
         200 => output::bytes(&response.body)?,
         404 => {
             // A wrong port answers 404 too, which must not pass for a miss.
-            if response.message() != "key not found" {
-                server.generation()?;
+            if response.message() != "key not found" && server.client_api()? == Api::GoClients {
+                return Err(go_server::unsafe_to_read(&server));
             }
             return declined(namespace, key, "found", "not found", json);
         }
@@ -227,6 +230,9 @@ pub fn keys(options: &Keys, json: bool) -> Result<Answer, Failure> {
         json,
         is_complete: true,
     };
-    listing::list(&server, server.generation()?, &[], &filter, &mut printer)?;
+    match server.client_api()? {
+        Api::Node => listing::partitions::list(&server, &filter, &mut printer)?,
+        _ => listing::prefixes::list(&server, &filter, &mut printer)?,
+    }
     Ok(Answer::of(printer.is_complete))
 }

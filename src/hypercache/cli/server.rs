@@ -6,7 +6,7 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use ureq::Agent;
-use ureq::http::{HeaderMap, Request, Uri};
+use ureq::http::{Request, Uri};
 
 use super::access::Access;
 use super::failure::Failure;
@@ -22,8 +22,8 @@ const RESPONSE_BYTES_MAX: u64 = 2 << 30;
 /// before we read why.
 const UNANNOUNCED_BYTES_MAX: usize = 1 << 20;
 
-/// More than a copy uses at once.
-const IDLE_CONNECTIONS_MAX: usize = 16;
+/// More than a copy uses at once: a few for each host, and the Go server has one host for each member.
+const IDLE_CONNECTIONS_MAX: usize = 256;
 
 pub struct Server {
     agent: Agent,
@@ -35,22 +35,18 @@ pub struct Server {
 pub struct Response {
     pub status: u16,
     pub body: Vec<u8>,
-    headers: HeaderMap,
     /// The server's URL, for errors.
     from: String,
 }
 
-/// What a server's client API has beyond the routes that every server has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
-pub enum Generation {
-    /// Nothing: [the Go server](super::go_server).
-    Go,
-    /// `/cluster/members`: release 954beed.
-    Plain,
-    /// Namespaces, conditional writes and content types: release 510ad7c.
-    Namespaces,
-    /// Also `/v1/scan`, `/v1/export` and `/v1/import`.
-    Transfer,
+/// Which listener of which server is at a URL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Api {
+    /// The client listener of a node.
+    Node,
+    /// The client listener of [the Go server](super::go_server).
+    GoClients,
+    GoManagement,
 }
 
 impl Server {
@@ -121,16 +117,19 @@ impl Server {
         &self.url
     }
 
-    /// The same scheme, port and credentials on another host.
-    pub fn on_host(&self, host: &str) -> Self {
+    /// Plain HTTP with the same credentials at another `host:port`. A listen address without a
+    /// host, such as `:7946`, is on this server's.
+    pub fn at(&self, address: &str) -> Self {
         let uri: Uri = self.url.parse().unwrap_or_default();
-        let port = uri
-            .port()
-            .map(|port| format!(":{port}"))
-            .unwrap_or_default();
+        let url = match address.rsplit_once(':') {
+            Some(("" | "0.0.0.0" | "[::]", port)) => {
+                format!("http://{}:{port}", uri.host().unwrap_or_default())
+            }
+            _ => format!("http://{address}"),
+        };
         Self {
             agent: self.agent.clone(),
-            url: format!("{}://{host}{port}", uri.scheme_str().unwrap_or("http")),
+            url,
             authorization: self.authorization.clone(),
         }
     }
@@ -165,7 +164,6 @@ impl Server {
         Ok(Response {
             status: head.status.as_u16(),
             body: body.map_err(|error| self.failure(&error))?,
-            headers: head.headers,
             from: self.url.clone(),
         })
     }
@@ -188,28 +186,34 @@ impl Server {
         })
     }
 
-    /// Finds out what the server can do. Fails at once if it is unreachable.
-    pub fn generation(&self) -> Result<Generation, Failure> {
+    /// Finds out what the server is. Fails at once if it is unreachable.
+    pub fn api(&self) -> Result<Api, Failure> {
         // A caller that may not read gets 403 from a route that exists.
         let exists = |target| match self.get(target)? {
             response if response.status == 401 => Err(response.failure()),
-            response => Ok(response.status != 404),
+            response => Ok(response.status != 404 || response.message() == "key not found"),
         };
         if exists("/v1/scan?namespace=0&partitions=1")? {
-            Ok(Generation::Transfer)
-        } else if exists("/v1/ns/0/cache/keys?max=1")? {
-            Ok(Generation::Namespaces)
-        } else {
-            // A Go server that cannot list takes this for a key.
-            let listing = self.get("/v1/cache/keys?max=1")?;
-            match listing.status {
-                401 => Err(listing.failure()),
-                404 if listing.message() != "key not found" => {
-                    Err(self.wrong_listener("client", 8080))
-                }
-                _ if exists("/cluster/members")? => Ok(Generation::Plain),
-                _ => Ok(Generation::Go),
-            }
+            return Ok(Api::Node);
+        }
+        // A Go server that cannot list takes this for a key.
+        match (exists("/v1/cache/keys?max=1")?, exists("/cluster/members")?) {
+            (true, false) => Ok(Api::GoClients),
+            (true, true) => Err(Failure::Failed(format!(
+                "{} runs a release before 0.3.0, which is too old for this command; \
+                 use the hypercache binary of release 0.11.0",
+                self.url
+            ))),
+            (false, true) if !exists("/stats/cores")? => Ok(Api::GoManagement),
+            (false, _) => Err(self.wrong_listener("client", 8080)),
+        }
+    }
+
+    /// Like [`Server::api`], but fails unless the server serves clients.
+    pub fn client_api(&self) -> Result<Api, Failure> {
+        match self.api()? {
+            Api::GoManagement => Err(self.wrong_listener("client", 8080)),
+            api => Ok(api),
         }
     }
 
@@ -293,10 +297,6 @@ pub fn is_transient(status: u16) -> bool {
 }
 
 impl Response {
-    pub fn header(&self, name: &str) -> Option<&[u8]> {
-        self.headers.get(name).map(|value| value.as_bytes())
-    }
-
     /// Fails unless the status is 200.
     pub fn ok(self) -> Result<Self, Failure> {
         match self.status {
@@ -354,20 +354,25 @@ pub fn path_segment(key: &[u8]) -> String {
     key.iter().map(spelling).collect()
 }
 
-/// The path below which a namespace's keys are served.
-pub fn cache_path(namespace: &Namespace) -> String {
+/// The shortest path of a key. In the default namespace, the Go server serves it too.
+pub fn key_path(namespace: &Namespace, key: &[u8]) -> String {
     match *namespace {
-        Namespace::DEFAULT => "/v1/cache".to_owned(),
-        _ => format!("/v1/ns/{}/cache", namespace.name()),
+        Namespace::DEFAULT => format!("/v1/cache/{}", key_segment(key)),
+        _ => namespaced_key_path(namespace, key),
     }
 }
 
-pub fn key_path(namespace: &Namespace, key: &[u8]) -> String {
+/// The Go server has no such route.
+pub fn namespaced_key_path(namespace: &Namespace, key: &[u8]) -> String {
+    format!("/v1/ns/{}/cache/{}", namespace.name(), key_segment(key))
+}
+
+fn key_segment(key: &[u8]) -> String {
     match key {
         // Unescaped, this path lists keys.
-        b"keys" => format!("{}/%6Beys", cache_path(namespace)),
-        b"." | b".." => format!("{}/{}", cache_path(namespace), encoded(key)),
-        _ => format!("{}/{}", cache_path(namespace), path_segment(key)),
+        b"keys" => "%6Beys".to_owned(),
+        b"." | b".." => encoded(key),
+        _ => path_segment(key),
     }
 }
 

@@ -4,7 +4,6 @@ use std::thread;
 use std::time::Duration;
 
 use indicatif::{HumanBytes, HumanCount};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::access::Access;
@@ -85,59 +84,9 @@ pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
 
 fn ask(server: &Server) -> Result<Status, Failure> {
     match server.get("/cluster/status")? {
-        response if response.status == 404 => ask_earlier_release(server),
+        response if response.status == 404 => Err(server.wrong_listener("management", 8081)),
         response => response.json(),
     }
-}
-
-/// An earlier release tells the members' states, and its own figures.
-fn ask_earlier_release(server: &Server) -> Result<Status, Failure> {
-    #[derive(Deserialize)]
-    struct Members {
-        replication: usize,
-        members: Vec<Value>,
-    }
-    let own: Value = match server.get("/stats/cores")? {
-        response if response.status == 404 => return Err(server.wrong_listener("management", 8081)),
-        response => response.json()?,
-    };
-    let Members {
-        replication,
-        members,
-    } = server.get("/cluster/members")?.json()?;
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let number = |value: &Value| value.as_u64().unwrap_or_default();
-    let cores = own["cores"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default();
-    let sum = |field: &str| cores.iter().map(|core| number(&core[field])).sum();
-    let health = server.get("/health")?;
-    let figures = Figures {
-        node: text(&own["node"]),
-        version: text(&own["version"]),
-        unready: (health.status != 200).then(|| health.message()),
-        at_ms: number(&own["at_ms"]),
-        memory_bytes: sum("bytes"),
-        memory_limit_bytes: number(&own["memory"]["limit_bytes"]),
-        items: sum("items"),
-        requests: sum("requests"),
-        gets: sum("gets"),
-        hits: sum("hits"),
-        ..Figures::default()
-    };
-    let member = |member: &Value| Member {
-        id: text(&member["ID"]),
-        state: text(&member["State"]),
-        figures: (member["ID"] == figures.node).then(|| figures.clone()),
-        ..Member::default()
-    };
-    Ok(Status {
-        members: members.iter().map(member).collect(),
-        node: figures.node.clone(),
-        replication,
-        ..Status::default()
-    })
 }
 
 fn word(health: Health) -> &'static str {

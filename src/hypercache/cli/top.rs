@@ -14,7 +14,7 @@ use super::arguments::Top;
 use super::failure::{Answer, Failure};
 use super::local::{self, Listener};
 use super::output::{self, printable};
-use crate::admin::rankings::{self, LISTS, NAMES, elements, number};
+use crate::admin::rankings::{LISTS, NAMES, elements, number};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
@@ -45,10 +45,7 @@ fn first_rows(cluster: &Value, count: usize) -> Value {
     let members = elements(&cluster["members"]);
     let silent = members.clone().filter(|it| it["report"].is_null());
     let mut top = json!({"nodes": members.count(), "not_reporting": Vec::from_iter(silent.map(|it| &it["id"]))});
-    let rankings = cluster
-        .get("rankings")
-        .cloned()
-        .unwrap_or_else(|| rankings::of(cluster));
+    let rankings = &cluster["rankings"];
     for list in LISTS.map(|it| it.0).into_iter().chain(["slow_requests"]) {
         top[list] = elements(&rankings[list]).take(count).cloned().collect();
     }

@@ -93,7 +93,6 @@ fn restart_empty() -> StartError {
     tracing::error!(
         "this node was unreachable for too long and may have missed invalidations: restarting empty"
     );
-    runtime::stack_samples::stop_timer();
     logs::flush();
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();

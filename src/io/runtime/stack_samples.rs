@@ -91,10 +91,6 @@ impl Sampler {
                 Ok(timer) => sampler.0.push(timer),
                 // The thread has ended meanwhile.
                 Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::ESRCH)) => {}
-                // The seccomp profile of release 0.5.0 may still be installed.
-                Err(error) if matches!(error.raw_os_error(), Some(libc::EPERM | libc::ENOSYS)) => {
-                    return set_process_timer(period).map(|()| sampler);
-                }
                 Err(error) => return Err(error),
             }
         }
@@ -119,30 +115,9 @@ impl Sampler {
 impl Drop for Sampler {
     fn drop(&mut self) {
         self.0.clear();
-        stop_timer();
         for_each_buffer(|sample| *sample = Sample::UNUSED);
         IS_RUNNING.store(false, Ordering::Release);
     }
-}
-
-/// Call it before `exec`, which keeps the timer of the process but not its handler.
-pub fn stop_timer() {
-    if IS_RUNNING.load(Ordering::Relaxed) {
-        let _ = set_process_timer(Duration::ZERO);
-    }
-}
-
-fn set_process_timer(period: Duration) -> io::Result<()> {
-    let time = libc::timeval {
-        tv_sec: 0,
-        tv_usec: period.subsec_micros().into(),
-    };
-    let timer = libc::itimerval {
-        it_interval: time,
-        it_value: time,
-    };
-    // SAFETY: `timer` is valid, and the old value is not asked for.
-    check(unsafe { libc::setitimer(libc::ITIMER_PROF, &timer, std::ptr::null_mut()) })
 }
 
 fn for_each_buffer(mut visit: impl FnMut(&mut Sample)) {

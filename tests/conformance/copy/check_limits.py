@@ -123,6 +123,8 @@ class Limits(WithRedis):
             (b" pass #word ", b" pass #word \r\n"),
             (b"caf\xe9", b"caf\xe9"),
             (b"sesame", b"# a token file\nsesame # of Redis\n"),
+            (b"two words", "two words\r\n".encode("utf-16")),
+            (b"sesame", "sesame # of Redis\r\n".encode("utf-8-sig")),
         ]:
             redis("CONFIG", "SET", "requirepass", password)
             file.write_bytes(contents)

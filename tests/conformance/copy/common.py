@@ -43,8 +43,8 @@ class Check(unittest.TestCase):
     def setUp(self):
         self.work = self.enterContext(tempfile.TemporaryDirectory())
 
-    def cluster(self, nodes, binary=NODE):
-        return self.enterContext(Cluster(binary, self.work, [1] * nodes, HYPERCACHE_MEMORY_LIMIT="256MiB"))
+    def cluster(self, nodes):
+        return self.enterContext(Cluster(NODE, self.work, [1] * nodes, HYPERCACHE_MEMORY_LIMIT="256MiB"))
 
     def client(self, cluster):
         client = Client(cluster)

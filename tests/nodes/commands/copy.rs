@@ -346,6 +346,27 @@ fn values_as_large_as_the_default_limit_are_copied() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_value_of_8_mib_passes_through_set_a_backup_and_get() {
+    let settings = [("HYPERCACHE_MEMORY_LIMIT", "2GiB")];
+    let (source, destination) = (Node::start(&settings), Node::start(&settings));
+    let (folder, value) = (Folder::new(), vec![7; 8 << 20]);
+    let backup = folder.path("backup");
+    run_with(&["set", "k", "-u", &url(&source)], &[], &value).exits(0);
+    copy(&url(&source), &backup, &[]).exits(0);
+    copy(&backup, &url(&destination), &[]).exits(0);
+    assert!(run(&["get", "k", "-u", &url(&destination)]).0.stdout == value);
+}
+
+#[test]
+fn a_retired_option_is_accepted_without_effect() {
+    let (node, (_socket, nowhere)) = (filled(3), closed_port());
+    let copied = copy(&url(&node), "/dev/null", &["--source-management", &nowhere]);
+    assert_eq!(copied.exits(0).json()["copied"], 3);
+    assert!(!run(&["copy", "--help"]).out().contains("source-management"));
+}
+
+#[test]
 fn small_limits_shrink_the_batches_and_every_refused_key_is_reported() {
     let small = [
         ("HYPERCACHE_BATCH_LIMIT", "7"),

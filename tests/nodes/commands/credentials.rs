@@ -27,6 +27,23 @@ fn a_token_comes_from_a_flag_a_variable_or_a_file() {
 }
 
 #[test]
+fn a_token_file_from_windows_serves_the_node_and_the_commands() {
+    let (folder, text) = (Folder::new(), "\u{feff}sesame\r\n");
+    let utf16 = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    for contents in [text.as_bytes(), &utf16] {
+        let file = folder.path("token");
+        std::fs::write(&file, contents).unwrap();
+        let setting = ("HYPERCACHE_AUTH_TOKEN_FILE", file.as_str());
+        let node = Node::start(&[setting]);
+        let url = url(&node);
+        run(&["set", "k", "v", "-u", &url, "--token-file", &file]).exits(0);
+        run(&["copy", &url, "/dev/null", "--source-token-file", &file]).exits(0);
+        let local = [setting, ("HYPERCACHE_API_ADDR", &node.api)];
+        run_with(&["get", "k"], &local, b"").exits(0);
+    }
+}
+
+#[test]
 fn the_nodes_own_token_goes_to_the_local_node_only() {
     let token = ("HYPERCACHE_AUTH_TOKEN", "sesame");
     let node = Node::start(&[token]);

@@ -40,6 +40,18 @@ fn any_bytes_pass_unchanged_as_key_and_value() {
 }
 
 #[test]
+fn a_key_named_keys_is_no_listing() {
+    let (node, other) = (Node::start(&[]), Node::start(&[]));
+    for namespace in ["0", "shop"] {
+        beside(&node, &["set", "keys", "v", "-n", namespace]).exits(0);
+        run(&["copy", &url(&node), &url(&other)]).exits(0);
+        assert_eq!(beside(&other, &["get", "keys", "-n", namespace]).out(), "v");
+        beside(&other, &["del", "keys", "-n", namespace]).exits(0);
+        beside(&other, &["get", "keys", "-n", namespace]).exits(1);
+    }
+}
+
+#[test]
 fn set_takes_a_namespace_a_ttl_tags_a_type_and_a_condition() {
     let node = Node::start(&[]);
     let set =

@@ -1,5 +1,5 @@
 //! The operator's commands, run as a person or a script would. tests/conformance/copy has the copies from Redis
-//! and from earlier releases.
+//! and from the Go server.
 
 mod copy;
 mod credentials;

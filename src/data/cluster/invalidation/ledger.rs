@@ -338,7 +338,7 @@ impl Ledger {
     fn has_missed_marks(&mut self, members: &Membership, message: &Message) -> bool {
         let retired = message.retired.min(message.time);
         self.retired = retired.max(self.retired);
-        // With the same settings, an older release may remember marks for only half as long.
+        // A peer that keeps no snapshots may remember marks for only half as long.
         let own_ms = members.config().remember_ms;
         let told_ms = message
             .time

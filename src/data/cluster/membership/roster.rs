@@ -77,7 +77,7 @@ impl Roster {
             let zones = self.members.iter().map(|member| &member.zone);
             zones.for_each(|zone| name(zone.name()));
         }
-        // Without these the id is the one that older releases compute.
+        // Snapshots store the id, so a roster without these must keep its own.
         for (id, absence) in &self.replication.away {
             name(&format!("{} {id}", *absence as u8));
         }

@@ -239,7 +239,7 @@ impl<'a> Situation<'a> {
                 || self.members.others.get(id).is_some_and(|it| it.is_awaited))
     }
 
-    /// Whether rebalances pass over an awaited member. Beside an older release they end its wait instead.
+    /// Whether rebalances pass over an awaited member. Beside a member without a full grace period they end its wait instead.
     pub(super) fn goes_on_without(&self, member: &Member) -> bool {
         self.is_awaited(member) && self.members.all_have_full_grace()
     }

@@ -177,7 +177,7 @@ impl Tenure<'_> {
             .iter()
             .all(|it| self.keeps_quorums(it, overdue))
             || planted(Mutation::AwaitDespiteLoss);
-        // A node of an older release cannot follow a roster that names awaited members.
+        // A roster names awaited members only while every node has a full grace period.
         let is_understood = situation.members.all_have_full_grace() || base.awaited().is_empty();
         if !keeps_writes || !is_understood {
             return false;

@@ -299,8 +299,7 @@ pub enum PeerOp<'a> {
         sets: u32,
         removes: u32,
     },
-    /// Reads a key's value at ONE. A receiver that may lack an acknowledged write refuses. Older
-    /// releases take it for a `Read`.
+    /// Reads a key's value at ONE. A receiver that may lack an acknowledged write refuses.
     Get {
         /// The key.
         key: &'a [u8],

@@ -22,8 +22,8 @@ interface Cluster<R> {
   members: Member<R>[];
   /** Only in `/cluster/stats`. */
   verdict: { health: Health; reasons: NodeReason[] };
-  /** Only in `/cluster/debug`, and not from release 0.5.0. */
-  rankings?: Rankings;
+  /** Only in `/cluster/debug`. */
+  rankings: Rankings;
 }
 
 type Health = "healthy" | "rebalancing" | "draining" | "degraded" | "joining" | "critical";

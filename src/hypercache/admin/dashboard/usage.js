@@ -198,7 +198,7 @@ function curvePoints(model) {
 
 /** Only an admin learns its name. @param {Model} model */
 export function largestHashTag(model) {
-  const first = model.debug?.rankings?.hash_tags[0];
+  const first = model.debug?.rankings.hash_tags[0];
   return first ? `the hash tag {${shown(first.tag, first.tag_base64)}}` : "one hash tag";
 }
 
@@ -231,8 +231,7 @@ export function drawUsage(model) {
   const members = model.debug?.members ?? [], top = model.debug?.rankings;
   const sampled = "Estimated from samples." + coverage(members);
   const ifEmpty = (/** @type {string} */ text) => !model.debug ? model.debugProblem
-    : !top ? "The node that answers now runs an earlier release. Reload the page."
-      : members.some(member => member.report) ? text : none;
+    : members.some(member => member.report) ? text : none;
   prefixes.draw(ranked(top?.prefixes, prefixId), sampled, ifEmpty("No keys yet."));
   hotKeys.draw(ranked(top?.hot_keys, keyId), "Select a key to inspect it. " + sampled, ifEmpty("No key is in heavy use."));
   costly.draw(ranked(top?.costliest_keys, keyId), "By time and bytes together. " + sampled, ifEmpty("No key is costly."));

@@ -13,7 +13,8 @@
 //! |---|---|
 //! | [`place`], [`overlap`] | what the arguments name, and that no file has two roles |
 //! | [`feed`] | cuts what is read into batches, at the allowed rate |
-//! | [`fetch`], [`store`] | read and write the items of an HTTP server |
+//! | [`fetch`], [`store`] | read the items of a node, and write items to an HTTP server |
+//! | [`go_peers`], [`go_replicas`] | the Go server as a source |
 //! | [`redis`], [`mod@file`] | Redis as a source; backup files |
 //! | [`sample`] | notices that a server has lost keys |
 //! | [`report`] | progress, skipped keys and the summary |
@@ -21,6 +22,8 @@
 mod feed;
 mod fetch;
 mod file;
+mod go_peers;
+mod go_replicas;
 mod overlap;
 mod place;
 mod redis;
@@ -40,13 +43,14 @@ use super::arguments::Copy;
 use super::failure::{Answer, Failure};
 use super::listing::{self, Filter};
 use super::local::{self, Listener};
-use super::server::{Generation, Server};
-use super::{output, retry};
+use super::server::{Api, Server};
+use super::{go_server, output, retry};
 use crate::clients::keyspace::record::Record;
 use crate::clock::UnixMs;
 use crate::runtime::wall_time;
 use feed::{Batch, Feed};
-use fetch::Fetcher;
+use fetch::Exporter;
+use go_peers::PeerReader;
 use place::Place;
 use report::{Reason, Report};
 use sample::Sample;
@@ -62,13 +66,18 @@ const RESPELLED: &str = "the Go server spells some keys differently in single ca
 type Item = Record<'static>;
 
 enum Source {
-    Server {
-        server: Server,
-        generation: Generation,
-        management: Vec<Server>,
-    },
+    Node(Server),
+    /// The peer ports of all members.
+    GoServer(Vec<Server>),
     Redis(Box<redis::Source>),
     File(file::Reader),
+}
+
+/// Gets the items of listed keys.
+#[derive(Clone)]
+enum Fetcher<'a> {
+    Node(Exporter<'a>),
+    GoServer(PeerReader<'a>),
 }
 
 enum Destination {
@@ -138,14 +147,10 @@ fn open_source(place: Place, options: &Copy, access: Access) -> Result<Source, F
         Place::Server(url) => {
             let access = access.for_source(own)?;
             let server = local::server(url.as_deref(), Listener::Clients, &access)?;
-            let management = own
-                .source_management
-                .iter()
-                .map(|url| Server::new(url, &access));
-            Source::Server {
-                management: management.collect::<Result<_, _>>()?,
-                generation: server.generation()?,
-                server,
+            match server.api()? {
+                Api::Node => Source::Node(server),
+                Api::GoManagement => Source::GoServer(go_server::peers(&server)?),
+                Api::GoClients => return Err(go_server::unsafe_to_read(&server)),
             }
         }
         Place::Redis(url) => {
@@ -166,8 +171,7 @@ fn copy(
     let consistency = consistency.to_ascii_uppercase();
     let mut filter = Filter::new(options.namespaces.clone(), options.pattern.as_bytes());
     filter.needs_quorum = consistency != "ONE";
-    filter.decodes = !options.literal_keys
-        && matches!(source, Source::Server { generation, .. } if generation == Generation::Go);
+    filter.decodes = !options.literal_keys && matches!(source, Source::GoServer(_));
     let first_failure = OnceLock::new();
     let run = |fetcher: Option<Fetcher<'_>>,
                read: &mut dyn FnMut(&mut Feed<'_>) -> Result<(), Failure>| {
@@ -192,19 +196,25 @@ fn copy(
         });
     };
     match source {
-        Source::Server {
-            server,
-            generation,
-            management,
-        } => {
-            let (sample, decodes) = (Sample::default(), filter.decodes);
-            let fetcher = Fetcher::new(&server, generation, &consistency, decodes, &sample, report);
-            run(Some(fetcher.clone()), &mut |feed| {
-                listing::list(&server, generation, &management, &filter, feed)
+        Source::Node(server) => {
+            let exporter = Exporter::new(&server, &consistency, report);
+            run(Some(Fetcher::Node(exporter)), &mut |feed| {
+                listing::partitions::list(&server, &filter, feed)
+            });
+        }
+        Source::GoServer(peers) => {
+            let reader = PeerReader {
+                peers: &peers,
+                decodes: filter.decodes,
+                sample: &Sample::default(),
+                report,
+            };
+            run(Some(Fetcher::GoServer(reader)), &mut |feed| {
+                listing::shards::list(&peers, &filter, feed)
             });
             // The listing of an emptied source just ends early.
             if first_failure.get().is_none()
-                && let Err(failure) = fetcher.check_not_emptied()
+                && let Err(failure) = reader.check_not_emptied()
             {
                 let _ = first_failure.set(failure);
             }
@@ -242,7 +252,8 @@ fn work(
         retry::check_interrupt()?;
         match (batch, &mut fetcher) {
             (Batch::Items(items), _) => write(items)?,
-            (Batch::Keys(keys), Some(fetcher)) => fetcher.fetch(&keys, &write)?,
+            (Batch::Keys(keys), Some(Fetcher::Node(it))) => it.fetch(&keys, &write)?,
+            (Batch::Keys(keys), Some(Fetcher::GoServer(it))) => it.fetch(&keys, &write)?,
             (Batch::Keys(_), None) => unreachable!("only a server is listed"),
         }
     }

@@ -16,29 +16,28 @@ use crate::cli::failure::Failure;
 use crate::cli::go_server;
 use crate::cli::listing::{self, Filter};
 use crate::cli::retry::retrying;
-use crate::cli::server::{Generation, Server, is_transient, key_path, path_segment};
+use crate::cli::server::{Api, Server, is_transient, key_path, path_segment};
 use crate::clients::collections::Kind;
 use crate::clients::keyspace::record::{self, STRING};
 use crate::clock::UnixMs;
 use crate::namespace::Namespace;
 use crate::runtime::wall_time;
-use crate::store::{Attributes, KEY_BYTES_MAX};
+use crate::store::KEY_BYTES_MAX;
 
 const TOO_LARGE_FOR_GO: &str = "the Go server takes no request above 4 MiB";
 
 const MAY_HAVE_EXPIRED: &str = "the Go server lists some of the keys already, but they may have expired, \
     and reading such a key makes it delete every key; --overwrite replaces them";
 
-const MUST_READ: &str = "this Go server cannot list its keys, so the copy reads each key there first, \
-    and reading an expired one can make it delete every key; --overwrite avoids that";
-
 pub struct Destination {
     server: Server,
-    generation: Generation,
+    api: Api,
     overwrites: bool,
     has_literal_keys: bool,
-    /// What a Go server listed before the copy. `None` for a server that must be read instead.
-    listed: Option<BTreeSet<Vec<u8>>>,
+    /// What a Go server listed before the copy. Listing each key would scan all keys each time.
+    listed: BTreeSet<Vec<u8>>,
+    /// False for a Go server that cannot list: only a read could find a key there.
+    can_look_up: bool,
     /// Of the copied keys, to notice a destination that is too small.
     sample: Sample,
 }
@@ -67,18 +66,26 @@ enum Outcome {
 
 impl Destination {
     pub fn open(server: Server, options: &Copy) -> Result<Self, Failure> {
-        let generation = server.generation()?;
-        let can_list = generation == Generation::Go && go_server::can_list(&server)?;
-        let mut listed = can_list.then(BTreeSet::new);
-        if let Some(listed) = listed.as_mut().filter(|_| !options.overwrite) {
+        let api = server.client_api()?;
+        let can_look_up = api == Api::Node || go_server::can_list(&server)?;
+        let mut listed = BTreeSet::new();
+        if api == Api::GoClients && !options.overwrite {
+            if !can_look_up {
+                return Err(Failure::Usage(format!(
+                    "{} is a Go server before v0.8.7, which cannot list the keys that it has, \
+                     and reading an expired one deletes the others too; copy with --overwrite",
+                    server.url()
+                )));
+            }
             let mut all = Filter::new(Vec::new(), b"*");
             // The keys of a lost node have other owners.
             all.needs_quorum = false;
-            listing::list(&server, generation, &[], &all, listed)?;
+            listing::prefixes::list(&server, &all, &mut listed)?;
         }
         Ok(Self {
-            generation,
+            api,
             listed,
+            can_look_up,
             server,
             overwrites: options.overwrite,
             has_literal_keys: options.literal_keys,
@@ -88,10 +95,8 @@ impl Destination {
 
     /// Stores the items, or reports why not.
     pub fn store(&self, mut items: Vec<Item>, report: &Report) -> Result<(), Failure> {
-        let is_known = |kind| {
-            kind == STRING
-                || self.generation == Generation::Transfer && Kind::of_number(kind).is_some()
-        };
+        let is_known =
+            |kind| kind == STRING || self.api == Api::Node && Kind::of_number(kind).is_some();
         for item in items.extract_if(.., |item| {
             !is_known(item.kind) || item.key.len() > KEY_BYTES_MAX
         }) {
@@ -107,8 +112,8 @@ impl Destination {
         retrying(|| {
             let now = wall_time();
             items = unexpired(std::mem::take(&mut items), now, report)?;
-            let outcomes = match self.generation {
-                Generation::Transfer => self.import(&items, now)?,
+            let outcomes = match self.api {
+                Api::Node => self.import(&items, now)?,
                 _ => items
                     .iter()
                     .map(|item| self.put(item, report))
@@ -131,7 +136,7 @@ impl Destination {
                 }
             }
             report.copied(&stored);
-            for item in stored.iter().filter(|item| self.may_look_up(item)) {
+            for item in stored.iter().filter(|_| self.can_look_up) {
                 self.sample
                     .add(&item.key, || self.name_of(item), item.expires_at);
             }
@@ -198,80 +203,49 @@ impl Destination {
         Ok(outcomes)
     }
 
-    /// Writes to a server that has no `/v1/import`.
+    /// Writes to the Go server.
     fn put(&self, item: &Item, report: &Report) -> Result<Outcome, Failure> {
-        let attributes = Attributes::of(&item.attributes);
-        let is_plain = self.generation <= Generation::Plain;
-        let has_rare = attributes.client_flags() != 0
-            || attributes.tags().next().is_some()
-            || attributes.fresh_until().is_some();
-        let lacks = match is_plain {
-            true if item.namespace != Namespace::DEFAULT => Some("namespaces"),
-            true => (!item.attributes.is_empty())
-                .then_some("attributes such as content types, flags and tags"),
-            false => has_rare.then_some("flags, tags and stale periods from a copy"),
-        };
-        if let Some(lacks) = lacks {
-            let why = format!("this release of the destination cannot store {lacks}");
-            return Ok(Outcome::Skipped(Reason::Refused, why));
+        let refused = |why: &str| Ok(Outcome::Skipped(Reason::Refused, why.into()));
+        if item.namespace != Namespace::DEFAULT {
+            return refused("the Go server cannot store namespaces");
+        }
+        if !item.attributes.is_empty() {
+            return refused(
+                "the Go server cannot store attributes such as content types, flags and tags",
+            );
         }
         let name = self.name_of(item);
-        // Without conditional writes, a write between these two requests is overwritten.
-        if is_plain && !self.overwrites && self.had(&name, report)? {
+        // Without conditional writes, a key that is written after the listing is overwritten.
+        if self.listed.contains(name.as_bytes()) {
+            report.warn(MAY_HAVE_EXPIRED);
             return Ok(Outcome::Skipped(Reason::Exists, String::new()));
+        }
+        if item.value.len() > go_server::BODY_BYTES_MAX {
+            return refused(TOO_LARGE_FOR_GO);
         }
         let ttl_ms = item
             .expires_at
             .map_or(0, |at| at.0.saturating_sub(wall_time().0).max(1));
-        let path = match self.generation {
-            Generation::Go if item.value.len() > go_server::BODY_BYTES_MAX => {
-                return Ok(Outcome::Skipped(Reason::Refused, TOO_LARGE_FOR_GO.into()));
-            }
-            Generation::Go if name != path_segment(&item.key) => {
-                return self.put_in_batch(&name, &item.value, ttl_ms);
-            }
-            Generation::Go => {
-                if name.contains('%') {
-                    report.warn(RESPELLED);
-                }
-                format!("/v1/cache/{name}")
-            }
-            _ => name,
-        };
-        let keep = if attributes.is_kept() {
-            "&keep=true"
-        } else {
-            ""
-        };
-        let headers = [
-            ("Content-Type", attributes.content_type()),
-            ("Content-Encoding", attributes.content_encoding()),
-            (
-                "If-None-Match",
-                (!is_plain && !self.overwrites).then_some(&b"*"[..]),
-            ),
-        ];
-        let headers = Vec::from_iter(
-            headers
-                .iter()
-                .filter_map(|&(name, value)| Some((name, value?))),
-        );
-        let target = format!("{path}?ttl={ttl_ms}ms{keep}");
+        if name != path_segment(&item.key) {
+            return self.put_in_batch(&name, &item.value, ttl_ms);
+        }
+        if name.contains('%') {
+            report.warn(RESPELLED);
+        }
+        let target = format!("/v1/cache/{name}?ttl={ttl_ms}ms");
         let response = self
             .server
-            .send_retrying("PUT", &target, &headers, &item.value)?;
+            .send_retrying("PUT", &target, &[], &item.value)?;
         match response.status {
             200 => Ok(Outcome::Stored),
-            412 => Ok(Outcome::Skipped(Reason::Exists, String::new())),
-            400 | 413 | 414 | 431 => Ok(Outcome::Skipped(Reason::Refused, response.message())),
+            400 | 413 | 414 | 431 => refused(&response.message()),
             // Until it notices that the key's first owner is lost.
-            500 if self.generation == Generation::Go => {
-                Ok(Outcome::Unavailable(response.message()))
-            }
+            500 => Ok(Outcome::Unavailable(response.message())),
             _ => Err(response.failure()),
         }
     }
 
+    /// Only a batch can spell every name.
     fn put_in_batch(&self, name: &str, value: &[u8], ttl_ms: u64) -> Result<Outcome, Failure> {
         let value = STANDARD.encode(value);
         let item =
@@ -280,7 +254,13 @@ impl Destination {
         if body.len() > go_server::BODY_BYTES_MAX {
             return Ok(Outcome::Skipped(Reason::Refused, TOO_LARGE_FOR_GO.into()));
         }
-        let response = go_server::send_batch(&self.server, "put", &body)?;
+        let media_type = [("Content-Type", &b"application/json"[..])];
+        let response = (self.server).send_retrying(
+            "POST",
+            "/v1/cache/batch/put",
+            &media_type,
+            body.as_bytes(),
+        )?;
         match response.status {
             413 => return Ok(Outcome::Skipped(Reason::Refused, response.message())),
             500 => return Ok(Outcome::Unavailable(response.message())),
@@ -298,39 +278,18 @@ impl Destination {
 
     /// What finds an item: its path, or on the Go server its stored name.
     fn name_of(&self, item: &Item) -> String {
-        match (self.generation, str::from_utf8(&item.key)) {
-            (Generation::Go, Ok(text)) if self.has_literal_keys => text.to_owned(),
-            (Generation::Go, _) => path_segment(&item.key),
-            _ => key_path(&item.namespace, &item.key),
+        match (self.api, str::from_utf8(&item.key)) {
+            (Api::Node, _) => key_path(&item.namespace, &item.key),
+            (_, Ok(text)) if self.has_literal_keys => text.to_owned(),
+            _ => path_segment(&item.key),
         }
     }
 
     fn has(&self, name: &str) -> Result<bool, Failure> {
-        match (self.generation, &self.listed) {
-            (Generation::Go, Some(_)) => go_server::lists(&self.server, name),
-            (Generation::Go, None) => go_server::finds(&self.server, name),
-            _ => self.server.has(name),
+        match self.api {
+            Api::Node => self.server.has(name),
+            _ => go_server::lists(&self.server, name),
         }
-    }
-
-    /// Whether the key was there before the copy. Listing each one would scan all keys each time.
-    fn had(&self, name: &str, report: &Report) -> Result<bool, Failure> {
-        let Some(listed) = &self.listed else {
-            if self.generation == Generation::Go {
-                report.warn(MUST_READ);
-            }
-            return self.has(name);
-        };
-        let is_listed = listed.contains(name.as_bytes());
-        if is_listed {
-            report.warn(MAY_HAVE_EXPIRED);
-        }
-        Ok(is_listed)
-    }
-
-    /// Whether [`Self::has`] cannot come to read an expired key on the Go server.
-    fn may_look_up(&self, item: &Item) -> bool {
-        self.generation != Generation::Go || self.listed.is_some() || item.expires_at.is_none()
     }
 
     /// A full cache accepts every write and evicts other keys. Only a read can tell.
@@ -347,11 +306,11 @@ impl Destination {
             }
             result => result?,
         };
-        let cause = match self.generation {
-            Generation::Go => {
-                "a read of an expired key makes it delete every key, so stop its readers, and copy with --overwrite"
+        let cause = match self.api {
+            Api::Node => "it may have too little memory",
+            _ => {
+                "its sweep or a read of an expired key empties it, so stop its readers, and copy with --overwrite"
             }
-            _ => "it may have too little memory",
         };
         if missing * 100 > checked * MISSING_PERCENT_MAX {
             report.doubt(&format!(

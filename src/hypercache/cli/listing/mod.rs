@@ -2,25 +2,21 @@
 //!
 //! | file | for | cost |
 //! |---|---|---|
-//! | [`partitions`] | this release | one pass over the keys |
-//! | [`management`] | earlier releases, if their management listeners are known | one pass |
-//! | [`prefixes`] | any server | a pass for every page of 500 keys |
-//! | [`binary_keys`] | keys that the last two show only as lossy text | some passes for each such key |
+//! | [`partitions`] | a node | one pass over the keys |
+//! | [`shards`] | the Go server's peer ports | one pass |
+//! | [`prefixes`] | the Go server's client port | a pass for every page of 500 keys |
 
-mod binary_keys;
-mod management;
 mod pages;
-mod partitions;
-mod prefixes;
+pub mod partitions;
+pub mod prefixes;
+pub mod shards;
 
 use std::collections::BTreeSet;
 
 use super::failure::Failure;
 use super::go_server;
-use super::server::{Generation, Server};
 use crate::clients::keyspace::glob::KeyFilter;
 use crate::namespace::Namespace;
-use pages::Lister;
 pub use pages::{Page, escaped};
 
 /// The namespaces that Redis clients can select.
@@ -107,65 +103,30 @@ impl Observer for BTreeSet<Vec<u8>> {
     }
 }
 
-/// Tells what a listing without a quorum lacks. `is_lossy` if some partitions have no owner left.
-fn note_lost_quorum(observer: &mut dyn Observer, is_lossy: bool) {
-    match is_lossy {
-        true => observer.doubt(
-            "no owner of some of the source's keys answers, so those are missing; \
-             bring more of its nodes back, and run the copy again",
-        ),
-        false => observer.warn(
-            "the source has no quorum, so writes that reached only its missing nodes are not copied",
-        ),
-    }
+/// The Go server lists a name with U+FFFD in place of the bytes that are not UTF-8.
+fn is_lossy(name: &str) -> bool {
+    name.contains(char::REPLACEMENT_CHARACTER)
 }
 
-/// The failure of a listing that needs more nodes.
-fn without_quorum(why: &str) -> Failure {
-    Failure::Unavailable(format!(
-        "{why}; copy --source-consistency ONE reads what the other nodes have"
-    ))
-}
-
-pub fn list(
-    server: &Server,
-    generation: Generation,
-    management: &[Server],
+/// Passes on those of the Go server's names that the filter takes, and reports the lossy ones.
+fn pass_names<'n>(
+    names: impl IntoIterator<Item = &'n str>,
     filter: &Filter,
     observer: &mut dyn Observer,
 ) -> Result<(), Failure> {
-    // Release 0.3.0 scans only with a quorum, but its management listeners list keys without one.
-    if generation == Generation::Transfer && (filter.needs_quorum || management.is_empty()) {
-        return partitions::list(server, filter, observer);
-    }
-    let mut lister = Lister::new(server, generation, filter, observer)?;
-    if management.is_empty() {
-        for namespace in namespaces_to_try(generation, filter, lister.observer) {
-            prefixes::list(&mut lister, namespace, filter.prefix(), &|_| true)?;
+    let namespace = Namespace::DEFAULT;
+    let mut keys = Vec::new();
+    for name in names
+        .into_iter()
+        .filter(|_| filter.has_namespace(&namespace))
+    {
+        let bytes = name.into();
+        let key = Key { namespace, bytes };
+        if is_lossy(name) {
+            observer.unreadable(&key, "the key is not UTF-8, and the source cannot spell it")?;
+        } else if filter.matches(&namespace, &key.bytes) {
+            keys.push(key);
         }
-    } else {
-        management::list(&mut lister, management)?;
     }
-    binary_keys::recover(&mut lister)
-}
-
-/// The client API of earlier releases does not tell which namespaces exist.
-fn namespaces_to_try(
-    generation: Generation,
-    filter: &Filter,
-    observer: &mut dyn Observer,
-) -> Vec<Namespace> {
-    match generation {
-        Generation::Go | Generation::Plain => {
-            Vec::from_iter(Some(Namespace::DEFAULT).filter(|one| filter.has_namespace(one)))
-        }
-        _ if filter.namespaces.is_empty() => {
-            observer.doubt(
-                "the source does not tell its namespaces, so only 0 to 15 are copied; \
-                 give --source-management to find all, or name them with --namespace",
-            );
-            (0..REDIS_DATABASES).map(Namespace::of_database).collect()
-        }
-        _ => filter.namespaces.clone(),
-    }
+    observer.keys(keys)
 }

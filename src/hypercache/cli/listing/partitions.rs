@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
-use super::{Filter, Key, Observer, note_lost_quorum, without_quorum};
+use super::{Filter, Key, Observer};
 use crate::cli::failure::Failure;
 use crate::cli::retry::retrying;
 use crate::cli::server::{Response, Server, encoded, is_transient};
@@ -89,10 +89,25 @@ fn scan(server: &Server, target: &str, needs_quorum: bool) -> Result<Response, F
     Err(
         match response.message().starts_with("cannot list all keys") {
             false => failure,
-            true if needs_quorum => without_quorum(&failure.to_string()),
+            true if needs_quorum => Failure::Unavailable(format!(
+                "{failure}; copy --source-consistency ONE reads what the other nodes have"
+            )),
             true => Failure::Unavailable(format!(
-                "{failure}; this release lists keys without a quorum only with --source-management"
+                "{failure}; if the source runs release 0.3.0, use the hypercache binary of release 0.11.0"
             )),
         },
     )
+}
+
+/// Tells what a listing without a quorum lacks. `is_lossy` if some partitions have no owner left.
+fn note_lost_quorum(observer: &mut dyn Observer, is_lossy: bool) {
+    match is_lossy {
+        true => observer.doubt(
+            "no owner of some of the source's keys answers, so those are missing; \
+             bring more of its nodes back, and run the copy again",
+        ),
+        false => observer.warn(
+            "the source has no quorum, so writes that reached only its missing nodes are not copied",
+        ),
+    }
 }

@@ -1,14 +1,14 @@
-//! Lists keys through `GET /v1/cache/keys`, which every server has.
+//! Lists keys through `GET /v1/cache/keys` on the Go server's client port.
 //!
 //! One query yields 50,000 keys at most. A larger set is split by its next byte, until each part is
 //! small enough. The query is a plain prefix, unless it contains `*`, `?` or `[`. Then it is a glob,
 //! whose `*` stops at a slash, so there is one query for each number of slashes.
 
-use super::Key;
-use super::pages::{Lister, MATCHES_MAX, PAGE_KEYS_MAX, Page, escaped, is_lossy};
+use super::pages::{self, PAGE_KEYS_MAX, Page, escaped};
+use super::{Filter, Key, Observer, is_lossy, pass_names};
 use crate::cli::failure::Failure;
 use crate::cli::go_server;
-use crate::cli::server::{Generation, key_path};
+use crate::cli::server::Server;
 use crate::namespace::Namespace;
 
 /// How many slashes a key may have after its first `*`, `?` or `[`, if its set must be split there.
@@ -68,78 +68,63 @@ impl Part {
     }
 }
 
-/// Lists the keys that begin with `prefix` and whose text `is_wanted`.
-pub fn list(
-    lister: &mut Lister<'_>,
-    namespace: Namespace,
-    prefix: &[u8],
-    is_wanted: &dyn Fn(&str) -> bool,
-) -> Result<(), Failure> {
-    let mut parts = Part::with_prefix(prefix.to_vec());
+pub fn list(server: &Server, filter: &Filter, observer: &mut dyn Observer) -> Result<(), Failure> {
+    if !go_server::can_list(server)? {
+        return Err(Failure::Failed(format!(
+            "{} cannot list its keys: the Go server does that from v0.8.7 on",
+            server.url()
+        )));
+    }
+    let mut parts = Part::with_prefix(filter.prefix().to_vec());
     while let Some(part) = parts.pop() {
         let query = part.query();
         let mut walk = Walk::default();
         let is_whole = loop {
-            let Some(page) = lister.page(&namespace, &query, walk.cursor, MATCHES_MAX)? else {
-                let bytes = query;
+            let Some(page) = pages::page(server, &query, walk.cursor, filter.needs_quorum)? else {
                 let why = "the source refuses to list the keys that begin like this";
-                lister.observer.unreadable(&Key { namespace, bytes }, why)?;
+                report(query, why, observer)?;
                 break true;
             };
             if page.truncated {
                 break false;
             }
             let (new, is_last) = walk.take(&page);
-            let (lossy, exact): (Vec<_>, Vec<_>) = new
-                .into_iter()
-                .filter(|text| is_wanted(text))
-                .partition(|text| is_lossy(text));
-            for text in lossy {
-                lister.found_lossy(namespace, text)?;
-            }
-            let bytes = exact.into_iter().map(Vec::from);
-            lister.found(bytes.map(|bytes| Key { namespace, bytes }))?;
+            pass_names(new, filter, observer)?;
             if is_last {
                 break true;
             }
         };
         if !is_whole {
-            parts.extend(split(lister, namespace, &part, is_wanted)?);
+            pass_unsplittable(server, &part, filter, observer)?;
+            parts.extend(part.split());
         }
     }
     Ok(())
 }
 
-fn split(
-    lister: &mut Lister<'_>,
-    namespace: Namespace,
+/// Passes on what the smaller parts of `part` lack.
+fn pass_unsplittable(
+    server: &Server,
     part: &Part,
-    is_wanted: &dyn Fn(&str) -> bool,
-) -> Result<Vec<Part>, Failure> {
-    lister.observer.warn(
-        "the source has over 50,000 keys and lists them slowly; \
-         for a hypercache node, --source-management is much faster",
-    );
-    let bytes = part.query();
-    match part {
-        Part::Prefix(_) if !bytes.is_empty() && is_wanted(&String::from_utf8_lossy(&bytes)) => {
-            let exists = match lister.generation {
-                Generation::Go => {
-                    go_server::lists(lister.server, &String::from_utf8_lossy(&bytes))?
-                }
-                _ => lister.server.has(&key_path(&namespace, &bytes))?,
-            };
-            if exists {
-                lister.found([Key { namespace, bytes }])?;
-            }
+    filter: &Filter,
+    observer: &mut dyn Observer,
+) -> Result<(), Failure> {
+    let query = part.query();
+    match (part, str::from_utf8(&query)) {
+        (Part::Prefix(_), Ok(name)) if !name.is_empty() && go_server::lists(server, name)? => {
+            pass_names([name], filter, observer)
         }
-        Part::Exact(_) => {
+        (Part::Exact(_), _) => {
             let why = "too many keys match this pattern to list them";
-            lister.observer.unreadable(&Key { namespace, bytes }, why)?;
+            report(query, why, observer)
         }
-        _ => {}
+        _ => Ok(()),
     }
-    Ok(part.split())
+}
+
+fn report(bytes: Vec<u8>, why: &str, observer: &mut dyn Observer) -> Result<(), Failure> {
+    let namespace = Namespace::DEFAULT;
+    observer.unreadable(&Key { namespace, bytes }, why)
 }
 
 /// The way through the pages of one query, while keys come and go.

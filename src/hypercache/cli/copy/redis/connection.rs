@@ -15,8 +15,8 @@ use redis::{Cmd, ConnectionAddr, ConnectionInfo, Parser, RedisError, ServerError
 
 use super::command;
 use super::tls::Tls;
-use crate::auth::token_file;
-use crate::cli::access::Access;
+use crate::auth::text_file;
+use crate::cli::access::{Access, first_token};
 use crate::cli::failure::Failure;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,14 +94,18 @@ pub fn is_transient(error: &ServerError) -> bool {
     }
 }
 
-/// What a file may mean: all of it but its last line break, or else the first token of a token file.
+/// What a file may mean: all of its text or of its bytes but the last line break, or else the first
+/// token of a token file.
 pub fn passwords_in(file: &[u8]) -> Vec<Vec<u8>> {
-    let whole = file.strip_suffix(b"\n").unwrap_or(file);
-    let whole = whole.strip_suffix(b"\r").unwrap_or(whole);
-    let tokens = token_file::parse(&String::from_utf8_lossy(file), &mut Vec::new());
-    let token = tokens.into_iter().flatten().next().map(String::into_bytes);
-    let other = token.filter(|token| token != whole);
-    [whole.to_vec()].into_iter().chain(other).collect()
+    let whole = |bytes: &[u8]| {
+        let bytes = bytes.strip_suffix(b"\n").unwrap_or(bytes);
+        bytes.strip_suffix(b"\r").unwrap_or(bytes).to_vec()
+    };
+    let text = text_file::decode(file).ok().map(|it| whole(it.as_bytes()));
+    let token = first_token(file).ok().map(String::into_bytes);
+    let mut passwords = Vec::from_iter([Some(whole(file)), text, token].into_iter().flatten());
+    passwords.dedup();
+    passwords
 }
 
 /// Opens connections to the server of the URL, and to the other members of its cluster.

@@ -74,8 +74,7 @@ impl Adapter for Replacement {
 }
 
 /// `unpack` has Lua's limit in a run without keys and arguments. Dramatiq sends such a script, which
-/// doubles a table until `unpack` refuses it. Scripts that work on data keep Luau's higher limit,
-/// on which they could rely in release 0.3.0.
+/// doubles a table until `unpack` refuses it. Scripts that work on data keep Luau's higher limit.
 struct Range;
 
 impl Adapter for Range {

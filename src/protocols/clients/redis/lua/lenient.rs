@@ -1,4 +1,4 @@
-//! Rewrites what Lua 5.1 or release 0.2.0 accepts and Luau does not. It is tried only if the original
+//! Rewrites forms that Luau refuses, most of which Lua 5.1 accepts. It is tried only if the original
 //! does not compile.
 
 use super::tokens;

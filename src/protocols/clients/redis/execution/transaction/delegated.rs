@@ -236,7 +236,7 @@ impl Group {
                 None => Messages::default().write(out),
             }
         }
-        // All parts have a reply then, after which nodes of 0.10.0 stop reading.
+        // All parts have a reply then, so the reader cannot take this for one.
         if let (Some(slot), Some(Aborted::Failed(_))) = (&self.slot, &progress.aborted) {
             out.extend((slot.get().working_bytes as u64).to_le_bytes());
         }
@@ -306,9 +306,10 @@ impl Group {
                 .published
                 .extend((!messages.is_empty()).then_some((part.request, messages)));
         }
-        if let Some(memory) = self.slot.as_ref().and_then(|it| it.get().memory.upgrade()) {
-            // Nodes of 0.10.0 do not say what a failed command needs.
-            *memory.lacking.get() = Some(reader.u64().map_or(usize::MAX, |it| it as usize));
+        if let (Some(slot), Some(Aborted::Failed(_))) = (&self.slot, &aborted)
+            && let Some(memory) = slot.get().memory.upgrade()
+        {
+            *memory.lacking.get() = Some(reader.u64()? as usize);
         }
         Ok(aborted)
     }
