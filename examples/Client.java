@@ -1,4 +1,5 @@
 import java.io.IOException;
+import java.net.ConnectException;
 import java.net.URI;
 import java.net.URLEncoder;
 import java.net.http.HttpClient;
@@ -22,9 +23,14 @@ class Client {
         this.nodes = nodes;
     }
 
-    /** A write that got 500 may have been applied, so a POST, such as an increment, is not sent again after that. */
-    static boolean mayRepeat(String method, int status) {
-        return status == 503 || status == 500 && !method.equals("POST");
+    /** A POST, such as an increment, is sent again only if it was not applied. A node's 503 says so; a proxy's has no code. */
+    static boolean mayRepeat(String method, HttpResponse<String> answer) {
+        boolean isRefused = answer.statusCode() == 503 && answer.body().contains("\"code\"");
+        return isRefused || answer.statusCode() >= 500 && !method.equals("POST");
+    }
+
+    static boolean mayRepeat(String method, IOException error) {
+        return error instanceof ConnectException || !method.equals("POST");
     }
 
     /** Returns the answer. When a node is gone or cannot serve now, the next one gets the same request. */
@@ -39,12 +45,12 @@ class Client {
             try {
                 // Values that are no text take BodyPublishers.ofByteArray and BodyHandlers.ofByteArray.
                 HttpResponse<String> answer = http.send(request, HttpResponse.BodyHandlers.ofString());
-                if (!mayRepeat(method, answer.statusCode()) || attempt == ATTEMPTS) {
+                if (!mayRepeat(method, answer) || attempt == ATTEMPTS) {
                     return answer;
                 }
                 waitSeconds = answer.headers().firstValueAsLong("Retry-After").orElse(0);
             } catch (IOException error) {
-                if (attempt == ATTEMPTS) {
+                if (!mayRepeat(method, error) || attempt == ATTEMPTS) {
                     throw error;
                 }
             }

@@ -4,6 +4,7 @@ package main
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"log"
@@ -12,6 +13,7 @@ import (
 	"os"
 	"strconv"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -24,30 +26,47 @@ type Cache struct {
 	http  http.Client
 }
 
-// A write that got 500 may have been applied, so a POST, such as an increment, is not sent again after that.
-func mayRepeat(method string, status int) bool {
-	return status == http.StatusServiceUnavailable || status == http.StatusInternalServerError && method != http.MethodPost
+// Answer is a response that has been read whole.
+type Answer struct {
+	Status int
+	Header http.Header
+	Body   []byte
+}
+
+// A POST, such as an increment, is sent again only if it was not applied: the connection was refused, or a node
+// answered 503. A proxy's 503 has no code.
+func mayRepeat(method string, answer Answer, err error) bool {
+	isRefused := errors.Is(err, syscall.ECONNREFUSED) ||
+		answer.Status == http.StatusServiceUnavailable && bytes.Contains(answer.Body, []byte(`"code"`))
+	return isRefused || (err != nil || answer.Status >= 500) && method != http.MethodPost
 }
 
 // Ask returns the answer. When a node is gone or cannot serve now, the next one gets the same request.
-func (c *Cache) Ask(method, path string, body []byte) (*http.Response, error) {
+func (c *Cache) Ask(method, path string, body []byte) (Answer, error) {
 	for attempt := 1; ; attempt++ {
 		turn := c.turn.Load()
-		request, err := http.NewRequest(method, c.nodes[int(turn)%len(c.nodes)]+path, bytes.NewReader(body))
-		if err != nil {
-			return nil, err
-		}
-		answer, err := c.http.Do(request)
-		if attempt == attempts || err == nil && !mayRepeat(method, answer.StatusCode) {
+		answer, err := c.send(method, c.nodes[int(turn)%len(c.nodes)]+path, body)
+		if attempt == attempts || !mayRepeat(method, answer, err) {
 			return answer, err
 		}
 		c.turn.CompareAndSwap(turn, turn+1)
-		if err == nil {
-			answer.Body.Close()
-			seconds, _ := strconv.Atoi(answer.Header.Get("Retry-After"))
-			time.Sleep(time.Duration(seconds) * time.Second)
-		}
+		seconds, _ := strconv.Atoi(answer.Header.Get("Retry-After"))
+		time.Sleep(time.Duration(seconds) * time.Second)
 	}
+}
+
+func (c *Cache) send(method, address string, body []byte) (Answer, error) {
+	request, err := http.NewRequest(method, address, bytes.NewReader(body))
+	if err != nil {
+		return Answer{}, err
+	}
+	response, err := c.http.Do(request)
+	if err != nil {
+		return Answer{}, err
+	}
+	defer response.Body.Close()
+	content, err := io.ReadAll(response.Body)
+	return Answer{response.StatusCode, response.Header, content}, err
 }
 
 func main() {
@@ -60,12 +79,7 @@ func main() {
 		if err != nil {
 			log.Fatal(err)
 		}
-		defer answer.Body.Close()
-		content, err := io.ReadAll(answer.Body)
-		if err != nil {
-			log.Fatal(err)
-		}
-		return answer.StatusCode, content
+		return answer.Status, answer.Body
 	}
 	user := "/v1/cache/" + url.PathEscape("user/42")
 

@@ -6,18 +6,21 @@ const nodes = process.argv.slice(2);
 if (nodes.length === 0) nodes.push("http://localhost:8080");
 
 // Returns the answer. When a node is gone or cannot serve now, the next one gets the same request.
-// A write that got 500 may have been applied, so a POST, such as an increment, is not sent again after that.
+// A POST, such as an increment, is sent again only if it was not applied: the connection was refused, or a node
+// answered 503. A proxy's 503 has no code.
 async function ask(method, path, body) {
   for (let attempt = 1; ; attempt++) {
     let waitSeconds = 0;
     try {
       const answer = await fetch(nodes[0] + path, { method, body, signal: AbortSignal.timeout(5000) });
-      const mayRepeat = answer.status === 503 || (answer.status === 500 && method !== "POST");
+      const isRefused = answer.status === 503 && (await answer.clone().text()).includes('"code"');
+      const mayRepeat = isRefused || (answer.status >= 500 && method !== "POST");
       if (!mayRepeat || attempt === ATTEMPTS) return answer;
       await answer.text();
       waitSeconds = Number(answer.headers.get("Retry-After"));
     } catch (error) {
-      if (attempt === ATTEMPTS) throw error;
+      const mayRepeat = error.cause?.code === "ECONNREFUSED" || method !== "POST";
+      if (!mayRepeat || attempt === ATTEMPTS) throw error;
     }
     nodes.push(nodes.shift());
     await sleep(waitSeconds * 1000);

@@ -19,8 +19,8 @@ class Cache:
     def ask(self, method, path, body=None, headers={}):
         """Returns the answer and its body.
 
-        When a node is gone or cannot serve now, the next one gets the same request. A write that got 500 may have been
-        applied, so a POST, such as an increment, is not sent again after that.
+        When a node is gone or cannot serve now, the next one gets the same request. A POST, such as an increment, is
+        sent again only if it was not applied: the connection was refused, or a node answered 503. A proxy's 503 has no code.
         """
         for attempts_left in reversed(range(ATTEMPTS)):
             connection, wait_s = self.connections[0], 0
@@ -28,13 +28,15 @@ class Cache:
                 connection.request(method, path, body, headers)
                 answer = connection.getresponse()
                 content = answer.read()
-                may_repeat = answer.status == 503 or (answer.status == 500 and method != "POST")
+                is_refused = answer.status == 503 and b'"code"' in content
+                may_repeat = is_refused or (answer.status >= 500 and method != "POST")
                 if not may_repeat or not attempts_left:
                     return answer, content
                 wait_s = int(answer.headers.get("Retry-After", 0))
-            except (OSError, http.client.HTTPException):
+            except (OSError, http.client.HTTPException) as error:
                 connection.close()
-                if not attempts_left:
+                may_repeat = isinstance(error, ConnectionRefusedError) or method != "POST"
+                if not may_repeat or not attempts_left:
                     raise
             self.connections.append(self.connections.pop(0))
             time.sleep(wait_s)

@@ -1,15 +1,29 @@
 //! Stores and reads values through any node of a cluster:
 //! `cargo run --example client [http://NODE:8080 ...]`
 
+use std::io::ErrorKind;
 use std::thread::sleep;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
 use ureq::http::{Request, Response};
-use ureq::{Agent, Body};
+use ureq::{Agent, Error};
 
 const ATTEMPTS: usize = 5;
+
+type Answer = Result<Response<String>, Error>;
+
+/// A POST, such as an increment, is sent again only if it was not applied: the connection was
+/// refused, or a node answered 503. A proxy's 503 has no code.
+fn may_repeat(method: &str, answer: &Answer) -> bool {
+    match answer {
+        Ok(it) if it.status() == 503 && it.body().contains(r#""code""#) => true,
+        Ok(it) if !it.status().is_server_error() => false,
+        Err(Error::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => true,
+        _ => method != "POST",
+    }
+}
 
 struct Cache {
     nodes: Vec<String>,
@@ -19,17 +33,18 @@ struct Cache {
 impl Cache {
     /// Returns the answer. When a node is gone or cannot serve now, the next one gets the same
     /// request.
-    fn ask(&mut self, method: &str, path: &str, body: &str) -> Result<Response<Body>, ureq::Error> {
+    fn ask(&mut self, method: &str, path: &str, body: &str) -> Answer {
         let mut attempts_left = ATTEMPTS;
         loop {
             attempts_left -= 1;
             let address = format!("{}{path}", self.nodes[0]);
             let request = Request::builder().method(method).uri(address).body(body)?;
-            let answer = self.http.run(request);
-            // A write that got 500 may have been applied, so a POST, such as an increment, is not sent again.
-            let may_repeat = |status| status == 503 || status == 500 && method != "POST";
-            let is_final = answer.as_ref().is_ok_and(|it| !may_repeat(it.status()));
-            if is_final || attempts_left == 0 {
+            let answer = self.http.run(request).and_then(|response| {
+                let (head, mut body) = response.into_parts();
+                // Values that are no text take `read_to_vec`.
+                Ok(Response::from_parts(head, body.read_to_string()?))
+            });
+            if !may_repeat(method, &answer) || attempts_left == 0 {
                 return answer;
             }
             self.nodes.rotate_left(1);
@@ -56,9 +71,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let user = "/v1/cache/user%2F42";
 
     cache.ask("PUT", &format!("{user}?ttl=10m"), "Ada")?;
-    let mut stored = cache.ask("GET", user, "")?;
-    let value = stored.body_mut().read_to_string()?;
-    println!("stored: {} {value}", stored.status().as_u16());
+    let stored = cache.ask("GET", user, "")?;
+    println!("stored: {} {}", stored.status().as_u16(), stored.body());
 
     cache.ask("DELETE", user, "")?;
     let deleted = cache.ask("GET", user, "")?;
@@ -68,12 +82,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let items =
         r#"{"items": [{"key": "a", "value": "1"}, {"key": "b", "value": "2", "ttl_ms": 60000}]}"#;
     cache.ask("POST", "/v1/cache/batch/put", items)?;
-    let mut batch = cache.ask(
+    let batch = cache.ask(
         "POST",
         "/v1/cache/batch/get",
         r#"{"keys": ["a", "b", "c"]}"#,
     )?;
-    let batch: Value = serde_json::from_reader(batch.body_mut().as_reader())?;
+    let batch: Value = serde_json::from_str(batch.body())?;
     for item in batch["results"].as_array().into_iter().flatten() {
         let value = BASE64_STANDARD.decode(item["value"].as_str().unwrap_or_default())?;
         let value = if item["found"] == true {
@@ -87,8 +101,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         );
     }
 
-    let mut refused = cache.ask("PUT", &format!("{user}?ttl=soon"), "Ada")?;
-    let reason = refused.body_mut().read_to_string()?;
-    println!("refused: {} {reason}", refused.status().as_u16());
+    let refused = cache.ask("PUT", &format!("{user}?ttl=soon"), "Ada")?;
+    println!("refused: {} {}", refused.status().as_u16(), refused.body());
     Ok(())
 }

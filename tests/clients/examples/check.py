@@ -37,6 +37,34 @@ class Busy(BaseHTTPRequestHandler):
         pass
 
 
+class Proxy(BaseHTTPRequestHandler):
+    """Passes a node's refusal of the first POST on. Then its node dies after each, as Envoy or a closed connection tells."""
+
+    def do_PUT(self):
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.answer(200, b"")
+
+    do_GET = do_DELETE = do_PUT
+
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.server.posts.append(self.path.rsplit("/")[-1])
+        if len(self.server.posts) == 1:
+            self.answer(503, b'{"code":"UNAVAILABLE","error":"too few owners"}')
+        elif self.path.endswith("put"):
+            self.answer(503, b"upstream connect error or disconnect/reset before headers")
+
+    def answer(self, status, body):
+        self.send_response(status)
+        self.send_header("Content-Length", str(len(body)))
+        self.send_header("Connection", "close")
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_):
+        pass
+
+
 def values_of(batch):
     """The answer to a batch, as the clients print it that take it apart."""
     for result in json.loads(batch)["results"]:
@@ -46,6 +74,19 @@ def values_of(batch):
 
 class Clients(unittest.TestCase):
     def use(self, *command):
+        self.use_a_node(command)
+        self.use_a_proxy(command)
+
+    def use_a_proxy(self, command):
+        with HTTPServer(("127.0.0.1", 0), Proxy) as proxy:
+            proxy.posts = []
+            threading.Thread(target=proxy.serve_forever, daemon=True).start()
+            address = f"http://127.0.0.1:{proxy.server_port}"
+            subprocess.run([*command, address], cwd=EXAMPLES, capture_output=True, timeout=CLIENT_S_MAX)
+            proxy.shutdown()
+        self.assertEqual(proxy.posts, ["put", "put", "get"])
+
+    def use_a_node(self, command):
         with (
             tempfile.TemporaryDirectory() as work,
             HTTPServer(("127.0.0.1", 0), Busy) as busy,
