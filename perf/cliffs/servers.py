@@ -1,4 +1,4 @@
-"""The two sides of a comparison: pods of the recommended install, and a Valkey that keeps as many copies."""
+"""The two sides of a comparison: pods in cluster mode, and a Valkey that keeps as many copies."""
 
 import contextlib
 import functools
@@ -9,14 +9,14 @@ import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from install import RECOMMENDED  # type: ignore[import-not-found]
+from install import SLOTS  # type: ignore[import-not-found]
 from network import PREFIX, Network, NetworkedCluster  # type: ignore[import-not-found]
 from nodes import GUARD_S, REDIS, Cluster, claim_network, redis_server  # type: ignore[import-not-found]
 from protocols import Redis  # type: ignore[import-not-found]
 
 ZONES = "abc"
-# What the chart sets for pods of 2Gi.
-LIMITS = {"HYPERCACHE_MEMORY_LIMIT": "1433MiB", "HYPERCACHE_COLLECTION_LIMIT": "32MiB", "HYPERCACHE_BODY_LIMIT": "64MiB"}
+# The memory is that of pods of 2Gi.
+SETTINGS = {"HYPERCACHE_MEMORY_LIMIT": "70% of 2Gi", "HYPERCACHE_SCRIPT_ORDER": "key"}
 # A core publishes its counters every 100 ms.
 PUBLISHED_S = 0.13
 
@@ -50,7 +50,7 @@ def pods(binary: str, count: int, cores: int, network: Network | None = None, of
     start = functools.partial(NetworkedCluster, network, offset=offset) if network else Cluster
     with (
         tempfile.TemporaryDirectory() as work,
-        start(binary, work, [cores] * count, zones=ZONES, redis_cluster=True, **RECOMMENDED, **LIMITS) as cluster,
+        start(binary, work, [cores] * count, zones=ZONES, redis_cluster=True, **SLOTS, **SETTINGS) as cluster,
     ):
         addresses = [cluster.address(number, REDIS) for number in cluster.processes]
         yield Servers(addresses, [process.pid for process in cluster.processes.values()], cluster)

@@ -219,7 +219,7 @@ impl Peer {
     }
 }
 
-/// Three pods of the recommended install, of which the first gets all load.
+/// Three pods in cluster mode, of which the first gets all load.
 fn pods(launcher: &Launcher, mut servers: Cluster) -> io::Result<Cluster> {
     let shape = [
         ("CORES", "4"),

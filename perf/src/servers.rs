@@ -23,7 +23,6 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 use crate::distance::Hosts;
 use crate::fail;
 use crate::http::ask;
-use crate::install::recommended_variables;
 
 /// How long a server may take to start or to end when it is told to, and a node to find its
 /// cluster and get its data.
@@ -39,6 +38,12 @@ const MEMCACHED_PORT: u16 = 11311;
 
 /// The seed port for clients of Redis Cluster. The cores take the next ones.
 const REDIS_CLUSTER_PORT: u16 = 17000;
+
+/// The settings of the chart's `recommended.yaml`. The environment overrides them.
+const CLUSTER_MODE: [(&str, &str); 2] = [
+    ("HYPERCACHE_PLACEMENT", "slots"),
+    ("HYPERCACHE_SCRIPT_ORDER", "key"),
+];
 
 /// Every CPU there is.
 pub const EVERY_CPU: &[usize] = &[];
@@ -145,7 +150,7 @@ pub struct Cluster {
     pub env: Vec<(String, String)>,
     /// Whether nodes that start from now on serve Redis and memcached too.
     pub all_protocols: bool,
-    /// Whether they have the recommended settings, and serve clients of Redis Cluster.
+    /// Whether they serve clients of Redis Cluster, with the settings of [`CLUSTER_MODE`].
     pub cluster_mode: bool,
     /// Over how many zones they are spread, in turn; 0 for none.
     pub zones: usize,
@@ -213,9 +218,9 @@ impl Cluster {
                 .env("HYPERCACHE_MEMCACHED_ADDR", &own.memcached);
         }
         if self.cluster_mode {
-            let variables = recommended_variables(command.get_program().as_ref())?;
+            let is_unset = |(name, _): &(&str, &str)| std::env::var_os(name).is_none();
             command
-                .envs(variables)
+                .envs(CLUSTER_MODE.into_iter().filter(is_unset))
                 .env("HYPERCACHE_REDIS_CLUSTER_ADDR", &own.redis_cluster);
         }
         if self.addresses.len() > 1 {

@@ -35,7 +35,7 @@ impl Shape {
             weather,
             victims: 1 + usize::from(weather.is_fault() && seed % 16 < 8),
             script_order: if seed % 5 == 4 { "connection" } else { "key" },
-            placement: if seed % 7 == 6 { "hash" } else { "slots" },
+            placement: if seed % 7 < 3 { "slots" } else { "hash" },
             has_scarce_buffers: seed % 3 == 2,
             mailbox_depth: dice.pick(&[1024, 1024, 1024, 4]),
             noise: Noise {
@@ -54,8 +54,6 @@ impl Shape {
             ("PIN_CORES", "false"),
             ("IO_DRIVER", "epoll"),
             ("MEMORY_LIMIT", "256MiB"),
-            ("FULL_GRACE", "1h"),
-            ("DRAIN_WRITES", "serve"),
             ("VALUE_LIMIT", &VALUE_LIMIT.to_string()),
             (
                 "BUFFER_LIMIT",

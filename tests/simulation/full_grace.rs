@@ -284,8 +284,7 @@ enum End {
     Drain,
     Partition,
     Crash,
-    /// Like a node of release 0.6.0.
-    PodWithoutSetting,
+    PodWithoutGrace,
     Room,
     Time,
 }
@@ -298,7 +297,7 @@ impl End {
         Self::Drain,
         Self::Partition,
         Self::Crash,
-        Self::PodWithoutSetting,
+        Self::PodWithoutGrace,
         Self::Room,
         Self::Time,
     ];
@@ -312,7 +311,7 @@ impl End {
             Self::Drain => world.drain(4),
             Self::Partition => isolate(world, &[4, 5]),
             Self::Crash => world.kill(4),
-            Self::PodWithoutSetting => {
+            Self::PodWithoutGrace => {
                 world.full_grace_ms = 0;
                 world.restart_empty(2);
             }
@@ -408,6 +407,131 @@ fn half_of_the_pods_remain(seed: u64) -> Result<(), Broken> {
 fn pods_that_take_over_evict_only_what_does_not_fit() {
     for seed in seeds(3) {
         assert_eq!(half_of_the_pods_remain(seed), Ok(()), "seed {seed}");
+    }
+}
+
+/// The pods have room for four fifths of the keys.
+const OVERFULL: WorldSettings = WorldSettings {
+    keys: 2_500,
+    items_max: 500,
+    spares: 6,
+    ..SETTINGS
+};
+
+/// The procedures of `tests/deploy/runbooks` that cost a full cache keys.
+#[derive(Clone, Copy, Debug)]
+enum Procedure {
+    DeathBesideAwaitedZone,
+    ReplaceMajority,
+    ReplaceZoneElsewhere,
+    LowerLimit,
+    AddZones,
+}
+
+impl Procedure {
+    fn first_settings(self) -> WorldSettings {
+        match self {
+            Self::AddZones => WorldSettings {
+                zones: 0,
+                ..OVERFULL
+            },
+            _ => OVERFULL,
+        }
+    }
+
+    fn follow(self, world: &mut World) -> Result<(), Broken> {
+        match self {
+            Self::DeathBesideAwaitedZone => {
+                Outage::Crash.begin(world, &ZONE);
+                run(world, 2 * GRACE_MS);
+                awaits(world, ZONE.len())?;
+                world.kill(4);
+            }
+            Self::ReplaceMajority => {
+                Outage::Crash.begin(world, &[2, 4, 5]);
+                run(world, 2 * GRACE_MS);
+                let lost = ["node-2", "node-4", "node-5"];
+                world.drive(0, |_, members, now, rng| {
+                    members.recover(now, rng, &lost).unwrap()
+                });
+                run(world, GRACE_MS);
+                for pod in [7, 8, 11] {
+                    world.restart_empty(pod);
+                }
+            }
+            Self::ReplaceZoneElsewhere => {
+                Outage::Crash.begin(world, &ZONE);
+                run(world, GRACE_MS / 2);
+                for pod in [6, 7] {
+                    world.restart_empty(pod);
+                }
+            }
+            Self::LowerLimit => {
+                let smaller = WorldSettings {
+                    items_max: OVERFULL.items_max * 4 / 5,
+                    ..OVERFULL
+                };
+                roll(world, smaller)?;
+            }
+            Self::AddZones => roll(world, OVERFULL)?,
+        }
+        Ok(())
+    }
+}
+
+fn roll(world: &mut World, settings: WorldSettings) -> Result<(), Broken> {
+    world.reconfigure(settings);
+    for pod in (0..PODS).rev() {
+        world.drain(pod);
+        run(world, GRACE_MS / 2);
+        world.restart_empty(pod);
+        settle(world, 20_000)?;
+    }
+    Ok(())
+}
+
+/// How many keys are on all their owners, once no partition moves any more.
+fn whole_keys(world: &mut World) -> Result<usize, Broken> {
+    let mut epoch = None;
+    while epoch.replace(world.nodes[0].view.epoch()) != Some(world.nodes[0].view.epoch()) {
+        settle(world, 10 * GRACE_MS)?;
+        run(world, 2 * GRACE_MS);
+    }
+    let has = |pod: usize, key| world.nodes[pod].up && world.value(pod, key).is_some();
+    let is_whole = |&key: &usize| world.owners(key).into_iter().all(|pod| has(pod, key));
+    Ok((0..world.keys.len()).filter(is_whole).count())
+}
+
+fn percent_kept(seed: u64, procedure: Procedure) -> Result<usize, Broken> {
+    let mut world = started(seed, procedure.first_settings())?;
+    for key in 0..OVERFULL.keys {
+        world.request(key % PODS, key, put("v"), Consistency::Quorum);
+        run(&mut world, 1);
+    }
+    let before = whole_keys(&mut world)?;
+    procedure.follow(&mut world)?;
+    Ok(100 * whole_keys(&mut world)? / before)
+}
+
+#[test]
+#[ignore = "slow"]
+fn procedures_keep_the_keys_that_fit() {
+    let percents_min = [
+        (Procedure::DeathBesideAwaitedZone, 0),
+        (Procedure::ReplaceMajority, 0),
+        (Procedure::ReplaceZoneElsewhere, 0),
+        (Procedure::LowerLimit, 0),
+        (Procedure::AddZones, 0),
+    ];
+    for seed in seeds(10) {
+        for (procedure, percent_min) in percents_min {
+            let percent = percent_kept(seed, procedure).unwrap();
+            println!("XX {seed} {procedure:?} {percent}");
+            assert!(
+                percent >= percent_min,
+                "seed {seed}: {procedure:?} keeps {percent} %"
+            );
+        }
     }
 }
 

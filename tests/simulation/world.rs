@@ -52,11 +52,6 @@ thread_local! {
         Placement::Hash => usize::MAX,
         Placement::Slots => 1,
     });
-    /// The partners that the worlds of this thread are founded with.
-    pub static PARTNERS: Cell<membership::PartnersWish> = Cell::new(match Placement::chosen() {
-        Placement::Hash => membership::PartnersWish::Spread,
-        Placement::Slots => membership::PartnersWish::Auto,
-    });
     /// The results of `crowd_keys`, by the number of partitions and of keys.
     static CROWDED: RefCell<BTreeMap<(usize, usize), Keys>> = RefCell::default();
 }
@@ -617,7 +612,7 @@ impl World {
             fanouts: BTreeMap::new(),
             entered: BTreeMap::new(),
             copies_read: 0,
-            partners: PARTNERS.get(),
+            partners: membership::PartnersWish::Auto,
             query_every: 3,
             stale_copy: None,
         };
@@ -1612,6 +1607,11 @@ impl World {
     /// Sets the replication factor of the nodes that start from now on.
     pub fn set_replication(&mut self, replication: usize) {
         self.settings.replication = replication;
+    }
+
+    /// Sets the limits and the zones of the nodes that start from now on.
+    pub fn reconfigure(&mut self, settings: WorldSettings) {
+        self.settings = settings;
     }
 
     /// Renames the keys so that they share a few partitions, as the keys of a real cache do.

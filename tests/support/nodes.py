@@ -34,12 +34,6 @@ SETTINGS = {
 # For suites that run under both placements.
 if "HC_PLACEMENT" in os.environ:
     SETTINGS["HYPERCACHE_PLACEMENT"] = os.environ["HC_PLACEMENT"]
-# With HC_AUTH_MODE=accept, nodes have credentials that no client knows.
-CREDENTIALS = {
-    "HYPERCACHE_AUTH_MODE": os.environ["HC_AUTH_MODE"],
-    "HYPERCACHE_AUTH_TOKEN": "token-of-other-clients",
-    "HYPERCACHE_PEER_TOKEN": "token-of-the-peers",
-} if "HC_AUTH_MODE" in os.environ else {}
 
 
 def dies_with_us():
@@ -142,7 +136,7 @@ class Cluster:
 
     def environment(self, number):
         seeds = (f"n{seed}@{self.address(seed, PEERS)}" for seed in range(1, (self.seeds or len(self.cores)) + 1))
-        environment = SETTINGS | CREDENTIALS | self.settings | {
+        environment = SETTINGS | self.settings | {
             "HYPERCACHE_NODE_ID": f"n{number}",
             "HYPERCACHE_MEMCACHED_ADDR": self.address(number, MEMCACHED),
             "HYPERCACHE_CORES": str(self.cores[number - 1]),

@@ -9,7 +9,6 @@ import tempfile
 import unittest
 from pathlib import Path
 
-import install
 from nodes import REDIS, Cluster, listens, running, until
 from protocols import Redis, ask_http
 
@@ -17,8 +16,7 @@ NODE, RELEASED, KEPT = (os.environ[name] for name in ("NODE", "RELEASED", "KEPT"
 EXAMPLES = install.VALUES.parent
 # More than 4 MiB hold of either application's keys.
 KEYS = 60_000
-# An empty variable counts as unset.
-DEFAULT_LIMITS = {"HYPERCACHE_COLLECTION_LIMIT": "", "HYPERCACHE_VALUE_LIMIT": "", "HYPERCACHE_BODY_LIMIT": ""}
+LEAST_LIMITS = {f"HYPERCACHE_{name}_LIMIT": "4MiB" for name in ("VALUE", "COLLECTION", "BODY")}
 GITEA = """
 I_AM_BEING_UNSAFE_RUNNING_AS_ROOT = {is_root}
 [server]
@@ -52,13 +50,13 @@ class Indexes(unittest.TestCase):
         self.work = self.enterContext(tempfile.TemporaryDirectory())
 
     def install(self, *examples, **settings):
-        """As many nodes as the recommended install has with these examples, with its limits."""
-        values = [f"--values={EXAMPLES / name}.yaml" for name in ("recommended", *examples)]
+        """As many nodes as the chart installs with these examples, with their memory."""
+        values = [f"--values={EXAMPLES / name}.yaml" for name in examples]
         text = output("helm", "template", EXAMPLES.parent, "--show-only=templates/statefulset.yaml", *values)
         text = text.replace("$(CONTAINER_MEMORY)", re.search(r"memory: (\w+)", text)[1])
         limits = dict(re.findall(r'name: (HYPERCACHE_\w+_LIMIT)\s+value: "(.*)"', text))
         cores = [2] * int(re.search(r"replicas: (\d+)", text)[1])
-        self.cluster = self.enterContext(Cluster(NODE, self.work, cores, zones="abc", **install.RECOMMENDED | limits | settings))
+        self.cluster = self.enterContext(Cluster(NODE, self.work, cores, zones="abc", **limits | settings))
 
     def ask(self, *words, node=1):
         with Client(self.cluster.address(node, REDIS)) as client:
@@ -127,7 +125,7 @@ class Indexes(unittest.TestCase):
         self.assertGreater(self.ask("HLEN", "MacaronCache"), before)
 
     def test_status_leads_to_the_key_that_breaks_gitea(self):
-        self.install("three-pods", **DEFAULT_LIMITS)
+        self.install("three-pods", **LEAST_LIMITS)
         new_page = self.gitea()
         self.grow_giteas_index()
         self.assertEqual(500, new_page("second"))
@@ -154,7 +152,6 @@ class Indexes(unittest.TestCase):
     def test_a_rollback_keeps_the_largest_collection(self):
         self.install("three-pods")
         members = self.fill_set(256)
-        self.cluster.settings |= DEFAULT_LIMITS
         for node in self.cluster.processes:
             self.cluster.replace(node, RELEASED)
             self.assertEqual(500, self.ask("SREM", "index", *members[100:600], node=3))

@@ -19,7 +19,6 @@ SCRIPTS = {"HYPERCACHE_SCRIPTS": "multi-key"}
 # Each request may go to another node, and only QUORUM promises that it then sees the last write.
 QUORUM = {"HYPERCACHE_REDIS_CONSISTENCY": "QUORUM"}
 TAG = "{tag}"
-SLOTS = {"HYPERCACHE_PLACEMENT": "slots"}
 # The cores of each node of a cluster.
 CORES = [1, 2] + [1] * (install.NODES - 2)
 UNORDERED = {"SMEMBERS", "SUNION", "SINTER", "SDIFF"}
@@ -111,10 +110,10 @@ class Comparison(unittest.TestCase):
         self.compare_seeds(CORES, SCRIPTS | QUORUM, 300, large=True)
 
     def test_one_node_replies_as_valkey_does_on_one_hash_tag(self):
-        self.compare_seeds([2], SLOTS, 1000, tag=TAG)
+        self.compare_seeds([2], install.SLOTS, 1000, tag=TAG)
 
     def test_a_cluster_replies_as_valkey_does_on_one_hash_tag(self):
-        self.compare_seeds(CORES, SLOTS | QUORUM, 300, large=True, tag=TAG)
+        self.compare_seeds(CORES, install.SLOTS | QUORUM, 300, large=True, tag=TAG)
 
     def compare_seeds(self, cores, settings, steps, large=False, tag=""):
         self.words, self.usable_keys = LARGE_WORDS if large else WORDS, PROPER_KEYS if tag else KEYS

@@ -64,7 +64,7 @@ class Strings(unittest.TestCase):
         network, claim = claim_network()
         cls.enterClassContext(claim)
         cls.enterClassContext(redis_server(os.environ["VALKEY"], f"{network}.1:{REDIS}", work))
-        cluster = cls.enterClassContext(Cluster(os.environ["NODE"], work, [1, 2, 1, 1], **install.RECOMMENDED, **QUORUM))
+        cluster = cls.enterClassContext(Cluster(os.environ["NODE"], work, [1, 2, 1, 1], **install.SLOTS, **QUORUM))
         cls.valkey = cls.enterClassContext(Client(f"{network}.1:{REDIS}", 2))
         cls.nodes = [cls.enterClassContext(Client(cluster.address(number, REDIS), 2)) for number in cluster.processes]
 

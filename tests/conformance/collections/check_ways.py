@@ -100,7 +100,7 @@ class Ways(unittest.TestCase):
         self.assertEqual(in_scripts - LEFT_OUT, {request[0] for request in REQUESTS})
 
     def test_on_one_hash_tag(self):
-        self.compare(**install.RECOMMENDED)
+        self.compare(**install.SLOTS)
 
     def test_key_by_key(self):
         self.compare(**SCRIPTS)

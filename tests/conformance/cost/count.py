@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from contended import Rivals
-from install import RECOMMENDED
+from install import SLOTS
 from network import Network, NetworkedCluster
 from nodes import API, GUARD_S, MEMCACHED, PEERS, REDIS, Cluster, until
 from protocols import Redis
@@ -53,7 +53,8 @@ MGET_KEYS = 20
 VALUE = b"v" * 100
 LIMITER = b"local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('expire', KEYS[1], 60) end return n"
 LIMITER_SHA = hashlib.sha1(LIMITER).hexdigest().encode()
-SETTINGS = RECOMMENDED | {
+SETTINGS = SLOTS | {
+    "HYPERCACHE_SCRIPT_ORDER": "key",
     "HYPERCACHE_IO_DRIVER": "epoll",
     "HYPERCACHE_HOT_COPIES": "0",
     "HYPERCACHE_HEARTBEAT": "3s",

@@ -28,7 +28,7 @@ NODE, KEPT, LASTS = os.environ["NODE"], Path(os.environ["KEPT"]), os.environ["LA
 TAGS_LAST = str(math.ceil(int(LASTS) / 4))
 # One hash is above the value limit.
 LARGE = {"port": REDIS, "HYPERCACHE_COLLECTION_LIMIT": "8MiB", "HYPERCACHE_MEMORY_LIMIT": "256MiB"}
-SLOTS = {"port": REDIS, "HYPERCACHE_PLACEMENT": "slots"}
+SLOTS = install.SLOTS | {"port": REDIS}
 # So small that one burst of writes evicts keys that are in use.
 FULL = {"HYPERCACHE_MEMORY_LIMIT": "16MiB", "HYPERCACHE_CAPACITY": "100", "HYPERCACHE_EVICTION": "lru"}
 # How long nodes hang or are cut off: less than it takes the others to find them dead, and more.

@@ -11,7 +11,7 @@ from nodes import REDIS, Cluster, until
 from protocols import Redis
 
 NODE, RELEASE = os.environ["NODE"], os.environ["RELEASE"]
-SETTINGS = install.RECOMMENDED | install.size_limits(8) | {"HYPERCACHE_MEMORY_LIMIT": "1400MiB"}
+SETTINGS = install.size_limits(8) | {"HYPERCACHE_MEMORY_LIMIT": "1400MiB"}
 PAGE = random.Random(1).randbytes(install.SIZES[8]["VALUE"] << 20)
 ENTRY_BYTES = 20_000
 ENTRIES = (install.SIZES[8]["COLLECTION"] << 20) // (ENTRY_BYTES + 10)

@@ -154,8 +154,7 @@ def main():
         subprocess.run(["mount", "--bind", meminfo, "/proc/meminfo"], check=True)
         # The policy spares the sources.
         memory = {"HYPERCACHE_MEMORY_LIMIT": f"70% of {options.gib}Gi", "HYPERCACHE_EVICTION": "volatile-s3fifo"}
-        settings = install.RECOMMENDED | install.size_limits(options.gib) | memory
-        with Cluster(os.environ["NODE"], work, [options.cores] * options.pods, zones="abc", **settings) as cluster:
+        with Cluster(os.environ["NODE"], work, [options.cores] * options.pods, zones="abc", **install.SLOTS, **memory) as cluster:
             pods = Pods(cluster, options.gib)
             failed = [f"{it.name} {form}" for it, form in cases if not pods.check(it, form)]
     sys.exit(f"failed: {', '.join(failed)}" if failed else 0)

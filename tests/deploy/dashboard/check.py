@@ -588,7 +588,7 @@ def with_tokens_and_tls(work, browser):
 
 
 def poses_for_the_docs(work, browser):
-    """The recommended install under a steady load, for the minute that the charts show."""
+    """The default install under a steady load, for the minute that the charts show."""
     settings = {"HYPERCACHE_MEMORY_LIMIT": "32MiB", "HYPERCACHE_NAMESPACE_QUOTA": "search=4MiB", "HYPERCACHE_PIN_CORES": "false"}
     with Cluster(BINARY, work, cores=[1] * NODES, **OPTIONS, **settings) as cluster, ExitStack() as shops:
         for name, size in (("sitemap", 400_000), ("report:daily", 250_000), ("feed:front", 60_000)):

@@ -5,7 +5,7 @@ import subprocess
 from nodes import REDIS, redis_server
 from pages import ROOT
 from protocols import Redis
-from runbook import NODE, VALUE, Runbook, Site, until
+from runbook import LIKE_THIS_TREE, NODE, VALUE, Runbook, Site, until
 
 
 class Copies(Runbook):
@@ -28,7 +28,7 @@ class Copies(Runbook):
             self.assertEqual(site.present(keys), keys)
 
     def test_moving_to_another_cluster(self):
-        with self.full_cluster(placement="hash") as old, Site(self.work, memory_limit="18MiB") as new:
+        with self.full_cluster() as old, Site(self.work, placement="slots", memory_limit="18MiB") as new:
             old.stop_load()
             new.command("copy", old.url(), env=new.environment(1))
             kept = old.present(old.keys)
@@ -41,7 +41,7 @@ class Copies(Runbook):
 class Rollouts(Runbook):
     def test_upgrade_and_rollback(self):
         last = subprocess.check_output([ROOT / "tests/support/last-release"], text=True).strip()
-        with self.full_cluster(binary=last) as site:
+        with self.full_cluster(binary=last, **LIKE_THIS_TREE) as site:
             for binary in NODE, last:
                 site.binary = binary
                 site.roll()
@@ -49,13 +49,13 @@ class Rollouts(Runbook):
     def test_an_incompatible_node_is_rolled_back(self):
         with self.full_cluster() as site:
             site.stop(6)
-            site.configure(placement="hash")
+            site.configure(placement="slots")
             site.start(6)
             site.await_log(6, "incompatible peer")
             site.ask(6, "GET", "/health", status=503)
             site.go_on()
             site.stop(6)
-            site.configure(placement="slots")
+            site.configure(placement=None)
             site.bring_up(6)
 
     def test_two_copies_and_back(self):

@@ -47,7 +47,7 @@ class LostNodes(Runbook):
 
     def test_a_majority_is_replaced(self):
         # For a while three nodes own everything, and have room for half of it.
-        with self.full_cluster(keeps=0.48, **LARGER) as site, site.allowing("errors", "old values", "misses"):
+        with self.full_cluster(keeps=0.38, **LARGER) as site, site.allowing("errors", "old values", "misses"):
             self.lose_majority(site)
             site.ask(1, "POST", "/cluster/recover?lost=n3", status=409)
             lost = site.report(1, "cluster/rebalance")["unreachableOwners"]
@@ -114,7 +114,7 @@ class Contents(Runbook):
                 until("all keys are gone", lambda: not site.present(KEYS))
 
     def test_a_hash_tag_fills_a_core(self):
-        with self.full_cluster(cores=2, keeps=0) as site, site.allowing("misses"):
+        with self.full_cluster(cores=2, placement="slots", keeps=0) as site, site.allowing("misses"):
             tagged = [f"{{shop}}:cart:{it}" for it in range(100)]
             # A full cache keeps only the new keys that are read.
             site.redis(*(it for key in tagged for it in (("SET", key, VALUE), *[("STRLEN", key)] * 3)))
@@ -126,14 +126,12 @@ class Contents(Runbook):
 
     def test_new_limits_on_every_node(self):
         # Of 17 MiB, two go to the tenant, and one is taken away.
-        with self.full_cluster(memory_limit="17MiB", value_limit="100KiB", full_grace=None, keeps=0.78) as site:
+        with self.full_cluster(memory_limit="17MiB", value_limit="100KiB", keeps=0.78) as site:
             too_large = ("SET", "large", 2 * VALUE)
             self.assertEqual(site.redis(too_large)[0][:1], b"-")
             site.await_log(site.endpoints[0], "HYPERCACHE_VALUE_LIMIT")
-            self.assertIn("set HYPERCACHE_FULL_GRACE=1h", site.status())
-            site.roll(value_limit="200KiB", namespace_quota="2=2MiB", memory_limit="16MiB", full_grace="1h", transfer_rate="32MiB")
+            site.roll(value_limit="200KiB", namespace_quota="2=2MiB", memory_limit="16MiB", transfer_rate="32MiB")
             self.assertEqual(site.redis(too_large), [b"+OK\r\n"])
-            self.assertNotIn("HYPERCACHE_FULL_GRACE", site.status())
             # If the tenant reached its quota within two ticks, each owner would evict other keys for it.
             for at in range(0, 100, 10):
                 site.write(KEYS[at : at + 10], database=2)

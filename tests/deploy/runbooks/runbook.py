@@ -12,12 +12,11 @@ from pathlib import Path
 
 import load
 import nodes
-from install import RECOMMENDED
 from nodes import API, GUARD_S, MANAGEMENT, REDIS, Cluster
 from protocols import Redis, ask_http
 
 NODE = os.environ["NODE"]
-SETTINGS = RECOMMENDED | {
+SETTINGS = {
     "HYPERCACHE_MEMORY_LIMIT": "16MiB",
     "HYPERCACHE_RELOAD_INTERVAL": "50ms",
     "HYPERCACHE_GOSSIP_INTERVAL": "200ms",
@@ -28,6 +27,8 @@ VALUE = b"v" * 60_000
 KEYS = [f"fill-{number}" for number in range(700)]
 # Owners hear of each other's victims two ticks late, and a copy to the smaller nodes is over by then.
 LARGER = {"memory_limit": "64MiB", "keys": [f"fill-{number}" for number in range(4 * len(KEYS))]}
+# With these the last release behaves as this tree does by default.
+LIKE_THIS_TREE = {"drain_writes": "serve", "full_grace": "1h"}
 # Each question costs a debug build milliseconds.
 until = functools.partial(nodes.until, pause_s=0.1)
 
@@ -36,7 +37,7 @@ class Site(Cluster):
     """Six nodes in three zones. `endpoints` are those to which the Service sends clients, who show `token` and use `tls`."""
 
     def __init__(self, work, binary=NODE, zones="abc", groups=None, cores=1, **settings):
-        super().__init__(binary, work, [cores] * 6, groups, redis_cluster=True, zones=zones, seeds=5, **SETTINGS)
+        super().__init__(binary, work, [cores] * 6, groups, zones=zones, seeds=5, **SETTINGS)
         self.configure(**settings)
         self.endpoints, self.token, self.tls, self.allowed, self.clients, self.keys = [], None, None, (), [], []
 
@@ -189,7 +190,10 @@ class Runbook(unittest.TestCase):
 
     @contextlib.contextmanager
     def full_cluster(self, token=None, tls=None, keeps=0.95, keys=KEYS, **options):
-        """Afterwards it must be whole and have that share of its keys, and no request may have failed."""
+        """Afterwards it must be whole and have that share of its keys, and no request may have failed.
+
+        Where keys must go, the share varies with timing, so `keeps` lies ten points below the median of the printed shares.
+        tests/simulation/full_grace.rs has the tight bounds."""
         site = Site(self.work, **options)
         site.token, site.tls = token, tls
         with site:
@@ -203,4 +207,6 @@ class Runbook(unittest.TestCase):
                 site.go_on()
             finally:
                 site.stop_load()
-            self.assertGreaterEqual(len(site.present(site.keys)) / len(site.keys), keeps)
+            kept = len(site.present(site.keys)) / len(site.keys)
+            print(f"{self.id()} has kept {kept:.1%} of the keys", flush=True)
+            self.assertGreaterEqual(kept, keeps)

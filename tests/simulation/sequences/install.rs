@@ -86,6 +86,5 @@ fn the_installs_are_the_examples_of_the_chart() {
             install.has_snapshots.to_string(),
             value("snapshots", "enabled: ")
         );
-        assert_eq!("1h", value("settings", "HYPERCACHE_FULL_GRACE: "));
     }
 }
