@@ -149,6 +149,7 @@ fn start_with(zones: &[&str], items: usize, more: Settings) -> io::Result<Cluste
         ("CAPACITY", &*items),
         ("PIN_CORES", "false"),
         ("DEAD_GRACE", "15s"),
+        ("FULL_GRACE", "0"),
     ];
     let mut cluster = Cluster::new(zones.len(), EVERY_CPU, &[&settings, more].concat())?;
     cluster.all_protocols = true;

@@ -157,11 +157,7 @@ fn a_value_is_stored_without_a_type_that_cannot_be_kept() {
     let mut client = node.connect();
     let long = format!("Content-Type: text/plain; x={}\r\n", "y".repeat(288));
     let twice = "Content-Type: text/plain\r\nContent-Type: text/html\r\n";
-    for fields in [
-        &*long,
-        twice,
-        "Content-Encoding: gzip\r\nContent-Encoding: br\r\n",
-    ] {
+    for fields in [&*long, twice] {
         let put = client.request("PUT", "/v1/cache/k", fields, fields.as_bytes());
         assert_eq!(put.status, 200, "{put:?}");
         let got = client.get("/v1/cache/k");

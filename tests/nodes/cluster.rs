@@ -3,7 +3,7 @@
 use hypercache_perf::servers::samples_of;
 use serde_json::{Value, json};
 
-use crate::support::cluster::{API, Cluster, PEERS, short_timers, until};
+use crate::support::cluster::{API, AWAITS_NOBODY, Cluster, PEERS, short_timers, until};
 use crate::support::eventually;
 use crate::support::node::{self, ALL, Client, ONE, QUORUM};
 
@@ -376,6 +376,7 @@ fn a_request_to_a_peer_ends_although_the_node_is_alone_by_then() {
     let env = [
         ("HYPERCACHE_PEER_TIMEOUT", "4s"),
         ("HYPERCACHE_DEAD_GRACE", "1ms"),
+        AWAITS_NOBODY,
     ];
     let mut cluster = Cluster::start(3, &short_timers(&env));
     cluster.node(1).signal(libc::SIGSTOP);
@@ -679,7 +680,8 @@ fn a_draining_node_ends_within_its_deadline_though_a_peer_hangs() {
 
 #[test]
 fn an_item_names_its_writer_when_that_has_left() {
-    let mut cluster = Cluster::start(3, &short_timers(&[("HYPERCACHE_DEAD_GRACE", "1s")]));
+    let env = [("HYPERCACHE_DEAD_GRACE", "1s"), AWAITS_NOBODY];
+    let mut cluster = Cluster::start(3, &short_timers(&env));
     cluster.connect(2).at(ALL, "PUT", "k", b"v").done();
     let origin = |cluster: &Cluster| {
         let mut client = cluster.connect(0);

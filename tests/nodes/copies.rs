@@ -1,7 +1,7 @@
 //! One and two copies, and a change of their number.
 
 use crate::redis::client::{Client, LISTENS};
-use crate::support::cluster::{Cluster, until};
+use crate::support::cluster::{AWAITS_NOBODY, Cluster, until};
 
 const KEYS: usize = 60;
 
@@ -103,7 +103,7 @@ fn a_new_factor_is_reported_until_all_nodes_have_it() {
 
 #[test]
 fn a_removed_third_node_leaves_the_cluster_degraded() {
-    let mut cluster = Cluster::start(3, &[("HYPERCACHE_DEAD_GRACE", "1s")]);
+    let mut cluster = Cluster::start(3, &[("HYPERCACHE_DEAD_GRACE", "1s"), AWAITS_NOBODY]);
     cluster.stop(2);
     await_settled(&cluster, 2, "MembersMissing", 1);
     let verdict = reasons(&cluster);

@@ -3,7 +3,7 @@
 use hypercache_perf::cache_client::{Protocol, Reply, Request};
 
 use crate::redis::client::{Client, LISTENS};
-use crate::support::cluster::{Cluster, short_timers, until};
+use crate::support::cluster::{AWAITS_NOBODY, Cluster, short_timers, until};
 use crate::support::files::Folder;
 use crate::support::node::{MEMCACHED, Node};
 
@@ -277,7 +277,7 @@ fn hot_keys_survive_a_restart_of_the_node_that_serves_them() {
 #[test]
 #[ignore = "slow"]
 fn hot_keys_get_their_replicas_back_when_a_full_cluster_shrinks() {
-    let mut nodes = Nodes::full(5, &[("HYPERCACHE_DEAD_GRACE", "2s")]);
+    let mut nodes = Nodes::full(5, &[("HYPERCACHE_DEAD_GRACE", "2s"), AWAITS_NOBODY]);
     let hot = keys("hot", 100);
     nodes.make_hot(&hot);
     for node in [4, 3] {

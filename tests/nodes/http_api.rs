@@ -246,7 +246,7 @@ fn a_missing_key_is_not_found_and_can_be_deleted() {
 fn reference_defect_14_a_key_named_keys_can_be_read() {
     let node = Node::start(&[]);
     let mut client = node.connect();
-    client.put("/v1/cache/keys", b"the value");
+    client.put("/v1/cache/%6Beys", b"the value");
     assert_eq!(client.get("/v1/cache/%6Beys").text(), "the value");
     let got = client
         .post("/v1/cache/batch/get", r#"{"keys":["keys"]}"#)

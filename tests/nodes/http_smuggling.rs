@@ -120,7 +120,7 @@ const REFUSED: &[Refused] = &[
             (400, put!("Content-Length: 18446744073709551621", "hello")),
             (400, put!("Content-Length: 99999999999999999999999", "")),
             (413, put!("Content-Length: 18446744073709551615", "")),
-            (413, put!("Content-Length: 4194305", "")),
+            (413, put!("Content-Length: 1073741825", "")),
             (400, put!("Content_Length: 5", "hello")),
             (400, "PUT /v1/cache/k HTTP/1.1\r\nHost: x\r\nContent-Length: ５\r\n\r\nhello".as_bytes()),
         ],

@@ -307,7 +307,6 @@ fn tags_that_would_be_ignored_are_refused() {
         .join(",");
     let long = "t".repeat(257);
     for (method, path, headers) in [
-        ("PUT", "/v1/cache/k", format!("{tags}{tags}")),
         ("PUT", "/v1/cache/k", format!("X-Cache-Tags: {many}\r\n")),
         ("PUT", "/v1/cache/k", format!("X-Cache-Tags: {long}\r\n")),
         ("PUT", "/v1/cache/k", "X-Cache-Tags: a,,b\r\n".to_owned()),

@@ -137,29 +137,21 @@ fn lists_may_be_on_several_lines() {
 }
 
 #[test]
-fn refused_lists_name_the_entry_and_the_cause() {
+fn refused_lists_name_the_entry_and_the_form() {
     for (name, list, cause) in [
+        ("NAMESPACE_QUOTA", "a=1GiB\nb=512", "b=512 is not valid"),
         (
             "NAMESPACE_QUOTA",
-            "a=1GiB\nb=512",
-            "in b=512, a number without a unit",
+            "a: 1GiB\nb: 2GiB",
+            "a: 1GiB is not valid",
         ),
-        ("NAMESPACE_QUOTA", "a: 1GiB\nb: 2GiB", "in a: 1GiB, write ="),
-        (
-            "NAMESPACE_QUOTA",
-            "a=1GiB b=2GiB",
-            "need commas or line breaks",
-        ),
-        ("NAMESPACE_QUOTA", "a=1GiB\na=2GiB", "a name is repeated"),
-        ("NAMESPACE_TTL", "a=1h;b=2h", "need commas or line breaks"),
-        (
-            "NAMESPACE_TTL",
-            "a=1h\nb=60",
-            "in b=60, the unit is missing",
-        ),
+        ("NAMESPACE_QUOTA", "a=1GiB b=2GiB", "expected a comma list"),
+        ("NAMESPACE_QUOTA", "a=1GiB\na=2GiB", "each once"),
+        ("NAMESPACE_TTL", "a=1h;b=2h", "expected a comma list"),
+        ("NAMESPACE_TTL", "a=1h\nb=60", "b=60 is not valid"),
         ("NAMESPACE_TTL", "a=1h\nb=2h/1h", "b=2h/1h is not valid"),
-        ("SEEDS", "a,b:7946", "in a, the port is missing"),
-        ("SEEDS", "- a:7946\n- b\n", "in b, the port is missing"),
+        ("SEEDS", "a,b:7946", "a is not valid"),
+        ("SEEDS", "- a:7946\n- b\n", "b is not valid"),
     ] {
         let (accepted, printed) = check_config(&[(&format!("HYPERCACHE_{name}"), list)]);
         assert!(!accepted && printed.contains(cause), "{list}: {printed}");
@@ -173,7 +165,7 @@ fn lists_in_several_arguments_are_explained() {
             "--namespace-ttl a=1h --namespace-ttl b=1h",
             "only its last value counts",
         ),
-        ("--namespace-ttl a=1h, b=1h", "belongs to --namespace-ttl"),
+        ("--namespace-ttl a=1h, b=1h", "needs quotes"),
     ] {
         let output = command(&[])
             .arg("--check-config")

@@ -27,6 +27,9 @@ const ENV: &[(&str, &str)] = &[
     ("HYPERCACHE_MEMORY_LIMIT", "64MiB"),
 ];
 
+/// With this, a full cluster or one of three removes a dead member after `HYPERCACHE_DEAD_GRACE` too.
+pub const AWAITS_NOBODY: (&str, &str) = ("HYPERCACHE_FULL_GRACE", "0");
+
 /// Adds the timers for tests of faults: a request to a peer fails after a second, and a member is
 /// found dead about as soon. On a busy machine both can happen to a healthy node.
 pub fn short_timers<'a>(env: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {

@@ -609,7 +609,7 @@ mod tests {
                 "allow_anonymous: maybe",
                 "allow_anonymous: expected true or false at line 1",
             ),
-            ("tokens:\n\t- id: a", "indent with spaces"),
+            ("tokens:\n\t- id: a", "no tab"),
             ("tokens:\n- id:\u{a0}a", "non-breaking space"),
             (
                 "tokens:\n- id: a\n  token: ${CACHE_TOKEN}\n  scopes: read",

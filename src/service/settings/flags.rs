@@ -97,8 +97,8 @@ fn refusal(error: clap::Error) -> SettingsError {
         }
         (_, Some(flag)) => SettingsError(format!("{flag}: expected no value")),
         (_, None) => SettingsError(
-            "unexpected argument: a node takes only flags such as --api-addr, a value with spaces needs \
-             quotes, and a command must come first; --help lists both"
+            "unexpected argument: hypercache runs a node with flags such as --api-addr, which begin with two \
+             dashes; a value with spaces needs quotes, and a command must come first; --help lists both"
                 .to_owned(),
         ),
     }

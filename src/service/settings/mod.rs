@@ -177,8 +177,12 @@ impl Settings {
         );
         let value_max = set(self.body_limit).map_or(u64::MAX, |it| it.max(least.value.0));
         self.value_limit.0 = set(self.value_limit).unwrap_or(auto.value.0.min(value_max));
-        self.collection_limit.0 =
-            set(self.collection_limit).unwrap_or(auto.collection.0.max(self.value_limit.0));
+        // Who lowers the value limit wants small items of every type.
+        let for_collections = match self.value_limit.0 < least.value.0 {
+            true => self.value_limit.0,
+            false => self.value_limit.0.max(auto.collection.0),
+        };
+        self.collection_limit.0 = set(self.collection_limit).unwrap_or(for_collections);
         let for_items = self.item_limit().min(buffers / BUFFERED_BODIES_MIN);
         self.body_limit.0 = set(self.body_limit).unwrap_or(auto.body.0.max(for_items));
 

@@ -192,7 +192,7 @@ settings! {
         pub value_limit: ByteSize = "HYPERCACHE_VALUE_LIMIT", "auto", SIZE_LIMIT,
             "maximum value size; auto follows the node's memory: 4MiB, 8MiB from 2Gi on, 16MiB from 4Gi and 32MiB from 8Gi; the other size limits grow with it";
         pub collection_limit: ByteSize = "HYPERCACHE_COLLECTION_LIMIT", "auto", SIZE_LIMIT,
-            "maximum size of a hash, list, set or sorted set; auto follows the node's memory, from 4MiB to 256MiB, and is at least HYPERCACHE_VALUE_LIMIT; use the same value on every node";
+            "maximum size of a hash, list, set or sorted set; auto follows the node's memory, from 4MiB to 256MiB, and is HYPERCACHE_VALUE_LIMIT if that is more, or below 4MiB; use the same value on every node";
         pub snapshot_dir: Option<PathBuf> = "HYPERCACHE_SNAPSHOT_DIR", "",
             accepts("the path of a folder", |v| none_if("", v, path)),
             "directory for the snapshot that is written at shutdown and loaded at startup; disabled if empty";

@@ -131,7 +131,7 @@ fn what_does_not_exist_is_refused_with_the_nearest_name() {
 fn an_argument_that_is_no_flag_is_refused_with_what_there_is() {
     for args in [&["--cores", "1", "get", "a"][..], &["-p", "80"]] {
         let error = refusal(args, &[]);
-        assert!(error.contains("a node takes only flags"), "{error}");
+        assert!(error.contains("runs a node with flags"), "{error}");
         assert!(error.contains("--help") && error.contains("a command must come first"));
     }
 }
@@ -241,10 +241,10 @@ fn the_size_limits_follow_the_memory() {
 }
 
 #[test]
-fn a_size_limit_that_is_set_lowers_no_other_and_raises_what_it_needs() {
+fn the_size_limits_follow_one_that_is_set() {
     for (flag, expected) in [
         ("--value-limit=100MiB", [100, 100, 100]),
-        ("--value-limit=1MiB", [1, 32, 64]),
+        ("--value-limit=1MiB", [1, 1, 64]),
         ("--collection-limit=100MiB", [8, 100, 100]),
         ("--body-limit=100MiB", [8, 32, 100]),
     ] {

@@ -399,7 +399,8 @@ pub(super) fn script_order(text: &str) -> Option<ScriptOrder> {
 /// Redis names a policy `allkeys-` if it may evict any item.
 pub(super) fn eviction(text: &str) -> Option<EvictionPolicy> {
     let name = text.to_ascii_lowercase();
-    name.strip_prefix("allkeys-").unwrap_or(&name).parse().ok()
+    let plain = name.strip_prefix("allkeys-").filter(|it| !it.contains('-'));
+    plain.unwrap_or(&name).parse().ok()
 }
 
 pub(super) fn scripts(text: &str) -> Option<Scripts> {

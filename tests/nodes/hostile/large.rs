@@ -13,7 +13,7 @@ fn chunked(body: &str) -> String {
 
 #[test]
 fn whatever_is_too_large_to_be_a_request_is_refused_at_once_and_counted() {
-    let node = Node::start(&[]);
+    let node = Node::start(&[("HYPERCACHE_BODY_LIMIT", "4MiB")]);
     let neighbours = Neighbours::of(&node);
     let before = node.resident_bytes();
     let get = |rest: &str| format!("GET {rest}");

@@ -103,7 +103,7 @@ fn a_write_beyond_the_size_limit_changes_nothing() {
     assert_eq!(client.ask(&format!("SADD one {a}")), "1");
     assert_eq!(client.ask(&format!("SADD other {b}")), "1");
     let refusal = "-ERR the set would have 1205 bytes, more than 1000; nothing was changed: \
-                   see HYPERCACHE_COLLECTION_LIMIT, which is HYPERCACHE_VALUE_LIMIT unless it is set";
+                   see HYPERCACHE_COLLECTION_LIMIT";
     assert_eq!(client.ask(&format!("SADD one {b}")), refusal);
     assert_eq!(client.ask("SUNIONSTORE one one other"), refusal);
     assert_eq!(client.ask(&format!("SMOVE other one {b}")), refusal);

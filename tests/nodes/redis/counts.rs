@@ -13,14 +13,14 @@ const MANY: usize = 90_000;
 const SOME: usize = 12_000;
 
 fn set(client: &mut Client, keys: Range<usize>) {
-    for some in Vec::from_iter(keys).chunks(500) {
+    for some in Vec::from_iter(keys).chunks(250) {
         let pairs = String::from_iter(some.iter().map(|key| format!(" key-{key} v")));
         assert_eq!(client.ask(&format!("MSET{pairs}")), "OK");
     }
 }
 
 fn delete(client: &mut Client, keys: Range<usize>) {
-    for some in Vec::from_iter(keys).chunks(500) {
+    for some in Vec::from_iter(keys).chunks(250) {
         let names = String::from_iter(some.iter().map(|key| format!(" key-{key}")));
         assert_eq!(client.ask(&format!("DEL{names}")), some.len().to_string());
     }

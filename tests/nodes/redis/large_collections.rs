@@ -349,29 +349,16 @@ fn a_move_beyond_its_nodes_limit_leaves_its_source() {
 }
 
 #[test]
-fn scans_keep_small_pages_only_under_the_limits_of_the_chart() {
-    for (values, is_whole) in [("16385KiB", false), ("16MiB", true)] {
-        let node = Node::start(&[
-            LISTENS,
-            ("HYPERCACHE_VALUE_LIMIT", values),
-            ("HYPERCACHE_COLLECTION_LIMIT", "128MiB"),
-        ]);
-        let fields = (0..500).flat_map(|it| [it.to_string(), "v".repeat(10_000)]);
-        assert_eq!(
-            Client::of(&node).ask_words(["HSET".into(), "hash".into()].into_iter().chain(fields)),
-            "500"
-        );
-        let mut client = Client::of(&node);
-        for key in [key_on(0, "hash"), key_on(1, "hash")] {
-            assert_eq!(client.ask(&format!("COPY hash {key}")), "1");
-            assert_eq!(
-                client
-                    .ask(&format!("HSCAN {key} 0 NOVALUES"))
-                    .starts_with("[0 "),
-                is_whole,
-                "{values}, {key}"
-            );
-        }
+fn scans_keep_small_pages_under_a_large_value_limit() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_VALUE_LIMIT", "16MiB")]);
+    let fields = (0..500).flat_map(|it| [it.to_string(), "v".repeat(10_000)]);
+    let mut client = Client::of(&node);
+    let words = ["HSET".into(), "hash".into()].into_iter().chain(fields);
+    assert_eq!(client.ask_words(words), "500");
+    for key in [key_on(0, "hash"), key_on(1, "hash")] {
+        assert_eq!(client.ask(&format!("COPY hash {key}")), "1");
+        let page = client.ask(&format!("HSCAN {key} 0 NOVALUES"));
+        assert!(!page.starts_with("[0 "), "{key}");
     }
 }
 

@@ -250,21 +250,20 @@ fn the_names_of_a_hash_of_half_the_buffer_limit_fit_in_a_pipeline() {
 }
 
 #[test]
-fn a_limit_raised_for_strings_lets_a_transaction_write_no_more_of_a_collection_at_once() {
+fn a_raised_value_limit_keeps_a_larger_transaction_in_one_write() {
     let node = Node::start(&[
         LISTENS,
-        ("HYPERCACHE_VALUE_LIMIT", "16385KiB"),
+        ("HYPERCACHE_VALUE_LIMIT", "16MiB"),
         ("HYPERCACHE_COLLECTION_LIMIT", "128MiB"),
-        ("HYPERCACHE_BODY_LIMIT", "128MiB"),
     ]);
     let (mut client, page) = (Client::of(&node), "v".repeat(4_000_000));
-    for (command, splits) in [("SET", 0), ("RPUSH", 1)] {
+    for command in ["SET", "RPUSH"] {
         assert_eq!(client.ask("MULTI"), "OK");
         for _ in 0..7 {
             assert_eq!(client.ask_words([command, command, &page]), "QUEUED");
         }
         assert!(!client.ask("EXEC").contains('-'));
-        assert_eq!(node.metric("redis_split_transactions_total"), splits);
+        assert_eq!(node.metric("redis_split_transactions_total"), 0);
     }
     assert_eq!(client.ask("LLEN RPUSH"), "7");
 }

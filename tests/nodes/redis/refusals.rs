@@ -241,7 +241,7 @@ fn only_an_admin_sees_the_client_of_a_refusal() {
 fn a_request_that_is_too_large_to_be_read_counts() {
     let node = Node::start(&[LISTENS]);
     let mut client = Client::of(&node);
-    client.send(request(["SET", "a", &"x".repeat(5 << 20)]));
+    client.send(request(["SET", "a", &"x".repeat(17 << 20)]));
     assert!(client.reply().starts_with("-ERR the request exceeds"));
     let expected = r#"{reason="body_limit",setting="HYPERCACHE_BODY_LIMIT"} 1"#;
     assert_eq!(counted(&node.metrics()), [expected]);

@@ -10,7 +10,7 @@ use crate::server::response::as_text;
 
 /// The request's `Content-Encoding`; empty if it has none.
 fn of<'r>(request: &Request<'r>) -> Cow<'r, [u8]> {
-    list(request.raw_head, "Content-Encoding").unwrap_or_default()
+    list(request.raw_head, "Content-Encoding").unwrap_or(Cow::Borrowed(b""))
 }
 
 /// The `Content-Encoding` of a part to append or prepend. The key's owner refuses a part in another encoding than
