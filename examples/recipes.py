@@ -4,6 +4,7 @@ All of it holds while nodes of the cluster fail. docs/http.md says what the answ
 """
 
 import time
+from http.client import HTTPException
 from uuid import uuid4
 
 LINEARIZABLE = {"X-Cache-Consistency": "LINEARIZABLE"}
@@ -56,7 +57,11 @@ def allow(cache, caller, calls, window_s):
     """A rate limiter: whether `caller` may make one more of its calls in this window of time."""
     window = int(time.time()) // window_s
     path = f"/v1/cache/calls-{caller}-{window}/add?max={calls}&ttl={2 * window_s}s"
-    answer, _ = cache.ask("POST", path)
+    try:
+        answer, _ = cache.ask("POST", path)
+    except (OSError, HTTPException):
+        # The call may have been counted, as after a 500.
+        return False
     return answer.status == 200
 
 

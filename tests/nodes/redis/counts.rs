@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::client::{Client, LISTENS};
 use crate::support::cluster::{Cluster, until};
-use crate::support::node::{MEMCACHED, Node};
+use crate::support::node::Node;
 
 /// More than DBSIZE lists, also among the partitions of one node.
 const MANY: usize = 90_000;
@@ -142,8 +142,8 @@ fn randomkey_finds_the_only_key_of_a_database() {
 }
 
 #[test]
-fn info_and_stats_say_that_they_count_the_replicas_of_one_node() {
-    let cluster = Cluster::start(2, &[LISTENS, MEMCACHED]);
+fn info_says_that_it_counts_the_replicas_of_one_node() {
+    let cluster = Cluster::start(2, &[LISTENS]);
     let mut client = Client::of(cluster.node(0));
     let server = client.ask("INFO server");
     assert!(server.contains("\nhypercache_keyspace:replicas_on_this_node\r"));
@@ -154,9 +154,4 @@ fn info_and_stats_say_that_they_count_the_replicas_of_one_node() {
         "# Replicas_on_this_node_only__DBSIZE_counts_the_cluster",
     ];
     assert_eq!(Vec::from_iter(keyspace.trim_end().lines()), lines);
-
-    let mut memcached = cluster.node(0).connect_to("memcached");
-    memcached.send("stats\r\n");
-    let mut stats = std::iter::repeat_with(|| memcached.line()).take_while(|it| it != "END");
-    assert!(stats.any(|it| it == "STAT hypercache_keyspace replicas_on_this_node"));
 }

@@ -101,7 +101,6 @@ pub fn write(
             stat("limit_maxbytes", &usage.memory_limit_bytes);
             stat("threads", &cores.len());
             stat("curr_items", &sum(|core| &core.items));
-            stat("hypercache_keyspace", &"replicas_on_this_node");
             stat("bytes", &sum(|core| &core.bytes));
             stat("evictions", &sum(|core| &core.evicted));
             stat("store_too_large", &sum(|core| &core.too_large));
