@@ -18,6 +18,8 @@ pub struct Status {
     /// The node that answers. Everything but the members' figures is its view.
     pub node: String,
     pub replication: usize,
+    /// The rule of the placement.
+    pub partners: String,
     /// See [`Settings::members_min`](crate::settings::Settings::members_min).
     pub members_min: usize,
     pub joining: bool,
