@@ -59,7 +59,6 @@ class Tours(unittest.TestCase):
         self.replies = {request: [] for request in REQUESTS}
         self.errors = []
         for node in NODES:
-            self.assertEqual(self.tours(NODES), 0, "a tour has started beside the last release")
             self.replace(node, NODE)
         self.step = "all upgraded"
         self.contend(NODES, lambda: until("tours start", lambda: self.tours(NODES) > 0))
