@@ -284,6 +284,55 @@ fn by_key_only_a_deletion_waits_for_them() {
 }
 
 #[test]
+fn a_deletion_waits_for_plain_writes_in_every_protocol() {
+    let cluster = Cluster::start(3, &[&PATIENT[..], &[MEMCACHED, AT_QUORUM]].concat());
+    let node = cluster.node(0);
+    let http = |method, key: &str, headers, body: &str| {
+        let request = node::request(
+            method,
+            &format!("/v1/cache/{key}"),
+            headers,
+            body.as_bytes(),
+        );
+        String::from_utf8(request).unwrap()
+    };
+    let redis = "DEL lock#|DEL lock# other#|GETDEL lock#|HDEL lock# me|EXPIRE lock# 0|MULTI\r\nDEL lock#\r\nEXEC";
+    let redis = (redis.split('|')).map(|it| format!("HSET data# n 1\r\n{it}\r\nGET last#\r\n"));
+    let memcached = ["delete lock#", "md lock#", "touch lock# -1", "gat -1 lock#"]
+        .map(|it| format!("set data# 0 0 1\r\n1\r\n{it}\r\nget last#\r\n"));
+    let http = [
+        http("DELETE", "lock#", "", ""),
+        http("DELETE", "lock#", "If-Match: *\r\n", ""),
+        http("POST", "batch/delete", "", r#"{"keys":["lock"]}"#),
+    ]
+    .map(|it| http("PUT", "data#", "", "1") + &it + &http("GET", "last#", "", ""));
+    let mut cases =
+        Vec::from_iter(redis.map(|it| (pipelining(node, &numbered("GET #", "a")).0, it)));
+    cases.extend(memcached.map(|requests| {
+        let mut client = node.connect_to("memcached");
+        client.send("get a b\r\n");
+        assert_eq!(client.line(), "END");
+        (client, requests)
+    }));
+    cases.extend(http.map(|requests| {
+        let mut client = node.connect();
+        client.send(node::request("GET", "/v1/cache/a", "", b"").repeat(2));
+        assert_eq!([client.answer().status, client.answer().status], [404; 2]);
+        (client, requests)
+    }));
+
+    freeze_peers(&cluster);
+    for (number, (client, requests)) in cases.iter_mut().enumerate() {
+        client.send(requests.replace('#', &number.to_string()));
+    }
+    // Each read waits for nothing, and shows that the node has seen the deletion.
+    let expected = 2 * cases.len() as u64;
+    until("the reads are under way", || in_flight(node) >= expected);
+    await_all_counts(node);
+    assert_eq!(in_flight(node), expected);
+}
+
+#[test]
 fn a_transactions_messages_keep_their_order_beside_a_script_without_keys() {
     let cluster = Cluster::start(2, &[LISTENS, SLOTS]);
     let [mut client, mut subscriber] = [(); 2].map(|()| Client::of(cluster.node(0)));
@@ -303,15 +352,20 @@ fn memcached_and_http_requests_overlap() {
     let mut memcached = node.connect_to("memcached");
     memcached.send("get a b\r\n");
     assert_eq!(memcached.line(), "END");
-    let mut http = node.connect();
     let get = |key: &str| node::request("GET", &format!("/v1/cache/{key}"), "", b"");
-    http.send([get("a"), get("b")].concat());
-    assert_eq!([http.answer().status, http.answer().status], [404; 2]);
+    let [mut http, mut deleting] = [(); 2].map(|()| {
+        let mut http = node.connect();
+        http.send([get("a"), get("b")].concat());
+        assert_eq!([http.answer().status, http.answer().status], [404; 2]);
+        http
+    });
 
     freeze_peers(&cluster);
     let templates = "set # 0 0 1\r\n1|add # 0 0 1\r\n1|replace # 0 0 1\r\n1|append # 0 0 1\r\n1|\
         prepend # 0 0 1\r\n1|cas # 0 0 1 7\r\n1|get # #b|gets #|gat 9 #|gats 9 #|touch # 9|incr # 1|\
-        decr # 1|delete #|mg # v|mg # v T9|ms # 1\r\n1|md #|ma #|ma # v T9";
+        decr # 1|mg # v|mg # v T9|ms # 1\r\n1|ma #|ma # v T9";
+    // A deletion would wait for the writes before it.
+    let templates = format!("delete #|md #|{templates}");
     for (number, template) in templates.split('|').enumerate() {
         let (requests, last) = (numbered(template, &format!("m{number}")), b"get last\r\n");
         assert_overlap(node, &mut memcached, &requests, last);
@@ -319,12 +373,10 @@ fn memcached_and_http_requests_overlap() {
     let routes = [
         ("GET", "#", ""),
         ("GET", "#?lease=1s&wait=1ms", ""),
-        ("PUT", "#", "1"),
         ("DELETE", "#", ""),
+        ("PUT", "#", "1"),
         ("POST", "#/add", ""),
         ("POST", "batch/get", r##"{"keys":["#","#b"]}"##),
-        // It would wait for the batches that store.
-        ("POST", "batch/delete", r##"{"keys":["#"]}"##),
         (
             "POST",
             "batch/put",
@@ -340,6 +392,20 @@ fn memcached_and_http_requests_overlap() {
         let requests = Vec::from_iter((0..REPEATS).map(own));
         assert_overlap(node, &mut http, &requests, &get("last"));
     }
+    let delete = |key| {
+        node::request(
+            "POST",
+            "/v1/cache/batch/delete",
+            "",
+            format!(r#"{{"keys":["d{key}"]}}"#).as_bytes(),
+        )
+    };
+    assert_overlap(
+        node,
+        &mut deleting,
+        &Vec::from_iter((0..REPEATS).map(delete)),
+        &get("last"),
+    );
     signal(&cluster, &[1, 2], libc::SIGCONT);
     memcached.send("mn\r\n");
     for line in std::iter::repeat_with(|| memcached.line()).take_while(|it| it != "MN") {

@@ -534,6 +534,12 @@ impl Batch {
         self.commands[index].outcome.is_some()
     }
 
+    /// Whether a command has this key, and no outcome yet.
+    #[inline]
+    pub(super) fn is_open_on(&self, index: usize, hash: KeyHash) -> bool {
+        self.commands[index].hash == hash && !self.is_finished(index)
+    }
+
     /// The key and the outcome of a command.
     #[inline(always)]
     pub fn outcome(&self, index: usize) -> Option<(&[u8], Outcome<ValueView<'_>>)> {
@@ -671,7 +677,7 @@ pub(super) enum Postponed {
 }
 
 /// Names a command, to find its outcome.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CommandId {
     pub(super) slot: u64,
     pub(super) index: u32,

@@ -138,6 +138,11 @@ impl<V> KeyAction<V> {
         matches!(self, Self::Get | Self::Query(_) | Self::Lease(_))
     }
 
+    #[inline]
+    pub fn deletes(&self) -> bool {
+        matches!(self, Self::Delete | Self::Change(_, Change::Delete))
+    }
+
     /// Converts the values to another representation.
     #[inline(always)]
     pub fn map<'v, W>(&'v self, mut value_of: impl FnMut(&'v V) -> W) -> KeyAction<W> {

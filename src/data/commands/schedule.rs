@@ -13,12 +13,15 @@
 //!  batch: INCR a, INCR b, PTTL a, GET c ──► job: DEL a b ──► batch: GET a
 //! ```
 //!
-//! A write also waits for its *leaders*: the earlier entries of a lower [rank](super::order).
+//! A write also waits for its *leaders*: the earlier entries of a lower [rank](super::order). Every
+//! deletion waits for plain writes too, within [a limit](deletions).
 //!
 //! A job also learns when it has its *turn*, because all earlier entries have ended. It can wait for
 //! that. An entry only ever waits for earlier ones, so no two wait for each other.
 
 mod chains;
+mod deletions;
+mod leaders;
 mod lone;
 
 pub use lone::Packed;
@@ -30,11 +33,13 @@ use std::rc::Rc;
 use super::batch::Postponed;
 use super::chunks::Chunk;
 use super::claims::{Claim, Claims};
-use super::order::{Order, Rank};
+use super::order::{Order, Rank, Ranks};
 use super::{Batch, BatchPool, Command, CommandId, Fanout, Outcome, Via};
 use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId, RoughCores};
 use crate::store::ValueView;
 use crate::trace_context::Context;
+use deletions::Deletions;
+use leaders::{Leader, Leaders};
 
 /// An idle schedule keeps room for so many entries.
 const ENTRIES_KEPT: usize = 64;
@@ -113,21 +118,16 @@ enum Kind {
     Gate,
 }
 
-/// An entry that later writes of other keys wait for.
-#[derive(Clone, Copy, Debug)]
-enum Leader {
-    /// It holds up the higher ranks.
-    Ranked(Rank),
-    /// It stands for all earlier leaders of this rank's writes.
-    GateFor(Rank),
-}
-
 #[derive(Debug)]
 struct Entry {
     kind: Kind,
     link: Option<chains::Link>,
-    /// The lowest of its requests.
-    rank: Rank,
+    /// The ranks of its requests that others wait for.
+    ranks: Ranks,
+    /// The key of those requests, if they all have the same.
+    leading_key: Option<KeyHash>,
+    /// Whether it has a deletion of one key that waits for plain writes.
+    has_deletion: bool,
     stage: Stage,
     /// How many entries it still waits for.
     blockers: usize,
@@ -149,7 +149,8 @@ pub struct Schedule {
     pub order: Order,
     /// Whether other writes overtake their leaders.
     pub only_deletions_wait: bool,
-    leaders: VecDeque<(Leader, EntryId)>,
+    leaders: Leaders,
+    deletions: Deletions,
     pool: Rc<BatchPool>,
     entries: VecDeque<Entry>,
     /// The number of the first of `entries`.
@@ -186,8 +187,8 @@ impl Schedule {
         Self {
             order: Order::default(),
             only_deletions_wait: false,
-            leaders: VecDeque::new(),
-
+            leaders: Leaders::default(),
+            deletions: Deletions::default(),
             pool: Rc::clone(&fanout.pool),
             entries: VecDeque::new(),
             first: 0,
@@ -222,7 +223,8 @@ impl Schedule {
     pub fn holds_up(&self, command: &Command<'_>) -> bool {
         !self.claims.is_empty()
             && (self.is_claimed(command.hash)
-                || !command.action.reads() && self.may_follow(self.order))
+                || !command.action.reads()
+                    && self.has_leaders(self.awaited(self.order.of(command))))
     }
 
     /// Whether two entries on a key have yet to end, and the last of them writes.
@@ -234,17 +236,21 @@ impl Schedule {
         open.next().is_some_and(|it| it.1.access == Access::Write) && open.next().is_some()
     }
 
-    /// Whether the order of a write outside a transaction matters now.
+    /// The ranks that a write waits for.
     #[inline]
-    pub fn has_leaders(&self) -> bool {
-        !self.leaders.is_empty()
+    fn awaited(&self, order: Order) -> Ranks {
+        match order.rank {
+            _ if self.only_deletions_wait && !order.deletes => Ranks::NONE,
+            Rank::CompoundDeletion | Rank::DeletionInTransaction => {
+                self.awaited_by_compound(order.rank)
+            }
+            rank => Ranks::below(rank),
+        }
     }
 
     #[inline]
-    fn may_follow(&self, order: Order) -> bool {
-        self.has_leaders()
-            && order.rank > Rank::Compound
-            && (order.deletes || !self.only_deletions_wait)
+    fn has_leaders(&self, ranks: Ranks) -> bool {
+        self.leaders.ranks().overlaps(ranks)
     }
 
     #[inline(never)]
@@ -304,6 +310,26 @@ impl Schedule {
         context: Option<Context>,
         is_tentative: bool,
     ) -> CommandId {
+        let (order, writes) = (self.order.of(command), !command.action.reads());
+        if writes && order.rank == Rank::Plain {
+            self.precede_write(command.hash);
+        }
+        let awaited = match writes {
+            true => self.awaited(order),
+            false => Ranks::NONE,
+        };
+        self.add_ranked(core, command, context, is_tentative, (order.rank, awaited))
+    }
+
+    #[inline(always)]
+    fn add_ranked(
+        &mut self,
+        core: CoreId,
+        command: &Command<'_>,
+        context: Option<Context>,
+        is_tentative: bool,
+        (rank, awaited): (Rank, Ranks),
+    ) -> CommandId {
         let reads = command.action.reads();
         let mut claim = Claim::of(command);
         self.blockers.clear();
@@ -314,15 +340,15 @@ impl Schedule {
         let before = newest
             .map(|it| it.1.entry)
             .filter(|&it| self.blockers == [it]);
-        let follows_leaders = self.may_follow(self.order) && !reads;
+        let follows_leaders = self.has_leaders(awaited);
         let joined = before
             .map(|it| self.linked(it).map_or(it, CommandId::entry))
             .filter(|&batch| {
                 self.takes_commands(batch)
-                    && (!follows_leaders || self.is_behind_leaders(batch, claim.hash))
+                    && (!follows_leaders || self.is_behind_leaders(batch, claim.hash, awaited))
             });
         if follows_leaders && joined.is_none() {
-            self.follow_leaders(self.order.rank);
+            self.follow_leaders(awaited);
         }
         claim.entry = match joined {
             Some(batch) => batch,
@@ -334,12 +360,16 @@ impl Schedule {
         // for the last link, so a read that may overtake other reads cannot be one.
         let follows_reads =
             |last: Claim| !reads || joined.is_some() || last.access == Access::Write;
-        let leads = newest.is_some_and(|it| follows_reads(it.1)) && self.order.rank < Rank::Plain;
+        let leads = newest.is_some_and(|it| follows_reads(it.1)) && rank < Rank::Plain;
         let is_link = is_tentative || leads || before != claim.entry;
         let asked = self.push_command(claim.entry, command, context, is_link);
+        self.count_compound(claim.entry, rank, awaited);
+        if follows_leaders && rank == Rank::Deletion && awaited.contains(Rank::Plain) {
+            self.note_deletion(claim.entry);
+        }
         if is_link {
             let link = self.push_link(claim.hash, asked, before);
-            self.lead(link.entry(), self.order.rank);
+            self.lead(link.entry(), rank, claim.access, Some(claim.hash));
             return link;
         }
         match newest.filter(|(_, newest)| newest.entry == claim.entry) {
@@ -349,28 +379,37 @@ impl Schedule {
                 merged.access = if reads { merged.access } else { Access::Write };
             }
         }
-        self.lead(claim.entry, self.order.rank);
+        self.lead(claim.entry, rank, claim.access, Some(claim.hash));
         asked
     }
 
-    /// Has later writes of higher ranks wait for an entry.
+    /// Has later writes of higher ranks wait for the entry of a request. `key` is that of a command.
     #[inline]
-    fn lead(&mut self, id: EntryId, rank: Rank) {
-        if rank < Rank::Plain && rank < self.entry_mut(id).rank {
-            self.entry_mut(id).rank = rank;
-            self.leaders.push_back((Leader::Ranked(rank), id));
+    fn lead(&mut self, id: EntryId, rank: Rank, access: Access, key: Option<KeyHash>) {
+        match (rank, access) {
+            (Rank::Deletion, _) | (Rank::Plain, Access::Read) => return,
+            (Rank::Plain, Access::Write) => self.deletions.note_write(),
+            _ => {}
+        }
+        let entry = self.entry_mut(id);
+        if entry.leading_key != key {
+            entry.leading_key = key.filter(|_| entry.ranks == Ranks::NONE);
+        }
+        if !entry.ranks.contains(rank) {
+            entry.ranks = entry.ranks.with(rank);
+            self.leaders.push(Leader::Ranked(rank), id);
         }
     }
 
     /// Adds the leaders of a write to its blockers, as one entry.
     #[inline(never)]
-    fn follow_leaders(&mut self, rank: Rank) {
+    fn follow_leaders(&mut self, ranks: Ranks) {
         let on_keys = std::mem::take(&mut self.blockers);
-        for &(leader, id) in self.leaders.iter().rev() {
+        for (leader, id) in self.leaders.newest_first() {
             let open = (!self.has_ended(id)).then_some(id);
             match leader {
-                Leader::Ranked(its) if its < rank => self.blockers.extend(open),
-                Leader::GateFor(its) if its == rank => {
+                Leader::Ranked(its) if ranks.contains(its) => self.blockers.extend(open),
+                Leader::GateFor(its) if its == ranks => {
                     self.blockers.extend(open);
                     break;
                 }
@@ -380,7 +419,7 @@ impl Schedule {
         let mut awaited = self.blockers.first().copied();
         if self.blockers.len() > 1 {
             let gate = self.push_entry(Kind::Gate, None);
-            self.leaders.push_back((Leader::GateFor(rank), gate));
+            self.leaders.push(Leader::GateFor(ranks), gate);
             awaited = Some(gate);
         }
         awaited.take_if(|leader| on_keys.iter().any(|&it| self.waits_for(it, *leader)));
@@ -446,10 +485,15 @@ impl Schedule {
         if self.blockers.is_empty() && kind != Kind::Message {
             self.ready.push_back(id);
         }
+        if matches!(kind, Kind::Job | Kind::Message) {
+            self.deletions.note_job(id);
+        }
         self.entries.push_back(Entry {
             kind,
             link: None,
-            rank: Rank::Plain,
+            ranks: Ranks::NONE,
+            leading_key: None,
+            has_deletion: false,
             stage: Stage::Waiting,
             blockers: self.blockers.len(),
             dependents: Vec::new(),
@@ -496,6 +540,7 @@ impl Schedule {
     }
 
     pub fn add_job(&mut self, footprint: &Footprint, order: Order) -> EntryId {
+        let order = order.ranked();
         self.blockers.clear();
         let (keys, access, partition) = match footprint {
             Footprint::Chore => return self.push_entry(Kind::Job, None),
@@ -515,11 +560,16 @@ impl Schedule {
             let entries = Vec::from_iter(entries);
             self.blockers.extend(entries);
         }
-        if self.may_follow(order) && access == Access::Write {
-            self.follow_leaders(order.rank);
+        let awaited = match access {
+            Access::Write => self.awaited(order),
+            Access::Read => Ranks::NONE,
+        };
+        if self.has_leaders(awaited) {
+            self.follow_leaders(awaited);
         }
         let entry = self.push_claiming(Kind::Job, keys, access);
-        self.lead(entry, order.rank);
+        self.count_compound(entry, order.rank, awaited);
+        self.lead(entry, order.rank, access, None);
         self.partitions.extend(partition.map(|it| (it, entry)));
         entry
     }
@@ -680,11 +730,7 @@ impl Schedule {
         let oldest = EntryId(self.oldest);
         self.claims.trim(|id| id < oldest);
         while self.partitions.pop_front_if(|it| it.1 < oldest).is_some() {}
-        while self.leaders.pop_front_if(|it| it.1 < oldest).is_some() {
-            if self.leaders.is_empty() {
-                self.leaders.shrink_to(ENTRIES_KEPT);
-            }
-        }
+        self.leaders.trim(oldest);
     }
 
     /// The key and the outcome of a command that [has one](Schedule::has_outcome).
@@ -745,6 +791,7 @@ impl Schedule {
         if self.entries.is_empty() {
             debug_assert!(self.claims.is_empty() && self.ready.is_empty() && self.load() == 0);
             self.entries.shrink_to(ENTRIES_KEPT);
+            self.deletions.clear();
         }
     }
 

@@ -21,23 +21,20 @@ pub fn scene(dice: &mut Dice, name: &str, pods: &[usize]) -> Scene {
         Request::redis(&["INCR", data]),
         Request::redis(&["DELIFEQ", lock, "held"]),
     );
-    let mut kinds = vec![
+    let kinds = [
         script(COUNT, data),
         script(&format!("{SLOW_LUA}{COUNT}"), data),
         Request::transaction([count.clone(), Request::redis(&["EXPIRE", data, "9000"])]),
+        count,
     ];
     let release = match dice.one_in(2) {
-        // These wait only for scripts and transactions.
         true => Request::redis(&[dice.pick(&["DEL", "GETDEL", "UNLINK"]), lock]),
-        false => {
-            kinds.push(count);
-            dice.pick(&[
-                script(RELEASE, lock),
-                script(RELEASE, lock),
-                Request::transaction([release.clone()]),
-                release,
-            ])
-        }
+        false => dice.pick(&[
+            script(RELEASE, lock),
+            script(RELEASE, lock),
+            Request::transaction([release.clone()]),
+            release,
+        ]),
     };
     let mut writes = dice.some(16, &kinds);
     let law = Locks {

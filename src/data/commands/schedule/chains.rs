@@ -6,6 +6,7 @@
 
 use super::{Access, Claim, EntryId, Kind, Leader, Schedule, Stage};
 use crate::branches::{Branch, reached};
+use crate::commands::order::Ranks;
 use crate::commands::{CommandId, Outcome};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
@@ -16,7 +17,6 @@ const FEW_LINKS: usize = 8;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Link {
-    hash: KeyHash,
     /// Its command in the last batch that has carried it.
     command: CommandId,
     sends: u8,
@@ -33,11 +33,7 @@ impl Schedule {
         self.blockers.clear();
         self.blockers.push(before);
         let entry = self.push_entry(Kind::Job, None);
-        self.entry_mut(entry).link = Some(Link {
-            hash,
-            command,
-            sends: 1,
-        });
+        self.entry_mut(entry).link = Some(Link { command, sends: 1 });
         self.entry_mut(entry).unanswered = 1;
         self.links += 1;
         self.claims.push(Claim {
@@ -57,9 +53,12 @@ impl Schedule {
         Some(self.entry(id)?.link?.command)
     }
 
-    /// Whether a command has its outcome. If its ID stood for a link, it is now that of the command.
+    /// Whether a command has its outcome. If its ID stood for a link or was advanced, it is now that of the command.
     #[inline]
     pub fn has_outcome(&mut self, id: &mut CommandId) -> bool {
+        if self.deletions.has_advanced() {
+            self.follow_advanced(id);
+        }
         let has_ended = self.has_ended(id.entry());
         if self.links > 0
             && has_ended
@@ -106,36 +105,37 @@ impl Schedule {
     }
 
     fn move_command(&mut self, id: EntryId, to: EntryId) {
-        if let Some(link @ Link { command: old, .. }) = self.entry_mut(id).link
+        if let Some(Link {
+            command: old,
+            sends,
+        }) = self.entry_mut(id).link
             && let Some(batch) = self.entry_mut(old.entry()).batch.take()
         {
             let index = old.index as usize;
             let command = self.push_command(to, &batch.command(index), batch.context(index), true);
             self.entry_mut(id).link = Some(Link {
                 command,
-                sends: link.sends.saturating_add(1),
-                ..link
+                sends: sends.saturating_add(1),
             });
             self.entry_mut(old.entry()).batch = Some(batch);
             self.answered(old);
         }
     }
 
-    /// Whether a write that joins a batch would take effect after its leaders anyway: each is a link on its key, or
-    /// holds up that batch.
-    pub(super) fn is_behind_leaders(&self, batch: EntryId, hash: KeyHash) -> bool {
+    /// Whether a write that joins a batch would take effect after its leaders anyway: each leads only with requests on
+    /// its key, or holds up that batch.
+    pub(super) fn is_behind_leaders(&self, batch: EntryId, hash: KeyHash, ranks: Ranks) -> bool {
         let is_on_key = |id| {
             self.entry(id)
-                .and_then(|it| it.link)
-                .is_some_and(|it| it.hash == hash)
+                .is_some_and(|it| it.leading_key == Some(hash))
         };
         let is_before = |id| self.has_ended(id) || is_on_key(id) || self.waits_for(batch, id);
-        for &(leader, id) in self.leaders.iter().rev() {
+        for (leader, id) in self.leaders.newest_first() {
             match leader {
-                Leader::Ranked(its) if its < self.order.rank && !is_before(id) => {
+                Leader::Ranked(its) if ranks.contains(its) && !is_before(id) => {
                     return planted(Mutation::JoinPastLeaders);
                 }
-                Leader::GateFor(its) if its == self.order.rank && is_before(id) => break,
+                Leader::GateFor(its) if its == ranks && is_before(id) => break,
                 _ => {}
             }
         }

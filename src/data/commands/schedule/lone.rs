@@ -3,7 +3,7 @@
 //! There is no order to keep, so it leaves without an entry or a claim. If a second request comes before it is
 //! answered, a schedule *adopts* it. That need not be the schedule that packed it.
 
-use super::{Claim, Kind, Rank, Schedule, Stage};
+use super::{Claim, Kind, Order, Rank, Schedule, Stage};
 use crate::commands::{Batch, Command, CommandId, Outcome, Via};
 use crate::hash::CoreId;
 use crate::store::ValueView;
@@ -12,6 +12,7 @@ use crate::store::ValueView;
 #[derive(Clone, Copy, Debug)]
 pub struct Packed {
     claim: Claim,
+    rank: Rank,
     /// Its part of [`Schedule::held`] and of [`Schedule::value_bytes`].
     pub batch_bytes: usize,
     pub value_bytes: usize,
@@ -48,6 +49,7 @@ impl Schedule {
         }
         let packed = Packed {
             claim: Claim::of(command),
+            rank: self.order.of(command).rank,
             batch_bytes: batch.held(),
             value_bytes: batch.shared_bytes(0),
         };
@@ -64,7 +66,9 @@ impl Schedule {
     /// earlier IDs of entries lose their meaning.
     pub fn adopt(&mut self, packed: Packed, batch: Option<Box<Batch>>) -> CommandId {
         let id = self.adopt_batch(packed, batch);
+        let Claim { hash, access, .. } = packed.claim;
         self.claims.push(packed.claim);
+        self.lead(id.entry(), packed.rank, access, Some(hash));
         id
     }
 
@@ -73,11 +77,12 @@ impl Schedule {
         &mut self,
         packed: Packed,
         batch: Option<Box<Batch>>,
-        rank: Rank,
+        order: Order,
     ) -> CommandId {
         let id = self.adopt_batch(packed, batch);
-        let link = self.push_link(packed.claim.hash, id, id.entry());
-        self.lead(link.entry(), rank);
+        let Claim { hash, access, .. } = packed.claim;
+        let link = self.push_link(hash, id, id.entry());
+        self.lead(link.entry(), order.ranked().rank, access, Some(hash));
         link
     }
 

@@ -11,7 +11,7 @@ fn schedule() -> Schedule {
 }
 
 fn change() -> Action<'static> {
-    Action::Change(Condition::Any, Change::Delete)
+    Action::Change(Condition::Any, Change::Touch { expires_at: None })
 }
 
 fn add(schedule: &mut Schedule, key: &str, action: Action<'_>) -> CommandId {
@@ -84,6 +84,153 @@ fn writes_behind_their_leaders_share_one_wave() {
     }
     (0..50).for_each(|_| _ = add(&mut schedule, "hot", change()));
     assert_eq!(waves(&mut schedule), 2);
+}
+
+/// The waves of `count` rounds of requests, in which `#` stands for the round's number. `+` writes a key, `-` deletes
+/// it, `?` reads it, and `*` deletes it and another.
+fn waves_of(round: &str, count: usize) -> usize {
+    let mut schedule = schedule();
+    for number in 0..count {
+        for request in round.replace('#', &number.to_string()).split(' ') {
+            match request.split_at(1) {
+                ("+", key) => _ = add(&mut schedule, key, change()),
+                ("-", key) => _ = add(&mut schedule, key, Action::Delete),
+                ("?", key) => _ = add(&mut schedule, key, Action::Get),
+                (_, key) => {
+                    let footprint = Footprint::Keys(vec![hash(key), hash(request)], Access::Write);
+                    schedule.add_job(&footprint, Order::compound(true));
+                }
+            }
+        }
+    }
+    waves(&mut schedule)
+}
+
+#[test]
+fn a_deletion_waits_only_for_earlier_writes() {
+    for (requests, waves) in [
+        ("+data -lock", 2),
+        ("+data +lock -lock", 2),
+        ("+data *lock", 2),
+        ("+data *a *b *c *lock", 2),
+        ("+data -lock +lock", 2),
+        ("-data +data -lock", 2),
+        ("*data +flag", 2),
+        ("+data *old +flag -lock", 4),
+        ("+lock -lock +lock -lock", 1),
+        ("-a -b +c", 1),
+    ] {
+        assert_eq!(waves_of(requests, 1), waves, "{requests}");
+    }
+}
+
+#[test]
+fn alternating_writes_and_deletions_take_a_few_waves() {
+    for (round, waves_max) in [
+        ("+a# -b#", 2),
+        ("+a# -a#", 2),
+        ("+lock +a# -lock", 2),
+        ("-a# +a#", 4),
+        ("-a# -b# +a# +b#", 4),
+        ("-a# +a# -b#", 4),
+        ("+a -a +b -b", 6),
+        ("+a -a ?a -a +b -b ?b", 8),
+        ("-a# ?a# +a#", 4),
+        ("+a# *b#", 6),
+        ("*a# +a#", 6),
+    ] {
+        let waves = waves_of(round, 60);
+        assert!(waves <= waves_max, "{round}: {waves}");
+    }
+}
+
+#[test]
+fn random_mixes_of_a_thousand_commands_take_a_few_waves() {
+    for keys in [2, 20, 200, 2_000] {
+        let requests = (0..1_000).map(splitmix64).map(|random| {
+            let kind = ["?", "?", "+", "+", "-"][random as usize % 5];
+            format!("{kind}{}", (random >> 32) % keys)
+        });
+        let waves = waves_of(&Vec::from_iter(requests).join(" "), 1);
+        assert!(waves <= 16, "{keys} keys: {waves}");
+    }
+}
+
+/// Each command's key is its number, and its hash that of one of a few keys.
+#[test]
+fn random_deletions_follow_earlier_writes_unless_their_key_is_written_again() {
+    let mut advanced = 0;
+    for mut seed in 0..600 {
+        let (name, keys) = (format!("seed {seed}"), [3, 12, 60][seed as usize % 3]);
+        let mut random = |below: usize| {
+            seed = splitmix64(seed);
+            seed as usize % below
+        };
+        let (mut schedule, mut running) = (schedule(), Vec::<Box<Batch>>::new());
+        let (mut requests, mut ids, mut ended) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let number_of = |key: &[u8]| usize::from_le_bytes(key.try_into().unwrap());
+        while requests.len() < 100 || !running.is_empty() {
+            for _ in 0..random(12) * usize::from(requests.len() < 100) {
+                let (key, hash) = (
+                    requests.len().to_le_bytes(),
+                    hash(&random(keys).to_string()),
+                );
+                let action = match random(7) {
+                    0 => Action::Get,
+                    1..=3 => Action::Delete,
+                    _ => change(),
+                };
+                requests.push((hash, action.deletes(), !action.reads() && !action.deletes()));
+                let command = Command::new(&key, action, Consistency::One);
+                ids.push(schedule.add(CORE, &Command { hash, ..command }, None, false));
+            }
+            if !running.is_empty() && random(2) > 0 {
+                let mut batch = running.swap_remove(random(running.len()));
+                for index in 0..batch.len() {
+                    if !batch.is_finished(index) {
+                        assert!(ended.insert(number_of(batch.command(index).key)), "{name}");
+                        batch.finish(index, Outcome::NotANumber);
+                    }
+                }
+                schedule.put_back(batch);
+            }
+            while let Some(Start::Batch(batch)) = next_work(&mut schedule) {
+                let mut before = Vec::new();
+                for index in (0..batch.len()).filter(|&it| !batch.is_finished(it)) {
+                    let number = number_of(batch.command(index).key);
+                    let (hash, deletes, writes) = requests[number];
+                    let is_written_again = requests[number..].iter().any(|it| it.0 == hash && it.2);
+                    for open in (0..number).filter(|it| !ended.contains(it)) {
+                        let earlier = requests[open];
+                        let may_overlap = match earlier.0 == hash {
+                            true => {
+                                before.contains(&open)
+                                    || !(deletes || writes || earlier.1 || earlier.2)
+                            }
+                            false => !(deletes && earlier.2) || is_written_again,
+                        };
+                        assert!(may_overlap, "{name}: {number} overtakes {open}");
+                    }
+                    before.push(number);
+                }
+                advanced += batch.len() - before.len();
+                running.push(batch);
+            }
+        }
+        for (number, mut id) in ids.into_iter().enumerate() {
+            assert!(schedule.has_outcome(&mut id), "{name}");
+            let outcome = schedule.outcome(id);
+            let is_own =
+                matches!(outcome, Some((key, Outcome::NotANumber)) if number_of(key) == number);
+            assert!(is_own, "{name}");
+            schedule.answered(id);
+        }
+        assert!(
+            schedule.entries.is_empty() && schedule.bytes() == 0,
+            "{name}"
+        );
+    }
+    assert!(advanced > 100, "{advanced}");
 }
 
 #[test]
@@ -169,8 +316,8 @@ impl Request {
         self.keys.contains(&hash) || self.partition == Some(hash.partition())
     }
 
-    fn shares_chain_with(&self, other: &Self) -> bool {
-        self.carrier == other.carrier && other.entry != other.carrier && self.keys == other.keys
+    fn shares_batch_and_key_with(&self, other: &Self) -> bool {
+        self.carrier == other.carrier && self.keys == other.keys
     }
 
     /// Whether it may start before `earlier` has ended.
@@ -178,7 +325,7 @@ impl Request {
         if self.is_message {
             return earlier.is_message;
         }
-        if self.shares_chain_with(earlier) {
+        if self.shares_batch_and_key_with(earlier) {
             return true;
         }
         if self.access != Access::Read && earlier.rank < self.rank && !earlier.is_message {
@@ -215,7 +362,6 @@ fn add_random(
     let action = match kind {
         0..=2 | 5 => None,
         6..=8 => Some(Action::Get),
-        9 => Some(Action::Delete),
         _ => Some(change()),
     };
     let ranks = [Rank::Compound, Rank::Group, Rank::InTransaction];

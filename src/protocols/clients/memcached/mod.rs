@@ -444,6 +444,11 @@ pub fn run(
     // Zero flags need no attributes.
     let attributes = (request.client_flags != 0)
         .then(|| NewAttributes::default().with_client_flags(request.client_flags));
+    let order = Order {
+        deletes: request.exptime.is_some_and(|it| it < 0),
+        ..Order::default()
+    };
+    pipeline.schedule().order = order;
     match table::work(request, value, attributes.as_ref(), context) {
         Work::Command(action, format) => {
             let listener = settings.memcached_consistency;
@@ -458,7 +463,7 @@ pub fn run(
             let queued = Queued {
                 key: &key,
                 weight: 0,
-                order: Order::default(),
+                order,
                 format: MemcachedFormat {
                     verb: request::Verb::Touch,
                     ..revise.format

@@ -521,7 +521,7 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
         if command.writes() {
             session.acknowledged.note(command, args, context);
-            if pipeline.schedule().has_leaders() && session.exec.is_none() {
+            if session.exec.is_none() {
                 pipeline.schedule().order.deletes =
                     order::deletes(command, args, Some(&Moment::of(context)));
             }

@@ -120,7 +120,7 @@ impl<F: Format> Pipeline<F> {
             Writer::Tentative(trial) => {
                 let link = self
                     .schedule
-                    .adopt_tentative(first.packed, batch, trial.order.rank);
+                    .adopt_tentative(first.packed, batch, trial.order);
                 self.passes.keep_tentative(link.entry(), trial);
                 (link, Some(link.entry()))
             }
