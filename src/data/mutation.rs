@@ -386,8 +386,6 @@ pub enum Mutation {
     ChangeZoneAtOnce,
     /// Most seeds found a cluster, however many nodes are listed.
     FoundBySeedsAlone,
-    /// A starting node does not call the listed nodes.
-    CallOnlySeeds,
     /// The notice that an owner is behind takes only the direct link.
     NoticeOnlyDirectly,
     /// An owner serves reads once relayed notices stop, although their sender's hints have not come.

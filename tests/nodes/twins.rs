@@ -82,6 +82,12 @@ fn of_three_processes_that_start_under_one_id_one_stays() {
             == 1
     });
     let stays = nodes.iter_mut().position(Node::is_running).unwrap();
+    // Most seeds have to be up.
+    let _other = Node::spawn(command(&[
+        ("HYPERCACHE_NODE_ID", "other"),
+        ("HYPERCACHE_DIST_ADDR", &address((stays + 1) % 3)),
+        ("HYPERCACHE_SEEDS", &seeds.join(",")),
+    ]));
     until("the third serves", || {
         let put = nodes[stays].connect().put("/v1/cache/key", b"value");
         put.status == 200

@@ -16,7 +16,7 @@ fn first_seed(fault: Mutation) -> u64 {
         Mutation::LearnersVote | Mutation::RestampInNewView => 4,
         Mutation::LeaveAtOnce => 12,
         Mutation::CloseAtOnce => 3,
-        Mutation::ForgetFirstRound => 24,
+        Mutation::ForgetFirstRound => 65,
         Mutation::ForgetUnsettled => 6,
         Mutation::GrantFromLaterEpoch => 9,
         Mutation::KeepCopyPermits => 9,

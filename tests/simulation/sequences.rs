@@ -243,6 +243,21 @@ const SLOW_STOP: Incident = (SAVING, &[(DrainAll, LONG_PAUSES[1])]);
 const LATE_POD: Incident = (SAVING, &[(StartLate(5), LONG)]);
 const OTHER_ZONE: Incident = (SAVING, &[(Move(5), LONG)]);
 const SEEDS_RESTART: Incident = (GROWN, &[(RestartFirst(3), GRACE_MS)]);
+/// The seeds return together, and so may meet before another pod calls one of them.
+const SEEDS_RETURN: Incident = (
+    Install {
+        has_list: false,
+        ..GROWN
+    },
+    &[
+        (Evict(0), 0),
+        (Evict(1), 0),
+        (Evict(2), LONG),
+        (Return, 0),
+        (Return, 0),
+        (Return, GRACE_MS),
+    ],
+);
 const MOST_REBOOT: Incident = (GROWN, &[(RebootFirst(4), GRACE_MS)]);
 const SEEDS_CUT_OFF: Incident = (
     Install {
@@ -292,6 +307,17 @@ fn common_incidents_keep_the_laws() {
             &[(Crash(2), LONG), (Crash(1), LONG)],
         ),
     ]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn seeds_without_a_list_return_to_their_cluster() {
+    let (install, steps) = SEEDS_RETURN;
+    for seed in seeds(5) {
+        if let Err(broken) = check(seed, install, steps, &mut Excused::default()) {
+            panic!("{broken}");
+        }
+    }
 }
 
 /// Each seed is one incident, so that a short run takes a sample.
@@ -345,18 +371,6 @@ fn rarer_incidents_keep_the_laws() {
 fn faults_of_sequences_are_found() {
     use hypercache_data::mutation::Mutation;
 
-    // The seeds must meet before another pod calls one of them, so they return together.
-    const SEEDS_RETURN: Incident = (
-        GROWN,
-        &[
-            (Evict(0), 0),
-            (Evict(1), 0),
-            (Evict(2), LONG),
-            (Return, 0),
-            (Return, 0),
-            (Return, GRACE_MS),
-        ],
-    );
     let mut missed = vec![
         (Mutation::ServeWithoutCatchingUp, WAKE),
         (Mutation::AwaitedVote, DEATH_BESIDE_ZONE),
@@ -364,16 +378,11 @@ fn faults_of_sequences_are_found() {
         (Mutation::ForgetInFullStop, SLOW_STOP),
         (Mutation::GiveUpAtFounding, LATE_POD),
         (Mutation::ChangeZoneAtOnce, OTHER_ZONE),
-        (Mutation::FoundBySeedsAlone, SEEDS_RETURN),
         (Mutation::FoundBySeedsAlone, SEEDS_CUT_OFF),
         (Mutation::NoticeOnlyDirectly, BROKEN_LINK),
         (Mutation::OverlookBrokenLink, BROKEN_LINK),
         (Mutation::RecopyIsProgress, RESTART_BESIDE_LINK),
         (Mutation::OverlookCriticalZone, TWO_ZONES),
-        (
-            Mutation::CallOnlySeeds,
-            (GROWN, &[(RestartFirst(4), GRACE_MS)]),
-        ),
     ];
     missed.retain(|&(fault, (install, steps))| {
         !crate::planted::is_found(fault, 5, |seed| {

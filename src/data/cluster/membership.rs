@@ -78,7 +78,8 @@
 //! **Bounds.** [`MEMBERS_MAX`] members, [`RELAYED_PINGS_MAX`] relayed probes, [`ACTIONS_MAX`]
 //! queued messages; any excess is refused and counted. Per heartbeat, a node originates at most
 //! [`PROBES_PER_ROUND`] × (1 + k) messages, plus one per member it suspects, [`DEAD_PINGED_MAX`] to
-//! dead members, as many beyond broken links, and one per seed or listed node that does not know it.
+//! dead members, as many beyond broken links, and per [call](Config::call_interval_ms) one to each seed or listed
+//! node that is absent or does not know it.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -185,8 +186,6 @@ const SUSPECT_HEARTBEATS: u64 = 3;
 const DEAD_HEARTBEATS: u64 = 6;
 /// Heartbeats between pings to dead members.
 const DEAD_PING_HEARTBEATS: u64 = 3;
-/// Heartbeats between retries of unknown seeds, before jitter.
-const STRANGER_HEARTBEATS: u64 = 10;
 /// How long a Left member is remembered, so that stale gossip cannot resurrect it.
 const LEFT_MEMORY_MS: u64 = 10 * 60 * 1000;
 
@@ -218,6 +217,13 @@ pub struct Config {
     pub virtual_nodes: u32,
     /// Where this node runs.
     pub zone: Zone,
+}
+
+impl Config {
+    /// How often a node calls the seeds that are absent.
+    fn call_interval_ms(&self) -> u64 {
+        self.heartbeat_ms.min(self.gossip_interval_ms)
+    }
 }
 
 /// An action for the shell to perform.
@@ -316,7 +322,6 @@ pub struct Membership {
     ahead_since_ms: Option<u64>,
     started_ms: u64,
     next_gossip_ms: u64,
-    next_strangers_ms: u64,
     lease: Lease,
     /// Earliest time to request a full state again.
     next_request_ms: u64,
@@ -349,7 +354,7 @@ pub struct Membership {
 impl Membership {
     /// Creates a node with no known peers. `incarnation` must differ from that of every earlier
     /// start. It is greater unless the wall clock was set back, in which case the node learns the
-    /// earlier one by gossip and exceeds it. Seeds that name this node are ignored. In every
+    /// earlier one by gossip and exceeds it. Seeds that name this node are not called. In every
     /// method, `now_ms` is the machine's boot clock.
     pub fn new(
         config: Config,
@@ -366,11 +371,10 @@ impl Membership {
         mut config: Config,
         me: Identity,
         incarnation: u64,
-        mut seeds: Vec<Seed>,
+        seeds: Vec<Seed>,
         listed: Vec<ListedNode>,
         now_ms: u64,
     ) -> Self {
-        seeds.retain(|seed| seed.id.as_ref() != Some(&me.id) && seed.address != me.peer_address);
         // A heartbeat of zero would stop the clock.
         config.heartbeat_ms = config.heartbeat_ms.max(1);
         let me = Update {
@@ -414,9 +418,8 @@ impl Membership {
             ahead_since_ms: None,
             started_ms: now_ms,
             next_gossip_ms: now_ms.saturating_add(config.gossip_interval_ms),
-            next_strangers_ms: later(now_ms, config.heartbeat_ms, STRANGER_HEARTBEATS),
             lease: Lease::new(now_ms),
-            founding: Founding::new(seeds, now_ms),
+            founding: Founding::new(seeds, &me.identity, now_ms),
             members: Members::new(config, Member::new(me, now_ms)),
             detector: Detector::new(now_ms),
             fence: Fence::default(),
@@ -440,14 +443,14 @@ impl Membership {
         if self.members.me.state != State::Alive || self.gave_way {
             return;
         }
-        self.mind_the_rival(rng);
+        self.mind_the_rival();
         if self.members.now_ms >= self.detector.next_round_ms() {
             self.detector.judge_round(&mut self.members);
             self.run_out_timers();
             self.detector.start_round(&mut self.members, rng);
             self.post_unsent();
             self.ask_to_be_reached(REACH_ASKED_MAX);
-            self.knock_at_seeds(rng);
+            self.knock_at_seeds();
         } else {
             self.detector.ask_relays(&mut self.members, rng);
             self.post_unsent();
@@ -455,6 +458,9 @@ impl Membership {
         }
         if self.members.now_ms >= self.next_gossip_ms {
             self.gossip(rng);
+            if self.config().call_interval_ms() < self.config().heartbeat_ms {
+                self.knock_at_seeds();
+            }
         }
         self.watch();
         self.expire_incompatible();
@@ -501,7 +507,10 @@ impl Membership {
         if message.from == self.members.me.identity {
             // This node sent the message to itself.
             if message.kind == Kind::Ping {
-                self.miss_rival(rng);
+                if self.rival.is_none() {
+                    self.founding.note_own_alias();
+                }
+                self.miss_rival();
             }
             return None;
         }
@@ -516,7 +525,7 @@ impl Membership {
             return asks.then(|| self.acknowledgement(&message.from.id));
         }
         if message.from.id == self.members.me.identity.id {
-            return self.meet_twin(message, rng);
+            return self.meet_twin(message);
         }
         let heard = self.hear(message, rng);
         if heard {

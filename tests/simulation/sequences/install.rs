@@ -14,6 +14,8 @@ pub struct Install {
     pub pods: usize,
     pub seeds: usize,
     pub has_snapshots: bool,
+    /// Whether the pods have a list of members. Those of a release that `kubectl scale` has grown lack it.
+    pub has_list: bool,
     /// Whether the scheduler has put pods 0 and 2 into one zone. The zones are even all the same.
     pub seeds_share_zone: bool,
 }
@@ -22,6 +24,7 @@ pub const RECOMMENDED: Install = Install {
     pods: 6,
     seeds: 5,
     has_snapshots: false,
+    has_list: true,
     seeds_share_zone: false,
 };
 pub const THREE_PODS: Install = Install {
@@ -45,6 +48,7 @@ impl Install {
             pods,
             seeds: pick(rng, &[THREE_PODS, RECOMMENDED]).seeds.min(pods),
             has_snapshots: rng.below(2) == 0,
+            has_list: true,
             seeds_share_zone: pods > ZONES && rng.below(3) == 0,
         }
     }

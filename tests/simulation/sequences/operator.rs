@@ -117,6 +117,12 @@ fn list_pods(world: &mut World, installed: &BTreeSet<usize>) {
 }
 
 impl Operator {
+    fn update_list(&mut self) {
+        if !self.world.listed.is_empty() {
+            list_pods(&mut self.world, &self.installed);
+        }
+    }
+
     pub fn install(seed: u64, install: Install, full_grace_ms: u64) -> Result<Self, Broken> {
         let Install { pods, seeds, .. } = install;
         let settings = WorldSettings {
@@ -135,7 +141,9 @@ impl Operator {
         let mut world = World::new(settings, Rng::new(seed));
         (world.are_pods, world.keeps_items) = (true, install.has_snapshots);
         world.pod_zones = install.zones();
-        list_pods(&mut world, &(0..pods).collect());
+        if install.has_list {
+            list_pods(&mut world, &(0..pods).collect());
+        }
         // As on real nodes, the bootstrap timeout is longer than the time between two syncs.
         (world.full_grace_ms, world.bootstrap_timeout_ms) = (full_grace_ms, 3 * GRACE_MS / 2);
         world.join_timeout_ms = (seed % 2 == 1).then_some(5 * HEARTBEAT_MS);
@@ -268,7 +276,7 @@ impl Operator {
             ScaleIn => {
                 if let Some(&pod) = running.last().filter(|&&pod| pod >= ZONES) {
                     self.installed.remove(&pod);
-                    list_pods(&mut self.world, &self.installed);
+                    self.update_list();
                     self.just_removed += usize::from(pause_ms < 2 * GRACE_MS);
                     self.stop(pod);
                 }
@@ -355,7 +363,7 @@ impl Operator {
             |&pod: &usize| self.world.pod_zones[pod] == zone && self.world.nodes[pod].life == 0;
         if let Some(pod) = (0..PODS_MAX).find(is_next) {
             self.installed.insert(pod);
-            list_pods(&mut self.world, &self.installed);
+            self.update_list();
             self.world.restart_empty(pod);
         }
     }

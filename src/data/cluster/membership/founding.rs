@@ -24,9 +24,14 @@
 //! So at most one side of a network partition founds a cluster, and a restarted node never mistakes
 //! the first few peers it meets for the whole cluster.
 //!
+//! **Seeds cannot tell a first start from their own restart**, because a cluster that has grown goes on without
+//! them. So its members keep calling absent seeds, and a founder first listens for [`LISTENED_CALLS`] such calls.
+//! Only a node whose settings name no seed, not even itself, founds at once.
+//!
 //! If seed lists differ, a majority may never agree. A node then founds with its own list once all
-//! its seeds have been up for the join timeout. If seeds have no ids, the cluster size is unknown,
-//! so it founds with the nodes that are up. Separately founded clusters merge when they meet.
+//! its seeds have been up for the join timeout. A seed without an id may be an alias of any node, so a node with such
+//! seeds founds with the nodes that are up, once those are as many as a majority. Separately founded clusters merge
+//! when they meet.
 //!
 //! With a [list of members](super::member_list), founders also need most of the nodes that it names.
 //!
@@ -44,7 +49,7 @@
 
 use std::sync::Arc;
 
-use super::member::{Member, State, Update};
+use super::member::{Identity, Member, State, Update};
 use super::member_list::{ListedNode, MemberList};
 use super::members::Members;
 use super::message::{Kind, Message};
@@ -60,6 +65,9 @@ use crate::mutation::{Mutation, planted};
 /// How long founders wait for a further node if their snapshots do not name the members.
 const ARRIVAL_HEARTBEATS: u64 = 10;
 
+/// For how many [calls](super::Config::call_interval_ms) of a member a founder listens, unless the join timeout is shorter.
+const LISTENED_CALLS: u64 = 2;
+
 /// What a node keeps until it has joined.
 #[derive(Debug)]
 pub(super) struct Founding {
@@ -67,6 +75,11 @@ pub(super) struct Founding {
     all_seeds: Vec<Seed>,
     /// Those of them that `list` does not call optional.
     seeds: Vec<Seed>,
+    /// Whether the settings name any seed, if only this node.
+    has_seeds: bool,
+    /// Whether one of `seeds` has turned out to be this node.
+    has_own_alias: bool,
+    listens_since_ms: Option<u64>,
     list: MemberList,
     saved: Option<SavedRoster>,
     /// The roster that this node would found.
@@ -93,7 +106,9 @@ impl Arrivals {
 }
 
 impl Founding {
-    pub(super) fn new(seeds: Vec<Seed>, now_ms: u64) -> Self {
+    pub(super) fn new(mut seeds: Vec<Seed>, me: &Identity, now_ms: u64) -> Self {
+        let has_seeds = !seeds.is_empty();
+        seeds.retain(|seed| seed.id.as_ref() != Some(&me.id) && seed.address != me.peer_address);
         let none = Arrivals {
             most: 0,
             last_ms: now_ms,
@@ -102,6 +117,9 @@ impl Founding {
             saved: None,
             all_seeds: seeds.clone(),
             seeds,
+            has_seeds,
+            has_own_alias: false,
+            listens_since_ms: None,
             list: MemberList::default(),
             proposal: RosterId::default(),
             choice: None,
@@ -141,7 +159,20 @@ impl Founding {
 
     /// Whether this node has nobody to wait for.
     pub(super) fn is_alone(&self, members: &Members) -> bool {
-        self.all_seeds.is_empty() && !self.list.requires_others(members)
+        !self.has_seeds && !self.list.requires_others(members)
+    }
+
+    /// Records that a call to a seed has reached this node itself.
+    pub(super) fn note_own_alias(&mut self) {
+        self.has_own_alias = true;
+    }
+
+    /// Whether a member that reaches this node would have called it by now.
+    fn has_listened(&mut self, members: &Members) -> bool {
+        let (config, now_ms) = (&members.config, members.now_ms);
+        let calls_ms = config.call_interval_ms().saturating_mul(LISTENED_CALLS);
+        now_ms - *self.listens_since_ms.get_or_insert(now_ms)
+            >= calls_ms.min(config.join_timeout_ms)
     }
 
     /// The seeds and, until this node has joined, the listed nodes.
@@ -342,12 +373,13 @@ impl Founding {
         self.seed_arrivals.count(met, members.now_ms);
         self.arrivals.count(alive, members.now_ms);
         self.propose(members);
+        let has_listened = self.has_listened(members);
         let allowed_ms = if forced {
             u64::MAX
         } else {
             self.list.poll(members)?
         };
-        if self.awaits_members(members) {
+        if self.awaits_members(members) || !(has_listened || forced) {
             return None;
         }
         let timeout_ms = members.config.join_timeout_ms;
@@ -364,7 +396,7 @@ impl Founding {
             .is_some_and(|it| self.most_would_found(members, it));
         let founds = match founders {
             Some(_) => (met == seeds || waited) && is_agreed || all_are_there_for_long(),
-            None => met == seeds || waited && self.met_most(members),
+            None => met == seeds || waited && self.met_most(members) && self.are_most_up(members),
         };
         founds.then(|| self.first_roster(members, is_agreed))
     }
@@ -452,6 +484,11 @@ impl Founding {
         let named = || self.seeds.iter().filter(|seed| seed.id.is_some());
         let met = named().filter(|seed| Self::is_met(members, seed)).count();
         (met + 1) * 2 > named().count() + 1
+    }
+
+    /// Whether as many nodes are up as most of this node and its seeds, whichever of them they are.
+    fn are_most_up(&self, members: &Members) -> bool {
+        members.alive().count() * 2 > self.seeds.len() + usize::from(!self.has_own_alias)
     }
 
     fn is_met(members: &Members, seed: &Seed) -> bool {

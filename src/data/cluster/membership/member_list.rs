@@ -86,7 +86,7 @@ impl MemberList {
         self.nodes
             .iter()
             .filter(|it| !it.is_optional || self.majority_since_ms.is_some())
-            .filter(|it| !it.is_me(members) && !planted(Mutation::CallOnlySeeds))
+            .filter(|it| !it.is_me(members))
             .map(ListedNode::as_seed)
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::member::{Member, State, Update};
 use super::members::{Peer, Unsent};
 use super::message::{Kind, Message};
-use super::{ACTIONS_MAX, Action, Membership, PIGGYBACK_MAX, STRANGER_HEARTBEATS};
+use super::{ACTIONS_MAX, Action, Membership, PIGGYBACK_MAX};
 use crate::clock::{UnixMs, Version};
 use crate::cluster::rng::Rng;
 use crate::hash::splitmix64;
@@ -17,29 +17,20 @@ type Addressed = (Arc<str>, Option<IpAddr>, Message);
 
 impl Membership {
     /// Pings seeds. While this node is alone or not joined, pings every seed that has not shown it
-    /// knows this node, so that all pairs eventually meet. Otherwise periodically pings unknown
-    /// seeds.
-    pub(super) fn knock_at_seeds(&mut self, rng: &mut Rng) {
+    /// knows this node, so that all pairs eventually meet. Otherwise pings the unknown and the dead
+    /// ones, so that they [found](super::founding) no second cluster when they return.
+    pub(super) fn knock_at_seeds(&mut self) {
         let alone = !self
             .members
             .others
             .values()
             .any(|peer| peer.member.state.is_placed());
         let looks = alone || !self.members.joined;
-        if !looks && self.members.now_ms < self.next_strangers_ms {
-            return;
-        }
-        let jitter_ms =
-            rng.below(usize::try_from(self.members.config.heartbeat_ms).unwrap_or(usize::MAX));
-        self.next_strangers_ms = self
-            .members
-            .heartbeats_from_now(STRANGER_HEARTBEATS)
-            .saturating_add(jitter_ms as u64);
         let (mut members, mut strangers) = (Vec::new(), Vec::new());
         for seed in &self.founding.contacts(&self.members) {
             match self.members.find(seed, |member| member.state.is_placed()) {
                 None => strangers.push(Arc::clone(&seed.address)),
-                Some(peer) if looks && !peer.said.knows_me => {
+                Some(peer) if looks && !peer.said.knows_me || peer.member.state == State::Dead => {
                     members.push(Arc::clone(&peer.member.identity.id));
                 }
                 Some(_) => {}

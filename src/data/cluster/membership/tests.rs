@@ -141,7 +141,7 @@ impl Net {
         for index in 0..count {
             net.start(config, identity(&format!("n{index}")), &["n0:7000"]);
         }
-        net.run(3 * HEARTBEAT_MS);
+        net.run(5 * HEARTBEAT_MS);
         for index in 0..count {
             assert_eq!(net.believed_by(index), vec![State::Alive; count]);
         }
@@ -211,8 +211,8 @@ impl Net {
             return;
         }
         let Some(node) = self.nodes.get_mut(&to) else {
-            if let Some(Node { machine, rng, .. }) = self.nodes.get_mut(&from) {
-                machine.refused(self.now_ms, rng, &to);
+            if let Some(Node { machine, .. }) = self.nodes.get_mut(&from) {
+                machine.refused(self.now_ms, &to);
             }
             return;
         };
@@ -525,7 +525,7 @@ fn nodes_meet_through_one_seed() {
 }
 
 #[test]
-fn seeds_that_name_the_node_itself_are_ignored() {
+fn a_node_that_is_its_only_seed_calls_nobody_and_listens_for_two_heartbeats() {
     let by_id = Seed {
         id: Some(arc("a")),
         address: arc("elsewhere:1"),
@@ -537,8 +537,11 @@ fn seeds_that_name_the_node_itself_are_ignored() {
         vec![by_id, seed("a:7000")],
         START_MS,
     );
+    for heartbeats in 0..3 {
+        assert!(!machine.joined());
+        machine.tick(START_MS + heartbeats * HEARTBEAT_MS, &mut Rng::new(1));
+    }
     assert!(machine.joined());
-    machine.tick(START_MS, &mut Rng::new(1));
     assert_eq!(drain(&mut machine), [Action::Changed]);
 }
 
@@ -551,13 +554,11 @@ fn a_message_that_led_back_to_its_sender_is_ignored() {
 }
 
 #[test]
-fn a_node_whose_seeds_are_silent_joins_alone_after_the_timeout_and_goes_on_knocking() {
+fn a_node_whose_seed_is_silent_goes_on_knocking() {
     let mut net = Net::new(1);
     net.start(CONFIG, identity("n0"), &["n1:7000"]);
-    net.run(CONFIG.join_timeout_ms - HEARTBEAT_MS);
+    net.run(2 * CONFIG.join_timeout_ms);
     assert!(!net.machine(0).joined());
-    net.run(2 * HEARTBEAT_MS);
-    assert!(net.machine(0).joined());
     net.start(CONFIG, identity("n1"), &[]);
     net.run(3 * HEARTBEAT_MS / 2);
     assert!(net.all_alive(2));

@@ -35,7 +35,6 @@ use std::net::IpAddr;
 use super::member::{Identity, ProcessId, Update};
 use super::message::{Kind, Message};
 use super::{Action, Membership};
-use crate::cluster::rng::Rng;
 use crate::mutation::{Mutation, planted};
 
 /// Heartbeats of silence after which a rival is presumed gone.
@@ -119,7 +118,7 @@ impl Membership {
     }
 
     /// Pings the rival again, or times it out.
-    pub(super) fn mind_the_rival(&mut self, rng: &mut Rng) {
+    pub(super) fn mind_the_rival(&mut self) {
         let Some(rival) = self.rival.as_ref().filter(|rival| !rival.is_gone) else {
             return;
         };
@@ -127,7 +126,7 @@ impl Membership {
             .members
             .heartbeats_passed(SILENT_HEARTBEATS, rival.since_ms)
         {
-            self.miss_rival(rng);
+            self.miss_rival();
         } else if self.members.now_ms.saturating_sub(rival.asked_ms)
             >= self.members.config.heartbeat_ms / 2
         {
@@ -136,33 +135,33 @@ impl Membership {
     }
 
     /// Reports a refused connection to `address`.
-    pub fn refused(&mut self, now_ms: u64, rng: &mut Rng, address: &str) {
+    pub fn refused(&mut self, now_ms: u64, address: &str) {
         self.advance(now_ms);
         self.forget_incompatible(address);
         let is_asked = |rival: &Rival| *rival.identity.peer_address == *address;
         if self.rival.as_ref().is_some_and(is_asked) {
-            self.miss_rival(rng);
+            self.miss_rival();
         }
     }
 
     /// Marks the rival as gone and resumes joining.
-    pub(super) fn miss_rival(&mut self, rng: &mut Rng) {
+    pub(super) fn miss_rival(&mut self) {
         if let Some(rival) = self.rival.as_mut().filter(|rival| !rival.is_gone) {
             rival.is_gone = true;
             if !self.members.joined {
-                self.knock_at_seeds(rng);
+                self.knock_at_seeds();
             }
         }
     }
 
     /// Handles a message from another process with this node's id.
-    pub(super) fn meet_twin(&mut self, message: &Message, rng: &mut Rng) -> Option<Message> {
+    pub(super) fn meet_twin(&mut self, message: &Message) -> Option<Message> {
         let other = &message.from;
         let is_asked = |rival: &Rival| rival.is(other.process) && !rival.is_gone;
         let is_asked = self.rival.as_ref().is_some_and(is_asked);
         if matches!(message.kind, Kind::Leave | Kind::Away) {
             if is_asked {
-                self.miss_rival(rng);
+                self.miss_rival();
             }
             return None;
         }

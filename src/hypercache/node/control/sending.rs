@@ -129,7 +129,7 @@ impl Control {
                 tracing::error!(address = %to, "a peer refuses our token");
             }
             io::ErrorKind::ConnectionRefused => {
-                self.drive(|membership, now, rng| membership.refused(now, rng, to));
+                self.drive(|membership, now, _| membership.refused(now, to));
                 self.follow_membership();
             }
             _ if Unreadable::is(error) => self.meet_incompatible(Arc::clone(to)),

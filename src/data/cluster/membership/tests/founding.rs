@@ -45,6 +45,78 @@ fn nodes_that_name_the_same_seeds_found_one_cluster_whoever_meets_whom_first() {
     }
 }
 
+/// All seeds of a grown cluster stop, gracefully or not, and return together at any moment.
+#[test]
+fn seeds_that_restart_join_the_members_that_reach_them() {
+    for seed in 0..72 {
+        let (mut net, count) = (Net::new(seed), [1, 3, 5][seed as usize % 3]);
+        let (has_ids, is_graceful) = (seed % 2 == 0, seed % 4 < 2);
+        let mut seeds = named_seeds(count);
+        if !has_ids {
+            seeds.iter_mut().for_each(|it| *it = it.split_off(3));
+        }
+        (0..2 * count + 1).for_each(|index| start_named(&mut net, index, &seeds));
+        net.run(10 * HEARTBEAT_MS);
+        let first = clusters(&net);
+        assert_eq!(first.len(), 1, "seed {seed}");
+        for index in 0..count {
+            if is_graceful {
+                let now_ms = net.now_ms;
+                net.node(index).machine.leave(now_ms);
+                net.step();
+            }
+            net.crash(index);
+        }
+        let away_ms = net.chance.below(2 * GRACE_MS as usize) as u64;
+        net.run(away_ms);
+        (0..count).for_each(|index| start_named(&mut net, index, &seeds));
+        // A second cluster could have the same first roster, but would not know the others.
+        net.run_until(10 * HEARTBEAT_MS, |net| {
+            let joined = (0..count)
+                .map(|it| net.machine(it))
+                .filter(|it| it.joined());
+            let knows_cluster = |it: &Membership| it.members().count() > count;
+            assert!(joined.clone().all(knows_cluster), "seed {seed}");
+            joined.count() == count
+        });
+        assert_eq!(clusters(&net), first, "seed {seed}");
+    }
+}
+
+#[test]
+fn seeds_without_ids_found_a_cluster_only_if_most_are_up() {
+    for (up, count, founds) in [
+        (1, 3, false),
+        (1, 2, false),
+        (2, 4, false),
+        (2, 3, true),
+        (1, 1, true),
+    ] {
+        let mut net = Net::new(1);
+        let seeds = Vec::from_iter((0..count).map(|it| format!("n{it}:7000")));
+        (0..up).for_each(|index| start_named(&mut net, index, &seeds));
+        net.run(GRACE_MS);
+        assert_eq!(clusters(&net).len(), usize::from(founds), "{up} of {count}");
+    }
+}
+
+#[test]
+fn a_node_whose_only_seed_is_its_own_alias_founds_a_cluster() {
+    let mut net = Net::new(1);
+    net.start(CONFIG, identity_at("n0", "n0:7000"), &["alias:7000"]);
+    let node = net.nodes.remove("n0:7000").unwrap();
+    net.nodes.insert(arc("alias:7000"), node);
+    net.run(CONFIG.join_timeout_ms + HEARTBEAT_MS);
+    assert_eq!(clusters(&net).len(), 1);
+}
+
+#[test]
+fn a_node_without_seeds_founds_at_once() {
+    let mut net = Net::new(1);
+    start_named(&mut net, 0, &[]);
+    assert!(net.machine(0).joined());
+}
+
 #[test]
 fn those_that_are_not_there_lose_their_places_at_once() {
     let (mut net, seeds) = (Net::new(1), named_seeds(5));

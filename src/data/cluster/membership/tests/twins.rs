@@ -62,7 +62,9 @@ fn of_processes_that_start_at_once_under_one_id_the_oldest_stays() {
         net.nodes.keys().map(|left| &**left).collect::<Vec<_>>(),
         [*oldest.unwrap()]
     );
-    net.run(CONFIG.join_timeout_ms);
+    let free = addresses.iter().find(|&it| Some(it) != oldest).unwrap();
+    net.start(CONFIG, identity_at("other", free), &addresses);
+    net.run(2 * CONFIG.join_timeout_ms);
     assert!(net.at(oldest.unwrap()).joined());
 }
 
