@@ -7,7 +7,7 @@
 
 use hashbrown::HashTable;
 
-use super::groups::GroupId;
+use super::groups::{Class, GroupId};
 use super::item::Item;
 use crate::clock::UnixMs;
 use crate::hash::{CoreCount, KeyHash, PARTITION_COUNT, checksum};
@@ -101,6 +101,7 @@ impl NamespaceUsage {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Counted {
     pub(super) charge: usize,
+    is_index: bool,
     expires_at: Option<UnixMs>,
 }
 
@@ -109,6 +110,7 @@ impl Counted {
     pub(super) fn of(item: Item<'_>) -> Self {
         Self {
             charge: item.charge(),
+            is_index: item.is_index(),
             expires_at: item.expires_at(),
         }
     }
@@ -116,6 +118,14 @@ impl Counted {
     #[inline]
     pub(super) fn is_persistent(self) -> bool {
         self.expires_at.is_none()
+    }
+
+    #[inline]
+    pub(super) fn class(self) -> Class {
+        match self.is_index {
+            true => Class::Index,
+            false => Class::of(self.is_persistent()),
+        }
     }
 }
 

@@ -16,6 +16,7 @@ use super::marks::Tag;
 use super::write::{TooLarge, ValueIn};
 use crate::bytes::Reader;
 use crate::clock::{UnixMs, Version};
+use crate::collections::Kind;
 use crate::collections::patch::Head;
 use crate::hash::checksum;
 
@@ -206,6 +207,15 @@ impl<'a> Attributes<'a> {
     #[inline]
     pub fn is_collection(self) -> bool {
         self.collection().is_some()
+    }
+
+    /// Whether the value is a set or a sorted set.
+    #[inline]
+    pub fn is_set(self) -> bool {
+        matches!(
+            self.collection().and_then(Kind::of_number),
+            Some(Kind::Set | Kind::SortedSet)
+        )
     }
 
     /// The head of the item's value, if that is a [patch](crate::collections::patch).

@@ -300,6 +300,12 @@ impl Block {
         !self.is(EXPIRING)
     }
 
+    /// Whether the item may list the keys of a tag: it is a set or a sorted set without a TTL.
+    #[inline(always)]
+    pub(super) fn is_index(&self) -> bool {
+        self.is_persistent() && self.attributes().is_set()
+    }
+
     /// Whether a read at `now` sees the item.
     #[inline(always)]
     pub(super) fn is_visible(&self, now: UnixMs) -> bool {

@@ -5,6 +5,10 @@
 //! its own items. When the whole shard is full, the shared group gives way first, down to
 //! 1/[`SHARED_SHARE_MIN`] of the items' memory; then the group that is nearest to its quota.
 //!
+//! Libraries keep the keys of a tag in an *index*, a set or sorted set without a TTL, and read it only to invalidate
+//! them. By use alone, it would go long before the items that it lists. So a group spares its indexes while they have
+//! at most 1/[`INDEX_SHARE`] of it. Beyond that they compete like other items.
+//!
 //! A volatile policy spares the items without a TTL within its own group. They give way only to
 //! leave 1/[`EXPIRING_SHARE_MIN`] of the group to the others.
 //!
@@ -27,6 +31,12 @@ const SHARED_SHARE_MIN: usize = 10;
 /// room at all, each would last only until the next write, and its eviction would raise a floor
 /// above writes that are still on their way.
 const EXPIRING_SHARE_MIN: usize = 10;
+
+/// Indexes are spared while they have at most 1/N of their group.
+const INDEX_SHARE: usize = 4;
+
+/// One eviction spares so many indexes in a row, which takes under a millisecond.
+const SPARED_MAX: usize = 4096;
 
 /// A group pays for its overdue tombstones with up to 1/N of its quota.
 const OVERDUE_SHARE: usize = 4;
@@ -58,6 +68,26 @@ pub(super) struct GroupConfig {
     pub(super) is_for_scripts: bool,
 }
 
+/// The kinds of value that a group counts apart.
+#[derive(Clone, Copy)]
+pub(super) enum Class {
+    Expiring,
+    Index,
+    /// Any other value without a TTL.
+    Persistent,
+}
+
+impl Class {
+    /// The class of a value that is no index.
+    #[inline]
+    pub(super) fn of(is_persistent: bool) -> Self {
+        match is_persistent {
+            true => Self::Persistent,
+            false => Self::Expiring,
+        }
+    }
+}
+
 /// The evictable values of one namespace with a quota, or of all without one.
 pub(super) struct Group {
     pub(super) policy: Evictor,
@@ -65,9 +95,8 @@ pub(super) struct Group {
     pub(super) is_for_scripts: bool,
     len: usize,
     bytes: usize,
-    /// The parts of `len` and `bytes` that have a TTL.
-    expiring_len: usize,
-    expiring_bytes: usize,
+    /// The parts of `len` and `bytes` of each [`Class`].
+    classes: [(usize, usize); 3],
     /// The memory of its namespaces' overdue tombstones.
     pub(super) overdue_bytes: usize,
 }
@@ -80,45 +109,65 @@ impl Group {
             is_for_scripts: config.is_for_scripts,
             len: 0,
             bytes: 0,
-            expiring_len: 0,
-            expiring_bytes: 0,
+            classes: Default::default(),
             overdue_bytes: 0,
         }
     }
 
     #[inline]
-    pub(super) fn add(&mut self, charge: usize, is_persistent: bool) {
+    pub(super) fn add(&mut self, charge: usize, class: Class) {
         self.len += 1;
         self.bytes += charge;
-        if !is_persistent {
-            self.expiring_len += 1;
-            self.expiring_bytes += charge;
-        }
+        self.classes[class as usize].0 += 1;
+        self.classes[class as usize].1 += charge;
     }
 
     #[inline]
-    pub(super) fn remove(&mut self, charge: usize, is_persistent: bool) {
+    pub(super) fn remove(&mut self, charge: usize, class: Class) {
         self.len -= 1;
         self.bytes -= charge;
-        if !is_persistent {
-            self.expiring_len -= 1;
-            self.expiring_bytes -= charge;
+        self.classes[class as usize].0 -= 1;
+        self.classes[class as usize].1 -= charge;
+    }
+
+    /// How much a class has of what is short, and how much the whole group has.
+    #[inline]
+    fn part(&self, class: Class, shortage: Shortage) -> (usize, usize) {
+        let (len, bytes) = self.classes[class as usize];
+        match shortage {
+            Shortage::Bytes => (bytes, self.bytes),
+            Shortage::Items => (len, self.len),
         }
     }
 
     /// Chooses a victim and unlinks it; `None` if there are no items.
     #[inline]
     pub(super) fn evict(&mut self, slab: &mut Slab, shortage: Shortage) -> Option<ItemId> {
-        if let Evictor::Volatile(policy) = &mut self.policy {
-            let (expiring, all) = match shortage {
-                Shortage::Bytes => (self.expiring_bytes, self.bytes),
-                Shortage::Items => (self.expiring_len, self.len),
-            };
-            if expiring < all / EXPIRING_SHARE_MIN {
-                return policy.evict_persistent(slab, shortage);
+        let mut victim = self.next_victim(slab, shortage)?;
+        let (indexes, all) = self.part(Class::Index, shortage);
+        if (1..=all / INDEX_SHARE).contains(&indexes) {
+            for _ in 0..SPARED_MAX {
+                if !slab[victim].is_index() {
+                    break;
+                }
+                // As a used item, so that every policy turns to the others first.
+                self.policy.insert(slab, victim);
+                self.policy.access(slab, victim);
+                victim = self.next_victim(slab, shortage)?;
             }
         }
-        self.policy.evict(slab, shortage)
+        Some(victim)
+    }
+
+    #[inline]
+    fn next_victim(&mut self, slab: &mut Slab, shortage: Shortage) -> Option<ItemId> {
+        let (expiring, all) = self.part(Class::Expiring, shortage);
+        match &mut self.policy {
+            Evictor::Volatile(policy) if expiring < all / EXPIRING_SHARE_MIN => {
+                policy.evict_persistent(slab, shortage)
+            }
+            policy => policy.evict(slab, shortage),
+        }
     }
 
     /// The memory of its values.

@@ -102,7 +102,8 @@ impl Slab {
         let is_alike = !block.is_tombstone()
             && block.shared_number().is_none()
             && block.is_kept() == new.kept
-            && block.is_persistent() == new.expires_at.is_none();
+            && block.is_persistent() == new.expires_at.is_none()
+            && block.is_index() == (block.is_persistent() && new.attributes.is_set());
         let (Body::Inline(value), true) = (&new.body, is_alike) else {
             return false;
         };

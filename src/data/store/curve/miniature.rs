@@ -2,7 +2,7 @@
 
 use super::super::attributes::Attributes;
 use super::super::eviction::{EvictionPolicy, Policy, Shortage};
-use super::super::groups::{GroupConfig, GroupId, Groups};
+use super::super::groups::{Class, GroupConfig, GroupId, Groups};
 use super::super::item::{Body, ItemId, NewItem};
 use super::super::slab::Slab;
 use super::{Entry, Room, SampledKey};
@@ -57,7 +57,7 @@ impl Miniature {
         let group = &mut self.groups[entry.group];
         slab[id].set_state(state);
         group.policy.insert(slab, id);
-        group.add(entry.charge as usize, entry.is_persistent);
+        group.add(entry.charge as usize, Class::of(entry.is_persistent));
         id
     }
 
@@ -95,7 +95,7 @@ impl Miniature {
             policy.resized(slab, id, old.charge as usize);
         }
         self.count_removed(old);
-        self.groups[new.group].add(new.charge as usize, new.is_persistent);
+        self.groups[new.group].add(new.charge as usize, Class::of(new.is_persistent));
         id
     }
 
@@ -106,7 +106,7 @@ impl Miniature {
     }
 
     pub(super) fn count_removed(&mut self, entry: &Entry) {
-        self.groups[entry.group].remove(entry.charge as usize, entry.is_persistent);
+        self.groups[entry.group].remove(entry.charge as usize, Class::of(entry.is_persistent));
     }
 
     /// Evicts one item if a limit is exceeded, counting a new item of `charge` bytes in `group`. The

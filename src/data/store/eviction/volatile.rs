@@ -1,8 +1,5 @@
 //! The `volatile-` form of a policy, named as in Redis: items without a TTL are evicted last.
 //!
-//! Libraries keep the keys of a tag in a set without a TTL, and read it only to invalidate them. By
-//! use alone, the set would go long before the items that it lists.
-//!
 //! Each class of items has its own instance of the policy. An item's class must not change while it
 //! is tracked, so an overwrite that adds or drops the TTL removes it and inserts it again.
 

@@ -93,7 +93,7 @@ impl Shard {
         let counted = Counted::of(item);
         account.usage.add_item(counted);
         if !item.is_kept() {
-            self.groups[account.group].add(counted.charge, counted.is_persistent());
+            self.groups[account.group].add(counted.charge, counted.class());
         }
         account.group
     }
@@ -108,7 +108,7 @@ impl Shard {
         let counted = Counted::of(item);
         account.usage.remove_item(counted);
         if !item.is_kept() {
-            self.groups[account.group].remove(counted.charge, counted.is_persistent());
+            self.groups[account.group].remove(counted.charge, counted.class());
         }
         account.group
     }
@@ -123,8 +123,8 @@ impl Shard {
             account.usage.remove_item(old);
             account.usage.add_item(new);
             let group = &mut self.groups[account.group];
-            group.remove(old.charge, old.is_persistent());
-            group.add(new.charge, new.is_persistent());
+            group.remove(old.charge, old.class());
+            group.add(new.charge, new.class());
             group.policy.resized(&self.slab, id, old.charge);
         }
     }
