@@ -198,10 +198,11 @@ fn stale_pages(nodes: &Nodes) -> usize {
 
 #[test]
 #[ignore = "slow"]
-fn a_plain_policy_evicts_tag_sets_and_counts_them() {
-    let nodes = with_tagged_pages("s3fifo");
-    assert_eq!(stale_pages(&nodes), 200);
-    until("each set is counted", || nodes.evicted_persistent() >= 200);
+fn the_default_policy_spares_tag_sets_and_counts_other_items_without_a_ttl() {
+    let mut nodes = with_tagged_pages("s3fifo");
+    assert_eq!((stale_pages(&nodes), nodes.evicted_persistent()), (0, 0));
+    nodes.fill(2 * CAPACITY);
+    until("they are counted", || nodes.evicted_persistent() > 0);
 }
 
 #[test]
@@ -303,6 +304,7 @@ fn hot_keys_are_still_hot_after_a_restart_from_a_snapshot() {
     nodes.make_hot(&hot);
     nodes.cluster.stop(0);
     nodes.cluster.launch(0);
+    nodes.cluster.settle();
     nodes.fill(2 * CAPACITY);
     assert_eq!(nodes.hits(0, &hot), hot.len());
 }
@@ -356,11 +358,11 @@ fn a_lock_stays_protected_when_it_gets_its_expiry_later_or_is_extended() {
 }
 
 #[test]
-fn locks_without_room_are_stored_and_counted() {
+fn longer_locks_without_room_are_stored_and_counted() {
     let nodes = Nodes::start(3, &[]);
-    let locks = keys("lock", CAPACITY / 4);
+    let locks = keys("lock", CAPACITY * 3 / 4);
     assert_eq!(
-        nodes.write(0, Protocol::Memcached, &locks, Request::Add("mine", 30)),
+        nodes.write(0, Protocol::Memcached, &locks, Request::Add("mine", 600)),
         locks.len()
     );
     let metric = |name| nodes.cluster.node(0).metric(name);
@@ -371,20 +373,36 @@ fn locks_without_room_are_stored_and_counted() {
 }
 
 #[test]
-fn locks_without_room_are_refused_on_request() {
-    let nodes = Nodes::start(3, &[("HYPERCACHE_REFUSE_UNKEPT_LOCKS", "true")]);
+fn a_brief_lock_beside_many_longer_ones_is_not_granted_twice() {
+    let mut nodes = Nodes::full(3, &[]);
+    nodes.write(
+        0,
+        Protocol::Redis,
+        &keys("limit", CAPACITY),
+        Request::Add("1", 600),
+    );
+    let locks = keys("lock", 100);
+    let take = |nodes: &Nodes| nodes.write(1, Protocol::Redis, &locks, Request::Add("mine", 60));
+    assert_eq!(take(&nodes), locks.len());
+    nodes.fill(2 * CAPACITY);
+    assert_eq!(take(&nodes), 0);
+}
+
+#[test]
+fn brief_locks_without_room_are_refused() {
+    let nodes = Nodes::start(3, &[]);
     nodes.ask(
         0,
         Protocol::Redis,
-        &keys("lock", CAPACITY / 4),
+        &keys("lock", CAPACITY * 3 / 4),
         Request::Add("mine", 30),
     );
     let one_more = keys("another", 1);
     for protocol in Protocol::ALL {
         let replies = nodes.ask(1, protocol, &one_more, Request::Add("mine", 30));
-        let names_setting = |error: &String| error.contains("HYPERCACHE_REFUSE_UNKEPT_LOCKS");
+        let names_cause = |error: &String| error.contains("no room to protect this lock");
         assert!(
-            matches!(&replies[0], Reply::Error(error) if names_setting(error)),
+            matches!(&replies[0], Reply::Error(error) if names_cause(error)),
             "{replies:?}"
         );
     }

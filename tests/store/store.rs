@@ -7,6 +7,7 @@ use hypercache_test_support::store as support;
 mod curve;
 mod defects;
 mod indexes;
+mod kept;
 mod memory;
 mod model;
 mod moves;

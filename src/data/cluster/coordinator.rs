@@ -144,7 +144,6 @@ impl Coordinator {
                 continuity: Continuity::default(),
                 local,
                 namespace_ttls: NamespaceTtls::default(),
-                refuses_unkept_locks: false,
                 operations: Operations::default(),
                 peers: Peers::new(config.hints),
                 steady: SteadyClock::new(now, STEADY_STEP_MS_MAX),
@@ -277,11 +276,6 @@ impl Coordinator {
     /// Sets the TTL rules for future client writes.
     pub fn set_namespace_ttls(&mut self, namespace_ttls: NamespaceTtls) {
         self.env.namespace_ttls = namespace_ttls;
-    }
-
-    /// Sets whether a lock that cannot be kept from eviction is refused instead of stored.
-    pub fn set_refuses_unkept_locks(&mut self, refuses: bool) {
-        self.env.refuses_unkept_locks = refuses;
     }
 
     /// Streams this core's snapshot to `write`.

@@ -63,8 +63,6 @@ pub struct Env {
     pub local: LocalStore,
     /// TTL rules for client writes.
     pub namespace_ttls: NamespaceTtls,
-    /// Whether a lock that cannot be kept from eviction is refused instead of stored.
-    pub refuses_unkept_locks: bool,
     pub operations: Operations,
     pub peers: Peers,
     pub steady: SteadyClock,

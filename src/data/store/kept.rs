@@ -5,21 +5,21 @@
 //! usual. Expiry also leaves a tombstone, with the item's version. Otherwise an older value could
 //! reappear from an owner that missed the write.
 //!
-//! **Room.** Items that live for at most [`LOCK_MS_MAX`] have a pool of their own, so long-lived
-//! ones never take a lock's place. Each pool admits items up to 1/[`KEPT_SHARE`] of the shard's item
-//! and byte limits. Commands that take locks also fill caches, so items that are only presumed to be
-//! locks stop earlier ([`Tier`]). Items that find no room are stored as ordinary ones and counted
-//! ([`ShardStats::unkept`](super::ShardStats::unkept)).
+//! **Room.** Items have a [`Pool`] for each length of life, so long-lived ones never take a lock's place. Each
+//! pool admits items up to 1/[`OWN_SHARE`] of the shard's item and byte limits. Commands that take locks also
+//! fill caches, so items that are only presumed to be locks stop earlier ([`Tier`]). Beyond that, items with a TTL are
+//! admitted while all pools together have less than 1/[`COMMON_SHARE`]. Items that find no room are stored as
+//! ordinary ones and counted ([`ShardStats::unkept`](super::ShardStats::unkept)), but a new brief lock is refused.
 //!
 //! A lock that only one owner keeps is not protected. So the coordinator of a conditional write
 //! decides for all owners, from what a quorum reports ([`Tiers`]), and an owner follows that
-//! decision up to half as much again as its limit.
+//! decision up to half a pool's own share beyond its limits.
 //!
-//! Tombstones have a separate limit of the same size, so held locks never displace the tombstones of
+//! Tombstones have a separate limit, as large as a pool's own share, so held locks never displace the tombstones of
 //! released ones. A 1 GiB shard remembers about 3,000 locks a second for five minutes.
 
 use super::attributes::Attributes;
-use super::item::{Item, ItemId};
+use super::item::{Item, ItemId, Resident};
 use super::list::List;
 use super::slab::Slab;
 use super::write::{Content, Write};
@@ -27,34 +27,46 @@ use crate::clock::{Origin, UnixMs, Version};
 use crate::mutation::{Mutation, planted};
 use crate::namespace;
 
-/// Each pool may use 1/N of the shard's limits.
-const KEPT_SHARE: usize = 10;
+/// Each pool may use 1/N of the shard's limits, whatever the others have.
+const OWN_SHARE: usize = 10;
 
-/// The longest life of an item in the pool for locks.
+/// Together they may use 1/N for items with a TTL.
+const COMMON_SHARE: usize = 2;
+
+/// An item of over 1/N of the shard has only its pool's own share. A few such items would leave no room for a large value.
+const LARGE_SHARE: usize = 64;
+
+/// The longest life of an item in the pools for locks.
 pub const LOCK_MS_MAX: u64 = 15 * 60_000;
 
-/// An item that lives no longer than this is a lock, whoever asks to keep it.
-const BRIEF_MS_MAX: u64 = 60_000;
+/// An item that lives no longer than a minute is a lock, whoever asks to keep it. A write's version can be a
+/// little older than the moment from which its TTL counts.
+const BRIEF_MS_MAX: u64 = 60_500;
 
-/// How far into its pool an item is admitted.
+/// An item's pool, and how much of that pool's own share it may use. The numbers are those of its bit in [`Tiers`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tier {
-    /// The whole pool for locks.
-    Lock,
-    /// Half of it.
-    PresumedLock,
-    /// The whole pool for long-lived items.
-    Lasting,
-    /// A quarter of it. This covers a lock that gets its expiry from a second command.
-    PresumedLasting,
+    Brief = 5,
+    Lock = 0,
+    /// Half of the share.
+    PresumedLock = 1,
+    Lasting = 2,
+    /// A quarter of the share.
+    PresumedLasting = 3,
+    Endless = 6,
+    /// A quarter of the share. This covers a lock that gets its expiry from a second command.
+    PresumedEndless = 7,
 }
 
 impl Tier {
-    const ALL: [Self; 4] = [
+    const ALL: [Self; 7] = [
+        Self::Brief,
         Self::Lock,
         Self::PresumedLock,
         Self::Lasting,
         Self::PresumedLasting,
+        Self::Endless,
+        Self::PresumedEndless,
     ];
 
     /// The tier of a value, if it asks to be kept or is presumed to be a lock.
@@ -64,32 +76,40 @@ impl Tier {
         expires_at: Option<UnixMs>,
     ) -> Option<Self> {
         let is_presumed = attributes.is_presumed_lock();
-        let tier = match life_ms(version, expires_at) {
-            life_ms if life_ms <= BRIEF_MS_MAX => Self::Lock,
-            ..=LOCK_MS_MAX if is_presumed => Self::PresumedLock,
-            ..=LOCK_MS_MAX => Self::Lock,
-            _ if is_presumed => Self::PresumedLasting,
-            _ => Self::Lasting,
+        let tier = match (Pool::of_value(version, expires_at), is_presumed) {
+            (Pool::Brief, _) => Self::Brief,
+            (Pool::Locks, false) => Self::Lock,
+            (Pool::Locks, true) => Self::PresumedLock,
+            (Pool::Lasting, false) => Self::Lasting,
+            (Pool::Lasting, true) => Self::PresumedLasting,
+            (_, false) => Self::Endless,
+            (_, true) => Self::PresumedEndless,
         };
         (is_presumed || attributes.is_kept()).then_some(tier)
     }
 
-    /// Whether the tier is in the pool for locks.
-    pub fn is_lock(self) -> bool {
-        matches!(self, Self::Lock | Self::PresumedLock)
+    /// Whether an item of this tier takes the place of a kept one, and so needs no room.
+    pub fn replaces(self, kept: Resident) -> bool {
+        self.pool() == Pool::of_value(kept.version, kept.expires_at)
     }
 
-    fn limit(self, of_pool: usize) -> usize {
+    fn pool(self) -> Pool {
         match self {
-            Self::Lock | Self::Lasting => of_pool,
-            Self::PresumedLock => of_pool / 2,
-            Self::PresumedLasting => of_pool / 4,
+            Self::Brief => Pool::Brief,
+            Self::Lock | Self::PresumedLock => Pool::Locks,
+            Self::Lasting | Self::PresumedLasting => Pool::Lasting,
+            Self::Endless | Self::PresumedEndless => Pool::Endless,
         }
     }
-}
 
-fn life_ms(version: Version, expires_at: Option<UnixMs>) -> u64 {
-    expires_at.map_or(u64::MAX, |at| at.0.saturating_sub(version.stamped_at().0))
+    /// It may use 1/N of the shard, whatever the other pools have.
+    fn own_share(self) -> usize {
+        match self {
+            Self::Brief | Self::Lock | Self::Lasting | Self::Endless => OWN_SHARE,
+            Self::PresumedLock => 2 * OWN_SHARE,
+            Self::PresumedLasting | Self::PresumedEndless => 4 * OWN_SHARE,
+        }
+    }
 }
 
 /// A set of tiers. The bits are sent to peers.
@@ -100,7 +120,7 @@ impl Tiers {
     /// The empty set.
     pub const NONE: Self = Self(0);
     /// No tier: commit records have used up their share, so further transactions have to wait.
-    pub const RECORDS: Self = Self(1 << Tier::ALL.len());
+    pub const RECORDS: Self = Self(1 << 4);
 
     /// Whether the set has this tier.
     pub fn contains(self, tier: Tier) -> bool {
@@ -118,36 +138,76 @@ impl Tiers {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pool {
     Tombstones,
+    /// Values that live longer than [`LOCK_MS_MAX`].
     Lasting,
+    /// Values without a TTL.
+    Endless,
     /// Each stands for a kept value of another owner, which bounds their number.
     Doubts,
     Locks,
+    /// Values that live for at most [`BRIEF_MS_MAX`].
+    Brief,
     /// The commit records of transactions. An owner always keeps them; see [`Tiers::RECORDS`].
     Records,
 }
 
 impl Pool {
+    const OF_VALUES: [Self; 4] = [Self::Brief, Self::Locks, Self::Lasting, Self::Endless];
+
     #[inline(always)]
     pub(super) fn of(item: Item<'_>) -> Self {
         match item.is_tombstone() {
             true if item.origin() == Origin::DOUBT => Self::Doubts,
             true => Self::Tombstones,
             false if namespace::is_record(item.key()) => Self::Records,
-            false => Self::of_value(life_ms(item.version(), item.expires_at()) <= LOCK_MS_MAX),
+            false => Self::of_value(item.version(), item.expires_at()),
         }
     }
 
-    fn of_value(is_lock: bool) -> Self {
-        if is_lock { Self::Locks } else { Self::Lasting }
+    fn of_value(version: Version, expires_at: Option<UnixMs>) -> Self {
+        match expires_at.map(|at| at.0.saturating_sub(version.stamped_at().0)) {
+            Some(life_ms) if life_ms <= BRIEF_MS_MAX => Self::Brief,
+            Some(life_ms) if life_ms <= LOCK_MS_MAX => Self::Locks,
+            Some(_) => Self::Lasting,
+            None => Self::Endless,
+        }
+    }
+}
+
+/// An amount of items, or a limit on them.
+#[derive(Clone, Copy, Default)]
+struct Amount {
+    items: usize,
+    bytes: usize,
+}
+
+impl Amount {
+    fn share(self, one_in: usize) -> Self {
+        Self {
+            items: self.items / one_in,
+            bytes: self.bytes / one_in,
+        }
+    }
+
+    fn plus(self, other: Self) -> Self {
+        Self {
+            items: self.items + other.items,
+            bytes: self.bytes + other.bytes,
+        }
+    }
+
+    /// Whether another item of `charge` bytes stays within `limit`.
+    fn leaves(self, charge: usize, limit: Self) -> bool {
+        self.items < limit.items && self.bytes + charge <= limit.bytes
     }
 }
 
 /// The kept items of a shard. See the module's comment.
 pub(super) struct Kept {
     /// One for each [`Pool`], with the oldest item first.
-    groups: [Group; 5],
-    items_max: usize,
-    bytes_max: usize,
+    groups: [Group; 7],
+    /// The limits of the shard.
+    shard: Amount,
 }
 
 #[derive(Default)]
@@ -162,19 +222,42 @@ impl Kept {
     pub(super) fn new(items_max: usize, bytes_max: usize) -> Self {
         Self {
             groups: Default::default(),
-            items_max: items_max / KEPT_SHARE,
-            bytes_max: bytes_max / KEPT_SHARE,
+            shard: Amount {
+                items: items_max,
+                bytes: bytes_max,
+            },
         }
     }
 
     /// Follows a change of the shard's byte limit. Items that are kept stay so.
     pub(super) fn set_shard_bytes(&mut self, bytes_max: usize) {
-        self.bytes_max = bytes_max / KEPT_SHARE;
+        self.shard.bytes = bytes_max;
     }
 
     /// How many items are kept, tombstones not counted.
     pub(super) fn len(&self) -> usize {
-        self.group(Pool::Locks).list.len() + self.group(Pool::Lasting).list.len()
+        self.values().items
+    }
+
+    fn amount(&self, pool: Pool) -> Amount {
+        let group = self.group(pool);
+        Amount {
+            items: group.list.len(),
+            bytes: group.bytes,
+        }
+    }
+
+    fn values(&self) -> Amount {
+        let amounts = Pool::OF_VALUES.map(|pool| self.amount(pool));
+        amounts.into_iter().fold(Amount::default(), Amount::plus)
+    }
+
+    /// The largest value that displaces no brief lock. A quarter of the shard is left for tables and partly filled pages.
+    #[inline]
+    pub(super) fn charge_max(&self) -> usize {
+        let (shard, brief) = (self.shard.bytes, self.group(Pool::Brief).bytes);
+        // A shard that has shrunk below its locks still takes small values.
+        (shard - shard / 4).saturating_sub(brief).max(shard / 8)
     }
 
     /// The number of tombstones of kept items.
@@ -184,13 +267,13 @@ impl Kept {
 
     /// The tiers that admit no more items.
     pub(super) fn full_tiers(&self) -> Tiers {
-        let is_full = |tier: &Tier| {
-            let group = self.group(Pool::of_value(tier.is_lock()));
-            group.list.len() >= tier.limit(self.items_max)
-                || group.bytes >= tier.limit(self.bytes_max)
+        let has_common_room = self.values().leaves(1, self.shard.share(COMMON_SHARE));
+        let has_room = |tier: Tier| {
+            has_common_room && tier.pool() != Pool::Endless
+                || (self.amount(tier.pool())).leaves(1, self.shard.share(tier.own_share()))
         };
-        let full = Tier::ALL.into_iter().filter(is_full);
-        let records = match self.group(Pool::Records).bytes >= self.bytes_max {
+        let full = Tier::ALL.into_iter().filter(|&tier| !has_room(tier));
+        let records = match self.group(Pool::Records).bytes >= self.shard.bytes / OWN_SHARE {
             true => Tiers::RECORDS,
             false => Tiers::NONE,
         };
@@ -205,23 +288,34 @@ impl Kept {
         if namespace::is_record(write.key) {
             return !planted(Mutation::EvictRecord);
         }
-        let pool = Pool::of_value(life_ms(write.version, expires_at) <= LOCK_MS_MAX);
-        let replaced = replaced.filter(|item| item.is_kept() && Pool::of(*item) == pool);
-        let (freed, freed_bytes) = replaced.map_or((0, 0), |item| (1, item.charge()));
-        let limit = |max: usize| match write.version.is_conditional() {
-            true => max + max / 2,
-            false => max,
+        let (pool, charge) = (
+            Pool::of_value(write.version, expires_at),
+            write.shape().charge(),
+        );
+        let slack = match write.version.is_conditional() {
+            true => self.shard.share(2 * OWN_SHARE),
+            false => Amount::default(),
         };
-        let group = self.group(pool);
-        // Items grow when they are made stale, which can take them beyond the bound.
-        let bytes_left = limit(self.bytes_max).saturating_sub(group.bytes - freed_bytes);
-        group.list.len() - freed < limit(self.items_max) && write.shape().charge() <= bytes_left
+        let own = self.shard.share(OWN_SHARE).plus(slack);
+        let common = match pool == Pool::Endless || charge > self.shard.bytes / LARGE_SHARE {
+            true => own,
+            false => self.shard.share(COMMON_SHARE).plus(slack),
+        };
+        let amount = self.amount(pool);
+        match replaced.filter(|item| item.is_kept() && Pool::of(*item) == pool) {
+            // The other pools may have grown since it was admitted.
+            Some(old) => {
+                let growth = charge.saturating_sub(old.charge());
+                growth == 0 || amount.bytes + growth <= common.bytes
+            }
+            None => amount.leaves(charge, own) || self.values().leaves(charge, common),
+        }
     }
 
     /// The oldest tombstone, if it must be purged to fit a new one of `charge` bytes.
     pub(super) fn surplus(&self, charge: usize) -> Option<ItemId> {
         let tombstones = self.group(Pool::Tombstones);
-        let is_over = tombstones.bytes + charge > self.bytes_max;
+        let is_over = tombstones.bytes + charge > self.shard.bytes / OWN_SHARE;
         tombstones.list.front().filter(|_| is_over)
     }
 

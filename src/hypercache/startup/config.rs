@@ -165,7 +165,6 @@ pub(super) fn coordinators(
             runtime::random(),
             now,
         );
-        coordinator.set_refuses_unkept_locks(settings.refuse_unkept_locks);
         coordinator.set_namespace_ttls(settings.namespace_ttl.clone());
         Ok(coordinator)
     };

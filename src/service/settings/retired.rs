@@ -6,7 +6,7 @@ pub(super) struct Retired {
     always: &'static str,
 }
 
-pub(super) const RETIRED: [Retired; 2] = [
+pub(super) const RETIRED: [Retired; 3] = [
     Retired {
         variable: "HYPERCACHE_HTTP_SEMANTICS",
         always: "standard",
@@ -14,6 +14,10 @@ pub(super) const RETIRED: [Retired; 2] = [
     Retired {
         variable: "HYPERCACHE_DRAIN_WRITES",
         always: "serve",
+    },
+    Retired {
+        variable: "HYPERCACHE_REFUSE_UNKEPT_LOCKS",
+        always: "true",
     },
 ];
 

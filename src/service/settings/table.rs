@@ -202,8 +202,6 @@ settings! {
         pub namespace_quota: Vec<(Namespace, ByteSize)> = "HYPERCACHE_NAMESPACE_QUOTA", "",
             accepts("a comma list such as shop=512MiB,0=1GiB: up to 64 namespaces, each once, with at least 1MiB", quotas).list(),
             "memory quota per namespace on this node: a namespace at its quota evicts its own items; use the same value on every node";
-        pub refuse_unkept_locks: bool = "HYPERCACHE_REFUSE_UNKEPT_LOCKS", "false", BOOLEAN,
-            "refuse a lock that has no room to be protected from eviction, instead of storing it unprotected";
         pub tombstones: usize = "HYPERCACHE_TOMBSTONES", "100000", COUNT,
             "maximum tombstones (records of deleted keys) on this node";
         // Zero stands for `auto` until [`Settings::complete`].

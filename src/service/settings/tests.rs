@@ -151,6 +151,12 @@ fn a_retired_setting_is_valid_and_warns_of_its_old_value() {
             "refuse",
             "serve",
         ),
+        (
+            "HYPERCACHE_REFUSE_UNKEPT_LOCKS",
+            "--refuse-unkept-locks",
+            "false",
+            "true",
+        ),
     ] {
         assert_eq!(settings(&[], &[(name, kept)]).warnings, [""; 0]);
         assert!(settings(&[], &[(name, old)]).warnings[0].starts_with(name));

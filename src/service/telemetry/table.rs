@@ -197,7 +197,7 @@ const OTHERS: &[Metric] = &[
     counter("dist.touches.sent", "Hits reported to the other owners of their keys", Sum(|c| c.cluster.coordinator.touches)).field("TouchesSent"),
     counter("dist.touches.dropped", "Hits not reported because too many were waiting", Sum(|c| c.cluster.touches_dropped)).field("TouchesDropped"),
     counter("dist.locks.disputed", "Rounds started to decide whether a protected item stands that another owner lacks", Sum(|c| c.cluster.coordinator.disputes)).field("LocksDisputed"),
-    counter("dist.locks.refused", "Locks refused because of HYPERCACHE_REFUSE_UNKEPT_LOCKS", Sum(|c| c.cluster.coordinator.locks_refused)).field("LocksRefused"),
+    counter("dist.locks.refused", "Locks of up to a minute refused for lack of room to protect them from eviction", Sum(|c| c.cluster.coordinator.locks_refused)).field("LocksRefused"),
     counter("dist.rebalance.keys", "Items copied into partitions that this node did not hold yet", Sum(|c| c.cluster.sync.keys_copied)).field("RebalancedKeys"),
     counter("dist.rebalance.bytes", "Bytes copied into partitions that this node did not hold yet", Sum(|c| c.cluster.sync.bytes_copied)).unit(Unit::BYTES).field("RebalancedBytes"),
     counter("dist.rebalance.batches", "Batches of items received for partitions that this node did not hold yet", Sum(|c| c.cluster.sync.copies)).field("RebalanceBatches"),

@@ -22,7 +22,11 @@ ROOT = HERE.parents[2]
 RELEASES = []
 
 # Retired names have no effect, and no help lists them. These are the values that they had.
-RETIRED_SETTINGS = {"HYPERCACHE_HTTP_SEMANTICS": ("legacy", "standard"), "HYPERCACHE_DRAIN_WRITES": ("refuse", "serve")}
+RETIRED_SETTINGS = {
+    "HYPERCACHE_HTTP_SEMANTICS": ("legacy", "standard"),
+    "HYPERCACHE_DRAIN_WRITES": ("refuse", "serve"),
+    "HYPERCACHE_REFUSE_UNKEPT_LOCKS": ("false", "true"),
+}
 RETIRED_OPTION_OF_COPY = "--source-management"
 
 

@@ -2,13 +2,13 @@
 
 use super::keys::{Keys, RunResult};
 use super::making::{content, make_here};
-use super::protection::protect;
+use super::protection::{Replaced, protect};
 use crate::clock::UnixMs;
 use crate::cluster::env::Env;
 use crate::cluster::pubsub::Messages;
 use crate::cluster::replica::disputes::is_claim;
 use crate::commands::{Action, Change, Command, Outcome, Transact};
-use crate::store::{StoredItem, ValueView};
+use crate::store::ValueView;
 
 /// Changes a key whose only owner is this node.
 pub fn change_alone(
@@ -32,9 +32,13 @@ pub fn change_alone(
     };
     if !made.attributes.is_empty() {
         let shard = env.local.shard();
-        let kept = shard.entry(hash, key).filter(|item| is_claim(*item, now));
-        let (kept, full) = (kept.map(StoredItem::resident), shard.full_tiers());
-        if protect(env, key, &mut made, kept, full, now).is_err() {
+        let replaced = match shard.entry(hash, key) {
+            Some(item) if is_claim(item, now) => Replaced::Kept(item.resident()),
+            _ if shard.peek(hash, key, now).is_some() => Replaced::Evictable,
+            _ => Replaced::Nothing,
+        };
+        let full = shard.full_tiers();
+        if protect(env, key, &mut made, replaced, full, now).is_err() {
             return Outcome::NoRoomForLock;
         }
     }

@@ -17,7 +17,7 @@
 
 use super::delegation::Delegation;
 use super::making::{content, make};
-use super::protection::{NoRoom, protect};
+use super::protection::{NoRoom, Replaced, protect};
 use super::register::Register;
 use super::step::Request;
 use crate::branches::{Branch, reached};
@@ -148,10 +148,8 @@ impl Group {
         (mut made, before): (Made<'a>, Outcomes),
     ) -> Result<Made<'a>, NoRoom> {
         let (newest, full, now) = (basis.0.newest(), basis.0.survey().full, here.now);
-        let kept = newest
-            .filter(|it| it.is_kept_value(now))
-            .map(Best::resident);
-        protect(here.env, first.key, &mut made, kept, full, now)?;
+        let replaced = Replaced::of(newest.filter(|it| it.is_visible(now)), now);
+        protect(here.env, first.key, &mut made, replaced, full, now)?;
         self.events = Messages::default();
         let replaced = (first.key, || newest.map(Best::resident));
         (here.env.events).stage(&mut self.events, replaced, &made, now);
@@ -231,13 +229,13 @@ impl Group {
             // A value that has expired already would have been stored as a tombstone.
             let replaces_value = present.is_some();
             // A follower that cannot be stored fails alone, in its own turn.
-            let kept = present.and_then(as_kept);
+            let replaced = present.map_or(Replaced::Nothing, as_replaced);
             if !fits(env, first, &after, now)
                 || protect(
                     env,
                     first.key,
                     &mut after,
-                    kept,
+                    replaced,
                     register.survey().full,
                     now,
                 )
@@ -357,13 +355,16 @@ fn was_slow(command: &Command<'_>) -> bool {
 }
 
 /// A value's metadata, if it is kept from eviction.
-fn as_kept(present: Present<'_>) -> Option<Resident> {
-    present.attributes.is_kept().then_some(Resident {
-        version: present.version,
-        origin: Origin(0),
-        tombstone: false,
-        expires_at: present.expires_at,
-    })
+fn as_replaced(present: Present<'_>) -> Replaced {
+    match present.attributes.is_kept() {
+        true => Replaced::Kept(Resident {
+            version: present.version,
+            origin: Origin(0),
+            tombstone: false,
+            expires_at: present.expires_at,
+        }),
+        false => Replaced::Evictable,
+    }
 }
 
 fn replace_version<V>(outcome: &mut Outcome<V>, old: Version, new: Version) {

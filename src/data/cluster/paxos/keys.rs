@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::making::{content, renewed};
-use super::protection::protect;
+use super::protection::{Replaced, protect};
 use super::register::{Ask, Register, Wants};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::{Best, BestBody, Call, Env, OwnerSet, Stamp};
@@ -469,13 +469,16 @@ impl Keys {
                 // Larger writes would evict each other, and their record the keys of other namespaces.
                 bytes_max = bytes_max.min(env.local.shard().charge_max_of(&key.name));
             }
-            let kept = key
-                .register
-                .visible(now)
-                .filter(|it| it.is_kept_value(now))
-                .map(Best::resident);
-            protect(env, &key.name, made, kept, key.register.survey().full, now)
-                .map_err(|_| Outcome::NoRoomForLock)?;
+            let replaced = Replaced::of(key.register.visible(now), now);
+            protect(
+                env,
+                &key.name,
+                made,
+                replaced,
+                key.register.survey().full,
+                now,
+            )
+            .map_err(|_| Outcome::NoRoomForLock)?;
             made.expires_at = env.end_of(&key.name, made.expires_at, now);
             let write = env.local.own_write(
                 key.register.hash(),

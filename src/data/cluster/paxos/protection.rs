@@ -3,21 +3,39 @@
 use std::borrow::Cow;
 
 use crate::clock::{UnixMs, Version};
-use crate::cluster::env::Env;
+use crate::cluster::env::{Best, Env};
 use crate::commands::change::Made;
 use crate::store::{Attributes, Resident, Tier, Tiers};
 
-/// The write is a lock that has no room to be kept, and such locks are to be refused.
+/// The write would create a brief lock that has no room to be kept.
 #[derive(Debug)]
 pub(super) struct NoRoom;
 
-/// Sets or clears the kept flag of a new item. `kept` is the kept value that it replaces, if
-/// any, and `full` the tiers in which an owner has no room.
+/// What a write replaces.
+#[derive(Clone, Copy)]
+pub(super) enum Replaced {
+    Nothing,
+    Evictable,
+    Kept(Resident),
+}
+
+impl Replaced {
+    /// `value` is the key's visible value.
+    pub(super) fn of(value: Option<&Best>, now: UnixMs) -> Self {
+        match value {
+            None => Self::Nothing,
+            Some(value) if value.is_kept_value(now) => Self::Kept(value.resident()),
+            Some(_) => Self::Evictable,
+        }
+    }
+}
+
+/// Sets or clears the kept flag of a new item. `full` has the tiers in which an owner has no room.
 pub(super) fn protect(
     env: &mut Env,
     key: &[u8],
     made: &mut Made<'_>,
-    kept: Option<Resident>,
+    replaced: Replaced,
     full: Tiers,
     now: UnixMs,
 ) -> Result<(), NoRoom> {
@@ -26,15 +44,15 @@ pub(super) fn protect(
     let Some(tier) = Tier::of(attributes, Version::at(now), expires_at) else {
         return Ok(());
     };
-    let former = kept.and_then(|kept| Tier::of(Attributes::KEPT, kept.version, kept.expires_at));
-    let stays = former.is_some_and(|former| former.is_lock() == tier.is_lock());
+    let stays = matches!(replaced, Replaced::Kept(kept) if tier.replaces(kept));
     let has_room = stays || !full.contains(tier);
-    if !has_room && tier.is_lock() && env.refuses_unkept_locks {
+    // To refuse a later write could leave a lock without its TTL, or fail a counter in its last minute.
+    if !has_room && tier == Tier::Brief && matches!(replaced, Replaced::Nothing) {
         env.counters.locks_refused += 1;
         return Err(NoRoom);
     }
     // A long-lived value from `add` or SETNX most likely fills a cache: that is no cause for alarm.
-    if !has_room && tier != Tier::PresumedLasting {
+    if !has_room && !matches!(tier, Tier::PresumedLasting | Tier::PresumedEndless) {
         env.local.shard_mut().count_unkept();
     }
     if has_room != attributes.is_kept() {

@@ -102,7 +102,8 @@ impl Shard {
         let group = &self.groups[self.group_of_key(key)];
         // A script may exceed the quota alone: it may be a loaded one, or about to run by its SHA-1.
         let quota = group.quota.filter(|_| !group.is_for_scripts);
-        self.charge_max.min(quota.unwrap_or(usize::MAX))
+        let charge_max = self.charge_max.min(self.kept.charge_max());
+        charge_max.min(quota.unwrap_or(usize::MAX))
     }
 
     /// Evicts from an unlisted value's group until the value fits into its quota.

@@ -167,7 +167,7 @@ impl Shard {
     }
 
     /// Drops the oldest tombstone or, if there is none, the oldest kept item. The latter happens
-    /// only for a value of nearly half the size of a small shard.
+    /// only for a value of over a quarter of the shard, or when its limit falls.
     pub(super) fn purge_oldest(&mut self) -> bool {
         let oldest = self.tombstones.front().or_else(|| self.kept.oldest());
         oldest.inspect(|&id| self.purge(id)).is_some()
