@@ -712,7 +712,7 @@ impl Addition {
         let (number, expires_at) = match present {
             _ if is_collection(present) => return Err(Unchanged::WrongType),
             Some(known) => {
-                let number = number(known.value).ok_or(Unchanged::NotANumber)?;
+                let number = self.read(known.value).ok_or(Unchanged::NotANumber)?;
                 let sum = self.sum(number).ok_or(Unchanged::NotANumber)?;
                 (sum, known.expires_at)
             }
@@ -725,6 +725,14 @@ impl Addition {
             number: Some(number),
             events: Events::of(Some(Event::Incrby)),
         })
+    }
+
+    fn read(&self, value: &[u8]) -> Option<i128> {
+        match self.beyond {
+            Beyond::Refuse => number(value),
+            // These are memcached's counters. It pads one with spaces when it gets shorter.
+            Beyond::Clamp | Beyond::Wrap => number(value.trim_ascii_end()),
+        }
     }
 
     fn sum(&self, number: i128) -> Option<i128> {
@@ -827,6 +835,13 @@ mod tests {
         let most = i128::from(u64::MAX);
         let memcached = |by, beyond, value: &[u8]| add(by, 0, most, beyond, value);
         assert_eq!(memcached(-5, Beyond::Clamp, b"3").as_deref(), Ok("0"));
+        assert_eq!(memcached(1, Beyond::Wrap, b"9  ").as_deref(), Ok("10"));
+        assert_eq!(memcached(-1, Beyond::Clamp, b"9  ").as_deref(), Ok("8"));
+        assert_eq!(
+            memcached(1, Beyond::Wrap, b"  "),
+            Err(Unchanged::NotANumber)
+        );
+        assert_eq!(redis(1, b"9  "), Err(Unchanged::NotANumber));
         let last = b"18446744073709551615";
         assert_eq!(memcached(2, Beyond::Wrap, last).as_deref(), Ok("1"));
         for beyond in [Beyond::Clamp, Beyond::Wrap] {
