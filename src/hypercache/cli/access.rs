@@ -79,6 +79,38 @@ pub fn first_token(file: &[u8]) -> Result<String, String> {
     Ok(tokens.into_iter().next().unwrap_or_default())
 }
 
+/// The passwords to try with Redis or memcached. They never include `--token`, which is for hypercache alone.
+pub fn passwords(
+    flag: &str,
+    file: Option<&Path>,
+    given: Option<&str>,
+) -> Result<Vec<Vec<u8>>, Failure> {
+    Ok(match (file, given) {
+        (Some(path), _) => passwords_in(&read(flag, path)?),
+        (None, Some(password)) if !password.is_empty() => vec![password.into()],
+        (None, _) => Vec::new(),
+    })
+}
+
+pub fn source_passwords(options: &SourceConnection) -> Result<Vec<Vec<u8>>, Failure> {
+    let file = options.source_token_file.as_deref();
+    passwords("--source-token-file", file, options.source_token.as_deref())
+}
+
+/// What a file may mean: all of its text or of its bytes but the last line break, or else the first
+/// token of a token file.
+fn passwords_in(file: &[u8]) -> Vec<Vec<u8>> {
+    let whole = |bytes: &[u8]| {
+        let bytes = bytes.strip_suffix(b"\n").unwrap_or(bytes);
+        bytes.strip_suffix(b"\r").unwrap_or(bytes).to_vec()
+    };
+    let text = text_file::decode(file).ok().map(|it| whole(it.as_bytes()));
+    let token = first_token(file).ok().map(String::into_bytes);
+    let mut passwords = Vec::from_iter([Some(whole(file)), text, token].into_iter().flatten());
+    passwords.dedup();
+    passwords
+}
+
 /// The error leaves the path out: it may be the secret itself, given in place of its path.
 pub fn read(flag: &str, path: &Path) -> Result<Vec<u8>, Failure> {
     fs::read(path).map_err(|error| Failure::Usage(format!("{flag}: cannot read the file: {error}")))

@@ -193,10 +193,10 @@ pub struct Keys {
 
 #[derive(Args)]
 pub struct Copy {
-    /// An http(s):// client address, a redis(s):// URL, a file, - for standard input, or `local`
-    /// for the node on this machine. For the Go server, its management address
+    /// An http(s):// client address, a redis(s):// or memcached(s):// URL, a file, - for standard input, or
+    /// `local` for the node on this machine. For the Go server, its management address
     pub source: OsString,
-    /// An http(s):// client address, a file, - for standard output, or `local`
+    /// An http(s):// client address, a redis(s):// URL, a file, - for standard output, or `local`
     #[arg(default_value = "local")]
     pub destination: OsString,
     /// Copy only keys that match this pattern, as in Redis: 'user:*'
@@ -221,6 +221,13 @@ pub struct Copy {
     /// Do not show progress
     #[arg(short, long)]
     pub quiet: bool,
+    /// Password of a Redis destination, which never gets --token
+    #[arg(long, value_name = "PASSWORD")]
+    #[arg(env = "HYPERCACHE_DESTINATION_TOKEN", hide_env_values = true)]
+    pub destination_token: Option<String>,
+    /// File with that password; wins over --destination-token
+    #[arg(long, value_name = "FILE")]
+    pub destination_token_file: Option<PathBuf>,
     #[command(flatten)]
     pub connection: Connection,
     #[command(flatten)]
@@ -231,7 +238,7 @@ pub struct Copy {
 #[derive(Args)]
 #[command(next_help_heading = "Source")]
 pub struct SourceConnection {
-    /// Bearer token, or Redis password [default: --token, but not for Redis]
+    /// Bearer token, or password of Redis or memcached [default: --token, but only for HTTP]
     #[arg(
         long,
         value_name = "TOKEN",

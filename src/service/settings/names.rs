@@ -50,9 +50,10 @@ pub(super) fn is_port(variable: &str) -> bool {
 /// Variables of clients, of the monitor and of test scripts, which may share an environment file
 /// with a node.
 pub(super) fn is_of_clients(name: &str) -> bool {
-    const OF_CLIENTS: [&str; 8] = [
+    const OF_CLIENTS: [&str; 9] = [
         "HYPERCACHE_TOKEN",
         "HYPERCACHE_SOURCE_TOKEN",
+        "HYPERCACHE_DESTINATION_TOKEN",
         "HYPERCACHE_ENDPOINT",
         "HYPERCACHE_ENDPOINTS",
         "HYPERCACHE_API_URL",

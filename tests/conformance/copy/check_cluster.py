@@ -4,38 +4,10 @@ import subprocess
 
 from common import url
 from nodes import until
-from servers import PORT, TLS_PORT, WithRedis
-
-
-def slot_of(server, key):
-    return int(server("CLUSTER", "KEYSLOT", key))
-
-
-def begin_migration(old, new, keys):
-    slot = slot_of(old, keys[0])
-    new("CLUSTER", "SETSLOT", slot, "IMPORTING", old("CLUSTER", "MYID"))
-    old("CLUSTER", "SETSLOT", slot, "MIGRATING", new("CLUSTER", "MYID"))
-    old("MIGRATE", new.host, PORT, "", 0, 60_000, "KEYS", *keys)
+from servers import PORT, TLS_PORT, WithRedis, begin_migration, slot_of
 
 
 class FromCluster(WithRedis):
-    def members(self, primaries, others=0, options=lambda _: [], port=PORT):
-        """The primaries share the slots."""
-        servers = []
-        for number in range(1, primaries + others + 1):
-            own = ["--cluster-enabled", "yes", "--cluster-announce-ip", f"{self.network}.{number}", *options(number)]
-            servers.append(self.server(*own, number=number))
-        for number, server in enumerate(servers[:primaries]):
-            server("CLUSTER", "ADDSLOTS", *range(number * 16384 // primaries, (number + 1) * 16384 // primaries))
-        for number, server in enumerate(servers):
-            for other in servers[:number]:
-                server("CLUSTER", "MEET", other.host, port)
-        for server in servers:
-            until("the cluster has formed", lambda server=server: b"cluster_state:ok" in server("CLUSTER", "INFO"))
-            for other in servers:
-                until("the members have met", lambda a=server, b=other: b("CLUSTER", "MYID") in a("CLUSTER", "NODES"))
-        return servers
-
     def spread(self, primaries, count):
         for number in range(count):
             slot = slot_of(primaries[0], f"key:{number}")

@@ -43,7 +43,7 @@ class FromRedis(WithRedis):
 
     def test_what_a_node_cannot_store_is_reported_key_by_key(self):
         redis = self.server()
-        redis("RPUSH", "huge list", *[b"v" * (1 << 20)] * 5)
+        redis("RPUSH", "huge list", *[b"v" * (1 << 20)] * 17)
         redis("XADD", "stream", "*", "a", 1)
         redis("MSET", "string", "v", "", "v", "k" * 1025, "v", "huge", b"v" * (5 << 20))
         report = Path(self.work) / "report"

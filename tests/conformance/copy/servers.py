@@ -1,4 +1,4 @@
-"""Real Redis or Valkey servers to copy from."""
+"""Real Redis or Valkey servers to copy from and to."""
 
 import contextlib
 import json
@@ -27,6 +27,17 @@ class Redis(protocols.Redis):
         return reply.plain(lambda leaf: leaf.contents)
 
 
+def slot_of(server, key):
+    return int(server("CLUSTER", "KEYSLOT", key))
+
+
+def begin_migration(old, new, keys):
+    slot = slot_of(old, keys[0])
+    new("CLUSTER", "SETSLOT", slot, "IMPORTING", old("CLUSTER", "MYID"))
+    old("CLUSTER", "SETSLOT", slot, "MIGRATING", new("CLUSTER", "MYID"))
+    old("MIGRATE", new.host, PORT, "", 0, 60_000, "KEYS", *keys)
+
+
 class WithRedis(Check):
     NODES = 1
 
@@ -45,6 +56,23 @@ class WithRedis(Check):
         redis.process = process
         return redis
 
+    def members(self, primaries, others=0, options=lambda _: [], port=PORT):
+        """The primaries share the slots."""
+        servers = []
+        for number in range(1, primaries + others + 1):
+            own = ["--cluster-enabled", "yes", "--cluster-announce-ip", f"{self.network}.{number}", *options(number)]
+            servers.append(self.server(*own, number=number))
+        for number, server in enumerate(servers[:primaries]):
+            server("CLUSTER", "ADDSLOTS", *range(number * 16384 // primaries, (number + 1) * 16384 // primaries))
+        for number, server in enumerate(servers):
+            for other in servers[:number]:
+                server("CLUSTER", "MEET", other.host, port)
+        for server in servers:
+            until("the cluster has formed", lambda server=server: b"cluster_state:ok" in server("CLUSTER", "INFO"))
+            for other in servers:
+                until("the members have met", lambda a=server, b=other: b("CLUSTER", "MYID") in a("CLUSTER", "NODES"))
+        return servers
+
     def user(self, servers, *rights):
         """The source's URL for a new user with these rights."""
         for server in servers:
@@ -58,12 +86,12 @@ class WithRedis(Check):
         self.assertEqual([n for n in range(count) if self.ours.get(prefix + b"%d" % n, namespace) != b"%d" % n], [])
 
     @contextlib.contextmanager
-    def paused_copy(self, source, server, exits=0):
-        """Stops a slow copy once it reads values from this server. After the block, what it yields is the summary."""
-        arguments, summary = [NODE, "copy", "--json", "--rate", "150", source, url(self.nodes)], {}
+    def paused_copy(self, source, server, exits=0, to=None, begins_with=b"cmdstat_get:"):
+        """Stops a slow copy once this server has seen its first command on values. After the block, what it yields is the summary."""
+        arguments, summary = [NODE, "copy", "--json", "--rate", "150", source, to or url(self.nodes)], {}
         with subprocess.Popen(arguments, env={}, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as copy:
             try:
-                until("the copy has begun", lambda: b"cmdstat_get:" in server("INFO", "commandstats"))
+                until("the copy has begun", lambda: begins_with in server("INFO", "commandstats"))
                 copy.send_signal(signal.SIGSTOP)
                 yield summary
             finally:

@@ -502,7 +502,9 @@ fn a_wrong_end_fails_at_once() {
     copy(&url(&node), &node.api, &[])
         .exits(2)
         .complains("http://");
-    copy(&url(&node), &nowhere.replace("http", "redis"), &[]).exits(2);
+    copy(&url(&node), &nowhere.replace("http", "redis"), &[])
+        .exits(3)
+        .complains("cannot reach Redis");
     copy(&url(&node), "/dev/full", &[])
         .exits(3)
         .complains("No space left");

@@ -97,7 +97,7 @@ impl PeerReader<'_> {
                 .replicas(name.as_bytes())?
                 .is_some_and(|it| !it.is_empty()))
         };
-        let (missing, checked) = self.sample.count_missing(has)?;
+        let (missing, checked) = self.sample.count_missing(|name| has(name))?;
         let is_one_delete = missing == 1 && checked > 1;
         if is_one_delete || missing * 100 <= checked * DELETED_PERCENT_MAX {
             return Ok(());

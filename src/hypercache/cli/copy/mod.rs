@@ -3,11 +3,12 @@
 //! ```text
 //!  the main thread                      a few workers
 //!  lists a server ── keys ───┐          ┌─ fetch the items of keys ─┐
-//!  reads Redis ───── items ──┼─ queue ──┤                           ├─► a server, or a file
-//!  reads a file ──── items ──┘          └───────────────────────────┘
+//!  reads Redis ───── items ──┼─ queue ──┤                           ├─► a server, Redis, or a file
+//!  reads memcached ─ items ──┤          └───────────────────────────┘
+//!  reads a file ──── items ──┘
 //! ```
 //!
-//! The queue is short and batches are bounded, so memory does not grow with the number of keys.
+//! The queue is short and batches are bounded, so memory does not grow with the number of keys. Only memcached's listing is held whole.
 //!
 //! | file | |
 //! |---|---|
@@ -15,7 +16,8 @@
 //! | [`feed`] | cuts what is read into batches, at the allowed rate |
 //! | [`fetch`], [`store`] | read the items of a node, and write items to an HTTP server |
 //! | [`go_peers`], [`go_replicas`] | the Go server as a source |
-//! | [`redis`], [`mod@file`] | Redis as a source; backup files |
+//! | [`redis`], [`memcached`], [`mod@file`] | Redis at either end; memcached as a source; backup files |
+//! | [`socket`], [`tls`] | connections to Redis and memcached |
 //! | [`sample`] | notices that a server has lost keys |
 //! | [`report`] | progress, skipped keys and the summary |
 
@@ -24,12 +26,15 @@ mod fetch;
 mod file;
 mod go_peers;
 mod go_replicas;
+mod memcached;
 mod overlap;
 mod place;
 mod redis;
 mod report;
 mod sample;
+mod socket;
 mod store;
+mod tls;
 
 use std::os::unix::ffi::OsStrExt;
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -70,6 +75,7 @@ enum Source {
     /// The peer ports of all members.
     GoServer(Vec<Server>),
     Redis(Box<redis::Source>),
+    Memcached(memcached::Source),
     File(file::Reader),
 }
 
@@ -82,6 +88,7 @@ enum Fetcher<'a> {
 
 enum Destination {
     Server(store::Destination),
+    Redis(Box<redis::Destination>),
     File(Mutex<file::Writer>),
 }
 
@@ -128,9 +135,12 @@ fn open(options: &Copy, to: Place) -> Result<(Source, Destination, Report), Fail
             Destination::File(file::Writer::create(&path, options.overwrite)?.into())
         }
         Place::Standard => Destination::File(file::Writer::to_standard_output()?.into()),
-        Place::Redis(_) => {
+        Place::Redis(url) => {
+            Destination::Redis(redis::Destination::open(&url, &access, options)?.into())
+        }
+        Place::Memcached(_) => {
             return Err(Failure::Usage(
-                "Redis can only be the source of a copy".into(),
+                "memcached can only be the source of a copy".into(),
             ));
         }
     };
@@ -156,6 +166,12 @@ fn open_source(place: Place, options: &Copy, access: Access) -> Result<Source, F
         Place::Redis(url) => {
             Source::Redis(redis::Source::open(&url, access, own, &options.namespaces)?.into())
         }
+        Place::Memcached(url) => Source::Memcached(memcached::Source::open(
+            &url,
+            access,
+            own,
+            &options.namespaces,
+        )?),
         Place::File(path) => Source::File(file::Reader::open(&path)?),
         Place::Standard => Source::File(file::Reader::of_standard_input()?),
     })
@@ -220,6 +236,7 @@ fn copy(
             }
         }
         Source::Redis(mut redis) => run(None, &mut |feed| redis.read(&filter, feed)),
+        Source::Memcached(mut memcached) => run(None, &mut |feed| memcached.read(&filter, feed)),
         Source::File(mut file) => run(None, &mut |feed| file.read(&filter, feed)),
     }
     match (first_failure.into_inner(), destination) {
@@ -232,6 +249,7 @@ fn copy(
         }
         (Some(failure), _) => Err(failure),
         (None, Destination::Server(server)) => server.check_sample(report),
+        (None, Destination::Redis(redis)) => redis.check_sample(report),
         (None, Destination::File(file)) => file
             .into_inner()
             .unwrap_or_else(PoisonError::into_inner)
@@ -264,6 +282,7 @@ fn write(items: Vec<Item>, destination: &Destination, report: &Report) -> Result
     let items = unexpired(items, wall_time(), report)?;
     match destination {
         Destination::Server(server) => server.store(items, report),
+        Destination::Redis(redis) => redis.store(items, report),
         Destination::File(file) => {
             file.lock()
                 .unwrap_or_else(PoisonError::into_inner)

@@ -41,7 +41,7 @@ impl FileId {
         match place {
             Place::File(path) => Self::of_path(path),
             Place::Standard => Self::of_stream(standard),
-            Place::Server(_) | Place::Redis(_) => None,
+            Place::Server(_) | Place::Redis(_) | Place::Memcached(_) => None,
         }
     }
 }
@@ -76,6 +76,7 @@ pub fn check(from: &Place, to: &Place, options: &Copy) -> Result<(), Failure> {
         &both.cert,
         &both.key_file,
         &own.source_token_file,
+        &options.destination_token_file,
         &own.source_cacert,
         &own.source_cert,
         &own.source_key,

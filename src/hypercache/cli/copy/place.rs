@@ -11,6 +11,7 @@ pub enum Place {
     /// `None` for the node on this machine.
     Server(Option<String>),
     Redis(String),
+    Memcached(String),
     File(PathBuf),
     /// Standard input or output.
     Standard,
@@ -24,9 +25,11 @@ impl Place {
                 "http" | "https" => Ok(Self::Server(Some(text.into()))),
                 "redis" | "valkey" => Ok(Self::Redis(format!("redis://{rest}"))),
                 "rediss" | "valkeys" => Ok(Self::Redis(format!("rediss://{rest}"))),
+                "memcached" | "memcache" => Ok(Self::Memcached(format!("memcached://{rest}"))),
+                "memcacheds" => Ok(Self::Memcached(format!("memcacheds://{rest}"))),
                 "file" => Ok(Self::File(rest.into())),
                 _ => Err(Failure::Usage(format!(
-                    "{scheme}://: expected http(s)://, redis(s):// or the path of a file"
+                    "{scheme}://: expected http(s)://, redis(s)://, memcached(s):// or the path of a file"
                 ))),
             };
         }
@@ -40,7 +43,7 @@ impl Place {
             _ if looks_like_address(&text) => {
                 let address = text.rsplit('@').next().unwrap_or_default();
                 Err(Failure::Usage(format!(
-                    "{address}: write http:// or redis:// before an address, or ./ before a file"
+                    "{address}: write http://, redis:// or memcached:// before an address, or ./ before a file"
                 )))
             }
             _ => Ok(Self::File(argument.into())),
@@ -77,7 +80,15 @@ fn looks_like_address(text: &str) -> bool {
         || [".svc", ".cluster.local"]
             .iter()
             .any(|end| host.ends_with(end));
-    let has_torn_scheme = ["http:", "https:", "redis:", "rediss:"].contains(&first);
+    let has_torn_scheme = [
+        "http:",
+        "https:",
+        "redis:",
+        "rediss:",
+        "valkey:",
+        "memcached:",
+    ]
+    .contains(&first);
     has_port || has_torn_scheme || is_host && first == text
 }
 

@@ -2,19 +2,22 @@
 //!
 //! | file | |
 //! |---|---|
-//! | [`connection`], [`tls`] | sockets and the login |
+//! | [`connection`] | the socket and the login |
 //! | [`session`], [`members`] | what each server allows; new connections after closed ones |
 //! | [`databases`], [`slots`] | where keys are |
 //! | [`values`], [`collections`] | from keys to items |
+//! | [`destination`] | the other way: writes items |
 
 mod collections;
 mod connection;
 mod databases;
+mod destination;
 mod members;
 mod session;
 mod slots;
-mod tls;
 mod values;
+
+pub use destination::Destination;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +31,7 @@ use crate::cli::failure::Failure;
 use crate::cli::listing::{Filter, REDIS_DATABASES};
 use crate::namespace::Namespace;
 use crate::slot::{SLOT_COUNT, slot_of};
-use connection::{Address, Dialer, passwords_in};
+use connection::{Address, Dialer};
 use members::Members;
 use session::Greeting;
 use slots::Layout;
@@ -57,18 +60,8 @@ impl Source {
         let invalid = || Failure::Usage(format!("the Redis source is malformed: {expected}"));
         let parsed = url.into_connection_info().map_err(|_| invalid())?;
         let database = u32::try_from(parsed.redis_settings().db()).map_err(|_| invalid())?;
-        let after_host = url
-            .split(['?', '#'])
-            .next()
-            .and_then(|url| url.splitn(4, '/').nth(3));
-        let in_url = after_host.filter(|path| !path.is_empty()).map(|_| database);
-        let named = named_databases(in_url, namespaces)?;
-        // The token of hypercache in `access` is not for Redis to see.
-        let passwords = match (&options.source_token_file, &options.source_token) {
-            (Some(path), _) => passwords_in(&access::read("--source-token-file", path)?),
-            (None, Some(password)) if !password.is_empty() => vec![password.clone().into_bytes()],
-            (None, _) => Vec::new(),
-        };
+        let named = named_databases(database_in(url, database), namespaces)?;
+        let passwords = access::source_passwords(options)?;
         let dialer = Dialer::new(&parsed, &access.with_source_tls(options)?, passwords)?;
         Ok(Self {
             members: Members::open(dialer)?,
@@ -223,6 +216,12 @@ impl Source {
             }
         }
     }
+}
+
+/// `database`, unless it is only the default of a URL that names none.
+fn database_in(url: &str, database: u32) -> Option<u32> {
+    let after_host = url.split(['?', '#']).next()?.splitn(4, '/').nth(3)?;
+    (!after_host.is_empty()).then_some(database)
 }
 
 /// The databases that the URL and `--namespace` select; none for all.

@@ -1,4 +1,4 @@
-//! Accounts for every key of a copy: it is copied, or skipped for a reason.
+//! Accounts for every key of a copy: it is copied, perhaps without some attributes, or skipped for a reason.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -89,9 +89,13 @@ impl Skipped {
             "" => self.reason.text(),
             detail => printable(detail.as_bytes()),
         };
-        let key: String = printable(&self.key).chars().take(100).collect();
-        format!("  {key} in namespace {}: {why}", self.namespace.name())
+        format!("  {}: {why}", key_text(&self.namespace, &self.key))
     }
+}
+
+fn key_text(namespace: &Namespace, key: &[u8]) -> String {
+    let key: String = printable(key).chars().take(100).collect();
+    format!("{key} in namespace {}", namespace.name())
 }
 
 #[derive(Default)]
@@ -99,6 +103,8 @@ pub struct Summary {
     copied: u64,
     value_bytes: u64,
     skipped: BTreeMap<Reason, u64>,
+    /// For each attribute, how many keys were copied without it, and the first of them.
+    dropped: BTreeMap<&'static str, (u64, String)>,
     examples: Vec<Skipped>,
     warnings: Vec<String>,
     /// Whether keys that cannot be named may be missing at the destination.
@@ -194,6 +200,25 @@ impl Report {
         Ok(())
     }
 
+    /// The item is copied without these attributes.
+    pub fn dropped(&self, item: &Item, attributes: &[&'static str]) -> Result<(), Failure> {
+        if attributes.is_empty() {
+            return Ok(());
+        }
+        let State { summary, file, .. } = &mut *self.state();
+        for attribute in attributes {
+            let first = || (0, key_text(&item.namespace, &item.key));
+            summary.dropped.entry(attribute).or_insert_with(first).0 += 1;
+        }
+        if let Some(file) = file {
+            let mut line = output::key_json(&item.namespace, &item.key);
+            line["reason"] = "dropped".into();
+            line["detail"] = attributes.join(" ").into();
+            writeln!(file, "{line}").map_err(unwritable)?;
+        }
+        Ok(())
+    }
+
     /// This share of the source, from 0 to 1, has been read.
     pub fn progress(&self, share: f64) {
         if self.bar.length().is_none() {
@@ -268,7 +293,10 @@ impl Summary {
     }
 
     pub fn is_complete(&self) -> bool {
-        self.error.is_none() && !self.has_doubts && self.left_behind() == 0
+        self.error.is_none()
+            && !self.has_doubts
+            && self.left_behind() == 0
+            && self.dropped.is_empty()
     }
 
     pub fn json(&self) -> Value {
@@ -276,11 +304,13 @@ impl Summary {
             .skipped
             .iter()
             .map(|(reason, count)| (reason.code(), *count));
+        let dropped = self.dropped.iter().map(|(name, (count, _))| (name, count));
         let mut summary = json!({
             "complete": self.is_complete(),
             "copied": self.copied,
             "value_bytes": self.value_bytes,
             "skipped": BTreeMap::from_iter(skipped),
+            "dropped": BTreeMap::from_iter(dropped),
             "examples": Vec::from_iter(self.examples.iter().map(Skipped::json)),
             "warnings": self.warnings,
             "seconds": self.elapsed.as_secs_f64(),
@@ -308,6 +338,12 @@ impl Summary {
         )];
         for (reason, count) in &self.skipped {
             lines.push(format!("Skipped {}: {}.", keys(*count), reason.text()));
+        }
+        for (name, (count, first)) in &self.dropped {
+            lines.push(format!(
+                "Dropped the attribute \"{name}\" of {}, such as {first}: the destination cannot store it.",
+                keys(*count)
+            ));
         }
         if !self.examples.is_empty() {
             lines.push("Left behind:".into());

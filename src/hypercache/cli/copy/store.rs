@@ -292,31 +292,13 @@ impl Destination {
         }
     }
 
-    /// A full cache accepts every write and evicts other keys. Only a read can tell.
     pub fn check_sample(&self, report: &Report) -> Result<(), Failure> {
-        /// Of a live destination, its clients may have deleted a few.
-        const MISSING_PERCENT_MAX: usize = 2;
-        let (missing, checked) = match self.sample.count_missing(|name| self.has(name)) {
-            Err(Failure::Denied(_)) => {
-                report.warn(
-                    "this identity may not read the destination, \
-                     so the copy cannot tell whether it had room for all keys",
-                );
-                return Ok(());
-            }
-            result => result?,
-        };
         let cause = match self.api {
             Api::Node => "it may have too little memory",
             _ => {
                 "its sweep or a read of an expired key empties it, so stop its readers, and copy with --overwrite"
             }
         };
-        if missing * 100 > checked * MISSING_PERCENT_MAX {
-            report.doubt(&format!(
-                "{missing} of {checked} sampled keys are already gone from the destination; {cause}"
-            ));
-        }
-        Ok(())
+        (self.sample).check_destination(|name| self.has(name), cause, report)
     }
 }

@@ -39,6 +39,7 @@ mod table;
 mod time;
 mod unsupported;
 
+pub use commands::dump::dump_of;
 pub use connection::Connection;
 pub use execution::Job;
 pub use lua::{between_large_runs as between_large_scripts, set_room as set_script_room};

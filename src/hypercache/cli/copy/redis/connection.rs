@@ -6,18 +6,19 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt;
-use std::io::{self, ErrorKind, Read, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
 use redis::{Cmd, ConnectionAddr, ConnectionInfo, Parser, RedisError, ServerError, Value};
 
 use super::command;
-use super::tls::Tls;
-use crate::auth::text_file;
-use crate::cli::access::{Access, first_token};
+use crate::cli::access::Access;
+use crate::cli::copy::socket::{self, Stream};
+use crate::cli::copy::tls::Tls;
 use crate::cli::failure::Failure;
+
+const PASSWORD_HINT: &str = "see --source-token or --destination-token";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address {
@@ -52,7 +53,7 @@ impl Address {
         };
         let message = format!("Redis at {self}: {}", error_text(error));
         match error.code() {
-            "NOAUTH" | "WRONGPASS" => Failure::Denied(format!("{message}; see --source-token")),
+            "NOAUTH" | "WRONGPASS" => Failure::Denied(format!("{message}; {PASSWORD_HINT}")),
             "NOPERM" => Failure::Denied(message),
             "MASTERDOWN" => Failure::Failed(format!("{message} Copy from the primary")),
             _ if is_transient(error) => Failure::Unavailable(message),
@@ -61,17 +62,7 @@ impl Address {
     }
 
     fn broken(&self, error: &io::Error) -> Failure {
-        match error.get_ref().filter(|inner| inner.is::<rustls::Error>()) {
-            Some(why) => Failure::Failed(format!(
-                "TLS with Redis at {self} failed: {why}. To trust it, give its CA or its self-signed \
-                 certificate with --source-cacert, or skip the check with --insecure. If it wants a client \
-                 certificate, see --source-cert and --source-key"
-            )),
-            None if error.kind() == ErrorKind::WouldBlock => {
-                Failure::Unavailable(format!("Redis at {self} did not answer within --timeout"))
-            }
-            None => Failure::Unavailable(format!("cannot reach Redis at {self}: {error}")),
-        }
+        socket::broken(&format!("Redis at {self}"), error)
     }
 }
 
@@ -94,20 +85,6 @@ pub fn is_transient(error: &ServerError) -> bool {
     }
 }
 
-/// What a file may mean: all of its text or of its bytes but the last line break, or else the first
-/// token of a token file.
-pub fn passwords_in(file: &[u8]) -> Vec<Vec<u8>> {
-    let whole = |bytes: &[u8]| {
-        let bytes = bytes.strip_suffix(b"\n").unwrap_or(bytes);
-        bytes.strip_suffix(b"\r").unwrap_or(bytes).to_vec()
-    };
-    let text = text_file::decode(file).ok().map(|it| whole(it.as_bytes()));
-    let token = first_token(file).ok().map(String::into_bytes);
-    let mut passwords = Vec::from_iter([Some(whole(file)), text, token].into_iter().flatten());
-    passwords.dedup();
-    passwords
-}
-
 /// Opens connections to the server of the URL, and to the other members of its cluster.
 pub struct Dialer {
     pub seed: Address,
@@ -119,10 +96,6 @@ pub struct Dialer {
     tls: Option<Tls>,
     timeout: Duration,
 }
-
-trait Stream: Read + Write {}
-
-impl<S: Read + Write> Stream for S {}
 
 pub struct Connection {
     address: Address,
@@ -148,10 +121,8 @@ impl Dialer {
                 let tls = Tls::new(access, access.verifies_server && !insecure);
                 (host, port, Some(tls))
             }
-            _ => return Err(Failure::Usage("the Redis source has no host".into())),
+            _ => return Err(Failure::Usage("the URL of Redis has no host".into())),
         };
-        let unusable =
-            |error| Failure::Usage(format!("a TLS file of the source cannot be used: {error}"));
         let login = url.redis_settings();
         Ok(Self {
             seed: Address {
@@ -161,7 +132,7 @@ impl Dialer {
             host_names: BTreeMap::new(),
             user: login.username().map(str::to_owned),
             passwords: login.password().map_or(passwords, |own| vec![own.into()]),
-            tls: tls.transpose().map_err(unusable)?,
+            tls: tls.transpose()?,
             timeout: access.timeout,
         })
     }
@@ -189,7 +160,7 @@ impl Dialer {
                 }
                 // The reply is left out: one to an unknown command quotes the password.
                 _ => Failure::Denied(format!(
-                    "Redis at {address} refuses the user or password, or has none; see --source-token"
+                    "Redis at {address} refuses the user or password, or has none; {PASSWORD_HINT}"
                 )),
             });
         }
@@ -197,21 +168,10 @@ impl Dialer {
     }
 
     fn stream(&self, address: &Address) -> io::Result<Box<dyn Stream>> {
-        let mut socket = Err(ErrorKind::AddrNotAvailable.into());
-        for candidate in (address.host.as_str(), address.port).to_socket_addrs()? {
-            socket = socket.or_else(|_| TcpStream::connect_timeout(&candidate, self.timeout));
-        }
-        let socket = socket?;
-        socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(self.timeout))?;
-        socket.set_write_timeout(Some(self.timeout))?;
-        let Some(tls) = &self.tls else {
-            return Ok(Box::new(socket));
-        };
         let mut aliases = vec![self.seed.host.as_str()];
         aliases.extend(self.host_names.get(address).map(String::as_str));
-        let stream = tls.start(socket, &address.host, &aliases);
-        Ok(Box::new(stream.map_err(io::Error::other)?))
+        let address = (address.host.as_str(), address.port);
+        socket::connect(address, self.tls.as_ref(), &aliases, self.timeout)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The servers of a Redis source, each with one session.
+//! The servers of a Redis source or destination, each with one session.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

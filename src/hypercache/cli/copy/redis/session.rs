@@ -160,16 +160,25 @@ impl Session {
         Ok(self.exchange(dialer, &[command])?.pop().unwrap_or_default())
     }
 
-    /// One reply for each command, errors included. The commands must only read: they are repeated
-    /// while the server is unreachable or busy.
+    /// One reply for each command, errors included. The commands must be harmless to repeat: they are, while the
+    /// server is unreachable or busy.
     pub fn exchange(&mut self, dialer: &Dialer, commands: &[Cmd]) -> Result<Vec<Value>, Failure> {
+        self.exchange_anew(dialer, || commands)
+    }
+
+    /// Like [`Session::exchange`], with commands that are made for each attempt.
+    pub fn exchange_anew<C: AsRef<[Cmd]>>(
+        &mut self,
+        dialer: &Dialer,
+        commands: impl Fn() -> C,
+    ) -> Result<Vec<Value>, Failure> {
         retrying(|| {
             let mut connection = match self.connection.take() {
                 Some(connection) => connection,
                 None => self.reconnect(dialer)?,
             };
             self.asked_at = wall_time();
-            let replies = connection.exchange(commands)?;
+            let replies = connection.exchange(commands().as_ref())?;
             self.connection = Some(connection);
             let is_busy =
                 |reply: &&Value| matches!(reply, Value::ServerError(error) if is_transient(error));

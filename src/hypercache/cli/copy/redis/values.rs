@@ -29,12 +29,57 @@ const ELEMENTS_MAX: i64 = 1_000_000;
 /// The size of an element if the source refuses MEMORY USAGE.
 const ELEMENT_BYTES_GUESS: i64 = 256;
 
-/// Where keys are read.
+/// Where keys are read or written.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
     pub address: Address,
     /// The server is importing their slots, and serves them only after ASKING.
     pub is_importer: bool,
+}
+
+impl Route {
+    /// Where a reply from here points, if it is MOVED or ASK.
+    pub fn redirected(&self, reply: &Value) -> Option<Self> {
+        match reply {
+            Value::ServerError(error) if matches!(error.code(), "MOVED" | "ASK") => Some(Self {
+                address: self.address.redirected(error)?,
+                is_importer: error.code() == "ASK",
+            }),
+            _ => None,
+        }
+    }
+
+    /// One reply for each command. An importer gets ASKING before every `per_asking` of them.
+    pub fn ask<C: IntoIterator<Item = Cmd>>(
+        &self,
+        session: &mut Session,
+        dialer: &Dialer,
+        commands: impl Fn() -> C,
+        per_asking: usize,
+    ) -> Result<Vec<Value>, Failure> {
+        let replies = session.exchange_anew(dialer, || {
+            let mut all = Vec::new();
+            for (index, next) in commands().into_iter().enumerate() {
+                if self.is_importer && index.is_multiple_of(per_asking) {
+                    all.push(command("ASKING"));
+                }
+                all.push(next);
+            }
+            all
+        })?;
+        if !self.is_importer {
+            return Ok(replies);
+        }
+        let (mut replies, mut own) = (replies.into_iter(), Vec::new());
+        while let Some(asking) = replies.next() {
+            // A refusal of ASKING is the cause of the redirections that follow it.
+            own.extend(replies.by_ref().take(per_asking).map(|reply| match asking {
+                Value::Okay => reply,
+                _ => asking.clone(),
+            }));
+        }
+        Ok(own)
+    }
 }
 
 /// A key, and its type unless it is a string.
@@ -273,14 +318,8 @@ impl<'k> Reader<'_, '_, 'k> {
             Value::Nil => return self.skip(key, Reason::Expired, ""),
             _ => return self.skip(key, Reason::Unreadable, "the reply is malformed"),
         };
-        match (error.code(), self.route.address.redirected(error)) {
-            (code @ ("MOVED" | "ASK"), Some(address)) => {
-                let route = Route {
-                    address,
-                    is_importer: code == "ASK",
-                };
-                self.again.entry(route).or_default().push(key);
-            }
+        match (error.code(), self.route.redirected(reply)) {
+            (_, Some(route)) => self.again.entry(route).or_default().push(key),
             ("WRONGTYPE", _) => self.repeat(key),
             _ => self.skip(key, Reason::Unreadable, &error_text(error))?,
         }
@@ -295,31 +334,12 @@ impl<'k> Reader<'_, '_, 'k> {
         self.feed.report.skip(&self.namespace, key, reason, why)
     }
 
-    /// One reply for each command. An importer gets ASKING before every `per_asking` of them.
     fn ask(
         &mut self,
-        commands: impl IntoIterator<Item = Cmd>,
+        commands: impl IntoIterator<Item = Cmd, IntoIter: Clone>,
         per_asking: usize,
     ) -> Result<Vec<Value>, Failure> {
-        let mut all = Vec::new();
-        for (index, next) in commands.into_iter().enumerate() {
-            if self.route.is_importer && index.is_multiple_of(per_asking) {
-                all.push(command("ASKING"));
-            }
-            all.push(next);
-        }
-        let replies = self.session.exchange(self.dialer, &all)?;
-        if !self.route.is_importer {
-            return Ok(replies);
-        }
-        let (mut replies, mut own) = (replies.into_iter(), Vec::new());
-        while let Some(asking) = replies.next() {
-            // A refusal of ASKING is the cause of the redirections that follow it.
-            own.extend(replies.by_ref().take(per_asking).map(|reply| match asking {
-                Value::Okay => reply,
-                _ => asking.clone(),
-            }));
-        }
-        Ok(own)
+        let commands = commands.into_iter();
+        (self.route).ask(self.session, self.dialer, || commands.clone(), per_asking)
     }
 }

@@ -75,6 +75,20 @@ fn put_collection(out: &mut Vec<u8>, collection: Collection<'_>) {
     }
 }
 
+fn put_end(dump: &mut Vec<u8>) {
+    dump.extend(VERSION.to_le_bytes());
+    let checksum = crc64(dump);
+    dump.extend(checksum.to_le_bytes());
+}
+
+/// What RESTORE takes to store this collection.
+pub fn dump_of(collection: Collection<'_>) -> Vec<u8> {
+    let mut dump = Vec::new();
+    put_collection(&mut dump, collection);
+    put_end(&mut dump);
+    dump
+}
+
 /// DUMP
 pub fn dump(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
     let Some(present) = lookup.present else {
@@ -98,9 +112,7 @@ pub fn dump(lookup: &Lookup<'_>, out: &mut Vec<u8>) -> Replied {
             put_string(&mut dump, present.value);
         }
     }
-    dump.extend(VERSION.to_le_bytes());
-    let checksum = crc64(&dump);
-    dump.extend(checksum.to_le_bytes());
+    put_end(&mut dump);
     out.reserve(dump.len() + 16);
     push_bulk(out, &dump);
     Ok(())

@@ -1,4 +1,4 @@
-//! TLS with Redis.
+//! TLS with Redis and memcached.
 //!
 //! A cluster usually announces IP addresses, while its certificates have host names. So a member
 //! may also prove a name that is not its address.
@@ -20,6 +20,7 @@ use rustls::{
 };
 
 use crate::cli::access::Access;
+use crate::cli::failure::Failure;
 use crate::tls::config::{ConfigError, certificates, certified_key, chain_end, provider, roots};
 
 pub struct Tls {
@@ -31,7 +32,12 @@ pub struct Tls {
 }
 
 impl Tls {
-    pub fn new(access: &Access, verifies_server: bool) -> Result<Self, ConfigError> {
+    pub fn new(access: &Access, verifies_server: bool) -> Result<Self, Failure> {
+        let unusable = |error| Failure::Usage(format!("a TLS file cannot be used: {error}"));
+        Self::of_files(access, verifies_server).map_err(unusable)
+    }
+
+    fn of_files(access: &Access, verifies_server: bool) -> Result<Self, ConfigError> {
         let roots = match &access.ca_pem {
             Some(pem) => roots(pem)?,
             None => RootCertStore::from_iter(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
