@@ -60,6 +60,7 @@ mod reports;
 mod reused_addresses;
 mod seccomp;
 mod settings;
+mod shedding;
 mod snapshot;
 mod snapshot_files;
 mod tag_log;

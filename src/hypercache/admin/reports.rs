@@ -21,9 +21,7 @@ use crate::cluster::view::Node;
 use crate::commands::Consistency;
 use crate::hash::PartitionId;
 use crate::node::control::Control;
-use crate::node::core::address_of;
 use crate::node::figures::Topic;
-use crate::peers::receiver::query_for;
 use crate::runtime::{self, oneshot};
 use crate::settings::Settings;
 
@@ -151,7 +149,7 @@ impl Source {
         runtime::spawn(async move {
             let report = match is_own {
                 true => control.report(topic).await,
-                false => ask_peer(&control, &node, topic).await,
+                false => control.ask_peer(&node, topic).await,
             };
             if let Some(report) = report {
                 source.report.replace(Some((Instant::now(), report)));
@@ -181,18 +179,6 @@ impl Source {
             _ => (Reporting::Silent, Value::Null),
         }
     }
-}
-
-async fn ask_peer(control: &Control, node: &Node, topic: Topic) -> Option<Value> {
-    let mut call = control.report_calls().begin(&address_of(node));
-    let target = format!(
-        "{}?{}",
-        topic.path(),
-        query_for(&node.id, &node.peer_address)
-    );
-    let body = call.send("GET", &target, &[]).await;
-    call.end();
-    serde_json::from_slice(&body.ok()?).ok()
 }
 
 fn partitions_without_quorum(view: &View) -> usize {

@@ -82,6 +82,8 @@ pub struct Figures {
     pub queued_scripts: u64,
     pub symptoms: Symptoms,
     pub refusals: Vec<RefusalUsage>,
+    /// Open connections of clients. `None` if its release does not tell them.
+    pub connections: Option<u64>,
     /// The network to each of its peers, by ID.
     pub peers: BTreeMap<String, PeerCounts>,
 }
@@ -123,6 +125,7 @@ impl Figures {
             queued_scripts: protocols::queued_scripts(),
             symptoms: node.symptoms.read(),
             refusals: refusals::occurred(true),
+            connections: Some(sum(|core| core.connections_open.get())),
             peers: node.peer_counts.read_without_waiting(),
         }
     }

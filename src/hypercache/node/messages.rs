@@ -12,7 +12,7 @@ use std::sync::{Arc, mpsc};
 
 use super::core::admin::AdminRequest;
 use super::core::peer_service::PeerFrame;
-use super::core::{ClientPort, Exchange, Visit};
+use super::core::{ClientPort, Exchange, Shed, Visit};
 use super::figures::Topic;
 use super::security::Security;
 use crate::clients::keyspace::scan::KeyScan;
@@ -57,6 +57,8 @@ pub enum CoreMessage {
     /// Apply these marks, and confirm that all earlier messages were taken in, with the newest
     /// version that this core had before.
     Reached(Box<TagMarks>, oneshot::Sender<Version>),
+    /// Close some connections. The control thread sends one of these at a time.
+    Shed(Box<Shed>),
     /// The limit for items has fallen: follow it before the next tick.
     Shrink,
     /// Accept nothing more, and close connections as they become idle.

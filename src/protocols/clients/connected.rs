@@ -27,6 +27,7 @@ pub struct Profile {
     /// See [`KeyProtocol::must_stay_open`](super::requests::KeyProtocol::must_stay_open).
     pub must_stay_open: Cell<bool>,
     pub closing: Cell<Closing>,
+    pub habit: Cell<Habit>,
     reply_use: Cell<ReplyUse>,
 }
 
@@ -47,11 +48,58 @@ pub enum ReplyUse {
     Off,
 }
 
-/// When a draining node closes a Redis or memcached connection.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The most that a connection has done of what a close could disturb.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Habit {
+    /// It sends one request at a time.
+    #[default]
+    Plain,
+    /// It has sent a request that may take a lock, or a transaction.
+    Locks,
+    /// It has sent a request before it had the last reply, outside a transaction.
+    Pipelines,
+    /// It is of use only here: it has watched a key, or has come to a cluster port.
+    Pinned,
+}
+
+/// How a node that stays can close a client's connection without costing it a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shedding {
+    Never,
+    /// The client notices a close that comes with a reply. But it would repeat a pipeline that has run in part.
+    WithReply,
+    /// The client sends again what has got no reply.
+    InPause {
+        ms_min: u64,
+    },
+    /// The client may fail the request that meets the close. So that has to be a read, the first after a pause.
+    AtRead,
+}
+
+impl Shedding {
+    pub fn suits(self, habit: Habit) -> bool {
+        match self {
+            Self::Never => false,
+            Self::WithReply => habit <= Habit::Locks,
+            Self::InPause { .. } => habit <= Habit::Pipelines,
+            // A lock's release may begin with a read.
+            Self::AtRead => habit == Habit::Plain,
+        }
+    }
+}
+
+/// When a node closes a connection, from the latest to the soonest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Closing {
     #[default]
     NotYet,
+    /// Instead of running the next request, if that suits [`Shedding::AtRead`].
+    AtRead,
+    /// With the reply to the next request that suits [`Shedding::WithReply`].
+    WithLoneReply,
+    /// That request has come. Another one behind it puts the close off.
+    WithThisReply,
+    /// The node drains.
     AfterReply,
     /// After a reply, even if it [must stay open](Profile::must_stay_open), because the node stops.
     AfterAnyReply,
@@ -63,7 +111,7 @@ impl Closing {
     /// Whether the connection closes after the replies so far.
     #[inline]
     pub fn is_due(self, must_stay_open: bool) -> bool {
-        self != Self::NotYet && (self != Self::AfterReply || !must_stay_open)
+        self >= Self::WithThisReply && (self > Self::AfterReply || !must_stay_open)
     }
 }
 
@@ -77,6 +125,7 @@ impl Profile {
             pushes: RefCell::default(),
             must_stay_open: Cell::default(),
             closing: Cell::default(),
+            habit: Cell::default(),
             reply_use: Cell::default(),
         }
     }
@@ -100,6 +149,35 @@ impl Profile {
     pub fn reads_replies(&self) -> bool {
         use ReplyUse::{Alternates, Confirms, Reads};
         matches!(self.reply_use.get(), Reads | Alternates | Confirms)
+    }
+
+    pub fn close_no_later_than(&self, closing: Closing) {
+        self.closing.set(self.closing.get().max(closing));
+    }
+
+    #[inline]
+    pub fn note_habit(&self, shown: Habit) {
+        self.habit.set(self.habit.get().max(shown));
+    }
+
+    /// Decides whether the request that ends a pause meets [`Closing::AtRead`]. It must then not run.
+    #[inline]
+    pub fn closes_instead(&self, is_lone_read: impl FnOnce() -> bool) -> bool {
+        if self.closing.get() != Closing::AtRead {
+            return false;
+        }
+        let closes = Shedding::AtRead.suits(self.habit.get()) && is_lone_read();
+        (self.closing).set(if closes {
+            Closing::Now
+        } else {
+            Closing::NotYet
+        });
+        closes
+    }
+
+    /// Whether it has subscriptions or tracking.
+    pub fn gets_pushes(&self) -> bool {
+        self.pushes.borrow().strong_count() > 0
     }
 
     pub fn is_subscriber(&self) -> bool {

@@ -72,8 +72,8 @@ pub trait HttpService: Service {
     fn admit(&self, state: &Self::State, head: &Head<'_>, route: Self::Route<'_>)
     -> AccessDecision;
 
-    /// Whether connections close after the next response.
-    fn closes_connections(&self) -> bool {
+    /// Whether the connection closes after the response to this request, which `is_pipelined` if it overlaps another.
+    fn closes_after_response(&self, _is_pipelined: bool) -> bool {
         false
     }
 
@@ -202,7 +202,8 @@ impl<S: HttpService> Protocol<S> for Http {
                     None => continue,
                 },
             };
-            let keep_alive = keep_alive && !service.closes_connections();
+            let is_pipelined = consumed < input.unread().len() || pipeline.follows_others();
+            let keep_alive = keep_alive && !service.closes_after_response(is_pipelined);
             pipeline.closes |= !keep_alive;
             let idle_seconds = self.limits.idle_seconds;
             let request = Request {

@@ -30,7 +30,10 @@ use std::time::Duration;
 pub use budgets::PROCESS_BYTES;
 pub use flags::flags;
 pub use table::{Setting, Settings, TABLE, slow_threshold};
-pub use value::{ByteSize, ListenAddr, MemoryLimit, Pinning, ScriptCpuLimit, ScriptOrder, Scripts};
+pub use value::{
+    ByteSize, ListenAddr, MemoryLimit, Pinning, ScriptCpuLimit, ScriptOrder, Scripts,
+    ShedConnections,
+};
 
 use crate::cluster::hints::HintLimits;
 use crate::duration::GoText;

@@ -396,6 +396,20 @@ pub(super) fn script_order(text: &str) -> Option<ScriptOrder> {
     word(text, &[("connection", Connection), ("key", Key)])
 }
 
+/// Which connections a crowded node may close for a new member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShedConnections {
+    Off,
+    /// Those whose clients lose no write by that.
+    Safe,
+    All,
+}
+
+pub(super) fn shed_connections(text: &str) -> Option<ShedConnections> {
+    use ShedConnections::{All, Off, Safe};
+    word(text, &[("off", Off), ("safe", Safe), ("all", All)])
+}
+
 /// Redis names a policy `allkeys-` if it may evict any item.
 pub(super) fn eviction(text: &str) -> Option<EvictionPolicy> {
     let name = text.to_ascii_lowercase();

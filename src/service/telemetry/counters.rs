@@ -116,6 +116,7 @@ counters! {
     handshakes_refused: Counter "TLS handshakes refused because too many were in flight";
     connections_accepted: Counter "Client connections accepted";
     connections_moved: Counter "Client connections moved to a core with fewer connections";
+    connections_shed: Counter "Client connections closed so that they move to a member that has joined or restarted";
     connections_refused: Counter "Client connections refused because the node had reached its limit";
     connections_open: Gauge "Client connections open";
     connections_expired: Counter "Client connections closed because they timed out";

@@ -14,6 +14,7 @@ mod log;
 mod recovery;
 mod reports;
 mod sending;
+mod shedding;
 
 pub use clearing::Clear;
 use clearing::{Clearing, Invalidation};
@@ -41,6 +42,7 @@ use crate::cluster::view::{Placements, Views};
 use crate::peers::calls::PeerCalls;
 use crate::peers::dialer::Dialing;
 use crate::runtime::{self, Alarm, Deadlines, Receiver, boot_ms, wall_time};
+use crate::settings::ShedConnections;
 use crate::telemetry::cluster::SharedCounts;
 
 /// Views that may wait in the mailbox of one core: the rest of its room belongs to the holders of
@@ -189,10 +191,6 @@ impl Control {
         self.membership.borrow().critical_zone()
     }
 
-    pub fn report_calls(&self) -> &PeerCalls {
-        &self.report_calls
-    }
-
     pub fn access(&self) -> &AccessControl {
         &self.access
     }
@@ -222,6 +220,9 @@ impl Control {
 
     pub async fn run(self: Rc<Self>, mut inbox: Receiver<ControlMessage>) {
         runtime::spawn(Rc::clone(&self).tick());
+        if self.node.settings.shed_connections != ShedConnections::Off {
+            runtime::spawn(Rc::clone(&self).shed_after_arrivals());
+        }
         let mut messages = Vec::new();
         loop {
             inbox.recv_many(&mut messages).await;

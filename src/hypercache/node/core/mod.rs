@@ -47,7 +47,7 @@ pub use observation::sampling::{CLIENTS_SAMPLE, Client, Samples};
 pub use other_cores::SCANS_MAX;
 pub use peers::linger::Lingering;
 pub use peers::{address_of, dialing};
-pub use register::Visit;
+pub use register::{Shed, Visit};
 pub use serving::accept::{ClientPort, OVER_LIMIT_MAX};
 pub use serving::balance::Balancer;
 
@@ -170,6 +170,7 @@ impl Core {
                         self.follow_tag_marks(*tag_marks);
                         let _ = told.send(newest);
                     }
+                    CoreMessage::Shed(order) => self.register.shed(*order),
                     CoreMessage::Shrink => {
                         let core = Rc::clone(&self);
                         runtime::spawn(async move { core.env.follow_memory_limit().await });

@@ -4,6 +4,9 @@
 //! its socket and its [`Watch`] only when somebody asks.
 
 mod dismissal;
+mod shedding;
+
+pub use shedding::Shed;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -40,6 +43,8 @@ struct Entry {
     opened: Instant,
     /// Whether the client connected although the node was draining.
     came_late: bool,
+    /// When it was last chosen for [`shedding`].
+    chosen_at: Option<Instant>,
     socket: Aborter,
     session: Rc<Session>,
     profile: Rc<Profile>,
@@ -72,6 +77,7 @@ impl Register {
             protocol,
             opened: Instant::now(),
             came_late: self.env.is_draining(),
+            chosen_at: None,
             socket: watch.socket(),
             session: Rc::clone(session),
             profile: Rc::new(Profile::new(NEXT_ID.fetch_add(1, Ordering::Relaxed))),
@@ -99,8 +105,10 @@ impl Register {
     }
 
     pub(super) fn remove(&self, slot: usize) {
-        if let Some(entry) = self.entries.borrow_mut().get_mut(slot) {
-            *entry = None;
+        let entry = (self.entries.borrow_mut().get_mut(slot)).and_then(Option::take);
+        let was_sent_away = entry.is_some_and(|it| it.profile.closing.get().is_due(false));
+        if was_sent_away && !self.env.is_draining() && !self.deadlines.stopping() {
+            self.env.counters.connections_shed.add(1);
         }
     }
 

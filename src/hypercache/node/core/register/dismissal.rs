@@ -22,19 +22,28 @@ use crate::clients::redis::cluster::Library;
 use crate::runtime::{self, Aborter};
 
 /// Each of these pauses is looked for during an equal share of the time.
-const PAUSES_MS: [u64; 5] = [200, 100, 25, 5, 1];
+pub(super) const PAUSES_MS: [u64; 5] = [200, 100, 25, 5, 1];
 const TIME_MAX: Duration = Duration::from_secs(2);
 
 /// A connection that waits for its pause.
-struct Candidate {
-    slot: usize,
-    profile: Rc<Profile>,
+pub(super) struct Candidate {
+    pub(super) slot: usize,
+    pub(super) profile: Rc<Profile>,
     socket: Aborter,
     /// Its [idle turn](crate::runtime::Deadlines::idle_turn) at the last look, if it had no input then.
     idle_at: Option<u64>,
 }
 
 impl Candidate {
+    pub(super) fn new(slot: usize, entry: &Entry) -> Self {
+        Self {
+            slot,
+            profile: Rc::clone(&entry.profile),
+            socket: entry.socket.clone(),
+            idle_at: None,
+        }
+    }
+
     /// Closes the connection if it has been idle since the last look. Returns whether it still waits.
     fn look(&mut self, register: &Register) -> bool {
         let profile = &self.profile;
@@ -47,22 +56,32 @@ impl Candidate {
             return false;
         }
         let may_close = is_stopping || !profile.must_stay_open.get();
-        let turn = register.deadlines.idle_turn(self.slot);
-        let turn = turn.filter(|_| may_close && !self.socket.has_unread_input());
-        let has_paused = std::mem::replace(&mut self.idle_at, turn) == turn && turn.is_some();
-        if has_paused && !profile.reads_replies() {
-            self.socket.shutdown_read();
-        } else if has_paused {
-            profile.closing.set(Closing::Now);
-            register.deadlines.linger(self.slot);
+        let has_paused = self.has_paused(register, may_close);
+        if has_paused {
+            self.close_now(register);
         }
         !has_paused
     }
 
-    fn close_after_reply(&self) {
-        if self.profile.closing.get() == Closing::NotYet {
-            self.profile.closing.set(Closing::AfterReply);
+    /// Whether it has been idle since the last call, and could be closed at both times.
+    pub(super) fn has_paused(&mut self, register: &Register, may_close: bool) -> bool {
+        let turn = register.deadlines.idle_turn(self.slot);
+        let turn = turn.filter(|_| may_close && !self.socket.has_unread_input());
+        std::mem::replace(&mut self.idle_at, turn) == turn && turn.is_some()
+    }
+
+    /// Only for one that [has paused](Self::has_paused).
+    pub(super) fn close_now(&self, register: &Register) {
+        if self.profile.reads_replies() {
+            self.profile.closing.set(Closing::Now);
+            register.deadlines.linger(self.slot);
+        } else {
+            self.socket.shutdown_read();
         }
+    }
+
+    fn close_after_reply(&self) {
+        self.profile.close_no_later_than(Closing::AfterReply);
     }
 }
 
@@ -76,7 +95,7 @@ pub(super) async fn run(register: Rc<Register>) {
             node.cores_with_clients.fetch_sub(1, Ordering::Relaxed);
         }
     };
-    look_at_all(&mut waiting, &register).await;
+    look_at_all(&mut waiting, |it| it.look(&register)).await;
     for (shares, pause_ms) in (1..).zip(PAUSES_MS) {
         while !waiting.is_empty() && began.elapsed() < share * shares {
             // Cluster clients, for example, stay open however long the node waits.
@@ -84,7 +103,7 @@ pub(super) async fn run(register: Rc<Register>) {
                 let_node_leave();
             }
             runtime::sleep(Duration::from_millis(pause_ms).min(share)).await;
-            look_at_all(&mut waiting, &register).await;
+            look_at_all(&mut waiting, |it| it.look(&register)).await;
         }
     }
     for candidate in waiting {
@@ -106,7 +125,7 @@ pub(super) fn finish(register: &Rc<Register>) {
     let register = Rc::clone(register);
     runtime::spawn(async move {
         while !waiting.is_empty() {
-            look_at_all(&mut waiting, &register).await;
+            look_at_all(&mut waiting, |it| it.look(&register)).await;
             runtime::sleep(Duration::from_millis(1)).await;
         }
     });
@@ -118,20 +137,19 @@ fn candidates(register: &Register, is_wanted: fn(&Entry) -> bool) -> Vec<Candida
     open.filter_map(|(slot, entry)| Some((slot, entry.as_ref()?)))
         // HTTP announces the close in a response.
         .filter(|(_, entry)| entry.protocol != ClientProtocol::Http && is_wanted(entry))
-        .map(|(slot, entry)| Candidate {
-            slot,
-            profile: Rc::clone(&entry.profile),
-            socket: entry.socket.clone(),
-            idle_at: None,
-        })
+        .map(|(slot, entry)| Candidate::new(slot, entry))
         .collect()
 }
 
-async fn look_at_all(waiting: &mut Vec<Candidate>, register: &Register) {
+/// Keeps those of which `look` says that they still wait.
+pub(super) async fn look_at_all(
+    waiting: &mut Vec<Candidate>,
+    look: impl Fn(&mut Candidate) -> bool,
+) {
     // A connection that owes replies also counts as idle while it reads. Such a read ends within a turn.
     runtime::yield_to_io().await;
     for (visited, mut candidate) in (1_usize..).zip(std::mem::take(waiting)) {
-        if candidate.look(register) {
+        if look(&mut candidate) {
             waiting.push(candidate);
         }
         if visited.is_multiple_of(VISITS_PER_TURN) {

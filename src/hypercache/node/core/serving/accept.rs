@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::Serving;
 use super::key_service::Clients;
+use crate::clients::connected::Habit;
 use crate::clients::redis::cluster::{Port, Routing};
 use crate::clients::{ClientProtocol, memcached, redis};
 use crate::hash::CoreId;
@@ -225,6 +226,9 @@ impl Serving {
         let slot = (!is_over_limit).then(|| watch.slot());
         if slot.is_some() {
             self.register.add(port.protocol(), &session, &watch);
+            if matches!(port, ClientPort::Cluster(_)) {
+                self.register.profile(&watch).habit.set(Habit::Pinned);
+            }
         }
         match port.protocol() {
             ClientProtocol::Http => self.spawn_connection(slot, move |serving| {

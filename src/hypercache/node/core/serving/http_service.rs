@@ -8,6 +8,7 @@
 
 use super::key_service::Clients;
 use crate::auth::Scope;
+use crate::clients::connected::{Closing, Habit};
 use crate::clients::counted;
 use crate::clients::http::{self, HttpFormat, Job, Request, Route, prefetch, router};
 use crate::commands::Via;
@@ -52,7 +53,18 @@ impl HttpService for Clients<HttpFormat> {
         admit(route.scope())
     }
 
-    fn closes_connections(&self) -> bool {
+    #[inline]
+    fn closes_after_response(&self, is_pipelined: bool) -> bool {
+        let profile = &self.profile;
+        if is_pipelined {
+            // The requests behind a close would get no response.
+            profile.habit.set(Habit::Pipelines);
+        } else if profile.closing.get() == Closing::WithLoneReply
+            && profile.habit.get() == Habit::Plain
+        {
+            profile.closing.set(Closing::WithThisReply);
+            return true;
+        }
         self.env.is_draining()
     }
 

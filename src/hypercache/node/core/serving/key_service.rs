@@ -34,7 +34,7 @@ pub(super) struct Clients<F> {
     pub(super) serving: Rc<Serving>,
     is_http: bool,
     socket: Aborter,
-    profile: Rc<Profile>,
+    pub(super) profile: Rc<Profile>,
     pub(super) shared: Rc<Shared<F>>,
 }
 
