@@ -41,12 +41,24 @@ pub fn note(text: &str) {
     to_standard_error(&format!("hypercache: {}", printable(text.as_bytes())));
 }
 
-/// Shows bytes on one line without letting them control the terminal.
+/// Shows bytes on one line, without letting them control the terminal or hide in the text.
 pub fn printable(bytes: &[u8]) -> String {
+    escaped(bytes, |_| false)
+}
+
+/// Like [`printable`], but keeps tabs, line ends, and the joiner within an emoji.
+pub fn printable_lines(bytes: &[u8]) -> String {
+    escaped(bytes, |rest| {
+        rest.starts_with(['\t', '\n', '\u{200d}']) || rest.starts_with("\r\n")
+    })
+}
+
+/// `is_kept` gets the text from a hidden character on.
+fn escaped(bytes: &[u8], is_kept: fn(&str) -> bool) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
-        for char in chunk.valid().chars() {
-            match char.is_control() {
+        for (at, char) in chunk.valid().char_indices() {
+            match logs::is_hidden(char) && !is_kept(&chunk.valid()[at..]) {
                 true => text.extend(char.escape_default()),
                 false => text.push(char),
             }
@@ -55,20 +67,6 @@ pub fn printable(bytes: &[u8]) -> String {
             // Writing to a string does not fail.
             let _ = write!(text, "\\x{byte:02x}");
         }
-    }
-    text
-}
-
-/// Like [`printable`], but keeps tabs and line ends.
-pub fn printable_lines(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for piece in bytes.split_inclusive(|byte| b"\t\n".contains(byte)) {
-        let mut ends = ["\r\n", "\n", "\t"].into_iter();
-        let end = ends
-            .find(|end| piece.ends_with(end.as_bytes()))
-            .unwrap_or_default();
-        text += &printable(&piece[..piece.len() - end.len()]);
-        text += end;
     }
     text
 }
@@ -98,6 +96,17 @@ pub fn table<const N: usize>(rows: &[[String; N]]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_hidden_characters_of_a_text_are_escaped() {
+        let text = "می\u{200c}روم \u{202e}gpj.exe\u{e0041}\r\n";
+        let shown = r"می\u{200c}روم \u{202e}gpj.exe\u{e0041}";
+        assert_eq!(printable(text.as_bytes()), format!(r"{shown}\r\n"));
+        assert_eq!(printable_lines(text.as_bytes()), format!("{shown}\r\n"));
+        let line = json_line(&json!(text));
+        assert!(line.contains(r"\u202egpj"), "{line}");
+        assert_eq!(serde_json::from_str::<String>(&line).unwrap(), text);
+    }
 
     #[test]
     fn control_characters_and_invalid_bytes_are_escaped() {

@@ -55,16 +55,28 @@ pub fn printable(line: &str) -> String {
     for character in line.strip_suffix('\n').unwrap_or(line).chars() {
         match character {
             '\n' => out.push_str("\\n"),
-            _ if character.is_control() => out += &format!("\\u{:04x}", u32::from(character)),
+            _ if is_hidden(character) => {
+                let mut units = [0; 2];
+                let units = character.encode_utf16(&mut units).iter();
+                out.extend(units.map(|unit| format!("\\u{unit:04x}")));
+            }
             _ => out.push(character),
         }
     }
     out + "\n"
 }
 
-/// An error's text with its control characters escaped. It may be printed before logging starts.
+/// Whether a character controls a terminal, is invisible, or reorders the text around it.
+pub fn is_hidden(character: char) -> bool {
+    character.is_control()
+        || matches!(character,
+            '\u{ad}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}'
+            | '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')
+}
+
+/// An error's text with its hidden characters escaped. It may be printed before logging starts.
 pub(crate) fn one_line(text: &str) -> String {
-    let shown = |char: char| match char.is_control() {
+    let shown = |char: char| match is_hidden(char) {
         true => char.escape_default().to_string(),
         false => char.to_string(),
     };
