@@ -10,6 +10,11 @@ pub struct CpuLimitChange {
     pub from: Option<f64>,
     pub to: Option<f64>,
     pub cores: usize,
+    /// How many CPUs the node may run on, whatever its limit. `None` if its release does not tell that.
+    pub cpus: Option<usize>,
+    /// Whether `HYPERCACHE_CORES` fixes the number of cores.
+    #[serde(default)]
+    pub are_cores_set: bool,
 }
 
 /// Continues a sentence whose subject is the limit, in the log and in the verdict.
@@ -22,16 +27,21 @@ impl fmt::Display for CpuLimitChange {
             f,
             "changed from {from} to {to}, and the node still runs {cores} core{s}: "
         )?;
-        let cpus = self.to.unwrap_or(f64::INFINITY);
-        if cpus < 1.0 {
+        let limit = self.to.unwrap_or(f64::INFINITY);
+        if limit < 1.0 {
             write!(f, "raise the limit to {cores}, or clients wait under load")
-        } else if cpus < cores as f64 {
-            write!(
-                f,
-                "raise the limit to {cores}, or restart the node with fewer cores"
-            )
-        } else if cpus < (cores + 1) as f64 {
+        } else if limit < cores as f64 {
+            let fewer = match self.are_cores_set {
+                true => "lower HYPERCACHE_CORES",
+                false => "restart the node with fewer cores",
+            };
+            write!(f, "raise the limit to {cores}, or {fewer}")
+        } else if limit < (cores + 1) as f64 {
             f.write_str("a restart would not change that")
+        } else if self.cpus.is_some_and(|cpus| cpus <= cores) {
+            f.write_str("a restart would not change that, because it has no further CPU")
+        } else if self.are_cores_set {
+            f.write_str("raise HYPERCACHE_CORES to run more")
         } else {
             f.write_str("restart it to run more")
         }
@@ -41,6 +51,31 @@ impl fmt::Display for CpuLimitChange {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const RAISED: CpuLimitChange = CpuLimitChange {
+        from: Some(2.0),
+        to: Some(4.0),
+        cores: 2,
+        cpus: Some(8),
+        are_cores_set: false,
+    };
+
+    #[test]
+    fn no_restart_is_advised_that_would_add_no_core() {
+        let (cpus, are_cores_set) = (Some(2), true);
+        for (change, advice) in [
+            (CpuLimitChange { cpus, ..RAISED }, "it has no further CPU"),
+            (
+                CpuLimitChange {
+                    are_cores_set,
+                    ..RAISED
+                },
+                "raise HYPERCACHE_CORES to run more",
+            ),
+        ] {
+            assert!(change.to_string().ends_with(advice), "{change}");
+        }
+    }
 
     #[test]
     fn the_advice_fits_the_new_limit() {
@@ -57,8 +92,7 @@ mod tests {
                 "from 2 to none, and the node still runs 2 cores: restart it to run more",
             ),
         ] {
-            let (from, cores) = (Some(2.0), 2);
-            let text = CpuLimitChange { from, to, cores }.to_string();
+            let text = CpuLimitChange { to, ..RAISED }.to_string();
             assert!(text.ends_with(advice), "{text}");
         }
     }

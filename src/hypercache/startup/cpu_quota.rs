@@ -35,7 +35,13 @@ impl QuotaWatcher {
             return;
         }
         let (from, cores) = (sources.facts.first_quota_cores, sources.facts.cores);
-        let change = (to != from).then_some(CpuLimitChange { from, to, cores });
+        let change = (to != from).then_some(CpuLimitChange {
+            from,
+            to,
+            cores,
+            cpus: Some(plan.mask.len()),
+            are_cores_set: node.settings.cores.is_some(),
+        });
         *node.cpu_limit_change() = change;
         sources.set_plan(Arc::new(CorePlan {
             quota_cores: to,

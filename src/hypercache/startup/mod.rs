@@ -73,6 +73,11 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
         commands: command_names(),
         has_single_key_scripts: settings.scripts == Scripts::SingleKey,
         has_multi_key_scripts: settings.scripts == Scripts::MultiKey,
+        value_limit: settings.value_limit.0 as usize,
+        collection_limit: settings.collection_limit.0 as usize,
+        body_limit: (settings.is_body_limit_set).then_some(settings.body_limit.0 as usize),
+        buffer_limit: (settings.buffer_limit_max.is_none())
+            .then_some(settings.buffer_limit.0 as usize),
     }
     .install();
     let (events, inbox) = mpsc::channel();

@@ -64,6 +64,11 @@ impl Settings {
         is_copied.then(|| format!("{id}.{}.{}.{}", own.service, own.namespace, own.rest).into())
     }
 
+    /// The IDs of the seeds that have one.
+    pub fn seed_ids(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.seeds.iter().filter_map(|seed| seed.id.as_ref())
+    }
+
     /// Of how many nodes a new cluster would need most. `None` if the seeds have no IDs, or the file is invalid.
     pub fn founding_size(&self) -> Option<usize> {
         let listed = self.listed_nodes().ok()?;

@@ -177,6 +177,7 @@ impl Settings {
             SizeLimits::within(room_for_bodies.min(buffers)),
             SizeLimits::LEAST,
         );
+        self.is_body_limit_set = set(self.body_limit).is_some();
         let value_max = set(self.body_limit).map_or(u64::MAX, |it| it.max(least.value.0));
         self.value_limit.0 = set(self.value_limit).unwrap_or(auto.value.0.min(value_max));
         // Who lowers the value limit wants small items of every type.
@@ -262,8 +263,9 @@ impl Settings {
     /// How many members the cluster should have at least: a named seed for each copy, and for a majority
     /// that outlives one failure.
     pub fn members_min(&self) -> usize {
-        let named = self.seeds.iter().filter(|seed| seed.id.is_some());
-        named.count().min(self.replication.max(3) as usize)
+        self.seed_ids()
+            .count()
+            .min(self.replication.max(3) as usize)
     }
 
     /// Has `/config` show numbers in place of `auto` for the settings where readers expect them.

@@ -564,6 +564,8 @@ settings! {
         pub closes_all_idle: bool = given.get("HYPERCACHE_IDLE_TIMEOUT", &INTERVAL)?.is_given;
         /// What an automatic buffer limit can grow to while items leave room; `None` for one that was set.
         pub buffer_limit_max: Option<ByteSize> = None;
+        /// Whether the body limit was set, and so does not follow the limit of values.
+        pub is_body_limit_set: bool = false;
         pub set_addresses: SetAddresses = SetAddresses {
             api: given.has("HYPERCACHE_API_ADDR"),
             mgmt: given.has("HYPERCACHE_MGMT_ADDR"),

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::commands::{COMMANDS_MAX, CommandIndex, CommandNames};
 use super::metric::{Point, label};
 use crate::hash::Placement;
+use crate::store::TooLarge;
 
 named_enum! {
     /// Why a request was refused. [`Refusal::explained`] has the words.
@@ -42,6 +43,8 @@ named_enum! {
 /// Stands for the setting in labels and logs if none would allow the request.
 const NO_SETTING: &str = "none";
 
+const MIB: usize = 1 << 20;
+
 /// By reason and command; the last of a row is for refusals that name no command. All cores share
 /// them, because scripts run inside a key's change, which cannot reach its core's counters.
 static COUNTS: [[AtomicU64; COMMANDS_MAX + 1]; Refusal::ALL.len()] =
@@ -52,6 +55,9 @@ static LAST_MINUTE: [AtomicU64; Refusal::ALL.len()] = [const { AtomicU64::new(0)
 
 /// The latest client of each reason. No core waits: whoever finds one in use does without it.
 static CLIENTS: [Mutex<Option<String>>; Refusal::ALL.len()] = [const { Mutex::new(None) }; _];
+
+/// The largest item that was refused for the latest limit. No core waits for this either.
+static TOO_LARGE: Mutex<Option<TooLarge>> = Mutex::new(None);
 
 /// The seeds of the latest scripts that have caught a refusal.
 static CAUGHT_BY: [AtomicU64; 4096] = [const { AtomicU64::new(0) }; _];
@@ -67,6 +73,11 @@ pub struct Setup {
     pub commands: &'static CommandNames,
     pub has_single_key_scripts: bool,
     pub has_multi_key_scripts: bool,
+    pub value_limit: usize,
+    pub collection_limit: usize,
+    /// These two are `None` unless they were set: otherwise they grow with the limits above.
+    pub body_limit: Option<usize>,
+    pub buffer_limit: Option<usize>,
 }
 
 static SETUP: OnceLock<Setup> = OnceLock::new();
@@ -80,6 +91,58 @@ impl Setup {
     fn get() -> Self {
         SETUP.get().copied().unwrap_or_default()
     }
+
+    /// The limit that has refused an item, or `None` if there was no room for it.
+    fn limit_of(self, refused: TooLarge) -> Option<&'static str> {
+        match refused.bytes_max {
+            limit if limit == self.value_limit => Some("HYPERCACHE_VALUE_LIMIT"),
+            limit if limit == self.collection_limit => Some("HYPERCACHE_COLLECTION_LIMIT"),
+            _ => None,
+        }
+    }
+
+    /// Names every setting that stands in an item's way, so that one restart is enough.
+    fn cure_for(self, refused: TooLarge) -> String {
+        let Some(limit) = self.limit_of(refused) else {
+            return format!(
+                "it has {refused}, so give the nodes more memory or its namespace a larger quota"
+            );
+        };
+        let mib = (refused.bytes / MIB + 1).next_power_of_two().min(1024);
+        let body_mib = self.body_limit.map_or(mib, |it| it.div_ceil(MIB).max(mib));
+        let raised = |name, set: Option<usize>, mib: usize| {
+            set.filter(|&bytes| bytes < mib * MIB)
+                .map(|_| format!(", and {name} to {mib}MiB"))
+                .unwrap_or_default()
+        };
+        let body = raised("HYPERCACHE_BODY_LIMIT", self.body_limit, mib);
+        let buffers = raised("HYPERCACHE_BUFFER_LIMIT", self.buffer_limit, 4 * body_mib);
+        format!("raise {limit} to {mib}MiB{body}{buffers}")
+    }
+}
+
+/// Remembers the size of an item that is refused with [`Refusal::ValueLimit`], for the advice.
+#[cold]
+pub fn note_too_large(refused: TooLarge) {
+    if let Ok(mut largest) = TOO_LARGE.try_lock() {
+        let is_larger =
+            |it: &TooLarge| it.bytes_max == refused.bytes_max && it.bytes > refused.bytes;
+        *largest = largest.filter(is_larger).or(Some(refused));
+    }
+}
+
+fn too_large() -> Option<TooLarge> {
+    *TOO_LARGE.try_lock().ok()?
+}
+
+/// Whether the argument at which a request has become too long is itself too large a value. Then the limit of requests
+/// is not the one to raise.
+pub fn is_large_value(bytes: usize) -> bool {
+    let bytes_max = SETUP.get().map_or(usize::MAX, |it| it.value_limit);
+    if bytes > bytes_max {
+        note_too_large(TooLarge { bytes, bytes_max });
+    }
+    bytes > bytes_max
 }
 
 /// The Redis command with this name.
@@ -139,6 +202,7 @@ impl Refusal {
         match self {
             Self::WatchedKeys if Placement::chosen() == Placement::Slots => None,
             Self::ScriptKeys if Setup::get().has_multi_key_scripts => None,
+            Self::ValueLimit if let Some(refused) = too_large() => Setup::get().limit_of(refused),
             _ => self.explained().1,
         }
     }
@@ -159,6 +223,12 @@ impl Refusal {
                 format!("{tag}, or set {setting}, which is not atomic")
             }
             (Self::ScriptKeys | Self::ScriptPartial | Self::WatchedKeys, _) => tag.to_owned(),
+            (Self::ValueLimit, _) if let Some(refused) = too_large() => {
+                Setup::get().cure_for(refused)
+            }
+            (Self::BodyLimit, Some(limit)) if Setup::get().buffer_limit.is_some() => {
+                format!("raise {limit}, and keep HYPERCACHE_BUFFER_LIMIT at four times as much")
+            }
             (Self::TrackingMode, _) => "use RESP3 or REDIRECT".to_owned(),
             (Self::ScriptsOff, Some(setting)) => format!("set {setting}=auto"),
             (Self::KeyspaceEvents, Some(setting)) => format!("set {setting}"),
@@ -253,4 +323,39 @@ pub fn occurred(with_clients: bool) -> Vec<RefusalUsage> {
         })
     };
     Refusal::ALL.into_iter().filter_map(usage).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cure_for_an_item_names_each_setting_in_its_way() {
+        let value = "raise HYPERCACHE_VALUE_LIMIT to 8MiB";
+        for ((body_mib, buffer_mib), (bytes, max_mib), expected) in [
+            ((None, None), (5_900_000, 4), value.to_owned()),
+            ((Some(8), Some(32)), (5_900_000, 4), value.to_owned()),
+            (
+                (Some(4), Some(16)),
+                (5_900_000, 4),
+                format!("{value}, and HYPERCACHE_BODY_LIMIT to 8MiB, and HYPERCACHE_BUFFER_LIMIT to 32MiB"),
+            ),
+            ((None, None), (17 * MIB, 16), "raise HYPERCACHE_COLLECTION_LIMIT to 32MiB".to_owned()),
+            (
+                (None, None),
+                (2_000_000, 1),
+                "it has 2000000 bytes, at most 1048576 fit, so give the nodes more memory or its namespace a larger quota".to_owned(),
+            ),
+        ] {
+            let setup = Setup {
+                value_limit: 4 * MIB,
+                collection_limit: 16 * MIB,
+                body_limit: body_mib.map(|mib: usize| mib * MIB),
+                buffer_limit: buffer_mib.map(|mib: usize| mib * MIB),
+                ..Setup::default()
+            };
+            let bytes_max = max_mib * MIB;
+            assert_eq!(setup.cure_for(TooLarge { bytes, bytes_max }), expected);
+        }
+    }
 }

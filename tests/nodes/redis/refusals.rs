@@ -42,6 +42,7 @@ fn each_refusal_counts_under_its_reason() {
     let node = Node::start(&[
         LISTENS,
         ("HYPERCACHE_VALUE_LIMIT", "100"),
+        ("HYPERCACHE_COLLECTION_LIMIT", "100"),
         ("HYPERCACHE_BATCH_LIMIT", "2"),
     ]);
     let large = |command: &str| format!("{command} {}", "x".repeat(101));
@@ -132,6 +133,7 @@ fn a_cluster_counts_a_refusal_once_and_names_its_client() {
             LISTENS,
             ("HYPERCACHE_PLACEMENT", "slots"),
             ("HYPERCACHE_VALUE_LIMIT", "32KiB"),
+            ("HYPERCACHE_COLLECTION_LIMIT", "32KiB"),
         ],
     );
     let mut clients = Vec::from_iter((0..4).map(|node| Client::of(cluster.node(node))));
@@ -241,10 +243,68 @@ fn only_an_admin_sees_the_client_of_a_refusal() {
 fn a_request_that_is_too_large_to_be_read_counts() {
     let node = Node::start(&[LISTENS]);
     let mut client = Client::of(&node);
-    client.send(request(["SET", "a", &"x".repeat(17 << 20)]));
+    let element = "x".repeat(3 << 20);
+    client.send(request(["RPUSH", "a"].into_iter().chain([&*element; 6])));
     assert!(client.reply().starts_with("-ERR the request exceeds"));
     let expected = r#"{reason="body_limit",setting="HYPERCACHE_BODY_LIMIT"} 1"#;
     assert_eq!(counted(&node.metrics()), [expected]);
+}
+
+#[test]
+fn the_first_advice_for_a_large_value_is_enough() {
+    let fixed = [
+        ("HYPERCACHE_BODY_LIMIT", "4MiB"),
+        ("HYPERCACHE_BUFFER_LIMIT", "16MiB"),
+    ];
+    // The second value exceeds the limit of requests too.
+    for (bytes, set) in [(5_900_000, &[][..]), (17 << 20, &[]), (5_900_000, &fixed)] {
+        let value = "x".repeat(bytes);
+        let node = Node::start(&[&[LISTENS], set].concat());
+        assert!(
+            Client::of(&node)
+                .ask_words(["SET", "a", &value])
+                .starts_with("-ERR")
+        );
+        let refusal = reported(&node)[0].take();
+        assert_eq!(refusal["setting"], "HYPERCACHE_VALUE_LIMIT");
+        let cure = refusal["cure"]
+            .as_str()
+            .unwrap()
+            .strip_prefix("raise ")
+            .unwrap();
+        let raised = cure
+            .split(", and ")
+            .map(|it| it.split_once(" to ").unwrap());
+        let node = Node::start(&Vec::from_iter(
+            [LISTENS].iter().chain(set).copied().chain(raised),
+        ));
+        assert_eq!(
+            Client::of(&node).ask_words(["SET", "a", &value]),
+            "OK",
+            "{cure}"
+        );
+    }
+}
+
+#[test]
+fn a_value_beyond_its_quota_gets_no_advice_on_limits() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_NAMESPACE_QUOTA", "1=1MiB")]);
+    let mut client = Client::of(&node);
+    client.ask("SELECT 1");
+    assert!(
+        client
+            .ask_words(["SET", "a", &"x".repeat(600_000)])
+            .starts_with("-ERR")
+    );
+    let refusal = reported(&node)[0].take();
+    assert!(
+        refusal["cure"]
+            .as_str()
+            .unwrap()
+            .ends_with("a larger quota"),
+        "{refusal}"
+    );
+    assert_eq!(refusal["setting"], json!(null));
 }
 
 #[test]

@@ -44,7 +44,7 @@ use crate::server::{ApiError, Pipeline};
 use crate::store::PREFETCHED_MAX;
 use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::protocols::Route;
-use crate::telemetry::refusals::Refusal;
+use crate::telemetry::refusals::{self, Refusal};
 use crate::telemetry::trace;
 
 /// The size limit for commands that need no scope, and for buffering before authorization.
@@ -265,6 +265,9 @@ impl Connection {
             (Ok(None), None) => {
                 // A request that runs key by key has a larger limit, from another setting.
                 let (refusal, cure) = match length > self.request_bytes_max {
+                    _ if refusals::is_large_value(self.parser.too_long_bytes()) => {
+                        (Refusal::ValueLimit, "HYPERCACHE_VALUE_LIMIT")
+                    }
                     true => (Refusal::BufferLimit, "HYPERCACHE_BUFFER_LIMIT"),
                     false => (
                         Refusal::BodyLimit,

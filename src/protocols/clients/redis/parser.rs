@@ -247,6 +247,8 @@ pub struct Parser {
     missing: usize,
     /// The offset at which parsing resumes; 0 between requests.
     at: usize,
+    /// The length of the argument that has made the last request too long; 0 if their number has.
+    too_long_bytes: u32,
     /// Set while skipping a request.
     rest: Option<Rest>,
 }
@@ -314,6 +316,7 @@ impl Parser {
         while self.missing > 0 {
             // The name is parsed first, so that the caller can choose another limit.
             if self.at + self.missing * ARGUMENT_BYTES_MIN > bytes_max && !self.spans.is_empty() {
+                self.too_long_bytes = 0;
                 return Ok(Parsed::TooLong);
             }
             let least =
@@ -335,6 +338,7 @@ impl Parser {
             let length = length.filter(|&length| length <= length_max);
             let end = start + length.ok_or(Malformed::ArgumentLength)?;
             if end + 2 > bytes_max {
+                self.too_long_bytes = (end - start) as u32;
                 return Ok(Parsed::TooLong);
             }
             match bytes.get(end..end + 2) {
@@ -394,6 +398,11 @@ impl Parser {
     /// The declared argument count of the current request.
     pub fn announced(&self) -> usize {
         self.spans.len() + self.missing
+    }
+
+    /// After [`Parsed::TooLong`], the length of the argument that did not fit.
+    pub fn too_long_bytes(&self) -> usize {
+        self.too_long_bytes as usize
     }
 
     /// Whether a request has its name, and lacks arguments after the one that is arriving.

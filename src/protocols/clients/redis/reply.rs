@@ -96,7 +96,9 @@ impl Error {
     /// A value exceeds the limit of its type.
     #[cold]
     pub fn too_large(bytes: usize, bytes_max: usize) -> Self {
-        let error = ApiError::of(&Outcome::TooLarge(TooLarge { bytes, bytes_max }), false);
+        let refused = TooLarge { bytes, bytes_max };
+        refusals::note_too_large(refused);
+        let error = ApiError::of(&Outcome::TooLarge(refused), false);
         Self::from(error).refused(Refusal::ValueLimit)
     }
 
@@ -203,7 +205,7 @@ impl Error {
             Outcome::WrongType => Self::wrong_type(),
             Outcome::Unknown | Outcome::PutOff => Self::coded("UNKNOWN", error().message),
             Outcome::OverRequestLimit => OverBudget::Request.into(),
-            Outcome::TooLarge(_) => Self::from(error()).refused(Refusal::ValueLimit),
+            Outcome::TooLarge(why) => Self::too_large(why.bytes, why.bytes_max),
             Outcome::OverBudget | Outcome::NoRoomForLock => error().into(),
             Outcome::TooFewOwners { .. } => Self::coded("NOREPLICAS", error().message),
             Outcome::Joining => Self::joining(),

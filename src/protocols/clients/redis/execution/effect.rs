@@ -15,8 +15,8 @@ use crate::clients::redis::time::Moment;
 use crate::clock::UnixMs;
 use crate::commands::Action;
 use crate::commands::change::{Made, Present};
-use crate::store::Attributes;
-use crate::telemetry::refusals::Refusal;
+use crate::store::{Attributes, TooLarge};
+use crate::telemetry::refusals::{self, Refusal};
 
 /// What a bulk string has besides its bytes.
 const FRAMING_BYTES_MAX: usize = 16;
@@ -111,6 +111,8 @@ impl<'a> Lookup<'a> {
     pub fn edit_up_to(&self, end: usize) -> Result<Edit, Error> {
         let (size, limit) = (self.paged_string()?.size(), self.moment.value_bytes_max);
         if end as u64 > limit {
+            let (bytes, bytes_max) = (end, limit as usize);
+            refusals::note_too_large(TooLarge { bytes, bytes_max });
             let message = format!("the value would have {end} bytes, more than {limit}");
             return Err(Error::new(message).refused(Refusal::ValueLimit));
         }
