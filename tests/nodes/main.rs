@@ -18,6 +18,7 @@ mod commands;
 mod conditional;
 mod container;
 mod copies;
+mod culprits;
 mod full;
 mod healthy;
 mod hop;

@@ -65,6 +65,7 @@ mod order;
 mod repeats;
 mod transport;
 mod waiting;
+mod work;
 
 use std::io;
 use std::sync::Arc;
@@ -125,6 +126,7 @@ pub struct Coordinator {
     expiries: expiry::Expiries,
     /// Copies of other cores' hot items.
     copies: Copies,
+    last_event: work::LastEvent,
 }
 
 impl Coordinator {
@@ -139,6 +141,7 @@ impl Coordinator {
             order: order::KeyOrder::default(),
             expiries: expiry::Expiries::default(),
             copies: Copies::new(config.copies_bytes_max),
+            last_event: work::LastEvent::default(),
             env: Env {
                 view: Arc::clone(&view),
                 continuity: Continuity::default(),

@@ -7,6 +7,9 @@
 //! [`PeerOp::CompareMany`], [`PeerOp::Touch`] and [`PeerOp::Evicted`], which name many partitions and are themselves split, and
 //! [`PeerOp::Behind`] and its relayed form, which go to every core.
 //!
+//! The answers may be followed by [the receiver's time](put_work). No release reads more answers than it has sent
+//! operations, so one that does not know of that time ignores it.
+//!
 //! Numbers are little endian; lengths are LEB128 (one byte up to 127). A receiver refuses any
 //! version but [`FORMAT`]. Input is untrusted: every length is bounds-checked, and none determines
 //! the size of an allocation.
@@ -28,7 +31,7 @@ mod testimony;
 mod tour;
 
 pub use crate::bytes::Malformed;
-pub use answer::{Answer, Held, HeldBody, Refusal, put_differs};
+pub use answer::{Answer, Held, HeldBody, Refusal, put_differs, put_work, work_ns};
 pub use comparison::{
     Entries, Entry, Hashes, Items, LEAVES, Leaves, PartitionDigests, Verdict, Verdicts, leaf_of,
     pack_verdicts, partition_digests, put_entry, put_hash, put_partition_digests,

@@ -11,6 +11,9 @@ pub const PROTOCOL: u8 = 17;
 /// The first version whose nodes take a proof of the peer token in place of the token.
 pub const TOKEN_PROOFS: u8 = 17;
 
+/// The first version whose nodes close clients for a `CLIENT KILL` on another node.
+pub const CLOSES_CLIENTS: u8 = 17;
+
 /// The first version whose founders spread replicas unless all ask for fixed partners.
 pub(super) const SPREAD_BY_DEFAULT: u8 = 17;
 

@@ -192,8 +192,10 @@ pub struct Batch {
     copies_wanted: Vec<usize>,
     /// The permits granted, by command index.
     permits: Vec<(usize, CopyPermit)>,
-    /// For measuring only: how long another core has worked on it.
+    /// For measuring only: how long other cores and nodes have worked on it.
     pub worked_ns: u64,
+    /// For measuring only: its slot in the coordinator, if it has waited for other nodes.
+    pub held_in: usize,
 }
 
 impl<V> From<OverBudget> for Outcome<V> {
@@ -221,6 +223,7 @@ impl Batch {
             copies_wanted: Vec::new(),
             permits: Vec::new(),
             worked_ns: 0,
+            held_in: 0,
         })
     }
 
@@ -818,6 +821,12 @@ impl Fanout {
 
     fn commands(&self) -> impl Iterator<Item = &StoredCommand> {
         self.batches.iter().flatten().flat_map(|it| &it.commands)
+    }
+
+    /// The stored key of each command.
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        let batches = self.batches.iter().flatten();
+        batches.flat_map(|batch| batch.commands.iter().map(|it| batch.arena.bytes(it.key)))
     }
 
     /// The key of each command.

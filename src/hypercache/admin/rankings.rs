@@ -10,18 +10,19 @@ use serde_json::{Value, json};
 const ROWS_MAX: usize = 50;
 
 /// The fields that tell the rows of any list apart, in the order in which they are shown.
-pub const NAMES: [&str; 7] = [
+pub const NAMES: [&str; 8] = [
     "key",
     "prefix",
     "tag",
     "address",
+    "name",
     "protocol",
     "identity",
     "namespace",
 ];
 
 /// The exact bytes of the names that may not be text.
-const ENCODED_NAMES: [&str; 3] = ["key_base64", "prefix_base64", "tag_base64"];
+const ENCODED_NAMES: [&str; 4] = ["key_base64", "prefix_base64", "tag_base64", "name_base64"];
 
 const TIME: &str = "ns_per_second";
 const BYTES: &str = "bytes_per_second";
@@ -75,7 +76,7 @@ pub fn of(cluster: &Value) -> Value {
     let ranked = |lists: &[&str], fields: &[&str]| {
         let reports = members.clone().map(|member| &member["report"]["usage"]);
         let rows = reports.flat_map(|usage| lists.iter().flat_map(|&list| elements(&usage[list])));
-        greatest(sums(rows), fields)
+        greatest(sums(&Vec::from_iter(rows), fields), fields)
     };
     let mut rankings = json!({});
     for (list, field, _) in LISTS {
@@ -95,18 +96,27 @@ pub fn of(cluster: &Value) -> Value {
     rankings
 }
 
-/// Adds up the rows that have the same names.
-fn sums<'r>(rows: impl Iterator<Item = &'r Value>) -> Vec<Value> {
-    let mut sums = BTreeMap::<String, Value>::new();
+/// Adds up the rows that have the same names. A key gets the client that has the most of `fields`.
+fn sums(rows: &[&Value], fields: &[&str]) -> Vec<Value> {
+    let mut groups = BTreeMap::<String, (Value, Vec<&Value>)>::new();
     for row in rows {
         let names = NAMES.into_iter().chain(ENCODED_NAMES);
         let names = Value::from_iter(names.filter_map(|name| Some((name, row.get(name)?.clone()))));
-        let sum = sums.entry(names.to_string()).or_insert(names);
+        let (sum, clients) = groups
+            .entry(names.to_string())
+            .or_insert((names, Vec::new()));
         for field in AMOUNTS.into_iter().filter(|&field| row[field].is_number()) {
             sum[field] = (number(&sum[field]) + number(&row[field])).into();
         }
+        clients.extend(elements(&row["clients"]));
     }
-    sums.into_values().collect()
+    let rows = groups.into_values().map(|(mut sum, clients)| {
+        if !clients.is_empty() {
+            sum["busiest_client"] = greatest(sums(&clients, fields), fields)[0].take();
+        }
+        sum
+    });
+    rows.collect()
 }
 
 fn greatest(mut rows: Vec<Value>, fields: &[&str]) -> Value {
@@ -118,6 +128,18 @@ fn greatest(mut rows: Vec<Value>, fields: &[&str]) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_key_names_the_client_that_uses_it_most_on_all_members() {
+        let client = |name, uses| json!({"address": "::1", "name": name, "uses_per_second": uses});
+        let member = |clients| json!({"report": {"usage": {"hot_keys": [{"key": "k", "clients": clients}]}}});
+        let rankings = of(&json!({"members": [
+            member(json!([client("a", 5.0), client("b", 4.0)])),
+            member(json!([client("b", 3.0)])),
+            member(json!(null)),
+        ]}));
+        assert_eq!(rankings["hot_keys"][0]["busiest_client"], client("b", 7.0));
+    }
 
     #[test]
     fn the_rows_of_all_members_add_up_by_their_exact_names() {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{Admin, prefixes};
 use crate::hash::Placement;
 use crate::namespace::{self, Namespace};
-use crate::node::core::{CLIENTS_SAMPLE, Client, CostShares, Samples};
+use crate::node::core::{Client, Samples, Shares};
 use crate::node::usage::Report;
 use crate::server::ApiError;
 use crate::server::response::as_text;
@@ -19,6 +19,13 @@ use base64::engine::general_purpose::STANDARD;
 /// How many rows each list has at most.
 const ROWS_MAX: usize = 20;
 
+/// So many names of one address get rows of their own, and so many clients are listed for a key.
+const NAMES_MAX: usize = 8;
+const KEY_CLIENTS_MAX: usize = 3;
+
+/// What the names leave of their address is a rounding error below this share.
+const UNNAMED_SHARE_MIN: f64 = 0.001;
+
 /// A hash tag is listed from this share of its core's bytes on.
 const HASH_TAG_SHARE_MIN: f64 = 0.05;
 
@@ -29,18 +36,15 @@ impl Admin {
 
     pub(super) async fn top(&self) -> Result<Value, ApiError> {
         let cores = self.cores.samples().await?;
-        let (clients_by_time, keys_by_time) = costliest(&cores, |it| &it.nanos, "ns_per_second");
-        let (clients_by_bytes, keys_by_bytes) =
-            costliest(&cores, |it| &it.bytes, "bytes_per_second");
         Ok(json!({
             "node": self.node.settings.node_id,
             "prefixes": largest_prefixes(&cores),
-            "hot_keys": hottest_keys(&cores),
-            "clients": busiest_clients(&cores),
-            "clients_by_time": clients_by_time,
-            "clients_by_bytes": clients_by_bytes,
-            "keys_by_time": keys_by_time,
-            "keys_by_bytes": keys_by_bytes,
+            "hot_keys": top_keys(&cores, |it| &it.requests, "uses_per_second"),
+            "clients": top_clients(&cores, |it| &it.requests, "requests_per_second"),
+            "clients_by_time": top_clients(&cores, |it| &it.nanos, "ns_per_second"),
+            "clients_by_bytes": top_clients(&cores, |it| &it.bytes, "bytes_per_second"),
+            "keys_by_time": top_keys(&cores, |it| &it.nanos, "ns_per_second"),
+            "keys_by_bytes": top_keys(&cores, |it| &it.bytes, "bytes_per_second"),
             "largest_keys": largest_keys(&cores),
             "hash_tags": largest_hash_tags(&cores),
             "missed_prefixes": missed_prefixes(&cores),
@@ -88,57 +92,81 @@ fn largest_prefixes(cores: &[Samples]) -> Vec<Value> {
     rows.collect()
 }
 
-fn hottest_keys(cores: &[Samples]) -> Vec<Value> {
-    let rate = |core, samples| per_second(core, samples, HOT_KEYS_SAMPLE);
-    let total: f64 = cores.iter().map(|it| rate(it, it.key_samples)).sum();
-    let keys = cores.iter().flat_map(|core| {
-        // A count includes what its counter had before; only the rest is certain.
-        let keys = core.keys.iter();
-        keys.map(move |hot| (&hot.key, rate(core, hot.count - hot.error)))
-    });
-    greatest(keys)
-        .map(|(key, rate)| rated(key_row(key), "uses_per_second", rate, total))
-        .collect()
-}
-
-fn busiest_clients(cores: &[Samples]) -> Vec<Value> {
-    let rate = |core, samples| per_second(core, samples, CLIENTS_SAMPLE);
-    let total: f64 = cores.iter().map(|it| rate(it, it.client_samples)).sum();
-    let mut clients = BTreeMap::new();
+/// Adds up the amounts of all cores, as rates.
+fn rates<'s, K: Ord, I: Iterator<Item = (K, u64)>>(
+    cores: &'s [Samples],
+    amounts: impl Fn(&'s Samples) -> I,
+) -> BTreeMap<K, f64> {
+    let mut rates = BTreeMap::new();
     for core in cores {
-        for (client, samples) in &core.clients {
-            *clients.entry(client).or_default() += rate(core, *samples);
+        for (name, amount) in amounts(core) {
+            *rates.entry(name).or_default() += per_second(core, amount, 1);
         }
     }
-    greatest(clients)
-        .map(|(client, rate)| rated(client_row(client), "requests_per_second", rate, total))
-        .collect()
+    rates
 }
 
-/// The clients and the keys with the most of one cost.
-fn costliest(
-    cores: &[Samples],
-    cost: fn(&Samples) -> &CostShares,
-    field: &str,
-) -> (Vec<Value>, Vec<Value>) {
-    let total: f64 = cores
+/// A row for each of the greatest names of an address, and one without a name for the rest of it.
+fn top_clients(cores: &[Samples], shares: fn(&Samples) -> &Shares, field: &str) -> Vec<Value> {
+    let total = cores
         .iter()
-        .map(|it| per_second(it, cost(it).total, 1))
+        .map(|it| per_second(it, shares(it).clients_total, 1))
         .sum();
-    let mut clients = BTreeMap::new();
-    let mut keys = BTreeMap::new();
-    for core in cores {
-        for (client, amount) in &cost(core).clients {
-            *clients.entry(client).or_default() += per_second(core, *amount, 1);
-        }
-        for (key, amount) in &cost(core).keys {
-            *keys.entry(key).or_default() += per_second(core, *amount, 1);
-        }
+    let names = rates(cores, |it| {
+        shares(it)
+            .names
+            .iter()
+            .map(|(client, amount)| (client, *amount))
+    });
+    let addresses = rates(cores, |it| {
+        shares(it)
+            .addresses
+            .iter()
+            .map(|(client, amount)| (client, *amount))
+    });
+    let mut rows = Vec::new();
+    for (address, rate) in addresses {
+        // Clients are ordered by their names last.
+        let own = names.range::<&Client, _>(address..).take_while(|(it, _)| {
+            (it.protocol, it.ip, &it.identity) == (address.protocol, address.ip, &address.identity)
+        });
+        let named = Vec::from_iter(greatest(own.map(|(it, rate)| (*it, *rate))).take(NAMES_MAX));
+        let rest = rate - named.iter().map(|(_, rate)| rate).sum::<f64>();
+        rows.extend(named);
+        rows.extend((rest >= rate * UNNAMED_SHARE_MIN).then_some((address, rest)));
     }
-    let clients =
-        greatest(clients).map(|(client, rate)| rated(client_row(client), field, rate, total));
-    let keys = greatest(keys).map(|(key, rate)| rated(key_row(key), field, rate, total));
-    (clients.collect(), keys.collect())
+    let rows = greatest(rows).map(|(client, rate)| rated(client_row(client), field, rate, total));
+    rows.collect()
+}
+
+/// Each with its busiest clients.
+fn top_keys(cores: &[Samples], shares: fn(&Samples) -> &Shares, field: &str) -> Vec<Value> {
+    // Some requests have a cost, but no one key to charge it to.
+    let whole = |it: &Shares| match field {
+        "uses_per_second" => it.keys_total,
+        _ => it.clients_total,
+    };
+    let total = cores
+        .iter()
+        .map(|it| per_second(it, whole(shares(it)), 1))
+        .sum();
+    let keys = rates(cores, |it| {
+        shares(it).keys.iter().map(|it| (&it.key, it.amount))
+    });
+    let rows = greatest(keys).map(|(key, rate)| {
+        let clients = rates(cores, |it| {
+            let own = shares(it).keys.iter().filter(move |it| it.key == *key);
+            own.flat_map(|it| &it.clients)
+                .map(|(client, amount)| (client, *amount))
+        });
+        let clients = greatest(clients).take(KEY_CLIENTS_MAX);
+        let mut row = rated(key_row(key), field, rate, total);
+        row["clients"] = clients
+            .map(|(client, part)| rated(client_row(client), field, part, rate))
+            .collect();
+        row
+    });
+    rows.collect()
 }
 
 fn largest_keys(cores: &[Samples]) -> Vec<Value> {
@@ -216,7 +244,12 @@ fn key_row(stored: &[u8]) -> Value {
 }
 
 fn client_row(client: &Client) -> Value {
-    json!({"address": client.ip, "protocol": client.protocol, "identity": client.identity})
+    let row =
+        json!({"address": client.ip, "protocol": client.protocol, "identity": client.identity});
+    match &*client.name {
+        [] => row,
+        name => named(row, "name", name),
+    }
 }
 
 fn rated(mut row: Value, field: &str, rate: f64, total: f64) -> Value {

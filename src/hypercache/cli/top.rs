@@ -65,7 +65,8 @@ fn describe(top: &Value) -> String {
     for (list, field, heading, names) in lists.into_iter().chain([slow]) {
         for (position, row) in elements(&top[list]).enumerate() {
             let heading = if position == 0 { heading } else { "" };
-            let words = Vec::from_iter(names.iter().filter_map(|&name| word(name, row)));
+            let mut words = Vec::from_iter(names.iter().filter_map(|&name| word(name, row)));
+            words.extend(busiest_client(row, field));
             lines.push([
                 heading.to_owned(),
                 amount(field, number(&row[field])),
@@ -81,6 +82,13 @@ fn describe(top: &Value) -> String {
         "Estimates for the last minute. Sizes include all replicas.{silent}\n\n{}",
         output::table(&lines)
     )
+}
+
+fn busiest_client(row: &Value, field: &str) -> Option<String> {
+    let client = row.get("busiest_client")?;
+    let names = Vec::from_iter(NAMES.iter().filter_map(|&name| word(name, client)));
+    let percent = (100.0 * number(&client[field]) / number(&row[field])).min(100.0);
+    Some(format!("({percent:.0} % from {})", names.join(" ")))
 }
 
 fn word(name: &str, row: &Value) -> Option<String> {

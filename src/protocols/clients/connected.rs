@@ -4,9 +4,11 @@
 //! shares nothing with another thread.
 
 use std::cell::{Cell, RefCell};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Weak;
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 use super::ClientProtocol;
 use crate::server::pushes::Pushes;
@@ -234,12 +236,17 @@ pub struct Client<'a> {
 }
 
 /// Selects the connections that meet all of its conditions.
-#[derive(Clone, Debug, Default)]
+///
+/// Nodes exchange this as JSON. One that left out a condition of a later release would close too many connections.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
 pub struct Filter {
     /// Sorted.
     pub ids: Option<Vec<u64>>,
     pub address: Option<SocketAddr>,
     pub local_address: Option<SocketAddr>,
+    pub ip: Option<IpAddr>,
+    pub name: Option<Box<[u8]>>,
     pub user: Option<Box<[u8]>>,
     pub age_min: Duration,
     pub is_subscriber: Option<bool>,
@@ -257,9 +264,18 @@ impl Filter {
         self.matches_id(client.profile.id)
             && self.address.is_none_or(|it| it == client.address)
             && (self.local_address).is_none_or(|it| it == client.local_address)
+            && (self.ip).is_none_or(|it| it.to_canonical() == client.address.ip().to_canonical())
+            && (self.name.as_ref()).is_none_or(|it| *it == client.profile.labels.borrow().name)
             && (self.user.as_deref()).is_none_or(|it| it == client.user.as_bytes())
             && (self.is_subscriber).is_none_or(|it| it == client.profile.is_subscriber())
             && client.age >= self.age_min
+    }
+
+    /// Whether so many connections are all that it can select in the cluster.
+    pub fn is_complete_with(&self, selected: usize) -> bool {
+        let named = self.ids.as_ref().map(Vec::len);
+        let most = self.address.map(|_| 1).into_iter().chain(named).min();
+        most.is_some_and(|most| selected >= most)
     }
 }
 
@@ -294,4 +310,12 @@ pub struct Selected {
     pub id: u64,
     /// Empty if the action was to close it.
     pub description: String,
+}
+
+/// What the other nodes have done for a filter.
+#[derive(Debug, Default)]
+pub struct ClosedElsewhere {
+    pub count: usize,
+    /// The IDs of the nodes that have not answered.
+    pub silent: Vec<String>,
 }

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::commit_order::Ticket;
-use super::connected::{Query, Selected};
+use super::connected::{ClosedElsewhere, Filter, Query, Selected};
 use super::keyspace::scan::{self, Matches};
 use super::reply_memory::{NoRoom, REPLY_COPIES, ReplyMemory, ReplyMode};
 use crate::budget::{ConnectionBudget, CoreBudget, OverBudget, SMALL_BYTES_MAX};
@@ -94,6 +94,11 @@ pub trait JobService {
     /// The connections of this node that a query selects, in the order of their ids.
     fn connections<'a>(&'a mut self, query: &'a Query) -> Boxed<'a, Vec<Selected>>;
 
+    /// Has the other nodes close the connections that a filter selects.
+    fn close_elsewhere<'a>(&'a mut self, _filter: &'a Filter) -> Boxed<'a, ClosedElsewhere> {
+        Box::pin(async { ClosedElsewhere::default() })
+    }
+
     /// Waits until a leased key may have a value, and no longer than `until`. `again` if the job has
     /// waited for it before. Returns false, at once, if the node is stopping.
     fn wait_for_value(&mut self, hash: KeyHash, until: UnixMs, again: bool) -> Boxed<'_, bool>;
@@ -132,7 +137,7 @@ pub struct Job<F> {
     /// `None` for a barrier.
     pub footprint: Option<Box<Footprint>>,
     pub order: Order,
-    operation: Operation,
+    pub operation: Operation,
     function: Box<Function<F>>,
 }
 

@@ -16,6 +16,9 @@ use crate::server::{ApiError, Context, Pipeline};
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::trace;
 
+/// How many keys of one sampled request count for the hot keys, so that the sample does not block its core.
+pub const SAMPLED_KEYS_MAX: usize = 1024;
+
 /// The services that a data core provides to non-HTTP protocols.
 pub trait KeyService: Service {
     /// Authorizes a request for `scope`. Returns `None` if it may proceed, or else the step to take
@@ -49,6 +52,14 @@ pub trait KeyService: Service {
         pipeline: &mut Pipeline<Self::Format>,
         handle: impl FnOnce(&mut Coordinator, &mut Pipeline<Self::Format>, &Context<'_>) -> R,
     ) -> R;
+
+    /// Asked once for each request. If it is sampled for the hot keys, returns how many requests it stands for.
+    fn samples_keys(&self) -> Option<u64> {
+        None
+    }
+
+    /// Counts a stored key of such a request.
+    fn count_key(&self, _state: &Self::State, _key: &[u8], _uses: u64) {}
 
     /// Begins the span of the request that is being handled, if it is sampled.
     fn begin_span(

@@ -26,6 +26,7 @@
 //! | `POST /peer/v1/listeners?to&from` | a [notice](crate::cluster::key_events::Notice) of wanted key events | nothing |
 //! | `POST /peer/v1/relays?to&from` | [redirected invalidations](crate::cluster::tracking::Relay) | whether their target is there |
 //! | `POST /peer/v1/map-reads?to&from` | a client and a slot map | which maps this node has given to that client |
+//! | `POST /peer/v1/close-clients?to&from` | the filter of a `CLIENT KILL`, in JSON | how many connections it has closed |
 //! | `GET /peer/v1/reports/{topic}` | | its part of the dashboard, in JSON |
 //! | `POST /dist/drain` | | `draining`; for operators, as is `/health` |
 //! | `GET /health` | | `ok`, or 503 and why not; needs no token |
@@ -81,6 +82,7 @@ pub const CHANGES_PATH: &str = "/peer/v1/changes";
 pub const LISTENERS_PATH: &str = "/peer/v1/listeners";
 pub const RELAYS_PATH: &str = "/peer/v1/relays";
 pub const MAP_READS_PATH: &str = "/peer/v1/map-reads";
+pub const CLOSE_CLIENTS_PATH: &str = "/peer/v1/close-clients";
 pub const DRAIN_PATH: &str = "/dist/drain";
 
 /// The largest body of a request between peers, not counting the largest value.

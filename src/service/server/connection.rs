@@ -688,7 +688,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                 let took_ns = began.elapsed_ns();
                 (self.shared.counters.protocols).add_time(body.command, took_ns);
                 self.shared.counters.sent_bytes.add(piece.len() as u64);
-                body.took_ns += took_ns;
+                body.pieces_ns += took_ns;
                 body.sent_bytes += piece.len();
                 written = self.stream.write_all(piece).await.0;
             }

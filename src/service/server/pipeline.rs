@@ -30,7 +30,6 @@ pub use tentative::{FollowUp, Tentative};
 
 use super::Context;
 use crate::budget::CoreBudget;
-use crate::bytes::Excerpt;
 use crate::clock::UnixMs;
 use crate::commands::chunks::{Chunk, Chunks, Slice};
 use crate::commands::schedule::EntryId;
@@ -175,13 +174,15 @@ pub trait Pieces: Iterator<Item = Vec<u8>> + Debug {
 pub struct LongBody {
     pub(super) pieces: Box<dyn Pieces>,
     pub command: CommandIndex,
-    /// The beginning of the stored key.
-    pub key: Excerpt,
+    /// In stored form.
+    pub key: Box<[u8]>,
     pub subject: Subject,
     /// How the request was answered, and whether it was counted as slow then.
     pub answered: Option<(Via, bool)>,
-    /// The request's time without that of sending.
+    /// The request's time before its first piece.
     pub took_ns: u64,
+    /// The time of making its pieces.
+    pub pieces_ns: u64,
     pub sent_bytes: usize,
 }
 
@@ -269,15 +270,14 @@ impl Responses {
 
     /// Appends the end of the running command's response to a read of `key`.
     pub fn push_pieces(&mut self, key: &[u8], pieces: Box<dyn Pieces>) {
-        let mut excerpt = Excerpt::default();
-        excerpt.set(key);
         self.push_long(Box::new(LongBody {
             pieces,
             command: self.events.running,
-            key: excerpt,
+            key: key.into(),
             subject: Subject::of(KeyHash::of(key), key),
             answered: None,
             took_ns: 0,
+            pieces_ns: 0,
             sent_bytes: 0,
         }));
     }
@@ -490,7 +490,7 @@ pub struct Measured {
     pub logged_ns: u64,
     /// Whether the only request on a key is the job that follows.
     pub is_of_job: bool,
-    /// How long this node's cores have worked on the requests.
+    /// How long the cores of all nodes have worked on the requests.
     pub worked_ns: u64,
     /// The size of the requests, and of the responses that are written already.
     pub bytes: usize,

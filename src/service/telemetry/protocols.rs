@@ -175,7 +175,7 @@ pub struct CommandCounters {
     /// Those that ran and were answered with an error.
     pub failed: LocalCounter,
     pub refused: LocalCounter,
-    /// For Redis, an estimate of the calls' time on this node's cores.
+    /// For Redis, an estimate of the calls' time on the cores of all nodes.
     pub nanos: LocalCounter,
 }
 

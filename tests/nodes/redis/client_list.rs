@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use super::client::{Client, LISTENS};
-use crate::support::cluster::until;
+use super::client::{Client, LISTENS, cluster};
+use crate::support::cluster::{Cluster, until};
 use crate::support::files::Folder;
 use crate::support::node::Node;
 
@@ -188,6 +188,7 @@ fn a_bad_filter_closes_nothing() {
         "ID 0",
         "ID x",
         "ADDR host:1",
+        "IP 127.0.0.1:1",
         "TYPE odd",
         "TYPE normal USER",
         "TYPE normal COLOUR red",
@@ -218,4 +219,49 @@ fn only_an_admin_lists_and_kills() {
     assert_eq!(admin.ask("CLIENT KILL USER app"), "1");
     assert_eq!(app.try_reply(), None);
     assert_eq!(stranger.ask("PING"), "PONG");
+}
+
+#[test]
+fn kill_reaches_the_connections_of_other_nodes() {
+    let cluster = cluster();
+    let mut admin = Client::of(cluster.node(0));
+    let mut clients = connect(cluster.node(1), 4);
+    clients.extend(connect(cluster.node(2), 2));
+    for at in [3, 4] {
+        clients[at].1.ask("CLIENT SETNAME reports");
+    }
+    for (filter, reply) in [
+        (format!("ID {}", clients[0].0), "1"),
+        (format!("ADDR {}", address(&clients[1].1)), "1"),
+        (address(&clients[2].1), "OK"),
+        (address(&clients[2].1), "-ERR No such client"),
+        ("NAME reports IP 192.0.2.1".to_owned(), "0"),
+        ("NAME reports IP 127.0.0.1".to_owned(), "2"),
+    ] {
+        assert_eq!(
+            admin.ask(&format!("CLIENT KILL {filter}")),
+            reply,
+            "{filter}"
+        );
+    }
+    assert_eq!(clients[5].1.ask("PING"), "PONG");
+    for (_, client) in &mut clients[..5] {
+        assert_eq!(client.try_reply(), None);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn kill_names_a_node_that_may_still_have_the_connection() {
+    let timers = [
+        ("HYPERCACHE_HEARTBEAT", "1m"),
+        ("HYPERCACHE_PEER_TIMEOUT", "2s"),
+    ];
+    let cluster = Cluster::start(3, &[LISTENS, timers[0], timers[1]]);
+    let (id, mut client) = connect(cluster.node(1), 1).remove(0);
+    cluster.node(2).signal(libc::SIGSTOP);
+    let (mut admin, kill) = (Client::of(cluster.node(0)), format!("CLIENT KILL ID {id}"));
+    assert_eq!(admin.ask(&kill), "1");
+    assert_eq!(client.try_reply(), None);
+    assert!(admin.ask(&kill).starts_with("-ERR node-2 did not answer"));
 }

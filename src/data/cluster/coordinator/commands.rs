@@ -31,6 +31,8 @@ impl Coordinator {
             self.count_failures(&held.batch);
             return Some(held.batch);
         }
+        held.batch.held_in = slot;
+        self.last_event.set_batch(slot);
         self.env.operations.batches[slot] = Some(held);
         self.run_ready(now);
         None

@@ -146,6 +146,7 @@ impl Coordinator {
         was_repeated: bool,
         now: UnixMs,
     ) {
+        self.last_event.clear();
         let Some(link) = self.env.peers.links.get_mut(node.index()) else {
             return;
         };
@@ -171,10 +172,12 @@ impl Coordinator {
         let mut repeats = Repeats::new(self.env.config.delta_bytes_min / 2);
         for (call, op) in frame.operations() {
             let body = bodies.next().and_then(Result::ok);
+            let answer_bytes = body.map_or(0, <[u8]>::len);
+            (self.last_event).add_answer(&self.env.operations, (*call, &op), answer_bytes);
             let mut answer = body.and_then(|body| Answer::decode(body).ok());
             match answer {
                 Some(Answer::Refused(Refusal::Later)) => answer = repeats.find(&op).or(answer),
-                Some(answer) => repeats.note(&op, answer, body.map_or(0, <[u8]>::len)),
+                Some(answer) => repeats.note(&op, answer, answer_bytes),
                 None => {}
             }
             // Refusing a resent Accept proves nothing: the first copy may have been stored.
@@ -207,6 +210,9 @@ impl Coordinator {
                 }
             }
         }
+        if let Some(Ok(trailer)) = bodies.next() {
+            self.last_event.peer_ns = message::work_ns(trailer).unwrap_or(0);
+        }
         let link = &mut self.env.peers.links[node.index()];
         link.lane(lane).recycle(frame);
         // Small batches alone can keep an outbox long, and must not starve those that wait.
@@ -222,6 +228,7 @@ impl Coordinator {
 
     /// Handles a frame that could not be sent or timed out. All others of its lane fail with it.
     pub fn failed(&mut self, node: NodeIx, lane: Lane, sequence: u64, now: UnixMs) {
+        self.last_event.clear();
         let Some(link) = self.env.peers.links.get_mut(node.index()) else {
             return;
         };

@@ -222,6 +222,23 @@ impl Operations {
         self.batches.get(batch)?.as_ref()?.batch.context(index)
     }
 
+    /// The slot of the batch that still waits for the response to a call.
+    #[inline]
+    pub fn batch_of(&self, call: Call) -> Option<usize> {
+        let Call::Pending { slot, generation } = call else {
+            return None;
+        };
+        self.runner_of_call(slot as usize, generation)?;
+        Some(self.place(slot as usize).0)
+    }
+
+    /// The batch that has a slot, or has had it until it finished in this event.
+    pub fn held_or_finished(&mut self, slot: usize) -> Option<&mut Batch> {
+        let mut finished = self.finished.iter_mut().map(|(batch, _)| &mut **batch);
+        let held = self.batches[slot].as_mut().map(|it| &mut *it.batch);
+        finished.find(|batch| batch.held_in == slot).or(held)
+    }
+
     /// Puts an operation into the next free slot, and returns that.
     pub fn wait(&mut self, place: (usize, usize), runner: Runner) -> usize {
         let slot = self.next_slot();

@@ -226,6 +226,20 @@ const DUE: u8 = 11;
 const LARGE: u8 = 12;
 const REPLY: u8 = 13;
 const TESTIMONY: u8 = 14;
+/// No answer, but what may follow the last.
+const WORK: u8 = 255;
+
+/// Tells, behind the answers to a frame, how long this node has worked for the sender since it last did so.
+pub fn put_work(out: &mut Vec<u8>, nanos: u64) {
+    let micros = u32::try_from(nanos / 1000).unwrap_or(u32::MAX);
+    put_body(out, &[&[WORK], &micros.to_le_bytes()]);
+}
+
+/// The inverse of [`put_work`].
+pub fn work_ns(body: &[u8]) -> Option<u64> {
+    let micros = body.strip_prefix(&[WORK])?.try_into().ok()?;
+    Some(1000 * u64::from(u32::from_le_bytes(micros)))
+}
 
 /// Appends the digests of all leaves as an answer.
 pub fn put_differs(out: &mut Vec<u8>, holding: bool, floor: Version, leaves: &[Digest; LEAVES]) {

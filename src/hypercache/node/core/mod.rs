@@ -42,8 +42,8 @@ mod serving;
 mod ticks;
 
 pub use messaging::pubsub::Exchange;
-pub use observation::costs::CostShares;
-pub use observation::sampling::{CLIENTS_SAMPLE, Client, Samples};
+pub use observation::ranking::{Client, Shares};
+pub use observation::sampling::Samples;
 pub use other_cores::SCANS_MAX;
 pub use peers::linger::Lingering;
 pub use peers::{address_of, dialing};
@@ -106,7 +106,7 @@ impl Core {
         let peers = Peers::new(&env);
         let messaging = Messaging::new(&env, &other_cores, &peers, &register);
         Rc::new(Self {
-            peer_listener: PeerListener::new(&env, &other_cores, &messaging),
+            peer_listener: PeerListener::new(&env, &other_cores, &register, &messaging),
             serving: Serving::new(&env, &other_cores, &peers, &register, &messaging),
             env,
             register,
@@ -227,10 +227,11 @@ impl Core {
                 });
             }
             Task::Batch(batch) => {
-                return self.run_batch_for(batch, reply_to, began.unwrap_or_else(BootNs::now), now);
+                let began = began.unwrap_or_else(BootNs::now);
+                return Some(self.run_batch_for(batch, reply_to, began, now));
             }
             Task::Frame(mut frame) => {
-                frame.execute(&mut self.env.cluster.borrow_mut(), self.env.now());
+                frame.execute(&self.env);
                 self.env.send(
                     reply_to.core,
                     CoreMessage::Done(Task::Frame(frame), reply_to),
@@ -273,18 +274,21 @@ impl Core {
         reply_to: ReplyTo,
         began: BootNs,
         now: UnixMs,
-    ) -> Option<BootNs> {
+    ) -> BootNs {
         let env = &self.env;
         env.counters.operations_for_others.add(batch.len() as u64);
-        // If it waits for other nodes, `after_cluster` will send it back.
-        let mut batch = env.cluster.borrow_mut().run(batch, reply_to, now)?;
+        let finished = env.cluster.borrow_mut().run(batch, reply_to, now);
         let ended = BootNs::now();
-        batch.worked_ns = ended.ns_since(began);
-        env.send(
-            reply_to.core,
-            CoreMessage::Done(Task::Batch(batch), reply_to),
-        );
-        Some(ended)
+        match finished {
+            Some(mut batch) => {
+                batch.worked_ns = ended.ns_since(began);
+                let done = CoreMessage::Done(Task::Batch(batch), reply_to);
+                env.send(reply_to.core, done);
+            }
+            // It waits for other nodes, and `after_cluster` will send it back.
+            None => env.cluster.borrow_mut().charge(ended.ns_since(began)),
+        }
+        ended
     }
 
     fn follow_tag_marks(&self, marks: TagMarks) {

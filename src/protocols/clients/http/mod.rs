@@ -47,6 +47,8 @@ pub use render::HttpFormat;
 pub use router::Route;
 pub use tags::TAG_BYTES_MAX;
 
+use std::borrow::Cow;
+
 use super::{execute, job};
 use crate::auth::Scope;
 use crate::clients::keyspace::batch::Kind;
@@ -78,6 +80,23 @@ pub fn takes_lease(head: &Head<'_>, route: Route<'_>) -> bool {
     let is_get =
         || matches!(route, Route::Found(endpoint, _) if endpoint.operation == Operation::GetKey);
     head.query.is_some() && is_get() && leases::asks(head)
+}
+
+/// The stored key of a valid request on one key.
+#[cold]
+pub fn stored_key<'r>(request: &Request<'r>) -> Option<Cow<'r, [u8]>> {
+    let Route::Found(endpoint, raw_key) = request.route else {
+        return None;
+    };
+    let namespace = match router::in_namespace(request.head.path) {
+        _ if !endpoint.operation.is_on_key() => return None,
+        None => Namespace::DEFAULT,
+        Some((name, _)) => keys::namespace(name).ok()?,
+    };
+    match key_requests::decode(raw_key).ok()? {
+        Cow::Borrowed(key) => keys::stored(&namespace, key).ok(),
+        Cow::Owned(key) => Some(keys::stored(&namespace, &key).ok()?.into_owned().into()),
+    }
 }
 
 /// A request of several steps.

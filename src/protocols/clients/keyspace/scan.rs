@@ -166,6 +166,8 @@ pub struct KeyScan {
     peer: Option<NodeIx>,
     /// Whether a peer has left matching keys out.
     truncated: bool,
+    /// For measuring only: how long its core has worked on it.
+    pub worked_ns: u64,
 }
 
 impl KeyScan {
@@ -467,6 +469,7 @@ impl Request {
             items: 0,
             counts: Vec::new(),
             has_tried_counts: false,
+            worked_ns: 0,
             found: Vec::new(),
             deletes: BinaryHeap::new(),
             peer: None,

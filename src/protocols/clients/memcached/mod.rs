@@ -182,6 +182,9 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
         let job = match &parsed.request {
             Request::Key(request) => {
                 count(&parsed.request, service, pipeline);
+                if let Some(uses) = service.samples_keys() {
+                    count_key(request, service, state, uses);
+                }
                 service.with_cluster(state, pipeline, |cluster, pipeline, context| {
                     run(request, value, budget, cluster, pipeline, context)
                 })
@@ -421,6 +424,13 @@ fn count(
     if let Some(core) = service.counters().get(service.core_index()) {
         let events = &mut pipeline.responses.events;
         core.protocols.begin(counted::of_memcached(request), events);
+    }
+}
+
+#[cold]
+fn count_key<S: KeyService>(request: &KeyRequest<'_>, service: &S, state: &S::State, uses: u64) {
+    if let Some(key) = request.decoded_key() {
+        service.count_key(state, &Namespace::DEFAULT.stored(&key), uses);
     }
 }
 

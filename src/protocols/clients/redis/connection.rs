@@ -33,7 +33,7 @@ use crate::budget::working::Writing;
 use crate::clients::ClientProtocol;
 use crate::clients::connected::{Closing, Habit, Profile, ReplyUse, Shedding};
 use crate::clients::requests::{Handled, KeyProtocol};
-use crate::clients::service::KeyService;
+use crate::clients::service::{KeyService, SAMPLED_KEYS_MAX};
 use crate::commands::order::Order;
 
 use crate::hash::KeyHash;
@@ -491,6 +491,28 @@ fn route<S: KeyService>(
     routed.map(drop)
 }
 
+#[cold]
+fn count_keys<S: KeyService>(
+    service: &S,
+    state: &S::State,
+    (command, args): (&Command, Args<'_>),
+    session: &Session,
+    uses: u64,
+) {
+    let count = |keys: &mut dyn Iterator<Item = &[u8]>| {
+        for key in keys
+            .take(SAMPLED_KEYS_MAX)
+            .flat_map(|key| session.stored(key))
+        {
+            service.count_key(state, &key, uses);
+        }
+    };
+    match command.has_movable_keys() {
+        true => count(&mut command.named_keys(args).into_iter()),
+        false => count(&mut command.concerns(args)),
+    }
+}
+
 /// Authorizes a request, then runs or queues it. An error means that it did neither.
 #[inline(always)]
 fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
@@ -543,6 +565,12 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
             session,
             pipeline.responses.is_for_lone_request,
         )?;
+    }
+    // The requests of a transaction count when they are queued.
+    if let Some(uses) = service.samples_keys()
+        && session.exec.is_none()
+    {
+        count_keys(service, state, (command, args), session, uses);
     }
     if session.queues(command, args, budget)? {
         // It gets its span when EXEC runs it.

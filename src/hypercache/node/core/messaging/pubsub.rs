@@ -34,7 +34,7 @@ use crate::node::core::other_cores::Credits;
 use crate::node::core::peers::PeerTasks;
 use crate::node::messages::Task;
 use crate::peers::{LISTENERS_PATH, MESSAGES_PATH, RELAYS_PATH, SUBSCRIPTIONS_PATH};
-use crate::runtime;
+use crate::runtime::{self, BootNs};
 
 /// A publisher waits for a node for 1/N of the peer timeout.
 const WAIT_SHARE: u32 = 10;
@@ -47,6 +47,9 @@ const RETRY: Duration = Duration::from_millis(200);
 
 /// After delivering this many bytes, a core lets its other tasks run.
 const WORK_PER_TURN: usize = 256 << 10;
+
+/// With fewer subscriptions on a core, a delivery is too little work to read the clock for.
+const TIMED_SUBSCRIPTIONS_MIN: u64 = 16;
 
 /// What a core can be asked about its subscribers.
 #[derive(Clone, Debug)]
@@ -67,6 +70,8 @@ pub enum Request {
 pub struct Tally {
     pub counts: Counts,
     pub census: Census,
+    /// For measuring only: how long the deliveries have taken.
+    worked_ns: u64,
 }
 
 /// A request on its way to another core, and back with the answer.
@@ -299,8 +304,10 @@ impl Messaging {
             if let Task::Subscribers(exchange) = task {
                 total.counts.add(&exchange.tally.counts.0);
                 total.census.add(exchange.tally.census);
+                total.worked_ns += exchange.tally.worked_ns;
             }
         }
+        state.add_work(total.worked_ns);
         total
     }
 
@@ -314,7 +321,8 @@ impl Messaging {
             Request::Relay(relay) => tally.counts = Counts(vec![self.receive_relay(relay).into()]),
             Request::Deliver(messages) => {
                 let batches = std::slice::from_ref(&**messages);
-                tally.counts = self.deliver_messages(batches, messages.len()).await;
+                (tally.counts, tally.worked_ns) =
+                    self.deliver_messages(batches, messages.len()).await;
             }
             Request::Receive(frame) => {
                 let accepted = pubsub.streams.borrow_mut().accept(frame);
@@ -324,31 +332,34 @@ impl Messaging {
                     pubsub.broker.disconnect(published);
                 }
                 let delivered = self.deliver_messages(accepted.batches, frame.message_count());
-                tally.counts = delivered.await;
+                (tally.counts, tally.worked_ns) = delivered.await;
             }
         }
         pubsub.turn.release();
         tally
     }
 
-    /// Returns `total` counts, of which the last are those of `batches`.
-    async fn deliver_messages(&self, batches: &[Messages], total: usize) -> Counts {
-        let mut counts = Counts::zeros(total);
-        if self.env.counters.subscriptions.get() == 0 {
-            return counts;
+    /// Returns `total` counts, of which the last are those of `batches`, and the nanoseconds of the work.
+    async fn deliver_messages(&self, batches: &[Messages], total: usize) -> (Counts, u64) {
+        let (mut counts, subscriptions) =
+            (Counts::zeros(total), self.env.counters.subscriptions.get());
+        if subscriptions == 0 {
+            return (counts, 0);
         }
         let repeated = total - batches.iter().map(Messages::len).sum::<usize>();
         let messages = batches.iter().flat_map(Messages::iter);
-        let mut work = 0;
+        let begin = || (subscriptions >= TIMED_SUBSCRIPTIONS_MIN).then(BootNs::now);
+        let (mut work, mut began, mut worked_ns) = (0, begin(), 0);
         for (count, message) in counts.0[repeated..].iter_mut().zip(messages) {
             if work >= WORK_PER_TURN {
-                work = 0;
+                worked_ns += began.map_or(0, |it| it.elapsed_ns());
                 runtime::yield_to_io().await;
+                (work, began) = (0, begin());
             }
             let delivery = self.pubsub.broker.deliver(message);
             *count = delivery.receivers;
             work += delivery.work;
         }
-        counts
+        (counts, worked_ns + began.map_or(0, |it| it.elapsed_ns()))
     }
 }

@@ -4,13 +4,12 @@
 
 use std::cell::{Cell, RefCell};
 
-use super::sampling::Client;
-use crate::hash::{KeyHash, splitmix64};
+use super::ranking::Ranking;
+use crate::hash::splitmix64;
 use crate::node::core::connection::ConnectionState;
 use crate::runtime;
 use crate::server::Pipeline;
-use crate::server::pipeline::Measured;
-use crate::store::{HotKey, HotKeys};
+use crate::server::pipeline::LongBody;
 
 const NANOS_PER_SAMPLE: u64 = 200_000;
 const BYTES_PER_SAMPLE: u64 = 128 << 10;
@@ -32,34 +31,26 @@ impl Costs {
     #[inline]
     pub fn charge<F>(&self, state: &ConnectionState, pipeline: &Pipeline<F>) {
         let measured = &pipeline.measured;
-        self.nanos.charge(measured.worked_ns, state, measured);
+        self.nanos
+            .charge(measured.worked_ns, state, || measured.only_key());
         let response = (pipeline.responses.len()).saturating_sub(measured.response_at);
-        (self.bytes).charge((measured.bytes + response) as u64, state, measured);
+        (self.bytes).charge((measured.bytes + response) as u64, state, || {
+            measured.only_key()
+        });
     }
 
-    pub fn age(&self) {
-        for sampler in [&self.nanos, &self.bytes] {
-            sampler.clients.borrow_mut().age();
-            sampler.keys.borrow_mut().age();
-        }
+    /// Charges the making of a response in pieces, which ends long after its pass.
+    pub fn charge_pieces(&self, state: &ConnectionState, body: &LongBody) {
+        self.nanos
+            .charge(body.pieces_ns, state, || Some(&*body.key));
     }
-}
-
-/// Estimated amounts of one cost.
-#[derive(Debug)]
-pub struct CostShares {
-    pub clients: Vec<(Client, u64)>,
-    pub keys: Vec<(Vec<u8>, u64)>,
-    pub total: u64,
 }
 
 pub struct CostSampler {
     per_sample: u64,
     until_sample: Cell<i64>,
     random: Cell<u64>,
-    clients: RefCell<HotKeys>,
-    keys: RefCell<HotKeys>,
-    encoded_client: RefCell<Vec<u8>>,
+    pub ranking: RefCell<Ranking>,
 }
 
 impl CostSampler {
@@ -68,61 +59,54 @@ impl CostSampler {
             per_sample,
             until_sample: Cell::new(per_sample as i64),
             random: Cell::new(runtime::random()),
-            clients: RefCell::new(HotKeys::preallocated()),
-            keys: RefCell::new(HotKeys::preallocated()),
-            encoded_client: RefCell::new(Vec::with_capacity(128)),
+            ranking: RefCell::new(Ranking::new()),
         }
     }
 
     #[inline]
-    fn charge(&self, amount: u64, state: &ConnectionState, measured: &Measured) {
+    fn charge<'k>(
+        &self,
+        amount: u64,
+        state: &ConnectionState,
+        key: impl FnOnce() -> Option<&'k [u8]>,
+    ) {
         self.until_sample
             .set(self.until_sample.get() - amount as i64);
         if self.until_sample.get() < 0 {
-            self.sample(state, measured);
+            self.sample(state, key());
         }
     }
 
     #[cold]
-    fn sample(&self, state: &ConnectionState, measured: &Measured) {
-        let mut samples = 0;
+    fn sample(&self, state: &ConnectionState, key: Option<&[u8]>) {
+        // The bulk of a large amount needs no dice.
+        let mut samples = self.until_sample.get().unsigned_abs() / self.per_sample;
+        self.until_sample
+            .update(|it| it + (samples * self.per_sample) as i64);
         while self.until_sample.get() < 0 {
             self.random.set(splitmix64(self.random.get()));
             self.until_sample
                 .set(self.until_sample.get() + (self.random.get() % (2 * self.per_sample)) as i64);
             samples += 1;
         }
-        Client::count(
-            state,
-            &mut self.encoded_client.borrow_mut(),
-            &mut self.clients.borrow_mut(),
-            samples,
-        );
-        if let Some(key) = measured.only_key() {
-            self.keys.borrow_mut().add(KeyHash::of(key), key, samples);
+        let (mut ranking, amount) = (self.ranking.borrow_mut(), samples * self.per_sample);
+        ranking.add_client(state, amount);
+        if let Some(key) = key {
+            ranking.add_key(state, key, amount);
         }
     }
+}
 
-    pub fn shares(&self) -> CostShares {
-        let clients = self.clients.borrow();
-        // A count includes what its counter had before; only the rest is certain.
-        let amount = |hot: HotKey| (hot.key, (hot.count - hot.error) * self.per_sample);
-        let decoded = |(key, amount): (Vec<u8>, u64)| Some((Client::decode(&key)?, amount));
-        CostShares {
-            clients: clients
-                .hottest()
-                .into_iter()
-                .map(amount)
-                .filter_map(decoded)
-                .collect(),
-            keys: self
-                .keys
-                .borrow()
-                .hottest()
-                .into_iter()
-                .map(amount)
-                .collect(),
-            total: clients.looked_at() * self.per_sample,
-        }
+/// The time that a core spends on the frames of one peer. Finding their clients costs more than a small frame does,
+/// so the time is gathered, and the frame that completes a sample stands for all of them.
+#[derive(Default)]
+pub struct FrameWork(Cell<u64>);
+
+impl FrameWork {
+    /// Returns the time to charge to this frame, if any.
+    #[inline]
+    pub fn add(&self, nanos: u64) -> Option<u64> {
+        self.0.update(|it| it + nanos);
+        (self.0.get() >= NANOS_PER_SAMPLE).then(|| self.0.take())
     }
 }

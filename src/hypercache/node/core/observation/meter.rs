@@ -32,6 +32,9 @@ use crate::telemetry::work::Work;
 /// Pieces of work with more CPU time are logged.
 const BLOCKED: Duration = Duration::from_millis(10);
 
+/// Handing smaller requests to other cores is too little work to read the clock for.
+const TIMED_REQUEST_BYTES_MIN: usize = 4 << 10;
+
 const BLOCKED_LOGS_PER_SECOND: u32 = 1;
 
 /// A piece of work in progress.
@@ -167,6 +170,7 @@ impl Meter {
     }
 
     /// Like [`Meter::end`], and returns its nanoseconds.
+    #[inline]
     pub fn end_timed(&self, piece: Piece) -> u64 {
         let wall = piece.began.elapsed_ns();
         self.worked(piece, wall);
@@ -222,6 +226,10 @@ impl Meter {
             let work = Work::Requests;
             pipeline.measured.worked_ns += took;
             self.worked(Piece { work, began, cpu }, took);
+        } else if pipeline.measured.bytes >= TIMED_REQUEST_BYTES_MIN
+            && let Some((began, _)) = pipeline.began
+        {
+            pipeline.measured.worked_ns += began.elapsed_ns();
         }
     }
 
@@ -332,16 +340,19 @@ impl Meter {
 
     /// Counts and logs a read whose response was written in pieces, if it was slow with the time of making them.
     pub fn sent_pieces(&self, state: &ConnectionState, body: &LongBody) {
-        if live::is_slow(body.took_ns) {
+        let took = body.took_ns + body.pieces_ns;
+        if live::is_slow(took) {
             let (via, is_counted) = body.answered.unwrap_or((Via::Local, false));
             self.counters.slow_requests.add(u64::from(!is_counted));
-            let blamed = (body.command, body.key, Some(body.subject));
+            let mut key = Excerpt::default();
+            key.set(&body.key);
+            let blamed = (body.command, key, Some(body.subject));
             self.log_slow(
                 state,
                 blamed,
                 (Operation::Get, via),
                 1,
-                body.took_ns,
+                took,
                 body.sent_bytes,
             );
         }

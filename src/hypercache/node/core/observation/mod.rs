@@ -2,6 +2,7 @@
 
 pub mod costs;
 pub mod meter;
+pub mod ranking;
 pub mod sampling;
 pub mod spans;
 mod stalls;

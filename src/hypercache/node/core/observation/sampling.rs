@@ -3,22 +3,27 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-use super::costs::{CostShares, Costs};
+use super::costs::Costs;
 use super::meter::Meter;
-use crate::clients::ClientProtocol;
+use super::ranking::{Ranking, Shares};
 use crate::cluster::Coordinator;
-use crate::hash::{KeyHash, PartitionId, Placement, splitmix64};
-use crate::node::core::connection::{ConnectionState, Source};
+use crate::hash::{PartitionId, Placement, splitmix64};
+use crate::node::core::connection::ConnectionState;
 use crate::runtime;
-use crate::store::{CurveCounts, HotKey, HotKeys, Misses, Position};
+use crate::store::{CurveCounts, Misses, Position};
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::work::Work;
 
 /// The client of one request in N is sampled, on average.
-pub const CLIENTS_SAMPLE: u64 = 128;
+const CLIENTS_SAMPLE: u64 = 128;
+
+/// The keys of one request in N are sampled. A core that has counted so many keys since it last aged them knows enough
+/// to go on with fewer.
+const KEYS_SAMPLE: u64 = 32;
+const KEYS_COUNTED_MAX: u32 = 2048;
+const KEYS_SAMPLE_BUSY: u64 = 256;
 
 /// How often the counts of keys and clients are halved.
 const AGE_EVERY: Duration = Duration::from_secs(30);
@@ -48,17 +53,13 @@ const CROWDED_ITEMS_MIN: usize = 16;
 pub struct Samples {
     /// The period that the counts of keys and clients stand for.
     pub period: Duration,
-    pub keys: Vec<HotKey>,
-    pub key_samples: u64,
-    /// Each with its number of samples.
-    pub clients: Vec<(Client, u64)>,
-    pub client_samples: u64,
+    pub requests: Shares,
     pub items: Vec<SampledItem>,
     /// Stored keys, each with its item's memory.
     pub largest: Vec<(Vec<u8>, usize)>,
     pub misses: Misses,
-    pub nanos: CostShares,
-    pub bytes: CostShares,
+    pub nanos: Shares,
+    pub bytes: Shares,
 }
 
 #[derive(Debug)]
@@ -80,58 +81,16 @@ impl SampledItem {
     }
 }
 
-/// A client, as far as the sample tells clients apart.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Client {
-    pub protocol: &'static str,
-    pub ip: Option<IpAddr>,
-    pub identity: Option<String>,
-}
-
-impl Client {
-    /// Writes a client as a key for [`HotKeys`]: its protocol, 16 bytes of address, its identity.
-    fn encode(source: &Source, identity: &str, key: &mut Vec<u8>) {
-        let ip = match source.address().map(|it| it.ip()) {
-            Some(IpAddr::V4(ip)) => ip.to_ipv6_mapped(),
-            Some(IpAddr::V6(ip)) => ip,
-            None => Ipv6Addr::UNSPECIFIED,
-        };
-        key.clear();
-        key.push(source.protocol as u8);
-        key.extend_from_slice(&ip.octets());
-        key.extend_from_slice(identity.as_bytes());
-    }
-
-    /// Adds samples of a connection's client. `key` is a spare buffer.
-    pub fn count(state: &ConnectionState, key: &mut Vec<u8>, clients: &mut HotKeys, samples: u64) {
-        if let Some(source) = &state.source {
-            let identity = state.session.caller().identity();
-            Self::encode(source, identity.as_ref().map_or("", |it| &it.id), key);
-            clients.add(KeyHash::of(key), key, samples);
-        }
-    }
-
-    pub fn decode(key: &[u8]) -> Option<Self> {
-        let (&number, rest) = key.split_first()?;
-        let (&ip, identity) = rest.split_first_chunk::<16>()?;
-        let protocol = ClientProtocol::ALL
-            .into_iter()
-            .find(|it| *it as u8 == number)?;
-        Some(Self {
-            protocol: protocol.name(),
-            ip: Some(IpAddr::from(ip).to_canonical()).filter(|ip| !ip.is_unspecified()),
-            identity: (!identity.is_empty()).then(|| String::from_utf8_lossy(identity).into()),
-        })
-    }
-}
-
 /// A core's state of sampling.
 pub struct Sampler {
     /// The number of the next request to sample.
     next: Cell<u64>,
     random: Cell<u64>,
-    clients: RefCell<HotKeys>,
-    key: RefCell<Vec<u8>>,
+    /// Requests until the keys of one are sampled, and how many that one stands for.
+    until_keys: Cell<u64>,
+    keys_sample: Cell<u64>,
+    keys_counted: Cell<u32>,
+    requests: RefCell<Ranking>,
     pub costs: Costs,
     aged_at: Cell<Instant>,
     /// The period that the counts stood for then.
@@ -145,8 +104,10 @@ impl Sampler {
         Self {
             next: Cell::new(CLIENTS_SAMPLE),
             random: Cell::new(runtime::random()),
-            clients: RefCell::new(HotKeys::new(0)),
-            key: RefCell::default(),
+            until_keys: Cell::new(KEYS_SAMPLE),
+            keys_sample: Cell::new(KEYS_SAMPLE),
+            keys_counted: Cell::new(0),
+            requests: RefCell::new(Ranking::new()),
             costs: Costs::new(),
             aged_at: Cell::new(Instant::now()),
             aged_period: Cell::default(),
@@ -154,22 +115,45 @@ impl Sampler {
         }
     }
 
+    /// A random gap avoids aliasing with clients that take turns.
+    fn gap(&self, mean: u64) -> u64 {
+        self.random.set(splitmix64(self.random.get()));
+        1 + self.random.get() % (2 * mean - 1)
+    }
+
     #[cold]
     fn count_client(&self, requests: u64, state: &ConnectionState) {
-        let mut samples = 0;
+        let mut amount = 0;
         while self.next.get() <= requests {
-            // A random gap avoids aliasing with clients that take turns.
-            self.random.set(splitmix64(self.random.get()));
-            let gap = 1 + self.random.get() % (2 * CLIENTS_SAMPLE - 1);
-            self.next.set(self.next.get() + gap);
-            samples += 1;
+            self.next.set(self.next.get() + self.gap(CLIENTS_SAMPLE));
+            amount += CLIENTS_SAMPLE;
         }
-        Client::count(
-            state,
-            &mut self.key.borrow_mut(),
-            &mut self.clients.borrow_mut(),
-            samples,
-        );
+        self.requests.borrow_mut().add_client(state, amount);
+    }
+
+    /// See [`KeyService::samples_keys`](crate::clients::service::KeyService::samples_keys). A key counts where its
+    /// request arrives, and so once, however many owners it has.
+    #[inline]
+    pub fn samples_keys(&self) -> Option<u64> {
+        self.until_keys.update(|it| it - 1);
+        (self.until_keys.get() == 0).then(|| self.plan_next_keys())
+    }
+
+    /// Returns how many requests the present sample stands for.
+    #[cold]
+    fn plan_next_keys(&self) -> u64 {
+        let next = match self.keys_counted.get() {
+            ..KEYS_COUNTED_MAX => KEYS_SAMPLE,
+            _ => KEYS_SAMPLE_BUSY,
+        };
+        self.until_keys.set(self.gap(next));
+        self.keys_sample.replace(next)
+    }
+
+    #[cold]
+    pub fn count_key(&self, state: &ConnectionState, key: &[u8], uses: u64) {
+        self.keys_counted.update(|it| it.saturating_add(1));
+        self.requests.borrow_mut().add_key(state, key, uses);
     }
 
     fn period(&self) -> Duration {
@@ -198,11 +182,16 @@ impl Sampler {
         }
         self.aged_period.set(self.period() / 2);
         self.aged_at.set(now);
-        self.clients.borrow_mut().age();
-
+        self.keys_counted.set(0);
+        for ranking in [
+            &self.requests,
+            &self.costs.nanos.ranking,
+            &self.costs.bytes.ranking,
+        ] {
+            ranking.borrow_mut().age();
+        }
         cluster.local_mut().hot_keys_mut().age();
         cluster.local_mut().misses.age();
-        self.costs.age();
         let mut faded = self.faded.get();
         faded.add(&self.recent_curve(cluster), CURVE_FADE);
         self.faded.set(faded);
@@ -223,21 +212,14 @@ impl Sampler {
     pub async fn samples(&self, cluster: &RefCell<Coordinator>, meter: &Meter) -> Samples {
         let mut items = sample_items(cluster, meter).await;
         let largest = sample_large_items(cluster, &mut items).await;
-        let (cluster, clients) = (cluster.borrow(), self.clients.borrow());
-        let keys = cluster.local().hot_keys();
-        // A count includes what its counter had before; only the rest is certain.
-        let client = |hot: HotKey| Some((Client::decode(&hot.key)?, hot.count - hot.error));
         Samples {
             period: self.period(),
-            keys: keys.hottest(),
-            key_samples: keys.looked_at(),
-            clients: clients.hottest().into_iter().filter_map(client).collect(),
-            client_samples: clients.looked_at(),
+            requests: self.requests.borrow().shares(),
             items,
             largest,
-            misses: cluster.local().misses.clone(),
-            nanos: self.costs.nanos.shares(),
-            bytes: self.costs.bytes.shares(),
+            misses: cluster.borrow().local().misses.clone(),
+            nanos: self.costs.nanos.ranking.borrow().shares(),
+            bytes: self.costs.bytes.ranking.borrow().shares(),
         }
     }
 }

@@ -21,7 +21,9 @@ use std::time::Duration;
 
 use super::connection::ConnectionState;
 use super::env::Env;
+use super::register::{Register, Visit};
 use crate::budget::{RESPONSES_BYTES_MAX, SMALL_BYTES_MAX};
+use crate::clients::connected::{Query, Selected};
 use crate::clients::keyspace::scan::{self, KeyScan};
 use crate::commands::{Batch, Fanout, ReplyTo};
 use crate::hash::CoreId;
@@ -205,26 +207,29 @@ impl OtherCores {
         (lacks_room || fanout.is_over_budget()).then_some(found + response)
     }
 
-    /// Hands the keys of this node to `merge`, which returns each scan that has more to do.
+    /// Hands the keys of this node to `merge`, which returns each scan that has more to do. Returns the
+    /// nanoseconds that all cores have worked.
     pub async fn list_here(
         &self,
         state: &ConnectionState,
         request: &scan::Request,
         mut merge: impl FnMut(KeyScan, &Shard) -> Option<KeyScan>,
-    ) {
-        let request = request.here(&self.env.view());
+    ) -> u64 {
+        let (request, mut worked_ns) = (request.here(&self.env.view()), 0);
         let mut scans = Vec::from_iter(self.env.cores.cores().map(|core| (core, request.scan())));
         while !scans.is_empty() {
-            for (core, scan) in self.scan_pages(state, std::mem::take(&mut scans)).await {
+            for (core, mut scan) in self.scan_pages(state, std::mem::take(&mut scans)).await {
+                worked_ns += std::mem::take(&mut scan.worked_ns);
                 let piece = self.env.meter.begin(Work::Scan);
                 let rest = merge(scan, self.env.cluster.borrow().local().shard());
-                self.env.meter.end(piece);
+                worked_ns += self.env.meter.end_timed(piece);
                 if let Some(rest) = rest {
                     scans.push((core, rest));
                     runtime::yield_to_io().await;
                 }
             }
         }
+        worked_ns
     }
 
     /// Has these cores scan at the same time, each until it has a page of keys.
@@ -252,6 +257,29 @@ impl OtherCores {
             _ => None,
         });
         scans.chain(own).collect()
+    }
+
+    /// Runs a query on the connections of every core. `register` is this core's.
+    pub async fn query_clients(
+        &self,
+        state: &ConnectionState,
+        register: &Register,
+        query: &Query,
+    ) -> Vec<Selected> {
+        let is_needed = |&core: &CoreId| core != self.env.id && !query.is_about_asker();
+        for core in self.env.cores.cores().filter(is_needed) {
+            let (query, selected) = (query.clone(), Vec::new());
+            let visit = Box::new(Visit { query, selected });
+            self.ask(state, core, Task::Clients(visit)).await;
+        }
+        let mut selected = register.visit_clients(query).await;
+        for task in state.answers.take().await {
+            if let Task::Clients(visit) = task {
+                selected.extend(visit.selected);
+            }
+        }
+        selected.sort_unstable_by_key(|client| client.id);
+        selected
     }
 
     /// Gives another core a task, once there is a credit for it.
@@ -284,7 +312,7 @@ impl OtherCores {
                 let shard = cluster.local().shard();
                 scan.step(shard, self.env.id, self.env.cores, self.env.now())
             };
-            self.env.meter.end(piece);
+            scan.worked_ns += self.env.meter.end_timed(piece);
             if !more {
                 return;
             }

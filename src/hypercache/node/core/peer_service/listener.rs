@@ -11,7 +11,9 @@ use crate::clock::NodeHash;
 use crate::node::access::{ListenerKind, Session};
 use crate::node::core::env::Env;
 use crate::node::core::messaging::Messaging;
+use crate::node::core::observation::costs::FrameWork;
 use crate::node::core::other_cores::{Credits, OtherCores, SCANS_MAX};
+use crate::node::core::register::Register;
 use crate::node::limits;
 use crate::peers::address;
 use crate::peers::receiver::domain;
@@ -32,6 +34,7 @@ const TLS_HANDSHAKE: u8 = 22;
 pub struct PeerListener {
     env: Rc<Env>,
     pub(super) other_cores: Rc<OtherCores>,
+    pub(super) register: Rc<Register>,
     pub(super) messaging: Rc<Messaging>,
     /// This node's ID and its advertised address, as requests name them.
     pub(super) me: [String; 2],
@@ -48,13 +51,19 @@ pub struct PeerListener {
 }
 
 impl PeerListener {
-    pub fn new(env: &Rc<Env>, other_cores: &Rc<OtherCores>, messaging: &Rc<Messaging>) -> Rc<Self> {
+    pub fn new(
+        env: &Rc<Env>,
+        other_cores: &Rc<OtherCores>,
+        register: &Rc<Register>,
+        messaging: &Rc<Messaging>,
+    ) -> Rc<Self> {
         let (settings, view) = (&env.node.settings, env.view());
         let address = view.node(view.me()).map_or("", |me| &me.peer_address);
         let budget = Rc::new(CoreBudget::new(Arc::clone(&env.node.peer_buffers)));
         Rc::new(Self {
             env: Rc::clone(env),
             other_cores: Rc::clone(other_cores),
+            register: Rc::clone(register),
             messaging: Rc::clone(messaging),
             me: [&*settings.node_id, address].map(|it| NodeHash::of(it).to_string()),
             has_domain: domain(address).is_some(),
@@ -128,6 +137,7 @@ impl PeerListener {
             env: Rc::clone(&self.env),
             listener: self,
             admitted: RefCell::default(),
+            work: FrameWork::default(),
         };
         connection::serve(Rc::new(service), state, protocol, shared, stream, watch)
     }

@@ -18,12 +18,13 @@ use std::sync::atomic::Ordering;
 use super::connection::ConnectionState;
 use super::env::Env;
 use super::messaging::pubsub;
+use super::observation::costs::FrameWork;
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
+use crate::clients::connected::{Action, Filter, Query};
 use crate::clients::keyspace::scan;
-use crate::clock::UnixMs;
 use crate::cluster::membership::ProcessId;
-use crate::cluster::{Coordinator, message};
+use crate::cluster::message;
 use crate::commands::Fanout;
 use crate::hash::{CoreCount, CoreId};
 use crate::http::{Connection, Head, Method, Status};
@@ -56,6 +57,7 @@ pub struct PeerFrame {
     bytes: Vec<u8>,
     answer: Vec<u8>,
     malformed: bool,
+    worked_ns: u64,
 }
 
 impl PeerFrame {
@@ -65,13 +67,14 @@ impl PeerFrame {
             bytes,
             answer: Vec::new(),
             malformed: false,
+            worked_ns: 0,
         }
     }
 
-    pub fn execute(&mut self, cluster: &mut Coordinator, now: UnixMs) {
-        self.malformed = cluster
-            .handle_frame(&self.bytes, now, &mut self.answer)
-            .is_err();
+    pub(super) fn execute(&mut self, env: &Env) {
+        let (began, now) = env.meter.now();
+        let served = (env.cluster.borrow_mut()).handle_frame(&self.bytes, now, &mut self.answer);
+        (self.malformed, self.worked_ns) = (served.is_err(), began.elapsed_ns());
     }
 }
 
@@ -85,6 +88,7 @@ pub enum PeerJob {
     Keys(scan::Request),
     /// A request for the cores that have subscribers, and its length.
     Subscribers(pubsub::Request, usize),
+    CloseClients(Box<Filter>),
     Report(Topic),
     Drain,
 }
@@ -96,6 +100,7 @@ impl PeerJob {
             Self::Membership(..)
             | Self::Keys(_)
             | Self::Subscribers(..)
+            | Self::CloseClients(_)
             | Self::Report(_)
             | Self::Drain => 0,
         }
@@ -108,9 +113,18 @@ struct PeerService {
     listener: Rc<PeerListener>,
     /// The head of the last frame for this core, up to its length, and the [`PeerListener::terms`] that admitted it.
     admitted: RefCell<Option<(Vec<u8>, u64)>>,
+    work: FrameWork,
 }
 
 impl PeerService {
+    /// Counts the time of a frame, and now and then reports it behind the answers, for the sender's clients.
+    #[inline]
+    fn report_work(&self, nanos: u64, answers: &mut Vec<u8>) {
+        if let Some(nanos) = self.work.add(nanos) {
+            message::put_work(answers, nanos);
+        }
+    }
+
     fn respond(
         &self,
         pipeline: &mut Pipeline<NoFormat>,
@@ -214,6 +228,13 @@ impl PeerService {
                 self.respond_bytes(pipeline, request.form, Ok(&answer));
                 return Ok(None);
             }
+            PeerRoute::CloseClients => {
+                self.refusal(head.query).map_or(Ok(()), Err)?;
+                let filter = serde_json::from_slice(&request.body);
+                PeerJob::CloseClients(
+                    filter.map_err(|_| ApiError::bad_request("malformed filter"))?,
+                )
+            }
             PeerRoute::Drain => PeerJob::Drain,
             PeerRoute::Report(topic) => PeerJob::Report(topic),
             PeerRoute::Keys => {
@@ -275,7 +296,11 @@ impl PeerService {
         let env = &self.env;
         let piece = env.meter.begin_lightly(Work::PeerFrames);
         let now = env.meter.began_at(&piece);
-        let serve = |out: &mut Vec<u8>| env.cluster.borrow_mut().handle_frame(frame, now, out);
+        let serve = |out: &mut Vec<u8>| {
+            let served = env.cluster.borrow_mut().handle_frame(frame, now, out);
+            self.report_work(env.meter.end_timed(piece), out);
+            served
+        };
         let served = if form.connection == Connection::KeepAlive {
             head::put_answer(
                 &mut pipeline.responses.bytes,
@@ -293,7 +318,6 @@ impl PeerService {
         if served.is_err() {
             self.respond_bytes(pipeline, form, Err(&malformed()));
         }
-        env.meter.end(piece);
         served.ok()
     }
 
@@ -322,7 +346,7 @@ impl PeerService {
                 if let Some(bytes) = self.env.room_for_frame(&frame.bytes) {
                     self.env.make_room(bytes).await;
                 }
-                frame.execute(&mut self.env.cluster.borrow_mut(), self.env.now());
+                frame.execute(&self.env);
                 self.env.after_cluster();
                 served.push(frame);
             } else {
@@ -353,15 +377,20 @@ impl PeerService {
                 let parts = split.parts.into_iter();
                 let parts = parts.map(|(core, bytes)| PeerFrame::new(core, bytes));
                 let frames = self.elsewhere(state, parts.collect()).await?;
-                let answers = frames.into_iter().map(|frame| (frame.core, frame.answer));
-                message::join(&split.order, &answers.collect::<Vec<_>>()).map_err(|_| malformed())
+                let worked_ns = frames.iter().map(|frame| frame.worked_ns).sum();
+                let answers = Vec::from_iter(frames.into_iter().map(|it| (it.core, it.answer)));
+                let mut joined = message::join(&split.order, &answers).map_err(|_| malformed())?;
+                self.report_work(worked_ns, &mut joined);
+                Ok(joined)
             }
             PeerJob::Frame(frame) => {
                 if self.needs_turn(&frame.bytes) {
                     wait_for_memory(&self.listener.shared.budget, 0).await;
                 }
-                let frames = self.elsewhere(state, vec![frame]).await?;
-                Ok(frames.into_iter().flat_map(|frame| frame.answer).collect())
+                let mut frames = self.elsewhere(state, vec![frame]).await?;
+                let mut frame = frames.pop().ok_or_else(malformed)?;
+                self.report_work(frame.worked_ns, &mut frame.answer);
+                Ok(frame.answer)
             }
             PeerJob::Membership(message, ip) => {
                 let (reply, answer) = oneshot::channel();
@@ -381,6 +410,22 @@ impl PeerService {
                     true => tally.census.encode(),
                     false => tally.counts.encode(),
                 })
+            }
+            PeerJob::CloseClients(filter) => {
+                // No connection has the ID 0.
+                let (asker, filter, action) = (0, *filter, Action::Close);
+                let (query, listener) = (
+                    Query {
+                        asker,
+                        filter,
+                        action,
+                    },
+                    &self.listener,
+                );
+                let closed = listener
+                    .other_cores
+                    .query_clients(state, &listener.register, &query);
+                Ok(closed.await.len().to_string().into_bytes())
             }
             PeerJob::Report(topic) => {
                 let (reply, answer) = oneshot::channel();
@@ -457,7 +502,7 @@ impl Service for PeerService {
             PeerJob::Membership(message, _) => message.len(),
             PeerJob::Subscribers(_, bytes) => *bytes,
             // All nodes may list at once, so a listing counts only while it runs.
-            PeerJob::Keys(_) | PeerJob::Report(_) | PeerJob::Drain => 0,
+            PeerJob::Keys(_) | PeerJob::CloseClients(_) | PeerJob::Report(_) | PeerJob::Drain => 0,
         }
     }
 

@@ -10,8 +10,8 @@ use crate::node::core::env::Env;
 use crate::node::core::messaging::pubsub::Request;
 use crate::node::figures::Topic;
 use crate::peers::{
-    CHANGES_PATH, DRAIN_PATH, KEYS_PATH, LISTENERS_PATH, MAP_READS_PATH, MEMBERSHIP_PATH,
-    MESSAGES_PATH, OPERATIONS_PATH, RELAYS_PATH, SUBSCRIPTIONS_PATH,
+    CHANGES_PATH, CLOSE_CLIENTS_PATH, DRAIN_PATH, KEYS_PATH, LISTENERS_PATH, MAP_READS_PATH,
+    MEMBERSHIP_PATH, MESSAGES_PATH, OPERATIONS_PATH, RELAYS_PATH, SUBSCRIPTIONS_PATH,
 };
 
 /// Kubelets ask for it, without credentials.
@@ -30,12 +30,13 @@ pub enum PeerRoute {
     Subscribers(fn(&[u8]) -> Option<Request>),
     /// A member's question that any core can answer at once, and how.
     Question(fn(&Env, &[u8]) -> Option<Vec<u8>>),
+    CloseClients,
     Report(Topic),
     Drain,
     Unknown,
 }
 
-const POSTS: [(&str, PeerRoute); 8] = [
+const POSTS: [(&str, PeerRoute); 9] = [
     (MEMBERSHIP_PATH, PeerRoute::Membership),
     (
         MESSAGES_PATH,
@@ -55,6 +56,7 @@ const POSTS: [(&str, PeerRoute); 8] = [
     ),
     (CHANGES_PATH, PeerRoute::Question(changes)),
     (MAP_READS_PATH, PeerRoute::Question(map_reads)),
+    (CLOSE_CLIENTS_PATH, PeerRoute::CloseClients),
     (DRAIN_PATH, PeerRoute::Drain),
 ];
 

@@ -24,6 +24,7 @@ use crate::cluster::NodeIx;
 use crate::cluster::coordinator::{Coordinator, Lane, Travelling};
 use crate::cluster::outbox::Leeway;
 use crate::node::core::env::Env;
+use crate::node::core::observation::costs::FrameWork;
 use crate::node::core::observation::spans::Calling;
 use crate::peers::client::HEAD_BYTES;
 use crate::peers::dialer::Dialer;
@@ -91,6 +92,7 @@ pub(super) struct PeerLink {
     successor: RefCell<Option<Halves>>,
     retransmissions: Cell<u64>,
     redials: Cell<u64>,
+    work: FrameWork,
 }
 
 impl PeerLink {
@@ -109,6 +111,7 @@ impl PeerLink {
             is_gone: Cell::new(false),
             alarm: peers.env.output.watch_outbox(node, lane),
             round_trips: Cell::default(),
+            work: FrameWork::default(),
             nudge: Cell::new(Nudge::None),
             is_closing: Cell::new(false),
             connection: RefCell::default(),
@@ -299,8 +302,12 @@ impl PeerLink {
             Lane::Bulk => env.meter.begin(Work::PeerAnswers),
         };
         news(&mut env.cluster.borrow_mut(), env.meter.began_at(&piece));
+        let own_ns = self.work.add(env.meter.end_timed(piece)).unwrap_or(0);
+        let worked_ns = own_ns + env.cluster.borrow().peer_work_ns();
+        if worked_ns > 0 {
+            env.cluster.borrow_mut().charge(worked_ns);
+        }
         env.after_cluster();
-        env.meter.end(piece);
     }
 }
 

@@ -136,6 +136,11 @@ impl Clients<HttpFormat> {
             self.respond_error(&error, request.form, pipeline);
             return None;
         }
+        if let Some(uses) = self.env.sampler.samples_keys()
+            && let Some(key) = http::stored_key(&request)
+        {
+            self.env.sampler.count_key(state, &key, uses);
+        }
         let is_large = request.body.len() >= SHARED_VALUE_BYTES;
         let writes = request.head.method != Method::Get;
         let job = self.handle_counted(state, pipeline, |cluster, pipeline, context| {

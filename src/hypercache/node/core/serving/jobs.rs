@@ -6,14 +6,16 @@ use std::sync::Arc;
 use super::Serving;
 use super::key_service::Clients;
 use crate::budget::ConnectionBudget;
+use crate::clients::ClientProtocol;
 use crate::clients::commit_order::Ticket;
-use crate::clients::connected::{Query, Selected};
+use crate::clients::connected::{ClosedElsewhere, Filter, Query, Selected};
 use crate::clients::job::{Awaited, Boxed, IfOverBudget, Job, JobService};
 use crate::clients::keyspace::scan::{self, Matches};
 use crate::clients::redis::cluster::map_reads::{MapRead, MapsGiven};
 use crate::clients::redis::cluster::scope::CensusScope;
 use crate::clients::redis::cluster::sentinels::Probe;
 use crate::clients::redis::messaging::Link;
+use crate::clients::service::SAMPLED_KEYS_MAX;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::NodeIx;
 use crate::cluster::key_events::Choice;
@@ -29,6 +31,7 @@ use crate::runtime::{self, BootNs};
 use crate::server::pipeline::{FollowUp, Format, JobPlace};
 use crate::server::{Calendar, Context, Pipeline};
 use crate::store::Name;
+use crate::telemetry::latency::Operation;
 use crate::telemetry::work::Work;
 
 /// After so many steps, a job lets the core's other tasks run after each further one.
@@ -43,6 +46,8 @@ struct Runner<'a> {
     serving: &'a Serving,
     state: &'a ConnectionState,
     steps: u64,
+    /// Whether it is an HTTP batch, whose keys only the commands of its one step show.
+    is_batch: bool,
     /// Where the job's latency counts from.
     started: BootNs,
     /// The job's own work since its last step.
@@ -132,7 +137,9 @@ pub(super) async fn run<F: Format + 'static>(
         pipeline.fanout.context = Some(recording.begun.context);
     }
     let (started, now) = env.meter.now();
+    let is_http = (state.source.as_ref()).is_some_and(|it| it.protocol == ClientProtocol::Http);
     let mut runner = Runner {
+        is_batch: is_http && job.operation != Operation::Get,
         env,
         serving,
         state,
@@ -196,6 +203,12 @@ impl JobService for Runner<'_> {
 
     fn run<'a>(&'a mut self, fanout: &'a mut Fanout, over_budget: IfOverBudget) -> Boxed<'a, Via> {
         let Self { serving, state, .. } = *self;
+        if self.is_batch
+            && let Some(uses) = self.env.sampler.samples_keys()
+        {
+            let keys = fanout.keys().take(SAMPLED_KEYS_MAX);
+            keys.for_each(|key| self.env.sampler.count_key(state, key, uses));
+        }
         Box::pin(self.step(move || async move {
             match over_budget {
                 IfOverBudget::Retry => serving.other_cores.run_job(state, fanout).await,
@@ -286,7 +299,16 @@ impl JobService for Runner<'_> {
 
     fn connections<'a>(&'a mut self, query: &'a Query) -> Boxed<'a, Vec<Selected>> {
         let Self { serving, state, .. } = *self;
-        Box::pin(self.step(|| serving.query_clients(state, query)))
+        Box::pin(self.step(|| {
+            serving
+                .other_cores
+                .query_clients(state, &serving.register, query)
+        }))
+    }
+
+    fn close_elsewhere<'a>(&'a mut self, filter: &'a Filter) -> Boxed<'a, ClosedElsewhere> {
+        let serving = self.serving;
+        Box::pin(self.step(|| serving.close_elsewhere(filter)))
     }
 
     fn wait_for_value(&mut self, hash: KeyHash, until: UnixMs, again: bool) -> Boxed<'_, bool> {

@@ -162,6 +162,7 @@ impl<F: Format + 'static> Service for Clients<F> {
 
     fn sent_pieces(&self, state: &ConnectionState, body: &LongBody) {
         self.env.meter.sent_pieces(state, body);
+        self.env.sampler.costs.charge_pieces(state, body);
     }
 
     fn weight(&self, job: &Job<F>) -> usize {
@@ -213,6 +214,15 @@ impl<F: Format + 'static> KeyService for Clients<F> {
         let handled = self.handle_counted(state, pipeline, handle);
         self.env.count_lent();
         handled
+    }
+
+    #[inline]
+    fn samples_keys(&self) -> Option<u64> {
+        self.env.sampler.samples_keys()
+    }
+
+    fn count_key(&self, state: &ConnectionState, key: &[u8], uses: u64) {
+        self.env.sampler.count_key(state, key, uses);
     }
 
     #[inline]

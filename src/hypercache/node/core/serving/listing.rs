@@ -98,9 +98,10 @@ impl Serving {
                 _ => self.ask_for_keys(&view, ix, request, &gathered),
             }
         }
-        self.other_cores
-            .list_here(state, request, |scan, shard| gathered.merge(scan, shard))
-            .await;
+        let nodes = 1 + gathered.open.borrow().len() as u64;
+        let merge = |scan, shard: &Shard| gathered.merge(scan, shard);
+        // The other nodes have about as many keys to look through.
+        state.add_work(nodes * self.other_cores.list_here(state, request, merge).await);
         while !gathered.suffices(&unasked, spare) {
             let is_needed = gathered.gaps_without(&unasked) > spare;
             match unasked.pop_if(|_| is_needed) {

@@ -27,17 +27,20 @@ use super::connection::ConnectionState;
 use super::env::Env;
 use super::messaging::Messaging;
 use super::other_cores::{Credits, OtherCores, SCANS_MAX};
-use super::peers::Peers;
-use super::register::{Register, Visit};
-use crate::clients::connected::{Query, Selected};
+use super::peers::{Peers, Replies};
+use super::register::Register;
+use crate::clients::connected::{ClosedElsewhere, Filter};
 use crate::clients::http::HttpFormat;
 use crate::clients::memcached::MemcachedFormat;
 use crate::clients::redis::RedisFormat;
 use crate::clients::redis::cluster::{CurrentMap, SlotMap};
 use crate::clock::UnixMs;
-use crate::hash::{CoreId, KeyHash};
+use crate::cluster::coordinator::Lane;
+use crate::cluster::protocol::CLOSES_CLIENTS;
+use crate::hash::KeyHash;
 use crate::node::limits;
-use crate::node::messages::{Event, Task};
+use crate::node::messages::Event;
+use crate::peers::CLOSE_CLIENTS_PATH;
 use crate::runtime::Deadlines;
 use crate::server::connection::Shared;
 use crate::server::pipeline::Format;
@@ -117,28 +120,41 @@ impl Serving {
         self.http.stale.get() + self.redis.stale.get() + self.memcached.stale.get()
     }
 
-    /// Runs a query on the connections of every core.
-    pub(super) async fn query_clients(
-        &self,
-        state: &ConnectionState,
-        query: &Query,
-    ) -> Vec<Selected> {
-        let is_needed = |&core: &CoreId| core != self.env.id && !query.is_about_asker();
-        for core in self.env.cores.cores().filter(is_needed) {
-            let (query, selected) = (query.clone(), Vec::new());
-            let visit = Box::new(Visit { query, selected });
-            self.other_cores
-                .ask(state, core, Task::Clients(visit))
-                .await;
-        }
-        let mut selected = self.register.visit_clients(query).await;
-        for task in state.answers.take().await {
-            if let Task::Clients(visit) = task {
-                selected.extend(visit.selected);
+    /// See [`JobService::close_elsewhere`](crate::clients::job::JobService::close_elsewhere).
+    pub(super) async fn close_elsewhere(&self, filter: &Filter) -> ClosedElsewhere {
+        let (view, mut replies) = (self.env.view(), Replies::new());
+        let body = Rc::<[u8]>::from(serde_json::json!(filter).to_string().into_bytes());
+        for (ix, node) in view.nodes() {
+            if ix != view.me() && view.reachable(ix) && node.protocol >= CLOSES_CLIENTS {
+                let (peers, body, id) = (
+                    Rc::clone(&self.peers),
+                    Rc::clone(&body),
+                    node.id.to_string(),
+                );
+                replies.ask(async move {
+                    (
+                        id,
+                        peers.post(Lane::Data, ix, CLOSE_CLIENTS_PATH, &body).await,
+                    )
+                });
             }
         }
-        selected.sort_unstable_by_key(|client| client.id);
-        selected
+        drop(view);
+        let mut closed = ClosedElsewhere::default();
+        while let Some((id, answer)) = replies.next().await {
+            match answer
+                .ok()
+                .and_then(|it| serde_json::from_slice::<u32>(&it).ok())
+            {
+                Some(count) => closed.count += count as usize,
+                None => closed.silent.push(id),
+            }
+            // A frozen node does not hold up the close of one connection elsewhere.
+            if filter.is_complete_with(closed.count) {
+                break;
+            }
+        }
+        closed
     }
 
     /// Waits until the key may have a value, and no longer than `until`. `again` if this request

@@ -1,7 +1,7 @@
-//! CLIENT: names this connection, and lists and closes the connections of the node.
+//! CLIENT: names this connection, lists those of the node, and closes those of the cluster.
 
 use std::fmt::Write;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use super::tracking;
@@ -105,23 +105,36 @@ enum Reply {
     OkIfAny,
 }
 
-/// Runs a query on the node's connections.
+/// Runs a query on the node's connections. A close goes on to the other nodes, because a client of the Service cannot
+/// choose its node. A client of Redis Cluster asks each node itself.
 fn query(call: &Call<'_, '_>, filter: Filter, action: Action, reply: Reply) -> Called {
     let query = Query {
         asker: call.session.profile.id,
         filter,
         action,
     };
+    let asks_others = matches!(action, Action::Close) && call.session.routing.is_none();
     job(Operation::List, 0, async move |steps| {
         let selected = steps.core.connections(&query).await;
+        let mut count = selected.len();
+        if asks_others && !query.filter.is_complete_with(count) {
+            let elsewhere = steps.core.close_elsewhere(&query.filter).await;
+            count += elsewhere.count;
+            if !elsewhere.silent.is_empty() && !query.filter.is_complete_with(count) {
+                return Err(Error::new(format!(
+                    "{} did not answer; the other nodes have closed {count} connections",
+                    elsewhere.silent.join(", ")
+                )));
+            }
+        }
         let out = &mut steps.pipeline.responses.bytes;
         match reply {
             Reply::Text => {
                 let lines = selected.iter().flat_map(|it| [&*it.description, "\n"]);
                 push_bulk(out, String::from_iter(lines).as_bytes());
             }
-            Reply::Count => push_integer(out, selected.len() as i64),
-            Reply::OkIfAny if selected.is_empty() => return Err(Error::new("No such client")),
+            Reply::Count => push_integer(out, count as i64),
+            Reply::OkIfAny if count == 0 => return Err(Error::new("No such client")),
             Reply::OkIfAny => out.extend_from_slice(OK),
         }
         steps.pipeline.closes |=
@@ -147,6 +160,8 @@ fn parse_filter(call: &Call<'_, '_>, mut skips_own: bool) -> Result<Filter, Erro
             }
             b"ADDR" => filter.address = Some(address(value)?),
             b"LADDR" => filter.local_address = Some(address(value)?),
+            b"IP" => filter.ip = Some(ip(value)?),
+            b"NAME" => filter.name = Some(value.into()),
             b"USER" => filter.user = Some(value.into()),
             b"MAXAGE" => {
                 let seconds = u64::try_from(integer(value)?).ok().filter(|&it| it > 0);
@@ -191,6 +206,11 @@ fn id(text: &[u8]) -> Result<u64, Error> {
 fn address(text: &[u8]) -> Result<SocketAddr, Error> {
     let address = str::from_utf8(text).ok().and_then(|it| it.parse().ok());
     address.ok_or_else(|| Error::new("invalid address: expected ip:port, as CLIENT LIST shows it"))
+}
+
+fn ip(text: &[u8]) -> Result<IpAddr, Error> {
+    let ip = str::from_utf8(text).ok().and_then(|it| it.parse().ok());
+    ip.ok_or_else(|| Error::new("invalid IP address: expected one without a port"))
 }
 
 /// Only fields that Redis 7.2 has: go-redis rejects a reply to CLIENT INFO with any other.
