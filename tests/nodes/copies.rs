@@ -108,7 +108,9 @@ fn a_removed_third_node_leaves_the_cluster_degraded() {
     await_settled(&cluster, 2, "MembersMissing", 1);
     let verdict = reasons(&cluster);
     assert!(
-        verdict.contains("members_missing") && verdict.contains("degraded"),
+        ["members_missing", "degraded", "start node-2 again"]
+            .iter()
+            .all(|it| verdict.contains(it)),
         "{verdict}"
     );
 }

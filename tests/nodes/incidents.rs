@@ -60,6 +60,29 @@ fn a_profile_has_whole_stacks() {
 }
 
 #[test]
+fn a_flamegraph_merges_its_cores_on_request() {
+    let node = Node::start(&[LISTENS]);
+    let (mut client, url) = (Client::of(&node), management(&node));
+    run(&["profile", "--merge-cores", "--format", "pprof", &url]).exits(2);
+    let unclear = node
+        .connect_management()
+        .get("/debug/pprof/flamegraph?merge_cores=both");
+    assert_eq!(unclear.status, 400);
+    let record = move || {
+        run(&["profile", "--seconds", "1", "--merge-cores", &url])
+            .exits(0)
+            .out()
+    };
+    let recording = thread::spawn(record);
+    while !recording.is_finished() {
+        repeat(&mut client, 100, |key| format!("INCR {key}"));
+    }
+    let picture = recording.join().unwrap();
+    assert_eq!(picture.matches("<title>all cores ").count(), 1);
+    assert!(!picture.contains("thread core-"));
+}
+
+#[test]
 fn profiles_are_bounded_and_run_one_at_a_time() {
     let mut node = Node::start(&[]);
     let ask = |query| {

@@ -8,9 +8,9 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 
-use crate::support::cluster::{Cluster, short_timers, until};
+use crate::support::cluster::{AWAITS_NOBODY, Cluster, short_timers, until};
 use crate::support::files::Folder;
-use crate::support::node::{Client, Node, key_on};
+use crate::support::node::{ALL, Client, Node, key_on};
 
 const SLOW: (&str, &str) = ("HYPERCACHE_SLOW_REQUEST", "1ns");
 
@@ -79,13 +79,83 @@ fn a_dead_member_has_no_report_until_it_is_back() {
     let member = &members(&cluster, "/cluster/stats")[1];
     assert_eq!(member["reporting"], "dead");
     assert!(member["report"].is_null());
-    let reason = json!({"cause": "member", "id": "node-1", "condition": "dead", "text": "node-1 is dead", "health": "degraded"});
+    let reason = json!({"cause": "member", "id": "node-1", "condition": "dead", "text": "node-1 is dead: start it again with the same ID", "health": "degraded"});
     until("it is the only reason for the verdict", || {
         let seen = cluster.connect_management(0).get("/cluster/stats").json();
         seen["verdict"] == json!({"health": "degraded", "reasons": [reason]})
     });
     cluster.launch(1);
     until("it is back", || reporting(&cluster) == ["current"; 3]);
+}
+
+fn stats(cluster: &Cluster) -> Value {
+    cluster.connect_management(0).get("/cluster/stats").json()
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_removed_member_is_named_until_it_is_back() {
+    let mut cluster = Cluster::start(4, &short_timers(&[("HYPERCACHE_DEAD_GRACE", "1s")]));
+    let says = |cluster: &Cluster| stats(cluster)["verdict"]["reasons"].to_string();
+    let gone = "node-3 is gone, and other nodes have taken over its keys: start it again";
+    cluster.kill(3);
+    until("it is named", || says(&cluster).contains(gone));
+    cluster.restart(0);
+    until("a node that has not seen the loss names it", || {
+        says(&cluster).contains(gone)
+    });
+    cluster.launch(3);
+    until("it is back", || !says(&cluster).contains("node-3"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_stopped_member_is_not_called_draining() {
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.stop(2);
+    cluster.await_state(0, 2, "dead");
+    let stats = stats(&cluster);
+    assert_eq!(stats["verdict"]["health"], "degraded");
+    assert_eq!(stats["verdict"]["reasons"][0]["condition"], "stopped");
+    let rebalance = cluster.connect_management(0).get("/cluster/rebalance");
+    assert_eq!(rebalance.json()["drainingMembers"], json!([]));
+}
+
+#[test]
+#[ignore = "slow"]
+fn keys_count_without_their_replicas() {
+    for (nodes, is_estimate) in [(3, false), (4, true)] {
+        let mut cluster = Cluster::start(nodes, &short_timers(&[]));
+        let mut client = cluster.connect(0);
+        (0..400).for_each(|key| drop(client.at(ALL, "PUT", &key.to_string(), b"v").done()));
+        let all = json!({"count": 400, "is_estimate": false});
+        until("all are counted", || stats(&cluster)["keys"] == all);
+        cluster.kill(1);
+        cluster.await_state(0, 1, "dead");
+        let keys = stats(&cluster)["keys"].take();
+        assert_eq!(keys["is_estimate"], is_estimate);
+        let error_max = if is_estimate { 20 } else { 0 };
+        assert!(
+            keys["count"].as_u64().unwrap().abs_diff(400) <= error_max,
+            "{keys}"
+        );
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_history_has_what_all_members_did_before_anybody_looked() {
+    let cluster = Cluster::start(3, &[]);
+    cluster.connect(1).at(ALL, "PUT", "a", b"v").done();
+    for key in ["a", "a", "a", "b"] {
+        cluster.connect(2).get(&format!("/v1/cache/{key}"));
+    }
+    until("a point has the reads", || {
+        let history = cluster.connect_management(0).get("/cluster/history").json();
+        let mut points = history["points"].as_array().unwrap().iter();
+        points
+            .any(|it| it["members"] == 3 && it["keys"] == 1 && it["hit_ratio"].as_f64() > Some(0.0))
+    });
 }
 
 #[test]
@@ -170,6 +240,7 @@ fn the_removal_of_a_dead_member_is_at_no_moment_critical() {
     let settings = [
         ("HYPERCACHE_HEARTBEAT", "1s"),
         ("HYPERCACHE_DEAD_GRACE", "2s"),
+        AWAITS_NOBODY,
     ];
     let mut cluster = Cluster::start(3, &short_timers(&settings));
     cluster.kill(2);

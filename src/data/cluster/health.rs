@@ -53,6 +53,8 @@ impl<'a> MemberFacts<'a> {
     /// Its state in one word; `alive` if all is well.
     pub fn condition(&self) -> &'a str {
         match self.unready {
+            // It has left as planned.
+            _ if self.state == "dead" && self.draining => "stopped",
             _ if self.state != "alive" => self.state,
             _ if self.silent => "silent",
             _ if self.draining => "draining",
@@ -91,8 +93,6 @@ pub fn assess(cluster: &ClusterFacts<'_>) -> BTreeMap<Finding, Health> {
         let health = match member.condition() {
             "bootstrapping" => Health::Rebalancing,
             "draining" => Health::Draining,
-            // It has left as planned.
-            "dead" if member.draining => Health::Draining,
             _ => Health::Degraded,
         };
         when(member.condition() != "alive", Finding::Member(at), health);

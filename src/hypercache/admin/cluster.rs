@@ -8,7 +8,7 @@ use serde::ser::{SerializeMap, Serializer};
 use serde_json::{Value, json};
 
 use crate::cluster::View;
-use crate::cluster::membership::{Counters, Stage};
+use crate::cluster::membership::{Counters, Stage, State};
 use crate::telemetry::cluster::ClusterCounts;
 use crate::telemetry::snapshot::Snapshot;
 use crate::telemetry::table::{METRICS, ZERO_FIELDS};
@@ -33,7 +33,10 @@ pub fn heartbeat(counters: &Counters, cores: &[ClusterCounts]) -> Value {
 /// `/cluster/rebalance`: the progress of a change of owners, and what this node still lacks.
 pub fn rebalance(view: &View, cores: &[ClusterCounts], pace: &Pace, draining: bool) -> Value {
     let partitions_to_go = sum(cores, |core| core.partitions_missing);
-    let draining_members = view.members().into_iter().filter(|node| node.draining);
+    let draining_members = view
+        .members()
+        .into_iter()
+        .filter(|node| node.draining && node.state != State::Dead);
     json!({
         "epoch": view.epoch(),
         "stage": match view.stage() {

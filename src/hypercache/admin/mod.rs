@@ -8,7 +8,9 @@
 
 mod cluster;
 mod dashboard;
+mod history;
 mod inspector;
+mod key_count;
 mod live_settings;
 mod prefixes;
 pub mod profile;
@@ -44,6 +46,7 @@ use crate::node::access::{ListenerKind, Session};
 use crate::node::control::Control;
 use crate::node::core::admin::AdminRequest;
 use crate::node::figures::{Figures, Topic};
+use crate::node::traffic::Traffic;
 use crate::node::{LocalNode, limits, symptoms};
 use crate::runtime::{
     self, Aborter, Alarm, Listener, Stream, Transport, Watch, oneshot, wall_time,
@@ -62,6 +65,8 @@ use crate::telemetry::snapshot::{NodeState, Snapshot, Sources};
 use crate::telemetry::usage::StoreUsage;
 use crate::tls::{self, Handshakes};
 use cluster::{DistMetrics, Pace};
+use history::{Reading, Timeline};
+use key_count::Replicas;
 use profile::{ProfileRequest, Profiler};
 use requests::Cores;
 use routes::{ENDPOINTS, Operation, Route};
@@ -99,6 +104,7 @@ struct Admin {
     shared: Rc<Shared<NoFormat>>,
     handshakes: Rc<Handshakes>,
     pace: RefCell<Pace>,
+    timeline: RefCell<Timeline>,
 }
 
 /// Serves the management listener until the process ends.
@@ -109,6 +115,7 @@ pub async fn run(
     listener: Listener,
 ) {
     let buffers = CoreBudget::new(Budget::new(BUFFER_BYTES_MAX));
+    let at_start = node.minute_ago().clone();
     let admin = Rc::new(Admin {
         cores: Cores::new(Arc::clone(&node)),
         profiler: Profiler::default(),
@@ -117,6 +124,7 @@ pub async fn run(
         shared: Shared::new(limits::clients(&node.settings), Rc::new(buffers)),
         handshakes: Handshakes::new(CONNECTIONS_MAX),
         pace: RefCell::default(),
+        timeline: RefCell::new(Timeline::new(at_start)),
         node,
         control,
         sources,
@@ -147,6 +155,22 @@ impl Admin {
             let now = Instant::now();
             history.update(&self.node, &self.control.view(), now);
             self.pace.borrow_mut().note(self.partitions_missing(), now);
+            if self.timeline.borrow().is_due(now) {
+                let minute_ago = self.timeline.borrow_mut().add(self.reading()).clone();
+                *self.node.minute_ago() = minute_ago;
+            }
+        }
+    }
+
+    fn reading(&self) -> Reading {
+        let node = &self.node;
+        let unready = node.readiness.unready(self.is_draining());
+        let report =
+            json!({"usage": self.usage(), "rebalance": self.rebalance(), "unready": unready});
+        Reading {
+            traffic: Traffic::of(node),
+            memory_bytes: node.counters.iter().map(|core| core.bytes.get()).sum(),
+            replicas: Replicas::of(&self.control.view(), &node.settings.node_id, &report),
         }
     }
 
@@ -248,7 +272,7 @@ impl Admin {
         )
     }
 
-    /// This node's part of `/cluster/status`, `/cluster/stats` or `/cluster/debug`.
+    /// This node's part of `/cluster/status`, `/cluster/stats`, `/cluster/debug` or `/cluster/history`.
     async fn report(&self, topic: Topic) -> Option<Value> {
         let node = &self.node.settings.node_id;
         Some(match topic {
@@ -263,6 +287,7 @@ impl Admin {
                     "permissive_modes": self.node.settings.security.permissive_modes(),
                     "credential_mismatches": self.node.credential_mismatches.read(),
                     "broken_links": *self.node.broken_links(),
+                    "lost_members": *self.node.lost_members(),
                     "crowded_core": StoreUsage::of(&self.node.counters).crowded_core,
                     "hung_core": crate::telemetry::hung_cores::first(),
                     "cpu_limit_change": *self.node.cpu_limit_change(),
@@ -278,6 +303,7 @@ impl Admin {
                     "usage": self.usage(),
                 })
             }
+            Topic::History => self.timeline.borrow().report(&self.reading()),
             Topic::Debug => json!({
                 "node": node,
                 "usage": self.top().await.ok()?,
@@ -298,7 +324,11 @@ impl Admin {
         all["scopes"] = scopes.collect();
         match topic {
             Topic::Debug => all["rankings"] = rankings::of(&all),
-            _ => all["verdict"] = wording::verdict_json(&status::Status::of(&all)?),
+            Topic::History => return Ok(history::of(&all)),
+            Topic::Stats | Topic::Figures => {
+                all["verdict"] = wording::verdict_json(&status::Status::of(&all)?);
+                all["keys"] = key_count::of(&all, &self.control.view());
+            }
         }
         Ok(all)
     }
@@ -359,6 +389,7 @@ impl Admin {
             Operation::Status => return Ok(Some(Job::Status)),
             Operation::ClusterStats => return Ok(Some(Job::Reports(Topic::Stats))),
             Operation::ClusterDebug => return Ok(Some(Job::Reports(Topic::Debug))),
+            Operation::ClusterHistory => return Ok(Some(Job::Reports(Topic::History))),
             Operation::Inspect => {
                 let (security, settings) = (self.control.access().security(), &self.node.settings);
                 let request = inspector::Request::parse(

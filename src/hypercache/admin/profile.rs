@@ -22,6 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct ProfileRequest {
     duration: Duration,
     is_svg: bool,
+    merges_cores: bool,
 }
 
 impl ProfileRequest {
@@ -35,7 +36,16 @@ impl ProfileRequest {
                 "seconds must be a whole number from 1 to {SECONDS_MAX}"
             )));
         };
+        let merges_cores = match Query::first(query, b"merge_cores")
+            .filter(|_| is_svg)
+            .as_deref()
+        {
+            None | Some(b"false") => false,
+            Some(b"true") => true,
+            Some(_) => return Err(ApiError::bad_request("merge_cores must be true or false")),
+        };
         Ok(Self {
+            merges_cores,
             duration: Duration::from_secs(seconds),
             is_svg,
         })
@@ -87,7 +97,7 @@ impl Profiler {
     async fn record(&self, request: ProfileRequest, node: String) -> Result<Vec<u8>, ApiError> {
         let ends_early = Arc::clone(&self.ends_early);
         let record = move || {
-            let profile = Profile::record(request.duration, &ends_early)?;
+            let profile = Profile::record(request.duration, request.merges_cores, &ends_early)?;
             match request.is_svg {
                 true => Ok(profile.to_svg(&node).into_bytes()),
                 false => profile.to_pprof(),

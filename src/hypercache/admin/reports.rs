@@ -1,4 +1,4 @@
-//! `/cluster/status`, `/cluster/stats` and `/cluster/debug`: a report of every member, which this
+//! `/cluster/status`, `/cluster/stats`, `/cluster/debug` and `/cluster/history`: a report of every member, which this
 //! node collects over the peer port.
 //!
 //! A member has at most one request in flight for each topic, however many people watch. A response
@@ -109,6 +109,7 @@ impl Collector {
             "replication": view.replication(),
             "partners": view.partners().name(),
             "members_min": settings.members_min(),
+            "absent_seeds": Vec::from_iter(settings.seed_ids().filter(|id| !is_member(id)).map(|id| &**id)),
             "joining": !view.joined(),
             "fenced": view.fenced(),
             "majority_lost": view.majority_lost(),

@@ -17,6 +17,7 @@ pub enum Operation {
     Status,
     ClusterStats,
     ClusterDebug,
+    ClusterHistory,
     Inspect,
     Ring,
     Heartbeat,
@@ -54,7 +55,7 @@ const FILE_PATH: &str = "/dashboard/{file}";
 
 const SELECTS: &[Meaning] = &[Meaning::Filter, Meaning::Namespace, Meaning::Tags];
 
-pub static ENDPOINTS: [Endpoint<Operation>; 33] = {
+pub static ENDPOINTS: [Endpoint<Operation>; 34] = {
     use Method::{Get, Post};
     use Operation::*;
     [
@@ -68,6 +69,7 @@ pub static ENDPOINTS: [Endpoint<Operation>; 33] = {
         Endpoint::new(Get, "/cluster/status", Status, READ),
         Endpoint::new(Get, "/cluster/stats", ClusterStats, READ),
         Endpoint::new(Get, "/cluster/debug", ClusterDebug, ADMIN),
+        Endpoint::new(Get, "/cluster/history", ClusterHistory, READ),
         Endpoint::new(Get, "/debug/key", Inspect, READ).taking(&["key", "namespace"]),
         Endpoint::new(Get, "/cluster/ring", Ring, READ),
         Endpoint::new(Get, "/cluster/heartbeat", Heartbeat, READ),
@@ -89,7 +91,8 @@ pub static ENDPOINTS: [Endpoint<Operation>; 33] = {
         Endpoint::new(Get, "/debug/hotkeys", HotKeys, ADMIN),
         Endpoint::new(Get, "/debug/usage", Top, ADMIN),
         Endpoint::new(Get, "/debug/pprof/profile", Profile, PROFILE).taking(&["seconds"]),
-        Endpoint::new(Get, "/debug/pprof/flamegraph", Flamegraph, PROFILE).taking(&["seconds"]),
+        Endpoint::new(Get, "/debug/pprof/flamegraph", Flamegraph, PROFILE)
+            .taking(&["seconds", "merge_cores"]),
         Endpoint::new(Post, "/debug/logging", Logging, ADMIN)
             .taking(&["log_level", "slow_request"]),
         Endpoint::new(Post, "/evict", Evict, ADMIN),

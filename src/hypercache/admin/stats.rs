@@ -176,15 +176,12 @@ fn of_core(snapshot: &Snapshot, core: usize) -> Value {
 
 /// One kind of request, with the buckets of its histogram that are not empty: upper bound, count.
 fn latency((operation, via, counts): (Operation, Via, Counts)) -> Value {
-    let filled = counts.buckets().filter(|(_, count)| *count > 0);
-    // Durations beyond the last bound are shown under twice that bound.
-    let buckets = filled.map(|(upper, count)| (upper.unwrap_or(1 << 35), count));
     json!({
         "operation": operation.name(),
         "via": via.name(),
         "count": counts.count(),
         "sum_ns": counts.sum_ns(),
-        "buckets": Vec::from_iter(buckets),
+        "buckets": counts.filled(),
     })
 }
 

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::cluster::health::{ClusterFacts, MemberFacts};
 use crate::node::figures::Figures;
+use crate::node::lost::LostMember;
 use crate::server::ApiError;
 use crate::telemetry::peers::PeerCounts;
 use crate::telemetry::refusals::RefusalUsage;
@@ -22,6 +23,10 @@ pub struct Status {
     pub partners: String,
     /// See [`Settings::members_min`](crate::settings::Settings::members_min).
     pub members_min: usize,
+    /// The IDs of the seeds that are no members.
+    pub absent_seeds: Vec<String>,
+    /// Those that any member remembers.
+    pub lost_members: Vec<LostMember>,
     pub joining: bool,
     pub fenced: bool,
     pub majority_lost: bool,
@@ -105,7 +110,17 @@ impl Status {
             member.figures = figures.filter(|_| !member.silent);
         }
         status.refusals = status.sum_refusals();
+        status.lost_members = status.gather_lost_members();
         Ok(status)
+    }
+
+    fn gather_lost_members(&self) -> Vec<LostMember> {
+        let figures = self.members.iter().flat_map(|member| &member.figures);
+        let mut lost = Vec::from_iter(figures.flat_map(|it| &it.lost_members).cloned());
+        lost.retain(|it| self.members.iter().all(|member| member.id != it.id));
+        lost.sort_unstable();
+        lost.dedup_by(|next, last| next.id == last.id);
+        lost
     }
 
     /// The cure and the client are those of the member that has refused most in the last minute.

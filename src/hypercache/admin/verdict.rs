@@ -85,6 +85,11 @@ pub enum Cause<'s> {
     MembersMissing {
         count: usize,
     },
+    /// This member was [lost](crate::node::lost), and the others have taken over its keys.
+    MemberLost {
+        id: &'s str,
+        zone: &'s str,
+    },
     /// Starting nodes would take the cluster to have so many members.
     FoundingSizeDiffers {
         assumed: u64,
@@ -241,8 +246,9 @@ impl<'s> Verdict<'s> {
         });
         let moving = found(Finding::Rebalancing, Cause::Rebalancing);
         let count = status.members_min.saturating_sub(status.members.len());
+        let are_missing = count > 0 && !status.joining;
         let missing = when(
-            count > 0 && !status.joining,
+            are_missing,
             Cause::MembersMissing { count },
             Health::Degraded,
         );
@@ -277,7 +283,14 @@ impl<'s> Verdict<'s> {
         ];
         let zone = &status.critical_zone;
         let misplaced = status.misplaced.iter().map(|id| Cause::Misplaced { id });
-        let advice = refused_requests(status)
+        // The reason for missing members names the lost ones.
+        let lost = status.lost_members.iter().filter(|_| !are_missing);
+        let advice = lost
+            .map(|it| Cause::MemberLost {
+                id: &it.id,
+                zone: &it.zone,
+            })
+            .chain(refused_requests(status))
             .chain(permissive_modes(status))
             .chain(status.members.iter().flat_map(refused_credentials))
             .chain(disagreements(status))
@@ -463,7 +476,14 @@ fn founding_size(status: &Status) -> Option<Cause<'_>> {
     let figures = status.members.iter().flat_map(|member| &member.figures);
     let sizes = figures.map(|it| it.symptoms.outdated_founding_size);
     let assumed = sizes.filter(|&it| it > 0).min()?;
-    Some(Cause::FoundingSizeDiffers { assumed })
+    // The list is right if the cluster only lacks members that have died.
+    let died = status
+        .lost_members
+        .iter()
+        .filter(|it| !it.has_stopped)
+        .count();
+    let is_explained = died > 0 && assumed == (status.members.len() + died) as u64;
+    (!is_explained).then_some(Cause::FoundingSizeDiffers { assumed })
 }
 
 fn queued_scripts(status: &Status) -> Option<Cause<'_>> {
@@ -570,7 +590,9 @@ fn uneven_zones(status: &Status) -> Option<Cause<'_>> {
     let zones = zone_sizes(status);
     let copies = status.replication;
     let members = status.members.len();
-    if zones.contains_key("") || copies < 2 || members <= copies {
+    // A lost member has its own advice, which evens the zones too.
+    if zones.contains_key("") || copies < 2 || members <= copies || !status.lost_members.is_empty()
+    {
         return None;
     }
     // How many of a key's copies one zone has at least, and at most.
@@ -671,7 +693,7 @@ mod tests {
             (json!({"reporting": "current"}), Health::Healthy),
             (unready("bootstrapping"), Health::Rebalancing),
             (json!({"draining": true}), Health::Draining),
-            (json!({"draining": true, "state": "dead"}), Health::Draining),
+            (json!({"draining": true, "state": "dead"}), Health::Degraded),
             (
                 json!({"draining": true, "state": "suspect"}),
                 Health::Degraded,
@@ -742,6 +764,23 @@ mod tests {
             let expected = expected.map(|percent| Cause::LossWouldEvict { id: "n", percent });
             assert_eq!(loss_would_evict(&status), expected, "{zones} at {full}");
         }
+    }
+
+    #[test]
+    fn a_lost_member_is_named_once_with_one_piece_of_advice() {
+        let lost = json!([{"id": "n6", "zone": "c"}]);
+        let report = json!({"lost_members": lost, "symptoms": {"outdated_founding_size": 6}});
+        let member = |zone| json!({"id": "n", "zone": zone, "state": "alive", "report": report});
+        let members = Vec::from_iter("abcab".chars().map(member));
+        let status = Status::of(&json!({"replication": 3, "members": members})).unwrap();
+        let causes = Vec::from_iter(Verdict::of(&status).reasons.iter().map(|it| it.cause));
+        assert_eq!(
+            causes,
+            [Cause::MemberLost {
+                id: "n6",
+                zone: "c"
+            }]
+        );
     }
 
     #[test]

@@ -43,7 +43,21 @@ pub fn describe(status: &Status, cause: Cause<'_>) -> String {
             format!("{node} cannot reach a majority of the cluster")
         }
         Cause::NoQuorum => format!("{partitions} partitions have no quorum"),
-        Cause::Member { id, condition } => format!("{id} is {condition}"),
+        Cause::Member { id, condition } => match condition {
+            "dead" => format!("{id} is dead: start it again with the same ID"),
+            "stopped" => {
+                format!("{id} has stopped: start it again, unless the cluster is to shrink")
+            }
+            _ => format!("{id} is {condition}"),
+        },
+        Cause::MemberLost { id, zone } => format!(
+            "{id} is gone, and other nodes have taken over its keys: start it again, or add a node{}",
+            if zone.is_empty() {
+                String::new()
+            } else {
+                format!(" in zone {zone}")
+            }
+        ),
         Cause::HungCore { id, core } => format!("core {core} of {id} is hung: restart that node"),
         Cause::Rebalancing => "partitions are moving to new owners".to_owned(),
         Cause::Misplaced { id } => format!(
@@ -64,7 +78,18 @@ pub fn describe(status: &Status, cause: Cause<'_>) -> String {
             lost = ids.join(","),
         ),
         Cause::MembersMissing { count } => {
-            format!("only {nodes} of {} nodes are left", nodes + count)
+            let ids = match &status.lost_members[..] {
+                [] => status.absent_seeds.clone(),
+                lost => lost.iter().map(|it| it.id.clone()).collect(),
+            };
+            let start = match ids.is_empty() {
+                true => "start the others".to_owned(),
+                false => format!("start {}", ids.join(", ")),
+            };
+            format!(
+                "only {nodes} of {} nodes are left: {start} again, or add new ones",
+                nodes + count
+            )
         }
         Cause::FoundingSizeDiffers { assumed } => format!(
             "the cluster has {nodes} nodes but starting ones assume {assumed}, so a restart could {}: correct the chart's replicaCount, or else HYPERCACHE_MEMBERS_FILE or the seeds",

@@ -127,6 +127,9 @@ pub struct Profile {
     /// A flamegraph for a browser, or the input of `go tool pprof`
     #[arg(long, default_value = "svg", value_parser = ["svg", "pprof"])]
     pub format: String,
+    /// Draw all cores of the flamegraph as one
+    #[arg(long)]
+    pub merge_cores: bool,
     /// The file to write [default: standard output]
     #[arg(short, long, value_name = "FILE")]
     pub output: Option<PathBuf>,

@@ -27,13 +27,18 @@ pub fn run(options: &Profile, json: bool) -> Result<Answer, Failure> {
     let mut access = Access::of(&node.connection)?;
     access.timeout += Duration::from_secs(*seconds);
     let server = local::server(node.url(), Listener::Management, &access)?;
-    let route = if format == "svg" {
-        "flamegraph"
-    } else {
-        "profile"
+    let route = match (&**format, options.merge_cores) {
+        ("svg", false) => "flamegraph?",
+        ("svg", true) => "flamegraph?merge_cores=true&",
+        (_, false) => "profile?",
+        (_, true) => {
+            return Err(Failure::Usage(
+                "--merge-cores is only for --format svg".to_owned(),
+            ));
+        }
     };
     let profile = server
-        .get(&format!("/debug/pprof/{route}?seconds={seconds}"))?
+        .get(&format!("/debug/pprof/{route}seconds={seconds}"))?
         .ok()?
         .body;
     let Some(path) = &options.output else {

@@ -16,12 +16,16 @@ use crate::admin::status::{Member, Status};
 use crate::admin::verdict::{Health, Verdict};
 use crate::admin::wording::describe;
 use crate::node::figures::Figures;
+use crate::node::traffic::Period;
 
 /// Between the two readings that give the rate of requests.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 const MAJORITY_CURE: &str =
     "start the lost nodes again or, if they have stopped for good, use POST /cluster/recover";
+
+const WINDOWS: &str = "REQ/S covers the last second; HIT RATIO, P50 and P99 the last minute; \
+    EVICTED, FOR COPIES and RETRANS the time since the node's start.";
 
 const HEADINGS: [&str; 14] = [
     "NODE",
@@ -71,8 +75,9 @@ pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
             .into_iter()
             .chain(members.iter().map(|it| row(&status, it)));
         output::line(&format!(
-            "{word}: {reason}\n\n{}",
-            output::table(&Vec::from_iter(rows))
+            "{word}: {reason}\n\n{}\n\n{}",
+            output::table(&Vec::from_iter(rows)),
+            windows(&status)
         ))
     };
     match printed {
@@ -138,8 +143,36 @@ fn rate(before: &Status, member: &Member) -> Option<f64> {
     Some(now.requests.checked_sub(then.requests)? as f64 * 1000.0 / elapsed_ms as f64)
 }
 
+fn windows(status: &Status) -> String {
+    let lacks_window = |it: &&Member| {
+        it.figures
+            .as_ref()
+            .is_some_and(|it| it.last_minute.is_none())
+    };
+    let ids = Vec::from_iter(status.members.iter().filter(lacks_window).map(|it| &*it.id));
+    match ids.is_empty() {
+        true => WINDOWS.to_owned(),
+        false => format!(
+            "{WINDOWS}\nOn {}, HIT RATIO, P50 and P99 also cover the time since the start.",
+            printable(ids.join(", ").as_bytes())
+        ),
+    }
+}
+
+/// The last minute, or else all that the member tells.
+fn recent(figures: &Figures) -> Period {
+    figures.last_minute.clone().unwrap_or(Period {
+        gets: figures.gets,
+        hits: figures.hits,
+        latency_p50_ns: figures.latency_p50_ns,
+        latency_p99_ns: figures.latency_p99_ns,
+        ..Period::default()
+    })
+}
+
 fn hit_ratio(figures: &Figures) -> Option<f64> {
-    (figures.gets > 0).then(|| figures.hits as f64 / figures.gets as f64)
+    let Period { gets, hits, .. } = recent(figures);
+    (gets > 0).then(|| hits as f64 / gets as f64)
 }
 
 fn member_json(status: &Status, &(member, rate): &(&Member, Option<f64>)) -> Value {
@@ -156,9 +189,10 @@ fn member_json(status: &Status, &(member, rate): &(&Member, Option<f64>)) -> Val
         "evicted_for_copies": figures.and_then(|figures| figures.evicted_for_copies),
         "requests": figures.map(|figures| figures.requests),
         "requests_per_second": rate,
+        "window_seconds": figures.and_then(|figures| Some(figures.last_minute.as_ref()?.seconds)),
         "hit_ratio": figures.and_then(hit_ratio),
-        "latency_p50_ns": figures.and_then(|figures| figures.latency_p50_ns),
-        "latency_p99_ns": figures.and_then(|figures| figures.latency_p99_ns),
+        "latency_p50_ns": figures.and_then(|figures| recent(figures).latency_p50_ns),
+        "latency_p99_ns": figures.and_then(|figures| recent(figures).latency_p99_ns),
         "round_trip_us": network.and_then(|network| network.round_trip_us),
         "retransmissions": network.map(|network| network.retransmissions),
         "behind": network.map(|network| network.left_behind),
@@ -189,10 +223,10 @@ fn row(status: &Status, &(member, rate): &(&Member, Option<f64>)) -> [String; HE
             .and_then(hit_ratio)
             .map(|ratio| format!("{:.1}%", 100.0 * ratio)),
         figures
-            .and_then(|figures| figures.latency_p50_ns)
+            .and_then(|figures| recent(figures).latency_p50_ns)
             .map(latency),
         figures
-            .and_then(|figures| figures.latency_p99_ns)
+            .and_then(|figures| recent(figures).latency_p99_ns)
             .map(latency),
         count(|figures| figures.evicted),
         count(|figures| figures.evicted_for_copies),

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::LocalNode;
 use super::cpu_limit::CpuLimitChange;
+use super::lost::LostMember;
 use super::symptoms::Symptoms;
+use super::traffic::{Period, Traffic};
 use crate::telemetry::counters::CoreCounters;
-use crate::telemetry::histogram::Counts;
-use crate::telemetry::latency::{Operation, Via};
 use crate::telemetry::peers::PeerCounts;
 use crate::telemetry::refusals::{self, RefusalUsage};
 use crate::telemetry::usage::StoreUsage;
@@ -24,10 +24,12 @@ pub enum Topic {
     Stats,
     /// Keys, clients and slow requests, which only the admin scope may see.
     Debug,
+    /// Its totals in the last ten minutes.
+    History,
 }
 
 impl Topic {
-    pub const ALL: [Self; 3] = [Self::Figures, Self::Stats, Self::Debug];
+    pub const ALL: [Self; 4] = [Self::Figures, Self::Stats, Self::Debug, Self::History];
 
     /// Where peers ask for it.
     pub fn path(self) -> &'static str {
@@ -35,6 +37,7 @@ impl Topic {
             Self::Figures => "/peer/v1/figures",
             Self::Stats => "/peer/v1/reports/stats",
             Self::Debug => "/peer/v1/reports/debug",
+            Self::History => "/peer/v1/reports/history",
         }
     }
 }
@@ -63,6 +66,8 @@ pub struct Figures {
     /// Of single-key requests; `None` before the first.
     pub latency_p50_ns: Option<u64>,
     pub latency_p99_ns: Option<u64>,
+    /// `None` if its release does not tell it.
+    pub last_minute: Option<Period>,
     /// The replication factor that it asks for.
     pub replication: Option<usize>,
     /// See [`Settings::shared_digests`](crate::settings::Settings::shared_digests).
@@ -73,6 +78,8 @@ pub struct Figures {
     pub credential_mismatches: BTreeMap<String, Vec<String>>,
     /// The members that answer it only through others.
     pub broken_links: Vec<String>,
+    /// The members whose loss it has seen.
+    pub lost_members: Vec<LostMember>,
     /// See [`StoreUsage::crowded_core`].
     pub crowded_core: Option<usize>,
     /// See [`hung_cores`].
@@ -93,12 +100,9 @@ impl Figures {
     pub fn of(node: &LocalNode, is_draining: bool) -> Self {
         let sum =
             |read: fn(&CoreCounters) -> u64| node.counters.iter().map(|core| read(core)).sum();
-        let histograms = node.counters.iter().flat_map(|core| {
-            let operations = [Operation::Get, Operation::Put, Operation::Delete];
-            operations.map(|operation| Via::ALL.map(|via| core.latencies.of(operation, via)))
-        });
-        let latencies = Counts::of(histograms.flatten());
-        let quantile = |share| (latencies.count() > 0).then(|| latencies.quantile_ns(share));
+        let traffic = Traffic::of(node);
+        let since_start = traffic.since(&Traffic::none());
+        let last_minute = traffic.since(&node.minute_ago());
         Self {
             node: node.settings.node_id.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -107,18 +111,20 @@ impl Figures {
             memory_bytes: sum(|core| core.bytes.get()),
             memory_limit_bytes: node.memory.items.get(),
             items: sum(|core| core.items.get()),
-            evicted: Some(sum(|core| core.evicted.get())),
+            evicted: Some(traffic.evicted),
             evicted_for_copies: Some(sum(|core| core.evicted_for_copies.get())),
-            requests: sum(|core| core.requests.get()),
-            gets: sum(|core| core.gets.get()),
-            hits: sum(|core| core.hits.get()),
-            latency_p50_ns: quantile(0.5),
-            latency_p99_ns: quantile(0.99),
+            requests: traffic.requests,
+            gets: traffic.gets,
+            hits: traffic.hits,
+            latency_p50_ns: since_start.latency_p50_ns,
+            latency_p99_ns: since_start.latency_p99_ns,
+            last_minute: Some(last_minute),
             replication: Some(node.settings.replication as usize),
             settings: node.settings.shared_digests(),
             permissive_modes: node.settings.security.permissive_modes(),
             credential_mismatches: node.credential_mismatches.read(),
             broken_links: node.broken_links().clone(),
+            lost_members: node.lost_members().clone(),
             crowded_core: StoreUsage::of(&node.counters).crowded_core,
             hung_core: hung_cores::first(),
             cpu_limit_change: *node.cpu_limit_change(),

@@ -20,11 +20,13 @@ pub mod core;
 pub mod cpu_limit;
 pub mod figures;
 pub mod limits;
+pub mod lost;
 pub mod messages;
 mod newest;
 pub mod readiness;
 pub mod security;
 pub mod symptoms;
+pub mod traffic;
 pub mod usage;
 pub mod verifying;
 
@@ -47,9 +49,11 @@ use crate::telemetry::trace::Tracing;
 use control::Clear;
 use core::{Balancer, Lingering, mailbox_capacity};
 use cpu_limit::CpuLimitChange;
+use lost::LostMember;
 use messages::{ControlMessage, CoreMessage, Event};
 use readiness::Readiness;
 use symptoms::SharedSymptoms;
+use traffic::Traffic;
 use verifying::Verifiers;
 
 const CONTROL_MAILBOX: usize = 4096;
@@ -68,6 +72,8 @@ pub struct LocalNode {
     pub credential_mismatches: security::Mismatches,
     broken_links: Mutex<Vec<String>>,
     cpu_limit_change: Mutex<Option<CpuLimitChange>>,
+    lost_members: Mutex<Vec<LostMember>>,
+    minute_ago: Mutex<Traffic>,
     /// Set once it is about to leave: it refuses writes.
     pub draining: AtomicBool,
     /// How many cores have yet to send their clients away, which they do once it drains.
@@ -139,6 +145,20 @@ impl LocalNode {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The control thread writes them.
+    pub fn lost_members(&self) -> MutexGuard<'_, Vec<LostMember>> {
+        self.lost_members
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Its traffic up to a minute ago, or a little less. The control thread writes it.
+    pub fn minute_ago(&self) -> MutexGuard<'_, Traffic> {
+        self.minute_ago
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Only the threads that verify credentials run yet.
     pub fn new(
         settings: Settings,
@@ -160,6 +180,8 @@ impl LocalNode {
             credential_mismatches: security::Mismatches::default(),
             broken_links: Mutex::default(),
             cpu_limit_change: Mutex::default(),
+            lost_members: Mutex::default(),
+            minute_ago: Mutex::new(Traffic::none()),
             draining: AtomicBool::new(false),
             cores_with_clients: AtomicUsize::new(cores.cores().count()),
             checkpoint: OnceLock::new(),

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::LocalNode;
+use super::lost::Losses;
 use crate::cluster::View;
 use crate::runtime;
 use crate::telemetry::cluster::{ClusterCounts, SharedCounts};
@@ -119,13 +120,21 @@ pub struct History {
     /// Those of the last minute and the one before them, the oldest first.
     readings: VecDeque<(Instant, Reading)>,
     watchdog: Watchdog,
+    losses: Losses,
+    view_version: u64,
     size_differs_since: Option<Instant>,
 }
 
 impl History {
     /// Publishes the node's symptoms, if a reading is due.
     pub fn update(&mut self, node: &LocalNode, view: &View, now: Instant) {
-        if (self.readings.back()).is_some_and(|&(at, _)| now < at + READING_INTERVAL) {
+        let is_due = (self.readings.back()).is_none_or(|&(at, _)| now >= at + READING_INTERVAL);
+        // A removed member must not lack its name for a moment.
+        if std::mem::replace(&mut self.view_version, view.version()) != view.version() || is_due {
+            let lost = self.losses.follow(view, &node.settings, now);
+            *node.lost_members() = lost;
+        }
+        if !is_due {
             return;
         }
         let cores = node.counters.iter().map(|it| progress(it));

@@ -92,6 +92,16 @@ impl Counts {
         Self { buckets, sum_ns }
     }
 
+    /// What was counted after an `earlier` reading of the same histograms.
+    #[must_use]
+    pub fn since(&self, earlier: &Self) -> Self {
+        let pairs = self.buckets.iter().zip(&earlier.buckets);
+        Self {
+            buckets: pairs.map(|(now, then)| now.saturating_sub(*then)).collect(),
+            sum_ns: self.sum_ns.wrapping_sub(earlier.sum_ns),
+        }
+    }
+
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
@@ -104,6 +114,12 @@ impl Counts {
     pub fn buckets(&self) -> impl Iterator<Item = (Option<u64>, u64)> {
         let counts = self.buckets.iter().enumerate();
         counts.map(|(bucket, &count)| (upper_bound(bucket), count))
+    }
+
+    /// The buckets that are not empty, each with its upper bound. Durations beyond the last bound get twice that.
+    pub fn filled(&self) -> Vec<(u64, u64)> {
+        let filled = self.buckets().filter(|(_, count)| *count > 0);
+        Vec::from_iter(filled.map(|(upper, count)| (upper.unwrap_or(2 << BITS_MAX), count)))
     }
 
     /// The sum and the buckets in seconds, with no more buckets than a scraper should keep. The last

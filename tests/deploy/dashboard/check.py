@@ -9,8 +9,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from browser import FAILED, FLAGS, REFUSED, SHOTS, UNREACHED, is_legible, tab_through, until, visit
-from install import NODES, OPTIONS
+from install import OPTIONS
 from nodes import GUARD_S, MANAGEMENT, PEERS, REDIS, Cluster
+from nodes import until as until_true
 from protocols import Redis, ask_http
 from playwright.sync_api import expect, sync_playwright
 from surroundings import HOT_KEY, Shop, SteadyShop, port_forward, put, tls_settings
@@ -156,6 +157,28 @@ def inspects_a_hot_key(page):
     expect(page.locator("#item")).to_contain_text(re.compile(r"Owners\s*n\d, n\d, n\d.*Expires\s*in \d+\u202fmin"))
 
 
+def names_clients(page, cluster):
+    with Redis(cluster.address(1, REDIS)) as redis:
+        redis("CLIENT", "SETNAME", "<b>reports")
+        redis("SET", "report:today", "done")
+        for _ in range(50):
+            redis.pipeline([["GET", "report:today"]] * 200)
+    expect(cell(page, "Hot keys", "report:today", "Busiest client")).to_have_text(re.compile(r"^127[\d.]+ <b>reports$"))
+    expect(region(page, "Busiest clients").get_by_role("cell", name="<b>reports", exact=True)).to_be_visible()
+
+
+def escapes_only_hidden_characters(page, cluster):
+    with Redis(cluster.address(1, REDIS)) as redis:
+        redis("SET", "نامه\u200cها", "سلام\nمی\u200cروم \\", "EX", str(3 * 3600 - 5))
+        redis("HSET", "letter", "text", "Grüße\naus Köln")
+    page.get_by_role("checkbox", name="Read").check()
+    look_up(page, r"نامه\xe2\x80\x8cها")
+    expect(page.locator("#item")).to_contain_text(re.compile(r"Read at\d\d:\d\d:\d\d.*Expiresin 2\u202fh 59\u202fmin"))
+    assert region(page, "Value").inner_text() == "سلام\n" + r"می\xe2\x80\x8cروم \x5c"
+    look_up(page, "letter")
+    expect(region(page, "Value")).to_have_text(r"text = Grüße\x0aaus Köln")
+
+
 def keeps_keys_and_values_as_text(page, cluster):
     put(cluster, "/v1/ns/odd/cache/%3Cb%3E+%26%23%C3%A9", MARKUP.encode(), {"Content-Type": "text/html; a=<i>"})
     put(cluster, "/v1/cache/%00%FF", b"\xff\\<b>\n")
@@ -171,7 +194,7 @@ def keeps_keys_and_values_as_text(page, cluster):
     look_up(page, r"\x00\xff")
     expect(said).to_have_text("The key is not in the cache.")
     expect(value).to_be_hidden()
-    page.get_by_role("checkbox").check()
+    page.get_by_role("checkbox", name="Read").check()
     look_up(page, r"\x00\xff")
     expect(value).to_have_text(r"\xff\x5c<b>\x0a")
     look_up(page, "k", "no such")
@@ -195,10 +218,13 @@ def shows_the_elements_of_collections(page, cluster):
 
 
 def saves_a_flamegraph(page):
+    page.get_by_role("checkbox", name="Merge the cores").check()
     with page.expect_download(timeout=120_000) as download:
         page.get_by_role("button", name="Record a flamegraph").click()
     picture = download.value.path().read_text()
-    assert "<svg" in picture and "hypercache" in picture
+    assert "<svg" in picture and "hypercache" in picture and "all cores" in picture and "thread core-" not in picture
+    assert "}}</text>" not in re.sub(r"<title>(.+?) \([\d.]+ %\)</title><rect[^>]+><text[^>]+>\1</text>", "", picture)
+    (SHOTS / "flamegraph.svg").write_text(picture)
     expect(page.locator("#profile-result")).to_have_text("Saved as flamegraph.svg.")
 
 
@@ -376,11 +402,13 @@ def in_use(work, browser):
                 step(shows_what_was_refused, page, cluster)
                 step(shows_the_use_of_quotas, page)
                 step(inspects_a_hot_key, page)
+                step(names_clients, page, cluster)
                 step(is_legible, page, "healthy")
                 step(folds_the_internals_away, page)
                 step(works_by_keyboard, page)
                 step(saves_a_flamegraph, page)
             step(keeps_keys_and_values_as_text, page, cluster)
+            step(escapes_only_hidden_characters, page, cluster)
             step(shows_the_elements_of_collections, page, cluster)
             step(is_understood_by_readers, page)
             step(stays_quiet, page)
@@ -416,6 +444,8 @@ def is_never_critical_while_a_dead_node_is_removed(page):
     expect(row(page, "Members", "n4")).to_have_count(0)
     expect(page.locator("#events")).to_contain_text("n4 was removed.")
     expect(headline(page)).to_have_text("Healthy")
+    expect(page.locator("#reasons")).to_contain_text("n4 is gone, and other nodes have taken over its keys: start it again")
+    page.screenshot(path=SHOTS / "removed-light-1440.png")
     seen = page.evaluate("seen")
     assert "Degraded" in seen["headlines"] and "Critical" not in seen["headlines"], seen
     assert not seen["abovePeak"], seen
@@ -473,11 +503,91 @@ def stays_live_beside_a_slow_member(page, cluster):
     expect(cell(page, "Members", "n3", "State")).to_have_text("alive")
 
 
+def waits_for_its_own_slow_node(page, cluster):
+    expect(headline(page)).to_have_text("Healthy")
+    page.evaluate(WATCH)
+    cluster.processes[1].send_signal(signal.SIGSTOP)
+    expect(headline(page)).to_have_text("No answer from n1")
+    cluster.processes[1].send_signal(signal.SIGCONT)
+    assert "Waiting" in page.evaluate("seen.headlines")
+
+
 def beside_a_slow_member(work, browser):
     # The stopped member is not to be found dead.
     with Cluster(BINARY, work, cores=[1] * 3, HYPERCACHE_HEARTBEAT="1m") as cluster:
         with visit(browser, cluster.page()) as (page, _):
             step(stays_live_beside_a_slow_member, page, cluster)
+            step(waits_for_its_own_slow_node, page, cluster)
+
+
+# What is shown is the present.
+
+
+def begins_with_the_past(browser, cluster):
+    """All requests came before the page was opened."""
+    with Redis(cluster.address(2, REDIS)) as redis:
+        redis.pipeline([["SET", f"k{key}", "v"] for key in range(500)])
+        for _ in range(200):
+            redis.pipeline([["GET", f"k{key}"] for key in range(500)])
+    until_true("the requests are past", lambda: [
+        point["requests_per_second"] for point in cluster.report(1, "cluster/history")["points"][-2:]] == [0, 0], pause_s=1)
+    with visit(browser, cluster.page()) as (page, _):
+        until(page, "the chart has the requests", lambda: number(tile(page, "Requests").locator(".peak").inner_text()) > 0)
+        expect(tile(page, "Requests").locator(".big")).to_have_text("0\u202f/s")
+        expect(tile(page, "Keys").locator(".big")).to_have_text("500")
+        expect(page.locator("#windows")).to_contain_text("cover the last 10 seconds")
+
+
+def shows_misses_that_have_just_begun(page, cluster):
+    """After 100,000 hits, a third of the reads miss."""
+    with Redis(cluster.address(2, REDIS)) as redis:
+        def says_a_third():
+            redis.pipeline([["GET", key] for key in ("k1", "k2", "none")])
+            return re.match(r"Hardly\. 3\d\.\d\u202f% of reads miss", page.locator("#curve-answer").inner_text())
+
+        until(page, "the answer has the misses", says_a_third)
+    page.screenshot(path=SHOTS / "misses-light-1440.png", full_page=True)
+
+
+def gives_no_verdict_on_old_data(page, cluster):
+    def hide(is_hidden):
+        page.evaluate("""hidden => {
+            Object.defineProperty(document, "hidden", { value: hidden, configurable: true });
+            document.dispatchEvent(new Event("visibilitychange"));
+        }""", is_hidden)
+
+    expect(headline(page)).to_have_text("Healthy")
+    page.get_by_role("button", name="Pause").click()
+    expect(headline(page)).to_have_text("Paused")
+    expect(page.locator("#reasons")).to_have_text(re.compile(r"The figures below are from \d+\u202fs ago\."))
+    page.screenshot(path=SHOTS / "paused-light-1440.png")
+    page.get_by_role("button", name="Pause").click()
+    expect(headline(page)).to_have_text("Healthy")
+    hide(True)
+    expect(page).to_have_title("Paused · hypercache")
+    page.evaluate(WATCH)
+    cluster.processes[3].terminate()
+    cluster.processes[3].wait()
+    until_true("the stop is known", lambda: cluster.report(1, "cluster/stats")["members"][2]["state"] == "dead")
+    hide(False)
+    expect(headline(page)).to_have_text("Degraded")
+    assert "Healthy" not in page.evaluate("seen.headlines")
+
+
+def calls_a_stopped_node_stopped(page):
+    expect(cell(page, "Members", "n3", "State")).to_have_text("stopped")
+    expect(page.locator("#reasons")).to_contain_text("n3 is stopped. Start it again")
+    expect(page.locator("#verdict")).not_to_contain_text("raining")
+    expect(tile(page, "Keys").locator(".big")).to_have_text("500")
+
+
+def in_the_present(work, browser):
+    with Cluster(BINARY, work, cores=[1] * 3) as cluster:
+        step(begins_with_the_past, browser, cluster)
+        with visit(browser, cluster.page()) as (page, _):
+            step(shows_misses_that_have_just_begun, page, cluster)
+            step(gives_no_verdict_on_old_data, page, cluster)
+            step(calls_a_stopped_node_stopped, page)
 
 
 # Who may see it.
@@ -588,9 +698,9 @@ def with_tokens_and_tls(work, browser):
 
 
 def poses_for_the_docs(work, browser):
-    """The default install under a steady load, for the minute that the charts show."""
+    """Six nodes of the default install under a steady load, for the minute that the charts show."""
     settings = {"HYPERCACHE_MEMORY_LIMIT": "32MiB", "HYPERCACHE_NAMESPACE_QUOTA": "search=4MiB", "HYPERCACHE_PIN_CORES": "false"}
-    with Cluster(BINARY, work, cores=[1] * NODES, **OPTIONS, **settings) as cluster, ExitStack() as shops:
+    with Cluster(BINARY, work, cores=[1] * 6, **OPTIONS, **settings) as cluster, ExitStack() as shops:
         for name, size in (("sitemap", 400_000), ("report:daily", 250_000), ("feed:front", 60_000)):
             put(cluster, f"/v1/cache/{name}", b"v" * size)
         for node in cluster.processes:
@@ -613,7 +723,7 @@ def step(check, *args):
     print(f"  {check.__name__.replace('_', ' ')}: {time.monotonic() - began:.1f} s", flush=True)
 
 
-SCENARIOS = {each.__name__: each for each in (in_use, losing_nodes, beside_a_slow_member, with_tokens_and_tls)}
+SCENARIOS = {each.__name__: each for each in (in_use, in_the_present, losing_nodes, beside_a_slow_member, with_tokens_and_tls)}
 
 # A signal unwinds, so that nodes and browser end with us.
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))

@@ -51,6 +51,7 @@ class Shop:
             def send(requests):
                 return redis.pipeline([request.split() for request in requests])
 
+            redis("CLIENT", "SETNAME", "shop")
             while not self.ends.wait(self.PAUSE):
                 keys = [f"product:{int(self.PRODUCTS ** chance.random())}" for _ in range(self.BATCH)]
                 missed = [key for key, reply in zip(keys, send([f"GET {key}" for key in keys]), strict=True)

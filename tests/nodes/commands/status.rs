@@ -54,6 +54,10 @@ fn status_shows_the_figures_of_a_node() {
         ["/", "256.00", "MiB", "1", "0", "75.0%"],
         "{said}"
     );
+    assert!(
+        said.contains("HIT RATIO, P50 and P99 the last minute"),
+        "{said}"
+    );
     run(&["status", &node.api])
         .exits(3)
         .complains("not the management listener");
@@ -173,4 +177,23 @@ fn status_shows_round_trips_and_who_is_behind() {
         status["notes"].as_array().unwrap().contains(&note)
             && status["members"][2]["round_trip_us"].is_u64()
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn status_forgets_what_is_older_than_a_minute() {
+    let node = ready(&[]);
+    let mut client = node.connect();
+    client.put("/v1/cache/a", b"1");
+    (0..1000).for_each(|_| drop(client.get("/v1/cache/a")));
+    let mut member = || {
+        client.get("/v1/cache/b");
+        run(&["status", "--json", &node.mgmt]).json()["members"][0].take()
+    };
+    // Each run takes a second.
+    let member = (0..90).map(|_| member()).find(|it| it["hit_ratio"] == 0.0);
+    let seconds = member.expect("the hits stay")["window_seconds"]
+        .as_f64()
+        .unwrap();
+    assert!(seconds >= 50.0, "{seconds}");
 }

@@ -4,7 +4,7 @@ import { setAttribute, vector } from "./dom.js";
 import { bytes, isKnown, percent } from "./format.js";
 
 /** A longer time without a point leaves a gap. */
-const GAP_SECONDS = 8;
+const GAP_SECONDS = 15;
 
 /** @typedef {[seconds: number, value: Figure]} Point */
 

@@ -25,10 +25,16 @@ export const rate = ifKnown(value => value < 10 ? String(Number(value.toFixed(1)
 export const perSecond = ifKnown(value => rate(value) + SPACE + "/s");
 export const percent = ifKnown(value => (value * 100).toFixed(value > 0 && value < 0.9995 ? 1 : 0) + SPACE + "%");
 
+/** @type {[number, string][]} */
+const TIME_UNITS = [[86400, "days"], [3600, "h"], [60, "min"], [1, "s"]];
+
+/** In two units, because one alone would make "2 h" of almost three. */
 export const duration = ifKnown(seconds => {
-  const [size, unit] = seconds < 120 ? [1, "s"] : seconds < 7200 ? [60, "min"]
-    : seconds < 172800 ? [3600, "h"] : [86400, "days"];
-  return Math.floor(Math.max(0, seconds) / size) + SPACE + unit;
+  const at = TIME_UNITS.findIndex(([size]) => seconds >= 2 * size);
+  if (at < 0) return Math.floor(Math.max(0, seconds)) + SPACE + "s";
+  const [[size, unit], next] = TIME_UNITS.slice(at);
+  const rest = next ? Math.floor(seconds % size / next[0]) : 0;
+  return Math.floor(seconds / size) + SPACE + unit + (rest ? ` ${rest}${SPACE}${next[1]}` : "");
 });
 
 /** @param {number} unixMs */
@@ -56,20 +62,30 @@ export const decodeBase64 = base64 => Uint8Array.from(atob(base64), letter => le
 
 /** Characters that are invisible or reorder text, and so would let one key pass for another. */
 const HIDDEN = /[\p{C}\p{Zl}\p{Zp}]/u;
+/** A value may have lines, and emoji that are joined. */
+const SHOWN_IN_VALUES = "\t\r\n\u200d";
+
+const hex = (/** @type {number} */ byte) => "\\x" + byte.toString(16).padStart(2, "0");
 
 /**
- * Bytes as text. Unless they are readable UTF-8, all but printable ASCII is written as \xNN.
+ * Bytes as text. The bytes of a hidden character are written as \xNN, and then so is each backslash. If they are not
+ * UTF-8, all but printable ASCII is.
  * @param {Uint8Array} data
- * @param {{ isValue?: boolean, isCut?: boolean }} options A value may have lines, and be cut inside a character.
+ * @param {{ isValue?: boolean, isCut?: boolean }} options A value may be cut inside a character.
  */
 export function readable(data, { isValue = false, isCut = false } = {}) {
+  let text;
   try {
-    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(data, { stream: isCut });
-    if (!HIDDEN.test(isValue ? text.replace(/[\t\r\n\u200d]/g, "") : text)) return { text, isEscaped: false };
-  } catch { /* It is not UTF-8. */ }
-  const escape = (/** @type {number} */ byte) => byte >= 32 && byte < 127 && byte !== 92
-    ? String.fromCharCode(byte) : "\\x" + byte.toString(16).padStart(2, "0");
-  return { text: Array.from(data, escape).join(""), isEscaped: true };
+    text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(data, { stream: isCut });
+  } catch {
+    const escape = (/** @type {number} */ byte) => byte >= 32 && byte < 127 && byte !== 92 ? String.fromCharCode(byte) : hex(byte);
+    return { text: Array.from(data, escape).join(""), isEscaped: true };
+  }
+  const isHidden = (/** @type {string} */ letter) => HIDDEN.test(letter) && !(isValue && SHOWN_IN_VALUES.includes(letter));
+  if (![...text].some(isHidden)) return { text, isEscaped: false };
+  const escape = (/** @type {string} */ letter) =>
+    isHidden(letter) || letter === "\\" ? Array.from(new TextEncoder().encode(letter), hex).join("") : letter;
+  return { text: Array.from(text, escape).join(""), isEscaped: true };
 }
 
 /** Text that a client has chosen. @param {string} text */

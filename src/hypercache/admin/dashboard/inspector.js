@@ -2,7 +2,7 @@
 
 import { Failure, get } from "./api.js";
 import { $, input, setFacts, setText } from "./dom.js";
-import { bytes, count, decodeBase64, duration, isKnown, readable, untrusted } from "./format.js";
+import { bytes, clock, count, decodeBase64, duration, isKnown, readable, untrusted } from "./format.js";
 
 const HINT = $("inspected").textContent ?? "";
 
@@ -29,7 +29,7 @@ function show(message, facts = [], value = "", isError = false) {
 /** @param {Inspection} inspection */
 function showItem({ item, owners, partition }) {
   /** @type {Fact[]} */
-  const facts = [["Owners", owners.join(", ")], ["Partition", String(partition)]];
+  const facts = [["Read at", clock(Date.now())], ["Owners", owners.join(", ")], ["Partition", String(partition)]];
   if (!item) return show("The key is not in the cache.", facts);
   facts.push(["Type", item.type], ["Size", bytes(item.bytes)],
     ["Expires", isKnown(item.ttl_ms) ? "in " + duration(item.ttl_ms / 1000) : "never"],
@@ -50,7 +50,7 @@ function showItem({ item, owners, partition }) {
   const data = decodeBase64(item.value_base64 ?? ""), isCut = data.length < item.bytes;
   const { text, isEscaped } = readable(data, { isValue: true, isCut });
   show("Found." + (isCut ? ` These are the first ${count(data.length)} bytes.` : "") +
-    (isEscaped ? " The value is not plain text, so some bytes appear as \\xNN." : ""), facts, text);
+    (isEscaped ? " Bytes that are not visible text appear as \\xNN." : ""), facts, text);
 }
 
 async function lookUp() {

@@ -7,7 +7,7 @@
 //   live      the node answers
 //   lost      it does not: the page keeps the old figures, says so, and tries again
 //   locked    it wants a token, or another one: all figures are dropped
-//   paused    by the button, or because the tab is hidden: nothing is asked
+//   paused    by the button, or because the tab is hidden: nothing is asked, and there is no verdict
 
 import { Failure, get, token } from "./api.js";
 import { $, input, setAttribute, setText } from "./dom.js";
@@ -15,7 +15,7 @@ import { duration, plural } from "./format.js";
 import { clearInspector } from "./inspector.js";
 import { drawInternals, loadInternals } from "./internals.js";
 import { Model } from "./model.js";
-import { drawOverview, drawVerdict, recordTotals } from "./overview.js";
+import { drawOverview, drawVerdict, recordHistory, recordTotals } from "./overview.js";
 import { recordProfile } from "./profile.js";
 import { drawUsage } from "./usage.js";
 import { judge } from "./verdict.js";
@@ -25,6 +25,8 @@ const STATS_MS = 2000;
 const SECOND_STATS_MS = 700;
 const DEBUG_MS = 5000;
 const RETRY_MS_MAX = 8000;
+/** No verdict rests on older data, as when a response is overdue or the computer has slept. */
+const FRESH_MS_MAX = 7000;
 
 const PHASES = { starting: "Connecting", live: "Live", lost: "No answer", locked: "Not signed in", paused: "Paused" };
 
@@ -40,16 +42,19 @@ let isPausedByHand = false;
 let announced = { word: "", keys: new Set() };
 
 const sleep = (/** @type {number} */ ms) => new Promise(wake => setTimeout(wake, ms));
-const age = () => duration((performance.now() - updatedAt) / 1000);
+// Unlike the steady clock, this one runs while the computer sleeps.
+const age = () => duration((Date.now() - updatedAt) / 1000);
+const isFresh = () => phase === "live" && Date.now() - updatedAt <= FRESH_MS_MAX;
+const phaseName = () => phase === "live" && !isFresh() ? "Waiting" : PHASES[phase];
 
 /** @returns {Verdict} */
 function verdict() {
   if (phase === "locked") return { level: "off", word: "Sign in to see the cluster", reasons: [] };
-  const last = model.cluster ? judge(model, model.cluster) : null;
-  if (phase !== "lost") return last ?? { level: "off", word: PHASES[phase], reasons: [] };
-  const text = `Trying again (${problem.message}).` + (last ? ` The figures below are from ${age()} ago.` : "");
+  if (model.cluster && isFresh()) return judge(model, model.cluster);
+  const old = model.cluster ? `The figures below are from ${age()} ago.` : "";
+  if (phase !== "lost") return { level: "off", word: phaseName(), reasons: old ? [{ key: "old", level: "off", text: old }] : [] };
   const word = "No answer from " + (model.cluster?.node ?? location.host);
-  return { level: "bad", word, reasons: [{ key: "lost", level: "bad", text }] };
+  return { level: "bad", word, reasons: [{ key: "lost", level: "bad", text: `Trying again (${problem.message}). ${old}`.trim() }] };
 }
 
 /** Tells screen readers and the list of events about a new state or a new reason. @param {Verdict} verdict */
@@ -64,13 +69,13 @@ function announce({ word, reasons }) {
 }
 
 function drawHead() {
-  const { cluster } = model, isStale = Boolean(cluster) && phase !== "live", now = verdict();
+  const { cluster } = model, isStale = Boolean(cluster) && !isFresh(), now = verdict();
   setText($("about"), cluster ? `${plural(cluster.members.length, "member", "members")}, seen from ${cluster.node}` : "");
-  setText($("fresh"), PHASES[phase] + (isStale ? `, data from ${age()} ago` : ""));
-  $("fresh").toggleAttribute("data-live", phase === "live");
+  setText($("fresh"), phaseName() + (isStale ? `, data from ${age()} ago` : ""));
+  $("fresh").toggleAttribute("data-live", isFresh());
   document.body.classList.toggle("stale", isStale);
   drawVerdict(now);
-  if (phase === "live" || phase === "lost") announce(now);
+  if (isFresh() || phase === "lost") announce(now);
 }
 
 function draw() {
@@ -93,7 +98,7 @@ async function pollStats(mine) {
     /** @type {Cluster<StatsReport> | Failure} */
     const cluster = await get("cluster/stats");
     if (mine !== run) return;
-    const isFirst = !model.cluster;
+    const isFirst = !isFresh();
     if (cluster instanceof Failure) {
       problem = cluster;
       if (problem.status === 401 || problem.status === 403) return lock();
@@ -102,13 +107,23 @@ async function pollStats(mine) {
     } else {
       failures = 0;
       phase = "live";
-      updatedAt = performance.now();
+      updatedAt = Date.now();
       model.update(cluster);
       recordTotals(model);
+      if (isFirst) loadHistory(mine);
     }
     draw();
     await sleep(failures ? Math.min(RETRY_MS_MAX, 500 * 2 ** failures) : isFirst ? SECOND_STATS_MS : STATS_MS);
   }
+}
+
+/** Without it, the charts only begin later. @param {number} mine */
+async function loadHistory(mine) {
+  /** @type {ClusterHistory | Failure} */
+  const history = await get("cluster/history");
+  if (mine !== run || history instanceof Failure) return;
+  recordHistory(model, history);
+  draw();
 }
 
 /** Asks only if the caller has the scope, because the node counts every refusal. @param {number} mine */

@@ -148,7 +148,8 @@ export class Model {
     if (!samples || samples.length < 2) return null;
     const last = samples[samples.length - 1];
     const first = samples.findIndex(sample => last.seconds - sample.seconds <= seconds + 1);
-    return new Period(samples[Math.min(first, samples.length - 2)], last);
+    // After a pause, the sample before the last may be far older than the period that the page names.
+    return first < samples.length - 1 ? new Period(samples[first], last) : null;
   }
 
   periods(seconds = RATE_SECONDS) {

@@ -2,15 +2,17 @@
 
 import { drawSparkline, sparkline } from "./charts.js";
 import { $, SHAPES, element, icon, setAttribute, setChildren, setIcon, setText } from "./dom.js";
-import { UNKNOWN, bytes, count, duration, isKnown, nanoseconds, perSecond, percent, plural, rate } from "./format.js";
+import { UNKNOWN, bytes, count, duration, isKnown, list, nanoseconds, perSecond, percent, plural, rate } from "./format.js";
 import { RATE_SECONDS, coverage, quantile, ratio, sum } from "./model.js";
 import { Table, figures } from "./table.js";
 
 /** @typedef {import("./model.js").Model} Model */
 
-const HISTORY_SECONDS = 300;
+const HISTORY_SECONDS = 600;
 /** A shorter history is stretched to this, so that there is something to see. */
 const CHART_SECONDS_MIN = 30;
+/** The node's history has no place this close to a point that the page has seen itself. */
+const UNSEEN_SECONDS_MIN = 3;
 const ICON_COLOURS = { ok: "1f8f50", info: "1a73c9", warn: "d98200", bad: "d0322a", off: "75818d" };
 
 const verdictIcon = $("verdict-icon").appendChild(icon());
@@ -45,21 +47,24 @@ const latency = (model, share) => quantile(model.periods().flatMap(period => per
 const memoryLimit = model => sum(model.reports, report => report.stats.memory.limit_bytes);
 
 /**
- * @type {{ label: string, format: (value: Figure) => string, value: (model: Model) => Figure,
+ * `field` names a tile's figure in the node's history.
+ * @type {{ label: string, field: string, format: (value: Figure) => string, value: (model: Model) => Figure,
  *   note: (model: Model) => string, top?: (model: Model) => number }[]}
  */
 const TILES = [
-  { label: "Requests", format: perSecond, value: model => model.rate("requests"),
+  { label: "Requests", field: "requests_per_second", format: perSecond, value: model => model.rate("requests"),
     note: model => plural(ofCores(model.reports, "connections") ?? 0, "connection", "connections") },
-  { label: "Hit ratio", format: percent, value: model => ratio(model.rate("hits"), model.rate("gets")), top: () => 1,
+  { label: "Hit ratio", field: "hit_ratio", format: percent, value: model => ratio(model.rate("hits"), model.rate("gets")), top: () => 1,
     note: model => "of " + rate(model.rate("gets")) + " reads /s" },
-  { label: "Latency, p99", format: nanoseconds, value: model => latency(model, 0.99),
+  { label: "Latency, p99", field: "latency_p99_ns", format: nanoseconds, value: model => latency(model, 0.99),
     note: model => "median " + nanoseconds(latency(model, 0.5)) },
-  { label: "Memory", format: bytes, value: model => ofCores(model.reports, "bytes"), top: memoryLimit,
+  { label: "Keys", field: "keys", format: count, value: model => model.cluster?.keys?.count,
+    note: model => model.cluster?.keys?.is_estimate ? "estimate, no replicas" : "without replicas" },
+  { label: "Memory", field: "memory_bytes", format: bytes, value: model => ofCores(model.reports, "bytes"), top: memoryLimit,
     note: model => percent(ratio(ofCores(model.reports, "bytes"), memoryLimit(model))) + " of " + bytes(memoryLimit(model)) },
-  { label: "Evictions", format: perSecond, value: model => model.rate("evicted"),
+  { label: "Evictions", field: "evictions_per_second", format: perSecond, value: model => model.rate("evicted"),
     note: model => rate(model.rate("expired")) + " expiries /s" },
-  { label: "Errors", format: perSecond, value: model => model.rate("command errors"),
+  { label: "Errors", field: "errors_per_second", format: perSecond, value: model => model.rate("command errors"),
     note: model => rate(model.rate("command refused")) + " refused /s" },
 ];
 
@@ -73,29 +78,54 @@ export function recordTotals(model) {
     [...(before?.[at] ?? []).filter(([time]) => now - time <= HISTORY_SECONDS), [now, tile.value(model)]]));
 }
 
+/** The members that the node's history lacks. @type {WeakMap<Model, string[]>} */
+const withoutHistory = new WeakMap();
+
+/** Fills the time in which the page has not looked with what the members remember. @param {Model} model @param {ClusterHistory} history */
+export function recordHistory(model, { points, not_reporting }) {
+  const now = performance.now() / 1000, before = histories.get(model);
+  histories.set(model, TILES.map((tile, at) => {
+    const seen = before?.[at] ?? [];
+    /** @type {import("./charts.js").Point[]} */
+    const told = points.map(point => [now - (point.seconds_ago ?? 0), point[tile.field]]);
+    const unseen = told.filter(([time]) => !seen.some(([other]) => Math.abs(other - time) < UNSEEN_SECONDS_MIN));
+    return [...unseen, ...seen].sort((one, other) => one[0] - other[0]);
+  }));
+  withoutHistory.set(model, not_reporting);
+}
+
+/** @param {Model} model @returns {number} The seconds that the charts cover. */
+function chartSeconds(model) {
+  const points = histories.get(model)?.[0] ?? [];
+  return Math.max(CHART_SECONDS_MIN, (points.at(-1)?.[0] ?? 0) - (points[0]?.[0] ?? 0));
+}
+
 /** @param {Model} model */
 function drawTiles(model) {
   const make = (/** @type {{ label: string }} */ { label }) => element("div", { class: "panel tile" },
     element("h3", {}, label), element("p", { class: "big" }), element("p", { class: "note" }), sparkline(),
     element("p", { class: "note peak" }));
+  const seconds = chartSeconds(model), lacking = withoutHistory.get(model) ?? [];
+  const span = duration(seconds < 120 ? seconds : 60 * Math.round(seconds / 60));
+  setText($("windows"), `Rates, hit ratio and latency cover the last ${RATE_SECONDS} seconds, and charts and peaks the last ${span}.` +
+    (lacking.length ? ` Their earlier part lacks ${list(lacking)}.` : ""));
   setChildren($("tiles"), TILES, tile => tile.label, make, (node, tile) => {
     const [, big, note, chart, footer] = node.children;
     const points = histories.get(model)?.[TILES.indexOf(tile)] ?? [];
     // The value is the history's last point, so it cannot exceed the peak.
-    const [end, value] = points.at(-1) ?? [0, null];
+    const value = points.at(-1)?.[1];
     const peak = Math.max(...points.map(point => point[1]).filter(isKnown));
-    const seconds = Math.max(CHART_SECONDS_MIN, end - (points[0]?.[0] ?? 0));
     setText(big, tile.format(value));
     setText(note, tile.note(model));
     setText(footer, "peak " + tile.format(peak));
     drawSparkline(chart, points, tile.top?.(model) || peak * 1.1 || 1, seconds);
-    setAttribute(chart, "aria-label", `${tile.label}, last ${duration(seconds)}: peak ${tile.format(peak)}`);
+    setAttribute(chart, "aria-label", `${tile.label}, last ${span}: peak ${tile.format(peak)}`);
   });
 }
 
 /** @param {Member} member @returns {[string, Level]} */
 function stateOf({ state, draining, reporting, report }) {
-  if (state === "dead") return draining ? ["left", "off"] : [state, "bad"];
+  if (state === "dead") return draining ? ["stopped", "warn"] : [state, "bad"];
   if (state !== "alive") return [state, "warn"];
   if (reporting === "late") return ["slow", "warn"];
   if (reporting === "silent") return ["not answering", "warn"];
@@ -154,5 +184,5 @@ export function drawOverview(model) {
   rows.sort((one, other) => isWell(one) - isWell(other));
   const partial = coverage(model.members).replace("From", "The totals above are from");
   members.draw(rows.map(row => ({ ...row, busiest })),
-    `Rates, and the latency of single-key requests, over the last ${RATE_SECONDS} seconds.${partial}`);
+    `Rates, hit ratios and the latency of single-key requests over the last ${RATE_SECONDS} seconds. Items include replicas.${partial}`);
 }

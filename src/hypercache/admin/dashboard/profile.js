@@ -1,7 +1,7 @@
 // Records a CPU profile of the node that served the page, and saves it as a flamegraph.
 
 import { Failure, get } from "./api.js";
-import { $, setText } from "./dom.js";
+import { $, input, setText } from "./dom.js";
 
 const SECONDS = 10;
 // A node that is worth profiling has little CPU left to draw the picture.
@@ -12,7 +12,8 @@ export async function recordProfile() {
   if (isRecording) return;
   isRecording = true;
   setText($("profile-result"), `Recording for ${SECONDS} s.`);
-  const picture = await get(`debug/pprof/flamegraph?seconds=${SECONDS}`, response => response.blob(), 1000 * (SECONDS + DRAWING_SECONDS));
+  const path = `debug/pprof/flamegraph?seconds=${SECONDS}&merge_cores=${input("merge-cores").checked}`;
+  const picture = await get(path, response => response.blob(), 1000 * (SECONDS + DRAWING_SECONDS));
   isRecording = false;
   if (picture instanceof Failure) return setText($("profile-result"), `No profile: ${picture.message}.`);
   const link = Object.assign(document.createElement("a"), { href: URL.createObjectURL(picture), download: "flamegraph.svg" });

@@ -22,8 +22,15 @@ interface Cluster<R> {
   members: Member<R>[];
   /** Only in `/cluster/stats`. */
   verdict: { health: Health; reasons: NodeReason[] };
+  keys?: { count: Figure; is_estimate: boolean };
   /** Only in `/cluster/debug`. */
   rankings: Rankings;
+}
+
+/** `/cluster/history`. */
+interface ClusterHistory {
+  points: Record<string, Figure>[];
+  not_reporting: string[];
 }
 
 type Health = "healthy" | "rebalancing" | "draining" | "degraded" | "joining" | "critical";
@@ -96,8 +103,8 @@ interface Latency {
   buckets: Buckets;
 }
 
-type NamedKey = { namespace: string; key_base64: string };
-type NamedClient = { address: string | null; protocol: string; identity: string | null };
+type NamedKey = { namespace: string; key_base64: string; busiest_client?: NamedClient };
+type NamedClient = { address: string | null; protocol: string; identity: string | null; name?: string; name_base64?: string };
 type NamedPrefix = { namespace: string; prefix: string; prefix_base64?: string };
 type Amounts = Partial<Record<
   "requests_per_second" | "ns_per_second" | "bytes_per_second" | "uses_per_second" | "misses_per_second" | "bytes" | "items", number>>;
@@ -125,6 +132,7 @@ interface Rankings {
     key?: string;
     key_base64?: string;
     client?: string | null;
+    client_name?: string;
     operation: string;
     via: string;
     partition: number | null;

@@ -7,7 +7,7 @@ import {
   UNKNOWN, bytes, clock, count, decodeBase64, isKnown, nanoseconds, percent, rate, readable, untrusted,
 } from "./format.js";
 import { inspect } from "./inspector.js";
-import { coverage, ratio, sum } from "./model.js";
+import { RATE_SECONDS, coverage, ratio, sum } from "./model.js";
 import { Table, figures } from "./table.js";
 
 /** @typedef {import("./model.js").Model} Model */
@@ -15,6 +15,8 @@ import { Table, figures } from "./table.js";
 const ROWS_SHOWN = 6;
 /** A smaller gain in the hit ratio is within the estimate's error. */
 const GAIN_MIN = 0.02;
+/** Fewer reads say too little about the present. */
+const READS_MIN = 30;
 
 /** Each has a space, so that it cannot pass for the name of a namespace. @type {Record<string, string>} */
 const SPECIAL_NAMES = { _other: "all others", "-script": "Redis scripts", "-record": "Redis transactions" };
@@ -124,7 +126,12 @@ const shown = (text, base64) => base64 ? readable(decodeBase64(base64)).text : u
 
 const keyId = (/** @type {NamedKey} */ row) => `${row.namespace} ${row.key_base64}`;
 const prefixId = (/** @type {NamedPrefix} */ row) => `${row.namespace} ${row.prefix_base64} ${row.prefix}`;
-const clientId = (/** @type {NamedClient} */ row) => `${row.address} ${row.protocol} ${row.identity}`;
+const clientId = (/** @type {NamedClient} */ row) => `${row.address} ${row.protocol} ${row.identity} ${row.name_base64} ${row.name}`;
+const clientName = (/** @type {NamedClient} */ row) => shown(row.name ?? "", row.name_base64);
+
+/** @type {Column<NamedKey>} */
+const BUSIEST_CLIENT = { head: "Busiest client", style: "name code",
+  text: ({ busiest_client: client }) => client ? `${client.address ?? "unknown"} ${clientName(client)}`.trim() : UNKNOWN };
 
 /** @type {Column<NamedKey>[]} */
 const KEY_COLUMNS = [
@@ -153,13 +160,14 @@ const prefixTable = (id, title, columns) => new Table(id, title, [...PREFIX_COLU
 const prefixes = prefixTable("prefixes", "Largest prefixes",
   [figures("Items", count, row => row.items), amounts("Memory", bytes, "bytes")]);
 const missed = prefixTable("missed", "Misses by prefix", [amounts("Misses /s", rate, "misses_per_second")]);
-const hotKeys = keyTable("hot", "Hot keys", [amounts("Uses /s", rate, "uses_per_second")]);
-const costly = keyTable("costly", "Costliest keys", COST_COLUMNS);
+const hotKeys = keyTable("hot", "Hot keys", [BUSIEST_CLIENT, amounts("Uses /s", rate, "uses_per_second")]);
+const costly = keyTable("costly", "Costliest keys", [BUSIEST_CLIENT, ...COST_COLUMNS]);
 const largest = keyTable("largest", "Largest keys", [amounts("Memory", bytes, "bytes")]);
 
 /** @type {Column<NamedClient & Ranked>[]} */
 const CLIENT_COLUMNS = [
   { head: "Address", style: "name code", text: row => row.address ?? "unknown" },
+  { head: "Name", style: "name code", text: row => clientName(row) || UNKNOWN },
   { head: "Identity", style: "name", text: row => untrusted(row.identity ?? UNKNOWN) },
   { head: "Protocol", text: row => row.protocol },
   figures("Requests /s", rate, row => row.requests_per_second),
@@ -180,7 +188,7 @@ const slow = new Table("slow", "Slow requests", [
   { head: "Member", style: "name", text: row => row.node },
   { head: "Operation", style: "code", text: row => row.command ?? row.operation },
   { head: "Key", style: "name code", text: row => row.item || UNKNOWN },
-  { head: "Client", style: "name code", text: row => row.client ?? UNKNOWN },
+  { head: "Client", style: "name code", text: row => `${row.client ?? UNKNOWN} ${untrusted(row.client_name ?? "")}`.trim() },
   { head: "Served by", text: row => ROUTES[row.via] ?? row.via },
   figures("Duration", nanoseconds, row => 1000 * row.duration_us),
 ], ROWS_SHOWN);
@@ -196,43 +204,68 @@ function curvePoints(model) {
   }));
 }
 
+/** Of the curves' minutes, and of all members: one whose reads miss a few keys may have no curve. @param {Model} model */
+function recentHitRatio(model) {
+  const curves = model.reports.map(report => report.usage.hit_ratio_curve);
+  const hits = sum(curves, curve => curve.reads * (curve.points.find(point => point.factor === 1)?.hit_ratio ?? 0));
+  return ratio(hits, sum(curves, curve => curve.reads));
+}
+
 /** Only an admin learns its name. @param {Model} model */
 export function largestHashTag(model) {
   const first = model.debug?.rankings.hash_tags[0];
   return first ? `the hash tag {${shown(first.tag, first.tag_base64)}}` : "one hash tag";
 }
 
+/**
+ * The curve covers some minutes. This moves it so that it passes through the misses of the present.
+ * @param {ReturnType<typeof curvePoints>} points @param {number} before @param {number} now Both are miss ratios.
+ */
+const shifted = (points, before, now) => points.map(point => {
+  const misses = 1 - point.hitRatio;
+  // More misses than before are not known to depend on memory. Fewer, as in a cache that has warmed up, shrink them all.
+  return { ...point, hitRatio: 1 - Math.min(1, now >= before ? misses + now - before : misses * now / before) };
+});
+
 /** @param {Model} model */
 function drawCurve(model) {
-  const points = curvePoints(model);
-  const now = points.find(point => point.factor === 1);
-  const better = now && points.find(point => point.factor > 1 && point.hitRatio - now.hitRatio >= GAIN_MIN);
+  const recent = curvePoints(model), own = recent.find(point => point.factor === 1);
+  const reads = model.rate("gets") ?? 0, present = reads * RATE_SECONDS >= READS_MIN ? ratio(model.rate("hits"), reads) : null;
+  const before = 1 - (own?.hitRatio ?? 0), misses = 1 - (present ?? recentHitRatio(model) ?? 0);
+  const points = shifted(recent, before, misses);
+  const better = points.find(point => point.factor > 1 && misses - (1 - point.hitRatio) >= GAIN_MIN);
+  // Misses that have just begun may come from evictions that the curve has hardly seen yet.
+  const isEarly = !better && misses > 2 * before + GAIN_MIN && Boolean(model.rate("evicted"));
   const isCrowded = model.reports.some(report => isKnown(report.crowded_core));
+  const missing = `${percent(misses)} of reads ${isKnown(present) ? "miss" : "have missed"}`;
   const answer = isCrowded ? `First split ${largestHashTag(model)}: it fills one core, and can use no other.`
-    : !now ? "There are too few reads to tell yet."
+    : !own ? "There are too few reads to tell yet."
     : better ? `Yes. With ${better.factor} times the memory, about ${percent(1 - better.hitRatio)} of reads would miss, ` +
-      `instead of ${percent(1 - now.hitRatio)}.`
-      : `Hardly. ${percent(1 - now.hitRatio)} of reads miss, and about as many would with more memory.`;
-  setText($("curve-answer"), answer + (now ? " This is an estimate from the last few minutes." : "") + coverage(model.members));
-  setChildren($("curve"), now ? [points] : [], JSON.stringify, missRatioCurve);
+      `instead of ${percent(misses)}.`
+      : isEarly ? `It is too early to tell. ${missing}, far more than in the minutes before.`
+        : `Hardly. ${missing}, and about as many would with more memory.`;
+  const basis = isKnown(present) ? ` The misses are those of the last ${RATE_SECONDS} seconds, and the estimate is from the last few minutes.`
+    : " This is an estimate from the last few minutes.";
+  setText($("curve-answer"), answer + (own ? basis : "") + coverage(model.members));
+  setChildren($("curve"), own && !isEarly ? [points] : [], JSON.stringify, missRatioCurve);
 }
 
 /** @param {Model} model */
 export function drawUsage(model) {
   const partial = coverage(model.members), none = "No member has reported.";
-  namespaces.draw(namespaceRows(model), "Sums over all replicas. Requests that name no namespace use 0." + partial, none);
-  commands.draw(commandRows(model), "Refused commands first. Totals are since each member's start." + partial,
-    "No commands yet.");
+  const rates = ` Rates cover the last ${RATE_SECONDS} seconds`, totals = `${rates}, and totals the time since each member's start.${partial}`;
+  namespaces.draw(namespaceRows(model), "Sums over all replicas. Requests that name no namespace use 0." + rates + "." + partial, none);
+  commands.draw(commandRows(model), "Refused commands first." + totals, "No commands yet.");
   const refused = refusalRows(model);
   $("refused").hidden = !refused.length;
-  refusals.draw(refused, "Applications may hide these errors. Totals are since each member's start." + partial);
+  refusals.draw(refused, "Applications may hide these errors." + totals);
   drawCurve(model);
 
   const members = model.debug?.members ?? [], top = model.debug?.rankings;
-  const sampled = "Estimated from samples." + coverage(members);
+  const sampled = "Estimated for the last minute." + coverage(members);
   const ifEmpty = (/** @type {string} */ text) => !model.debug ? model.debugProblem
     : members.some(member => member.report) ? text : none;
-  prefixes.draw(ranked(top?.prefixes, prefixId), sampled, ifEmpty("No keys yet."));
+  prefixes.draw(ranked(top?.prefixes, prefixId), "Estimated from samples, with all replicas." + coverage(members), ifEmpty("No keys yet."));
   hotKeys.draw(ranked(top?.hot_keys, keyId), "Select a key to inspect it. " + sampled, ifEmpty("No key is in heavy use."));
   costly.draw(ranked(top?.costliest_keys, keyId), "By time and bytes together. " + sampled, ifEmpty("No key is costly."));
   largest.draw(ranked(top?.largest_keys, keyId), "With all replicas." + coverage(members), ifEmpty("No value is large."));

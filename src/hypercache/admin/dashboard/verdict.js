@@ -19,7 +19,8 @@ const HEALTH = {
 /** @type {Record<string, string[]>} */
 const RUNBOOKS = {
   majority_lost: ["Lost majority", "Split brain"], fenced: ["Split brain"], no_quorum: ["Replica loss"],
-  members_missing: ["Replica loss"], credential_refused: ["Nobody gets in"], awaited: ["A node is awaited"],
+  member_lost: ["Replica loss"], members_missing: ["Replica loss"],
+  credential_refused: ["Nobody gets in"], awaited: ["A node is awaited"],
   misplaced: ["A node is in the wrong zone"], memory_full: ["Memory"], hints_dropped: ["Hint queue overflow"],
   critical_zone: ["A node is in the wrong zone"], broken_links: ["A broken link"], founders_missing: ["Bootstrap stuck"],
   versions_refused: ["Clocks apart"], collection_writes_refused: ["Refused requests"], requests_refused: ["Refused requests"],
@@ -49,15 +50,16 @@ export function judge(model, cluster) {
 /** Shows the node's reasons, and members in the same state together. @param {Cluster<StatsReport>} cluster @param {Because} because @param {string} tag */
 function explain({ members, verdict, majority_lost }, because, tag) {
   /** @param {NodeReason} reason */
-  const kindOf = ({ cause, health, id, condition }) => health === "draining" ? health
-    : condition === "silent" ? members.find(member => member.id === id)?.reporting : condition ?? cause;
+  const kindOf = ({ cause, id, condition }) =>
+    condition === "silent" ? members.find(member => member.id === id)?.reporting : condition ?? cause;
   /** @param {string} kind @param {string} text @param {string[]} runbooks */
   const say = (kind, text, ...runbooks) => {
     const found = verdict.reasons.filter(reason => kindOf(reason) === kind);
     const ids = found.flatMap(reason => reason.id ?? []).sort(byName);
-    if (found.length) because(kind + ids, HEALTH[found[0].health][1], are(ids, text), ...runbooks);
+    if (found.length) because(kind + ids, HEALTH[found[0].health][1], are(ids, text) + advice(kind, ids), ...runbooks);
   };
   say("dead", "dead", "Replica loss");
+  say("stopped", "stopped", "Replica loss");
   say("suspect", "missing heartbeats, and may soon be declared dead");
   say("late", "slow to answer", "Slow requests");
   say("silent", "not answering");
@@ -70,16 +72,22 @@ function explain({ members, verdict, majority_lost }, because, tag) {
     const secondsLeft = members.find(member => member.id === id)?.report?.rebalance.secondsLeft;
     const end = cause === "copying" && isKnown(secondsLeft) ? `, about ${duration(secondsLeft)}.` : ".";
     const level = health === "healthy" ? "info" : HEALTH[health][1];
-    because(cause + (reason ?? setting ?? asked ?? id ?? ""), level, capitalised(text ?? cause, members) + end, ...RUNBOOKS[cause] ?? []);
+    because(cause + (reason ?? setting ?? asked ?? id ?? ""), level, capitalised(text ?? cause, [id, ...members.map(member => member.id)]) + end, ...RUNBOOKS[cause] ?? []);
   }
 }
 
-/** A member's ID keeps its case. @param {string} text @param {Member[]} members */
-const capitalised = (text, members) =>
-  members.some(({ id }) => text.startsWith(`${id} `)) ? text : text[0].toUpperCase() + text.slice(1);
+/** A member's ID keeps its case. @param {string} text @param {(string | undefined)[]} ids */
+const capitalised = (text, ids) => ids.some(id => text.startsWith(`${id} `)) ? text : text[0].toUpperCase() + text.slice(1);
 
 /** @param {string[]} ids @param {string} text */
 const are = (ids, text) => `${list(ids)} ${ids.length > 1 ? "are" : "is"} ${text}.`;
+
+/** @param {string} kind @param {string[]} ids */
+function advice(kind, ids) {
+  const start = ` Start ${ids.length > 1 ? "them" : "it"} again`;
+  return kind === "dead" ? `${start} with the same ID${ids.length > 1 ? "s" : ""}.`
+    : kind === "stopped" ? `${start}, unless the cluster is to shrink.` : "";
+}
 
 /** @param {Cluster<StatsReport>} cluster @param {Because} because */
 function addNotes({ members, replication, joining }, because) {

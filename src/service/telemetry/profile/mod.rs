@@ -51,12 +51,16 @@ impl Names {
 }
 
 impl Profile {
-    /// Blocks for `duration`, or until `ends_early` is set.
+    /// Blocks for `duration`, or until `ends_early` is set. With `merges_cores`, all data cores count as one thread.
     ///
     /// # Errors
     ///
     /// If the program cannot be read, or [sampled](Sampler::start).
-    pub fn record(duration: Duration, ends_early: &AtomicBool) -> io::Result<Self> {
+    pub fn record(
+        duration: Duration,
+        merges_cores: bool,
+        ends_early: &AtomicBool,
+    ) -> io::Result<Self> {
         let mut program = Program::load()?;
         let mut names = Names::default();
         let mut threads = HashMap::new();
@@ -72,7 +76,7 @@ impl Profile {
                 let mut stack = vec![
                     *threads
                         .entry(thread)
-                        .or_insert_with(|| names.number(thread_name(thread))),
+                        .or_insert_with(|| names.number(thread_name(thread, merges_cores))),
                 ];
                 for address in program.unwind(registers, memory).into_iter().rev() {
                     stack.push(
@@ -99,7 +103,10 @@ impl Profile {
     }
 }
 
-fn thread_name(id: i32) -> String {
-    let name = fs::read_to_string(format!("/proc/self/task/{id}/comm"));
-    format!("thread {}", name.unwrap_or_default().trim_end())
+fn thread_name(id: i32, merges_cores: bool) -> String {
+    let name = fs::read_to_string(format!("/proc/self/task/{id}/comm")).unwrap_or_default();
+    match merges_cores && name.starts_with("core-") {
+        true => "all cores".to_owned(),
+        false => format!("thread {}", name.trim_end()),
+    }
 }
