@@ -13,7 +13,7 @@ from nodes import REDIS, Cluster, listens, running, until
 from protocols import Redis, ask_http
 
 NODE, RELEASED, KEPT = (os.environ[name] for name in ("NODE", "RELEASED", "KEPT"))
-EXAMPLES = install.VALUES.parent
+EXAMPLES = Path(__file__).resolve().parents[3] / "chart/hypercache/examples"
 # More than 4 MiB hold of either application's keys.
 KEYS = 60_000
 LEAST_LIMITS = {f"HYPERCACHE_{name}_LIMIT": "4MiB" for name in ("VALUE", "COLLECTION", "BODY")}
