@@ -517,16 +517,15 @@ fn percent_kept(seed: u64, procedure: Procedure) -> Result<usize, Broken> {
 #[ignore = "slow"]
 fn procedures_keep_the_keys_that_fit() {
     let percents_min = [
-        (Procedure::DeathBesideAwaitedZone, 0),
-        (Procedure::ReplaceMajority, 0),
-        (Procedure::ReplaceZoneElsewhere, 0),
-        (Procedure::LowerLimit, 0),
-        (Procedure::AddZones, 0),
+        (Procedure::DeathBesideAwaitedZone, 45),
+        (Procedure::ReplaceMajority, 45),
+        (Procedure::ReplaceZoneElsewhere, 95),
+        (Procedure::LowerLimit, 73),
+        (Procedure::AddZones, 78),
     ];
     for seed in seeds(10) {
         for (procedure, percent_min) in percents_min {
             let percent = percent_kept(seed, procedure).unwrap();
-            println!("XX {seed} {procedure:?} {percent}");
             assert!(
                 percent >= percent_min,
                 "seed {seed}: {procedure:?} keeps {percent} %"
