@@ -91,7 +91,9 @@ fn operation(body: &[u8]) {
             assert!(partitions.len() * 9 <= body.len());
         }
         PeerOp::Overwritten { .. } => {}
-        PeerOp::Evicted(entries) => assert!(entries.iter().count() * 20 <= body.len()),
+        PeerOp::Evicted(entries) | PeerOp::Chosen(entries) => {
+            assert!(entries.iter().count() * 20 <= body.len())
+        }
         PeerOp::Exchange(op) => assert!(op.entries.iter().count() * 20 <= body.len()),
         PeerOp::Fetch { hashes, .. } | PeerOp::Touch { hashes } => {
             assert!(hashes.iter().count() * 8 <= body.len())
@@ -99,6 +101,7 @@ fn operation(body: &[u8]) {
         PeerOp::Read { .. }
         | PeerOp::Compare { .. }
         | PeerOp::Behind { .. }
+        | PeerOp::Standing { .. }
         | PeerOp::RelayedNotice { .. } => {}
     }
 }
@@ -166,7 +169,7 @@ fn cut_up(frame: &[u8], bodies: &[&[u8]], cut: &Split, cores: CoreCount) {
                             .all(|hash| hash.partition().core(cores) == *core)
                     );
                 }
-                Ok(PeerOp::Evicted(entries)) => {
+                Ok(PeerOp::Evicted(entries) | PeerOp::Chosen(entries)) => {
                     assert!(
                         entries
                             .iter()
@@ -197,11 +200,11 @@ fn cut_up(frame: &[u8], bodies: &[&[u8]], cut: &Split, cores: CoreCount) {
     }
 }
 
-/// Whether it says that an owner is behind, which every core has to learn.
+/// Whether it says or asks that an owner is behind, which concerns every core.
 fn is_notice(body: &[u8]) -> bool {
     matches!(
         PeerOp::decode(body),
-        Ok(PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. })
+        Ok(PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. } | PeerOp::Standing { .. })
     )
 }
 
@@ -213,7 +216,7 @@ fn echo(frame: &[u8]) -> Vec<u8> {
         let body = body.expect("whole");
         match PeerOp::decode(body) {
             _ if is_notice(body) => Answer::Stored { holding: false }.encode(&mut out),
-            Ok(PeerOp::Touch { .. } | PeerOp::Evicted(_)) => {
+            Ok(PeerOp::Touch { .. } | PeerOp::Evicted(_) | PeerOp::Chosen(_)) => {
                 Answer::Stored { holding: false }.encode(&mut out)
             }
             Ok(PeerOp::CompareMany { digests }) => {

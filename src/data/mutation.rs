@@ -8,6 +8,16 @@
 /// A fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
+    /// A core that has stood still reads alone at once.
+    OverlookStall,
+    /// A node that hears from nobody does not count as cut off.
+    OverlookSilence,
+    /// An owner serves a conditional write that it does not know to be chosen.
+    ServeTentative,
+    /// A read at QUORUM returns a conditional write that only a minority has.
+    ReadMinorityBallot,
+    /// A lock's release shares its write with the next request for the lock.
+    HandOverLock,
     /// A node stores its proposal when any other arrives, whatever that was made from.
     AcceptWithoutSuccessor,
     /// A node has its sponsor store a proposal before another owner has.

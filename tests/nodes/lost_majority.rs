@@ -5,7 +5,7 @@ use serde_json::json;
 use crate::support::cluster::{Cluster, PEERS, short_timers, until};
 use crate::support::eventually;
 use crate::support::files::Folder;
-use crate::support::node::{ALL, Client, Node, QUORUM};
+use crate::support::node::{ALL, Client, Node, ONE, QUORUM};
 
 const KEYS: usize = 100;
 
@@ -29,7 +29,7 @@ fn await_lost_majority(cluster: &Cluster, node: usize, lost: &[usize]) {
     for &other in lost {
         cluster.await_state(node, other, "dead");
     }
-    assert_eq!(health(cluster, node), (200, "majority lost".to_owned()));
+    assert_eq!(cluster.node(node).metric("dist_majority_lost"), 1);
 }
 
 fn await_owners(cluster: &Cluster, nodes: &[usize]) {
@@ -51,6 +51,16 @@ fn status_at_quorum(client: &mut Client, key: usize) -> u16 {
 }
 
 #[test]
+fn a_survivor_that_is_set_to_read_at_one_stays_ready_and_serves() {
+    let mut cluster = Cluster::start(3, &short_timers(&[("HYPERCACHE_READ_CONSISTENCY", "ONE")]));
+    fill(&cluster);
+    (1..3).for_each(|node| cluster.kill(node));
+    await_lost_majority(&cluster, 0, &[1, 2]);
+    assert_eq!(health(&cluster, 0), (200, "majority lost".to_owned()));
+    assert_eq!(cluster.connect(0).get(&path(0)).text(), "old");
+}
+
+#[test]
 #[ignore = "slow"]
 fn one_request_lets_replacements_with_new_ids_take_over() {
     let mut cluster =
@@ -64,9 +74,10 @@ fn one_request_lets_replacements_with_new_ids_take_over() {
 
     let (mut client, mut management) = (cluster.connect(0), cluster.connect_management(0));
     assert_eq!(client.put("/v1/cache/new", b"v").status, 500);
-    assert_eq!(client.get(&path(0)).text(), "old");
+    assert_eq!(client.get(&path(0)).status, 503);
+    assert_eq!(client.request("GET", &path(0), ONE, b"").text(), "old");
     let probe = Client::connect(&cluster.address(0, PEERS)).get("/health");
-    assert_eq!((probe.status, &*probe.text()), (200, "majority lost"));
+    assert_eq!((probe.status, &*probe.text()), (503, "cut off"));
     assert_eq!(management.get("/healthz").text(), "ok");
     assert_eq!(cluster.node(0).metric("dist_majority_lost"), 1);
     assert!(cluster.node(0).has_logged_soon("majority lost: bring"));

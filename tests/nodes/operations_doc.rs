@@ -79,13 +79,14 @@ fn every_field_that_a_page_names_exists() {
 fn every_series_that_a_page_names_exists() {
     // Some series exist only with a quota, with a peer, or after a request.
     let cluster = Cluster::start(2, &[("HYPERCACHE_NAMESPACE_QUOTA", "shop=1MiB")]);
-    cluster.connect(0).get("/v1/cache/key");
     cluster.connect(0).put("/v1/cache/key", b"v");
     until("the peer is timed", || {
         cluster.node(0).metrics().contains("round_trip_seconds{")
     });
-    let reads = || cluster.node(0).metric("namespace_misses_total");
-    until("the read is counted", || reads() > 0);
+    until("this node has counted a miss", || {
+        cluster.connect(0).get("/v1/cache/absent");
+        cluster.node(0).metric("namespace_misses_total") > 0
+    });
     let address = cluster.address(0, MANAGEMENT);
     let metrics = Client::connect(&address).get("/metrics").text();
     let mut named = words();

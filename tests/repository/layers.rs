@@ -21,7 +21,7 @@ const LAYERS: &[(&str, &str)] = &[
 const PARTS: &str = "coordinator paxos quorum inquiry repair replica env invalidation membership";
 
 /// The files of `src/data/cluster/membership` that add methods to `Membership`, and so combine its parts.
-const MEMBERSHIP_METHODS: &str = "beliefs incompatible joining lease news reach recovery redis_address returning review time twins watching";
+const MEMBERSHIP_METHODS: &str = "beliefs contact incompatible joining lease news reach recovery redis_address returning review time twins watching";
 
 /// All its other files, from the top to the bottom.
 const MEMBERSHIP: &str = "tenure waits room abstention founding member_list zones saved placing roll_call waves fence sealing away situation

@@ -16,7 +16,7 @@ use crate::leases::Told;
 use crate::register::{Ask, Attempt, Came};
 use crate::rounds::{Asked, Invalidation, Sender};
 use hypercache_data::clock::{Origin, UnixMs, Version};
-use hypercache_data::cluster::coordinator::{Config, Lane};
+use hypercache_data::cluster::coordinator::{Config, Lane, STALL_MS};
 use hypercache_data::cluster::hints::HintLimits;
 use hypercache_data::cluster::invalidation::{self, CoresKnow, Ledger, RoundId};
 use hypercache_data::cluster::membership::{
@@ -527,6 +527,7 @@ pub fn core_config(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> 
         ack_window_ms: ACK_WINDOW_MS,
         promises_kept: PROMISES_KEPT,
         turn_ms: TURN_MS,
+        stall_ms: STALL_MS,
         starts_tours: STARTS_TOURS.get(),
         span_keys_max: SPAN_KEYS_MAX.get(),
         transfer_rate: TRANSFER_RATE.get(),

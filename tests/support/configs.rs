@@ -31,6 +31,7 @@ pub const COORDINATOR: coordinator::Config = coordinator::Config {
     rope_bytes_min: 16 << 10,
     piece_bytes: 64 << 10,
     turn_ms: 100,
+    stall_ms: u64::MAX,
     starts_tours: true,
     transfer_rate: 0,
     span_keys_max: usize::MAX,

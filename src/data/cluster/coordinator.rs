@@ -99,6 +99,7 @@ pub use super::env::{
 };
 pub use super::paxos::deltas::DELTA_BYTES_MIN;
 pub use super::quorum::writes::RESTAMPS_MAX;
+pub use super::replica::stalls::STALL_MS;
 pub use transport::Travelling;
 
 /// Maximum promises checked for removal per tick.
@@ -340,6 +341,7 @@ impl Coordinator {
             Link::default,
         );
         self.quorum.rank_peers(&self.env);
+        self.replica.stalls_mut().review(&mut self.env, now);
         for index in 0..self.env.peers.links.len() {
             let ix = NodeIx(index as u16);
             self.env.peers.links[index].crosses_zones = view.is_far(ix);
@@ -443,6 +445,7 @@ impl Coordinator {
     /// [`Coordinator::quiet_ms`], but at least once a second.
     pub fn tick(&mut self, now: UnixMs) {
         self.env.steady.advance(now);
+        self.replica.stalls_mut().review(&mut self.env, now);
         self.env.local.shard_mut().clear_step(CLEAR_STEPS, now);
         self.repair.tick_hints(&mut self.env, now);
         self.env.tick_touches();
@@ -506,6 +509,7 @@ impl Coordinator {
         let is_quiet = env.operations.is_empty()
             && self.expiries.is_empty()
             && !replica.has_disputes()
+            && !replica.stalls().stays_awake(now)
             && replica.tours().is_empty()
             && replica.outdated().is_empty()
             && env.local.records().is_empty()

@@ -95,6 +95,7 @@ mod abstention;
 mod away;
 mod beliefs;
 mod clocks;
+mod contact;
 mod fence;
 mod founding;
 mod grants;
@@ -449,6 +450,7 @@ impl Membership {
             self.run_out_timers();
             self.detector.start_round(&mut self.members, rng);
             self.post_unsent();
+            self.keep_contact(rng);
             self.ask_to_be_reached(REACH_ASKED_MAX);
             self.knock_at_seeds();
         } else {

@@ -4,7 +4,7 @@
 //! response has the version byte, the receiver's [`Terms`], and one length-prefixed answer per
 //! operation, in order. Each operation concerns one partition, so a node with a different core
 //! count can [`split()`] a frame and [`join`] the answers without interpreting them. The exceptions are
-//! [`PeerOp::CompareMany`], [`PeerOp::Touch`] and [`PeerOp::Evicted`], which name many partitions and are themselves split, and
+//! [`PeerOp::CompareMany`], [`PeerOp::Touch`], [`PeerOp::Evicted`] and [`PeerOp::Chosen`], which name many partitions and are themselves split, and
 //! [`PeerOp::Behind`] and its relayed form, which go to every core.
 //!
 //! The answers may be followed by [the receiver's time](put_work). No release reads more answers than it has sent

@@ -238,7 +238,7 @@ impl Paxos {
         None
     }
 
-    /// Takes over a plain read that has met a dispute, and makes it linearizable.
+    /// Takes over a plain read that has met a dispute or a tentative write, and makes it linearizable.
     pub fn read_by_vote(&mut self, env: &mut Env, slot: usize) {
         let (batch, index) = env.operations.place(slot);
         if let Some(held) = &env.operations.batches[batch] {
@@ -474,6 +474,10 @@ impl Paxos {
         let (batch, index) = here.env.operations.place(slot);
         // Take the batch out, so that its commands can be read while the rounds send.
         let held = here.env.operations.batches[batch].take();
+        let is_plain_read = || {
+            let command = held.as_ref().map(|it| it.batch.command(index));
+            command.is_some_and(|it| it.consistency != Consistency::Linearizable)
+        };
         let step = held.as_ref().map_or(Step::Wait, |HeldBatch { batch, .. }| {
             here.env.operations.context = batch.context(index);
             let request = Request {
@@ -489,6 +493,18 @@ impl Paxos {
             };
             change.rounds.run(here, &request)
         });
+        let register = &change.rounds.proposer().register;
+        let chosen = match (&step, &change.rounds) {
+            (Step::Committed(_), Rounds::Change(_)) => {
+                Some((register.ballot(), here.env.local.origin()))
+            }
+            // Its coordinator may be gone.
+            (Step::Found, _) if is_plain_read() => register.stamp(),
+            _ => None,
+        };
+        if let Some(write) = chosen {
+            (here.replica).confirm_everywhere(here.env, register.targets(), hash, write);
+        }
         here.env.operations.context = None;
         here.env.operations.batches[batch] = held;
         let has_turn = turn == Turn::Held && change.rounds.proposer().contention.has_toured();

@@ -11,6 +11,12 @@ pub const PROTOCOL: u8 = 17;
 /// The first version whose nodes take a proof of the peer token in place of the token.
 pub const TOKEN_PROOFS: u8 = 17;
 
+/// The first version whose nodes tell which messages of their writes are unsent.
+pub const ORDERED_MESSAGES: u8 = 17;
+
+/// The first version whose owners check for stalls and for tentative writes before they read alone.
+pub(super) const CHECKED_READS: u8 = 17;
+
 /// The first version whose nodes close clients for a `CLIENT KILL` on another node.
 pub const CLOSES_CLIENTS: u8 = 17;
 

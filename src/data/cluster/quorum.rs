@@ -72,7 +72,7 @@ impl Quorum {
         matches!(self.work[slot], Work::Spread(_))
     }
 
-    /// Gives up a slot's read if it has met a dispute, which only a vote can decide.
+    /// Gives up a slot's read if only a vote can decide it.
     #[inline]
     pub fn take_disputed(&mut self, slot: usize) -> bool {
         let is_disputed = matches!(self.work[slot], Work::Disputed);

@@ -10,6 +10,8 @@ mod proposals;
 mod reservations;
 pub mod retired;
 pub mod runs;
+pub mod stalls;
+mod tentative;
 pub mod testimony;
 pub mod tours;
 mod votes;
@@ -17,11 +19,12 @@ mod votes;
 pub use self::here::Here;
 use self::outdated::Outdated;
 use super::delta;
-use super::env::Env;
+use super::env::{Env, Stamp, Targets};
 use super::leases::LeaseAnswer;
 use super::local::LocalStore;
 use super::membership::Abstention;
 use super::message::{Answer, Held, HeldBody, LeaseOp, QueryOp, Refusal, WriteOp};
+use super::protocol::CHECKED_READS;
 use super::view::NodeIx;
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::commands::Found;
@@ -35,6 +38,8 @@ use promises::Promises;
 use proposals::Refusals;
 use reservations::Reservations;
 use retired::Retired;
+use stalls::Stalls;
+use tentative::Tentative;
 use tours::Tours;
 
 /// How long an owner is behind after a notice.
@@ -58,6 +63,8 @@ pub struct Replica {
     rewrites: Vec<(Box<[u8]>, Version)>,
     disputes: Disputes,
     outdated: Outdated,
+    tentative: Tentative,
+    stalls: Stalls,
     /// Set while a peer has left this core behind.
     behind_until: Option<SteadyMs>,
     /// Whether the last notice came through a relay, so that its sender cannot replay its hints.
@@ -77,6 +84,8 @@ impl Replica {
             rewrites: Vec::new(),
             disputes: Disputes::default(),
             outdated: Outdated::default(),
+            tentative: Tentative::default(),
+            stalls: Stalls::default(),
             behind_until: None,
             is_notice_relayed: false,
         }
@@ -175,6 +184,54 @@ impl Replica {
 
     pub fn outdated_mut(&mut self) -> &mut Outdated {
         &mut self.outdated
+    }
+
+    #[inline]
+    pub fn stalls(&self) -> &Stalls {
+        &self.stalls
+    }
+
+    pub fn stalls_mut(&mut self) -> &mut Stalls {
+        &mut self.stalls
+    }
+
+    /// Whether the key's item is a conditional write that may yet fail.
+    #[inline]
+    pub fn is_tentative(&self, env: &Env, hash: KeyHash) -> bool {
+        self.tentative
+            .get(hash)
+            .is_some_and(|write| is_stored(env, hash, write))
+    }
+
+    /// Records that a conditional write is chosen.
+    pub fn confirm(&mut self, hash: KeyHash, write: Stamp) {
+        self.tentative.confirm(hash, write);
+    }
+
+    /// The same, for all of its owners.
+    pub fn confirm_everywhere(
+        &mut self,
+        env: &mut Env,
+        targets: &Targets,
+        hash: KeyHash,
+        write: Stamp,
+    ) {
+        self.confirm(hash, write);
+        if tracks_tentative(env) {
+            env.share_chosen(targets, hash, write);
+        }
+    }
+
+    /// Why a peer's read must not rely on this core's item alone, although the core is not behind.
+    fn doubt_of_item(&mut self, env: &mut Env, hash: KeyHash, now: UnixMs) -> Option<Refusal> {
+        if !self.stalls.is_sure(now) {
+            self.stalls.ask(env, now);
+        }
+        match self.stalls.is_sure(now) {
+            _ if self.is_tentative(env, hash) => Some(Refusal::Tentative),
+            false => Some(Refusal::Stalled),
+            true => None,
+        }
     }
 
     pub fn has_disputes(&self) -> bool {
@@ -283,9 +340,9 @@ impl Replica {
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
-        match self.may_be_outdated(env, hash, key) {
-            true => Answer::Refused(Refusal::Behind).encode(reply),
-            false => self.handle_read(env, hash, key, true, now, reply),
+        match self.refusal_of_read(env, hash, key, now) {
+            Some(refusal) => Answer::Refused(refusal).encode(reply),
+            None => self.handle_read(env, hash, key, true, now, reply),
         }
     }
 
@@ -294,10 +351,20 @@ impl Replica {
         self.outdated.contains(hash) && !planted(Mutation::ServeWhilePulling)
     }
 
+    /// Why this owner does not serve a peer's read at ONE; `None` if it does.
     #[inline]
-    fn may_be_outdated(&self, env: &Env, hash: KeyHash, key: &[u8]) -> bool {
+    fn refusal_of_read(
+        &mut self,
+        env: &mut Env,
+        hash: KeyHash,
+        key: &[u8],
+        now: UnixMs,
+    ) -> Option<Refusal> {
         let is_unsure = !self.holds(hash.partition()) && env.local.resident(hash, key).is_some();
-        self.is_behind() || is_unsure || self.is_pulling(hash)
+        match self.is_behind() || is_unsure || self.is_pulling(hash) {
+            true => Some(Refusal::Behind),
+            false => self.doubt_of_item(env, hash, now),
+        }
     }
 
     /// Serves a query. Returns about how many bytes it has searched.
@@ -309,8 +376,10 @@ impl Replica {
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) -> usize {
-        if op.unless_behind && self.may_be_outdated(env, hash, op.key) {
-            Answer::Refused(Refusal::Behind).encode(reply);
+        if op.unless_behind
+            && let Some(refusal) = self.refusal_of_read(env, hash, op.key, now)
+        {
+            Answer::Refused(refusal).encode(reply);
             return 0;
         }
         let Some(item) = env.local.query(hash, op.key, op.request, now) else {
@@ -377,6 +446,11 @@ impl Replica {
             let (holding, held) = (false, None);
             return Answer::Read { holding, held }.encode(reply);
         }
+        if op.value
+            && let Some(refusal) = self.doubt_of_item(env, hash, now)
+        {
+            return Answer::Refused(refusal).encode(reply);
+        }
         let lease = match env.local.ask_lease(hash, op.key, &op.ask, now) {
             LeaseAnswer::NotDue => {
                 return self.handle_read(env, hash, op.key, op.value, now, reply);
@@ -423,7 +497,19 @@ impl Replica {
 
     /// Whether the local item answers a read at this level.
     #[inline(always)]
-    pub fn answers_alone(&self, env: &Env, hash: KeyHash, consistency: Consistency) -> bool {
+    pub fn answers_alone(
+        &self,
+        env: &Env,
+        hash: KeyHash,
+        consistency: Consistency,
+        now: UnixMs,
+    ) -> bool {
+        self.has_readable_item(env, hash, consistency) && self.stalls.is_sure(now)
+    }
+
+    /// The same, even if this core has stood still.
+    #[inline(always)]
+    pub fn has_readable_item(&self, env: &Env, hash: KeyHash, consistency: Consistency) -> bool {
         if env.view.solo() {
             return env.view.joined();
         }
@@ -432,6 +518,7 @@ impl Replica {
             && self.holds(hash.partition())
             && !self.is_behind()
             && !self.is_pulling(hash)
+            && !self.is_tentative(env, hash)
     }
 
     /// Whether this core can serve a read alone, with a value that needs no recomputing.
@@ -445,7 +532,7 @@ impl Replica {
         let partition = command.hash.partition();
         if !env.is_here(partition)
             || !env.view.has_lease(now)
-            || !self.answers_alone(env, command.hash, command.consistency)
+            || !self.answers_alone(env, command.hash, command.consistency, now)
         {
             return false;
         }
@@ -463,6 +550,24 @@ impl Replica {
         let link = env.peers.links.get(node.index());
         link.is_some_and(|link| link.lag.may_lead(env.steady.now()))
     }
+}
+
+/// Whether owners mark the conditional writes that they accept. A sole owner's acceptance decides.
+fn tracks_tentative(env: &Env) -> bool {
+    env.view.replication() > 1
+        && env.view.all_speak(CHECKED_READS)
+        && !planted(Mutation::ServeTentative)
+}
+
+/// Whether a write that is marked as tentative is still its key's item.
+#[cold]
+fn is_stored(env: &Env, hash: KeyHash, write: Stamp) -> bool {
+    let mut items = env
+        .local
+        .shard()
+        .stored_with_hash(hash)
+        .map(|it| it.resident());
+    tracks_tentative(env) && items.any(|it| (it.version, it.origin) == write)
 }
 
 /// The value of a write that has a delta in its place; `None` if this owner lacks the base.

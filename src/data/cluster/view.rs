@@ -1,6 +1,6 @@
 //! A core's picture of the cluster: the members and the partition owners.
 //!
-//! A view is immutable, but for the end of its lease. The control thread builds a new one on every membership change and hands it
+//! A view is immutable, but for the ends of its lease and its contact. The control thread builds a new one on every membership change and hands it
 //! to all cores; each core reads its own reference. Nodes are identified by [`NodeIx`], a small
 //! index that the process assigns to each new node id and never reuses, so per-node state
 //! (connections, hints) survives view changes.
@@ -384,6 +384,10 @@ pub struct View {
     solo: bool,
     /// See [`Membership::lease_end`].
     lease_end: AtomicU64,
+    /// See [`Membership::contact_end`].
+    contact_end: AtomicU64,
+    /// Of the members that are not dead.
+    oldest_protocol: u8,
 }
 
 impl View {
@@ -402,7 +406,9 @@ impl View {
         let mut processes: Vec<_> = nodes.iter().flatten().map(|node| node.process).collect();
         processes.sort_unstable();
         let summand = |node: &Option<Node>| splitmix64(node.as_ref().map_or(0, |it| it.process.0));
+        let live = nodes.iter().flatten().filter(|it| it.state != State::Dead);
         let mut view = Self {
+            oldest_protocol: live.map(|it| it.protocol).fold(PROTOCOL, u8::min),
             summands: nodes.iter().map(summand).collect(),
             rosters_summand: None,
             configurations: PartitionId::all().map(|_| AtomicU64::new(0)).collect(),
@@ -411,6 +417,7 @@ impl View {
             processes,
             solo,
             lease_end: AtomicU64::new(u64::MAX),
+            contact_end: AtomicU64::new(u64::MAX),
         };
         let terms = view.terms();
         view.rosters_summand = (view.joined() && terms != Terms::default())
@@ -615,8 +622,24 @@ impl View {
         now.0 < self.lease_end.load(Ordering::Relaxed)
     }
 
-    /// Call it after each event of membership, on the newest view.
+    /// Whether the others may be taking writes that this node does not hear of.
+    #[inline]
+    pub fn is_cut_off(&self, now: UnixMs) -> bool {
+        now.0 >= self.contact_end.load(Ordering::Relaxed)
+    }
+
+    /// Whether every member that is not dead has this version of the peer protocol.
+    #[inline]
+    pub fn all_speak(&self, protocol: u8) -> bool {
+        self.oldest_protocol >= protocol
+    }
+
+    /// Renews the lease and the contact. Call it after each event of membership, on the newest view.
     pub fn renew_lease(&self, membership: &Membership) {
+        let contact_end = membership.contact_end().0;
+        if contact_end != self.contact_end.load(Ordering::Relaxed) {
+            self.contact_end.store(contact_end, Ordering::Relaxed);
+        }
         let end = membership.lease_end().0;
         // A store would take the cache line from all cores.
         if self.rosters().reading == membership.reading().id()

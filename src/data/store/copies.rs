@@ -304,7 +304,7 @@ impl Cell {
     #[inline]
     fn good_permit(&self, now: UnixMs) -> Option<&CopyPermit> {
         let permit = self.permit.as_ref()?;
-        (permit.is_good() && self.expires_at.is_none_or(|at| at > now)).then_some(permit)
+        (permit.is_good_at(now) && self.expires_at.is_none_or(|at| at > now)).then_some(permit)
     }
 
     fn charge(&self) -> usize {

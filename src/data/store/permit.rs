@@ -20,6 +20,9 @@
 //! from a response, a message or a client, does so after the revocation and therefore sees it. So a
 //! copy returns what the owner could have returned when the permit was checked.
 //!
+//! An owner that stands still revokes nothing. So it also tells until when it would answer, and extends that while
+//! it runs.
+//!
 //! **Terms.** Permits live in [`Page`]s of [`PAGE_PERMITS`] slots, the only state that cores share
 //! besides mailboxes. Each slot has a *term*, a generation counter. A permit is valid while its
 //! slot's term is unchanged. The owner revokes it by incrementing the term, and can reuse the slot
@@ -39,11 +42,12 @@
 //! read.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI32, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU32, AtomicU64, Ordering};
 
 use hashbrown::HashTable;
 
 use super::item::ItemId;
+use crate::clock::UnixMs;
 use crate::hash::splitmix64;
 
 /// How many items of a shard may be lent at once.
@@ -73,11 +77,14 @@ struct Page {
     held: Column<AtomicI32>,
     /// Sampled reads reported by the holders.
     uses: Column<AtomicU32>,
+    /// The cluster time after which no permit counts. Written by the owner alone.
+    good_until: AtomicU64,
 }
 
 impl Page {
-    fn new() -> Self {
+    fn new(good_until: u64) -> Self {
         Self {
+            good_until: AtomicU64::new(good_until),
             terms: Column(std::array::from_fn(|_| AtomicU32::new(0))),
             held: Column(std::array::from_fn(|_| AtomicI32::new(0))),
             uses: Column(std::array::from_fn(|_| AtomicU32::new(0))),
@@ -105,7 +112,14 @@ pub struct CopyPermit {
 }
 
 impl CopyPermit {
-    /// Whether the copy may still be read.
+    /// Whether the copy may be read now.
+    #[inline]
+    pub fn is_good_at(&self, now: UnixMs) -> bool {
+        // The owner revokes before it extends, so the term is loaded last.
+        now.0 <= self.page.good_until.load(Ordering::Acquire) && self.is_good()
+    }
+
+    /// Whether the owner has not revoked it.
     #[inline]
     pub fn is_good(&self) -> bool {
         self.page.terms.0[usize::from(self.place)].load(Ordering::Acquire) == self.term
@@ -143,6 +157,8 @@ pub(super) struct CopyPermits {
     by_item: HashTable<u32>,
     next_swept: usize,
     revoked: u64,
+    /// See [`Page::good_until`]. `None` for no end.
+    good_until: Option<u64>,
 }
 
 fn order(id: ItemId) -> u64 {
@@ -189,11 +205,18 @@ impl CopyPermits {
         if first + PAGE_PERMITS > PERMITS_MAX {
             return None;
         }
-        self.pages.push(Arc::new(Page::new()));
+        let good_until = self.good_until.unwrap_or(u64::MAX);
+        self.pages.push(Arc::new(Page::new(good_until)));
         self.items.resize(first + PAGE_PERMITS, None);
         self.free
             .extend((first as u32..self.items.len() as u32).rev());
         self.free.pop()
+    }
+
+    pub(super) fn set_good_until(&mut self, UnixMs(until): UnixMs) {
+        if self.good_until.replace(until) != Some(until) {
+            (self.pages.iter()).for_each(|page| page.good_until.store(until, Ordering::Release));
+        }
     }
 
     fn is_of(&self, at: u32, id: ItemId) -> bool {

@@ -9,7 +9,9 @@ use super::memory::Memory;
 use super::sockets::Addresses;
 use crate::clients::redis::{ANSWER_QUERY, READ_CHANGE};
 use crate::clock::{Origin, UnixMs};
-use crate::cluster::coordinator::{ACK_WINDOW_MS, Config, DELTA_BYTES_MIN, LARGE_WRITE_BYTES_MIN};
+use crate::cluster::coordinator::{
+    ACK_WINDOW_MS, Config, DELTA_BYTES_MIN, LARGE_WRITE_BYTES_MIN, STALL_MS,
+};
 use crate::cluster::hints::HintLimits;
 use crate::cluster::membership::{self, ClusterPort, Identity, Membership, ProcessId};
 use crate::cluster::promises::{PROMISES_KEPT, TURN_MS};
@@ -203,6 +205,7 @@ fn cluster_config(
         rope_bytes_min: crate::store::ROPE_BYTES_MIN,
         piece_bytes: crate::cluster::repair::PIECE_BYTES,
         turn_ms: TURN_MS,
+        stall_ms: STALL_MS,
         starts_tours: settings.tours,
         transfer_rate: settings.transfer_rate.0.div_ceil(cores.get() as u64),
         span_keys_max: crate::cluster::repair::SPAN_KEYS_MAX,

@@ -45,6 +45,7 @@ pub use response::ResponseWriter;
 use crate::auth::Identity;
 use crate::clock::UnixMs;
 use crate::cluster::View;
+use crate::commands::Consistency;
 use crate::settings::Settings;
 
 /// What requests are handled with.
@@ -60,4 +61,22 @@ pub struct Context<'a> {
     pub draining: bool,
     /// Who asks. Endpoints with a scope always have a caller.
     pub caller: Option<&'a Identity>,
+}
+
+impl Context<'_> {
+    /// The level of a read, given the one that its request or its listener names.
+    #[inline]
+    pub fn read_level(&self, named: Option<Consistency>) -> Consistency {
+        match named {
+            Some(level) => level,
+            None if self.is_cut_off() => Consistency::Quorum,
+            None => self.settings.read_consistency,
+        }
+    }
+
+    /// Whether this node's items may be old, and no setting accepts that.
+    #[inline]
+    pub fn is_cut_off(&self) -> bool {
+        self.view.is_cut_off(self.now) && !self.settings.is_read_consistency_set
+    }
 }

@@ -57,10 +57,11 @@ impl<'a> ResponseWriter<'a> {
 
     /// Writes whether the node is ready: `ok`, or 503 and why not.
     ///
-    /// A node without a majority says so, but stays ready. It still serves reads, and all survivors
-    /// are in the same state, so a load balancer would have nowhere else to send them.
+    /// A node that may be cut off is not ready, so that a load balancer prefers the others. One that has lost
+    /// just half of the members says so, but stays ready, because no side has a majority.
     pub fn health(&mut self, unready: Option<&'static str>) {
         let (status, text) = match unready {
+            None if self.context.is_cut_off() => (Status::ServiceUnavailable, "cut off"),
             None if self.context.view.majority_lost() => (Status::Ok, "majority lost"),
             None => (Status::Ok, "ok"),
             Some(why) => (Status::ServiceUnavailable, why),

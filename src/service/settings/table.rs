@@ -221,7 +221,7 @@ settings! {
             ),
             "memory for invalidated tags beyond HYPERCACHE_MARKS, outside HYPERCACHE_MEMORY_LIMIT; auto is a sixteenth of the container's memory, at most 128MiB per HYPERCACHE_TOMBSTONE_TTL";
         pub read_consistency: Consistency = "HYPERCACHE_READ_CONSISTENCY", "ONE", LEVEL,
-            "default consistency level for reads: how many replicas must respond";
+            "default consistency level for reads: how many replicas must respond; unless it is set, a node that is cut off reads at QUORUM and is not ready";
         pub write_consistency: Consistency = "HYPERCACHE_WRITE_CONSISTENCY", "QUORUM", LEVEL,
             "default consistency level for writes: how many replicas must acknowledge";
         pub redis_consistency: Option<Consistency> = "HYPERCACHE_REDIS_CONSISTENCY", "auto", OPTIONAL_LEVEL,
@@ -571,6 +571,7 @@ settings! {
             mgmt: given.has("HYPERCACHE_MGMT_ADDR"),
             dist: given.has("HYPERCACHE_DIST_ADDR"),
         };
+        pub is_read_consistency_set: bool = given.has("HYPERCACHE_READ_CONSISTENCY");
         pub is_join_timeout_set: bool = given.has("HYPERCACHE_JOIN_TIMEOUT");
         pub is_members_file_set: bool = given.has("HYPERCACHE_MEMBERS_FILE");
         /// What the standard `OTEL_` variables ask for.

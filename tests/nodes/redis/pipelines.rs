@@ -129,7 +129,8 @@ fn reads_and_writes_that_share_rounds_are_all_counted() {
 #[test]
 fn reads_between_failed_writes_need_no_quorum() {
     let check = |limiter| {
-        let mut cluster = Cluster::start(3, &[LISTENS, ("HYPERCACHE_PEER_TIMEOUT", "2s")]);
+        let at_one = ("HYPERCACHE_READ_CONSISTENCY", "ONE");
+        let mut cluster = Cluster::start(3, &[LISTENS, at_one, ("HYPERCACHE_PEER_TIMEOUT", "2s")]);
         let mut client = Client::of(cluster.node(0));
         assert_eq!(client.ask("SET n 7"), "OK");
         (1..3).for_each(|node| cluster.kill(node));

@@ -19,7 +19,9 @@ impl Coordinator {
         consistency: Consistency,
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
-        if !self.replica.answers_alone(&self.env, hash, consistency)
+        if !self
+            .replica
+            .answers_alone(&self.env, hash, consistency, now)
             || !self.env.view.has_lease(now)
         {
             return None;
@@ -117,7 +119,11 @@ impl Coordinator {
     pub(super) fn lend(&mut self, batch: &mut Batch, index: usize, now: UnixMs) {
         let command = batch.command(index);
         let (hash, consistency) = (command.hash, command.consistency);
-        if !command.action.reads() || !self.replica.answers_alone(&self.env, hash, consistency) {
+        if !command.action.reads()
+            || !self
+                .replica
+                .answers_alone(&self.env, hash, consistency, now)
+        {
             return;
         }
         let any_level = self.env.view.solo();

@@ -72,7 +72,10 @@ impl Coordinator {
                         paxos.note_answer(here, slot, op, peer);
                         paxos.advance_change(here, quorum, slot);
                     }
-                    (_, PeerOp::Lease(_)) => quorum.lease_answered(here, slot, answer),
+                    (_, PeerOp::Lease(_)) => {
+                        quorum.lease_answered(here, slot, answer);
+                        self.vote_if_disputed(slot);
+                    }
                     _ => {
                         quorum.read_answered(here, slot, peer);
                         self.vote_if_disputed(slot);
@@ -82,6 +85,12 @@ impl Coordinator {
             Call::Repair if matches!(op, PeerOp::Behind { .. }) => here.env.notice_answered(node),
             Call::Repair => {}
             Call::Ping { sent } => here.env.ping_answered(node, sent),
+            Call::Standing { gap } => {
+                if *answer == Answer::Refused(Refusal::Behind) {
+                    here.replica.handle_notice(here.env);
+                }
+                here.replica.stalls_mut().call_ended(here.env, gap);
+            }
             Call::Pull => {
                 if let PeerOp::Pull(op) = op {
                     repair.pull_answered(here, op, peer);
@@ -92,7 +101,7 @@ impl Coordinator {
         }
     }
 
-    /// Passes a plain read on to Paxos if it has met a dispute.
+    /// Passes a plain read on to Paxos if it has met a dispute, or a write that may yet fail.
     #[inline]
     pub(super) fn vote_if_disputed(&mut self, slot: usize) {
         if self.quorum.take_disputed(slot) {
@@ -188,6 +197,7 @@ impl Coordinator {
                 here.env.notice_of_loss_failed(node)
             }
             Call::Repair | Call::Ping { .. } => {}
+            Call::Standing { gap } => here.replica.stalls_mut().call_ended(here.env, gap),
             Call::Pull => repair.pull_failed(here.env, here.replica),
             Call::Hint { .. } => repair.hint_done(here.env, node, now),
             Call::Sync { session } => repair.sync_failed(here, node, session),

@@ -117,7 +117,7 @@ impl Coordinator {
         let (env, command) = (&self.env, held.batch.command(index));
         let reads_locally = || {
             self.replica
-                .answers_alone(env, command.hash, command.consistency)
+                .answers_alone(env, command.hash, command.consistency, now)
         };
         let admission = self
             .order
@@ -272,8 +272,10 @@ impl Coordinator {
         match command.action {
             Action::Get | Action::Query(_) => self.start_read(command, place, now),
             Action::Lease(ask)
-                if level == Consistency::One
-                    || self.replica.answers_alone(&self.env, command.hash, level) =>
+                if level == Consistency::One && !self.doubts(command.hash, now)
+                    || self
+                        .replica
+                        .answers_alone(&self.env, command.hash, level, now) =>
             {
                 self.quorum
                     .start_lease(&mut self.env, &self.replica, command, ask, place, now)
@@ -283,7 +285,7 @@ impl Coordinator {
                 Outcome::TooFewOwners { reached, needed } => {
                     Some(Outcome::TooFewOwners { reached, needed })
                 }
-                // This node is the only owner.
+                // No other owner can be asked.
                 _ => Some(lease_here(&mut self.env, command, ask, now)),
             },
             Action::Put { .. } | Action::Delete => {
@@ -295,6 +297,12 @@ impl Coordinator {
                     .start_change(&mut self.env, &self.replica, command, place, now)
             }
         }
+    }
+
+    /// Whether this core owns a key, and has stood still or may have a write of it that will fail.
+    fn doubts(&self, hash: KeyHash, now: UnixMs) -> bool {
+        self.env.view.owns(hash.partition())
+            && (!self.replica.stalls().is_sure(now) || self.replica.is_tentative(&self.env, hash))
     }
 
     #[inline(always)]
@@ -312,8 +320,17 @@ impl Coordinator {
             ..
         } = self;
         match command.consistency {
-            level if replica.answers_alone(env, command.hash, level) => {
+            level if replica.answers_alone(env, command.hash, level, now) => {
                 Some(found(env.local.get_for(command, now)))
+            }
+            _ if replica.is_tentative(env, command.hash) => {
+                paxos.start_change(env, replica, command, place, now)
+            }
+            Consistency::One
+                if env.view.owns(command.hash.partition()) && !replica.stalls().is_sure(now) =>
+            {
+                replica.stalls_mut().ask(env, now);
+                quorum.start_collect(env, replica, command, place, now)
             }
             Consistency::One => quorum.start_forward(env, replica, command, place, now),
             Consistency::Linearizable => paxos.start_change(env, replica, command, place, now),

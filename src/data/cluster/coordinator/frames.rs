@@ -175,6 +175,8 @@ impl Coordinator {
             PeerOp::CompareMany { .. }
             | PeerOp::Touch { .. }
             | PeerOp::Evicted(_)
+            | PeerOp::Chosen(_)
+            | PeerOp::Standing { .. }
             | PeerOp::Behind { .. }
             | PeerOp::RelayedNotice { .. } => None,
             // A stop need not be an owner.
@@ -201,6 +203,9 @@ impl Coordinator {
             PeerOp::Offer(write) => repair
                 .take_offered(&mut Here::new(env, replica, now), hash, &write)
                 .encode(reply),
+            PeerOp::Read { .. } if replica.is_tentative(env, hash) => {
+                Answer::Refused(Refusal::Tentative).encode(reply)
+            }
             PeerOp::Read { key, value } => replica.handle_read(env, hash, key, value, now, reply),
             PeerOp::Get { key } => replica.handle_get(env, hash, key, now, reply),
             PeerOp::Query(op) => {
@@ -278,6 +283,14 @@ impl Coordinator {
                 env.handle_evicted(entries);
                 Answer::Stored { holding: false }.encode(reply);
             }
+            PeerOp::Chosen(entries) => {
+                (entries.iter()).for_each(|it| replica.confirm(it.hash, (it.version, it.origin)));
+                Answer::Stored { holding: false }.encode(reply);
+            }
+            PeerOp::Standing { owner } => match env.has_left_behind(owner) {
+                true => Answer::Refused(Refusal::Behind).encode(reply),
+                false => Answer::Stored { holding: false }.encode(reply),
+            },
             PeerOp::CompareMany { digests } => {
                 handle_compare_many(&mut Here::new(env, replica, now), digests, reply)
             }

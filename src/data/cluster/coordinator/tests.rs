@@ -80,6 +80,7 @@ fn coordinator_with(
         rope_bytes_min: 16 << 10,
         piece_bytes: 64 << 10,
         turn_ms: TURN_MS,
+        stall_ms: u64::MAX,
         starts_tours: true,
         span_keys_max: usize::MAX,
         transfer_rate: 0,
@@ -423,7 +424,11 @@ fn a_read_asks_again_if_its_fetch_times_out() {
             }
         }
         let old = Version::at(NOW);
-        answer(&mut cluster, frozen.0, &held(old.next(), HeldBody::Omitted));
+        answer(
+            &mut cluster,
+            frozen.0,
+            &held(old.later(1), HeldBody::Omitted),
+        );
         answer(&mut cluster, first.0, &held(old, HeldBody::Value(b"v")));
         answer(&mut cluster, third.0, &held(old, HeldBody::Omitted));
         let (fetch, _) = cluster.poll(frozen, Lane::Data).unwrap();

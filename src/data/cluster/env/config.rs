@@ -38,6 +38,9 @@ pub struct Config {
     /// How long an owner refuses other nodes while a conditional write is in progress. Nodes use
     /// [`TURN_MS`](crate::cluster::promises::TURN_MS); the simulation also tries 0.
     pub turn_ms: u64,
+    /// After a longer gap between two ticks, the core asks its peers before it reads alone. Nodes use
+    /// [`STALL_MS`](crate::cluster::coordinator::STALL_MS).
+    pub stall_ms: u64,
     /// Whether this core starts tours of contended keys. It takes part in those of others anyway.
     pub starts_tours: bool,
     /// Values from this size on are not sent whole if a delta, the reply to a query or a shared answer will do.

@@ -21,6 +21,7 @@ use super::owner_set::OwnerSet;
 use super::targets::Targets;
 use crate::clock::SteadyMs;
 use crate::cluster::latency;
+use crate::cluster::membership::ProcessId;
 use crate::cluster::message::{Hashes, PeerOp, WriteOp};
 use crate::cluster::view::NodeIx;
 
@@ -133,6 +134,12 @@ impl Env {
     pub fn peers_behind(&self) -> impl Iterator<Item = NodeIx> {
         let nodes = self.view.nodes().map(|(node, _)| node);
         nodes.filter(|&node| self.view.reachable(node) && !self.waits_for(node))
+    }
+
+    /// Whether a process may lack a write that this core has acknowledged.
+    pub fn has_left_behind(&self, process: ProcessId) -> bool {
+        let node = self.view.nodes().find(|(_, it)| it.process == process);
+        node.is_some_and(|(ix, _)| !self.waits_for(ix))
     }
 
     #[inline]

@@ -41,6 +41,8 @@ pub enum Call {
     Hint { number: u64 },
     /// Asks whether a late peer answers promptly on its other connection.
     Ping { sent: SteadyMs },
+    /// Asks whether the peer has left this core behind during a gap between its ticks.
+    Standing { gap: u32 },
     /// Part of a sync session.
     Sync { session: u32 },
     /// The one request of `repair::pull`.

@@ -4,12 +4,14 @@
 //! that is hot on one node would be evicted by an owner that serves no reads of it. Without
 //! word of an eviction, anti-entropy would scan the partition to find it.
 //!
+//! The news that a conditional write is chosen travels the same way (`replica::tentative`).
+//!
 //! Touches wait for a frame of client operations, and go first in it: the evictions that a write
 //! causes must take them into account. If no frame leaves for a whole tick, they get their own.
 //! They may be lost, and are never forwarded.
 
-use super::Env;
 use super::links::{Call, Lane};
+use super::{Env, Stamp, Targets};
 use crate::cluster::message::{Entries, Entry, Hashes, PeerOp, put_entry, put_hash};
 use crate::cluster::outbox::{Delivery, Outbox};
 use crate::cluster::view::NodeIx;
@@ -25,6 +27,7 @@ const FOLLOWED_AT_ONCE: usize = 128;
 pub struct Touches {
     hashes: Vec<u8>,
     victims: Vec<u8>,
+    chosen: Vec<u8>,
     /// See [`PeerOp::Overwritten`]. One partition stands for all of this core.
     overwritten: Option<(PartitionId, u32, u32)>,
     /// Whether the last tick found some of them waiting.
@@ -33,7 +36,10 @@ pub struct Touches {
 
 impl Touches {
     pub fn is_empty(&self) -> bool {
-        self.hashes.is_empty() && self.victims.is_empty() && self.overwritten.is_none()
+        self.hashes.is_empty()
+            && self.victims.is_empty()
+            && self.chosen.is_empty()
+            && self.overwritten.is_none()
     }
 
     /// Queues them in `outbox`, or drops them if that refuses.
@@ -45,6 +51,10 @@ impl Touches {
         }
         if !self.victims.is_empty() {
             let op = PeerOp::Evicted(Entries(&self.victims));
+            let _ = outbox.push_as(Call::Repair, &op, Delivery::UNAWAITED);
+        }
+        if !self.chosen.is_empty() {
+            let op = PeerOp::Chosen(Entries(&self.chosen));
             let _ = outbox.push_as(Call::Repair, &op, Delivery::UNAWAITED);
         }
         if let Some((partition, sets, removes)) = self.overwritten {
@@ -61,6 +71,7 @@ impl Touches {
     fn clear(&mut self) {
         self.hashes.clear();
         self.victims.clear();
+        self.chosen.clear();
         (self.overwritten, self.has_waited) = (None, false);
     }
 
@@ -112,6 +123,24 @@ impl Env {
     pub fn share_hit(&mut self, owner: NodeIx, hash: KeyHash) {
         if let Some(link) = self.peers.links.get_mut(owner.index()) {
             put_hash(&mut link.touches.hashes, hash);
+        }
+    }
+
+    /// Tells the other owners that a conditional write is chosen.
+    pub fn share_chosen(&mut self, targets: &Targets, hash: KeyHash, (version, origin): Stamp) {
+        let entry = Entry {
+            hash,
+            version,
+            origin,
+        };
+        for &owner in targets
+            .as_slice()
+            .iter()
+            .filter(|&&it| it != self.view.me())
+        {
+            if let Some(link) = self.peers.links.get_mut(owner.index()) {
+                put_entry(&mut link.touches.chosen, entry);
+            }
         }
     }
 

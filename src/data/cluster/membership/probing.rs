@@ -82,6 +82,11 @@ impl Detector {
         }
     }
 
+    /// Whether this round has pinged a member.
+    pub(super) fn probes(&self, id: &str) -> bool {
+        self.round.iter().any(|probe| *probe.target == *id)
+    }
+
     /// The targets of this round.
     #[cfg(test)]
     pub(super) fn probed(&self) -> Vec<Arc<str>> {

@@ -45,6 +45,10 @@ pub enum Refusal {
     InTransaction = 13,
     /// Votes on the write may be forgotten.
     Forgotten = 14,
+    /// The receiver has stood still, and has yet to hear that it is current: ask a quorum.
+    Stalled = 15,
+    /// The receiver's item is a conditional write that may yet fail: hold a vote.
+    Tentative = 16,
 }
 
 impl Refusal {
@@ -63,6 +67,8 @@ impl Refusal {
             12 => Self::Pulling,
             13 => Self::InTransaction,
             14 => Self::Forgotten,
+            15 => Self::Stalled,
+            16 => Self::Tentative,
             _ => Self::Unknown,
         }
     }

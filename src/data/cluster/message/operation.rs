@@ -293,6 +293,13 @@ pub enum PeerOp<'a> {
     },
     /// The sender had no room for these writes, in any partitions. Answered [`super::Answer::Stored`].
     Evicted(Entries<'a>),
+    /// These conditional writes are chosen, so their owners may serve them alone.
+    Chosen(Entries<'a>),
+    /// Asks whether the receiver has left this process behind. If so, it answers [`Refusal::Behind`](super::Refusal::Behind).
+    Standing {
+        /// The sender.
+        owner: ProcessId,
+    },
     /// For metrics only: writes that an owner never got, because a later one of their group replaced them.
     Overwritten {
         partition: PartitionId,
@@ -359,6 +366,8 @@ const LOST_HINTS: u8 = 23;
 const RELAYED_NOTICE: u8 = 24;
 const OVERWRITTEN: u8 = 25;
 const TOUR: u8 = 26;
+const CHOSEN: u8 = 27;
+const STANDING: u8 = 28;
 /// Set in the kind of a write whose value is a patch.
 const PATCH: u8 = 0x40;
 
@@ -374,7 +383,7 @@ impl<'a> PeerOp<'a> {
             Self::Compare { span, .. } | Self::Exchange(ExchangeOp { span, .. }) => {
                 span.partition()
             }
-            Self::Evicted(entries) => {
+            Self::Evicted(entries) | Self::Chosen(entries) => {
                 let first = entries.iter().next();
                 first.map_or(PartitionId::FIRST, |it| it.hash.partition())
             }
@@ -415,6 +424,8 @@ impl<'a> PeerOp<'a> {
             | Self::CompareMany { .. }
             | Self::Touch { .. }
             | Self::Evicted(_)
+            | Self::Chosen(_)
+            | Self::Standing { .. }
             | Self::Overwritten { .. }
             | Self::Compare { .. }
             | Self::Exchange(_)
@@ -501,6 +512,8 @@ impl<'a> PeerOp<'a> {
                 put_body(out, &[&[OVERWRITTEN], &number(*partition), &sets, &removes]);
             }
             Self::Evicted(entries) => put_body(out, &[&[EVICTED], entries.0]),
+            Self::Chosen(entries) => put_body(out, &[&[CHOSEN], entries.0]),
+            Self::Standing { owner } => put_body(out, &[&[STANDING], &owner.0.to_le_bytes()]),
             Self::Compare { span, digest } => {
                 let digest = digest.0.to_le_bytes();
                 put_body(out, &[&[COMPARE], &span_bytes(*span), &digest]);
@@ -657,6 +670,11 @@ impl<'a> PeerOp<'a> {
                 reader.0.is_empty().then_some(op).ok_or(Malformed)
             }
             EVICTED => Entries::parse(reader.0).map(Self::Evicted),
+            CHOSEN => Entries::parse(reader.0).map(Self::Chosen),
+            STANDING => {
+                let owner = ProcessId(reader.u64()?);
+                reader.end().map(|()| Self::Standing { owner })
+            }
             COMPARE => {
                 let span = read_span(&mut reader)?;
                 let digest = Digest(reader.u64()?);

@@ -18,7 +18,7 @@ pub enum Place {
     Whole(CoreId),
     /// To several cores: one entry per partition in the operation, in order.
     Cut(Vec<CoreId>),
-    /// To each of these cores, whose answers say nothing.
+    /// To each of these cores, whose answers say nothing unless one refuses.
     Spread(Vec<CoreId>),
 }
 
@@ -108,7 +108,12 @@ pub fn split(frame: &[u8], cores: CoreCount) -> Result<Split, Malformed> {
                 split.spread(records, |it| PeerOp::Evicted(Entries(it)), cores);
                 continue;
             }
-            Ok(PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. }) => {
+            Ok(PeerOp::Chosen(entries)) => {
+                let records = entries.0.chunks_exact(ENTRY_BYTES);
+                split.spread(records, |it| PeerOp::Chosen(Entries(it)), cores);
+                continue;
+            }
+            Ok(PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. } | PeerOp::Standing { .. }) => {
                 let all: Vec<_> = cores.cores().collect();
                 all.iter()
                     .for_each(|&core| put_body(split.part(core), &[body]));
@@ -151,8 +156,13 @@ pub fn join(order: &[Place], answers: &[(CoreId, Vec<u8>)]) -> Result<Vec<u8>, M
         match place {
             Place::Whole(core) => put_body(&mut out, &[next_of(*core)?]),
             Place::Spread(cores) => {
-                cores.iter().try_for_each(|core| next_of(*core).map(drop))?;
-                Answer::Stored { holding: false }.encode(&mut out);
+                let mut joined = Answer::Stored { holding: false };
+                for core in cores {
+                    if let Ok(refusal @ Answer::Refused(_)) = Answer::decode(next_of(*core)?) {
+                        joined = refusal;
+                    }
+                }
+                joined.encode(&mut out);
             }
             Place::Cut(cores) => {
                 let packed = join_verdicts(cores, &mut next_of)?;

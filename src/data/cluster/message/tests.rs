@@ -33,7 +33,11 @@ fn op<'a>(
     };
     let offsets = 0..POSITIONS_PER_PARTITION >> (seed % 3);
     let span = Span::new(partition, offsets).unwrap();
-    match seed % 20 {
+    match seed % 22 {
+        21 => PeerOp::Chosen(Entries(&[7; 40])),
+        20 => PeerOp::Standing {
+            owner: crate::cluster::membership::ProcessId(seed),
+        },
         19 => PeerOp::Tour(TourOp {
             key,
             lap: Lap {
@@ -158,9 +162,11 @@ fn answer_all(frame: &[u8]) -> Vec<u8> {
     for body in Frames::new(frame).unwrap() {
         let body = body.unwrap();
         match PeerOp::decode(body).unwrap() {
-            PeerOp::Touch { .. } | PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. } => {
-                Answer::Stored { holding: false }.encode(&mut out)
-            }
+            PeerOp::Touch { .. }
+            | PeerOp::Chosen(_)
+            | PeerOp::Standing { .. }
+            | PeerOp::Behind { .. }
+            | PeerOp::RelayedNotice { .. } => Answer::Stored { holding: false }.encode(&mut out),
             PeerOp::CompareMany { digests } => {
                 let packed = pack_verdicts(digests.iter().map(|(_, digest)| match digest.0 % 4 {
                     0 => Verdict::Refused,
@@ -224,7 +230,7 @@ proptest! {
                             prop_assert_eq!(partition.index() as u64, digest.0);
                         }
                     }
-                    PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. } => {}
+                    PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. } | PeerOp::Standing { .. } => {}
                     op => prop_assert_eq!(op.partition().core(cores), *core),
                 }
             }

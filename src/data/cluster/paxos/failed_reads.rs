@@ -36,7 +36,7 @@ pub(super) fn conclude(
             let is_before = local < unconfirmed || planted(Mutation::AnswerOvertakenRead);
             if is_before
                 && env.view.has_lease(now)
-                && replica.answers_alone(env, command.hash, level)
+                && replica.has_readable_item(env, command.hash, level)
                 && let Err(outcome) = make_here(env, &command, *condition, change, now)
                 && !matches!(outcome, Outcome::PutOff)
             {

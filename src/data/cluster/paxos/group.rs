@@ -14,6 +14,8 @@
 //!   began, and a quorum that has stored a newer write meanwhile refuses it. But an invalidation meanwhile would cover them.
 //! - A member that is put off takes the later members of its batch along, undecided.
 //! - A change that needs the version of a stored item ends the group. So does a slow script.
+//! - A request for a lock does not share the write that releases it while other nodes want the key, or none of them would
+//!   ever find the lock free.
 
 use super::delegation::Delegation;
 use super::making::{content, make};
@@ -26,6 +28,7 @@ use crate::cluster::env::{Best, Env};
 use crate::cluster::pubsub::Messages;
 use crate::cluster::replica::Here;
 use crate::cluster::replica::promises::TURN_MS;
+use crate::cluster::replica::tours::Turn;
 use crate::commands::change::{Made, Present, Unchanged};
 use crate::commands::{Action, Command, Outcome, Series};
 use crate::hash::KeyHash;
@@ -166,6 +169,9 @@ impl Group {
         (made, mut outcomes): (Made<'a>, Outcomes),
     ) -> Made<'a> {
         let (env, now) = (&mut *here.env, here.now);
+        let was_lock = register.newest().is_some_and(|it| it.is_kept_value(now));
+        let lines = here.replica.lines();
+        let has_rivals = || first.turn != Turn::Open || lines.is_contended(first.hash);
         self.overwritten = (0, 0);
         let size = self.count_followers_of_write(env, first, register.ballot(), now);
         // What cannot be stored fails alone, even if a follower would replace it.
@@ -228,6 +234,9 @@ impl Group {
             };
             // A value that has expired already would have been stored as a tombstone.
             let replaces_value = present.is_some();
+            if was_lock && !replaces_value && has_rivals() && !planted(Mutation::HandOverLock) {
+                break;
+            }
             // A follower that cannot be stored fails alone, in its own turn.
             let replaced = present.map_or(Replaced::Nothing, as_replaced);
             if !fits(env, first, &after, now)

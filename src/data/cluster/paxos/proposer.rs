@@ -236,6 +236,7 @@ impl Proposer {
             ask.is_retry = change.is_retry();
             ask.wants = Wants::value_if(change.needs_value());
         }
+        ask.takes_stub |= matches!(request.action, Action::Query(_)) && !self.wants_all_values;
         // On a tour, the owner that is asked for the value often has an older item than another.
         let is_moving = request.turn != Turn::Open && role == Role::OnlyKey && !ask.promises;
         if self.wants_all_values || is_moving && ask.wants == Wants::Value {

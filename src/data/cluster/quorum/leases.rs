@@ -158,6 +158,7 @@ impl Quorum {
                 let found = held.and_then(|held| visible(&held, here.now));
                 self.finish(here, slot, found.map_or(Outcome::Missing, Outcome::Found));
             }
+            _ if self.heed_doubt(here, slot, answer) => {}
             _ => self.lease_failed(here, slot),
         }
     }

@@ -1,13 +1,18 @@
 //! Reads at QUORUM and ALL. The coordinator compares that many responses, returns the newest and
 //! repairs outdated owners. Responses from owners that are still catching up do not count.
 //!
-//! A read at ONE also comes here if every owner that it reached is behind. It then settles for fewer
-//! responses if it must.
+//! A read at ONE also comes here if every owner that it reached is behind, or one has stood still. It then settles for
+//! fewer responses if it must.
+//!
+//! A read goes to a vote if it meets a conditional write that may yet fail: a tentative one, or a recent one of a minority.
+
+use std::mem::replace;
 
 use super::{Quorum, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs};
 use crate::cluster::env::{
     Best, BestBody, COLLECTED_BYTES_MAX, Call, Env, Lane, Link, PeerAnswer, Stamp, Targets, found,
+    is_ballot,
 };
 use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, QueryOp, Refusal, WriteOp};
 use crate::cluster::replica::{Here, Replica};
@@ -26,6 +31,8 @@ pub(super) const NOBODY: Outcome<ValueView<'static>> = Outcome::TooFewOwners {
 #[derive(Debug, Default)]
 pub(super) struct CollectWork {
     needed: usize,
+    /// How many owners are a quorum, whatever the level.
+    majority: usize,
     /// Owners that answered and hold the partition's data.
     got: usize,
     /// Whether one owner may yet count without the data: see [`Targets::suffice`].
@@ -55,6 +62,20 @@ impl CollectWork {
         self.got += usize::from(counts || planted(Mutation::TrustEmptyReplicas));
     }
 
+    /// Whether the newest item is a conditional write that may yet fail, and there are enough owners for a vote.
+    fn needs_vote(&self, here: &Here<'_>, command: &Command<'_>, best: &Best) -> bool {
+        let (env, newest) = (&*here.env, best.stamp());
+        let reports = || self.seen.iter().filter(|it| it.1 == Some(newest)).count();
+        let is_recent = is_ballot(newest) && !env.is_late(newest.0, here.now);
+        // The read would return what this core has accepted since.
+        let is_overtaken = matches!(best.body, BestBody::Local)
+            && here.replica.is_tentative(env, command.hash)
+            && local_stamp(env, command) > Some(newest);
+        (is_recent && reports() < self.majority || is_overtaken)
+            && self.got >= self.majority
+            && !planted(Mutation::ReadMinorityBallot)
+    }
+
     /// Size of the buffered value.
     pub(super) fn best_bytes(&self) -> usize {
         self.best.as_ref().map_or(0, Best::bytes)
@@ -82,11 +103,11 @@ impl Quorum {
     ) -> Option<Outcome<ValueView<'a>>> {
         let call = env.operations.next_call();
         let work = collect(env, replica, command, call, env.patience(), now);
-        if work.got >= work.needed {
+        if work.got >= work.needed || work.is_lenient && work.open == 0 {
             env.operations.abandon_call();
             return Some(found(env.local.get_for(command, now)));
         }
-        if work.got + work.open < work.needed {
+        if !work.is_lenient && work.got + work.open < work.needed {
             env.operations.abandon_call();
             return Some(Outcome::TooFewOwners {
                 reached: work.got,
@@ -95,6 +116,25 @@ impl Quorum {
         }
         self.wait(env, place, Work::Collect(work));
         None
+    }
+
+    /// Asks more owners, or has them vote, if one has declined a read because it doubts its item. Returns whether it has.
+    pub(super) fn heed_doubt(
+        &mut self,
+        here: &mut Here<'_>,
+        slot: usize,
+        answer: &Answer<'_>,
+    ) -> bool {
+        match answer {
+            Answer::Refused(Refusal::Stalled) => self.collect_instead(here, slot),
+            Answer::Refused(Refusal::Tentative) => {
+                if let Work::Collect(work) = replace(&mut self.work[slot], Work::Disputed) {
+                    here.env.operations.collected_bytes -= work.best_bytes();
+                }
+            }
+            _ => return false,
+        }
+        true
     }
 
     /// Turns a forwarded read into one that compares the owners.
@@ -143,9 +183,15 @@ impl Quorum {
         );
         if let Work::Collect(work) = &mut self.work[slot] {
             work.refused |= is_refused || !agrees;
+            if self.heed_doubt(here, slot, answer) {
+                return;
+            }
         }
         if let Work::Forward(work) = &mut self.work[slot] {
             work.met_behind |= *answer == Answer::Refused(Refusal::Behind);
+            if self.heed_doubt(here, slot, answer) {
+                return;
+            }
         }
         let Answer::Read { holding, held } = *answer else {
             self.read_failed(here, slot);
@@ -261,18 +307,21 @@ impl Quorum {
         if best.is_denial() && work.has_kept && work.is_lenient {
             return self.finish_from_local(here, slot);
         }
-        if best.is_denial() && work.has_kept {
-            // A lock must not look free because one owner denies it.
-            self.work[slot] = Work::Disputed;
-            return;
-        }
-        let seen = std::mem::take(&mut work.seen);
         let (batch, index) = here.env.operations.place(slot);
         let Some(held) = here.env.operations.batches[batch].take() else {
             return;
         };
         let command = held.batch.command(index);
-        if matches!(best.body, BestBody::Local) && !still_holds(here.env, &command, &best) {
+        // A lock must not look free because one owner denies it.
+        if best.is_denial() && work.has_kept || work.needs_vote(here, &command, &best) {
+            here.env.operations.batches[batch] = Some(held);
+            self.work[slot] = Work::Disputed;
+            return;
+        }
+        let seen = std::mem::take(&mut work.seen);
+        if matches!(best.body, BestBody::Local)
+            && local_stamp(here.env, &command) < Some(best.stamp())
+        {
             // Evicted meanwhile: fall back to an owner that reported the same stamp.
             let me = here.env.view.me();
             let same = |(node, stamp): &&(NodeIx, Option<Stamp>)| {
@@ -367,6 +416,7 @@ fn collect(
     };
     let mut work = CollectWork {
         needed: level.needed(owners.len()),
+        majority: Consistency::Quorum.needed(owners.len()),
         spares_holder: owners.len() == 2,
         is_lenient,
         patience,
@@ -399,10 +449,9 @@ fn collect(
     work
 }
 
-/// Whether the local store still has `best` or a newer item.
-fn still_holds(env: &Env, command: &Command<'_>, best: &Best) -> bool {
+fn local_stamp(env: &Env, command: &Command<'_>) -> Option<Stamp> {
     let resident = env.local.resident(command.hash, command.key);
-    resident.map(|item| (item.version, item.origin)) >= Some(best.stamp())
+    resident.map(|item| (item.version, item.origin))
 }
 
 /// Fetches the value from `node`. Responses to earlier calls no longer count.

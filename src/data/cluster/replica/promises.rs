@@ -53,9 +53,9 @@ use std::collections::VecDeque;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
-use super::Replica;
 use super::lines::{PLACE_MS, in_line};
 use super::votes::VoteLog;
+use super::{Replica, tracks_tentative};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::{Env, Stamp, is_ballot, is_plain};
 use crate::cluster::message::{
@@ -456,14 +456,22 @@ impl Promises {
         }
     }
 
-    /// Records an accepted write and its predecessor.
-    fn note_accepted(&mut self, hash: KeyHash, write: Stamp, made_from: Stamp, votes: bool) {
+    /// Records an accepted write and its predecessor. Returns whether it is that of a transaction's key.
+    fn note_accepted(
+        &mut self,
+        hash: KeyHash,
+        write: Stamp,
+        made_from: Stamp,
+        votes: bool,
+    ) -> bool {
         self.votes.add(hash, write, acceptance(made_from, votes));
         let same = |promise: &Promise| promise.hash == hash;
-        if let Some(promise) = self.tables.of_mut(hash).find_mut(hash.for_table(), same) {
-            debug_assert_eq!(promise.ballot, write, "only the last promise is accepted");
-            promise.accepted = Some((write, made_from));
-        }
+        let Some(promise) = self.tables.of_mut(hash).find_mut(hash.for_table(), same) else {
+            return false;
+        };
+        debug_assert_eq!(promise.ballot, write, "only the last promise is accepted");
+        promise.accepted = Some((write, made_from));
+        promise.in_transaction.0
     }
 
     /// Checks the `steps` oldest promises. Forgets expired ones, and settled ones beyond `kept`.
@@ -525,12 +533,13 @@ impl Replica {
             });
     }
 
-    /// Forgets the lines, reservations and votes that are over.
+    /// Forgets the lines, reservations, votes and tentative writes that are over.
     pub fn forget_contention(&mut self, env: &Env, now: UnixMs) {
         self.lines.tick(now);
         self.reservations.tick(now);
         let is_late = |version| env.is_late(version, now);
         self.promises.votes.clear_if(is_late);
+        self.tentative.sweep(now, is_late);
     }
 
     /// The answer to a write or ballot that is not newer than this stamp.
@@ -962,7 +971,13 @@ impl Replica {
         let answer = self.take_in(env, hash, write, now);
         if matches!(answer, Answer::Stored { .. }) {
             let stamp = (write.version, write.origin);
-            self.promises.note_accepted(hash, stamp, made_from, votes);
+            // A transaction writes its keys only once its record is chosen, and no client reads that.
+            if !self.promises.note_accepted(hash, stamp, made_from, votes)
+                && !is_record(write.key)
+                && tracks_tentative(env)
+            {
+                self.tentative.add(hash, stamp);
+            }
             if self.tours.is_read(env, hash) && votes {
                 self.promises.votes.add(hash, stamp, VoteKind::Shown);
             }

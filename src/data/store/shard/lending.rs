@@ -49,6 +49,11 @@ impl Shard {
         self.permits.revoke_all();
     }
 
+    /// Sets the time after which other cores may not read their copies, unless this is called again.
+    pub fn extend_permits(&mut self, until: UnixMs) {
+        self.permits.set_good_until(until);
+    }
+
     /// Reclaims unheld permits and counts reads of copies as accesses. Calls `used` with each key
     /// that was read and its number of sampled reads.
     pub fn sweep_permits(&mut self, mut used: impl FnMut(KeyHash, &[u8], u32)) {

@@ -292,7 +292,7 @@ pub fn consistency(
     let asked = head.consistency.map(parse).transpose()?;
     Ok(match writes {
         true => write_level(asked, context),
-        false => asked.unwrap_or(context.settings.read_consistency),
+        false => context.read_level(asked),
     })
 }
 

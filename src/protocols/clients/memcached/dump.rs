@@ -150,9 +150,7 @@ impl Progress {
         let keys = self.keys.split_off(self.keys.len().saturating_sub(count));
         let context = steps.core.context();
         let (settings, calendar) = (context.settings, *context.calendar);
-        let level = settings
-            .memcached_consistency
-            .unwrap_or(settings.read_consistency);
+        let level = context.read_level(settings.memcached_consistency);
         let stored: Vec<_> = keys
             .iter()
             .map(|key| Namespace::DEFAULT.stored(key))

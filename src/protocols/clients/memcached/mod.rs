@@ -474,7 +474,7 @@ pub fn run(
         Work::Command(action, format) => {
             let listener = settings.memcached_consistency;
             let consistency = match action.reads() {
-                true => listener.unwrap_or(settings.read_consistency),
+                true => context.read_level(listener),
                 false => write_level(listener, context),
             };
             let command = Command::new(&key, action, consistency);

@@ -588,7 +588,8 @@ fn slow_scripts_do_not_share_a_write() {
         start_at(&mut trio.nodes[0], script, Consistency::Quorum, trio.now);
     }
     trio.carry();
-    assert_eq!(trio.nodes[0].sent().1 - before, 4 * 2);
+    // Each later write also tells both peers that the one before is chosen.
+    assert_eq!(trio.nodes[0].sent().1 - before, (4 + 3) * 2);
 }
 
 #[test]

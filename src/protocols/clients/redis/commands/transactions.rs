@@ -65,7 +65,7 @@ pub fn exec(call: Call<'_, '_>) -> Called {
     let mut exec = Exec::new(queue.requests, watched, call.table, moment, out);
     exec.publisher = Publisher::of(call.context.caller);
     exec.reads = session.script_reads();
-    exec.read_level = read_level(call.context.settings, false);
+    exec.read_level = read_level(call.context, false);
     session.exec = Some(Box::new(exec));
     Ok(None)
 }

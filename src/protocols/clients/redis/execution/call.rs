@@ -113,7 +113,7 @@ impl Call<'_, '_> {
     #[inline]
     pub fn read_level(&self) -> Consistency {
         match self.session.watched.is_empty() {
-            true => read_level(self.context.settings, self.session.is_tracked()),
+            true => read_level(self.context, self.session.is_tracked()),
             // A read after WATCH must not be older than the version that EXEC checks.
             false => Consistency::Linearizable,
         }

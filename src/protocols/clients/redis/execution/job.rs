@@ -4,7 +4,7 @@ use crate::clients::redis::render::RedisFormat;
 use crate::clients::redis::reply::Error;
 use crate::clients::{self};
 use crate::commands::Consistency;
-use crate::settings::Settings;
+use crate::server::Context;
 use crate::telemetry::latency::Operation;
 
 /// A handler's result. `None` means that the reply is written or has a reserved slot.
@@ -31,8 +31,8 @@ pub fn job(
 /// The consistency level for reads: as configured, but at least QUORUM if the client may cache the
 /// reply. A lagging replica might never report the write that it lacks.
 #[inline]
-pub fn read_level(settings: &Settings, is_tracked: bool) -> Consistency {
-    match (settings.redis_consistency).unwrap_or(settings.read_consistency) {
+pub fn read_level(context: &Context<'_>, is_tracked: bool) -> Consistency {
+    match context.read_level(context.settings.redis_consistency) {
         Consistency::One if is_tracked => Consistency::Quorum,
         level => level,
     }

@@ -35,7 +35,7 @@ impl Commit {
 
     pub(super) async fn run(&self, is_tracked: bool, steps: &mut Steps<'_>) {
         self.fetch_scripts(steps).await;
-        let level = read_level(steps.core.context().settings, is_tracked);
+        let level = read_level(&steps.core.context(), is_tracked);
         let (mut groups, first) = (&self.groups[..], &self.groups[0]);
         for group in &groups[1..] {
             group.begin(ReplyMemory::new(steps.budget().budget(), ReplyMode::Ahead));
