@@ -17,11 +17,13 @@ mod broadcast;
 mod census;
 mod messages;
 mod streams;
+mod unsent;
 
 pub use broadcast::{Broadcast, BroadcastLimits, Sequence, Ticket};
 pub use census::{Census, Question, Selection, Topic};
 pub use messages::{Counts, Message, MessageKind, Messages};
 pub use streams::{Accepted, Frame, StreamId, Streams};
+pub use unsent::{Inquiry, Oldest, Unsent, UnsentId};
 
 /// The longest channel name or pattern.
 pub const CHANNEL_BYTES_MAX: usize = 1024;

@@ -5,18 +5,43 @@
 //! only one core's messages in order, and the connection's next ones must not overtake them. That
 //! core waits until the ticket before has been used or dropped.
 //!
+//! A ticket also enters its write among the node's [`Unsent`] messages, which order it among those of other nodes.
+//!
 //! A request must hold one ticket at most, or two could wait for each other. And it must not wait
 //! for its client meanwhile.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
+use crate::clock::Version;
+use crate::cluster::pubsub::{Unsent, UnsentId};
+use crate::commands::Outcome;
 use crate::hash::{CoreId, KeyHash};
 use crate::runtime::oneshot::{self, Receiver, Sender};
 
 thread_local! {
     /// Keys share the line of their partition, which bounds this map.
     static LINES: RefCell<HashMap<usize, Line>> = RefCell::default();
+}
+
+/// A ticket passes between cores, and any core answers for it. Only writes that publish take this lock.
+pub fn unsent() -> MutexGuard<'static, Unsent> {
+    static UNSENT: LazyLock<Mutex<Unsent>> = LazyLock::new(Mutex::default);
+    UNSENT.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Keeps a write among the [`unsent`] ones.
+#[derive(Debug)]
+pub struct Write {
+    id: UnsentId,
+    version: Option<Version>,
+}
+
+impl Drop for Write {
+    fn drop(&mut self) {
+        unsent().remove(self.id);
+    }
 }
 
 /// What a ticket tells the next one. If it tells nothing, there is nothing to wait for.
@@ -33,6 +58,7 @@ enum Handover {
 pub struct Ticket {
     before: Option<Receiver<Handover>>,
     next: Option<Sender<Handover>>,
+    write: Option<Write>,
 }
 
 /// The publishers of a key, or the PUBLISH requests of one connection.
@@ -45,6 +71,7 @@ impl Line {
         Ticket {
             before: self.0.replace(end),
             next: Some(next),
+            write: None,
         }
     }
 }
@@ -52,12 +79,40 @@ impl Line {
 impl Ticket {
     /// Call it while deciding a change of `key`. A later decision takes a new ticket.
     pub fn take(key: &[u8]) -> Self {
-        let line = KeyHash::of(key).partition().index();
-        LINES.with_borrow_mut(|lines| lines.entry(line).or_default().take_ticket())
+        let hash = KeyHash::of(key);
+        let line = hash.partition().index();
+        let mut ticket =
+            LINES.with_borrow_mut(|lines| lines.entry(line).or_default().take_ticket());
+        let id = unsent().enter(hash);
+        ticket.write = Some(Write { id, version: None });
+        ticket
+    }
+
+    /// Call it with the outcome of that change. Only a write has a place among those of other nodes.
+    pub fn settle<V>(&mut self, outcome: &Outcome<V>) {
+        match (&mut self.write, outcome) {
+            (
+                Some(write),
+                &(Outcome::Stored(version)
+                | Outcome::Deleted(version)
+                | Outcome::Counted { version, .. }),
+            ) => {
+                write.version = Some(version);
+                unsent().commit(write.id, version);
+            }
+            _ => self.write = None,
+        }
+    }
+
+    /// The write that it is for, once that is committed.
+    pub fn write(&self) -> Option<(UnsentId, Version)> {
+        let write = self.write.as_ref()?;
+        Some((write.id, write.version?))
     }
 
     /// Waits until messages that `core` sends cannot overtake those of earlier tickets.
     pub async fn wait(&mut self, core: CoreId) {
+        self.write.take_if(|write| write.version.is_none());
         while let Some(before) = self.before.take() {
             match before.await {
                 Ok(Handover::Skipped(earlier)) => self.before = Some(earlier),
@@ -69,10 +124,10 @@ impl Ticket {
     }
 
     /// Tells that this node's subscribers have the messages. Drop the result once other nodes have them.
-    pub fn delivered(mut self, core: CoreId) -> Sender<()> {
+    pub fn delivered(mut self, core: CoreId) -> (Sender<()>, Option<Write>) {
         let (guard, elsewhere) = oneshot::channel();
         self.hand_over(Handover::Delivered(core, elsewhere));
-        guard
+        (guard, self.write.take())
     }
 
     fn hand_over(&mut self, handover: Handover) {

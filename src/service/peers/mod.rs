@@ -22,6 +22,7 @@
 //! | `GET /peer/v1/figures` | | its load, memory and latency, in JSON |
 //! | `POST /peer/v1/messages?to&from` | [published messages](crate::cluster::pubsub::Frame) | how many subscribers got each |
 //! | `POST /peer/v1/subscriptions?to&from` | a [question](crate::cluster::pubsub::Question) | names and their subscriber counts |
+//! | `POST /peer/v1/unsent?to&from` | an [inquiry](crate::cluster::pubsub::Inquiry) about a key | the oldest write whose messages are unsent |
 //! | `POST /peer/v1/changes?to&from` | a [cursor](crate::cluster::tracking::Cursor) | the hashes of the keys changed since |
 //! | `POST /peer/v1/listeners?to&from` | a [notice](crate::cluster::key_events::Notice) of wanted key events | nothing |
 //! | `POST /peer/v1/relays?to&from` | [redirected invalidations](crate::cluster::tracking::Relay) | whether their target is there |
@@ -78,6 +79,7 @@ pub const KEYS_NAME: &str = "versions=name.";
 
 pub const MESSAGES_PATH: &str = "/peer/v1/messages";
 pub const SUBSCRIPTIONS_PATH: &str = "/peer/v1/subscriptions";
+pub const UNSENT_PATH: &str = "/peer/v1/unsent";
 pub const CHANGES_PATH: &str = "/peer/v1/changes";
 pub const LISTENERS_PATH: &str = "/peer/v1/listeners";
 pub const RELAYS_PATH: &str = "/peer/v1/relays";

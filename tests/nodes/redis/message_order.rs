@@ -41,14 +41,14 @@ fn script_in_transaction(client: &mut Client, text: &str) -> String {
     reply[1..].strip_suffix(" 0]").expect(&reply).to_owned()
 }
 
-/// Has many clients commit at `address`, in these ways, while each of two nodes has a subscriber.
-fn assert_ordered(address: &str, subscribed: [&Node; 2], ways: &[Commit]) {
+/// Has many clients commit at these addresses, in these ways, while each of two nodes has a subscriber.
+fn assert_ordered(addresses: &[&str], subscribed: [&Node; 2], ways: &[Commit]) {
     let mut subscribers = subscribed.map(Client::of);
     for subscriber in &mut subscribers {
         assert_eq!(subscriber.ask("SUBSCRIBE c"), "[subscribe c 1]");
     }
     let run = |number: usize| {
-        let mut client = Client::at(address);
+        let mut client = Client::at(addresses[number % addresses.len()]);
         let commit = |round| {
             let text = format!("{number}.{round}");
             let sum = ways[number % ways.len()](&mut client, &text);
@@ -70,7 +70,7 @@ fn assert_ordered(address: &str, subscribed: [&Node; 2], ways: &[Commit]) {
 
 fn assert_ordered_on_one_node(ways: &[Commit]) {
     let node = Node::start(&[LISTENS, FOUR_CORES]);
-    assert_ordered(node.address("redis"), [&node, &node], ways);
+    assert_ordered(&[node.address("redis")], [&node, &node], ways);
 }
 
 #[test]
@@ -89,7 +89,14 @@ const ALL_WAYS: [Commit; 3] = [script, transaction, script_in_transaction];
 fn clients_of_one_member_publish_in_order() {
     let cluster = Cluster::start(3, &[LISTENS, PATIENT, ("HYPERCACHE_CORES", "2")]);
     let subscribed = [cluster.node(0), cluster.node(1)];
-    assert_ordered(cluster.node(0).address("redis"), subscribed, &ALL_WAYS);
+    assert_ordered(&[cluster.node(0).address("redis")], subscribed, &ALL_WAYS);
+}
+
+#[test]
+fn clients_of_all_members_publish_in_order() {
+    let cluster = Cluster::start(4, &[LISTENS, PATIENT, ("HYPERCACHE_CORES", "2")]);
+    let addresses = [0, 1, 2, 3].map(|it| cluster.node(it).address("redis"));
+    assert_ordered(&addresses, [cluster.node(0), cluster.node(1)], &ALL_WAYS);
 }
 
 #[test]
@@ -97,7 +104,7 @@ fn cluster_clients_publish_in_order() {
     let cluster = cluster_mode::start(3, &[PATIENT]);
     let map = cluster_mode::Map::with_shards(cluster.node(0), 6);
     let subscribed = [cluster.node(0), cluster.node(1)];
-    assert_ordered(map.shard_of("n"), subscribed, &ALL_WAYS);
+    assert_ordered(&[map.shard_of("n")], subscribed, &ALL_WAYS);
 }
 
 #[test]

@@ -157,6 +157,16 @@ impl Broadcast {
         }
     }
 
+    /// The nodes that a new batch would wait for.
+    pub fn prompt(&self, now_ms: u64) -> impl Iterator<Item = NodeIx> {
+        let is_prompt = move |link: &Link| match self.oldest_ms(link) {
+            Some(_) => self.awaited_until(link, now_ms).is_some(),
+            None => link.lagging_until_ms <= now_ms,
+        };
+        let links = self.links.iter();
+        links.filter_map(move |(&node, link)| is_prompt(link).then_some(node))
+    }
+
     /// The nodes that have not confirmed everything.
     pub fn behind(&self) -> impl Iterator<Item = NodeIx> {
         let links = self.links.iter();

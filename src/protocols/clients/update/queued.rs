@@ -54,6 +54,9 @@ pub trait Request: RunAhead + Sized {
         async move { write(key, &self, steps).await }
     }
 
+    /// Takes the outcome of the write after which it goes on.
+    fn settle(&self, _outcome: &Outcome<ValueView<'_>>) {}
+
     /// The response and the rest of a request that [goes on](RunAhead::goes_on) after its write.
     fn go_on(self: Arc<Self>, _steps: &mut Steps<'_, Self::Format>) -> impl Future<Output = ()> {
         async {}
@@ -171,6 +174,7 @@ impl<R: Request> Tentative for Attempt<R> {
         let grant = self.take_grant();
         let (request, key) = (Arc::clone(&self.change), Box::<[u8]>::from(key));
         let is_put_off = matches!(outcome, Outcome::PutOff);
+        request.settle(outcome);
         Box::new(Job::<R::Format>::new(
             Operation::Put,
             0,

@@ -1,5 +1,6 @@
 //! What reaches clients unasked: published messages, key events and invalidations.
 
+mod earlier_writes;
 mod key_events;
 pub mod pubsub;
 mod redirects;

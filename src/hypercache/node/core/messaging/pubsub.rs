@@ -86,6 +86,8 @@ pub(super) struct PubSub {
     /// Names this core in the cluster.
     pub(super) stream: StreamId,
     pub(super) broker: Rc<Broker>,
+    /// How long a publisher waits for a node.
+    pub(super) wait: Duration,
     streams: RefCell<Streams>,
     /// One delivery at a time, so that one that has yielded is not overtaken.
     turn: Credits,
@@ -107,6 +109,7 @@ impl PubSub {
         Self {
             stream,
             broker: Rc::new(Broker::new(&env.budget, &env.counters)),
+            wait: Duration::from_millis(limits.wait_ms),
             streams: RefCell::default(),
             turn: Credits::new(1),
             broadcast: RefCell::new(Broadcast::new(stream, limits)),
@@ -115,6 +118,11 @@ impl PubSub {
             waiting: RefCell::default(),
             was_fenced: Cell::new(false),
         }
+    }
+
+    /// The nodes that publishers wait for.
+    pub(super) fn prompt_nodes(&self, now_ms: u64) -> Vec<NodeIx> {
+        self.broadcast.borrow().prompt(now_ms).collect()
     }
 
     /// Called when the log has changed.
@@ -176,6 +184,7 @@ impl Messaging {
     ) -> Counts {
         if let Some(ticket) = &mut ticket {
             ticket.wait(self.env.id).await;
+            self.follow_earlier_writes(ticket).await;
         }
         self.env.node.lingering.flush().await;
         let batch = (self.pubsub.broadcast.borrow_mut()).publish(&messages, self.env.uptime_ms());

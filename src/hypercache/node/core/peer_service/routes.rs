@@ -1,8 +1,9 @@
 //! The routes of the peer listener.
 
+use crate::clients::commit_order::unsent;
 use crate::clients::redis::cluster::map_reads::MapRead;
 use crate::cluster::key_events::Notice;
-use crate::cluster::pubsub::{Frame, Question};
+use crate::cluster::pubsub::{Frame, Inquiry, Question};
 use crate::cluster::tracking::{Changes, Cursor, Relay};
 use crate::hash::{CoreCount, CoreId};
 use crate::http::Method;
@@ -11,7 +12,7 @@ use crate::node::core::messaging::pubsub::Request;
 use crate::node::figures::Topic;
 use crate::peers::{
     CHANGES_PATH, CLOSE_CLIENTS_PATH, DRAIN_PATH, KEYS_PATH, LISTENERS_PATH, MAP_READS_PATH,
-    MEMBERSHIP_PATH, MESSAGES_PATH, OPERATIONS_PATH, RELAYS_PATH, SUBSCRIPTIONS_PATH,
+    MEMBERSHIP_PATH, MESSAGES_PATH, OPERATIONS_PATH, RELAYS_PATH, SUBSCRIPTIONS_PATH, UNSENT_PATH,
 };
 
 /// Kubelets ask for it, without credentials.
@@ -36,7 +37,7 @@ pub enum PeerRoute {
     Unknown,
 }
 
-const POSTS: [(&str, PeerRoute); 9] = [
+const POSTS: [(&str, PeerRoute); 10] = [
     (MEMBERSHIP_PATH, PeerRoute::Membership),
     (
         MESSAGES_PATH,
@@ -54,6 +55,7 @@ const POSTS: [(&str, PeerRoute); 9] = [
         RELAYS_PATH,
         PeerRoute::Subscribers(|body| Some(Request::Relay(Relay::decode(body).ok()?.into()))),
     ),
+    (UNSENT_PATH, PeerRoute::Question(oldest_unsent)),
     (CHANGES_PATH, PeerRoute::Question(changes)),
     (MAP_READS_PATH, PeerRoute::Question(map_reads)),
     (CLOSE_CLIENTS_PATH, PeerRoute::CloseClients),
@@ -84,6 +86,11 @@ fn sender(path: &[u8]) -> Option<(CoreId, CoreCount)> {
     let cores = CoreCount::new(cores.parse().ok()?)?;
     let core: u16 = core.parse().ok()?;
     (usize::from(core) < cores.get()).then(|| (CoreId::new(core), cores))
+}
+
+fn oldest_unsent(_: &Env, body: &[u8]) -> Option<Vec<u8>> {
+    let inquiry = Inquiry::decode(body).ok()?;
+    Some(unsent().answer(inquiry).encode())
 }
 
 fn changes(env: &Env, body: &[u8]) -> Option<Vec<u8>> {

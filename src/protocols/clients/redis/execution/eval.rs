@@ -144,6 +144,10 @@ impl queued::Request for Invocation {
         finish(self, steps).await;
     }
 
+    fn settle(&self, outcome: &Outcome<ValueView<'_>>) {
+        self.settle_ticket(outcome);
+    }
+
     async fn go_on(self: Arc<Self>, steps: &mut Steps<'_>) {
         self.answer(&mut steps.pipeline.responses);
         finish(self, steps).await;

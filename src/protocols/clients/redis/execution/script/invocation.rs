@@ -315,6 +315,13 @@ impl Invocation {
         }
     }
 
+    /// Gives that ticket the outcome of the write.
+    pub fn settle_ticket(&self, outcome: &Outcome<ValueView<'_>>) {
+        if let Ended::Replied(.., Some(ticket)) = &mut *self.ended.get() {
+            ticket.settle(outcome);
+        }
+    }
+
     /// A ticket for the messages of a run. Without a key there is no commit to follow.
     fn ticket_for(&self, messages: &Messages) -> Option<Ticket> {
         let (command, args) = (self.request.command, self.args.get());
@@ -501,6 +508,7 @@ impl Replier for Invocation {
         if let Some(error) = Error::of(&outcome, false) {
             *self.ended.get() = Ended::Failed(error);
         }
+        self.settle_ticket(&outcome);
         self.answer(responses);
     }
 }

@@ -126,7 +126,7 @@ async fn run_groups(
             // It ran ahead, and reads again in its turn.
             Outcome::OverBudget if index > 0 => {}
             outcome => {
-                let failure = group.failure(&outcome);
+                let failure = group.settle(&outcome);
                 if failure.is_none() {
                     group.publish(steps).await;
                 }

@@ -141,7 +141,7 @@ pub(super) struct Progress {
     pub(super) published: Vec<(usize, Messages)>,
     messages: VecDeque<(usize, Messages)>,
     /// For the messages of the last decision, if the group sends them itself.
-    ticket: Option<Ticket>,
+    pub(super) ticket: Option<Ticket>,
     pub(super) aborted: Option<Aborted>,
     /// By request: the error of each script that exceeded a limit, and what its run was charged.
     /// Later decisions do not run it again.

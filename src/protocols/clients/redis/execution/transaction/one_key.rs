@@ -110,7 +110,7 @@ impl Request for Group {
         responses: &mut Responses,
         _: &Context<'_>,
     ) {
-        self.end(self.failure(&outcome));
+        self.end(self.settle(&outcome));
         let mut segment = Segment::of(self);
         for request in 0..self.parts.len() {
             let step = segment.reply(request, &mut responses.bytes);
@@ -127,7 +127,7 @@ impl Request for Group {
         self.drop_reply();
         if self.access != Access::Read {
             self.end(match ahead::ask(key, &self, steps).await {
-                Ok(asked) => self.failure(&steps.outcome(asked)),
+                Ok(asked) => self.settle(&steps.outcome(asked)),
                 Err(over) => Some(over.into()),
             });
         }

@@ -201,8 +201,11 @@ impl Group {
                 .is_some_and(|slot| slot.get().restart.is_some())
     }
 
-    /// The error of a write that has failed.
-    pub(super) fn failure(&self, outcome: &Outcome<ValueView<'_>>) -> Option<Error> {
+    /// Takes the outcome of its write, and returns the error if that has failed.
+    pub(super) fn settle(&self, outcome: &Outcome<ValueView<'_>>) -> Option<Error> {
+        if let Some(ticket) = &mut self.progress.get().ticket {
+            ticket.settle(outcome);
+        }
         match outcome {
             Outcome::TooLarge(size) if self.slot.is_some() => Some(
                 Error::new(format!(
@@ -477,7 +480,7 @@ async fn commit(group: &Arc<Group>, steps: &mut Steps<'_>) -> PartReply {
         group.begin(memory);
         let mut failure = None;
         if let Some(command) = group.transaction() {
-            failure = group.failure(&steps.ask(command).await);
+            failure = group.settle(&steps.ask(command).await);
         }
         if failure.is_none() {
             group.publish(steps).await;
