@@ -34,7 +34,7 @@ fn op<'a>(
     let offsets = 0..POSITIONS_PER_PARTITION >> (seed % 3);
     let span = Span::new(partition, offsets).unwrap();
     match seed % 22 {
-        21 => PeerOp::Chosen(Entries(&[7; 40])),
+        21 => PeerOp::Chosen(Entries(b"key hash\x01\0\0\0\0\0\0\0\x02\0\0\0")),
         20 => PeerOp::Standing {
             owner: crate::cluster::membership::ProcessId(seed),
         },
