@@ -1,5 +1,6 @@
 //! Has a write's messages wait for those of the key's earlier writes on other nodes. See [`Unsent`](crate::cluster::pubsub::Unsent).
 
+use std::iter::once;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -7,7 +8,6 @@ use super::Messaging;
 use crate::clients::commit_order::{Ticket, unsent};
 use crate::clock::Version;
 use crate::cluster::NodeIx;
-use crate::cluster::coordinator::Lane;
 use crate::cluster::protocol::ORDERED_MESSAGES;
 use crate::cluster::pubsub::{Inquiry, Oldest};
 use crate::node::core::peers::Replies;
@@ -46,10 +46,9 @@ impl Messaging {
     ) -> Version {
         let deadline = self.env.started.elapsed() + self.env.node.settings.peer_timeout;
         while self.env.started.elapsed() < deadline {
-            let body = inquiry.encode();
-            let answer = self.peers.post(Lane::Data, node, UNSENT_PATH, &body);
-            let answer = runtime::timeout(self.pubsub.wait, answer).await;
-            match answer.and_then(|it| Oldest::decode(&it.ok()?).ok()) {
+            let mut answer = (self.peers).ask_each(once(node), UNSENT_PATH, &inquiry.encode());
+            let answer = runtime::timeout(self.pubsub.wait, answer.next()).await;
+            match answer.and_then(|it| Oldest::decode(&it?.ok()?).ok()) {
                 Some(oldest) if oldest.version < version => inquiry = oldest.again,
                 Some(oldest) => return oldest.version,
                 None => break,
