@@ -147,6 +147,7 @@ impl Run<'_, '_> {
         hogs.into_iter().for_each(|it| self.world.kernel.close(it));
         self.world.finish(&mut clients)?;
 
+        self.world.keeps_quorums = self.shape.victims < 2;
         let mut unchecked = &clients[..];
         for (own, law) in scenes {
             law.check(

@@ -61,6 +61,15 @@ impl Shape {
             ),
             ("SCRIPT_ORDER", self.script_order),
             ("PLACEMENT", self.placement),
+            // The last pod of three is cut off, and would otherwise serve no read.
+            (
+                "READ_CONSISTENCY",
+                if self.pods - self.victims == 1 {
+                    "ONE"
+                } else {
+                    ""
+                },
+            ),
             ("MAILBOX_DEPTH", &self.mailbox_depth.to_string()),
         ];
         settings

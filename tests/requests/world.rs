@@ -33,6 +33,8 @@ pub struct Pod {
 pub struct World<'a> {
     pub kernel: Kernel<'a>,
     pub pods: Vec<Pod>,
+    /// Whether a fault leaves every key a majority of its owners.
+    pub keeps_quorums: bool,
     dice: Dice,
 }
 
@@ -45,6 +47,7 @@ impl<'a> World<'a> {
         Self {
             kernel: Kernel::new(clock, dice.fork()),
             pods: Vec::new(),
+            keeps_quorums: true,
             dice,
         }
     }

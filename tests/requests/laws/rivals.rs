@@ -1,5 +1,6 @@
 //! Connections through several pods use one key. Their writes are linearizable in each connection's order. A read at ONE
-//! sees no later write of its connection, and is answered through any fault that leaves it an owner.
+//! sees no later write of its connection, and is answered through any fault that leaves it an owner, unless that owner
+//! has an undecided write and finds no quorum to decide it.
 
 use super::linearizable::{Operation, Seen, Write, search};
 use super::{Law, SLOW_LUA, Scene, Weather};
@@ -280,10 +281,12 @@ impl Step {
 }
 
 impl Law for Rivals {
-    fn check(&self, clients: &[Client], weather: Weather, _: &mut World) -> Checked {
+    fn check(&self, clients: &[Client], weather: Weather, world: &mut World) -> Checked {
+        let mut replies = clients.iter().flat_map(|it| &it.replies);
+        let is_undecidable = !world.keeps_quorums && replies.any(is_unknown);
         for (client, steps) in clients.iter().zip(&self.0) {
             for at in 0..steps.len() {
-                check_reply(&client.replies[at], steps, at, weather)
+                check_reply(&client.replies[at], steps, at, weather, is_undecidable)
                     .map_err(|it| it + &client.history(at))?;
             }
         }
@@ -330,10 +333,22 @@ impl Law for Rivals {
     }
 }
 
-fn check_reply(reply: &Reply, steps: &[Step], at: usize, weather: Weather) -> Checked {
+/// Whether it says that a conditional write may have been made.
+fn is_unknown(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if text.contains("may yet be"))
+        || reply.elements().iter().any(is_unknown)
+}
+
+fn check_reply(
+    reply: &Reply,
+    steps: &[Step],
+    at: usize,
+    weather: Weather,
+    is_undecidable: bool,
+) -> Checked {
     if has_error(reply) {
         return match weather.is_fault() {
-            true if !steps[at].is_at_one() => Ok(()),
+            true if is_undecidable || !steps[at].is_at_one() => Ok(()),
             true => Err("a read at ONE failed, although an owner runs".into()),
             false => Err("a request failed without a fault".into()),
         };
