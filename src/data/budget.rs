@@ -19,13 +19,18 @@
 //! **Crowded.** Above half of the limit, large requests and responses take turns in their core's
 //! [`MemoryQueue`], and each waits until at most 5/8 are in use. So those that wait cannot hold all the
 //! memory that they wait for, and room remains for work that cannot wait. In its turn a request
-//! [reserves](ConnectionBudget::reserve) all that it may need until it ends, so it never waits twice.
+//! [reserves](ConnectionBudget::reserve) all that it may need until it ends, so it waits once.
 //! A large request that needs no turn reserves too, for as long as it runs.
 //!
 //! **Passing.** The queue may stand for seconds behind slow readers. So a connection that needs at most
 //! 1/[`PASSING_SHARE`] of the limit takes no turn, while all that have passed hold at most
 //! 1/[`ALL_PASSING_SHARE`]. That is too little to keep the first in the queue waiting. What arrives and
 //! what leaves have that share each, so slow readers never use up the share of requests.
+//!
+//! **Parts.** Nothing tells a modest transaction or chunked body from a large one at its start. So they
+//! pass in a third share, and leave that of other requests alone. Their turn reserves for the largest, which a
+//! slow client must not keep: it [pauses](ConnectionBudget::try_pause), and takes another turn when it sends
+//! again. Those that passed or paused will wait for turns, so what they hold raises the 5/8, to at most 11/16.
 //!
 //! **Over budget.** Callers ask before they allocate, and refusal is immediate.
 //! Below 7/8 of the limit everything is granted; above it, only up to [`SMALL_BYTES_MAX`]. At the
@@ -75,6 +80,10 @@ const KEEPING_SHARE: usize = 4;
 const PASSING_SHARE: usize = 64;
 const ALL_PASSING_SHARE: usize = 16;
 
+/// What paused requests may hold of the limit together. With half of the limit and the share of
+/// [`Passing::Parts`], that stays below the 11/16 up to which turns then come.
+const PAUSED_SHARE: usize = 12;
+
 /// Cores reserve in chunks of 1/[`CHUNK_SHARE`] of the limit, capped at this size.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 const CHUNK_SHARE: usize = 256;
@@ -93,10 +102,17 @@ fn set_part(sum: &AtomicUsize, old: usize, new: usize) {
 
 /// What a connection passes the queue with.
 #[derive(Clone, Copy)]
-enum Passing {
+pub enum Passing {
     Input,
     Output,
+    /// The parts of a transaction or a chunked body that has not ended.
+    Parts,
 }
+
+/// Bytes that are held without a turn: by [`Passing`], and last those of paused requests.
+type Shares<T> = [T; PAUSED + 1];
+const PAUSED: usize = Passing::Parts as usize + 1;
+const NO_SHARES: Shares<usize> = [0; PAUSED + 1];
 
 /// A limit that several cores share. Each request reads it, so it has cache lines of its own.
 #[derive(Debug, Default)]
@@ -113,8 +129,8 @@ pub struct Budget {
     taken: AtomicUsize,
     /// The part of `taken` that requests have reserved. They end without waiting again.
     reserved: AtomicUsize,
-    /// The parts of `taken` that connections hold which have passed the queue, by [`Passing`].
-    passing: [AtomicUsize; 2],
+    /// The parts of `taken` that connections hold which have passed the queue, or paused.
+    passing: Shares<AtomicUsize>,
     progress: AtomicUsize,
     refused: AtomicUsize,
     working: working::WorkingMemory,
@@ -253,9 +269,15 @@ impl Budget {
         let below =
             |sixteenths: usize| (self.limit() / 16 * sixteenths).saturating_sub(self.taken());
         match kind {
-            Passing::Input => below(14) / 2,
+            Passing::Input | Passing::Parts => below(14) / 2,
             Passing::Output => below(13),
         }
+    }
+
+    /// What unfinished requests hold that they may not return before they have had a turn.
+    fn unfinished(&self) -> usize {
+        let held = |share: usize| self.passing[share].load(Ordering::Relaxed);
+        held(Passing::Parts as usize) + held(PAUSED)
     }
 
     /// Reserves `bytes`, unless that would use the share set aside for small allocations.
@@ -600,7 +622,8 @@ impl CoreBudget {
 
     fn taken_max_for_turn(&self, bytes: usize) -> usize {
         let eighth = self.budget.limit() / 8;
-        7 * eighth - bytes.clamp(2 * eighth, 6 * eighth)
+        let free_min = 2 * eighth - self.budget.unfinished().min(eighth / 2);
+        7 * eighth - bytes.clamp(free_min, 6 * eighth)
     }
 
     pub fn queue(&self) -> RefMut<'_, MemoryQueue> {
@@ -668,7 +691,7 @@ pub struct ConnectionBudget {
     /// It counts as holding at least this.
     reserved: usize,
     /// Its parts of [`Budget::passing`].
-    passing: [usize; 2],
+    passing: Shares<usize>,
 }
 
 impl ConnectionBudget {
@@ -677,7 +700,7 @@ impl ConnectionBudget {
             core,
             held: 0,
             reserved: 0,
-            passing: [0; 2],
+            passing: NO_SHARES,
         }
     }
 
@@ -695,26 +718,56 @@ impl ConnectionBudget {
         self.hold_for(Passing::Output, bytes);
     }
 
-    /// Like [`Self::hold`], when it grows for what arrives.
-    pub fn hold_input(&mut self, bytes: usize) {
-        self.hold_for(Passing::Input, bytes);
-    }
-
+    /// Like [`Self::hold`], and says what it grows for.
     #[inline]
-    fn hold_for(&mut self, kind: Passing, bytes: usize) {
+    pub fn hold_for(&mut self, kind: Passing, bytes: usize) {
         if bytes == self.held {
             return;
         }
-        if self.passing != [0; 2] || bytes > SMALL_BYTES_MAX && self.core.is_crowded() {
-            self.count_passing(kind, bytes);
+        if self.passing != NO_SHARES || bytes > SMALL_BYTES_MAX && self.core.is_crowded() {
+            self.count_passing(kind, bytes, bytes > self.held);
         }
         self.count(bytes, self.reserved);
     }
 
     /// Sets memory aside for a large request, until this is called with 0.
     pub fn reserve(&mut self, bytes: usize) {
+        if bytes > 0 {
+            self.set_passing(NO_SHARES);
+        }
         set_part(&self.core.budget.reserved, self.reserved, bytes);
         self.count(self.held, bytes);
+    }
+
+    /// Extends a reservation towards `bytes`, which its request may never need. It stops at three quarters of the
+    /// limit, because requests and responses pass the queue in the room above that.
+    pub fn reserve_spare(&mut self, bytes: usize) {
+        let node = &self.core.budget;
+        let spare = (node.limit() / 4 * 3).saturating_sub(node.taken());
+        let wanted = bytes.min(self.held.max(self.reserved) + spare);
+        if wanted > self.reserved {
+            self.reserve(wanted);
+        }
+    }
+
+    /// Counts a request whose parts have grown to `bytes` without a turn. Each part has a brief reservation, under
+    /// which [`Self::hold`] takes no growth for passing.
+    pub fn count_parts(&mut self, bytes: usize) {
+        self.count_passing(Passing::Parts, bytes, true);
+    }
+
+    /// Ends the reservation of an unfinished request, unless paused requests would then hold too much.
+    pub fn try_pause(&mut self) -> bool {
+        let node = &self.core.budget;
+        let others = node.passing[PAUSED].load(Ordering::Relaxed);
+        let fits = others + self.held <= node.limit() / PAUSED_SHARE;
+        if fits {
+            let mut shares = NO_SHARES;
+            shares[PAUSED] = self.held;
+            self.set_passing(shares);
+            self.reserve(0);
+        }
+        fits
     }
 
     #[inline]
@@ -736,29 +789,35 @@ impl ConnectionBudget {
     /// A connection has passed the queue if it grows without a turn while memory is crowded. It has had
     /// a turn if it takes more than may pass, even with a buffer of twice the size.
     #[cold]
-    fn count_passing(&mut self, kind: Passing, bytes: usize) {
+    fn count_passing(&mut self, kind: Passing, bytes: usize, has_grown: bool) {
         let node = &self.core.budget;
         let may_pass = (SMALL_BYTES_MAX + 1..=node.limit() / PASSING_SHARE).contains(&bytes)
             && !self.is_reserved()
             && node.is_crowded();
         let most = if may_pass { bytes } else { 0 };
-        let mut parts = self.passing.map(|part| part.min(most));
-        if bytes > self.held && bytes / 2 <= node.passing_max(kind) {
-            parts[kind as usize] = most;
+        let mut shares = self.passing.map(|share| share.min(most));
+        shares[PAUSED] = self.passing[PAUSED].min(bytes);
+        if has_grown && bytes / 2 <= node.passing_max(kind) {
+            shares[kind as usize] = most;
         }
-        for ((sum, old), new) in node.passing.iter().zip(self.passing).zip(parts) {
+        self.set_passing(shares);
+    }
+
+    fn set_passing(&mut self, shares: Shares<usize>) {
+        let sums = &self.core.budget.passing;
+        for ((sum, old), new) in sums.iter().zip(self.passing).zip(shares) {
             set_part(sum, old, new);
         }
-        self.passing = parts;
+        self.passing = shares;
     }
 
     /// Whether this connection has to wait for its turn before it grows by `more` bytes, for a request
     /// that is known to take `total`.
     #[inline]
-    pub fn needs_turn(&self, more: usize, total: usize) -> bool {
+    pub fn needs_turn(&self, kind: Passing, more: usize, total: usize) -> bool {
         self.held + more > SMALL_BYTES_MAX
             && !self.is_reserved()
-            && total.max(self.held + more) > self.core.budget.passing_max(Passing::Input)
+            && total.max(self.held + more) > self.core.budget.passing_max(kind)
     }
 
     #[inline]
@@ -791,6 +850,7 @@ impl Drop for ConnectionBudget {
 
 #[cfg(test)]
 mod tests {
+    use super::Passing::{Input, Parts};
     use super::*;
 
     const KIB: usize = 1 << 10;
@@ -859,21 +919,24 @@ mod tests {
         let connection = || ConnectionBudget::new(Rc::clone(&buffers));
         let mut readers = connection();
         readers.hold(41 * MIB);
-        assert!(connection().needs_turn(32 * KIB, MIB + 1));
+        assert!(connection().needs_turn(Input, 32 * KIB, MIB + 1));
         let mut passing = Vec::new();
-        while !connection().needs_turn(MIB / 2, 0) {
+        while !connection().needs_turn(Input, MIB / 2, 0) {
             passing.push(connection());
-            passing.last_mut().unwrap().hold_input(MIB / 2);
+            passing.last_mut().unwrap().hold_for(Input, MIB / 2);
         }
         assert_eq!(passing.len(), 5);
-        assert!(!connection().needs_turn(MIB / 4, 0), "smaller ones pass");
+        assert!(
+            !connection().needs_turn(Input, MIB / 4, 0),
+            "smaller ones pass"
+        );
         passing.pop();
-        assert!(!connection().needs_turn(MIB / 2, 0));
+        assert!(!connection().needs_turn(Input, MIB / 2, 0));
         readers.hold(52 * MIB);
         assert_eq!(buffers.passing_max(), 0, "responses stop first");
-        assert!(!connection().needs_turn(32 * KIB, 0));
+        assert!(!connection().needs_turn(Input, 32 * KIB, 0));
         readers.hold(54 * MIB);
-        assert!(connection().needs_turn(32 * KIB, 0), "nothing fits");
+        assert!(connection().needs_turn(Input, 32 * KIB, 0), "nothing fits");
     }
 
     #[test]
@@ -886,7 +949,7 @@ mod tests {
             readers.last_mut().unwrap().hold(3 * MIB);
         }
         assert!((100 * KIB..3 * MIB).contains(&buffers.passing_max()));
-        assert!(!connection().needs_turn(100 * KIB, 0));
+        assert!(!connection().needs_turn(Input, 100 * KIB, 0));
     }
 
     #[test]
@@ -910,8 +973,58 @@ mod tests {
                 readers.push(connection());
                 readers.last_mut().unwrap().hold(bytes);
             }
-            assert!(!connection().needs_turn(90 * KIB, 0), "{bytes}");
+            assert!(!connection().needs_turn(Input, 90 * KIB, 0), "{bytes}");
         }
+    }
+
+    #[test]
+    fn parts_that_pass_leave_room_for_turns_and_other_requests() {
+        let buffers = core(&Budget::new(64 * MIB));
+        let connection = || ConnectionBudget::new(Rc::clone(&buffers));
+        let mut readers = connection();
+        readers.hold(39 * MIB);
+        let mut transactions = Vec::new();
+        while !connection().needs_turn(Parts, 100 * KIB, 0) {
+            let mut transaction = connection();
+            transaction.reserve(300 * KIB);
+            transaction.hold(100 * KIB);
+            transaction.reserve(0);
+            transaction.count_parts(100 * KIB);
+            transactions.push(transaction);
+        }
+        assert_eq!(transactions.len(), 37);
+        assert!(buffers.has_room_for_turn(0));
+        assert!(!connection().needs_turn(Input, MIB, 0));
+    }
+
+    #[test]
+    fn requests_pause_only_while_turns_still_come() {
+        let buffers = core(&Budget::new(64 * MIB));
+        let mut readers = ConnectionBudget::new(Rc::clone(&buffers));
+        readers.hold(38 * MIB);
+        let mut slow = [(); 6].map(|()| ConnectionBudget::new(Rc::clone(&buffers)));
+        let have_paused = slow.each_mut().map(|request| {
+            assert!(buffers.has_room_for_turn(0));
+            request.reserve(8 * MIB);
+            request.hold(MIB);
+            request.try_pause()
+        });
+        assert_eq!(have_paused, [true, true, true, true, true, false]);
+        slow[0].hold(0);
+        assert!(slow[5].try_pause());
+    }
+
+    #[test]
+    fn a_spare_reservation_leaves_room_to_pass() {
+        let buffers = core(&Budget::new(64 * MIB));
+        let [mut readers, mut upload] =
+            [(); 2].map(|()| ConnectionBudget::new(Rc::clone(&buffers)));
+        readers.hold(40 * MIB);
+        upload.reserve_spare(16 * MIB);
+        assert_eq!((buffers.held(), buffers.passing_max()), (48 * MIB, MIB));
+        readers.hold(20 * MIB);
+        upload.reserve_spare(16 * MIB);
+        assert_eq!(buffers.held(), 36 * MIB);
     }
 
     #[test]
@@ -923,7 +1036,7 @@ mod tests {
         first.hold(MIB);
         others.hold(10 * MIB);
         assert!(others.admit(MIB).is_err());
-        assert!(!first.needs_turn(3 * MIB, 0) && first.admit(3 * MIB).is_ok());
+        assert!(!first.needs_turn(Input, 3 * MIB, 0) && first.admit(3 * MIB).is_ok());
         drop(first);
         assert_eq!(buffers.held(), 10 * MIB);
     }

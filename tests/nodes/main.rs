@@ -10,6 +10,7 @@ use hypercache_test_support as support;
 mod attributes;
 mod auth;
 mod batch_fields;
+mod bursts;
 mod checks;
 mod clocks;
 mod cluster;

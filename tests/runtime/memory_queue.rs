@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use hypercache::budget::{Budget, ConnectionBudget, CoreBudget};
+use hypercache::budget::{Budget, ConnectionBudget, CoreBudget, Passing};
 use hypercache::runtime::{sleep, spawn};
 use hypercache::server::memory_queue::{wait_for_memory, wait_to_pass};
 
@@ -18,10 +18,10 @@ fn a_modest_request_passes_the_queue_after_a_peak() {
             [(); 3].map(|()| ConnectionBudget::new(Rc::clone(&core)));
         readers.hold(18 << 20);
         peak.hold(3 << 20);
-        assert!(request.needs_turn(90_000, 0));
+        assert!(request.needs_turn(Passing::Input, 90_000, 0));
         spawn(async move { drop(peak) });
         wait_to_pass(&core, 90_000).await;
-        assert!(!request.needs_turn(90_000, 0));
+        assert!(!request.needs_turn(Passing::Input, 90_000, 0));
     });
 }
 

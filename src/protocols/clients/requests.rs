@@ -18,7 +18,7 @@ use super::{ClientProtocol, counted};
 use crate::budget::ConnectionBudget;
 use crate::budget::working::Writing;
 use crate::server::connection::{Limits, Next, Protocol};
-use crate::server::input::Input;
+use crate::server::input::{Input, Rest};
 use crate::server::pushes::Pushes;
 use crate::server::{ApiError, Pipeline};
 
@@ -65,9 +65,9 @@ pub trait KeyProtocol<S: KeyService> {
     /// Bytes of memory retained between requests.
     fn held(&self) -> usize;
 
-    /// See [`Input::is_open_ended`]. `received` begins with the next request.
-    fn is_open_ended(&self, _received: &[u8]) -> bool {
-        false
+    /// What may follow of the next request, with which `received` begins.
+    fn rest(&self, _received: &[u8]) -> Rest {
+        Rest::Short
     }
 
     /// See [`Protocol::begin_write`].
@@ -201,7 +201,7 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
             }
             handled += 1;
         };
-        input.is_open_ended = self.protocol.is_open_ended(input.unread());
+        input.rest = self.protocol.rest(input.unread());
         self.protocol.shrink();
         self.protocol.publish();
         self.held = self.protocol.held();

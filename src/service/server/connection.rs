@@ -708,6 +708,7 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         let mut is_in_vain = self.protocol.writes_in_vain(self.input.unread());
         self.input = Input::default();
         self.budget.hold(0);
+        self.budget.reserve(0);
         // With TLS, closing writes something.
         self.watch.wait_for(Wait::Write);
         // That fails if a dismissal has closed our side already. If the client is gone, the read fails too.

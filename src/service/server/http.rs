@@ -16,7 +16,7 @@ use std::borrow::Cow;
 use std::rc::Rc;
 
 use super::connection::{Limits, Next, Protocol, Service};
-use super::input::Input;
+use super::input::{Input, Rest};
 use super::{ApiError, Pipeline};
 use crate::budget::ConnectionBudget;
 use crate::http::{self, BodyFraming, ChunkedDecoder, Head, HeaderCache, Method};
@@ -321,6 +321,7 @@ impl Http {
                 head_len,
                 finished: false,
             });
+            input.rest = Rest::Parts;
             if received > head_len {
                 return None;
             }
@@ -356,6 +357,7 @@ impl Http {
         input.remove(chunked.head_len, decoded.consumed);
         chunked.finished = decoded.finished;
         if decoded.finished {
+            input.rest = Rest::Short;
             input.wait_for(0);
             return None;
         }

@@ -4,13 +4,17 @@
 //! bytes come, within what its [`ConnectionBudget`] allows, and shrinks again when a request was
 //! handled: thousands of connections that once sent much do not keep room for it.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
+use std::task::Poll;
+use std::time::{Duration, Instant};
 
 use super::backlog::{LARGE_REQUEST_BYTES_MIN, wait_for_backlog};
 use super::memory_queue::{wait_to_pass, wait_to_receive};
 use super::pushes::Pushes;
-use crate::budget::{ConnectionBudget, OverBudget, SMALL_BYTES_MAX};
-use crate::runtime::{PIPELINE_TOO_LONG, Transport, Wait, Watch};
+use crate::budget::{ConnectionBudget, OverBudget, Passing, SMALL_BYTES_MAX};
+use crate::runtime::{self, PIPELINE_TOO_LONG, Transport, Wait, Watch};
 
 /// What a connection starts with. Many never send more at once.
 const INPUT_BYTES_FIRST: usize = 2 << 10;
@@ -31,9 +35,37 @@ const INPUT_GROWTH_MAX: usize = 256 << 10;
 /// A request takes so many times its size until it ends: in the input, in a job, and in commands.
 const REQUEST_COPIES: usize = 3;
 
-/// What a request of `bytes` reserves. A turn finds a quarter of the limit free.
+/// How long in all the turn of a request in [parts](Rest::Parts) waits for its client, before the request pauses.
+const PAUSE_AFTER: Duration = Duration::from_millis(20);
+
+/// What a request of `bytes` reserves. A turn finds about a quarter of the limit free.
 fn reservation(budget: &ConnectionBudget, bytes: usize) -> usize {
     (REQUEST_COPIES * bytes).min(budget.core().budget().limit() / 4)
+}
+
+/// Waits for the node, for which a request is not timed. A wait that ends at once leaves the timeout running, or a
+/// request that takes many turns would have none.
+async fn wait_untimed<T>(watch: &Watch, wait: impl Future<Output = T>) -> T {
+    let mut wait = pin!(wait);
+    if let Poll::Ready(result) = poll_fn(|context| Poll::Ready(wait.as_mut().poll(context))).await {
+        return result;
+    }
+    watch.wait_for(Wait::Nothing);
+    let result = wait.await;
+    watch.wait_for(Wait::Request);
+    result
+}
+
+/// What may follow the bytes that the next request is known to need.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Rest {
+    /// At most a few options.
+    #[default]
+    Short,
+    /// Arguments of any size.
+    Arguments,
+    /// Any number of parts, which the protocol collects: the commands of a transaction, or the chunks of a body.
+    Parts,
 }
 
 pub(super) enum Read {
@@ -57,14 +89,15 @@ pub struct Input {
     needed: usize,
     /// Whether the timeout for a whole request is running.
     pub(super) timed: bool,
-    /// Whether the next request has waited for memory. It does so once, because it then holds some.
+    /// Whether the next request has waited for memory. It then holds some, so it waits again only after a pause.
     has_waited: bool,
     /// See [`Input::note_wait`].
     is_held_back: bool,
     /// Whether the rest of the next request is being read, past any [backlog](super::backlog).
     has_entered: bool,
-    /// Whether the next request, or its transaction, may be much longer than `needed`.
-    pub is_open_ended: bool,
+    pub rest: Rest,
+    /// What is left of [`PAUSE_AFTER`] in this turn.
+    pause_in_us: u32,
     /// If the connection has had a turn: how much of its transaction was queued at the last look.
     queued: Option<usize>,
     /// How much the last buffer held that was too large to keep; 0 while memory is scarce.
@@ -138,6 +171,27 @@ impl Input {
         self.buffer.capacity().saturating_sub(INPUT_BYTES_IDLE)
     }
 
+    /// Whether the next request, or its transaction, may be much longer than `needed`.
+    #[inline]
+    fn is_open_ended(&self) -> bool {
+        self.rest != Rest::Short
+    }
+
+    /// The share in which the next request may pass the queue for memory.
+    #[inline]
+    fn passing(&self) -> Passing {
+        match self.rest {
+            Rest::Parts => Passing::Parts,
+            Rest::Short | Rest::Arguments => Passing::Input,
+        }
+    }
+
+    /// Whether the buffer has to wait for a turn before it grows.
+    #[inline]
+    fn needs_turn_to_grow(&self, growth: usize, budget: &ConnectionBudget) -> bool {
+        !self.has_waited && budget.needs_turn(self.passing(), growth, REQUEST_COPIES * self.needed)
+    }
+
     /// Whether the next read would first wait for the core's [backlog](super::backlog).
     #[inline]
     fn awaits_backlog(&self, budget: &ConnectionBudget) -> bool {
@@ -196,16 +250,24 @@ impl Input {
         }
         let growth = self.growth();
         if growth > 0 {
-            let grown =
-                match !self.has_waited && budget.needs_turn(growth, REQUEST_COPIES * self.needed) {
-                    // Boxed, or each idle connection would reserve memory for it.
-                    true => Box::pin(self.grow_in_turn(watch, budget, parsed)).await,
-                    false => self.grow(growth, budget, parsed),
-                };
+            let grown = match self.needs_turn_to_grow(growth, budget) {
+                // Boxed, or each idle connection would reserve memory for it.
+                true => Box::pin(self.grow_in_turn(watch, budget, parsed)).await,
+                false => self.grow(growth, budget, parsed),
+            };
             if let Err(over) = grown {
                 return Read::OverBudget(over);
             }
         }
+        if self.rest == Rest::Parts && budget.is_reserved() {
+            // Boxed, or each idle connection would reserve memory for it.
+            return Box::pin(self.receive_in_turn(stream, budget, pushes)).await;
+        }
+        self.receive(stream, pushes).await
+    }
+
+    #[inline(always)]
+    async fn receive(&mut self, stream: &mut impl Transport, pushes: Option<&Pushes>) -> Read {
         if let Some(pushes) = pushes
             && !pushes.wait(stream).await
         {
@@ -220,6 +282,37 @@ impl Input {
         }
     }
 
+    /// Receives more parts of a request whose turn reserves for the largest. If the client is slow, the request
+    /// pauses, so that others have their turns meanwhile.
+    async fn receive_in_turn(
+        &mut self,
+        stream: &mut impl Transport,
+        budget: &mut ConnectionBudget,
+        pushes: Option<&Pushes>,
+    ) -> Read {
+        // What others have returned goes to this turn before it goes to the next.
+        self.reserve_for_parts(budget);
+        let (began, left) = (
+            Instant::now(),
+            Duration::from_micros(self.pause_in_us.into()),
+        );
+        let read = {
+            let (mut receive, mut limit) = (pin!(self.receive(stream, pushes)), left);
+            loop {
+                match runtime::timeout(limit, receive.as_mut()).await {
+                    Some(read) => break read,
+                    None if budget.try_pause() => break receive.await,
+                    None => limit = PAUSE_AFTER,
+                }
+            }
+        };
+        self.pause_in_us = left.saturating_sub(began.elapsed()).as_micros() as u32;
+        if !budget.is_reserved() {
+            (self.has_waited, self.queued) = (false, None);
+        }
+        read
+    }
+
     fn grow(
         &mut self,
         growth: usize,
@@ -229,14 +322,14 @@ impl Input {
         budget.admit(growth)?;
         let spare = self.buffer.capacity() - self.buffer.len();
         self.buffer.reserve_exact(spare + growth);
-        budget.hold_input(self.held() + parsed);
+        budget.hold_for(self.passing(), self.held() + parsed);
         Ok(())
     }
 
     /// The size of the next request with its transaction, as far as it is known.
     #[inline]
     fn request_bytes(&self, parsed: usize) -> usize {
-        let queued = if self.is_open_ended { parsed } else { 0 };
+        let queued = if self.is_open_ended() { parsed } else { 0 };
         self.needed.max(self.unread().len()) + queued
     }
 
@@ -253,7 +346,7 @@ impl Input {
         {
             return true;
         }
-        let has_room = !budget.needs_turn((REQUEST_COPIES - 1) * bytes, 0);
+        let has_room = !budget.needs_turn(self.passing(), (REQUEST_COPIES - 1) * bytes, 0);
         if has_room {
             budget.reserve(budget.held() + reservation(budget, bytes));
         }
@@ -275,9 +368,8 @@ impl Input {
 
     /// See [`wait_to_pass`]. The request has no timeout meanwhile.
     async fn wait_to_pass(&self, watch: &Watch, budget: &ConnectionBudget, parsed: usize) {
-        watch.wait_for(Wait::Nothing);
-        wait_to_pass(budget.core(), REQUEST_COPIES * self.request_bytes(parsed)).await;
-        watch.wait_for(Wait::Request);
+        let bytes = REQUEST_COPIES * self.request_bytes(parsed);
+        wait_untimed(watch, wait_to_pass(budget.core(), bytes)).await;
     }
 
     /// Waits for memory, and then reserves all that the request may need. Step by step, many requests
@@ -288,22 +380,29 @@ impl Input {
         budget: &mut ConnectionBudget,
         parsed: usize,
     ) -> bool {
-        let (core, known) = (Rc::clone(budget.core()), self.request_bytes(parsed));
-        let likely = match self.is_open_ended {
-            true => known.max(self.body_bytes_max),
-            false => known,
-        };
-        watch.wait_for(Wait::Nothing);
-        let turn = wait_to_receive(&core, self.needed).await;
+        let core = Rc::clone(budget.core());
+        let turn = wait_untimed(watch, wait_to_receive(&core, self.needed)).await;
         // Another core may have taken the room meanwhile.
-        let has_room = turn.wait_for_room(self.needed).await;
+        let has_room = wait_untimed(watch, turn.wait_for_room(self.needed)).await;
         self.has_waited = true;
-        watch.wait_for(Wait::Request);
         if has_room {
+            let known = self.request_bytes(parsed);
+            let likely = match self.rest {
+                Rest::Arguments => known.max(self.body_bytes_max),
+                Rest::Short | Rest::Parts => known,
+            };
             budget.reserve(reservation(budget, likely));
-            self.queued = Some(0);
+            if self.rest == Rest::Parts {
+                self.reserve_for_parts(budget);
+            }
+            (self.queued, self.pause_in_us) = (Some(0), PAUSE_AFTER.as_micros() as u32);
         }
         has_room
+    }
+
+    /// Extends the reservation of a turn towards that of the largest request.
+    fn reserve_for_parts(&self, budget: &mut ConnectionBudget) {
+        budget.reserve_spare(reservation(budget, self.body_bytes_max));
     }
 
     /// Gives up the reservation of a request that was handled, unless its transaction has had a turn and
@@ -312,11 +411,14 @@ impl Input {
     pub(super) fn release(&mut self, budget: &mut ConnectionBudget, parsed: usize) {
         // Less than before means that this is the next transaction.
         let has_grown = |queued: usize| parsed >= queued.max(SMALL_BYTES_MAX);
-        if self.has_waited || self.is_open_ended && self.queued.is_some_and(has_grown) {
+        if self.has_waited || self.is_open_ended() && self.queued.is_some_and(has_grown) {
             self.queued = Some(parsed);
         } else {
             self.queued = None;
             budget.reserve(0);
+            if self.rest == Rest::Parts {
+                budget.count_parts(self.held() + parsed);
+            }
         }
     }
 
@@ -328,7 +430,7 @@ impl Input {
         parsed: usize,
     ) -> Result<(), OverBudget> {
         self.wait_to_pass(watch, budget, parsed).await;
-        let needs_turn = budget.needs_turn(self.growth(), REQUEST_COPIES * self.needed);
+        let needs_turn = self.needs_turn_to_grow(self.growth(), budget);
         let rest = match needs_turn && self.take_turn(watch, budget, parsed).await {
             // Options may follow a value.
             true => (self.needed + INPUT_BYTES_IDLE / 2).saturating_sub(self.buffer.capacity()),

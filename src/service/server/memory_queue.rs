@@ -10,7 +10,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use crate::budget::working::{WorkingGrant, Writing};
-use crate::budget::{ConnectionBudget, CoreBudget, MemoryQueue};
+use crate::budget::{ConnectionBudget, CoreBudget, MemoryQueue, Passing};
 use crate::runtime;
 
 const STUCK_AFTER: Duration = Duration::from_secs(2);
@@ -151,8 +151,8 @@ pub async fn wait_to_pass(budget: &CoreBudget, bytes: usize) {
 
 /// Has large answers of peers arrive a few at a time. TCP holds the others back meanwhile.
 pub async fn hold_in_turn(memory: &mut ConnectionBudget, bytes: usize) {
-    if memory.needs_turn(bytes, bytes) {
+    if memory.needs_turn(Passing::Input, bytes, bytes) {
         wait_for_memory(memory.core(), bytes).await;
     }
-    memory.hold_input(bytes);
+    memory.hold_for(Passing::Input, bytes);
 }

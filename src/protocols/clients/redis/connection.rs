@@ -39,6 +39,7 @@ use crate::commands::order::Order;
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::server::connection::{Limits, Next};
+use crate::server::input::Rest;
 use crate::server::pushes::Pushes;
 use crate::server::{ApiError, Pipeline};
 use crate::store::PREFETCHED_MAX;
@@ -875,10 +876,14 @@ impl<S: KeyService<Format = RedisFormat, Job = Job>> KeyProtocol<S> for Connecti
     }
 
     #[inline]
-    fn is_open_ended(&self, received: &[u8]) -> bool {
+    fn rest(&self, received: &[u8]) -> Rest {
         // Only short options follow the value of a SET.
         let is_set = || (self.parser.args(received).get(0)).eq_ignore_ascii_case(b"set");
-        self.session.queue.is_some() || self.parser.awaits_arguments() && !is_set()
+        match self.session.queue {
+            Some(_) => Rest::Parts,
+            None if self.parser.awaits_arguments() && !is_set() => Rest::Arguments,
+            None => Rest::Short,
+        }
     }
 
     #[inline]
