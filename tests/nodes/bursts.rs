@@ -1,5 +1,5 @@
 //! Transactions and chunked bodies, whose size is unknown at their start, wait for memory and hold up no
-//! other requests.
+//! other requests. A batch that can never fit is told so.
 
 use std::io::{self, Write};
 use std::sync::Barrier;
@@ -7,8 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use hypercache::clients::keyspace::record::{self, Record};
+use hypercache::clock::UnixMs;
+use hypercache::namespace::Namespace;
 use hypercache_perf::in_parallel;
 use hypercache_perf::resp::{Value, request};
+use serde_json::json;
 
 use crate::support::node::{Client, GUARD, Node, StopOnDrop, key_on};
 use crate::support::until;
@@ -260,4 +264,50 @@ fn modest_requests_pass_large_transactions_that_wait() {
         });
         modest_requests(&node);
     });
+}
+
+/// Stores so many values of 2.5 KB, which are copied for a batch. Returns their keys.
+fn store_small_values(node: &Node, count: usize) -> Vec<String> {
+    let keys = Vec::from_iter((0..count).map(|key| format!("k{key}")));
+    let (mut client, value) = (node.connect_to("redis"), "v".repeat(2500));
+    for keys in keys.chunks(100) {
+        let sets = Vec::from_iter(keys.iter().map(|key| request(["SET", key, &value])));
+        assert_eq!(client.ask_all(&sets).unwrap(), vec![ok(); keys.len()]);
+    }
+    keys
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_batch_that_can_never_fit_gets_413() {
+    let node = start(24 * MIB, &[]);
+    let keys = store_small_values(&node, 9600);
+    let statuses = [1200, 4800, 9600].map(|count| {
+        let body = json!({ "keys": keys[..count] }).to_string();
+        node.connect().post("/v1/cache/batch/get", &body).status
+    });
+    assert_eq!(statuses, [200, 413, 413]);
+}
+
+#[test]
+fn an_export_that_can_never_fit_gets_413() {
+    let node = start(
+        8 * MIB,
+        &[
+            ("HYPERCACHE_VALUE_LIMIT", "1MiB"),
+            ("HYPERCACHE_BODY_LIMIT", "1MiB"),
+        ],
+    );
+    let keys = store_small_values(&node, 3000);
+    let records = keys
+        .iter()
+        .map(|key| Record::of_key(Namespace::DEFAULT, key.as_bytes()));
+    let records = Vec::from_iter(records);
+    let statuses = [300, 3000].map(|count| {
+        let body = record::encode_body(UnixMs(0), &records[..count]);
+        node.connect()
+            .request("POST", "/v1/export", "", &body)
+            .status
+    });
+    assert_eq!(statuses, [200, 413]);
 }

@@ -10,7 +10,7 @@ use super::json::{Text, parse};
 use super::key_requests::expiry;
 use super::{members, tags};
 use crate::auth::{Identity, Scope};
-use crate::budget::SMALL_BYTES_MAX;
+use crate::budget::{OverBudget, SMALL_BYTES_MAX};
 use crate::clients::keyspace::batch::{COPIES_BYTES_MAX, ITEM_BYTES, Kind, RESPONSE_BYTES_MAX};
 use crate::clients::keyspace::keys::{check_right, stored, value_in};
 use crate::clock::UnixMs;
@@ -178,12 +178,18 @@ impl Request {
         }
     }
 
-    /// Writes the response; every batch of `fanout` must have returned.
-    pub fn respond(&self, entries: &[Entry], fanout: &Fanout, writer: &mut ResponseWriter<'_>) {
+    /// Writes the response; every batch of `fanout` must have returned. `weight` is what the job holds.
+    pub fn respond(
+        &self,
+        entries: &[Entry],
+        weight: usize,
+        fanout: &Fanout,
+        writer: &mut ResponseWriter<'_>,
+    ) {
         // A larger body grows as its memory is counted.
         let likely_bytes = entries.len() * ITEM_BYTES + 2 * fanout.found_bytes();
         let mut body = Vec::with_capacity(64 + likely_bytes.min(PIPELINE_BYTES_KEPT));
-        match self.results(entries, fanout, writer, &mut body) {
+        match self.results(entries, weight, fanout, writer, &mut body) {
             Ok(()) => writer.respond(Status::Ok, "application/json", &body, &[]),
             Err(mut error) => {
                 writer.responses.over_budget += u64::from(error == ApiError::over_budget());
@@ -199,16 +205,20 @@ impl Request {
     fn results(
         &self,
         entries: &[Entry],
+        weight: usize,
         fanout: &Fanout,
         writer: &ResponseWriter<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), ApiError> {
+        // Whether a retry can help depends on the whole response, which has at least the values that were found.
+        let refusal =
+            |written: usize| fanout.refusal(weight + 2 * written.max(fanout.found_bytes()));
         out.extend_from_slice(b"{\"results\":[");
         for (index, entry) in entries.iter().enumerate() {
             if index > 0 {
                 out.push(b',');
             }
-            self.result(entry, fanout, writer.context, out)?;
+            self.result(entry, fanout, writer.context, refusal, out)?;
             out.push(b'}');
             if out.len() > RESPONSE_BYTES_MAX {
                 return Err(response_too_large());
@@ -216,7 +226,7 @@ impl Request {
             // The body exists twice while it is copied into the response buffer. Only a large one counts so.
             let copies = if out.len() > SMALL_BYTES_MAX { 2 } else { 1 };
             if !writer.responses.has_room_for(copies * out.len()) {
-                return Err(fanout.refusal(copies * out.len()).into());
+                return Err(refusal(out.len()).into());
             }
         }
         out.push(b']');
@@ -231,6 +241,7 @@ impl Request {
         entry: &Entry,
         fanout: &Fanout,
         context: &Context<'_>,
+        refusal: impl Fn(usize) -> OverBudget,
         out: &mut Vec<u8>,
     ) -> Result<(), ApiError> {
         let (command, hash, bytes) = match entry {
@@ -269,7 +280,7 @@ impl Request {
                 members::owners(out, owners);
             }
             Outcome::OverRequestLimit => return Err(response_too_large()),
-            Outcome::OverBudget => return Err(fanout.refusal(2 * fanout.found_bytes()).into()),
+            Outcome::OverBudget => return Err(refusal(out.len()).into()),
             _ => self.failed(key, &ApiError::of(&outcome, self.kind != Kind::Get), out)?,
         }
         if let Outcome::Unmet {

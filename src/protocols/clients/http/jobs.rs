@@ -80,7 +80,7 @@ pub fn batch(
         };
         steps.run(IfOverBudget::Retry).await;
         respond(steps, form, now, |fanout, writer| {
-            request.respond(&entries, fanout, writer);
+            request.respond(&entries, weight, fanout, writer);
         });
     });
     Ok(job.naming(footprint).ordered(order))
@@ -99,7 +99,7 @@ pub fn transfer(mut request: transfer::Request, form: Form, items_max: usize) ->
         // The time is read again: the wait for other nodes must not lengthen the exported TTLs.
         let now = steps.core.context().now;
         respond(steps, form, now, |fanout, writer| {
-            request.respond(entries, fanout, writer);
+            request.respond(entries, weight, fanout, writer);
         });
     })
 }

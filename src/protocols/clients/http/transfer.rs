@@ -172,12 +172,18 @@ impl Request {
         Ok(fanout.ask(Command::new(&key, action, self.consistency)))
     }
 
-    /// Writes the response; every batch of `fanout` must have returned.
-    pub fn respond(&self, entries: Entries, fanout: &Fanout, writer: &mut ResponseWriter<'_>) {
+    /// Writes the response; every batch of `fanout` must have returned. `weight` is what the job holds.
+    pub fn respond(
+        &self,
+        entries: Entries,
+        weight: usize,
+        fanout: &Fanout,
+        writer: &mut ResponseWriter<'_>,
+    ) {
         if let Kind::Import(_) = self.kind {
             return writer.json(Status::Ok, &imported(entries, fanout));
         }
-        match exported(entries, fanout, writer) {
+        match exported(entries, weight, fanout, writer) {
             Ok(body) if body.len() > COPIED_BYTES_MAX => {
                 writer.head(Status::Ok, Some(record::MEDIA_TYPE), body.len() as u64, &[]);
                 writer.responses.push_body(ValueView::Shared(&body.into()));
@@ -245,6 +251,7 @@ fn imported(entries: Entries, fanout: &Fanout) -> ImportResponse {
 /// out is known to be missing.
 fn exported(
     entries: Entries,
+    weight: usize,
     fanout: &Fanout,
     writer: &ResponseWriter<'_>,
 ) -> Result<Vec<u8>, ApiError> {
@@ -254,11 +261,17 @@ fn exported(
         ))
     };
     let (mut records, mut bytes, is_single) = (Vec::new(), 0, entries.len() == 1);
+    // A backup leaves out a single key that is too large, so only several are ever that.
+    let refusal = |response_bytes: usize| match is_single {
+        true => ApiError::over_budget(),
+        false => fanout.refusal(weight + response_bytes).into(),
+    };
     for entry in entries {
         let (stored, found) = match fanout.outcome(entry?).ok_or_else(no_outcome)? {
             (_, Outcome::Missing) => continue,
             (stored, Outcome::Found(found)) => (stored, found),
             (_, Outcome::OverRequestLimit) => return Err(too_large()),
+            (_, Outcome::OverBudget) => return Err(refusal(fanout.found_bytes())),
             (_, failed) => return Err(ApiError::of(&failed, false)),
         };
         let (name, key) = namespace::split(stored);
@@ -277,11 +290,7 @@ fn exported(
     }
     // The body exists twice while it is copied into the response buffer.
     if bytes <= COPIED_BYTES_MAX && !writer.responses.has_room_for(2 * bytes) {
-        // A backup leaves out a single key that is too large, so only several are ever that.
-        return Err(match is_single {
-            true => ApiError::over_budget(),
-            false => fanout.refusal(2 * bytes).into(),
-        });
+        return Err(refusal(2 * bytes));
     }
     Ok(record::encode_body(writer.context.now, records))
 }
