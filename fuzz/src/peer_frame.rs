@@ -67,7 +67,11 @@ fn operation(body: &[u8]) {
     match op {
         PeerOp::Prepare(op) => assert!(!op.key.is_empty()),
         PeerOp::Inquire(op) => assert!(!op.key.is_empty()),
-        PeerOp::Withdraw { key, .. } | PeerOp::Get { key } => assert!(!key.is_empty()),
+        PeerOp::Withdraw { .. }
+        | PeerOp::Get { .. }
+        | PeerOp::Install(_)
+        | PeerOp::Again(_)
+        | PeerOp::Finish { .. } => assert!(op.key().is_some_and(|it| !it.is_empty())),
         PeerOp::Query(op) | PeerOp::Run(op) => assert!(!op.key.is_empty()),
         PeerOp::Pull(op) => assert!(!op.key.is_empty()),
         PeerOp::Tour(op) => assert!(usize::from(op.lap.stop) < op.stops().count()),

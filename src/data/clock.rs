@@ -125,6 +125,13 @@ impl Origin {
         Self(origin.min(Self::DENIAL.0 - 1))
     }
 
+    /// What one core of this process stamps on the keys of its other cores. Their clocks give the same versions.
+    #[must_use]
+    pub fn of_core(self, core: usize) -> Self {
+        let other_boot = 1 + core as u32 % u32::from(u8::MAX);
+        Self((self.0 ^ other_boot).min(Self::DENIAL.0 - 1))
+    }
+
     /// The node, without the boot number.
     pub fn node(self) -> NodeHash {
         NodeHash(self.0 >> BOOT_BITS)

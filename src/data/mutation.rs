@@ -8,6 +8,32 @@
 /// A fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
+    /// An owner acknowledges a plain write of a held key.
+    PlainWritePassesHold,
+    /// A hold ends by time.
+    HoldLapses,
+    /// A new owner copies from owners that have older holds.
+    CopyPastHolds,
+    /// A transaction does not finish the record that it replaces.
+    ReplaceLiveRecord,
+    /// A record counts as finished as soon as an owner asks.
+    FinishAtOnce,
+    /// An owner does not log a committed write and its base.
+    InstallIsNoVote,
+    /// A transaction goes on although a prompt owner lacks its hold.
+    HoldAtQuorumOnly,
+    /// A plain read does not wait for a hold.
+    ReadPassesHold,
+    /// A peer's read waits for each hold that it meets.
+    ReadAwaitsEveryHold,
+    /// An owner ends a finished hold without asking for its write.
+    ReleaseWithoutWrite,
+    /// A transaction that reads at ONE does not compare its two rounds.
+    GlanceOnce,
+    /// A snapshot has no holds.
+    SnapshotForgetsHolds,
+    /// A transaction that changes nothing does not check that its holds have lasted.
+    ReadWithoutRecord,
     /// A core that has stood still reads alone at once.
     OverlookStall,
     /// A node that hears from nobody does not count as cut off.

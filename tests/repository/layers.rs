@@ -18,7 +18,8 @@ const LAYERS: &[(&str, &str)] = &[
 ];
 
 /// The state machines in `src/data/cluster`, from the top to the bottom.
-const PARTS: &str = "coordinator paxos quorum inquiry repair replica env invalidation membership";
+const PARTS: &str =
+    "coordinator paxos finishing quorum inquiry repair replica env invalidation membership";
 
 /// The files of `src/data/cluster/membership` that add methods to `Membership`, and so combine its parts.
 const MEMBERSHIP_METHODS: &str = "beliefs contact incompatible joining lease news reach recovery redis_address returning review time twins watching";

@@ -9,6 +9,7 @@
 mod full_owners;
 mod guards;
 mod healthy;
+mod holds;
 mod lists;
 mod overload;
 mod pipelines;
@@ -83,6 +84,8 @@ struct Race {
     eviction: EvictionPolicy,
     /// Whether the nodes are in three zones, in turn.
     has_zones: bool,
+    /// The version that all nodes speak.
+    protocol: u8,
     now: UnixMs,
     /// The clock of the history: it counts steps.
     step: u64,
@@ -120,6 +123,7 @@ impl Race {
             turn_ms,
             eviction: EvictionPolicy::default(),
             has_zones: seed / 4 % 2 == 1,
+            protocol: PROTOCOL,
             now: UnixMs(EPOCH_MS),
             step: EPOCH_MS,
             flights: BTreeMap::new(),
@@ -168,7 +172,7 @@ impl Race {
             placed: true,
             holding: true,
             draining: false,
-            protocol: PROTOCOL,
+            protocol: self.protocol,
             zone: match self.has_zones {
                 true => Zone::parse(["a", "b", "c"][node % 3]).unwrap(),
                 false => Zone::NONE,
@@ -326,6 +330,15 @@ impl Race {
 
     /// Takes the outcomes and the new frames of all nodes.
     fn collect(&mut self) {
+        for node in 0..self.nodes.len() {
+            // What a node sends to itself arrives at once.
+            let me = self.nodes[node].view().me();
+            while let Some((sequence, frame)) = self.nodes[node].poll(me, Lane::Data) {
+                let frame = frame.to_vec();
+                let answer = self.handle_frame(node, &frame);
+                self.nodes[node].answered(me, Lane::Data, sequence, &answer, self.now);
+            }
+        }
         let mut finished = Vec::new();
         self.nodes
             .iter_mut()

@@ -40,6 +40,7 @@ mod stops;
 mod tag_log;
 mod tours;
 mod tracking;
+mod transactions;
 mod world;
 mod zones;
 

@@ -411,7 +411,9 @@ fn racing_changes_leave_out_a_frozen_owner_although_the_other_is_late() {
         .iter()
         .for_each(|&node| world.nodes[node].slow_ms = 0);
     run(&mut world, 500);
-    for attempt in &world.attempts {
+    // The frozen owner may have built on a plain write that has met a change, so that one may fail.
+    let (before, changes) = world.attempts.split_at(2 * running.len());
+    for attempt in before[..running.len()].iter().chain(changes) {
         assert!(matches!(attempt.came, Came::Done(_)), "{:?}", attempt.came);
     }
 }

@@ -29,6 +29,7 @@ use hypercache_data::cluster::snapshot::Saved;
 use hypercache_data::cluster::view::{Placements, Views};
 use hypercache_data::cluster::zone::Zone;
 use hypercache_data::cluster::{Coordinator, LocalStore, NodeIx, View};
+
 use hypercache_data::commands::{
     Action, Change, Command, Condition, Consistency, Fanout, Found, Outcome, ReplyTo,
 };
@@ -800,6 +801,9 @@ impl World {
     }
 
     fn passes(&mut self, from: usize, to: usize) -> Option<u64> {
+        if from == to {
+            return Some(0);
+        }
         if self.cut.contains(&(from, to)) || self.rng.below(100) < self.network.loss_percent {
             return None;
         }
@@ -1051,15 +1055,24 @@ impl World {
             let peers: Vec<(NodeIx, String)> = self.nodes[index]
                 .view
                 .nodes()
-                .filter(|(ix, _)| *ix != self.nodes[index].view.me())
                 .map(|(ix, node)| (ix, node.peer_address.to_string()))
                 .collect();
+            let cores = CoreCount::new(self.nodes[index].cores.len()).unwrap();
             for (peer, to) in peers {
                 self.nodes[index].cores[core].set_window(peer, self.window);
                 for lane in Lane::ALL {
                     while let Some((sequence, frame)) =
                         self.nodes[index].cores[core].poll(peer, lane)
                     {
+                        let mut keys = frame.operations().filter_map(|(_, op)| op.key());
+                        assert!(
+                            frame.spans_cores()
+                                || keys
+                                    .all(|it| KeyHash::of(it).partition().core(cores).index()
+                                        == core),
+                            "a peer with as many cores would not split this frame"
+                        );
+                        drop(keys);
                         let bytes = frame.to_vec();
                         let envelope = Envelope {
                             from: index,
@@ -1071,12 +1084,20 @@ impl World {
                             sequence,
                             again: false,
                         };
-                        self.transmit(envelope, bytes);
+                        match peer == self.nodes[index].view.me() {
+                            true => self.pass_between_cores(envelope, bytes),
+                            false => self.transmit(envelope, bytes),
+                        }
                     }
                 }
             }
             self.collect(index, core);
         }
+    }
+
+    /// A frame for the sender's own node is never lost, and has no timeout.
+    fn pass_between_cores(&mut self, envelope: Envelope, bytes: Vec<u8>) {
+        self.schedule(0, Event::Frame { envelope, bytes });
     }
 
     fn transmit(&mut self, envelope: Envelope, bytes: Vec<u8>) {
@@ -1444,17 +1465,22 @@ impl World {
         action: Action<'_>,
         consistency: Consistency,
     ) {
-        let now = self.time_of(node);
         let bytes = self.keys[key].clone();
-        let core = self.core_of(node, key);
+        self.start_command(reply, node, Command::new(&bytes, action, consistency));
+    }
+
+    /// Like [`World::command`], for any key.
+    pub fn submit(&mut self, node: usize, command: Command<'_>) -> usize {
+        let number = self.told.len();
+        self.told.push(None);
+        self.start_command(COMMANDS + number, node, command);
+        number
+    }
+
+    fn start_command(&mut self, reply: usize, node: usize, command: Command<'_>) {
+        let now = self.time_of(node);
         let cores = CoreCount::new(self.nodes[node].cores.len()).unwrap();
-        let mut fanout = Fanout::new(cores);
-        let command = Command {
-            hash: KeyHash::of(&bytes),
-            key: &bytes,
-            action,
-            consistency,
-        };
+        let (mut fanout, core) = (Fanout::new(cores), command.hash.partition().core(cores));
         let command_id = fanout.add(core, command);
         let batch = fanout.take(0).unwrap();
         self.fanouts.insert(reply, (fanout, command_id));

@@ -30,6 +30,7 @@
 //! | `env` | what all parts get as an argument: the view, the store, the outboxes, the waiting operations |
 //! | `replica` | this core as an owner: stores, reports and promises |
 //! | `repair` | anti-entropy, bootstrap and hinted handoff |
+//! | `finishing` | ends the holds of transactions whose coordinator has gone |
 //! | `inquiry` | learns the outcome of a write that only some owners have stored |
 //! | `quorum` | plain reads and writes, leases, and the replies of all that waited |
 //! | `paxos` | conditional writes and LINEARIZABLE reads |
@@ -72,6 +73,7 @@ use std::sync::Arc;
 
 use super::activity::{Activities, Activity};
 use super::env::{Call, Continuity, Env, Link, Operations, Peers};
+use super::finishing::{ABANDONED_MS, Finishing};
 use super::hints::Hints;
 use super::key_events::KeyEvents;
 use super::leases::Leases;
@@ -122,6 +124,7 @@ pub struct Coordinator {
     repair: Repair,
     quorum: Quorum,
     paxos: Paxos,
+    finishing: Finishing,
     snapshots: Snapshots,
     order: order::KeyOrder,
     expiries: expiry::Expiries,
@@ -138,6 +141,7 @@ impl Coordinator {
             repair: Repair::new(),
             quorum: Quorum::default(),
             paxos: Paxos::default(),
+            finishing: Finishing::default(),
             snapshots: Snapshots::default(),
             order: order::KeyOrder::default(),
             expiries: expiry::Expiries::default(),
@@ -156,6 +160,7 @@ impl Coordinator {
                 activities: Activities::default(),
                 events: KeyEvents::default(),
                 read_history: Default::default(),
+                spans_cores: false,
                 config,
             },
         };
@@ -265,7 +270,11 @@ impl Coordinator {
             }
             false => 0,
         };
-        self.waiting() + hints.sum::<usize>() + offers + env.events.queued()
+        // Other coordinators stop at the same time. A snapshot keeps the holds that they leave.
+        let is_recent = |since| env.steady.now().since(since) < 2 * ABANDONED_MS;
+        let holds = replica.key_holds().iter();
+        let holds = holds.filter(|it| env.view.is_full_stop() && is_recent(it.renewed));
+        self.waiting() + hints.sum::<usize>() + offers + env.events.queued() + holds.count()
     }
 
     /// How full this core is, and never 0. Until it has all its partitions, it must expect to become full.
@@ -293,8 +302,12 @@ impl Coordinator {
         now: UnixMs,
         write: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.snapshots
-            .save_items(&mut self.env, checkpoint, now, write)
+        self.snapshots.save_items(
+            (&mut self.env, self.replica.key_holds()),
+            checkpoint,
+            now,
+            write,
+        )
     }
 
     /// Loads this core's partitions from a file, and counts their items in `restored`.
@@ -308,8 +321,12 @@ impl Coordinator {
         now: UnixMs,
         restored: &mut Restored,
     ) -> Result<(), Unusable> {
-        self.snapshots
-            .restore_file(&mut self.env, saved, now, restored)
+        self.snapshots.restore_file(
+            (&mut self.env, self.replica.key_holds_mut()),
+            saved,
+            now,
+            restored,
+        )
     }
 
     /// Switches to a new view.
@@ -391,6 +408,24 @@ impl Coordinator {
         self.run_ready(now);
     }
 
+    /// A number by which [`Coordinator::awaits_holds`] tells the present holds from later ones. `None` if there are none.
+    pub fn present_holds(&self) -> Option<u64> {
+        let holds = self.replica.key_holds();
+        (!holds.is_empty()).then(|| holds.next_number())
+    }
+
+    /// Whether one of those may still hide an acknowledged write, so that a look at all keys has to wait.
+    pub fn awaits_holds(&mut self, present: u64) -> bool {
+        self.replica
+            .key_holds_mut()
+            .await_earlier(&self.env, present)
+    }
+
+    /// How many keys transactions hold on this core.
+    pub fn held_keys(&self) -> usize {
+        self.replica.key_holds().iter().count()
+    }
+
     /// How many tours come by this core.
     pub fn tours(&self) -> usize {
         self.replica.tours().len()
@@ -424,7 +459,12 @@ impl Coordinator {
         loop {
             let here = &mut Here::new(&mut self.env, &mut self.replica, now);
             self.paxos.go_on_with_changes(here, &mut self.quorum);
-            if self.replica.reservations_mut().take_released() {
+            if let Some(call) = self.replica.key_holds_mut().next_reader() {
+                self.resume_reader(call, now);
+            } else if let Some(keys) = self.replica.key_holds_mut().take_freed() {
+                self.resume_paused(now);
+                self.paxos.wake_after_holds(&keys);
+            } else if self.replica.reservations_mut().take_released() {
                 self.resume_paused(now);
             } else if let Some((key, newest)) = self.replica.next_rewrite() {
                 self.paxos.settle(&mut self.env, &key, newest);
@@ -469,6 +509,8 @@ impl Coordinator {
                     .settle(&mut self.env, record_key(partition), version);
             }
         }
+        self.finishing
+            .tick(&mut Here::new(&mut self.env, &mut self.replica, now));
         self.announce_evictions(now);
         self.env.local.shard_mut().expire_pins(now);
         self.env.local.shard_mut().free_ropes(FREE_STEPS);
@@ -511,6 +553,7 @@ impl Coordinator {
             && !replica.has_disputes()
             && !replica.stalls().stays_awake(now)
             && replica.tours().is_empty()
+            && replica.key_holds().is_empty()
             && replica.outdated().is_empty()
             && env.local.records().is_empty()
             && !shard.has_rope_work()

@@ -21,9 +21,9 @@ use super::activity::Activities;
 use super::key_events::KeyEvents;
 use super::local::LocalStore;
 use super::rng::Rng;
-use super::view::View;
+use super::view::{NodeIx, View};
 use crate::clock::{Origin, SteadyClock, SteadyMs, UnixMs, Version};
-use crate::hash::PartitionId;
+use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::namespace::NamespaceTtls;
 
@@ -71,6 +71,8 @@ pub struct Env {
     pub activities: Activities,
     pub events: KeyEvents,
     pub read_history: ReadHistory,
+    /// Whether this core has taken part in a transaction of several cores.
+    pub spans_cores: bool,
 }
 
 impl Env {
@@ -97,6 +99,29 @@ impl Env {
     #[inline]
     pub fn is_here(&self, partition: PartitionId) -> bool {
         partition.core(self.config.cores) == self.config.core
+    }
+
+    /// Whether an owner of a key is this very core. Any other is reached through its link.
+    #[inline]
+    pub fn is_local(&self, owner: NodeIx, hash: KeyHash) -> bool {
+        owner == self.view.me() && (!self.spans_cores || self.is_here(hash.partition()))
+    }
+
+    /// The origin of this core's ballots and writes of a key.
+    #[inline]
+    pub fn origin_for(&self, hash: KeyHash) -> Origin {
+        match self.is_local(self.view.me(), hash) {
+            true => self.local.origin(),
+            false => self.local.origin().of_core(self.config.core.index()),
+        }
+    }
+
+    /// A few round trips to a typical peer, or 0 while there is none.
+    pub fn late_ms(&self) -> u64 {
+        match self.peers.late_ms {
+            u64::MAX => 0,
+            late_ms => late_ms,
+        }
     }
 
     /// The retry deadline for an operation that starts now.

@@ -198,6 +198,11 @@ impl Inquiry {
         self.has_written_back
     }
 
+    /// Whether an owner has told of a vote for the write, or for a later conditional one.
+    pub fn has_met_votes(&self) -> bool {
+        self.evidence.votes().next().is_some()
+    }
+
     /// Whether conditional writes wait for [`Inquiry::lower_guard`].
     pub fn is_guarded(&self) -> bool {
         self.guard == Guard::Raised

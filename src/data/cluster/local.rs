@@ -128,6 +128,17 @@ impl LocalStore {
         &self.records
     }
 
+    /// See [`Records::ask_to_finish`]. The next ballot is above this one.
+    pub fn ask_to_finish(&mut self, partition: PartitionId, ballot: Version) -> bool {
+        self.clock.observe(ballot);
+        self.records.ask_to_finish(&self.shard, partition, ballot)
+    }
+
+    /// See [`Records::note_retired`].
+    pub fn note_retired(&mut self, partition: PartitionId, version: Version) {
+        self.records.note_retired(partition, version);
+    }
+
     /// Reaps all but the collections that a live record, or a transaction that `has_promise`, may patch,
     /// and the values that are spared.
     pub fn reap(

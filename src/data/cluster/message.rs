@@ -25,6 +25,7 @@ use crate::bytes::Reader;
 mod answer;
 mod codec;
 mod comparison;
+mod hold;
 mod operation;
 mod split;
 mod testimony;
@@ -36,6 +37,7 @@ pub use comparison::{
     Entries, Entry, Hashes, Items, LEAVES, Leaves, PartitionDigests, Verdict, Verdicts, leaf_of,
     pack_verdicts, partition_digests, put_entry, put_hash, put_partition_digests,
 };
+pub use hold::{AgainOp, HoldOp, InstallOp, Installs};
 pub use operation::{
     DeltaOp, ExchangeOp, LeaseOp, PeerOp, PrepareOp, ProposeOp, PullOp, QueryOp, Takes, WriteOp,
 };

@@ -20,6 +20,7 @@ pub mod activity;
 pub mod coordinator;
 pub mod delta;
 mod env;
+mod finishing;
 pub mod health;
 pub mod hints;
 mod inquiry;

@@ -112,6 +112,7 @@ pub struct Frame<C> {
     value_bytes: usize,
     /// Whether a request waits for one of the operations.
     is_awaited: bool,
+    spans_cores: bool,
 }
 
 impl<C> Default for Frame<C> {
@@ -125,6 +126,7 @@ impl<C> Default for Frame<C> {
             values: Vec::new(),
             value_bytes: 0,
             is_awaited: false,
+            spans_cores: false,
         }
     }
 }
@@ -133,6 +135,11 @@ impl<C> Frame<C> {
     /// How many operations it carries.
     pub fn len(&self) -> usize {
         self.calls.len()
+    }
+
+    /// Whether it may concern other cores than the sender's, so that the receiver has to split it.
+    pub fn spans_cores(&self) -> bool {
+        self.spans_cores
     }
 
     /// Whether the frame has no operations, which makes it a probe.
@@ -215,6 +222,7 @@ impl<C> Frame<C> {
         self.values.clear();
         self.value_bytes = 0;
         self.is_awaited = false;
+        self.spans_cores = false;
     }
 }
 
@@ -364,6 +372,13 @@ impl<C> Outbox<C> {
     /// Whether a frame is about to leave anyway.
     pub fn has_awaited_frame(&self) -> bool {
         self.queue.back().is_some_and(|frame| frame.is_awaited)
+    }
+
+    /// Marks the frame of the operation just pushed, if that `is_for_other_cores`.
+    pub fn span_cores_if(&mut self, is_for_other_cores: impl FnOnce() -> bool) {
+        if let Some(frame) = self.queue.back_mut() {
+            frame.spans_cores = frame.spans_cores || is_for_other_cores();
+        }
     }
 
     /// Keeps the operation that the delta just pushed stands for.

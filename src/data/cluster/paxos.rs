@@ -54,9 +54,10 @@ mod tours;
 mod transaction;
 mod unconfirmed;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use self::alone::change_alone;
+use self::alone::{change_alone, transact_alone};
 use self::contention::Setback;
 use self::proposer::{Proposer, first_owner};
 use self::queues::Queues;
@@ -71,9 +72,10 @@ use super::replica::tours::Turn;
 use super::replica::{Here, Replica};
 use super::view::NodeIx;
 use crate::clock::{UnixMs, Version};
-use crate::commands::transaction::command as transaction_command;
+use crate::commands::transaction::{command as transaction_command, record_key};
 use crate::commands::{Action, Change, Command, Condition, Consistency, Fanout, Outcome};
-use crate::hash::KeyHash;
+use crate::hash::{KeyHash, PartitionId};
+use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
 use crate::store::ValueView;
 
@@ -87,6 +89,8 @@ pub struct Paxos {
     resumed: Vec<usize>,
     /// The keys whose tours have just come or ended.
     toured: Vec<KeyHash>,
+    /// The records whose transactions may have paused for a hold.
+    paused_records: BTreeSet<KeyHash>,
     spare: Spare,
     /// How many of the changes [`Paxos::expire`] has started.
     expiries: usize,
@@ -128,6 +132,31 @@ impl Paxos {
     /// Resumes a paused change, because another node's turn on the key has ended.
     pub fn wake(&mut self, hash: KeyHash) {
         self.queues.wake(hash);
+    }
+
+    /// Resumes what may have paused for the holds of these keys. Their changes go before the next transactions.
+    pub fn wake_after_holds(&mut self, keys: &[KeyHash]) {
+        let records = std::mem::take(&mut self.paused_records);
+        (records.iter().chain(keys)).for_each(|&hash| self.queues.wake(hash));
+    }
+
+    /// Has a record [finished](super::finishing) up to a ballot. Returns whether it is.
+    pub fn finish(&mut self, env: &mut Env, home: PartitionId, ballot: Version) -> bool {
+        let is_finished = env.local.ask_to_finish(home, ballot);
+        let key = record_key(home);
+        let head = self.queues.head(KeyHash::of(key));
+        let is_running = head
+            .and_then(|it| self.proposer(it))
+            .is_some_and(|it| it.register.ballot() == ballot);
+        if !is_finished && !is_running {
+            self.settle(env, key, ballot);
+        }
+        is_finished || planted(Mutation::FinishAtOnce)
+    }
+
+    /// The owners that transactions wait for, because they have yet to grant holds.
+    pub fn awaited_holders(&self) -> impl Iterator<Item = Wait> {
+        (self.changes.iter().flatten()).flat_map(|it| it.rounds.awaited_holders())
     }
 
     /// Takes a tour, or its end, from a peer.
@@ -204,14 +233,19 @@ impl Paxos {
         let targets = Targets::of(&env.view, partition);
         let reads = command.action.reads();
         let is_transaction = matches!(command.action, Action::Change(_, Change::Transaction(_)));
-        // Other nodes coordinate transactions on the keys of a sole owner too.
+        if let Action::Change(_, Change::Transaction(it)) = &command.action
+            && env.view.solo()
+            && let Some(outcome) = transact_alone(env, replica.key_holds(), &**it, now)
+        {
+            return Some(outcome);
+        }
+        // Other nodes and cores coordinate transactions on the keys of a sole owner too.
         let is_undisturbed = || {
             let item = env
                 .local
                 .known(command.hash, command.key)
                 .map(|it| (it.version, it.origin));
-            env.view.solo()
-                || !is_transaction && !replica.awaits_transaction(env, command.hash, item, now)
+            !is_transaction && !replica.awaits_transaction(env, command.hash, item, now)
         };
         if targets.as_slice() == [env.view.me()] && replica.holds(partition) && is_undisturbed() {
             return Some(match reads {
@@ -219,8 +253,11 @@ impl Paxos {
                 false => change_alone(env, command, now),
             });
         }
-        let in_reach = env.in_reach(&targets);
-        if !targets.suffice(Consistency::Quorum, in_reach, in_reach) {
+        let (in_reach, glances) = (
+            env.in_reach(&targets),
+            is_transaction && command.consistency == Consistency::One,
+        );
+        if !glances && !targets.suffice(Consistency::Quorum, in_reach, in_reach) {
             env.counters.changes_refused += 1;
 
             return Some(targets.none_reached(Consistency::Quorum));
@@ -233,7 +270,7 @@ impl Paxos {
             }
             _ => Purpose::Command,
         };
-        let change = self.add(slot, command, purpose, !reads);
+        let change = self.add(slot, command, purpose, !reads && !glances);
         change.assign(env, slot, command.hash, &targets, env.operations.allowed);
         None
     }
@@ -310,14 +347,9 @@ impl Paxos {
 
     /// Starts an operation that no client waits for.
     fn start_own(&mut self, env: &mut Env, command: Command<'_>, purpose: Purpose, queues: bool) {
-        let mut fanout = Fanout::new(env.config.cores);
-        fanout.add(env.config.core, command);
-        if let Some(batch) = fanout.take(0) {
-            let place = (env.operations.batch_slot(), 0);
-            let slot = env.operations.wait(place, Runner::Paxos);
-            self.add_own(env, slot, &batch.command(0), purpose, queues);
-            env.operations.batches[place.0] = Some(HeldBatch::new(batch, None, 1));
-        }
+        with_own_slot(env, command, |env, slot, command| {
+            self.add_own(env, slot, command, purpose, queues)
+        });
     }
 
     fn add_own(
@@ -457,7 +489,12 @@ impl Paxos {
     /// Restarts a change after a roster change or, if `waits`, after a pause.
     pub fn restart_change(&mut self, slot: usize, waits: bool) {
         // An Accept in flight must finish: owners may already have stored the write.
-        let asks = |phase| matches!(phase, Phase::Look | Phase::Prepare | Phase::Confirm);
+        let asks = |phase| {
+            matches!(
+                phase,
+                Phase::Glance | Phase::Look | Phase::Prepare | Phase::Confirm
+            )
+        };
         if let Some(proposer) = self.proposer(slot).filter(|it| waits || asks(it.phase())) {
             proposer.restart();
             self.queues.ready.push(slot);
@@ -518,7 +555,11 @@ impl Paxos {
                 .note_use(here.env, hash, ballot, writes);
         }
         let proposer = change.rounds.proposer_mut();
-        if change.is_queued && matches!(step, Step::Found | Step::Committed(_) | Step::Unchanged(_))
+        if change.is_queued
+            && matches!(
+                step,
+                Step::Found | Step::Decided(_) | Step::Committed(_) | Step::Unchanged(_)
+            )
         {
             debug_assert!(
                 self.queues.is_first(hash, slot),
@@ -538,9 +579,14 @@ impl Paxos {
                 if change.is_queued {
                     self.queues.pause(hash);
                 }
+                if matches!(change.rounds, Rounds::Transaction(_)) {
+                    self.paused_records.insert(hash);
+                }
                 here.env.operations.wait_for_rosters(slot);
             }
             Step::Queue => {
+                // Answers to its earlier rounds must not advance it.
+                here.env.operations.renew_call(slot);
                 change.is_queued = true;
                 self.queues.enter(hash, slot);
             }
@@ -557,6 +603,7 @@ impl Paxos {
                     None => quorum.finish(here, slot, Outcome::Missing),
                 }
             }
+            Step::Decided(outcome) => self.reply_early(here, quorum, slot, outcome),
             Step::Committed(outcome) => self.commit(here, quorum, slot, outcome),
             Step::Unchanged(outcome) => {
                 self.complete_followers(here.env, slot);
@@ -584,6 +631,33 @@ impl Paxos {
             self.drop_change(here.env, slot);
             quorum.spread(here, slot, committed, outcome);
         }
+    }
+
+    /// Ends the commands of a committed record. Its Install goes on in a slot that no client waits for.
+    fn reply_early(
+        &mut self,
+        here: &mut Here<'_>,
+        quorum: &mut Quorum,
+        slot: usize,
+        outcome: Outcome<ValueView<'static>>,
+    ) {
+        self.complete_followers(here.env, slot);
+        let Some(mut change) = self.changes[slot].take() else {
+            return;
+        };
+        debug_assert!(change.is_queued, "only a queued transaction has keys");
+        let command = transaction_command(change.hash.partition(), Arc::new(Empty(None)));
+        with_own_slot(here.env, command, |env, own, _| {
+            let proposer = change.rounds.proposer_mut();
+            proposer.move_to(own);
+            proposer.group.commit(env, change.hash);
+            proposer.group.set_events(Default::default());
+            self.queues.move_head(change.hash, own);
+            self.changes
+                .resize_with(self.changes.len().max(own + 1), || None);
+            self.changes[own] = Some(change);
+        });
+        quorum.finish(here, slot, outcome);
     }
 
     /// Gives the followers of a slot's change their outcomes. Returns the batch of each, where it
@@ -660,17 +734,24 @@ impl Paxos {
     /// Takes another look at a change that waits for an owner which has turned slow.
     pub fn review_change(&mut self, env: &Env, slot: usize) {
         if let Some(Operation { rounds, .. }) = &self.changes[slot]
-            && env
-                .slow_among(rounds.proposer().register.targets(), rounds.awaited())
-                .any()
+            && rounds.awaits_slow_owner(env)
             && rounds.proposer().phase() != Phase::Start
         {
             self.queues.ready.push(slot);
         }
     }
 
-    /// Starts a change over if the first owner that it waits for has been left behind.
+    /// Starts a change over if the first owner that it waits for has been left behind. A transaction goes on without the
+    /// holds of such an owner.
     pub fn pass_over_first_owner(&mut self, env: &Env, replica: &Replica, slot: usize) {
+        if let Some(change) = &self.changes[slot]
+            && change
+                .rounds
+                .awaited_holders()
+                .any(|it| !env.waits_for(it.node))
+        {
+            return self.queues.ready.push(slot);
+        }
         let waiting = self
             .proposer(slot)
             .filter(|it| it.awaited_first_owner().is_some());
@@ -701,6 +782,12 @@ impl Paxos {
         }
         let counter = match outcome {
             Outcome::PutOff => return,
+            Outcome::Unmet { .. }
+                if (self.changes[slot].as_ref())
+                    .is_some_and(|it| matches!(it.rounds, Rounds::Transaction(_))) =>
+            {
+                &mut env.counters.transactions_moved
+            }
             Outcome::Unmet { .. } | Outcome::NotANumber | Outcome::WrongType => {
                 &mut env.counters.changes_unmet
             }
@@ -711,5 +798,21 @@ impl Paxos {
             _ => &mut env.counters.changes,
         };
         *counter += 1;
+    }
+}
+
+/// Takes a slot for a command that no client waits for, and has `begin` give it its operation.
+fn with_own_slot(
+    env: &mut Env,
+    command: Command<'_>,
+    begin: impl FnOnce(&mut Env, usize, &Command<'_>),
+) {
+    let mut fanout = Fanout::new(env.config.cores);
+    fanout.add(env.config.core, command);
+    if let Some(batch) = fanout.take(0) {
+        let place = (env.operations.batch_slot(), 0);
+        let slot = env.operations.wait(place, Runner::Paxos);
+        begin(env, slot, &batch.command(0));
+        env.operations.batches[place.0] = Some(HeldBatch::new(batch, None, 1));
     }
 }

@@ -17,6 +17,9 @@ pub const ORDERED_MESSAGES: u8 = 17;
 /// The first version whose owners check for stalls and for tentative writes before they read alone.
 pub(super) const CHECKED_READS: u8 = 17;
 
+/// The first version whose owners grant holds, so that a transaction may have keys of any partitions.
+pub const HOLDS: u8 = 17;
+
 /// The first version whose nodes close clients for a `CLIENT KILL` on another node.
 pub const CLOSES_CLIENTS: u8 = 17;
 

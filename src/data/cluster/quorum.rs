@@ -3,11 +3,13 @@
 //! | module | job |
 //! |---|---|
 //! | `forward`, `reads` | reads served by one other owner, and by a quorum |
+//! | `held` | reads that wait for a transaction's hold |
 //! | `writes` | plain writes |
 //! | `spread` | holds a write's reply until all prompt owners have it |
 //! | `leases` | reads that request a lease |
 
 mod forward;
+mod held;
 pub mod leases;
 mod reads;
 pub mod spread;
@@ -15,7 +17,7 @@ pub mod writes;
 
 use std::collections::HashMap;
 
-use super::env::{Env, Runner, Wait, found};
+use super::env::{Env, Runner, Stamp, Wait, found};
 use super::replica::Here;
 use crate::clock::Version;
 use crate::commands::{LeaseAsk, Outcome};
@@ -48,6 +50,8 @@ enum Work {
     Forward(ForwardWork),
     Lease(LeaseWork),
     Spread(SpreadWork),
+    /// A read that waits for the hold of this ballot.
+    AwaitsHold(Stamp),
     /// A read that has met a dispute, until [`Quorum::take_disputed`].
     Disputed,
 }

@@ -1,12 +1,13 @@
 //! The live commit records of a shard. See `paxos::transaction`.
 //!
-//! A record's value is its transaction's writes, as [`Items`]. It is *live* until it is retired.
+//! A record's value is its transaction's writes, as [`Installs`], or as [`Items`] if that has taken no holds. It is *live*
+//! until it is retired.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-use super::message::Items;
-use crate::clock::{UnixMs, Version};
+use super::message::{Installs, Items};
+use crate::clock::{Origin, UnixMs, Version};
 use crate::commands::transaction::record_key;
 use crate::hash::{KeyHash, PartitionId};
 use crate::store::Shard;
@@ -17,7 +18,18 @@ const ABANDONED_MS: u64 = 1_000;
 const RANK_MS: u64 = 500;
 
 #[derive(Debug, Default)]
-pub struct Records(BTreeMap<PartitionId, Live>);
+pub struct Records {
+    live: BTreeMap<PartitionId, Live>,
+    /// The records that owners have asked to be finished (`cluster::finishing`).
+    asked: BTreeMap<PartitionId, Asked>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Asked {
+    highest: Version,
+    /// The version of the last retirement since the first request.
+    retired: Version,
+}
 
 #[derive(Debug)]
 struct Live {
@@ -31,7 +43,7 @@ struct Live {
 impl Records {
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.live.is_empty()
     }
 
     /// Call it after each write of a record's key.
@@ -42,7 +54,7 @@ impl Records {
             Some(record) if self.version(partition) == Some(record.version) => {}
             Some(record) => {
                 let (version, keys) = (record.version, OnceCell::new());
-                self.0.insert(
+                self.live.insert(
                     partition,
                     Live {
                         version,
@@ -51,19 +63,58 @@ impl Records {
                     },
                 );
             }
-            None => drop(self.0.remove(&partition)),
+            None => {
+                self.live.remove(&partition);
+                if !self.asked.is_empty() {
+                    self.note_retired(partition, retirement(shard, partition));
+                }
+            }
         }
+    }
+
+    /// Asks that a record be finished up to a ballot. Returns whether it is.
+    pub fn ask_to_finish(
+        &mut self,
+        shard: &Shard,
+        partition: PartitionId,
+        ballot: Version,
+    ) -> bool {
+        let asked = self.asked.entry(partition).or_default();
+        asked.highest = asked.highest.max(ballot);
+        asked.retired = asked.retired.max(retirement(shard, partition));
+        asked.retired > ballot
+    }
+
+    /// Records that all transactions below this version are installed, or will never commit.
+    pub fn note_retired(&mut self, partition: PartitionId, version: Version) {
+        if let Some(asked) = self.asked.get_mut(&partition) {
+            asked.retired = asked.retired.max(version);
+        }
+    }
+
+    /// Whether holds wait for the next commit of a record.
+    pub fn is_awaited(&self, partition: PartitionId) -> bool {
+        (self.asked.get(&partition)).is_some_and(|it| it.retired <= it.highest)
+    }
+
+    /// The partitions whose live records have the writes of held keys.
+    pub fn with_holds(&self, shard: &Shard, now: UnixMs) -> impl Iterator<Item = PartitionId> {
+        self.live.keys().copied().filter(move |&partition| {
+            let key = record_key(partition);
+            let record = shard.peek(KeyHash::of(key), key, now);
+            record.is_some_and(|it| !Installs(it.value.bytes()).is_empty())
+        })
     }
 
     /// The version of a partition's record, if that is live.
     #[inline]
     pub fn version(&self, partition: PartitionId) -> Option<Version> {
-        Some(self.0.get(&partition)?.version)
+        Some(self.live.get(&partition)?.version)
     }
 
     /// The version of a live record's write of a key.
     pub fn version_for(&self, shard: &Shard, hash: KeyHash, now: UnixMs) -> Option<Version> {
-        let live = self.0.get(&hash.partition())?;
+        let live = self.live.get(&hash.partition())?;
         let keys = live.keys.get_or_init(|| {
             let key = record_key(hash.partition());
             let record = shard.peek(KeyHash::of(key), key, now);
@@ -88,7 +139,7 @@ impl Records {
         rank: impl Fn(PartitionId) -> usize,
     ) -> Vec<(PartitionId, Version)> {
         let mut abandoned = Vec::new();
-        self.0.retain(|&partition, live| {
+        self.live.retain(|&partition, live| {
             if live.since.0.abs_diff(now.0) < ABANDONED_MS + RANK_MS * rank(partition) as u64 {
                 return true;
             }
@@ -101,4 +152,12 @@ impl Records {
         });
         abandoned
     }
+}
+
+/// The version under which a partition's record is retired here. Zero if it is live, or forgotten.
+pub fn retirement(shard: &Shard, partition: PartitionId) -> Version {
+    let key = record_key(partition);
+    let item = shard.resident(KeyHash::of(key), key);
+    item.filter(|it| it.tombstone && it.origin < Origin::DENIAL)
+        .map_or(Version::ZERO, |it| it.version)
 }

@@ -3,6 +3,7 @@
 
 pub mod disputes;
 mod here;
+pub mod holds;
 pub mod lines;
 pub mod outdated;
 pub mod promises;
@@ -33,6 +34,7 @@ use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Applied, ItemView, StoredItem, TooLarge, Write};
 use disputes::Disputes;
+use holds::Holds;
 use lines::Lines;
 use promises::Promises;
 use proposals::Refusals;
@@ -55,6 +57,7 @@ pub struct Replica {
     holding: Vec<bool>,
     retired: Retired,
     promises: Promises,
+    holds: Holds,
     refusals: Refusals,
     lines: Lines,
     tours: Tours,
@@ -77,6 +80,7 @@ impl Replica {
             holding: vec![false; PARTITION_COUNT],
             retired: Retired::new(),
             promises: Promises::default(),
+            holds: Holds::default(),
             refusals: Refusals::default(),
             lines: Lines::default(),
             tours: Tours::default(),
@@ -201,6 +205,11 @@ impl Replica {
         self.tentative
             .get(hash)
             .is_some_and(|write| is_stored(env, hash, write))
+    }
+
+    /// Records that a conditional write, which has come as a repair, may yet fail.
+    pub fn note_tentative(&mut self, hash: KeyHash, write: Stamp) {
+        self.tentative.add(hash, write);
     }
 
     /// Records that a conditional write is chosen.
@@ -367,6 +376,30 @@ impl Replica {
         }
     }
 
+    /// Reports an item to a transaction that reads at ONE.
+    fn report_alone(
+        &mut self,
+        env: &mut Env,
+        hash: KeyHash,
+        key: &[u8],
+        now: UnixMs,
+    ) -> Answer<'static> {
+        if !self.has_readable_item(env, hash, Consistency::One) {
+            return Answer::Refused(Refusal::Unreadable);
+        }
+        if let Some(refusal) = self.doubt_of_item(env, hash, now) {
+            return Answer::Refused(refusal);
+        }
+        let (held, holding) = self.report(env, hash, key, now);
+        let (sure, full) = (true, env.local.shard().full_tiers());
+        Answer::Promised {
+            holding,
+            sure,
+            full,
+            held,
+        }
+    }
+
     /// Serves a query. Returns about how many bytes it has searched.
     pub fn handle_query(
         &mut self,
@@ -510,6 +543,12 @@ impl Replica {
     /// The same, even if this core has stood still.
     #[inline(always)]
     pub fn has_readable_item(&self, env: &Env, hash: KeyHash, consistency: Consistency) -> bool {
+        self.has_current_item(env, hash, consistency) && !self.holds.hides(hash)
+    }
+
+    /// The same, for a read that has waited for a hold already.
+    #[inline(always)]
+    pub fn has_current_item(&self, env: &Env, hash: KeyHash, consistency: Consistency) -> bool {
         if env.view.solo() {
             return env.view.joined();
         }

@@ -1,11 +1,13 @@
 //! The snapshot file format, which preserves a core's items across a restart.
 //!
 //! ```text
-//! file     magic (8 bytes), format version u32, head, piece ×any number, a piece without payload, floors
+//! file     magic (8 bytes), format version u32, head, piece ×any number, a piece without payload, floors, open
 //! piece    length u32, partition u16, 0 u16, sum of the payload u64, sum of the 16 bytes before u64, payload
 //! head     a piece: boot id u64, boot clock u64, complete until u64, a membership message ([`Checkpoint`])
 //! payload  a frame ([`super::message`]): each item of one partition as a write to apply
-//! floors   a piece, left out if empty: partition u16 and floor u64 for each floor above zero
+//! floors   a piece, left out if nothing follows and it is empty: partition u16 and floor u64 for each floor above zero
+//! open     a piece, left out if no transaction is open: length u32, a frame with their live records; then for each hold
+//!          length u32, the key, the ballot's version u64 and origin u32, the record's partition u16, 1 if it may write
 //! ```
 //!
 //! Numbers are little endian. Items use the peer repair encoding, with version, origin, expiry and
@@ -28,7 +30,9 @@
 //! **Tombstones** are restored only once the node has joined and knows the cluster time. Each then
 //! gets a full tombstone TTL again.
 //!
-//! **Not saved**: promises of conditional writes, hints and leases. Promises are tied to processes,
+//! **Open transactions** come last, where release 0.11.0 does not read.
+//!
+//! **Not saved**: other promises of conditional writes, hints and leases. Promises are tied to processes,
 //! which have exited ([`super::promises`]). Like an empty owner, a restored owner counts towards
 //! quorums only after syncing with the others.
 
@@ -38,10 +42,13 @@ use super::env::Env;
 use super::membership::{Checkpoint, Message};
 use super::message::{FORMAT, Frames, PeerOp};
 use super::replica::encode_stored;
-use crate::bytes::{Malformed, Reader};
+use super::replica::holds::Holds;
+use crate::bytes::{Malformed, Reader, put_part};
 use crate::clock::{Origin, UnixMs, Version};
+use crate::commands::transaction::record_key;
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId, Placement, splitmix64};
 use crate::mutation::{Mutation, planted};
+use crate::namespace::is_record;
 use crate::store::Content;
 
 const MAGIC: [u8; 8] = *b"hc-items";
@@ -196,6 +203,16 @@ impl<R: Fn(&mut [u8], u64) -> io::Result<()>> Saved<R> {
         }
     }
 
+    /// The payload of the piece at `at`, which then moves past it. Empty if the file ends there.
+    fn next_payload(&self, at: &mut u64) -> Result<Vec<u8>, Unusable> {
+        let mut payload = Vec::new();
+        if *at < self.length {
+            self.read_payload(&self.piece_at(*at)?, *at, &mut payload)?;
+            *at += (PIECE_HEAD_BYTES + payload.len()) as u64;
+        }
+        Ok(payload)
+    }
+
     fn read_payload(&self, piece: &Piece, at: u64, payload: &mut Vec<u8>) -> Result<(), Unusable> {
         payload.resize(piece.length, 0);
         (self.read)(payload, at + PIECE_HEAD_BYTES as u64)?;
@@ -225,7 +242,7 @@ impl Snapshots {
     /// Streams this core's snapshot to `write`.
     pub(super) fn save_items<E>(
         &mut self,
-        env: &mut Env,
+        (env, holds): (&mut Env, &Holds),
         checkpoint: &Checkpoint,
         now: UnixMs,
         mut write: impl FnMut(&[u8]) -> Result<(), E>,
@@ -237,6 +254,8 @@ impl Snapshots {
         let node = u64::from(env.local.origin().0);
         let first = splitmix64(node) as usize % PARTITION_COUNT;
         let partitions: Vec<_> = env.own_partitions().collect();
+        let open = Vec::from_iter(env.local.records().with_holds(shard, now).map(record_key));
+        let mut records = vec![FORMAT];
         let (later, sooner) =
             partitions.split_at(partitions.partition_point(|partition| partition.index() < first));
         for &partition in sooner.iter().chain(later) {
@@ -247,6 +266,9 @@ impl Snapshots {
             shard.scan_stored(partition, |item| {
                 if written.is_err() {
                     return;
+                }
+                if is_record(item.key()) && open.contains(&item.key()) {
+                    return encode_stored(item, usize::MAX, &mut records);
                 }
                 encode_stored(item, usize::MAX, &mut out);
                 if out.len() >= WRITTEN_BYTES {
@@ -269,14 +291,24 @@ impl Snapshots {
         let end = out.len();
         out.extend([0; PIECE_HEAD_BYTES]);
         seal(&mut out[end..], PartitionId::FIRST, seed);
-        put_floors(env, &mut out, seed);
+        let has_open = !open.is_empty() || !holds.is_empty();
+        put_floors(env, &mut out, seed, has_open);
+        if has_open {
+            let piece = out.len();
+            out.extend([0; PIECE_HEAD_BYTES]);
+            put_part(&mut out, &records);
+            if !planted(Mutation::SnapshotForgetsHolds) {
+                holds.encode(&mut out);
+            }
+            seal(&mut out[piece..], PartitionId::FIRST, seed);
+        }
         write(&out)
     }
 
     /// Loads this core's partitions from a file, and counts their items in `restored`.
     pub(super) fn restore_file<R: Fn(&mut [u8], u64) -> io::Result<()>>(
         &mut self,
-        env: &mut Env,
+        (env, holds): (&mut Env, &mut Holds),
         saved: &Saved<R>,
         now: UnixMs,
         restored: &mut Restored,
@@ -285,7 +317,9 @@ impl Snapshots {
         loop {
             let piece = saved.piece_at(at)?;
             if piece.length == 0 {
-                return restore_floors(env, saved, at + PIECE_HEAD_BYTES as u64);
+                at += PIECE_HEAD_BYTES as u64;
+                restore_floors(env, &saved.next_payload(&mut at)?)?;
+                return restore_open((env, holds), &saved.next_payload(&mut at)?, now);
             }
             let partition = PartitionId::new(piece.partition).ok_or(Malformed)?;
             if env.is_here(partition) {
@@ -354,7 +388,7 @@ impl Snapshots {
     }
 }
 
-fn put_floors(env: &Env, out: &mut Vec<u8>, seed: u64) {
+fn put_floors(env: &Env, out: &mut Vec<u8>, seed: u64, more_follows: bool) {
     let mut piece = vec![0; PIECE_HEAD_BYTES];
     for partition in env.own_partitions() {
         let floor = env.local.shard().floor(partition);
@@ -363,23 +397,36 @@ fn put_floors(env: &Env, out: &mut Vec<u8>, seed: u64) {
             piece.extend(floor.get().to_le_bytes());
         }
     }
-    if piece.len() > PIECE_HEAD_BYTES {
+    if piece.len() > PIECE_HEAD_BYTES || more_follows {
         seal(&mut piece, PartitionId::FIRST, seed);
         out.extend(piece);
     }
 }
 
-/// Loads the floors that start at `at`, if the file goes on there.
-fn restore_floors<R: Fn(&mut [u8], u64) -> io::Result<()>>(
-    env: &mut Env,
-    saved: &Saved<R>,
-    at: u64,
+/// Loads this core's share of the open transactions.
+fn restore_open(
+    (env, holds): (&mut Env, &mut Holds),
+    payload: &[u8],
+    now: UnixMs,
 ) -> Result<(), Unusable> {
-    let mut payload = Vec::new();
-    if at < saved.length {
-        saved.read_payload(&saved.piece_at(at)?, at, &mut payload)?;
+    if payload.is_empty() {
+        return Ok(());
     }
-    let mut reader = Reader(&payload);
+    let mut reader = Reader(payload);
+    for body in Frames::new(reader.part()?)? {
+        let PeerOp::Apply(record) = PeerOp::decode(body?)? else {
+            return Err(Unusable::Torn);
+        };
+        let hash = KeyHash::of(record.key);
+        if env.is_here(hash.partition()) {
+            env.local.restore(record.for_store(hash), now);
+        }
+    }
+    Ok(holds.restore(env, reader)?)
+}
+
+fn restore_floors(env: &mut Env, payload: &[u8]) -> Result<(), Unusable> {
+    let mut reader = Reader(payload);
     while !reader.0.is_empty() {
         let partition = PartitionId::new(usize::from(reader.u16()?)).ok_or(Malformed)?;
         let floor = reader.version()?;

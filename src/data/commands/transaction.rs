@@ -1,5 +1,6 @@
-//! Atomic changes of several keys of one partition. `cluster::paxos::transaction` commits them.
+//! Atomic changes of several keys. `cluster::paxos::transaction` commits them.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
@@ -9,10 +10,17 @@ use crate::clock::UnixMs;
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::namespace::Namespace;
 
+/// The record to which transactions move if they meet, so that they share their commits.
+pub const SHARED_RECORD: PartitionId = PartitionId::FIRST;
+/// For so long after a key was found contended, its transactions go there at once.
+const CONTENDED_MS: u64 = 1_000;
+/// A core remembers at most so many of those keys.
+const CONTENDED_MAX: usize = 1_024;
+
 /// A key's new state, after its position among the transaction's keys.
 pub type Writes = Vec<(usize, Made<'static>)>;
 
-/// Computes the new state of several keys. Runs on the core that owns them, possibly more than once;
+/// Computes the new state of several keys. Runs on the core of its record, possibly more than once;
 /// the last result counts.
 pub trait Transact: fmt::Debug + Send + Sync {
     /// Visits its keys so far, in stored form, with whether it needs their values.
@@ -20,6 +28,19 @@ pub trait Transact: fmt::Debug + Send + Sync {
 
     /// `items` are in the order of the keys. `None` if it has found further keys, and has to run again.
     fn decide(&self, items: &[Option<Present<'_>>], now: UnixMs) -> Option<Writes>;
+
+    /// Whether it may write the key at this position. Plain reads of any other key do not wait for it.
+    fn may_write(&self, _position: usize) -> bool {
+        true
+    }
+
+    /// Whether it writes no key, whatever it finds.
+    fn only_reads(&self) -> bool {
+        false
+    }
+
+    /// Learns of a key that a transaction of another record holds.
+    fn note_contended(&self, _key: KeyHash) {}
 
     /// A hash of what it runs, without the arguments. `None` if that is meant to write.
     fn program(&self) -> Option<u64> {
@@ -61,10 +82,59 @@ pub trait Transact: fmt::Debug + Send + Sync {
     }
 }
 
-/// The command that runs a transaction on keys of this partition.
+/// The keys on which one core's transactions have lately met others.
+#[derive(Debug, Default)]
+pub struct ContendedKeys(HashMap<KeyHash, UnixMs>);
+
+impl ContendedKeys {
+    pub fn add(&mut self, key: KeyHash, now: UnixMs) {
+        if self.0.len() >= CONTENDED_MAX {
+            self.0.clear();
+        }
+        self.0.insert(key, UnixMs(now.0 + CONTENDED_MS));
+    }
+
+    /// The record that a transaction tries first. `own` is the partition of its first key.
+    pub fn home(
+        &mut self,
+        transaction: &dyn Transact,
+        own: PartitionId,
+        now: UnixMs,
+    ) -> PartitionId {
+        let (mut is_contended, mut is_spread) = (false, false);
+        if !self.0.is_empty() {
+            transaction.keys(&mut |key, _| {
+                let hash = KeyHash::of(key);
+                is_spread |= hash.partition() != own;
+                match self.0.get(&hash) {
+                    Some(&until) if now < until => is_contended = true,
+                    Some(_) => drop(self.0.remove(&hash)),
+                    None => {}
+                }
+            });
+        }
+        // Those of one slot meet on their own record, so they return to it.
+        match is_contended && is_spread {
+            true => SHARED_RECORD,
+            false => own,
+        }
+    }
+}
+
+/// The command that runs a transaction through the record of a partition. If its outcome is
+/// [`Unmet`](super::Outcome::Unmet), it has met another and done nothing. It then has to use [`SHARED_RECORD`].
 pub fn command(partition: PartitionId, transaction: Arc<dyn Transact>) -> Command<'static> {
     let action = Action::Change(Condition::Any, Change::Transaction(transaction));
     Command::new(record_key(partition), action, Consistency::Linearizable)
+}
+
+/// The same for a transaction that [only reads](Transact::only_reads), if reads at ONE are good enough. Any record will do.
+pub fn read_at_one(partition: PartitionId, transaction: Arc<dyn Transact>) -> Command<'static> {
+    debug_assert!(transaction.only_reads());
+    Command {
+        consistency: Consistency::One,
+        ..command(partition, transaction)
+    }
 }
 
 /// The key of a partition's commit record: the first of a sequence of names that falls into it.

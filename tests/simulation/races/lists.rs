@@ -1,8 +1,9 @@
-//! Races on three lists of one partition: changes of one, which are patches once it is a rope, and
+//! Races on three lists: changes of one, which are patches once it is a rope, and
 //! transactions on several. Ropes begin at a few elements, and travel in pieces of a few.
 //! The lists may also be strings, which take patches from the same size on.
 
-use std::collections::BTreeMap;
+use hypercache_data::cluster::protocol::HOLDS;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use hypercache_data::bytes::{Reader, put_part};
@@ -12,7 +13,7 @@ use hypercache_data::cluster::message::{FORMAT, PeerOp, WriteOp};
 use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use hypercache_data::collections::{Collection, Editor, Kind, Value};
 use hypercache_data::commands::change::{Decide, Inputs, Made, Present, Unchanged};
-use hypercache_data::commands::transaction::{self, Transact, Writes, record_key};
+use hypercache_data::commands::transaction::{self, SHARED_RECORD, Transact, Writes, record_key};
 use hypercache_data::commands::{
     Action, Change, Command, CommandId, Condition, Consistency, Fanout, Found, Outcome, ReplyTo,
     WHOLE,
@@ -190,6 +191,10 @@ impl Transact for Job {
         true
     }
 
+    fn may_write(&self, position: usize) -> bool {
+        self.pushes.contains(&self.keys[position].0) || self.number.is_multiple_of(3)
+    }
+
     fn works_on_parts(&self) -> bool {
         !self.number.is_multiple_of(11)
     }
@@ -235,6 +240,15 @@ impl Transact for Job {
     }
 }
 
+/// Where the keys are.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Spread {
+    InOnePartition,
+    /// In partitions that have the owners of the shared record, so that a node replies before the Install.
+    OverSameOwners,
+    Anywhere,
+}
+
 /// An operation that has no outcome yet.
 struct Open {
     fanout: Fanout,
@@ -242,10 +256,11 @@ struct Open {
     job: Option<Arc<Job>>,
     /// The key that it reads, if it is a read.
     read: Option<usize>,
+    is_transaction: bool,
 }
-
 pub struct Lists {
     pub race: Race,
+    pub spread: Spread,
     pub keys: [Vec<u8>; KEYS],
     /// How their names begin: with `list`, or with `string`.
     pub kind: &'static str,
@@ -265,9 +280,17 @@ impl Lists {
         Self::of(Race::new(seed, PROMISES_KEPT, turn_ms))
     }
 
+    /// The same among nodes that take no holds, because they are beside the last release.
+    pub fn without_holds(mut self) -> Self {
+        self.race.protocol = HOLDS - 1;
+        self.race.update_views();
+        self
+    }
+
     pub fn of(race: Race) -> Self {
         let mut lists = Self {
             race,
+            spread: Spread::InOnePartition,
             keys: Default::default(),
             kind: "list",
             keeps: false,
@@ -284,13 +307,22 @@ impl Lists {
     pub fn choose_keys(&mut self, history: usize) {
         let kind = self.kind;
         let mut names = (0..).map(|number| format!("{kind}-{history}-{number}").into_bytes());
-        self.race.key = names.next().unwrap();
+        let view = self.race.view(0);
+        let owners =
+            |partition| BTreeSet::from_iter(view.owners(partition).iter().map(|it| it.index()));
+        let is_beside_shared =
+            |name: &Vec<u8>| owners(KeyHash::of(name).partition()) == owners(SHARED_RECORD);
+        let spread = self.spread;
+        self.race.key = names
+            .find(|it| spread != Spread::OverSameOwners || is_beside_shared(it))
+            .unwrap();
         let partition = self.partition();
-        self.keys = [(); KEYS].map(|()| {
-            names
-                .find(|it| KeyHash::of(it).partition() == partition)
-                .unwrap()
-        });
+        let fits = |name: &Vec<u8>| match spread {
+            Spread::InOnePartition => KeyHash::of(name).partition() == partition,
+            Spread::OverSameOwners => is_beside_shared(name),
+            Spread::Anywhere => true,
+        };
+        self.keys = [(); KEYS].map(|()| names.find(fits).unwrap());
         self.replies += self.operations.len();
         self.operations.clear();
     }
@@ -312,6 +344,28 @@ impl Lists {
         nodes
     }
 
+    /// The owners of a key. Number [`KEYS`] is the record.
+    fn owners_of(&self, key: usize) -> [usize; 3] {
+        let partition = self
+            .keys
+            .get(key)
+            .map_or(self.partition(), |it| KeyHash::of(it).partition());
+        let owners = self.race.nodes[0].view().owners(partition);
+        std::array::from_fn(|rank| owners[rank].index())
+    }
+
+    /// Like [`Race::bootstrap`], while the frames of clients travel too.
+    pub fn bootstrap_with_clients(&mut self) {
+        while self.race.nodes.iter().any(|node| node.sync().missing() > 0) {
+            self.race.pass(10);
+            self.race.carry_bulk();
+            // A copy waits for the holds in its partition.
+            if self.race.nodes.iter().any(|it| it.held_keys() > 0) {
+                self.deliver_all(|_, _| false);
+            }
+        }
+    }
+
     /// What a node stores under a key.
     pub fn stored(&self, node: usize, key: usize) -> List {
         let (shard, key) = (self.race.nodes[node].local().shard(), &self.keys[key]);
@@ -326,23 +380,37 @@ impl Lists {
         job: Option<Arc<Job>>,
         read: Option<usize>,
     ) {
-        let (core, node, started) = (CoreId::new(0), operation.node, self.race.step);
+        let started = self.race.step;
+        self.operations.push(Operation {
+            started,
+            ..operation
+        });
+        self.send(self.operations.len() - 1, command, job, read);
+        self.collect();
+    }
+
+    fn send(
+        &mut self,
+        number: usize,
+        command: Command<'_>,
+        job: Option<Arc<Job>>,
+        read: Option<usize>,
+    ) {
+        let (core, node) = (CoreId::new(0), self.operations[number].node);
+        let is_transaction = matches!(command.action, Action::Change(_, Change::Transaction(_)));
         let mut fanout = Fanout::new(CoreCount::ONE);
         let (id, batch) = (fanout.add(core, command), fanout.take(0).unwrap());
-        let reply = self.replies + self.operations.len();
+        let reply = self.replies + number;
         self.open.insert(
-            self.operations.len(),
+            number,
             Open {
                 fanout,
                 id,
                 job,
                 read,
+                is_transaction,
             },
         );
-        self.operations.push(Operation {
-            started,
-            ..operation
-        });
         let reply_to = ReplyTo {
             core,
             reply,
@@ -352,7 +420,6 @@ impl Lists {
         self.race
             .returned
             .extend(returned.map(|batch| (reply, batch)));
-        self.collect();
     }
 
     /// Begins a change of one key, or a transaction that tells of `declared` keys at first.
@@ -387,7 +454,11 @@ impl Lists {
         let command = match declared {
             Some(declared) => {
                 *job.declared.lock().unwrap() = declared;
-                transaction::command(self.partition(), Arc::clone(&job) as _)
+                let home = match self.spread {
+                    Spread::InOnePartition => self.partition(),
+                    _ => KeyHash::of(&job.keys[0].1).partition(),
+                };
+                transaction::command(home, Arc::clone(&job) as _)
             }
             None => {
                 let action = Action::Change(Condition::Any, Change::Decided(Arc::clone(&job) as _));
@@ -465,8 +536,15 @@ impl Lists {
                 id,
                 job,
                 read,
+                is_transaction,
             } = self.open.remove(&number).unwrap();
             fanout.put_back(batch);
+            if is_transaction && matches!(fanout.outcome(id), Some((_, Outcome::Unmet { .. }))) {
+                let command = transaction::command(SHARED_RECORD, job.clone().unwrap());
+                self.send(number, command, job, read);
+                self.race.collect();
+                continue;
+            }
             let (operation, outcome) =
                 (&mut self.operations[number], fanout.outcome(id).unwrap().1);
             let is_known = !matches!(outcome, Outcome::Unknown | Outcome::TooFewOwners { .. });
@@ -566,15 +644,18 @@ impl Lists {
     }
 
     pub fn evict(&mut self) {
-        let owner = self.race.some_owner();
+        let owner = match self.spread {
+            Spread::Anywhere => self.race.rng.below(NODES),
+            _ => self.race.some_owner(),
+        };
         let shard = self.race.nodes[owner].local_mut().shard_mut();
         shard.evict(usize::MAX);
     }
 
     pub fn repair(&mut self) {
-        let (from, to) = (self.race.some_owner(), self.race.some_owner());
+        let [from, to] = [(); 2].map(|()| self.race.rng.below(3));
         let key = self.race.rng.below(KEYS + 1);
-        self.copy(from, to, key);
+        self.copy(self.owners_of(key)[from], self.owners_of(key)[to], key);
     }
 
     /// Copies a key from one owner to another, as a repair may at any time. Number [`KEYS`] is the record.
@@ -676,7 +757,7 @@ impl Lists {
                 64..66 if restarts => {
                     let node = self.race.rng.below(NODES);
                     self.restart(node);
-                    self.race.bootstrap();
+                    self.bootstrap_with_clients();
                     restarts = false;
                 }
                 66..68 if evicts => self.evict(),
@@ -702,14 +783,13 @@ impl Lists {
             return Err(format!("no order explains this:{}", listed()));
         }
         for _ in 0..100 {
-            let [first, second, third, ..] = self
-                .nodes()
-                .map(|node| [0, 1, 2].map(|key| self.stored(node, key)));
+            let [first, second, third] = [0, 1, 2]
+                .map(|rank| [0, 1, 2].map(|key| self.stored(self.owners_of(key)[rank], key)));
             let has_record = self
                 .race
                 .nodes
                 .iter()
-                .any(|node| !node.local().records().is_empty());
+                .any(|node| !node.local().records().is_empty() || node.held_keys() > 0);
             if first == second && second == third && !has_record {
                 return Ok(());
             }
@@ -723,6 +803,13 @@ fn race(kind: &'static str, seed: u64, transacts: bool) -> Result<(), Broken> {
     // Without turns, nodes outbid each other far more often. Safety must not depend on them.
     let mut lists = Lists::new(seed, [0, TURN_MS][seed as usize % 2]);
     lists.kind = kind;
+    match seed / 2 % 5 {
+        _ if !transacts => {}
+        0 => lists = lists.without_holds(),
+        1 => {}
+        2 => lists.spread = Spread::OverSameOwners,
+        _ => lists.spread = Spread::Anywhere,
+    }
     (0..HISTORIES + usize::from(transacts) * READ_HISTORIES)
         .try_for_each(|number| lists.history(number, transacts))?;
     match lists.outcomes {

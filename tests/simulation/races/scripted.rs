@@ -93,6 +93,9 @@ impl Race {
                 in_transaction: false,
                 is_behind: false,
                 reserves: false,
+                whole: false,
+                is_alone: false,
+                hold: None,
             }),
             false => PeerOp::Withdraw { key: &key, ballot },
         };

@@ -63,7 +63,7 @@ fn leave_behind(lists: &mut Lists, node: usize) {
 
 #[test]
 fn a_node_that_is_behind_has_only_a_brief_turn() {
-    let mut lists = Lists::new(1, TURN_MS);
+    let mut lists = Lists::new(1, TURN_MS).without_holds();
     let [.., stalling, other] = lists.nodes();
     leave_behind(&mut lists, stalling);
     lists.change(stalling, &[0, 1], &[0, 1], Some(2));
@@ -83,7 +83,7 @@ fn a_node_that_is_behind_has_only_a_brief_turn() {
 #[test]
 fn a_transaction_that_reserves_keys_keeps_its_record_although_behind() {
     for seed in 0..20 {
-        let mut lists = Lists::new(seed, TURN_MS);
+        let mut lists = Lists::new(seed, TURN_MS).without_holds();
         let [writer, .., behind, rival] = lists.nodes();
         leave_behind(&mut lists, behind);
         lists.put(writer, 0, 2);
@@ -248,11 +248,12 @@ fn reads_during_a_clear(owner: usize, step: usize, is_trained: bool) -> bool {
 
 /// The owners restart, and so have only the record to go by.
 fn changes_wait_for_a_live_record() -> bool {
-    let mut lists = abandon();
+    let mut lists = commit_record_on(Lists::new(1, TURN_MS).without_holds(), 3);
+    lists.restart(lists.nodes()[3]);
     let nodes = lists.nodes();
     for &owner in &nodes[..3] {
         lists.restart(owner);
-        lists.race.bootstrap();
+        lists.bootstrap_with_clients();
     }
     lists.change(nodes[4], &[0], &[0], None);
     lists.finish();
@@ -261,7 +262,7 @@ fn changes_wait_for_a_live_record() -> bool {
 
 /// A transaction hears from one owner before two plain writes, and from another after them.
 fn a_quorum_is_asked_twice() -> bool {
-    let mut lists = Lists::new(1, 0);
+    let mut lists = Lists::new(1, 0).without_holds();
     let [first, second, third, reader, writer] = lists.nodes();
     let lead = |lists: &mut Lists, node: usize, ms| {
         let local = lists.race.nodes[node].local_mut();
@@ -310,7 +311,7 @@ fn a_quorum_is_asked_twice() -> bool {
 /// The next transaction reads the keys of one owner just before they are written there, and the record
 /// of another that lacks them.
 fn a_record_stays_until_its_keys_are_found() -> bool {
-    let mut lists = commit_record(0, 3);
+    let mut lists = commit_record_on(Lists::new(1, 0).without_holds(), 3);
     let [first, second, third, earlier, later] = lists.nodes();
     lists.race.pass(5);
     lists.change(later, &[0], &[0], Some(1));
@@ -372,27 +373,37 @@ fn leave_an_undecidable_record(lists: &mut Lists) {
     let denier = lists.race.nodes[third].local_mut();
     denier.raise_floor(partition, version);
     lists.restart(second);
-    lists.race.bootstrap();
 }
 
 fn an_undecidable_record_costs_only_its_keys() -> bool {
-    let mut lists = Lists::new(1, TURN_MS);
-    for key in 0..KEYS {
-        lists.put(0, key, 1);
-        lists.finish();
-    }
-    leave_an_undecidable_record(&mut lists);
-    lists.check(true).is_ok() && lists.operations.last().unwrap().saw[2].1.is_some()
+    let both = [
+        Lists::new(1, TURN_MS),
+        Lists::new(1, TURN_MS).without_holds(),
+    ];
+    both.into_iter().all(|mut lists| {
+        for key in 0..KEYS {
+            lists.put(0, key, 1);
+            lists.finish();
+        }
+        leave_an_undecidable_record(&mut lists);
+        lists.bootstrap_with_clients();
+        lists.check(true).is_ok() && lists.operations.last().unwrap().saw[2].1.is_some()
+    })
 }
 
 fn an_undecidable_record_frees_no_lock() -> bool {
-    let mut lists = Lists::new(1, TURN_MS);
-    lists.keeps = true;
-    lists.put(0, 1, 1);
-    lists.finish();
-    leave_an_undecidable_record(&mut lists);
-    (0..20).for_each(|_| lists.rest(100));
-    lists.stored(lists.nodes()[0], 1) == Some(vec![0])
+    let both = [
+        Lists::new(1, TURN_MS),
+        Lists::new(1, TURN_MS).without_holds(),
+    ];
+    both.into_iter().all(|mut lists| {
+        lists.keeps = true;
+        lists.put(0, 1, 1);
+        lists.finish();
+        leave_an_undecidable_record(&mut lists);
+        (0..30).for_each(|_| lists.rest(100));
+        lists.stored(lists.nodes()[0], 1) == Some(vec![0])
+    })
 }
 
 /// Each with the fault that it finds.

@@ -5,6 +5,7 @@ use crate::clock::UnixMs;
 use crate::cluster::env::found;
 use crate::cluster::paxos::alone::change_alone;
 use crate::cluster::quorum::writes::write_alone;
+use crate::commands::Change;
 use crate::commands::{Action, Batch, Command, Consistency, LeaseAsk, Outcome};
 use crate::hash::{KeyHash, RoughCores};
 use crate::store::{ItemView, ValueView};
@@ -105,10 +106,14 @@ impl Coordinator {
         command: &Command<'_>,
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
-        if !self.env.view.solo() || !self.env.view.joined() {
+        if !self.env.view.solo()
+            || !self.env.view.joined()
+            || self.replica.key_holds().contains(command.hash)
+        {
             return None;
         }
         Some(match command.action {
+            Action::Change(_, Change::Transaction(_)) => return None,
             Action::Change(..) => change_alone(&mut self.env, command, now),
             _ => write_alone(&mut self.env, command, now),
         })

@@ -91,6 +91,7 @@ impl Coordinator {
                 }
                 here.replica.stalls_mut().call_ended(here.env, gap);
             }
+            Call::Hold { ballot } => self.finishing.note_answer(here, ballot, op, peer),
             Call::Pull => {
                 if let PeerOp::Pull(op) = op {
                     repair.pull_answered(here, op, peer);
@@ -196,7 +197,7 @@ impl Coordinator {
             Call::Repair if matches!(op, PeerOp::Behind { lost_hints: true }) => {
                 here.env.notice_of_loss_failed(node)
             }
-            Call::Repair | Call::Ping { .. } => {}
+            Call::Repair | Call::Ping { .. } | Call::Hold { .. } => {}
             Call::Standing { gap } => here.replica.stalls_mut().call_ended(here.env, gap),
             Call::Pull => repair.pull_failed(here.env, here.replica),
             Call::Hint { .. } => repair.hint_done(here.env, node, now),

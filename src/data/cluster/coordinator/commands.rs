@@ -7,6 +7,8 @@ use crate::clock::UnixMs;
 use crate::cluster::env::{HeldBatch, found};
 use crate::cluster::outbox::Backlog;
 use crate::cluster::quorum::leases::lease_here;
+use crate::cluster::replica::Here;
+use crate::commands::Change;
 use crate::commands::{Action, Batch, Command, Consistency, Outcome, ReplyTo};
 use crate::hash::KeyHash;
 use crate::store::{PREFETCHED_MAX, ValueView};
@@ -244,7 +246,8 @@ impl Coordinator {
     #[inline]
     fn is_fenced(&self, command: &Command<'_>, now: UnixMs) -> bool {
         let needs_quorum = || {
-            matches!(command.action, Action::Change(..)) || command.consistency != Consistency::One
+            matches!(&command.action, Action::Change(_, it) if !matches!(it, Change::Transaction(_)))
+                || command.consistency != Consistency::One
         };
         !self.env.view.has_lease(now) || self.env.view.fenced() && needs_quorum()
     }
@@ -269,6 +272,13 @@ impl Coordinator {
             let needed = level.needed(owners);
             return Some(Outcome::TooFewOwners { reached: 0, needed });
         }
+        if self.replica.key_holds().hides(command.hash)
+            && command.action.reads()
+            && (level != Consistency::Linearizable || self.env.view.solo())
+        {
+            let here = &mut Here::new(&mut self.env, &mut self.replica, now);
+            return self.quorum.await_hold(here, command.hash, place);
+        }
         match command.action {
             Action::Get | Action::Query(_) => self.start_read(command, place, now),
             Action::Lease(ask)
@@ -290,7 +300,7 @@ impl Coordinator {
             },
             Action::Put { .. } | Action::Delete => {
                 self.quorum
-                    .start_write(&mut self.env, &self.replica, command, place, now)
+                    .start_write(&mut self.env, &mut self.replica, command, place, now)
             }
             Action::Change(..) => {
                 self.paxos

@@ -90,7 +90,13 @@ impl Coordinator {
                 match op {
                     Some(op) if self.admits(&budget, op, reply) && repeats.find(op).is_none() => {
                         let before = reply.len();
-                        self.handle_one(op, *hash, &mut budget, now, reply);
+                        match self.heed_holds(op, *hash) {
+                            Ok(None) => self.handle_one(op, *hash, &mut budget, now, reply),
+                            Ok(Some(read)) => {
+                                self.handle_one(&read, *hash, &mut budget, now, reply)
+                            }
+                            Err(refusal) => refusal.encode(reply),
+                        }
                         repeats.note(op, (), reply.len() - before);
                     }
                     Some(_) => Answer::Refused(Refusal::Later).encode(reply),
@@ -143,7 +149,7 @@ impl Coordinator {
             PeerOp::Read { .. } | PeerOp::Get { .. } | PeerOp::Prepare(_) | PeerOp::Lease(_) => {
                 budget.admits_reply(reply)
             }
-            PeerOp::Query(_) | PeerOp::Run(_) => {
+            PeerOp::Query(_) | PeerOp::Run(_) | PeerOp::Again(_) => {
                 budget.admits_reply(reply) && budget.admits_keys(0)
             }
             PeerOp::Compare { span, .. } => admits_scan(*span),
@@ -152,6 +158,26 @@ impl Coordinator {
             // The answers to all others are small and quick.
             _ => true,
         }
+    }
+
+    /// Refuses a read that has to wait for a hold. Otherwise returns the read that an operation stands for, if any.
+    #[inline(always)]
+    fn heed_holds<'a>(
+        &mut self,
+        op: &PeerOp<'a>,
+        hash: KeyHash,
+    ) -> Result<Option<PeerOp<'a>>, Answer<'static>> {
+        let (met, read) = match op {
+            PeerOp::Get { .. } | PeerOp::Read { .. } | PeerOp::Query(_) | PeerOp::Lease(_) => {
+                (None, None)
+            }
+            PeerOp::Again(op) => (Some(op.met), PeerOp::decode(op.body).ok()),
+            _ => return Ok(None),
+        };
+        let holds = self.replica.key_holds_mut();
+        holds
+            .refusal_of_read(&self.env, hash, met)
+            .map_or(Ok(read), Err)
     }
 
     /// `hash` is that of the operation's key, if it has one.
@@ -179,8 +205,8 @@ impl Coordinator {
             | PeerOp::Standing { .. }
             | PeerOp::Behind { .. }
             | PeerOp::RelayedNotice { .. } => None,
-            // A stop need not be an owner.
-            PeerOp::Tour(_) if env.is_here(hash.partition()) => None,
+            // A stop or a finisher need not be an owner.
+            PeerOp::Tour(_) | PeerOp::Finish { .. } if env.is_here(hash.partition()) => None,
             _ if op.key().is_some() => replica.refusal(env, hash.partition()),
             _ => replica.refusal(env, op.partition()),
         };
@@ -265,6 +291,15 @@ impl Coordinator {
                 answer.encode(reply);
                 paxos.wake(hash);
             }
+            PeerOp::Install(op) => {
+                replica.install(env, hash, &op, now).encode(reply);
+                paxos.wake(hash);
+            }
+            PeerOp::Again(_) => Answer::Refused(Refusal::Unknown).encode(reply),
+            PeerOp::Finish { ballot, .. } => match paxos.finish(env, hash.partition(), ballot) {
+                true => Answer::Stored { holding: false }.encode(reply),
+                false => Answer::Refused(Refusal::Busy).encode(reply),
+            },
             PeerOp::Withdraw { ballot, .. } => {
                 replica.take_withdrawal(hash, ballot);
                 let holding = replica.holds(hash.partition());

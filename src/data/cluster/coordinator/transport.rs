@@ -4,7 +4,7 @@ use super::Coordinator;
 use super::repeats::Repeats;
 use crate::clock::UnixMs;
 use crate::cluster::env::{Call, Lane, PeerAnswer};
-use crate::cluster::message::{self, Answer, PeerOp, Refusal};
+use crate::cluster::message::{self, AgainOp, Answer, Frames, PeerOp, Refusal};
 use crate::cluster::outbox::{Backlog, Frame, Leeway, Outbox};
 use crate::cluster::replica::Here;
 use crate::cluster::view::NodeIx;
@@ -61,6 +61,8 @@ impl Coordinator {
         let link = self.env.peers.links.get_mut(node.index())?;
         let crosses_zones = link.crosses_zones;
         let polled = match lane {
+            // The way to this node's other cores tells nothing of the network.
+            Lane::Data if node == self.env.view.me() => return link.data.poll(now),
             Lane::Data => link.data.poll(now).inspect(|_| link.latency.sent(now))?,
             Lane::Bulk => link.bulk.poll(now)?,
         };
@@ -155,6 +157,7 @@ impl Coordinator {
         };
         let steady = self.env.steady.advance(now);
         match lane {
+            Lane::Data if node == self.env.view.me() => {}
             Lane::Data => link.latency.ended(steady, self.env.peers.late_ms),
             Lane::Bulk => link.large_write_bytes = 0,
         }
@@ -175,6 +178,12 @@ impl Coordinator {
             let answer_bytes = body.map_or(0, <[u8]>::len);
             (self.last_event).add_answer(&self.env.operations, (*call, &op), answer_bytes);
             let mut answer = body.and_then(|body| Answer::decode(body).ok());
+            if let Some(answer @ (Answer::OnHold { .. } | Answer::Refused(Refusal::Later))) = answer
+                && self.read_again(node, *call, &op, &answer)
+            {
+                continue;
+            }
+            let op = unwrapped(op);
             match answer {
                 Some(Answer::Refused(Refusal::Later)) => answer = repeats.find(&op).or(answer),
                 Some(answer) => repeats.note(&op, answer, answer_bytes),
@@ -226,6 +235,30 @@ impl Coordinator {
         self.run_ready(now);
     }
 
+    /// Asks once more for a read that waits for a hold. Returns whether it has.
+    #[cold]
+    fn read_again(
+        &mut self,
+        node: NodeIx,
+        call: Call,
+        op: &PeerOp<'_>,
+        answer: &Answer<'_>,
+    ) -> bool {
+        if self.env.operations.batch_of(call).is_none() {
+            return false;
+        }
+        if !matches!(op, PeerOp::Again(_)) {
+            let (&Answer::OnHold { ballot, .. }, mut read) = (answer, Vec::new()) else {
+                return false;
+            };
+            op.encode(&mut read);
+            let again = Frames::only(&read).and_then(|body| AgainOp::of(ballot, body).ok());
+            return again
+                .is_some_and(|it| self.env.push(node, Lane::Data, call, &PeerOp::Again(it)));
+        }
+        self.env.push(node, Lane::Data, call, op)
+    }
+
     /// Handles a frame that could not be sent or timed out. All others of its lane fail with it.
     pub fn failed(&mut self, node: NodeIx, lane: Lane, sequence: u64, now: UnixMs) {
         self.last_event.clear();
@@ -253,7 +286,16 @@ impl Coordinator {
 
     pub(super) fn fail_frame(&mut self, node: NodeIx, frame: &Frame<Call>, now: UnixMs) {
         for (call, op) in frame.operations() {
-            self.call_failed(node, *call, &op, now);
+            self.call_failed(node, *call, &unwrapped(op), now);
         }
+    }
+}
+
+/// The read that an operation repeats, or else the operation itself.
+#[inline]
+fn unwrapped(op: PeerOp<'_>) -> PeerOp<'_> {
+    match op {
+        PeerOp::Again(again) => PeerOp::decode(again.body).unwrap_or(op),
+        _ => op,
     }
 }

@@ -107,7 +107,12 @@ impl Coordinator {
         let first_owners = first_owners.filter(|wait| blames_first || is_behind(wait));
         // A stampede makes a grantor late, and must not get a second lease for it.
         let grantors = quorum.awaited_grantors().filter(is_behind);
-        let awaited = quorum.awaited_owners().chain(first_owners).chain(grantors);
+        let awaited = quorum.awaited_owners().chain(paxos.awaited_holders());
+        // This node's other cores are never left behind.
+        let awaited = awaited
+            .chain(first_owners)
+            .chain(grantors)
+            .filter(|it| it.node != env.view.me());
         let now = env.peers.wait_clock.now();
         let awaited = awaited.map(|it| (it.node, now.since(it.since), it.follows_lapse));
         let for_room = env.waits_for_room().map(|(node, ms)| (node, ms, false));
@@ -159,6 +164,19 @@ impl Coordinator {
             Some(Runner::Quorum) => self.quorum.resume_write(here, slot),
             Some(Runner::Paxos) => self.paxos.resume(here.env, slot),
             None => {}
+        }
+    }
+
+    /// Goes on with a read that has waited for a hold.
+    #[cold]
+    pub(super) fn resume_reader(&mut self, call: Call, now: UnixMs) {
+        if let Call::Pending { slot, generation } = call
+            && (self.env.operations).runner_of_call(slot as usize, generation)
+                == Some(Runner::Quorum)
+        {
+            let here = &mut Here::new(&mut self.env, &mut self.replica, now);
+            self.quorum.read_after_hold(here, slot as usize);
+            self.vote_if_disputed(slot as usize);
         }
     }
 

@@ -49,6 +49,10 @@ pub struct Counters {
     pub tour_turns: u64,
     pub tours_lapsed: u64,
     pub disputes: u64,
+    /// Holds that this owner has ended after their records were finished.
+    pub holds_finished: u64,
+    /// Transactions that have moved to the shared record.
+    pub transactions_moved: u64,
     pub hedges: u64,
     pub deltas: u64,
     pub deltas_refused: u64,

@@ -155,7 +155,9 @@ impl Env {
     }
 
     fn leave_behind(&mut self, node: NodeIx) {
-        if let Some(link) = self.peers.links.get_mut(node.index()) {
+        if node != self.view.me()
+            && let Some(link) = self.peers.links.get_mut(node.index())
+        {
             let was_awaited = link.lag.leave_behind(self.steady.now());
             self.counters.left_behind += u64::from(was_awaited);
             self.operations.paused.extend(link.waiting.drain(..));

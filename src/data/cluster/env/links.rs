@@ -2,19 +2,21 @@
 
 use std::collections::VecDeque;
 
-use super::Env;
 use super::lagging::WaitClock;
 use super::owner_set::OwnerSet;
 use super::targets::Targets;
 use super::touches::Touches;
-use crate::clock::SteadyMs;
+use super::{Config, Env};
+use crate::clock::{SteadyMs, Version};
 use crate::cluster::hints::{HintLimits, Hints};
 use crate::cluster::lag::Lag;
 use crate::cluster::latency::Latency;
 use crate::cluster::message::{Answer, PeerOp, WriteOp};
 use crate::cluster::outbox::{Backlog, Delivery, Outbox};
+use crate::cluster::protocol::HOLDS;
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::Consistency;
+use crate::hash::KeyHash;
 
 /// One of the two connections to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +47,8 @@ pub enum Call {
     Standing { gap: u32 },
     /// Part of a sync session.
     Sync { session: u32 },
+    /// A step of `cluster::finishing`, for the holds of this ballot.
+    Hold { ballot: Version },
     /// The one request of `repair::pull`.
     Pull,
 }
@@ -96,7 +100,7 @@ impl Link {
 /// This core's connections to its peers.
 #[derive(Debug)]
 pub struct Peers {
-    /// By [`NodeIx`].
+    /// By [`NodeIx`]. This node's own leads to its other cores.
     pub links: Vec<Link>,
     /// Outboxes that may have a frame to send.
     pub dirty: Vec<(NodeIx, Lane)>,
@@ -141,7 +145,9 @@ impl Env {
         op: &PeerOp<'_>,
         delivery: Delivery<'_>,
     ) -> bool {
-        if !self.view.reachable(node) {
+        if !self.view.reachable(node)
+            || !self.view.all_speak(HOLDS) && !self.is_understood(node, op)
+        {
             return false;
         }
         let context = self
@@ -161,11 +167,19 @@ impl Env {
         if pushed && let Some(context) = context {
             outbox.note(context);
         }
+        if pushed && self.spans_cores {
+            outbox.span_cores_if(|| is_for_other_cores(&self.config, op));
+        }
         self.peers.has_backlog |= outbox.backlog() > Backlog::Short;
         if !could_send && outbox.may_send() || was_lingering && !outbox.may_linger() {
             self.peers.dirty.push((node, lane));
         }
         pushed
+    }
+
+    #[cold]
+    fn is_understood(&self, node: NodeIx, op: &PeerOp<'_>) -> bool {
+        self.view.node(node).is_some_and(|it| it.protocol >= HOLDS) || !op.needs_holds()
     }
 
     /// Queues a client's plain write. A large one takes the bulk lane while that is idle, so that small
@@ -204,8 +218,19 @@ impl Env {
     }
 
     pub fn keep_hint(&mut self, node: NodeIx, write: &WriteOp<'_>) {
-        if self.view.node(node).is_some_and(|node| node.placed) {
+        if node != self.view.me() && self.view.node(node).is_some_and(|node| node.placed) {
             self.peers.hints.add(node, write, self.steady.now());
         }
+    }
+}
+
+/// Whether an operation of a core that [spans cores](Env::spans_cores) may concern others.
+fn is_for_other_cores(config: &Config, op: &PeerOp<'_>) -> bool {
+    match op {
+        PeerOp::Write(_) => false,
+        // An owner that is left behind may lack writes on any core.
+        PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. } | PeerOp::Standing { .. } => true,
+        _ => (op.key())
+            .is_some_and(|key| KeyHash::of(key).partition().core(config.cores) != config.core),
     }
 }

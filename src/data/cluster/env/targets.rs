@@ -11,7 +11,7 @@ use crate::store::ValueView;
 const _: () = assert!(2 * OWNERS_MAX == OwnerSet::CAPACITY);
 
 /// A write's target owners, copied from the view, and the quorums they form.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Targets {
     /// The owners that serve reads come first.
     pub list: [NodeIx; 2 * OWNERS_MAX],

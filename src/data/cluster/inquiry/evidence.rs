@@ -118,7 +118,7 @@ impl Evidence {
         }
     }
 
-    fn votes(&self) -> impl Iterator<Item = &Vote> {
+    pub(super) fn votes(&self) -> impl Iterator<Item = &Vote> {
         self.witnesses.iter().flat_map(|witness| &witness.votes)
     }
 

@@ -11,6 +11,7 @@ use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::view::Configuration;
 use crate::commands::lease::LeaseToken;
+use crate::hash::PartitionId;
 use crate::store::{Attributes, Digest, Resident, Tiers};
 
 /// Why an operation was not carried out. The numbers are sent.
@@ -49,6 +50,10 @@ pub enum Refusal {
     Stalled = 15,
     /// The receiver's item is a conditional write that may yet fail: hold a vote.
     Tentative = 16,
+    /// A transaction has held the key for so long that waiting is of no use.
+    Stuck = 17,
+    /// The receiver would not serve a read of the key alone.
+    Unreadable = 18,
 }
 
 impl Refusal {
@@ -69,6 +74,8 @@ impl Refusal {
             14 => Self::Forgotten,
             15 => Self::Stalled,
             16 => Self::Tentative,
+            17 => Self::Stuck,
+            18 => Self::Unreadable,
             _ => Self::Unknown,
         }
     }
@@ -215,6 +222,13 @@ pub enum Answer<'a> {
     },
     /// The answer to an inquiry.
     Testimony(Testimony<'a>),
+    /// Nothing was done, because a transaction holds the key.
+    OnHold {
+        /// That transaction's ballot.
+        ballot: (Version, Origin),
+        /// The partition of its record.
+        home: PartitionId,
+    },
 }
 
 const STORED: u8 = 0;
@@ -232,6 +246,7 @@ const DUE: u8 = 11;
 const LARGE: u8 = 12;
 const REPLY: u8 = 13;
 const TESTIMONY: u8 = 14;
+const ON_HOLD: u8 = 15;
 /// No answer, but what may follow the last.
 const WORK: u8 = 255;
 
@@ -372,6 +387,11 @@ impl<'a> Answer<'a> {
                 put_body(out, &[&head, &done.to_le_bytes(), items.0]);
             }
             Self::Testimony(testimony) => testimony.encode(TESTIMONY, out),
+            Self::OnHold { ballot, home } => {
+                out.extend_from_slice(&[15, ON_HOLD]);
+                put_stamp(out, *ballot);
+                out.extend_from_slice(&(home.index() as u16).to_le_bytes());
+            }
             Self::Compared { verdicts } => put_body(out, &[&[COMPARED], verdicts.0]),
         }
     }
@@ -423,6 +443,10 @@ impl<'a> Answer<'a> {
                 origin: Origin(reader.u32()?),
             }),
             REFUSED => Ok(Self::Refused(Refusal::from_code(reader.u8()?))),
+            ON_HOLD => Ok(Self::OnHold {
+                ballot: reader.stamp()?,
+                home: reader.partition()?,
+            }),
             ABSENT => Ok(Self::Read {
                 holding: reader.holding()?,
                 held: None,

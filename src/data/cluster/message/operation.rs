@@ -6,13 +6,14 @@ use super::codec::{
 };
 use super::codec::{IN_TRANSACTION, IS_BEHIND, IS_RETRY, RESERVES, TAKES_STUB};
 use super::comparison::{Entries, Hashes, PartitionDigests, read_span, span_bytes};
-use super::{InquireOp, TourOp};
+use super::{AgainOp, HoldOp, InquireOp, InstallOp, Installs, TourOp};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::membership::ProcessId;
 use crate::cluster::view::Configuration;
 use crate::commands::lease::{LeaseAsk, Refresh};
 use crate::hash::{KeyHash, PartitionId};
+use crate::namespace::is_record;
 use crate::store::{Attributes, Content, Digest, Heat, Resident, Span, ValueIn, Write};
 
 /// A write on its way to an owner.
@@ -115,6 +116,80 @@ pub struct PrepareOp<'a> {
     pub is_behind: bool,
     /// Whether the receiver is to refuse plain writes of the key during the sender's turn.
     pub reserves: bool,
+    /// Whether the value of a rope is wanted whole, and not as its stub.
+    pub whole: bool,
+    /// Whether no other owner is asked. The receiver then answers only if it would serve a read at ONE.
+    pub is_alone: bool,
+    /// Set if the promise is to be a hold.
+    pub hold: Option<HoldOp>,
+}
+
+impl<'a> PrepareOp<'a> {
+    fn has_more(&self) -> bool {
+        self.whole || self.is_alone || self.hold.is_some()
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        let has_more = self.has_more();
+        let ballot_len = self.ballot.map_or(0, |_| STAMP_BYTES);
+        put_length(
+            out,
+            10 + 3 * usize::from(has_more) + ballot_len + self.key.len(),
+        );
+        let flags = flag(PROMISED, self.ballot.is_some())
+            | flag(WITH_VALUE, self.value)
+            | flag(TAKES_STUB, self.takes_stub)
+            | flag(IS_RETRY, self.is_retry)
+            | flag(QUEUES, self.queues)
+            | flag(IN_TRANSACTION, self.in_transaction)
+            | flag(IS_BEHIND, self.is_behind)
+            | flag(RESERVES, self.reserves);
+        if has_more {
+            let more = flag(WHOLE, self.whole)
+                | flag(IS_ALONE, self.is_alone)
+                | flag(HOLDS, self.hold.is_some())
+                | flag(MAY_WRITE, self.hold.is_some_and(|it| it.may_write));
+            let home = self.hold.map_or(0, |it| it.home.index() as u16);
+            out.extend_from_slice(&[PREPARE_MORE, flags, more]);
+            out.extend_from_slice(&home.to_le_bytes());
+        } else {
+            out.extend_from_slice(&[PREPARE, flags]);
+        }
+        out.extend_from_slice(&self.configuration.0.to_le_bytes());
+        if let Some(ballot) = self.ballot {
+            put_stamp(out, ballot);
+        }
+        out.extend_from_slice(self.key);
+    }
+
+    fn decode(reader: &mut Reader<'a>, has_more: bool) -> Result<Self, Malformed> {
+        let flags = reader.u8()?;
+        let (more, home) = match has_more {
+            true => (reader.u8()?, reader.partition()?),
+            false => (0, PartitionId::FIRST),
+        };
+        let configuration = Configuration(reader.u64()?);
+        let ballot = match flags & PROMISED {
+            0 => None,
+            _ => Some(reader.stamp()?),
+        };
+        let may_write = more & MAY_WRITE != 0;
+        Ok(Self {
+            configuration,
+            key: reader.key(reader.0.len())?,
+            value: flags & WITH_VALUE != 0,
+            takes_stub: flags & TAKES_STUB != 0,
+            is_retry: flags & IS_RETRY != 0,
+            ballot,
+            queues: flags & QUEUES != 0,
+            in_transaction: flags & IN_TRANSACTION != 0,
+            is_behind: flags & IS_BEHIND != 0,
+            reserves: flags & RESERVES != 0,
+            whole: more & WHOLE != 0,
+            is_alone: more & IS_ALONE != 0,
+            hold: (more & HOLDS != 0).then_some(HoldOp { home, may_write }),
+        })
+    }
 }
 
 /// A conditional write that the sender has computed from its own item, and promised itself.
@@ -338,6 +413,17 @@ pub enum PeerOp<'a> {
     Inquire(InquireOp<'a>),
     /// Answered [`super::Answer::Stored`].
     Tour(TourOp<'a>),
+    /// Stores a write of a committed transaction, and ends its hold.
+    Install(InstallOp<'a>),
+    /// Answered like the read that it stands for.
+    Again(AgainOp<'a>),
+    /// Has a record finished. Answered [`super::Answer::Stored`] once it is. A node sends this only to itself.
+    Finish {
+        /// The record's key.
+        key: &'a [u8],
+        /// The highest ballot to finish.
+        ballot: Version,
+    },
 }
 
 pub(super) const WRITE: u8 = 1;
@@ -368,6 +454,16 @@ const OVERWRITTEN: u8 = 25;
 const TOUR: u8 = 26;
 const CHOSEN: u8 = 27;
 const STANDING: u8 = 28;
+/// A Prepare with further flags, and the home of its hold.
+const PREPARE_MORE: u8 = 29;
+const INSTALL: u8 = 30;
+const AGAIN: u8 = 31;
+const FINISH: u8 = 32;
+/// Those flags.
+const WHOLE: u8 = 1;
+const HOLDS: u8 = 2;
+const MAY_WRITE: u8 = 4;
+const IS_ALONE: u8 = 8;
 /// Set in the kind of a write whose value is a patch.
 const PATCH: u8 = 0x40;
 
@@ -404,6 +500,12 @@ impl<'a> PeerOp<'a> {
             | Self::Prepare(PrepareOp { key, .. })
             | Self::Lease(LeaseOp { key, .. })
             | Self::Withdraw { key, .. }
+            | Self::Finish { key, .. }
+            | Self::Again(AgainOp { key, .. })
+            | Self::Install(InstallOp {
+                write: WriteOp { key, .. },
+                ..
+            })
             | Self::Get { key }
             | Self::Query(QueryOp { key, .. })
             | Self::Run(QueryOp { key, .. })
@@ -440,8 +542,25 @@ impl<'a> PeerOp<'a> {
             | Self::Apply(write)
             | Self::Offer(write)
             | Self::Accept { write, .. }
+            | Self::Install(InstallOp { write, .. })
             | Self::Propose(ProposeOp { write, .. }) => Some(write),
             _ => None,
+        }
+    }
+
+    /// Whether this is the first byte of a plain read.
+    pub(super) fn is_read(kind: u8) -> bool {
+        matches!(kind, READ | QUERY | LEASE)
+    }
+
+    /// Whether only a peer that knows holds understands the operation.
+    pub fn needs_holds(&self) -> bool {
+        match self {
+            Self::Prepare(op) => op.has_more(),
+            Self::Install(_) | Self::Again(_) => true,
+            _ => self.write().is_some_and(|write| {
+                is_record(write.key) && !Installs(write.value.unwrap_or_default()).is_empty()
+            }),
         }
     }
 
@@ -466,6 +585,18 @@ impl<'a> PeerOp<'a> {
                 out.extend_from_slice(op.key);
             }
             Self::Tour(op) => op.encode(TOUR, out),
+            Self::Install(op) => {
+                (op.write).encode_conditional(INSTALL, op.configuration, op.base, 0, out)
+            }
+            Self::Again(op) => {
+                put_length(out, 1 + STAMP_BYTES + op.body.len());
+                out.push(AGAIN);
+                put_stamp(out, op.met);
+                out.extend_from_slice(op.body);
+            }
+            Self::Finish { key, ballot } => {
+                put_body(out, &[&[FINISH], &ballot.get().to_le_bytes(), key])
+            }
             Self::Pull(op) => {
                 put_length(out, 1 + STAMP_BYTES + 4 + op.key.len());
                 out.push(PULL);
@@ -531,24 +662,7 @@ impl<'a> PeerOp<'a> {
             Self::Fetch { partition, hashes } => {
                 put_body(out, &[&[FETCH], &number(*partition), hashes.0]);
             }
-            Self::Prepare(op) => {
-                let ballot_len = if op.ballot.is_some() { STAMP_BYTES } else { 0 };
-                put_length(out, 10 + ballot_len + op.key.len());
-                let flags = flag(PROMISED, op.ballot.is_some())
-                    | flag(WITH_VALUE, op.value)
-                    | flag(TAKES_STUB, op.takes_stub)
-                    | flag(IS_RETRY, op.is_retry)
-                    | flag(QUEUES, op.queues)
-                    | flag(IN_TRANSACTION, op.in_transaction)
-                    | flag(IS_BEHIND, op.is_behind)
-                    | flag(RESERVES, op.reserves);
-                out.extend_from_slice(&[PREPARE, flags]);
-                out.extend_from_slice(&op.configuration.0.to_le_bytes());
-                if let Some(ballot) = op.ballot {
-                    put_stamp(out, ballot);
-                }
-                out.extend_from_slice(op.key);
-            }
+            Self::Prepare(op) => op.encode(out),
             Self::Accept {
                 configuration,
                 made_from,
@@ -692,26 +806,19 @@ impl<'a> PeerOp<'a> {
                 let hashes = Hashes::parse(reader.0)?;
                 Ok(Self::Fetch { partition, hashes })
             }
-            PREPARE => {
-                let flags = reader.u8()?;
-                let configuration = Configuration(reader.u64()?);
-                let ballot = match flags & PROMISED {
-                    0 => None,
-                    _ => Some(reader.stamp()?),
-                };
-                Ok(Self::Prepare(PrepareOp {
-                    configuration,
-                    key: reader.key(reader.0.len())?,
-                    value: flags & WITH_VALUE != 0,
-                    takes_stub: flags & TAKES_STUB != 0,
-                    is_retry: flags & IS_RETRY != 0,
-                    ballot,
-                    queues: flags & QUEUES != 0,
-                    in_transaction: flags & IN_TRANSACTION != 0,
-                    is_behind: flags & IS_BEHIND != 0,
-                    reserves: flags & RESERVES != 0,
-                }))
+            PREPARE | PREPARE_MORE => {
+                PrepareOp::decode(&mut reader, kind == PREPARE_MORE).map(Self::Prepare)
             }
+            INSTALL => Ok(Self::Install(InstallOp {
+                configuration: Configuration(reader.u64()?),
+                base: reader.stamp()?,
+                write: reader.write(attributes)?.1,
+            })),
+            AGAIN => AgainOp::of(reader.stamp()?, reader.0).map(Self::Again),
+            FINISH => Ok(Self::Finish {
+                ballot: reader.version()?,
+                key: reader.key(reader.0.len())?,
+            }),
             ACCEPT => {
                 let configuration = Configuration(reader.u64()?);
                 let made_from = reader.stamp()?;

@@ -1,4 +1,5 @@
-//! Splits a frame for a node whose core count differs from the sender's, and joins the answers.
+//! Splits a frame that may be for several cores, and joins the answers. Its sender has another core count, or coordinates
+//! transactions.
 
 use super::codec::put_body;
 use super::comparison::{ENTRY_BYTES, Entries, HASH_BYTES};

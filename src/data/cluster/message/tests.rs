@@ -105,6 +105,12 @@ fn op<'a>(
             in_transaction: false,
             is_behind: false,
             reserves: expires,
+            whole: expires,
+            is_alone: expires,
+            hold: expires.then_some(HoldOp {
+                home: PartitionId::FIRST,
+                may_write: true,
+            }),
         }),
         9 => PeerOp::Accept {
             configuration: Configuration(seed),

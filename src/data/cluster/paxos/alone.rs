@@ -7,7 +7,8 @@ use crate::clock::UnixMs;
 use crate::cluster::env::Env;
 use crate::cluster::pubsub::Messages;
 use crate::cluster::replica::disputes::is_claim;
-use crate::commands::{Action, Change, Command, Outcome, Transact};
+use crate::cluster::replica::holds::Holds;
+use crate::commands::{Action, Command, Outcome, Transact};
 use crate::store::ValueView;
 
 /// Changes a key whose only owner is this node.
@@ -20,9 +21,7 @@ pub fn change_alone(
     let Action::Change(condition, change) = &command.action else {
         return Outcome::Missing;
     };
-    if let Change::Transaction(transaction) = change {
-        return transact_alone(env, &**transaction, now);
-    }
+
     let mut made = match make_here(env, command, *condition, change, now) {
         Ok(made) => made,
         Err(unchanged) => {
@@ -56,23 +55,27 @@ pub fn change_alone(
     }
 }
 
-/// Runs a transaction on a node that has no peers. It needs no record: nothing comes between its writes.
-fn transact_alone(
+/// Runs a transaction on a node that has no peers. It needs no record: nothing comes between its writes. `None` if one of
+/// its keys is held, or on another core.
+pub fn transact_alone(
     env: &mut Env,
+    holds: &Holds,
     transaction: &dyn Transact,
     now: UnixMs,
-) -> Outcome<ValueView<'static>> {
+) -> Option<Outcome<ValueView<'static>>> {
     let (mut keys, version) = (Keys::default(), env.local.stamp_conditional(now));
     keys.add_all(transaction);
     let works_on_parts = transaction.works_on_parts();
     loop {
         for key in keys.iter_mut() {
+            let hash = key.register.hash();
+            (env.is_here(hash.partition()) && !holds.contains(hash)).then_some(())?;
             key.look_here(env, works_on_parts, now);
         }
         match keys.run(env, (transaction, None), version, &mut 0, now) {
             RunResult::Decided | RunResult::Declined => break,
             RunResult::Guessed | RunResult::Widened => drop(keys.add_all(transaction)),
-            RunResult::Failed(outcome) => return outcome,
+            RunResult::Failed(outcome) => return Some(outcome),
         }
     }
     for key in keys.iter_mut() {
@@ -89,5 +92,5 @@ fn transact_alone(
         let _ = env.local.apply(write, now);
     }
     env.events.commit(&keys.take_events());
-    Outcome::Stored(version)
+    Some(Outcome::Stored(version))
 }

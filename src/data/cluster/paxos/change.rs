@@ -37,7 +37,7 @@ impl KeyChange {
         match self.proposer.phase() {
             Phase::Start => self.first_step(here, request),
             Phase::Turn => Step::Ask(Phase::Prepare),
-            Phase::Install => unreachable!("only a transaction installs"),
+            Phase::Glance | Phase::Install => unreachable!("these are rounds of transactions"),
             Phase::Look => self.after_looking(here, request),
             Phase::Confirm => self.after_confirming(here, request),
             Phase::Prepare => self.after_promises(here, request),

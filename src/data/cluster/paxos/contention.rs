@@ -8,7 +8,7 @@
 //! | is a change that has met nobody | is proposed in one round if possible, and otherwise goes to all owners at once |
 //! | is a transaction whose record has no rivals | goes to all owners at once, and takes a place in the line if it is refused |
 //! | is a change that was refused, or has rivals | goes to the key's first owner alone, which admits nodes in order (`replica::lines`) |
-//! | was admitted, and then interrupted | goes past the line, once |
+//! | was admitted and then interrupted, or has met a hold | goes past the line, once |
 //! | was outrun by a plain write, on a tour twice | reserves the key (`replica::reservations`) |
 //! | is on a node that the key's tour comes by | waits for that (`tours`) unless its last write is unconfirmed; the first two are proposed if possible, and the others go to all owners at once |
 //!

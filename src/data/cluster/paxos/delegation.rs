@@ -11,11 +11,13 @@ use std::sync::Arc;
 use super::register::Register;
 use super::step::Request;
 use crate::bytes::{Reader, put_part};
-use crate::cluster::env::{Best, Call, Env, Lane, OwnerSet, PeerAnswer, Stamp};
+use crate::clock::Version;
+use crate::cluster::env::{Best, Call, Env, Lane, OwnerSet, PeerAnswer, Stamp, Targets};
 use crate::cluster::message::{Answer, HeldBody, PeerOp, QueryOp};
 use crate::cluster::replica::Here;
 use crate::cluster::replica::runs::{Decision, put_change, read_result};
 use crate::cluster::view::NodeIx;
+use crate::commands::transaction::record_key;
 use crate::commands::{Action, Change, Command, Transact, WHOLE, WHOLE_AGAIN};
 use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
@@ -34,6 +36,8 @@ pub struct Delegation {
     decisions: VecDeque<Decision>,
     /// For transactions: the items of their keys when the first owner was asked.
     stamps: Option<Vec<Option<Stamp>>>,
+    /// For transactions: the owners to which `open` and `tried` refer.
+    site: Option<Targets>,
 }
 
 impl Delegation {
@@ -46,6 +50,15 @@ impl Delegation {
     /// The owners that are computing.
     pub fn open(&self) -> OwnerSet {
         self.open
+    }
+
+    /// Whether one of those is slow.
+    pub fn awaits_slow_owner(&self, env: &Env, register: &Register) -> bool {
+        env.slow_among(self.owners(register), self.open).any()
+    }
+
+    fn owners<'a>(&'a self, register: &'a Register) -> &'a Targets {
+        self.site.as_ref().unwrap_or(register.targets())
     }
 
     /// The first change's decision, if an owner has computed it from the `newest` item.
@@ -133,17 +146,19 @@ impl Delegation {
         self.answer.take().map(|(_, results)| results)
     }
 
-    /// Has an owner run transactions on these `items`. It must be among those that `have` the other ones.
+    /// Has an owner of a key run transactions on these `items`. It must be among those that `have` the other ones.
     pub fn ask_for_transactions(
         &mut self,
         env: &mut Env,
         call: Call,
-        (record, key): (&Register, &[u8]),
+        (site, ballot): (&Register, Version),
         (items, have): (&[u8], OwnerSet),
         members: &[Arc<dyn Transact>],
     ) {
-        while let Some(owner) = self.whom_to_ask(env, record, have) {
-            let (mut request, mut own) = (record.ballot().get().to_le_bytes().to_vec(), Vec::new());
+        self.site = Some(*site.targets());
+        let key = record_key(site.hash().partition());
+        while let Some(owner) = self.whom_to_ask(env, site, have) {
+            let (mut request, mut own) = (ballot.get().to_le_bytes().to_vec(), Vec::new());
             put_part(&mut request, items);
             for member in members {
                 own.clear();
@@ -172,7 +187,7 @@ impl Delegation {
         have: OwnerSet,
     ) -> Option<(OwnerSet, NodeIx)> {
         let targets = register.targets();
-        let untried = have & !self.tried & !targets.bit(env.view.me());
+        let untried = have & !self.tried & !register.own_bit(env);
         let prompt = untried & !env.slow_among(targets, untried);
         let whom = match self.open {
             OwnerSet::NONE if prompt.is_empty() => untried,
@@ -207,7 +222,7 @@ impl Delegation {
         op: &PeerOp<'_>,
         peer: Option<&PeerAnswer<'_>>,
     ) {
-        self.open &= !register.targets().bit(node);
+        self.open &= !self.owners(register).bit(node);
         let Some(Answer::Read {
             held: Some(held), ..
         }) = peer.map(|it| it.answer)

@@ -1,12 +1,13 @@
 //! The keys of the transactions that share a write: what the owners report, and what is made of it.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 
 use super::making::{content, renewed};
 use super::protection::{Replaced, protect};
 use super::register::{Ask, Register, Wants};
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::env::{Best, BestBody, Call, Env, OwnerSet, Stamp};
+use crate::cluster::env::{Best, BestBody, Call, Env, OwnerSet, Stamp, Targets};
 use crate::cluster::message::WriteOp;
 use crate::cluster::pubsub::Messages;
 use crate::cluster::replica::Here;
@@ -15,7 +16,7 @@ use crate::cluster::view::NodeIx;
 use crate::commands::change::{Made, Present};
 use crate::commands::transaction::Writes;
 use crate::commands::{Action, Command, Consistency, Outcome, Series, Transact};
-use crate::hash::KeyHash;
+use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, TooLarge, ValueView};
 
@@ -24,7 +25,7 @@ const RECORD_SHARE: usize = 4;
 /// And no more than this, so that the next coordinator can fetch it beside their values.
 const RECORD_BYTES_MAX: usize = 20 << 20;
 /// About what a write takes in a record besides its key, attributes and value.
-const ENTRY_BYTES: usize = 32;
+const ENTRY_BYTES: usize = 52;
 
 /// One key of a group of transactions.
 #[derive(Debug)]
@@ -32,29 +33,57 @@ pub struct Key {
     pub name: Box<[u8]>,
     pub register: Register,
     wants: Wants,
+    /// Whether a stub is too little, because the transactions run far from its owners.
+    is_wanted_whole: bool,
+    may_write: bool,
     /// Whether a transaction [works on parts](Transact::works_on_parts).
     works_on_parts: bool,
     write: Option<Series<'static>>,
 }
 
 impl Key {
-    /// Asks all owners of the `record` anew, and forgets what the transactions have made.
-    pub fn ask(
-        &mut self,
-        here: &mut Here<'_>,
-        call: Call,
-        record: &Register,
-        mut ask: Ask,
-        line: Option<NodeIx>,
-    ) {
-        let register = &mut self.register;
-        let owners = (record.targets(), record.survey().configuration);
-        (ask.wants, self.works_on_parts, self.write) = (self.wants, ask.takes_stub, None);
-        (here.env.local.shard_mut()).heed_soft_marks(register.hash(), &self.name, here.now);
+    /// Forgets what its owners have reported, and what the transactions have made. One ballot asks the same owners each time.
+    pub fn begin_survey(&mut self, here: &mut Here<'_>, record: Option<&Register>, mut ask: Ask) {
+        let (env, register) = (&mut *here.env, &mut self.register);
+        let partition = register.hash().partition();
+        let known = |it: &Register| (*it.targets(), it.survey().configuration);
+        let (targets, configuration) =
+            if let Some(record) = record.filter(|it| it.hash().partition() == partition) {
+                known(record)
+            } else if register.targets().len > 0 {
+                known(register)
+            } else {
+                (
+                    Targets::of(&env.view, partition),
+                    env.view.configuration(partition),
+                )
+            };
+        (self.works_on_parts, self.write) = (ask.takes_stub, None);
+        if !ask.wants_only_stamp {
+            (ask.wants, ask.whole) = (self.wants, self.is_wanted_whole);
+        }
+        ask.takes_stub &= !ask.whole;
+        ask.hold
+            .iter_mut()
+            .for_each(|it| it.may_write = self.may_write);
+        match env.is_here(partition) {
+            true => (env.local.shard_mut()).heed_soft_marks(register.hash(), &self.name, here.now),
+            false => env.spans_cores = true,
+        }
         register.begin_round();
-        register.begin_survey(here.env, owners, ask);
-        register.begin_ballot(record.ballot(), line);
-        register.ask(here, call, &self.name, owners.0.all());
+        register.begin_survey(env, (&targets, configuration), ask);
+    }
+
+    /// Asks all its owners.
+    pub fn ask(&mut self, here: &mut Here<'_>, call: Call, ballot: Version, line: Option<NodeIx>) {
+        self.register.begin_ballot(ballot, line);
+        let owners = self.register.targets().all();
+        self.register.ask(here, call, &self.name, owners);
+    }
+
+    /// Whether all its owners have answered as they were asked.
+    pub fn is_unanimous(&self) -> bool {
+        self.register.votes().done == self.register.targets().all()
     }
 
     /// Takes the local item, on a node that has no peers to ask.
@@ -78,7 +107,7 @@ impl Key {
         self.wants = Wants::AllValues;
     }
 
-    /// Whether rule 6 forbids building on the newest item: its write may be in progress, and the key is not reserved.
+    /// Whether only a hold allows building on the newest item: its write may be in progress, and the key is not reserved.
     pub fn lacks_reservation(&self, here: &Here<'_>) -> bool {
         let is_recent = |it: &Best| !it.is_denial() && !here.env.is_late(it.version, here.now);
         !self.register.is_reserved()
@@ -133,9 +162,10 @@ impl Key {
         }
     }
 
-    /// Appends the newest item, if there is one, for an owner that is to run transactions. Returns false
-    /// if that owner needs its own: the value takes patches, is not here, or would make `items` larger than `bytes_max`.
-    pub fn put_item(&self, here: &Here<'_>, items: &mut Vec<u8>, bytes_max: usize) -> bool {
+    /// Appends the newest item, if there is one, for a node that is to run transactions. There is a `bytes_max` if that
+    /// owns the key. Returns false if it then needs its own item: the value takes patches, is not here, or would make
+    /// `items` larger than that.
+    pub fn put_item(&self, here: &Here<'_>, items: &mut Vec<u8>, bytes_max: Option<usize>) -> bool {
         let (env, now) = (&*here.env, here.now);
         let Some((newest, item)) =
             self.register
@@ -145,12 +175,19 @@ impl Key {
             return true;
         };
         let is_sent = !self.needs_value()
-            || item.rope.is_none()
-                && item.base.is_none()
-                && !self.is_remote(now)
-                && items.len() + item.value.len() <= bytes_max;
+            || bytes_max.is_none_or(|bytes_max| {
+                item.rope.is_none()
+                    && item.base.is_none()
+                    && !self.is_remote(now)
+                    && items.len() + item.value.len() <= bytes_max
+            });
+        let value = || match item.rope {
+            _ if !self.needs_value() => Cow::default(),
+            Some(rope) => rope.flatten().into(),
+            None => item.value.into(),
+        };
         let made = Made {
-            value: is_sent.then(|| if self.needs_value() { item.value } else { &[] }.into()),
+            value: is_sent.then(value),
             attributes: item.attributes.bytes().into(),
             expires_at: item.expires_at,
             ..Made::default()
@@ -211,6 +248,16 @@ pub enum RunResult {
     Failed(Outcome<ValueView<'static>>),
 }
 
+/// Where transactions run that need values which are on other cores or nodes.
+pub enum Site {
+    /// At an owner of the key in this position.
+    OwnersOf(usize),
+    /// The owners have to be asked for whole values first.
+    AwaitsValues,
+    /// This core has no room for those.
+    NoRoom,
+}
+
 /// The keys of a group of transactions, in the order in which they were found.
 #[derive(Debug, Default)]
 pub struct Keys {
@@ -231,6 +278,38 @@ impl Keys {
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Key> {
         self.keys.iter_mut()
+    }
+
+    pub fn at(&self, position: usize) -> &Key {
+        &self.keys[position]
+    }
+
+    pub fn are_all_in(&self, partition: PartitionId) -> bool {
+        self.iter()
+            .all(|it| it.register.hash().partition() == partition)
+    }
+
+    /// Chooses the partition of the largest value, so that only smaller ones travel.
+    pub fn site(&mut self, here: &Here<'_>) -> Site {
+        let (env, now) = (&*here.env, here.now);
+        let size = |key: &&Key| match key.present(env, Version::ZERO, now) {
+            _ if key.found_no_room(now) => usize::MAX,
+            item => item.map_or(0, |it| it.size()),
+        };
+        let largest = self.iter().filter(|it| it.needs_value()).max_by_key(size);
+        let partition = largest.map(|it| it.register.hash().partition());
+        let (mut there, mut has_others) = (None, false);
+        let keys = self.keys.iter_mut().enumerate();
+        for (position, key) in keys.filter(|(_, it)| it.needs_value() && it.is_remote(now)) {
+            if Some(key.register.hash().partition()) == partition {
+                there = Some(position);
+            } else if key.found_no_room(now) || std::mem::replace(&mut key.is_wanted_whole, true) {
+                return Site::NoRoom;
+            } else {
+                has_others = true;
+            }
+        }
+        (there.filter(|_| !has_others)).map_or(Site::AwaitsValues, Site::OwnersOf)
     }
 
     pub fn get(&self, name: &[u8]) -> Option<&Key> {
@@ -276,6 +355,8 @@ impl Keys {
             name: name.into(),
             register: Register::new(KeyHash::of(name)),
             wants,
+            is_wanted_whole: false,
+            may_write: false,
             works_on_parts: false,
             write: None,
         });
@@ -323,6 +404,12 @@ impl Keys {
             positions.push(position);
             has_grown |= is_more;
         });
+        for (number, &position) in positions.iter().enumerate() {
+            let key = &mut self.keys[position];
+            if !key.may_write && transaction.may_write(number) {
+                (key.may_write, has_grown) = (true, true);
+            }
+        }
         (positions, has_grown)
     }
 
@@ -425,6 +512,7 @@ impl Keys {
         }
         for (position, made) in writes {
             let key = &mut self.keys[position];
+            debug_assert!(key.may_write, "plain reads would pass its hold");
             let newest = key.register.newest();
             let replaced = || newest.filter(|_| key.write.is_none()).map(Best::resident);
             (env.events).stage(&mut self.events, (&key.name, replaced), &made, now);
@@ -498,8 +586,8 @@ impl Keys {
         }
     }
 
-    /// Takes the writes, as the value of a record.
-    pub fn encode(&mut self, here: &Here<'_>, ballot: Version) -> Vec<u8> {
+    /// Takes the writes, as the value of a record. They name their bases if their keys `are_held`.
+    pub fn encode(&mut self, here: &Here<'_>, ballot: Version, are_held: bool) -> Vec<u8> {
         let (env, now) = (&*here.env, here.now);
         let mut record = Vec::new();
         for key in &mut self.keys {
@@ -509,7 +597,15 @@ impl Keys {
                 let write = env
                     .local
                     .own_write(key.register.hash(), &key.name, ballot, content);
-                WriteOp::of(&write).encode(&mut record);
+                let origin = env.origin_for(write.hash);
+                let write = WriteOp {
+                    origin,
+                    ..WriteOp::of(&write)
+                };
+                match are_held {
+                    true => key.register.install_op(write).encode(&mut record),
+                    false => write.encode(&mut record),
+                }
             }
         }
         record

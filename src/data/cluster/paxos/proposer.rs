@@ -67,6 +67,11 @@ impl Proposer {
         (self.slot, self.patience, self.allowed) = (slot, env.patience(), allowed);
     }
 
+    /// Has it go on in another slot.
+    pub fn move_to(&mut self, slot: usize) {
+        self.slot = slot;
+    }
+
     pub fn slot(&self) -> usize {
         self.slot
     }
@@ -396,8 +401,11 @@ impl Proposer {
         match votes.may_have_effect() {
             _ if may_suffice => Some(Step::Wait),
             true => None,
-
-            false => Some(self.again()),
+            // Even if only this node has refused it, the next promises need a peer.
+            false => {
+                let has_heard_peer = votes.heard || self.register.targets().len > 1;
+                Some(self.contention.retry(has_heard_peer, votes.met_transaction))
+            }
         }
     }
 

@@ -72,6 +72,14 @@ impl Queues {
         self.queue(hash).map(|queue| queue.head)
     }
 
+    /// Has the head go on in another slot.
+    pub fn move_head(&mut self, hash: KeyHash, slot: usize) {
+        if let Some(queue) = self.queue_mut(hash) {
+            queue.head = slot;
+            self.ready.push(slot);
+        }
+    }
+
     /// Gives the changes behind the head a new deadline, because the owners have decided the head.
     pub fn note_progress(&mut self, hash: KeyHash, patience: SteadyMs) {
         if let Some(queue) = self.queue_mut(hash) {

@@ -20,7 +20,7 @@ use crate::cluster::quorum::spread::Missed;
 use crate::cluster::replica::Here;
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::Consistency;
-use crate::hash::KeyHash;
+use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::store::Tiers;
 
@@ -84,7 +84,9 @@ pub struct Votes {
     /// Whether a call to a peer has completed, so a retry need not pause.
     pub heard: bool,
     /// Whether an owner has refused.
-    refused: bool,
+    pub refused: bool,
+    /// The record whose hold was the reason, if any.
+    pub holder: Option<PartitionId>,
     /// Whether that was because the key awaits a transaction.
     pub met_transaction: bool,
     /// Whether it was for a newer plain write.
@@ -223,6 +225,10 @@ impl Register {
         contention.note(Setback::Outbid(self.votes.outbid_by));
         if self.votes.refused {
             contention.note(Setback::Refused);
+        }
+        // All owners then keep the key free for the next try.
+        if self.votes.holder.is_some() && self.ask.role == Role::OnlyKey {
+            contention.note(Setback::Interrupted);
         }
         if std::mem::take(&mut self.votes.is_outrun) {
             contention.note(Setback::Outrun);

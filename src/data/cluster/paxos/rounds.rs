@@ -5,7 +5,7 @@ use super::proposer::Proposer;
 use super::step::{Phase, Request, Step};
 use super::tours::is_next_beside;
 use super::transaction::Transaction;
-use crate::cluster::env::{Env, OwnerSet, PeerAnswer};
+use crate::cluster::env::{Env, PeerAnswer, Wait};
 use crate::cluster::message::PeerOp;
 use crate::cluster::quorum::spread::Committed;
 use crate::cluster::replica::Here;
@@ -67,7 +67,7 @@ impl Rounds {
     pub fn run(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
         loop {
             let step = match self.step(here, request) {
-                Step::Wait => return Step::Wait,
+                step @ (Step::Wait | Step::Decided(_)) => return step,
                 Step::Sent => continue,
                 step => step,
             };
@@ -78,6 +78,14 @@ impl Rounds {
             let goes_on = matches!(step, Step::Defer | Step::Ask(Phase::Look | Phase::Prepare));
             if goes_on && self.proposer().is_overdue(here.env, request) {
                 return self.proposer().give_up();
+            }
+            // A transaction that waits for its record would hold up the changes in the lines of its keys.
+            let asks_now =
+                matches!(step, Step::Ask(Phase::Prepare)) && !self.proposer().awaits_tour(request);
+            if let (Self::Transaction(it), false) = (&mut *self, asks_now)
+                && it.takes_holds()
+            {
+                it.leave_lines_of_keys(here);
             }
             let phase = match step {
                 Step::Ask(Phase::Prepare) if self.proposer().awaits_tour(request) => Phase::Turn,
@@ -194,20 +202,33 @@ impl Rounds {
         }
     }
 
-    /// The owners that have yet to answer anything.
-    pub fn awaited(&self) -> OwnerSet {
-        let open = self.proposer().register.votes().open | self.proposer().delegation.open();
-        match self {
-            Self::Change(_) => open,
-            Self::Transaction(it) => open | it.open(),
-        }
+    /// Whether a slow owner has yet to answer anything.
+    pub fn awaits_slow_owner(&self, env: &Env) -> bool {
+        let Proposer {
+            register,
+            delegation,
+            ..
+        } = self.proposer();
+        env.slow_among(register.targets(), register.votes().open)
+            .any()
+            || delegation.awaits_slow_owner(env, register)
+            || matches!(self, Self::Transaction(it) if it.awaits_slow_owner(env))
+    }
+
+    /// See [`Transaction::awaited_holders`].
+    pub fn awaited_holders(&self) -> impl Iterator<Item = Wait> {
+        let transaction = match self {
+            Self::Change(_) => None,
+            Self::Transaction(it) => Some(it),
+        };
+        transaction.into_iter().flat_map(|it| it.awaited_holders())
     }
 
     /// Announces the write, and returns what its reply has to wait for. `followers` are the batches that share it.
     pub fn commit(&mut self, env: &mut Env, followers: Vec<usize>) -> Committed {
-        let more = match self {
-            Self::Change(_) => Vec::new(),
-            Self::Transaction(it) => it.more_owed(),
+        let (version, owed) = match self {
+            Self::Change(it) => (it.proposer.register.ballot(), Vec::new()),
+            Self::Transaction(it) => it.spreading(),
         };
         let follows_lapse = self.proposer().has_lost_tour();
         let Proposer {
@@ -216,9 +237,9 @@ impl Rounds {
         group.commit(env, register.hash());
         Committed {
             targets: *register.targets(),
-            version: register.ballot(),
+            version,
             open: register.votes().open,
-            more,
+            owed,
             follows_lapse,
             missed: register.take_missed(),
             followers,

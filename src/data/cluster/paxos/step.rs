@@ -22,6 +22,8 @@ pub enum Phase {
     Start,
     /// It waits for the key's tour.
     Turn,
+    /// One owner of each key reports its item.
+    Glance,
     /// Owners report their items.
     Look,
     /// Owners report their items and promise a ballot.
@@ -53,6 +55,8 @@ pub enum Step {
     Queue,
     /// Finish with the newest item.
     Found,
+    /// The record is committed, and its holds hide the old items. Finish, and install it afterwards.
+    Decided(Outcome<ValueView<'static>>),
     /// The write has reached a quorum. Finish once it has spread.
     Committed(Outcome<ValueView<'static>>),
     /// Finish with this outcome, and the followers with theirs.

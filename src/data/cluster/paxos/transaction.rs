@@ -1,61 +1,60 @@
-//! Transactions: atomic changes of several keys of one partition.
+//! Transactions: atomic changes of several keys, of any partitions.
 //!
 //! Several writes in one message would not do. If it reached one owner, repair would spread one key
-//! while another had moved on. So Paxos still decides one item, the partition's *commit record*, whose
-//! value is all the writes. Repair, snapshots and rebalancing carry it like any item.
+//! while another had moved on. So Paxos still decides one item, a partition's *commit record*, whose
+//! value is all the writes. Repair, snapshots and rebalancing carry it like any item. The record's core coordinates, and
+//! reaches the keys of its node's other cores like those of a peer.
 //!
 //! ```text
-//!  Prepare the record and the keys, with one ballot ◄─── further keys, values, or a validation
-//!        │ a quorum has promised each                           ▲
-//!        ▼                                                      │
-//!  run the transactions ────────────────────────────────────────┴─► nothing to write: done
+//!  Prepare the record, and hold the keys, with one ballot ◄─── further keys or values
+//!        │ a quorum and all prompt owners hold each                   ▲
+//!        ▼                                                            │
+//!  run the transactions ──────────────────────────────────────────────┘
 //!        ▼
-//!  Accept the record: the commit ──► Install the keys ──► a quorum has them: retire the record
+//!  Accept the record: the commit ──► Install the keys ──► a quorum has each: retire the record
 //! ```
 //!
 //! 1. A key never holds an uncommitted write, so repairs may deliver keys in any order.
-//! 2. A committed write is in a live record, or on a quorum. A transaction that replaces a record
-//!    first commits it once more as it is, and delivers its writes. Then it starts over, and rewrites
-//!    those keys that are not proven.
-//! 3. No other change or linearizable read passes a transaction on its keys (`replica::promises`,
-//!    rule 6). One that is refused queues an empty transaction on its key, which finishes or supersedes
-//!    the other. Owners queue one for a record that stays live.
+//! 2. A committed write is in a live record, or on a quorum. A transaction that replaces a record first commits it
+//!    once more as it is, and installs it (`predecessor`). Owners queue an empty transaction for a record that stays live.
+//! 3. Nothing passes a transaction on its keys (`replica::holds`). Its holds outlast its coordinator, until their
+//!    owners have had its record finished (`cluster::finishing`).
 //! 4. A record is never evicted, and holds back its partition's horizon.
 //! 5. A record has a patch only on a proven base, which no repair can replace by another change. Any
 //!    other base is rewritten first, like a single key, once a record has superseded all earlier ones.
-//! 6. A transaction builds on an item that is not proven only while its keys are reserved. Otherwise a
-//!    plain write could replace its own before the owners have voted for it, and that item's writer would
-//!    never learn that it was used (`cluster::inquiry`).
+//! 6. A transaction that changes nothing still commits an empty record. That shows that none of its holds has been finished.
 //!
-//! A plain write that is newer than the ballot counts as later than the
-//! transaction. It could have ended before the keys were all held, though, unseen by a mere quorum. So
-//! unless all owners have answered, they are asked again: the *validation*.
-//!
-//! The transactions queued behind the first share its rounds, as the changes of one key do. Those that only read
-//! mostly need no promises (`reads`).
+//! The transactions queued behind the first share its rounds, as the changes of one key do. Those that meet on a key move
+//! to one record, and so share theirs (`holding`). Those that only read mostly need no holds (`reads`, `glance`).
 
+mod glance;
+mod holding;
 mod install;
+mod owners;
+mod predecessor;
 mod reads;
 mod record;
+mod unheld;
 
 use std::sync::Arc;
 
+use self::glance::Glances;
+use self::owners::Owners;
 use self::reads::Looks;
-use super::contention::Setback;
 use super::group::Outcomes;
-use super::keys::{Key, Keys};
-use super::proposer::{Proposer, await_verdict, first_owner};
-use super::register::{Ask, Role};
+use super::keys::Keys;
+use super::proposer::Proposer;
+use super::register::Role;
 use super::step::{Phase, Request, Step};
-use crate::clock::{UnixMs, Version};
-use crate::cluster::env::{Env, OwnerSet, PeerAnswer};
+use crate::clock::{SteadyMs, UnixMs, Version};
+use crate::cluster::env::{Env, OwnerSet, PeerAnswer, Targets};
 use crate::cluster::inquiry::Verdict;
 use crate::cluster::message::{Answer, PeerOp, Refusal};
 use crate::cluster::replica::Here;
 use crate::cluster::view::NodeIx;
 use crate::commands::change::Present;
 use crate::commands::transaction::Writes;
-use crate::commands::{Action, Change, Command, Transact};
+use crate::commands::{Action, Change, Command, Consistency, Transact};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
@@ -84,18 +83,28 @@ pub struct Transaction {
     /// The first transaction and its followers. Empty until the keys are asked for.
     members: Vec<Arc<dyn Transact>>,
     keys: Keys,
-    /// How many answers on keys each owner owes, by the number of its bit.
-    owed: [u32; OwnerSet::CAPACITY],
+    /// Whether its promises are holds.
+    takes_holds: bool,
+    owners: Owners,
+    /// When they were last asked for the keys, by the `WaitClock`.
+    asked_at: SteadyMs,
     /// Set by an answer that more of the same owner follow: there is nothing to look at yet.
     is_mid_answer: bool,
     /// How many keys a quorum had promised when the owners were last asked.
-    held_keys: usize,
-    /// The owners that are too far behind to keep the lines of keys.
-    behind: OwnerSet,
+    promised_keys: usize,
+    /// How often an owner has refused a key for a write, and since when one does for a hold.
+    refusals: u8,
+    blocked_since: Option<SteadyMs>,
+    takes_no_followers: bool,
+    /// Whether the newest record may be replaced, once the writes of its holds are installed.
+    may_replace_record: bool,
+    has_awaited_retirement: bool,
     /// The record's value, from the Accept round on.
     record: Vec<u8>,
     /// Whether that only clears the way, so that the members have yet to run.
     renews: bool,
+    /// Whether it is an earlier group's or empty, and is retired like a new one.
+    finishes: bool,
     /// Set if it is an earlier transaction's, or empty: the items to rewrite beside it.
     renewals: Option<Vec<u8>>,
     /// Whether the members have changed nothing. The record only rewrites keys, and can be made again.
@@ -103,17 +112,25 @@ pub struct Transaction {
     /// The ballots of the records that may hold the last decisions, and the members' outcomes.
     decided: (Vec<Version>, Outcomes),
     looks: Looks,
+    glances: Glances,
+    /// The owners of the keys in the Install round, and the version of their writes.
+    written: Vec<Targets>,
+    written_version: Version,
 }
 
 impl Transaction {
     /// Weighs the responses to the present round.
     pub fn step(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
         match self.proposer.phase() {
+            Phase::Start if !first.is_queued && first.consistency == Consistency::One => {
+                self.begin_glancing()
+            }
             Phase::Start => self.first_step(here, first),
+            Phase::Glance => self.after_glancing(here),
             Phase::Turn => self.begin_turn(here, first),
             Phase::Look => self.after_looking(here, first),
             Phase::Prepare => self.after_promises(here, first),
-            Phase::Accept if self.proposer.is_accepted() => self.install(here, first),
+            Phase::Accept if self.proposer.is_accepted() => self.after_commit(here, first),
             Phase::Accept => self.await_acceptance(here.env),
             Phase::Inquire => self.await_inquiry(here, first),
             Phase::Install => self.after_installing(here, first),
@@ -121,11 +138,20 @@ impl Transaction {
         }
     }
 
-    /// Sends the requests of a Look or a Prepare for the record. Those for the keys follow.
+    /// Sends the requests of a Glance, or those of a Look or a Prepare for the record. Those for the keys then follow.
     pub fn ask(&mut self, here: &mut Here<'_>, first: &Request<'_>) {
+        if self.proposer.phase() == Phase::Glance {
+            return self.glance(here, first);
+        }
         self.keys.clear(here.env);
-        (self.members, self.owed, self.is_mid_answer, self.held_keys) = Default::default();
-        (self.record, self.renewals, self.only_reads) = Default::default();
+        self.owners.begin_round();
+        (
+            self.members,
+            self.takes_holds,
+            self.is_mid_answer,
+            self.promised_keys,
+        ) = Default::default();
+        (self.record, self.renewals, self.only_reads, self.finishes) = Default::default();
         if self.proposer.phase() == Phase::Prepare {
             return self.proposer.prepare(here, first, Role::Record, None);
         }
@@ -154,21 +180,22 @@ impl Transaction {
         }
     }
 
+    pub fn takes_holds(&self) -> bool {
+        self.takes_holds
+    }
+
     pub fn only_reads(&self) -> bool {
         self.only_reads
     }
 
-    /// The owners that owe answers on keys.
-    pub fn open(&self) -> OwnerSet {
-        let owed = self.owed.iter().enumerate();
-        owed.fold(OwnerSet::NONE, |open, (number, owed)| {
-            open | OwnerSet::only(number).when(*owed > 0)
-        })
+    /// Whether a slow owner owes an answer on a key.
+    pub fn awaits_slow_owner(&self, env: &Env) -> bool {
+        self.owners.open().any(|(owner, _)| env.is_slow(owner))
     }
 
-    /// See [`Committed::more`](crate::cluster::quorum::spread::Committed::more).
-    pub fn more_owed(&self) -> Vec<u32> {
-        Vec::from(self.owed.map(|owed| owed.saturating_sub(1)))
+    /// The version of the installed writes, and how many answers to them each owner owes.
+    pub fn spreading(&self) -> (Version, Vec<(NodeIx, u32)>) {
+        (self.written_version, self.owners.open().collect())
     }
 
     /// Asks for the keys once all owners are asked for the record. Returns false while an answer is incomplete.
@@ -183,42 +210,13 @@ impl Transaction {
             for member in queued_transactions(here.env, first, self.proposer.group.followers()) {
                 self.keys.add_all(&*member);
                 self.members.push(member);
-                if self.keys.len() >= SHARED_KEYS_MAX {
+                if self.keys.len() >= SHARED_KEYS_MAX || self.takes_no_followers {
                     break;
                 }
             }
             self.prepare_keys(here);
         }
         true
-    }
-
-    /// Asks all owners to report every key and, in a Prepare, to promise it, also those that have done so before.
-    fn prepare_keys(&mut self, here: &mut Here<'_>) {
-        let (proposer, record) = (&self.proposer, &self.proposer.register);
-        let (targets, call) = (record.targets(), proposer.call(here.env));
-        let ask = Ask {
-            role: Role::KeyOfTransaction,
-            promises: proposer.phase() == Phase::Prepare,
-            takes_stub: self.members.iter().any(|it| it.works_on_parts()),
-            is_retry: self.members.iter().all(|it| it.is_retry()),
-            reserves: proposer.contention.reserves_keys(),
-            needs_whole_turn: proposer.contention.reserves_keys(),
-            ..Ask::default()
-        };
-        // In the line of a busy key, it gets its turn among the changes of that key alone.
-        let line = first_owner(here.env, here.replica, targets);
-        let line = line.filter(|&it| ask.promises && (targets.bit(it) & self.behind).is_empty());
-        self.owed.fill(0);
-        self.keys.take_events();
-        for key in self.keys.iter_mut() {
-            if proposer.wants_all_values() && !ask.promises && key.needs_value() {
-                key.want_all_values();
-            }
-            key.ask(here, call, record, ask, line);
-            for (bit, _) in targets.among(key.register.votes().open) {
-                self.owed[bit.position()] += 1;
-            }
-        }
     }
 
     fn after_promises(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
@@ -230,7 +228,13 @@ impl Transaction {
             return step;
         }
         loop {
-            if let Some(step) = self.await_keys(here) {
+            if self.awaits_owners(here.env) {
+                return Step::Wait;
+            }
+            if let Some(step) = self.finish_predecessor(here, first) {
+                return step;
+            }
+            if let Some(step) = self.check_keys(here, first) {
                 return step;
             }
             let keys = self.keys.len();
@@ -244,43 +248,9 @@ impl Transaction {
             here.env.operations.renew_call(self.proposer.slot());
             self.proposer.register.stop_waiting();
             self.proposer.delegation.clear();
-            self.held_keys = keys;
+            self.promised_keys = keys;
             self.prepare_keys(here);
         }
-    }
-
-    /// `None` once a quorum has promised every key, and the prompt owners have all answered.
-    fn await_keys(&mut self, here: &mut Here<'_>) -> Option<Step> {
-        if self.proposer.register.has_prompt(here.env, self.open()) {
-            return Some(Step::Wait);
-        }
-        let contention = &mut self.proposer.contention;
-        for Key { register, .. } in self.keys.iter_mut() {
-            if register.has_quorum() {
-                match register.weigh_denials(here.env, here.now) {
-                    true => continue,
-                    false => return Some(await_verdict(register)),
-                }
-            }
-            register.take_unasked();
-            if register.is_worth_waiting(here.env, register.votes().done) {
-                return Some(Step::Wait);
-            }
-            register.end_round(contention);
-            if !register.votes().heard {
-                return Some(Step::Pause);
-            }
-            // The withdrawals and the next ballot travel together, so nobody gets in between.
-            contention.note(Setback::Interrupted);
-            return Some(Step::Ask(Phase::Prepare));
-        }
-        if self.keys.iter().any(|it| it.lacks_reservation(here)) {
-            contention.note(Setback::Outrun);
-            contention.note(Setback::Interrupted);
-            debug_assert!(contention.reserves_keys(), "the next try satisfies rule 6");
-            return Some(Step::Ask(Phase::Prepare));
-        }
-        None
     }
 
     fn await_acceptance(&mut self, env: &Env) -> Step {
@@ -303,8 +273,7 @@ impl Transaction {
         };
         if verdict != Verdict::Unknown {
             // The inquiries of other writes wait to learn which keys the transaction has left alone.
-            self.keys
-                .set_promised(self.proposer.register.targets().all());
+            self.keys.set_promised(!OwnerSet::NONE);
         } else if self.only_reads {
             self.proposer.forget_unconfirmed();
         }
@@ -325,38 +294,47 @@ impl Transaction {
             }
             return;
         }
-        let bit = record.targets().bit(peer.node);
         record.note_heard(OwnerSet::NONE);
         match op {
-            PeerOp::Accept { write, .. } if self.note_installed(here.env, write, peer) => return,
+            PeerOp::Install(_) | PeerOp::Accept { .. } => {
+                self.note_installed(peer.node, peer.answer);
+                self.owners.get(peer.node).has_failed |= !peer.agrees;
+                if let PeerOp::Accept { write, .. } = op
+                    && self.repair_refused(here.env, write, peer)
+                {
+                    return;
+                }
+            }
             PeerOp::Prepare(asked) if let Some(key) = self.keys.get_mut(asked.key) => {
                 key.register.note_answer(here, op, peer);
                 if self.proposer.phase() == Phase::Look {
                     self.looks.note_frame(peer);
                 }
-                self.behind |= bit.when(*peer.answer == Answer::Refused(Refusal::Behind));
+                self.owners.get(peer.node).is_behind |=
+                    *peer.answer == Answer::Refused(Refusal::Behind);
             }
             _ => {}
         }
-        self.count_answer(bit);
+        self.count_answer(peer.node);
     }
 
     pub fn note_failure_of_key(&mut self, env: &mut Env, node: NodeIx, op: &PeerOp<'_>) {
-        let bit = self.proposer.register.targets().bit(node);
         if let Some(write) = op.write() {
-            self.proposer.register.lose(bit, None);
-            env.note_missed(node, write);
+            self.owners.get(node).has_failed = true;
+            // The others are committed by their kind, and have their hints.
+            if matches!(op, PeerOp::Accept { .. }) {
+                env.note_missed(node, write);
+            }
         } else if let Some(key) = op.key().and_then(|key| self.keys.get_mut(key)) {
-            key.register.note_heard(bit);
+            key.register.note_heard(key.register.targets().bit(node));
         }
-        self.count_answer(bit);
+        self.count_answer(node);
     }
 
-    fn count_answer(&mut self, bit: OwnerSet) {
-        let owed = &mut self.owed[bit.position() % OwnerSet::CAPACITY];
-        *owed -= 1;
-        self.is_mid_answer =
-            *owed > 0 && matches!(self.proposer.phase(), Phase::Look | Phase::Prepare);
+    fn count_answer(&mut self, node: NodeIx) {
+        let owner = self.owners.get(node);
+        owner.owed -= 1;
+        self.is_mid_answer = owner.owed > 0;
     }
 }
 

@@ -205,7 +205,12 @@ impl Quorum {
             return;
         }
         match &mut self.work[slot] {
-            Work::Write(_) | Work::Lease(_) | Work::Spread(_) | Work::Disputed | Work::Vacant => {}
+            Work::Write(_)
+            | Work::Lease(_)
+            | Work::Spread(_)
+            | Work::AwaitsHold(_)
+            | Work::Disputed
+            | Work::Vacant => {}
             Work::Forward(_) => match held.filter(|held| !held.is_denial()) {
                 Some(held) => self.finish_with(here, slot, &held),
                 None if holding => {
@@ -255,7 +260,12 @@ impl Quorum {
 
     pub fn read_failed(&mut self, here: &mut Here<'_>, slot: usize) {
         match &mut self.work[slot] {
-            Work::Write(_) | Work::Lease(_) | Work::Spread(_) | Work::Disputed | Work::Vacant => {}
+            Work::Write(_)
+            | Work::Lease(_)
+            | Work::Spread(_)
+            | Work::AwaitsHold(_)
+            | Work::Disputed
+            | Work::Vacant => {}
             Work::Forward(_) => self.forward_on(here, slot, true),
             // Other owners may have the value: a quorum has just answered.
             Work::Collect(work)

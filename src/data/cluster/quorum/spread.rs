@@ -49,8 +49,8 @@ pub(super) struct SpreadWork {
     version: Version,
     /// Owners that have yet to respond.
     open: OwnerSet,
-    /// See [`Committed::more`].
-    more: Vec<u32>,
+    /// See [`Committed::owed`].
+    owed: Vec<(NodeIx, u32)>,
     /// When the write was committed, by the `WaitClock`.
     since: SteadyMs,
     follows_lapse: bool,
@@ -68,7 +68,12 @@ impl SpreadWork {
     }
 
     pub(super) fn open_owners(&self) -> impl Iterator<Item = NodeIx> {
-        self.targets.among(self.open).map(|(_, owner)| owner)
+        self.answers_owed().map(|(owner, _)| owner)
+    }
+
+    fn answers_owed(&self) -> impl Iterator<Item = (NodeIx, u32)> {
+        let open = self.targets.among(self.open).map(|(_, owner)| (owner, 1));
+        open.chain(self.owed.iter().copied().filter(|&(_, count)| count > 0))
     }
 }
 
@@ -79,8 +84,8 @@ pub struct Committed {
     pub version: Version,
     /// Owners that have yet to respond to the slot's current call.
     pub open: OwnerSet,
-    /// For a transaction: how many answers each owner owes besides one.
-    pub more: Vec<u32>,
+    /// For a transaction, in place of `open`: how many answers the owners of its keys owe.
+    pub owed: Vec<(NodeIx, u32)>,
     /// See [`Wait::follows_lapse`].
     pub follows_lapse: bool,
     pub missed: Missed,
@@ -102,7 +107,7 @@ impl Quorum {
             targets: committed.targets,
             version: committed.version,
             open: committed.open,
-            more: committed.more,
+            owed: committed.owed,
             since: here.env.peers.wait_clock.now(),
             follows_lapse: committed.follows_lapse,
             followers: committed.followers,
@@ -135,7 +140,7 @@ impl Quorum {
         answer: Option<&Answer<'_>>,
     ) {
         let is_resent = match (op, answer) {
-            (_, Some(Answer::Stored { .. })) | (PeerOp::Apply(_), _) => false,
+            (_, Some(Answer::Stored { .. })) | (PeerOp::Apply(_) | PeerOp::Install(_), _) => false,
             (PeerOp::Write(write), answer) => {
                 let is_outbid = answer.is_some_and(|answer| answer.outbids(write));
                 is_outbid && resend(env, slot, node, write)
@@ -145,10 +150,9 @@ impl Quorum {
                 .is_some_and(|write| resend(env, slot, node, write)),
         };
         if !is_resent && let Work::Spread(work) = &mut self.work[slot] {
-            let bit = work.targets.bit(node);
-            match work.more.get_mut(bit.position()) {
-                Some(more @ 1..) => *more -= 1,
-                _ => work.open &= !bit,
+            match work.owed.iter_mut().find(|it| it.0 == node) {
+                Some((_, owed)) => *owed = owed.saturating_sub(1),
+                None => work.open &= !work.targets.bit(node),
             }
             self.check_spread(env, slot);
         }
@@ -164,9 +168,8 @@ impl Quorum {
             return;
         }
         if work.version.is_conditional() {
-            for (bit, owner) in work.targets.among(work.open) {
-                let more = work.more.get(bit.position());
-                self.committed[owner.index()].insert(work.version, 1 + more.unwrap_or(&0));
+            for (owner, count) in work.answers_owed() {
+                self.committed[owner.index()].insert(work.version, count);
             }
         }
         if let Work::Spread(work) = &mut self.work[slot] {
@@ -193,13 +196,15 @@ impl Quorum {
         };
         let committed = &mut self.committed[node.index()];
         let is_committed = !committed.is_empty() && take_answer(committed, write)
-            || matches!(op, PeerOp::Apply(_))
+            || matches!(op, PeerOp::Apply(_) | PeerOp::Install(_))
             || planted(Mutation::HintUncommitted);
         match (op, answer) {
             _ if !is_committed => {}
             (_, Some(Answer::Stored { .. }))
-            | (PeerOp::Apply(_), Some(Answer::Stale { .. } | Answer::Refused(Refusal::Pulling))) => {
-            }
+            | (
+                PeerOp::Apply(_) | PeerOp::Install(_),
+                Some(Answer::Stale { .. } | Answer::Refused(Refusal::Pulling)),
+            ) => {}
             _ => env.note_missed(node, write),
         }
     }

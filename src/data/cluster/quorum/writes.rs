@@ -22,7 +22,7 @@
 //!
 //! A write that another operation has used must not be restamped, or it would take effect twice. None
 //! has if no owner stored it, or if a quorum has a newer plain write and no newer promise. In any other
-//! case an inquiry decides (`cluster::inquiry`). If that fails, the write is restamped all the same.
+//! case an inquiry decides (`cluster::inquiry`). If that cannot, the write fails, unless nothing but plain writes is in its way.
 //!
 //! A write that another of its key follows in its batch is *merged* instead: it takes effect just before that one. It
 //! reports a version from the gap below, as far as the owners' answers show that no acknowledged write is there.
@@ -319,6 +319,12 @@ impl WriteWork {
         is_overwritten || declined == self.targets.all() && !is_written_back && self.repeats == 0
     }
 
+    /// Whether an inquiry has left open if a conditional write has built on this version. Made again, it would then take
+    /// effect twice.
+    fn may_have_been_used(&self) -> bool {
+        (self.inquiry.as_ref()).is_some_and(|it| self.answers.is_outbid || it.has_met_votes())
+    }
+
     /// The outcome of a version that too few owners have stored. `None` while an inquiry goes on.
     fn verdict(&mut self, here: &mut Here<'_>, slot: usize) -> Option<Verdict> {
         if self.is_void() || planted(Mutation::RestampBlindly) {
@@ -377,7 +383,7 @@ impl Quorum {
     pub fn start_write<'a>(
         &mut self,
         env: &'a mut Env,
-        replica: &Replica,
+        replica: &mut Replica,
         command: &Command<'_>,
         place: (usize, usize),
         now: UnixMs,
@@ -386,7 +392,10 @@ impl Quorum {
         let targets = Targets::of(&env.view, partition);
         let primary = env.view.owners(partition).first().copied();
         env.counters.write_attempts += 1;
-        if targets.as_slice() == [env.view.me()] && replica.holds(partition) {
+        if targets.as_slice() == [env.view.me()]
+            && replica.holds(partition)
+            && !replica.key_holds().contains(command.hash)
+        {
             env.counters.write_acks += 1;
             return Some(write_alone(env, command, now));
         }
@@ -566,6 +575,7 @@ impl Quorum {
             match work.verdict(here, slot) {
                 None => {}
                 Some(Verdict::Effective { .. }) => self.acknowledge(here, slot),
+                Some(Verdict::Unknown) if work.may_have_been_used() => self.fail_write(here, slot),
                 Some(Verdict::Void | Verdict::Unknown) => {
                     here.env.counters.write_restamps += 1;
                     work.restamps += 1;
@@ -582,11 +592,22 @@ impl Quorum {
                 here.env.operations.wait_for_rosters(slot);
                 return;
             }
-            let outcome = work.targets.shortage(work.level, stored, held);
-            // Other owners may have stored it all the same.
-            work.keep_hints(here.env);
-            self.finish(here, slot, outcome);
+            self.fail_write(here, slot);
         }
+    }
+
+    fn fail_write(&mut self, here: &mut Here<'_>, slot: usize) {
+        let Work::Write(work) = &mut self.work[slot] else {
+            return;
+        };
+        let Answers { stored, held, .. } = work.answers;
+        let outcome = work.targets.shortage(work.level, stored, held);
+        for inquiry in [&mut work.guarded, &mut work.inquiry].into_iter().flatten() {
+            inquiry.lower_guard(here);
+        }
+        // Other owners may have stored it all the same.
+        work.keep_hints(here.env);
+        self.finish(here, slot, outcome);
     }
 
     #[inline]
@@ -611,7 +632,7 @@ impl Quorum {
             return self.finish(here, slot, outcome);
         }
         let committed = Committed {
-            more: Vec::new(),
+            owed: Vec::new(),
             follows_lapse: false,
             targets: work.targets,
             version: work.version,
@@ -810,7 +831,7 @@ pub fn write_alone(
 /// has to wait for [`Quorum::resume_write`].
 fn send_write(
     env: &mut Env,
-    replica: &Replica,
+    replica: &mut Replica,
     command: &Command<'_>,
     version: Version,
     targets: &Targets,
@@ -819,7 +840,11 @@ fn send_write(
 ) -> Result<Option<Answers>, TooLarge> {
     let (hash, level) = (command.hash, command.consistency);
     let write = write_of(env, command, version, now);
-    let is_reserved = replica.reservations().contains(hash, now);
+    let is_reserved = match replica.key_holds_mut().refusal_of_write(env, hash) {
+        Some(Answer::Refused(_)) => return Ok(Some(Answers::default())),
+        Some(_) if !planted(Mutation::PlainWritePassesHold) => true,
+        _ => replica.reservations().contains(hash, now),
+    };
     if is_reserved || env.peers.has_backlog {
         env.local.shard().accepts(&write)?;
         if is_reserved {

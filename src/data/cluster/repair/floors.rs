@@ -39,6 +39,7 @@ impl Repair {
     pub(super) fn advance_horizons(&mut self, env: &mut Env, replica: &Replica, node: NodeIx) {
         // While an owner is absent, no horizon advances, but floors still rise.
         env.local.shard_mut().recheck_overdue();
+        let holds = replica.key_holds().lowest_ballots();
         for partition in env.own_partitions() {
             let is_shared =
                 env.view.takes(env.view.me(), partition) && env.view.takes(node, partition);
@@ -54,13 +55,16 @@ impl Repair {
                 self.peers.get(owner.index())?.horizon
             });
             if let Some(Some(horizon)) = supported.min() {
-                // A floor above a live record would deny the new keys among its writes.
-                let record = env
-                    .local
-                    .records()
-                    .version(partition)
+                // A floor above a live record or a hold would deny the new keys among its writes.
+                let open = [
+                    env.local.records().version(partition),
+                    holds.get(&partition).copied(),
+                ];
+                let open = open
+                    .into_iter()
+                    .flatten()
                     .filter(|_| !planted(Mutation::HorizonPassesRecord));
-                let horizon = record.map_or(horizon, |record| horizon.min(record.previous()));
+                let horizon = open.map(Version::previous).fold(horizon, Version::min);
                 env.local.shard_mut().set_horizon(partition, Some(horizon));
             }
         }

@@ -52,6 +52,7 @@ impl Repair {
             if !link.bulk.push(Call::Hint { number }, &PeerOp::Apply(write)) {
                 break;
             }
+            link.bulk.span_cores_if(|| env.spans_cores);
             replay.open += 1;
         }
         if replay.open > 0 {

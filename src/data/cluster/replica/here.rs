@@ -29,7 +29,7 @@ impl<'a> Here<'a> {
     /// Has an owner, which may be this node, carry out an operation whose answer nobody needs.
     pub fn tell(&mut self, owner: NodeIx, hash: KeyHash, op: &PeerOp<'_>) {
         let Self { env, replica, now } = self;
-        if owner != env.view.me() {
+        if !env.is_local(owner, hash) {
             env.push(owner, Lane::Data, Call::Repair, op);
             return;
         }

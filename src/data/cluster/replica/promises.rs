@@ -23,7 +23,8 @@
 //!    Rules 3 and 4 then apply as if its Prepare had been lost. A Withdraw that is lost or arrives
 //!    after a greater ballot has no effect, which costs only time and memory.
 //!
-//! 6. A key *awaits a transaction* while one has its promise and has not written it, or while a live
+//! 6. A transaction's promise is a hold (`replica::holds`), except beside release 0.11.0. There a key *awaits a
+//!    transaction* while one has its promise and has not written it, or while a live
 //!    record has a newer write of it. Refuse other changes and linearizable reads of it. Then, and
 //!    while any other ballot is open, tell a transaction that the item is not sure, so that it rewrites
 //!    the key (`paxos::transaction`).
@@ -340,8 +341,9 @@ impl Promises {
         now: UnixMs,
     ) -> bool {
         let in_transaction = op.in_transaction;
-        let may_adopt = in_transaction && op.reserves;
-        let is_full = self.len() >= PROMISES_MAX;
+        let may_adopt = in_transaction && op.reserves || op.hold.is_some();
+        // Each hold ends, and settles its promise.
+        let is_full = self.len() >= PROMISES_MAX && op.hold.is_none();
         let same = |promise: &Promise| promise.hash == hash;
         match self
             .tables
@@ -474,6 +476,17 @@ impl Promises {
         promise.in_transaction.0
     }
 
+    /// Records a write of a committed transaction. An owner that had its hold has cast its vote with that.
+    pub(super) fn note_installed(&mut self, hash: KeyHash, write: Stamp, base: Stamp, votes: bool) {
+        let same = |promise: &Promise| promise.hash == hash && promise.ballot == write;
+        let promise = self.tables.of_mut(hash).find_mut(hash.for_table(), same);
+        let votes = promise.as_ref().map_or(votes, |it| it.votes);
+        if let Some(promise) = promise {
+            promise.accepted = Some((write, base));
+        }
+        self.votes.add(hash, write, acceptance(base, votes));
+    }
+
     /// Checks the `steps` oldest promises. Forgets expired ones, and settled ones beyond `kept`.
     /// `newest` returns the stamp of a key's newest item.
     fn forget(
@@ -562,6 +575,12 @@ impl Replica {
         if !is_configured(env, hash, op.configuration) {
             return Answer::Refused(Refusal::Reconfigured);
         }
+        if op.is_alone {
+            return self.report_alone(env, hash, op.key, now);
+        }
+        if let Some(refusal) = self.refusal_of_prepare(env, hash, op) {
+            return refusal;
+        }
         let (held, holding) = self.report(env, hash, op.key, now);
         let item = held.as_ref().map(Held::stamp);
         let promise = self.promises.get(hash);
@@ -570,11 +589,20 @@ impl Replica {
             self.keep_record_in_line(hash, now);
             return Answer::Refused(Refusal::InTransaction);
         }
+        if awaits && op.hold.is_some_and(|it| it.home != hash.partition()) {
+            // Only the record of the key's own partition can tell what has become of that transaction.
+            self.request_rewrite(op.key, Version::MAX);
+            return Answer::Refused(Refusal::InTransaction);
+        }
+        let is_held = self
+            .holds
+            .get(hash)
+            .is_some_and(|it| Some(it.ballot) != op.ballot);
         let is_repeated = op.in_transaction
             && promise.is_some_and(|it| Some(it.ballot) == op.ballot && !it.is_withdrawn)
             && item < op.ballot;
         let is_open = || promise.is_some_and(|it| it.open_ballot(item, op.ballot).is_some());
-        let is_doubted = op.in_transaction && (awaits || is_open())
+        let is_doubted = op.in_transaction && (awaits || is_held || is_open())
             || promise.is_some_and(|it| {
                 it.is_adopting() && it.is_recent(env, now) && item > Some(it.ballot)
             });
@@ -606,16 +634,19 @@ impl Replica {
             return told;
         };
         if is_repeated {
+            self.grant_hold(env, hash, op);
             return told;
         }
         if op.in_transaction {
             // It may only read the key.
             env.local.shard_mut().touch(hash);
         }
-        match self.give_promise(env, hash, op, ballot, item, now) {
-            Ok(()) => told,
-            Err(refusal) => refusal,
+        if let Err(refusal) = self.give_promise(env, hash, op, ballot, item, now) {
+            self.note_refused_hold(env, hash, op);
+            return refusal;
         }
+        self.grant_hold(env, hash, op);
+        told
     }
 
     /// Promises a ballot by rule 1, or returns the refusal. `item` is what this owner reports.
@@ -682,7 +713,9 @@ impl Replica {
             is_open && !is_own && other.is_recent(env, now)
         });
         let has_rivals = !self.tours.is_empty() || self.lines.is_contended(hash);
-        let must_wait = is_taken || has_rivals && self.is_out_of_turn(env, hash, op, ballot, now);
+        let insists = op.hold.is_some() && op.reserves;
+        let must_wait =
+            is_taken || has_rivals && !insists && self.is_out_of_turn(env, hash, op, ballot, now);
         let (lines, waiting) = (&mut self.lines, in_line(ballot.1, in_transaction));
         // Also if the ballot is too low, so that the next one is not.
         if op.reserves && !must_wait && !planted(Mutation::IgnoreReservations) {
@@ -765,7 +798,7 @@ impl Replica {
         self.promises.end_turn(env, hash, any, now);
     }
 
-    /// Whether a key awaits a transaction (rule 6).
+    /// Whether a key is held, or awaits a transaction (rule 6).
     pub fn awaits_transaction(
         &self,
         env: &Env,
@@ -773,15 +806,17 @@ impl Replica {
         item: Option<Stamp>,
         now: UnixMs,
     ) -> bool {
-        awaits_transaction(env, hash, self.promises.get(hash), item, None, now)
+        self.holds.contains(hash)
+            || awaits_transaction(env, hash, self.promises.get(hash), item, None, now)
     }
 
     /// Whether a transaction has a key's promise, and may still commit under it.
     pub fn has_promised_transaction(&self, hash: KeyHash, item: Stamp, now: UnixMs) -> bool {
-        self.promises.get(hash).is_some_and(|promise| {
-            promise.open_ballot(Some(item), None) == Some(true)
-                && now.0.saturating_sub(promise.since.0) < KEPT_MS
-        })
+        self.holds.contains(hash)
+            || self.promises.get(hash).is_some_and(|promise| {
+                promise.open_ballot(Some(item), None) == Some(true)
+                    && now.0.saturating_sub(promise.since.0) < KEPT_MS
+            })
     }
 
     /// Handles [`PeerOp::Withdraw`](crate::cluster::message::PeerOp::Withdraw).
@@ -791,6 +826,7 @@ impl Replica {
             _ => {
                 self.promises.withdraw(hash, ballot);
                 self.reservations.release(hash, ballot);
+                self.holds.end(hash, ballot);
             }
         }
     }
@@ -814,6 +850,11 @@ impl Replica {
             env.present_here(item).as_patch()
         });
         let stub = stub.flatten();
+        let whole = (op.value && op.whole).then(|| {
+            let item = env.local.shard().peek(hash, op.key, now)?;
+            Some(item.value.rope()?.flatten())
+        });
+        let whole = whole.flatten();
         if let Answer::Promised { held, .. } = &mut answer {
             *held = held.or_else(|| cleared(env, op.key, now));
             if op.value
@@ -821,7 +862,7 @@ impl Replica {
                 && let Some(held) = held
             {
                 held.attributes = item.attributes;
-                held.body = HeldBody::Value(item.value.bytes());
+                held.body = HeldBody::Value(whole.as_deref().unwrap_or(item.value.bytes()));
                 if let Some(patch) = &stub {
                     held.attributes = Attributes::of(&patch.attributes);
                     held.body = HeldBody::Value(patch.patch().unwrap_or_default());
@@ -846,6 +887,10 @@ impl Replica {
             (write.version, write.origin),
             self.votes(env, hash.partition()),
         );
+        // A transaction rewrites the base of a patch without its record.
+        if made_from.is_some() {
+            self.holds.end(hash, stamp);
+        }
         if !is_configured(env, hash, configuration) {
             if let Some(base) = made_from {
                 self.note_reconfigured(env, hash, base, write, now);
@@ -994,6 +1039,8 @@ impl Replica {
         now: UnixMs,
     ) -> Answer<'static> {
         let stamp = (write.version, write.origin);
+        let is_held = self.holds.refusal_of_write(env, hash).is_some()
+            && !planted(Mutation::PlainWritePassesHold);
         if let Some(ballot) = self.promises.above(hash, stamp)
             && !planted(Mutation::IgnorePromises)
         {
@@ -1003,7 +1050,7 @@ impl Replica {
             let item = item.map(|item| (item.version.conditional(), item.origin));
             return self.stale(hash, item.map_or(ballot, |item| ballot.max(item)));
         }
-        if self.reservations.contains(hash, now) && is_plain(stamp) {
+        if is_held || self.reservations.contains(hash, now) && is_plain(stamp) {
             let item = env.local.known(hash, write.key);
             let item = item.map_or(stamp, |item| (item.version, item.origin));
             return self.stale(hash, reserved(stamp.max(item)));

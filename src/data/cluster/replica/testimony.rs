@@ -46,7 +46,8 @@ pub fn testify<'a>(
     Answer::Testimony(Testimony {
         holding,
         is_taken: turn.is_some_and(|ballot| ballot != op.write),
-        is_reserved: replica.reservations().contains(hash, now),
+        is_reserved: replica.reservations().contains(hash, now)
+            || replica.key_holds().contains(hash),
         sealed: first_omitted.map_or(item, |vote| vote.write.min(item)),
         promised: promises.highest(hash),
         votes: listed,

@@ -44,6 +44,15 @@ impl Shard {
         }
     }
 
+    /// Revokes the permit for a key, if it has one.
+    pub fn revoke_permit(&mut self, hash: KeyHash, key: &[u8]) {
+        if self.permits.len() > 0
+            && let Some(id) = self.find(hash, key)
+        {
+            self.permits.revoke(id);
+        }
+    }
+
     /// Revokes all permits. Call it when the set of reads this core may serve changes.
     pub fn revoke_permits(&mut self) {
         self.permits.revoke_all();

@@ -134,6 +134,7 @@ impl Core {
         runtime::spawn(Rc::clone(&self).cluster_tick());
         runtime::spawn(Rc::clone(&self).busy_poll());
         runtime::spawn(Rc::clone(&self.peers).send_nudges());
+        runtime::spawn(Rc::clone(&self.other_cores).carry_own_frames());
         runtime::spawn(Rc::clone(&self.messaging).publish_key_events());
         runtime::spawn(Rc::clone(&self.messaging).follow_interests());
         let mut messages = Vec::new();

@@ -158,6 +158,9 @@ fn who_is_overtaken_before_it_can_write_begins_anew() {
                 in_transaction: false,
                 is_behind: false,
                 reserves: false,
+                whole: false,
+                is_alone: false,
+                hold: None,
             })
             .encode(&mut newer);
             trio.nodes[0]
@@ -239,6 +242,9 @@ fn no_two_nodes_change_a_key_under_the_same_version() {
             in_transaction: false,
             is_behind: false,
             reserves: false,
+            whole: false,
+            is_alone: false,
+            hold: None,
         })
         .encode(&mut frame);
     }
@@ -274,6 +280,9 @@ fn a_plain_write_is_not_taken_below_a_promise_and_gets_a_version_above_it() {
         in_transaction: false,
         is_behind: false,
         reserves: false,
+        whole: false,
+        is_alone: false,
+        hold: None,
     });
     let write = PeerOp::Write(WriteOp {
         key: b"k",
@@ -331,6 +340,9 @@ fn a_write_below_a_promise_is_told_what_was_written_since() {
         in_transaction: false,
         is_behind: false,
         reserves: false,
+        whole: false,
+        is_alone: false,
+        hold: None,
     })
     .encode(&mut frame);
     let since = ballot.next();

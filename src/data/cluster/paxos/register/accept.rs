@@ -3,15 +3,15 @@
 use super::{Register, Role};
 use crate::clock::Origin;
 use crate::cluster::env::{Call, Env, OwnerSet, Stamp, is_plain};
-use crate::cluster::message::{Answer, PeerOp, ProposeOp, Refusal, WriteOp};
+use crate::cluster::message::{Answer, InstallOp, PeerOp, ProposeOp, Refusal, WriteOp};
 use crate::cluster::paxos::deltas::{Delta, delta_of, push_change};
 use crate::cluster::paxos::making::renewed;
 use crate::cluster::quorum::spread::Missed;
 use crate::cluster::replica::Here;
+use crate::cluster::view::Configuration;
 use crate::collections::patch::{HEAD_BYTES, Head};
 use crate::commands::Command;
 use crate::commands::change::Made;
-use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, Heat};
 
 impl Register {
@@ -96,10 +96,22 @@ impl Register {
         true
     }
 
-    /// The operation that stores a transaction's write over the newest item.
+    /// The operation that stores a write over the newest item, under its promise.
     pub fn successor<'a>(&self, write: WriteOp<'a>) -> PeerOp<'a> {
-        let absent = (write.version.previous(), Origin::DENIAL);
-        self.accept_op(Some(self.stamp().unwrap_or(absent)), write)
+        self.accept_op(Some(self.base_of(&write)), write)
+    }
+
+    /// The same for a write of a record.
+    pub fn install_op<'a>(&self, write: WriteOp<'a>) -> PeerOp<'a> {
+        PeerOp::Install(InstallOp {
+            configuration: Configuration::default(),
+            base: self.base_of(&write),
+            write,
+        })
+    }
+
+    fn base_of(&self, write: &WriteOp<'_>) -> Stamp {
+        (self.stamp()).unwrap_or((write.version.previous(), Origin::DENIAL))
     }
 
     fn accept_op<'a>(&self, made_from: Option<Stamp>, write: WriteOp<'a>) -> PeerOp<'a> {
@@ -232,22 +244,6 @@ impl Register {
         std::mem::take(&mut self.missed)
     }
 
-    /// Records an owner's answer on a key of this record. `votes.lost` are those that refuse any.
-    pub fn note_installed(&mut self, bit: OwnerSet, answer: &Answer<'_>) {
-        self.votes.lost |= bit.when(!is_installed(answer));
-        // It may have refused the record, and so not have told before.
-        if let Answer::Stored { holding: true } | Answer::Stale { holding: true, .. } = answer {
-            self.survey.held |= bit;
-        }
-    }
-
-    /// Counts the votes on the keys of this record. The `open` owners owe answers.
-    pub fn count_installed(&mut self, open: OwnerSet) {
-        self.votes.open = open;
-        self.votes.done = self.targets().all() & !open & !self.votes.lost;
-        self.votes.refused = self.votes.lost.any();
-    }
-
     /// Tells the owners that lack the base of a patch to pull it.
     pub fn urge_to_pull(&self, here: &mut Here<'_>, key: &[u8], made: &Made<'_>) {
         let Some((patch, head)) = made.patch().and_then(|it| Some((it, Head::of(it)?))) else {
@@ -271,21 +267,5 @@ impl Register {
         for (_, owner) in self.targets().among(whom) {
             here.tell(owner, self.hash, &PeerOp::Apply(*write));
         }
-    }
-}
-
-/// Whether the next transaction will find a key's write or a later one at this owner. An owner that
-/// refuses it for a promise may have reported the older item already.
-fn is_installed(answer: &Answer<'_>) -> bool {
-    match *answer {
-        Answer::Stored { .. } => true,
-        Answer::Stale {
-            version, origin, ..
-        } => {
-            !version.is_conditional()
-                || origin == Origin::DENIAL
-                || planted(Mutation::InstallIgnoresPromises)
-        }
-        _ => false,
     }
 }

@@ -5,7 +5,7 @@ use crate::clock::Version;
 use crate::cluster::env::{
     Best, BestBody, COLLECTED_BYTES_MAX, Call, Env, Lane, OwnerSet, Targets, is_plain,
 };
-use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, PrepareOp, Refusal};
+use crate::cluster::message::{Answer, Held, HeldBody, HoldOp, PeerOp, PrepareOp, Refusal};
 use crate::cluster::paxos::deltas::DELTA_BYTES_MIN;
 use crate::cluster::quorum::spread::Missed;
 use crate::cluster::replica::Here;
@@ -20,7 +20,12 @@ pub struct Ask {
     /// Whether it is a Prepare.
     pub promises: bool,
     pub wants: Wants,
-    /// These three are as in [`PrepareOp`].
+    /// Whether a key of a transaction has had its value already.
+    pub wants_only_stamp: bool,
+    /// These six are as in [`PrepareOp`].
+    pub is_alone: bool,
+    pub hold: Option<HoldOp>,
+    pub whole: bool,
     pub takes_stub: bool,
     pub is_retry: bool,
     pub reserves: bool,
@@ -93,7 +98,7 @@ impl Register {
     /// Asks the owners in `whom` for their items and, in a Prepare, for a promise.
     pub fn ask(&mut self, here: &mut Here<'_>, call: Call, key: &[u8], whom: OwnerSet) {
         let (ask, targets) = (self.ask, self.survey.targets);
-        let me = targets.bit(here.env.view.me());
+        let me = self.own_bit(here.env);
         let in_transaction = ask.role == Role::KeyOfTransaction;
         let sources = self.value_sources(here, key, whom & !me);
         let mut op = PrepareOp {
@@ -104,13 +109,16 @@ impl Register {
             is_retry: sources.any() && ask.is_retry,
             ballot: ask
                 .promises
-                .then_some((self.ballot, here.env.local.origin())),
+                .then(|| (self.ballot, here.env.origin_for(self.hash))),
             queues: false,
             in_transaction,
             // If a key's brief turn ended before the commit, no owner could tell which write the transaction has used.
             // If the record's did, a rival could delay the commit until the keys' turns had ended too.
             is_behind: here.replica.is_behind() && !ask.needs_whole_turn,
             reserves: ask.reserves && ask.promises,
+            whole: ask.whole,
+            is_alone: ask.is_alone,
+            hold: ask.hold,
         };
         let line = self.line.filter(|_| !self.votes.may_have_effect());
         self.votes.sources |= sources;
@@ -120,6 +128,10 @@ impl Register {
             op.queues = line == Some(owner);
             if bit == me {
                 let answer = here.replica.promise(here.env, self.hash, &op, here.now);
+                if ask.is_alone && ask.wants != Wants::Stamp {
+                    // It counts as a hit or a miss, as it would at any other owner.
+                    here.env.local.fetch(self.hash, key, false, here.now);
+                }
                 self.note_promised(here, owner, &answer);
                 continue;
             }
@@ -131,12 +143,18 @@ impl Register {
         }
     }
 
+    /// This core among the owners.
+    #[inline]
+    pub fn own_bit(&self, env: &Env) -> OwnerSet {
+        let me = env.view.me();
+        self.targets().bit(me).when(env.is_local(me, self.hash))
+    }
+
     /// Which of `peers` to ask for the value. One is enough if it is prompt, and best in this node's zone.
     fn value_sources(&self, here: &Here<'_>, key: &[u8], peers: OwnerSet) -> OwnerSet {
         let (env, targets) = (&*here.env, self.targets());
         let has_value = || {
-            targets.bit(env.view.me()).any()
-                && env.local.shard().peek(self.hash, key, here.now).is_some()
+            self.own_bit(env).any() && env.local.shard().peek(self.hash, key, here.now).is_some()
         };
         match self.ask.wants {
             Wants::AllValues => peers,
@@ -149,7 +167,8 @@ impl Register {
             Wants::Value => {
                 let in_reach = peers & env.in_reach(targets);
                 let prompt = targets.among(in_reach & !env.slow_among(targets, in_reach));
-                let nearest = prompt.min_by_key(|&(_, owner)| !env.view.is_near(owner));
+                let nearest =
+                    prompt.min_by_key(|&(_, it)| (it != env.view.me(), !env.view.is_near(it)));
                 nearest.map_or(peers, |(bit, _)| bit)
             }
         }
@@ -186,6 +205,10 @@ impl Register {
             Answer::Refused(Refusal::InTransaction) => {
                 self.promised &= !bit;
                 (self.votes.refused, self.votes.met_transaction) = (true, true);
+            }
+            Answer::OnHold { home, .. } => {
+                self.promised &= !bit;
+                (self.votes.refused, self.votes.holder) = (true, Some(home));
             }
             Answer::Refused(Refusal::Busy) => {
                 self.promised &= !bit;
@@ -225,7 +248,7 @@ impl Register {
         let (stamp, known) = (held.stamp(), self.stamp());
         if self.newest().is_none_or(|old| old.yields_to(&held)) {
             let others = env.operations.collected_bytes - self.newest_bytes();
-            let newest = match node == env.view.me() {
+            let newest = match env.is_local(node, self.hash) {
                 true => Best::local(&held, node),
                 false => Best::from_held(&held, node, COLLECTED_BYTES_MAX.saturating_sub(others)),
             };

@@ -18,7 +18,7 @@ impl Register {
     pub fn withdraw(&mut self, here: &mut Here<'_>, key: &[u8]) {
         let promised = std::mem::take(&mut self.promised);
         for (_, owner) in self.targets().among(promised) {
-            let ballot = (self.ballot, here.env.local.origin());
+            let ballot = (self.ballot, here.env.origin_for(self.hash));
             here.tell(owner, self.hash, &PeerOp::Withdraw { key, ballot });
         }
     }
@@ -34,7 +34,7 @@ impl Register {
             let in_transaction = self.ask.role == Role::KeyOfTransaction;
             let ballot = (
                 Version::ZERO,
-                in_line(here.env.local.origin(), in_transaction),
+                in_line(here.env.origin_for(self.hash), in_transaction),
             );
             here.tell(owner, self.hash, &PeerOp::Withdraw { key, ballot });
         }

@@ -1,18 +1,51 @@
-//! Writes the keys of a committed record, and retires it once a quorum has them.
+//! Writes the keys of a committed record, and retires it once a quorum has each.
 
 use super::Transaction;
-use crate::cluster::env::{Env, Lane, OwnerSet, PeerAnswer};
-use crate::cluster::message::{Answer, Items, PeerOp, WriteOp};
+use super::unheld::is_overwritten;
+use crate::cluster::env::{Lane, OwnerSet, Targets};
+use crate::cluster::message::{Answer, InstallOp, Installs, Items, PeerOp, WriteOp};
 use crate::cluster::paxos::contention::Setback;
 use crate::cluster::paxos::step::{Phase, Request, Step};
-use crate::cluster::quorum::spread::resend;
 use crate::cluster::replica::Here;
+use crate::cluster::view::NodeIx;
 use crate::commands::Outcome;
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
-use crate::store::Resident;
+use crate::store::{Resident, ValueView};
 
 impl Transaction {
+    /// Goes on once a quorum has the record.
+    pub(super) fn after_commit(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
+        if first.is_queued && self.may_reply_early() {
+            self.members.clear();
+            return Step::Decided(self.outcome());
+        }
+        self.install(here, first)
+    }
+
+    /// Whether the holds hide the old items from every reader, and no key can outlive the record. Elsewhere, losing the
+    /// record would undo an acknowledged write of a healthy key.
+    fn may_reply_early(&self) -> bool {
+        let owners = self.proposer.register.targets();
+        let is_beside = |it: &Targets| {
+            it.len == owners.len
+                && it.also.is_empty()
+                && it.select(owners, owners.all()) == it.all()
+        };
+        self.takes_holds
+            && !self.members.is_empty()
+            && !self.record.is_empty()
+            && !self.renews
+            && self.renewals.is_none()
+            && owners.len > 1
+            && (self.keys.iter()).all(|it| it.is_unanimous() && is_beside(it.register.targets()))
+    }
+
+    fn outcome(&self) -> Outcome<ValueView<'static>> {
+        let outcome = self.proposer.group.outcomes().first();
+        (outcome.copied()).unwrap_or(Outcome::Stored(self.proposer.register.ballot()))
+    }
+
     /// Begins the Install round.
     pub(super) fn install(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
         self.proposer.begin_round(here.env, Phase::Install);
@@ -22,68 +55,89 @@ impl Transaction {
         if planted(Mutation::RetireEarly) {
             self.retire(here, first);
         }
+        self.owners.begin_round();
+        self.written.clear();
+        self.written_version = self.proposer.register.ballot();
         let record = std::mem::take(&mut self.record);
-        self.owed.fill(0);
-        let (delivered, new) = match self.renewals.as_mut().map(std::mem::take) {
-            Some(renewals) => (record, renewals),
-            None => (Vec::new(), record),
-        };
-        for write in Items(&delivered).iter() {
-            self.send_key(here, &write, &PeerOp::Apply(write));
+        for op in Installs(&record).iter() {
+            self.install_key(here, op);
         }
-        for write in Items(&new).iter() {
+        let promised = match self.renewals.as_mut().map(std::mem::take) {
+            Some(renewals) => {
+                self.deliver(here, Items(&record));
+                renewals
+            }
+            None => record,
+        };
+        for write in Items(&promised).iter() {
             if let Some(key) = self.keys.get_mut(write.key) {
                 key.register.set_promised(OwnerSet::NONE);
-                let op = key.register.successor(write);
-                self.send_key(here, &write, &op);
+                let (targets, op) = (*key.register.targets(), key.register.successor(write));
+                self.send_key(here, (&targets, targets.all()), &op);
             }
         }
         self.withdraw_keys(here);
         self.after_installing(here, first)
     }
 
-    fn send_key(&mut self, here: &mut Here<'_>, write: &WriteOp<'_>, op: &PeerOp<'_>) {
-        let (call, record) = (self.proposer.call(here.env), &mut self.proposer.register);
-        let (targets, Here { env, replica, now }) = (*record.targets(), here);
-        for (bit, owner) in targets.among(!self.keys.holders_of(write)) {
-            if owner == env.view.me() {
-                let hash = KeyHash::of(write.key);
-                if let PeerOp::Accept {
-                    configuration,
-                    made_from,
-                    ..
-                } = *op
-                {
-                    let answer = replica.accept(env, hash, configuration, made_from, write, *now);
-                    record.note_installed(bit, &answer);
-                    if matches!(answer, Answer::Stored { .. }) {
-                        continue;
-                    }
-                }
-                replica.take_in(env, hash, write, *now);
-            } else if env.push(owner, Lane::Data, call, op) {
-                self.owed[bit.position()] += 1;
+    /// Sends a write to the owners that were asked for its hold. That of an earlier group goes to the present ones.
+    fn install_key(&mut self, here: &mut Here<'_>, op: InstallOp<'_>) {
+        let key = self.keys.get_mut(op.write.key).map(|it| &mut it.register);
+        let (targets, configuration) = match key.filter(|it| it.ballot() == op.write.version) {
+            Some(register) => {
+                register.set_promised(OwnerSet::NONE);
+                (*register.targets(), register.survey().configuration)
+            }
+            None => {
+                let (env, partition) = (&mut *here.env, KeyHash::of(op.write.key).partition());
+                env.spans_cores |= !env.is_here(partition);
+                (
+                    Targets::of(&env.view, partition),
+                    env.view.configuration(partition),
+                )
+            }
+        };
+        self.written_version = op.write.version;
+        let op = PeerOp::Install(InstallOp {
+            configuration,
+            ..op
+        });
+        self.send_key(here, (&targets, targets.all()), &op);
+    }
+
+    pub(super) fn send_key(
+        &mut self,
+        here: &mut Here<'_>,
+        (targets, whom): (&Targets, OwnerSet),
+        op: &PeerOp<'_>,
+    ) {
+        let (call, Some(write)) = (self.proposer.call(here.env), op.write()) else {
+            return;
+        };
+        if self.written.last() != Some(targets) {
+            self.written.push(*targets);
+        }
+        let hash = KeyHash::of(write.key);
+        for (_, owner) in targets.among(whom) {
+            if here.env.is_local(owner, hash) {
+                let answer = store_here(here, hash, op, write);
+                self.note_installed(owner, &answer);
+            } else if here.env.push(owner, Lane::Data, call, op) {
+                self.owners.get(owner).owed += 1;
             } else {
-                env.note_missed(owner, write);
-                record.lose(bit, None);
+                here.env.note_missed(owner, write);
+                self.owners.get(owner).has_failed = true;
             }
         }
     }
 
-    /// Records an owner's answer to the write of a key. Returns whether another answer will come in its place.
-    pub(super) fn note_installed(
-        &mut self,
-        env: &mut Env,
-        write: &WriteOp<'_>,
-        peer: &PeerAnswer<'_>,
-    ) -> bool {
-        let record = &mut self.proposer.register;
-        let bit = record.targets().bit(peer.node);
-        record.note_installed(bit, peer.answer);
-        record.lose(bit.when(!peer.agrees), None);
-        // The write is committed, so an owner that refuses it gets it as a repair.
-        !matches!(peer.answer, Answer::Stored { .. })
-            && resend(env, self.proposer.slot(), peer.node, write)
+    /// Records an owner's answer to the write of a key.
+    pub(super) fn note_installed(&mut self, node: NodeIx, answer: &Answer<'_>) {
+        let owner = self.owners.get(node);
+        owner.has_failed |= !matches!(answer, Answer::Stored { .. }) && !is_overwritten(answer);
+        if let Answer::Stored { holding } | Answer::Stale { holding, .. } = *answer {
+            owner.is_copying |= !holding;
+        }
     }
 
     pub(super) fn after_installing(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
@@ -91,22 +145,27 @@ impl Transaction {
             self.proposer.unconfirmed().is_none(),
             "the record is committed"
         );
-        let (open, record) = (self.open(), &mut self.proposer.register);
-        record.count_installed(open);
-        let (is_installed, ballot) = (record.has_quorum(), record.ballot());
-        if !is_installed && record.is_worth_waiting(here.env, record.votes().done) {
+        if std::mem::take(&mut self.is_mid_answer) {
             return Step::Wait;
         }
-        if self.renews {
-            self.proposer.contention.note(Setback::Interrupted);
-            return self.proposer.await_base();
+        let (owners, written) = (&self.owners, &self.written);
+        let is_installed = written.iter().all(|it| owners.have_stored(it));
+        // Some keys may have no quorum, while the others still spread.
+        let is_open = |it: &Targets| !owners.have_stored(it) && owners.may_store(here.env, it);
+        if !is_installed && written.iter().any(is_open) {
+            return Step::Wait;
         }
-        // Deliveries ignore promises, so they prove nothing to the next transaction. That finds the record still live.
-        if is_installed && self.renewals.is_none() {
+        if is_installed && (self.finishes || !self.renews && self.renewals.is_none()) {
             self.retire(here, first);
         }
-        let outcome = self.proposer.group.outcomes().first();
-        Step::Committed(outcome.copied().unwrap_or(Outcome::Stored(ballot)))
+        if !self.renews {
+            return Step::Committed(self.outcome());
+        }
+        self.proposer.contention.note(Setback::Interrupted);
+        match is_installed && self.finishes {
+            true => Step::Ask(Phase::Start),
+            false => self.proposer.await_base(),
+        }
     }
 
     fn retire(&self, here: &mut Here<'_>, first: &Request<'_>) {
@@ -117,10 +176,40 @@ impl Transaction {
             tombstone: true,
             expires_at: Some(here.env.local.tombstone_expiry(here.now)),
         };
+        (here.env.local).note_retired(first.hash.partition(), retired.version);
         record.repair(
             here,
             record.targets().all(),
             &WriteOp::tombstone(first.key, retired),
         );
+    }
+}
+
+/// Stores a committed write on this core. If it is refused under its promise, it counts as a repair.
+fn store_here(
+    here: &mut Here<'_>,
+    hash: KeyHash,
+    op: &PeerOp<'_>,
+    write: &WriteOp<'_>,
+) -> Answer<'static> {
+    let Here { env, replica, now } = here;
+    match *op {
+        PeerOp::Install(op) => replica.install(env, hash, &op, *now),
+        PeerOp::Accept {
+            configuration,
+            made_from,
+            ..
+        } => {
+            let answer = replica.accept(env, hash, configuration, made_from, write, *now);
+            if !matches!(answer, Answer::Stored { .. }) {
+                replica.take_in(env, hash, write, *now);
+            }
+            answer
+        }
+        _ => {
+            replica.take_in(env, hash, write, *now);
+            let holding = replica.holds(hash.partition());
+            Answer::Stored { holding }
+        }
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! If a whole group is expected to write nothing (`env::read_history`), it begins with a Look at the record and the
 //! keys. That proves each key as a linearizable read does, and an owner is not sure of a key that a transaction may
-//! still write (`replica::promises`, rule 6). The items must also have been current *at one moment*, which holds if:
+//! still write (`replica::holds`). The items must also have been current *at one moment*, which holds if:
 //!
 //! - the previous Look has proven the same items. The moment lies between the two.
-//! - or every owner has reported these items, each in one frame. The moment is when those that had answered first
+//! - or they are of one partition, and every owner has reported them in one frame. The moment is when those that had answered first
 //!   formed a quorum. That quorum had the items by then, and no other could have had a newer one.
 //!
 //! One Look at a mere quorum would not do. Between its answers, the other owners could acknowledge a write of one key,
@@ -77,8 +77,9 @@ impl Transaction {
 
     fn expects_reads(&self, here: &Here<'_>, first: &Request<'_>) -> bool {
         self.proposer.register.ballot() == Version::ZERO
+            && !here.env.local.records().is_awaited(first.hash.partition())
             && queued_transactions(here.env, first, first.count_followers())
-                .all(|it| here.env.read_history.expects_read(first.hash, &*it))
+                .all(|it| it.only_reads() || here.env.read_history.expects_read(first.hash, &*it))
     }
 
     fn look(&mut self, now: UnixMs) -> Step {
@@ -97,7 +98,7 @@ impl Transaction {
             return step;
         }
         if self.is_one_moment(here)
-            && let Some(step) = self.run_readers(here, first)
+            && let Some(step) = self.run_readers(here)
         {
             return step;
         }
@@ -111,10 +112,12 @@ impl Transaction {
 
     /// `None` once every key is proven, and the prompt owners have all answered.
     fn await_proofs(&mut self, here: &mut Here<'_>) -> Option<Step> {
-        let open = self.open() | self.proposer.register.votes().open;
+        let record = &self.proposer.register;
+        let open = record.targets().among(record.votes().open).map(|it| it.1);
+        let open = Vec::from_iter(open.chain(self.owners.open().map(|it| it.0)));
         let (record, keys) = (&mut self.proposer.register, &mut self.keys);
         let has_quorum = record.has_quorum() && keys.iter().all(|it| it.register.has_quorum());
-        if open.any() && (!has_quorum || record.has_prompt(here.env, open)) {
+        if open.iter().any(|&it| !has_quorum || !here.env.is_slow(it)) {
             return Some(Step::Wait);
         }
         // A record in dispute may have writes that the owners of this quorum know nothing of.
@@ -140,7 +143,9 @@ impl Transaction {
     fn is_one_moment(&self, here: &Here<'_>) -> bool {
         let (keys, looks, targets) = (&self.keys, &self.looks, self.proposer.register.targets());
         let peers = targets.all() & !targets.bit(here.env.view.me());
-        let is_unanimous = keys.iter().all(|it| it.register.proofs() == targets.all())
+        // The keys of other partitions may be on other cores.
+        let is_unanimous = keys.are_all_in(self.proposer.register.hash().partition())
+            && keys.iter().all(|it| it.register.proofs() == targets.all())
             && (looks.frames.len() == peers.len() || planted(Mutation::LookAcrossFrames))
             || planted(Mutation::LookAtQuorumOnce);
         let is_unchanged = |key: &Key| {
@@ -158,8 +163,8 @@ impl Transaction {
     }
 
     /// Runs the members. `None` if the owners have to be asked again first.
-    fn run_readers(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Option<Step> {
-        let outcomes = match self.run_group(here, first) {
+    fn run_readers(&mut self, here: &mut Here<'_>) -> Option<Step> {
+        let outcomes = match self.run_group(here) {
             Ok(outcomes) => outcomes,
             Err(step) => {
                 if self.keys.iter().any(Key::wants_all_values) {

@@ -1,13 +1,14 @@
 //! Runs a group of transactions on what the owners have reported, and makes their commit record.
 
 use super::Transaction;
+use super::unheld::Due;
 use crate::bytes::Reader;
 use crate::cluster::env::Best;
 use crate::cluster::message::{Items, WriteOp};
 use crate::cluster::paxos::delegation::REQUEST_BYTES_MAX;
 use crate::cluster::paxos::deltas::delta_of;
 use crate::cluster::paxos::group::Outcomes;
-use crate::cluster::paxos::keys::{Key, RunResult};
+use crate::cluster::paxos::keys::{Key, RunResult, Site};
 use crate::cluster::paxos::step::{Request, Step};
 use crate::cluster::replica::Here;
 use crate::cluster::replica::runs::read_writes;
@@ -22,92 +23,30 @@ const SHARED_GUESSES_MAX: usize = 4;
 impl Transaction {
     /// Computes the record, and sends it. `None` if the owners have to be asked again first.
     pub(super) fn decide(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Option<Step> {
-        debug_assert!(
-            !self.keys.iter().any(|it| it.lacks_reservation(here)),
-            "rule 6"
-        );
-        let (proposer, record, keys) = (&self.proposer, &self.proposer.register, &mut self.keys);
-        let is_own = |it: &Best| {
-            it.origin == here.env.local.origin() && self.decided.0.contains(&it.version)
+        let live = match self.live_record(here, first) {
+            Ok(live) => live,
+            Err(step) => return Some(step),
         };
-        let has_decided = proposer.unconfirmed().is_some() && record.newest().is_some_and(is_own);
-        if !has_decided && !proposer.may_write(here, first.key) {
-            return Some(Step::Done(Outcome::Unknown));
+        match self.due_without_holds(here, first, Items(live.as_deref().unwrap_or_default())) {
+            Due::Nothing => {}
+            Due::AskForKeys => return None,
+            Due::Step(step) => return Some(step),
         }
-        let live = match record.visible(here.now) {
-            Some(newest) => match here.env.value_of(first, newest, here.now) {
-                Some((value, _)) => Some(value.bytes().to_vec()),
-                None => return Some(self.proposer.again_with_values()),
-            },
-            None => None,
-        };
-        let entries = live.as_deref().filter(|_| !planted(Mutation::NoWidening));
-        let entries = Items(entries.unwrap_or_default());
-        let is_unanimous = |key: &Key| key.register.votes().done == record.targets().all();
-        let is_valid =
-            self.held_keys == keys.len() || keys.len() < 2 || keys.iter().all(is_unanimous);
-        let has_grown = (entries.iter()).fold(false, |grown, it| grown | keys.add(it.key, false).1);
-        if has_grown || !is_valid && !planted(Mutation::SkipValidation) {
-            return None;
-        }
-        if record.survey().is_undecidable {
-            return Some(self.evict_keys_of(here, first, entries));
-        }
-        let is_awaited = |it: WriteOp<'_>| {
-            keys.get(it.key)
-                .is_some_and(|key| key.awaits(here.env, &it))
-        };
-        if has_decided || entries.iter().any(is_awaited) {
-            self.decided
-                .0
-                .extend(has_decided.then_some(record.ballot()));
-            self.proposer.group.replace_outcomes(self.decided.1.clone());
-            (self.renews, self.renewals) = (!has_decided, Some(Vec::new()));
-            return Some(self.commit_record(here, first, entries.0.to_vec()));
-        }
-        if keys.is_torn(here) && !planted(Mutation::TearByClear) {
+        if self.keys.is_torn(here) && !planted(Mutation::TearByClear) {
             return Some(Step::Pause);
         }
-        let outcomes = match self.run_group(here, first) {
+        let outcomes = match self.run_group(here) {
             Ok(outcomes) => outcomes,
             Err(step) => return step,
         };
         let found = self.proposer.register.newest().filter(|it| !it.is_denial());
         (here.env.read_history).note_turn(first.hash, found.map(Best::stamp));
-        self.make_record(here, first, outcomes, live.as_ref().map(|_| entries.0))
-    }
-
-    /// Replaces an undecidable record with one that deletes those of its keys that may lack its writes
-    /// (`register::denials`).
-    fn evict_keys_of(
-        &mut self,
-        here: &mut Here<'_>,
-        first: &Request<'_>,
-        entries: Items<'_>,
-    ) -> Step {
-        // The record may be this transaction's own.
-        if self.proposer.unconfirmed().is_some() {
-            return Step::Done(Outcome::Unknown);
-        }
-        for entry in entries.iter() {
-            if !planted(Mutation::DropUndecidable) && !self.keys.evict(here, &entry) {
-                return Step::Pause;
-            }
-        }
-        // An owner takes a write over the record itself as proof that it was committed.
-        self.proposer.register.follow_denial(here.env);
-        let record = self.keys.encode(here, self.proposer.register.ballot());
-        self.renews = true;
-        self.commit_record(here, first, record)
+        self.make_record(here, first, outcomes, live.as_deref())
     }
 
     /// Runs the members on the reported items, here or on an owner. Until they have outcomes, returns what to do: a
     /// step, or `None` to ask for the keys again.
-    pub(super) fn run_group(
-        &mut self,
-        here: &mut Here<'_>,
-        first: &Request<'_>,
-    ) -> Result<Outcomes, Option<Step>> {
+    pub(super) fn run_group(&mut self, here: &mut Here<'_>) -> Result<Outcomes, Option<Step>> {
         let now = here.now;
         if (self.keys).want_missing_values(here, |key| key.needs_value() && !key.found_no_room(now))
         {
@@ -115,22 +54,25 @@ impl Transaction {
         }
         let is_remote =
             (self.members.first()).is_some_and(|it| self.keys.lacks_value_for(&**it, now));
-        let results = is_remote
-            .then(|| self.run_elsewhere(here, first))
-            .transpose()?;
+        let results = is_remote.then(|| self.run_elsewhere(here)).transpose()?;
         // The members forget their last decisions, so no earlier record stands for them.
         self.decided.0.clear();
         self.run_members(here, results.as_deref()).ok_or(None)
     }
 
     /// Has an owner run some members (`delegation`), and returns its results. The error is as for `run_group`.
-    fn run_elsewhere(
-        &mut self,
-        here: &mut Here<'_>,
-        first: &Request<'_>,
-    ) -> Result<Vec<u8>, Option<Step>> {
+    fn run_elsewhere(&mut self, here: &mut Here<'_>) -> Result<Vec<u8>, Option<Step>> {
         let call = self.proposer.call(here.env);
-        let (record, delegation) = (&self.proposer.register, &mut self.proposer.delegation);
+        let site = match self.keys.site(here) {
+            Site::OwnersOf(position) => position,
+            Site::AwaitsValues => return Err(None),
+            Site::NoRoom => return Err(Some(Step::Done(Outcome::OverBudget))),
+        };
+        let site = &self.keys.at(site).register;
+        let (ballot, delegation) = (
+            self.proposer.register.ballot(),
+            &mut self.proposer.delegation,
+        );
         if !delegation.is_current(self.keys.stamps(here.now)) {
             // A late answer has reported a newer item.
             return Err(None);
@@ -139,14 +81,17 @@ impl Transaction {
             return Ok(results);
         }
         let mut items = Vec::new();
-        let is_left_out = |key: &&Key| !key.put_item(here, &mut items, REQUEST_BYTES_MAX);
+        let is_left_out = |key: &&Key| {
+            let is_there = key.register.hash().partition() == site.hash().partition();
+            !key.put_item(here, &mut items, is_there.then_some(REQUEST_BYTES_MAX))
+        };
         let left_out = Vec::from_iter(self.keys.iter().filter(is_left_out));
         let holders = left_out.iter().map(|key| key.register.survey().have);
-        let have = holders.fold(record.targets().all(), |all, have| all & have);
+        let have = holders.fold(site.targets().all(), |all, have| all & have);
         delegation.ask_for_transactions(
             here.env,
             call,
-            (record, first.key),
+            (site, ballot),
             (&items, have),
             &self.members,
         );
@@ -249,29 +194,44 @@ impl Transaction {
         }
         self.renews = keys.rewrite_unproven_bases(here);
         if self.renews {
-            self.renewals = Some(keys.encode(here, ballot));
+            self.renewals = Some(keys.encode(here, ballot, false));
             return Some(self.commit_record(here, first, live.unwrap_or_default().to_vec()));
         }
         self.proposer.group.replace_outcomes(outcomes.clone());
-        let replaces_any =
-            live.is_some() || self.proposer.unconfirmed().is_some() || first.settles.is_some();
-        if !keys.has_writes() && !replaces_any {
+        let home = first.hash.partition();
+        let replaces_any = live.is_some()
+            || self.proposer.unconfirmed().is_some()
+            || first.settles.is_some()
+            || here.env.local.records().is_awaited(home);
+        // Rule 6 is needless if each owner has granted all holds in one step.
+        let is_one_step =
+            self.promised_keys == 0 && keys.are_all_in(home) && keys.iter().all(Key::is_unanimous);
+        let is_one_moment = !self.takes_holds
+            || keys.len() < 2
+            || is_one_step
+            || planted(Mutation::ReadWithoutRecord);
+        if !keys.has_writes() && !replaces_any && is_one_moment {
             return Some(Step::Unchanged(outcomes[0]));
         }
-        let record = keys.encode(here, ballot);
+        let record = keys.encode(here, ballot, self.takes_holds);
         self.proposer.group.set_events(keys.take_events());
         self.decided = (vec![ballot], outcomes);
         Some(self.commit_record(here, first, record))
     }
 
     /// Begins the Accept round.
-    fn commit_record(&mut self, here: &mut Here<'_>, first: &Request<'_>, record: Vec<u8>) -> Step {
+    pub(super) fn commit_record(
+        &mut self,
+        here: &mut Here<'_>,
+        first: &Request<'_>,
+        record: Vec<u8>,
+    ) -> Step {
         self.record = record;
         if planted(Mutation::NoRecord) {
             return self.install(here, first);
         }
         let call = self.proposer.begin_accepting(here.env, None);
-        self.owed.fill(0);
+        self.owners.begin_round();
         let register = &mut self.proposer.register;
         let op = register.successor(WriteOp {
             key: first.key,

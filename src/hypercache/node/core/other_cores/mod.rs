@@ -13,6 +13,7 @@
 //! Clients wait for a lease on their own core, so that they hold no credit.
 
 mod credits;
+mod frames;
 
 pub use credits::Credits;
 
@@ -49,6 +50,8 @@ const SHARES_MAX: usize = 16;
 /// When memory is over budget: how often a job tries again in its turn, and after how long.
 const OVER_BUDGET_TRIES: usize = 5;
 const OVER_BUDGET_PAUSE: Duration = Duration::from_millis(10);
+/// How long a listing sleeps until it looks again whether the holds that it has met have ended.
+const HOLD_PAUSE: Duration = Duration::from_millis(1);
 /// A response may have its values in base64, and exist twice while it is built.
 const RESPONSE_BYTES_PER_BYTE: usize = 3;
 
@@ -301,6 +304,11 @@ impl OtherCores {
     }
 
     pub async fn scan(&self, scan: &mut KeyScan) {
+        // A transaction may be acknowledged before its keys are written.
+        let present = self.env.cluster.borrow().present_holds();
+        while present.is_some_and(|it| self.env.cluster.borrow_mut().awaits_holds(it)) {
+            runtime::sleep(HOLD_PAUSE).await;
+        }
         if !self.env.cluster.borrow().retired().is_empty() {
             // Deletes no longer reach these partitions.
             scan.omit(|partition| self.env.cluster.borrow().retired().contains(partition));

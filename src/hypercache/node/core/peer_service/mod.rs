@@ -1,7 +1,7 @@
 //! Handles requests on the peer listener.
 //!
 //! Connections are steered to the core with the sender's core number (`runtime::steer`). If both
-//! nodes have the same core count, the whole frame belongs to this core and runs immediately. Other
+//! nodes have the same core count, the whole frame belongs to this core and runs immediately, unless it has keys of a transaction. Other
 //! frames are split and forwarded through mailboxes. Membership messages go to the control thread,
 //! and the connection waits for its reply.
 
@@ -29,7 +29,7 @@ use crate::commands::Fanout;
 use crate::hash::{CoreCount, CoreId};
 use crate::http::{Connection, Head, Method, Status};
 use crate::node::figures::{Figures, Topic};
-use crate::node::messages::{ControlMessage, Task};
+use crate::node::messages::ControlMessage;
 use crate::peers::receiver::{NAME, SEED, SOUGHT, seed_hash};
 use crate::peers::{KEYS_NAME, KEYS_PARAMETERS, KEYS_RECEIVER, RECEIVER, SENDER, head, token};
 use crate::runtime::oneshot;
@@ -54,10 +54,10 @@ const LARGE_ANSWER_BYTES_MIN: usize = 256 << 10;
 #[derive(Debug)]
 pub struct PeerFrame {
     pub(super) core: CoreId,
-    bytes: Vec<u8>,
-    answer: Vec<u8>,
-    malformed: bool,
-    worked_ns: u64,
+    pub(super) bytes: Vec<u8>,
+    pub(super) answer: Vec<u8>,
+    pub(super) malformed: bool,
+    pub(super) worked_ns: u64,
 }
 
 impl PeerFrame {
@@ -333,53 +333,14 @@ impl PeerService {
             && (env.cluster.borrow()).reads_large_value(frame, LARGE_ANSWER_BYTES_MIN, env.now())
     }
 
-    /// Has other cores carry out frames, and returns them with their answers, in no order.
-    async fn elsewhere(
-        &self,
-        state: &ConnectionState,
-        frames: Vec<PeerFrame>,
-    ) -> Result<Vec<PeerFrame>, ApiError> {
-        self.env.counters.peer_frames_hopped.add(1);
-        let mut served = Vec::new();
-        for mut frame in frames {
-            if frame.core == self.env.id {
-                if let Some(bytes) = self.env.room_for_frame(&frame.bytes) {
-                    self.env.make_room(bytes).await;
-                }
-                frame.execute(&self.env);
-                self.env.after_cluster();
-                served.push(frame);
-            } else {
-                let core = frame.core;
-                self.listener
-                    .other_cores
-                    .ask(state, core, Task::Frame(Box::new(frame)))
-                    .await;
-            }
-        }
-        let done = state.answers.take().await.into_iter();
-        served.extend(done.filter_map(|task| match task {
-            Task::Frame(frame) => Some(*frame),
-            _ => None,
-        }));
-        match served.iter().any(|frame| frame.malformed) {
-            true => Err(malformed()),
-            false => Ok(served),
-        }
-    }
-
     /// Does a job, and returns the body of the response.
     async fn answer(&self, state: &ConnectionState, job: PeerJob) -> Result<Vec<u8>, ApiError> {
         let env = &self.env;
         match job {
             PeerJob::Split(frame) => {
-                let split = message::split(&frame, env.cores).map_err(|_| malformed())?;
-                let parts = split.parts.into_iter();
-                let parts = parts.map(|(core, bytes)| PeerFrame::new(core, bytes));
-                let frames = self.elsewhere(state, parts.collect()).await?;
-                let worked_ns = frames.iter().map(|frame| frame.worked_ns).sum();
-                let answers = Vec::from_iter(frames.into_iter().map(|it| (it.core, it.answer)));
-                let mut joined = message::join(&split.order, &answers).map_err(|_| malformed())?;
+                env.counters.peer_frames_hopped.add(1);
+                let served = self.listener.other_cores.run_split(state, &frame).await;
+                let (mut joined, worked_ns) = served.map_err(|_| malformed())?;
                 self.report_work(worked_ns, &mut joined);
                 Ok(joined)
             }
@@ -387,8 +348,16 @@ impl PeerService {
                 if self.needs_turn(&frame.bytes) {
                     wait_for_memory(&self.listener.shared.budget, 0).await;
                 }
-                let mut frames = self.elsewhere(state, vec![frame]).await?;
-                let mut frame = frames.pop().ok_or_else(malformed)?;
+                env.counters.peer_frames_hopped.add(1);
+                let served = self
+                    .listener
+                    .other_cores
+                    .run_frames(state, vec![frame])
+                    .await;
+                let mut frame = served
+                    .ok()
+                    .and_then(|mut it| it.pop())
+                    .ok_or_else(malformed)?;
                 self.report_work(frame.worked_ns, &mut frame.answer);
                 Ok(frame.answer)
             }

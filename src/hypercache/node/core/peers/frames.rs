@@ -74,8 +74,8 @@ type Halves = (Sender<Tag>, Receiver<Tag>);
 pub(super) struct PeerLink {
     node: NodeIx,
     lane: Lane,
-    /// The path and the query of a frame's request.
-    target: String,
+    /// The path and the query of a frame's request, and those of one that spans cores.
+    targets: [String; 2],
     pub(super) dialer: Dialer,
     is_gone: Cell<bool>,
     /// Rings when there may be something to send, or the connection has ended.
@@ -100,13 +100,13 @@ impl PeerLink {
         peers: &Rc<Peers>,
         node: NodeIx,
         lane: Lane,
-        target: String,
+        targets: [String; 2],
         dialer: Dialer,
     ) -> Rc<Self> {
         let link = Rc::new(Self {
             node,
             lane,
-            target,
+            targets,
             dialer,
             is_gone: Cell::new(false),
             alarm: peers.env.output.watch_outbox(node, lane),
@@ -239,7 +239,7 @@ impl PeerLink {
             &mut pending,
             within,
             "POST",
-            &self.target,
+            &self.targets[usize::from(frame.spans_cores())],
             frame.encoded_len(),
         );
         let mut parts = Vec::new();

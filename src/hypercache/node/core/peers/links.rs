@@ -89,7 +89,10 @@ fn start_link(
 ) -> Rc<PeerLink> {
     let (own, cores) = (peers.env.id.index(), peers.env.cores.get());
     let (hash, me) = (node.hash, view.process());
-    let target = format!("{OPERATIONS_PATH}{own}/{cores}?{RECEIVER}{hash}&{SENDER}{me}");
+    let target =
+        |own, cores| format!("{OPERATIONS_PATH}{own}/{cores}?{RECEIVER}{hash}&{SENDER}{me}");
+    // The only core of a node would have keys of all partitions.
+    let targets = [target(own, cores), target(0, 1)];
     let dialing = match lane {
         Lane::Data => peers.dialing.clone(),
         Lane::Bulk => peers.bulk_dialing.clone(),
@@ -99,7 +102,7 @@ fn start_link(
         address_of(node),
         Some(steering(peers.env.id, peers.env.cores)),
     );
-    PeerLink::start(peers, ix, lane, target, dialer)
+    PeerLink::start(peers, ix, lane, targets, dialer)
 }
 
 pub fn address_of(node: &Node) -> PeerAddress {

@@ -1,0 +1,71 @@
+//! The operations that concern holds (`replica::holds`).
+
+use super::{Frames, PeerOp, WriteOp};
+use crate::bytes::{Malformed, Reader};
+use crate::clock::{Origin, Version};
+use crate::cluster::view::Configuration;
+use crate::hash::PartitionId;
+
+/// What makes the promise of a Prepare a hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HoldOp {
+    /// The partition of the transaction's record.
+    pub home: PartitionId,
+    /// Whether plain reads have to wait.
+    pub may_write: bool,
+}
+
+/// A write of a committed transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InstallOp<'a> {
+    /// The sender's view of the owners. A record has none.
+    pub configuration: Configuration,
+    /// The newest item that the owners had reported.
+    pub base: (Version, Origin),
+    /// The write. Its stamp is the ballot of its hold.
+    pub write: WriteOp<'a>,
+}
+
+/// The value of a commit record whose transaction has taken holds.
+#[derive(Clone, Copy, Debug)]
+pub struct Installs<'a>(pub &'a [u8]);
+
+impl<'a> Installs<'a> {
+    /// Iterates over the writes. A record of another kind has none.
+    pub fn iter(self) -> impl Iterator<Item = InstallOp<'a>> + 'a {
+        Frames(Reader(self.0)).map_while(|body| match PeerOp::decode(body.ok()?).ok()? {
+            PeerOp::Install(op) => Some(op),
+            _ => None,
+        })
+    }
+
+    pub fn is_empty(self) -> bool {
+        self.iter().next().is_none()
+    }
+}
+
+/// A read that the receiver has refused for a hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AgainOp<'a> {
+    /// The ballot of that hold. The read waits for no other.
+    pub met: (Version, Origin),
+    pub key: &'a [u8],
+    /// The encoded read.
+    pub body: &'a [u8],
+}
+
+impl<'a> AgainOp<'a> {
+    /// Checks the body of the read.
+    ///
+    /// # Errors
+    ///
+    /// If that is no read.
+    pub fn of(met: (Version, Origin), body: &'a [u8]) -> Result<Self, Malformed> {
+        // Before decoding, so that these cannot nest.
+        if !body.first().is_some_and(|&kind| PeerOp::is_read(kind)) {
+            return Err(Malformed);
+        }
+        let key = PeerOp::decode(body)?.key().ok_or(Malformed)?;
+        Ok(Self { met, key, body })
+    }
+}

@@ -1,0 +1,158 @@
+//! Takes the holds of a group's keys, and decides what follows if an owner refuses one.
+//!
+//! | in its way is | the group |
+//! |---|---|
+//! | a hold of another record | moves to the [shared record](SHARED_RECORD), unless it is there |
+//! | any other hold | asks again at once for half a turn, and then gives way |
+//! | a write, or a key that is kept free for one | asks again, and after a few tries insists, which keeps new writes away |
+//!
+//! Only the shared record's group waits for other records while it holds keys, so there is no deadlock.
+
+use super::Transaction;
+use crate::cluster::env::{Env, Wait};
+use crate::cluster::message::HoldOp;
+use crate::cluster::paxos::contention::Setback;
+use crate::cluster::paxos::keys::Key;
+use crate::cluster::paxos::proposer::{await_verdict, first_owner};
+use crate::cluster::paxos::register::{Ask, Role};
+use crate::cluster::paxos::step::{Phase, Request, Step};
+use crate::cluster::promises::TURN_MS;
+use crate::cluster::protocol::HOLDS;
+use crate::cluster::replica::Here;
+use crate::commands::Outcome;
+use crate::commands::transaction::SHARED_RECORD;
+use crate::mutation::{Mutation, planted};
+
+/// How many tries of a group leave its keys to the writes that want them.
+const YIELDS_MAX: u8 = 5;
+/// The members learn of at most so many contended keys.
+const TOLD_KEYS_MAX: usize = 16;
+
+impl Transaction {
+    /// Asks all owners to report every key and, in a Prepare, to hold it, also those that have done so before.
+    pub(super) fn prepare_keys(&mut self, here: &mut Here<'_>) {
+        let (proposer, record) = (&self.proposer, &self.proposer.register);
+        let (home, call) = (record.hash().partition(), proposer.call(here.env));
+        let promises = proposer.phase() == Phase::Prepare;
+        self.takes_holds |= here.env.view.all_speak(HOLDS) || !self.keys.are_all_in(home);
+        let may_write = false;
+        let ask = Ask {
+            role: Role::KeyOfTransaction,
+            promises,
+            hold: (promises && self.takes_holds).then_some(HoldOp { home, may_write }),
+            takes_stub: self.members.iter().any(|it| it.works_on_parts()),
+            is_retry: self.members.iter().all(|it| it.is_retry()),
+            reserves: proposer.contention.reserves_keys(),
+            needs_whole_turn: proposer.contention.reserves_keys(),
+            ..Ask::default()
+        };
+        self.owners.begin_round();
+        self.asked_at = here.env.peers.wait_clock.now();
+        self.keys.take_events();
+        for key in self.keys.iter_mut() {
+            if proposer.wants_all_values() && !promises && key.needs_value() {
+                key.want_all_values();
+            }
+            key.begin_survey(here, Some(record), ask);
+            // In the line of a busy key, it gets its turn among the changes of that key alone.
+            let line =
+                promises.then(|| first_owner(here.env, here.replica, key.register.targets()));
+            let line = line
+                .flatten()
+                .filter(|&it| !self.owners.is(it, |it| it.is_behind));
+            key.ask(here, call, record.ballot(), line);
+            let register = &key.register;
+            for (_, owner) in register.targets().among(register.votes().open) {
+                self.owners.get(owner).owed += 1;
+            }
+        }
+    }
+
+    /// Whether a prompt owner has yet to answer. One without the hold would serve old values at ONE, so it is awaited like
+    /// one without a write.
+    pub(super) fn awaits_owners(&self, env: &Env) -> bool {
+        let needs_all = self.takes_holds && !planted(Mutation::HoldAtQuorumOnly);
+        self.owners.open().any(|(owner, _)| match needs_all {
+            true => env.waits_for(owner),
+            false => !env.is_slow(owner),
+        })
+    }
+
+    /// The owners whose holds are all that the group waits for.
+    pub fn awaited_holders(&self) -> impl Iterator<Item = Wait> {
+        let is_holding = self.takes_holds
+            && self.proposer.phase() == Phase::Prepare
+            && self.proposer.register.has_quorum();
+        let open = self.owners.open().filter(move |_| is_holding);
+        open.map(|(node, _)| Wait {
+            node,
+            since: self.asked_at,
+            follows_lapse: false,
+        })
+    }
+
+    /// `None` if a quorum has promised every key, and no owner has refused a hold.
+    pub(super) fn check_keys(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Option<Step> {
+        let needs_all = self.takes_holds && !planted(Mutation::HoldAtQuorumOnly);
+        let mut keys = self.keys.iter_mut();
+        let has_heard_peer = loop {
+            let Key { register, .. } = keys.next()?;
+            let is_refused = needs_all && register.votes().refused;
+            if register.has_quorum() && !is_refused {
+                match register.weigh_denials(here.env, here.now) {
+                    true => continue,
+                    false => return Some(await_verdict(register)),
+                }
+            }
+            register.take_unasked();
+            if !is_refused && register.is_worth_waiting(here.env, register.votes().done) {
+                return Some(Step::Wait);
+            }
+            break register.votes().heard;
+        };
+        drop(keys);
+        let contention = &mut self.proposer.contention;
+        (self.keys.iter_mut()).for_each(|it| it.register.end_round(contention));
+        let has_met_hold = (self.keys.iter()).any(|it| it.register.votes().holder.is_some());
+        self.refusals = self.refusals.saturating_add(u8::from(!has_met_hold));
+        if self.takes_holds && self.refusals == YIELDS_MAX {
+            contention.note(Setback::Outrun);
+        }
+        if let Some(step) = self.give_way(here, first) {
+            return Some(step);
+        }
+        if !has_heard_peer {
+            return Some(Step::Pause);
+        }
+        // The withdrawals and the next ballot travel together, so nobody gets in between.
+        self.proposer.contention.note(Setback::Interrupted);
+        Some(Step::Ask(Phase::Prepare))
+    }
+
+    /// What to do about the holds of others. `None` to ask again.
+    fn give_way(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Option<Step> {
+        let (home, now) = (first.hash.partition(), here.env.steady.now());
+        let registers = || self.keys.iter().map(|it| &it.register);
+        registers().find_map(|it| it.votes().holder)?;
+        if self.may_replace_record && here.env.local.records().is_awaited(home) {
+            return Some(self.supersede(here, first, Vec::new()));
+        }
+        let contended = registers().filter(|it| it.votes().holder.is_some_and(|it| it != home));
+        let contended = Vec::from_iter(contended.map(|it| it.hash()).take(TOLD_KEYS_MAX));
+        for member in &self.members {
+            contended.iter().for_each(|&it| member.note_contended(it));
+        }
+        if !contended.is_empty() && home != SHARED_RECORD && self.proposer.unconfirmed().is_none() {
+            let moved = Outcome::Unmet { present: None };
+            (self.proposer.group).replace_outcomes(vec![moved; self.members.len()]);
+            return Some(Step::Unchanged(moved));
+        }
+        let since = *self.blocked_since.get_or_insert(now);
+        if now.since(since) < TURN_MS / 2 + here.env.late_ms() {
+            return None;
+        }
+        // That hold may need this record's turn in order to end, and the key may be a follower's.
+        (self.blocked_since, self.takes_no_followers) = (None, true);
+        Some(Step::Pause)
+    }
+}

@@ -1,0 +1,71 @@
+//! What the owners of a transaction's keys owe it, and how they have answered its writes. Each node counts once, whichever
+//! keys it owns.
+
+use crate::cluster::env::{Env, Targets};
+use crate::cluster::view::NodeIx;
+use crate::commands::Consistency;
+
+#[derive(Debug, Default)]
+pub(super) struct Owners(Vec<Owner>);
+
+#[derive(Debug, Default)]
+pub(super) struct Owner {
+    node: NodeIx,
+    /// The answers on keys that it owes in this round.
+    pub owed: u32,
+    /// Whether it may lack one of the writes.
+    pub has_failed: bool,
+    /// Whether it does not hold one of their partitions.
+    pub is_copying: bool,
+    /// Whether it is too far behind to keep the lines of keys.
+    pub is_behind: bool,
+}
+
+impl Owners {
+    pub fn get(&mut self, node: NodeIx) -> &mut Owner {
+        let known = self.0.iter().position(|it| it.node == node);
+        let position = known.unwrap_or_else(|| {
+            self.0.push(Owner {
+                node,
+                ..Owner::default()
+            });
+            self.0.len() - 1
+        });
+        &mut self.0[position]
+    }
+
+    pub fn begin_round(&mut self) {
+        for owner in &mut self.0 {
+            (owner.owed, owner.has_failed, owner.is_copying) = (0, false, false);
+        }
+    }
+
+    /// The owners that owe answers, each with their number.
+    pub fn open(&self) -> impl Iterator<Item = (NodeIx, u32)> {
+        let open = self.0.iter().filter(|it| it.owed > 0);
+        open.map(|it| (it.node, it.owed))
+    }
+
+    pub fn is(&self, node: NodeIx, is_so: impl Fn(&Owner) -> bool) -> bool {
+        self.0.iter().any(|it| it.node == node && is_so(it))
+    }
+
+    /// Whether a quorum of these owners has stored all writes.
+    pub fn have_stored(&self, targets: &Targets) -> bool {
+        self.suffice(targets, |it| it.has_failed || it.owed > 0)
+    }
+
+    /// Whether that is worth waiting for. After a failure, a slow owner is not.
+    pub fn may_store(&self, env: &Env, targets: &Targets) -> bool {
+        let has_failure = self.0.iter().any(|it| it.has_failed);
+        self.suffice(targets, |it| {
+            it.has_failed || has_failure && it.owed > 0 && env.is_slow(it.node)
+        })
+    }
+
+    fn suffice(&self, targets: &Targets, is_left_out: impl Fn(&Owner) -> bool) -> bool {
+        let stored = targets.filter(targets.all(), |node| !self.is(node, &is_left_out));
+        let held = targets.filter(stored, |node| !self.is(node, |it| it.is_copying));
+        targets.suffice(Consistency::Quorum, stored, held)
+    }
+}

@@ -1,0 +1,471 @@
+//! The keys that transactions hold at this owner (`paxos::transaction`).
+//!
+//! A *hold* is a promise that names its transaction's record, the *home*. An owner's rules:
+//!
+//! 1. A held key refuses all other writes, promises and linearizable reads. Repairs, eviction and expiry pass.
+//! 2. A hold never lapses. It ends by its write, by a withdrawal, or once its record is finished (`cluster::finishing`).
+//! 3. A plain read waits for a hold whose key may be written. It waits only for the first that it meets, since any later
+//!    one began after the read.
+//! 4. An owner serves a partition's copy only once its holds from earlier configurations have ended. The new owner
+//!    never got those. A snapshot keeps the holds that remain.
+//! 5. An Install is committed, so the owner logs it as accepted, whatever its item, promise or configuration.
+//!
+//! So that nobody starves, a key that has refused a write stays free for it for a moment. So does one that has refused the
+//! [shared record](SHARED_RECORD), or a transaction that *insists*. That needs every owner, where a change needs only a quorum.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use hashbrown::HashTable;
+
+use super::Replica;
+use super::lines::{PLACE_MS, in_line};
+use super::promises::{NO_BALLOT, is_configured};
+use crate::bytes::{Malformed, Reader, put_part};
+use crate::clock::{Origin, SteadyMs, UnixMs, Version};
+use crate::cluster::env::{Call, Env, Stamp};
+use crate::cluster::message::{Answer, HoldOp, InstallOp, PrepareOp, Refusal, WriteOp};
+use crate::cluster::protocol::HOLDS;
+use crate::cluster::view::Configuration;
+use crate::commands::transaction::SHARED_RECORD;
+use crate::hash::{KeyHash, PartitionId};
+use crate::mutation::{Mutation, planted};
+use crate::store::Resident;
+
+/// An idle core keeps room for so many holds.
+const CAPACITY_KEPT: usize = 1_024;
+/// The most keys that a core keeps free for those whom they have refused.
+const WANTED_MAX: usize = 16_384;
+
+/// One held key.
+#[derive(Debug)]
+pub struct Hold {
+    pub hash: KeyHash,
+    pub key: Box<[u8]>,
+    pub ballot: Stamp,
+    pub home: PartitionId,
+    may_write: bool,
+    configuration: Configuration,
+    /// Holds are numbered in the order in which they began.
+    number: u64,
+    /// When its coordinator last asked for it.
+    pub renewed: SteadyMs,
+    /// When it first kept a request waiting.
+    pub awaited_since: Option<SteadyMs>,
+    /// This core's reads that wait for it.
+    readers: Vec<Call>,
+}
+
+impl Hold {
+    /// Whether it has kept requests waiting for so long that they fail instead. Its record has most likely no quorum.
+    pub fn is_stuck(&self, env: &Env) -> bool {
+        self.awaited_since
+            .is_some_and(|it| env.steady.now().since(it) >= env.config.patience_ms)
+    }
+
+    fn refuse(&mut self, env: &Env) -> Answer<'static> {
+        self.awaited_since.get_or_insert(env.steady.now());
+        match self.is_stuck(env) {
+            true => Answer::Refused(Refusal::Stuck),
+            false => Answer::OnHold {
+                ballot: self.ballot,
+                home: self.home,
+            },
+        }
+    }
+}
+
+/// Until when a key stays free for a request that it has refused.
+#[derive(Clone, Copy, Debug, Default)]
+struct Wanted {
+    by_write: SteadyMs,
+    by_shared_record: SteadyMs,
+    by_insisting: SteadyMs,
+}
+
+/// One core's holds.
+#[derive(Debug, Default)]
+pub struct Holds {
+    table: HashTable<Hold>,
+    begun: u64,
+    wanted: HashMap<KeyHash, Wanted>,
+    /// The keys that were awaited and are free now, and the reads that may go on.
+    freed: Vec<KeyHash>,
+    readers: Vec<Call>,
+}
+
+fn order(hold: &Hold) -> u64 {
+    hold.hash.for_table()
+}
+
+impl Holds {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.table.is_empty()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Hold> {
+        self.table.iter()
+    }
+
+    #[inline]
+    pub fn get(&self, hash: KeyHash) -> Option<&Hold> {
+        if self.is_empty() {
+            return None;
+        }
+        self.table.find(hash.for_table(), |it| it.hash == hash)
+    }
+
+    #[inline]
+    fn get_mut(&mut self, hash: KeyHash) -> Option<&mut Hold> {
+        if self.is_empty() {
+            return None;
+        }
+        self.table.find_mut(hash.for_table(), |it| it.hash == hash)
+    }
+
+    #[inline]
+    pub fn contains(&self, hash: KeyHash) -> bool {
+        self.get(hash).is_some()
+    }
+
+    /// Whether a plain read has to wait (rule 3).
+    #[inline]
+    pub fn hides(&self, hash: KeyHash) -> bool {
+        self.get(hash).is_some_and(|it| it.may_write) && !planted(Mutation::ReadPassesHold)
+    }
+
+    /// The number of the next hold.
+    pub fn next_number(&self) -> u64 {
+        self.begun
+    }
+
+    /// Whether a hold that began before `number` still hides a key. It then counts as awaited.
+    pub fn await_earlier(&mut self, env: &Env, number: u64) -> bool {
+        let mut has_any = false;
+        for hold in (self.table.iter_mut()).filter(|it| it.number < number && it.may_write) {
+            has_any |= matches!(hold.refuse(env), Answer::OnHold { .. });
+        }
+        has_any
+    }
+
+    /// Has one of this core's reads wait for a key's hold.
+    pub fn add_reader(&mut self, env: &Env, hash: KeyHash, call: Call) {
+        if let Some(hold) = self.get_mut(hash) {
+            hold.awaited_since.get_or_insert(env.steady.now());
+            hold.readers.push(call);
+        }
+    }
+
+    /// The answer to a peer's read, if that has to wait. It has waited for the hold of `met` already.
+    #[inline]
+    pub fn refusal_of_read(
+        &mut self,
+        env: &Env,
+        hash: KeyHash,
+        met: Option<Stamp>,
+    ) -> Option<Answer<'static>> {
+        if !self.hides(hash) {
+            return None;
+        }
+        let hold = self.get_mut(hash)?;
+        (met.is_none_or(|it| it == hold.ballot) || planted(Mutation::ReadAwaitsEveryHold))
+            .then(|| hold.refuse(env))
+    }
+
+    /// The answer to a write or a change of one key, if that is held. Otherwise the write has had its chance.
+    #[inline]
+    pub fn refusal_of_write(&mut self, env: &Env, hash: KeyHash) -> Option<Answer<'static>> {
+        if self.is_empty() && self.wanted.is_empty() {
+            return None;
+        }
+        let refusal = self.get_mut(hash).map(|it| it.refuse(env));
+        self.want(env, hash, refusal.is_some(), |it| &mut it.by_write);
+        refusal
+    }
+
+    /// The answer to a request for a hold, if it cannot have the key. One that `insists` leaves no gap for writes.
+    fn refusal_of_hold(
+        &mut self,
+        env: &Env,
+        hash: KeyHash,
+        (ballot, home): (Option<Stamp>, PartitionId),
+        insists: bool,
+    ) -> Option<Answer<'static>> {
+        let refusal = match self.get_mut(hash) {
+            Some(hold) if Some(hold.ballot) == ballot => return None,
+            hold => hold.map(|it| it.refuse(env)),
+        };
+        if home == SHARED_RECORD {
+            self.want(env, hash, refusal.is_some(), |it| &mut it.by_shared_record);
+        }
+        if refusal.is_some() || self.wanted.is_empty() {
+            return refusal;
+        }
+        let (wanted, now) = (self.wanted.get(&hash)?, env.steady.now());
+        if now < wanted.by_shared_record {
+            let (ballot, home) = (NO_BALLOT, SHARED_RECORD);
+            return Some(Answer::OnHold { ballot, home });
+        }
+        (now < wanted.by_write && !insists).then_some(Answer::Refused(Refusal::Busy))
+    }
+
+    #[inline]
+    fn is_insisted_on(&self, env: &Env, hash: KeyHash) -> bool {
+        !self.wanted.is_empty()
+            && (self.wanted.get(&hash)).is_some_and(|it| env.steady.now() < it.by_insisting)
+    }
+
+    fn want(
+        &mut self,
+        env: &Env,
+        hash: KeyHash,
+        is_wanted: bool,
+        until: impl FnOnce(&mut Wanted) -> &mut SteadyMs,
+    ) {
+        if is_wanted && self.wanted.len() < WANTED_MAX {
+            let end = env.steady.now().later(PLACE_MS + env.late_ms());
+            *until(self.wanted.entry(hash).or_default()) = end;
+        } else if !is_wanted
+            && !self.wanted.is_empty()
+            && let Some(wanted) = self.wanted.get_mut(&hash)
+        {
+            *until(wanted) = SteadyMs::default();
+        }
+    }
+
+    /// Begins a hold, or renews it.
+    fn grant(
+        &mut self,
+        (hash, key): (KeyHash, &[u8]),
+        (ballot, op): (Stamp, HoldOp),
+        configuration: Configuration,
+        now: SteadyMs,
+    ) {
+        let entry = self
+            .table
+            .entry(hash.for_table(), |it| it.hash == hash, order);
+        let mut entry = entry.or_insert_with(|| Hold {
+            hash,
+            key: key.into(),
+            ballot,
+            home: op.home,
+            may_write: false,
+            configuration,
+            number: self.begun,
+            renewed: now,
+            awaited_since: None,
+            readers: Vec::new(),
+        });
+        let hold = entry.get_mut();
+        debug_assert_eq!((hold.ballot, hold.home), (ballot, op.home), "rule 1");
+        (hold.may_write, hold.renewed) = (hold.may_write || op.may_write, now);
+        self.begun += 1;
+    }
+
+    /// Ends the hold of a ballot, if that has the key.
+    #[inline]
+    pub fn end(&mut self, hash: KeyHash, ballot: Stamp) {
+        let is_it = |it: &Hold| it.hash == hash && it.ballot == ballot;
+        if !self.is_empty()
+            && let Ok(entry) = self.table.find_entry(hash.for_table(), is_it)
+        {
+            let (mut hold, _) = entry.remove();
+            self.freed.extend(hold.awaited_since.map(|_| hash));
+            self.readers.append(&mut hold.readers);
+        }
+    }
+
+    /// Takes the keys that requests have waited for, and that have become free.
+    #[inline]
+    pub fn take_freed(&mut self) -> Option<Vec<KeyHash>> {
+        (!self.freed.is_empty()).then(|| std::mem::take(&mut self.freed))
+    }
+
+    /// A read whose hold has ended, or is stuck.
+    #[inline]
+    pub fn next_reader(&mut self) -> Option<Call> {
+        self.readers.pop()
+    }
+
+    /// Gives up the reads that wait in vain, and forgets who has stopped asking.
+    pub fn tick(&mut self, env: &Env) {
+        for hold in self.table.iter_mut().filter(|it| it.is_stuck(env)) {
+            self.readers.append(&mut hold.readers);
+        }
+        let now = env.steady.now();
+        (self.wanted)
+            .retain(|_, it| now < it.by_write.max(it.by_shared_record).max(it.by_insisting));
+        if self.is_empty() {
+            self.table.shrink_to(CAPACITY_KEPT, order);
+        }
+    }
+
+    /// The lowest ballot in each partition that has holds.
+    pub fn lowest_ballots(&self) -> BTreeMap<PartitionId, Version> {
+        let mut lowest = BTreeMap::new();
+        for &Hold { hash, ballot, .. } in self.iter() {
+            let known = lowest.entry(hash.partition()).or_insert(ballot.0);
+            *known = ballot.0.min(*known);
+        }
+        lowest
+    }
+
+    /// Appends all holds, for a snapshot.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        for hold in self.iter() {
+            put_part(out, &hold.key);
+            out.extend(hold.ballot.0.get().to_le_bytes());
+            out.extend(hold.ballot.1.0.to_le_bytes());
+            out.extend((hold.home.index() as u16).to_le_bytes());
+            out.push(hold.may_write.into());
+        }
+    }
+
+    /// Takes those of a snapshot's holds that are this core's.
+    ///
+    /// # Errors
+    ///
+    /// If they are malformed.
+    pub fn restore(&mut self, env: &Env, mut reader: Reader<'_>) -> Result<(), Malformed> {
+        while !reader.0.is_empty() {
+            let key = reader.part()?;
+            let version = Version::new(reader.u64()?).ok_or(Malformed)?;
+            let (hash, ballot) = (KeyHash::of(key), (version, Origin(reader.u32()?)));
+            let home = PartitionId::new(reader.u16()?.into()).ok_or(Malformed)?;
+            let may_write = reader.u8()? != 0;
+            if env.is_here(hash.partition()) && !self.contains(hash) {
+                let hold = (ballot, HoldOp { home, may_write });
+                // Its coordinator has ended, so it is overdue.
+                let (configuration, renewed) = Default::default();
+                self.grant((hash, key), hold, configuration, renewed);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Replica {
+    #[inline]
+    pub fn key_holds(&self) -> &Holds {
+        &self.holds
+    }
+
+    #[inline]
+    pub fn key_holds_mut(&mut self) -> &mut Holds {
+        &mut self.holds
+    }
+
+    /// The answer to a Look or a Prepare that a hold keeps from its key (rule 1).
+    #[inline]
+    pub(super) fn refusal_of_prepare(
+        &mut self,
+        env: &Env,
+        hash: KeyHash,
+        op: &PrepareOp<'_>,
+    ) -> Option<Answer<'static>> {
+        match (op.hold, op.ballot) {
+            (Some(hold), ballot) => {
+                let holds = &mut self.holds;
+                let refusal = holds.refusal_of_hold(env, hash, (ballot, hold.home), op.reserves)?;
+                // Its place would keep out the change for which the key stays free.
+                if let Some((_, origin)) = ballot {
+                    self.lines.leave_line(hash, in_line(origin, true));
+                }
+                Some(refusal)
+            }
+            // A transaction's Look gets the item, for which this owner does not vouch.
+            (None, None) if op.in_transaction => None,
+            // The key stays free for a change until it has a promise.
+            (None, Some((_, origin))) if !self.holds.contains(hash) => {
+                let is_wanted = origin != Origin::DOUBT && self.holds.is_insisted_on(env, hash);
+                is_wanted.then_some(Answer::Refused(Refusal::Busy))
+            }
+            (None, _) => self.holds.refusal_of_write(env, hash),
+        }
+    }
+
+    /// Records that a promise was refused because of another write.
+    pub(super) fn note_refused_hold(&mut self, env: &Env, hash: KeyHash, op: &PrepareOp<'_>) {
+        if op.hold.is_some() && op.reserves {
+            self.holds.want(env, hash, true, |it| &mut it.by_insisting);
+        }
+    }
+
+    /// Makes the promise that was just given a hold, if the Prepare asks for that. A change has had its chance with it.
+    #[inline]
+    pub(super) fn grant_hold(&mut self, env: &mut Env, hash: KeyHash, op: &PrepareOp<'_>) {
+        let Some((ballot, hold)) = op.ballot.zip(op.hold) else {
+            return self.holds.want(env, hash, false, |it| &mut it.by_write);
+        };
+        self.holds.want(env, hash, false, |it| &mut it.by_insisting);
+        if hold.may_write {
+            env.local.shard_mut().revoke_permit(hash, op.key);
+        }
+        let now = env.steady.now();
+        (self.holds).grant((hash, op.key), (ballot, hold), op.configuration, now);
+    }
+
+    /// Stores a write of a committed transaction, and ends its hold (rule 5).
+    pub fn install(
+        &mut self,
+        env: &mut Env,
+        hash: KeyHash,
+        op: &InstallOp<'_>,
+        now: UnixMs,
+    ) -> Answer<'static> {
+        let (write, stamp) = (&op.write, (op.write.version, op.write.origin));
+        let votes = self.votes(env, hash.partition());
+        if !planted(Mutation::InstallIsNoVote) {
+            self.promises.note_installed(hash, stamp, op.base, votes);
+        }
+        self.reservations.release(hash, stamp);
+        self.holds.end(hash, stamp);
+        match self.take_in(env, hash, write, now) {
+            Answer::Stored { .. } | Answer::Stale { .. } => {}
+            Answer::Refused(Refusal::Pulling) if self.give_up_patch(env, hash, op, now) => {}
+            refusal => return refusal,
+        }
+        let is_configured = is_configured(env, hash, op.configuration);
+        let holding = is_configured && self.counts(env, hash.partition());
+        Answer::Stored { holding }
+    }
+
+    /// Whether the base of a patch is gone for good. If it was evicted, so is the patch.
+    #[cold]
+    fn give_up_patch(
+        &mut self,
+        env: &mut Env,
+        hash: KeyHash,
+        op: &InstallOp<'_>,
+        now: UnixMs,
+    ) -> bool {
+        let Some(known) = env.local.known(hash, op.write.key) else {
+            return false;
+        };
+        let stamp = (known.version, known.origin);
+        let is_gone = stamp > op.base || stamp == op.base && known.tombstone;
+        if is_gone && known.origin == Origin::DENIAL {
+            let denial = WriteOp::tombstone(op.write.key, Resident::denial(op.write.version));
+            self.take_in(env, hash, &denial, now);
+        }
+        is_gone
+    }
+
+    /// Whether a partition may be copied now (rule 4). An owner that is copying itself counts for no quorum, and the end
+    /// of its holds may need its copy.
+    pub fn may_be_copied(&self, env: &Env, now: UnixMs) -> impl Fn(PartitionId) -> bool + use<> {
+        let earlier = self.holds.iter().filter_map(|hold| {
+            let partition = hold.hash.partition();
+            // After a start from snapshots no owner counts before it has synced, so a restored hold could never end.
+            let is_earlier = hold.configuration != env.view.configuration(partition)
+                && hold.configuration != Configuration::default();
+            (is_earlier && self.holds(partition)).then_some(partition)
+        });
+        let mut withheld = HashSet::<PartitionId>::from_iter(earlier);
+        if !env.view.all_speak(HOLDS) {
+            // Release 0.11.0 would take such a record for an empty one.
+            withheld.extend(env.local.records().with_holds(env.local.shard(), now));
+        }
+        move |partition| !withheld.contains(&partition) || planted(Mutation::CopyPastHolds)
+    }
+}
