@@ -92,7 +92,8 @@ class Crash(http.server.BaseHTTPRequestHandler):
 
 
 node, *command = sys.argv[1:]
-settings = OPTIONS | {"HYPERCACHE_MEMORY_LIMIT": MEMORY_LIMIT}
+# Without zones. A node that is alone in its zone would evict for all, and the others would stay half empty.
+settings = OPTIONS | {"zones": "", "HYPERCACHE_MEMORY_LIMIT": MEMORY_LIMIT}
 settings |= {name: value for name, value in os.environ.items() if name.startswith("HYPERCACHE_")}
 with (
     tempfile.TemporaryDirectory() as work,
