@@ -18,7 +18,7 @@ class PubSub(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         work = cls.enterClassContext(tempfile.TemporaryDirectory())
-        cluster = cls.enterClassContext(Cluster(os.environ["NODE"], work, [2, 1, 2], HYPERCACHE_SCRIPTS="multi-key"))
+        cluster = cls.enterClassContext(Cluster(os.environ["NODE"], work, [2, 1, 2]))
         cls.urls = [f"redis://{cluster.address(number, REDIS)}" for number in (1, 2, 3)]
 
     def client(self, node, **options):

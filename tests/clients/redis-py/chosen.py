@@ -11,22 +11,14 @@ COMMANDS = """append decr delete exists expire get_and_set getdel getex getitem 
     sadd scard sdiff sinter sismember smembers smismember smove spop srandmember srem sscan sunion z""".split()
 
 # Of these and of all others, with the reason.
-SEVERAL_KEYS = "it changes several keys together or not at all"
 LEFT_OUT = {
-    "test_eval_crossslot": SEVERAL_KEYS,
-    "test_eval_same_slot": SEVERAL_KEYS,
+    "test_eval_crossslot": "it expects slots",
     "test_exec_error_in_pipeline_redacts_credentials": "it makes users by ACL SETUSER",
     "test_lists_with_byte_keys": "it uses LCS",
     "test_lists_with_memoryview_keys": "it uses LCS",
     "test_mset_on_cluster_multiple_slots": "it expects slots",
-    "test_msetnx": SEVERAL_KEYS,
-    "test_transaction_callable": SEVERAL_KEYS,
-    "test_unwatch": SEVERAL_KEYS,
     "test_watch_exec_no_unwatch": "it looks by MONITOR at what is sent",
-    "test_watch_failure": SEVERAL_KEYS,
-    "test_watch_failure_in_empty_transaction": SEVERAL_KEYS,
     "test_watch_reset_unwatch": "it looks by MONITOR at what is sent",
-    "test_watch_succeed": SEVERAL_KEYS,
     "test_zrangestore_empty_destination": "a key cannot be empty",
 }
 

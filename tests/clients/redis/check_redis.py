@@ -156,8 +156,6 @@ class RedisPy(unittest.TestCase):
     def test_what_is_not_served_is_an_error(self):
         with self.assertRaisesRegex(ResponseError, "unknown command 'XADD'"):
             self.redis.xadd("stream", {"a": 1})
-        with self.assertRaisesRegex(ResponseError, "WATCH supports only one key"):
-            self.redis.pipeline().watch("a", "b")
 
     def test_what_is_watched_is_changed_by_one_at_a_time(self):
         self.redis.set("watched", 0)
@@ -175,6 +173,22 @@ class RedisPy(unittest.TestCase):
         run_side_by_side(work, self.nodes)
         self.assertEqual(self.redis.get("watched"), b"30")
         self.assertIn(self.redis.ttl("watched"), (99, 100))
+
+    def test_a_transfer_between_watched_keys_is_seen_whole(self):
+        self.redis.mset({"payer": 30, "payee": 0})
+
+        def transfer(batch):
+            payer, payee = map(int, batch.mget("payer", "payee"))
+            batch.multi()
+            batch.set("payer", payer - 1).set("payee", payee + 1)
+
+        def work(node):
+            for _ in range(10):
+                node.transaction(transfer, "payer", "payee")
+                self.assertEqual(sum(map(int, node.pipeline().get("payer").get("payee").execute())), 30)
+
+        run_side_by_side(work, self.nodes)
+        self.assertEqual(self.redis.mget("payer", "payee"), [b"0", b"30"])
 
     def test_scripts_are_known_on_every_node_and_change_their_key_in_one_step(self):
         text = """

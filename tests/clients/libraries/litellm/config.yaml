@@ -10,6 +10,3 @@ general_settings:
   custom_auth: callers.authenticate
   coordination_redis:
     url: os.environ/LIMITER_URL
-litellm_settings:
-  # Otherwise one script counts for a key, its user and its team, which have different hash tags.
-  force_redis_hash_tag_grouping: true

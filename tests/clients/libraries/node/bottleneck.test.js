@@ -1,4 +1,4 @@
-// Bottleneck, whose scripts use several keys. It needs HYPERCACHE_PLACEMENT=slots and a hash tag as its ID.
+// Bottleneck, whose scripts use several keys.
 import Bottleneck from "bottleneck";
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
@@ -13,7 +13,7 @@ function limiter(t, options) {
 }
 
 test("two instances of Bottleneck share one limit", { timeout: 120_000 }, async (t) => {
-  const options = { id: `{${randomUUID()}}`, maxConcurrent: 2 };
+  const options = { id: randomUUID(), maxConcurrent: 2 };
   const instances = [limiter(t, options), limiter(t, options)];
   const errors = [];
   for (const instance of instances) instance.on("error", (error) => errors.push(error));
@@ -28,10 +28,4 @@ test("two instances of Bottleneck share one limit", { timeout: 120_000 }, async 
   assert.deepEqual(await Promise.all(numbers.map((number) => instances[number % 2].schedule(job, number))), numbers);
   assert.ok(most <= 2, `${most} jobs ran at once`);
   assert.deepEqual(errors, []);
-});
-
-test("Bottleneck is refused without a hash tag", async (t) => {
-  const untagged = limiter(t, { id: randomUUID() });
-  untagged.on("error", () => {});
-  await assert.rejects(untagged.ready(), /hash tag/);
 });

@@ -5,7 +5,7 @@ require_once 'Symfony/Component/Cache/autoload.php';
 use PHPUnit\Framework\TestCase;
 use Symfony\Component\Cache\Adapter\RedisTagAwareAdapter;
 
-/** Symfony's redis_tag_aware. It needs HYPERCACHE_SCRIPTS=multi-key, and insists on a volatile- policy. */
+/** Symfony's redis_tag_aware. It insists that INFO reports a volatile- policy. */
 class TagsTest extends TestCase
 {
     public function testATagInvalidatesOnlyItsItems()

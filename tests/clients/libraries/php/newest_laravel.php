@@ -1,6 +1,6 @@
 <?php
 
-// Uses the newest Laravel as instances of an application would: newest_laravel.php [funnel]
+// Uses the newest Laravel as instances of an application would.
 
 require_once 'Illuminate/Cache/autoload.php';
 require_once 'Illuminate/Redis/autoload.php';
@@ -57,9 +57,7 @@ check('a lock has one holder', [true, false, true], [$lock->get(), cache()->lock
 $attempt = fn () => (new RateLimiter(cache()))->attempt('login', 3, fn () => true, 600);
 check('the rate limiter counts', [true, true, true, false], array_map($attempt, range(1, 4)));
 
-if (in_array('funnel', $argv)) {
-    $enter = function () use (&$enter): int {
-        return cache()->getStore()->connection()->funnel('{reports}')->limit(3)->block(0)->then(fn () => 1 + $enter(), fn () => 0);
-    };
-    check('a funnel with a hash tag admits its limit', [3, 3], [$enter(), $enter()]);
-}
+$enter = function () use (&$enter): int {
+    return cache()->getStore()->connection()->funnel('reports')->limit(3)->block(0)->then(fn () => 1 + $enter(), fn () => 0);
+};
+check('a funnel admits its limit', [3, 3], [$enter(), $enter()]);

@@ -1,4 +1,4 @@
-"""django-cacheops, whose scripts derive the names of their keys. It needs HYPERCACHE_SCRIPTS=multi-key."""
+"""django-cacheops, whose scripts derive the names of their keys."""
 
 import os
 import tempfile

@@ -89,14 +89,7 @@ class Limiters(unittest.TestCase):
         self.assertEqual(other.storage.reset(), 30)
 
 
-class Refusals(unittest.TestCase):
-    def test_the_sliding_window_counter_of_limits_is_refused_by_default(self):
-        limiter = limiter_of(limits.strategies.SlidingWindowCounterRateLimiter)
-        with self.assertRaisesRegex(redis.ResponseError, "HYPERCACHE_SCRIPTS"):
-            limiter.hit(limits.parse("3/hour"), unique())
-
-
-class ScriptsOnSeveralKeys(unittest.TestCase):
+class SlidingWindowCounter(unittest.TestCase):
     def test_the_sliding_window_counter_of_limits(self):
         one, other = (limiter_of(limits.strategies.SlidingWindowCounterRateLimiter) for _ in range(2))
         limit, user = limits.parse("3/hour"), unique()
@@ -114,8 +107,6 @@ class ScriptsOnSeveralKeys(unittest.TestCase):
             admitted += limiter.hit(limit, user)
         self.assertGreater(time.monotonic() - began, 1.9)
 
-
-class ScriptsOnOneSlot(unittest.TestCase):
     def test_the_sliding_window_counter_is_exact_under_contention(self):
         limiters = [limiter_of(limits.strategies.SlidingWindowCounterRateLimiter) for _ in range(20)]
         limit, user = limits.parse("300/hour"), unique()

@@ -1,16 +1,15 @@
-"""tooz, whose script that deletes a group uses several keys. It needs a hash tag as its namespace."""
+"""tooz, whose script that deletes a group uses several keys."""
 
 import os
 import unittest
 import uuid
 
-from redis import ResponseError
 from tooz import coordination
 
 
 class Tooz(unittest.TestCase):
-    def member(self, name, namespace="{tooz}"):
-        coordinator = coordination.get_coordinator(f"redis://{os.environ['REDIS']}?namespace={namespace}", name)
+    def member(self, name):
+        coordinator = coordination.get_coordinator(f"redis://{os.environ['REDIS']}", name)
         coordinator.start()
         self.addCleanup(coordinator.stop)
         return coordinator
@@ -32,11 +31,6 @@ class Tooz(unittest.TestCase):
         self.assertFalse(theirs.acquire(blocking=False))
         self.assertTrue(mine.release())
         self.assertTrue(theirs.acquire(blocking=False))
-
-    def test_a_group_without_a_hash_tag_cannot_be_deleted(self):
-        one, group = self.member(b"one", "untagged"), uuid.uuid4().hex.encode()
-        one.create_group(group).get()
-        self.assertRaisesRegex(ResponseError, "hash tag", one.delete_group(group).get)
 
 
 if __name__ == "__main__":

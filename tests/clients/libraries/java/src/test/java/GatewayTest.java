@@ -8,7 +8,7 @@ import org.springframework.core.io.ClassPathResource;
 import org.springframework.data.redis.core.ReactiveStringRedisTemplate;
 import org.springframework.data.redis.core.script.RedisScript;
 
-/** The limiter of Spring Cloud Gateway. Its two keys share a hash tag, so it needs slot placement. */
+/** The limiter of Spring Cloud Gateway. Its script uses two keys. If that fails, it admits everything. */
 class GatewayTest {
     @SuppressWarnings({"unchecked", "rawtypes"})
     private static RedisRateLimiter instance() {

@@ -1,7 +1,6 @@
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertNull;
-import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import io.github.bucket4j.BucketConfiguration;
@@ -18,9 +17,7 @@ import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.core.SimpleLock;
 import net.javacrumbs.shedlock.provider.redis.spring.RedisLockProvider;
 import org.junit.jupiter.api.Test;
-import org.redisson.api.RateType;
 import org.redisson.api.RedissonClient;
-import org.redisson.client.RedisException;
 import org.springframework.integration.redis.util.RedisLockRegistry;
 import org.springframework.session.Session;
 import org.springframework.session.SessionRepository;
@@ -95,17 +92,6 @@ class LibrariesTest {
         assertEquals(1, redisson.getAtomicLong(name).incrementAndGet());
         assertTrue(redisson.getAtomicLong(name).compareAndSet(1, 7));
         assertEquals(7, redisson.getAtomicLong(name).get());
-        redisson.shutdown();
-    }
-
-    @Test
-    void redissonsRateLimiterIsRefusedByDefault() {
-        RedissonClient redisson = Service.redisson();
-        RedisException refusal = assertThrows(RedisException.class, () -> {
-            redisson.getRateLimiter(name).trySetRate(RateType.OVERALL, 3, Duration.ofHours(1));
-            redisson.getRateLimiter(name).tryAcquire();
-        });
-        assertTrue(refusal.getMessage().contains("HYPERCACHE_SCRIPTS"), refusal.getMessage());
         redisson.shutdown();
     }
 }

@@ -19,9 +19,9 @@ import org.redisson.api.RLock;
 import org.redisson.api.RateType;
 import org.redisson.api.RedissonClient;
 
-/** Redisson under contention. The keys of one object share a slot, so slot placement makes its scripts atomic. */
+/** Redisson under contention. These objects are exact only if their scripts are atomic. */
 @Timeout(value = 5, unit = TimeUnit.MINUTES, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
-class OneSlotTest {
+class RedissonContentionTest {
     private static final int THREADS = 10;
     private static final int TURNS = 30;
     private static final List<RedissonClient> clients = Stream.generate(Service::redisson).limit(5).toList();

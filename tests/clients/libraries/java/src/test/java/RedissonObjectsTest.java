@@ -14,7 +14,7 @@ import org.redisson.api.RateType;
 import org.redisson.api.RedissonClient;
 
 /** The objects of Redisson whose scripts use several keys. */
-class SeveralKeysTest {
+class RedissonObjectsTest {
     private static final RedissonClient one = Service.redisson();
     private static final RedissonClient other = Service.redisson();
     private final String name = Service.unique();
