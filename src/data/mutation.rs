@@ -32,8 +32,8 @@ pub enum Mutation {
     GlanceOnce,
     /// A snapshot has no holds.
     SnapshotForgetsHolds,
-    /// A transaction that changes nothing does not check that its holds have lasted.
-    ReadWithoutRecord,
+    /// A slow transaction is finished as early in its second try as in its first.
+    HurrySlowTransaction,
     /// A core that has stood still reads alone at once.
     OverlookStall,
     /// A node that hears from nobody does not count as cut off.

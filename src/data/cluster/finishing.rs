@@ -28,9 +28,16 @@ pub const ABANDONED_MS: u64 = 1_000;
 /// The most keys that a core asks its peers for at once.
 const FETCHES_MAX: usize = 2_048;
 
-/// The keys that this core is fetching.
+/// For so long a core remembers whose holds were overdue.
+const LATE_MS: u64 = 5_000;
+
 #[derive(Debug, Default)]
-pub struct Finishing(HashMap<KeyHash, Fetch>);
+pub struct Finishing {
+    /// The keys that this core is fetching.
+    fetches: HashMap<KeyHash, Fetch>,
+    /// By record and coordinator: the first ballot that was overdue, and when.
+    late: HashMap<(PartitionId, Origin), (Version, SteadyMs)>,
+}
 
 #[derive(Debug)]
 struct Fetch {
@@ -43,28 +50,35 @@ struct Fetch {
     holding: OwnerSet,
 }
 
-fn is_overdue(env: &Env, hold: &Hold) -> bool {
-    let allowed_ms = match hold.awaited_since {
-        Some(_) => TURN_MS,
-        None => ABANDONED_MS,
-    };
-    env.steady.now().since(hold.renewed) >= allowed_ms + env.late_ms()
-}
-
 fn own_item(env: &Env, hold: &Hold) -> Option<Stamp> {
     let known = env.local.known(hold.hash, &hold.key);
     known.map(|it| (it.version, it.origin))
 }
 
 impl Finishing {
+    fn is_overdue(&mut self, env: &Env, hold: &Hold) -> bool {
+        let (now, (ballot, origin)) = (env.steady.now(), hold.ballot);
+        let held_ms = now.since(hold.renewed).saturating_sub(env.late_ms());
+        if held_ms < TURN_MS || hold.awaited_since.is_none() {
+            return held_ms >= ABANDONED_MS;
+        }
+        // A coordinator that tries again is slow, and not gone. It would be interrupted for ever.
+        let (first, _) = *self
+            .late
+            .entry((hold.home, origin))
+            .or_insert((ballot, now));
+        ballot <= first || held_ms >= ABANDONED_MS || planted(Mutation::HurrySlowTransaction)
+    }
+
     /// Asks for the records of overdue holds to be finished.
     pub fn tick(&mut self, here: &mut Here<'_>) {
         let (env, holds) = (&mut *here.env, here.replica.key_holds_mut());
         holds.tick(env);
         let (now, repeat_ms) = (env.steady.now(), TURN_MS + env.late_ms());
-        self.0.retain(|_, it| now.since(it.began) < repeat_ms);
+        self.fetches.retain(|_, it| now.since(it.began) < repeat_ms);
+        self.late.retain(|_, it| now.since(it.1) < LATE_MS);
         let (mut homes, mut ended) = (BTreeMap::new(), Vec::new());
-        for hold in holds.iter().filter(|it| is_overdue(env, it)) {
+        for hold in holds.iter().filter(|it| self.is_overdue(env, it)) {
             // A repair has brought its write, which is therefore committed.
             if own_item(env, hold) == Some(hold.ballot) || planted(Mutation::HoldLapses) {
                 ended.push((hold.hash, hold.ballot));
@@ -112,8 +126,8 @@ impl Finishing {
     fn fetch_keys(&mut self, here: &mut Here<'_>, home: PartitionId, highest: Version) {
         let holds = here.replica.key_holds().iter();
         let finished = holds.filter(|it| it.home == home && it.ballot.0 <= highest);
-        let new = finished.filter(|it| !self.0.contains_key(&it.hash));
-        let room = FETCHES_MAX.saturating_sub(self.0.len());
+        let new = finished.filter(|it| !self.fetches.contains_key(&it.hash));
+        let room = FETCHES_MAX.saturating_sub(self.fetches.len());
         let mut keys = Vec::from_iter(new.map(|it| (it.hash, it.ballot, it.key.clone())));
         keys.sort_unstable();
         for (hash, ballot, key) in keys.into_iter().take(room) {
@@ -134,7 +148,7 @@ impl Finishing {
                 in_transaction: true,
                 ..PrepareOp::default()
             };
-            self.0.insert(hash, fetch);
+            self.fetches.insert(hash, fetch);
             if !self.end_if_current(here, hash) {
                 for (_, owner) in targets.among(!me) {
                     let call = Call::Hold { ballot: ballot.0 };
@@ -155,7 +169,7 @@ impl Finishing {
         let hash = KeyHash::of(op.key);
         let is_asked =
             |it: &&mut Fetch| (it.ballot.0, it.configuration) == (ballot, op.configuration);
-        let Some(fetch) = self.0.get_mut(&hash).filter(is_asked) else {
+        let Some(fetch) = self.fetches.get_mut(&hash).filter(is_asked) else {
             return;
         };
         let newer = held.filter(|it| it.stamp() >= fetch.ballot);
@@ -184,7 +198,7 @@ impl Finishing {
 
     /// Ends a finished hold, unless this owner may still lack its write. Returns whether the hold is gone.
     fn end_if_current(&mut self, here: &mut Here<'_>, hash: KeyHash) -> bool {
-        let (env, Some(fetch)) = (&*here.env, self.0.get(&hash)) else {
+        let (env, Some(fetch)) = (&*here.env, self.fetches.get(&hash)) else {
             return true;
         };
         let (hold, ballot) = (here.replica.key_holds().get(hash), fetch.ballot);
@@ -204,7 +218,7 @@ impl Finishing {
             }
             here.env.counters.holds_finished += 1;
         }
-        self.0.remove(&hash);
+        self.fetches.remove(&hash);
         true
     }
 }

@@ -10,8 +10,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::{Arc, mpsc};
 
+use super::core::PeerFrame;
 use super::core::admin::AdminRequest;
-use super::core::peer_service::PeerFrame;
 use super::core::{ClientPort, Exchange, Shed, Visit};
 use super::figures::Topic;
 use super::security::Security;

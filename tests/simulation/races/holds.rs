@@ -170,7 +170,31 @@ fn a_plain_write_that_a_transaction_has_used_is_not_made_again() -> bool {
 }
 
 /// Each with the fault that it finds.
-const PLOTS: [(fn() -> bool, Mutation); 5] = [
+/// The coordinator takes two turns for each of its rounds, while a reader waits for one of its keys.
+fn a_slow_transaction_commits() -> bool {
+    let mut lists = start();
+    let [first, second, third, coordinator, _] = lists.nodes();
+    let number = lists.operations.len();
+    lists.transact_plainly(coordinator, &[0, 1]);
+    for _ in 0..15 {
+        for owner in [first, second, third] {
+            if lists.race.flights.contains_key(&(coordinator, owner)) {
+                (0..2).for_each(|_| lists.race.move_on(coordinator, owner, Delivery::Arrives));
+            }
+        }
+        lists.read(first, 0, Consistency::One);
+        for _ in 0..10 {
+            lists.race.pass(TURN_MS / 5);
+            lists.deliver_all(|from, to| from == coordinator && to != coordinator);
+        }
+    }
+    let has_ended = lists.operations[number].ended.is_some();
+    lists.finish();
+    has_ended && lists.check(false).is_ok()
+}
+
+const PLOTS: [(fn() -> bool, Mutation); 6] = [
+    (a_slow_transaction_commits, Mutation::HurrySlowTransaction),
     (a_roll_waits_for_holds, Mutation::CopyPastHolds),
     (
         a_plain_write_waits_for_a_hold,

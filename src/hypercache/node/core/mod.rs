@@ -41,6 +41,8 @@ mod register;
 mod serving;
 mod ticks;
 
+pub use other_cores::PeerFrame;
+
 pub use messaging::pubsub::Exchange;
 pub use observation::ranking::{Client, Shares};
 pub use observation::sampling::Samples;

@@ -15,6 +15,8 @@
 mod credits;
 mod frames;
 
+pub use frames::PeerFrame;
+
 pub use credits::Credits;
 
 use std::rc::Rc;

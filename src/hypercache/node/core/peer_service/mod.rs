@@ -19,6 +19,7 @@ use super::connection::ConnectionState;
 use super::env::Env;
 use super::messaging::pubsub;
 use super::observation::costs::FrameWork;
+use super::other_cores::PeerFrame;
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
 use crate::clients::connected::{Action, Filter, Query};
@@ -49,34 +50,6 @@ const KEYS_BYTES_MAX: usize = 32 << 20;
 
 /// While memory is crowded, a frame that reads so large a value takes a turn.
 const LARGE_ANSWER_BYTES_MIN: usize = 256 << 10;
-
-/// Operations of another node for one core, and the answer to them.
-#[derive(Debug)]
-pub struct PeerFrame {
-    pub(super) core: CoreId,
-    pub(super) bytes: Vec<u8>,
-    pub(super) answer: Vec<u8>,
-    pub(super) malformed: bool,
-    pub(super) worked_ns: u64,
-}
-
-impl PeerFrame {
-    pub fn new(core: CoreId, bytes: Vec<u8>) -> Self {
-        Self {
-            core,
-            bytes,
-            answer: Vec::new(),
-            malformed: false,
-            worked_ns: 0,
-        }
-    }
-
-    pub(super) fn execute(&mut self, env: &Env) {
-        let (began, now) = env.meter.now();
-        let served = (env.cluster.borrow_mut()).handle_frame(&self.bytes, now, &mut self.answer);
-        (self.malformed, self.worked_ns) = (served.is_err(), began.elapsed_ns());
-    }
-}
 
 pub enum PeerJob {
     /// A frame for several cores.
