@@ -21,7 +21,7 @@ def main(seed: str = "redis://127.0.0.1:17100") -> None:
     hits = sum(cache.get(key) == "<p>" for key in keys)
     print(f"{hits} hits on {len(cache.get_primaries())} shards")
 
-    # Keys with the same {hash tag} change atomically.
+    # A cluster client sends a transaction only if its keys share a {hash tag}.
     cache.mset({"{sku:7}:stock": 10, "{sku:7}:sold": 0})
     with cache.pipeline(transaction=True) as sale:
         sale.decrby("{sku:7}:stock", 3)

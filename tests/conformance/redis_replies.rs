@@ -65,9 +65,6 @@ fn compare(exchanges: &[(&str, &str)], replies: Vec<u8>) {
     assert_eq!(rest, "");
 }
 
-const OTHER_KEY: &str = "-ERR a script may access only KEYS[1], and delete other keys; HYPERCACHE_SCRIPTS=multi-key allows all keys, \
-    but gives up atomicity: each key is committed on its own, so other clients can see some of its writes without the others; with HYPERCACHE_PLACEMENT=slots, keys with the same {hash tag} are atomic together";
-
 #[test]
 fn a_value_is_set_and_read_in_every_way() {
     converse(&[
@@ -85,10 +82,7 @@ fn a_value_is_set_and_read_in_every_way() {
         ("MSET a 1 b 2", "+OK"),
         ("MGET a none b", "*3 $1 1 $-1 $1 2"),
         ("MSETNX c 1", ":1"),
-        (
-            "MSETNX c 1 d 2",
-            "-ERR MSETNX supports only one key: multi-key writes are not atomic; with HYPERCACHE_PLACEMENT=slots, keys with the same {hash tag} are atomic together",
-        ),
+        ("MSETNX c 1 d 2", ":0"),
         ("EXISTS a b a none", ":3"),
         ("EXISTS a", ":1"),
         ("TYPE a", "+string"),
@@ -411,7 +405,7 @@ fn locks_are_kept_by_the_scripts_of_their_libraries() {
         ("EVAL 'return redis.call(\"get\", \"\")' 0", "$-1"),
         (
             "EVAL 'return redis.call(\"mget\", \"a\", \"b\")' 0",
-            OTHER_KEY,
+            "*2 $-1 $-1",
         ),
         ("FUNCTION FLUSH", "+OK"),
         ("FUNCTION LIST", "*0"),
@@ -568,7 +562,13 @@ fn a_script_does_all_or_nothing_and_is_known_once_it_was_sent() {
     converse(&[
         (&format!("SCRIPT EXISTS {hash}"), "*1 :0"),
         (&format!("EVAL {count} 1 n 7"), "*3 :7 $1 7 :1"),
-        (&format!("EVAL {count} 1 n 7"), OTHER_KEY),
+        ("RPUSH other list", ":1"),
+        (
+            &format!("EVAL {count} 1 n 7"),
+            &format!(
+                "-WRONGTYPE Operation against a key holding the wrong kind of value script: {hash}, on @user_script:1."
+            ),
+        ),
         ("GET n", "$1 7"),
         (&format!("EVALSHA {hash} 1 n 1"), "*3 :8 $1 1 :1"),
         (&format!("SCRIPT EXISTS {hash} x"), "*2 :1 :0"),
@@ -578,7 +578,7 @@ fn a_script_does_all_or_nothing_and_is_known_once_it_was_sent() {
         ),
         (
             "EVAL 'return redis.call(\"del\", KEYS[1], \"other\")' 1 n",
-            ":1",
+            ":2",
         ),
         (
             "SCRIPT LOAD 'while true do'",
@@ -621,19 +621,10 @@ fn a_transaction_on_a_watched_key_is_one_change_of_it() {
         ("EXEC", "*1 +OK"),
         ("WATCH k", "+OK"),
         ("WATCH k", "+OK"),
-        (
-            "WATCH new",
-            "-ERR WATCH supports only one key: multi-key transactions are not atomic; with HYPERCACHE_PLACEMENT=slots, keys with the same {hash tag} are atomic together",
-        ),
+        ("WATCH new", "+OK"),
         ("MULTI", "+OK"),
-        (
-            "SET new 2",
-            "-ERR after WATCH, a transaction may access only the watched key; with HYPERCACHE_PLACEMENT=slots, keys with the same {hash tag} are atomic together",
-        ),
-        (
-            "EXEC",
-            "-EXECABORT Transaction discarded because of previous errors.",
-        ),
+        ("SET new 2", "+QUEUED"),
+        ("EXEC", "*1 +OK"),
         ("WATCH k", "+OK"),
         ("UNWATCH", "+OK"),
         ("MULTI", "+OK"),
@@ -876,7 +867,7 @@ fn what_is_done_to_a_key_in_one_step_is_limited() {
         ("MULTI", "+OK"),
         ("INCR k", "+QUEUED"),
     ];
-    exchanges.extend([("GET k", "+QUEUED"); 1_100]);
+    exchanges.extend([("GET k", "+QUEUED"); 9_000]);
     exchanges.extend([("EXEC", too_much), ("GET k", "$1 1")]);
     converse_in_memory(&exchanges);
 }

@@ -226,11 +226,10 @@ fn assert_writes_wait(env: &[(&str, &str)], writes: &[(&str, bool)]) {
     // Each with the number of its operations.
     let shapes = [
         (&*script, 1),
-        ("MSET a# 1 b# 1;@", 2),
+        ("MSET a# 1 b# 1;@", 1),
         ("RENAME a# b#;@", 1),
         ("MULTI;INCR {#}a;INCR {#}b;EXEC;@", 1),
-        ("MULTI;SET a# 1;SET b# 1;EXEC;@", 2),
-        ("MULTI;INCR a#;EXPIRE a# 600;@;EXEC", 1),
+        ("MULTI;SET a# 1;SET b# 1;EXEC;@", 1),
     ];
     let cases = shapes
         .iter()

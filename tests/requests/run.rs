@@ -173,10 +173,10 @@ impl Run<'_, '_> {
     fn scene(&mut self, weather: Weather, pods: &[usize]) -> Scene {
         let (dice, single_node) = (&mut self.dice, self.shape.pods);
         let (name, pod) = (format!("k{:08x}.", dice.below(1 << 32)), dice.pick(pods));
+        let takes_several_keys =
+            self.shape.placement == "slots" || self.first_program == self.program;
         match dice.below(if weather.is_fault() { 6 } else { 10 }) {
-            0 if self.shape.placement == "slots" && dice.one_in(2) => {
-                tags::scene(dice, &name, pods)
-            }
+            0 if takes_several_keys && dice.one_in(2) => tags::scene(dice, &name, pods),
             0..4 => rivals::scene(dice, &name, pods),
             9 => locks::scene(dice, &name, pods),
             _ => serial::scene(dice, &name, pod, single_node),

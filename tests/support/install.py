@@ -2,7 +2,7 @@
 
 # The number of nodes, and the other arguments of `nodes.Cluster`.
 NODES, OPTIONS = 5, {"zones": "abc"}
-# Clients of Redis Cluster need this placement. Only under it are transactions and scripts on one hash tag atomic.
+# Clients of Redis Cluster need this placement.
 SLOTS = {"HYPERCACHE_PLACEMENT": "slots"}
 
 # By a pod's memory in GiB: the limits that a node derives from it, in MiB.

@@ -72,7 +72,6 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
     refusals::Setup {
         commands: command_names(),
         has_single_key_scripts: settings.scripts == Scripts::SingleKey,
-        has_multi_key_scripts: settings.scripts == Scripts::MultiKey,
         value_limit: settings.value_limit.0 as usize,
         collection_limit: settings.collection_limit.0 as usize,
         body_limit: (settings.is_body_limit_set).then_some(settings.body_limit.0 as usize),

@@ -31,7 +31,7 @@ pub use budgets::PROCESS_BYTES;
 pub use flags::flags;
 pub use table::{Setting, Settings, TABLE, slow_threshold};
 pub use value::{
-    ByteSize, ListenAddr, MemoryLimit, Pinning, ScriptCpuLimit, ScriptOrder, Scripts,
+    ByteSize, ListenAddr, MemoryLimit, Multi, Pinning, ScriptCpuLimit, ScriptOrder, Scripts,
     ShedConnections,
 };
 

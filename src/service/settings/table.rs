@@ -233,7 +233,10 @@ settings! {
     "Scripts" {
         pub scripts: Scripts = "HYPERCACHE_SCRIPTS", "auto",
             accepts("auto, single-key, multi-key or off", scripts),
-            "which keys Lua scripts may use; single-key is their first; auto also lets them use one other key instead, list keys, delete or replace any, and use those of one hash tag under slot placement; multi-key allows all, but commits each key on its own, so such scripts are not atomic";
+            "which keys Lua scripts may use; auto is all, atomically unless they list keys; single-key is their first; multi-key is like auto, except beside nodes of 0.11.0";
+        pub multi: Multi = "HYPERCACHE_MULTI", "atomic",
+            accepts("atomic or per-key", multi),
+            "how MULTI and MSET commit several keys; atomic is all at one moment; per-key is each on its own, which saves a round trip and CPU for programs that only batch";
         pub script_order: ScriptOrder = "HYPERCACHE_SCRIPT_ORDER", "connection",
             accepts("connection or key", script_order),
             "which earlier requests of its connection a script waits for; connection is all of them, so scripts take turns; key is those on its keys, and all only if it may release a lock; with key, only deletions wait for earlier scripts and transactions on other keys";

@@ -377,10 +377,24 @@ pub enum Scripts {
     Off,
     /// A script accesses only its first key, atomically.
     SingleKey,
-    /// It may also list keys, and delete those that it does not read.
+    /// It may access any key, atomically unless it lists keys.
     Auto,
-    /// It may access any key, and each is committed on its own.
+    /// The same. Beside release 0.11.0 it too may access any key, and each is then committed on its own.
     MultiKey,
+}
+
+/// How MULTI and MSET commit the keys of several slots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Multi {
+    Atomic,
+    PerKey,
+}
+
+pub(super) fn multi(text: &str) -> Option<Multi> {
+    word(
+        text,
+        &[("atomic", Multi::Atomic), ("per-key", Multi::PerKey)],
+    )
 }
 
 /// Which earlier requests of its connection a script waits for.

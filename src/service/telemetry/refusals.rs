@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 
 use super::commands::{COMMANDS_MAX, CommandIndex, CommandNames};
 use super::metric::{Point, label};
-use crate::hash::Placement;
 use crate::store::TooLarge;
 
 named_enum! {
@@ -72,7 +71,6 @@ thread_local! {
 pub struct Setup {
     pub commands: &'static CommandNames,
     pub has_single_key_scripts: bool,
-    pub has_multi_key_scripts: bool,
     pub value_limit: usize,
     pub collection_limit: usize,
     /// These two are `None` unless they were set: otherwise they grow with the limits above.
@@ -181,11 +179,11 @@ impl Refusal {
             Self::UnsupportedCommand => ("a command that this cache lacks", None),
             Self::KeyspaceEvents => ("a request for key events, which are off", Some("HYPERCACHE_REDIS_KEY_EVENTS")),
             Self::TrackingMode => ("client tracking in RESP2 without REDIRECT", None),
-            Self::WatchedKeys => ("a transaction with WATCH on keys that share no hash tag", Some("HYPERCACHE_PLACEMENT=slots")),
+            Self::WatchedKeys => ("a transaction with WATCH on several keys", None),
             Self::ScriptsOff => ("a script, while scripts are off", Some("HYPERCACHE_SCRIPTS")),
-            Self::ScriptKeys => ("a script on more than its first key", Some("HYPERCACHE_SCRIPTS=multi-key")),
+            Self::ScriptKeys => ("a script on more than its first key", Some("HYPERCACHE_SCRIPTS")),
             Self::ScriptUnsupported => ("a command or key that scripts cannot use", None),
-            Self::ScriptPartial => ("the rest of a script, after a conflict on keys that share no hash tag", None),
+            Self::ScriptPartial => ("the rest of a script that commits key by key, after a conflict", None),
             Self::ScriptCpu => ("a script that takes too much CPU time", Some("HYPERCACHE_SCRIPT_CPU_LIMIT")),
             Self::WorkLimit => ("a script or transaction that needs too much work or memory", Some("HYPERCACHE_VALUE_LIMIT")),
             Self::ValueLimit => ("a value that is too large", Some("HYPERCACHE_VALUE_LIMIT")),
@@ -200,8 +198,7 @@ impl Refusal {
     /// The setting that would allow it, unless the node has that already.
     fn missing_setting(self) -> Option<&'static str> {
         match self {
-            Self::WatchedKeys if Placement::chosen() == Placement::Slots => None,
-            Self::ScriptKeys if Setup::get().has_multi_key_scripts => None,
+            Self::ScriptKeys if !Setup::get().has_single_key_scripts => None,
             Self::ValueLimit if let Some(refused) = too_large() => Setup::get().limit_of(refused),
             _ => self.explained().1,
         }
@@ -209,20 +206,10 @@ impl Refusal {
 
     /// What to do about it under the node's settings.
     fn cure(self) -> String {
-        let tag = match Placement::chosen() {
-            Placement::Slots => "give the keys one {hash tag}",
-            Placement::Hash => {
-                "give the keys one {hash tag} in a cluster with HYPERCACHE_PLACEMENT=slots"
-            }
-        };
         match (self, self.missing_setting()) {
-            (Self::ScriptKeys, _) if Setup::get().has_single_key_scripts => {
-                format!("set HYPERCACHE_SCRIPTS=auto and {tag}")
+            (Self::ScriptKeys | Self::WatchedKeys, None) => {
+                "finish the upgrade from 0.11.0".to_owned()
             }
-            (Self::ScriptKeys, Some(setting)) => {
-                format!("{tag}, or set {setting}, which is not atomic")
-            }
-            (Self::ScriptKeys | Self::ScriptPartial | Self::WatchedKeys, _) => tag.to_owned(),
             (Self::ValueLimit, _) if let Some(refused) = too_large() => {
                 Setup::get().cure_for(refused)
             }
@@ -230,7 +217,7 @@ impl Refusal {
                 format!("raise {limit}, and keep HYPERCACHE_BUFFER_LIMIT at four times as much")
             }
             (Self::TrackingMode, _) => "use RESP3 or REDIRECT".to_owned(),
-            (Self::ScriptsOff, Some(setting)) => format!("set {setting}=auto"),
+            (Self::ScriptsOff | Self::ScriptKeys, Some(setting)) => format!("set {setting}=auto"),
             (Self::KeyspaceEvents, Some(setting)) => format!("set {setting}"),
             (Self::ForbiddenWrite, Some(setting)) => format!("grant the scope in {setting}"),
             (_, Some(limit)) => format!("raise {limit}"),

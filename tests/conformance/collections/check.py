@@ -15,7 +15,6 @@ from sequences import KEYS as KEYS_BY_KIND
 FIRST_SEED = int(os.environ.get("SEED", "1"))
 SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("SEEDS", "4")))
 
-SCRIPTS = {"HYPERCACHE_SCRIPTS": "multi-key"}
 # Each request may go to another node, and only QUORUM promises that it then sees the last write.
 QUORUM = {"HYPERCACHE_REDIS_CONSISTENCY": "QUORUM"}
 TAG = "{tag}"
@@ -98,16 +97,16 @@ class Comparison(unittest.TestCase):
         self.enterContext(redis_server(os.environ["VALKEY"], self.address, self.work, *options))
 
     def test_one_node_replies_as_valkey_does(self):
-        self.compare_seeds([2], SCRIPTS, 4000)
+        self.compare_seeds([2], {}, 4000)
 
     def test_a_cluster_replies_as_valkey_does(self):
-        self.compare_seeds(CORES, SCRIPTS | QUORUM, 800)
+        self.compare_seeds(CORES, QUORUM, 800)
 
     def test_one_node_replies_as_valkey_does_while_collections_grow_and_shrink(self):
-        self.compare_seeds([2], SCRIPTS, 600, large=True)
+        self.compare_seeds([2], {}, 600, large=True)
 
     def test_a_cluster_replies_as_valkey_does_while_collections_grow_and_shrink(self):
-        self.compare_seeds(CORES, SCRIPTS | QUORUM, 300, large=True)
+        self.compare_seeds(CORES, QUORUM, 300, large=True)
 
     def test_one_node_replies_as_valkey_does_on_one_hash_tag(self):
         self.compare_seeds([2], install.SLOTS, 1000, tag=TAG)

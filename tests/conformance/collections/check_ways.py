@@ -7,7 +7,7 @@ import unittest
 from pathlib import Path
 
 import install
-from check import QUORUM, SCRIPTS, Client, normal
+from check import QUORUM, Client, normal
 from nodes import REDIS, Cluster, claim_network, redis_server
 
 REFERENCE = Path(__file__).parents[3] / "docs/reference/redis-commands.md"
@@ -103,7 +103,7 @@ class Ways(unittest.TestCase):
         self.compare(**install.SLOTS)
 
     def test_key_by_key(self):
-        self.compare(**SCRIPTS)
+        self.compare()
 
     def compare(self, **settings):
         work = self.enterContext(tempfile.TemporaryDirectory())

@@ -158,6 +158,11 @@ class LinearizableTest(unittest.TestCase):
         status, said = self.use(NODE, [KEPT / "collections", "tags", TAGS_LAST, KEPT], FAULTS, **SLOTS)
         self.assertEqual(status, 0, said)
 
+    def test_transactions_on_any_keys_have_an_order_while_nodes_fail(self):
+        """Under hash placement, the keys of a tag have different owners."""
+        status, said = self.use(NODE, [KEPT / "collections", "tags", TAGS_LAST, KEPT], FAULTS, port=REDIS)
+        self.assertEqual(status, 0, said)
+
     def test_full_nodes_never_mix_old_and_new_keys_of_a_hash_tag(self):
         status, said = self.use(NODE, [KEPT / "collections", "-evicts", "tags", TAGS_LAST, KEPT], FAULTS, **SLOTS, **FULL)
         self.assertEqual(status, 0, said)

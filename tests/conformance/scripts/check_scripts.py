@@ -125,7 +125,6 @@ class OnOneNode(Compared, unittest.TestCase):
 
 class OnThreeNodes(Compared, unittest.TestCase):
     cores = (1, 1, 1)
-    settings = (("HYPERCACHE_SCRIPTS", "multi-key"),)
 
     def test_several_keys(self):
         self.compare("several_keys.txt", key_count=3)

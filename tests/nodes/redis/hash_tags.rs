@@ -1,4 +1,5 @@
-//! Under slot placement, whatever touches one hash tag is atomic.
+//! Whatever touches several keys is atomic. Under hash placement a hash tag means nothing, so these keys have different
+//! owners and cores. Under slot placement they share one partition.
 
 use std::thread;
 
@@ -14,10 +15,10 @@ const WAITS: (&str, &str) = ("HYPERCACHE_PEER_TIMEOUT", "1m");
 
 const COUNT_BOTH: &str = "return redis.call('incr', KEYS[1]) - redis.call('incr', KEYS[2])";
 
-/// Runs `check` through a node on its own, and through each of five.
+/// Runs `check` through a node on its own under slot placement, and through each of five under hash placement.
 fn through_every_node(check: impl Fn(&mut Client)) {
     let node = Node::start(&[LISTENS, SLOTS, PATIENT]);
-    let cluster = Cluster::start(5, &[LISTENS, SLOTS, PATIENT, WAITS]);
+    let cluster = Cluster::start(5, &[LISTENS, PATIENT, WAITS]);
     for node in (0..5).map(|number| cluster.node(number)).chain([&node]) {
         let mut client = Client::of(node);
         assert_eq!(client.ask("FLUSHDB"), "OK");
@@ -75,7 +76,7 @@ fn a_transaction_sees_its_own_writes_and_goes_on_after_an_error() {
 }
 
 #[test]
-fn watch_guards_other_keys_of_its_tag() {
+fn watch_guards_other_keys() {
     through_every_node(|client| {
         assert_eq!(client.ask("WATCH {t}a {t}b"), "OK");
         assert_eq!(client.transaction(&["SET {t}c 1", "INCR {t}d"]), "[OK 1]");
@@ -84,12 +85,25 @@ fn watch_guards_other_keys_of_its_tag() {
         assert_eq!(client.ask("SET {t}b changed"), "OK");
         assert_eq!(client.transaction(&["INCR {t}d"]), "nil");
         assert_eq!(client.ask("GET {t}d"), "1");
-        assert!(client.ask("WATCH {t}a {u}a").contains("same {hash tag}"));
+        assert_eq!(client.ask("WATCH {t}a {u}a"), "OK");
+        assert_eq!(client.ask("SET {u}a changed"), "OK");
+        assert_eq!(client.transaction(&["INCR {t}d", "INCR {v}d"]), "nil");
     });
 }
 
 #[test]
-fn a_script_reaches_the_keys_of_its_tag_and_no_others() {
+fn a_refused_watch_fails_its_transaction() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_BATCH_LIMIT", "2")]);
+    let mut client = Client::of(&node);
+    for watch in ["WATCH a b c", "WATCH"] {
+        assert!(client.ask(watch).starts_with("-ERR"), "{watch}");
+        assert_eq!(client.transaction(&["INCR a"]), "nil", "{watch}");
+    }
+    assert_eq!(client.transaction(&["INCR a"]), "[1]");
+}
+
+#[test]
+fn a_script_reaches_keys_that_it_has_not_declared() {
     through_every_node(|client| {
         assert_eq!(
             client.ask("MSET {t}1 {t}2 {t}2 {t}3 {t}3 end other kept"),
@@ -102,8 +116,8 @@ fn a_script_reaches_the_keys_of_its_tag_and_no_others() {
             "[nil nil nil 1]"
         );
         let stray = "redis.call('incr', KEYS[2]) return redis.call('get', 'other')";
-        assert!(eval(client, stray, &["{t}1", "{t}2"]).contains("same {hash tag}"));
-        assert_eq!(client.ask("GET {t}2"), "nil");
+        assert_eq!(eval(client, stray, &["{t}1", "{t}2"]), "kept");
+        assert_eq!(client.ask("GET {t}2"), "1");
         assert_eq!(
             eval(
                 client,
@@ -131,16 +145,37 @@ fn a_transaction_with_too_many_keys_changes_nothing() {
 }
 
 #[test]
-fn without_slots_the_refusals_name_them() {
+fn a_batch_with_too_many_keys_is_stored_key_by_key_and_counted() {
     let node = Node::start(&[LISTENS]);
     let mut client = Client::of(&node);
-    let script = eval(&mut client, COUNT_BOTH, &["{t}a", "{t}b"]);
-    for reply in [
-        script,
-        client.ask("MSETNX {t}a 1 {t}b 2"),
-        client.ask("WATCH {t}a {t}b"),
-    ] {
-        assert!(reply.contains("HYPERCACHE_PLACEMENT=slots"), "{reply}");
+    for (count, splits) in [(10_000, 0), (10_001, 1)] {
+        let sets = Vec::from_iter((0..count).map(|number| format!("SET k{number} v")));
+        assert!(!client.transaction(&sets).contains('-'));
+        assert_eq!(client.ask("DBSIZE"), count.to_string());
+        assert_eq!(node.metric("redis_split_transactions_total"), splits);
+    }
+}
+
+/// The owners of the keys finish or drop what the node has begun.
+#[test]
+fn a_killed_node_loses_no_renamed_key() {
+    let mut cluster = Cluster::start(3, &[LISTENS]);
+    let mut other = Client::of(cluster.node(1));
+    let mut movers = Vec::from_iter((0..20).map(|_| Client::of(cluster.node(0))));
+    for (number, mover) in movers.iter_mut().enumerate() {
+        assert_eq!(other.ask(&format!("SET a{number} session")), "OK");
+        let there_and_back =
+            format!("RENAME a{number} b{number}\r\nRENAME b{number} a{number}\r\n");
+        mover.send(there_and_back.repeat(100));
+    }
+    assert_eq!(movers[19].reply(), "OK");
+    cluster.kill(0);
+    for number in 0..movers.len() {
+        let names = other.transaction(&[format!("GET a{number}"), format!("GET b{number}")]);
+        assert!(
+            ["[session nil]", "[nil session]"].contains(&&*names),
+            "{names}"
+        );
     }
 }
 
@@ -159,7 +194,7 @@ fn single_key_scripts_stay_on_their_first_key() {
 
 #[test]
 fn two_counters_of_many_clients_never_differ() {
-    let cluster = Cluster::start(5, &[LISTENS, SLOTS, PATIENT, WAITS]);
+    let cluster = Cluster::start(5, &[LISTENS, PATIENT, WAITS]);
     thread::scope(|scope| {
         for number in 0..10 {
             let mut client = Client::of(cluster.node(number % 5));

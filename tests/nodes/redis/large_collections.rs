@@ -247,9 +247,9 @@ fn a_rename_fetches_its_item_once() {
         (0..parts).for_each(|_| assert!(!owner.ask_words([write, &from, &part]).starts_with('-')));
         let before = peer_bytes(&cluster);
         assert_eq!(mover.ask(&format!("RENAME {from} {to}")), "OK");
-        // It is fetched, and sent to its destination; within a hash tag also in the commit record.
+        // It is fetched, and sent to its destination; unless it is bulky also in the commit record.
         let trips = (peer_bytes(&cluster) - before) / (parts * 500_000);
-        excess.extend((trips != 2 + u64::from(*to == tagged)).then_some((write, parts, to, trips)));
+        excess.extend((trips != 2 + u64::from(parts == 1)).then_some((write, parts, to, trips)));
     }
     assert_eq!(excess, []);
 }
@@ -271,8 +271,12 @@ fn a_bulky_rename_that_fails_restores_its_destination() {
         peer_bytes(&cluster);
         let received = || cluster.metric(0, "PeerBytesReceived");
         let before = received();
-        cluster.node(2).signal(libc::SIGSTOP);
+        // It first tries a transaction, which needs an answer of both owners.
+        cluster.node(1).signal(libc::SIGSTOP);
         mover.send(format!("RENAME {from} {to}\r\n"));
+        until("the destination's owner answers", || received() > before);
+        cluster.node(2).signal(libc::SIGSTOP);
+        cluster.node(1).signal(libc::SIGCONT);
         until("the mover has a copy", || received() > before + 1_500_000);
         (0..2).for_each(|_| fill(&mut writer, "RPUSH", &from));
         cluster.node(2).signal(libc::SIGCONT);
@@ -282,28 +286,6 @@ fn a_bulky_rename_that_fails_restores_its_destination() {
         assert_eq!(mover.ask(&format!("GET {to}")), old);
         assert_ne!(mover.ask(&format!("TTL {to}")), "-1");
     }
-}
-
-/// Frozen owners let other clients create the destination after it was read, and the source after it was taken.
-#[test]
-fn a_rename_says_if_neither_key_takes_its_collection() {
-    let cluster = Cluster::start(3, &[LISTENS, ONE_OWNER]);
-    let [mut mover, mut writer] = [0, 0].map(|it| Client::of(cluster.node(it)));
-    let (from, to) = (key_of(&cluster, 1, "from"), key_of(&cluster, 2, "to"));
-    assert_eq!(writer.ask(&format!("RPUSH {from} job")), "1");
-    cluster.node(1).signal(libc::SIGSTOP);
-    mover.send(format!("RENAMENX {from} {to}\r\n"));
-    until("it runs", || {
-        writer.ask("CLIENT LIST").contains("cmd=renamenx")
-    });
-    assert_eq!(writer.ask(&format!("RPUSH {to} other")), "1");
-    cluster.node(2).signal(libc::SIGSTOP);
-    cluster.node(1).signal(libc::SIGCONT);
-    until("it is taken", || writer.ask(&format!("LLEN {from}")) == "0");
-    assert_eq!(writer.ask(&format!("RPUSH {from} next")), "1");
-    cluster.node(2).signal(libc::SIGCONT);
-    let reply = mover.reply();
-    assert!(reply.starts_with("-ERR the collection is lost"), "{reply}");
 }
 
 #[test]

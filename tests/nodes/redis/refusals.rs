@@ -10,6 +10,8 @@ use crate::support::node::Node;
 
 const LOGGED: &str = "a Redis request was refused";
 
+const SINGLE_KEY: (&str, &str) = ("HYPERCACHE_SCRIPTS", "single-key");
+
 fn reported(node: &Node) -> Value {
     node.connect_management().get("/stats/usage").json()["refusals"].take()
 }
@@ -52,7 +54,6 @@ fn each_refusal_counts_under_its_reason() {
         ("keyspace_events", "SUBSCRIBE __keyevent@0__:expired"),
         ("keyspace_events", "PSUBSCRIBE __key*__:*"),
         ("tracking_mode", "CLIENT TRACKING ON"),
-        ("watched_keys", "WATCH a b"),
         ("script_cpu", r#"EVAL "while true do end" 1 a"#),
         ("work_limit", r#"EVAL "return string.rep('x', 1e8)" 1 a"#),
         ("value_limit", &large("SET a")),
@@ -67,7 +68,7 @@ fn each_refusal_counts_under_its_reason() {
 
 #[test]
 fn a_refusal_counts_although_its_script_catches_it() {
-    let node = Node::start(&[LISTENS, ("HYPERCACHE_VALUE_LIMIT", "100")]);
+    let node = Node::start(&[LISTENS, SINGLE_KEY, ("HYPERCACHE_VALUE_LIMIT", "100")]);
     for (reason, call) in [
         ("unsupported_command", "redis.pcall('xadd', KEYS[1])"),
         ("unsupported_command", "pcall(redis.call, 'nothing')"),
@@ -88,16 +89,11 @@ fn a_refusal_counts_although_its_script_catches_it() {
 
 #[test]
 fn a_refusal_counts_inside_a_transaction() {
-    let node = Node::start(&[LISTENS]);
+    let node = Node::start(&[LISTENS, SINGLE_KEY]);
     let script = r#"EVAL "return redis.call('mget', KEYS[1], KEYS[2])" 2 a b"#;
     assert_counts(&node, "unsupported_command", &["MULTI", "XLEN a", "EXEC"]);
     assert_counts(&node, "script_keys", &["MULTI", script, "EXEC"]);
     assert_counts(&node, "script_keys", &["MULTI", "INCR a", script, "EXEC"]);
-    assert_counts(
-        &node,
-        "watched_keys",
-        &["WATCH a", "MULTI", "INCR b", "EXEC"],
-    );
 }
 
 #[test]
@@ -120,7 +116,7 @@ fn the_verdict_notes_writes_to_a_full_collection_and_leads_to_its_key() {
     assert_eq!(
         verdict["reasons"][0]["text"],
         "3 writes were refused in the last minute because a collection would exceed \
-         HYPERCACHE_COLLECTION_LIMIT: `hypercache top` names the largest keys (SADD)"
+         HYPERCACHE_COLLECTION_LIMIT: `hypercache top` names the largest keys (EXEC, SADD)"
     );
     assert_eq!(report("/debug/usage")["largest_keys"][0]["key"], "index");
 }
@@ -160,7 +156,6 @@ fn a_cluster_counts_a_refusal_once_and_names_its_client() {
         ("collection_limit", &[&script("redis.pcall")]),
         ("value_limit", &["SETRANGE text 40000 x"]),
         ("value_limit", &[&add.replace("SADD {a}", "APPEND text")]),
-        ("watched_keys", &["WATCH a b", "UNWATCH"]),
         ("unsupported_command", &["BLPOP jobs 0"]),
     ];
     let total = || {
@@ -191,8 +186,8 @@ fn a_cluster_counts_a_refusal_once_and_names_its_client() {
             );
         }
     }
-    let note = "4 requests were refused in the last minute for a transaction with WATCH on keys that \
-                share no hash tag (WATCH): give the keys one {hash tag}";
+    let note = "4 requests were refused in the last minute for a command that this cache lacks (BLPOP): \
+                turn that feature of the application off, or keep it on Redis";
     eventually(
         || cluster.connect_management(0).get("/cluster/stats").json()["verdict"].take(),
         |it| {
@@ -207,7 +202,7 @@ fn a_cluster_counts_a_refusal_once_and_names_its_client() {
     assert!(
         cluster
             .node(0)
-            .has_logged_soon(r#""command":"watch","setting":"none""#)
+            .has_logged_soon(r#""command":"blpop","setting":"none""#)
     );
 }
 
@@ -309,7 +304,7 @@ fn a_value_beyond_its_quota_gets_no_advice_on_limits() {
 
 #[test]
 fn probes_typos_and_allowed_scripts_do_not_count() {
-    let node = Node::start(&[LISTENS, ("HYPERCACHE_SCRIPTS", "multi-key")]);
+    let node = Node::start(&[LISTENS]);
     let mut client = Client::of(&node);
     for probe in [
         "HELLO 4",
@@ -359,7 +354,7 @@ fn forbidden_writes_count_but_not_reads_or_missing_logins() {
 
 #[test]
 fn a_refusal_is_logged_once_with_its_setting_and_nothing_that_the_client_sent() {
-    let node = Node::start(&[LISTENS]);
+    let node = Node::start(&[LISTENS, SINGLE_KEY]);
     let mut client = Client::of(&node);
     for round in 0..20 {
         client.ask(&format!("XADD secret{round} * secret secret"));
@@ -367,14 +362,14 @@ fn a_refusal_is_logged_once_with_its_setting_and_nothing_that_the_client_sent() 
         client.ask(&format!(r#"EVAL "redis.pcall('secret{round}')" 0"#));
     }
     client.ask(r#"EVAL "redis.call('mget', KEYS[1], KEYS[2]) -- secret" 2 secret1 secret2"#);
-    assert!(node.has_logged_soon(r#""setting":"HYPERCACHE_SCRIPTS=multi-key""#));
+    assert!(node.has_logged_soon(r#""setting":"HYPERCACHE_SCRIPTS""#));
     assert_eq!(node.times_logged(LOGGED), 4);
     assert_eq!(node.times_logged(r#""command":"xadd","setting":"none""#), 1);
 
     let (metrics, report) = (node.metrics(), reported(&node));
     let expected = [
         r#"{reason="unsupported_command",setting="none"} 60"#,
-        r#"{reason="script_keys",setting="HYPERCACHE_SCRIPTS=multi-key"} 1"#,
+        r#"{reason="script_keys",setting="HYPERCACHE_SCRIPTS"} 1"#,
     ];
     assert_eq!(counted(&metrics), expected);
     assert_eq!(report[0]["commands"], json!(["ft.*", "xadd"]));

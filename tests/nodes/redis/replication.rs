@@ -52,7 +52,8 @@ fn wait_counts_the_weakest_write() {
     for (requests, replicas) in [
         (&["INCR n", "SET k v"][..], "1"),
         (&["GET k"], "1"),
-        (&["SET k v EX 100", "MSET a 1 b 2", "PUBLISH c m"], "2"),
+        (&["SET k v EX 100", "MSET a 1", "PUBLISH c m"], "2"),
+        (&["MSET a 1 b 2"], "1"),
         (&["SET k v XX"], "1"),
         (&["FLUSHALL"], "0"),
         (&["MULTI", "SET k v", "SET k w", "EXEC"], "1"),

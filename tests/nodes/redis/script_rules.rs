@@ -113,33 +113,19 @@ fn one_of_several_clients_adds_a_member_first() {
 }
 
 #[test]
-fn an_index_update_that_cannot_be_exact_changes_nothing() {
+fn an_index_update_that_fails_changes_nothing() {
     let node = Node::start(&[LISTENS, PATIENT]);
     let client = &mut Client::of(&node);
-    for rest in [
-        "if redis.call('srem', 'b', 'x') == 1 then redis.call('sadd', 'c', 'x') end",
-        "redis.call('sadd', 'b', 'x') redis.call('scard', 'b')",
-        "redis.call('zadd', 'b', 'incr', 1, 'x')",
-        "redis.call('zadd', 'b', 'no score', 'x')",
+    assert_eq!(client.ask("SET text 1"), "OK");
+    for (rest, code) in [
+        ("redis.call('zadd', 'b', 'no score', 'x')", "-ERR"),
+        ("redis.call('sadd', 'text', 'x')", "-WRONGTYPE"),
     ] {
-        let reply = eval(
-            client,
-            &format!("redis.call('set', KEYS[1], 1) {rest}"),
-            &["a"],
-        );
-        assert!(reply.starts_with("-ERR"), "{rest}: {reply}");
-        assert_eq!(client.ask("DBSIZE"), "0", "{rest}");
+        let script = format!("redis.call('set', KEYS[1], 1) {rest}");
+        let reply = eval(client, &script, &["a"]);
+        assert!(reply.starts_with(code), "{rest}: {reply}");
+        assert_eq!(client.ask("DBSIZE"), "1", "{rest}");
     }
-    assert_eq!(client.ask("SET b text"), "OK");
-    let reply = eval(
-        client,
-        "redis.call('set', KEYS[1], 1) redis.call('sadd', 'b', 'x')",
-        &["a"],
-    );
-    assert!(
-        reply.starts_with("-WRONGTYPE") && reply.ends_with("changes remain"),
-        "{reply}"
-    );
 }
 
 #[test]

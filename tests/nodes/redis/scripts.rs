@@ -243,7 +243,6 @@ fn a_script_that_exceeds_a_limit_changes_nothing() {
             "while true do redis.pcall('get', KEYS[1]) end",
             "nothing was changed",
         ),
-        ("redis.pcall('get', 'undeclared')", "only KEYS[1]"),
     ] {
         let script =
             format!("redis.call('set', KEYS[1], 'after') pcall(function() {excess} end) return 1");

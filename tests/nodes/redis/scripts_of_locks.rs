@@ -48,23 +48,6 @@ fn one_client_gets_a_lock_whose_key_its_script_derives() {
 }
 
 #[test]
-fn a_script_that_has_turned_to_another_key_may_use_no_second() {
-    let node = Node::start(&[LISTENS, PATIENT]);
-    let client = &mut Client::of(&node);
-    for rest in [
-        "redis.call('incr', KEYS[1])",
-        "redis.call('del', KEYS[1])",
-        "redis.call('sadd', 'c', 1)",
-        "redis.call('scan', 0)",
-    ] {
-        let script = format!("redis.call('incr', KEYS[2]) {rest}");
-        let reply = eval(client, &script, &["a", "b"]);
-        assert!(reply.contains("may access only"), "{rest}: {reply}");
-        assert_eq!(client.ask("DBSIZE"), "0", "{rest}");
-    }
-}
-
-#[test]
 fn a_release_replaces_a_key_that_it_has_not_read() {
     for placement in ["hash", "slots"] {
         let cluster = Cluster::start(4, &[LISTENS, PATIENT, ("HYPERCACHE_PLACEMENT", placement)]);

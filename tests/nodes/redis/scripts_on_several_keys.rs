@@ -1,4 +1,4 @@
-//! Scripts that are committed key by key.
+//! Scripts on keys of several partitions.
 
 use std::thread;
 
@@ -8,8 +8,6 @@ use super::scripts_that_clean_up::{PATIENT, fill};
 use crate::support::cluster::Cluster;
 use crate::support::files::Folder;
 use crate::support::node::Node;
-
-const MULTI_KEY: (&str, &str) = ("HYPERCACHE_SCRIPTS", "multi-key");
 
 const COUNT_BOTH: &str = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])";
 
@@ -41,18 +39,8 @@ fn count_of(cluster: &Cluster, key: &str) -> usize {
 }
 
 #[test]
-fn by_default_a_second_key_is_refused_with_the_setting_and_its_price() {
-    let node = Node::start(&[LISTENS]);
-    let mut client = Client::of(&node);
-    let reply = eval(&mut client, COUNT_BOTH, &["a", "b"]);
-    assert!(reply.contains("HYPERCACHE_SCRIPTS=multi-key") && reply.contains("gives up atomicity"));
-    assert_eq!(client.ask("MGET a b"), "[nil nil]");
-    assert_eq!(eval(&mut client, COUNT_BOTH, &["a", "a"]), "2");
-}
-
-#[test]
 fn a_script_that_fails_writes_none_of_its_keys() {
-    let node = Node::start(&[LISTENS, MULTI_KEY]);
+    let node = Node::start(&[LISTENS]);
     let mut client = Client::of(&node);
     for end in [
         "error('no')",
@@ -67,7 +55,7 @@ fn a_script_that_fails_writes_none_of_its_keys() {
 
 #[test]
 fn a_busy_counter_that_reads_a_second_key_counts_every_request_once() {
-    let cluster = Cluster::start(3, &[LISTENS, MULTI_KEY]);
+    let cluster = Cluster::start(3, &[LISTENS]);
     assert_eq!(Client::of(cluster.node(0)).ask("SET previous 1000"), "OK");
     let script = "return redis.call('get', KEYS[1]) + redis.call('incr', KEYS[2])";
     let mut replies = replies_to(&cluster, |client, _| {
@@ -81,27 +69,21 @@ fn a_busy_counter_that_reads_a_second_key_counts_every_request_once() {
 }
 
 #[test]
-fn a_partly_committed_script_says_so_and_never_runs_again() {
-    let cluster = Cluster::start(3, &[LISTENS, MULTI_KEY]);
-    // Half of the clients only disturb the second key.
+fn a_script_commits_whole_beside_writers_of_its_second_key() {
+    let cluster = Cluster::start(3, &[LISTENS]);
     let replies = replies_to(&cluster, |client, number| match number % 2 {
         0 => eval(client, COUNT_BOTH, &["first", "second"]),
         _ => client.ask("INCR second"),
     });
-    let (errors, counts): (Vec<_>, Vec<_>) =
-        replies.iter().partition(|reply| reply.starts_with('-'));
-    assert!(!errors.is_empty(), "no script met a conflict");
-    for error in errors {
-        let partial = "-ERR the script's result is partial: KEYS[2] was not written because another client changed it";
-        assert!(error.starts_with(partial), "{error}");
-    }
+    let mut counts = Vec::from_iter(replies.iter().map(|it| it.parse::<usize>().expect(it)));
+    counts.sort_unstable();
+    assert_eq!(counts, Vec::from_iter(1..=120));
     assert_eq!(count_of(&cluster, "first"), 60);
-    assert_eq!(count_of(&cluster, "second"), counts.len());
 }
 
 #[test]
 fn undeclared_keys_are_read_and_written() {
-    let node = Node::start(&[LISTENS, MULTI_KEY, PATIENT]);
+    let node = Node::start(&[LISTENS, PATIENT]);
     let mut client = Client::of(&node);
     fill(&mut client, "n:", 500);
     let sum = "local sum = 0
@@ -116,7 +98,7 @@ fn undeclared_keys_are_read_and_written() {
 
 #[test]
 fn a_run_on_guessed_keys_changes_and_publishes_nothing() {
-    let node = Node::start(&[LISTENS, MULTI_KEY]);
+    let node = Node::start(&[LISTENS]);
     let [mut client, mut subscriber] = [(); 2].map(|()| Client::of(&node));
     assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe news 1]");
     assert_eq!(client.ask("MSET guard 1 a 1"), "OK");
@@ -131,30 +113,29 @@ fn a_run_on_guessed_keys_changes_and_publishes_nothing() {
 }
 
 #[test]
-fn the_keys_and_the_runs_of_a_script_are_limited() {
-    let node = Node::start(&[LISTENS, MULTI_KEY, PATIENT]);
+fn a_script_follows_many_links_and_its_keys_are_limited() {
+    let node = Node::start(&[LISTENS, PATIENT]);
     let mut client = Client::of(&node);
-    for link in 0..20 {
-        assert_eq!(client.ask(&format!("SET {link} {}", link + 1)), "OK");
+    for link in 0..70 {
+        assert_eq!(client.ask(&format!("SET link{link}x {}", link + 1)), "OK");
     }
     let follow = |links| {
-        format!("local at = 0 for _ = 1, {links} do at = redis.call('get', at) end return at")
+        let step = "at = redis.call('get', 'link' .. at .. 'x')";
+        format!("local at = 0 for _ = 1, {links} do {step} end return at")
     };
-    assert_eq!(eval(&mut client, &follow(15), &[]), "15");
-    let reply = eval(&mut client, &follow(16), &[]);
-    assert!(reply.contains("after 16 runs"), "{reply}");
+    assert_eq!(eval(&mut client, &follow(60), &[]), "60");
 
     let store = |keys| format!("for i = 1, {keys} do redis.call('set', 'k' .. i, 1) end");
-    let reply = eval(&mut client, &store(1025), &[]);
-    assert!(reply.contains("at most 1024 keys"), "{reply}");
-    assert_eq!(client.ask("DBSIZE"), "20");
-    assert_eq!(eval(&mut client, &store(1024), &[]), "nil");
-    assert_eq!(client.ask("DBSIZE"), "1044");
+    let reply = eval(&mut client, &store(10_001), &[]);
+    assert!(reply.contains("at most 10000 keys"), "{reply}");
+    assert_eq!(client.ask("DBSIZE"), "70");
+    assert_eq!(eval(&mut client, &store(5_000), &[]), "nil");
+    assert_eq!(client.ask("DBSIZE"), "5070");
 }
 
 #[test]
 fn many_clients_add_their_keys_to_one_tag() {
-    let cluster = Cluster::start(3, &[LISTENS, MULTI_KEY]);
+    let cluster = Cluster::start(3, &[LISTENS]);
     let script = "local page = KEYS[1] .. redis.call('incr', KEYS[1])
         redis.call('sadd', 'tag', page)
         return page";
@@ -170,7 +151,7 @@ fn many_clients_add_their_keys_to_one_tag() {
 
 #[test]
 fn in_a_transaction_it_runs_between_the_commands_around_it() {
-    let node = Node::start(&[LISTENS, MULTI_KEY]);
+    let node = Node::start(&[LISTENS]);
     let mut client = Client::of(&node);
     let script = format!("EVAL \"{COUNT_BOTH}\" 2 a b");
     let lines = ["SET a 1", "SET b 10", &script, "INCR a", "INCR b"];
@@ -179,7 +160,7 @@ fn in_a_transaction_it_runs_between_the_commands_around_it() {
     assert_eq!(client.ask("WATCH a"), "OK");
     assert_eq!(
         client.transaction(&[&script, "EVAL 'return 1' 0", "GET a"]),
-        "[-ERR after WATCH, or in a transaction that uses a key or a hash tag twice, a script may access only KEYS[1] 1 3]"
+        "[13 1 4]"
     );
 }
 
@@ -188,7 +169,7 @@ fn every_key_is_authorized() {
     let folder = Folder::new();
     let policy = "tokens: [{id: cart, token: cart, scopes: ['read:0/cart:', 'read:0/price:', 'write:0/cart:']}]";
     let policy = folder.file("policy.yaml", policy);
-    let node = Node::start(&[LISTENS, MULTI_KEY, ("HYPERCACHE_AUTH_CONFIG", &policy)]);
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_AUTH_CONFIG", &policy)]);
     let mut client = Client::of(&node);
     assert_eq!(client.ask("AUTH cart"), "OK");
     for keys in [

@@ -224,10 +224,14 @@ fn no_page_outlives_its_tag_while_others_add_pages() {
 fn an_error_undoes_the_deletes_unless_the_script_has_listed_keys() {
     let node = Node::start(&[LISTENS]);
     let mut client = Client::of(&node);
-    for end in ["error('no')", "while true do end", "redis.call('get', 'b')"] {
+    for end in [
+        "error('no')",
+        "while true do end",
+        "redis.call('lpop', 'b')",
+    ] {
         assert_eq!(client.ask("MSET a 1 b 1"), "OK");
         let script = format!("redis.call('del', 'a') {end} redis.call('del', 'b')");
-        assert!(eval(&mut client, &script, &[]).starts_with("-ERR "));
+        assert!(eval(&mut client, &script, &[]).starts_with('-'));
         assert_eq!(client.ask("MGET a b"), "[1 1]");
         let reply = eval(
             &mut client,
@@ -277,26 +281,18 @@ fn a_paused_script_keeps_its_state_and_its_protected_calls() {
 }
 
 #[test]
-fn a_script_that_lists_keys_may_use_its_first_key_and_with_multi_key_all() {
+fn a_script_that_lists_keys_may_use_any() {
     let count = "local keys = redis.call('keys', 'n:*')
         for _, key in ipairs(keys) do redis.call('incr', KEYS[1]) redis.call('del', key) end
         return redis.call('get', KEYS[1])";
     let double = "for _, key in ipairs(redis.call('keys', 'n:*')) do redis.call('set', key, 2 * redis.call('get', key)) end";
-    for scripts in ["auto", "multi-key"] {
-        let node = Node::start(&[LISTENS, ("HYPERCACHE_SCRIPTS", scripts), PATIENT]);
-        let mut client = Client::of(&node);
-        fill(&mut client, "n:", 1100);
-        let reply = eval(&mut client, double, &[]);
-        match scripts {
-            "auto" => assert!(reply.contains("HYPERCACHE_SCRIPTS=multi-key"), "{reply}"),
-            _ => assert_eq!(
-                (&*reply, &*client.ask("MGET n:1 n:1099")),
-                ("nil", "[2 2198]")
-            ),
-        }
-        assert_eq!(eval(&mut client, count, &["count"]), "1100");
-        assert_eq!(client.ask("KEYS *"), "[count]");
-    }
+    let node = Node::start(&[LISTENS, PATIENT]);
+    let mut client = Client::of(&node);
+    fill(&mut client, "n:", 1100);
+    assert_eq!(eval(&mut client, double, &[]), "nil");
+    assert_eq!(client.ask("MGET n:1 n:1099"), "[2 2198]");
+    assert_eq!(eval(&mut client, count, &["count"]), "1100");
+    assert_eq!(client.ask("KEYS *"), "[count]");
 }
 
 #[test]
@@ -464,7 +460,8 @@ fn a_flush_keeps_its_place_in_a_pipeline_or_transaction() {
     assert_eq!(client.transaction(&["INCR c", "INCR c", flush]), "[2 3 1]");
 
     // Both commands on the key are one write, so the script cannot run between them.
-    let refusal = "-ERR after WATCH, or in a transaction that uses a key or a hash tag twice, a script may access only KEYS[1]";
+    let refusal =
+        "-ERR in this transaction, a script may neither list keys nor delete more than 10000";
     assert_eq!(
         client.transaction(&["SET a 1", flush, "INCR a"]),
         format!("[OK {refusal} 2]")

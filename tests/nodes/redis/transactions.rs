@@ -112,10 +112,10 @@ fn scripts_share_the_write_of_their_key_and_fail_alone() {
     let mut client = Client::of(&node);
     let incr = "'return redis.call(\"incr\", KEYS[1])'";
     let hash = client.ask(&format!("SCRIPT LOAD {incr}"));
-    let fails = "EVAL 'redis.call(\"incr\", KEYS[1]) return redis.call(\"get\", \"x\")' 1 n";
+    let fails = "EVAL 'redis.call(\"incr\", KEYS[1]) return redis.call(\"lpop\", KEYS[1])' 1 n";
     let lines = ["SET n 5", &format!("EVALSHA {hash} 1 n"), fails, "GET n"];
     let reply = client.transaction(&lines);
-    let is_refused = reply.starts_with("[OK 6 -ERR a script may access only KEYS[1], ");
+    let is_refused = reply.starts_with("[OK 6 -WRONGTYPE ");
     assert!(is_refused && reply.ends_with(" 6]"), "{reply}");
 
     assert_eq!(client.ask("SCRIPT FLUSH"), "OK");
@@ -131,18 +131,29 @@ fn scripts_share_the_write_of_their_key_and_fail_alone() {
 fn a_transaction_with_more_work_than_one_write_takes_goes_on_in_another() {
     let node = Node::start(&[LISTENS, ("HYPERCACHE_VALUE_LIMIT", "2000")]);
     let mut client = Client::of(&node);
-    let counts: Vec<String> = (1..=3000).map(|count| count.to_string()).collect();
-    let reply = client.transaction(&["INCR n"; 3000]);
+    let counts: Vec<String> = (1..=9000).map(|count| count.to_string()).collect();
+    let reply = client.transaction(&["INCR n"; 9000]);
     assert_eq!(reply, format!("[{}]", counts.join(" ")));
-    assert_eq!(client.ask("GET n"), "3000");
+    assert_eq!(client.ask("GET n"), "9000");
 
     let too_large = format!("SET n {}", "x".repeat(2001));
     let reply = client.transaction(&["INCR n", &too_large, "GET n"]);
-    assert!(reply.starts_with("[3001 -ERR 2001 bytes, at most 2000 fit"));
-    assert!(reply.ends_with(" 3001]"), "{reply}");
+    assert!(reply.starts_with("[9001 -ERR 2001 bytes, at most 2000 fit"));
+    assert!(reply.ends_with(" 9001]"), "{reply}");
 
     assert!(node.has_logged_soon("too large to be atomic"));
     assert_eq!(node.metric("redis_split_transactions_total"), 1);
+}
+
+#[test]
+fn a_set_is_rebuilt_with_twenty_thousand_commands_in_one_write() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    let adds = (0..20_000).map(|member| format!("SADD allowed {member}"));
+    let lines = Vec::from_iter(["DEL allowed".to_owned()].into_iter().chain(adds));
+    assert!(!client.transaction(&lines).contains('-'));
+    assert_eq!(client.ask("SCARD allowed"), "20000");
+    assert_eq!(node.metric("redis_split_transactions_total"), 0);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Scripts and transactions add to two counters of a hash tag together, while others only read them. Every reply has
-//! both counts, which must be equal, and in the order of real time and of each connection.
+//! both counts, which must be equal, and in the order of real time and of each connection. Under hash placement,
+//! the two have different owners.
 
 use super::{Law, Scene, Weather};
 use crate::client::{Client, Pace};

@@ -324,7 +324,7 @@ fn refuse<S: KeyService<Format = RedisFormat, Job = Job>>(
         pipeline.closes |= service.refuse_lapsed_login(state);
     }
     pipeline.responses.events.refuse(index);
-    session.refuse(error, pipeline);
+    session.refuse_request(args, error, pipeline);
 }
 
 /// Looks up a command, and checks the request's argument count and size.
@@ -644,7 +644,7 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
         Err(error) => error,
     };
-    session.refuse(&error, pipeline);
+    session.refuse_request(args, &error, pipeline);
     Ok(Handled::Done(length))
 }
 

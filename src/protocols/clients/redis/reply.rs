@@ -107,6 +107,11 @@ impl Error {
         matches!(self.refusal, Some(Refusal::WorkLimit | Refusal::ValueLimit))
     }
 
+    /// Whether a request has changed nothing, because its reply can never fit.
+    pub fn is_beyond_buffers(&self) -> bool {
+        self.refusal == Some(Refusal::BufferLimit)
+    }
+
     /// An error that a script raised. Its first word is its code, which may be any.
     pub fn of_script(line: String) -> Self {
         Self::coded("", line)

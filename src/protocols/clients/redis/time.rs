@@ -3,7 +3,9 @@
 use super::parser::{Args, integer};
 use super::reply::{Error, push_array, push_bulk};
 use crate::clock::UnixMs;
+use crate::cluster::protocol::HOLDS;
 use crate::server::{Calendar, Context};
+use crate::settings::Multi;
 use crate::settings::{ScriptCpuLimit, Scripts};
 
 /// An item travels in one frame, and nodes take this much whatever their own limits are.
@@ -30,6 +32,9 @@ pub struct Moment {
     pub has_looked: bool,
     /// Whether a transaction runs again, now that it has working memory.
     pub is_retry: bool,
+    /// Whether keys of any slots can commit together. Beside release 0.11.0 they cannot.
+    pub spans_slots: bool,
+    pub multi: Multi,
 }
 
 impl Moment {
@@ -44,6 +49,8 @@ impl Moment {
             script_cpu_limit: context.settings.script_cpu_limit,
             has_looked: false,
             is_retry: false,
+            spans_slots: context.view.all_speak(HOLDS),
+            multi: context.settings.multi,
         }
     }
 
@@ -59,6 +66,8 @@ impl Moment {
             script_cpu_limit: ScriptCpuLimit::Auto,
             has_looked: false,
             is_retry: false,
+            spans_slots: false,
+            multi: Multi::Atomic,
         }
     }
 
@@ -80,7 +89,7 @@ impl Moment {
         }
     }
 
-    /// The lower limits under which a command on a hash tag is tried while it has no working memory.
+    /// The lower limits under which a command on several keys is tried while it has no working memory.
     #[must_use]
     pub fn tried(self) -> Self {
         Self {

@@ -50,6 +50,11 @@ pub fn info(call: Call<'_, '_>) -> Called {
         .unwrap_or_default();
     let quota = call.cluster.local().shard().scripts_quota().unwrap_or(0);
     let scripts_limit = quota * call.counters.len() as u64;
+    // Every policy spares the sets without a TTL. Symfony's tags need that, and ask for it by this prefix.
+    let policy = match settings.eviction.name() {
+        name if name.starts_with("volatile-") => name.to_owned(),
+        name => format!("volatile-sets-{name}"),
+    };
     let lines: &[&str] = &[
         "# Server",
         &format!("redis_version:{REDIS_VERSION}"),
@@ -81,7 +86,7 @@ pub fn info(call: Call<'_, '_>) -> Called {
         // No `used_memory_lua`: SpamAssassin would take it as leave to send scripts on many keys.
         &format!("maxmemory:{}", usage.memory_limit_bytes),
         &format!("maxmemory_human:{}", human(usage.memory_limit_bytes)),
-        &format!("maxmemory_policy:{}", settings.eviction),
+        &format!("maxmemory_policy:{policy}"),
         &format!("number_of_cached_scripts:{}", scripts.items),
         &format!("used_memory_scripts:{}", scripts.bytes),
         &format!("used_memory_scripts_human:{}", human(scripts.bytes)),

@@ -222,9 +222,7 @@ pub fn msetnx<'a>(args: Args<'a>, moment: &Moment) -> Translated<'a> {
         len if len % 2 == 1 && args.from(3).step_by(2).all(|key| key == args.get(1)) => {
             setnx(args.without(len - 3), moment)
         }
-        _ => Err(hash_tag::refusal(
-            "MSETNX supports only one key: multi-key writes are not atomic",
-        )),
+        _ => Err(hash_tag::refusal("MSETNX supports only one key or slot")),
     }
 }
 

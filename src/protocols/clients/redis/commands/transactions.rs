@@ -7,6 +7,7 @@ use crate::auth::Scope;
 use crate::clients::job::IfOverBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::redis::execution::hash_tag;
+use crate::clients::redis::execution::hash_tag::Span;
 use crate::clients::redis::execution::job;
 use crate::clients::redis::execution::plan::Plan;
 use crate::clients::redis::execution::plan::{Seen, Work};
@@ -38,6 +39,7 @@ pub fn exec(call: Call<'_, '_>) -> Called {
     let mut queue = queue.ok_or_else(|| Error::new("EXEC without MULTI"))?;
     queue.requests.working_memory = session.admission.grant.take();
     let watched = std::mem::take(&mut session.watched);
+    let has_refused_watch = std::mem::take(&mut session.has_refused_watch);
     if queue.is_refused {
         return Err(Error::coded(
             "EXECABORT",
@@ -47,11 +49,15 @@ pub fn exec(call: Call<'_, '_>) -> Called {
     if !queue.scopes.is_empty() && session.refuses_while_loading(call.context, call.pipeline) {
         return Ok(None);
     }
+    let spans_slots = watched.iter().any(|it| it.spans_slots);
     let versions = watched.into_iter().map(|watched| {
         let seen = (*watched.seen.get())?;
         Some((watched.key, seen))
     });
-    let Some(watched) = versions.collect() else {
+    let Some(watched) = versions
+        .collect::<Option<_>>()
+        .filter(|_| !has_refused_watch)
+    else {
         // WATCH failed and already replied with an error.
         push_no_array(&mut call.pipeline.responses.bytes, session.resp);
         return Ok(None);
@@ -61,11 +67,14 @@ pub fn exec(call: Call<'_, '_>) -> Called {
     }
     call.pipeline.responses.is_for_lone_request = false;
     let out = &mut call.pipeline.responses.bytes;
-    let moment = Moment::of(call.context);
+    // Its requests were queued by the rules of its WATCH.
+    let mut moment = Moment::of(call.context);
+    moment.spans_slots |= spans_slots;
     let mut exec = Exec::new(queue.requests, watched, call.table, moment, out);
     exec.publisher = Publisher::of(call.context.caller);
     exec.reads = session.script_reads();
     exec.read_level = read_level(call.context, false);
+
     session.exec = Some(Box::new(exec));
     Ok(None)
 }
@@ -93,21 +102,22 @@ pub fn watch(call: Call<'_, '_>) -> Called {
             .chain(keys.iter().map(|it| &**it))
     };
     let is_one_key = keys.len() == 1 && watched.iter().all(|it| *it.key == *keys[0]);
-    if !is_one_key && hash_tag::common_slot(all().map(|key| namespace::split(key).1)).is_none() {
-        return Err(hash_tag::refusal(
-            "WATCH supports only one key: multi-key transactions are not atomic",
-        )
-        .refused(Refusal::WatchedKeys));
+    if !is_one_key && Span::of(all().map(|key| namespace::split(key).1), &call.moment()).is_none() {
+        return Err(
+            hash_tag::refusal("WATCH supports only one key or slot").refused(Refusal::WatchedKeys)
+        );
     }
     call.check_keys(all().count())?;
+    let (moment, resp) = (call.moment(), call.session.resp);
     // Watching a key again keeps the version seen first.
     let mut known: HashSet<&[u8]> = watched.iter().map(|it| &*it.key).collect();
     let new = keys.iter().filter(|key| known.insert(key));
     let new = Vec::from_iter(new.map(|key| Watched {
         key: (&**key).into(),
         seen: Seen::default(),
+        spans_slots: moment.spans_slots,
     }));
-    let (moment, resp) = (call.moment(), call.session.resp);
+
     let plan = |it: &Watched| {
         (
             it.key.clone(),
@@ -137,6 +147,6 @@ pub fn watch(call: Call<'_, '_>) -> Called {
 
 /// UNWATCH
 pub fn unwatch(call: Call<'_, '_>) -> Called {
-    call.session.watched = Vec::new();
+    (call.session.watched, call.session.has_refused_watch) = (Vec::new(), false);
     call.ok()
 }

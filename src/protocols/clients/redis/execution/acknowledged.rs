@@ -60,7 +60,8 @@ fn configured(settings: &Settings) -> Consistency {
 fn is_plain(command: &Command, args: Args<'_>) -> bool {
     match command.name {
         "set" => args.len() == 3 || args.len() == 5 && ExpiryUnit::of_option(args.get(3)).is_some(),
-        name => matches!(name, "setex" | "psetex" | "mset"),
+        "mset" => args.len() == 3,
+        name => matches!(name, "setex" | "psetex"),
     }
 }
 

@@ -7,12 +7,13 @@ use std::sync::{Arc, Weak};
 
 use super::admission::JobMemory;
 use super::command::Command as Row;
+use super::hash_tag::Span;
 use super::plan::{Plan, Work};
 use super::procedure::{
     Extent, Item, Items, Keys, Keyspace, Procedure, Running, Visit, working_bytes,
 };
 use super::transaction::slot;
-use super::{Call, Called, Steps, hash_tag, job, query};
+use super::{Call, Called, Steps, job, query};
 use crate::budget::ConnectionBudget;
 use crate::budget::working::{self, COUNTED_BYTES_MIN};
 use crate::clients::job::{Boxed, IfOverBudget};
@@ -40,7 +41,7 @@ const FIRST_READS: usize = 8;
 /// Runs a command on the cluster.
 pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
     let keys = call.command.concerns(call.args).count();
-    let (command, table, slot) = (call.command, call.table, slot_of(call));
+    let (command, table, slot) = (call.command, call.table, span_of(call));
     if slot.is_none() {
         call.check_keys(keys)?;
     }
@@ -63,10 +64,10 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
     let weight = copies * call.args.held() + keys * ITEM_BYTES;
     job(operation, weight, async move |steps| {
         let working_memory = (!has_turn).then(|| JobMemory::new(steps));
-        if let Some(number) = slot {
+        if let Some(span) = slot {
             let commit = async |moment, memory, steps: &mut Steps<'_>| {
                 slot::run(
-                    number,
+                    span,
                     (command, args.get()),
                     (database, resp),
                     (table, moment),
@@ -76,7 +77,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
                 .await
             };
             match in_slot(commit, moment, working_memory.as_ref(), steps).await {
-                // An item that no transaction holds moves as it does between slots.
+                // An item that no record can take moves in steps.
                 Err(error) if error.is_too_large() && command.moves_item() => {}
                 reply => {
                     return reply.map(|it| steps.pipeline.responses.bytes.extend_from_slice(&it));
@@ -131,10 +132,10 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
     })
 }
 
-/// The slot in which a command commits as one transaction, if it does.
-fn slot_of(call: &Call<'_, '_>) -> Option<u16> {
-    (hash_tag::is_enabled() && call.command.writes()).then_some(())?;
-    hash_tag::common_slot(slot::keys_of(call.command, call.args)?)
+/// `None` unless a command commits as one transaction.
+fn span_of(call: &Call<'_, '_>) -> Option<Span> {
+    call.command.writes().then_some(())?;
+    Span::of(slot::keys_of(call.command, call.args)?, &call.moment())
 }
 
 /// A transaction cannot wait once it sees its keys. If it finds no working memory then, or another node computes

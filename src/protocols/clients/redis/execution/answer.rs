@@ -1,6 +1,7 @@
 //! Chooses how a request of a connection runs.
 
 use super::command::{Combine, Run};
+use super::transaction::Exec;
 use super::transaction::slot;
 use super::{Call, Called, Effect, across, eval, multi_key, query};
 use crate::clients::redis::render::Reply;
@@ -48,5 +49,11 @@ pub fn answer(call: Call<'_, '_>) -> Called {
 #[inline(never)]
 fn in_one_slot(call: &Call<'_, '_>) -> Option<Called> {
     let client = (call.session.database, call.session.resp);
-    slot::begin((call.command, call.args), client, call.table, call.moment())
+    slot::begin(
+        (call.command, call.args),
+        client,
+        call.table,
+        call.moment(),
+        call.session.exec.as_deref().map(Exec::is_per_key),
+    )
 }

@@ -14,7 +14,7 @@ use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clock::UnixMs;
 use crate::server::Calendar;
-use crate::settings::{ScriptCpuLimit, Scripts};
+use crate::settings::{Multi, ScriptCpuLimit, Scripts};
 
 /// What is delegated. The numbers are sent.
 #[derive(Clone, Copy)]
@@ -44,7 +44,7 @@ pub fn begin(out: &mut Vec<u8>, kind: Delegated, resp: Resp, moment: &Moment) {
         kind as u8,
         (resp == Resp::V3).into(),
         scripts as u8,
-        moment.has_looked.into(),
+        u8::from(moment.has_looked) | u8::from(moment.spans_slots) << 1,
     ]);
     let cpu_micros = match moment.script_cpu_limit {
         ScriptCpuLimit::Auto => u64::MAX,
@@ -64,7 +64,7 @@ pub fn begin(out: &mut Vec<u8>, kind: Delegated, resp: Resp, moment: &Moment) {
 
 /// The inverse of [`begin`]. The kind is the number of a [`Delegated`].
 pub fn read_beginning(reader: &mut Reader<'_>) -> Result<(u8, Resp, Moment), Malformed> {
-    let [kind, is_resp3, scripts, has_looked] = reader.array()?;
+    let [kind, is_resp3, scripts, flags] = reader.array()?;
     let (now, wall) = (UnixMs(reader.u64()?), UnixMs(reader.u64()?));
     let moment = Moment {
         now,
@@ -76,8 +76,10 @@ pub fn read_beginning(reader: &mut Reader<'_>) -> Result<(u8, Resp, Moment), Mal
             micros => ScriptCpuLimit::Given(Duration::from_micros(micros.clamp(1, 1_000_000))),
         },
         scripts: *SCRIPTS.get(usize::from(scripts)).ok_or(Malformed)?,
-        has_looked: has_looked != 0,
+        has_looked: flags & 1 != 0,
         is_retry: false,
+        spans_slots: flags & 2 != 0,
+        multi: Multi::Atomic,
     };
     let resp = if is_resp3 == 0 { Resp::V2 } else { Resp::V3 };
     Ok((kind, resp, moment))

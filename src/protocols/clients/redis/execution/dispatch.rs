@@ -6,7 +6,6 @@ use super::command::{Combine, Command, Run, Table};
 use super::draft::{self, Drafts};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, Resp, push_integer};
-use crate::hash::Placement;
 
 /// Appends the reply to a request that is no script.
 ///
@@ -38,10 +37,7 @@ pub fn run<'d>(
             )?);
             Ok(())
         }
-        _ if command.is_all_or_none(args)
-            && Placement::chosen() == Placement::Slots
-            && drafts.has_keys_of(command, args) =>
-        {
+        _ if command.is_all_or_none(args) && drafts.has_keys_of(command, args) => {
             set_all_or_none(drafts, table, (command, args), reply)
         }
         _ => {

@@ -26,6 +26,8 @@ use crate::telemetry::refusals::Refusal;
 
 /// The fixed cost charged per request, even if it fails.
 const REQUEST_BYTES: usize = 1 << 10;
+/// The same for a request on one key that a client has queued. Unlike a script's, its bytes were paid for as they came.
+const QUEUED_REQUEST_BYTES: usize = 128;
 
 /// Commands on a collection may search and copy this much before it becomes a rope, however small.
 const FLAT_BYTES_MIN: usize = 16 << 10;
@@ -367,7 +369,11 @@ impl<'a> Draft<'a> {
             self.make_rope();
         }
         let searched = self.flat_collection_bytes() / SEARCH_DIVISOR;
-        self.charge(REQUEST_BYTES + searched)?;
+        let fixed = match self.is_in_script {
+            true => REQUEST_BYTES,
+            false => QUEUED_REQUEST_BYTES,
+        };
+        self.charge(fixed + searched)?;
         self.flat_bytes += searched;
         self.seed = splitmix64(self.seed);
         let before = reply.len();

@@ -1,7 +1,7 @@
 //! Runs a script that comes alone, in the most atomic way that reaches its keys.
 //!
 //! ```text
-//!  EVAL:    look the script up ─► store it if missing ─┬─► run it on its first key ─► in its slot, on several, or incrementally
+//!  EVAL:    look the script up ─► store it if missing ─┬─► run it on its first key ─► as a transaction, or incrementally
 //!  EVALSHA: look the script up ────────────────────────┘
 //! ```
 //!
@@ -25,7 +25,7 @@ use super::transaction::slot;
 use super::{Call, Called, Command as Row, Job, Steps, Table};
 
 use crate::clients::keyspace::keys;
-use crate::clients::redis::execution::hash_tag;
+use crate::clients::redis::execution::hash_tag::Span;
 use crate::clients::redis::lua::HASH_DIGITS;
 use crate::clients::redis::lua::{self, Script};
 use crate::clients::redis::messaging::channels::Publisher;
@@ -247,11 +247,10 @@ impl ToRun {
     }
 
     /// Whether it declares several keys that can be committed together. It most likely uses them.
-    fn declares_one_slot(&self) -> bool {
+    fn declares_several_keys(&self) -> bool {
         let is_one_slot =
-            |keys: Args<'_>| keys.len() > 1 && hash_tag::common_slot(keys.from(0)).is_some();
-        hash_tag::is_enabled()
-            && self.place.is_some()
+            |keys: Args<'_>| keys.len() > 1 && Span::of(keys.from(0), &self.moment).is_some();
+        self.place.is_some()
             && self.moment.scripts != Scripts::SingleKey
             && declared_keys(self.args.get()).is_ok_and(is_one_slot)
     }
@@ -292,7 +291,7 @@ impl ToRun {
         }
         if !is_here
             || lua::last_cpu_time().is_some()
-            || self.declares_one_slot()
+            || self.declares_several_keys()
             || call.budget.core().is_crowded()
         {
             // A job ends the pass over the pipeline, so other clients get a turn between slow scripts.
@@ -435,7 +434,7 @@ impl ToRun {
     }
 
     async fn run(mut self, script: Arc<Script>, steps: &mut Steps<'_>) -> Result<(), Error> {
-        let (key, place, is_in_slot) = (self.key.take(), self.place, self.declares_one_slot());
+        let (key, place, is_in_slot) = (self.key.take(), self.place, self.declares_several_keys());
         if self.order == ScriptOrder::Connection && steps.is_ahead() {
             protocols::count_queued_script();
         }

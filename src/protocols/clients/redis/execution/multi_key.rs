@@ -1,4 +1,4 @@
-//! Requests on several keys.
+//! Requests on several keys that commit one by one. `transaction::slot` has the others.
 //!
 //! A request that returns an array runs as a sequence of commands. One with a combined reply is
 //! a job: its keys are processed concurrently and the outcomes counted. This is not atomic, so a

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`invocation`] | a script with its arguments, as a change of its first key |
 //! | [`host`] | the commands that it calls, on drafts of its keys |
-//! | [`several_keys`] | commits a script key by key, if it uses more than its first |
+//! | [`several_keys`] | commits a script key by key: the steps of an incremental one, and any beside release 0.11.0 |
 //! | [`incremental`] | runs a script that lists keys, in steps |
 //! | [`read_set`] | the keys that these two have read, and their deletes |
 //! | [`index`] | their changes of collections that they have not read |
@@ -105,7 +105,8 @@ pub fn declared_keys(args: Args<'_>) -> Result<Args<'_>, Error> {
 
 /// Whether a request runs a script that may write several of its declared keys.
 pub fn may_span_keys(command: &Row, args: Args<'_>, moment: &Moment) -> bool {
-    moment.scripts == Scripts::MultiKey
+    !moment.spans_slots
+        && moment.scripts == Scripts::MultiKey
         && matches!(command.run, Run::Script(_))
         && declared_keys(args).is_ok_and(|keys| keys.len() > 1)
 }
@@ -124,6 +125,7 @@ pub fn further_keys(script: &Script, first: &[u8], moment: &Moment, table: &Tabl
     let has_tag = || hash_tag::is_enabled() && slot::hash_tag(first).is_some();
     match (moment.scripts, named_keys::of(script, table)) {
         (Scripts::Off | Scripts::SingleKey, _) | (_, NamedKeys::Declared) => FurtherKeys::None,
+        _ if moment.spans_slots => FurtherKeys::Any,
         (Scripts::Auto, NamedKeys::Computed) if has_tag() => FurtherKeys::InSlot,
         (Scripts::Auto, NamedKeys::Read) if hash_tag::is_enabled() => FurtherKeys::InSlot,
         (Scripts::Auto, NamedKeys::Read) => FurtherKeys::None,

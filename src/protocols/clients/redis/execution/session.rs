@@ -18,6 +18,7 @@ use crate::clients::redis::cluster::Routing;
 use crate::clients::redis::cluster::sentinels::KnownPrimary;
 use crate::clients::redis::messaging::script_reads::ScriptReads;
 use crate::clients::redis::messaging::{Messaging, Tracking};
+use crate::clients::redis::parser::Args;
 use crate::clients::redis::render::RedisFormat;
 use crate::clients::redis::reply::{Error, Resp};
 use crate::namespace::Namespace;
@@ -53,8 +54,10 @@ pub struct Session {
     pub messages: Line,
     /// How many owners have its writes.
     pub acknowledged: Acknowledged,
-    /// The keys named by WATCH: one, or several of one slot.
+    /// The keys named by WATCH.
     pub watched: Vec<Watched>,
+    /// Whether a WATCH was refused, so that the next transaction lacks its guard.
+    pub has_refused_watch: bool,
     /// The scripts that the client has run lately.
     pub scripts: Recent,
     /// Only for a client of Sentinel.
@@ -128,6 +131,19 @@ impl Session {
             queue.is_refused = true;
         }
         error.answer(&mut pipeline.responses);
+    }
+
+    /// Like [`Session::refuse`], for a request that may be a WATCH. Its EXEC then does nothing.
+    #[cold]
+    pub fn refuse_request(
+        &mut self,
+        args: Args<'_>,
+        error: &Error,
+        pipeline: &mut Pipeline<RedisFormat>,
+    ) {
+        self.has_refused_watch |=
+            self.queue.is_none() && args.get(0).eq_ignore_ascii_case(b"watch");
+        self.refuse(error, pipeline);
     }
 
     /// Returns to the state of a new connection, which is still the same one to an operator.

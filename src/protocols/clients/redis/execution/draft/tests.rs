@@ -18,6 +18,8 @@ fn draft_of(item: Option<&Made<'static>>) -> Draft<'static> {
         scripts: Scripts::SingleKey,
         script_cpu_limit: ScriptCpuLimit::Auto,
         has_looked: false,
+        spans_slots: true,
+        multi: crate::settings::Multi::Atomic,
         is_retry: false,
     };
     let mut draft = Draft::new(None, moment, Resp::V3);

@@ -13,6 +13,7 @@ use crate::clients::redis::execution::draft::BeforeScript;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::draft::Drafts;
 use crate::clients::redis::execution::hash_tag;
+use crate::clients::redis::execution::hash_tag::Span;
 use crate::clients::redis::execution::{Command, Table};
 use crate::clients::redis::lua::{self, Host, Script};
 use crate::clients::redis::messaging::channels::{self, Publisher};
@@ -25,7 +26,6 @@ use crate::clients::redis::unsupported;
 use crate::cluster::pubsub::Messages;
 use crate::runtime::corrected_wall_micros;
 use crate::settings::Scripts;
-use crate::slot::slot_of;
 use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::refusals::Refusal;
 
@@ -52,8 +52,8 @@ const TIME_LEAD_MICROS_MAX: u64 = 10_000_000;
 #[derive(Clone, Copy)]
 pub enum Reach<'a> {
     FirstKey,
-    /// The keys of one slot, which commit together. It guesses those that are not known yet.
-    Slot(&'a ReadSet, u16),
+    /// Keys that commit together. It guesses those that are not known yet.
+    Slot(&'a ReadSet, Span),
     /// It takes other keys for missing, and for present if it only deletes them.
     Guessing(&'a ReadSet),
     /// It pauses for other keys. The reply is that of the request for which it has paused.
@@ -278,8 +278,7 @@ impl<'a, 'd> Commands<'a, 'd> {
             let room =
                 hash_tag::KEYS_MAX.saturating_sub(known.count() + self.effects.to_read.len());
             let next = read_ahead::following(key, &self.names, known.count().min(room / 2));
-            let is_valid =
-                |key: &Name| slot_of(key) == slot && keys::check(&known.database, key).is_ok();
+            let is_valid = |key: &Name| slot.has(key) && keys::check(&known.database, key).is_ok();
             self.effects
                 .to_read
                 .extend(next.into_iter().filter(is_valid));
@@ -432,6 +431,10 @@ impl<'a, 'd> Commands<'a, 'd> {
         self.drafts[0].moment().scripts
     }
 
+    fn spans_slots(&self) -> bool {
+        self.drafts[0].moment().spans_slots
+    }
+
     /// Whether the caller has the scopes for a command's keys. The connection has checked the first key.
     fn is_authorized(&self, command: &Command, args: Args<'_>) -> bool {
         let (Some(known), Some(caller)) = (self.known(), self.publisher.restricted()) else {
@@ -549,9 +552,18 @@ impl<'a, 'd> Commands<'a, 'd> {
     }
 
     fn is_index_update(&self, command: &Command, args: Args<'_>) -> bool {
+        let key = args.get(1);
         index::is_update(command, args)
-            && self.scripts() == Scripts::Auto
-            && !self.may_access(args.get(1))
+            && match self.scripts() {
+                Scripts::Off | Scripts::SingleKey => false,
+                // In the steps of an incremental script, it cannot conflict with other writers.
+                _ if self.spans_slots() => {
+                    !self.commits_with_first(key)
+                        && !self.is_first(key)
+                        && self.position(key).is_none()
+                }
+                scripts => scripts == Scripts::Auto && !self.may_access(key),
+            }
     }
 
     /// Whether the run has deleted a key without reading it. It then knows all that the key holds.
@@ -646,6 +658,7 @@ impl<'a, 'd> Commands<'a, 'd> {
     /// Whether the operator lets the script do more with a key than delete it.
     fn may_access(&self, key: &[u8]) -> bool {
         self.scripts() == Scripts::MultiKey
+            || self.scripts() == Scripts::Auto && self.spans_slots()
             || self.is_first(key)
             || self.commits_with_first(key)
             || self.has_emptied(key)
@@ -665,8 +678,8 @@ impl<'a, 'd> Commands<'a, 'd> {
     fn commits_with_first(&self, key: &[u8]) -> bool {
         self.scripts() != Scripts::SingleKey
             && match self.reach {
-                Reach::FirstKey => self.has_first_slot(key),
-                Reach::Slot(_, slot) => slot_of(key) == slot,
+                Reach::FirstKey => self.spans_slots() || self.has_first_slot(key),
+                Reach::Slot(_, span) => span.has(key),
                 _ => false,
             }
     }
@@ -735,6 +748,9 @@ impl<'a, 'd> Commands<'a, 'd> {
     fn restart(&mut self, restart: Restart) -> Failure {
         self.effects.restart = Some(restart);
         let message = match self.reach {
+            _ if restart == Restart::Incrementally => {
+                "in this transaction, a script may neither list keys nor delete more than 10000"
+            }
             Reach::Slot(..) => {
                 "in a transaction on one hash tag, a script may access only keys with that tag"
             }
@@ -761,18 +777,13 @@ impl<'a, 'd> Commands<'a, 'd> {
 /// The error for a key that the operator does not allow.
 #[cold]
 pub fn refusal(scripts: Scripts) -> Error {
-    let but = match scripts {
-        Scripts::SingleKey => "; HYPERCACHE_SCRIPTS=auto lets it delete other keys",
-        _ => ", and delete other keys",
-    };
-    let refusal = format!(
-        "a script may access only KEYS[1]{but}; HYPERCACHE_SCRIPTS=multi-key allows all keys, but \
-         gives up atomicity: each key is committed on its own, so other clients can see some of its \
-         writes without the others"
-    );
     let error = match scripts {
-        Scripts::SingleKey => Error::new(refusal),
-        _ => hash_tag::refusal(refusal),
+        Scripts::SingleKey => {
+            Error::new("a script may access only KEYS[1]; HYPERCACHE_SCRIPTS=auto allows all keys")
+        }
+        _ => hash_tag::refusal(
+            "a script may access only KEYS[1] and its slot, and delete other keys,",
+        ),
     };
     error.refused(Refusal::ScriptKeys)
 }

@@ -14,6 +14,7 @@ use crate::clients::collections::len_of;
 use crate::clients::commit_order::Ticket;
 use crate::clients::redis::execution::delegation::{self, Delegated};
 use crate::clients::redis::execution::draft::Draft;
+use crate::clients::redis::execution::hash_tag::Span;
 use crate::clients::redis::execution::{Command, Steps, Table};
 use crate::clients::redis::lua::{self, Input, Script};
 use crate::clients::redis::messaging::channels::Publisher;
@@ -90,7 +91,7 @@ impl Request {
     pub fn run_in_slot(
         &self,
         args: Args<'_>,
-        (known, slot, earlier_time): (&ReadSet, u16, u64),
+        (known, slot, earlier_time): (&ReadSet, Span, u64),
         drafts: &mut [Draft<'_>],
         reply: &mut Vec<u8>,
     ) -> (Result<(), Error>, Effects) {

@@ -106,19 +106,21 @@ impl ReadSet {
         self.position(name).is_some_and(|at| !self.keys[at].is_read)
     }
 
-    /// Adds a key without an item: one of a transaction, whose item comes with each run, or one to replace.
-    pub fn add(&mut self, name: &[u8], is_read: bool) {
-        match self.position(name) {
-            Some(position) => self.keys[position].is_read |= is_read,
-            None => {
-                self.positions.insert(name.into(), self.keys.len());
-                self.keys.push(Key {
-                    name: name.into(),
-                    item: None,
-                    is_read,
-                });
-            }
-        }
+    /// Adds a key without an item: one of a transaction, whose item comes with each run, or one to replace. Returns
+    /// its position.
+    pub fn add(&mut self, name: &[u8], is_read: bool) -> usize {
+        let position = self.position(name).unwrap_or_else(|| {
+            self.positions.insert(name.into(), self.keys.len());
+            let (name, item) = (name.into(), None);
+            self.keys.push(Key {
+                name,
+                item,
+                is_read,
+            });
+            self.keys.len() - 1
+        });
+        self.keys[position].is_read |= is_read;
+        position
     }
 
     /// How many keys were read.

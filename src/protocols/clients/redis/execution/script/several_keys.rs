@@ -488,7 +488,7 @@ async fn find_keys(
         } = ran.effects;
         attempt.known.look_for(&to_look_for, steps).await?;
         to_read = guessed;
-        (to_replace.iter()).for_each(|name| attempt.known.add(name, false));
+        (to_replace.iter()).for_each(|name| _ = attempt.known.add(name, false));
         if let Some(only) = only_key {
             attempt.known.forget(|_| true);
             (to_read, attempt.known.only_key) = ([only.clone()].into(), Some(only));

@@ -24,7 +24,7 @@ impl Session {
 
     /// Drops the queue and the watch. Returns whether a transaction was open.
     pub fn discard(&mut self) -> bool {
-        self.watched = Vec::new();
+        (self.watched, self.has_refused_watch) = (Vec::new(), false);
         self.queue.take().is_some()
     }
 
@@ -32,7 +32,7 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// If the memory budget is exceeded, or a key is watched and the request is not on its slot.
+    /// If the memory budget is exceeded, or a key is watched and the request cannot commit together with it.
     #[inline]
     pub fn queues(
         &mut self,
@@ -43,15 +43,16 @@ impl Session {
         let Some(queue) = self.queue.as_mut().filter(|_| !command.is_never_queued) else {
             return Ok(false);
         };
-        let shares_slot = |watched: &Watched| {
-            let keys = slot::keys_of(command, args);
-            keys.is_some_and(|keys| {
-                hash_tag::common_slot([namespace::split(&watched.key).1].into_iter().chain(keys))
-                    .is_some()
+        let commits_with = |watched: &Watched| {
+            slot::keys_of(command, args).is_some_and(|keys| {
+                let keys = [namespace::split(&watched.key).1].into_iter().chain(keys);
+                watched.spans_slots || hash_tag::common_slot(keys).is_some()
             })
         };
-        if let Some(watched) = self.watched.first().filter(|it| !shares_slot(it)) {
-            if command.is_barrier(args) && !matches!(command.run, Run::Across(_)) {
+        if let Some(watched) = self.watched.first().filter(|it| !commits_with(it)) {
+            if command.is_barrier(args)
+                && (watched.spans_slots || !matches!(command.run, Run::Across(_)))
+            {
                 let name = command.name;
                 return Err(Error::new(format!(
                     "'{name}' is not allowed in a transaction after WATCH"

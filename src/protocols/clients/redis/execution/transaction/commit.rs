@@ -79,6 +79,15 @@ impl Commit {
 
 /// Reads and changes do not share a step: one whose reads find no memory is run again.
 async fn read_and_change(groups: &[Arc<Group>], level: Consistency, steps: &mut Steps<'_>) {
+    if let [group] = groups
+        && group.slot.is_some()
+    {
+        let failure = group.transact(level, steps).await;
+        if failure.is_none() {
+            group.publish(steps).await;
+        }
+        return group.end(failure);
+    }
     for group in groups.iter().filter(|it| it.access == Access::None) {
         end_read(group, None);
     }
@@ -89,9 +98,7 @@ async fn read_and_change(groups: &[Arc<Group>], level: Consistency, steps: &mut 
     run_groups(groups, steps, |index, group| {
         let changes =
             matches!(group.access, Access::Change | Access::Watched(_)) || large.contains(&index);
-        group
-            .transaction()
-            .or_else(|| changes.then(|| update::command(&group.key, Arc::clone(group) as _)))
+        changes.then(|| update::command(&group.key, Arc::clone(group) as _))
     })
     .await;
 }

@@ -11,6 +11,7 @@ use super::slot::{Guessed, Slot};
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::clients::redis::execution::command::{Run, Table};
 use crate::clients::redis::execution::delegation::{self, Delegated};
+use crate::clients::redis::execution::hash_tag::Span;
 use crate::clients::redis::execution::script::{ReadSet, Restart, STAND_IN, Source};
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::parser::ArgsBuffer;
@@ -57,7 +58,10 @@ impl Slot {
     fn put(&self, out: &mut Vec<u8>) {
         out.extend(
             [
-                u32::from(self.number),
+                match self.span {
+                    Span::Slot(number) => number.into(),
+                    Span::Any => u32::MAX,
+                },
                 self.runs as u32,
                 self.watched.len() as u32,
             ]
@@ -79,7 +83,8 @@ impl Slot {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (number, runs) = (reader.u32()? as u16, reader.u32()? as usize);
+        let span = u16::try_from(reader.u32()?).map_or(Span::Any, Span::Slot);
+        let runs = reader.u32()? as usize;
         let watched =
             (0..reader.u32()?).map(|_| Ok((reader.part()?.into(), seen_version(reader.u64()?))));
         let watched = watched.collect::<Result<_, _>>()?;
@@ -87,12 +92,10 @@ impl Slot {
         let mut known = ReadSet::new(Namespace::parse(reader.part()?).ok_or(Malformed)?);
         read_keys(reader)?
             .iter()
-            .for_each(|(key, is_read)| known.add(key, *is_read));
-        Ok(Self {
-            runs,
-            times,
-            ..Self::new(number, watched, known)
-        })
+            .for_each(|(key, is_read)| _ = known.add(key, *is_read));
+        let mut slot = Self::new(span, watched, known);
+        (slot.runs, slot.times) = (runs, times);
+        Ok(slot)
     }
 }
 

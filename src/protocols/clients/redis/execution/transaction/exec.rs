@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::Requests;
 use super::commit::{CalledScript, Commit};
+use super::group::note_split;
 use super::group::{Aborted, Access, Common, Group, Part};
 use super::one_key::{self, OneKey};
 use super::segment::{Segment, Step};
@@ -16,6 +17,7 @@ use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::command::{Combine, Run};
 use crate::clients::redis::execution::hash_tag;
+use crate::clients::redis::execution::hash_tag::Span;
 use crate::clients::redis::execution::script::{self, HASH_DIGITS, Source};
 use crate::clients::redis::execution::{Command, Job, Table};
 use crate::clients::redis::messaging::channels::Publisher;
@@ -25,6 +27,7 @@ use crate::clients::redis::reply::{Error, Resp, push_array, push_no_array};
 use crate::clients::redis::time::Moment;
 use crate::commands::Consistency;
 use crate::namespace;
+use crate::settings::Multi;
 
 use crate::cluster::pubsub::Messages;
 use crate::hash::checksum;
@@ -43,15 +46,17 @@ pub struct Exec {
     table: &'static Table,
     /// The watched keys, until their group is made.
     watched: Vec<WatchedVersion>,
-    /// Set if the segment is one group, on several keys of this slot.
-    slot: Option<u16>,
+    /// Set if the segment is one group, on several keys.
+    slot: Option<Span>,
     stage: Stage,
     /// The request that is answered next.
     next: usize,
     /// The end of the segment that has been grouped.
     end: usize,
-    /// Up to here, the requests were looked at for a common slot.
+    /// Up to here, the requests were looked at for one such group.
     mixed_end: usize,
+    /// Whether those commit key by key, although they have several.
+    is_per_key: bool,
     segment: Option<Segment>,
 }
 
@@ -136,6 +141,7 @@ impl Exec {
             next: 0,
             end: 0,
             mixed_end: 0,
+            is_per_key: false,
             segment: None,
         }
     }
@@ -149,6 +155,11 @@ impl Exec {
     /// if later commands may have run already.
     pub fn lets_scripts_reach(&self) -> bool {
         !self.moment.has_looked && !self.segment.as_ref().is_some_and(Segment::has_run_ahead)
+    }
+
+    /// Whether the request that runs now is part of a batch whose keys commit one by one.
+    pub fn is_per_key(&self) -> bool {
+        self.is_per_key || self.moment.multi == Multi::PerKey
     }
 
     /// Whether all its requests are answered, or have their jobs.
@@ -243,15 +254,15 @@ impl Exec {
         self.reply(client, out)
     }
 
-    /// The end of the next segment, if that is to be one group on a slot.
+    /// The end of the next segment, if that is to be one group on several keys.
     fn slot_segment(&mut self) -> Option<usize> {
         let is_barrier = |&index: &usize| {
             let (command, args) = self.requests.get(index);
             slot::keys_of(command, args).is_none() && command.is_barrier(args)
         };
         self.slot = None;
-        // Keys of several slots are grouped key by key, and those segments are shorter.
-        if !hash_tag::is_enabled() || self.next < self.mixed_end {
+        // Otherwise it is grouped key by key, and those segments are shorter.
+        if self.next < self.mixed_end {
             return None;
         }
         let count = self.requests.count();
@@ -260,27 +271,44 @@ impl Exec {
         // A write that is alone makes its own group.
         let is_alone =
             end == self.next || end == self.next + 1 && self.requests.get(self.next).0.writes();
-        self.slot = self.slot_of(self.next..end).filter(|_| !is_alone);
+        self.is_per_key = false;
+        self.slot = (!is_alone).then(|| self.slot_of(self.next..end)).flatten();
         self.slot.map(|_| end)
     }
 
-    /// The slot of a segment's keys and the watched ones, unless one key's group does as well.
-    fn slot_of(&self, segment: Range<usize>) -> Option<u16> {
-        let requests = segment.map(|index| self.requests.get(index));
-        let named = requests
-            .clone()
-            .filter_map(|(command, args)| slot::keys_of(command, args));
+    /// `None` unless a segment's keys and the watched ones need a group on several keys, and can have one.
+    fn slot_of(&mut self, segment: Range<usize>) -> Option<Span> {
+        let (moment, is_watched) = (&self.moment, !self.watched.is_empty());
+        (moment.spans_slots || hash_tag::is_enabled()).then_some(())?;
+        let requests = segment.clone().map(|index| self.requests.get(index));
+        let named = (requests.clone()).filter_map(|(command, args)| slot::keys_of(command, args));
         let watched = self.watched.iter().map(|(key, _)| namespace::split(key).1);
-        let keys =
-            Vec::from_iter(watched.chain(named.filter(|_| hash_tag::is_enabled()).flatten()));
-        // A script may derive further keys.
-        let has_script = || {
-            requests
-                .clone()
-                .any(|(command, _)| matches!(command.run, Run::Script(_)))
-        };
-        let is_one_key = keys.iter().all(|key| *key == keys[0]) && self.watched.len() < 2;
-        hash_tag::common_slot(keys.iter().copied()).filter(|_| !is_one_key || has_script())
+        let keys = Vec::from_iter(watched.chain(named.flatten()));
+        let may_find_keys = requests.clone().any(|(command, args)| match command.run {
+            Run::Script(source) => {
+                !moment.spans_slots || !script::uses_declared_keys(source(args), moment, self.table)
+            }
+            _ => false,
+        });
+        if keys.iter().all(|key| *key == keys[0]) && self.watched.len() < 2 && !may_find_keys {
+            return None;
+        }
+        let span = Span::of(keys.iter().copied(), moment)?;
+        let has_script = requests
+            .clone()
+            .any(|(it, _)| matches!(it.run, Run::Script(_)));
+        if is_watched || has_script || hash_tag::common_slot(keys.iter().copied()).is_some() {
+            return Some(span);
+        }
+        if moment.multi == Multi::PerKey {
+            return None;
+        }
+        let bytes = requests.map(|(_, args)| args.size()).sum();
+        self.is_per_key = !slot::fits(keys.len().max(segment.len()), bytes, moment);
+        if self.is_per_key {
+            note_split(segment.len(), 1);
+        }
+        (!self.is_per_key).then_some(span)
     }
 
     /// Has the requests of the segment that was just grouped become jobs, if they can. After WATCH, the
@@ -305,7 +333,8 @@ impl Exec {
             Step::Run(commit) => Turn::Run(commit),
             Step::NeedsMore => {
                 // The rest of the segment is grouped key by key.
-                self.end = next;
+                note_split(self.end - next, 1);
+                (self.end, self.is_per_key) = (next, true);
                 self.turn(client, out)
             }
             Step::Replied(messages) => {
@@ -362,7 +391,9 @@ impl Exec {
             let has_keys =
                 |command, args| slot::keys_of(command, args).is_some_and(|it| !it.is_empty());
             let parts = requests.filter(|&(_, (command, args))| {
-                has_keys(command, args) || publishes && command.publishes()
+                has_keys(command, args)
+                    || publishes && command.publishes()
+                    || self.moment.spans_slots && matches!(command.run, Run::Script(_))
             });
             return parts.map(|(index, _)| index).collect();
         }
@@ -412,7 +443,7 @@ impl Exec {
         if let [(watched, _)] = &self.watched[..]
             && database.key(watched).is_none()
         {
-            self.slot = hash_tag::common_slot([namespace::split(watched).1]);
+            self.slot = Span::of([namespace::split(watched).1], &self.moment);
         }
         if grouped.is_empty() && !self.is_watching() {
             return Ok(());
@@ -434,8 +465,8 @@ impl Exec {
         let common = Arc::new(self.common(resp));
         let mut watched = std::mem::take(&mut self.watched);
         let (mut groups, mut parts) = match self.slot {
-            Some(number) => {
-                let mut group = Group::in_slot(number, grouped, watched, *database, &common);
+            Some(span) => {
+                let mut group = Group::in_slot(span, grouped, watched, *database, &common);
                 if !self.may_publish_at_once(segment.clone()) {
                     group.publishes_for = None;
                 }

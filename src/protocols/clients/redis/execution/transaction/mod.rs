@@ -1,4 +1,7 @@
-//! MULTI and EXEC. A transaction is atomic for each key, and across keys only if they share a [`slot`].
+//! MULTI and EXEC. The commands on several keys form one group, which commits them together ([`slot`]).
+//!
+//! The rest of this describes transactions on one key, and those that commit key by key: under `HYPERCACHE_MULTI=per-key`,
+//! beside release 0.11.0, and beyond the limits of a record.
 //!
 //! EXEC answers the queued requests in order. A request whose keys no other one uses runs as if it
 //! had just arrived, so a transaction that is only a batch costs what a pipeline does, except that
@@ -26,7 +29,7 @@
 //! | [`segment`] | writes the replies of groups in order |
 //! | [`group`] | the commands on one key, as one conditional write |
 //! | [`one_key`] | a transaction that is one such group |
-//! | [`slot`] | the commands on several keys of one slot, as one group |
+//! | [`slot`] | the commands on several keys, as one group |
 //! | [`delegated`] | a group that an owner runs for this node |
 //! | [`commit`] | the job that runs groups |
 

@@ -27,6 +27,8 @@ use crate::telemetry::latency::Operation;
 /// How many groups run at once.
 const GROUPS_AT_ONCE: usize = 256;
 
+/// The heaviest group on several keys that later requests may overlap.
+const OVERLAPPED_BYTES_MAX: usize = GROUPS_AT_ONCE * ITEM_BYTES;
 /// How many values one job may return. Its response is written only as a whole.
 pub(super) const VALUES_MAX: usize = 16;
 
@@ -55,7 +57,7 @@ pub(super) enum Step {
     Replied(Option<Messages>),
     /// These groups have to run first.
     Run(Commit),
-    /// The group of a slot has done nothing, because a script needs more than the slot.
+    /// The group on several keys has done nothing, and [needs more](Group::needs_more).
     NeedsMore,
 }
 
@@ -124,9 +126,19 @@ impl Segment {
             let Some(reply) = self.groups[group].take_reply() else {
                 return Step::Run(self.run(group));
             };
-            let may_regroup = self.waiting.is_none() && self.groups[group].needs_more();
-            if may_regroup && reply.as_ref().is_err_and(|it| !it.is_unknown()) {
-                return Step::NeedsMore;
+            let failed = &self.groups[group];
+            if reply.as_ref().is_err_and(|it| failed.needs_more(it)) {
+                if self.waiting.is_none() {
+                    return Step::NeedsMore;
+                }
+                // Later requests are under way, so it is too late to group the segment again.
+                if failed.parts.len() > 1
+                    && let Some(own) = failed.of_request(request)
+                {
+                    self.parts[0].1 = self.groups.len();
+                    self.groups.push(Arc::new(own));
+                    continue;
+                }
             }
             self.parts.pop_front();
             messages = self.groups[group].take_messages(request);
@@ -192,7 +204,11 @@ impl Segment {
                 _ => part.key >= VALUES_MAX && command.returns_values(args),
             }
         };
-        if self.groups.len() <= GROUPS_AT_ONCE && !parts.any(is_too_much) {
+        // A job commits a batch that turns out to be too large one request after the other, which would take long.
+        let is_large = self.groups[0].slot.is_some() && self.weight > OVERLAPPED_BYTES_MAX;
+        // Each job looks at all parts of its groups.
+        let is_long = (self.groups.iter()).any(|it| it.parts.len() > GROUPS_AT_ONCE * VALUES_MAX);
+        if self.groups.len() <= GROUPS_AT_ONCE && !is_large && !is_long && !parts.any(is_too_much) {
             let memory = ConnectionBudget::new(Rc::clone(budget));
             self.waiting = Some(Rc::new(memory.into()));
         }

@@ -1,13 +1,14 @@
-//! Requests on several keys of one slot. Under slot placement those keys share a partition, so their
-//! drafts commit as one [`transaction`].
+//! Requests on several keys, whose drafts commit as one [`transaction`].
 //!
 //! That is one [`Group`], whose parts are whole requests: those of a segment, or one that comes alone,
-//! such as MSET or a script. A script that turns to a further key of the slot guesses it, and the
+//! such as MSET or a script. A script that turns to a further key guesses it, and the
 //! group runs again with that key.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use super::group::note_split;
 use super::group::{Aborted, Access, Applied, Common, Group, Part, PartReply, Progress};
 use super::queue::Requests;
 use crate::budget::working;
@@ -19,7 +20,7 @@ use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::draft::Drafts;
 use crate::clients::redis::execution::hash_tag;
-use crate::clients::redis::execution::hash_tag::KEYS_MAX;
+use crate::clients::redis::execution::hash_tag::{KEYS_MAX, Span};
 use crate::clients::redis::execution::procedure::working_bytes;
 use crate::clients::redis::execution::script::{self, Invocation, ReadSet, Restart, STAND_IN};
 use crate::clients::redis::execution::{Called, Effect, Steps, Table, job};
@@ -30,11 +31,14 @@ use crate::clients::redis::render::Reply;
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clock::{UnixMs, Version};
+use crate::commands::Consistency;
 use crate::commands::change::Present;
 use crate::commands::transaction::{self, Transact, Writes};
-use crate::commands::{self, Action, Change, Outcome};
-use crate::hash::{PartitionId, checksum, splitmix64};
+use crate::commands::transaction::{ContendedKeys, SHARED_RECORD};
+use crate::commands::{Action, Change, Outcome};
+use crate::hash::{KeyHash, PartitionId, checksum, splitmix64};
 use crate::namespace::Namespace;
+use crate::settings::Multi;
 use crate::slot::slot_of;
 use crate::store::ValueView;
 use crate::telemetry::latency::Operation;
@@ -44,6 +48,18 @@ use crate::telemetry::refusals::Refusal;
 const RUNS_MAX: usize = 64;
 /// A script that declares more keys most likely only deletes them.
 const DECLARED_READ_MAX: usize = 128;
+
+/// A batch may take 1/N of the work limit. Its commands copy what they store, and reply.
+const BATCH_SHARE: usize = 4;
+
+thread_local! {
+    static CONTENDED: RefCell<ContendedKeys> = RefCell::default();
+}
+
+/// Whether a batch of so many keys or commands and bytes is within the limits of a transaction.
+pub fn fits(count: usize, bytes: usize, moment: &Moment) -> bool {
+    count <= KEYS_MAX && bytes <= moment.work_bytes_max() / BATCH_SHARE
+}
 
 /// A watched key in stored form, and the version that WATCH saw.
 pub type WatchedVersion = (Box<[u8]>, Option<Version>);
@@ -77,7 +93,13 @@ fn reads(command: &Command, args: Args<'_>, moment: &Moment) -> bool {
 /// What a group on several keys has beyond any other.
 #[derive(Debug)]
 pub struct Slot {
-    pub(super) number: u16,
+    pub(super) span: Span,
+    /// The partition of its first key, whose record it tries first.
+    home: PartitionId,
+    /// The positions in `known` of the keys that commands write. `None` if a script may write any.
+    written: Option<Vec<bool>>,
+    /// The keys on which it has met other transactions.
+    contended: Vec<KeyHash>,
     pub(super) watched: Vec<WatchedVersion>,
     pub(super) known: ReadSet,
     /// How many runs have found further keys.
@@ -100,9 +122,12 @@ pub struct Slot {
 pub(super) type Guessed = Vec<(Box<[u8]>, bool)>;
 
 impl Slot {
-    pub(super) fn new(number: u16, watched: Vec<WatchedVersion>, known: ReadSet) -> Self {
+    pub(super) fn new(span: Span, watched: Vec<WatchedVersion>, known: ReadSet) -> Self {
         Self {
-            number,
+            span,
+            home: PartitionId::FIRST,
+            written: None,
+            contended: Vec::new(),
             watched,
             known,
             runs: 0,
@@ -119,7 +144,7 @@ impl Slot {
     pub(super) fn widen(&mut self, guessed: Guessed) {
         guessed
             .iter()
-            .for_each(|(key, is_read)| self.known.add(key, *is_read));
+            .for_each(|(key, is_read)| _ = self.known.add(key, *is_read));
         (self.runs, self.guessed) = (self.runs + 1, guessed);
     }
 }
@@ -157,48 +182,111 @@ impl<'d> Drafts<'d> for SlotDrafts<'_, 'd> {
 }
 
 impl Group {
-    /// The group of these requests, whose keys are all in one slot.
+    /// The group of these requests, whose keys commit together.
     pub(super) fn in_slot(
-        number: u16,
+        span: Span,
         requests: &[usize],
         watched: Vec<WatchedVersion>,
         database: Namespace,
         common: &Arc<Common>,
     ) -> Self {
-        let record = transaction::record_key(PartitionId::of_slot(number));
-        let (mut group, mut known) = (
-            Self::new(record, Access::Change, common),
-            ReadSet::new(database),
-        );
+        let (mut known, mut written) = (ReadSet::new(database), Some(Vec::new()));
         for &request in requests {
             let (command, args) = common.requests.get(request);
             let is_read = reads(command, args, &common.moment);
-            for key in keys_of(command, args).into_iter().flatten() {
-                if slot_of(key) == number && keys::check(&database, key).is_ok() {
-                    known.add(key, is_read);
+            written.take_if(|_| matches!(command.run, Run::Script(_)) && command.writes());
+            for (index, key) in keys_of(command, args).into_iter().flatten().enumerate() {
+                if span.has(key) && keys::check(&database, key).is_ok() {
+                    let is_replaced = index > 0 && command.moves_item();
+                    let position = known.add(key, is_read && !is_replaced);
+                    if let Some(written) = &mut written {
+                        written.resize(known.keys.len(), false);
+                        written[position] |= command.writes();
+                    }
                 }
             }
-            group.parts.push(Part { request, key: 0 });
         }
-        // Messages wait in the line of their partition, which the record's key names too.
+        let first = known
+            .keys
+            .get(STAND_IN + 1)
+            .map(|it| KeyHash::of(&database.stored(&it.name)));
+        let home = match (span, first.or(watched.first().map(|it| KeyHash::of(&it.0)))) {
+            (Span::Slot(number), _) => PartitionId::of_slot(number),
+            (Span::Any, first) => first.unwrap_or(KeyHash(common.seed)).partition(),
+        };
+        let record = transaction::record_key(home);
+        let mut group = Self::new(record, Access::Change, common);
+        group
+            .parts
+            .extend(requests.iter().map(|&request| Part { request, key: 0 }));
+        // Messages wait in the line of that partition, which the record's key names too.
         group.publishes_for = Some(record.into());
-        group.slot = Some(Slot::new(number, watched, known).into());
+        let slot = Slot {
+            home,
+            written,
+            ..Slot::new(span, watched, known)
+        };
+        group.slot = Some(slot.into());
         group
     }
 
-    /// The command that commits a group on several keys.
-    pub(super) fn transaction(self: &Arc<Self>) -> Option<commands::Command<'static>> {
-        let partition = PartitionId::of_slot(self.slot.as_ref()?.get().number);
-        Some(transaction::command(partition, Arc::clone(self) as _))
+    /// Commits a group on several keys, and returns the error if that has failed. One that only reads does so at `level`.
+    pub(super) async fn transact(
+        self: &Arc<Self>,
+        level: Consistency,
+        steps: &mut Steps<'_>,
+    ) -> Option<Error> {
+        let (own, now) = (self.slot.as_ref()?.get().home, steps.core.context().now);
+        let home = CONTENDED.with_borrow_mut(|it| it.home(&**self, own, now));
+        let is_at_one =
+            level == Consistency::One && self.only_reads() && self.common.moment.spans_slots;
+        let mut command = match is_at_one {
+            true => transaction::read_at_one(own, Arc::clone(self) as _),
+            false => transaction::command(home, Arc::clone(self) as _),
+        };
+        loop {
+            match steps.ask(command).await {
+                Outcome::Unmet { .. } => {}
+                outcome => return self.settle(&outcome),
+            }
+            self.begin_decision(&mut self.progress.get());
+            let contended = std::mem::take(&mut self.slot.as_ref()?.get().contended);
+            CONTENDED.with_borrow_mut(|it| contended.into_iter().for_each(|key| it.add(key, now)));
+            command = transaction::command(SHARED_RECORD, Arc::clone(self) as _);
+        }
     }
 
-    /// Whether it has done nothing, because a script needs more than the slot.
-    pub(super) fn needs_more(&self) -> bool {
+    /// Whether it has failed with this error and done nothing, and its requests can run key by key instead. One of its
+    /// scripts then lists keys, or it is a batch that is too large.
+    pub(super) fn needs_more(&self, error: &Error) -> bool {
+        let Some(slot) = self.slot.as_ref().map(|it| it.get()) else {
+            return false;
+        };
+        let names = || {
+            slot.known
+                .keys
+                .iter()
+                .skip(STAND_IN + 1)
+                .map(|it| &*it.name)
+        };
+        let is_batch = || slot.written.is_some() && hash_tag::common_slot(names()).is_none();
         !self.common.moment.has_looked
-            && self
-                .slot
-                .as_ref()
-                .is_some_and(|slot| slot.get().restart.is_some())
+            && !error.is_unknown()
+            && (slot.restart.is_some()
+                || (error.is_too_large() || error.is_beyond_buffers()) && is_batch())
+    }
+
+    /// The group for one request of a batch that has failed because it [needs more](Group::needs_more).
+    pub(super) fn of_request(&self, request: usize) -> Option<Self> {
+        let (span, database) = self.slot.as_ref().map(|it| {
+            let slot = it.get();
+            (slot.span, slot.known.database)
+        })?;
+        if request == self.parts[0].request {
+            note_split(self.parts.len(), 1);
+        }
+        let group = Self::in_slot(span, &[request], Vec::new(), database, &self.common);
+        Some(group)
     }
 
     /// Takes the outcome of its write, and returns the error if that has failed.
@@ -270,7 +358,7 @@ impl Group {
                             args,
                             (
                                 &slot.known,
-                                slot.number,
+                                slot.span,
                                 slot.times.get(&position).map_or(0, |it| *it),
                             ),
                             &mut drafts.drafts,
@@ -352,6 +440,35 @@ impl Transact for Group {
         }
     }
 
+    fn may_write(&self, position: usize) -> bool {
+        let Some(slot) = self.slot.as_ref().map(|it| it.get()) else {
+            return false;
+        };
+        let is_written = |at: usize| {
+            slot.written
+                .as_ref()
+                .is_none_or(|it| it.get(at) == Some(&true))
+        };
+        (position.checked_sub(slot.watched.len())).is_some_and(|at| is_written(at + STAND_IN + 1))
+    }
+
+    fn only_reads(&self) -> bool {
+        let mut commands = self
+            .parts
+            .iter()
+            .map(|it| self.common.requests.get(it.request).0);
+        !self.common.moment.has_looked
+            && commands.all(|it| !it.writes() && !matches!(it.run, Run::Script(_)))
+    }
+
+    fn note_contended(&self, key: KeyHash) {
+        if let Some(mut slot) = self.slot.as_ref().map(|it| it.get())
+            && !slot.contended.contains(&key)
+        {
+            slot.contended.push(key);
+        }
+    }
+
     fn program(&self) -> Option<u64> {
         self.parts.iter().try_fold(0, |program, part| {
             let (command, args) = self.common.requests.get(part.request);
@@ -408,7 +525,7 @@ impl Transact for Group {
         }
         let ran = if slot.known.count() > KEYS_MAX {
             refused(format!(
-                "a transaction on one hash tag may have at most {KEYS_MAX} keys; nothing was changed"
+                "a transaction may have at most {KEYS_MAX} keys; nothing was changed"
             ))
         } else if slot.runs > RUNS_MAX {
             refused(format!(
@@ -458,7 +575,7 @@ impl Transact for Group {
 
 /// The group of a request that comes alone.
 fn alone(
-    number: u16,
+    span: Span,
     (command, args): (&'static Command, Args<'_>),
     database: Namespace,
     common: impl FnOnce(Arc<Requests>) -> Common,
@@ -466,7 +583,7 @@ fn alone(
     let mut requests = Requests::default();
     requests.push(command, args);
     Group::in_slot(
-        number,
+        span,
         &[0],
         Vec::new(),
         database,
@@ -478,10 +595,7 @@ fn alone(
 async fn commit(group: &Arc<Group>, steps: &mut Steps<'_>) -> PartReply {
     let decided = steps.decide(group.common.requests.held(), async |steps, memory| {
         group.begin(memory);
-        let mut failure = None;
-        if let Some(command) = group.transaction() {
-            failure = group.settle(&steps.ask(command).await);
-        }
+        let failure = group.transact(Consistency::Linearizable, steps).await;
         if failure.is_none() {
             group.publish(steps).await;
         }
@@ -494,13 +608,13 @@ async fn commit(group: &Arc<Group>, steps: &mut Steps<'_>) -> PartReply {
         .unwrap_or_else(|| Err(Error::new("the change was not decided")))
 }
 
-/// Commits a request whose keys are all in this slot, and returns its reply.
+/// Commits a request as a transaction, and returns its reply.
 ///
 /// # Errors
 ///
 /// The command's, or if the commit fails.
 pub async fn run(
-    number: u16,
+    span: Span,
     request: (&'static Command, Args<'_>),
     (database, resp): (Namespace, Resp),
     (table, moment): (&'static Table, Moment),
@@ -508,34 +622,45 @@ pub async fn run(
     steps: &mut Steps<'_>,
 ) -> Result<Vec<u8>, Error> {
     let common = |requests| Common::new(requests, table, moment, resp, Publisher::default());
-    let group = Arc::new(alone(number, request, database, common));
+    let group = Arc::new(alone(span, request, database, common));
     if let Some(slot) = &group.slot {
         slot.get().memory = memory;
     }
     Ok(commit(&group, steps).await?.reply)
 }
 
-/// The job for a write of several keys, if they are in one slot.
+/// The job for a write of several keys, if that is a transaction. Within MULTI, `is_per_key` tells how that commits.
 pub fn begin(
     (command, args): (&'static Command, Args<'_>),
     (database, resp): (Namespace, Resp),
     table: &'static Table,
     moment: Moment,
+    is_per_key: Option<bool>,
 ) -> Option<Called> {
-    if !hash_tag::is_enabled() || !command.writes() || command.has_one_key(args) {
+    if !command.writes() || command.has_one_key(args) {
+        return None;
+    }
+    let deletes = matches!(command.run, Run::OnEachKey(_, Combine::Count));
+    // A bare DEL of several slots stays per key, because a partial one looks like an eviction.
+    let is_per_key = is_per_key.unwrap_or(deletes || moment.multi == Multi::PerKey);
+    if is_per_key && !hash_tag::is_enabled() && !command.is_all_or_none(args) {
         return None;
     }
     let keys = keys_of(command, args)?;
-    // Eviction may remove any of them, so very many keys are deleted one by one.
-    if keys.len() > KEYS_MAX && matches!(command.run, Run::OnEachKey(_, Combine::Count)) {
-        return None;
+    let span = Span::of(keys.iter().copied(), &moment)?;
+    let is_in_slot = || hash_tag::common_slot(keys.iter().copied()).is_some();
+    if !command.is_all_or_none(args) && (deletes && keys.len() > KEYS_MAX || !is_in_slot()) {
+        if is_per_key {
+            return None;
+        }
+        if !fits(keys.len(), args.size(), &moment) {
+            note_split(keys.len(), 1);
+            return None;
+        }
     }
-    let (number, weight) = (
-        hash_tag::common_slot(keys.iter().copied())?,
-        3 * args.held() + keys.len() * ITEM_BYTES,
-    );
+    let weight = 3 * args.held() + keys.len() * ITEM_BYTES;
     let common = |requests| Common::new(requests, table, moment, resp, Publisher::default());
-    let group = Arc::new(alone(number, (command, args), database, common));
+    let group = Arc::new(alone(span, (command, args), database, common));
     Some(job(Operation::BatchPut, weight, async move |steps| {
         let reply = commit(&group, steps).await?.reply;
         steps.pipeline.responses.bytes.extend_from_slice(&reply);
@@ -543,7 +668,7 @@ pub fn begin(
     }))
 }
 
-/// Runs a script on the slot of its first key, and writes its reply. If it needs more than that slot,
+/// Runs a script as a transaction, and writes its reply. If it needs more than that,
 /// it has done nothing, and the result says how it goes on.
 ///
 /// # Errors
@@ -566,12 +691,11 @@ pub async fn run_script(
             request.publisher.clone(),
         )
     };
-    let group = Arc::new(alone(
-        slot_of(request.command.key(args)),
-        (request.command, args),
-        database,
-        common,
-    ));
+    let span = match invocation.moment().spans_slots {
+        true => Span::Any,
+        false => Span::Slot(slot_of(request.command.key(args))),
+    };
+    let group = Arc::new(alone(span, (request.command, args), database, common));
     (group.slot.iter()).for_each(|slot| slot.get().script = Some(request.clone()));
     let reply = commit(&group, steps).await;
     let restart = group.slot.as_ref().and_then(|slot| slot.get().restart);
