@@ -35,7 +35,7 @@ const LATE_MS: u64 = 5_000;
 pub struct Finishing {
     /// The keys that this core is fetching.
     fetches: HashMap<KeyHash, Fetch>,
-    /// By record and coordinator: the first ballot that was overdue, and when.
+    /// By record and coordinator: the first ballot that was overdue, and when one last was late.
     late: HashMap<(PartitionId, Origin), (Version, SteadyMs)>,
 }
 
@@ -63,10 +63,8 @@ impl Finishing {
             return held_ms >= ABANDONED_MS;
         }
         // A coordinator that tries again is slow, and not gone. It would be interrupted for ever.
-        let (first, _) = *self
-            .late
-            .entry((hold.home, origin))
-            .or_insert((ballot, now));
+        let late = self.late.entry((hold.home, origin));
+        let (first, _) = *late.and_modify(|it| it.1 = now).or_insert((ballot, now));
         ballot <= first || held_ms >= ABANDONED_MS || planted(Mutation::HurrySlowTransaction)
     }
 
