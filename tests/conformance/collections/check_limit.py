@@ -9,7 +9,8 @@ from protocols import Redis
 
 class Limit(Check):
     def test_by_default_they_are_refused_with_the_name_of_the_setting(self):
-        cluster = self.cluster(NODE, 4, HYPERCACHE_MEMORY_LIMIT="256MiB")
+        # With the buffers of a pod of 512Mi, a node derives a limit of 4 MiB on any machine.
+        cluster = self.cluster(NODE, 4, HYPERCACHE_MEMORY_LIMIT="256MiB", HYPERCACHE_BUFFER_LIMIT="60MiB")
         self.fill(cluster, 1000, 4000)
         # One node is no owner.
         for kind, number in ((kind, number) for kind in KINDS for number in cluster.processes):
