@@ -719,15 +719,11 @@ impl ConnectionBudget {
     }
 
     /// Like [`Self::hold`], and says what it grows for.
-    #[inline(always)]
-    pub fn hold_for(&mut self, kind: Passing, bytes: usize) {
-        if bytes != self.held {
-            self.change(kind, bytes);
-        }
-    }
-
     #[inline]
-    fn change(&mut self, kind: Passing, bytes: usize) {
+    pub fn hold_for(&mut self, kind: Passing, bytes: usize) {
+        if bytes == self.held {
+            return;
+        }
         if self.passing != NO_SHARES || bytes > SMALL_BYTES_MAX && self.core.is_crowded() {
             self.count_passing(kind, bytes, bytes > self.held);
         }

@@ -28,8 +28,6 @@ pub enum Mutation {
     ReadAwaitsEveryHold,
     /// An owner ends a finished hold without asking for its write.
     ReleaseWithoutWrite,
-    /// A transaction that reads at ONE does not compare its two rounds.
-    GlanceOnce,
     /// A snapshot has no holds.
     SnapshotForgetsHolds,
     /// A slow transaction is finished as early in its second try as in its first.

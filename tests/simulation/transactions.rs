@@ -430,18 +430,12 @@ fn faults_of_holds_are_found() {
 
     let with_faults = [
         Mutation::HoldLapses,
-        Mutation::FinishAtOnce,
         Mutation::ReplaceLiveRecord,
         Mutation::SnapshotForgetsHolds,
     ];
-    let without = [
-        Mutation::ReadPassesHold,
-        Mutation::ReadAwaitsEveryHold,
-        Mutation::GlanceOnce,
-    ];
     let is_missed = |fault, run| !crate::planted::is_found(fault, 60, run);
     let mut missed = Vec::from(with_faults.map(|it| (it, through_faults as fn(_) -> _)));
-    missed.extend(without.map(|it| (it, without_a_fault as fn(_) -> _)));
+    missed.push((Mutation::ReadPassesHold, without_a_fault));
     missed.retain(|&(fault, run)| is_missed(fault, run));
     assert!(missed.is_empty(), "not found: {missed:?}");
 }

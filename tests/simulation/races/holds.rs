@@ -128,6 +128,52 @@ fn an_owner_fetches_before_it_ends_a_hold() -> bool {
     lists.check(false).is_ok()
 }
 
+/// A transaction is acknowledged, and its coordinator dies before any owner has its writes.
+fn a_hold_lasts_until_its_record_is_finished() -> bool {
+    let mut lists = start();
+    let [first, second, third, coordinator, _] = lists.nodes();
+    lists.transact_plainly(coordinator, &[0, 1]);
+    commit(&mut lists, coordinator, &[first, second, third]);
+    assert!(lists.operations.last().unwrap().ended.is_some());
+    (lists.race.flights).retain(|&(from, _), _| from != coordinator);
+    lists.restart(coordinator);
+    lists.race.step += 1;
+    lists.read(third, 0, Consistency::One);
+    lists.read(third, 1, Consistency::One);
+    while lists.is_busy() {
+        lists.race.pass(20);
+        lists.deliver_all(|_, _| false);
+    }
+    lists.check(false).is_ok()
+}
+
+/// The next transaction holds the key by the time that a read through another node asks again.
+fn a_read_waits_for_one_hold() -> bool {
+    let mut lists = start();
+    let [first, second, third, coordinator, reader] = lists.nodes();
+    let owners = [first, second, third];
+    lists.transact_plainly(coordinator, &[0, 1]);
+    commit(&mut lists, coordinator, &owners);
+    let read = lists.operations.len();
+    lists.read(reader, 0, Consistency::One);
+    for owner in owners {
+        if lists.race.flights.contains_key(&(reader, owner)) {
+            (0..2).for_each(|_| lists.race.move_on(reader, owner, Delivery::Arrives));
+        }
+    }
+    lists.deliver_all(|from, _| from == reader);
+    lists.transact_plainly(coordinator, &[0, 1]);
+    commit(&mut lists, coordinator, &owners);
+    assert!(lists.operations[read].ended.is_none() && holders(&lists) == 3);
+    for _ in 0..3 {
+        lists.race.pass(20);
+        lists.deliver_all(|from, _| from != reader);
+    }
+    let has_ended = lists.operations[read].ended.is_some();
+    lists.finish();
+    has_ended && lists.check(false).is_ok()
+}
+
 /// A reader stalls between two holds. Its first is finished, and both keys are written, the second by a slow clock.
 fn a_reader_checks_that_its_holds_have_lasted() -> bool {
     let mut lists = start();
@@ -193,7 +239,12 @@ fn a_slow_transaction_commits() -> bool {
     has_ended && lists.check(false).is_ok()
 }
 
-const PLOTS: [(fn() -> bool, Mutation); 6] = [
+const PLOTS: [(fn() -> bool, Mutation); 8] = [
+    (
+        a_hold_lasts_until_its_record_is_finished,
+        Mutation::FinishAtOnce,
+    ),
+    (a_read_waits_for_one_hold, Mutation::ReadAwaitsEveryHold),
     (a_slow_transaction_commits, Mutation::HurrySlowTransaction),
     (a_roll_waits_for_holds, Mutation::CopyPastHolds),
     (

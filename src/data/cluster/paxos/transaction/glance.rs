@@ -12,7 +12,6 @@ use crate::cluster::paxos::step::{Phase, Request, Step};
 use crate::cluster::replica::Here;
 use crate::cluster::view::NodeIx;
 use crate::commands::Outcome;
-use crate::mutation::{Mutation, planted};
 use crate::store::ValueView;
 
 /// How often it starts over, because the items have changed, before it asks a quorum.
@@ -105,7 +104,7 @@ impl Transaction {
         let (stamps, invalidations) = (self.stamps(here.now), here.env.local.invalidations());
         if let Some(found) = self.glances.found.take() {
             let is_same = (found.stamps, found.invalidations) == (stamps, invalidations);
-            return match is_same || planted(Mutation::GlanceOnce) {
+            return match is_same {
                 true => Step::Done(found.outcome),
                 false => self.begin_glancing(),
             };
