@@ -1,5 +1,6 @@
 //! Redis clients on real nodes. tests/conformance/redis_replies.rs has the replies of each command.
 
+mod any_keys;
 pub mod client;
 mod client_list;
 mod cluster_mode;
@@ -8,7 +9,6 @@ pub mod collections;
 mod connections;
 mod counts;
 mod errors;
-mod hash_tags;
 mod key_events;
 mod large_collections;
 pub mod large_requests;
