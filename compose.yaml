@@ -26,9 +26,8 @@ x-node: &node
 
 x-environment: &environment
   HYPERCACHE_REPLICATION: "3"
-  # These two are those of chart/hypercache/examples/recommended.yaml.
+  # This is the placement of chart/hypercache/examples/recommended.yaml.
   HYPERCACHE_PLACEMENT: slots
-  HYPERCACHE_SCRIPT_ORDER: key
   # These listen on the container's network. Only `ports` opens them to this machine.
   HYPERCACHE_API_ADDR: ":8080"
   HYPERCACHE_MGMT_ADDR: ":8081"

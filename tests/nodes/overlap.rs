@@ -537,6 +537,56 @@ fn a_script_waits_for_earlier_writes_and_holds_up_later_ones() {
 }
 
 #[test]
+fn waiting_scripts_share_a_commit_and_keep_their_order() {
+    const APPENDS: &str = "redis.call('append', KEYS[1], ARGV[1]) \
+        if ARGV[1] == '!' then error('undone') end return redis.call('get', KEYS[1])";
+    let stuck = Stuck::prepare(&[]);
+    let node = stuck.cluster.node(0);
+    let commits = || {
+        await_all_counts(node);
+        node.metric("dist_conditional_attempts_total")
+    };
+    for (name, keys) in [("one", 1), ("several", 4)] {
+        let keys = Vec::from_iter((0..keys).map(|key| format!("{name}{key}")));
+        let letters = Vec::from_iter("abcdefghij!klmnopqrstuvw".chars().map(String::from));
+        let (mut requests, mut values) = (Vec::new(), vec![String::new(); keys.len()]);
+        let mut expected = Vec::new();
+        for (letter, key) in letters.iter().zip((0..keys.len()).cycle()) {
+            if letter == "p" {
+                requests.push(vec!["SET", &keys[key], "-"]);
+                values[key] = "-".into();
+                expected.push("OK".to_owned());
+            }
+            requests.push(vec!["EVAL", APPENDS, "1", &keys[key], letter]);
+            values[key] += letter.trim_matches('!');
+            expected.push(
+                if letter == "!" {
+                    "undone"
+                } else {
+                    &values[key]
+                }
+                .into(),
+            );
+        }
+        let (mut client, before) = (Client::of(node), commits());
+        let queued = node.metric("redis_queued_scripts_total");
+        stuck.send(&mut client, &requests);
+        until("the scripts wait", || {
+            node.metric("redis_queued_scripts_total") >= queued + keys.len() as u64
+        });
+        signal(&stuck.cluster, &stuck.frozen, libc::SIGCONT);
+        assert_eq!(client.reply(), "OK");
+        for expected in expected {
+            let reply = client.reply();
+            let is_error = reply.starts_with("-ERR") && reply.contains(&expected);
+            assert!(reply == expected || is_error, "{reply}, not {expected}");
+        }
+        // One on each side of the SET.
+        assert_eq!(commits() - before, 2, "{name}");
+    }
+}
+
+#[test]
 fn by_key_only_a_run_that_may_release_a_lock_waits() {
     let stuck = Stuck::prepare(&[BY_KEY]);
     let [mut client, mut observer, mut subscriber] =

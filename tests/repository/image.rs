@@ -330,7 +330,6 @@ fn compose_runs_five_nodes_where_the_readme_looks_for_them() {
         let seed = 17000 + 100 * number;
         let announced = format!("{seed}-{}", seed + setting("CORES").parse::<u16>().unwrap());
         assert_eq!(setting("PLACEMENT"), "slots");
-        assert_eq!(setting("SCRIPT_ORDER"), "key");
         assert_eq!(setting("REDIS_ADVERTISE_HOST"), "127.0.0.1");
         assert_eq!(setting("REDIS_CLUSTER_ADDR"), format!(":{seed}"));
         // Sentinel names it.

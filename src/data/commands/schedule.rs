@@ -43,6 +43,8 @@ use leaders::{Leader, Leaders};
 
 /// An idle schedule keeps room for so many entries.
 const ENTRIES_KEPT: usize = 64;
+/// At most so many jobs run as one. They hold a core together.
+const SHARED_JOBS_MAX: usize = 128;
 
 /// The number of an entry. Later ones have higher numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,6 +71,8 @@ pub enum Access {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Footprint {
     Keys(Vec<KeyHash>, Access),
+    /// It may write these keys in its turn, or an earlier job of this kind does that for it. See [`Schedule::company`].
+    Shared(Vec<KeyHash>),
     /// It may write these keys, and any of the first one's partition.
     Partition(Vec<KeyHash>),
     /// It publishes, after all earlier requests but those that do the same.
@@ -81,7 +85,7 @@ impl Footprint {
     /// Whether all its keys belong to one core.
     pub fn is_on(&self, core: CoreId, cores: CoreCount) -> bool {
         match self {
-            Self::Keys(keys, _) | Self::Partition(keys) => {
+            Self::Keys(keys, _) | Self::Shared(keys) | Self::Partition(keys) => {
                 keys.iter().all(|it| it.partition().core(cores) == core)
             }
             Self::Message | Self::Chore => cores == CoreCount::ONE,
@@ -128,6 +132,8 @@ struct Entry {
     leading_key: Option<KeyHash>,
     /// Whether it has a deletion of one key that waits for plain writes.
     has_deletion: bool,
+    /// Whether it is a job with a [`Footprint::Shared`].
+    is_shared: bool,
     stage: Stage,
     /// How many entries it still waits for.
     blockers: usize,
@@ -494,6 +500,7 @@ impl Schedule {
             ranks: Ranks::NONE,
             leading_key: None,
             has_deletion: false,
+            is_shared: false,
             stage: Stage::Waiting,
             blockers: self.blockers.len(),
             dependents: Vec::new(),
@@ -546,6 +553,7 @@ impl Schedule {
             Footprint::Chore => return self.push_entry(Kind::Job, None),
             Footprint::Message => return self.push_claiming(Kind::Message, &[], Access::Read),
             Footprint::Keys(keys, access) => (keys, *access, None),
+            Footprint::Shared(keys) => (keys, Access::Write, None),
             Footprint::Partition(keys) => {
                 (keys, Access::Write, keys.first().map(|it| it.partition()))
             }
@@ -571,7 +579,16 @@ impl Schedule {
         self.count_compound(entry, order.rank, awaited);
         self.lead(entry, order.rank, access, None);
         self.partitions.extend(partition.map(|it| (it, entry)));
+        self.entry_mut(entry).is_shared = matches!(footprint, Footprint::Shared(_));
         entry
+    }
+
+    /// How many [shared](Footprint::Shared) jobs follow one that has its turn, with nothing between them that has yet to end.
+    pub fn company(&self, id: EntryId) -> usize {
+        let entries = self.entries.iter().skip((id.0 - self.first) as usize);
+        let open = entries.filter(|it| it.stage != Stage::Ended);
+        let shared = open.take_while(|it| it.is_shared).take(SHARED_JOBS_MAX);
+        shared.count().saturating_sub(1)
     }
 
     /// An entry without keys gets a claim too, so that no later link has its key's turn before it has ended.

@@ -291,7 +291,6 @@ impl Admin {
                     "crowded_core": StoreUsage::of(&self.node.counters).crowded_core,
                     "hung_core": crate::telemetry::hung_cores::first(),
                     "cpu_limit_change": *self.node.cpu_limit_change(),
-                    "queued_scripts": crate::telemetry::protocols::queued_scripts(),
                     "memory_bytes": snapshot.sum(|core| core.bytes.get()),
                     "memory_limit_bytes": snapshot.memory().items.get(),
                     "evicted_for_copies": snapshot.sum(|core| core.evicted_for_copies.get()),

@@ -18,9 +18,6 @@ use crate::node::cpu_limit::CpuLimitChange;
 use crate::node::symptoms::Symptoms;
 use crate::telemetry::refusals::Refusal;
 
-/// Fewer scripts that have waited are not worth another setting.
-const QUEUED_SCRIPTS_MIN: u64 = 1000;
-
 /// From these shares of their limits on, a member is short of memory.
 const BUFFERS_PERCENT_MIN: u64 = 90;
 const RESIDENT_PERCENT_MIN: u64 = 95;
@@ -116,10 +113,6 @@ pub enum Cause<'s> {
     /// One hash tag fills a core of this member, which evicts however much memory the others have.
     CrowdedCore {
         id: &'s str,
-    },
-    /// So many scripts have waited for requests on other keys, which `HYPERCACHE_SCRIPT_ORDER=key` avoids.
-    ScriptsQueue {
-        count: u64,
     },
     /// The members hold only what `usable` would. With `even`, each zone would have as many.
     UnevenZones {
@@ -279,7 +272,6 @@ impl<'s> Verdict<'s> {
             small_member,
             loss_would_evict,
             evicted_for_copies,
-            queued_scripts,
         ];
         let zone = &status.critical_zone;
         let misplaced = status.misplaced.iter().map(|id| Cause::Misplaced { id });
@@ -486,12 +478,6 @@ fn founding_size(status: &Status) -> Option<Cause<'_>> {
     (!is_explained).then_some(Cause::FoundingSizeDiffers { assumed })
 }
 
-fn queued_scripts(status: &Status) -> Option<Cause<'_>> {
-    let figures = status.members.iter().flat_map(|member| &member.figures);
-    let count = figures.map(|it| it.queued_scripts).sum();
-    (count >= QUEUED_SCRIPTS_MIN).then_some(Cause::ScriptsQueue { count })
-}
-
 fn zone_sizes(status: &Status) -> BTreeMap<&str, usize> {
     let mut zones = BTreeMap::new();
     for member in &status.members {
@@ -624,21 +610,6 @@ mod tests {
 
     fn health(collected: &Value) -> Health {
         Verdict::of(&Status::of(collected).unwrap()).health
-    }
-
-    #[test]
-    fn scripts_that_queue_get_advice_and_leave_the_cluster_healthy() {
-        for (queued, advice) in [
-            (499, None),
-            (500, Some(Cause::ScriptsQueue { count: 1000 })),
-        ] {
-            let member =
-                |id| json!({"id": id, "state": "alive", "report": {"queued_scripts": queued}});
-            let status = Status::of(&json!({"members": [member("a"), member("b")]})).unwrap();
-            let verdict = Verdict::of(&status);
-            assert_eq!(verdict.health, Health::Healthy);
-            assert_eq!(verdict.reasons.first().map(|it| it.cause), advice);
-        }
     }
 
     #[test]

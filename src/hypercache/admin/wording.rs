@@ -116,9 +116,6 @@ pub fn describe(status: &Status, cause: Cause<'_>) -> String {
         Cause::CrowdedCore { id } => {
             format!("one hash tag fills a core of {id}, which `hypercache top` names")
         }
-        Cause::ScriptsQueue { count } => format!(
-            "{count} scripts have waited for other requests of their connections: set HYPERCACHE_SCRIPT_ORDER=key"
-        ),
         Cause::UnevenZones { usable, even } => format!(
             "zones are uneven, so {nodes} nodes hold what {usable} would: run {even}, as many in each zone"
         ),

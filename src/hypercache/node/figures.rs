@@ -10,10 +10,10 @@ use super::lost::LostMember;
 use super::symptoms::Symptoms;
 use super::traffic::{Period, Traffic};
 use crate::telemetry::counters::CoreCounters;
+use crate::telemetry::hung_cores;
 use crate::telemetry::peers::PeerCounts;
 use crate::telemetry::refusals::{self, RefusalUsage};
 use crate::telemetry::usage::StoreUsage;
-use crate::telemetry::{hung_cores, protocols};
 
 /// A report that a node makes for any member that asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -85,8 +85,6 @@ pub struct Figures {
     /// See [`hung_cores`].
     pub hung_core: Option<usize>,
     pub cpu_limit_change: Option<CpuLimitChange>,
-    /// Scripts that have waited for requests on other keys.
-    pub queued_scripts: u64,
     pub symptoms: Symptoms,
     pub refusals: Vec<RefusalUsage>,
     /// Open connections of clients. `None` if its release does not tell them.
@@ -128,7 +126,6 @@ impl Figures {
             crowded_core: StoreUsage::of(&node.counters).crowded_core,
             hung_core: hung_cores::first(),
             cpu_limit_change: *node.cpu_limit_change(),
-            queued_scripts: protocols::queued_scripts(),
             symptoms: node.symptoms.read(),
             refusals: refusals::occurred(true),
             connections: Some(sum(|core| core.connections_open.get())),

@@ -27,6 +27,8 @@ pub(super) enum Stage {
 #[derive(Debug)]
 pub struct JobPlace {
     pub entry: EntryId,
+    /// Its [company](crate::commands::schedule::Schedule::company) when it got its turn.
+    pub company: Cell<usize>,
     stage: Cell<Stage>,
     waker: RefCell<Option<Waker>>,
     pub(super) trial: Option<Trial>,
@@ -38,6 +40,7 @@ impl JobPlace {
     pub(super) fn new(entry: EntryId, trial: Option<Trial>) -> Self {
         Self {
             entry,
+            company: Cell::new(0),
             stage: Cell::new(Stage::Blocked),
             waker: RefCell::new(None),
             trial,

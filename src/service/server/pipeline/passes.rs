@@ -236,11 +236,12 @@ impl<F: Format> Pipeline<F> {
                     let trial = self.passes.job(link).and_then(|it| it.trial.as_ref());
                     trial.inspect(|it| it.write.note_key_turn());
                 }
-                Start::Turn(entry) => drop(
-                    self.passes
-                        .job(entry)
-                        .inspect(|it| it.advance(Stage::InTurn)),
-                ),
+                Start::Turn(entry) => {
+                    if let Some(job) = self.passes.job(entry) {
+                        job.company.set(self.schedule.company(entry));
+                        job.advance(Stage::InTurn);
+                    }
+                }
             }
         }
     }

@@ -8,7 +8,8 @@
 //! A script that this core knows, and that names one key, skips these steps and is [queued].
 //! On a busy key, its lookup then runs beside it.
 //!
-//! A script waits for all earlier requests of its connection. With `HYPERCACHE_SCRIPT_ORDER=key` it first
+//! A script waits for all earlier requests of its connection, and [shares its commit](WaitingScript) with the scripts that
+//! wait beside it. With `HYPERCACHE_SCRIPT_ORDER=key` it instead first
 //! tries to [run ahead](crate::clients::update::ahead) of those on other keys. Later requests wait for it
 //! if they use a key that it may use, or [may release a lock](crate::commands::order).
 
@@ -21,7 +22,7 @@ use super::script::{
     fresh_seed, further_keys, incremental, no_script, parse, publish, publish_job, script_key,
     several_keys, store,
 };
-use super::transaction::slot;
+use super::transaction::{WaitingScript, slot};
 use super::{Call, Called, Command as Row, Job, Steps, Table};
 
 use crate::clients::keyspace::keys;
@@ -296,8 +297,8 @@ impl ToRun {
         {
             // A job ends the pass over the pipeline, so other clients get a turn between slow scripts.
             // It can also wait for the memory of its reply.
-            let footprint = self.footprint(&script, &call);
-            return Ok(Some(self.job(footprint, async |_| Ok(script))));
+            let known = Some((Arc::clone(&script), true));
+            return Ok(Some(self.job(known, &mut call, async |_| Ok(script))));
         }
         let (key, format, invocation) = (self.key.take(), self.format(), self.invocation(script));
         let Some(key) = key else {
@@ -363,17 +364,14 @@ impl ToRun {
         mut call: Call<'_, '_>,
         find: impl AsyncFnOnce(&mut Steps<'_>) -> Result<Arc<Script>, Error> + 'static,
     ) -> Job {
-        let footprint = known
-            .as_ref()
-            .and_then(|script| self.footprint(script, &call));
         let is_busy = self
             .key
             .as_deref()
             .is_some_and(|key| call.pipeline.schedule().uses(KeyHash::of(key)));
         let stores_early = is_given && call.session.scripts.is_searching();
-        let Some(script) = known.filter(|it| is_busy && !stores_early && self.may_queue(it, &call))
-        else {
-            return self.job(footprint, find);
+        let script = match known {
+            Some(script) if is_busy && !stores_early && self.may_queue(&script, &call) => script,
+            _ => return self.job(known.map(|script| (script, false)), &mut call, find),
         };
         let invocation = self.enqueue(script, &mut call);
         invocation.is_unconfirmed.store(!is_given, Relaxed);
@@ -401,15 +399,37 @@ impl ToRun {
         }
     }
 
-    /// The job that runs the script which `find` returns.
+    /// The job that runs the script which `find` returns. This core may have `known` it, with whether it is stored.
     fn job(
         self,
-        footprint: Option<Footprint>,
+        known: Option<(Arc<Script>, bool)>,
+        call: &mut Call<'_, '_>,
         find: impl AsyncFnOnce(&mut Steps<'_>) -> Result<Arc<Script>, Error> + 'static,
     ) -> Job {
-        let job = Job::new(Operation::Put, self.weight(), async |steps| {
-            let ran = async { self.run(find(steps).await?, steps).await };
-            if let Err(error) = ran.await {
+        let footprint = (known.as_ref()).and_then(|(script, _)| self.footprint(script, call));
+        let (footprint, waiting) = match (footprint, known) {
+            (Some(Footprint::Keys(keys, _)), Some((script, is_stored)))
+                if self.order == ScriptOrder::Connection
+                    && let Some(waiting) = WaitingScript::join(&script, is_stored, call) =>
+            {
+                (Some(Footprint::Shared(keys)), Some(waiting))
+            }
+            (footprint, _) => (footprint, None),
+        };
+        let weight = self.weight() + waiting.as_ref().map_or(0, |_| self.args.held());
+        let job = Job::new(Operation::Put, weight, async move |steps| {
+            if waiting.as_ref().is_some_and(|it| it.reply(steps)) {
+                return;
+            }
+            let found = find(steps).await;
+            if let Some(waiting) = waiting {
+                found.iter().for_each(|_| waiting.note_stored());
+                waiting.share_commit(steps).await;
+                if waiting.reply(steps) {
+                    return;
+                }
+            }
+            if let Err(error) = async { self.run(found?, steps).await }.await {
                 error.answer(&mut steps.pipeline.responses);
             }
         });

@@ -38,6 +38,8 @@ pub struct Script {
     pub named_keys: OnceLock<NamedKeys>,
     /// Whether it names a command on parts of a string. Set when it is first needed.
     pub works_on_parts: OnceLock<bool>,
+    /// Whether its text has the word `publish`. Set when it is first needed.
+    may_publish: OnceLock<bool>,
     /// For speed only: whether its last run was slow or has published, so that the next would be put off.
     pub takes_turns: AtomicBool,
     /// The length of the `#!` line, if there is one.
@@ -55,6 +57,13 @@ pub fn hash_of(text: &[u8]) -> Hash {
 }
 
 impl Script {
+    /// Whether it may publish, provided that it computes no command's name.
+    pub fn may_publish(&self) -> bool {
+        let word = b"publish";
+        let has_word = || (self.text.windows(word.len())).any(|it| it.eq_ignore_ascii_case(word));
+        *self.may_publish.get_or_init(has_word)
+    }
+
     /// Reads the flags. The caller has yet to compile the script.
     pub(super) fn new(hash: Hash, text: &[u8]) -> Result<Self, Error> {
         let shebang = match text.starts_with(b"#!") {
@@ -68,6 +77,7 @@ impl Script {
             is_read_only: forbids_writes(&String::from_utf8_lossy(shebang))?,
             named_keys: OnceLock::new(),
             works_on_parts: OnceLock::new(),
+            may_publish: OnceLock::new(),
             takes_turns: AtomicBool::new(false),
             shebang_bytes: shebang.len(),
         })

@@ -104,6 +104,8 @@ pub struct Group {
     pub publishes_for: Option<Box<[u8]>>,
     /// Set if it is on several keys. `key` is then that of their record.
     pub slot: Option<Shared<Slot>>,
+    /// Whether its requests expect no common commit.
+    pub(super) may_split: bool,
     /// Set if it only reads, and waits in its key's queue.
     pub(super) read_level: Option<Consistency>,
     pub(super) works_on_parts: OnceLock<bool>,
@@ -185,6 +187,7 @@ impl Group {
             is_ordered: false,
             publishes_for: None,
             slot: None,
+            may_split: false,
             read_level: None,
             works_on_parts: OnceLock::new(),
             common: Arc::clone(common),
@@ -323,7 +326,7 @@ impl Group {
         let bytes = replies.iter().map(size_of_reply).sum();
         self.common.waiting_bytes.fetch_add(bytes, Relaxed);
         let is_split = progress.done == 0 && (1..self.parts.len()).contains(&replies.len());
-        if is_split && self.access != Access::None {
+        if is_split && self.access != Access::None && !self.may_split {
             note_split(self.parts.len(), replies.len());
         }
         progress.done += replies.len();

@@ -32,6 +32,7 @@
 //! | [`slot`] | the commands on several keys, as one group |
 //! | [`delegated`] | a group that an owner runs for this node |
 //! | [`commit`] | the job that runs groups |
+//! | [`waiting_scripts`] | the scripts that wait on one connection, as one group |
 
 mod commit;
 mod delegated;
@@ -41,7 +42,9 @@ mod one_key;
 mod queue;
 mod segment;
 pub mod slot;
+mod waiting_scripts;
 
 pub use exec::{Client, Exec, Turn};
 pub use group::Group;
 pub use queue::{Queue, Requests, Watched};
+pub use waiting_scripts::{LastScript, WaitingScript};
