@@ -540,7 +540,12 @@ impl Replica {
         self.has_readable_item(env, hash, consistency) && self.stalls.is_sure(now)
     }
 
-    /// The same, even if this core has stood still.
+    /// Whether that is the same for all keys of a partition.
+    pub fn has_only_settled_items(&self) -> bool {
+        self.holds.is_empty() && self.tentative.is_empty() && self.outdated.is_empty()
+    }
+
+    /// Like [`Replica::answers_alone`], even if this core has stood still.
     #[inline(always)]
     pub fn has_readable_item(&self, env: &Env, hash: KeyHash, consistency: Consistency) -> bool {
         self.has_current_item(env, hash, consistency) && !self.holds.hides(hash)

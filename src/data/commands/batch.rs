@@ -847,6 +847,11 @@ impl Fanout {
         self.batches.iter().flatten().map(|it| found(it)).sum()
     }
 
+    /// Whether all its commands go to their core at once.
+    pub fn is_one_batch(&self) -> bool {
+        self.batches.len() == 1
+    }
+
     /// Whether values were not copied because memory was over budget.
     pub fn is_over_budget(&self) -> bool {
         self.commands().any(StoredCommand::is_over_budget)

@@ -631,6 +631,11 @@ impl<F: Format> Pipeline<F> {
         postpones
     }
 
+    /// Whether no read that this core can answer has to wait, for earlier requests or for memory.
+    pub fn answers_at_once(&self) -> bool {
+        !self.is_waiting() && !self.is_crowded
+    }
+
     /// Begins with the next requests.
     #[inline]
     pub fn begin(&mut self) {

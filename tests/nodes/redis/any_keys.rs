@@ -1,6 +1,7 @@
 //! Whatever touches several keys is atomic. Under hash placement a hash tag means nothing, so these keys have different
 //! owners and cores. Under slot placement they share one partition.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
 use super::client::{Client, LISTENS};
@@ -215,6 +216,41 @@ fn two_counters_of_many_clients_never_differ() {
         Client::of(cluster.node(0)).ask("MGET {t}a {t}b"),
         "[150 150]"
     );
+}
+
+#[test]
+fn mget_on_one_hash_tag_sees_no_half_of_a_write() {
+    for (count, placement) in [(5, "hash"), (3, "slots"), (5, "slots")] {
+        let placement = ("HYPERCACHE_PLACEMENT", placement);
+        let cluster = Cluster::start(count, &[LISTENS, PATIENT, WAITS, placement]);
+        let mut writer = Client::of(cluster.node(0));
+        assert_eq!(writer.ask("MSET {t}a 0 {t}b 0 {t}c 0 {t}here x"), "OK");
+        let has_ended = AtomicBool::new(false);
+        thread::scope(|scope| {
+            for number in 0..count {
+                let (mut reader, has_ended) = (Client::of(cluster.node(number)), &has_ended);
+                scope.spawn(move || {
+                    while !has_ended.load(Relaxed) {
+                        let values = reader.ask("MGET {t}a {t}b {t}c");
+                        let first = values[1..].split(' ').next().unwrap();
+                        assert_eq!(values, format!("[{first} {first} {first}]"));
+                        let moved = reader.ask("MGET {t}here {t}there");
+                        assert!(moved == "[x nil]" || moved == "[nil x]", "{moved}");
+                    }
+                });
+            }
+            let writes = (1..=40).flat_map(|n| {
+                let (from, to) = [("there", "here"), ("here", "there")][n % 2];
+                [
+                    format!("MSET {{t}}a {n} {{t}}b {n} {{t}}c {n}"),
+                    format!("RENAME {{t}}{from} {{t}}{to}"),
+                ]
+            });
+            let replies = Vec::from_iter(writes.map(|it| writer.ask(&it)));
+            has_ended.store(true, Relaxed);
+            assert!(replies.iter().all(|it| it == "OK"), "{replies:?}");
+        });
+    }
 }
 
 #[test]

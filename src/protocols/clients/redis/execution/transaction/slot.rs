@@ -592,10 +592,10 @@ fn alone(
 }
 
 /// Commits such a group and sends its messages. Returns its reply.
-async fn commit(group: &Arc<Group>, steps: &mut Steps<'_>) -> PartReply {
+async fn commit(group: &Arc<Group>, level: Consistency, steps: &mut Steps<'_>) -> PartReply {
     let decided = steps.decide(group.common.requests.held(), async |steps, memory| {
         group.begin(memory);
-        let failure = group.transact(Consistency::Linearizable, steps).await;
+        let failure = group.transact(level, steps).await;
         if failure.is_none() {
             group.publish(steps).await;
         }
@@ -626,7 +626,34 @@ pub async fn run(
     if let Some(slot) = &group.slot {
         slot.get().memory = memory;
     }
-    Ok(commit(&group, steps).await?.reply)
+    Ok(commit(&group, Consistency::Linearizable, steps)
+        .await?
+        .reply)
+}
+
+/// Runs a request that only reads as a transaction, and writes its reply. Returns false if it is too large for that.
+///
+/// # Errors
+///
+/// If its keys cannot be read.
+pub async fn read(
+    request: (&'static Command, Args<'_>),
+    (database, resp): (Namespace, Resp),
+    (table, moment): (&'static Table, Moment),
+    level: Consistency,
+    steps: &mut Steps<'_>,
+) -> Result<bool, Error> {
+    let common = |requests| Common::new(requests, table, moment, resp, Publisher::default());
+    let group = Arc::new(alone(Span::Any, request, database, common));
+    match commit(&group, level, steps).await {
+        Ok(Applied { reply, .. }) => steps.pipeline.responses.bytes.extend_from_slice(&reply),
+        Err(error) if error.is_too_large() || error.is_beyond_buffers() => {
+            note_split(request.1.len() - 1, 1);
+            return Ok(false);
+        }
+        Err(error) => return Err(error),
+    }
+    Ok(true)
 }
 
 /// The job for a write of several keys, if that is a transaction. Within MULTI, `is_per_key` tells how that commits.
@@ -662,7 +689,9 @@ pub fn begin(
     let common = |requests| Common::new(requests, table, moment, resp, Publisher::default());
     let group = Arc::new(alone(span, (command, args), database, common));
     Some(job(Operation::BatchPut, weight, async move |steps| {
-        let reply = commit(&group, steps).await?.reply;
+        let reply = commit(&group, Consistency::Linearizable, steps)
+            .await?
+            .reply;
         steps.pipeline.responses.bytes.extend_from_slice(&reply);
         Ok(())
     }))
@@ -697,7 +726,7 @@ pub async fn run_script(
     };
     let group = Arc::new(alone(span, (request.command, args), database, common));
     (group.slot.iter()).for_each(|slot| slot.get().script = Some(request.clone()));
-    let reply = commit(&group, steps).await;
+    let reply = commit(&group, Consistency::Linearizable, steps).await;
     let restart = group.slot.as_ref().and_then(|slot| slot.get().restart);
     match reply {
         Ok(applied) => steps
