@@ -1,26 +1,17 @@
 # Dedicated machines with an exclusive CPU for each shard, for the lowest latency.
+# This file sets no size. Add it to the defaults, to your own values or to an example that does:
 #
 #   helm install hyc chart/hypercache --namespace hyc-prod --create-namespace \
+#     --values chart/hypercache/examples/three-pods.yaml \
 #     --values chart/hypercache/examples/dedicated-nodes.yaml
 #
 # The machines need the label and the taint below, and kubelets with the static CPU manager policy
-# (docs/kubernetes.md). Each runs one pod, two in each of three zones.
-
-replicaCount: 6
-
-resources:
-  limits:
-    # On a machine with 8 cores: 2 are reserved for the system, and 2 are left for DaemonSets.
-    cpu: 4
-    memory: 24Gi
+# (docs/kubernetes.md). Pods spread evenly over machines and zones. Leave some cores of each machine
+# for the system and for DaemonSets: a machine with 8 cores suits a pod of 4.
 
 cpuPinning:
   # On a misconfigured machine, fail at startup instead of running slowly.
   requireExclusive: true
-
-cluster:
-  # 7.2 of 24 GiB stay free for requests in progress, hints and the process.
-  memoryShare: 70
 
 nodeSelector:
   node-pool: hypercache
@@ -40,6 +31,3 @@ topologySpreadConstraints:
     whenUnsatisfiable: DoNotSchedule
 # Create this PriorityClass first, or no pod is created.
 priorityClassName: latency-critical
-
-# A large cache needs more time to hand off its data. With snapshots, remove this: the chart derives a longer time.
-terminationGracePeriodSeconds: 135

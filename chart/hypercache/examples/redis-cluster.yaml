@@ -3,7 +3,7 @@
 #   helm install hyc chart/hypercache --namespace hyc-prod --create-namespace \
 #     --values chart/hypercache/examples/redis-cluster.yaml
 #
-# Their seed is hyc-hypercache.hyc-prod.svc.cluster.local:7000. Choose this at install: a running
+# They connect to hyc-hypercache.hyc-prod.svc.cluster.local:7000. Choose this at install: a running
 # release cannot change its placement.
 
 # Two pods in each of three zones.

@@ -1,7 +1,6 @@
 # Three large pods, one in each zone, for data that fits one pod. Every pod has every key, so it answers reads itself.
 #
 #   helm install hyc chart/hypercache --namespace hyc-prod --create-namespace \
-#     --values chart/hypercache/examples/recommended.yaml \
 #     --values chart/hypercache/examples/three-pods.yaml
 #
 # This is for a new release. A running release of six pods would stop three at once.
@@ -24,3 +23,11 @@ redisCluster:
   enabled: true
   # Cluster clients get a map of the pods in their own zone. Set it to false if several zones change one counter often.
   localZone: true
+
+ports:
+  # For Redis clients without cluster support.
+  redis: 6379
+
+settings:
+  # The scripts of one connection overlap unless they share a key.
+  HYPERCACHE_SCRIPT_ORDER: key

@@ -3,6 +3,7 @@
 HELM=… python -m unittest platforms
 """
 
+import itertools
 import pathlib
 import re
 import shutil
@@ -190,9 +191,52 @@ class Manual(unittest.TestCase):
             self.assertLessEqual(named, served, page)
 
 
+class StackedExamples(unittest.TestCase):
+    """A release takes at most one example that sizes it, and any of the others."""
+
+    SIZES = ("recommended.yaml", "redis-cluster.yaml", "three-pods.yaml", "trial.yaml")
+    EXAMPLES = {it.name: it for it in sorted((CHART / "examples").iterdir())}
+
+    def assert_none_undoes_another(self, names):
+        """Helm lets the later file win, so two files agree exactly if their order does not matter."""
+        for one, other in itertools.combinations(names, 2):
+            with self.subTest(f"{one} and {other}"):
+                first, second = (yaml.safe_load(self.EXAMPLES[it].read_text()) for it in (one, other))
+                self.assertEqual(merged(first, second), merged(second, first))
+
+    def test_no_addition_undoes_a_size_or_another_addition(self):
+        additions = [it for it in self.EXAMPLES if it not in self.SIZES]
+        self.assertGreater(len(additions), 2)
+        for size in self.SIZES:
+            self.assert_none_undoes_another([size, *additions])
+
+    def test_no_addition_changes_the_size_or_the_timeouts_that_follow_from_it(self):
+        def size(rendered):
+            replicas = rendered.one("StatefulSet")["spec"]["replicas"]
+            memory = rendered.variables["HYPERCACHE_MEMORY_LIMIT"]
+            return replicas, rendered.container["resources"], memory, rendered.pod["terminationGracePeriodSeconds"]
+
+        with tempfile.NamedTemporaryFile("w") as own:
+            own.write(pages.fenced("docs/production.md", "yaml") + "snapshots: {enabled: true}\n")
+            own.flush()
+            expected = size(template(["--values", own.name]))
+            for name in self.EXAMPLES.keys() - self.SIZES:
+                with self.subTest(name):
+                    self.assertEqual(expected, size(template(["--values", own.name, "--values", str(self.EXAMPLES[name])])))
+
+    def test_no_command_stacks_examples_that_undo_each_other(self):
+        commands = [it.text for page in pages.PAGES for it in pages.commands(page)]
+        for text in commands + [it.read_text() for it in self.EXAMPLES.values()]:
+            self.assert_none_undoes_another(re.findall(r"--values[ =]\S*examples/(\S+)", text))
+
+
 class ThreePods(unittest.TestCase):
     def render(self, *options):
-        return template([*in_chart(["--values", RECOMMENDED, "--values", THREE_PODS]), *options])
+        return template([*in_chart(["--values", THREE_PODS]), *options])
+
+    def test_the_recommended_values_below_it_add_nothing(self):
+        stacked = template(in_chart(["--values", RECOMMENDED, "--values", THREE_PODS]))
+        self.assertCountEqual(stacked.objects, self.render().objects)
 
     def test_growing_to_six_and_nine_changes_no_pod(self):
         three = self.render().one("StatefulSet")["spec"]
