@@ -285,7 +285,7 @@ autoscaling:
   cpuPercent: 60
   # Pod metric from a metrics adapter, with the share of time that cores work (0 to 1). It replaces CPU utilization, and busy polling stays on.
   busyMetric: ""
-  # Additional HorizontalPodAutoscaler metrics. docs/kubernetes.md has one that pauses scale-down during a rebalance.
+  # Additional HorizontalPodAutoscaler metrics. docs/reference/chart.md has one that pauses scale-down during a rebalance.
   metrics: []
   behavior:
     # Scale-up behavior. New pods copy their data before they take load.

@@ -1,6 +1,6 @@
 """The three APIs that a HorizontalPodAutoscaler reads, in place of the metrics server and the Prometheus
 adapter. The figures are real: CPU time is the kubelet's, and the others come from the pods' own
-metrics, as the queries in docs/kubernetes.md compute them."""
+metrics, as the queries in docs/reference/chart.md compute them."""
 
 import contextlib
 import http.client

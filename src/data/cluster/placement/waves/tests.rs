@@ -147,7 +147,7 @@ fn spread_partners_move_about_the_least() {
     }
 }
 
-/// docs/cluster-mode.md has these figures. Other tables would keep earlier releases out of the cluster.
+/// docs/reference/membership.md has these figures. Other tables would keep earlier releases out of the cluster.
 #[test]
 fn what_the_loss_of_a_pod_moves() {
     let figures = |(zones, partners)| {
