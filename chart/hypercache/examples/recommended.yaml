@@ -13,7 +13,3 @@ redisCluster:
 ports:
   # For Redis clients without cluster support.
   redis: 6379
-
-settings:
-  # The scripts of one connection overlap unless they share a key.
-  HYPERCACHE_SCRIPT_ORDER: key

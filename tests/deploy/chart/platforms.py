@@ -177,7 +177,7 @@ class Manual(unittest.TestCase):
         defaults, recommended = template().variables, template(in_chart(["--values", RECOMMENDED])).variables
         addresses = {"HYPERCACHE_REDIS_ADDR", "HYPERCACHE_REDIS_CLUSTER_ADDR", "HYPERCACHE_REDIS_ADVERTISE_HOST"}
         added = {name: value for name, value in recommended.items() if name not in addresses and defaults.get(name) != value}
-        self.assertEqual({"HYPERCACHE_PLACEMENT": "slots", "HYPERCACHE_SCRIPT_ORDER": "key"}, added)
+        self.assertEqual({"HYPERCACHE_PLACEMENT": "slots"}, added)
         for service in yaml.safe_load((pages.ROOT / "compose.yaml").read_text())["services"].values():
             self.assertEqual(added, {name: service["environment"].get(name) for name in added})
 
