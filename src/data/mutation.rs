@@ -30,6 +30,12 @@ pub enum Mutation {
     ReleaseWithoutWrite,
     /// A snapshot has no holds.
     SnapshotForgetsHolds,
+    /// A verdict replaces the one that stands.
+    OverruleVerdict,
+    /// A staged record is dropped without a verdict, once its coordinator is out of reach.
+    AbortWithoutVerdict,
+    /// A staged record is installed without a verdict.
+    InstallWithoutVerdict,
     /// A slow transaction is finished as early in its second try as in its first.
     HurrySlowTransaction,
     /// A core that has stood still reads alone at once.

@@ -289,9 +289,19 @@ pub fn for_marks(stored: &[u8]) -> &[u8] {
     }
 }
 
+/// The length of a commit record's name.
+pub const RECORD_NAME_BYTES: usize = 4;
+
 /// Whether a stored key is that of a commit record.
 #[inline]
 pub fn is_record(stored: &[u8]) -> bool {
+    may_be_named(stored)
+        && (Namespace::RECORDS.key(stored)).is_some_and(|it| it.len() == RECORD_NAME_BYTES)
+}
+
+/// Whether it is that of a commit record, or of a [verdict](crate::commands::staged). The store keeps both.
+#[inline]
+pub fn is_of_transaction(stored: &[u8]) -> bool {
     may_be_named(stored) && Namespace::RECORDS.key(stored).is_some()
 }
 

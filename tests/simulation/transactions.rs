@@ -3,12 +3,15 @@
 //! Each appends its number to some lists, so the final lists tell the order. A history is strictly serializable if every
 //! transaction is in all its lists or in none, has seen what precedes it there, and no cycle contradicts the real time.
 
+mod staged;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use hypercache_data::clock::UnixMs;
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::change::{Made, Present};
+use hypercache_data::commands::staged::{STAGED_MS, Staging};
 use hypercache_data::commands::transaction::{
     self, ContendedKeys, SHARED_RECORD, Transact, Writes,
 };
@@ -16,6 +19,7 @@ use hypercache_data::commands::{Action, Change, Condition, Consistency};
 use hypercache_data::hash::KeyHash;
 use hypercache_data::store::ValueIn;
 
+use self::staged::Large;
 use crate::history::Broken;
 use crate::leases::Told;
 use crate::scenarios::{SETTINGS, run};
@@ -40,6 +44,8 @@ struct Append {
     written: usize,
     saw: Mutex<Vec<List>>,
     contended: Mutex<Vec<KeyHash>>,
+    /// The key of its verdict, if it is a part.
+    part_of: Option<Arc<[u8]>>,
 }
 
 impl Transact for Append {
@@ -53,6 +59,10 @@ impl Transact for Append {
 
     fn only_reads(&self) -> bool {
         self.written == 0 && self.number.is_multiple_of(2)
+    }
+
+    fn staging(&self) -> Option<Staging<'_>> {
+        self.part_of.as_deref().map(Staging::Part)
     }
 
     fn note_contended(&self, key: KeyHash) {
@@ -97,6 +107,9 @@ struct Clients {
     /// The level of plain reads. Without one there are changes of single keys instead.
     read_level: Option<Consistency>,
     failures: usize,
+    /// One in so many operations is a transaction in parts; none if it is 0.
+    large_share: usize,
+    large: Vec<Large>,
 }
 
 impl Clients {
@@ -119,12 +132,17 @@ impl Clients {
             contended: BTreeMap::new(),
             read_level,
             failures: 0,
+            large_share: 0,
+            large: Vec::new(),
         })
     }
 
     fn begin_any(&mut self, node: usize) {
         let mut keys = Vec::from_iter(0..KEYS);
         self.rng.shuffle(&mut keys);
+        if self.large_share > 0 && self.rng.below(self.large_share) == 0 {
+            return self.begin_large(node, keys);
+        }
         keys.truncate(1 + self.rng.below(3));
         let written = match (keys.len(), self.read_level) {
             (1, level) => usize::from(level.is_none()),
@@ -142,6 +160,7 @@ impl Clients {
                 written,
                 saw: Mutex::default(),
                 contended: Mutex::default(),
+                part_of: None,
             })
         });
         let command = match (&transaction, self.read_level) {
@@ -176,6 +195,7 @@ impl Clients {
 
     /// Takes the outcomes, and moves the transactions that have met others.
     fn collect(&mut self) {
+        self.go_on_with_large();
         let world = &mut self.world;
         self.open.retain(|&number| {
             let operation = &mut self.history[number];
@@ -219,7 +239,10 @@ impl Clients {
             }
             let node = self.rng.below(self.world.nodes.len());
             let is_eager = self.world.now < end || self.rng.below(10) == 0;
-            if self.open.len() < CLIENTS && is_eager && self.world.takes_writes(node) {
+            if self.open.len() + self.large.len() < CLIENTS
+                && is_eager
+                && self.world.takes_writes(node)
+            {
                 self.begin_any(node);
             }
             run(&mut self.world, 1);
@@ -230,13 +253,17 @@ impl Clients {
 
     fn wait_for_all(&mut self) -> Result<(), Broken> {
         for _ in 0..60_000 {
-            if self.open.is_empty() {
+            if self.open.is_empty() && self.large.is_empty() {
                 return Ok(());
             }
             run(&mut self.world, 1);
             self.collect();
         }
-        Err(format!("{:?} gets no answer", self.history[self.open[0]]))
+        let first = self.open.first().map(|&it| &self.history[it]);
+        Err(format!(
+            "{first:?} or {:?} gets no answer",
+            self.large.first()
+        ))
     }
 
     /// Gives every list an element, so that no read misses.
@@ -279,7 +306,8 @@ impl Clients {
 
     fn check(&mut self) -> Result<(), Broken> {
         self.wait_for_all()?;
-        run(&mut self.world, 10_000);
+        let spared_ms = if self.large_share > 0 { STAGED_MS } else { 0 };
+        run(&mut self.world, spared_ms + 10_000);
         for node in self.world.up() {
             for core in &self.world.nodes[node].cores {
                 if core.held_keys() > 0 || !core.local().records().is_empty() {
@@ -346,8 +374,13 @@ fn is_strictly_serializable(history: &[Operation], lists: &[List]) -> Result<(),
 }
 
 fn through_faults(seed: u64) -> Result<(), Broken> {
+    through_faults_with(seed, 0)
+}
+
+fn through_faults_with(seed: u64, large_share: usize) -> Result<(), Broken> {
     let read_level = seed.is_multiple_of(2).then_some(Consistency::Quorum);
     let mut clients = Clients::new(seed, 3 + seed as usize % 3, read_level)?;
+    clients.large_share = large_share;
     clients.fill()?;
     for _ in 0..4 {
         clients.serve(200, |_| true)?;

@@ -160,6 +160,7 @@ impl Coordinator {
                 activities: Activities::default(),
                 events: KeyEvents::default(),
                 read_history: Default::default(),
+                staged: Default::default(),
                 spans_cores: false,
                 config,
             },
@@ -509,6 +510,7 @@ impl Coordinator {
                     .settle(&mut self.env, record_key(partition), version);
             }
         }
+        self.paxos.propose_verdicts(&mut self.env);
         self.finishing
             .tick(&mut Here::new(&mut self.env, &mut self.replica, now));
         self.announce_evictions(now);

@@ -12,6 +12,7 @@ mod operations;
 mod owner_set;
 mod read_history;
 mod relays;
+mod staging;
 mod targets;
 mod touches;
 
@@ -71,6 +72,7 @@ pub struct Env {
     pub activities: Activities,
     pub events: KeyEvents,
     pub read_history: ReadHistory,
+    pub staged: staging::StagedTransactions,
     /// Whether this core has taken part in a transaction of several cores.
     pub spans_cores: bool,
 }

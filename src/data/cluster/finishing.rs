@@ -37,6 +37,8 @@ pub struct Finishing {
     fetches: HashMap<KeyHash, Fetch>,
     /// By record and coordinator: the first ballot that was overdue, and when one last was late.
     late: HashMap<(PartitionId, Origin), (Version, SteadyMs)>,
+    /// When it next looks after the holds that are [spared](Hold::is_spared).
+    next_review: SteadyMs,
 }
 
 #[derive(Debug)]
@@ -59,6 +61,12 @@ impl Finishing {
     fn is_overdue(&mut self, env: &Env, hold: &Hold) -> bool {
         let (now, (ballot, origin)) = (env.steady.now(), hold.ballot);
         let held_ms = now.since(hold.renewed).saturating_sub(env.late_ms());
+        if held_ms >= TURN_MS && hold.is_spared(env) {
+            // Its record is left alone while it is staged. But this owner may have missed the end.
+            return now >= self.next_review
+                && held_ms >= ABANDONED_MS
+                && hold.awaited_since.is_some();
+        }
         if held_ms < TURN_MS || hold.awaited_since.is_none() {
             return held_ms >= ABANDONED_MS;
         }
@@ -84,6 +92,9 @@ impl Finishing {
                 let highest: &mut Version = homes.entry(hold.home).or_default();
                 *highest = hold.ballot.0.max(*highest);
             }
+        }
+        if now >= self.next_review {
+            self.next_review = now.later(ABANDONED_MS);
         }
         for (hash, ballot) in ended {
             match planted(Mutation::HoldLapses) {

@@ -72,6 +72,7 @@ use super::replica::tours::Turn;
 use super::replica::{Here, Replica};
 use super::view::NodeIx;
 use crate::clock::{UnixMs, Version};
+use crate::commands::staged::{Staging, Verdict};
 use crate::commands::transaction::{command as transaction_command, record_key};
 use crate::commands::{Action, Change, Command, Condition, Consistency, Fanout, Outcome};
 use crate::hash::{KeyHash, PartitionId};
@@ -233,11 +234,16 @@ impl Paxos {
         let targets = Targets::of(&env.view, partition);
         let reads = command.action.reads();
         let is_transaction = matches!(command.action, Action::Change(_, Change::Transaction(_)));
-        if let Action::Change(_, Change::Transaction(it)) = &command.action
-            && env.view.solo()
-            && let Some(outcome) = transact_alone(env, replica.key_holds(), &**it, now)
-        {
-            return Some(outcome);
+        if let Action::Change(_, Change::Transaction(it)) = &command.action {
+            match it.staging() {
+                Some(Staging::End(key, commits)) => env.end_part(key, partition, commits),
+                None if env.view.solo()
+                    && let Some(outcome) = transact_alone(env, replica.key_holds(), &**it, now) =>
+                {
+                    return Some(outcome);
+                }
+                Some(Staging::Part(_)) | None => {}
+            }
         }
         // Other nodes and cores coordinate transactions on the keys of a sole owner too.
         let is_undisturbed = || {
@@ -310,6 +316,18 @@ impl Paxos {
         };
         self.start_own(env, command, Purpose::Settle(disputed), queues);
         true
+    }
+
+    /// Proposes to abort the large transactions whose coordinators have gone. Any record of this core will do for that.
+    pub fn propose_verdicts(&mut self, env: &mut Env) {
+        for key in env.take_wanted_verdicts() {
+            let own = Vec::from_iter(PartitionId::all().filter(|&it| env.is_here(it)));
+            let record = own[env.rng.below(own.len())];
+            let command = transaction_command(record, Arc::new(Verdict::to_abort(&key)));
+            if env.view.joined() && !env.view.fenced() {
+                self.start_own(env, command, Purpose::Command, true);
+            }
+        }
     }
 
     /// Starts the write that replaces a key's value with a tombstone, if that value has expired.
@@ -782,6 +800,13 @@ impl Paxos {
         }
         let counter = match outcome {
             Outcome::PutOff => return,
+            // It has left a staged record alone.
+            Outcome::Unmet { .. }
+                if (self.changes[slot].as_ref())
+                    .is_some_and(|it| matches!(it.purpose, Purpose::Settle(_))) =>
+            {
+                return;
+            }
             Outcome::Unmet { .. }
                 if (self.changes[slot].as_ref())
                     .is_some_and(|it| matches!(it.rounds, Rounds::Transaction(_))) =>

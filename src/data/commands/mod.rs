@@ -19,6 +19,7 @@ pub mod order;
 pub mod queued_read;
 pub mod schedule;
 mod series;
+pub mod staged;
 pub mod transaction;
 
 pub use batch::{Batch, CommandId, Fanout, ReplyTo};

@@ -5,10 +5,11 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 
 use super::change::{Made, Present};
+use super::staged::Staging;
 use super::{Action, Change, Command, Condition, Consistency};
 use crate::clock::UnixMs;
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
-use crate::namespace::Namespace;
+use crate::namespace::{Namespace, RECORD_NAME_BYTES};
 
 /// The record to which transactions move if they meet, so that they share their commits.
 pub const SHARED_RECORD: PartitionId = PartitionId::FIRST;
@@ -37,6 +38,11 @@ pub trait Transact: fmt::Debug + Send + Sync {
     /// Whether it writes no key, whatever it finds.
     fn only_reads(&self) -> bool {
         false
+    }
+
+    /// Set if it belongs to a larger transaction.
+    fn staging(&self) -> Option<Staging<'_>> {
+        None
     }
 
     /// Learns of a key that a transaction of another record holds.
@@ -141,8 +147,10 @@ pub fn read_at_one(partition: PartitionId, transaction: Arc<dyn Transact>) -> Co
 pub fn record_key(partition: PartitionId) -> &'static [u8] {
     static KEYS: LazyLock<Vec<Box<[u8]>>> = LazyLock::new(|| {
         let (mut keys, mut missing) = (vec![Box::default(); PARTITION_COUNT], PARTITION_COUNT);
-        let mut key = Namespace::RECORDS.stored(&[0; 4]).into_owned();
-        let name = key.len() - 4;
+        let mut key = Namespace::RECORDS
+            .stored(&[0; RECORD_NAME_BYTES])
+            .into_owned();
+        let name = key.len() - RECORD_NAME_BYTES;
         for number in 0_u32.. {
             key[name..].copy_from_slice(&number.to_be_bytes());
             let place: &mut Box<[u8]> = &mut keys[KeyHash::of(&key).partition().index()];

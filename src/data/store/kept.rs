@@ -159,7 +159,7 @@ impl Pool {
         match item.is_tombstone() {
             true if item.origin() == Origin::DOUBT => Self::Doubts,
             true => Self::Tombstones,
-            false if namespace::is_record(item.key()) => Self::Records,
+            false if namespace::is_of_transaction(item.key()) => Self::Records,
             false => Self::of_value(item.version(), item.expires_at()),
         }
     }
@@ -285,7 +285,7 @@ impl Kept {
         let Content::Value { expires_at, .. } = write.content else {
             return true;
         };
-        if namespace::is_record(write.key) {
+        if namespace::is_of_transaction(write.key) {
             return !planted(Mutation::EvictRecord);
         }
         let (pool, charge) = (

@@ -484,7 +484,7 @@ impl Shard {
             return Ok(Applied::NoBase);
         };
         match write.content {
-            _ if namespace::is_record(write.key) => {}
+            _ if namespace::is_of_transaction(write.key) => {}
             Content::Value { attributes, .. } => {
                 self.stats.sets += 1;
                 self.stats.unkept += u64::from(attributes.is_kept() && !kept);

@@ -131,30 +131,20 @@ fn a_script_reaches_keys_that_it_has_not_declared() {
 }
 
 #[test]
-fn a_transaction_with_too_many_keys_changes_nothing() {
+fn a_watching_transaction_with_too_many_keys_changes_nothing() {
     let node = Node::start(&[LISTENS, SLOTS]);
     let mut client = Client::of(&node);
     let sets = |count| Vec::from_iter((0..count).map(|number| format!("SET {{t}}{number} v")));
+    assert_eq!(client.ask("WATCH {t}0"), "OK");
     assert!(
         client
             .transaction(&sets(10_001))
             .contains("at most 10000 keys; nothing was changed")
     );
     assert_eq!(client.ask("DBSIZE"), "0");
+    assert_eq!(client.ask("WATCH {t}0"), "OK");
     assert!(!client.transaction(&sets(10_000)).contains('-'));
     assert_eq!(client.ask("DBSIZE"), "10000");
-}
-
-#[test]
-fn a_batch_with_too_many_keys_is_stored_key_by_key_and_counted() {
-    let node = Node::start(&[LISTENS]);
-    let mut client = Client::of(&node);
-    for (count, splits) in [(10_000, 0), (10_001, 1)] {
-        let sets = Vec::from_iter((0..count).map(|number| format!("SET k{number} v")));
-        assert!(!client.transaction(&sets).contains('-'));
-        assert_eq!(client.ask("DBSIZE"), count.to_string());
-        assert_eq!(node.metric("redis_split_transactions_total"), splits);
-    }
 }
 
 /// The owners of the keys finish or drop what the node has begun.

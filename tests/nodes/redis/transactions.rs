@@ -127,9 +127,24 @@ fn scripts_share_the_write_of_their_key_and_fail_alone() {
     assert_eq!(client.transaction(&lines), "[6 1 7]");
 }
 
+const PER_KEY: (&str, &str) = ("HYPERCACHE_MULTI", "per-key");
+
 #[test]
-fn a_transaction_with_more_work_than_one_write_takes_goes_on_in_another() {
+fn a_transaction_with_more_work_than_one_write_takes_is_refused() {
     let node = Node::start(&[LISTENS, ("HYPERCACHE_VALUE_LIMIT", "2000")]);
+    let mut client = Client::of(&node);
+    for command in ["INCR n", "GET n"] {
+        let reply = client.transaction(&[command; 9000]);
+        let refusal =
+            "nothing was changed; send smaller transactions, or set HYPERCACHE_MULTI=per-key";
+        assert_eq!(reply.matches(refusal).count(), 9000, "{command}");
+    }
+    assert_eq!(client.ask("GET n"), "nil");
+}
+
+#[test]
+fn per_key_more_work_than_one_write_takes_goes_on_in_another() {
+    let node = Node::start(&[LISTENS, PER_KEY, ("HYPERCACHE_VALUE_LIMIT", "2000")]);
     let mut client = Client::of(&node);
     let counts: Vec<String> = (1..=9000).map(|count| count.to_string()).collect();
     let reply = client.transaction(&["INCR n"; 9000]);
@@ -158,8 +173,10 @@ fn a_set_is_rebuilt_with_twenty_thousand_commands_in_one_write() {
 
 #[test]
 fn a_split_transaction_is_not_overtaken_by_the_next_on_its_key() {
-    let cluster =
-        crate::support::cluster::Cluster::start(3, &[LISTENS, ("HYPERCACHE_VALUE_LIMIT", "1MiB")]);
+    let cluster = crate::support::cluster::Cluster::start(
+        3,
+        &[LISTENS, PER_KEY, ("HYPERCACHE_VALUE_LIMIT", "1MiB")],
+    );
     let mut client = Client::of(cluster.node(0));
     let value = "x".repeat(1_000_000);
     assert_eq!(client.ask_words(["SET", "k", &value]), "OK");
@@ -172,22 +189,32 @@ fn a_split_transaction_is_not_overtaken_by_the_next_on_its_key() {
 }
 
 #[test]
-fn a_transaction_returns_more_than_the_node_may_buffer() {
+fn only_per_key_a_transaction_returns_more_than_the_node_may_buffer() {
     let limits = [
         ("HYPERCACHE_BUFFER_LIMIT", "4MiB"),
         ("HYPERCACHE_BODY_LIMIT", "1MiB"),
     ];
-    let node = Node::start(&[LISTENS, limits[0], limits[1]]);
-    let mut client = Client::of(&node);
     let value = "x".repeat(200_000);
-    let mut lines = Vec::new();
-    for key in (0..60).map(|key| format!("k{key}")) {
-        client.send(request(["SET", &key, &value]));
-        assert_eq!(client.reply(), "OK");
-        lines.extend([format!("GET {key}"), format!("DEL {key}")]);
-    }
-    let reply = client.transaction(&lines).replace(&value, "value");
-    assert_eq!(reply, format!("[{}]", ["value 1"; 60].join(" ")));
+    let read_and_delete = |env: &[(&str, &str)]| {
+        let node = Node::start(&[env, &limits].concat());
+        let (mut client, mut lines) = (Client::of(&node), Vec::new());
+        for key in (0..60).map(|key| format!("k{key}")) {
+            client.send(request(["SET", &key, &value]));
+            assert_eq!(client.reply(), "OK");
+            lines.extend([format!("GET {key}"), format!("DEL {key}")]);
+        }
+        let reply = client.transaction(&lines).replace(&value, "value");
+        (reply, client.ask("DBSIZE"))
+    };
+    let whole = format!("[{}]", ["value 1"; 60].join(" "));
+    assert_eq!(read_and_delete(&[LISTENS, PER_KEY]), (whole, "0".into()));
+    let (reply, left) = read_and_delete(&[LISTENS]);
+    assert_eq!(
+        reply.matches("raise HYPERCACHE_BUFFER_LIMIT").count(),
+        120,
+        "{reply}"
+    );
+    assert_eq!(left, "60");
 }
 
 #[test]

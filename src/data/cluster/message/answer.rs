@@ -228,6 +228,8 @@ pub enum Answer<'a> {
         ballot: (Version, Origin),
         /// The partition of its record.
         home: PartitionId,
+        /// Whether it is a part of a large transaction, so that the hold lasts long.
+        is_staged: bool,
     },
 }
 
@@ -387,10 +389,15 @@ impl<'a> Answer<'a> {
                 put_body(out, &[&head, &done.to_le_bytes(), items.0]);
             }
             Self::Testimony(testimony) => testimony.encode(TESTIMONY, out),
-            Self::OnHold { ballot, home } => {
-                out.extend_from_slice(&[15, ON_HOLD]);
+            Self::OnHold {
+                ballot,
+                home,
+                is_staged,
+            } => {
+                out.extend_from_slice(&[16, ON_HOLD]);
                 put_stamp(out, *ballot);
                 out.extend_from_slice(&(home.index() as u16).to_le_bytes());
+                out.push((*is_staged).into());
             }
             Self::Compared { verdicts } => put_body(out, &[&[COMPARED], verdicts.0]),
         }
@@ -446,6 +453,7 @@ impl<'a> Answer<'a> {
             ON_HOLD => Ok(Self::OnHold {
                 ballot: reader.stamp()?,
                 home: reader.partition()?,
+                is_staged: reader.u8()? != 0,
             }),
             ABSENT => Ok(Self::Read {
                 holding: reader.holding()?,

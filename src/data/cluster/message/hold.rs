@@ -13,6 +13,8 @@ pub struct HoldOp {
     pub home: PartitionId,
     /// Whether plain reads have to wait.
     pub may_write: bool,
+    /// Whether it is for a [part](crate::commands::staged) of a transaction, and so lasts long.
+    pub is_staged: bool,
 }
 
 /// A write of a committed transaction.
@@ -27,20 +29,42 @@ pub struct InstallOp<'a> {
 }
 
 /// The value of a commit record whose transaction has taken holds.
+///
+/// That of a [part](crate::commands::staged) also has a Withdraw for each key that it does not write. While it is staged,
+/// it begins with a Finish, which names its verdict.
 #[derive(Clone, Copy, Debug)]
 pub struct Installs<'a>(pub &'a [u8]);
 
 impl<'a> Installs<'a> {
-    /// Iterates over the writes. A record of another kind has none.
+    /// Iterates over its operations. A record of another kind has none.
+    pub fn entries(self) -> impl Iterator<Item = PeerOp<'a>> + 'a {
+        let all = Frames(Reader(self.0)).map_while(|body| PeerOp::decode(body.ok()?).ok());
+        all.take_while(|op| {
+            matches!(
+                op,
+                PeerOp::Install(_) | PeerOp::Withdraw { .. } | PeerOp::Finish { .. }
+            )
+        })
+    }
+
+    /// Iterates over the writes.
     pub fn iter(self) -> impl Iterator<Item = InstallOp<'a>> + 'a {
-        Frames(Reader(self.0)).map_while(|body| match PeerOp::decode(body.ok()?).ok()? {
+        self.entries().filter_map(|op| match op {
             PeerOp::Install(op) => Some(op),
             _ => None,
         })
     }
 
+    /// The key of the verdict that it waits for, if it is staged.
+    pub fn verdict_key(self) -> Option<&'a [u8]> {
+        match self.entries().next()? {
+            PeerOp::Finish { key, .. } => Some(key),
+            _ => None,
+        }
+    }
+
     pub fn is_empty(self) -> bool {
-        self.iter().next().is_none()
+        self.entries().next().is_none()
     }
 }
 

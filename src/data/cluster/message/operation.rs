@@ -148,7 +148,8 @@ impl<'a> PrepareOp<'a> {
             let more = flag(WHOLE, self.whole)
                 | flag(IS_ALONE, self.is_alone)
                 | flag(HOLDS, self.hold.is_some())
-                | flag(MAY_WRITE, self.hold.is_some_and(|it| it.may_write));
+                | flag(MAY_WRITE, self.hold.is_some_and(|it| it.may_write))
+                | flag(IS_STAGED, self.hold.is_some_and(|it| it.is_staged));
             let home = self.hold.map_or(0, |it| it.home.index() as u16);
             out.extend_from_slice(&[PREPARE_MORE, flags, more]);
             out.extend_from_slice(&home.to_le_bytes());
@@ -173,7 +174,7 @@ impl<'a> PrepareOp<'a> {
             0 => None,
             _ => Some(reader.stamp()?),
         };
-        let may_write = more & MAY_WRITE != 0;
+        let (may_write, is_staged) = (more & MAY_WRITE != 0, more & IS_STAGED != 0);
         Ok(Self {
             configuration,
             key: reader.key(reader.0.len())?,
@@ -187,7 +188,11 @@ impl<'a> PrepareOp<'a> {
             reserves: flags & RESERVES != 0,
             whole: more & WHOLE != 0,
             is_alone: more & IS_ALONE != 0,
-            hold: (more & HOLDS != 0).then_some(HoldOp { home, may_write }),
+            hold: (more & HOLDS != 0).then_some(HoldOp {
+                home,
+                may_write,
+                is_staged,
+            }),
         })
     }
 }
@@ -464,6 +469,7 @@ const WHOLE: u8 = 1;
 const HOLDS: u8 = 2;
 const MAY_WRITE: u8 = 4;
 const IS_ALONE: u8 = 8;
+const IS_STAGED: u8 = 16;
 /// Set in the kind of a write whose value is a patch.
 const PATCH: u8 = 0x40;
 

@@ -110,6 +110,7 @@ fn op<'a>(
             hold: expires.then_some(HoldOp {
                 home: PartitionId::FIRST,
                 may_write: true,
+                is_staged: true,
             }),
         }),
         9 => PeerOp::Accept {

@@ -86,6 +86,10 @@ impl Group {
         self.events = events;
     }
 
+    pub fn take_events(&mut self) -> Messages {
+        std::mem::take(&mut self.events)
+    }
+
     /// Announces and counts what the members have done.
     pub fn commit(&self, env: &mut Env, hash: KeyHash) {
         env.events.commit(&self.events);

@@ -121,6 +121,10 @@ impl Key {
         self.write.is_none() && (self.register.survey().has_doubt || !self.register.is_proven())
     }
 
+    pub fn has_write(&self) -> bool {
+        self.write.is_some()
+    }
+
     pub fn take_write(&mut self) -> Option<Made<'static>> {
         Some(self.write.take()?.made)
     }
@@ -332,7 +336,7 @@ impl Keys {
     }
 
     pub fn has_writes(&self) -> bool {
-        self.iter().any(|key| key.write.is_some())
+        self.iter().any(Key::has_write)
     }
 
     /// See [`Register::set_promised`].
@@ -586,10 +590,15 @@ impl Keys {
         }
     }
 
-    /// Takes the writes, as the value of a record. They name their bases if their keys `are_held`.
-    pub fn encode(&mut self, here: &Here<'_>, ballot: Version, are_held: bool) -> Vec<u8> {
+    /// Takes the writes, and appends them to the value of a record. They name their bases if their keys `are_held`.
+    pub fn encode(
+        &mut self,
+        here: &Here<'_>,
+        ballot: Version,
+        are_held: bool,
+        mut record: Vec<u8>,
+    ) -> Vec<u8> {
         let (env, now) = (&*here.env, here.now);
-        let mut record = Vec::new();
         for key in &mut self.keys {
             // The store changes a rope in place only if nothing else refers to it.
             if let Some(made) = key.take_write() {

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::env::{Best, Env};
 use crate::commands::change::Made;
+use crate::namespace::is_of_transaction;
 use crate::store::{Attributes, Resident, Tier, Tiers};
 
 /// The write would create a brief lock that has no room to be kept.
@@ -41,7 +42,8 @@ pub(super) fn protect(
 ) -> Result<(), NoRoom> {
     let attributes = Attributes::of(&made.attributes);
     let expires_at = env.end_of(key, made.expires_at, now);
-    let Some(tier) = Tier::of(attributes, Version::at(now), expires_at) else {
+    let tier = Tier::of(attributes, Version::at(now), expires_at);
+    let Some(tier) = tier.filter(|_| !is_of_transaction(key)) else {
         return Ok(());
     };
     let stays = matches!(replaced, Replaced::Kept(kept) if tier.replaces(kept));

@@ -87,7 +87,9 @@ pub struct Votes {
     pub refused: bool,
     /// The record whose hold was the reason, if any.
     pub holder: Option<PartitionId>,
-    /// Whether that was because the key awaits a transaction.
+    /// Whether such a hold was for a part of a large transaction.
+    pub met_part: bool,
+    /// Whether an owner has refused because the key awaits a transaction.
     pub met_transaction: bool,
     /// Whether it was for a newer plain write.
     pub is_outrun: bool,

@@ -26,11 +26,13 @@
 //!
 //! The transactions queued behind the first share its rounds, as the changes of one key do. Those that meet on a key move
 //! to one record, and so share theirs (`holding`). Those that only read mostly need no holds (`reads`, `glance`).
+//! A large one has several records, which wait for one verdict (`parts`).
 
 mod glance;
 mod holding;
 mod install;
 mod owners;
+mod parts;
 mod predecessor;
 mod reads;
 mod record;
@@ -257,6 +259,9 @@ impl Transaction {
         if let Some(step) = self.proposer.await_acceptance(env) {
             return step;
         }
+        if self.is_staging() {
+            return self.give_up_part();
+        }
         // An owner may have the record, so the keys must go on awaiting it. If it only repeats an earlier
         // record, they await that one.
         if self.renewals.is_none() && !planted(Mutation::WithdrawLostProposal) {
@@ -348,8 +353,11 @@ fn queued_transactions<'a>(
         Action::Change(_, Change::Transaction(transaction)) => Some(Arc::clone(transaction)),
         _ => None,
     };
+    // A part has its record to itself.
+    let is_part = |it: &Arc<dyn Transact>| parts::verdict_key(&**it).is_some();
+    let own = transaction_of(first);
     let followers = first
-        .followers(env, followers)
-        .map_while(move |it| transaction_of(&it));
-    transaction_of(first).into_iter().chain(followers)
+        .followers(env, followers * usize::from(!own.iter().any(is_part)))
+        .map_while(move |it| transaction_of(&it).filter(|it| !is_part(it)));
+    own.into_iter().chain(followers)
 }

@@ -11,7 +11,7 @@
 //! 5. An Install is committed, so the owner logs it as accepted, whatever its item, promise or configuration.
 //!
 //! So that nobody starves, a key that has refused a write stays free for it for a moment. So does one that has refused the
-//! [shared record](SHARED_RECORD), or a transaction that *insists*. That needs every owner, where a change needs only a quorum.
+//! [shared record](SHARED_RECORD), a part of a large transaction, or a transaction that *insists*. That needs every owner, where a change needs only a quorum.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -44,6 +44,7 @@ pub struct Hold {
     pub ballot: Stamp,
     pub home: PartitionId,
     may_write: bool,
+    is_staged: bool,
     configuration: Configuration,
     /// Holds are numbered in the order in which they began.
     number: u64,
@@ -60,6 +61,13 @@ impl Hold {
     pub fn is_stuck(&self, env: &Env) -> bool {
         self.awaited_since
             .is_some_and(|it| env.steady.now().since(it) >= env.config.patience_ms)
+            && !self.is_spared(env)
+    }
+
+    /// Whether it is for a part of a transaction, whose coordinator may still be at work.
+    #[inline]
+    pub fn is_spared(&self, env: &Env) -> bool {
+        self.is_staged && env.spares(self.ballot.1, env.steady.now().since(self.renewed))
     }
 
     fn refuse(&mut self, env: &Env) -> Answer<'static> {
@@ -69,6 +77,7 @@ impl Hold {
             false => Answer::OnHold {
                 ballot: self.ballot,
                 home: self.home,
+                is_staged: self.is_staged,
             },
         }
     }
@@ -80,6 +89,7 @@ struct Wanted {
     by_write: SteadyMs,
     by_shared_record: SteadyMs,
     by_insisting: SteadyMs,
+    by_part: SteadyMs,
 }
 
 /// One core's holds.
@@ -188,25 +198,31 @@ impl Holds {
         &mut self,
         env: &Env,
         hash: KeyHash,
-        (ballot, home): (Option<Stamp>, PartitionId),
+        (ballot, op): (Option<Stamp>, HoldOp),
         insists: bool,
     ) -> Option<Answer<'static>> {
         let refusal = match self.get_mut(hash) {
             Some(hold) if Some(hold.ballot) == ballot => return None,
             hold => hold.map(|it| it.refuse(env)),
         };
-        if home == SHARED_RECORD {
+        if op.is_staged {
+            self.want(env, hash, refusal.is_some(), |it| &mut it.by_part);
+        } else if op.home == SHARED_RECORD {
             self.want(env, hash, refusal.is_some(), |it| &mut it.by_shared_record);
         }
         if refusal.is_some() || self.wanted.is_empty() {
             return refusal;
         }
         let (wanted, now) = (self.wanted.get(&hash)?, env.steady.now());
-        if now < wanted.by_shared_record {
-            let (ballot, home) = (NO_BALLOT, SHARED_RECORD);
-            return Some(Answer::OnHold { ballot, home });
+        if now < wanted.by_shared_record && !op.is_staged {
+            return Some(Answer::OnHold {
+                ballot: NO_BALLOT,
+                home: SHARED_RECORD,
+                is_staged: false,
+            });
         }
-        (now < wanted.by_write && !insists).then_some(Answer::Refused(Refusal::Busy))
+        (now < wanted.by_write && !insists || now < wanted.by_part)
+            .then_some(Answer::Refused(Refusal::Busy))
     }
 
     #[inline]
@@ -250,6 +266,7 @@ impl Holds {
             ballot,
             home: op.home,
             may_write: false,
+            is_staged: op.is_staged,
             configuration,
             number: self.begun,
             renewed: now,
@@ -293,8 +310,13 @@ impl Holds {
             self.readers.append(&mut hold.readers);
         }
         let now = env.steady.now();
-        (self.wanted)
-            .retain(|_, it| now < it.by_write.max(it.by_shared_record).max(it.by_insisting));
+        (self.wanted).retain(|_, it| {
+            now < it
+                .by_write
+                .max(it.by_shared_record)
+                .max(it.by_insisting)
+                .max(it.by_part)
+        });
         if self.is_empty() {
             self.table.shrink_to(CAPACITY_KEPT, order);
         }
@@ -334,8 +356,15 @@ impl Holds {
             let home = PartitionId::new(reader.u16()?.into()).ok_or(Malformed)?;
             let may_write = reader.u8()? != 0;
             if env.is_here(hash.partition()) && !self.contains(hash) {
-                let hold = (ballot, HoldOp { home, may_write });
                 // Its coordinator has ended, so it is overdue.
+                let hold = (
+                    ballot,
+                    HoldOp {
+                        home,
+                        may_write,
+                        is_staged: false,
+                    },
+                );
                 let (configuration, renewed) = Default::default();
                 self.grant((hash, key), hold, configuration, renewed);
             }
@@ -366,7 +395,7 @@ impl Replica {
         match (op.hold, op.ballot) {
             (Some(hold), ballot) => {
                 let holds = &mut self.holds;
-                let refusal = holds.refusal_of_hold(env, hash, (ballot, hold.home), op.reserves)?;
+                let refusal = holds.refusal_of_hold(env, hash, (ballot, hold), op.reserves)?;
                 // Its place would keep out the change for which the key stays free.
                 if let Some((_, origin)) = ballot {
                     self.lines.leave_line(hash, in_line(origin, true));

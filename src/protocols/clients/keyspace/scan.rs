@@ -313,7 +313,7 @@ fn is_listed(stored: &[u8], namespace: Option<&Namespace>, filter: &KeyFilter) -
     let is_within = match namespace {
         // Most names are empty or short, and a call of memcmp would cost more than the rest.
         Some(namespace) => name.iter().eq(namespace.as_bytes()),
-        None => !namespace::is_record(stored),
+        None => !namespace::is_of_transaction(stored),
     };
     is_within && filter.matches(key)
 }

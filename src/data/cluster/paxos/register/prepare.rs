@@ -206,7 +206,10 @@ impl Register {
                 self.promised &= !bit;
                 (self.votes.refused, self.votes.met_transaction) = (true, true);
             }
-            Answer::OnHold { home, .. } => {
+            Answer::OnHold {
+                home, is_staged, ..
+            } => {
+                self.votes.met_part |= is_staged;
                 self.promised &= !bit;
                 (self.votes.refused, self.votes.holder) = (true, Some(home));
             }

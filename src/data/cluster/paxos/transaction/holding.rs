@@ -2,11 +2,13 @@
 //!
 //! | in its way is | the group |
 //! |---|---|
-//! | a hold of another record | moves to the [shared record](SHARED_RECORD), unless it is there |
+//! | the hold of a large transaction's part | gives way at once, and keeps to its record |
+//! | a hold of another record | moves to the [shared record](SHARED_RECORD), unless it is there or is a part |
 //! | any other hold | asks again at once for half a turn, and then gives way |
 //! | a write, or a key that is kept free for one | asks again, and after a few tries insists, which keeps new writes away |
 //!
-//! Only the shared record's group waits for other records while it holds keys, so there is no deadlock.
+//! Only the shared record's group and the parts of large transactions wait for other records while they hold keys. Both give
+//! way, so there is no deadlock.
 
 use super::Transaction;
 use crate::cluster::env::{Env, Wait};
@@ -35,11 +37,15 @@ impl Transaction {
         let (home, call) = (record.hash().partition(), proposer.call(here.env));
         let promises = proposer.phase() == Phase::Prepare;
         self.takes_holds |= here.env.view.all_speak(HOLDS) || !self.keys.are_all_in(home);
-        let may_write = false;
+        let hold = HoldOp {
+            home,
+            may_write: false,
+            is_staged: self.is_part(),
+        };
         let ask = Ask {
             role: Role::KeyOfTransaction,
             promises,
-            hold: (promises && self.takes_holds).then_some(HoldOp { home, may_write }),
+            hold: (promises && self.takes_holds).then_some(hold),
             takes_stub: self.members.iter().any(|it| it.works_on_parts()),
             is_retry: self.members.iter().all(|it| it.is_retry()),
             reserves: proposer.contention.reserves_keys(),
@@ -129,6 +135,15 @@ impl Transaction {
         Some(Step::Ask(Phase::Prepare))
     }
 
+    /// Has the members take another record, unless they may have committed to this one.
+    pub(super) fn leave_record(&mut self) -> Option<Step> {
+        self.proposer.unconfirmed().is_none().then(|| {
+            let moved = Outcome::Unmet { present: None };
+            (self.proposer.group).replace_outcomes(vec![moved; self.members.len()]);
+            Step::Unchanged(moved)
+        })
+    }
+
     /// What to do about the holds of others. `None` to ask again.
     fn give_way(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Option<Step> {
         let (home, now) = (first.hash.partition(), here.env.steady.now());
@@ -137,15 +152,18 @@ impl Transaction {
         if self.may_replace_record && here.env.local.records().is_awaited(home) {
             return Some(self.supersede(here, first, Vec::new()));
         }
+        if registers().any(|it| it.votes().met_part) {
+            self.takes_no_followers = true;
+            return Some(Step::Pause);
+        }
         let contended = registers().filter(|it| it.votes().holder.is_some_and(|it| it != home));
         let contended = Vec::from_iter(contended.map(|it| it.hash()).take(TOLD_KEYS_MAX));
         for member in &self.members {
             contended.iter().for_each(|&it| member.note_contended(it));
         }
-        if !contended.is_empty() && home != SHARED_RECORD && self.proposer.unconfirmed().is_none() {
-            let moved = Outcome::Unmet { present: None };
-            (self.proposer.group).replace_outcomes(vec![moved; self.members.len()]);
-            return Some(Step::Unchanged(moved));
+        let may_move = !contended.is_empty() && home != SHARED_RECORD && !self.is_part();
+        if may_move && let Some(step) = self.leave_record() {
+            return Some(step);
         }
         let since = *self.blocked_since.get_or_insert(now);
         if now.since(since) < TURN_MS / 2 + here.env.late_ms() {

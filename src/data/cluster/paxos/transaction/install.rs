@@ -1,6 +1,7 @@
 //! Writes the keys of a committed record, and retires it once a quorum has each.
 
 use super::Transaction;
+use super::parts::release;
 use super::unheld::is_overwritten;
 use crate::cluster::env::{Lane, OwnerSet, Targets};
 use crate::cluster::message::{Answer, InstallOp, Installs, Items, PeerOp, WriteOp};
@@ -16,6 +17,9 @@ use crate::store::{Resident, ValueView};
 impl Transaction {
     /// Goes on once a quorum has the record.
     pub(super) fn after_commit(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
+        if let Some(step) = self.after_staging(here, first) {
+            return step;
+        }
         if first.is_queued && self.may_reply_early() {
             self.members.clear();
             return Step::Decided(self.outcome());
@@ -41,7 +45,7 @@ impl Transaction {
             && (self.keys.iter()).all(|it| it.is_unanimous() && is_beside(it.register.targets()))
     }
 
-    fn outcome(&self) -> Outcome<ValueView<'static>> {
+    pub(super) fn outcome(&self) -> Outcome<ValueView<'static>> {
         let outcome = self.proposer.group.outcomes().first();
         (outcome.copied()).unwrap_or(Outcome::Stored(self.proposer.register.ballot()))
     }
@@ -59,8 +63,12 @@ impl Transaction {
         self.written.clear();
         self.written_version = self.proposer.register.ballot();
         let record = std::mem::take(&mut self.record);
-        for op in Installs(&record).iter() {
-            self.install_key(here, op);
+        for op in Installs(&record).entries() {
+            match op {
+                PeerOp::Install(op) => self.install_key(here, op),
+                PeerOp::Withdraw { key, .. } => release(here, key, &op),
+                _ => unreachable!("a staged record waits for its verdict"),
+            }
         }
         let promised = match self.renewals.as_mut().map(std::mem::take) {
             Some(renewals) => {

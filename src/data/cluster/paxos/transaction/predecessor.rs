@@ -50,6 +50,9 @@ impl Transaction {
             Ok(live) => live.unwrap_or_default(),
             Err(step) => return Some(step),
         };
+        if let Some(key) = Installs(&live).verdict_key() {
+            return Some(self.meet_staged(here, first, (Installs(&live), key)));
+        }
         self.may_replace_record = Items(&live).iter().next().is_none();
         if !self.may_replace_record {
             return None;

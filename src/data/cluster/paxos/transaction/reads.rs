@@ -78,8 +78,10 @@ impl Transaction {
     fn expects_reads(&self, here: &Here<'_>, first: &Request<'_>) -> bool {
         self.proposer.register.ballot() == Version::ZERO
             && !here.env.local.records().is_awaited(first.hash.partition())
-            && queued_transactions(here.env, first, first.count_followers())
-                .all(|it| it.only_reads() || here.env.read_history.expects_read(first.hash, &*it))
+            && queued_transactions(here.env, first, first.count_followers()).all(|it| {
+                it.staging().is_none()
+                    && (it.only_reads() || here.env.read_history.expects_read(first.hash, &*it))
+            })
     }
 
     fn look(&mut self, now: UnixMs) -> Step {

@@ -194,7 +194,7 @@ impl Transaction {
         }
         self.renews = keys.rewrite_unproven_bases(here);
         if self.renews {
-            self.renewals = Some(keys.encode(here, ballot, false));
+            self.renewals = Some(keys.encode(here, ballot, false, Vec::new()));
             return Some(self.commit_record(here, first, live.unwrap_or_default().to_vec()));
         }
         self.proposer.group.replace_outcomes(outcomes.clone());
@@ -207,11 +207,12 @@ impl Transaction {
         let is_one_step =
             self.promised_keys == 0 && keys.are_all_in(home) && keys.iter().all(Key::is_unanimous);
         let is_one_moment = !self.takes_holds || keys.len() < 2 || is_one_step;
-        if !keys.has_writes() && !replaces_any && is_one_moment {
+        if !keys.has_writes() && !replaces_any && is_one_moment && !self.is_part() {
             return Some(Step::Unchanged(outcomes[0]));
         }
-        let record = keys.encode(here, ballot, self.takes_holds);
-        self.proposer.group.set_events(keys.take_events());
+        let beginning = self.begin_record(here);
+        let record = self.keys.encode(here, ballot, self.takes_holds, beginning);
+        self.proposer.group.set_events(self.keys.take_events());
         self.decided = (vec![ballot], outcomes);
         Some(self.commit_record(here, first, record))
     }

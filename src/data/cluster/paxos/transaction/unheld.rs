@@ -93,7 +93,7 @@ impl Transaction {
         // An owner takes a write over the record itself as proof that it was committed.
         self.proposer.register.follow_denial(here.env);
         let ballot = self.proposer.register.ballot();
-        let record = self.keys.encode(here, ballot, self.takes_holds);
+        let record = self.keys.encode(here, ballot, self.takes_holds, Vec::new());
         self.renews = true;
         self.commit_record(here, first, record)
     }

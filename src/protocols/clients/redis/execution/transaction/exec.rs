@@ -297,18 +297,8 @@ impl Exec {
         let has_script = requests
             .clone()
             .any(|(it, _)| matches!(it.run, Run::Script(_)));
-        if is_watched || has_script || hash_tag::common_slot(keys.iter().copied()).is_some() {
-            return Some(span);
-        }
-        if moment.multi == Multi::PerKey {
-            return None;
-        }
-        let bytes = requests.map(|(_, args)| args.size()).sum();
-        self.is_per_key = !slot::fits(keys.len().max(segment.len()), bytes, moment);
-        if self.is_per_key {
-            note_split(segment.len(), 1);
-        }
-        (!self.is_per_key).then_some(span)
+        let is_in_slot = || hash_tag::common_slot(keys.iter().copied()).is_some();
+        (moment.multi == Multi::Atomic || is_watched || has_script || is_in_slot()).then_some(span)
     }
 
     /// Has the requests of the segment that was just grouped become jobs, if they can. After WATCH, the

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::Requests;
 use super::slot::Slot;
+use super::staged;
 use crate::clients::commit_order::Ticket;
 use crate::clients::redis::execution::command::Run;
 use crate::clients::redis::execution::dispatch;
@@ -27,6 +28,7 @@ use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use crate::commands::order::{Order, Rank};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
+use crate::settings::Multi;
 use crate::telemetry::protocols;
 
 /// What the groups of one segment have in common.
@@ -104,6 +106,8 @@ pub struct Group {
     pub publishes_for: Option<Box<[u8]>>,
     /// Set if it is on several keys. `key` is then that of their record.
     pub slot: Option<Shared<Slot>>,
+    /// The key of a larger transaction's verdict, if it is a part of one.
+    pub(super) part_of: Option<Arc<[u8]>>,
     /// Whether its requests expect no common commit.
     pub(super) may_split: bool,
     /// Set if it only reads, and waits in its key's queue.
@@ -187,6 +191,7 @@ impl Group {
             is_ordered: false,
             publishes_for: None,
             slot: None,
+            part_of: None,
             may_split: false,
             read_level: None,
             works_on_parts: OnceLock::new(),
@@ -448,13 +453,18 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// If a watched transaction exceeds that budget. Any other one goes on in another write.
+    /// If the parts exceed that budget, unless they may go on in another write.
     fn apply_rest(&self, progress: &mut Progress, draft: &mut Draft<'_>) -> Result<(), Error> {
         for &part in &self.parts[progress.done..] {
             match self.apply(part, draft, progress) {
                 Err(error) if draft.is_exhausted() => {
                     if matches!(self.access, Access::Watched(_)) {
                         return Err(error);
+                    }
+                    let is_atomic = self.common.moment.multi == Multi::Atomic && !self.may_split;
+                    if is_atomic && self.access != Access::None && self.parts.len() > 1 {
+                        let why = "the transaction runs too many commands on a key, or copies too much data";
+                        return Err(staged::refusal(why));
                     }
                     if progress.decided.is_empty() {
                         progress.decided.push(Err(error));
@@ -482,11 +492,7 @@ impl Group {
     /// Ends a decision in which the parts were `applied`. Returns whether its writes are to be made.
     pub(super) fn end_decision(&self, progress: &mut Progress, applied: Result<(), Error>) -> bool {
         if let Err(error) = applied {
-            let failed = match self.slot {
-                Some(_) => self.parts.len(),
-                None => progress.decided.len(),
-            };
-            progress.decided = vec![Err(error.clone()); failed];
+            progress.decided = vec![Err(error.clone()); self.parts.len() - progress.done];
             progress.aborted = Some(Aborted::Failed(error));
             progress.published.clear();
             return false;

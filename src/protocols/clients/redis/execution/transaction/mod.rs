@@ -1,7 +1,7 @@
 //! MULTI and EXEC. The commands on several keys form one group, which commits them together ([`slot`]).
 //!
 //! The rest of this describes transactions on one key, and those that commit key by key: under `HYPERCACHE_MULTI=per-key`,
-//! beside release 0.11.0, and beyond the limits of a record.
+//! beside release 0.11.0, and around a script that lists keys.
 //!
 //! EXEC answers the queued requests in order. A request whose keys no other one uses runs as if it
 //! had just arrived, so a transaction that is only a batch costs what a pipeline does, except that
@@ -30,6 +30,8 @@
 //! | [`group`] | the commands on one key, as one conditional write |
 //! | [`one_key`] | a transaction that is one such group |
 //! | [`slot`] | the commands on several keys, as one group |
+//! | [`staged`] | commits a large one of those in parts |
+//! | [`split`] | divides its requests, and joins their replies |
 //! | [`delegated`] | a group that an owner runs for this node |
 //! | [`commit`] | the job that runs groups |
 //! | [`waiting_scripts`] | the scripts that wait on one connection, as one group |
@@ -42,6 +44,8 @@ mod one_key;
 mod queue;
 mod segment;
 pub mod slot;
+mod split;
+mod staged;
 mod waiting_scripts;
 
 pub use exec::{Client, Exec, Turn};

@@ -11,6 +11,8 @@ use std::sync::{Arc, Weak};
 use super::group::note_split;
 use super::group::{Aborted, Access, Applied, Common, Group, Part, PartReply, Progress};
 use super::queue::Requests;
+use super::split::Units;
+use super::staged;
 use crate::budget::working;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
@@ -33,6 +35,7 @@ use crate::clients::redis::time::Moment;
 use crate::clock::{UnixMs, Version};
 use crate::commands::Consistency;
 use crate::commands::change::Present;
+use crate::commands::staged::Staging;
 use crate::commands::transaction::{self, Transact, Writes};
 use crate::commands::transaction::{ContendedKeys, SHARED_RECORD};
 use crate::commands::{Action, Change, Outcome};
@@ -49,16 +52,13 @@ const RUNS_MAX: usize = 64;
 /// A script that declares more keys most likely only deletes them.
 const DECLARED_READ_MAX: usize = 128;
 
-/// A batch may take 1/N of the work limit. Its commands copy what they store, and reply.
-const BATCH_SHARE: usize = 4;
+/// A group is [staged] if it has more keys or commands, or if its requests take more than 1/N of the work limit.
+const UNSTAGED_KEYS_MAX: usize = 2_048;
+const UNSTAGED_COMMANDS_MAX: usize = 4_096;
+const UNSTAGED_SHARE: usize = 4;
 
 thread_local! {
     static CONTENDED: RefCell<ContendedKeys> = RefCell::default();
-}
-
-/// Whether a batch of so many keys or commands and bytes is within the limits of a transaction.
-pub fn fits(count: usize, bytes: usize, moment: &Moment) -> bool {
-    count <= KEYS_MAX && bytes <= moment.work_bytes_max() / BATCH_SHARE
 }
 
 /// A watched key in stored form, and the version that WATCH saw.
@@ -191,12 +191,17 @@ impl Group {
         common: &Arc<Common>,
     ) -> Self {
         let (mut known, mut written) = (ReadSet::new(database), Some(Vec::new()));
+        // With more keys it is staged or refused.
+        let is_full = |known: &ReadSet| known.count() > KEYS_MAX;
         for &request in requests {
+            if is_full(&known) {
+                break;
+            }
             let (command, args) = common.requests.get(request);
             let is_read = reads(command, args, &common.moment);
             written.take_if(|_| matches!(command.run, Run::Script(_)) && command.writes());
             for (index, key) in keys_of(command, args).into_iter().flatten().enumerate() {
-                if span.has(key) && keys::check(&database, key).is_ok() {
+                if !is_full(&known) && span.has(key) && keys::check(&database, key).is_ok() {
                     let is_replaced = index > 0 && command.moves_item();
                     let position = known.add(key, is_read && !is_replaced);
                     if let Some(written) = &mut written {
@@ -236,6 +241,57 @@ impl Group {
         level: Consistency,
         steps: &mut Steps<'_>,
     ) -> Option<Error> {
+        if self.is_large()
+            && let Some(staged) = Box::pin(self.transact_in_parts(steps)).await
+        {
+            return staged.err();
+        }
+        let failure = self.transact_at_once(level, steps).await;
+        let is_too_large = match (&failure, &self.progress.get().aborted) {
+            (Some(error), _) | (None, Some(Aborted::Failed(error))) => error.is_too_large(),
+            _ => false,
+        };
+        if is_too_large && let Some(staged) = Box::pin(self.transact_in_parts(steps)).await {
+            return staged.err();
+        }
+        failure
+    }
+
+    /// Whether it would hold a core for long as one record. Reads hold no keys that way, so they keep to it while they can.
+    fn is_large(&self) -> bool {
+        let keys = self.slot.as_ref().map_or(0, |it| it.get().known.count());
+        let requests = self
+            .parts
+            .iter()
+            .map(|it| self.common.requests.get(it.request));
+        let bytes: usize = requests.map(|(_, args)| args.size()).sum();
+        let is_long = keys > UNSTAGED_KEYS_MAX || self.parts.len() > UNSTAGED_COMMANDS_MAX;
+        keys > KEYS_MAX
+            || is_long && !self.only_reads()
+            || bytes > self.common.moment.work_bytes_max() / UNSTAGED_SHARE
+    }
+
+    /// `None` if it cannot be divided.
+    async fn transact_in_parts(&self, steps: &mut Steps<'_>) -> Option<Result<(), Error>> {
+        let database = self.slot.as_ref().map(|it| it.get()).and_then(|slot| {
+            let is_batch =
+                slot.span == Span::Any && slot.watched.is_empty() && slot.script.is_none();
+            is_batch.then_some(slot.known.database)
+        })?;
+        let units = Units::of(self, &database).await?;
+        (units.0.first()?.hash != units.0.last()?.hash).then_some(())?;
+        Some(
+            staged::commit(self, database, &units, steps)
+                .await
+                .map_or(Ok(()), Err),
+        )
+    }
+
+    async fn transact_at_once(
+        self: &Arc<Self>,
+        level: Consistency,
+        steps: &mut Steps<'_>,
+    ) -> Option<Error> {
         let (own, now) = (self.slot.as_ref()?.get().home, steps.core.context().now);
         let home = CONTENDED.with_borrow_mut(|it| it.home(&**self, own, now));
         let is_at_one =
@@ -256,24 +312,12 @@ impl Group {
         }
     }
 
-    /// Whether it has failed with this error and done nothing, and its requests can run key by key instead. One of its
-    /// scripts then lists keys, or it is a batch that is too large.
+    /// Whether it has failed with this error and done nothing, because one of its scripts lists keys. Its requests can then
+    /// run key by key.
     pub(super) fn needs_more(&self, error: &Error) -> bool {
-        let Some(slot) = self.slot.as_ref().map(|it| it.get()) else {
-            return false;
-        };
-        let names = || {
-            slot.known
-                .keys
-                .iter()
-                .skip(STAND_IN + 1)
-                .map(|it| &*it.name)
-        };
-        let is_batch = || slot.written.is_some() && hash_tag::common_slot(names()).is_none();
         !self.common.moment.has_looked
             && !error.is_unknown()
-            && (slot.restart.is_some()
-                || (error.is_too_large() || error.is_beyond_buffers()) && is_batch())
+            && (self.slot.as_ref()).is_some_and(|it| it.get().restart.is_some())
     }
 
     /// The group for one request of a batch that has failed because it [needs more](Group::needs_more).
@@ -459,6 +503,10 @@ impl Transact for Group {
             .map(|it| self.common.requests.get(it.request).0);
         !self.common.moment.has_looked
             && commands.all(|it| !it.writes() && !matches!(it.run, Run::Script(_)))
+    }
+
+    fn staging(&self) -> Option<Staging<'_>> {
+        self.part_of.as_deref().map(Staging::Part)
     }
 
     fn note_contended(&self, key: KeyHash) {
@@ -676,16 +724,13 @@ pub fn begin(
     let keys = keys_of(command, args)?;
     let span = Span::of(keys.iter().copied(), &moment)?;
     let is_in_slot = || hash_tag::common_slot(keys.iter().copied()).is_some();
-    if !command.is_all_or_none(args) && (deletes && keys.len() > KEYS_MAX || !is_in_slot()) {
-        if is_per_key {
-            return None;
-        }
-        if !fits(keys.len(), args.size(), &moment) {
-            note_split(keys.len(), 1);
-            return None;
-        }
+    let is_apart = deletes && keys.len() > KEYS_MAX || !is_in_slot();
+    if is_per_key && is_apart && !command.is_all_or_none(args) {
+        return None;
     }
-    let weight = 3 * args.held() + keys.len() * ITEM_BYTES;
+    // Its requests, and the drafts and the record of all that commits at once.
+    let at_once = args.held().min(moment.work_bytes_max());
+    let weight = args.held() + 2 * at_once + keys.len() * ITEM_BYTES;
     let common = |requests| Common::new(requests, table, moment, resp, Publisher::default());
     let group = Arc::new(alone(span, (command, args), database, common));
     Some(job(Operation::BatchPut, weight, async move |steps| {
