@@ -288,7 +288,10 @@ impl What {
         let tagged = attributes_for(b"tagged");
         let has_log = |core: &Coordinator| {
             let shard = core.local().shard();
-            shard.unmarked_from(b"key", Attributes::of(&tagged)) > version
+            shard
+                .invalidations()
+                .unmarked_from(b"key", Attributes::of(&tagged))
+                > version
         };
         node.view.cleared().max(marked.unwrap_or_default().version) >= version
             || logged >= Some(version) && node.cores.iter().all(has_log)
@@ -1216,7 +1219,7 @@ impl World {
         node.membership.follow(boot_ms, &mut rng, version, holding);
         let stores = node.cores.iter().map(|core| core.local());
         let cores = stores.map(|store| CoresKnow {
-            removing_since: store.shard().removing_since(),
+            removing_since: store.shard().sweeper().removing_since(),
             newest: store.newest(),
         });
         let cores = cores.reduce(CoresKnow::with).unwrap_or_default();
@@ -1623,7 +1626,9 @@ impl World {
         let (core, key) = (self.core_of(node, key), &self.keys[key]);
         let shard = self.nodes[node].cores[core.index()].local().shard();
         let item = shard.peek(KeyHash::of(key), key, self.time_of(node))?;
-        let fate = shard.fate(key, item.version, item.attributes);
+        let fate = shard
+            .invalidations()
+            .fate(key, item.version, item.attributes);
         Some(fate == Fate::Stale || item.attributes.is_made_stale())
     }
 

@@ -392,7 +392,7 @@ fn an_item_whose_tag_is_marked_is_deleted_at_once_and_its_memory_given_back_late
 fn log_and_sweep(shard: &mut Shard, log: &mut TagMarks, at: u64, mut now: UnixMs) -> UnixMs {
     log.add(Tag::of(&Namespace::DEFAULT, b"tag"), false, mark_up_to(at));
     shard.follow_tag_marks(log.clone(), now);
-    while !shard.is_clearing(now) {
+    while !shard.sweeper().is_clearing(now) {
         now.0 += 1;
     }
     while shard.clear_step(128, now) {}
@@ -412,7 +412,7 @@ fn replicas_sweep_for_logged_tags_at_the_same_times_and_well_before_they_expire(
             shard.apply(write(b"k", 2, 1, tagged().0), first).unwrap();
             let second = log_and_sweep(&mut shard, &mut log, 2, first);
             assert_eq!(second, UnixMs(NOW.0 + period_ms));
-            assert_eq!((shard.len(), shard.removing_since()), (0, None));
+            assert_eq!((shard.len(), shard.sweeper().removing_since()), (0, None));
         }
     }
 }
@@ -462,7 +462,7 @@ fn what_a_soft_mark_concerns_is_stale_for_good_and_else_stays_as_it_was() {
         assert_eq!(is_stale(b"new"), Some((None, false)));
         // What nobody asks for is done in the rounds.
         while shard.clear_step(1, NOW) {}
-        assert_eq!(shard.removing_since(), None);
+        assert_eq!(shard.sweeper().removing_since(), None);
         shard.follow_marks(&Arc::default(), NOW);
         for key in [&b"old"[..], b"mine"] {
             let item = peek(&shard, key, NOW).unwrap();
@@ -537,10 +537,10 @@ fn marks_that_come_all_the_time_have_all_items_looked_at_now_and_then() {
         let mut marks = Marks::default();
         marks.add(Name::default(), mark_up_to(second + 1));
         shard.follow_marks(&Arc::new(marks), now);
-        busy += usize::from(shard.is_clearing(now));
+        busy += usize::from(shard.sweeper().is_clearing(now));
         // A round takes about four seconds.
         shard.clear_step(2_000, now);
-        let since = shard.removing_since().unwrap_or(now);
+        let since = shard.sweeper().removing_since().unwrap_or(now);
         oldest_s = oldest_s.max((now.0 - since.0) / 1000);
     }
     assert!((20..60).contains(&busy), "{busy} of 600 seconds");

@@ -74,7 +74,7 @@ impl Store {
 
     fn seconds_until_swept(&mut self) -> u64 {
         let began = self.now;
-        while self.shard.removing_since().is_some() {
+        while self.shard.sweeper().removing_since().is_some() {
             self.pass_second();
         }
         (self.now.0 - began.0) / 1_000

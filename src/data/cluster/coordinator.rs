@@ -564,7 +564,7 @@ impl Coordinator {
             && !env.local.leases().is_awaited()
             && env.peers.hints.is_empty()
             && env.activities.is_empty()
-            && !shard.is_clearing(now)
+            && !shard.sweeper().is_clearing(now)
             && links.all(|(_, link)| {
                 is_still(&link.data)
                     && is_still(&link.bulk)

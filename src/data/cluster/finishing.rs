@@ -214,7 +214,7 @@ impl Finishing {
         if let Some(hold) = hold.filter(|it| it.ballot == ballot) {
             let has_no_write =
                 (fetch.targets).suffice(Consistency::Quorum, fetch.lacking, fetch.holding)
-                    || !env.local.shard().keeps(&hold.key, ballot.0)
+                    || !env.local.shard().invalidations().keeps(&hold.key, ballot.0)
                     || planted(Mutation::ReleaseWithoutWrite);
             let is_dropped = here.replica.refusal(env, hash.partition()).is_some()
                 && env.view.has_lease(here.now);

@@ -90,15 +90,20 @@ impl LocalStore {
             .resident(hash, key)
             .map(|item| as_written(item, now));
         let attributes = item.map_or(Attributes::NONE, |item| item.attributes);
-        let unmarked_from = self.shard.unmarked_from(key, attributes);
+        let unmarked_from = self.shard.invalidations().unmarked_from(key, attributes);
         // A lease granted before an invalidation can no longer store its value.
         self.leases
             .end_if(hash, |given| given.is_void(known, unmarked_from));
         // Whatever was forgotten of the key counts as gone, like what was cleared.
         let denied = self.shard.denial(hash, key).filter(|_| known.is_none());
-        let kept_from = self.shard.kept_from(key);
+        let kept_from = self.shard.invalidations().kept_from(key);
         let kept_from = denied.map_or(kept_from, |denial| denial.version);
-        let token = LeaseToken::new(known, kept_from, self.shard.after_partial_marks(), now);
+        let token = LeaseToken::new(
+            known,
+            kept_from,
+            self.shard.invalidations().after_partial_marks(),
+            now,
+        );
         self.leases.ask(hash, ask.lease_ms, token, now)
     }
 
@@ -112,7 +117,7 @@ impl LocalStore {
         newest: Option<Resident>,
         now: UnixMs,
     ) -> bool {
-        let unmarked_from = self.shard.unmarked_from(key, attributes);
+        let unmarked_from = self.shard.invalidations().unmarked_from(key, attributes);
         let remembered_ms = self.shard.tombstone_expiry(now).0.saturating_sub(now.0);
         // A denial may stand for a write since the grant only if it is newer than the token.
         let newest =
@@ -229,7 +234,7 @@ impl LocalStore {
     /// stale.
     pub fn clear(&mut self, version: Version, now: UnixMs) {
         self.observe_invalidation(version);
-        if !self.shard.has_cleared(version)
+        if !self.shard.invalidations().has_cleared(version)
             && self.scripts.carry_over(&mut self.shard, version, now)
         {
             self.clock.observe(version.next());

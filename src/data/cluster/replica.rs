@@ -325,8 +325,8 @@ impl Replica {
                     self.stale(hash, (known.version, known.origin))
                 }
                 // The write predates a clear.
-                None if !env.local.shard().keeps(key, version) => {
-                    let kept_from = env.local.shard().kept_from(key);
+                None if !env.local.shard().invalidations().keeps(key, version) => {
+                    let kept_from = env.local.shard().invalidations().kept_from(key);
                     self.stale(hash, (kept_from, env.local.origin()))
                 }
                 _ => Answer::Stored { holding },

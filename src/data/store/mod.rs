@@ -38,6 +38,7 @@ mod floors;
 mod frequency;
 mod groups;
 mod hotkeys;
+mod invalidations;
 mod item;
 mod kept;
 mod list;
@@ -54,6 +55,7 @@ mod shard;
 mod shared;
 mod slab;
 mod span;
+mod sweeper;
 mod table;
 mod tag_marks;
 mod tagged_reads;
@@ -73,6 +75,7 @@ pub use digest::Digest;
 pub use directory::TABLE_ITEMS_MAX;
 pub use eviction::{EvictionPolicy, Heat, UnknownEvictionPolicy};
 pub use hotkeys::{HotKey, HotKeys, SAMPLE as HOT_KEYS_SAMPLE};
+pub use invalidations::Invalidations;
 pub use item::{ItemView, Resident, StoredItem, ValueView};
 pub use kept::{LOCK_MS_MAX, Tier, Tiers};
 pub use marks::{
@@ -88,5 +91,6 @@ pub use shard::{
     Spare,
 };
 pub use span::{POSITIONS_PER_PARTITION, Position, Span};
+pub use sweeper::Sweeper;
 pub use tag_marks::TagMarks;
 pub use write::{Applied, Content, KEY_BYTES_MAX, SHARED_VALUE_BYTES, TooLarge, ValueIn, Write};

@@ -37,7 +37,6 @@
 
 mod changes;
 mod clearing;
-mod deferral;
 mod evictions;
 mod forgetting;
 mod lending;
@@ -62,16 +61,17 @@ use super::digest::Digest;
 use super::eviction::{EvictionPolicy, Evictor, Heat, Policy};
 use super::floors::Floors;
 use super::groups::{GroupConfig, GroupId, Groups, ITEM_BYTES_GUESS};
+use super::invalidations::Invalidations;
 use super::item::{Body, Item, ItemId, ItemView, NewItem, Resident, StoredItem};
 use super::kept::{self, Kept, Tiers};
 use super::list::List;
-use super::marks::{Fate, Marks};
+use super::marks::Fate;
 use super::partition::Partitions;
 use super::permit::CopyPermits;
 use super::pool::{Pool, SHARD_BYTES_MAX};
 use super::slab::Slab;
 use super::span::{Position, Span};
-use super::tag_marks::TagMarks;
+use super::sweeper::Sweeper;
 use super::tagged_reads::TaggedReads;
 use super::timing_wheel::Wheel;
 use super::write::{Applied, Content, KEY_BYTES_MAX, TooLarge, Write};
@@ -79,7 +79,6 @@ use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::namespace;
-use clearing::Rounds;
 use forgetting::Overdue;
 pub use forgetting::Spare;
 pub use prefetch::PREFETCHED_MAX;
@@ -217,17 +216,8 @@ pub struct Shard {
     tombstones_max: usize,
     tombstone_ttl_ms: u64,
     stats: ShardStats,
-    /// Versions below this one have been cleared.
-    kept_from: Version,
-    /// The cluster's marks.
-    marks: Arc<Marks>,
-    /// The marks of the cluster's tag log.
-    tag_marks: TagMarks,
-    /// Marks made by this core that are in neither yet.
-    own_marks: Marks,
-    /// No clear or mark covers this version or later ones: the fast path for reads.
-    all_kept_from: Version,
-    rounds: Rounds,
+    invalidations: Invalidations,
+    sweeper: Sweeper,
     /// Removed values that readers still reference.
     lent: Vec<Arc<[u8]>>,
     lent_bytes: usize,
@@ -286,12 +276,8 @@ impl Shard {
             tombstones_max: config.tombstones_max.max(1),
             tombstone_ttl_ms: config.tombstone_ttl_ms,
             stats: ShardStats::default(),
-            kept_from: Version::ZERO,
-            marks: Arc::default(),
-            tag_marks: TagMarks::default(),
-            own_marks: Marks::default(),
-            all_kept_from: Version::ZERO,
-            rounds: Rounds::default(),
+            invalidations: Invalidations::default(),
+            sweeper: Sweeper::default(),
             lent: Vec::new(),
             lent_bytes: 0,
             permits: CopyPermits::default(),
@@ -355,7 +341,7 @@ impl Shard {
     fn find_visible(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) -> Option<(ItemId, bool)> {
         self.stats.gets += 1;
         let (mut id, mut item) = self.partitions.find(&self.slab, hash, key)?;
-        match self.fate_of(&item) {
+        match self.invalidations.fate_of(&item) {
             Fate::Kept => {}
             Fate::Stale => {
                 id = self.make_stale(id, now);
@@ -392,34 +378,21 @@ impl Shard {
     #[inline(always)]
     pub fn entry(&self, hash: KeyHash, key: &[u8]) -> Option<StoredItem<'_>> {
         let (_, item) = self.partitions.find(&self.slab, hash, key)?;
-        self.stored_with(item, || Heat::UNKNOWN)
+        self.invalidations.stored_with(item, || Heat::UNKNOWN)
     }
 
     /// Finds the key's item, unless a clear or a hard mark hides it.
     #[inline]
     fn find(&self, hash: KeyHash, key: &[u8]) -> Option<ItemId> {
         let (id, item) = self.partitions.find(&self.slab, hash, key)?;
-        self.fate_of(&item).is_shown().then_some(id)
+        self.invalidations.fate_of(&item).is_shown().then_some(id)
     }
 
     /// The item as replicas should see it; `None` if it is forgotten.
     #[inline]
     fn stored(&self, id: ItemId) -> Option<StoredItem<'_>> {
-        self.stored_with(self.slab.item(id), || self.heat(id))
-    }
-
-    #[inline(always)]
-    fn stored_with<'a>(
-        &self,
-        item: Item<'a>,
-        heat: impl FnOnce() -> Heat,
-    ) -> Option<StoredItem<'a>> {
-        match self.fate_of(&item) {
-            // The receiver of a stale item has the mark too, or soon will.
-            Fate::Kept | Fate::Stale => Some(StoredItem::new(item, None, heat())),
-            Fate::Deleted(until) => Some(StoredItem::new(item, Some(until), Heat::UNKNOWN)),
-            Fate::Forgotten => None,
-        }
+        self.invalidations
+            .stored_with(self.slab.item(id), || self.heat(id))
     }
 
     /// Applies a write. This is the only write path.
@@ -447,7 +420,9 @@ impl Shard {
         // Declared first, because `write` may borrow it.
         let made_stale;
         let mut write = write;
-        let fate = self.fate(write.key, write.version, write.attributes());
+        let fate = self
+            .invalidations
+            .fate(write.key, write.version, write.attributes());
         if fate == Fate::Stale
             && let Content::Value { attributes, .. } = &mut write.content
         {
@@ -533,7 +508,7 @@ impl Shard {
     #[inline]
     fn is_stale(&self, write: &Write<'_>, found: Option<Item<'_>>) -> bool {
         let stamp = (write.version, write.origin);
-        match found.filter(|item| self.fate_of(item) != Fate::Forgotten) {
+        match found.filter(|item| self.invalidations.fate_of(item) != Fate::Forgotten) {
             Some(item) if planted(Mutation::IgnoreOrigin) => write.version <= item.version(),
             Some(item) => stamp <= (item.version(), item.origin()),
             None => {
@@ -653,7 +628,7 @@ impl Shard {
     pub fn scan(&self, span: impl Into<Span>, now: UnixMs, mut visit: impl FnMut(ItemView<'_>)) {
         for id in self.ids(span) {
             let item = self.slab.item(id);
-            if item.is_visible(now) && self.fate_of(&item).is_shown() {
+            if item.is_visible(now) && self.invalidations.fate_of(&item).is_shown() {
                 visit(item.view());
             }
         }
@@ -771,6 +746,18 @@ impl Shard {
     #[inline]
     pub fn stats(&self) -> &ShardStats {
         &self.stats
+    }
+
+    /// The clears and marks that the shard knows.
+    #[inline]
+    pub fn invalidations(&self) -> &Invalidations {
+        &self.invalidations
+    }
+
+    /// How far [`Shard::clear_step`] has applied them.
+    #[inline]
+    pub fn sweeper(&self) -> &Sweeper {
+        &self.sweeper
     }
 
     /// The longest value.

@@ -79,7 +79,7 @@ impl ClusterCounts {
             behind: u64::from(cluster.is_behind()),
             fill_percent: cluster.fill_percent(),
             known: CoresKnow {
-                removing_since: cluster.local().shard().removing_since(),
+                removing_since: cluster.local().shard().sweeper().removing_since(),
                 newest: cluster.local().newest(),
             },
             frames_sent,

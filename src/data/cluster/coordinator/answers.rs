@@ -132,8 +132,11 @@ impl Coordinator {
             return answer;
         };
         let shard = self.env.local.shard();
-        *held = held.and_then(
-            |held| match shard.fate(key, held.version, held.attributes) {
+        *held = held.and_then(|held| {
+            match shard
+                .invalidations()
+                .fate(key, held.version, held.attributes)
+            {
                 Fate::Stale if matches!(held.body, HeldBody::Value(_)) => Some(Held {
                     attributes: made_stale.insert(held.attributes.made_stale()).get(),
                     ..held
@@ -146,8 +149,8 @@ impl Coordinator {
                     body: HeldBody::Tombstone,
                     ..held
                 }),
-            },
-        );
+            }
+        });
         answer
     }
 

@@ -217,7 +217,11 @@ impl Key {
         let value = newest.filter(|it| !matches!(it.body, BestBody::Tombstone | BestBody::Gone));
         let patch = entry.value.and_then(|value| entry.attributes.patch(value));
         newest.map(Best::stamp) < Some((entry.version, entry.origin))
-            && env.local.shard().keeps(entry.key, entry.version)
+            && env
+                .local
+                .shard()
+                .invalidations()
+                .keeps(entry.key, entry.version)
             && patch.is_none_or(|head| value.map(Best::stamp) == Some(head.base))
     }
 
@@ -441,13 +445,14 @@ impl Keys {
         let (shard, now) = (here.env.local.shard(), here.now);
         let unknown_clear = |key: &Key| {
             let newest = key.register.newest()?;
-            (newest.origin == Origin::CLEAR && shard.keeps(&key.name, newest.version))
-                .then_some(newest.version)
+            (newest.origin == Origin::CLEAR
+                && shard.invalidations().keeps(&key.name, newest.version))
+            .then_some(newest.version)
         };
         let cleared = self.keys.iter().filter_map(unknown_clear).max();
         let is_cleared = |key: &Key| {
             key.register.visible(now).is_some_and(|it| {
-                Some(it.version) <= cleared || !shard.keeps(&key.name, it.version)
+                Some(it.version) <= cleared || !shard.invalidations().keeps(&key.name, it.version)
             })
         };
         self.keys.len() > 1 && self.keys.iter().any(is_cleared)

@@ -100,7 +100,10 @@ impl Unconfirmed {
     /// Whether the `newest` item that a quorum reports shows that none has had an effect so far.
     pub fn has_had_no_effect(&self, here: &Here<'_>, key: &[u8], newest: Option<Stamp>) -> bool {
         let first = (self.first, here.env.local.origin());
-        let cleared = (here.env.local.shard().kept_from(key), Origin(u32::MAX));
+        let cleared = (
+            here.env.local.shard().invalidations().kept_from(key),
+            Origin(u32::MAX),
+        );
         newest < Some(first)
             && !self.has_expired(here.now)
             && (cleared < first || planted(Mutation::RepeatCleared))

@@ -674,7 +674,7 @@ impl Replica {
             env.counters.versions_refused += 1;
             return Err(Answer::Refused(Refusal::Skewed));
         }
-        if !env.local.shard().keeps(key, ballot.0) {
+        if !env.local.shard().invalidations().keeps(key, ballot.0) {
             // The proposer does not know yet that the key was cleared. Do not give it a newer
             // version: its writes must be cleared too until it knows.
             return Err(Answer::Refused(Refusal::Skewed));
@@ -1123,7 +1123,7 @@ pub(super) fn is_configured(env: &Env, hash: KeyHash, configuration: Configurati
 /// A synthetic tombstone for a cleared key. It supersedes any cleared item reported by an owner
 /// that does not know of the clear yet. Nodes that do know ignore it.
 pub(super) fn cleared(env: &Env, key: &[u8], now: UnixMs) -> Option<Held<'static>> {
-    let kept_from = env.local.shard().kept_from(key);
+    let kept_from = env.local.shard().invalidations().kept_from(key);
     (kept_from > Version::ZERO).then(|| Held {
         version: kept_from.previous(),
         origin: Origin::CLEAR,

@@ -147,7 +147,8 @@ impl Shard {
     /// What an absent key counts as; `None` if the floor says nothing about it.
     pub fn denial(&self, hash: KeyHash, key: &[u8]) -> Option<Resident> {
         let floor = self.floors.floor(hash.partition());
-        (floor > Version::ZERO && self.keeps(key, floor)).then(|| Resident::denial(floor))
+        (floor > Version::ZERO && self.invalidations.keeps(key, floor))
+            .then(|| Resident::denial(floor))
     }
 
     /// The number of overdue tombstones.
@@ -389,7 +390,7 @@ impl Shard {
                         {
                             Some(now)
                         }
-                        Some(spare) => (self.stored_with(item, || Heat::UNKNOWN))
+                        Some(spare) => (self.invalidations.stored_with(item, || Heat::UNKNOWN))
                             .filter(|item| !item.resident().tombstone)
                             .and_then(spare),
                         None => None,

@@ -158,9 +158,11 @@ impl Shard {
             self.stats.evicted_persistent += u64::from(self.slab[id].is_persistent());
             let charge = self.slab.item(id).charge();
             self.stats.evicted_bytes += charge as u64;
-            if self.rounds.waits.is_some() {
+            if self.sweeper.has_waiting() {
                 let group_bytes = self.groups[group].bytes() + charge;
-                self.rounds.deferral.note_eviction(charge, group_bytes);
+                self.sweeper
+                    .deferral_mut()
+                    .note_eviction(charge, group_bytes);
             }
         }
         Some((hash, id))

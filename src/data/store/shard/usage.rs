@@ -182,9 +182,9 @@ impl Shard {
     /// How many visible values of a namespace each partition has, by its place in this core. Those beyond
     /// the end have none. `None` if only a scan can tell.
     pub fn visible_lens(&self, namespace: Namespace, now: UnixMs) -> Option<Vec<u32>> {
-        if self.removing_since().is_some() {
+        if self.sweeper.removing_since().is_some() {
             // The caller's scan costs as much as the round, which spares later counts theirs.
-            self.rounds.deferral.end();
+            self.sweeper.deferral().end();
             return None;
         }
         let mut lens = self.accounts.lens(namespace)?.to_vec();
@@ -215,7 +215,7 @@ impl Shard {
     pub fn sizes(&self, span: impl Into<Span>) -> impl Iterator<Item = Option<(&[u8], usize)>> {
         self.ids(span).map(|id| {
             let item = self.slab.item(id);
-            let is_shown = !item.is_tombstone() && self.fate_of(&item).is_shown();
+            let is_shown = !item.is_tombstone() && self.invalidations.fate_of(&item).is_shown();
             (is_shown && item.large().is_none()).then(|| (item.block.key(), item.charge()))
         })
     }
@@ -237,7 +237,8 @@ impl Shard {
             .partitions
             .with_hash(&self.slab, hash)
             .map(|id| self.slab.item(id));
-        let item = items.find(|item| item.large().is_some() && self.fate_of(item).is_shown())?;
+        let item = items
+            .find(|item| item.large().is_some() && self.invalidations.fate_of(item).is_shown())?;
         Some((item.block.key(), item.charge()))
     }
 }

@@ -543,8 +543,10 @@ impl Request {
     /// Whether a key that was found has outlived the clears that `shard` knows of.
     fn is_kept(&self, entry: &Entry, shard: &Shard) -> bool {
         match &self.namespace {
-            Some(namespace) => shard.keeps(&namespace.stored(&entry.key), entry.version),
-            None => shard.keeps(&entry.key, entry.version),
+            Some(namespace) => shard
+                .invalidations()
+                .keeps(&namespace.stored(&entry.key), entry.version),
+            None => shard.invalidations().keeps(&entry.key, entry.version),
         }
     }
 

@@ -668,7 +668,7 @@ impl Decide for Carry {
     }
 
     fn is_outdated(&self, shard: &crate::store::Shard) -> bool {
-        !shard.keeps(b"source", self.0)
+        !shard.invalidations().keeps(b"source", self.0)
     }
 
     fn inputs(&self) -> Inputs {

@@ -118,7 +118,12 @@ impl KeyChange {
         let is_news = |newest: &Best| {
             newest.origin == Origin::CLEAR
                 && newest.version > Version::at(here.now)
-                && here.env.local.shard().keeps(request.key, newest.version)
+                && here
+                    .env
+                    .local
+                    .shard()
+                    .invalidations()
+                    .keeps(request.key, newest.version)
         };
         self.proposer.register.newest().is_some_and(is_news)
             && matches!(&request.action, Action::Change(_, change) if change.inputs().sources)

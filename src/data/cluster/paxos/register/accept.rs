@@ -30,7 +30,7 @@ impl Register {
     ) {
         // Count cleared versions as seen, or a cleared write would look as if never accepted.
         let cleared = (
-            here.env.local.shard().kept_from(write.key),
+            here.env.local.shard().invalidations().kept_from(write.key),
             Origin(u32::MAX),
         );
         let op = self.accept_op(Some(self.stamp().unwrap_or(cleared)), write);

@@ -144,7 +144,7 @@ impl Listing {
             is_sparse: shard.stored_lens(database).is_some_and(is_sparse),
             partitions_counted: partitions_for(KEYS_COUNTED_AT_ONCE, own, shard.len()),
             type_name: None,
-            has_counts: shard.removing_since().is_none(),
+            has_counts: shard.sweeper().removing_since().is_none(),
         }
         .within_hash_tag()
     }

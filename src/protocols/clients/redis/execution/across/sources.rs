@@ -28,7 +28,10 @@ impl Source {
     }
 
     fn is_invalidated(&self, shard: &Shard) -> bool {
-        let fate = shard.fate(&self.key, self.version, Attributes::of(&self.attributes));
+        let fate =
+            shard
+                .invalidations()
+                .fate(&self.key, self.version, Attributes::of(&self.attributes));
         !matches!(fate, Fate::Kept | Fate::Stale)
     }
 }

@@ -24,15 +24,15 @@ const PERIOD_MS_MIN: u64 = 1_000;
 const LIFE_SHARE: u64 = 2;
 
 /// How many items a sample has, and how many marked ones among them end a deferral.
-pub(super) const SAMPLE_ITEMS: usize = 256;
-pub(super) const SAMPLE_FINDS_MIN: usize = 4;
+pub(in crate::store) const SAMPLE_ITEMS: usize = 256;
+pub(in crate::store) const SAMPLE_FINDS_MIN: usize = 4;
 
 /// A deferral ends when this share of a group's memory has been evicted while marks wait.
 const EVICTED_SHARE_MAX: f64 = 1.0 / 32.0;
 
 /// What has happened since the last round began. See the module's comment.
 #[derive(Debug, Default)]
-pub(super) struct Deferral {
+pub(in crate::store) struct Deferral {
     /// The time in which the round's finds have gathered.
     gathered_ms: u64,
     finds: u64,
@@ -69,11 +69,11 @@ impl Deferral {
     }
 
     /// Lets the next round begin, however little the current or last one finds.
-    pub(super) fn end(&self) {
+    pub(in crate::store) fn end(&self) {
         self.is_ended.set(true);
     }
 
-    pub(super) fn note_finds(&mut self, finds: usize) {
+    pub(in crate::store) fn note_finds(&mut self, finds: usize) {
         self.finds += finds as u64;
     }
 
@@ -81,7 +81,7 @@ impl Deferral {
         self.has_unsampled_marks = true;
     }
 
-    pub(super) fn note_eviction(&mut self, bytes: usize, group_bytes: usize) {
+    pub(in crate::store) fn note_eviction(&mut self, bytes: usize, group_bytes: usize) {
         self.evicted_share += bytes as f64 / group_bytes as f64;
         if self.evicted_share >= EVICTED_SHARE_MAX {
             self.end();
@@ -89,7 +89,7 @@ impl Deferral {
     }
 
     /// Whether a sample is due. If so, the caller must take it.
-    pub(super) fn take_due_sample(&mut self, now: UnixMs) -> bool {
+    pub(in crate::store) fn take_due_sample(&mut self, now: UnixMs) -> bool {
         let is_due = self.has_unsampled_marks && self.holds(now) && now >= self.next_sample;
         if is_due {
             (self.has_unsampled_marks, self.next_sample) = (false, UnixMs(now.0 + PERIOD_MS_MIN));
