@@ -155,7 +155,7 @@ fn permits(criterion: &mut Criterion) {
                     })
                     .collect();
                 let began = Instant::now();
-                bench.shard.revoke_permits();
+                bench.shard.permits_mut().revoke_all();
                 took += began.elapsed();
                 assert!(held.iter().flatten().count() == PERMITS_MAX);
             }

@@ -114,7 +114,7 @@ impl Node {
     fn new() -> Self {
         let mut shard = Shard::new(roomy()).unwrap();
         let log = Arc::new(ChangeLog::with_capacity(LOG_CAPACITY));
-        shard.log_changes(&log);
+        shard.changes_mut().log_to(&log);
         Self {
             shard,
             process: ProcessId(1),
@@ -134,7 +134,7 @@ impl Node {
     fn restart(&mut self) {
         let written = self.log.end();
         self.log = Arc::new(ChangeLog::with_capacity(LOG_CAPACITY));
-        self.shard.log_changes(&self.log);
+        self.shard.changes_mut().log_to(&self.log);
         (self.process.0, self.is_dead) = (self.process.0 + 1, false);
         // Another tracker has started the new log, which happens to have got as far as the old one.
         self.log.read(&mut 0, &mut Vec::new());
@@ -373,7 +373,7 @@ fn reported_for_a_tag(
     after: fn(&mut Shard, &[u8]),
 ) -> Option<usize> {
     let (mut shard, log) = (Shard::new(roomy()).unwrap(), Arc::default());
-    shard.log_changes(&log);
+    shard.changes_mut().log_to(&log);
     let tag = Tag::of(&Namespace::DEFAULT, b"tag");
     let attributes = NewAttributes::default().with_tags(&[tag]).unwrap();
     let mut keys = Vec::from_iter((0..count).map(|key| key.to_le_bytes().to_vec()));

@@ -65,7 +65,7 @@ impl Workload {
         };
         let quotas = Vec::from_iter(self.quota.map(|quota| (Namespace::of_database(1), quota)));
         let mut shard = Shard::new(config).unwrap().with_quotas(&quotas).unwrap();
-        shard.share_hits(self.replicas > 1);
+        shard.recency_mut().share_hits(self.replicas > 1);
         if factor == 1.0 {
             shard.start_curve();
         }
@@ -116,7 +116,7 @@ impl Workload {
     fn read(&self, shards: &mut [Shard], key: &[u8], step: u64, now: UnixMs) -> bool {
         let reader = splitmix64(!step) as usize % self.replicas;
         let is_hit = shards[reader].get(KeyHash::of(key), key, now).is_some();
-        for hash in Vec::from_iter(shards[reader].take_hits()) {
+        for hash in Vec::from_iter(shards[reader].recency_mut().take_hits()) {
             let others = (0..self.replicas).filter(|&other| other != reader);
             others.for_each(|other| shards[other].touch(hash));
         }

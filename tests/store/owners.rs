@@ -18,7 +18,7 @@ fn owner(eviction: EvictionPolicy, items_max: usize) -> Shard {
         ..roomy()
     };
     let mut shard = Shard::new(config).unwrap();
-    shard.share_hits(true);
+    shard.recency_mut().share_hits(true);
     shard
 }
 
@@ -39,7 +39,7 @@ fn hit_ratio(trace: &[u64], owners: &mut [Shard]) -> f64 {
         let key = number.to_le_bytes();
         let is_hit = reader.get(KeyHash::of(&key), &key, NOW).is_some();
         hits += u64::from(is_hit && step > warm_up);
-        for hash in reader.take_hits() {
+        for hash in reader.recency_mut().take_hits() {
             others.iter_mut().for_each(|other| other.touch(hash));
         }
         if !is_hit {
@@ -84,7 +84,7 @@ fn a_hot_key_is_reported_again_only_after_insertions() {
             for _ in 0..100 {
                 assert!(shard.get(KeyHash::of(b"hot"), b"hot", NOW).is_some());
             }
-            shard.take_hits().count()
+            shard.recency_mut().take_hits().count()
         };
         set(&mut shard, b"hot", 1, b"value").unwrap();
         reported(&mut shard);
@@ -125,9 +125,9 @@ fn an_owner_follows_an_eviction_unless_it_has_a_newer_write() {
     let [full, other] = &mut owners;
     set(other, b"newer", 3, b"value").unwrap();
     full.evict(2);
-    for (hash, version, origin) in full.take_victims() {
+    for (hash, version, origin) in full.recency_mut().take_victims() {
         other.follow_eviction(hash, (version, origin));
     }
     assert!(read(other, b"same").is_none() && read(other, b"newer").is_some());
-    assert!(!other.has_victims());
+    assert!(!other.recency().has_victims());
 }

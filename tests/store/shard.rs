@@ -470,7 +470,7 @@ fn what_a_soft_mark_concerns_is_stale_for_good_and_else_stays_as_it_was() {
             assert!(item.attributes.is_made_stale());
         }
         assert!(peek(&shard, b"mine", NOW).unwrap().attributes.is_kept());
-        assert_eq!((known(&shard), shard.lent_bytes()), (before, 0));
+        assert_eq!((known(&shard), shard.loans().bytes()), (before, 0));
         assert!(
             !peek(&shard, b"new", NOW)
                 .unwrap()
@@ -908,11 +908,11 @@ fn a_value_that_is_stored_twice_is_freed() {
             expires_at: None,
         };
         shard.apply(write(b"key", at, 1, content), NOW).unwrap();
-        assert_eq!(shard.lent_bytes(), 0);
+        assert_eq!(shard.loans().bytes(), 0);
     }
     shard.apply(write(b"key", 30, 1, tombstone()), NOW).unwrap();
-    assert_eq!(shard.lent_bytes(), bytes.len());
+    assert_eq!(shard.loans().bytes(), bytes.len());
     drop(bytes);
-    shard.collect_lent();
-    assert_eq!(shard.lent_bytes(), 0);
+    shard.loans_mut().collect();
+    assert_eq!(shard.loans().bytes(), 0);
 }

@@ -334,7 +334,7 @@ impl Coordinator {
     pub fn set_view(&mut self, view: Arc<View>, now: UnixMs) {
         self.env.steady.advance(now);
         // Under the new view, this core may no longer serve the same keys alone.
-        self.env.local.shard_mut().revoke_permits();
+        self.env.local.shard_mut().permits_mut().revoke_all();
         let old = std::mem::replace(&mut self.env.view, view);
         if self.env.view.differs_only_in_marks(&old) {
             // Each invalidation makes a view. It must not cost a look at every partition.
@@ -347,7 +347,9 @@ impl Coordinator {
         self.env.local.set_number(self.env.view.number());
         let shard = self.env.local.shard_mut();
         shard.set_rope_rules(self.env.config.rope_bytes_min, !self.env.view.solo());
-        shard.share_hits(self.env.view.joined() && !self.env.view.solo());
+        shard
+            .recency_mut()
+            .share_hits(self.env.view.joined() && !self.env.view.solo());
         self.follow_clearing(now);
         if self.env.view.joined() && !old.joined() {
             self.snapshots.complete_restore(&mut self.env, now);
@@ -559,8 +561,8 @@ impl Coordinator {
             && replica.outdated().is_empty()
             && env.local.records().is_empty()
             && !shard.has_rope_work()
-            && !shard.has_hits()
-            && !shard.has_victims()
+            && !shard.recency().has_hits()
+            && !shard.recency().has_victims()
             && !env.local.leases().is_awaited()
             && env.peers.hints.is_empty()
             && env.activities.is_empty()

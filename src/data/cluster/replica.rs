@@ -505,7 +505,7 @@ impl Replica {
             return;
         }
         if !self.is_behind() {
-            env.local.shard_mut().revoke_permits();
+            env.local.shard_mut().permits_mut().revoke_all();
         }
         self.behind_until = Some(env.steady.now().later(NOTICE_MS));
         self.is_notice_relayed = false;

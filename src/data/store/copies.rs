@@ -903,10 +903,10 @@ mod tests {
         };
         assert_eq!(key, b"key");
         assert!((200..400).contains(uses), "{uses}");
-        assert_eq!(shard.permits(), (1, 0));
+        assert_eq!((shard.permits().len(), shard.permits().revoked()), (1, 0));
         drop(copies);
         shard.sweep_permits(|_, _, _| unreachable!("nothing was used since"));
-        assert_eq!(shard.permits(), (0, 0));
+        assert_eq!((shard.permits().len(), shard.permits().revoked()), (0, 0));
     }
 
     #[test]

@@ -29,11 +29,13 @@ mod allocator;
 mod attributes;
 mod block;
 mod change_log;
+mod change_recorder;
 mod copies;
 mod curve;
 mod digest;
 mod directory;
 mod eviction;
+mod eviction_list;
 mod floors;
 mod frequency;
 mod groups;
@@ -42,6 +44,7 @@ mod invalidations;
 mod item;
 mod kept;
 mod list;
+mod loans;
 mod marks;
 mod memory;
 mod misses;
@@ -51,6 +54,7 @@ mod partition;
 mod patch_log;
 mod permit;
 mod pool;
+mod recency;
 mod shard;
 mod shared;
 mod slab;
@@ -69,23 +73,27 @@ pub use attributes::{
     NewAttributes, TAGS_ALWAYS, TAGS_MAX,
 };
 pub use change_log::ChangeLog;
+pub use change_recorder::ChangeRecorder;
 pub use copies::{Copies, CopyCounts};
 pub use curve::{CURVE_FACTORS, CurveCounts};
 pub use digest::Digest;
 pub use directory::TABLE_ITEMS_MAX;
 pub use eviction::{EvictionPolicy, Heat, UnknownEvictionPolicy};
+pub use eviction_list::EvictionList;
 pub use hotkeys::{HotKey, HotKeys, SAMPLE as HOT_KEYS_SAMPLE};
 pub use invalidations::Invalidations;
 pub use item::{ItemView, Resident, StoredItem, ValueView};
 pub use kept::{LOCK_MS_MAX, Tier, Tiers};
+pub use loans::Loans;
 pub use marks::{
     Allotment, Fate, MARKS_MAX, Mark, Marks, NAME_BYTES_MAX, Name, NamespaceId, PREFIX_BYTES_MAX,
     Tag,
 };
 pub use misses::Misses;
 pub use name_log::NameLog;
-pub use permit::{CopyPermit, PERMITS_MAX};
+pub use permit::{CopyPermit, CopyPermits, PERMITS_MAX};
 pub use pool::SHARD_BYTES_MAX;
+pub use recency::Recency;
 pub use shard::{
     PREFETCHED_MAX, QUOTAS_MAX, ROPE_BYTES_MIN, Shard, ShardConfig, ShardStats, ShardTooSmall,
     Spare,

@@ -148,13 +148,15 @@ impl Drop for CopyPermit {
 
 /// The permits that one shard has granted.
 #[derive(Debug, Default)]
-pub(super) struct CopyPermits {
+pub struct CopyPermits {
     pages: Vec<Arc<Page>>,
     /// The item in each slot, across all pages.
     items: Vec<Option<ItemId>>,
     free: Vec<u32>,
     /// Slot numbers, indexed by item.
     by_item: HashTable<u32>,
+    /// Includes every tagged item that has a permit.
+    tagged: Vec<ItemId>,
     next_swept: usize,
     revoked: u64,
     /// See [`Page::good_until`]. `None` for no end.
@@ -213,7 +215,8 @@ impl CopyPermits {
         self.free.pop()
     }
 
-    pub(super) fn set_good_until(&mut self, UnixMs(until): UnixMs) {
+    /// Sets the time after which other cores may not read their copies, unless this is called again.
+    pub fn set_good_until(&mut self, UnixMs(until): UnixMs) {
         if self.good_until.replace(until) != Some(until) {
             (self.pages.iter()).for_each(|page| page.good_until.store(until, Ordering::Release));
         }
@@ -246,8 +249,24 @@ impl CopyPermits {
         true
     }
 
+    /// Call it before a tagged item is given a permit.
+    pub(super) fn note_tagged(&mut self, id: ItemId) {
+        if self.tagged.len() >= PERMITS_MAX {
+            self.revoke_tagged();
+        }
+        self.tagged.push(id);
+    }
+
+    /// Revokes the permits that a tag mark can concern, and perhaps some others.
+    pub(super) fn revoke_tagged(&mut self) {
+        let mut tagged = std::mem::take(&mut self.tagged);
+        tagged.drain(..).for_each(|id| self.revoke(id));
+        self.tagged = tagged;
+    }
+
     /// Revokes all permits, with one store each: at most [`PERMITS_MAX`].
-    pub(super) fn revoke_all(&mut self) {
+    /// Call it when the set of reads this core may serve changes.
+    pub fn revoke_all(&mut self) {
         if self.by_item.is_empty() {
             return;
         }
@@ -284,12 +303,18 @@ impl CopyPermits {
     }
 
     /// The number of items with an outstanding permit.
-    pub(super) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.by_item.len()
     }
 
+    /// Whether no item has one.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.by_item.is_empty()
+    }
+
     /// The total number of revocations.
-    pub(super) fn revoked(&self) -> u64 {
+    pub fn revoked(&self) -> u64 {
         self.revoked
     }
 }

@@ -35,9 +35,7 @@
 //! fixed structures take at most a quarter of `bytes_max`, an item at most half, and with all other
 //! items gone, tables and slab shrink to less than the last quarter.
 
-mod changes;
 mod clearing;
-mod evictions;
 mod forgetting;
 mod lending;
 mod prefetch;
@@ -55,24 +53,26 @@ mod usage;
 use self::ropes::Form;
 use super::accounts::{Accounts, Counted};
 use super::attributes::Attributes;
-use super::change_log::ChangeLog;
+use super::change_recorder::ChangeRecorder;
 use super::curve::Curve;
 use super::digest::Digest;
 use super::eviction::{EvictionPolicy, Evictor, Heat, Policy};
+use super::eviction_list::EvictionList;
 use super::floors::Floors;
 use super::groups::{GroupConfig, GroupId, Groups, ITEM_BYTES_GUESS};
 use super::invalidations::Invalidations;
 use super::item::{Body, Item, ItemId, ItemView, NewItem, Resident, StoredItem};
 use super::kept::{self, Kept, Tiers};
 use super::list::List;
+use super::loans::Loans;
 use super::marks::Fate;
 use super::partition::Partitions;
 use super::permit::CopyPermits;
 use super::pool::{Pool, SHARD_BYTES_MAX};
+use super::recency::Recency;
 use super::slab::Slab;
 use super::span::{Position, Span};
 use super::sweeper::Sweeper;
-use super::tagged_reads::TaggedReads;
 use super::timing_wheel::Wheel;
 use super::write::{Applied, Content, KEY_BYTES_MAX, TooLarge, Write};
 use crate::clock::{Origin, UnixMs, Version};
@@ -85,10 +85,8 @@ pub use prefetch::PREFETCHED_MAX;
 pub(super) use prefetch::look_at;
 pub use quotas::QUOTAS_MAX;
 pub use ropes::ROPE_BYTES_MIN;
-use std::collections::VecDeque;
 use std::fmt;
 use std::mem::size_of;
-use std::sync::Arc;
 
 /// Fixed structures may use 1/N of a shard, and so may the pool's overhead for a single item.
 const FIXED_SHARE: usize = 4;
@@ -193,14 +191,6 @@ pub struct Shard {
     tombstones: List,
     overdue: Overdue,
     floors: Floors,
-    /// Hits that co-owners have yet to hear of; `None` if there are no co-owners to tell.
-    hits: Option<Vec<KeyHash>>,
-    /// The values and tombstones that made room, which they have yet to hear of too.
-    victims: Vec<(KeyHash, Version, Origin)>,
-    /// The victims of co-owners that have yet to go here.
-    followed: VecDeque<(KeyHash, (Version, Origin))>,
-    /// What [`Shard::presume_used`] has spent of its share.
-    presumed_bytes: usize,
     kept: Kept,
     wheel: Wheel,
     /// The size of this struct, of `floors`, of `groups` and of the ropes in `transit`.
@@ -218,16 +208,11 @@ pub struct Shard {
     stats: ShardStats,
     invalidations: Invalidations,
     sweeper: Sweeper,
-    /// Removed values that readers still reference.
-    lent: Vec<Arc<[u8]>>,
-    lent_bytes: usize,
+    recency: Recency,
+    loans: Loans,
     permits: CopyPermits,
-    /// Includes every tagged item that has a permit.
-    lent_tagged: Vec<ItemId>,
-    /// For clients that cache keys.
-    changes: Option<Arc<ChangeLog>>,
-    tagged_reads: TaggedReads,
-    evictions: Option<Box<evictions::Evictions>>,
+    changes: ChangeRecorder,
+    evictions: EvictionList,
     collection_bytes_max: usize,
     ropes: ropes::Ropes,
     transit: transit::Transit,
@@ -261,10 +246,6 @@ impl Shard {
             tombstones: List::default(),
             overdue: Overdue::default(),
             floors,
-            hits: None,
-            victims: Vec::new(),
-            followed: VecDeque::new(),
-            presumed_bytes: 0,
             kept: Kept::new(items_max, bytes_max),
             wheel: Wheel::new(),
             len: 0,
@@ -278,13 +259,11 @@ impl Shard {
             stats: ShardStats::default(),
             invalidations: Invalidations::default(),
             sweeper: Sweeper::default(),
-            lent: Vec::new(),
-            lent_bytes: 0,
+            recency: Recency::default(),
+            loans: Loans::default(),
             permits: CopyPermits::default(),
-            lent_tagged: Vec::new(),
-            changes: None,
-            tagged_reads: TaggedReads::default(),
-            evictions: None,
+            changes: ChangeRecorder::default(),
+            evictions: EvictionList::default(),
             collection_bytes_max: config.value_bytes_max,
             ropes: ropes::Ropes::new(config.value_bytes_max),
             transit: transit::Transit::default(),
@@ -352,7 +331,7 @@ impl Shard {
         if !item.is_visible(now) {
             return None;
         }
-        self.note_read(hash, item.attributes());
+        self.changes.note_read(hash, item.attributes());
         self.stats.hits += 1;
         if self.is_due_rope(item) {
             let is_kept = item.is_kept();
@@ -365,7 +344,7 @@ impl Shard {
     pub fn peek(&self, hash: KeyHash, key: &[u8], now: UnixMs) -> Option<ItemView<'_>> {
         let item = self.slab.item(self.find(hash, key)?);
         let item = item.is_visible(now).then(|| item.view())?;
-        self.note_read(hash, item.attributes);
+        self.changes.note_read(hash, item.attributes);
         Some(item)
     }
 
@@ -490,11 +469,11 @@ impl Shard {
             }
             None => self.insert(hash, &item, now),
         };
-        if !self.lent.is_empty() {
-            self.take_back(id);
+        if !self.loans.is_empty() {
+            self.loans.take_back(&self.slab, id);
         }
         if !(is_new && planted(Mutation::MissCreations)) {
-            self.log_change(hash, item.key);
+            self.changes.log_change(hash, item.key);
         }
         // A denial is another owner's eviction, which would not happen at every size.
         if self.curve.samples(hash) && write.origin != Origin::DENIAL {
@@ -760,6 +739,51 @@ impl Shard {
         &self.sweeper
     }
 
+    /// What the shard and its co-owners tell each other about reads and evictions.
+    #[inline]
+    pub fn recency(&self) -> &Recency {
+        &self.recency
+    }
+
+    #[inline]
+    pub fn recency_mut(&mut self) -> &mut Recency {
+        &mut self.recency
+    }
+
+    /// The removed values that readers still hold.
+    #[inline]
+    pub fn loans(&self) -> &Loans {
+        &self.loans
+    }
+
+    #[inline]
+    pub fn loans_mut(&mut self) -> &mut Loans {
+        &mut self.loans
+    }
+
+    /// The permits that [`Shard::lend`] has granted.
+    #[inline]
+    pub fn permits(&self) -> &CopyPermits {
+        &self.permits
+    }
+
+    #[inline]
+    pub fn permits_mut(&mut self) -> &mut CopyPermits {
+        &mut self.permits
+    }
+
+    /// Where the shard records its changes, for clients that cache keys.
+    #[inline]
+    pub fn changes_mut(&mut self) -> &mut ChangeRecorder {
+        &mut self.changes
+    }
+
+    /// The evicted values, for those who listen for key events.
+    #[inline]
+    pub fn evictions_mut(&mut self) -> &mut EvictionList {
+        &mut self.evictions
+    }
+
     /// The longest value.
     pub fn value_bytes_max(&self) -> usize {
         self.value_bytes_max
@@ -898,7 +922,7 @@ impl Shard {
     /// Frees an item that is in no list and not in the wheel.
     fn forget(&mut self, hash: KeyHash, id: ItemId) {
         self.permits.revoke(id);
-        self.log_removal(hash, id);
+        self.changes.log_removal(&self.slab, hash, id);
         self.partitions.remove(&self.slab, hash, id);
         if let Some(value) = self.slab.remove(id) {
             self.let_go(hash, value);

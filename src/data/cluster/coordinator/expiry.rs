@@ -89,7 +89,9 @@ impl Coordinator {
     pub fn listen(&mut self, flags: EventFlags, interests: &Interests, now: UnixMs) {
         let Env { events, local, .. } = &mut self.env;
         events.listen(flags, interests, now);
-        (local.shard_mut()).note_evictions(events.wants_any(Event::Evicted));
+        (local.shard_mut())
+            .evictions_mut()
+            .set_on(events.wants_any(Event::Evicted));
     }
 
     #[inline]
@@ -145,7 +147,7 @@ impl Coordinator {
             view,
             ..
         } = &mut self.env;
-        let Some(evicted) = local.shard_mut().take_evictions() else {
+        let Some(evicted) = local.shard_mut().evictions_mut().take() else {
             return;
         };
         events.count_dropped(evicted.dropped);

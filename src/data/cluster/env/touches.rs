@@ -84,7 +84,7 @@ impl Touches {
 impl Env {
     /// Hands the hits since the last call to the links of their keys' co-owners.
     fn sort_hits(&mut self) {
-        for hash in self.local.shard_mut().take_hits() {
+        for hash in self.local.shard_mut().recency_mut().take_hits() {
             for owner in self.view.co_owners(hash.partition()) {
                 if let Some(link) = self.peers.links.get_mut(owner.index()) {
                     put_hash(&mut link.touches.hashes, hash);
@@ -99,7 +99,7 @@ impl Env {
     /// In a join the owners need no room, and still have the keys if the newcomer dies.
     fn sort_victims(&mut self) {
         let view = &self.view;
-        for (hash, version, origin) in self.local.shard_mut().take_victims() {
+        for (hash, version, origin) in self.local.shard_mut().recency_mut().take_victims() {
             let speaks = view.owns(hash.partition()) || view.takes_over(hash.partition());
             if !speaks || planted(Mutation::EvictSilently) {
                 continue;
@@ -174,7 +174,7 @@ impl Env {
     /// Has the latest touches go ahead of a write.
     #[inline]
     pub fn touch_before_write(&mut self) {
-        if self.local.shard().has_hits() {
+        if self.local.shard().recency().has_hits() {
             self.sort_hits();
         }
     }

@@ -87,7 +87,7 @@ impl Repair {
         };
         shard.set_horizon(partition, horizon);
         if self.missing_count == 0 {
-            shard.reset_presumed();
+            shard.recency_mut().reset_presumed();
         }
     }
 }

@@ -80,7 +80,7 @@ impl Stalls {
             self.state = State::Sure;
         } else if ran_at.is_some_and(|at| at.0.abs_diff(now.0) > stall_ms) {
             (self.state, self.gap) = (State::Unsure, self.gap.wrapping_add(1));
-            env.local.shard_mut().revoke_permits();
+            env.local.shard_mut().permits_mut().revoke_all();
         }
         let reads = env.local.shard().stats().gets;
         if std::mem::replace(&mut self.reads, reads) != reads {
@@ -131,6 +131,9 @@ impl Stalls {
             }
             Some(_) => UnixMs(0),
         };
-        env.local.shard_mut().extend_permits(self.sure_until);
+        env.local
+            .shard_mut()
+            .permits_mut()
+            .set_good_until(self.sure_until);
     }
 }

@@ -128,12 +128,12 @@ impl Shard {
     fn begin_clearing(&mut self, scope: Scope, now: UnixMs) {
         match scope {
             Scope::Tagged => {
-                self.revoke_tagged_permits();
-                self.log_tagged_reads();
+                self.permits.revoke_tagged();
+                self.changes.log_tagged_reads();
             }
             Scope::Any => {
                 self.permits.revoke_all();
-                self.log_everything();
+                self.changes.log_everything();
             }
         }
         self.sweeper.request(scope, now);

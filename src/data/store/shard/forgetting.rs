@@ -26,8 +26,8 @@ use crate::mutation::{Mutation, planted};
 /// Overdue tombstones of partitions that are being copied may use 1/N of a shard.
 const OVERDUE_SHARE: usize = 8;
 
-/// So many victims of co-owners wait at most.
-const FOLLOWED_MAX: usize = 1 << 15;
+/// How far reaping may fall behind before clients are told to drop everything.
+const REAP_LAG_MS_MAX: u64 = 500;
 
 /// The eviction state of an overdue tombstone. Other tombstones have state 0.
 const OVERDUE: u8 = 1;
@@ -138,7 +138,7 @@ impl Shard {
         let item = &self.slab[id];
         if !item.is_tombstone() && !item.is_kept() {
             self.stats.denied += 1;
-            self.note_eviction(id);
+            self.evictions.note(&self.slab, id);
             let group = self.group_of(id);
             self.groups[group].policy.evicted_elsewhere(&self.slab, id);
         }
@@ -183,15 +183,15 @@ impl Shard {
 
     /// The same, in a later [step](Shard::follow_step), but before this shard chooses a victim of its own.
     pub fn follow_eviction_later(&mut self, hash: KeyHash, stamp: (Version, Origin)) {
-        if self.followed.len() == FOLLOWED_MAX {
+        if self.recency.is_follow_queue_full() {
             self.follow_step();
         }
-        self.followed.push_back((hash, stamp));
+        self.recency.queue_followed(hash, stamp);
     }
 
     /// Follows one such eviction. Returns false if none waits.
     pub fn follow_step(&mut self) -> bool {
-        let next = self.followed.pop_front();
+        let next = self.recency.next_followed();
         next.inspect(|&(hash, stamp)| self.follow_eviction(hash, stamp))
             .is_some()
     }
@@ -308,7 +308,7 @@ impl Shard {
         let digest = Digest::of(hash, version, origin, true);
         self.partitions.replaced(hash, old.digest(hash), digest);
         self.permits.revoke(old_id);
-        self.log_change(hash, &key);
+        self.changes.log_change(hash, &key);
         let (id, value) = self.slab.replace(old_id, &tombstone);
         if id != old_id {
             self.partitions.moved(hash, old_id, id);
@@ -396,7 +396,7 @@ impl Shard {
                         None => None,
                     };
                     if let Some(until) = until {
-                        self.log_change(item.hash(), item.key());
+                        self.changes.log_change(item.hash(), item.key());
                         self.wheel.postpone(&mut self.slab, id, until);
                     } else {
                         self.expire(id, now);
@@ -412,7 +412,7 @@ impl Shard {
 
     /// Whether [`Shard::reap`] would have something to do at `now`.
     pub fn has_expired(&self, now: UnixMs) -> bool {
-        self.wheel.has_work(now) || self.overdue.has_unchecked() || !self.followed.is_empty()
+        self.wheel.has_work(now) || self.overdue.has_unchecked() || self.recency.has_followed()
     }
 
     /// Removes an expired item that has already left the wheel.
@@ -435,5 +435,12 @@ impl Shard {
             self.make_room(self.items_max, &mut ItemId::default());
         }
         self.tidy(1);
+    }
+
+    /// Call it when reaping stops with work left. An expiry is logged only when its item is reaped.
+    pub fn log_overdue_expiries(&self, now: UnixMs) {
+        if (self.wheel).has_work(UnixMs(now.0.saturating_sub(REAP_LAG_MS_MAX))) {
+            self.changes.log_everything();
+        }
     }
 }

@@ -106,7 +106,7 @@ impl Shard {
             if self.len <= len_max && (self.shrink(unlisted) || self.purge_overdue(false)) {
                 continue;
             }
-            if let Some((hash, stamp)) = follows.next().and_then(|_| self.followed.pop_front()) {
+            if let Some((hash, stamp)) = follows.next().and_then(|_| self.recency.next_followed()) {
                 self.drop_victim(hash, stamp, *unlisted);
                 continue;
             }
@@ -148,8 +148,8 @@ impl Shard {
         let id = self.groups[group].evict(&mut self.slab, shortage)?;
         let hash = self.slab[id].hash();
         self.accounts.of(self.slab[id].key()).usage.evictions += 1;
-        self.note_eviction(id);
-        self.note_victim(hash, id);
+        self.evictions.note(&self.slab, id);
+        self.recency.note_victim(&self.slab, hash, id);
         self.uncount_value(hash, id);
         self.wheel.remove(&mut self.slab, id);
         // Operators take these for lost keys, and for a sign that memory is short.
@@ -190,7 +190,7 @@ impl Shard {
     pub(super) fn retire_tombstone(&mut self, id: ItemId) {
         let hash = self.slab[id].hash();
         self.stats.tombstones_purged += 1;
-        self.note_victim(hash, id);
+        self.recency.note_victim(&self.slab, hash, id);
         self.unschedule(id);
         self.unlist(hash, id);
         self.retire(hash, id);

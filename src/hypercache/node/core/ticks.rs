@@ -92,8 +92,8 @@ impl Core {
         let is_quiet = !self.env.is_draining()
             && !self.register.deadlines.stopping()
             && self.env.new_shard_limit().is_none()
-            && shard.lent_bytes() == 0
-            && shard.permits().0 == 0
+            && shard.loans().bytes() == 0
+            && shard.permits().is_empty()
             && cluster.copies().is_empty()
             && !shard.has_expired(UnixMs(now.0 + IDLE_MAX.as_millis() as u64));
         if !is_quiet {
@@ -194,8 +194,8 @@ impl Core {
     fn collect_lent(&self) {
         let mut cluster = self.env.cluster.borrow_mut();
         let shard = cluster.local_mut().shard_mut();
-        if shard.lent_bytes() > 0 {
-            shard.collect_lent();
+        if shard.loans().bytes() > 0 {
+            shard.loans_mut().collect();
         }
     }
 
@@ -227,7 +227,7 @@ impl Core {
         let displaced = self.peer_listener.deadlines.displaced();
         counters.peer_connections_displaced.set(displaced);
         let budget = &self.env.budget;
-        budget.set_lent(shard.lent_bytes());
+        budget.set_lent(shard.loans().bytes());
         counters.buffered_bytes.set(budget.held() as u64);
         counters.requests_over_budget.set(budget.refused());
         counters.memory_waits.set(budget.queue().entered());
@@ -258,7 +258,7 @@ impl Core {
         counters.kept.set(shard.kept() as u64);
         counters.unkept.set(stats.unkept);
         let copies = cluster.copies();
-        let (permits, permits_revoked) = shard.permits();
+        let (permits, permits_revoked) = (shard.permits().len(), shard.permits().revoked());
         counters.copies.set(copies.len() as u64);
         counters.copy_bytes.set(copies.bytes() as u64);
         counters.copy_hits.set(copies.counts().hits);

@@ -68,7 +68,9 @@ impl Env {
         let (id, cores) = (cluster.config().core, cluster.config().cores);
         let (now, wall) = (node.clock.now(), runtime::wall_time());
         let counters = Arc::clone(&node.counters[id.index()]);
-        (cluster.local_mut().shard_mut()).log_changes(&node.change_logs[id.index()]);
+        (cluster.local_mut().shard_mut())
+            .changes_mut()
+            .log_to(&node.change_logs[id.index()]);
         Rc::new(Self {
             id,
             cores,
@@ -143,7 +145,7 @@ impl Env {
 
     /// Counts the values that the store has dropped and responses still carry.
     pub fn count_lent(&self) {
-        let lent = self.cluster.borrow().local().shard().lent_bytes();
+        let lent = self.cluster.borrow().local().shard().loans().bytes();
         self.budget.set_lent(lent);
     }
 
