@@ -129,10 +129,14 @@ fn reference_defect_10_tombstones_belong_to_one_shard_and_are_bounded_there() {
         shards[core]
             .apply(write(&key, 1 + u64::from(n), 1, tombstone()), NOW)
             .unwrap();
-        assert!(shards.iter().all(|shard| shard.tombstones() <= 10));
+        assert!(
+            shards
+                .iter()
+                .all(|shard| shard.inventory().tombstones() <= 10)
+        );
     }
     for (shard, routed) in shards.iter().zip(routed) {
-        assert_eq!(shard.tombstones(), 10);
+        assert_eq!(shard.inventory().tombstones(), 10);
         assert_eq!(shard.stats().tombstones_purged, routed - 10);
     }
 }

@@ -50,7 +50,7 @@ impl Cache {
         let presumed = Attributes::KEPT.as_presumed_lock();
         let attributes = Attributes::of(&presumed);
         let tier = Tier::of(attributes, Version::at(NOW), expires_at).unwrap();
-        let has_room = !self.shard.full_tiers().contains(tier);
+        let has_room = !self.shard.inventory().full_tiers().contains(tier);
         if has_room {
             let key = self.put(Content::Value {
                 value: ValueIn::Bytes(&[7; 200]),
@@ -89,7 +89,7 @@ fn shorter_locks_have_room_beside_a_half_of_longer_ones() {
     let mut cache = Cache::new(2_000);
     let admitted = [LIVES[2], LIVES[1], BRIEF, None].map(|life| cache.lock_all(life));
     assert_eq!(admitted, [1_000, 100, 200, 50]);
-    assert_eq!(cache.shard.kept(), 1_350);
+    assert_eq!(cache.shard.inventory().kept(), 1_350);
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn a_kept_item_can_be_renewed_while_all_pools_are_full() {
         .shard
         .apply(write(&key, version, 1, renewed), NOW)
         .unwrap();
-    assert_eq!(cache.shard.kept(), cache.locks.len());
+    assert_eq!(cache.shard.inventory().kept(), cache.locks.len());
 }
 
 #[test]

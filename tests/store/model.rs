@@ -125,8 +125,8 @@ fn op() -> impl Strategy<Value = Op> {
 fn check_invariants(shard: &Shard, config: &ShardConfig) -> Result<(), TestCaseError> {
     prop_assert!(shard.bytes() <= config.bytes_max);
     prop_assert!(config.items_max == 0 || shard.len() <= config.items_max);
-    prop_assert!(shard.tombstones() <= config.tombstones_max);
-    prop_assert!(shard.kept() <= shard.len());
+    prop_assert!(shard.inventory().tombstones() <= config.tombstones_max);
+    prop_assert!(shard.inventory().kept() <= shard.len());
     let (mut values, mut tombstones) = (0, 0);
     for key in 0_u8..24 {
         let Some(item) = shard.resident(KeyHash::of(&[key]), &[key]) else {
@@ -138,7 +138,10 @@ fn check_invariants(shard: &Shard, config: &ShardConfig) -> Result<(), TestCaseE
             values += 1
         }
     }
-    prop_assert_eq!((shard.len(), shard.tombstones()), (values, tombstones));
+    prop_assert_eq!(
+        (shard.len(), shard.inventory().tombstones()),
+        (values, tombstones)
+    );
     let lens = (0_u8..24).map(|key| shard.stored_len(KeyHash::of(&[key]).partition()));
     prop_assert_eq!(Some(shard.largest_partition_len()), lens.max());
     for key in 0_u8..24 {
@@ -233,7 +236,7 @@ fn run(ops: &[Op], config: &ShardConfig, exact: bool) -> Result<(), TestCaseErro
             }
             Op::Evict(count) => {
                 let before = shard.len();
-                let evicted = count.min(before - shard.kept());
+                let evicted = count.min(before - shard.inventory().kept());
                 prop_assert_eq!(shard.evict(count), evicted);
                 prop_assert_eq!(shard.len(), before - evicted);
             }
@@ -258,7 +261,7 @@ fn run(ops: &[Op], config: &ShardConfig, exact: bool) -> Result<(), TestCaseErro
     }
     shard.clear(Version::MAX, now);
     while shard.clear_step(1, now) {}
-    prop_assert_eq!((shard.len(), shard.tombstones()), (0, 0));
+    prop_assert_eq!((shard.len(), shard.inventory().tombstones()), (0, 0));
     prop_assert_eq!(
         PartitionId::all().map(|at| shard.digest(at).0).max(),
         Some(0)

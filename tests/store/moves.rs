@@ -61,7 +61,10 @@ fn drift(config: ShardConfig) {
     for hours in [10, 20] {
         shard.reap(UnixMs(NOW.0 + hours * 3_600_000), usize::MAX);
     }
-    assert_eq!((shard.kept(), shard.tombstones()), (0, 0));
+    assert_eq!(
+        (shard.inventory().kept(), shard.inventory().tombstones()),
+        (0, 0)
+    );
     assert_eq!(shard.len(), shard.evict(usize::MAX));
 }
 

@@ -311,7 +311,7 @@ fn with_memory_to_spare_a_flood_denies_no_delayed_write_of_another_namespace() {
         // The tombstones go once every write up to them has arrived.
         tenants.join(version(tenants.version));
         while tenants.shard.reap(NOW, 1_000) {}
-        assert_eq!(tenants.shard.overdue_tombstones(), 0);
+        assert_eq!(tenants.shard.inventory().overdue_tombstones(), 0);
     }
 }
 
@@ -355,7 +355,7 @@ fn generated_scripts_evict_no_keys_and_no_loaded_script() {
 #[test]
 fn a_script_may_be_larger_than_the_quota_of_scripts() {
     let mut tenants = Tenants::new(EvictionPolicy::default(), &[]);
-    let text = vec![b'-'; 2 * tenants.shard.scripts_quota().unwrap() as usize];
+    let text = vec![b'-'; 2 * tenants.shard.inventory().scripts_quota().unwrap() as usize];
     tenants.apply(&script(0), value(&text));
     assert!(tenants.get(&script(0)));
 }

@@ -119,7 +119,7 @@ fn a_refused_write_touches_nothing() {
     assert!(shard.apply(write(&long, 1, 1, tombstone()), NOW).is_err());
     assert_eq!(read(&shard, b"key"), Some(&b"old"[..]));
     assert_eq!(
-        (shard.len(), shard.tombstones(), shard.bytes()),
+        (shard.len(), shard.inventory().tombstones(), shard.bytes()),
         (1, 0, bytes)
     );
     assert_eq!(shard.stats().too_large, 4);
@@ -245,11 +245,15 @@ fn reaping_takes_bounded_steps_and_says_when_it_is_done() {
     assert!(shard.len() >= 1001 - 100);
     while shard.reap(UnixMs(NOW.0 + 5000), 100) {}
     assert_eq!(
-        (shard.len(), shard.tombstones(), shard.stats().expired),
+        (
+            shard.len(),
+            shard.inventory().tombstones(),
+            shard.stats().expired
+        ),
         (1, 1, 1000)
     );
     while shard.reap(UnixMs(LATER.0 + 1000), 100) {}
-    assert_eq!((shard.len(), shard.tombstones()), (1, 0));
+    assert_eq!((shard.len(), shard.inventory().tombstones()), (1, 0));
     assert_eq!(shard.stats().tombstones_expired, 1);
     assert_eq!(read(&shard, b"stays"), Some(&b"value"[..]));
 }
@@ -284,7 +288,7 @@ fn an_expired_tombstone_leaves_a_floor() {
     let mut shard = Shard::new(roomy()).unwrap();
     shard.apply(write(b"key", 20, 1, tombstone()), NOW).unwrap();
     while shard.reap(UnixMs(LATER.0 + 1000), 10) {}
-    assert_eq!(shard.tombstones(), 0);
+    assert_eq!(shard.inventory().tombstones(), 0);
     assert_eq!(set(&mut shard, b"key", 10, b"value"), Ok(Applied::Stale));
     assert_eq!(set(&mut shard, b"key", 21, b"value"), Ok(Applied::Stored));
 }
@@ -303,8 +307,11 @@ fn tombstones_are_purged_when_no_value_is_left_to_evict() {
         assert!(shard.bytes() <= 1 << 20);
     }
     let stats = *shard.stats();
-    assert!(stats.tombstones_purged > 0 && shard.tombstones() > 1000);
-    assert_eq!(stats.tombstones_purged + shard.tombstones() as u64, 100_000);
+    assert!(stats.tombstones_purged > 0 && shard.inventory().tombstones() > 1000);
+    assert_eq!(
+        stats.tombstones_purged + shard.inventory().tombstones() as u64,
+        100_000
+    );
 }
 
 #[test]
@@ -316,7 +323,7 @@ fn a_shard_without_room_for_tombstones_still_keeps_the_last() {
     .unwrap();
     set(&mut shard, b"key", 1, b"value").unwrap();
     shard.apply(write(b"key", 2, 1, tombstone()), NOW).unwrap();
-    assert_eq!((shard.len(), shard.tombstones()), (0, 1));
+    assert_eq!((shard.len(), shard.inventory().tombstones()), (0, 1));
     assert_eq!(set(&mut shard, b"key", 1, b"value"), Ok(Applied::Stale));
 }
 
@@ -382,7 +389,7 @@ fn an_item_whose_tag_is_marked_is_deleted_at_once_and_its_memory_given_back_late
     assert!(peek(&shard, b"new", NOW).is_some() && peek(&shard, b"without", NOW).is_some());
     let before = known(&shard);
     while shard.clear_step(1, NOW) {}
-    assert_eq!((shard.len(), shard.tombstones()), (2, 1));
+    assert_eq!((shard.len(), shard.inventory().tombstones()), (2, 1));
     assert_eq!(known(&shard), before);
     let partition = KeyHash::of(b"old").partition();
     assert_eq!(shard.digest(partition), digest_by_scan(&shard, partition));
@@ -445,7 +452,11 @@ fn what_a_soft_mark_concerns_is_stale_for_good_and_else_stays_as_it_was() {
         set(&mut shard, b"new", 3, bytes).unwrap();
         let known = |shard: &Shard| {
             let partitions = PartitionId::all().map(|partition| shard.digest(partition));
-            let counts = (shard.len(), shard.kept(), shard.tombstones());
+            let counts = (
+                shard.len(),
+                shard.inventory().kept(),
+                shard.inventory().tombstones(),
+            );
             (partitions.collect::<Vec<_>>(), counts)
         };
         let before = known(&shard);
@@ -579,9 +590,15 @@ fn clearing_takes_bounded_steps_and_leaves_nothing() {
     let mut calls = 1;
     while shard.clear_step(10, NOW) {
         calls += 1;
-        assert_eq!(shard.len() + shard.tombstones(), 1000 - 10 * (calls - 1));
+        assert_eq!(
+            shard.len() + shard.inventory().tombstones(),
+            1000 - 10 * (calls - 1)
+        );
     }
-    assert_eq!((shard.len(), shard.tombstones(), calls), (0, 0, 101));
+    assert_eq!(
+        (shard.len(), shard.inventory().tombstones(), calls),
+        (0, 0, 101)
+    );
     assert_eq!(set(&mut shard, b"old", 1, b"value"), Ok(Applied::Stale));
     assert_eq!(set(&mut shard, b"new", 2, b"value"), Ok(Applied::Stored));
     shard.clear(version(2), NOW);
@@ -701,11 +718,11 @@ fn a_kept_item_stays_whatever_comes_until_it_is_written_again() {
             fill(&mut shard, version);
         }
         assert_eq!(read(&shard, b"lock"), Some(&b"mine"[..]), "{eviction}");
-        assert_eq!((shard.kept(), shard.stats().unkept), (1, 0));
+        assert_eq!((shard.inventory().kept(), shard.stats().unkept), (1, 0));
         set(&mut shard, b"lock", 6, b"ordinary").unwrap();
         fill(&mut shard, 6);
         assert_eq!(
-            (shard.kept(), read(&shard, b"lock")),
+            (shard.inventory().kept(), read(&shard, b"lock")),
             (0, None),
             "{eviction}"
         );
@@ -731,7 +748,10 @@ fn an_older_value_does_not_come_after_a_kept_item_has_expired() {
     assert_eq!(older(&mut shard, b"lock"), Ok(Applied::Stale));
     assert_eq!(shard.resident(KeyHash::of(b"other"), b"other"), None);
     while shard.reap(UnixMs(forgotten.0 + 1_000), 1) {}
-    assert_eq!((shard.tombstones(), shard.kept()), (0, 0));
+    assert_eq!(
+        (shard.inventory().tombstones(), shard.inventory().kept()),
+        (0, 0)
+    );
     assert_eq!(older(&mut shard, b"lock"), Ok(Applied::Stale));
 }
 
@@ -751,7 +771,7 @@ fn more_than_a_tenth_is_stored_like_others_and_counted() {
                 NOW,
             );
             assert_eq!(stored, Ok(Applied::Stored));
-            (shard.kept(), shard.stats().unkept as usize)
+            (shard.inventory().kept(), shard.stats().unkept as usize)
         };
         let counts: Vec<_> = (0..20_000).map(&mut put).collect();
         let (kept_now, unkept) = counts[counts.len() - 1];
@@ -762,7 +782,7 @@ fn more_than_a_tenth_is_stored_like_others_and_counted() {
             .apply(write(&0_u64.to_le_bytes(), 4, 1, kept(&block, None)), NOW)
             .unwrap();
         assert_eq!(
-            (shard.kept(), shard.stats().unkept as usize),
+            (shard.inventory().kept(), shard.stats().unkept as usize),
             (kept_now, unkept)
         );
     }
@@ -789,7 +809,7 @@ fn tombstones_of_kept_items_have_their_own_room() {
         }
     };
     (0..100_000).for_each(|n| lock(&mut shard, n, true));
-    let tombstones = shard.tombstones();
+    let tombstones = shard.inventory().tombstones();
     assert!((10_000..100_000).contains(&tombstones), "{tombstones}");
     for n in 0..1_000_u64 {
         shard
@@ -800,13 +820,20 @@ fn tombstones_of_kept_items_have_their_own_room() {
             .unwrap();
     }
     assert_eq!(
-        shard.tombstones(),
+        shard.inventory().tombstones(),
         tombstones + 10,
         "ordinary ones do not push them out"
     );
     (200_000..210_000).for_each(|n| lock(&mut shard, n, false));
-    assert_eq!((shard.kept(), shard.stats().unkept), (10_000, 0));
-    assert_eq!(shard.tombstones(), tombstones + 10, "nor do kept items");
+    assert_eq!(
+        (shard.inventory().kept(), shard.stats().unkept),
+        (10_000, 0)
+    );
+    assert_eq!(
+        shard.inventory().tombstones(),
+        tombstones + 10,
+        "nor do kept items"
+    );
     assert!(shard.bytes() <= config.bytes_max);
 }
 
@@ -823,7 +850,7 @@ fn kept_items_that_grow_by_becoming_stale_leave_no_room_for_more() {
             .apply(write(key, 2, 1, kept(&[7; 64], None)), NOW)
             .unwrap();
     }
-    let full = shard.kept();
+    let full = shard.inventory().kept();
     let mut marks = Marks::default();
     let soft = Name::namespace(&Namespace::DEFAULT).soft().unwrap();
     marks.add(soft, mark_up_to(2));
@@ -834,7 +861,7 @@ fn kept_items_that_grow_by_becoming_stale_leave_no_room_for_more() {
     shard
         .apply(write(b"more", 4, 1, kept(b"", None)), NOW)
         .unwrap();
-    assert_eq!(shard.kept(), full);
+    assert_eq!(shard.inventory().kept(), full);
 }
 
 #[test]

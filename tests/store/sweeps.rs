@@ -96,7 +96,7 @@ fn sweeps_that_find_little_cost_no_more_at_ten_times_the_keys() {
         let mut store = Store::swept(roomy(), keys);
         let before = store.shard.stats().swept;
         store.churn(1, 33);
-        assert!(store.shard.tombstones() > 30);
+        assert!(store.shard.inventory().tombstones() > 30);
         store.shard.stats().swept - before
     });
     assert!(many <= few, "{many} looks, and {few} at a tenth");
@@ -126,7 +126,7 @@ fn evictions_end_the_wait() {
     };
     let mut store = Store::swept(config, SOME);
     store.churn(1, 1);
-    assert_eq!(store.shard.tombstones(), 0);
+    assert_eq!(store.shard.inventory().tombstones(), 0);
     store.write("resting", SOME / 30);
     assert_eq!(store.seconds_until_swept(), 1);
 }

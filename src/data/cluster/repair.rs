@@ -734,7 +734,7 @@ impl Repair {
             self.advance_horizons(env, replica, node);
         }
         // Overdue tombstones wait for the next sessions.
-        let is_due = env.local.shard().overdue_tombstones() > 0;
+        let is_due = env.local.shard().inventory().overdue_tombstones() > 0;
         let Session {
             started,
             compared,

@@ -391,7 +391,7 @@ impl Replica {
             return Answer::Refused(refusal);
         }
         let (held, holding) = self.report(env, hash, key, now);
-        let (sure, full) = (true, env.local.shard().full_tiers());
+        let (sure, full) = (true, env.local.shard().inventory().full_tiers());
         Answer::Promised {
             holding,
             sure,

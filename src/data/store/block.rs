@@ -294,6 +294,12 @@ impl Block {
         self.is(LONG) && self.u16(KEY_LEN) & KEPT != 0
     }
 
+    /// Whether it is a value that its eviction policy lists.
+    #[inline]
+    pub(super) fn is_evictable(&self) -> bool {
+        !self.is_tombstone() && !self.is_kept()
+    }
+
     /// Whether the item has no TTL.
     #[inline]
     pub(super) fn is_persistent(&self) -> bool {

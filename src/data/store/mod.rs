@@ -41,6 +41,7 @@ mod frequency;
 mod groups;
 mod hotkeys;
 mod invalidations;
+mod inventory;
 mod item;
 mod kept;
 mod list;
@@ -82,6 +83,7 @@ pub use eviction::{EvictionPolicy, Heat, UnknownEvictionPolicy};
 pub use eviction_list::EvictionList;
 pub use hotkeys::{HotKey, HotKeys, SAMPLE as HOT_KEYS_SAMPLE};
 pub use invalidations::Invalidations;
+pub use inventory::{Inventory, QUOTAS_MAX};
 pub use item::{ItemView, Resident, StoredItem, ValueView};
 pub use kept::{LOCK_MS_MAX, Tier, Tiers};
 pub use loans::Loans;
@@ -95,8 +97,7 @@ pub use permit::{CopyPermit, CopyPermits, PERMITS_MAX};
 pub use pool::SHARD_BYTES_MAX;
 pub use recency::Recency;
 pub use shard::{
-    PREFETCHED_MAX, QUOTAS_MAX, ROPE_BYTES_MIN, Shard, ShardConfig, ShardStats, ShardTooSmall,
-    Spare,
+    PREFETCHED_MAX, ROPE_BYTES_MIN, Shard, ShardConfig, ShardStats, ShardTooSmall, Spare,
 };
 pub use span::{POSITIONS_PER_PARTITION, Position, Span};
 pub use sweeper::Sweeper;

@@ -19,7 +19,7 @@
 //!
 //! Invariants between calls:
 //! * every item is in one table, in one list (values in their group's, tombstones in the queue, kept
-//!   items and their tombstones in [`Kept`]) and, if it expires, in the wheel; an overdue tombstone
+//!   items and their tombstones in [`Kept`](super::kept::Kept)) and, if it expires, in the wheel; an overdue tombstone
 //!   is only in [`Overdue`];
 //! * a partition's digest is the sum over its items, and a namespace's account that over its values;
 //! * `len() <= items_max`, `bytes() <= bytes_max`, and tombstones in the queue `<= tombstones_max`;
@@ -51,7 +51,7 @@ mod transit;
 mod usage;
 
 use self::ropes::Form;
-use super::accounts::{Accounts, Counted};
+use super::accounts::Counted;
 use super::attributes::Attributes;
 use super::change_recorder::ChangeRecorder;
 use super::curve::Curve;
@@ -59,11 +59,11 @@ use super::digest::Digest;
 use super::eviction::{EvictionPolicy, Evictor, Heat, Policy};
 use super::eviction_list::EvictionList;
 use super::floors::Floors;
-use super::groups::{GroupConfig, GroupId, Groups, ITEM_BYTES_GUESS};
+use super::groups::{GroupId, ITEM_BYTES_GUESS};
 use super::invalidations::Invalidations;
+use super::inventory::{Inventory, Overdue};
 use super::item::{Body, Item, ItemId, ItemView, NewItem, Resident, StoredItem};
-use super::kept::{self, Kept, Tiers};
-use super::list::List;
+use super::kept::{self};
 use super::loans::Loans;
 use super::marks::Fate;
 use super::partition::Partitions;
@@ -79,11 +79,9 @@ use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::namespace;
-use forgetting::Overdue;
 pub use forgetting::Spare;
 pub use prefetch::PREFETCHED_MAX;
 pub(super) use prefetch::look_at;
-pub use quotas::QUOTAS_MAX;
 pub use ropes::ROPE_BYTES_MIN;
 use std::fmt;
 use std::mem::size_of;
@@ -181,22 +179,12 @@ enum Replaces {
 pub struct Shard {
     slab: Slab,
     partitions: Partitions,
-    groups: Groups,
-    eviction: EvictionPolicy,
-    /// What `groups` were made from.
-    group_configs: Box<[GroupConfig]>,
-    accounts: Accounts,
+    inventory: Inventory,
     curve: Curve,
-    /// Tombstones, the oldest arrival first.
-    tombstones: List,
-    overdue: Overdue,
     floors: Floors,
-    kept: Kept,
     wheel: Wheel,
-    /// The size of this struct, of `floors`, of `groups` and of the ropes in `transit`.
+    /// The size of this struct, of `floors`, of the groups and of the ropes in `transit`.
     own_bytes: usize,
-    /// The number of values.
-    len: usize,
     items_max: usize,
     bytes_max: usize,
     /// The lowest `bytes_max` that leaves room beside the fixed structures.
@@ -228,27 +216,15 @@ impl Shard {
         };
         let bytes_max = config.bytes_max.min(SHARD_BYTES_MAX);
         let floors = Floors::new(config.cores);
-        let shared = GroupConfig {
-            quota: None,
-            items: items_max.min(bytes_max / ITEM_BYTES_GUESS),
-            is_for_scripts: false,
-        };
-        let groups = Groups::new(config.eviction, shared, std::iter::empty());
+        let inventory = Inventory::new(config.eviction, config.cores, items_max, bytes_max);
         let mut shard = Self {
-            own_bytes: size_of::<Self>() + floors.bytes() + groups.own_bytes(),
+            own_bytes: size_of::<Self>() + floors.bytes() + inventory.groups().own_bytes(),
             slab: Slab::default(),
             partitions: Partitions::new(config.cores, config.core),
-            groups,
-            eviction: config.eviction,
-            group_configs: [shared].into(),
-            accounts: Accounts::new(GroupId::DEFAULT),
+            inventory,
             curve: Curve::default(),
-            tombstones: List::default(),
-            overdue: Overdue::default(),
             floors,
-            kept: Kept::new(items_max, bytes_max),
             wheel: Wheel::new(),
-            len: 0,
             items_max,
             bytes_max,
             bytes_min: 0,
@@ -277,7 +253,7 @@ impl Shard {
             return Ok(shard);
         }
         // The policy's memory grows slowly with the limit, so iterate to a fixed point.
-        let others = fixed - shard.groups.own_bytes();
+        let others = fixed - shard.inventory.groups().own_bytes();
         loop {
             let items = items_max.min(bytes_min / ITEM_BYTES_GUESS);
             let policy = Evictor::new(config.eviction, items).bytes();
@@ -308,7 +284,7 @@ impl Shard {
             return self.get_counted(hash, key, now);
         }
         let (id, is_kept) = self.find_visible(hash, key, now)?;
-        let policy = &mut self.groups[GroupId::DEFAULT].policy;
+        let policy = self.inventory.policy(GroupId::DEFAULT);
         if !is_kept && policy.access(&mut self.slab, id) {
             self.note_hit(hash);
         }
@@ -371,7 +347,7 @@ impl Shard {
     #[inline]
     fn stored(&self, id: ItemId) -> Option<StoredItem<'_>> {
         self.invalidations
-            .stored_with(self.slab.item(id), || self.heat(id))
+            .stored_with(self.slab.item(id), || self.inventory.heat(&self.slab, id))
     }
 
     /// Applies a write. This is the only write path.
@@ -428,7 +404,9 @@ impl Shard {
             self.stats.stale_writes += 1;
             return Ok(Applied::Stale);
         }
-        let kept = self.keeps_instead(&write, found.map(|(_, item)| item));
+        let kept = self
+            .inventory
+            .keeps_instead(&write, found.map(|(_, item)| item));
         let found = found.map(|(id, _)| id);
         let form = match write.attributes().is_empty() {
             true => Some(Form::AsWritten),
@@ -549,27 +527,9 @@ impl Shard {
         self.check_rope(write)
     }
 
-    /// The tiers of kept items that have no room left.
-    pub fn full_tiers(&self) -> Tiers {
-        self.kept.full_tiers()
-    }
-
     /// Counts a value that was refused protection from eviction before it reached this shard.
     pub fn count_unkept(&mut self) {
         self.stats.unkept += 1;
-    }
-
-    /// Whether a write that overwrites `replaced` asks to be kept from eviction, and there is room to keep it.
-    #[inline(always)]
-    fn keeps_instead(&self, write: &Write<'_>, replaced: Option<Item<'_>>) -> bool {
-        match write.content {
-            Content::Value { attributes, .. } => {
-                attributes.is_kept()
-                    && self.kept.has_room(write, replaced)
-                    && !planted(Mutation::EvictKept)
-            }
-            Content::Tombstone { kept, .. } => kept || replaced.is_some_and(|item| item.is_kept()),
-        }
     }
 
     /// When the tombstone of a delete at `now` expires.
@@ -663,45 +623,29 @@ impl Shard {
     /// The number of values, including expired ones not yet reaped.
     #[inline]
     pub fn len(&self) -> usize {
-        self.len
-    }
-
-    /// The number of values and of all tombstones.
-    pub fn stored_total(&self) -> usize {
-        self.len + self.tombstones() + self.overdue_tombstones()
+        self.inventory.len()
     }
 
     /// Whether the shard has no values; it may still have tombstones.
     pub fn is_empty(&self) -> bool {
-        self.len == 0
+        self.inventory.len() == 0
     }
 
     /// Whether the shard is so close to a limit that new items cause evictions.
     pub fn is_full(&self) -> bool {
         let near = |used: usize, max: usize| used >= max - max / NEARLY_FULL_SHARE;
-        near(self.len, self.items_max) || near(self.bytes(), self.bytes_max)
+        near(self.inventory.len(), self.items_max) || near(self.bytes(), self.bytes_max)
     }
 
     /// How much of its nearest limit the shard uses.
     pub fn fill_percent(&self) -> u64 {
         let percent = |used: usize, max: usize| used as u64 * 100 / max.max(1) as u64;
-        percent(self.len, self.items_max).max(percent(self.bytes(), self.bytes_max))
+        percent(self.inventory.len(), self.items_max).max(percent(self.bytes(), self.bytes_max))
     }
 
     /// The number of values with a TTL.
     pub fn expiring(&self) -> usize {
-        self.wheel.len().saturating_sub(self.tombstones())
-    }
-
-    /// The number of values kept from eviction.
-    pub fn kept(&self) -> usize {
-        self.kept.len()
-    }
-
-    /// The number of tombstones, including those of kept items but not overdue ones.
-    #[inline]
-    pub fn tombstones(&self) -> usize {
-        self.tombstones.len() + self.kept.tombstones()
+        self.wheel.len().saturating_sub(self.inventory.tombstones())
     }
 
     /// Total memory use, excluding lent values and what has a small fixed bound: permits, noted
@@ -713,7 +657,7 @@ impl Shard {
 
     /// [`Shard::bytes`] minus reserved memory that was never written. Small for an empty shard.
     pub fn touched_bytes(&self) -> usize {
-        self.bytes() - self.groups.untouched_bytes()
+        self.bytes() - self.inventory.groups().untouched_bytes()
     }
 
     /// The part of [`Shard::bytes`] that is mapped from the OS, bypassing malloc.
@@ -784,6 +728,17 @@ impl Shard {
         &mut self.evictions
     }
 
+    /// How many items of each kind the shard has.
+    #[inline]
+    pub fn inventory(&self) -> &Inventory {
+        &self.inventory
+    }
+
+    #[inline]
+    pub fn inventory_mut(&mut self) -> &mut Inventory {
+        &mut self.inventory
+    }
+
     /// The longest value.
     pub fn value_bytes_max(&self) -> usize {
         self.value_bytes_max
@@ -820,18 +775,26 @@ impl Shard {
         let (counted, old_pool) = (Counted::of(old), (item.kept).then(|| kept::Pool::of(old)));
         let old_expiry = old.expires_at();
         if replaces == Replaces::Another && !is_tombstone && self.slab.overwrite(old_id, item) {
-            self.follow_overwrite(old_id, item, old_expiry, old_pool);
+            self.inventory.follow_overwrite(
+                &mut self.slab,
+                &mut self.wheel,
+                old_id,
+                item,
+                old_expiry,
+                old_pool,
+            );
             return old_id;
         }
         if old_expiry.is_some() {
             self.unschedule(old_id);
         }
-        let group = self.group_of_key(item.key);
+        let group = self.inventory.group_of_key(item.key);
         let changes_class = counted.is_persistent() != item.expires_at.is_none()
-            && self.groups[group].policy.is_volatile();
+            && self.inventory.groups()[group].policy.is_volatile();
         let keeps_place = keeps_state && !changes_class;
         if !keeps_place {
-            self.unlist(hash, old_id);
+            self.inventory
+                .unlist(&mut self.slab, &mut self.floors, hash, old_id);
             if !keeps_state {
                 self.slab[old_id].set_state(0);
             }
@@ -844,7 +807,9 @@ impl Shard {
             }
             self.partitions.moved(hash, old_id, id);
             if keeps_place {
-                self.groups[group].policy.moved(&mut self.slab, old_id, id);
+                self.inventory
+                    .policy(group)
+                    .moved(&mut self.slab, old_id, id);
             }
         }
         // An item that replaces itself still holds the same value.
@@ -854,46 +819,28 @@ impl Shard {
             self.let_go(hash, value);
         }
         if keeps_place {
-            self.recount_value(id, counted);
+            self.inventory.recount_value(&self.slab, id, counted);
             if replaces == Replaces::Another {
-                self.groups[group].policy.access(&mut self.slab, id);
+                self.inventory.policy(group).access(&mut self.slab, id);
             }
-            if self.bytes() <= self.bytes_max && !self.groups[group].exceeds_quota(0) {
+            if self.bytes() <= self.bytes_max && !self.inventory.groups()[group].exceeds_quota(0) {
                 if item.expires_at.is_some() {
                     self.wheel.insert(&mut self.slab, id, now);
                 }
                 return id;
             }
-            self.unlist(hash, id);
+            self.inventory
+                .unlist(&mut self.slab, &mut self.floors, hash, id);
         }
         self.make_room_and_link(hash, id, now)
-    }
-
-    /// Updates the wheel and the lists for a value that took the block of the old one, and so needs no room.
-    #[inline(always)]
-    fn follow_overwrite(
-        &mut self,
-        id: ItemId,
-        item: &NewItem<'_>,
-        old_expiry: Option<UnixMs>,
-        old_pool: Option<kept::Pool>,
-    ) {
-        let account = self.accounts.of(item.key);
-        if let Some((from, to)) = old_expiry.zip(item.expires_at) {
-            account.usage.move_expiry(from, to);
-            self.wheel.reschedule(&mut self.slab, id, from, to);
-        }
-        match old_pool {
-            Some(pool) => self.kept.renew(&mut self.slab, id, pool),
-            None => _ = self.groups[account.group].policy.access(&mut self.slab, id),
-        }
     }
 
     /// Takes an item out of its list and the wheel, and frees it without raising its floor.
     fn remove(&mut self, id: ItemId) {
         let hash = self.slab[id].hash();
         self.unschedule(id);
-        self.unlist(hash, id);
+        self.inventory
+            .unlist(&mut self.slab, &mut self.floors, hash, id);
         self.forget(hash, id);
     }
 
@@ -902,20 +849,6 @@ impl Shard {
     fn unschedule(&mut self, id: ItemId) {
         if !Overdue::contains(&self.slab, id) {
             self.wheel.remove(&mut self.slab, id);
-        }
-    }
-
-    /// Unlinks an item from its list.
-    #[inline(always)]
-    fn unlist(&mut self, hash: KeyHash, id: ItemId) {
-        let item = &self.slab[id];
-        let (is_kept, is_tombstone) = (item.is_kept(), item.is_tombstone());
-        let group = (!is_tombstone).then(|| self.uncount_value(hash, id));
-        match group {
-            None if Overdue::contains(&self.slab, id) => self.unlist_overdue(hash, id),
-            _ if is_kept => self.kept.remove(&mut self.slab, id),
-            None => self.tombstones.remove(&mut self.slab, id),
-            Some(group) => self.groups[group].policy.remove(&mut self.slab, id),
         }
     }
 
@@ -933,8 +866,8 @@ impl Shard {
 impl fmt::Debug for Shard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Shard")
-            .field("len", &self.len)
-            .field("tombstones", &self.tombstones.len())
+            .field("len", &self.inventory.len())
+            .field("tombstones", &self.inventory.tombstones())
             .field("bytes", &self.bytes())
             .field("stats", &self.stats)
             .finish_non_exhaustive()

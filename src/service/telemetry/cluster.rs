@@ -72,7 +72,7 @@ impl ClusterCounts {
             partitions_retired: cluster.retired().len() as u64,
             partitions_dropped: cluster.retired().dropped(),
             tombstones_purged: stats.tombstones_expired + stats.tombstones_purged,
-            tombstones_overdue: cluster.local().shard().overdue_tombstones() as u64,
+            tombstones_overdue: cluster.local().shard().inventory().overdue_tombstones() as u64,
             denied: stats.denied,
             touches_dropped: stats.hits_unshared,
             peers_slow: cluster.slow_peers() as u64,

@@ -52,7 +52,11 @@ impl Coordinator {
             return None;
         }
         let item = self.copies.get(hash, key, any_level, now)?;
-        self.env.local.shard_mut().count_copy_hit(key);
+        self.env
+            .local
+            .shard_mut()
+            .inventory_mut()
+            .count_copy_hit(key);
         Some(Outcome::Found(item.into()))
     }
 

@@ -247,7 +247,7 @@ fn a_value_that_has_expired_when_it_is_written_leaves_a_tombstone() {
             run(&mut cluster, former, Consistency::One, NOW);
         }
         run(&mut cluster, action, Consistency::One, NOW);
-        assert_eq!(cluster.local().shard().tombstones(), 1);
+        assert_eq!(cluster.local().shard().inventory().tombstones(), 1);
     }
 }
 

@@ -36,7 +36,7 @@ pub fn change_alone(
             _ if shard.peek(hash, key, now).is_some() => Replaced::Evictable,
             _ => Replaced::Nothing,
         };
-        let full = shard.full_tiers();
+        let full = shard.inventory().full_tiers();
         if protect(env, key, &mut made, replaced, full, now).is_err() {
             return Outcome::NoRoomForLock;
         }

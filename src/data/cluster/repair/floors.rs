@@ -38,7 +38,7 @@ impl Repair {
     /// Advances the horizons of the partitions shared with `node`, after a complete session.
     pub(super) fn advance_horizons(&mut self, env: &mut Env, replica: &Replica, node: NodeIx) {
         // While an owner is absent, no horizon advances, but floors still rise.
-        env.local.shard_mut().recheck_overdue();
+        env.local.shard_mut().inventory_mut().recheck_overdue();
         let holds = replica.key_holds().lowest_ballots();
         for partition in env.own_partitions() {
             let is_shared =

@@ -142,7 +142,7 @@ impl Shard {
     /// Counts the marked items in a sample. It has the same share of each table, because a hash tag
     /// puts similar keys together.
     fn sample_marked(&mut self) -> usize {
-        let stored = self.stored_total().max(SAMPLE_ITEMS);
+        let stored = self.inventory.stored_total().max(SAMPLE_ITEMS);
         let (mut next, mut passed, mut sampled, mut marked) = (Position::START, 0, 0, 0);
         while let Some((span, len)) = self.step_from(next) {
             (next, passed) = (span.end(), passed + len);
@@ -212,7 +212,7 @@ impl Shard {
                 return true;
             }
             if !self.sweeper.go_on(span.end()) {
-                let (items, life_ms) = (self.stored_total(), self.tombstone_ttl_ms);
+                let (items, life_ms) = (self.inventory.stored_total(), self.tombstone_ttl_ms);
                 let uses_tag_log = self.invalidations.uses_tag_log();
                 self.sweeper.finish(now, items, life_ms, uses_tag_log);
             }

@@ -13,9 +13,8 @@
 use super::super::attributes::Attributes;
 use super::super::digest::Digest;
 use super::super::eviction::{Heat, Policy};
+use super::super::inventory::Overdue;
 use super::super::item::{Body, ItemId, NewItem, Resident, StoredItem};
-use super::super::list::List;
-use super::super::slab::Slab;
 use super::super::span::Span;
 use super::super::timing_wheel::Step;
 use super::Shard;
@@ -29,55 +28,8 @@ const OVERDUE_SHARE: usize = 8;
 /// How far reaping may fall behind before clients are told to drop everything.
 const REAP_LAG_MS_MAX: u64 = 500;
 
-/// The eviction state of an overdue tombstone. Other tombstones have state 0.
-const OVERDUE: u8 = 1;
-
 /// Says until when an expired value stays; `None` to reap it.
 pub type Spare<'a> = &'a mut dyn FnMut(StoredItem<'_>) -> Option<UnixMs>;
-
-/// The overdue tombstones, about the oldest first. They are not in the timing wheel.
-#[derive(Default)]
-pub(super) struct Overdue {
-    list: List,
-    bytes: usize,
-    /// How many have not been checked since [`Shard::recheck_overdue`].
-    unchecked: usize,
-}
-
-impl Overdue {
-    #[inline]
-    pub(super) fn contains(slab: &Slab, id: ItemId) -> bool {
-        slab[id].is_tombstone() && slab[id].state() == OVERDUE
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    fn has_unchecked(&self) -> bool {
-        self.unchecked > 0
-    }
-
-    fn insert(&mut self, slab: &mut Slab, id: ItemId) {
-        slab[id].set_state(OVERDUE);
-        self.bytes += slab.item(id).charge();
-        self.list.push_back(slab, id);
-    }
-
-    fn remove(&mut self, slab: &mut Slab, id: ItemId) {
-        self.bytes -= slab.item(id).charge();
-        self.list.remove(slab, id);
-    }
-
-    pub(super) fn moved(&mut self, slab: &mut Slab, id: ItemId) {
-        self.list.moved(slab, id);
-    }
-
-    fn move_to_back(&mut self, slab: &mut Slab, id: ItemId) {
-        self.list.remove(slab, id);
-        self.list.push_back(slab, id);
-    }
-}
 
 impl Shard {
     /// The floor of one of this core's partitions.
@@ -94,14 +46,9 @@ impl Shard {
     /// Records up to which version a partition has every acknowledged write.
     pub fn set_horizon(&mut self, partition: PartitionId, horizon: Option<Version>) {
         if horizon > self.floors.horizon(partition) {
-            self.recheck_overdue();
+            self.inventory.recheck_overdue();
         }
         self.floors.set_horizon(partition, horizon);
-    }
-
-    /// Has [`Shard::reap`] forget the overdue tombstones that a floor or a horizon covers by now.
-    pub fn recheck_overdue(&mut self) {
-        self.overdue.unchecked = self.overdue.list.len();
     }
 
     /// Raises a partition's floor. Its items stay.
@@ -139,8 +86,10 @@ impl Shard {
         if !item.is_tombstone() && !item.is_kept() {
             self.stats.denied += 1;
             self.evictions.note(&self.slab, id);
-            let group = self.group_of(id);
-            self.groups[group].policy.evicted_elsewhere(&self.slab, id);
+            let group = self.inventory.group_of(&self.slab, id);
+            self.inventory
+                .policy(group)
+                .evicted_elsewhere(&self.slab, id);
         }
     }
 
@@ -151,11 +100,6 @@ impl Shard {
             .then(|| Resident::denial(floor))
     }
 
-    /// The number of overdue tombstones.
-    pub fn overdue_tombstones(&self) -> usize {
-        self.overdue.list.len()
-    }
-
     /// Gives up an expired item or a surplus tombstone, which is in no list and not in the wheel.
     pub(super) fn retire(&mut self, hash: KeyHash, id: ItemId) {
         self.retire_as(hash, id, self.slab.item(id).origin());
@@ -163,7 +107,7 @@ impl Shard {
 
     fn retire_as(&mut self, hash: KeyHash, id: ItemId, origin: Origin) {
         // In a full shard, a lone overdue tombstone would make way for the next write.
-        let is_pressed = self.has_only_paid_overdue() && self.is_full();
+        let is_pressed = self.inventory.has_only_paid_overdue() && self.is_full();
         self.give_up(
             hash,
             id,
@@ -218,7 +162,8 @@ impl Shard {
         let hash = self.slab[id].hash();
         self.note_denied(id);
         self.unschedule(id);
-        self.unlist(hash, id);
+        self.inventory
+            .unlist(&mut self.slab, &mut self.floors, hash, id);
         match self.slab[id].is_tombstone() {
             true => self.retire(hash, id),
             false => self.retire_as(hash, id, Origin::DENIAL),
@@ -241,27 +186,6 @@ impl Shard {
     /// Gives up a value that was evicted for its namespace's quota. See [`super::quotas`].
     pub(super) fn retire_over_quota(&mut self, hash: KeyHash, id: ItemId) {
         self.give_up(hash, id, Origin::DENIAL, false);
-    }
-
-    /// Whether quotas pay for all overdue tombstones, if there are any.
-    fn has_only_paid_overdue(&self) -> bool {
-        self.overdue.bytes <= self.groups.paid_overdue_bytes()
-    }
-
-    fn list_overdue(&mut self, hash: KeyHash, id: ItemId) {
-        let overdue = self.floors.overdue_mut(hash.partition());
-        *overdue = overdue.with(self.slab.item(id).digest(hash));
-        let group = self.group_of(id);
-        self.groups[group].overdue_bytes += self.slab.item(id).charge();
-        self.overdue.insert(&mut self.slab, id);
-    }
-
-    pub(super) fn unlist_overdue(&mut self, hash: KeyHash, id: ItemId) {
-        let overdue = self.floors.overdue_mut(hash.partition());
-        *overdue = overdue.without(self.slab.item(id).digest(hash));
-        let group = self.group_of(id);
-        self.groups[group].overdue_bytes -= self.slab.item(id).charge();
-        self.overdue.remove(&mut self.slab, id);
     }
 
     fn give_up(&mut self, hash: KeyHash, id: ItemId, origin: Origin, is_pressed: bool) {
@@ -290,7 +214,9 @@ impl Shard {
     fn make_overdue(&mut self, hash: KeyHash, old_id: ItemId, origin: Origin) {
         let old = self.slab.item(old_id);
         if old.is_tombstone() {
-            return self.list_overdue(hash, old_id);
+            return self
+                .inventory
+                .list_overdue(&mut self.slab, &mut self.floors, hash, old_id);
         }
         let (key, version) = (old.key().to_vec(), old.version());
         let tombstone = NewItem {
@@ -316,28 +242,25 @@ impl Shard {
         if let Some(value) = value {
             self.let_go(hash, value);
         }
-        self.list_overdue(hash, id);
+        self.inventory
+            .list_overdue(&mut self.slab, &mut self.floors, hash, id);
     }
 
     /// Checks one overdue tombstone against its horizon. Returns false if none is left to check.
     fn check_overdue(&mut self) -> bool {
-        let Some(id) = self
-            .overdue
-            .list
-            .front()
-            .filter(|_| self.overdue.unchecked > 0)
-        else {
-            self.overdue.unchecked = 0;
+        let Some(id) = self.inventory.overdue_mut().next_unchecked() else {
             return false;
         };
-        self.overdue.unchecked -= 1;
         let hash = self.slab[id].hash();
         if self.is_covered(hash, id) {
-            self.unlist_overdue(hash, id);
+            self.inventory
+                .unlist_overdue(&mut self.slab, &mut self.floors, hash, id);
             self.forget_for_good(hash, id);
             self.tidy(1);
         } else {
-            self.overdue.move_to_back(&mut self.slab, id);
+            self.inventory
+                .overdue_mut()
+                .move_to_back(&mut self.slab, id);
         }
         true
     }
@@ -345,20 +268,23 @@ impl Shard {
     /// Forgets the oldest overdue tombstone to free memory. Unless `is_last_resort`, spares one
     /// that a quota pays for or whose partition is being copied. Returns whether it forgot one.
     pub(super) fn purge_overdue(&mut self, is_last_resort: bool) -> bool {
-        let Some(id) = self.overdue.list.front() else {
+        let Some(id) = self.inventory.overdue().oldest() else {
             return false;
         };
-        if !is_last_resort && self.has_only_paid_overdue() {
+        if !is_last_resort && self.inventory.has_only_paid_overdue() {
             return false;
         }
         let hash = self.slab[id].hash();
         let is_spared = self.floors.horizon(hash.partition()).is_none()
-            && self.overdue.bytes <= self.bytes_max / OVERDUE_SHARE;
+            && self.inventory.overdue().bytes() <= self.bytes_max / OVERDUE_SHARE;
         if is_spared && !is_last_resort {
-            self.overdue.move_to_back(&mut self.slab, id);
+            self.inventory
+                .overdue_mut()
+                .move_to_back(&mut self.slab, id);
             return false;
         }
-        self.unlist_overdue(hash, id);
+        self.inventory
+            .unlist_overdue(&mut self.slab, &mut self.floors, hash, id);
         self.forget_for_good(hash, id);
         true
     }
@@ -412,7 +338,9 @@ impl Shard {
 
     /// Whether [`Shard::reap`] would have something to do at `now`.
     pub fn has_expired(&self, now: UnixMs) -> bool {
-        self.wheel.has_work(now) || self.overdue.has_unchecked() || self.recency.has_followed()
+        self.wheel.has_work(now)
+            || self.inventory.overdue().has_unchecked()
+            || self.recency.has_followed()
     }
 
     /// Removes an expired item that has already left the wheel.
@@ -424,7 +352,8 @@ impl Shard {
             false => self.stats.expired += 1,
         }
         let kept_key = (item.is_kept() && !known.tombstone).then(|| item.key().to_vec());
-        self.unlist(hash, id);
+        self.inventory
+            .unlist(&mut self.slab, &mut self.floors, hash, id);
         if let Some(key) = kept_key {
             // A released lock stays on record as long as a delete; see [`super::super::kept`].
             self.forget(hash, id);

@@ -28,9 +28,9 @@ impl Shard {
     }
 
     pub(super) fn touch_item(&mut self, hash: KeyHash, id: ItemId) {
-        if self.is_evictable(id) {
-            let group = self.group_of(id);
-            self.groups[group].policy.access(&mut self.slab, id);
+        if self.slab[id].is_evictable() {
+            let group = self.inventory.group_of(&self.slab, id);
+            self.inventory.policy(group).access(&mut self.slab, id);
             if self.curve.samples(hash) {
                 self.curve.touch(hash, Some(self.sampled_value(id)));
             }
@@ -40,10 +40,12 @@ impl Shard {
     /// Gives a transferred item the standing and the age that it had at its source.
     pub fn set_heat(&mut self, hash: KeyHash, key: &[u8], heat: Heat) {
         if let Some((id, _)) = self.partitions.find(&self.slab, hash, key)
-            && self.is_evictable(id)
+            && self.slab[id].is_evictable()
         {
-            let group = self.group_of(id);
-            self.groups[group].policy.set_heat(&mut self.slab, id, heat);
+            let group = self.inventory.group_of(&self.slab, id);
+            self.inventory
+                .policy(group)
+                .set_heat(&mut self.slab, id, heat);
         }
     }
 
@@ -61,28 +63,17 @@ impl Shard {
     fn presume_used_in_copy(&mut self, hash: KeyHash, key: &[u8]) {
         if self.recency.may_presume(self.bytes_max)
             && let Some((id, _)) = self.partitions.find(&self.slab, hash, key)
-            && self.is_evictable(id)
-            && self.heat(id) == Heat::UNKNOWN
+            && self.slab[id].is_evictable()
+            && self.inventory.heat(&self.slab, id) == Heat::UNKNOWN
         {
             // Under a limit on items, each takes at least its share of the bytes.
             let charge = self.slab.item(id).charge();
             self.recency
                 .count_presumed(charge.max(self.bytes_max / self.items_max));
-            let group = self.group_of(id);
+            let group = self.inventory.group_of(&self.slab, id);
             for _ in 0..PRESUMED_USES {
-                self.groups[group].policy.access(&mut self.slab, id);
+                self.inventory.policy(group).access(&mut self.slab, id);
             }
         }
-    }
-
-    pub(super) fn heat(&self, id: ItemId) -> Heat {
-        match self.is_evictable(id) {
-            true => self.groups[self.group_of(id)].policy.heat(&self.slab[id]),
-            false => Heat::UNKNOWN,
-        }
-    }
-
-    pub(super) fn is_evictable(&self, id: ItemId) -> bool {
-        !self.slab[id].is_tombstone() && !self.slab[id].is_kept()
     }
 }

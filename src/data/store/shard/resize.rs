@@ -17,7 +17,7 @@ impl Shard {
     pub fn resize_step(&mut self, bytes_max: usize, steps_max: usize) -> bool {
         let target = bytes_max.clamp(self.bytes_min, SHARD_BYTES_MAX);
         self.charge_max = self.charge_max_within(target);
-        self.kept.set_shard_bytes(target);
+        self.inventory.set_shard_bytes(target);
         for _ in 0..steps_max {
             if self.bytes() <= target || !self.free_some() {
                 break;

@@ -29,7 +29,9 @@ impl Shard {
     /// The room that a value of `bytes` needs beyond that of its key's item. 0 if a quota provides it, or if it
     /// cannot be stored.
     pub fn room_for(&self, hash: KeyHash, key: &[u8], bytes: usize) -> usize {
-        if self.groups[self.group_of_key(key)].quota.is_some()
+        if self.inventory.groups()[self.inventory.group_of_key(key)]
+            .quota
+            .is_some()
             || bytes > self.charge_max.min(self.value_bytes_max)
         {
             return 0;
@@ -43,7 +45,7 @@ impl Shard {
     /// Whether so much room takes more evictions than one call should make.
     pub fn lacks_room(&self, bytes: usize) -> bool {
         let lacked = (self.bytes() + bytes.min(self.charge_max)).saturating_sub(self.bytes_max);
-        lacked > self.bytes() / self.len.max(1) * EVICTIONS_AT_ONCE
+        lacked > self.bytes() / self.inventory.len().max(1) * EVICTIONS_AT_ONCE
     }
 
     /// Frees a page or an item ahead of writes that [lack room](Shard::lacks_room). Returns whether it did.
@@ -66,14 +68,12 @@ impl Shard {
         match (is_kept, is_tombstone) {
             (true, true) => {
                 let charge = item.charge();
-                while let Some(surplus) = self.kept.surplus(charge) {
+                while let Some(surplus) = self.inventory.kept_items().surplus(charge) {
                     self.retire_tombstone(surplus);
                 }
             }
             (false, true) => {
-                while self.tombstones.len() >= self.tombstones_max
-                    && let Some(oldest) = self.tombstones.front()
-                {
+                while let Some(oldest) = self.inventory.surplus_tombstone(self.tombstones_max) {
                     self.retire_tombstone(oldest);
                 }
             }
@@ -84,18 +84,15 @@ impl Shard {
         if self.is_over(len_max) {
             self.make_room(len_max, &mut id);
         }
-        match (!is_tombstone).then(|| self.count_value(hash, id)) {
-            _ if is_kept => self.kept.insert(&mut self.slab, id),
-            None => self.tombstones.push_back(&mut self.slab, id),
-            Some(group) => self.groups[group].policy.insert(&mut self.slab, id),
-        }
+        self.inventory
+            .list(&mut self.slab, hash, id, is_kept, is_tombstone);
         self.wheel.insert(&mut self.slab, id, now);
         id
     }
 
     #[inline(always)]
     fn is_over(&self, len_max: usize) -> bool {
-        self.len > len_max || self.bytes() > self.bytes_max
+        self.inventory.len() > len_max || self.bytes() > self.bytes_max
     }
 
     /// Evicts until at most `len_max` values are listed and the byte bound holds.
@@ -103,14 +100,16 @@ impl Shard {
         let mut follows = 0..FOLLOWS_MAX;
         while self.is_over(len_max) {
             // If only bytes are over the limit, try compaction before eviction.
-            if self.len <= len_max && (self.shrink(unlisted) || self.purge_overdue(false)) {
+            if self.inventory.len() <= len_max
+                && (self.shrink(unlisted) || self.purge_overdue(false))
+            {
                 continue;
             }
             if let Some((hash, stamp)) = follows.next().and_then(|_| self.recency.next_followed()) {
                 self.drop_victim(hash, stamp, *unlisted);
                 continue;
             }
-            let shortage = match self.len > len_max {
+            let shortage = match self.inventory.len() > len_max {
                 true => Shortage::Items,
                 false => Shortage::Bytes,
             };
@@ -133,7 +132,7 @@ impl Shard {
     }
 
     pub(super) fn evict_one(&mut self, shortage: Shortage) -> bool {
-        let victim = self.take_victim(self.groups.to_evict_from(shortage), shortage);
+        let victim = self.take_victim(self.inventory.groups().to_evict_from(shortage), shortage);
         victim
             .inspect(|&(hash, id)| self.retire_evicted(hash, id))
             .is_some()
@@ -145,21 +144,20 @@ impl Shard {
         group: GroupId,
         shortage: Shortage,
     ) -> Option<(KeyHash, ItemId)> {
-        let id = self.groups[group].evict(&mut self.slab, shortage)?;
-        let hash = self.slab[id].hash();
-        self.accounts.of(self.slab[id].key()).usage.evictions += 1;
+        let (hash, id) = self
+            .inventory
+            .take_victim(&mut self.slab, group, shortage)?;
         self.evictions.note(&self.slab, id);
         self.recency.note_victim(&self.slab, hash, id);
-        self.uncount_value(hash, id);
         self.wheel.remove(&mut self.slab, id);
         // Operators take these for lost keys, and for a sign that memory is short.
-        if !self.groups[group].is_for_scripts {
+        if !self.inventory.groups()[group].is_for_scripts {
             self.stats.evicted_items += 1;
             self.stats.evicted_persistent += u64::from(self.slab[id].is_persistent());
             let charge = self.slab.item(id).charge();
             self.stats.evicted_bytes += charge as u64;
             if self.sweeper.has_waiting() {
-                let group_bytes = self.groups[group].bytes() + charge;
+                let group_bytes = self.inventory.groups()[group].bytes() + charge;
                 self.sweeper
                     .deferral_mut()
                     .note_eviction(charge, group_bytes);
@@ -171,7 +169,7 @@ impl Shard {
     /// Drops the oldest tombstone or, if there is none, the oldest kept item. The latter happens
     /// only for a value of over a quarter of the shard, or when its limit falls.
     pub(super) fn purge_oldest(&mut self) -> bool {
-        let oldest = self.tombstones.front().or_else(|| self.kept.oldest());
+        let oldest = self.inventory.oldest_unevictable();
         oldest.inspect(|&id| self.purge(id)).is_some()
     }
 
@@ -182,7 +180,8 @@ impl Shard {
             false => self.stats.unkept += 1,
         }
         self.unschedule(id);
-        self.unlist(hash, id);
+        self.inventory
+            .unlist(&mut self.slab, &mut self.floors, hash, id);
         self.forget_for_good(hash, id);
     }
 
@@ -192,7 +191,8 @@ impl Shard {
         self.stats.tombstones_purged += 1;
         self.recency.note_victim(&self.slab, hash, id);
         self.unschedule(id);
-        self.unlist(hash, id);
+        self.inventory
+            .unlist(&mut self.slab, &mut self.floors, hash, id);
         self.retire(hash, id);
     }
 
@@ -231,17 +231,10 @@ impl Shard {
                 *id = to;
                 continue;
             }
-            if Overdue::contains(&self.slab, to) {
-                self.overdue.moved(&mut self.slab, to);
-                continue;
+            self.inventory.moved(&mut self.slab, from, to);
+            if !Overdue::contains(&self.slab, to) {
+                self.wheel.moved(&mut self.slab, to);
             }
-            let group = self.group_of(to);
-            match (item.is_kept(), item.is_tombstone()) {
-                (true, _) => self.kept.moved(&mut self.slab, to),
-                (_, true) => self.tombstones.moved(&mut self.slab, to),
-                _ => self.groups[group].policy.moved(&mut self.slab, from, to),
-            }
-            self.wheel.moved(&mut self.slab, to);
         }
         self.slab.pool.end_evacuation(evacuation);
     }

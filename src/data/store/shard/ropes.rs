@@ -261,7 +261,8 @@ impl Shard {
     pub(super) fn make_rope(&mut self, id: ItemId, now: UnixMs) -> ItemId {
         let item = self.slab.item(id);
         // A read evicts nothing.
-        let quota = self.groups[self.group_of(id)].room_in_quota();
+        let quota =
+            self.inventory.groups()[self.inventory.group_of(&self.slab, id)].room_in_quota();
         let room = self
             .bytes_max
             .saturating_sub(self.bytes())

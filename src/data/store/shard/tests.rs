@@ -52,7 +52,7 @@ fn a_short_busy_life_under_every_policy() {
             let item = shard.get(hash, &key, now);
             assert_eq!(item.is_some(), step % 5 != 0, "{eviction}, step {step}");
             shard.reap(now, 2);
-            assert!(shard.len() <= 8 && shard.tombstones() <= 4);
+            assert!(shard.len() <= 8 && shard.inventory.tombstones() <= 4);
         }
         shard.clear(Version::MAX, UnixMs(0));
         while shard.clear_step(3, UnixMs(0)) {}

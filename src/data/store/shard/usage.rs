@@ -1,10 +1,9 @@
 //! Who uses a shard, and whether more memory would help: its side of [`super::super::accounts`] and
 //! [`super::super::curve`].
 
-use super::super::accounts::{Counted, NamespaceUsage};
-use super::super::curve::{Curve, CurveCounts, Room, Value};
+use super::super::accounts::NamespaceUsage;
+use super::super::curve::{CurveCounts, Room, Value};
 use super::super::eviction::Policy;
-use super::super::groups::GroupId;
 use super::super::item::{ItemId, ItemView};
 use super::super::span::Span;
 use super::Shard;
@@ -21,8 +20,7 @@ const UNREAPED_MAX: usize = 16 << 10;
 impl Shard {
     /// Starts to estimate hit ratios at other sizes. Call it after [`Shard::with_quotas`].
     pub fn start_curve(&mut self) {
-        let cores = self.partitions.cores();
-        self.curve = Curve::new(self.eviction, self.group_configs.to_vec(), cores);
+        self.curve = self.inventory.new_curve();
     }
 
     /// [`Shard::get`] for a key that is sampled or may have a namespace.
@@ -34,10 +32,8 @@ impl Shard {
         now: UnixMs,
     ) -> Option<ItemView<'_>> {
         let found = self.find_visible(hash, key, now);
-        let account = self.accounts.of(key);
-        account.usage.hits += u64::from(found.is_some());
-        account.usage.misses += u64::from(found.is_none());
-        let policy = &mut self.groups[account.group].policy;
+        let group = self.inventory.count_read(key, found.is_some());
+        let policy = self.inventory.policy(group);
         let mut is_news = match found {
             Some((id, true)) => return Some(self.slab.item(id).view()),
             Some((id, false)) => policy.access(&mut self.slab, id),
@@ -59,73 +55,12 @@ impl Shard {
         self.stats.removes += u64::from(removes);
     }
 
-    /// Counts a write that was refused for its size before it got here.
-    pub fn count_too_large(&mut self) {
-        self.stats.too_large += 1;
-    }
-
     /// Counts a read that the writes around it have answered.
     pub fn count_read(&mut self, key: &[u8], is_hit: bool) {
         self.stats.gets += 1;
         self.stats.hits += u64::from(is_hit);
         if namespace::may_be_named(key) {
-            let usage = &mut self.accounts.of(key).usage;
-            usage.hits += u64::from(is_hit);
-            usage.misses += u64::from(!is_hit);
-        }
-    }
-
-    /// Counts a read that this core answered from its copy of another core's item.
-    #[inline]
-    pub fn count_copy_hit(&mut self, key: &[u8]) {
-        if namespace::may_be_named(key) {
-            self.accounts.of(key).usage.hits += 1;
-        }
-    }
-
-    /// Counts a value that enters its list, and returns its group.
-    #[inline(always)]
-    pub(super) fn count_value(&mut self, hash: KeyHash, id: ItemId) -> GroupId {
-        let item = self.slab.item(id);
-        let account = self.accounts.of(item.key());
-        self.len += 1;
-        account.count_in_partition(hash, item.key(), self.partitions.cores(), 1);
-        let counted = Counted::of(item);
-        account.usage.add_item(counted);
-        if !item.is_kept() {
-            self.groups[account.group].add(counted.charge, counted.class());
-        }
-        account.group
-    }
-
-    /// Undoes [`Shard::count_value`].
-    #[inline(always)]
-    pub(super) fn uncount_value(&mut self, hash: KeyHash, id: ItemId) -> GroupId {
-        let item = self.slab.item(id);
-        let account = self.accounts.of(item.key());
-        self.len -= 1;
-        account.count_in_partition(hash, item.key(), self.partitions.cores(), -1);
-        let counted = Counted::of(item);
-        account.usage.remove_item(counted);
-        if !item.is_kept() {
-            self.groups[account.group].remove(counted.charge, counted.class());
-        }
-        account.group
-    }
-
-    /// Counts an evictable value in place of the one that it has overwritten.
-    #[inline]
-    pub(super) fn recount_value(&mut self, id: ItemId, old: Counted) {
-        let item = self.slab.item(id);
-        let new = Counted::of(item);
-        if new != old {
-            let account = self.accounts.of(item.key());
-            account.usage.remove_item(old);
-            account.usage.add_item(new);
-            let group = &mut self.groups[account.group];
-            group.remove(old.charge, old.class());
-            group.add(new.charge, new.class());
-            group.policy.resized(&self.slab, id, old.charge);
+            self.inventory.count_read(key, is_hit);
         }
     }
 
@@ -133,7 +68,7 @@ impl Shard {
         let item = self.slab.item(id);
         let written_at = item.version().stamped_at();
         Value {
-            group: self.group_of(id),
+            group: self.inventory.group_of(&self.slab, id),
             charge: item.charge(),
             ttl_ms: item
                 .expires_at()
@@ -144,7 +79,7 @@ impl Shard {
     /// Tells the curve of a write of a sampled key, which made this item.
     #[inline(never)]
     pub(super) fn sample_write(&mut self, hash: KeyHash, id: ItemId, now: UnixMs) {
-        if self.is_evictable(id) {
+        if self.slab[id].is_evictable() {
             let (value, room) = (self.sampled_value(id), self.room());
             self.curve.write(hash, value, room, now);
         } else {
@@ -155,28 +90,25 @@ impl Shard {
     /// The room for evictable values. Their tables grow with them. Tombstones, kept items and
     /// partly used pages would take as much at any size; overdue tombstones would give way.
     fn room(&self) -> Room {
-        let policies = self.groups.own_bytes();
-        let values = self.groups.item_bytes();
-        let with_tables = values + self.groups.len() * TABLE_BYTES_PER_ITEM;
-        let fixed = self.bytes() - policies - self.overdue.bytes();
+        let policies = self.inventory.groups().own_bytes();
+        let values = self.inventory.groups().item_bytes();
+        let with_tables = values + self.inventory.groups().len() * TABLE_BYTES_PER_ITEM;
+        let fixed = self.bytes() - policies - self.inventory.overdue().bytes();
         let density = values.max(1) as f64 / with_tables.max(1) as f64;
         Room {
             bytes: (self.bytes_max - policies) as f64 * density,
             fixed_bytes: fixed.saturating_sub(with_tables) as f64 * density,
-            items: self.items_max.saturating_sub(self.kept.len()) as f64,
+            items: self.items_max.saturating_sub(self.inventory.kept()) as f64,
         }
     }
 
     /// The figures of each namespace, the default one first. `copy_hits` is the number of all calls
-    /// of [`Shard::count_copy_hit`].
+    /// of [`count_copy_hit`](crate::store::Inventory::count_copy_hit).
     pub fn namespaces(&self, copy_hits: u64) -> impl Iterator<Item = NamespaceUsage> {
         let misses = self.stats.gets - self.stats.hits;
-        self.accounts.all(self.stats.hits + copy_hits, misses)
-    }
-
-    /// Like [`Shard::visible_lens`], but includes expired and cleared values, and so takes no time.
-    pub fn stored_lens(&self, namespace: Namespace) -> Option<&[u32]> {
-        self.accounts.lens(namespace)
+        self.inventory
+            .accounts()
+            .all(self.stats.hits + copy_hits, misses)
     }
 
     /// How many visible values of a namespace each partition has, by its place in this core. Those beyond
@@ -187,7 +119,7 @@ impl Shard {
             self.sweeper.deferral().end();
             return None;
         }
-        let mut lens = self.accounts.lens(namespace)?.to_vec();
+        let mut lens = self.inventory.stored_lens(namespace)?.to_vec();
         let mut due = self.wheel.possibly_expired(&self.slab, now);
         for item in due.by_ref().take(UNREAPED_MAX).map(|id| self.slab.item(id)) {
             if item.resident().is_expired_value(now) && namespace.key(item.key()).is_some() {

@@ -254,8 +254,10 @@ impl Core {
         counters.items.set(shard.len() as u64);
         counters.expiring.set(shard.expiring() as u64);
         counters.bytes.set(shard.touched_bytes() as u64);
-        counters.tombstones.set(shard.tombstones() as u64);
-        counters.kept.set(shard.kept() as u64);
+        counters
+            .tombstones
+            .set(shard.inventory().tombstones() as u64);
+        counters.kept.set(shard.inventory().kept() as u64);
         counters.unkept.set(stats.unkept);
         let copies = cluster.copies();
         let (permits, permits_revoked) = (shard.permits().len(), shard.permits().revoked());

@@ -244,7 +244,9 @@ impl KeyScan {
     }
 
     fn take_occupancy(&mut self, shard: &Shard, core: CoreId, cores: CoreCount) {
-        let lens = self.namespace.and_then(|it| shard.stored_lens(it));
+        let lens = self
+            .namespace
+            .and_then(|it| shard.inventory().stored_lens(it));
         self.end_with_counts(core, cores, |partition| match lens {
             Some(lens) => lens.get(partition.place(cores)).copied(),
             None => Some(shard.stored_len(partition) as u32),

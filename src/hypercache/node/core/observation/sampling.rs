@@ -232,7 +232,7 @@ pub fn own_partitions(cluster: &Coordinator) -> impl Iterator<Item = PartitionId
 /// Whether one hash tag makes this core evict.
 fn is_crowded(cluster: &Coordinator) -> bool {
     let shard = cluster.local().shard();
-    let least = (shard.stored_total() / CROWDED_SHARE).max(CROWDED_ITEMS_MIN);
+    let least = (shard.inventory().stored_total() / CROWDED_SHARE).max(CROWDED_ITEMS_MIN);
     Placement::chosen() == Placement::Slots
         && shard.is_full()
         && shard.largest_partition_len() >= least
@@ -280,7 +280,7 @@ async fn sample_large_items(
 /// Reads the same share of each table, because a hash tag puts similar keys together.
 async fn sample_items(cluster: &RefCell<Coordinator>, meter: &Meter) -> Vec<SampledItem> {
     let wanted = (ITEMS_SAMPLED / cluster.borrow().config().cores.get()).max(ITEMS_SAMPLED_MIN);
-    let stored = cluster.borrow().local().shard().stored_total();
+    let stored = cluster.borrow().local().shard().inventory().stored_total();
     let (mut items, mut passed, mut read) = (Vec::new(), 0, 0);
     let mut next = Position::START;
     while next < Position::END {

@@ -48,7 +48,13 @@ pub fn info(call: Call<'_, '_>) -> Called {
         .find(is_of_scripts)
         .copied()
         .unwrap_or_default();
-    let quota = call.cluster.local().shard().scripts_quota().unwrap_or(0);
+    let quota = call
+        .cluster
+        .local()
+        .shard()
+        .inventory()
+        .scripts_quota()
+        .unwrap_or(0);
     let scripts_limit = quota * call.counters.len() as u64;
     // Every policy spares the sets without a TTL. Symfony's tags need that, and ask for it by this prefix.
     let policy = match settings.eviction.name() {

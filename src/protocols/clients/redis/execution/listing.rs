@@ -131,7 +131,7 @@ impl Listing {
         let is_sparse = |lens: &[u32]| {
             let occupied = lens.iter().filter(|&&len| len > 0).count();
             let values: usize = lens.iter().map(|&len| len as usize).sum();
-            2 * occupied < own && 2 * values < shard.stored_total()
+            2 * occupied < own && 2 * values < shard.inventory().stored_total()
         };
         Self {
             database,
@@ -141,7 +141,10 @@ impl Listing {
             partitions,
             keys,
             widening: 1,
-            is_sparse: shard.stored_lens(database).is_some_and(is_sparse),
+            is_sparse: shard
+                .inventory()
+                .stored_lens(database)
+                .is_some_and(is_sparse),
             partitions_counted: partitions_for(KEYS_COUNTED_AT_ONCE, own, shard.len()),
             type_name: None,
             has_counts: shard.sweeper().removing_since().is_none(),
