@@ -142,7 +142,7 @@ fn accounts_match_the_items_after_any_mix_of_operations() {
             let total = |read: fn(&NamespaceUsage) -> u64| counted.iter().map(read).sum::<u64>();
             assert_eq!(total(|it| it.expiring), shard.expiring() as u64);
             assert_eq!(total(|it| it.evictions), shard.stats().evicted_items);
-            assert!(shard.stats().evicted_items > 0 && shard.bytes() <= shard.bytes_max());
+            assert!(shard.stats().evicted_items > 0 && shard.bytes() <= shard.limits().bytes_max());
         }
     }
 }

@@ -44,15 +44,15 @@ fn a_shard_shrinks_in_bounded_steps_between_writes() {
     for eviction in EvictionPolicy::ALL {
         let mut store = full(eviction);
         let mut number = 100_000;
-        while store.shard().needs_resize(4 * MIB) {
+        while store.shard().limits().needs_resize(4 * MIB) {
             let before = store.shard().len();
             store.shard_mut().resize_step(4 * MIB, STEPS);
             assert!(before - store.shard().len() <= STEPS);
             number += 1;
             put(&mut store, number);
-            assert!(store.shard().bytes() <= store.shard().bytes_max());
+            assert!(store.shard().bytes() <= store.shard().limits().bytes_max());
         }
-        assert_eq!(store.shard().bytes_max(), 4 * MIB);
+        assert_eq!(store.shard().limits().bytes_max(), 4 * MIB);
         assert!(store.shard().bytes() > 3 * MIB, "{eviction}");
     }
 }
@@ -70,7 +70,7 @@ fn a_shard_grows_at_once() {
 fn a_limit_that_is_too_low_leaves_a_shard_that_works() {
     let mut store = full(EvictionPolicy::S3Fifo);
     while store.shard_mut().resize_step(0, STEPS) {}
-    assert!(!store.shard().needs_resize(0));
+    assert!(!store.shard().limits().needs_resize(0));
     (20_000..21_000).for_each(|number| put(&mut store, number));
     assert!(!store.shard().is_empty() && store.shard().bytes() < 2 * MIB);
 }

@@ -58,7 +58,7 @@ impl Store {
     fn mark(&self) -> Mark {
         Mark {
             version: version(self.writes),
-            until: self.shard.tombstone_expiry(self.now),
+            until: self.shard.limits().tombstone_expiry(self.now),
         }
     }
 

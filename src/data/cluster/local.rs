@@ -118,7 +118,12 @@ impl LocalStore {
         now: UnixMs,
     ) -> bool {
         let unmarked_from = self.shard.invalidations().unmarked_from(key, attributes);
-        let remembered_ms = self.shard.tombstone_expiry(now).0.saturating_sub(now.0);
+        let remembered_ms = self
+            .shard
+            .limits()
+            .tombstone_expiry(now)
+            .0
+            .saturating_sub(now.0);
         // A denial may stand for a write since the grant only if it is newer than the token.
         let newest =
             newest.filter(|item| item.origin != Origin::DENIAL || item.version > token.version());
@@ -227,7 +232,7 @@ impl LocalStore {
 
     /// When a tombstone written now expires.
     pub fn tombstone_expiry(&self, now: UnixMs) -> UnixMs {
-        self.shard.tombstone_expiry(now)
+        self.shard.limits().tombstone_expiry(now)
     }
 
     /// Clears everything written up to `version`, except scripts. Such writes that arrive later are

@@ -623,11 +623,15 @@ pub fn restore_value(
 ) -> Option<Vec<u8>> {
     let shard = env.local.shard();
     let item = shard.peek(hash, write.key, now)?;
-    let base = item.value.flat(shard.value_bytes_max());
+    let base = item.value.flat(shard.limits().value_bytes_max());
     match (item.version, item.origin) == (write.version, write.origin) {
         // A duplicate frame.
         true => Some(base.into_owned()),
-        false => delta::apply(&base, write.value?, shard.value_bytes_max().max(base.len())),
+        false => delta::apply(
+            &base,
+            write.value?,
+            shard.limits().value_bytes_max().max(base.len()),
+        ),
     }
 }
 

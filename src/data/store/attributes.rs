@@ -203,6 +203,11 @@ impl<'a> Attributes<'a> {
         Some(self.find(COLLECTION)?.first().copied().unwrap_or(0))
     }
 
+    /// The kind of a collection, if this release knows it.
+    pub(super) fn collection_kind(self) -> Option<Kind> {
+        Kind::of_number(self.collection()?)
+    }
+
     /// Whether the value is a hash, a list, a set or a sorted set.
     #[inline]
     pub fn is_collection(self) -> bool {

@@ -44,6 +44,7 @@ mod invalidations;
 mod inventory;
 mod item;
 mod kept;
+mod limits;
 mod list;
 mod loans;
 mod marks;
@@ -86,6 +87,7 @@ pub use invalidations::Invalidations;
 pub use inventory::{Inventory, QUOTAS_MAX};
 pub use item::{ItemView, Resident, StoredItem, ValueView};
 pub use kept::{LOCK_MS_MAX, Tier, Tiers};
+pub use limits::{Limits, ShardConfig, ShardTooSmall};
 pub use loans::Loans;
 pub use marks::{
     Allotment, Fate, MARKS_MAX, Mark, Marks, NAME_BYTES_MAX, Name, NamespaceId, PREFIX_BYTES_MAX,
@@ -96,9 +98,7 @@ pub use name_log::NameLog;
 pub use permit::{CopyPermit, CopyPermits, PERMITS_MAX};
 pub use pool::SHARD_BYTES_MAX;
 pub use recency::Recency;
-pub use shard::{
-    PREFETCHED_MAX, ROPE_BYTES_MIN, Shard, ShardConfig, ShardStats, ShardTooSmall, Spare,
-};
+pub use shard::{PREFETCHED_MAX, ROPE_BYTES_MIN, Shard, ShardStats, Spare};
 pub use span::{POSITIONS_PER_PARTITION, Position, Span};
 pub use sweeper::Sweeper;
 pub use tag_marks::TagMarks;

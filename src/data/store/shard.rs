@@ -56,27 +56,27 @@ use super::attributes::Attributes;
 use super::change_recorder::ChangeRecorder;
 use super::curve::Curve;
 use super::digest::Digest;
-use super::eviction::{EvictionPolicy, Evictor, Heat, Policy};
+use super::eviction::{Heat, Policy};
 use super::eviction_list::EvictionList;
 use super::floors::Floors;
-use super::groups::{GroupId, ITEM_BYTES_GUESS};
+use super::groups::GroupId;
 use super::invalidations::Invalidations;
 use super::inventory::{Inventory, Overdue};
 use super::item::{Body, Item, ItemId, ItemView, NewItem, Resident, StoredItem};
 use super::kept::{self};
+use super::limits::{Limits, ShardConfig, ShardTooSmall};
 use super::loans::Loans;
 use super::marks::Fate;
 use super::partition::Partitions;
 use super::permit::CopyPermits;
-use super::pool::{Pool, SHARD_BYTES_MAX};
 use super::recency::Recency;
 use super::slab::Slab;
 use super::span::{Position, Span};
 use super::sweeper::Sweeper;
 use super::timing_wheel::Wheel;
-use super::write::{Applied, Content, KEY_BYTES_MAX, TooLarge, Write};
+use super::write::{Applied, Content, TooLarge, Write};
 use crate::clock::{Origin, UnixMs, Version};
-use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId};
+use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::namespace;
 pub use forgetting::Spare;
@@ -86,48 +86,11 @@ pub use ropes::ROPE_BYTES_MIN;
 use std::fmt;
 use std::mem::size_of;
 
-/// Fixed structures may use 1/N of a shard, and so may the pool's overhead for a single item.
-const FIXED_SHARE: usize = 4;
-
-/// One item may use 1/N of a shard.
-const ITEM_SHARE: usize = 2;
-
 /// A shard is nearly full when at most 1/N of a limit is free.
 const NEARLY_FULL_SHARE: usize = 64;
 
 /// How many items a scan prefetches at a time.
 const FETCHED_AT_ONCE: usize = 64;
-
-/// A shard's identity and limits.
-#[derive(Clone, Debug)]
-pub struct ShardConfig {
-    /// How many cores the node runs.
-    pub cores: CoreCount,
-    /// The core that owns this shard.
-    pub core: CoreId,
-    /// Maximum items, excluding tombstones; 0 for no limit.
-    pub items_max: usize,
-    /// Maximum bytes, including all overhead; capped at [`SHARD_BYTES_MAX`].
-    pub bytes_max: usize,
-    /// Maximum length of a value that a client writes through this node.
-    pub value_bytes_max: usize,
-    /// Maximum tombstones, excluding overdue ones and those of kept items; 0 is treated as 1.
-    pub tombstones_max: usize,
-    /// How long a deletion is remembered.
-    pub tombstone_ttl_ms: u64,
-    /// The eviction policy.
-    pub eviction: EvictionPolicy,
-}
-
-/// The byte limit leaves too little room after the shard's fixed structures.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a shard of {bytes_max} bytes is too small, it needs {bytes_min}")]
-pub struct ShardTooSmall {
-    /// The requested limit.
-    pub bytes_max: usize,
-    /// The smallest limit that works with these settings.
-    pub bytes_min: usize,
-}
 
 /// A shard's cumulative counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -185,14 +148,7 @@ pub struct Shard {
     wheel: Wheel,
     /// The size of this struct, of `floors`, of the groups and of the ropes in `transit`.
     own_bytes: usize,
-    items_max: usize,
-    bytes_max: usize,
-    /// The lowest `bytes_max` that leaves room beside the fixed structures.
-    bytes_min: usize,
-    value_bytes_max: usize,
-    charge_max: usize,
-    tombstones_max: usize,
-    tombstone_ttl_ms: u64,
+    limits: Limits,
     stats: ShardStats,
     invalidations: Invalidations,
     sweeper: Sweeper,
@@ -201,7 +157,6 @@ pub struct Shard {
     permits: CopyPermits,
     changes: ChangeRecorder,
     evictions: EvictionList,
-    collection_bytes_max: usize,
     ropes: ropes::Ropes,
     transit: transit::Transit,
 }
@@ -209,12 +164,8 @@ pub struct Shard {
 impl Shard {
     /// An empty shard; an error if `bytes_max` is too small to be of use.
     pub fn new(config: ShardConfig) -> Result<Self, ShardTooSmall> {
-        let items_max = if config.items_max == 0 {
-            usize::MAX
-        } else {
-            config.items_max
-        };
-        let bytes_max = config.bytes_max.min(SHARD_BYTES_MAX);
+        let limits = Limits::new(&config);
+        let (items_max, bytes_max) = (limits.items_max(), limits.bytes_max());
         let floors = Floors::new(config.cores);
         let inventory = Inventory::new(config.eviction, config.cores, items_max, bytes_max);
         let mut shard = Self {
@@ -225,13 +176,7 @@ impl Shard {
             curve: Curve::default(),
             floors,
             wheel: Wheel::new(),
-            items_max,
-            bytes_max,
-            bytes_min: 0,
-            value_bytes_max: config.value_bytes_max.min(u32::MAX as usize),
-            charge_max: 0,
-            tombstones_max: config.tombstones_max.max(1),
-            tombstone_ttl_ms: config.tombstone_ttl_ms,
+            limits,
             stats: ShardStats::default(),
             invalidations: Invalidations::default(),
             sweeper: Sweeper::default(),
@@ -240,39 +185,18 @@ impl Shard {
             permits: CopyPermits::default(),
             changes: ChangeRecorder::default(),
             evictions: EvictionList::default(),
-            collection_bytes_max: config.value_bytes_max,
             ropes: ropes::Ropes::new(config.value_bytes_max),
             transit: transit::Transit::default(),
         };
-        let needs = |fixed: usize| FIXED_SHARE * fixed.max(Pool::bytes_min());
         let fixed = shard.bytes() - shard.floors.bytes();
-        let mut bytes_min = needs(fixed);
-        if bytes_max >= bytes_min {
-            shard.bytes_min = bytes_min;
-            shard.charge_max = shard.charge_max_within(bytes_max);
-            return Ok(shard);
+        if shard.limits.reserve(fixed, &shard.floors).is_err() {
+            let other = fixed - shard.inventory.groups().own_bytes();
+            return Err(ShardTooSmall {
+                bytes_max,
+                bytes_min: shard.limits.bytes_min_with(config.eviction, other),
+            });
         }
-        // The policy's memory grows slowly with the limit, so iterate to a fixed point.
-        let others = fixed - shard.inventory.groups().own_bytes();
-        loop {
-            let items = items_max.min(bytes_min / ITEM_BYTES_GUESS);
-            let policy = Evictor::new(config.eviction, items).bytes();
-            let more = needs(others + policy);
-            if more <= bytes_min {
-                return Err(ShardTooSmall {
-                    bytes_max,
-                    bytes_min,
-                });
-            }
-            bytes_min = more;
-        }
-    }
-
-    /// The largest item under this byte limit. In a shard of under a megabyte, the floors take some
-    /// of the item's share.
-    fn charge_max_within(&self, bytes_max: usize) -> usize {
-        let others = self.bytes_min / FIXED_SHARE + self.floors.bytes() + Pool::bytes_min();
-        (bytes_max / ITEM_SHARE).min(bytes_max - others)
+        Ok(shard)
     }
 
     /// Reads a key, updating the stats and the eviction policy. Allocates only if a soft mark
@@ -384,7 +308,7 @@ impl Shard {
             made_stale = attributes.made_stale();
             *attributes = made_stale.get();
         }
-        if let Err(refused) = self.check_size(&write, is_admitted) {
+        if let Err(refused) = self.limits.check_size(&self.inventory, &write, is_admitted) {
             self.stats.too_large += 1;
             return Err(refused);
         }
@@ -483,58 +407,12 @@ impl Shard {
     ///
     /// [`TooLarge`] holds the offending size and its limit.
     pub fn accepts(&self, write: &Write<'_>) -> Result<(), TooLarge> {
-        self.check_size(write, false)
-    }
-
-    #[inline(always)]
-    fn check_size(&self, write: &Write<'_>, is_admitted: bool) -> Result<(), TooLarge> {
-        let check = |bytes, bytes_max| {
-            if bytes > bytes_max {
-                Err(TooLarge { bytes, bytes_max })
-            } else {
-                Ok(())
-            }
-        };
-        let shape = write.shape();
-        check(write.key.len(), KEY_BYTES_MAX)?;
-        if is_admitted {
-            check(shape.value_len, u32::MAX as usize)?;
-        } else if shape.value_len > self.value_bytes_max.min(self.collection_bytes_max) {
-            self.check_limit(write, shape.value_len)?;
-        }
-        match write.content {
-            Content::Value { .. } => check(shape.charge(), self.charge_max_of(write.key)),
-            Content::Tombstone { .. } => check(shape.charge(), self.charge_max),
-        }
-    }
-
-    /// Checks the size of a value against the limit of its type.
-    #[cold]
-    fn check_limit(&self, write: &Write<'_>, bytes: usize) -> Result<(), TooLarge> {
-        let attributes = write.attributes();
-        let bytes_max = match attributes.is_collection() {
-            // Only its command knows the old size, and lets it shrink above a lowered limit.
-            true if write.version.is_conditional() => match &write.content {
-                Content::Value { value, .. } if attributes.patch(value.bytes()).is_some() => bytes,
-                _ => self.collection_bytes_max.max(self.value_bytes_max),
-            },
-            true => self.collection_bytes_max,
-            false => self.value_bytes_max,
-        };
-        if bytes > bytes_max {
-            return Err(TooLarge { bytes, bytes_max });
-        }
-        self.check_rope(write)
+        self.limits.check_size(&self.inventory, write, false)
     }
 
     /// Counts a value that was refused protection from eviction before it reached this shard.
     pub fn count_unkept(&mut self) {
         self.stats.unkept += 1;
-    }
-
-    /// When the tombstone of a delete at `now` expires.
-    pub fn tombstone_expiry(&self, now: UnixMs) -> UnixMs {
-        UnixMs(now.0.saturating_add(self.tombstone_ttl_ms))
     }
 
     /// Removes up to `steps_max` items of a partition, tombstones included. Returns how many.
@@ -634,13 +512,15 @@ impl Shard {
     /// Whether the shard is so close to a limit that new items cause evictions.
     pub fn is_full(&self) -> bool {
         let near = |used: usize, max: usize| used >= max - max / NEARLY_FULL_SHARE;
-        near(self.inventory.len(), self.items_max) || near(self.bytes(), self.bytes_max)
+        near(self.inventory.len(), self.limits.items_max())
+            || near(self.bytes(), self.limits.bytes_max())
     }
 
     /// How much of its nearest limit the shard uses.
     pub fn fill_percent(&self) -> u64 {
         let percent = |used: usize, max: usize| used as u64 * 100 / max.max(1) as u64;
-        percent(self.inventory.len(), self.items_max).max(percent(self.bytes(), self.bytes_max))
+        percent(self.inventory.len(), self.limits.items_max())
+            .max(percent(self.bytes(), self.limits.bytes_max()))
     }
 
     /// The number of values with a TTL.
@@ -669,6 +549,12 @@ impl Shard {
     #[inline]
     pub fn stats(&self) -> &ShardStats {
         &self.stats
+    }
+
+    /// What the shard may hold.
+    #[inline]
+    pub fn limits(&self) -> &Limits {
+        &self.limits
     }
 
     /// The clears and marks that the shard knows.
@@ -737,16 +623,6 @@ impl Shard {
     #[inline]
     pub fn inventory_mut(&mut self) -> &mut Inventory {
         &mut self.inventory
-    }
-
-    /// The longest value.
-    pub fn value_bytes_max(&self) -> usize {
-        self.value_bytes_max
-    }
-
-    /// The bound on [`Shard::bytes`].
-    pub fn bytes_max(&self) -> usize {
-        self.bytes_max
     }
 
     fn insert(&mut self, hash: KeyHash, item: &NewItem<'_>, now: UnixMs) -> ItemId {
@@ -823,7 +699,9 @@ impl Shard {
             if replaces == Replaces::Another {
                 self.inventory.policy(group).access(&mut self.slab, id);
             }
-            if self.bytes() <= self.bytes_max && !self.inventory.groups()[group].exceeds_quota(0) {
+            if self.bytes() <= self.limits.bytes_max()
+                && !self.inventory.groups()[group].exceeds_quota(0)
+            {
                 if item.expires_at.is_some() {
                     self.wheel.insert(&mut self.slab, id, now);
                 }

@@ -90,7 +90,7 @@ pub(super) fn start_cores(
         let snapshot = snapshot.cloned();
         let (clients, peers): (Vec<(ClientPort, TcpListener)>, TcpListener) = listeners;
         start(format!("core-{}", core.index()), move || {
-            let shard_bytes = coordinator.local().shard().bytes_max();
+            let shard_bytes = coordinator.local().shard().limits().bytes_max();
             let cores = coordinator.config().cores;
             let cache = limits::allocator_cache(&node.settings, cores, shard_bytes);
             Allocator::cache_on_this_thread(cache);

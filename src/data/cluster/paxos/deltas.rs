@@ -43,7 +43,7 @@ pub(super) fn delta_of(
     }
     attributes.patch(value).is_none().then_some(())?;
     let (base, _) = env.value_of(command, base?, here.now)?;
-    let base = base.flat(env.local.shard().value_bytes_max());
+    let base = base.flat(env.local.shard().limits().value_bytes_max());
     (is_large || *base == *value).then_some(())?;
     let (mut short, mut whole) = (Vec::new(), Vec::new());
     op.with_value(&delta::between(&base, value)?)

@@ -559,12 +559,15 @@ impl Keys {
         mut bytes: usize,
         now: UnixMs,
     ) -> Result<usize, Outcome<ValueView<'static>>> {
-        let mut bytes_max = RECORD_BYTES_MAX.min(env.local.shard().bytes_max() / RECORD_SHARE);
+        let mut bytes_max =
+            RECORD_BYTES_MAX.min(env.local.shard().limits().bytes_max() / RECORD_SHARE);
         for (position, made) in writes {
             let key = &self.keys[*position];
             if made.value.is_some() {
                 // Larger writes would evict each other, and their record the keys of other namespaces.
-                bytes_max = bytes_max.min(env.local.shard().charge_max_of(&key.name));
+                let shard = env.local.shard();
+                bytes_max =
+                    bytes_max.min(shard.limits().charge_max_of(shard.inventory(), &key.name));
             }
             let replaced = Replaced::of(key.register.visible(now), now);
             protect(

@@ -95,7 +95,7 @@ impl Shard {
             };
             // The ledger renews an unapplied mark only after three quarters of its life. One that
             // arrives with less left could expire during a deferral, and its items would return.
-            let renewed_at = UnixMs(now.0.saturating_add(self.tombstone_ttl_ms / 4 * 3));
+            let renewed_at = UnixMs(now.0.saturating_add(self.limits.tombstone_ttl_ms() / 4 * 3));
             if marks.adds_expiring(known, renewed_at) {
                 self.sweeper.deferral().end();
             }
@@ -212,7 +212,10 @@ impl Shard {
                 return true;
             }
             if !self.sweeper.go_on(span.end()) {
-                let (items, life_ms) = (self.inventory.stored_total(), self.tombstone_ttl_ms);
+                let (items, life_ms) = (
+                    self.inventory.stored_total(),
+                    self.limits.tombstone_ttl_ms(),
+                );
                 let uses_tag_log = self.invalidations.uses_tag_log();
                 self.sweeper.finish(now, items, life_ms, uses_tag_log);
             }

@@ -120,7 +120,7 @@ impl Shard {
     /// do the same, but has to scan a partition to find it.
     pub fn follow_eviction(&mut self, hash: KeyHash, stamp: (Version, Origin)) {
         if self.drop_victim(hash, stamp, ItemId::default()) {
-            self.make_room(self.items_max, &mut ItemId::default());
+            self.make_room(self.limits.items_max(), &mut ItemId::default());
             self.tidy(1);
         }
     }
@@ -276,7 +276,7 @@ impl Shard {
         }
         let hash = self.slab[id].hash();
         let is_spared = self.floors.horizon(hash.partition()).is_none()
-            && self.inventory.overdue().bytes() <= self.bytes_max / OVERDUE_SHARE;
+            && self.inventory.overdue().bytes() <= self.limits.bytes_max() / OVERDUE_SHARE;
         if is_spared && !is_last_resort {
             self.inventory
                 .overdue_mut()
@@ -357,11 +357,13 @@ impl Shard {
         if let Some(key) = kept_key {
             // A released lock stays on record as long as a delete; see [`super::super::kept`].
             self.forget(hash, id);
-            let expires_at = self.tombstone_expiry(known.expires_at.unwrap_or(now));
+            let expires_at = self
+                .limits
+                .tombstone_expiry(known.expires_at.unwrap_or(now));
             self.bury(&key, known, expires_at, true, now);
         } else {
             self.retire(hash, id);
-            self.make_room(self.items_max, &mut ItemId::default());
+            self.make_room(self.limits.items_max(), &mut ItemId::default());
         }
         self.tidy(1);
     }

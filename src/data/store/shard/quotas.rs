@@ -7,7 +7,7 @@
 
 use super::super::eviction::Shortage;
 use super::super::item::ItemId;
-use super::{FIXED_SHARE, Shard, ShardTooSmall};
+use super::{Shard, ShardTooSmall};
 use crate::namespace::Namespace;
 
 impl Shard {
@@ -24,32 +24,12 @@ impl Shard {
     pub fn with_quotas(mut self, quotas: &[(Namespace, usize)]) -> Result<Self, ShardTooSmall> {
         self.own_bytes -= self.inventory.groups().own_bytes();
         self.inventory
-            .set_quotas(quotas, self.items_max, self.bytes_max);
+            .set_quotas(quotas, self.limits.items_max(), self.limits.bytes_max());
         self.own_bytes += self.inventory.groups().own_bytes();
 
         let fixed = self.bytes() - self.floors.bytes();
-        self.bytes_min = self.bytes_min.max(FIXED_SHARE * fixed);
-        let (bytes_max, bytes_min) = (self.bytes_max, self.bytes_min);
-        if bytes_max < bytes_min {
-            return Err(ShardTooSmall {
-                bytes_max,
-                bytes_min,
-            });
-        }
-        self.charge_max = self.charge_max_within(bytes_max);
+        self.limits.reserve(fixed, &self.floors)?;
         Ok(self)
-    }
-
-    /// The largest value that a key may have, with its overhead.
-    #[inline]
-    pub fn charge_max_of(&self, key: &[u8]) -> usize {
-        let group = &self.inventory.groups()[self.inventory.group_of_key(key)];
-        // A script may exceed the quota alone: it may be a loaded one, or about to run by its SHA-1.
-        let quota = group.quota.filter(|_| !group.is_for_scripts);
-        let charge_max = self
-            .charge_max
-            .min(self.inventory.kept_items().charge_max());
-        charge_max.min(quota.unwrap_or(usize::MAX))
     }
 
     /// Evicts from an unlisted value's group until the value fits into its quota.

@@ -61,7 +61,7 @@ impl Shard {
 
     #[cold]
     fn presume_used_in_copy(&mut self, hash: KeyHash, key: &[u8]) {
-        if self.recency.may_presume(self.bytes_max)
+        if self.recency.may_presume(self.limits.bytes_max())
             && let Some((id, _)) = self.partitions.find(&self.slab, hash, key)
             && self.slab[id].is_evictable()
             && self.inventory.heat(&self.slab, id) == Heat::UNKNOWN
@@ -69,7 +69,7 @@ impl Shard {
             // Under a limit on items, each takes at least its share of the bytes.
             let charge = self.slab.item(id).charge();
             self.recency
-                .count_presumed(charge.max(self.bytes_max / self.items_max));
+                .count_presumed(charge.max(self.limits.bytes_max() / self.limits.items_max()));
             let group = self.inventory.group_of(&self.slab, id);
             for _ in 0..PRESUMED_USES {
                 self.inventory.policy(group).access(&mut self.slab, id);

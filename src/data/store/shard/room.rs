@@ -21,7 +21,7 @@ impl Shard {
         let evicted = (0..count)
             .take_while(|_| self.evict_one(Shortage::Items))
             .count();
-        self.make_room(self.items_max, &mut ItemId::default());
+        self.make_room(self.limits.items_max(), &mut ItemId::default());
         self.tidy(evicted);
         evicted
     }
@@ -32,7 +32,7 @@ impl Shard {
         if self.inventory.groups()[self.inventory.group_of_key(key)]
             .quota
             .is_some()
-            || bytes > self.charge_max.min(self.value_bytes_max)
+            || bytes > self.limits.charge_max().min(self.limits.value_bytes_max())
         {
             return 0;
         }
@@ -44,15 +44,17 @@ impl Shard {
 
     /// Whether so much room takes more evictions than one call should make.
     pub fn lacks_room(&self, bytes: usize) -> bool {
-        let lacked = (self.bytes() + bytes.min(self.charge_max)).saturating_sub(self.bytes_max);
+        let lacked = (self.bytes() + bytes.min(self.limits.charge_max()))
+            .saturating_sub(self.limits.bytes_max());
         lacked > self.bytes() / self.inventory.len().max(1) * EVICTIONS_AT_ONCE
     }
 
     /// Frees a page or an item ahead of writes that [lack room](Shard::lacks_room). Returns whether it did.
     pub fn room_step(&mut self, bytes: usize) -> bool {
-        let has_freed = self.bytes() + bytes.min(self.charge_max) > self.bytes_max
+        let has_freed = self.bytes() + bytes.min(self.limits.charge_max())
+            > self.limits.bytes_max()
             && (self.follow_step() || self.free_some());
-        self.make_room(self.items_max, &mut ItemId::default());
+        self.make_room(self.limits.items_max(), &mut ItemId::default());
         has_freed
     }
 
@@ -73,14 +75,17 @@ impl Shard {
                 }
             }
             (false, true) => {
-                while let Some(oldest) = self.inventory.surplus_tombstone(self.tombstones_max) {
+                while let Some(oldest) = self
+                    .inventory
+                    .surplus_tombstone(self.limits.tombstones_max())
+                {
                     self.retire_tombstone(oldest);
                 }
             }
             (false, false) => self.make_room_in_quota(id),
             (true, false) => {}
         }
-        let len_max = self.items_max - usize::from(!is_tombstone);
+        let len_max = self.limits.items_max() - usize::from(!is_tombstone);
         if self.is_over(len_max) {
             self.make_room(len_max, &mut id);
         }
@@ -92,7 +97,7 @@ impl Shard {
 
     #[inline(always)]
     fn is_over(&self, len_max: usize) -> bool {
-        self.inventory.len() > len_max || self.bytes() > self.bytes_max
+        self.inventory.len() > len_max || self.bytes() > self.limits.bytes_max()
     }
 
     /// Evicts until at most `len_max` values are listed and the byte bound holds.
@@ -118,7 +123,7 @@ impl Shard {
             }
         }
         debug_assert!(
-            self.bytes() <= self.bytes_max,
+            self.bytes() <= self.limits.bytes_max(),
             "an item that was let in does not fit"
         );
     }

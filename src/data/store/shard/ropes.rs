@@ -16,7 +16,7 @@ use crate::store::attributes::Attributes;
 use crate::store::item::{Body, Item, ItemId, NewItem, ValueView};
 use crate::store::patch_log::{LoggedPatch, PatchLog};
 use crate::store::shared::{Large, PatchedString, StoredRope};
-use crate::store::write::{Content, SHARED_VALUE_BYTES, TooLarge, Write};
+use crate::store::write::{Content, SHARED_VALUE_BYTES, Write};
 
 /// The size from which nodes hold a collection as a rope.
 pub const ROPE_BYTES_MIN: usize = SHARED_VALUE_BYTES;
@@ -77,10 +77,6 @@ impl Form {
     }
 }
 
-fn kind_of(attributes: Attributes<'_>) -> Option<Kind> {
-    Kind::of_number(attributes.collection()?)
-}
-
 fn stored(rope: Rope) -> Arc<StoredRope> {
     let log = PatchLog::default();
     Arc::new(StoredRope { rope, log })
@@ -89,24 +85,22 @@ fn stored(rope: Rope) -> Arc<StoredRope> {
 impl Shard {
     /// Limits collections, which otherwise have the limit of values.
     #[must_use]
-    pub fn with_collection_limit(self, bytes_max: usize) -> Self {
-        Self {
-            collection_bytes_max: bytes_max,
-            ..self
-        }
+    pub fn with_collection_limit(mut self, bytes_max: usize) -> Self {
+        self.limits.set_collection_bytes_max(bytes_max);
+        self
     }
 
     /// Sets the size from which collections become ropes. Those above the value limit always
     /// do: no command could work on them otherwise.
     pub fn set_rope_rules(&mut self, bytes_min: usize, keeps_logs: bool) {
-        let above_values = self.value_bytes_max.saturating_add(1);
+        let above_values = self.limits.value_bytes_max().saturating_add(1);
         self.ropes.bytes_min = above_values.min(bytes_min);
         self.ropes.keeps_logs = keeps_logs;
     }
 
     /// Runs `restore` with collections staying as flat as they come.
     pub fn while_flat<T>(&mut self, restore: impl FnOnce(&mut Self) -> T) -> T {
-        let above_values = self.value_bytes_max.saturating_add(1);
+        let above_values = self.limits.value_bytes_max().saturating_add(1);
         let bytes_min = std::mem::replace(&mut self.ropes.bytes_min, above_values);
         let restored = restore(self);
         self.ropes.bytes_min = bytes_min;
@@ -121,33 +115,13 @@ impl Shard {
         attributes: Attributes<'_>,
         room: usize,
     ) -> Option<Rope> {
-        let kind = kind_of(attributes).filter(|_| value.len() >= self.ropes.bytes_min)?;
+        let kind = attributes
+            .collection_kind()
+            .filter(|_| value.len() >= self.ropes.bytes_min)?;
         let len = Collection::parse(kind, value)?.len();
-        let fits = Rope::charge_max(kind, value.len(), len) <= self.rope_charge_max(key).min(room);
+        let fits = Rope::charge_max(kind, value.len(), len)
+            <= self.limits.rope_charge_max(&self.inventory, key).min(room);
         (fits && !attributes.is_kept()).then(|| Rope::of(kind, value))?
-    }
-
-    /// Leaves room for the item's block.
-    pub(super) fn rope_charge_max(&self, key: &[u8]) -> usize {
-        self.charge_max_of(key)
-            .saturating_sub(key.len() + (1 << 10))
-    }
-
-    /// Checks that a patch whose result is too large to be edited flat leaves a rope that fits.
-    pub(super) fn check_rope(&self, write: &Write<'_>) -> Result<(), TooLarge> {
-        if let Content::Value {
-            value, attributes, ..
-        } = &write.content
-            && let Some((head, kind)) = attributes.patch(value.bytes()).zip(kind_of(*attributes))
-            && head.size > self.value_bytes_max
-        {
-            let bytes = Rope::charge_max(kind, head.size, head.len);
-            let bytes_max = self.rope_charge_max(write.key);
-            if bytes > bytes_max {
-                return Err(TooLarge { bytes, bytes_max });
-            }
-        }
-        Ok(())
     }
 
     /// The form in which a write that is newer than its key's item is stored. A patch is applied, to
@@ -177,8 +151,9 @@ impl Shard {
             true => head.size,
             false => head.size / LOG_SHARE,
         };
-        let (kind, keeps_logs) = (kind_of(*attributes)?, self.ropes.keeps_logs);
-        if Rope::charge_max(kind, head.size, head.len) > self.rope_charge_max(write.key)
+        let (kind, keeps_logs) = (attributes.collection_kind()?, self.ropes.keeps_logs);
+        if Rope::charge_max(kind, head.size, head.len)
+            > self.limits.rope_charge_max(&self.inventory, write.key)
             && let Some(flat) = old.and_then(|old| self.patch_flat(old, head, kind, value))
         {
             return Some(Form::Flat(flat));
@@ -204,7 +179,7 @@ impl Shard {
         let patched = Arc::clone(base);
         self.charge_pins(write.hash, &patched.rope);
         let stays = patched.rope.size() >= self.ropes.bytes_min / 2
-            && patched.charge() <= self.rope_charge_max(write.key);
+            && patched.charge() <= self.limits.rope_charge_max(&self.inventory, write.key);
         Some(match stays && !attributes.is_kept() {
             true => Form::Rope(patched),
             false => Form::Flat(patched.rope.flatten()),
@@ -218,7 +193,7 @@ impl Shard {
             return None;
         };
         let applies = (old.version(), old.origin()) == head.base
-            && kind_of(old.attributes()) == Some(kind)
+            && old.attributes().collection_kind() == Some(kind)
             && patch::fits(
                 patch,
                 Collection::parse(kind, flat)?.len(),
@@ -244,7 +219,7 @@ impl Shard {
         }
         match old.value() {
             ValueView::Rope(_) => Some(None),
-            _ if kind_of(old.attributes()) != Some(kind) => None,
+            _ if old.attributes().collection_kind() != Some(kind) => None,
             flat => Some(Some(stored(Rope::of(kind, flat.bytes())?))),
         }
     }
@@ -264,7 +239,8 @@ impl Shard {
         let quota =
             self.inventory.groups()[self.inventory.group_of(&self.slab, id)].room_in_quota();
         let room = self
-            .bytes_max
+            .limits
+            .bytes_max()
             .saturating_sub(self.bytes())
             .min(quota)
             .saturating_add(item.charge());

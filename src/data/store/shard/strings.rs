@@ -69,7 +69,7 @@ impl Shard {
     /// The size of a string's log. It has none if that could take it beyond the largest item.
     fn string_log_bytes_max(&self, key: &[u8], size: usize) -> usize {
         let bytes = (size / LOG_SHARE).max(LOG_BYTES_MIN);
-        let fits = size + size / 2 + 2 * bytes <= self.rope_charge_max(key);
+        let fits = size + size / 2 + 2 * bytes <= self.limits.rope_charge_max(&self.inventory, key);
         if fits && self.ropes.keeps_logs {
             bytes
         } else {

@@ -1,6 +1,8 @@
 use super::super::attributes::Attributes;
 use super::super::write::{SHARED_VALUE_BYTES, ValueIn};
 use super::*;
+use crate::hash::{CoreCount, CoreId};
+use crate::store::EvictionPolicy;
 
 /// Covers every item state, and is small enough for Miri.
 #[test]

@@ -190,10 +190,10 @@ impl Shard {
         };
         let bytes = self.transit.received.as_ref().map_or(0, Rope::charge);
         let size = self.transit.received.as_ref().map_or(0, Rope::size);
-        let stored_max = self.rope_charge_max(key);
+        let stored_max = self.limits.rope_charge_max(&self.inventory, key);
         // One that fits only without its index is stored flat.
-        let bytes_max = match size <= stored_max.min(self.value_bytes_max) {
-            true => stored_max.max(self.bytes_max / 4 * 3),
+        let bytes_max = match size <= stored_max.min(self.limits.value_bytes_max()) {
+            true => stored_max.max(self.limits.bytes_max() / 4 * 3),
             false => stored_max,
         };
         self.stats.too_large += u64::from(bytes > bytes_max);
@@ -202,7 +202,7 @@ impl Shard {
         }
         self.count_transit();
         // The outdated rope stays meanwhile. Without it, this owner would report its floor, which can outrank the newer rope too.
-        self.make_room(self.items_max, &mut ItemId::default());
+        self.make_room(self.limits.items_max(), &mut ItemId::default());
         self.free_ropes_for(|| piece.len());
         match bytes > bytes_max {
             true => Err(TooLarge { bytes, bytes_max }),

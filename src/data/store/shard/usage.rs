@@ -96,9 +96,12 @@ impl Shard {
         let fixed = self.bytes() - policies - self.inventory.overdue().bytes();
         let density = values.max(1) as f64 / with_tables.max(1) as f64;
         Room {
-            bytes: (self.bytes_max - policies) as f64 * density,
+            bytes: (self.limits.bytes_max() - policies) as f64 * density,
             fixed_bytes: fixed.saturating_sub(with_tables) as f64 * density,
-            items: self.items_max.saturating_sub(self.inventory.kept()) as f64,
+            items: self
+                .limits
+                .items_max()
+                .saturating_sub(self.inventory.kept()) as f64,
         }
     }
 

@@ -101,7 +101,12 @@ impl Env {
     pub fn new_shard_limit(&self) -> Option<usize> {
         let cluster = self.cluster.borrow();
         let limit = self.shard_limit(&cluster);
-        cluster.local().shard().needs_resize(limit).then_some(limit)
+        cluster
+            .local()
+            .shard()
+            .limits()
+            .needs_resize(limit)
+            .then_some(limit)
     }
 
     fn script_room(&self) -> u64 {
