@@ -191,8 +191,8 @@ fn a_deleted_rope_is_freed_in_steps() {
     set(&mut shard, KEY, 2, b"small").unwrap();
     assert!(shard.bytes() < 4 << 20);
     let steps = (0..).take_while(|_| {
-        shard.free_ropes(1);
-        shard.has_rope_work()
+        shard.detached_ropes_mut().free(1);
+        shard.detached_ropes().has_work()
     });
     assert!((20..200).contains(&steps.count()));
 }
@@ -210,7 +210,7 @@ fn a_snapshot_counts_what_it_no_longer_shares_and_keeps_the_log() {
     assert!(pin.rope.flatten() == flat(100_000));
     pin.is_sent = true;
     let pinned = shard.bytes();
-    shard.release_pins(hash);
+    shard.detached_ropes_mut().release_pins(hash);
     assert!(pinned - shard.bytes() >= 50_000 * 9);
     resize(&mut shard, 3_000, 49_999).unwrap();
     assert!(shard.patches_since(hash, KEY, base).is_none());
@@ -222,8 +222,8 @@ fn rewrites_free_ropes_as_fast_as_they_make_them() {
     for at in 1..=20 {
         store(&mut shard, at, &value).unwrap();
     }
-    shard.free_ropes(20);
-    assert!(!shard.has_rope_work());
+    shard.detached_ropes_mut().free(20);
+    assert!(!shard.detached_ropes().has_work());
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn a_rope_that_fits_only_flat_is_received() {
     let mut shard = shard(4 << 20);
     let value = flat(100_000);
     assert_eq!(shard.receive(KEY, Kind::Set, &value), Ok(100_000));
-    shard.drop_received();
+    shard.detached_ropes_mut().drop_received();
     store(&mut shard, 1, &value).unwrap();
     assert!(peek(&shard, KEY, NOW).unwrap().value.rope().is_none());
 }

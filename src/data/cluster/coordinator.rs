@@ -516,8 +516,16 @@ impl Coordinator {
         self.finishing
             .tick(&mut Here::new(&mut self.env, &mut self.replica, now));
         self.announce_evictions(now);
-        self.env.local.shard_mut().expire_pins(now);
-        self.env.local.shard_mut().free_ropes(FREE_STEPS);
+        self.env
+            .local
+            .shard_mut()
+            .detached_ropes_mut()
+            .expire_pins(now);
+        self.env
+            .local
+            .shard_mut()
+            .detached_ropes_mut()
+            .free(FREE_STEPS);
         self.replica.forget_promises(&self.env, FORGET_STEPS, now);
         self.env.local.leases_mut().tick(now);
         self.hedge();
@@ -560,7 +568,7 @@ impl Coordinator {
             && replica.key_holds().is_empty()
             && replica.outdated().is_empty()
             && env.local.records().is_empty()
-            && !shard.has_rope_work()
+            && !shard.detached_ropes().has_work()
             && !shard.recency().has_hits()
             && !shard.recency().has_victims()
             && !env.local.leases().is_awaited()

@@ -162,10 +162,10 @@ impl Partitions {
         Some((Span::new(partition, offset..end)?, len))
     }
 
-    /// The memory used by tables and digests.
+    /// The memory that the tables use beyond [`Self::bytes_fixed`].
     #[inline]
-    pub(super) fn bytes(&self) -> usize {
-        self.table_bytes + self.bytes_fixed()
+    pub(super) fn table_bytes(&self) -> usize {
+        self.table_bytes
     }
 
     /// The memory used when all tables are empty.

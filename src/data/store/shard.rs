@@ -55,6 +55,7 @@ use super::accounts::Counted;
 use super::attributes::Attributes;
 use super::change_recorder::ChangeRecorder;
 use super::curve::Curve;
+use super::detached_ropes::DetachedRopes;
 use super::digest::Digest;
 use super::eviction::{Heat, Policy};
 use super::eviction_list::EvictionList;
@@ -70,6 +71,7 @@ use super::marks::Fate;
 use super::partition::Partitions;
 use super::permit::CopyPermits;
 use super::recency::Recency;
+use super::rope_rules::RopeRules;
 use super::slab::Slab;
 use super::span::{Position, Span};
 use super::sweeper::Sweeper;
@@ -82,7 +84,6 @@ use crate::namespace;
 pub use forgetting::Spare;
 pub use prefetch::PREFETCHED_MAX;
 pub(super) use prefetch::look_at;
-pub use ropes::ROPE_BYTES_MIN;
 use std::fmt;
 use std::mem::size_of;
 
@@ -146,7 +147,7 @@ pub struct Shard {
     curve: Curve,
     floors: Floors,
     wheel: Wheel,
-    /// The size of this struct, of `floors`, of the groups and of the ropes in `transit`.
+    /// The memory of an empty shard: this struct, `floors`, the groups and `partitions` without their tables.
     own_bytes: usize,
     limits: Limits,
     stats: ShardStats,
@@ -157,8 +158,8 @@ pub struct Shard {
     permits: CopyPermits,
     changes: ChangeRecorder,
     evictions: EvictionList,
-    ropes: ropes::Ropes,
-    transit: transit::Transit,
+    rope_rules: RopeRules,
+    detached_ropes: DetachedRopes,
 }
 
 impl Shard {
@@ -168,10 +169,14 @@ impl Shard {
         let (items_max, bytes_max) = (limits.items_max(), limits.bytes_max());
         let floors = Floors::new(config.cores);
         let inventory = Inventory::new(config.eviction, config.cores, items_max, bytes_max);
+        let partitions = Partitions::new(config.cores, config.core);
         let mut shard = Self {
-            own_bytes: size_of::<Self>() + floors.bytes() + inventory.groups().own_bytes(),
+            own_bytes: size_of::<Self>()
+                + floors.bytes()
+                + partitions.bytes_fixed()
+                + inventory.groups().own_bytes(),
             slab: Slab::default(),
-            partitions: Partitions::new(config.cores, config.core),
+            partitions,
             inventory,
             curve: Curve::default(),
             floors,
@@ -185,8 +190,8 @@ impl Shard {
             permits: CopyPermits::default(),
             changes: ChangeRecorder::default(),
             evictions: EvictionList::default(),
-            ropes: ropes::Ropes::new(config.value_bytes_max),
-            transit: transit::Transit::default(),
+            rope_rules: RopeRules::new(usize::MAX, config.value_bytes_max, false),
+            detached_ropes: DetachedRopes::default(),
         };
         let fixed = shard.bytes() - shard.floors.bytes();
         if shard.limits.reserve(fixed, &shard.floors).is_err() {
@@ -233,7 +238,7 @@ impl Shard {
         }
         self.changes.note_read(hash, item.attributes());
         self.stats.hits += 1;
-        if self.is_due_rope(item) {
+        if self.rope_rules.is_due_rope(item) {
             let is_kept = item.is_kept();
             return Some((self.make_rope(id, now), is_kept));
         }
@@ -357,7 +362,7 @@ impl Shard {
             },
             _ => write.item_with(kept, form.body()),
         };
-        self.free_ropes_for(|| match &write.content {
+        self.detached_ropes.free_for(|| match &write.content {
             Content::Value { value, .. } => value.bytes().len(),
             Content::Tombstone { .. } => 0,
         });
@@ -532,7 +537,10 @@ impl Shard {
     /// hits and victims, accounts, the curve's sample and the pool's latest idle pages.
     #[inline]
     pub fn bytes(&self) -> usize {
-        self.own_bytes + self.partitions.bytes() + self.slab.bytes()
+        self.own_bytes
+            + self.partitions.table_bytes()
+            + self.slab.bytes()
+            + self.detached_ropes.bytes()
     }
 
     /// [`Shard::bytes`] minus reserved memory that was never written. Small for an empty shard.
@@ -555,6 +563,17 @@ impl Shard {
     #[inline]
     pub fn limits(&self) -> &Limits {
         &self.limits
+    }
+
+    /// The ropes that the shard is receiving, sending or freeing.
+    #[inline]
+    pub fn detached_ropes(&self) -> &DetachedRopes {
+        &self.detached_ropes
+    }
+
+    #[inline]
+    pub fn detached_ropes_mut(&mut self) -> &mut DetachedRopes {
+        &mut self.detached_ropes
     }
 
     /// The clears and marks that the shard knows.

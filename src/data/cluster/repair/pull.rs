@@ -69,7 +69,7 @@ impl Repair {
                 .local
                 .known(hash, &lack.key)
                 .map(|it| (it.version, it.origin));
-            let received = env.local.shard().received_len() as u32;
+            let received = env.local.shard().detached_ropes().received_len() as u32;
             let next = match self.pull.receiving.filter(|_| received > 0) {
                 _ if !is_served || own >= Some(lack.wanted) => None,
                 Some(_) if self.is_throttled() => return,
@@ -97,7 +97,7 @@ impl Repair {
 
     fn stop_receiving(&mut self, env: &mut Env) {
         self.pull.receiving = None;
-        env.local.shard_mut().drop_received();
+        env.local.shard_mut().detached_ropes_mut().drop_received();
     }
 
     pub(in crate::cluster) fn pull_failed(&mut self, env: &mut Env, replica: &mut Replica) {
@@ -158,7 +158,7 @@ impl Repair {
         let Some((kind, value)) = kind.zip(piece.value) else {
             return false;
         };
-        if shard.received_len() != op.received as usize {
+        if shard.detached_ropes().received_len() != op.received as usize {
             // The pieces so far had to make room. The next request starts over.
             return true;
         }
@@ -169,7 +169,7 @@ impl Repair {
             Err(_) => WriteOp::tombstone(op.key, Resident::denial(piece.version)),
             Ok(received) if left > 0 || received == 0 => return received > 0,
             Ok(_) => {
-                stub = shard.complete_received(stamp);
+                stub = shard.detached_ropes_mut().complete_received(stamp);
                 WriteOp {
                     value: stub.as_deref(),
                     ..*piece
@@ -197,7 +197,11 @@ pub(in crate::cluster) fn handle_pull(
     {
         true => {
             if items.len() < here.env.config.piece_bytes {
-                here.env.local.shard_mut().release_pins(hash);
+                here.env
+                    .local
+                    .shard_mut()
+                    .detached_ropes_mut()
+                    .release_pins(hash);
             }
             Some(0)
         }

@@ -309,7 +309,7 @@ impl Shard {
             match self.wheel.step(&mut self.slab, now) {
                 Step::Due(id) => {
                     let item = self.slab.item(id);
-                    let is_large = item.value().bytes().len() >= self.ropes.bytes_min;
+                    let is_large = self.rope_rules.is_large(item.value().bytes().len());
                     let until = match &mut spare {
                         _ if (is_large || item.attributes().is_collection())
                             && awaits_patch(item.hash(), (item.version(), item.origin())) =>

@@ -65,8 +65,8 @@ impl Shard {
             // A rope that was patched lives on in the new item.
             Large::Rope(stored, _) => {
                 if let Some(stored) = Arc::into_inner(stored) {
-                    self.drop_pins_of(hash);
-                    self.bury_rope(stored.rope);
+                    self.detached_ropes.drop_pins_of(hash);
+                    self.detached_ropes.bury(stored.rope);
                 }
             }
         }

@@ -133,7 +133,7 @@ impl Shard {
         self.evict_one(shortage)
             || self.purge_overdue(true)
             || self.purge_oldest()
-            || self.drop_transit()
+            || self.detached_ropes.drop_transit()
     }
 
     pub(super) fn evict_one(&mut self, shortage: Shortage) -> bool {

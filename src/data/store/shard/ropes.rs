@@ -9,44 +9,17 @@ use std::sync::Arc;
 use super::{Replaces, Shard};
 use crate::clock::UnixMs;
 use crate::collections::patch::{self, Head};
-use crate::collections::rope::Remains;
 use crate::collections::{Collection, Kind, Rope};
 use crate::mutation::{Mutation, planted};
 use crate::store::attributes::Attributes;
 use crate::store::item::{Body, Item, ItemId, NewItem, ValueView};
 use crate::store::patch_log::{LoggedPatch, PatchLog};
+use crate::store::rope_rules::RopeRules;
 use crate::store::shared::{Large, PatchedString, StoredRope};
-use crate::store::write::{Content, SHARED_VALUE_BYTES, Write};
+use crate::store::write::{Content, Write};
 
-/// The size from which nodes hold a collection as a rope.
-pub const ROPE_BYTES_MIN: usize = SHARED_VALUE_BYTES;
-/// A rope's log takes 1/N of its size, and at least [`LOG_BYTES_MIN`].
-pub(super) const LOG_SHARE: usize = 16;
-pub(super) const LOG_BYTES_MIN: usize = 1 << 10;
 /// So many copies of a flat collection cost about as much as its index.
 const FLAT_STEPS_MAX: usize = 32;
-/// A write frees a step of dead ropes, and another for each so many bytes that it takes.
-const WRITTEN_BYTES_PER_STEP: usize = 64 << 10;
-
-/// A shard's rules for ropes, and those that it no longer stores.
-pub(super) struct Ropes {
-    /// The size from which a collection becomes a rope.
-    pub(super) bytes_min: usize,
-    /// Whether other owners may ask for patches.
-    pub(super) keeps_logs: bool,
-    /// Not counted: they are freed at least as fast as memory is taken.
-    dead: Vec<Remains>,
-}
-
-impl Ropes {
-    pub(super) fn new(value_bytes_max: usize) -> Self {
-        Self {
-            bytes_min: value_bytes_max.saturating_add(1),
-            keeps_logs: false,
-            dead: Vec::new(),
-        }
-    }
-}
 
 /// The form of a value that is about to be stored.
 pub(super) enum Form {
@@ -90,38 +63,18 @@ impl Shard {
         self
     }
 
-    /// Sets the size from which collections become ropes. Those above the value limit always
-    /// do: no command could work on them otherwise.
+    /// Sets the size from which collections become ropes. Those above the value limit always do.
     pub fn set_rope_rules(&mut self, bytes_min: usize, keeps_logs: bool) {
-        let above_values = self.limits.value_bytes_max().saturating_add(1);
-        self.ropes.bytes_min = above_values.min(bytes_min);
-        self.ropes.keeps_logs = keeps_logs;
+        self.rope_rules = RopeRules::new(bytes_min, self.limits.value_bytes_max(), keeps_logs);
     }
 
     /// Runs `restore` with collections staying as flat as they come.
     pub fn while_flat<T>(&mut self, restore: impl FnOnce(&mut Self) -> T) -> T {
-        let above_values = self.limits.value_bytes_max().saturating_add(1);
-        let bytes_min = std::mem::replace(&mut self.ropes.bytes_min, above_values);
+        let rules = self.rope_rules;
+        self.rope_rules = rules.flat_up_to(self.limits.value_bytes_max());
         let restored = restore(self);
-        self.ropes.bytes_min = bytes_min;
+        self.rope_rules = rules;
         restored
-    }
-
-    /// The rope of a flat value, if it is to be held as one and surely fits into `room`.
-    fn rope_for(
-        &self,
-        key: &[u8],
-        value: &[u8],
-        attributes: Attributes<'_>,
-        room: usize,
-    ) -> Option<Rope> {
-        let kind = attributes
-            .collection_kind()
-            .filter(|_| value.len() >= self.ropes.bytes_min)?;
-        let len = Collection::parse(kind, value)?.len();
-        let fits = Rope::charge_max(kind, value.len(), len)
-            <= self.limits.rope_charge_max(&self.inventory, key).min(room);
-        (fits && !attributes.is_kept()).then(|| Rope::of(kind, value))?
     }
 
     /// The form in which a write that is newer than its key's item is stored. A patch is applied, to
@@ -138,7 +91,8 @@ impl Shard {
         };
         let (value, stamp) = (value.bytes(), (write.version, write.origin));
         let Some(head) = attributes.patch(value) else {
-            let rope = self.rope_for(write.key, value, *attributes, usize::MAX);
+            let room = || self.limits.rope_charge_max(&self.inventory, write.key);
+            let rope = self.rope_rules.rope_for(value, *attributes, room);
             return Some(rope.map_or(Form::AsWritten, |mut rope| {
                 rope.set_base(stamp);
                 Form::Rope(stored(rope))
@@ -147,14 +101,13 @@ impl Shard {
         if attributes.is_string_patch() {
             return self.patch_string(write, (value, head, *expires_at), old?);
         }
-        let log_bytes_max = match self.is_pinned(write.hash) {
-            true => head.size,
-            false => head.size / LOG_SHARE,
-        };
-        let (kind, keeps_logs) = (attributes.collection_kind()?, self.ropes.keeps_logs);
+        let is_pinned = self.detached_ropes.is_pinned(write.hash);
+        let log_bytes_max = self.rope_rules.rope_log_bytes_max(head.size, is_pinned);
+        let kind = attributes.collection_kind()?;
         if Rope::charge_max(kind, head.size, head.len)
             > self.limits.rope_charge_max(&self.inventory, write.key)
-            && let Some(flat) = old.and_then(|old| self.patch_flat(old, head, kind, value))
+            && let Some(flat) =
+                old.and_then(|old| patch_flat(self.slab.item(old), head, kind, value))
         {
             return Some(Form::Flat(flat));
         }
@@ -169,38 +122,21 @@ impl Shard {
         }
         rope.apply(patch::steps(value));
         rope.set_base(stamp);
-        match keeps_logs && head.base != stamp {
-            true => log.push(
+        match log_bytes_max.filter(|_| head.base != stamp) {
+            Some(bytes_max) => log.push(
                 LoggedPatch::new(stamp, *expires_at, *attributes, value),
-                log_bytes_max.max(LOG_BYTES_MIN),
+                bytes_max,
             ),
-            false => *log = PatchLog::default(),
+            None => *log = PatchLog::default(),
         }
         let patched = Arc::clone(base);
-        self.charge_pins(write.hash, &patched.rope);
-        let stays = patched.rope.size() >= self.ropes.bytes_min / 2
+        self.detached_ropes.charge_pins(write.hash, &patched.rope);
+        let stays = self.rope_rules.stays_rope(&patched.rope)
             && patched.charge() <= self.limits.rope_charge_max(&self.inventory, write.key);
         Some(match stays && !attributes.is_kept() {
             true => Form::Rope(patched),
             false => Form::Flat(patched.rope.flatten()),
         })
-    }
-
-    /// Applies a short patch to a flat item. That is far cheaper than an index which cannot stay.
-    fn patch_flat(&self, old: ItemId, head: Head, kind: Kind, patch: &[u8]) -> Option<Vec<u8>> {
-        let old = self.slab.item(old);
-        let ValueView::Shared(flat) = old.value() else {
-            return None;
-        };
-        let applies = (old.version(), old.origin()) == head.base
-            && old.attributes().collection_kind() == Some(kind)
-            && patch::fits(
-                patch,
-                Collection::parse(kind, flat)?.len(),
-                kind.has_values(),
-            )
-            && patch::step_count(patch) <= FLAT_STEPS_MAX;
-        applies.then(|| patch::apply_flat(kind, flat, patch))?
     }
 
     /// `None` if this shard lacks the base of a patch, and `Some(None)` if it is the item's rope.
@@ -210,7 +146,7 @@ impl Shard {
         kind: Kind,
         old: Option<ItemId>,
     ) -> Option<Option<Arc<StoredRope>>> {
-        if let Some(received) = self.take_received(head.base) {
+        if let Some(received) = self.detached_ropes.take_received(head.base) {
             return Some(Some(stored(received)));
         }
         let old = self.slab.item(old?);
@@ -222,13 +158,6 @@ impl Shard {
             _ if old.attributes().collection_kind() != Some(kind) => None,
             flat => Some(Some(stored(Rope::of(kind, flat.bytes())?))),
         }
-    }
-
-    /// Whether an item that is being read may have to become a rope.
-    #[inline(always)]
-    pub(super) fn is_due_rope(&self, item: Item<'_>) -> bool {
-        !item.attributes().is_empty()
-            && matches!(item.value(), ValueView::Shared(flat) if flat.len() >= self.ropes.bytes_min)
     }
 
     /// Makes a rope of an item, if it is a collection that is to be one. Returns its id.
@@ -244,12 +173,16 @@ impl Shard {
             .saturating_sub(self.bytes())
             .min(quota)
             .saturating_add(item.charge());
-        let Some(mut rope) = self.rope_for(
-            item.block.key(),
-            item.value().bytes(),
-            item.attributes(),
-            room,
-        ) else {
+        let room = || {
+            room.min(
+                self.limits
+                    .rope_charge_max(&self.inventory, item.block.key()),
+            )
+        };
+        let Some(mut rope) =
+            self.rope_rules
+                .rope_for(item.value().bytes(), item.attributes(), room)
+        else {
             return id;
         };
         rope.set_base((item.version(), item.origin()));
@@ -273,31 +206,20 @@ impl Shard {
         };
         self.replace(id, hash, &new, Replaces::Another, now)
     }
+}
 
-    /// Queues a rope to be freed in steps.
-    pub(super) fn bury_rope(&mut self, rope: Rope) {
-        self.ropes.dead.push(rope.into_remains());
-        self.free_ropes(2);
-    }
-
-    /// Frees dead ropes for a write of so many bytes.
-    #[inline]
-    pub(super) fn free_ropes_for(&mut self, bytes: impl FnOnce() -> usize) {
-        if !self.ropes.dead.is_empty() {
-            self.free_ropes(1 + bytes() / WRITTEN_BYTES_PER_STEP);
-        }
-    }
-
-    /// Frees about a quarter of a megabyte of dead ropes in each step.
-    #[cold]
-    pub fn free_ropes(&mut self, steps: usize) {
-        for _ in 0..steps {
-            self.ropes.dead.pop_if(|remains| !remains.free_some());
-        }
-    }
-
-    /// Whether ropes wait to be freed, or are on their way to or from another owner.
-    pub fn has_rope_work(&self) -> bool {
-        !self.ropes.dead.is_empty() || self.transit.is_active()
-    }
+/// Applies a short patch to a flat item. That is far cheaper than an index which cannot stay.
+fn patch_flat(old: Item<'_>, head: Head, kind: Kind, patch: &[u8]) -> Option<Vec<u8>> {
+    let ValueView::Shared(flat) = old.value() else {
+        return None;
+    };
+    let applies = (old.version(), old.origin()) == head.base
+        && old.attributes().collection_kind() == Some(kind)
+        && patch::fits(
+            patch,
+            Collection::parse(kind, flat)?.len(),
+            kind.has_values(),
+        )
+        && patch::step_count(patch) <= FLAT_STEPS_MAX;
+    applies.then(|| patch::apply_flat(kind, flat, patch))?
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::Shard;
-use super::ropes::{Form, LOG_BYTES_MIN, LOG_SHARE};
+use super::ropes::Form;
 use crate::clock::UnixMs;
 use crate::collections::pages::{PagedString, apply_in_place};
 use crate::collections::patch::{self, Head};
@@ -38,7 +38,8 @@ impl Shard {
         let has_pages = !patch::steps(patch).is_empty();
         let is_in_place = size == Some(head.size) && (is_alone || !has_pages);
         let copy = (!is_in_place).then(|| Arc::<[u8]>::from(result.whole()));
-        let log_bytes_max = self.string_log_bytes_max(write.key, head.size);
+        let charge_max = self.limits.rope_charge_max(&self.inventory, write.key);
+        let log_bytes_max = self.rope_rules.string_log_bytes_max(head.size, charge_max);
         let logged = LoggedPatch::new(
             (write.version, write.origin),
             expires_at,
@@ -64,16 +65,5 @@ impl Shard {
             self.let_go(write.hash, Large::Bytes(replaced));
         }
         Some(Form::String(string, attributes))
-    }
-
-    /// The size of a string's log. It has none if that could take it beyond the largest item.
-    fn string_log_bytes_max(&self, key: &[u8], size: usize) -> usize {
-        let bytes = (size / LOG_SHARE).max(LOG_BYTES_MIN);
-        let fits = size + size / 2 + 2 * bytes <= self.limits.rope_charge_max(&self.inventory, key);
-        if fits && self.ropes.keeps_logs {
-            bytes
-        } else {
-            0
-        }
     }
 }
