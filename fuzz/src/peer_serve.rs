@@ -24,7 +24,7 @@ pub fn law(bytes: &[u8]) {
     let digests = |core: &Coordinator| -> Vec<_> {
         let shard = core.local().shard();
         PartitionId::all()
-            .map(|partition| shard.digest(partition))
+            .map(|partition| shard.contents().digest(partition))
             .collect()
     };
     let evicted = |core: &Coordinator| core.stats().evicted_items + core.stats().tombstones_purged;
@@ -38,8 +38,12 @@ pub fn law(bytes: &[u8]) {
     let shard = core.local().shard();
     assert!(shard.bytes() <= BYTES_MAX);
     let newest = Version::at(UnixMs(NOW.0 + VERSION_AHEAD_MS_MAX + 1));
-    for partition in PartitionId::all().filter(|partition| shard.stored_len(*partition) > 0) {
-        shard.scan_stored(partition, |item| assert!(item.resident().version <= newest));
+    for partition in
+        PartitionId::all().filter(|partition| shard.contents().stored_len(*partition) > 0)
+    {
+        shard
+            .contents()
+            .scan_stored(partition, |item| assert!(item.resident().version <= newest));
     }
     core.tick(UnixMs(NOW.0 + 1_000_000));
 }

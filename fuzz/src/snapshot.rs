@@ -83,8 +83,10 @@ fn resume(checkpoint: Checkpoint) {
 /// The key, version and bytes of each value.
 fn values(core: &Coordinator) -> Vec<(Vec<u8>, Version, Vec<u8>)> {
     let (shard, mut values) = (core.local().shard(), Vec::new());
-    for partition in PartitionId::all().filter(|&partition| shard.stored_len(partition) > 0) {
-        shard.scan_stored(partition, |item| {
+    for partition in
+        PartitionId::all().filter(|&partition| shard.contents().stored_len(partition) > 0)
+    {
+        shard.contents().scan_stored(partition, |item| {
             if let Some(value) = item.value() {
                 let version = item.resident().version;
                 values.push((item.key().to_vec(), version, value.bytes().to_vec()));

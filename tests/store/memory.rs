@@ -236,7 +236,7 @@ fn drift(bytes_max: usize, keys: u64, lens: [usize; 4]) {
             }
             let mut payload = 0;
             for partition in PartitionId::all() {
-                shard.scan(partition, NOW, |item| {
+                shard.contents().scan(partition, NOW, |item| {
                     payload += item.key.len() + item.value.bytes().len();
                 });
             }

@@ -142,11 +142,14 @@ fn check_invariants(shard: &Shard, config: &ShardConfig) -> Result<(), TestCaseE
         (shard.len(), shard.inventory().tombstones()),
         (values, tombstones)
     );
-    let lens = (0_u8..24).map(|key| shard.stored_len(KeyHash::of(&[key]).partition()));
-    prop_assert_eq!(Some(shard.largest_partition_len()), lens.max());
+    let lens = (0_u8..24).map(|key| shard.contents().stored_len(KeyHash::of(&[key]).partition()));
+    prop_assert_eq!(Some(shard.contents().largest_partition_len()), lens.max());
     for key in 0_u8..24 {
         let partition = KeyHash::of(&[key]).partition();
-        prop_assert_eq!(shard.digest(partition), digest_by_scan(shard, partition));
+        prop_assert_eq!(
+            shard.contents().digest(partition),
+            digest_by_scan(shard, partition)
+        );
     }
     Ok(())
 }
@@ -250,7 +253,7 @@ fn run(ops: &[Op], config: &ShardConfig, exact: bool) -> Result<(), TestCaseErro
                     prop_assert!(left.is_none_or(|left| Some(left.version.get()) > cleared));
                     let seen = peek(&shard, &[key], now).map(|item| item.version.get());
                     prop_assert!(seen.is_none_or(|seen| Some(seen) > cleared));
-                    shard.scan_stored(hash.partition(), |item| {
+                    shard.contents().scan_stored(hash.partition(), |item| {
                         assert!(Some(item.resident().version.get()) > cleared);
                     });
                 }
@@ -263,7 +266,9 @@ fn run(ops: &[Op], config: &ShardConfig, exact: bool) -> Result<(), TestCaseErro
     while shard.clear_step(1, now) {}
     prop_assert_eq!((shard.len(), shard.inventory().tombstones()), (0, 0));
     prop_assert_eq!(
-        PartitionId::all().map(|at| shard.digest(at).0).max(),
+        PartitionId::all()
+            .map(|at| shard.contents().digest(at).0)
+            .max(),
         Some(0)
     );
     // The pages that are spare may stay, 8 small and 2 large ones, with a region for each kind.
@@ -316,7 +321,7 @@ proptest! {
             plan.apply(&mut other, LATER).unwrap();
         }
         for partition in PartitionId::all() {
-            prop_assert_eq!(one.digest(partition), other.digest(partition));
+            prop_assert_eq!(one.contents().digest(partition), other.contents().digest(partition));
         }
         for key in 0_u8..24 {
             let winner = writes.iter().filter(|plan| plan.key == key)

@@ -125,11 +125,12 @@ fn accounts_match_the_items_after_any_mix_of_operations() {
             let shard = &tenants.shard;
             let mut found: BTreeMap<&[u8], (u64, u64)> = BTreeMap::new();
             let large = shard
+                .contents()
                 .large_sizes(0)
                 .flatten()
-                .map(|(hash, _)| shard.large_item(hash));
+                .map(|(hash, _)| shard.contents().large_item(hash));
             for (key, bytes) in PartitionId::all()
-                .flat_map(|it| shard.sizes(it))
+                .flat_map(|it| shard.contents().sizes(it))
                 .chain(large)
                 .flatten()
             {

@@ -392,7 +392,10 @@ fn an_item_whose_tag_is_marked_is_deleted_at_once_and_its_memory_given_back_late
     assert_eq!((shard.len(), shard.inventory().tombstones()), (2, 1));
     assert_eq!(known(&shard), before);
     let partition = KeyHash::of(b"old").partition();
-    assert_eq!(shard.digest(partition), digest_by_scan(&shard, partition));
+    assert_eq!(
+        shard.contents().digest(partition),
+        digest_by_scan(&shard, partition)
+    );
 }
 
 /// Logs the tag of [`tagged`] up to this version, and returns when the shard has swept for it.
@@ -451,7 +454,7 @@ fn what_a_soft_mark_concerns_is_stale_for_good_and_else_stays_as_it_was() {
         }
         set(&mut shard, b"new", 3, bytes).unwrap();
         let known = |shard: &Shard| {
-            let partitions = PartitionId::all().map(|partition| shard.digest(partition));
+            let partitions = PartitionId::all().map(|partition| shard.contents().digest(partition));
             let counts = (
                 shard.len(),
                 shard.inventory().kept(),
@@ -604,7 +607,9 @@ fn clearing_takes_bounded_steps_and_leaves_nothing() {
     shard.clear(version(2), NOW);
     assert!(peek(&shard, b"new", NOW).is_none(), "at once");
     while shard.clear_step(10, NOW) {}
-    assert!(PartitionId::all().all(|partition| shard.digest(partition) == Digest::default()));
+    assert!(
+        PartitionId::all().all(|partition| shard.contents().digest(partition) == Digest::default())
+    );
     assert_eq!(shard.stats().evicted_items, 0, "clearing is not evicting");
     assert!(
         !shard.reap(UnixMs(u64::MAX), 10),
@@ -638,13 +643,16 @@ fn a_scan_shows_what_is_visible_in_one_partition() {
     }
     for partition in PartitionId::all() {
         let mut seen = Vec::new();
-        shard.scan(partition, UnixMs(NOW.0 + 1), |item| {
+        shard.contents().scan(partition, UnixMs(NOW.0 + 1), |item| {
             seen.push(item.key.to_vec())
         });
         seen.sort();
         expected[partition.index()].sort();
         assert_eq!(seen, expected[partition.index()]);
-        assert_eq!(shard.digest(partition), digest_by_scan(&shard, partition));
+        assert_eq!(
+            shard.contents().digest(partition),
+            digest_by_scan(&shard, partition)
+        );
     }
 }
 

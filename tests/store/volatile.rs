@@ -58,7 +58,7 @@ impl Cache {
     }
 
     fn heat(&self, key: &[u8]) -> Heat {
-        let mut items = self.shard.stored_with_hash(KeyHash::of(key));
+        let mut items = self.shard.contents().stored_with_hash(KeyHash::of(key));
         items.next().unwrap().heat()
     }
 }

@@ -89,7 +89,7 @@ pub fn read<'a>(shard: &'a Shard, key: &[u8]) -> Option<&'a [u8]> {
 /// The digest of a partition from what a scan shows.
 pub fn digest_by_scan(shard: &Shard, partition: PartitionId) -> Digest {
     let mut digest = Digest::default();
-    shard.scan_stored(partition, |item| {
+    shard.contents().scan_stored(partition, |item| {
         let hash = KeyHash::of(item.key());
         assert_eq!(hash.partition(), partition);
         let known = item.resident();

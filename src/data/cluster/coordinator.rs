@@ -266,7 +266,7 @@ impl Coordinator {
         let offers = match me.is_some_and(|node| node.draining) && !env.view.is_full_stop() {
             true => {
                 let shard = env.local.shard();
-                let is_empty = |partition| shard.stored_len(partition) == 0;
+                let is_empty = |partition| shard.contents().stored_len(partition) == 0;
                 replica.retired().unoffered(&env.view, is_empty)
             }
             false => 0,

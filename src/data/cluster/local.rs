@@ -348,7 +348,7 @@ impl LocalStore {
     /// Raises a partition's floor to a version from elsewhere. Its items stay.
     pub fn raise_floor(&mut self, partition: PartitionId, floor: Version) {
         self.clock.observe(floor);
-        self.shard.raise_floor(partition, floor);
+        self.shard.floors_mut().raise(partition, floor);
     }
 
     /// Stamps and applies a local write.

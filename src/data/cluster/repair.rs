@@ -473,7 +473,7 @@ impl Repair {
         let retired_before = replica.retired().len();
         for partition in env.own_partitions() {
             if jumped {
-                env.local.shard_mut().reset_floor(partition);
+                env.local.shard_mut().floors_mut().reset(partition);
             }
             if is_replaced {
                 env.local.shard_mut().drop_step(partition, usize::MAX);
@@ -483,7 +483,8 @@ impl Repair {
             if !view.joined() || !view.takes(me, partition) {
                 self.forget_missing(partition);
                 // A snapshot may have restored partitions that now have other owners.
-                let returns = !old.joined() && env.local.shard().stored_len(partition) > 0;
+                let returns =
+                    !old.joined() && env.local.shard().contents().stored_len(partition) > 0;
                 if took || view.joined() && returns {
                     // Nodes with an older view still write here.
                     replica.retired_mut().add(partition, now);
@@ -870,7 +871,7 @@ impl Repair {
             if left == 0 {
                 return;
             }
-            let is_empty = || env.local.shard().stored_len(partition) == 0;
+            let is_empty = || env.local.shard().contents().stored_len(partition) == 0;
             let retired = replica.retired();
             if !retired.contains(partition)
                 || !retired.may_be_dropped(partition, is_empty(), &env.view, before)
@@ -880,7 +881,7 @@ impl Repair {
             // What is left of the partition no longer says which keys are absent.
             self.disown(replica, partition);
             left -= env.local.shard_mut().drop_step(partition, left);
-            if env.local.shard().stored_len(partition) == 0 {
+            if env.local.shard().contents().stored_len(partition) == 0 {
                 replica.retired_mut().note_dropped(partition);
             }
         }

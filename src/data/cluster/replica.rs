@@ -609,6 +609,7 @@ fn is_stored(env: &Env, hash: KeyHash, write: Stamp) -> bool {
     let mut items = env
         .local
         .shard()
+        .contents()
         .stored_with_hash(hash)
         .map(|it| it.resident());
     tracks_tentative(env) && items.any(|it| (it.version, it.origin) == write)

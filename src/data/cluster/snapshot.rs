@@ -263,7 +263,7 @@ impl Snapshots {
             let mut written = Ok(());
             out.extend([0; PIECE_HEAD_BYTES]);
             out.push(FORMAT);
-            shard.scan_stored(partition, |item| {
+            shard.contents().scan_stored(partition, |item| {
                 if written.is_err() {
                     return;
                 }
@@ -391,7 +391,7 @@ impl Snapshots {
 fn put_floors(env: &Env, out: &mut Vec<u8>, seed: u64, more_follows: bool) {
     let mut piece = vec![0; PIECE_HEAD_BYTES];
     for partition in env.own_partitions() {
-        let floor = env.local.shard().floor(partition);
+        let floor = env.local.shard().floors().floor(partition);
         if floor > Version::ZERO && !planted(Mutation::SnapshotWithoutFloor) {
             piece.extend((partition.index() as u16).to_le_bytes());
             piece.extend(floor.get().to_le_bytes());

@@ -36,11 +36,12 @@ use std::mem::size_of;
 use std::sync::Arc;
 
 use super::attributes::Attributes;
+use super::cpu_cache::look_at;
 use super::frequency::Frequency;
 use super::item::{ItemView, ValueView};
 use super::memory::malloc_charge;
 use super::permit::CopyPermit;
-use super::shard::{PREFETCHED_MAX, look_at};
+use super::shard::PREFETCHED_MAX;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{CoreCount, KeyHash, RoughCores};
 

@@ -24,7 +24,7 @@ struct Level {
 }
 
 /// The floors and horizons of one core's partitions.
-pub(super) struct Floors {
+pub struct Floors {
     levels: Box<[Level]>,
     cores: CoreCount,
 }
@@ -48,13 +48,15 @@ impl Floors {
         malloc_charge(size_of_val(&*self.levels))
     }
 
+    /// The floor of one of this core's partitions.
     #[inline]
-    pub(super) fn floor(&self, partition: PartitionId) -> Version {
+    pub fn floor(&self, partition: PartitionId) -> Version {
         self.levels[self.place_of(partition)].floor
     }
 
+    /// The horizon of one of this core's partitions; `None` while it is not held.
     #[inline]
-    pub(super) fn horizon(&self, partition: PartitionId) -> Option<Version> {
+    pub fn horizon(&self, partition: PartitionId) -> Option<Version> {
         Version::new(
             self.levels[self.place_of(partition)]
                 .above_horizon
@@ -70,8 +72,9 @@ impl Floors {
         &mut self.levels[self.place_of(partition)].overdue
     }
 
+    /// Raises a partition's floor. Its items stay.
     #[inline]
-    pub(super) fn raise(&mut self, partition: PartitionId, to: Version) {
+    pub fn raise(&mut self, partition: PartitionId, to: Version) {
         let floor = &mut self.levels[self.place_of(partition)].floor;
         *floor = to.max(*floor);
     }
@@ -80,7 +83,8 @@ impl Floors {
         self.levels[self.place_of(partition)].above_horizon = horizon.map_or(0, |it| it.get() + 1);
     }
 
-    pub(super) fn reset(&mut self, partition: PartitionId) {
+    /// Discards a partition's floor and horizon, as when they describe another history than its cluster's.
+    pub fn reset(&mut self, partition: PartitionId) {
         self.levels[self.place_of(partition)].floor = Version::ZERO;
         self.set_horizon(partition, None);
     }

@@ -11,7 +11,7 @@
 //!   needs room makes it. Bytes are counted as allocated, the shard's own structures included.
 //! * **Bounded work.** No call walks all items: tables split before they are large, the timing
 //!   wheel advances in steps, and eviction sweeps stop after a fixed number of items. A partition can
-//!   be any size, so callers walk it by [`Shard::step_from`].
+//!   be any size, so callers walk it by [`Contents::step_from`].
 //! * **Exact expiry.** An item is invisible from the millisecond it expires, reaped or not. Reads
 //!   never extend its TTL.
 //!
@@ -30,7 +30,9 @@ mod attributes;
 mod block;
 mod change_log;
 mod change_recorder;
+mod contents;
 mod copies;
+mod cpu_cache;
 mod curve;
 mod detached_ropes;
 mod digest;
@@ -78,6 +80,7 @@ pub use attributes::{
 };
 pub use change_log::ChangeLog;
 pub use change_recorder::ChangeRecorder;
+pub use contents::Contents;
 pub use copies::{Copies, CopyCounts};
 pub use curve::{CURVE_FACTORS, CurveCounts};
 pub use detached_ropes::DetachedRopes;
@@ -85,6 +88,7 @@ pub use digest::Digest;
 pub use directory::TABLE_ITEMS_MAX;
 pub use eviction::{EvictionPolicy, Heat, UnknownEvictionPolicy};
 pub use eviction_list::EvictionList;
+pub use floors::Floors;
 pub use hotkeys::{HotKey, HotKeys, SAMPLE as HOT_KEYS_SAMPLE};
 pub use invalidations::Invalidations;
 pub use inventory::{Inventory, QUOTAS_MAX};

@@ -54,6 +54,7 @@ use self::ropes::Form;
 use super::accounts::Counted;
 use super::attributes::Attributes;
 use super::change_recorder::ChangeRecorder;
+use super::contents::Contents;
 use super::curve::Curve;
 use super::detached_ropes::DetachedRopes;
 use super::digest::Digest;
@@ -73,7 +74,6 @@ use super::permit::CopyPermits;
 use super::recency::Recency;
 use super::rope_rules::RopeRules;
 use super::slab::Slab;
-use super::span::{Position, Span};
 use super::sweeper::Sweeper;
 use super::timing_wheel::Wheel;
 use super::write::{Applied, Content, TooLarge, Write};
@@ -83,15 +83,11 @@ use crate::mutation::{Mutation, planted};
 use crate::namespace;
 pub use forgetting::Spare;
 pub use prefetch::PREFETCHED_MAX;
-pub(super) use prefetch::look_at;
 use std::fmt;
 use std::mem::size_of;
 
 /// A shard is nearly full when at most 1/N of a limit is free.
 const NEARLY_FULL_SHARE: usize = 64;
-
-/// How many items a scan prefetches at a time.
-const FETCHED_AT_ONCE: usize = 64;
 
 /// A shard's cumulative counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -272,13 +268,6 @@ impl Shard {
         self.invalidations.fate_of(&item).is_shown().then_some(id)
     }
 
-    /// The item as replicas should see it; `None` if it is forgotten.
-    #[inline]
-    fn stored(&self, id: ItemId) -> Option<StoredItem<'_>> {
-        self.invalidations
-            .stored_with(self.slab.item(id), || self.inventory.heat(&self.slab, id))
-    }
-
     /// Applies a write. This is the only write path.
     ///
     /// The greatest (version, origin) wins. A duplicate is stale, so writes may arrive late, twice
@@ -424,83 +413,15 @@ impl Shard {
     pub fn drop_step(&mut self, partition: PartitionId, steps_max: usize) -> usize {
         // The floor would deny the dropped items, which other owners still need.
         self.floors.reset(partition);
-        let ids: Vec<_> = self.ids(partition).take(steps_max).collect();
+        let ids: Vec<_> = self.contents().ids(partition).take(steps_max).collect();
         for &id in &ids {
             self.remove(id);
         }
-        if !ids.is_empty() && self.stored_len(partition) == 0 {
+        if !ids.is_empty() && self.contents().stored_len(partition) == 0 {
             self.curve.clear(Some(partition));
         }
         self.tidy(ids.len());
         ids.len()
-    }
-
-    /// The digest of a partition or a span; the empty digest if another core owns it.
-    pub fn digest(&self, span: impl Into<Span>) -> Digest {
-        self.partitions.digest(&self.slab, span.into())
-    }
-
-    /// The next span of a walk in the order of hashes, and how many items a scan of it looks at:
-    /// at most [`TABLE_ITEMS_MAX`](super::TABLE_ITEMS_MAX), give or take a few. `None` at the end.
-    pub fn step_from(&self, start: Position) -> Option<(Span, usize)> {
-        self.partitions.step_from(start)
-    }
-
-    /// Visits every visible item of a partition or a span, in no particular order.
-    pub fn scan(&self, span: impl Into<Span>, now: UnixMs, mut visit: impl FnMut(ItemView<'_>)) {
-        for id in self.ids(span) {
-            let item = self.slab.item(id);
-            if item.is_visible(now) && self.invalidations.fate_of(&item).is_shown() {
-                visit(item.view());
-            }
-        }
-    }
-
-    /// Visits the items that make up a span's digest, including tombstones and expired ones.
-    pub fn scan_stored(&self, span: impl Into<Span>, mut visit: impl FnMut(StoredItem<'_>)) {
-        let ids: Vec<_> = self.ids(span).collect();
-        // Prefetch: a partition's items are scattered across memory.
-        for ids in ids.chunks(FETCHED_AT_ONCE) {
-            self.fetch(ids.iter().copied());
-            ids.iter()
-                .filter_map(|&id| self.stored(id))
-                .for_each(&mut visit);
-        }
-    }
-
-    /// Like [`Shard::scan_stored`], but reads only the key of an item that `is_wanted` rejects.
-    #[inline]
-    pub fn stored_by_key(
-        &self,
-        span: Span,
-        mut is_wanted: impl FnMut(&[u8]) -> bool,
-    ) -> impl Iterator<Item = StoredItem<'_>> {
-        self.partitions.fetch_keys(&self.slab, span);
-        let wanted = self
-            .ids(span)
-            .filter(move |&id| is_wanted(self.slab[id].key()));
-        wanted.filter_map(|id| self.stored(id))
-    }
-
-    /// How many items a span stores. [`Shard::scan_stored`] visits all but the cleared ones.
-    pub fn stored_len(&self, span: impl Into<Span>) -> usize {
-        self.partitions.len(&self.slab, span.into())
-    }
-
-    /// The greatest [`Shard::stored_len`] of a partition. Cheap enough for every tick.
-    pub fn largest_partition_len(&self) -> usize {
-        self.partitions.largest_len()
-    }
-
-    fn ids(&self, span: impl Into<Span>) -> impl Iterator<Item = ItemId> {
-        self.partitions.ids(&self.slab, span.into())
-    }
-
-    /// Finds items by key hash, including tombstones and expired ones. Ignores the low 16 bits of
-    /// the hash, so other keys may match.
-    pub fn stored_with_hash(&self, hash: KeyHash) -> impl Iterator<Item = StoredItem<'_>> {
-        let ids = self.partitions.with_hash(&self.slab, hash);
-        ids.filter_map(|id| self.stored(id))
     }
 
     /// The number of values, including expired ones not yet reaped.
@@ -557,6 +478,28 @@ impl Shard {
     #[inline]
     pub fn stats(&self) -> &ShardStats {
         &self.stats
+    }
+
+    /// The items, for walks and scans.
+    #[inline]
+    pub fn contents(&self) -> Contents<'_> {
+        Contents::new(
+            &self.slab,
+            &self.partitions,
+            &self.invalidations,
+            &self.inventory,
+        )
+    }
+
+    /// What the shard remembers of the items that it has forgotten.
+    #[inline]
+    pub fn floors(&self) -> &Floors {
+        &self.floors
+    }
+
+    #[inline]
+    pub fn floors_mut(&mut self) -> &mut Floors {
+        &mut self.floors
     }
 
     /// What the shard may hold.

@@ -342,7 +342,7 @@ fn horizons_wait_for_the_record() -> bool {
         lists.race.carry_bulk();
     }
     let local = lists.race.nodes[owner].local();
-    local.shard().horizon(partition) < Some(local.records().version(partition).unwrap())
+    local.shard().floors().horizon(partition) < Some(local.records().version(partition).unwrap())
 }
 
 /// One owner has the record and one of its writes, the second restarts, and the floor of the third denies it.

@@ -131,7 +131,10 @@ fn either_node_gets_what_it_lacks_in_short_turns() {
         pair.session(|_| {});
         let [one, other] = pair.nodes.each_ref().map(shard);
         assert_eq!((one.len(), other.len()), (KEYS, KEYS));
-        assert_eq!(one.digest(partition), other.digest(partition));
+        assert_eq!(
+            one.contents().digest(partition),
+            other.contents().digest(partition)
+        );
         assert!(pair.nodes[0].holds(partition));
     }
 }
@@ -144,7 +147,10 @@ fn one_difference_costs_one_span() {
     store(&mut pair.nodes[1], &keys[777..778], 1);
     pair.session(|_| {});
     let [one, other] = pair.nodes.each_ref().map(shard);
-    assert_eq!(one.digest(partition), other.digest(partition));
+    assert_eq!(
+        one.contents().digest(partition),
+        other.contents().digest(partition)
+    );
     let most = 2 * SPAN_KEYS_MAX;
     assert!(pair.nodes.iter().all(|node| scanned(node) <= most));
 }
@@ -208,7 +214,7 @@ fn items_below_the_floor_are_copied() -> bool {
     pair.nodes[1].local_mut().raise_floor(partition, at(5));
     pair.session(|_| {});
     let copy = shard(&pair.nodes[0]);
-    copy.len() == FEW_KEYS && copy.floor(partition) == at(5)
+    copy.len() == FEW_KEYS && copy.floors().floor(partition) == at(5)
 }
 
 rule!(a_new_holder_drops_a_late_old_value, broken by SweepOnce);

@@ -28,8 +28,8 @@ fn filled(keys: &[Vec<u8>]) -> Shard {
 
 /// The steps of a walk through a partition.
 fn steps(shard: &Shard, partition: PartitionId) -> Vec<(Span, usize)> {
-    let first = shard.step_from(Span::from(partition).start());
-    let steps = std::iter::successors(first, |(span, _)| shard.step_from(span.end()));
+    let first = shard.contents().step_from(Span::from(partition).start());
+    let steps = std::iter::successors(first, |(span, _)| shard.contents().step_from(span.end()));
     Vec::from_iter(steps.take_while(|(span, _)| span.partition() == partition))
 }
 
@@ -40,7 +40,10 @@ fn assert_small_tables(shard: &Shard, partition: PartitionId) {
         .map(|(_, len)| len)
         .max();
     assert!(largest <= Some(STEP_ITEMS_MAX), "{largest:?}");
-    assert_eq!(shard.largest_partition_len(), shard.stored_len(partition));
+    assert_eq!(
+        shard.contents().largest_partition_len(),
+        shard.contents().stored_len(partition)
+    );
 }
 
 #[test]
@@ -85,16 +88,25 @@ fn spans_have_the_digest_and_length_of_their_items() {
         set(&mut shard, key, 2, b"overwritten").unwrap();
     }
     shard.evict(3_000);
-    assert_eq!(shard.digest(partition), digest_by_scan(&shard, partition));
+    assert_eq!(
+        shard.contents().digest(partition),
+        digest_by_scan(&shard, partition)
+    );
     for offsets in [0..1 << 18, 77..78, 1_000..400_000, 1 << 17..1 << 19] {
         let span = Span::new(partition, offsets).unwrap();
         let (mut len, mut digest) = (0, Digest::default());
-        shard.scan_stored(partition, |item| {
+        shard.contents().scan_stored(partition, |item| {
             if span.contains(KeyHash::of(item.key())) {
                 (len, digest) = (len + 1, digest.with(item.digest()));
             }
         });
-        assert_eq!((shard.stored_len(span), shard.digest(span)), (len, digest));
+        assert_eq!(
+            (
+                shard.contents().stored_len(span),
+                shard.contents().digest(span)
+            ),
+            (len, digest)
+        );
     }
 }
 
@@ -110,7 +122,7 @@ fn a_walk_sees_each_key_once_while_tables_split_and_merge() {
         Vec::new(),
         0,
     );
-    while shard.stored_len(next.partition().unwrap()) > 0 {
+    while shard.contents().stored_len(next.partition().unwrap()) > 0 {
         round += 1;
         if round % 2 == 1 {
             fill(&mut shard, &passing, round);
@@ -118,8 +130,10 @@ fn a_walk_sees_each_key_once_while_tables_split_and_merge() {
             shard.clear(version(round - 1), NOW);
             while shard.clear_step(1_000, NOW) {}
         }
-        let (span, _) = shard.step_from(next).unwrap();
-        shard.scan(span, NOW, |item| seen.push(item.key.to_vec()));
+        let (span, _) = shard.contents().step_from(next).unwrap();
+        shard
+            .contents()
+            .scan(span, NOW, |item| seen.push(item.key.to_vec()));
         next = span.end();
     }
     seen.retain(|key| key.ends_with(b"000"));

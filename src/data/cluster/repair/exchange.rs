@@ -237,7 +237,7 @@ impl Repair {
     /// Queues the halves of a large span. `floor` is the peer's.
     fn halve(env: &Env, replica: &Replica, session: &mut Session, span: Span, floor: Version) {
         let partition = span.partition();
-        let own_floor = env.local.shard().floor(partition);
+        let own_floor = env.local.shard().floors().floor(partition);
         let last_write = replica.retired().last_write(partition);
         session.floors.retain(|(other, _)| *other != span);
         if span.is_whole() {
@@ -313,7 +313,8 @@ impl Repair {
     /// Whether all leaves must be exchanged. A new holder has to inherit the peer's items and
     /// floor from one moment, or it could keep an item that the floor was meant to deny.
     fn needs_whole(&self, env: &Env, span: Span, floor: Version) -> bool {
-        self.is_missing(span.partition()) && floor > env.local.shard().floor(span.partition())
+        self.is_missing(span.partition())
+            && floor > env.local.shard().floors().floor(span.partition())
     }
 
     /// Stores the peer's newer items, and queues the keys to offer and to fetch.
@@ -553,7 +554,7 @@ impl Repair {
         for (partition, digest) in &mut digests {
             if is_recheck {
                 *digest = rechecked_digest(env, *partition);
-                floors.extend(shard.floor(*partition).get().to_le_bytes());
+                floors.extend(shard.floors().floor(*partition).get().to_le_bytes());
             } else {
                 *digest = compared_digest(env, (*partition).into());
             }
@@ -573,7 +574,7 @@ impl Repair {
         call: Call,
         step: Step,
     ) -> bool {
-        let few_keys = |span| here.env.local.shard().stored_len(span) <= WHOLE_KEYS_MAX;
+        let few_keys = |span| here.env.local.shard().contents().stored_len(span) <= WHOLE_KEYS_MAX;
         let step = match step {
             Step::Compare(span) | Step::Exchange(span, _) if is_large(here.env, span) => {
                 Step::Compare(span)
@@ -599,7 +600,7 @@ impl Repair {
                     leaves,
                     takes: match here.replica.retired().contains(partition) {
                         true => Takes::Nothing,
-                        false => Takes::Above(here.env.local.shard().floor(partition)),
+                        false => Takes::Above(here.env.local.shard().floors().floor(partition)),
                     },
                     entries: Entries(&bytes),
                 });
@@ -690,22 +691,31 @@ impl Repair {
 
     fn scan(&mut self, env: &Env, span: Span, now: UnixMs, mut visit: impl FnMut(StoredItem<'_>)) {
         let shard = env.local.shard();
-        self.counters.keys_scanned += shard.stored_len(span) as u64;
-        shard.scan_stored(span, |item| visit(as_sent(env, item, now)));
+        self.counters.keys_scanned += shard.contents().stored_len(span) as u64;
+        shard
+            .contents()
+            .scan_stored(span, |item| visit(as_sent(env, item, now)));
     }
 }
 
 /// Whether a span has too many keys to scan in one step, and can be halved.
 pub(super) fn is_large(env: &Env, span: Span) -> bool {
-    env.local.shard().stored_len(span) > env.config.span_keys_max && span.halves().is_some()
+    env.local.shard().contents().stored_len(span) > env.config.span_keys_max
+        && span.halves().is_some()
 }
 
 /// About how many keys a step for this span looks at.
 pub(in crate::cluster) fn scan_cost(env: &Env, span: Span) -> usize {
     let shard = env.local.shard();
     // Picking a span's keys from a table takes a look at all of them.
-    let table = shard.step_from(span.start()).map_or(0, |(_, len)| len);
-    let keys = shard.stored_len(span).min(env.config.span_keys_max);
+    let table = shard
+        .contents()
+        .step_from(span.start())
+        .map_or(0, |(_, len)| len);
+    let keys = shard
+        .contents()
+        .stored_len(span)
+        .min(env.config.span_keys_max);
     keys.max(table)
 }
 
@@ -724,7 +734,7 @@ pub(super) fn with_hash(
     hash: KeyHash,
     now: UnixMs,
 ) -> impl Iterator<Item = StoredItem<'_>> {
-    let items = env.local.shard().stored_with_hash(hash);
+    let items = env.local.shard().contents().stored_with_hash(hash);
     let items = items.filter(move |item| KeyHash::of(item.key()) == hash);
     items.map(move |item| as_sent(env, item, now))
 }

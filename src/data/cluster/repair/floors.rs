@@ -79,7 +79,7 @@ impl Repair {
     ) {
         let is_alone = env.view.owns(partition) && env.view.co_owners(partition).next().is_none();
         let shard = env.local.shard_mut();
-        let horizon = match shard.horizon(partition) {
+        let horizon = match shard.floors().horizon(partition) {
             _ if !replica.holds(partition) => None,
             _ if is_alone => Some(Version::MAX),
             None | Some(Version::MAX) => Some(Version::ZERO),
@@ -111,9 +111,12 @@ pub(super) fn begin_alone(env: &mut Env, partition: PartitionId, old: &View) {
 /// The digest by which replicas compare a span. That of a whole partition covers the floor.
 pub(super) fn compared_digest(env: &Env, span: Span) -> Digest {
     let shard = env.local.shard();
-    match shard.floor(span.partition()) {
-        floor if floor == Version::ZERO || !span.is_whole() => shard.digest(span),
-        floor => shard.digest(span).with(Digest(splitmix64(floor.get()))),
+    match shard.floors().floor(span.partition()) {
+        floor if floor == Version::ZERO || !span.is_whole() => shard.contents().digest(span),
+        floor => shard
+            .contents()
+            .digest(span)
+            .with(Digest(splitmix64(floor.get()))),
     }
 }
 
@@ -124,7 +127,7 @@ pub(super) fn rechecked_digest(env: &Env, partition: PartitionId) -> Digest {
     let forgets = shard.is_full() || view.co_owners(partition).all(|it| view.reachable(it));
     match forgets || planted(Mutation::OverdueNeverCompared) {
         true => shard.live_digest(partition),
-        false => shard.digest(partition),
+        false => shard.contents().digest(partition),
     }
 }
 
@@ -149,7 +152,7 @@ pub(super) fn adopt_floor(here: &mut Here<'_>, span: Span, peer: &PeerFloor) {
     // The other spans may have items to fetch. Above this floor, tombstones stand in for it.
     let floor = match span.is_whole() {
         true => peer.floor,
-        false => here.env.local.shard().floor(partition),
+        false => here.env.local.shard().floors().floor(partition),
     };
     let mut to_deny = Vec::new();
     if peer.leaves != 0 && !planted(Mutation::SyncIgnoresFloor) {

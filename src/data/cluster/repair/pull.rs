@@ -279,6 +279,7 @@ fn put_piece(
 ) -> Option<u32> {
     let shard = env.local.shard_mut();
     let heat = shard
+        .contents()
         .stored_with_hash(hash)
         .next()
         .map_or(Heat::UNKNOWN, |item| item.heat());

@@ -95,7 +95,7 @@ impl Repair {
         reply: &mut Vec<u8>,
     ) {
         let holding = replica.holds(span.partition());
-        let floor = env.local.shard().floor(span.partition());
+        let floor = env.local.shard().floors().floor(span.partition());
         let is_same = compared_digest(env, span) == digest;
         if is_same && span.is_whole() {
             let floor = Version::ZERO;
@@ -120,7 +120,7 @@ impl Repair {
     ) {
         let partition = op.span.partition();
         budget.charge_keys(scan_cost(here.env, op.span));
-        let floor = here.env.local.shard().floor(partition);
+        let floor = here.env.local.shard().floors().floor(partition);
         let holding = here.replica.holds(partition);
         if is_large(here.env, op.span) {
             return Answer::Large { holding, floor }.encode(reply);
@@ -221,7 +221,12 @@ pub(in crate::cluster) fn handle_compare_many(
         let is_same = match floor {
             None => compared_digest(here.env, partition.into()) == digest,
             Some(_) => {
-                holding && [shard.live_digest(partition), shard.digest(partition)].contains(&digest)
+                holding
+                    && [
+                        shard.live_digest(partition),
+                        shard.contents().digest(partition),
+                    ]
+                    .contains(&digest)
             }
         };
         // With the same live items, there is nothing to fetch first, and nothing that the floor denies.

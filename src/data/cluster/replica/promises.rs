@@ -541,7 +541,10 @@ impl Replica {
         let shard = env.local.shard();
         self.promises
             .forget(steps, env.config.promises_kept, now, |hash| {
-                let items = shard.stored_with_hash(hash).map(|item| item.resident());
+                let items = shard
+                    .contents()
+                    .stored_with_hash(hash)
+                    .map(|item| item.resident());
                 items.map(|item| (item.version, item.origin)).max()
             });
     }

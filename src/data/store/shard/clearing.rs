@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use super::super::item::{Body, ItemId, NewItem, Resident};
 use super::super::marks::{Fate, Mark, Marks, Name};
-use super::super::span::Position;
-use super::super::sweeper::{SAMPLE_FINDS_MIN, SAMPLE_ITEMS, Scope};
+use super::super::sweeper::{SAMPLE_FINDS_MIN, Scope};
 use super::super::tag_marks::TagMarks;
 use super::super::write::{Content, Write};
 use super::{Replaces, Shard};
@@ -139,32 +138,17 @@ impl Shard {
         self.sweeper.request(scope, now);
     }
 
-    /// Counts the marked items in a sample. It has the same share of each table, because a hash tag
-    /// puts similar keys together.
-    fn sample_marked(&mut self) -> usize {
-        let stored = self.inventory.stored_total().max(SAMPLE_ITEMS);
-        let (mut next, mut passed, mut sampled, mut marked) = (Position::START, 0, 0, 0);
-        while let Some((span, len)) = self.step_from(next) {
-            (next, passed) = (span.end(), passed + len);
-            let due = passed * SAMPLE_ITEMS / stored;
-            for id in self.ids(span).take(due - sampled) {
-                marked += usize::from(self.invalidations.fate_of(&self.slab[id]) != Fate::Kept);
-            }
-            sampled = due;
-        }
-        self.stats.swept += sampled as u64;
-        marked
-    }
-
     /// Applies clears and marks: removes, or flags as stale, at most `steps_max` items. Scans about
     /// as many, give or take a table and a sample.
     ///
     /// Returns whether there is more to do.
     pub fn clear_step(&mut self, steps_max: usize, now: UnixMs) -> bool {
-        if self.sweeper.deferral_mut().take_due_sample(now)
-            && self.sample_marked() >= SAMPLE_FINDS_MIN
-        {
-            self.sweeper.deferral().end();
+        if self.sweeper.deferral_mut().take_due_sample(now) {
+            let sample = self.contents().sample_marked();
+            self.stats.swept += sample.sampled as u64;
+            if sample.marked >= SAMPLE_FINDS_MIN {
+                self.sweeper.deferral().end();
+            }
         }
         self.sweeper.begin_if_due(now);
         let mut left = steps_max;
@@ -172,10 +156,10 @@ impl Shard {
             && let Some((span, looked_at)) = self
                 .sweeper
                 .position()
-                .and_then(|next| self.step_from(next))
+                .and_then(|next| self.contents().step_from(next))
         {
             self.partitions.fetch_keys(&self.slab, span);
-            let ids = self.ids(span);
+            let ids = self.contents().ids(span);
             let fates = ids.map(|id| (id, self.invalidations.fate_of(&self.slab[id])));
             let marked = fates.filter(|(_, fate)| *fate != Fate::Kept && !is_left_out(*fate));
             let marked: Vec<_> = marked.take(left).collect();

@@ -32,33 +32,12 @@ const REAP_LAG_MS_MAX: u64 = 500;
 pub type Spare<'a> = &'a mut dyn FnMut(StoredItem<'_>) -> Option<UnixMs>;
 
 impl Shard {
-    /// The floor of one of this core's partitions.
-    #[inline]
-    pub fn floor(&self, partition: PartitionId) -> Version {
-        self.floors.floor(partition)
-    }
-
-    /// The horizon of one of this core's partitions; `None` while it is not held.
-    pub fn horizon(&self, partition: PartitionId) -> Option<Version> {
-        self.floors.horizon(partition)
-    }
-
     /// Records up to which version a partition has every acknowledged write.
     pub fn set_horizon(&mut self, partition: PartitionId, horizon: Option<Version>) {
         if horizon > self.floors.horizon(partition) {
             self.inventory.recheck_overdue();
         }
         self.floors.set_horizon(partition, horizon);
-    }
-
-    /// Raises a partition's floor. Its items stay.
-    pub fn raise_floor(&mut self, partition: PartitionId, floor: Version) {
-        self.floors.raise(partition, floor);
-    }
-
-    /// Discards a partition's floor and horizon, which describe another history than its cluster's.
-    pub fn reset_floor(&mut self, partition: PartitionId) {
-        self.floors.reset(partition);
     }
 
     /// Frees the items of a span, up to a peer's floor, that `is_denied`. The caller must leave the
@@ -69,9 +48,9 @@ impl Shard {
         floor: Version,
         mut is_denied: impl FnMut(StoredItem<'_>) -> bool,
     ) {
-        let ids = self.ids(span);
+        let ids = self.contents().ids(span);
         let covered = ids.filter(|&id| self.slab[id].version() <= floor);
-        let denied = covered.filter(|&id| self.stored(id).is_some_and(&mut is_denied));
+        let denied = covered.filter(|&id| self.contents().stored(id).is_some_and(&mut is_denied));
         let denied: Vec<_> = denied.collect();
         for &id in &denied {
             self.note_denied(id);
@@ -173,7 +152,8 @@ impl Shard {
 
     /// A partition's digest without its overdue tombstones, which owners forget at different moments.
     pub fn live_digest(&self, partition: PartitionId) -> Digest {
-        self.digest(partition)
+        self.contents()
+            .digest(partition)
             .without(self.floors.overdue(partition))
     }
 

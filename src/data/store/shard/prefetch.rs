@@ -1,35 +1,12 @@
 //! Loads items into the CPU cache ahead of their use.
 
-use super::super::item::{ItemId, ValueView};
+use super::super::cpu_cache::fetch;
+use super::super::item::ItemId;
 use super::Shard;
 use crate::hash::KeyHash;
 
 /// Maximum keys per [`Shard::prefetch`]: a few more than the loads a CPU core can have in flight.
 pub const PREFETCHED_MAX: usize = 16;
-
-/// The size of a CPU cache line.
-pub(super) const LINE_BYTES: usize = 64;
-
-/// How many leading cache lines to touch, plus the last. The hardware prefetcher loads the rest.
-pub(super) const LINES_MAX: usize = 8;
-
-/// Touches a key and its value to load them into the CPU cache.
-#[inline]
-pub(in crate::store) fn look_at(key: &[u8], value: ValueView<'_>) -> u64 {
-    u64::from(key.first().unwrap_or(&0) ^ look_at_lines(value.bytes()))
-}
-
-#[inline]
-pub(super) fn look_at_lines(bytes: &[u8]) -> u8 {
-    let mut seen = *bytes.last().unwrap_or(&0);
-    for line in 0..LINES_MAX {
-        match bytes.get(line * LINE_BYTES) {
-            Some(byte) => seen ^= byte,
-            None => break,
-        }
-    }
-    seen
-}
 
 impl Shard {
     /// Loads the items of these keys into the CPU cache ahead of their lookups. Changes nothing.
@@ -41,7 +18,7 @@ impl Shard {
     ///
     /// Ignores keys beyond the first [`PREFETCHED_MAX`].
     pub fn prefetch(&self, hashes: &[KeyHash]) {
-        self.fetch(self.guesses(hashes));
+        fetch(&self.slab, self.guesses(hashes));
     }
 
     /// The same without the values.
@@ -70,15 +47,5 @@ impl Shard {
             ));
         }
         self.prefetch(hashes);
-    }
-
-    /// Loads these items into the CPU cache. No load depends on an item's header.
-    #[inline]
-    pub(super) fn fetch(&self, ids: impl Iterator<Item = ItemId>) {
-        let mut seen = 0;
-        for id in ids {
-            seen ^= look_at_lines(self.slab[id].bytes());
-        }
-        std::hint::black_box(seen);
     }
 }

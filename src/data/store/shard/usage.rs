@@ -5,7 +5,6 @@ use super::super::accounts::NamespaceUsage;
 use super::super::curve::{CurveCounts, Room, Value};
 use super::super::eviction::Policy;
 use super::super::item::{ItemId, ItemView};
-use super::super::span::Span;
 use super::Shard;
 use crate::clock::UnixMs;
 use crate::hash::KeyHash;
@@ -143,37 +142,5 @@ impl Shard {
     /// How many keys the curve rests on.
     pub fn sampled_keys(&self) -> usize {
         self.curve.keys()
-    }
-
-    /// The key and the memory of each value in a span, in an order unrelated to both. Yields
-    /// `None` for a tombstone, a cleared value or a [large one](Shard::large_sizes), so that each step is short.
-    pub fn sizes(&self, span: impl Into<Span>) -> impl Iterator<Item = Option<(&[u8], usize)>> {
-        self.ids(span).map(|id| {
-            let item = self.slab.item(id);
-            let is_shown = !item.is_tombstone() && self.invalidations.fate_of(&item).is_shown();
-            (is_shown && item.large().is_none()).then(|| (item.block.key(), item.charge()))
-        })
-    }
-
-    /// The hash and the memory of each value that is stored outside its item, from a place in their
-    /// table on. Yields `None` for a vacant place.
-    pub fn large_sizes(&self, from: usize) -> impl Iterator<Item = Option<(KeyHash, usize)>> {
-        self.slab.shared.sizes(from)
-    }
-
-    /// The memory of all those values.
-    pub fn large_bytes(&self) -> usize {
-        self.slab.shared.bytes()
-    }
-
-    /// The key and the memory of one of them, unless it is cleared.
-    pub fn large_item(&self, hash: KeyHash) -> Option<(&[u8], usize)> {
-        let mut items = self
-            .partitions
-            .with_hash(&self.slab, hash)
-            .map(|id| self.slab.item(id));
-        let item = items
-            .find(|item| item.large().is_some() && self.invalidations.fate_of(item).is_shown())?;
-        Some((item.block.key(), item.charge()))
     }
 }

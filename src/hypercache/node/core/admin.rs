@@ -151,7 +151,13 @@ impl Core {
     }
 
     fn step_from(&self, start: Position) -> Option<(Span, usize)> {
-        self.env.cluster.borrow().local().shard().step_from(start)
+        self.env
+            .cluster
+            .borrow()
+            .local()
+            .shard()
+            .contents()
+            .step_from(start)
     }
 
     fn keys_of(&self, span: Span) -> Vec<Box<[u8]>> {
@@ -159,7 +165,9 @@ impl Core {
         let cluster = self.env.cluster.borrow();
         let shard = cluster.local().shard();
         let now = self.env.now();
-        shard.scan(span, now, |item| keys.push(Box::from(item.key)));
+        shard
+            .contents()
+            .scan(span, now, |item| keys.push(Box::from(item.key)));
         keys
     }
 
@@ -172,8 +180,8 @@ impl Core {
             .take_while(|partition| partition.index() < end)
             .map(|partition| PartitionDigest {
                 partition,
-                digest: shard.digest(partition).0,
-                items: shard.stored_len(partition),
+                digest: shard.contents().digest(partition).0,
+                items: shard.contents().stored_len(partition),
             })
             .collect()
     }

@@ -190,7 +190,7 @@ impl KeyScan {
                 break;
             }
             let is_wanted = is_in(&self.scope, partition) && partition.core(cores) == core;
-            let step = is_wanted.then(|| shard.step_from(self.positions.start));
+            let step = is_wanted.then(|| shard.contents().step_from(self.positions.start));
             let Some((span, items)) = step.flatten() else {
                 self.positions.start = Position::of_partition(partition.index() + 1);
                 continue;
@@ -202,7 +202,7 @@ impl KeyScan {
                 looked_at += stored.len() * pattern_len / COMPARISONS_PER_ITEM;
                 is_listed(stored, namespace.as_ref(), &filter)
             };
-            for item in shard.stored_by_key(span, is_wanted) {
+            for item in shard.contents().stored_by_key(span, is_wanted) {
                 let mut write = item.resident();
                 // A value of another type hides an older one on a lagging replica.
                 write.tombstone |= self.type_name.is_some_and(|wanted| {
@@ -249,7 +249,7 @@ impl KeyScan {
             .and_then(|it| shard.inventory().stored_lens(it));
         self.end_with_counts(core, cores, |partition| match lens {
             Some(lens) => lens.get(partition.place(cores)).copied(),
-            None => Some(shard.stored_len(partition) as u32),
+            None => Some(shard.contents().stored_len(partition) as u32),
         });
     }
 
@@ -673,7 +673,9 @@ mod tests {
     fn a_scope_skips_other_partitions() {
         let store = filled(5_000);
         let partitions = || PartitionId::all().step_by(7);
-        let stored = partitions().map(|one| store.shard().stored_len(one)).sum();
+        let stored = partitions()
+            .map(|one| store.shard().contents().stored_len(one))
+            .sum();
         let mut asked = Request::of_partitions(Position::START, PARTITION_COUNT, b"*");
         asked.scope = Some(Arc::new(partitions().collect()));
         let (scan, looked_at) = ask_peer(&asked, &store);

@@ -646,6 +646,7 @@ fn the_owner_that_is_not_asked_hears_of_the_use() {
     let heat = |node: &Coordinator| {
         node.local()
             .shard()
+            .contents()
             .stored_with_hash(KeyHash::of(b"k"))
             .next()
             .unwrap()

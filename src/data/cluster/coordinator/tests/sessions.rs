@@ -96,7 +96,8 @@ impl Pair {
 
     fn in_step(&self) -> bool {
         let [one, other] = [0, 1].map(|node| self.nodes[node].local().shard());
-        PartitionId::all().all(|partition| one.digest(partition) == other.digest(partition))
+        PartitionId::all()
+            .all(|partition| one.contents().digest(partition) == other.contents().digest(partition))
     }
 
     fn keys_scanned(&self) -> [u64; 2] {
@@ -200,7 +201,7 @@ fn one_frame_has_few_keys_looked_through_however_much_it_asks() {
         .handle_frame(&frame, pair.now, &mut reply)
         .unwrap();
     let shard = pair.nodes[1].local().shard();
-    let lens = PartitionId::all().map(|partition| shard.stored_len(partition));
+    let lens = PartitionId::all().map(|partition| shard.contents().stored_len(partition));
     let largest = lens.max().unwrap();
     let scanned = pair.keys_scanned()[1] as usize;
     let bounds = SCANNED_KEYS_MAX - largest..=SCANNED_KEYS_MAX + largest;
@@ -269,7 +270,7 @@ fn one_tick_drops_few_keys_of_a_partition_that_others_own() {
         cluster
             .repair
             .drop_retired(&mut cluster.env, &mut cluster.replica);
-        lens.push(cluster.local().shard().stored_len(partition));
+        lens.push(cluster.local().shard().contents().stored_len(partition));
     }
     assert_eq!(lens, [KEYS - DROPPED_KEYS_MAX, 10, 0]);
 }
@@ -282,8 +283,14 @@ fn comparing_nodes_in_step_costs_little_and_looks_through_no_key() {
             pair.store(node, &key.to_le_bytes(), key, b"v");
         }
     }
-    let held = PartitionId::all()
-        .filter(|&partition| pair.nodes[0].local().shard().stored_len(partition) > 0);
+    let held = PartitionId::all().filter(|&partition| {
+        pair.nodes[0]
+            .local()
+            .shard()
+            .contents()
+            .stored_len(partition)
+            > 0
+    });
     assert_eq!(held.count(), PARTITION_COUNT);
 
     let traffic = pair.session(0);
@@ -621,7 +628,7 @@ fn a_flood_of_writes_before_the_copy_does_not_push_out_the_hot_items() {
 fn a_node_that_owns_nothing_there_has_a_verdict_for_each_partition() {
     let mut here = coordinator("n0", &view_of(0, 2, 1));
     let all: Vec<_> = PartitionId::all()
-        .map(|partition| (partition, here.local().shard().digest(partition)))
+        .map(|partition| (partition, here.local().shard().contents().digest(partition)))
         .collect();
     let mut bytes = Vec::new();
     put_partition_digests(&mut bytes, &all);

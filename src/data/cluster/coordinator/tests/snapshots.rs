@@ -92,12 +92,15 @@ fn read(core: &mut Coordinator, file: &[u8]) -> Result<u64, Unusable> {
 fn known(core: &Coordinator) -> Vec<Known> {
     let mut known = Vec::new();
     for partition in PartitionId::all() {
-        core.local().shard().scan_stored(partition, |item| {
-            let value = item.value().map(|value| value.bytes().to_vec());
-            let attributes = item.attributes().bytes().to_vec();
-            let resident = format!("{:?}", item.resident());
-            known.push((item.key().to_vec(), resident, attributes, value));
-        });
+        core.local()
+            .shard()
+            .contents()
+            .scan_stored(partition, |item| {
+                let value = item.value().map(|value| value.bytes().to_vec());
+                let attributes = item.attributes().bytes().to_vec();
+                let resident = format!("{:?}", item.resident());
+                known.push((item.key().to_vec(), resident, attributes, value));
+            });
     }
     known.sort();
     known

@@ -30,7 +30,10 @@ fn a_new_mark_hides_items_and_visits_no_partition() {
         .set_horizon(hash.partition(), None);
     cluster.set_view(marked(view(1)), NOW);
     assert!(cluster.env.local.get(hash, b"k", NOW).is_none());
-    assert_eq!(cluster.env.local.shard().horizon(hash.partition()), None);
+    assert_eq!(
+        cluster.env.local.shard().floors().horizon(hash.partition()),
+        None
+    );
 }
 
 #[test]

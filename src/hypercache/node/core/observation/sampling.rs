@@ -235,7 +235,7 @@ fn is_crowded(cluster: &Coordinator) -> bool {
     let least = (shard.inventory().stored_total() / CROWDED_SHARE).max(CROWDED_ITEMS_MIN);
     Placement::chosen() == Placement::Slots
         && shard.is_full()
-        && shard.largest_partition_len() >= least
+        && shard.contents().largest_partition_len() >= least
 }
 
 /// Samples large values by their bytes, because a few can outweigh all others. Returns the largest.
@@ -243,17 +243,23 @@ async fn sample_large_items(
     cluster: &RefCell<Coordinator>,
     items: &mut Vec<SampledItem>,
 ) -> Vec<(Vec<u8>, usize)> {
-    let bytes_per_sample = 1 + cluster.borrow().local().shard().large_bytes() / ITEMS_SAMPLED_MIN;
+    let bytes_per_sample =
+        1 + cluster.borrow().local().shard().contents().large_bytes() / ITEMS_SAMPLED_MIN;
     let mut largest = BTreeSet::new();
     let mut passed_bytes = 0;
     for from in (0..).step_by(ITEMS_PER_TURN) {
         runtime::yield_to_io().await;
         let cluster = cluster.borrow();
         let shard = cluster.local().shard();
-        if shard.large_sizes(from).next().is_none() {
+        if shard.contents().large_sizes(from).next().is_none() {
             break;
         }
-        for (hash, bytes) in shard.large_sizes(from).take(ITEMS_PER_TURN).flatten() {
+        for (hash, bytes) in shard
+            .contents()
+            .large_sizes(from)
+            .take(ITEMS_PER_TURN)
+            .flatten()
+        {
             largest.insert((bytes, hash));
             if largest.len() > LARGEST_MAX {
                 largest.pop_first();
@@ -264,6 +270,7 @@ async fn sample_large_items(
                 let weight = (bytes_per_sample as f64 / bytes as f64).max(1.0);
                 items.extend(
                     shard
+                        .contents()
                         .large_item(hash)
                         .map(|item| SampledItem::new(item, weight)),
                 );
@@ -273,7 +280,7 @@ async fn sample_large_items(
     let cluster = cluster.borrow();
     let found = largest
         .iter()
-        .filter_map(|&(_, hash)| cluster.local().shard().large_item(hash));
+        .filter_map(|&(_, hash)| cluster.local().shard().contents().large_item(hash));
     found.map(|(key, bytes)| (key.to_vec(), bytes)).collect()
 }
 
@@ -289,12 +296,12 @@ async fn sample_items(cluster: &RefCell<Coordinator>, meter: &Meter) -> Vec<Samp
         while read < turn_ends {
             let cluster = cluster.borrow();
             let shard = cluster.local().shard();
-            let Some((span, len)) = shard.step_from(next) else {
+            let Some((span, len)) = shard.contents().step_from(next) else {
                 break;
             };
             (next, passed) = (span.end(), passed + len);
             let due = (passed * wanted / stored.max(wanted)).min(wanted);
-            for item in shard.sizes(span).take(due - read) {
+            for item in shard.contents().sizes(span).take(due - read) {
                 read += 1;
                 items.extend(item.map(|item| SampledItem::new(item, 1.0)));
             }

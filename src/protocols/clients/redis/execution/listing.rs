@@ -125,7 +125,7 @@ impl Listing {
         let own = own.filter(|&partition| view.owns(partition));
         let shard = cluster.local().shard();
         // A large partition ends its own round, and says nothing about the others.
-        let lens = own.map(|partition| shard.stored_len(partition).min(keys));
+        let lens = own.map(|partition| shard.contents().stored_len(partition).min(keys));
         let (own, here) = lens.fold((0, 0), |(own, here), len| (own + 1, here + len));
         let partitions = partitions_for(keys, own, here);
         let is_sparse = |lens: &[u32]| {
