@@ -495,7 +495,11 @@ fn both_owners_cut_off(seed: u64) -> Result<(), Broken> {
     let other = (0..5).find(|it| !owners.contains(it)).unwrap();
     trial.isolate(&owners);
     trial.pass(20 * HEARTBEAT_MS);
-    if trial.world.nodes[other].membership.is_failing_over() {
+    if trial.world.nodes[other]
+        .membership
+        .situation()
+        .is_failing_over()
+    {
         return Err("a failover has begun that cannot end".into());
     }
     match trial
@@ -521,8 +525,9 @@ fn return_during_failover(seed: u64) -> Result<(), Broken> {
         },
         false,
     )?;
-    let ready =
-        |world: &World| (0..2).find(|&it| world.nodes[it].membership.stage() == Stage::Ready);
+    let ready = |world: &World| {
+        (0..2).find(|&it| world.nodes[it].membership.situation().stage() == Stage::Ready)
+    };
     trial.isolate(&[2]);
     trial.wait_until("failed over", |it| ready(it).is_some())?;
     trial.world.cut.clear();

@@ -64,7 +64,7 @@ fn join_close_together(seed: u64) -> Result<(), Broken> {
     work_until(&mut driver, &mut world, |it| it.nodes[LATE].view.joined())?;
     world.cut.extend((0..LATE).map(|node| (LATE, node)));
     world.restart(PROMPT);
-    let is_ready = |it: &World| it.nodes[0].membership.stage() == Stage::Ready;
+    let is_ready = |it: &World| it.nodes[0].membership.situation().stage() == Stage::Ready;
     work_until(&mut driver, &mut world, is_ready)?;
     world.cut.clear();
     world.cut.extend((0..FOUNDERS).map(|node| (PROMPT, node)));

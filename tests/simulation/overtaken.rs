@@ -145,7 +145,7 @@ fn newcomer() -> World {
 fn a_newcomer_that_vanishes_at_any_moment_of_a_change_loses_nothing() {
     let mut world = newcomer();
     let mut until_switched = 0_u64;
-    while world.nodes[3].membership.stage() != Stage::Switched {
+    while world.nodes[3].membership.situation().stage() != Stage::Switched {
         run(&mut world, 1);
         until_switched += 1;
         assert!(until_switched < 10_000, "it never switches");
@@ -182,7 +182,7 @@ fn owners_change_only_when_one_that_hangs_has_come_along() {
     world.restart_empty(4);
     run(&mut world, 5_000);
     for node in [0, 1, 2, 4] {
-        let stage = world.nodes[node].membership.stage();
+        let stage = world.nodes[node].membership.situation().stage();
         assert_eq!(stage, Stage::Joint, "node {node}");
     }
     // It wakes, and its clients write before it has heard of anything.
@@ -196,7 +196,7 @@ fn owners_change_only_when_one_that_hangs_has_come_along() {
         Placement::Hash => 1,
         Placement::Slots => 3,
     };
-    assert_eq!(world.nodes[0].membership.epoch(), 1 + waves);
+    assert_eq!(world.nodes[0].membership.situation().epoch(), 1 + waves);
     assert_all_found(&mut world, &[0, 1, 2, 3, 4], &acknowledged);
 }
 
@@ -245,7 +245,7 @@ fn a_newcomer_that_was_given_up_copies_anew() {
     };
     let mut world = joining();
     let mut until_ready = 0_u64;
-    while world.nodes[4].membership.stage() != Stage::Ready {
+    while world.nodes[4].membership.situation().stage() != Stage::Ready {
         run(&mut world, 1);
         until_ready += 1;
         assert!(until_ready < 10_000, "it never is");
@@ -293,7 +293,7 @@ fn a_newcomer_that_all_were_ready_for_holds_what_it_copied() {
     };
     let mut world = joining();
     let mut until_ready = 0_u64;
-    while world.nodes[1].membership.stage() != Stage::Ready {
+    while world.nodes[1].membership.situation().stage() != Stage::Ready {
         run(&mut world, 1);
         until_ready += 1;
         assert!(until_ready < 10_000, "it never is");
@@ -356,13 +356,16 @@ fn a_restarted_founder_founds_no_second_cluster() {
             world.restart_empty(newcomer);
             settle(&mut world, 20_000).unwrap();
         }
-        let epoch = world.nodes[0].membership.epoch();
+        let epoch = world.nodes[0].membership.situation().epoch();
         for restarted in 0..nodes + spares {
             world.restart_empty(restarted);
             for _ in 0..300 {
                 run(&mut world, 5);
                 for node in (0..nodes + spares).filter(|&node| node != restarted) {
-                    assert!(world.nodes[node].membership.epoch() >= epoch, "{node}");
+                    assert!(
+                        world.nodes[node].membership.situation().epoch() >= epoch,
+                        "{node}"
+                    );
                 }
             }
             settle(&mut world, 60_000).unwrap();
@@ -384,7 +387,7 @@ fn one_that_remains_of_two_settles() {
     };
     let mut world = leaving();
     let mut until_settled = 0_u64;
-    while world.nodes[1].membership.epoch() != 2 {
+    while world.nodes[1].membership.situation().epoch() != 2 {
         run(&mut world, 1);
         until_settled += 1;
         assert!(until_settled < 10_000, "it never does");
@@ -424,7 +427,11 @@ fn a_change_that_nobody_began_in_this_life_can_be_given_up() {
     run(&mut world, 200_000);
     for node in 0..3 {
         let membership = &world.nodes[node].membership;
-        assert!(membership.placed(), "{node}: {:?}", membership.stage());
-        assert_eq!(membership.reading().members().len(), 3);
+        assert!(
+            membership.placed(),
+            "{node}: {:?}",
+            membership.situation().stage()
+        );
+        assert_eq!(membership.situation().reading().members().len(), 3);
     }
 }

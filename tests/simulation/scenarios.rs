@@ -465,7 +465,12 @@ fn a_cluster_grows_from_three_to_five_at_once_and_shrinks_back_at_once() {
     assert_eq!(refused, 0);
     settle(&mut world, 20_000).unwrap();
     assert_eq!(world.up().collect::<Vec<_>>(), [0, 2, 3]);
-    let placed = world.nodes[0].membership.reading().members().len();
+    let placed = world.nodes[0]
+        .membership
+        .situation()
+        .reading()
+        .members()
+        .len();
     assert_eq!(
         placed, 3,
         "two that could not be spared have lost their places"
@@ -523,7 +528,7 @@ fn a_rolling_restart_changes_no_owners() {
         settle(&mut world, 20_000).unwrap();
     }
     all_read(&mut world, "kept");
-    assert_eq!(world.nodes[0].membership.epoch(), 1);
+    assert_eq!(world.nodes[0].membership.situation().epoch(), 1);
 }
 
 /// How many changes were done, unknown and refused, for each node, while clients of all nodes added to one key as

@@ -1700,7 +1700,10 @@ impl World {
     pub fn describe(&self) -> String {
         let describe = |node: &Process| {
             let membership = &node.membership;
-            let rosters = (membership.reading(), membership.also());
+            let rosters = (
+                membership.situation().reading(),
+                membership.situation().also(),
+            );
             let missing = node.cores.iter().map(|core| core.sync().missing());
             let members = membership.members().map(|member| {
                 let Member {
@@ -1762,7 +1765,7 @@ impl World {
     pub fn broken(&self) -> usize {
         let is_placed = |node: &Process| {
             self.up()
-                .any(|up| self.nodes[up].membership.may_own(&node.id))
+                .any(|up| self.nodes[up].membership.situation().may_own(&node.id))
         };
         let nodes = self.nodes.iter();
         nodes.filter(|node| !node.up && is_placed(node)).count()
@@ -1772,7 +1775,7 @@ impl World {
     pub fn survivable(&self) -> usize {
         let rosters = self.up().flat_map(|index| {
             let membership = &self.nodes[index].membership;
-            std::iter::once(membership.reading()).chain(membership.also())
+            std::iter::once(membership.situation().reading()).chain(membership.situation().also())
         });
         let smallest = rosters.map(|roster| roster.members().len()).min();
         (smallest.unwrap_or(0).min(self.settings.replication)).saturating_sub(1) / 2
@@ -1789,7 +1792,7 @@ impl World {
         };
         // The others may switch to a newcomer before they learn that it has restarted empty.
         let is_empty_newcomer = |node: &Process| {
-            !node.membership.reading().contains(&node.id)
+            !node.membership.situation().reading().contains(&node.id)
                 && node.cores.iter().any(|core| core.sync().missing() > 0)
         };
         let is_strong = |node: &Process| {
@@ -1799,8 +1802,13 @@ impl World {
                 && !is_empty_newcomer(node)
         };
         let is_read = |node: &Process| {
-            self.up()
-                .any(|reader| self.nodes[reader].membership.reading().contains(&node.id))
+            self.up().any(|reader| {
+                self.nodes[reader]
+                    .membership
+                    .situation()
+                    .reading()
+                    .contains(&node.id)
+            })
         };
         let nodes = self.nodes.iter();
         nodes

@@ -151,6 +151,7 @@ pub use returning::Checkpoint;
 use returning::Remembered;
 pub use roster::{Absence, Replication, Roster, RosterId};
 pub use roster_change::Stage;
+pub use situation::Situation;
 pub use standing::{Abstention, PartnersWish, Places, Progress, Standing, Terms};
 pub use tag_log_fields::{BATCH_TAGS_MAX, Position, TagBatch, Tags};
 pub use tenure::Awaited;

@@ -102,7 +102,7 @@ impl Node {
             takes_clients: membership.takes_clients(member),
             state: member.state,
             incarnation: member.incarnation,
-            placed: membership.may_own(&member.identity.id),
+            placed: membership.situation().may_own(&member.identity.id),
             holding: member.standing.holding,
             draining: member.standing.draining,
             abstention: membership.abstention(member),
@@ -152,40 +152,43 @@ impl Views {
         let excused = excused
             .filter_map(|it| self.number(&it.identity.id))
             .collect();
-        let reading = self.share(membership.reading(), placements);
-        let also = membership.also().map(|roster| match roster.copies() {
-            // Nothing is handed over to a stand-in, so the owners change in one step.
-            1 if membership.is_failing_over() => Shares {
-                roster: roster.clone(),
-                ..reading.clone()
-            },
-            _ => self.share(roster, placements),
-        });
+        let reading = self.share(membership.situation().reading(), placements);
+        let also = membership
+            .situation()
+            .also()
+            .map(|roster| match roster.copies() {
+                // Nothing is handed over to a stand-in, so the owners change in one step.
+                1 if membership.situation().is_failing_over() => Shares {
+                    roster: roster.clone(),
+                    ..reading.clone()
+                },
+                _ => self.share(roster, placements),
+            });
         let view = View::new(Parts {
             version: membership.version(),
             me,
             nodes,
             replication: match membership.joined() {
-                true => membership.reading().copies(),
+                true => membership.situation().reading().copies(),
                 false => self.replication,
             },
             founding: membership.founding(),
             has_predecessor: membership.has_predecessor(),
             virtual_nodes: self.virtual_nodes,
             joined: membership.joined(),
-            epoch: membership.epoch(),
-            stage: membership.stage(),
+            epoch: membership.situation().epoch(),
+            stage: membership.situation().stage(),
             reading,
             also,
-            copying: membership.copying(),
+            copying: membership.situation().copying(),
             excused,
             stalls: membership.stalls(),
             fenced: membership.fenced(),
-            is_sealed: membership.is_sealed(),
-            is_closing: membership.is_closing(),
-            majority_lost: membership.is_majority_lost(),
+            is_sealed: membership.situation().is_sealed(),
+            is_closing: membership.situation().is_closing(),
+            majority_lost: membership.situation().is_majority_lost(),
             placed: membership.placed(),
-            leavers_agreed: membership.leavers_agreed(),
+            leavers_agreed: membership.situation().leavers_agreed(),
             cleared: ledger.cleared(),
             marks: Arc::clone(ledger.marks()),
             outdated: membership.is_outdated(),
@@ -247,7 +250,7 @@ pub struct Parts {
     pub reading: Shares,
     /// The owners in the second write roster, during a rebalance.
     pub also: Option<Shares>,
-    /// See [`Membership::copying`].
+    /// See [`Situation::copying`](super::membership::Situation::copying).
     pub copying: u64,
     /// See [`Membership::is_excused`].
     pub excused: Vec<NodeIx>,
@@ -255,11 +258,11 @@ pub struct Parts {
     pub stalls: u64,
     /// Whether the others may have removed this node.
     pub fenced: bool,
-    /// See [`Membership::is_sealed`].
+    /// See [`Situation::is_sealed`](super::membership::Situation::is_sealed).
     pub is_sealed: bool,
-    /// See [`Membership::is_closing`].
+    /// See [`Situation::is_closing`](super::membership::Situation::is_closing).
     pub is_closing: bool,
-    /// See [`Membership::is_majority_lost`].
+    /// See [`Situation::is_majority_lost`](super::membership::Situation::is_majority_lost).
     pub majority_lost: bool,
     /// Whether no rebalance is running or needed.
     pub placed: bool,
@@ -642,7 +645,7 @@ impl View {
         }
         let end = membership.lease_end().0;
         // A store would take the cache line from all cores.
-        if self.rosters().reading == membership.reading().id()
+        if self.rosters().reading == membership.situation().reading().id()
             && end != self.lease_end.load(Ordering::Relaxed)
         {
             self.lease_end.store(end, Ordering::Relaxed);
@@ -861,7 +864,7 @@ impl View {
         })
     }
 
-    /// See [`Membership::is_closing`].
+    /// See [`Situation::is_closing`](super::membership::Situation::is_closing).
     pub fn is_closing(&self) -> bool {
         self.parts.is_closing
     }
@@ -895,7 +898,7 @@ impl View {
         self.parts.epoch
     }
 
-    /// A hash of the rebalance's participants; see [`Membership::copying`].
+    /// A hash of the rebalance's participants; see [`Situation::copying`](super::membership::Situation::copying).
     pub fn companions(&self) -> u64 {
         self.parts.copying
     }

@@ -26,11 +26,12 @@ fn join_until(
     let mut trial = Trial::new(seed, settings, false)?;
     trial.write_all(0, "old");
     trial.world.network.delay_ms_max = 10;
-    let epoch = trial.world.nodes[0].membership.epoch();
+    let epoch = trial.world.nodes[0].membership.situation().epoch();
     let ahead = |world: &World| {
         let has_reached = |&node: &usize| {
             let membership = &world.nodes[node].membership;
-            (stage..Stage::Settled).contains(&membership.stage()) || membership.epoch() > epoch
+            (stage..Stage::Settled).contains(&membership.situation().stage())
+                || membership.situation().epoch() > epoch
         };
         Vec::from_iter((0..NODES).filter(has_reached))
     };
@@ -49,7 +50,7 @@ fn join_until_last(seed: u64, founders: usize) -> Result<(Trial, usize), Broken>
 }
 
 fn sealed(world: &World) -> impl Iterator<Item = usize> {
-    (0..NODES).filter(|&node| world.nodes[node].membership.is_sealed())
+    (0..NODES).filter(|&node| world.nodes[node].membership.situation().is_sealed())
 }
 
 /// Returns whether so many nodes have sealed before the failure must have been noticed.
@@ -88,14 +89,19 @@ struct Record {
 impl Record {
     fn check(&mut self, world: &World) -> Result<(), Broken> {
         for (node, membership) in world.nodes.iter().map(|it| &it.membership).enumerate() {
-            let (epoch, stage) = (membership.epoch(), membership.stage());
+            let (epoch, stage) = (
+                membership.situation().epoch(),
+                membership.situation().stage(),
+            );
             let vote = stage.reads_old();
-            if membership.is_sealed() && *self.votes.entry((node, epoch)).or_insert(vote) != vote {
+            if membership.situation().is_sealed()
+                && *self.votes.entry((node, epoch)).or_insert(vote) != vote
+            {
                 return Err(format!("node {node} has changed its vote"));
             }
             let old = match stage {
-                Stage::Switched => membership.also().unwrap().id(),
-                _ => membership.reading().id(),
+                Stage::Switched => membership.situation().also().unwrap().id(),
+                _ => membership.situation().reading().id(),
             };
             if *self.rosters.entry(epoch).or_insert(old) != old {
                 return Err(format!("epoch {epoch} has two rosters"));
@@ -140,11 +146,11 @@ fn return_beside(seed: u64, requests: usize) -> Result<(), Broken> {
 fn return_after_failover(seed: u64) -> Result<(), Broken> {
     let (mut trial, ready) = join_until(seed, 5, (1, Stage::Ready))?;
     let sleeper = ready[0];
-    let epoch = trial.world.nodes[sleeper].membership.epoch();
+    let epoch = trial.world.nodes[sleeper].membership.situation().epoch();
     trial.isolate(&[sleeper]);
     trial.world.pause(sleeper);
     trial.wait_until("failed over", |world| {
-        (0..NODES).all(|it| it == sleeper || world.nodes[it].membership.epoch() > epoch)
+        (0..NODES).all(|it| it == sleeper || world.nodes[it].membership.situation().epoch() > epoch)
     })?;
     trial.world.network.delay_ms_max = 60;
     trial.world.cut.clear();

@@ -372,7 +372,7 @@ impl Operator {
         self.may_lose_keys |= self.world.drive(asked, |_, members, now, rng| {
             let awaited = members.awaited().members.clone();
             let lost = Vec::from_iter(awaited.iter().map(|id| &**id));
-            !members.is_majority_lost() && members.recover(now, rng, &lost).is_ok()
+            !members.situation().is_majority_lost() && members.recover(now, rng, &lost).is_ok()
         });
     }
 

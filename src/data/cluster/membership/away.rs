@@ -36,7 +36,7 @@ impl Situation<'_> {
     }
 
     /// Whether the running change of the roster is a failover.
-    pub(super) fn is_failing_over(&self) -> bool {
+    pub fn is_failing_over(&self) -> bool {
         self.target().replication.away.len() > self.base().replication.away.len()
     }
 

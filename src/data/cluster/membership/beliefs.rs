@@ -162,7 +162,8 @@ impl Membership {
         self.judge_tenure();
         for id in self.members.ids_where(|state| state == State::Left) {
             let since_ms = self.members.others[&id].member.since_ms;
-            if self.members.now_ms.saturating_sub(since_ms) >= LEFT_MEMORY_MS && !self.may_own(&id)
+            if self.members.now_ms.saturating_sub(since_ms) >= LEFT_MEMORY_MS
+                && !self.situation().may_own(&id)
             {
                 self.members.forget(&id);
             }

@@ -21,12 +21,13 @@ impl Membership {
     /// The other owners, except those that have said goodbye.
     fn rivals(&self) -> impl Iterator<Item = (&Arc<str>, &Peer)> {
         let others = self.members.others.iter();
-        others.filter(|(id, peer)| self.base().contains(id) && !peer.member.standing.gone)
+        others
+            .filter(|(id, peer)| self.situation().base().contains(id) && !peer.member.standing.gone)
     }
 
     /// When this node last knew that the silent members were no majority. `None` if they cannot be one.
     fn last_contact_ms(&self) -> Option<u64> {
-        let silent_max = self.base().members.len() / 2;
+        let silent_max = self.situation().base().members.len() / 2;
         let mut heard = Vec::from_iter(self.rivals().map(|(_, peer)| peer.said.heard_ms));
         let spare = heard.len().checked_sub(silent_max + 1)?;
         let dead = self.rivals().filter(|it| !it.1.member.state.is_probed());

@@ -64,7 +64,7 @@ impl Membership {
     pub(super) fn adopt(&mut self, message: &Message) {
         self.placing.adopt(&mut self.members, message);
         self.join_waits(message);
-        if !self.members.joined && !self.base().members().is_empty() {
+        if !self.members.joined && !self.situation().base().members().is_empty() {
             self.become_member();
         }
     }
@@ -94,7 +94,7 @@ impl Membership {
         let (situation, standing) = (self.situation(), &member.standing);
         standing.has_full_grace
             && standing.stage.reads_old()
-            && standing.target != self.target().id()
+            && standing.target != self.situation().target().id()
             && situation
                 .owners()
                 .any(|it| it.state == State::Dead && !situation.is_awaited(it))
@@ -125,7 +125,10 @@ impl Membership {
 
     /// Marks this node as joined and claims its id.
     fn become_member(&mut self) {
-        debug_assert!(!self.base().members().is_empty(), "a member has a roster");
+        debug_assert!(
+            !self.situation().base().members().is_empty(),
+            "a member has a roster"
+        );
         self.members.joined = true;
         self.founding.end(&mut self.members);
         self.members.me.incarnation = self.members.me.incarnation.max(self.born);

@@ -75,7 +75,7 @@ impl Membership {
 
     /// The cluster time until which this node may serve under the roster that it reads from.
     pub fn lease_end(&self) -> UnixMs {
-        self.lease_end_in(self.reading())
+        self.lease_end_in(self.situation().reading())
     }
 
     fn lease_end_in(&self, roster: &Roster) -> UnixMs {
@@ -99,7 +99,9 @@ impl Membership {
 
     /// Whether this node's lease lasts so many heartbeats more, also under the next roster.
     pub(super) fn has_lease_for(&self, heartbeats: u64) -> bool {
-        let end = self.lease_end().min(self.lease_end_in(self.target()));
+        let end = self
+            .lease_end()
+            .min(self.lease_end_in(self.situation().target()));
         end.0.saturating_sub(self.cluster_time().0) > heartbeats * self.members.config.heartbeat_ms
     }
 
@@ -113,7 +115,7 @@ impl Membership {
             return;
         }
         let mut grantors = self.members.ids_where(|state| state == State::Alive);
-        grantors.retain(|id| self.may_own(id));
+        grantors.retain(|id| self.situation().may_own(id));
         rng.shuffle(&mut grantors);
         for id in grantors.into_iter().take(GRANTS_MAX + 1) {
             self.send(&id, Kind::Ping, None);
@@ -122,7 +124,12 @@ impl Membership {
 
     /// The milliseconds that the answer to a ping grants; 0 for none.
     pub(super) fn grant(&mut self, to: &Arc<str>) -> u64 {
-        let is_due = self.base().copies().min(self.target().copies()) == 1
+        let is_due = self
+            .situation()
+            .base()
+            .copies()
+            .min(self.situation().target().copies())
+            == 1
             && (!self.situation().is_passed_over(to) || planted(Mutation::GrantDuringFailover));
         match self.members.others.get_mut(to) {
             Some(peer) if is_due && peer.member.state.is_probed() => {
@@ -136,7 +143,8 @@ impl Membership {
     pub(super) fn take_grant(&mut self, message: &Message) {
         // In a later epoch this node may be away already.
         let is_valid = message.founding == self.founding()
-            && (message.epoch <= self.epoch() || planted(Mutation::GrantFromLaterEpoch));
+            && (message.epoch <= self.situation().epoch()
+                || planted(Mutation::GrantFromLaterEpoch));
         let from = message.time.min(self.cluster_time());
         if let Some(peer) = self.members.others.get_mut(&message.from.id)
             && message.grant_ms > 0
@@ -151,14 +159,14 @@ impl Membership {
     /// member that it replaces.
     pub(super) fn leases_allow_change(&self) -> bool {
         let is_over = |(id, peer): (&Arc<str>, &Peer)| {
-            !(self.situation().is_passed_over(id) && self.base().is_present(id))
+            !(self.situation().is_passed_over(id) && self.situation().base().is_present(id))
                 || self
                     .members
                     .heartbeats_passed(DEAD_HEARTBEATS, peer.grants.given_ms)
                 || planted(Mutation::IgnoreGrants)
         };
-        self.target().copies() != 1
-            || self.lease_end_in(self.target()) > self.cluster_time()
+        self.situation().target().copies() != 1
+            || self.lease_end_in(self.situation().target()) > self.cluster_time()
                 && self.members.others.iter().all(is_over)
     }
 }

@@ -181,7 +181,8 @@ impl Membership {
             ..member.to_update()
         });
         let mut message = Message {
-            replication: [self.base(), self.target()].map(|it| it.replication.clone()),
+            replication: [self.situation().base(), self.situation().target()]
+                .map(|it| it.replication.clone()),
             ..self.message(kind, updates.collect())
         };
         if let Some(saved) = self.founding.saved() {
@@ -198,8 +199,8 @@ impl Membership {
             joined: self.members.joined,
             standing: self.members.me.standing,
             founding: self.founding(),
-            epoch: self.epoch(),
-            roster: self.base().id(),
+            epoch: self.situation().epoch(),
+            roster: self.situation().base().id(),
             places: self.situation().places(&self.members.me.identity.id),
             replication: Default::default(),
             grant_ms: 0,

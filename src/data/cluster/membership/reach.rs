@@ -32,13 +32,19 @@ impl Membership {
 
     /// Whether this node has its places back after it was away, and the lease to serve them.
     pub fn is_in_service(&self) -> bool {
-        self.base().absence(&self.members.me.identity.id).is_none() && self.has_lease_for(0)
+        self.situation()
+            .base()
+            .absence(&self.members.me.identity.id)
+            .is_none()
+            && self.has_lease_for(0)
     }
 
     /// The live owners that have not connected to this process.
     pub fn unreached(&self) -> impl Iterator<Item = &Arc<str>> {
         let others = self.members.others.iter().filter(|(id, peer)| {
-            peer.member.state == State::Alive && self.may_own(id) && !peer.said.reaches_me
+            peer.member.state == State::Alive
+                && self.situation().may_own(id)
+                && !peer.said.reaches_me
         });
         others.map(|(id, _)| id)
     }

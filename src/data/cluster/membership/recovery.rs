@@ -59,7 +59,7 @@ impl Membership {
     /// The present and future owners that are dead or have left, in id order.
     pub fn unreachable_owners(&self) -> Vec<Arc<str>> {
         let mut down = self.members.ids_where(|state| !state.is_probed());
-        down.retain(|id| self.may_own(id));
+        down.retain(|id| self.situation().may_own(id));
         down
     }
 
@@ -84,13 +84,15 @@ impl Membership {
         // An awaited member may have returned since the last tick.
         self.judge_tenure();
         let unreachable = self.check_recovery(lost)?;
-        let has_majority = !self.is_majority_lost();
+        let has_majority = !self.situation().is_majority_lost();
         for id in &unreachable {
             self.members.declare(id, State::Left);
         }
         if !has_majority {
             let epochs = self.members().map(|member| member.standing.epoch);
-            let epoch = epochs.fold(self.epoch(), u64::max).saturating_add(1);
+            let epoch = epochs
+                .fold(self.situation().epoch(), u64::max)
+                .saturating_add(1);
             let survivors = self.survivors();
             // No majority of the old roster is left to end a stall's fence.
             self.fence.set_stalled(false);
@@ -113,7 +115,7 @@ impl Membership {
             return Err(NotRecovered::Draining);
         }
         let unreachable = match &self.awaited().members {
-            _ if self.is_majority_lost() => self.unreachable_owners(),
+            _ if self.situation().is_majority_lost() => self.unreachable_owners(),
             awaited if awaited.is_empty() => return Err(NotRecovered::HasMajority),
             awaited => awaited.clone(),
         };
@@ -130,7 +132,7 @@ impl Membership {
 
     /// The live members that have the data. If there are none, all members that serve.
     fn survivors(&self) -> Vec<Placed> {
-        let mut survivors = self.reading().members().to_vec();
+        let mut survivors = self.situation().reading().members().to_vec();
         survivors.retain(|member| {
             member.id == self.members.me.identity.id
                 || self

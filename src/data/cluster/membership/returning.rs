@@ -71,7 +71,7 @@ impl Membership {
         let mut message = self.message(Kind::Away, Vec::new());
         let current = self.members.joined.then(|| SavedRoster {
             at: self.cluster_time(),
-            roster: self.reading().without_awaited(),
+            roster: self.situation().reading().without_awaited(),
         });
         if let Some(saved) = current.as_ref().or(self.founding.saved()) {
             saved.tell(&mut message);

@@ -3,7 +3,6 @@
 use super::Membership;
 use super::member::{Member, State};
 use super::message::Kind;
-use super::roster::Roster;
 use super::roster_change::Stage;
 use super::situation::Situation;
 use super::standing::{Abstention, Standing};
@@ -15,73 +14,9 @@ use crate::cluster::rng::Rng;
 const TOLD_AT_ONCE: usize = 8;
 
 impl Membership {
-    pub(super) fn situation(&self) -> Situation<'_> {
+    /// The rosters, and how far their change is.
+    pub fn situation(&self) -> Situation<'_> {
         self.placing.situation(&self.members)
-    }
-
-    /// The roster this node reads from.
-    pub fn reading(&self) -> &Roster {
-        self.situation().reading()
-    }
-
-    /// The second roster this node writes to during a rebalance.
-    pub fn also(&self) -> Option<&Roster> {
-        self.situation().also()
-    }
-
-    /// This node's rebalance stage.
-    pub fn stage(&self) -> Stage {
-        self.situation().stage()
-    }
-
-    /// How many rosters were settled.
-    pub fn epoch(&self) -> u64 {
-        self.situation().epoch()
-    }
-
-    /// A hash of the rebalance's participants once all are known to write to the new roster too,
-    /// which makes copies valid; 0 until then.
-    pub fn copying(&self) -> u64 {
-        self.situation().copying()
-    }
-
-    /// The old roster, of which a majority must be alive for owners to change.
-    pub(super) fn base(&self) -> &Roster {
-        self.situation().base()
-    }
-
-    /// The next roster; the old one if no rebalance is running.
-    pub(super) fn target(&self) -> &Roster {
-        self.situation().target()
-    }
-
-    /// Whether a member may own partitions at present, or is about to.
-    pub fn may_own(&self, id: &str) -> bool {
-        self.situation().may_own(id)
-    }
-
-    /// Whether this node has sealed the running rebalance.
-    pub fn is_sealed(&self) -> bool {
-        self.situation().is_sealed()
-    }
-
-    /// Whether all are known to have switched to the new roster.
-    pub fn is_closing(&self) -> bool {
-        self.situation().change.is_closing()
-    }
-
-    /// Whether all live members agree on who is draining.
-    pub fn leavers_agreed(&self) -> bool {
-        self.situation().leavers_agreed()
-    }
-
-    /// Whether owners cannot change.
-    pub fn is_majority_lost(&self) -> bool {
-        self.situation().is_majority_lost()
-    }
-
-    pub fn is_failing_over(&self) -> bool {
-        self.situation().is_failing_over()
     }
 
     /// Whether all cores have applied the current rebalance state.
@@ -119,7 +54,8 @@ impl Membership {
 
     /// Whether no rebalance is running or needed.
     pub fn placed(&self) -> bool {
-        self.stage() == Stage::Settled && self.decide().roster.is_like(self.base())
+        self.situation().stage() == Stage::Settled
+            && self.decide().roster.is_like(self.situation().base())
     }
 
     /// Whether this node is going to leave.
@@ -142,7 +78,7 @@ impl Membership {
     pub fn abstain(&mut self, now_ms: u64, rng: &mut Rng) -> bool {
         self.advance(now_ms);
         let situation = self.situation();
-        let is_needed = self.may_own(&self.me().id) && !self.members.all_drain();
+        let is_needed = self.situation().may_own(&self.me().id) && !self.members.all_drain();
         if !is_needed || situation.is_confirmed(Abstention::Complete) {
             return true;
         }
@@ -176,7 +112,7 @@ impl Membership {
 
     pub fn critical_zone(&self) -> Option<CriticalZone> {
         self.zones
-            .critical_zone(&self.members, self.base().copies())
+            .critical_zone(&self.members, self.situation().base().copies())
             .filter(|_| self.joined())
     }
 

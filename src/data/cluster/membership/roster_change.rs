@@ -46,7 +46,7 @@ pub(super) struct RosterChange {
     turned_here: bool,
     /// See [`Standing::attempt`](super::Standing::attempt).
     attempt: u32,
-    /// See [`Membership::copying`](super::Membership::copying).
+    /// See [`Situation::copying`](super::Situation::copying).
     copying: u64,
     is_sealed: bool,
     /// Whether all are known to have switched.

@@ -14,14 +14,14 @@ use crate::mutation::{Mutation, planted};
 
 /// What the rules of membership read. It can change nothing.
 #[derive(Clone, Copy)]
-pub(super) struct Situation<'a> {
+pub struct Situation<'a> {
     pub(super) members: &'a Members,
     pub(super) change: &'a RosterChange,
 }
 
 impl<'a> Situation<'a> {
     /// The roster this node reads from.
-    pub(super) fn reading(&self) -> &'a Roster {
+    pub fn reading(&self) -> &'a Roster {
         match self.stage() {
             Stage::Switched => self.target(),
             Stage::Joint | Stage::Ready | Stage::Settled => self.base(),
@@ -29,7 +29,7 @@ impl<'a> Situation<'a> {
     }
 
     /// The second roster this node writes to during a rebalance.
-    pub(super) fn also(&self) -> Option<&'a Roster> {
+    pub fn also(&self) -> Option<&'a Roster> {
         match self.stage() {
             Stage::Joint | Stage::Ready => Some(self.target()),
             Stage::Switched => Some(self.base()),
@@ -38,19 +38,19 @@ impl<'a> Situation<'a> {
     }
 
     /// This node's rebalance stage.
-    pub(super) fn stage(&self) -> Stage {
+    pub fn stage(&self) -> Stage {
         self.change.stage()
     }
 
     /// How many rosters were settled.
-    pub(super) fn epoch(&self) -> u64 {
+    pub fn epoch(&self) -> u64 {
         self.change.epoch()
     }
 
     /// A hash of the rebalance's participants once all are known to write to the new roster too,
     /// which makes copies valid; 0 until then. It changes if a participant abandons the target,
     /// even temporarily.
-    pub(super) fn copying(&self) -> u64 {
+    pub fn copying(&self) -> u64 {
         self.change.copying()
     }
 
@@ -65,13 +65,18 @@ impl<'a> Situation<'a> {
     }
 
     /// Whether a member may own partitions at present, or is about to.
-    pub(super) fn may_own(&self, id: &str) -> bool {
+    pub fn may_own(&self, id: &str) -> bool {
         self.base().contains(id) || self.target().contains(id)
     }
 
     /// Whether this node has sealed the running rebalance.
-    pub(super) fn is_sealed(&self) -> bool {
+    pub fn is_sealed(&self) -> bool {
         self.change.is_sealed()
+    }
+
+    /// Whether all are known to have switched to the new roster.
+    pub fn is_closing(&self) -> bool {
+        self.change.is_closing()
     }
 
     /// Whether this node's place is kept when it leaves now.
@@ -98,7 +103,7 @@ impl<'a> Situation<'a> {
     /// Whether all live members agree on who is draining and have reached this node's epoch. The
     /// first stops two nodes from breaking a quorum by leaving unaware of each other. The second
     /// ensures that no member still waits for this node's standing.
-    pub(super) fn leavers_agreed(&self) -> bool {
+    pub fn leavers_agreed(&self) -> bool {
         let leavers = self.leavers();
         let agrees = |member: &Member| {
             member.standing.leavers == leavers && member.standing.epoch >= self.epoch()
@@ -300,7 +305,7 @@ impl<'a> Situation<'a> {
     }
 
     /// Whether the reachable members are no majority, so that owners cannot change.
-    pub(super) fn is_majority_lost(&self) -> bool {
+    pub fn is_majority_lost(&self) -> bool {
         // When a whole cluster shuts down, its last nodes have lost nothing.
         let is_staying = self.members.me.state == State::Alive && !self.members.draining;
         self.members.joined && is_staying && !self.is_majority(|member| member.state.is_probed())

@@ -42,7 +42,7 @@ pub struct Standing {
     pub behind: bool,
     /// Whether it said goodbye. Lets the goodbye spread by gossip.
     pub gone: bool,
-    /// A hash of the members it knows are draining; see [`super::Membership::leavers_agreed`].
+    /// A hash of the members it knows are draining; see [`super::Situation::leavers_agreed`].
     pub leavers: u64,
 }
 

@@ -1124,7 +1124,9 @@ fn leave_for_good(net: &mut Net, index: usize) {
     let node = net.node(index);
     node.machine.drain(now_ms, &mut node.rng);
     let id = format!("n{index}");
-    net.run_until(10 * HEARTBEAT_MS, |net| !net.machine(index).may_own(&id));
+    net.run_until(10 * HEARTBEAT_MS, |net| {
+        !net.machine(index).situation().may_own(&id)
+    });
     let now_ms = net.now_ms;
     net.node(index).machine.leave(now_ms);
     net.collect();

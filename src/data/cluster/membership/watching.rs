@@ -68,7 +68,11 @@ impl Membership {
             && member.state == State::Alive
             && peer.is_none_or(|peer| peer.said.watch.is_responsive)
             && is_in_service(member)
-            && !self.base().awaited().contains(&member.identity.id)
+            && !self
+                .situation()
+                .base()
+                .awaited()
+                .contains(&member.identity.id)
             && (!standing.behind || self.is_majority_behind())
     }
 

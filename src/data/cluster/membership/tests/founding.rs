@@ -123,13 +123,13 @@ fn those_that_are_not_there_lose_their_places_at_once() {
     (0..3).for_each(|index| start_named(&mut net, index, &seeds));
     net.run(CONFIG.join_timeout_ms + 2 * HEARTBEAT_MS);
     for index in 0..3 {
-        let members = net.machine(index).reading().members().iter();
+        let members = net.machine(index).situation().reading().members().iter();
         let members: Vec<&str> = members.map(|member| &*member.id).collect();
         assert_eq!(members, ["n0", "n1", "n2"]);
     }
     (3..5).for_each(|index| start_named(&mut net, index, &seeds));
     net.run(5 * HEARTBEAT_MS);
-    assert_eq!(net.machine(0).reading().members().len(), 5);
+    assert_eq!(net.machine(0).situation().reading().members().len(), 5);
 }
 
 #[test]
@@ -213,6 +213,10 @@ fn a_new_cluster_has_fixed_partners_only_if_all_founders_ask() {
         }
         net.run(5 * HEARTBEAT_MS);
         assert_eq!(clusters(&net).len(), 1, "{wishes:?}");
-        assert_eq!(net.machine(0).reading().partners(), rule, "{wishes:?}");
+        assert_eq!(
+            net.machine(0).situation().reading().partners(),
+            rule,
+            "{wishes:?}"
+        );
     }
 }

@@ -27,8 +27,9 @@ fn settles_after_joins(seed: u64, replication: usize) -> bool {
             uneven_step(&mut net);
         }
     }
-    let is_settled =
-        |node: &Node| node.machine.placed() && node.machine.reading().members.len() == founders + 3;
+    let is_settled = |node: &Node| {
+        node.machine.placed() && node.machine.situation().reading().members.len() == founders + 3
+    };
     (0..30 * HEARTBEAT_MS / LATENCY_MS).any(|_| {
         uneven_step(&mut net);
         net.nodes.values().all(is_settled)

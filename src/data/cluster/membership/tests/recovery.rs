@@ -19,12 +19,12 @@ fn replace(net: &mut Net, indexes: &[usize]) {
 fn settle_as(net: &mut Net, indexes: &[usize]) {
     let ids = Vec::from_iter(indexes.iter().map(|index| arc(&format!("n{index}"))));
     net.run_until(2 * GRACE_MS, |net| {
-        let first = net.machine(indexes[0]).reading();
+        let first = net.machine(indexes[0]).situation().reading();
         let owners = first.members().iter().map(|member| &member.id);
         let agrees = |&index: &usize| {
             let machine = net.machine(index);
-            let works = !machine.fenced() && !machine.is_majority_lost();
-            works && machine.placed() && machine.reading() == first
+            let works = !machine.fenced() && !machine.situation().is_majority_lost();
+            works && machine.placed() && machine.situation().reading() == first
         };
         owners.eq(&ids) && indexes.iter().all(agrees)
     });
@@ -36,7 +36,7 @@ fn without_majority(count: usize, survivors: usize) -> Net {
     settle_as(&mut net, &Vec::from_iter(0..count));
     (survivors..count).for_each(|index| net.crash(index));
     net.run(2 * GRACE_MS);
-    assert!((0..survivors).all(|index| net.machine(index).is_majority_lost()));
+    assert!((0..survivors).all(|index| net.machine(index).situation().is_majority_lost()));
     net
 }
 
@@ -47,7 +47,9 @@ fn replacements_with_new_ids_take_over_only_after_the_request_to_any_member() {
         replace(&mut net, &[3, 4]);
         net.run(2 * GRACE_MS);
         for index in [0, 3, 4] {
-            assert!(net.machine(index).is_majority_lost() && net.machine(index).fenced());
+            assert!(
+                net.machine(index).situation().is_majority_lost() && net.machine(index).fenced()
+            );
         }
         assert_eq!(recover(&mut net, asked, &["n2", "n1"]), Ok(()));
         settle_as(&mut net, &[0, 3, 4]);
@@ -134,13 +136,13 @@ fn members_that_were_only_cut_off_merge_again() {
 #[test]
 fn a_request_that_names_other_members_changes_nothing() {
     let mut net = without_majority(3, 1);
-    let epoch = net.machine(0).epoch();
+    let epoch = net.machine(0).situation().epoch();
     let right = NotRecovered::WrongMembers(vec![arc("n1"), arc("n2")]);
     for lost in [&[][..], &["n1"], &["n0", "n1", "n2"], &["n1", "n2", "n9"]] {
         assert_eq!(recover(&mut net, 0, lost), Err(right.clone()));
     }
     assert!(right.to_string().ends_with("lost=n1,n2"));
-    assert_eq!(net.machine(0).epoch(), epoch);
+    assert_eq!(net.machine(0).situation().epoch(), epoch);
     assert_eq!(net.state(0, "n1"), Some(State::Dead));
 }
 

@@ -20,11 +20,11 @@ fn in_zones(zones: &[&str]) -> Net {
 
 /// Whether all go by one roster, in which they have these zones.
 fn have_zones(net: &Net, zones: &[&str]) -> bool {
-    let roster = |index| net.machine(index).reading();
+    let roster = |index| net.machine(index).situation().reading();
     (0..zones.len()).all(|index| {
         let machine = net.machine(index);
         let members = roster(index).members().iter();
-        let is_settled = machine.joined() && machine.stage() == Stage::Settled;
+        let is_settled = machine.joined() && machine.situation().stage() == Stage::Settled;
         is_settled
             && roster(index).id() == roster(0).id()
             && members
@@ -48,8 +48,8 @@ fn a_roster_has_zones_once_all_members_have_one() {
 fn a_member_that_comes_back_in_another_zone_changes_the_roster_once() {
     let mut net = in_zones(&["a", "b", "c"]);
     net.run_until(LIMIT_MS, |net| have_zones(net, &["a", "b", "c"]));
-    let epoch = net.machine(0).epoch();
+    let epoch = net.machine(0).situation().epoch();
     start(&mut net, 2, "a");
     net.run_until(LIMIT_MS, |net| have_zones(net, &["a", "b", "a"]));
-    assert_eq!(net.machine(0).epoch(), epoch + 1);
+    assert_eq!(net.machine(0).situation().epoch(), epoch + 1);
 }
