@@ -73,7 +73,7 @@ fn restore(file: &[u8]) -> Option<(Coordinator, Checkpoint, Result<(), Unusable>
 fn resume(checkpoint: Checkpoint) {
     let me = checkpoint.message.from.clone();
     let mut node = Membership::new(MEMBERSHIP, me, 1, Vec::new(), 1_000);
-    node.set_wall(1_000, NOW);
+    node.clock_mut().set_wall(1_000, NOW);
     Ledger::default().return_from(&mut node, 1, 1_000, checkpoint);
     for now_ms in [1_000, 2_000, 1_000_000] {
         node.tick(now_ms, &mut Rng::new(1));

@@ -686,7 +686,7 @@ impl World {
             self.listed.clone(),
             boot_ms,
         );
-        membership.set_wall(boot_ms, wall);
+        membership.clock_mut().set_wall(boot_ms, wall);
         let files = std::mem::take(&mut self.files);
         let files = files.iter();
         let files = files.map(|file| Saved::open(reader(file), file.len() as u64).unwrap());
@@ -695,7 +695,7 @@ impl World {
         if let Some(checkpoint) = checkpoints.into_iter().next() {
             ledger.return_from(&mut membership, boot_id(index), boot_ms, checkpoint);
         }
-        let now = membership.time_at(boot_ms);
+        let now = membership.clock().time_at(boot_ms);
         let count = CoreCount::new(cores).unwrap();
         let mut views = Views::new(self.settings.replication, 64);
         let view =
@@ -789,7 +789,10 @@ impl World {
 
     /// What time it is in the cluster, by a node.
     pub fn time_of(&self, node: usize) -> UnixMs {
-        self.nodes[node].membership.time_at(self.boot_ms(node))
+        self.nodes[node]
+            .membership
+            .clock()
+            .time_at(self.boot_ms(node))
     }
 
     /// What the boot clock of a node's machine reads.
@@ -850,7 +853,7 @@ impl World {
                     invalidation,
                     ..
                 } = &mut self.nodes[node];
-                membership.set_wall(boot_ms, wall);
+                membership.clock_mut().set_wall(boot_ms, wall);
                 let was_member = membership.joined();
                 membership.tick(boot_ms, &mut rng);
                 // Joining takes a message.

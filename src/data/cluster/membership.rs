@@ -81,23 +81,23 @@
 //! dead members, as many beyond broken links, and per [call](Config::call_interval_ms) one to each seed or listed
 //! node that is absent or does not know it.
 
-use std::cell::Cell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::placement::OWNERS_MAX;
 use super::rng::Rng;
 use super::zone::Zone;
-use crate::clock::{SteadyClock, UnixMs};
 
 mod abstention;
+mod actions;
 mod away;
 mod beliefs;
 mod clocks;
 mod contact;
 mod fence;
 mod founding;
+mod gossip;
 mod grants;
 mod incompatible;
 mod joining;
@@ -135,9 +135,10 @@ mod zones;
 
 pub use super::protocol::{PROTOCOL, TOKEN_PROOFS};
 use abstention::Confirmation;
-use clocks::Clocks;
+use actions::ActionQueue;
 use fence::Fence;
 use founding::Founding;
+use gossip::Gossip;
 use lease::Lease;
 pub use member::{ClusterPort, Identity, Member, ProcessId, RedisAddress, State, Update};
 pub use member_list::ListedNode;
@@ -155,6 +156,7 @@ pub use situation::Situation;
 pub use standing::{Abstention, PartnersWish, Places, Progress, Standing, Terms};
 pub use tag_log_fields::{BATCH_TAGS_MAX, Position, TagBatch, Tags};
 pub use tenure::Awaited;
+pub use time::ClusterClock;
 use twins::Rival;
 use waits::Waits;
 pub use zones::CriticalZone;
@@ -316,17 +318,9 @@ pub struct Membership {
     /// The addresses of incompatible peers, and when each is forgotten.
     incompatible: BTreeMap<Arc<str>, u64>,
 
-    clock: SteadyClock,
-    /// This node's clock offsets; see [`time`].
-    clocks: Clocks,
-    wall_is_known: bool,
-    /// When this node's cluster time got too far ahead of the median.
-    ahead_since_ms: Option<u64>,
-    started_ms: u64,
-    next_gossip_ms: u64,
+    clock: ClusterClock,
+    gossip: Gossip,
     lease: Lease,
-    /// Earliest time to request a full state again.
-    next_request_ms: u64,
     /// See [`Standing::behind`].
     is_behind: bool,
 
@@ -339,8 +333,6 @@ pub struct Membership {
     rival: Option<Rival>,
     /// The last process whose conflict was counted.
     twin: Option<ProcessId>,
-    /// Set after [`Action::GiveWay`] or [`Action::StartOver`].
-    gave_way: bool,
     awaited: Awaited,
     /// See [`Standing::accepts_zone`].
     accepts_zone: bool,
@@ -348,9 +340,7 @@ pub struct Membership {
     stalls: u64,
     remembered: Remembered,
 
-    /// Cache for [`Self::digest`]: (version, digest).
-    digest: Cell<(u64, u64)>,
-    outgoing: VecDeque<Action>,
+    actions: ActionQueue,
 }
 
 impl Membership {
@@ -402,7 +392,6 @@ impl Membership {
             has_predecessor: false,
             rival: None,
             twin: None,
-            gave_way: false,
             placing: Placing::default(),
             waits: Waits::default(),
             zones: ZoneHistory::default(),
@@ -414,21 +403,15 @@ impl Membership {
             redis_address: None,
             spare_ports: 0,
             incompatible: BTreeMap::new(),
-            clock: SteadyClock::new(UnixMs(now_ms), config.heartbeat_ms),
-            clocks: Clocks::default(),
-            wall_is_known: false,
-            ahead_since_ms: None,
-            started_ms: now_ms,
-            next_gossip_ms: now_ms.saturating_add(config.gossip_interval_ms),
+            clock: ClusterClock::new(now_ms, config.heartbeat_ms),
+            gossip: Gossip::new(now_ms, config.gossip_interval_ms),
             lease: Lease::new(now_ms),
             founding: Founding::new(seeds, &me.identity, now_ms),
             members: Members::new(config, Member::new(me, now_ms)),
             detector: Detector::new(now_ms),
             fence: Fence::default(),
-            next_request_ms: now_ms,
             is_behind: false,
-            digest: Cell::default(),
-            outgoing: VecDeque::new(),
+            actions: ActionQueue::default(),
         };
         membership.founding.set_list(listed);
         membership.founding.propose(&mut membership.members);
@@ -442,7 +425,7 @@ impl Membership {
     /// times per heartbeat, except during [`Membership::quiet_ms`].
     pub fn tick(&mut self, now_ms: u64, rng: &mut Rng) {
         self.advance(now_ms);
-        if self.members.me.state != State::Alive || self.gave_way {
+        if self.members.me.state != State::Alive || self.has_stopped() {
             return;
         }
         self.mind_the_rival();
@@ -459,8 +442,8 @@ impl Membership {
             self.post_unsent();
             self.run_out_timers();
         }
-        if self.members.now_ms >= self.next_gossip_ms {
-            self.gossip(rng);
+        if self.members.now_ms >= self.gossip.next_ms() {
+            self.exchange_state(rng);
             if self.config().call_interval_ms() < self.config().heartbeat_ms {
                 self.knock_at_seeds();
             }
@@ -488,7 +471,7 @@ impl Membership {
             && self.fence.is_idle()
             && self.confirmation.is_told(self.situation())
             && self.has_lease_for(2);
-        let next_ms = self.detector.next_round_ms().min(self.next_gossip_ms);
+        let next_ms = self.detector.next_round_ms().min(self.gossip.next_ms());
         is_quiet.then(|| next_ms.saturating_sub(self.members.now_ms))
     }
 
@@ -504,7 +487,7 @@ impl Membership {
         hear_marks: impl FnOnce(&mut Self) -> bool,
     ) -> Option<Message> {
         self.advance(now_ms);
-        if self.gave_way {
+        if self.has_stopped() {
             return None;
         }
         if message.from == self.members.me.identity {
@@ -604,14 +587,14 @@ impl Membership {
         if std::mem::take(&mut self.members.changed) {
             return Some(Action::Changed);
         }
-        self.outgoing.pop_front()
+        self.actions.pop()
     }
 
     /// Says goodbye to all live members: temporarily if this node keeps its place in the roster,
     /// otherwise permanently. Afterwards it only repeats the goodbye and refutes nothing.
     pub fn leave(&mut self, now_ms: u64) {
         self.advance(now_ms);
-        if self.members.me.state != State::Alive || self.gave_way {
+        if self.members.me.state != State::Alive || self.has_stopped() {
             return;
         }
         let saved = self.founding.saved();
@@ -670,14 +653,12 @@ impl Membership {
 
     /// Whether the machine has stopped with [`Action::GiveWay`] or [`Action::StartOver`].
     pub(super) fn has_stopped(&self) -> bool {
-        self.gave_way
+        self.actions.has_stopped()
     }
 
     /// Stops the machine with [`Action::StartOver`], unless it has stopped.
     pub(super) fn start_over(&mut self) {
-        if !std::mem::replace(&mut self.gave_way, true) {
-            self.outgoing = [Action::StartOver].into();
-        }
+        self.actions.stop(Action::StartOver);
     }
 
     pub(super) fn config(&self) -> &Config {
@@ -689,6 +670,20 @@ impl Membership {
         self.members.version
     }
 
+    /// The time that all members share.
+    pub fn clock(&self) -> &ClusterClock {
+        &self.clock
+    }
+
+    pub fn clock_mut(&mut self) -> &mut ClusterClock {
+        &mut self.clock
+    }
+
+    /// How far this machine's wall clock is ahead of the members' median, in milliseconds.
+    pub fn wall_offset_ms(&self) -> i64 {
+        self.clock.wall_offset_ms(&self.members)
+    }
+
     /// The event counters.
     pub fn counters(&self) -> &Counters {
         &self.members.counters
@@ -698,7 +693,7 @@ impl Membership {
     /// silence while this process was paused. A backward step counts as no elapsed time.
     pub(super) fn advance(&mut self, now_ms: u64) {
         let on_time_ms = self.quiet_ms().unwrap_or_default() + self.lateness_allowed_ms();
-        let stood_still_ms = now_ms.saturating_sub(self.clock.told().0);
+        let stood_still_ms = now_ms.saturating_sub(self.clock.boot_ms());
         let dead_ms = later(0, self.members.config.heartbeat_ms, DEAD_HEARTBEATS);
         if stood_still_ms >= dead_ms {
             self.stalls += 1;
@@ -713,11 +708,10 @@ impl Membership {
             self.mark_changed();
         }
         let before_ms = self.members.now_ms;
-        let passed = self.clock.advance(UnixMs(now_ms));
-        self.members.now_ms = self.started_ms.saturating_add(passed.0);
+        self.members.now_ms = self.clock.advance(now_ms);
         let late_ms = (self.members.now_ms - before_ms).saturating_sub(on_time_ms);
         if late_ms > 0 && self.detector.delay(&mut self.members, late_ms) {
-            self.next_gossip_ms = self.next_gossip_ms.saturating_add(late_ms);
+            self.gossip.delay(late_ms);
         }
     }
 

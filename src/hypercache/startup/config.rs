@@ -126,7 +126,9 @@ pub(super) fn membership(
     }));
     membership.set_spare_ports(settings.redis_cluster_spare_ports);
     membership.set_one_copy_failover(settings.one_copy_failover);
-    membership.set_wall(boot_ms, runtime::wall_time());
+    membership
+        .clock_mut()
+        .set_wall(boot_ms, runtime::wall_time());
     Ok(membership)
 }
 

@@ -104,7 +104,7 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
     let mut views = Views::new(settings.replication as usize, VIRTUAL_NODES);
     let view = Arc::new(views.of(&membership, &ledger, &mut Placements::default()));
     let boot_ms = runtime::boot_ms();
-    let now = membership.time_at(boot_ms);
+    let now = membership.clock().time_at(boot_ms);
     let clock = runtime::ClusterClock::at(boot_ms, now);
     let mut coordinators = config::coordinators(&settings, cores, memory, &view, now)?;
     for coordinator in &mut coordinators {

@@ -108,7 +108,7 @@ impl Pods {
         });
         let mut membership =
             Membership::new(config, identity, race.now.0, seeds.collect(), race.now.0);
-        membership.set_wall(race.now.0, race.now);
+        membership.clock_mut().set_wall(race.now.0, race.now);
         let mut views = Views::new(3, config.virtual_nodes);
         for other in 0..self.pods.len() {
             assert_eq!(views.number(&id(other)), Some(ix(other)));

@@ -201,7 +201,7 @@ impl Ledger {
         }
         let remember_ms = members.config().remember_ms;
         // The log has no digest, so its batches need not expire together.
-        let until = UnixMs(members.cluster_time().0.saturating_add(remember_ms));
+        let until = UnixMs(members.clock().now().0.saturating_add(remember_ms));
         let append = |tags| (self.log).append(members.me().process, Mark { version, until }, tags);
         let batches = logged.into_iter().map(append).collect();
         (marks, batches)
@@ -268,7 +268,7 @@ impl Ledger {
     /// Takes the version of a peer's confirmation, so that later marks cover it. Returns false if
     /// it is implausible.
     pub(super) fn hear_confirmed(&mut self, members: &Membership, newest: Version) -> bool {
-        let is_credible = newest.is_credible(members.cluster_time());
+        let is_credible = newest.is_credible(members.clock().now());
         match is_credible {
             true if planted(Mutation::RepeatBlindly) => {}
             true => self.newest = newest.max(self.newest),
@@ -284,7 +284,7 @@ impl Ledger {
         if !members.joined() || members.has_stopped() {
             return;
         }
-        let (now, remember_ms) = (members.cluster_time(), members.config().remember_ms);
+        let (now, remember_ms) = (members.clock().now(), members.config().remember_ms);
         if self.complete.is_none() {
             (self.complete, self.in_touch_since) = (Some(now), Some(now));
         }
@@ -357,7 +357,7 @@ impl Ledger {
     /// Merges the sender's clear and marks, refusing implausible ones. Returns whether the two
     /// nodes' marks still differ.
     fn hear_marks(&mut self, members: &mut Membership, message: &Message) -> bool {
-        let now = members.cluster_time();
+        let now = members.clock().now();
         if message.cleared.is_credible(now) {
             self.clear(members, message.cleared);
         } else if message.cleared > self.cleared {
@@ -379,7 +379,7 @@ impl Ledger {
 
     /// Merges the sender's batches. Returns whether it has more that this node lacks.
     fn hear_batches(&mut self, members: &mut Membership, message: &Message) -> bool {
-        let (now, log) = (members.cluster_time(), &mut self.log);
+        let (now, log) = (members.clock().now(), &mut self.log);
         for position in &message.positions {
             if log.lacks(position) {
                 log.skip_to(position.origin, position.first, now);
@@ -449,12 +449,12 @@ impl Ledger {
 
 /// A version above all that nodes in recent contact stamp by their clocks.
 fn ahead_of_clock(members: &Membership) -> Version {
-    Version::at(members.cluster_time()).later(STAMPS_APART_MS)
+    Version::at(members.clock().now()).later(STAMPS_APART_MS)
 }
 
 /// The version of a mark that was made one retention period ago.
 pub(super) fn outlived(members: &Membership) -> Version {
-    let then = (members.cluster_time().0).saturating_sub(members.config().remember_ms);
+    let then = (members.clock().now().0).saturating_sub(members.config().remember_ms);
     Version::at(UnixMs(then)).later(STAMPS_APART_MS)
 }
 
@@ -462,6 +462,6 @@ pub(super) fn outlived(members: &Membership) -> Version {
 fn remembered_until(members: &Membership) -> UnixMs {
     let remember_ms = members.config().remember_ms;
     let step = (remember_ms / ENDS_PER_LIFE).max(1);
-    let until = members.cluster_time().0.saturating_add(remember_ms);
+    let until = members.clock().now().0.saturating_add(remember_ms);
     UnixMs(until.div_ceil(step).saturating_mul(step))
 }

@@ -91,7 +91,7 @@ fn restored_marks_are_remembered_for_a_whole_time_more() {
     let marks: Vec<_> = ledger.marks().iter().map(|(_, mark)| mark).collect();
     assert_eq!(marks.len(), 1);
     assert_eq!(marks[0].version, Version::at(UnixMs(START_MS)));
-    assert!(marks[0].until.0 >= members.time_at(later).0 + REMEMBER_MS);
+    assert!(marks[0].until.0 >= members.clock().time_at(later).0 + REMEMBER_MS);
 }
 
 #[test]

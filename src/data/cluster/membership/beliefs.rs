@@ -49,7 +49,7 @@ impl Membership {
             return false;
         }
         peer.silent_since_ms = self.members.now_ms;
-        peer.clocks = Some(Clocks::told(message, self.clock.told().0));
+        peer.clocks = Some(Clocks::told(message, self.clock.boot_ms()));
         said.heard_ms = self.members.now_ms;
         said.watch.hear(self.members.now_ms);
         said.founding = message.founding;
@@ -79,7 +79,7 @@ impl Membership {
         if let Some((member, twin)) = twin {
             self.note_twin(member, twin);
         }
-        self.agree_on_time();
+        self.clock.agree(&self.members);
         true
     }
 

@@ -45,7 +45,7 @@ impl Membership {
             return UnixMs(u64::MAX);
         };
         let silent_ms = self.members.now_ms.saturating_sub(last_ms);
-        let end = self.cluster_time().0 + CONTACT_HEARTBEATS * self.members.config.heartbeat_ms;
+        let end = self.clock.now().0 + CONTACT_HEARTBEATS * self.members.config.heartbeat_ms;
         UnixMs(end.saturating_sub(silent_ms))
     }
 

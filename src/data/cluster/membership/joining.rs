@@ -105,7 +105,6 @@ impl Membership {
     /// [sealed](super::sealing) rebalance. Rate-limited, because most incoming messages would trigger a request.
     pub(super) fn ask_for_cluster(&mut self, member: &Message) {
         let has_other = member.saved_at.0 != 0 && member.founding != self.founding();
-        let is_due = self.members.now_ms >= self.next_request_ms;
         let has_news = match self.members.joined {
             true => {
                 self.situation().may_have_decided(&member.standing)
@@ -113,11 +112,7 @@ impl Membership {
             }
             false => member.joined || has_other,
         };
-        if has_news && is_due {
-            self.next_request_ms = self
-                .members
-                .now_ms
-                .saturating_add(self.members.config.heartbeat_ms / 4);
+        if has_news && self.gossip.begin_request(&self.members) {
             let everything = self.compose_everything(Kind::Gossip);
             self.post(Arc::clone(&member.from.peer_address), member.ip, everything);
         }

@@ -102,7 +102,7 @@ impl Membership {
         let end = self
             .lease_end()
             .min(self.lease_end_in(self.situation().target()));
-        end.0.saturating_sub(self.cluster_time().0) > heartbeats * self.members.config.heartbeat_ms
+        end.0.saturating_sub(self.clock.now().0) > heartbeats * self.members.config.heartbeat_ms
     }
 
     /// Pings further members if the probes have not brought enough grants.
@@ -145,7 +145,7 @@ impl Membership {
         let is_valid = message.founding == self.founding()
             && (message.epoch <= self.situation().epoch()
                 || planted(Mutation::GrantFromLaterEpoch));
-        let from = message.time.min(self.cluster_time());
+        let from = message.time.min(self.clock.now());
         if let Some(peer) = self.members.others.get_mut(&message.from.id)
             && message.grant_ms > 0
             && is_valid
@@ -166,7 +166,7 @@ impl Membership {
                 || planted(Mutation::IgnoreGrants)
         };
         self.situation().target().copies() != 1
-            || self.lease_end_in(self.situation().target()) > self.cluster_time()
+            || self.lease_end_in(self.situation().target()) > self.clock.now()
                 && self.members.others.iter().all(is_over)
     }
 }

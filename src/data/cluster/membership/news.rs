@@ -1,16 +1,15 @@
 //! Dissemination: SWIM section 4.1, plus full-state exchanges.
 
-use std::cmp::Reverse;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::member::{Member, State, Update};
-use super::members::{Peer, Unsent};
+use super::gossip::tell_rumors;
+use super::member::{State, Update};
+use super::members::Unsent;
 use super::message::{Kind, Message};
-use super::{ACTIONS_MAX, Action, Membership, PIGGYBACK_MAX};
+use super::{Action, Membership};
 use crate::clock::{UnixMs, Version};
 use crate::cluster::rng::Rng;
-use crate::hash::splitmix64;
 
 /// A message with its receiver's peer address and observed source IP.
 type Addressed = (Arc<str>, Option<IpAddr>, Message);
@@ -45,36 +44,14 @@ impl Membership {
         }
     }
 
-    /// Exchanges full state with a member whose digest differs or is unknown. Prefers members heard
-    /// from recently, since other digests may be stale.
-    pub(super) fn gossip(&mut self, rng: &mut Rng) {
-        // Keep a fixed cadence, like probe rounds, so equal intervals share a tick.
-        let interval_ms = self.members.config.gossip_interval_ms;
-        self.next_gossip_ms = self.next_gossip_ms.saturating_add(interval_ms);
-        if self.next_gossip_ms <= self.members.now_ms {
-            self.next_gossip_ms = self.members.now_ms.saturating_add(interval_ms);
-        }
-        let there = || {
-            let others = self.members.others.values();
-            others.filter(|peer| peer.member.state.is_probed())
-        };
-        let has_spoken = |peer: &&Peer| {
-            let silent_ms = self.members.now_ms.saturating_sub(peer.silent_since_ms);
-            silent_ms < interval_ms
-        };
-        let mut candidates: Vec<_> = there().filter(has_spoken).collect();
-        if candidates.is_empty() {
-            candidates = there().collect();
-        }
+    /// Exchanges full state with a member whose digest differs or is unknown.
+    pub(super) fn exchange_state(&mut self, rng: &mut Rng) {
         let digest = self.digest();
-        candidates.retain(|peer| peer.said.digest != digest);
-        if candidates.is_empty() {
-            return;
+        if let Some(partner) = self.gossip.begin_exchange(&self.members, digest, rng) {
+            let (address, ip) = partner.address();
+            let message = self.compose_everything(Kind::Gossip);
+            self.post(address, ip, message);
         }
-        let peer = candidates.swap_remove(rng.below(candidates.len()));
-        let (address, ip) = peer.member.address();
-        let message = self.compose_everything(Kind::Gossip);
-        self.post(address, ip, message);
     }
 
     /// Sends a message that leads with this node's records of the receiver and `subject`.
@@ -126,41 +103,15 @@ impl Membership {
 
     pub(super) fn post(&mut self, to: Arc<str>, ip: Option<IpAddr>, message: Message) {
         let message = Box::new(message);
-        self.act(Action::Send { to, ip, message });
-    }
-
-    pub(super) fn act(&mut self, action: Action) {
-        if self.outgoing.len() < ACTIONS_MAX {
-            self.outgoing.push_back(action);
-        } else {
-            self.members.counters.messages_dropped += 1;
-        }
+        let action = Action::Send { to, ip, message };
+        self.actions.push(action, &mut self.members.counters);
     }
 
     /// Builds a message with the records of `first` (receiver first), followed by rumors.
     pub(super) fn compose(&mut self, kind: Kind, first: &[&Arc<str>]) -> Message {
         let receiver = first.first().and_then(|id| self.members.others.get(*id));
         let knows_all = receiver.is_some_and(|peer| peer.said.digest == self.digest());
-        let mut told: Vec<_> = self
-            .members
-            .rumors
-            .iter()
-            .filter(|(id, _)| !first.contains(id))
-            .map(|(id, rumor)| (rumor.told, Reverse(rumor.version), Arc::clone(id)))
-            .collect();
-        // Prefer the rumors sent least often, then the newest.
-        told.sort_unstable();
-        told.truncate(PIGGYBACK_MAX.saturating_sub(first.len()));
-
-        let tellings_max = self.tellings_max();
-        for (_, _, id) in &told {
-            if let Some(rumor) = self.members.rumors.get_mut(id) {
-                rumor.told += 1;
-                if rumor.told >= tellings_max {
-                    self.members.rumors.remove(id);
-                }
-            }
-        }
+        let mut told = tell_rumors(&mut self.members, first);
         if knows_all {
             told.clear();
         }
@@ -221,48 +172,16 @@ impl Membership {
             newest: Version::ZERO,
             digest: self.digest(),
             remembered_from: self.remembered_from(),
-            time: self.cluster_time(),
-            wall: self.wall_at(self.clock.told().0),
+            time: self.clock.now(),
+            wall: self.clock.wall_at(self.clock.boot_ms()),
             kind,
             updates,
         }
     }
 
-    /// How often a rumor is sent: ⌈log₂(n + 1)⌉ + 5 times for n members, enough to reach all of
-    /// them with high probability.
-    pub(super) fn tellings_max(&self) -> u32 {
-        let members = self
-            .members()
-            .filter(|member| member.state.is_placed())
-            .count() as u64;
-        (members + 1).next_power_of_two().trailing_zeros() + 5
-    }
-
-    /// A hash of the members and rosters this node gossips, excluding observed IPs. Never 0.
+    /// A hash of the members and rosters this node gossips.
     pub(super) fn digest(&self) -> u64 {
-        let (version, digest) = self.digest.get();
-        if version == self.members.version {
-            return digest;
-        }
-        let members = self.members().filter(|member| member.state.is_placed());
-        let members = members.fold(0_u64, |sum, member| sum.wrapping_add(digest_of(member)));
-        let digest = splitmix64(members ^ self.placing.rosters(self.founding())).max(1);
-        self.digest.set((self.members.version, digest));
-        digest
+        let rosters = || self.placing.rosters(self.founding());
+        self.gossip.digest(&self.members, rosters)
     }
-}
-
-fn digest_of(member: &Member) -> u64 {
-    let standing = &member.standing;
-    let parts = [
-        member.identity.process.0,
-        member.incarnation,
-        member.state as u64,
-        standing.life,
-        u64::from(standing.sequence),
-    ];
-    let names = [&*member.identity.id, standing.zone.name()];
-    let names = names.map(|name| xxhash_rust::xxh3::xxh3_64(name.as_bytes()));
-    let parts = names.iter().chain(&parts);
-    parts.fold(0, |sum, part| splitmix64(sum ^ part))
 }

@@ -77,7 +77,7 @@ impl Membership {
         lost: &[&str],
     ) -> Result<(), NotRecovered> {
         self.advance(now_ms);
-        let is_staying = !self.gave_way && !self.draining() && !self.has_left();
+        let is_staying = !self.has_stopped() && !self.draining() && !self.has_left();
         if is_staying && !self.missing_founders().is_empty() {
             return self.found_without(lost, rng);
         }
@@ -108,7 +108,7 @@ impl Membership {
     }
 
     fn check_recovery(&self, lost: &[&str]) -> Result<Vec<Arc<str>>, NotRecovered> {
-        if !self.members.joined || self.gave_way {
+        if !self.members.joined || self.has_stopped() {
             return Err(NotRecovered::Joining);
         }
         if self.draining() || self.members.me.state != State::Alive {

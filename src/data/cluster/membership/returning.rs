@@ -70,7 +70,7 @@ impl Membership {
         let complete = self.remembered.former.or(complete)?;
         let mut message = self.message(Kind::Away, Vec::new());
         let current = self.members.joined.then(|| SavedRoster {
-            at: self.cluster_time(),
+            at: self.clock.now(),
             roster: self.situation().reading().without_awaited(),
         });
         if let Some(saved) = current.as_ref().or(self.founding.saved()) {
@@ -80,7 +80,7 @@ impl Membership {
         message.remembered_from = message.remembered_from.min(complete);
         Some(Checkpoint {
             boot_id,
-            boot_ms: self.clock.told().0,
+            boot_ms: self.clock.boot_ms(),
             complete,
             message,
         })
@@ -96,10 +96,11 @@ impl Membership {
         let message = &checkpoint.message;
         let away_ms = match checkpoint.boot_id == boot_id && boot_id != 0 {
             true => boot_ms.saturating_sub(checkpoint.boot_ms),
-            false => self.wall_at(boot_ms).0.saturating_sub(message.wall.0),
+            false => self.clock.wall_at(boot_ms).0.saturating_sub(message.wall.0),
         };
         let time = UnixMs(message.time.0.saturating_add(away_ms));
-        self.set_time(boot_ms, time.min(FOUNDED_AT_MAX.max(message.time)));
+        self.clock
+            .set_time(boot_ms, time.min(FOUNDED_AT_MAX.max(message.time)));
         self.remembered.from = message.remembered_from;
         self.keep_partners_of(checkpoint);
         self.founding.load_saved_roster(&mut self.members, message);
@@ -126,7 +127,7 @@ impl Membership {
 
     /// The time since which the cluster remembers deletes and marks; 0 if unknown.
     pub(super) fn remembered_from(&self) -> UnixMs {
-        let moving = self.remembered_at(self.cluster_time());
+        let moving = self.remembered_at(self.clock.now());
         let moves = self.remembered.since.is_some_and(|since| since <= moving);
         match moves {
             true => moving.max(self.remembered.from),
@@ -165,7 +166,7 @@ impl Membership {
             self.remembered.pause();
         }
         if self.remembered.since.is_none() {
-            let now = self.cluster_time();
+            let now = self.clock.now();
             self.remembered.since = Some(now);
             if self.remembered.from == UnixMs(0) {
                 self.remembered.from = self.remembered_at(now);

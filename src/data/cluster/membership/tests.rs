@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::message::FORMAT;
 use super::{Rng, *};
-use crate::clock::{FOUNDED_AT_MAX, Version};
+use crate::clock::{FOUNDED_AT_MAX, UnixMs, Version};
 
 mod clearing;
 mod founding;
@@ -427,25 +427,31 @@ const FAR_MS: i64 = 500_000;
 fn a_node_that_starts_takes_over_the_time_of_the_cluster_and_follows_no_wall_clock() {
     let seeds = vec![seed("b:7000")];
     let mut machine = Membership::new(CONFIG, identity("a"), 1, seeds, START_MS);
-    machine.set_wall(START_MS, UnixMs(START_MS + 2 * FAR_MS as u64));
+    machine
+        .clock_mut()
+        .set_wall(START_MS, UnixMs(START_MS + 2 * FAR_MS as u64));
     hear(&mut machine, telling_time("b", FAR_MS, 0));
     let time = UnixMs(START_MS + FAR_MS as u64);
-    assert_eq!(machine.time_at(START_MS), time);
+    assert_eq!(machine.clock().time_at(START_MS), time);
     for wall in [0, START_MS / 2, u64::MAX] {
-        machine.set_wall(START_MS, UnixMs(wall));
-        assert_eq!(machine.time_at(START_MS), time);
+        machine.clock_mut().set_wall(START_MS, UnixMs(wall));
+        assert_eq!(machine.clock().time_at(START_MS), time);
     }
 }
 
 #[test]
 fn most_members_have_the_time_and_one_that_is_wrong_moves_nobody() {
     let mut machine = lone("a");
-    machine.set_wall(START_MS, UnixMs(START_MS));
+    machine.clock_mut().set_wall(START_MS, UnixMs(START_MS));
     for wrong in [i64::MIN, i64::MAX, -FAR_MS, FAR_MS] {
         for message in [telling_time("b", 0, 0), telling_time("c", wrong, wrong)] {
             hear(&mut machine, message);
         }
-        assert_eq!(machine.time_at(START_MS), UnixMs(START_MS), "{wrong}");
+        assert_eq!(
+            machine.clock().time_at(START_MS),
+            UnixMs(START_MS),
+            "{wrong}"
+        );
         assert_eq!(machine.wall_offset_ms(), 0, "{wrong}");
     }
 }
@@ -453,13 +459,13 @@ fn most_members_have_the_time_and_one_that_is_wrong_moves_nobody() {
 #[test]
 fn a_node_catches_up_at_once_and_goes_back_when_it_is_ahead_for_long() {
     let mut machine = lone("a");
-    machine.set_wall(START_MS, UnixMs(START_MS));
+    machine.clock_mut().set_wall(START_MS, UnixMs(START_MS));
     let mut told = |after_ms: u64, ahead_ms: i64| {
         for id in ["b", "c"] {
             let message = telling_time(id, ahead_ms + after_ms as i64, 0);
             machine.receive(START_MS + after_ms, &mut Rng::new(7), message);
         }
-        machine.time_at(START_MS).0 as i64 - START_MS as i64
+        machine.clock().time_at(START_MS).0 as i64 - START_MS as i64
     };
     assert_eq!(told(0, FAR_MS), FAR_MS);
     // Messages that waited while this process stood still.
@@ -473,8 +479,8 @@ fn a_node_catches_up_at_once_and_goes_back_when_it_is_ahead_for_long() {
 #[test]
 fn a_wall_clock_that_reads_nonsense_founds_no_cluster_without_versions_left() {
     let mut machine = lone("a");
-    machine.set_wall(START_MS, UnixMs(u64::MAX));
-    assert_eq!(machine.time_at(START_MS), FOUNDED_AT_MAX);
+    machine.clock_mut().set_wall(START_MS, UnixMs(u64::MAX));
+    assert_eq!(machine.clock().time_at(START_MS), FOUNDED_AT_MAX);
 }
 
 fn find<'a>(machine: &'a Membership, id: &str) -> Option<&'a Member> {
@@ -483,9 +489,9 @@ fn find<'a>(machine: &'a Membership, id: &str) -> Option<&'a Member> {
 
 /// Ticks through `for_ms` from where the machine's clock stands.
 fn wait(machine: &mut Membership, rng: &mut Rng, for_ms: u64) {
-    let until_ms = machine.clock.told().0 + for_ms;
-    while machine.clock.told().0 < until_ms {
-        machine.tick(machine.clock.told().0 + TICK_MS, rng);
+    let until_ms = machine.clock.boot_ms() + for_ms;
+    while machine.clock.boot_ms() < until_ms {
+        machine.tick(machine.clock.boot_ms() + TICK_MS, rng);
     }
 }
 
@@ -849,7 +855,7 @@ fn a_suspect_that_others_hear_does_not_die() {
             kind,
             ..ping(identity("teller"), 1)
         };
-        machine.receive(machine.clock.told().0, &mut rng, message);
+        machine.receive(machine.clock.boot_ms(), &mut rng, message);
     }
     assert_eq!(find(&machine, "b").unwrap().state, State::Suspect);
     assert_eq!(machine.counters().indirect_probe_refuted, 10);
@@ -1269,7 +1275,7 @@ fn a_change_rides_on_a_bounded_number_of_messages_and_few_per_message() {
         }
     }
     // 202 members; the teller's own place was told in an answer.
-    assert_eq!(machine.tellings_max(), 8 + 5);
+    assert_eq!(gossip::tellings_max(&machine.members), 8 + 5);
     assert!(told.len() >= 200 && told.values().all(|times| *times <= 13));
     assert!(told.values().filter(|times| **times == 13).count() >= 137);
     assert!(machine.members.rumors.is_empty());

@@ -16,8 +16,9 @@
 //!
 //! Wall clocks are compared too, to warn operators of a wrong one.
 
-use super::Membership;
-use crate::clock::{FOUNDED_AT_MAX, UnixMs};
+use super::clocks::Clocks;
+use super::members::Members;
+use crate::clock::{FOUNDED_AT_MAX, SteadyClock, UnixMs};
 use crate::mutation::{Mutation, planted};
 
 /// How far a node may lead the median without stepping back.
@@ -25,30 +26,62 @@ const AHEAD_MS_MAX: i64 = 1_000;
 /// Heartbeats a larger lead must last before the node steps back.
 const AHEAD_HEARTBEATS: u64 = 10;
 
-impl Membership {
+/// This node's clocks.
+#[derive(Debug)]
+pub struct ClusterClock {
+    steady: SteadyClock,
+    started_ms: u64,
+    offsets: Clocks,
+    wall_is_known: bool,
+    /// When this node's cluster time got too far ahead of the median.
+    ahead_since_ms: Option<u64>,
+}
+
+impl ClusterClock {
+    pub(super) fn new(boot_ms: u64, heartbeat_ms: u64) -> Self {
+        Self {
+            steady: SteadyClock::new(UnixMs(boot_ms), heartbeat_ms),
+            started_ms: boot_ms,
+            offsets: Clocks::default(),
+            wall_is_known: false,
+            ahead_since_ms: None,
+        }
+    }
+
+    /// Takes a reading of the boot clock. Returns the time without this process's stalls.
+    pub(super) fn advance(&mut self, boot_ms: u64) -> u64 {
+        let passed = self.steady.advance(UnixMs(boot_ms));
+        self.started_ms.saturating_add(passed.0)
+    }
+
+    /// The latest reading of the boot clock.
+    pub(super) fn boot_ms(&self) -> u64 {
+        self.steady.told().0
+    }
+
     /// The cluster time when this machine's boot clock reads `boot_ms`.
     pub fn time_at(&self, boot_ms: u64) -> UnixMs {
         let ahead = match planted(Mutation::FollowWall) {
-            true => self.clocks.wall,
-            false => self.clocks.cluster,
+            true => self.offsets.wall,
+            false => self.offsets.cluster,
         };
         UnixMs(boot_ms.saturating_add_signed(ahead))
     }
 
     /// The cluster time of the latest call.
-    pub(in crate::cluster) fn cluster_time(&self) -> UnixMs {
-        self.time_at(self.clock.told().0)
+    pub(in crate::cluster) fn now(&self) -> UnixMs {
+        self.time_at(self.boot_ms())
     }
 
     /// The local wall time at `boot_ms`, extrapolated from the last reading.
     pub(super) fn wall_at(&self, boot_ms: u64) -> UnixMs {
-        UnixMs(boot_ms.saturating_add_signed(self.clocks.wall))
+        UnixMs(boot_ms.saturating_add_signed(self.offsets.wall))
     }
 
     /// Records the wall clock. Call before the first message, to initialize cluster time, and
     /// periodically afterwards.
     pub fn set_wall(&mut self, boot_ms: u64, wall: UnixMs) {
-        self.clocks.wall = (wall.0 as i64).wrapping_sub(boot_ms as i64);
+        self.offsets.wall = (wall.0 as i64).wrapping_sub(boot_ms as i64);
         if !std::mem::replace(&mut self.wall_is_known, true) {
             self.set_time(boot_ms, wall.min(FOUNDED_AT_MAX));
         }
@@ -56,41 +89,38 @@ impl Membership {
 
     /// Sets the cluster time.
     pub(super) fn set_time(&mut self, boot_ms: u64, time: UnixMs) {
-        self.clocks.cluster = (time.0 as i64).wrapping_sub(boot_ms as i64);
+        self.offsets.cluster = (time.0 as i64).wrapping_sub(boot_ms as i64);
     }
 
     /// How far this machine's wall clock is ahead of the members' median, in milliseconds.
-    pub fn wall_offset_ms(&self) -> i64 {
-        let others = self.members.others.values();
+    pub(super) fn wall_offset_ms(&self, members: &Members) -> i64 {
+        let others = members.others.values();
         let others = others.filter(|peer| peer.member.state.is_probed());
         let walls = others.filter_map(|peer| Some(peer.clocks?.wall));
-        let most = median(walls.chain([self.clocks.wall]));
-        self.clocks.wall.saturating_sub(most.unwrap_or_default())
+        let most = median(walls.chain([self.offsets.wall]));
+        self.offsets.wall.saturating_sub(most.unwrap_or_default())
     }
 
     /// Follows the median time of the joined members or, if there are none, of all live members.
-    pub(super) fn agree_on_time(&mut self) {
+    pub(super) fn agree(&mut self, members: &Members) {
         let others = || {
-            let there = self.members.others.values();
+            let there = members.others.values();
             let there = there.filter(|peer| peer.member.state.is_probed());
             there.filter_map(|peer| Some((peer.member.standing.serves(), peer.clocks?.cluster)))
         };
-        let is_known = self.members.joined || others().any(|(serves, _)| serves);
-        let own = (!is_known || self.members.joined).then_some(self.clocks.cluster);
+        let is_known = members.joined || others().any(|(serves, _)| serves);
+        let own = (!is_known || members.joined).then_some(self.offsets.cluster);
         let others = others().filter(|(serves, _)| !is_known || *serves);
         let Some(most) = median(others.map(|(_, cluster)| cluster).chain(own)) else {
             return;
         };
-        let ahead = self.clocks.cluster.saturating_sub(most);
+        let ahead = self.offsets.cluster.saturating_sub(most);
         if ahead <= AHEAD_MS_MAX {
             self.ahead_since_ms = None;
         }
-        let since_ms = *self.ahead_since_ms.get_or_insert(self.members.now_ms);
-        if !self.members.joined
-            || ahead < 0
-            || self.members.heartbeats_passed(AHEAD_HEARTBEATS, since_ms)
-        {
-            self.clocks.cluster = most;
+        let since_ms = *self.ahead_since_ms.get_or_insert(members.now_ms);
+        if !members.joined || ahead < 0 || members.heartbeats_passed(AHEAD_HEARTBEATS, since_ms) {
+            self.offsets.cluster = most;
         }
     }
 }

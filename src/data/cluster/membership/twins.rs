@@ -173,9 +173,7 @@ impl Membership {
         let answers = matches!(message.kind, Kind::Ack | Kind::GossipReply);
         match (gives_way, answers) {
             (true, true) => {
-                self.gave_way = true;
-                self.outgoing.clear();
-                self.outgoing.push_back(Action::GiveWay {
+                self.actions.stop(Action::GiveWay {
                     to: other.clone(),
                     ip: message.ip,
                 });
@@ -192,7 +190,8 @@ impl Membership {
     pub(super) fn note_twin(&mut self, member: Identity, other: Identity) {
         if self.twin.replace(other.process) != Some(other.process) {
             self.members.counters.id_conflicts += 1;
-            self.act(Action::Twin { member, other });
+            let action = Action::Twin { member, other };
+            self.actions.push(action, &mut self.members.counters);
         }
     }
 }

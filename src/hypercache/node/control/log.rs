@@ -57,7 +57,7 @@ impl Control {
     pub(super) fn check_wall_clock(&self) {
         let mut membership = self.membership.borrow_mut();
         let (boot_ms, wall) = (boot_ms(), wall_time());
-        membership.set_wall(boot_ms, wall);
+        membership.clock_mut().set_wall(boot_ms, wall);
         let offset_ms = membership.wall_offset_ms();
         let median = wall.0.saturating_add_signed(offset_ms.saturating_neg());
         set_median_wall(boot_ms, UnixMs(median));

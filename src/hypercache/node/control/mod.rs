@@ -483,7 +483,7 @@ impl Control {
     /// Carries out what membership asks for, and lets the thread pause as long as possible.
     fn follow_membership(self: &Rc<Self>) {
         let now_ms = boot_ms();
-        let now = self.membership.borrow().time_at(now_ms);
+        let now = self.membership.borrow().clock().time_at(now_ms);
         self.node.clock.set(now_ms, now);
         self.run_actions();
         self.check_reached();

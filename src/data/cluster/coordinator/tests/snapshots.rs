@@ -37,7 +37,7 @@ fn checkpoint() -> Checkpoint {
         process: ProcessId(1),
     };
     let mut alone = Membership::new(config, me, 1, Vec::new(), 0);
-    alone.set_wall(0, NOW);
+    alone.clock_mut().set_wall(0, NOW);
     alone.tick(0, &mut crate::cluster::rng::Rng::new(1));
     alone.checkpoint(1, Some(NOW)).unwrap()
 }
