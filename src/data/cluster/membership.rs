@@ -81,7 +81,6 @@
 //! dead members, as many beyond broken links, and per [call](Config::call_interval_ms) one to each seed or listed
 //! node that is absent or does not know it.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -98,7 +97,9 @@ mod contact;
 mod fence;
 mod founding;
 mod gossip;
+mod granting;
 mod grants;
+mod id_conflicts;
 mod incompatible;
 mod joining;
 mod lease;
@@ -113,6 +114,7 @@ mod probing;
 mod reach;
 mod recovery;
 mod redis_address;
+mod retention;
 mod returning;
 mod review;
 mod roll_call;
@@ -139,6 +141,8 @@ use actions::ActionQueue;
 use fence::Fence;
 use founding::Founding;
 use gossip::Gossip;
+use id_conflicts::IdConflicts;
+pub use incompatible::IncompatiblePeers;
 use lease::Lease;
 pub use member::{ClusterPort, Identity, Member, ProcessId, RedisAddress, State, Update};
 pub use member_list::ListedNode;
@@ -148,8 +152,8 @@ use placing::Placing;
 use probing::Detector;
 use reach::REACH_ASKED_MAX;
 pub use recovery::NotRecovered;
+use retention::Retention;
 pub use returning::Checkpoint;
-use returning::Remembered;
 pub use roster::{Absence, Replication, Roster, RosterId};
 pub use roster_change::Stage;
 pub use situation::Situation;
@@ -157,7 +161,6 @@ pub use standing::{Abstention, PartnersWish, Places, Progress, Standing, Terms};
 pub use tag_log_fields::{BATCH_TAGS_MAX, Position, TagBatch, Tags};
 pub use tenure::Awaited;
 pub use time::ClusterClock;
-use twins::Rival;
 use waits::Waits;
 pub use zones::CriticalZone;
 use zones::ZoneHistory;
@@ -315,8 +318,7 @@ pub struct Membership {
 
     redis_address: Option<RedisAddress>,
     spare_ports: u8,
-    /// The addresses of incompatible peers, and when each is forgotten.
-    incompatible: BTreeMap<Arc<str>, u64>,
+    incompatible: IncompatiblePeers,
 
     clock: ClusterClock,
     gossip: Gossip,
@@ -330,15 +332,13 @@ pub struct Membership {
     born: u64,
     /// Whether the cluster has known another process under this node's id.
     has_predecessor: bool,
-    rival: Option<Rival>,
-    /// The last process whose conflict was counted.
-    twin: Option<ProcessId>,
+    conflicts: IdConflicts,
     awaited: Awaited,
     /// See [`Standing::accepts_zone`].
     accepts_zone: bool,
     /// See [`Self::stalls`].
     stalls: u64,
-    remembered: Remembered,
+    retention: Retention,
 
     actions: ActionQueue,
 }
@@ -390,8 +390,7 @@ impl Membership {
             reached: false,
             born: incarnation,
             has_predecessor: false,
-            rival: None,
-            twin: None,
+            conflicts: IdConflicts::default(),
             placing: Placing::default(),
             waits: Waits::default(),
             zones: ZoneHistory::default(),
@@ -399,10 +398,10 @@ impl Membership {
             awaited: Awaited::default(),
             accepts_zone: false,
             stalls: 0,
-            remembered: Remembered::default(),
+            retention: Retention::default(),
             redis_address: None,
             spare_ports: 0,
-            incompatible: BTreeMap::new(),
+            incompatible: IncompatiblePeers::default(),
             clock: ClusterClock::new(now_ms, config.heartbeat_ms),
             gossip: Gossip::new(now_ms, config.gossip_interval_ms),
             lease: Lease::new(now_ms),
@@ -449,9 +448,12 @@ impl Membership {
             }
         }
         self.watch();
-        self.expire_incompatible();
+        self.incompatible.expire(self.members.now_ms);
         self.look_for_cluster(false);
-        self.mind_remembered();
+        if self.members.joined {
+            let (now, is_in_touch) = (self.clock.now(), self.is_in_touch());
+            self.retention.tick(&self.members, now, is_in_touch);
+        }
         self.renew_lease(rng);
         self.review(rng);
     }
@@ -463,7 +465,7 @@ impl Membership {
         let alive = |peer: &Peer| matches!(peer.member.state, State::Alive | State::Left);
         let is_quiet = self.members.me.state == State::Alive
             && self.members.joined
-            && !self.asks_rival()
+            && !self.conflicts.asks_rival()
             && (!self.watches() || self.members.others.is_empty())
             && self.detector.is_idle()
             && self.members.others.values().all(alive)
@@ -493,15 +495,16 @@ impl Membership {
         if message.from == self.members.me.identity {
             // This node sent the message to itself.
             if message.kind == Kind::Ping {
-                if self.rival.is_none() {
+                if !self.conflicts.knows_rival() {
                     self.founding.note_own_alias();
                 }
                 self.miss_rival();
             }
             return None;
         }
-        self.forget_incompatible(&message.from.peer_address);
-        self.hear_remembered(message);
+        self.incompatible.forget(&message.from.peer_address);
+        self.retention
+            .hear(&mut self.members, self.clock.now(), message);
         let kind = &message.kind;
         if self.members.me.state != State::Alive {
             // A leaving node may still serve reads, so it must apply clears.
@@ -524,7 +527,7 @@ impl Membership {
         self.zones
             .hear(&self.members, heard && message.had_enough_zones);
         let tells_all = matches!(kind, Kind::Gossip | Kind::GossipReply);
-        let may_join = self.members.joined || !self.asks_rival();
+        let may_join = self.members.joined || !self.conflicts.asks_rival();
         if heard && tells_all && may_join && (self.members.joined || !may_lack_marks) {
             self.adopt(message);
         }
@@ -684,6 +687,15 @@ impl Membership {
         self.clock.wall_offset_ms(&self.members)
     }
 
+    /// The peers with which this node can form no cluster.
+    pub fn incompatible(&self) -> &IncompatiblePeers {
+        &self.incompatible
+    }
+
+    pub fn incompatible_mut(&mut self) -> &mut IncompatiblePeers {
+        &mut self.incompatible
+    }
+
     /// The event counters.
     pub fn counters(&self) -> &Counters {
         &self.members.counters
@@ -702,7 +714,7 @@ impl Membership {
         // A shorter stall cannot get this node removed.
         if stood_still_ms >= dead_ms.max(self.members.config.dead_grace_ms / 2) {
             self.fence.set_stalled(true);
-            self.remembered.pause();
+            self.retention.pause();
             // A new incarnation distinguishes fresh messages from those buffered in sockets.
             self.members.me.incarnation = self.members.me.incarnation.saturating_add(1);
             self.mark_changed();

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::Membership;
 use super::members::Peer;
 use super::message::Kind;
+use super::situation::Situation;
 use crate::clock::UnixMs;
 use crate::cluster::rng::Rng;
 use crate::mutation::{Mutation, planted};
@@ -18,30 +19,10 @@ const CONTACT_HEARTBEATS: u64 = 4;
 const CONTACTS_MAX: usize = 6;
 
 impl Membership {
-    /// The other owners, except those that have said goodbye.
-    fn rivals(&self) -> impl Iterator<Item = (&Arc<str>, &Peer)> {
-        let others = self.members.others.iter();
-        others
-            .filter(|(id, peer)| self.situation().base().contains(id) && !peer.member.standing.gone)
-    }
-
-    /// When this node last knew that the silent members were no majority. `None` if they cannot be one.
-    fn last_contact_ms(&self) -> Option<u64> {
-        let silent_max = self.situation().base().members.len() / 2;
-        let mut heard = Vec::from_iter(self.rivals().map(|(_, peer)| peer.said.heard_ms));
-        let spare = heard.len().checked_sub(silent_max + 1)?;
-        let dead = self.rivals().filter(|it| !it.1.member.state.is_probed());
-        if dead.count() > silent_max {
-            return Some(0);
-        }
-        heard.sort_unstable();
-        heard.into_iter().nth_back(spare.min(CONTACTS_MAX - 1))
-    }
-
     /// The cluster time from which this node counts as cut off, unless it hears more.
     pub fn contact_end(&self) -> UnixMs {
         let is_needed = self.members.joined && !planted(Mutation::OverlookSilence);
-        let Some(last_ms) = self.last_contact_ms().filter(|_| is_needed) else {
+        let Some(last_ms) = last_contact_ms(self.situation()).filter(|_| is_needed) else {
             return UnixMs(u64::MAX);
         };
         let silent_ms = self.members.now_ms.saturating_sub(last_ms);
@@ -52,11 +33,11 @@ impl Membership {
     /// Pings further members if the probes have not kept up the contact, as while they wait for a lost zone.
     pub(super) fn keep_contact(&mut self, rng: &mut Rng) {
         let is_old = |at_ms| (self.members).heartbeats_passed(CONTACT_HEARTBEATS / 2, at_ms);
-        if !self.members.joined || !self.last_contact_ms().is_some_and(is_old) {
+        if !self.members.joined || !last_contact_ms(self.situation()).is_some_and(is_old) {
             return;
         }
         let is_silent = |peer: &Peer| peer.member.state.is_probed() && is_old(peer.said.heard_ms);
-        let silent = self.rivals().filter(|(_, peer)| is_silent(peer));
+        let silent = rivals(self.situation()).filter(|(_, peer)| is_silent(peer));
         let mut silent = Vec::from_iter(silent.map(|(id, _)| Arc::clone(id)));
         silent.retain(|id| !self.detector.probes(id));
         rng.shuffle(&mut silent);
@@ -64,4 +45,23 @@ impl Membership {
             self.send(&id, Kind::Ping, None);
         }
     }
+}
+
+/// The other owners, except those that have said goodbye.
+fn rivals(situation: Situation<'_>) -> impl Iterator<Item = (&Arc<str>, &Peer)> {
+    let others = situation.members.others.iter();
+    others.filter(move |(id, peer)| situation.base().contains(id) && !peer.member.standing.gone)
+}
+
+/// When this node last knew that the silent members were no majority. `None` if they cannot be one.
+fn last_contact_ms(situation: Situation<'_>) -> Option<u64> {
+    let silent_max = situation.base().members.len() / 2;
+    let mut heard = Vec::from_iter(rivals(situation).map(|(_, peer)| peer.said.heard_ms));
+    let spare = heard.len().checked_sub(silent_max + 1)?;
+    let dead = rivals(situation).filter(|it| !it.1.member.state.is_probed());
+    if dead.count() > silent_max {
+        return Some(0);
+    }
+    heard.sort_unstable();
+    heard.into_iter().nth_back(spare.min(CONTACTS_MAX - 1))
 }

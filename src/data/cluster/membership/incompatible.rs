@@ -5,54 +5,45 @@
 //! cluster is founded while one is known. It is forgotten once a compatible node speaks from its
 //! address, nothing listens there, or it has been silent for [`SILENT_HEARTBEATS`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::message::Message;
-use super::{MEMBERS_MAX, Membership};
-use crate::cluster::protocol::OLDEST_PROTOCOL;
+use super::MEMBERS_MAX;
+use super::members::Members;
 
 /// Several times the interval at which any release pings unknown seeds and dead members.
 pub(super) const SILENT_HEARTBEATS: u64 = 60;
 
-impl Membership {
-    /// The address of a peer whose protocol is too old, for which this message must be refused: its sender,
-    /// or another member of the cluster that this node would join.
-    pub fn too_old_peer(&self, message: &Message) -> Option<Arc<str>> {
-        let members = message.updates.iter().filter(|it| {
-            !self.members.joined
-                && it.state.is_placed()
-                && it.identity.id != self.members.me.identity.id
-        });
-        std::iter::once((&message.from, &message.standing))
-            .chain(members.map(|it| (&it.identity, &it.standing)))
-            .find(|(_, standing)| standing.protocol < OLDEST_PROTOCOL)
-            .map(|(identity, _)| Arc::clone(&identity.peer_address))
-    }
+/// The addresses of incompatible peers, and when each is forgotten.
+#[derive(Debug, Default)]
+pub struct IncompatiblePeers(BTreeMap<Arc<str>, u64>);
 
-    /// Reports that the peer at `address` sent a message of another format, or rejected ours.
-    /// Returns whether that is new.
-    pub fn meet_incompatible(&mut self, now_ms: u64, address: Arc<str>) -> bool {
-        self.advance(now_ms);
-        let has_room = self.incompatible.len() < MEMBERS_MAX;
-        if !has_room && !self.incompatible.contains_key(&address) {
+impl IncompatiblePeers {
+    /// Returns whether the peer is new.
+    pub(super) fn meet(&mut self, members: &Members, address: Arc<str>) -> bool {
+        let has_room = self.0.len() < MEMBERS_MAX;
+        if !has_room && !self.0.contains_key(&address) {
             return false;
         }
-        let until_ms = self.members.heartbeats_from_now(SILENT_HEARTBEATS);
-        self.incompatible.insert(address, until_ms).is_none()
+        let until_ms = members.heartbeats_from_now(SILENT_HEARTBEATS);
+        self.0.insert(address, until_ms).is_none()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn expire(&mut self, now_ms: u64) {
+        self.0.retain(|_, until_ms| *until_ms > now_ms);
     }
 
     /// Reports that no incompatible peer listens at `address`.
-    pub fn forget_incompatible(&mut self, address: &str) {
-        self.incompatible.remove(address);
+    pub fn forget(&mut self, address: &str) {
+        self.0.remove(address);
     }
 
     /// The addresses of the incompatible peers.
-    pub fn incompatible_peers(&self) -> impl Iterator<Item = &str> {
-        self.incompatible.keys().map(|address| &**address)
-    }
-
-    pub(super) fn expire_incompatible(&mut self) {
-        let now_ms = self.members.now_ms;
-        self.incompatible.retain(|_, until_ms| *until_ms > now_ms);
+    pub fn addresses(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(|address| &**address)
     }
 }

@@ -7,6 +7,8 @@ use super::member::State;
 use super::member_list::ListedNode;
 use super::message::{Kind, Message};
 use super::roster::{Roster, RosterId};
+use super::situation::Situation;
+use crate::cluster::protocol::OLDEST_PROTOCOL;
 
 impl Membership {
     /// The first roster of this node's cluster, which identifies it; or of the one that it would found.
@@ -43,7 +45,8 @@ impl Membership {
 
     /// Founds a cluster if it is time to, or if only the list is against it and an operator has `forced` it.
     pub(super) fn look_for_cluster(&mut self, forced: bool) {
-        let may_found = !self.members.joined && !self.asks_rival() && self.incompatible.is_empty();
+        let may_found =
+            !self.members.joined && !self.conflicts.asks_rival() && self.incompatible.is_empty();
         if may_found && let Some(roster) = self.founding.poll(&mut self.members, forced) {
             self.found(roster);
         }
@@ -89,17 +92,6 @@ impl Membership {
         }
     }
 
-    /// Whether a member may have turned to another roster because it has begun a wait.
-    fn may_have_begun_wait(&self, member: &Message) -> bool {
-        let (situation, standing) = (self.situation(), &member.standing);
-        standing.has_full_grace
-            && standing.stage.reads_old()
-            && standing.target != self.situation().target().id()
-            && situation
-                .owners()
-                .any(|it| it.state == State::Dead && !situation.is_awaited(it))
-    }
-
     /// Requests the full state from a joined member, or from a node that proposes another saved roster, if
     /// this node has not joined. It also asks a member that may have begun a wait, or ended a
     /// [sealed](super::sealing) rebalance. Rate-limited, because most incoming messages would trigger a request.
@@ -108,7 +100,7 @@ impl Membership {
         let has_news = match self.members.joined {
             true => {
                 self.situation().may_have_decided(&member.standing)
-                    || self.may_have_begun_wait(member)
+                    || may_have_begun_wait(self.situation(), member)
             }
             false => member.joined || has_other,
         };
@@ -129,4 +121,36 @@ impl Membership {
         self.members.me.incarnation = self.members.me.incarnation.max(self.born);
         self.ask_to_be_reached(usize::MAX);
     }
+
+    /// The address of a peer whose protocol is too old, for which this message must be refused: its sender,
+    /// or another member of the cluster that this node would join.
+    pub fn too_old_peer(&self, message: &Message) -> Option<Arc<str>> {
+        let members = message.updates.iter().filter(|it| {
+            !self.members.joined
+                && it.state.is_placed()
+                && it.identity.id != self.members.me.identity.id
+        });
+        std::iter::once((&message.from, &message.standing))
+            .chain(members.map(|it| (&it.identity, &it.standing)))
+            .find(|(_, standing)| standing.protocol < OLDEST_PROTOCOL)
+            .map(|(identity, _)| Arc::clone(&identity.peer_address))
+    }
+
+    /// Reports that the peer at `address` sent a message of another format, or rejected ours.
+    /// Returns whether that is new.
+    pub fn meet_incompatible(&mut self, now_ms: u64, address: Arc<str>) -> bool {
+        self.advance(now_ms);
+        self.incompatible.meet(&self.members, address)
+    }
+}
+
+/// Whether a member may have turned to another roster because it has begun a wait.
+fn may_have_begun_wait(situation: Situation<'_>, member: &Message) -> bool {
+    let standing = &member.standing;
+    standing.has_full_grace
+        && standing.stage.reads_old()
+        && standing.target != situation.target().id()
+        && situation
+            .owners()
+            .any(|it| it.state == State::Dead && !situation.is_awaited(it))
 }

@@ -171,7 +171,7 @@ impl Membership {
             retired: UnixMs(0),
             newest: Version::ZERO,
             digest: self.digest(),
-            remembered_from: self.remembered_from(),
+            remembered_from: self.retention.horizon(&self.members, self.clock.now()),
             time: self.clock.now(),
             wall: self.clock.wall_at(self.clock.boot_ms()),
             kind,

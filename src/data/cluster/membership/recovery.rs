@@ -22,6 +22,7 @@ use std::sync::Arc;
 use super::Membership;
 use super::member::{Member, State};
 use super::message::Kind;
+use super::situation::Situation;
 use crate::cluster::placement::Placed;
 use crate::cluster::rng::Rng;
 use crate::cluster::zone::Zone;
@@ -93,7 +94,7 @@ impl Membership {
             let epoch = epochs
                 .fold(self.situation().epoch(), u64::max)
                 .saturating_add(1);
-            let survivors = self.survivors();
+            let survivors = survivors(self.situation());
             // No majority of the old roster is left to end a stall's fence.
             self.fence.set_stalled(false);
             self.placing
@@ -129,28 +130,6 @@ impl Membership {
         self.review(rng);
         self.joined().then_some(()).ok_or(NotRecovered::NoFounder)
     }
-
-    /// The live members that have the data. If there are none, all members that serve.
-    fn survivors(&self) -> Vec<Placed> {
-        let mut survivors = self.situation().reading().members().to_vec();
-        survivors.retain(|member| {
-            member.id == self.members.me.identity.id
-                || self
-                    .members
-                    .state_of(&member.id)
-                    .is_some_and(State::is_probed)
-        });
-        if !survivors.is_empty() {
-            return survivors;
-        }
-        let others = self.members.others.values().map(|peer| &peer.member);
-        let serving = others.filter(|member| member.state.is_probed() && member.standing.serves());
-        let place = |member: &Member| Placed {
-            id: Arc::clone(&member.identity.id),
-            zone: Zone::NONE,
-        };
-        serving.chain([&self.members.me]).map(place).collect()
-    }
 }
 
 fn check_names(lost: &[&str], expected: Vec<Arc<str>>) -> Result<Vec<Arc<str>>, NotRecovered> {
@@ -159,4 +138,26 @@ fn check_names(lost: &[&str], expected: Vec<Arc<str>>) -> Result<Vec<Arc<str>>, 
         true => Ok(expected),
         false => Err(NotRecovered::WrongMembers(expected)),
     }
+}
+
+/// The live members that have the data. If there are none, all members that serve.
+fn survivors(situation: Situation<'_>) -> Vec<Placed> {
+    let mut survivors = situation.reading().members().to_vec();
+    survivors.retain(|member| {
+        member.id == situation.members.me.identity.id
+            || situation
+                .members
+                .state_of(&member.id)
+                .is_some_and(State::is_probed)
+    });
+    if !survivors.is_empty() {
+        return survivors;
+    }
+    let others = situation.members.others.values().map(|peer| &peer.member);
+    let serving = others.filter(|member| member.state.is_probed() && member.standing.serves());
+    let place = |member: &Member| Placed {
+        id: Arc::clone(&member.identity.id),
+        zone: Zone::NONE,
+    };
+    serving.chain([&situation.members.me]).map(place).collect()
 }

@@ -25,7 +25,6 @@ use super::saved::SavedRoster;
 use super::standing::PartnersWish;
 use crate::clock::{FOUNDED_AT_MAX, UnixMs};
 use crate::cluster::placement::Partners;
-use crate::mutation::{Mutation, planted};
 
 /// Membership state saved at shutdown for the next start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,26 +39,6 @@ pub struct Checkpoint {
     pub message: Message,
 }
 
-#[derive(Debug, Default)]
-pub(super) struct Remembered {
-    /// The latest known retention horizon; 0 if unknown.
-    from: UnixMs,
-    /// When this node joined, or was last out of touch.
-    since: Option<UnixMs>,
-    /// The time up to which the restored items are complete; `None` once caught up.
-    former: Option<UnixMs>,
-    /// Whether the restored items must be dropped.
-    outdated: bool,
-}
-
-impl Remembered {
-    /// Stops the horizon. A node that is out of touch forgets nothing, and must not make others drop their
-    /// snapshots, which may have the only copies of later writes.
-    pub(super) fn pause(&mut self) {
-        self.since = None;
-    }
-}
-
 impl Membership {
     /// Membership's part of a checkpoint. This node knows all marks made up to `complete`.
     pub(in crate::cluster) fn checkpoint(
@@ -67,7 +46,7 @@ impl Membership {
         boot_id: u64,
         complete: Option<UnixMs>,
     ) -> Option<Checkpoint> {
-        let complete = self.remembered.former.or(complete)?;
+        let complete = self.retention.former().or(complete)?;
         let mut message = self.message(Kind::Away, Vec::new());
         let current = self.members.joined.then(|| SavedRoster {
             at: self.clock.now(),
@@ -101,11 +80,11 @@ impl Membership {
         let time = UnixMs(message.time.0.saturating_add(away_ms));
         self.clock
             .set_time(boot_ms, time.min(FOUNDED_AT_MAX.max(message.time)));
-        self.remembered.from = message.remembered_from;
+        // A standalone node cannot have missed a delete.
+        let former = (!self.members.joined).then_some(checkpoint.complete);
+        self.retention.restore(message.remembered_from, former);
         self.keep_partners_of(checkpoint);
         self.founding.load_saved_roster(&mut self.members, message);
-        // A standalone node cannot have missed a delete.
-        self.remembered.former = (!self.members.joined).then_some(checkpoint.complete);
     }
 
     /// A node without seeds has founded its cluster before it read its snapshot. Other founders take the
@@ -122,58 +101,6 @@ impl Membership {
 
     /// Whether the restored items predate the cluster's retention horizon.
     pub fn is_outdated(&self) -> bool {
-        self.remembered.outdated
-    }
-
-    /// The time since which the cluster remembers deletes and marks; 0 if unknown.
-    pub(super) fn remembered_from(&self) -> UnixMs {
-        let moving = self.remembered_at(self.clock.now());
-        let moves = self.remembered.since.is_some_and(|since| since <= moving);
-        match moves {
-            true => moving.max(self.remembered.from),
-            false => self.remembered.from,
-        }
-    }
-
-    /// The retention horizon of a long-running cluster.
-    fn remembered_at(&self, now: UnixMs) -> UnixMs {
-        UnixMs(
-            now.0
-                .saturating_sub(self.members.config.remember_ms / 4 * 3),
-        )
-    }
-
-    pub(super) fn hear_remembered(&mut self, message: &Message) {
-        let heard = match message.remembered_from {
-            // The sender has not ticked since it founded its cluster.
-            UnixMs(0) if message.joined => self.remembered_at(message.time),
-            from => from.min(message.time),
-        };
-        let from = heard.max(self.remembered_from());
-        self.remembered.from = from;
-        let is_older = |complete: &mut UnixMs| *complete < from && !planted(Mutation::KeepOutdated);
-        if !self.members.joined && self.remembered.former.take_if(is_older).is_some() {
-            self.remembered.outdated = true;
-            self.mark_changed();
-        }
-    }
-
-    pub(super) fn mind_remembered(&mut self) {
-        if !self.members.joined {
-            return;
-        }
-        if !self.is_in_touch() {
-            self.remembered.pause();
-        }
-        if self.remembered.since.is_none() {
-            let now = self.clock.now();
-            self.remembered.since = Some(now);
-            if self.remembered.from == UnixMs(0) {
-                self.remembered.from = self.remembered_at(now);
-            }
-        }
-        if self.members.me.standing.holding {
-            self.remembered.former = None;
-        }
+        self.retention.is_outdated()
     }
 }

@@ -181,6 +181,7 @@ impl Membership {
     /// Gossips this node's standing.
     fn publish(&mut self, rng: &mut Rng) {
         let said = self.members.me.standing;
+        let leases_allow_change = self.lease.allows_change(self.situation(), self.clock.now());
         let mut standing = Standing {
             draining: self.members.draining,
             partners: self.members.config.partners,
@@ -190,9 +191,7 @@ impl Membership {
                 self.placing.situation(&self.members),
                 self.placing.drained(),
             ),
-            ..self
-                .placing
-                .standing(&self.members.me, self.leases_allow_change())
+            ..self.placing.standing(&self.members.me, leases_allow_change)
         };
         if standing == said && said.serves() || !said.serves() && !self.is_followed() {
             return;

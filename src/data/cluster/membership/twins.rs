@@ -23,7 +23,7 @@
 //!   wins. They keep sending to the incumbent and report it to the newcomer, which pings it before
 //!   joining.
 //! - **A restarted node** finds its own address, or a refused connection, and joins at once. If the
-//!   address is silent, as when the machine is gone, it waits [`SILENT_HEARTBEATS`].
+//!   address is silent, as when the machine is gone, it waits [`SILENT_HEARTBEATS`](super::id_conflicts::SILENT_HEARTBEATS).
 //! - **If both start together**, both ask, and the older process stays.
 //! - **If a network partition separates them, or the incumbent hangs**, the newcomer takes over.
 //!   The incumbent exits once it learns this and gets a reply. [`Standing::life`](super::Standing)
@@ -32,39 +32,13 @@
 
 use std::net::IpAddr;
 
-use super::member::{Identity, ProcessId, Update};
+use super::id_conflicts::{Due, is_later};
+use super::member::{Identity, Update};
 use super::message::{Kind, Message};
 use super::{Action, Membership};
 use crate::mutation::{Mutation, planted};
 
-/// Heartbeats of silence after which a rival is presumed gone.
-const SILENT_HEARTBEATS: u64 = 2;
-
-/// Another process reported to have this node's id.
-#[derive(Debug)]
-pub(super) struct Rival {
-    identity: Identity,
-    ip: Option<IpAddr>,
-    /// Its incarnation when it was asked.
-    incarnation: u64,
-    since_ms: u64,
-    asked_ms: u64,
-    /// Whether it did not answer.
-    is_gone: bool,
-}
-
-impl Rival {
-    fn is(&self, process: ProcessId) -> bool {
-        self.identity.process == process
-    }
-}
-
 impl Membership {
-    /// Whether this node is waiting for a rival's reply.
-    pub(super) fn asks_rival(&self) -> bool {
-        self.rival.as_ref().is_some_and(|rival| !rival.is_gone)
-    }
-
     /// Whether this node may refute `update` and claim its id. If the update names another process
     /// that may be alive, pings it first and returns false.
     pub(super) fn may_contradict(&mut self, update: &Update) -> bool {
@@ -72,93 +46,61 @@ impl Membership {
             return true;
         }
         let process = update.identity.process;
-        let is_past = self.members.joined && !self.is_later(update.standing.life, process);
+        let is_past =
+            self.members.joined && !is_later(&self.members.me, update.standing.life, process);
         if process == self.members.me.identity.process || !update.state.is_probed() || is_past {
             return true;
         }
-        match self.rival.as_ref().filter(|rival| rival.is(process)) {
-            Some(rival) if !rival.is_gone => false,
-            // Only a higher incarnation would show that the rival is still alive.
-            Some(rival) if update.incarnation <= rival.incarnation => true,
-            _ => {
-                self.ask(&update.identity, update.ip, update.incarnation);
-                false
-            }
-        }
-    }
-
-    /// Whether a process became a member later than this one.
-    fn is_later(&self, life: u64, process: ProcessId) -> bool {
-        (life, process)
-            > (
-                self.members.me.standing.life,
-                self.members.me.identity.process,
-            )
+        self.conflicts.is_gone(update).unwrap_or_else(|| {
+            self.ask(&update.identity, update.ip, update.incarnation);
+            false
+        })
     }
 
     fn ask(&mut self, identity: &Identity, ip: Option<IpAddr>, incarnation: u64) {
-        self.rival = Some(Rival {
-            identity: identity.clone(),
-            ip,
-            incarnation,
-            since_ms: self.members.now_ms,
-            asked_ms: self.members.now_ms,
-            is_gone: false,
-        });
-        self.ask_rival();
+        self.conflicts
+            .ask(identity, ip, incarnation, self.members.now_ms);
+        self.ping_rival();
     }
 
-    fn ask_rival(&mut self) {
+    fn ping_rival(&mut self) {
         let ping = self.message(Kind::Ping, Vec::new());
-        if let Some(rival) = &mut self.rival {
-            rival.asked_ms = self.members.now_ms;
-            let (to, ip) = (rival.identity.peer_address.clone(), rival.ip);
+        if let Some((to, ip)) = self.conflicts.ping(self.members.now_ms) {
             self.post(to, ip, ping);
         }
     }
 
     /// Pings the rival again, or times it out.
     pub(super) fn mind_the_rival(&mut self) {
-        let Some(rival) = self.rival.as_ref().filter(|rival| !rival.is_gone) else {
-            return;
-        };
-        if self
-            .members
-            .heartbeats_passed(SILENT_HEARTBEATS, rival.since_ms)
-        {
-            self.miss_rival();
-        } else if self.members.now_ms.saturating_sub(rival.asked_ms)
-            >= self.members.config.heartbeat_ms / 2
-        {
-            self.ask_rival();
+        match self.conflicts.due(&self.members) {
+            Some(Due::Ping) => self.ping_rival(),
+            Some(Due::GiveUp) => self.miss_rival(),
+            None => {}
         }
     }
 
     /// Reports a refused connection to `address`.
     pub fn refused(&mut self, now_ms: u64, address: &str) {
         self.advance(now_ms);
-        self.forget_incompatible(address);
-        let is_asked = |rival: &Rival| *rival.identity.peer_address == *address;
-        if self.rival.as_ref().is_some_and(is_asked) {
+        self.incompatible.forget(address);
+        let is_asked = |rival: &Identity| *rival.peer_address == *address;
+        if self.conflicts.asked().is_some_and(is_asked) {
             self.miss_rival();
         }
     }
 
     /// Marks the rival as gone and resumes joining.
     pub(super) fn miss_rival(&mut self) {
-        if let Some(rival) = self.rival.as_mut().filter(|rival| !rival.is_gone) {
-            rival.is_gone = true;
-            if !self.members.joined {
-                self.knock_at_seeds();
-            }
+        if self.conflicts.give_up() && !self.members.joined {
+            self.knock_at_seeds();
         }
     }
 
     /// Handles a message from another process with this node's id.
     pub(super) fn meet_twin(&mut self, message: &Message) -> Option<Message> {
         let other = &message.from;
-        let is_asked = |rival: &Rival| rival.is(other.process) && !rival.is_gone;
-        let is_asked = self.rival.as_ref().is_some_and(is_asked);
+        let is_asked = |rival: &Identity| rival.process == other.process;
+        let is_asked = self.conflicts.asked().is_some_and(is_asked);
         if matches!(message.kind, Kind::Leave | Kind::Away) {
             if is_asked {
                 self.miss_rival();
@@ -167,7 +109,7 @@ impl Membership {
         }
         let gives_way = match (self.members.joined, message.joined) {
             (false, false) => other.process < self.members.me.identity.process,
-            (true, true) => self.is_later(message.standing.life, other.process),
+            (true, true) => is_later(&self.members.me, message.standing.life, other.process),
             (_, other_joined) => other_joined,
         };
         let answers = matches!(message.kind, Kind::Ack | Kind::GossipReply);
@@ -188,7 +130,7 @@ impl Membership {
 
     /// Counts and reports a process that uses a live member's id.
     pub(super) fn note_twin(&mut self, member: Identity, other: Identity) {
-        if self.twin.replace(other.process) != Some(other.process) {
+        if self.conflicts.note(other.process) {
             self.members.counters.id_conflicts += 1;
             let action = Action::Twin { member, other };
             self.actions.push(action, &mut self.members.counters);

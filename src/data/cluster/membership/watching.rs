@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::Membership;
 use super::member::{Member, State};
+use super::members::Members;
 use super::message::Kind;
 use super::roster_change::Stage;
 use crate::cluster::rng::Rng;
@@ -73,14 +74,7 @@ impl Membership {
                 .base()
                 .awaited()
                 .contains(&member.identity.id)
-            && (!standing.behind || self.is_majority_behind())
-    }
-
-    /// If so, load is the cause, and sending all clients to the others would add to it.
-    fn is_majority_behind(&self) -> bool {
-        let alive = || self.members().filter(|member| member.state == State::Alive);
-        let behind = alive().filter(|member| member.standing.behind || !is_in_service(member));
-        2 * behind.count() > alive().count()
+            && (!standing.behind || is_majority_behind(&self.members))
     }
 }
 
@@ -89,4 +83,11 @@ fn is_in_service(member: &Member) -> bool {
     let standing = &member.standing;
     // In a rebalance every node lacks partitions, but only those that it does not serve yet.
     (standing.holding || standing.stage != Stage::Settled) && !standing.draining
+}
+
+/// If so, load is the cause, and sending all clients to the others would add to it.
+fn is_majority_behind(members: &Members) -> bool {
+    let alive = || members.all().filter(|member| member.state == State::Alive);
+    let behind = alive().filter(|member| member.standing.behind || !is_in_service(member));
+    2 * behind.count() > alive().count()
 }

@@ -9,7 +9,7 @@ use crate::runtime::{boot_ms, set_median_wall, wall_time};
 impl Control {
     pub(super) fn log_what_is_missing(&self) {
         let membership = self.membership.borrow();
-        let peers = listed(membership.incompatible_peers());
+        let peers = listed(membership.incompatible().addresses());
         let missing = membership.missing_founders();
         if !missing.is_empty() {
             tracing::warn!(

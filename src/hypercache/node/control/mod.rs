@@ -498,7 +498,8 @@ impl Control {
             && self
                 .membership
                 .borrow()
-                .incompatible_peers()
+                .incompatible()
+                .addresses()
                 .next()
                 .is_some();
         self.node.readiness.set_incompatible_peer(is_blocked);

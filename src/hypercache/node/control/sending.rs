@@ -116,7 +116,7 @@ impl Control {
         (self.node.credential_mismatches).note(to, error, || self.name_at(to));
         let Some(error) = error else {
             self.failures.borrow_mut().remove(to);
-            self.membership.borrow_mut().forget_incompatible(to);
+            self.membership.borrow_mut().incompatible_mut().forget(to);
             return;
         };
         tracing::debug!(address = %to, %error, "a member did not answer");

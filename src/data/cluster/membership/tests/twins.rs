@@ -155,7 +155,7 @@ fn a_request_may_be_older_than_its_senders_death_and_an_answer_is_not() {
 fn one_that_says_goodbye_is_not_waited_for() {
     let (mut newcomer, request) = newcomer();
     hear(&mut newcomer, request.clone());
-    assert!(newcomer.asks_rival());
+    assert!(newcomer.conflicts.asks_rival());
     hear(
         &mut newcomer,
         Message {
@@ -163,5 +163,5 @@ fn one_that_says_goodbye_is_not_waited_for() {
             ..request
         },
     );
-    assert!(!newcomer.asks_rival() && !ends(&mut newcomer));
+    assert!(!newcomer.conflicts.asks_rival() && !ends(&mut newcomer));
 }
