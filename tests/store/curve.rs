@@ -81,7 +81,7 @@ impl Workload {
             if step == trace.len() as u64 / 2 {
                 shards
                     .iter()
-                    .for_each(|it| counts.add(&it.curve_counts(0), -1.0));
+                    .for_each(|it| counts.add(&it.usage().curve_counts(0), -1.0));
             }
             let database = self.quota.map_or(0, |_| number as u32 % 2);
             let key = (number << 8).to_le_bytes();
@@ -108,8 +108,12 @@ impl Workload {
         }
         shards
             .iter()
-            .for_each(|it| counts.add(&it.curve_counts(0), 1.0));
-        assert!(shards.iter().all(|shard| shard.sampled_keys() <= 7_000));
+            .for_each(|it| counts.add(&it.usage().curve_counts(0), 1.0));
+        assert!(
+            shards
+                .iter()
+                .all(|shard| shard.usage().sampled_keys() <= 7_000)
+        );
         counts
     }
 
@@ -248,9 +252,9 @@ fn estimates_hold_at_an_item_limit_whose_sample_has_to_shrink() {
 #[test]
 fn few_reads_give_the_real_hit_ratio_and_no_estimate() {
     let mut shard = PLAIN.shard(EvictionPolicy::default(), 1.0);
-    assert_eq!(shard.curve_counts(0).hit_ratios(), [None; 4]);
+    assert_eq!(shard.usage().curve_counts(0).hit_ratios(), [None; 4]);
     shard.get(KeyHash::of(b"key"), b"key", NOW);
-    let ratios = shard.curve_counts(3).hit_ratios();
+    let ratios = shard.usage().curve_counts(3).hit_ratios();
     assert_eq!(ratios, [None, Some(0.75), None, None]);
 }
 
@@ -267,5 +271,5 @@ fn no_size_hits_what_was_cleared() {
     for key in &keys {
         shard.get(KeyHash::of(key), key, NOW);
     }
-    assert_eq!(shard.curve_counts(0).hit_ratios(), [Some(0.0); 4]);
+    assert_eq!(shard.usage().curve_counts(0).hit_ratios(), [Some(0.0); 4]);
 }

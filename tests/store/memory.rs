@@ -16,7 +16,7 @@ fn compare(mix: &str, config: ShardConfig, fill: impl FnOnce(&mut Shard)) {
     let before = allocations::bytes();
     let mut shard = Box::new(Shard::new(config).unwrap());
     fill(&mut shard);
-    let real = allocations::bytes() - before + shard.page_bytes() as isize;
+    let real = allocations::bytes() - before + shard.usage().page_bytes() as isize;
     let believed = shard.bytes() as isize;
     drop(shard);
     let left = allocations::bytes() - before;
@@ -93,7 +93,7 @@ fn memory_is_as_charged_after_churn() {
             ..roomy()
         };
         compare(eviction.name(), config, |shard| {
-            let real = |shard: &Shard| allocations::bytes() + shard.page_bytes() as isize;
+            let real = |shard: &Shard| allocations::bytes() + shard.usage().page_bytes() as isize;
             let before = real(shard) - shard.bytes() as isize;
             for n in 0..200_000_u64 {
                 let key = (n * 7919 % 60_000).to_le_bytes();

@@ -63,7 +63,7 @@ impl Tenants {
     }
 
     fn usage_of(&self, namespace: Option<Namespace>) -> NamespaceUsage {
-        let mut all = self.shard.namespaces(0);
+        let mut all = self.shard.usage().namespaces(0);
         all.find(|it| it.namespace == namespace).unwrap_or_default()
     }
 
@@ -141,7 +141,7 @@ fn accounts_match_the_items_after_any_mix_of_operations() {
             let sums = Vec::from_iter(counted.iter().map(|it| (it.items, it.bytes)));
             assert_eq!(sums, Vec::from_iter(found.into_values()), "{eviction}");
             let total = |read: fn(&NamespaceUsage) -> u64| counted.iter().map(read).sum::<u64>();
-            assert_eq!(total(|it| it.expiring), shard.expiring() as u64);
+            assert_eq!(total(|it| it.expiring), shard.usage().expiring() as u64);
             assert_eq!(total(|it| it.evictions), shard.stats().evicted_items);
             assert!(shard.stats().evicted_items > 0 && shard.bytes() <= shard.limits().bytes_max());
         }
@@ -153,7 +153,10 @@ fn namespaces_beyond_the_limit_are_counted_together() {
     let mut tenants = Tenants::new(EvictionPolicy::default(), &[]);
     let names = Vec::from_iter((0..ACCOUNTS_MAX + 10).map(|number| format!("n{number}")));
     names.iter().for_each(|name| tenants.fill(name, 2));
-    assert_eq!(tenants.shard.namespaces(0).count(), ACCOUNTS_MAX + 2);
+    assert_eq!(
+        tenants.shard.usage().namespaces(0).count(),
+        ACCOUNTS_MAX + 2
+    );
     assert_eq!(tenants.usage_of(None).items, 20);
 
     // Free accounts must not go to namespaces whose items were counted together.
@@ -161,7 +164,7 @@ fn namespaces_beyond_the_limit_are_counted_together() {
         tenants.apply(&key(name, 0), tombstone());
         tenants.apply(&key(name, 1), tombstone());
     }
-    assert!(tenants.shard.namespaces(0).all(|it| it.items == 0));
+    assert!(tenants.shard.usage().namespaces(0).all(|it| it.items == 0));
     tenants.fill("late", 1);
     assert_eq!(tenants.usage("late").items, 1);
 }

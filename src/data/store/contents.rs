@@ -1,6 +1,6 @@
 //! Reads the items of a shard by span or by hash, for listings, repair, snapshots and reports.
 
-use super::cpu_cache::fetch;
+use super::cpu_cache::{self, fetch};
 use super::digest::Digest;
 use super::invalidations::Invalidations;
 use super::inventory::Inventory;
@@ -45,6 +45,18 @@ impl<'a> Contents<'a> {
             invalidations,
             inventory,
         }
+    }
+
+    /// Loads the items of up to [`PREFETCHED_MAX`](super::PREFETCHED_MAX) keys into the CPU cache ahead of their lookups.
+    #[inline]
+    pub fn prefetch(self, hashes: &[KeyHash]) {
+        cpu_cache::prefetch(self.slab, self.partitions, hashes);
+    }
+
+    /// The same without the values.
+    #[inline]
+    pub fn prefetch_heads(self, hashes: &[KeyHash]) {
+        cpu_cache::prefetch_heads(self.slab, self.partitions, hashes);
     }
 
     /// The digest of a partition or a span; the empty digest if another core owns it.

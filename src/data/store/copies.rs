@@ -36,12 +36,11 @@ use std::mem::size_of;
 use std::sync::Arc;
 
 use super::attributes::Attributes;
-use super::cpu_cache::look_at;
+use super::cpu_cache::{PREFETCHED_MAX, look_at};
 use super::frequency::Frequency;
 use super::item::{ItemView, ValueView};
 use super::memory::malloc_charge;
 use super::permit::CopyPermit;
-use super::shard::PREFETCHED_MAX;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{CoreCount, KeyHash, RoughCores};
 
@@ -445,7 +444,7 @@ impl Copies {
 
     /// Given upcoming reads of other cores' keys, returns the cores that must be asked because one
     /// of their keys has no copy. Prefetches the copies from the remaining cores, like
-    /// [`Shard::prefetch`](super::Shard::prefetch).
+    /// [`Contents::prefetch`](super::Contents::prefetch).
     pub fn prefetch(&self, hashes: &[KeyHash], cores: CoreCount) -> RoughCores {
         let mut asked = RoughCores::default();
         let Some(table) = &self.table else {
@@ -836,7 +835,7 @@ mod tests {
                 // Prefetching must work in any state.
                 let hashes: [_; PREFETCHED_MAX] =
                     std::array::from_fn(|n| KeyHash::of(&[b'k', n as u8]));
-                shard.prefetch(&hashes);
+                shard.contents().prefetch(&hashes);
                 let before = lent.len();
                 lent.retain(|(_, _, permit)| permit.is_good());
                 revoked += before - lent.len();

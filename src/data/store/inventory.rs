@@ -7,7 +7,7 @@
 mod overdue;
 
 use super::accounts::{Accounts, Counted};
-use super::curve::Curve;
+use super::curve::{Curve, Value};
 use super::eviction::{EvictionPolicy, Evictor, Heat, Policy, Shortage};
 use super::floors::Floors;
 use super::groups::{GroupConfig, GroupId, Groups, ITEM_BYTES_GUESS};
@@ -120,6 +120,23 @@ impl Inventory {
         Curve::new(self.eviction, self.group_configs.to_vec(), self.cores)
     }
 
+    /// What the curve needs to know of a value.
+    pub(super) fn sampled_value(&self, slab: &Slab, id: ItemId) -> Value {
+        let item = slab.item(id);
+        let written_at = item.version().stamped_at();
+        Value {
+            group: self.group_of(slab, id),
+            charge: item.charge(),
+            ttl_ms: item
+                .expires_at()
+                .map(|at| at.0.saturating_sub(written_at.0)),
+        }
+    }
+
+    pub(super) fn cores(&self) -> CoreCount {
+        self.cores
+    }
+
     /// The number of values.
     #[inline]
     pub(super) fn len(&self) -> usize {
@@ -157,7 +174,7 @@ impl Inventory {
         self.accounts.scripts_quota()
     }
 
-    /// Like [`Shard::visible_lens`](super::Shard::visible_lens), but includes expired and cleared values, and so takes no time.
+    /// Like [`Usage::visible_lens`](super::Usage::visible_lens), but includes expired and cleared values, and so takes no time.
     pub fn stored_lens(&self, namespace: Namespace) -> Option<&[u32]> {
         self.accounts.lens(namespace)
     }

@@ -39,10 +39,6 @@ impl Partitions {
         }
     }
 
-    pub(super) fn cores(&self) -> CoreCount {
-        self.cores
-    }
-
     /// The item of `key`, if it is here.
     #[inline(always)]
     pub(super) fn find<'a>(

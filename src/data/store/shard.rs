@@ -36,9 +36,9 @@
 //! items gone, tables and slab shrink to less than the last quarter.
 
 mod clearing;
+mod counting;
 mod forgetting;
 mod lending;
-mod prefetch;
 mod quotas;
 mod recency;
 mod resize;
@@ -48,7 +48,6 @@ mod strings;
 #[cfg(test)]
 mod tests;
 mod transit;
-mod usage;
 
 use self::ropes::Form;
 use super::accounts::Counted;
@@ -65,7 +64,7 @@ use super::groups::GroupId;
 use super::invalidations::Invalidations;
 use super::inventory::{Inventory, Overdue};
 use super::item::{Body, Item, ItemId, ItemView, NewItem, Resident, StoredItem};
-use super::kept::{self};
+use super::kept;
 use super::limits::{Limits, ShardConfig, ShardTooSmall};
 use super::loans::Loans;
 use super::marks::Fate;
@@ -74,57 +73,21 @@ use super::permit::CopyPermits;
 use super::recency::Recency;
 use super::rope_rules::RopeRules;
 use super::slab::Slab;
+use super::stats::ShardStats;
 use super::sweeper::Sweeper;
 use super::timing_wheel::Wheel;
+use super::usage::Usage;
 use super::write::{Applied, Content, TooLarge, Write};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::namespace;
 pub use forgetting::Spare;
-pub use prefetch::PREFETCHED_MAX;
 use std::fmt;
 use std::mem::size_of;
 
 /// A shard is nearly full when at most 1/N of a limit is free.
 const NEARLY_FULL_SHARE: usize = 64;
-
-/// A shard's cumulative counters.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ShardStats {
-    /// Calls of [`Shard::get`].
-    pub gets: u64,
-    /// Gets that found a visible item.
-    pub hits: u64,
-    /// Values stored.
-    pub sets: u64,
-    /// Tombstones stored.
-    pub removes: u64,
-    /// Writes ignored as stale.
-    pub stale_writes: u64,
-    /// Values evicted to make room, except Redis scripts that have a quota.
-    pub evicted_items: u64,
-    /// Those of them that had no TTL.
-    pub evicted_persistent: u64,
-    /// Bytes charged for the evicted values.
-    pub evicted_bytes: u64,
-    /// Values dropped because another owner has forgotten them.
-    pub denied: u64,
-    /// Hits that co-owners were not told of, because too many were waiting.
-    pub hits_unshared: u64,
-    /// Values that were denied protection from eviction, or lost it, for lack of room.
-    pub unkept: u64,
-    /// Values reaped after they had expired.
-    pub expired: u64,
-    /// Tombstones reaped after they had expired.
-    pub tombstones_expired: u64,
-    /// Tombstones dropped before they expired, to make room.
-    pub tombstones_purged: u64,
-    /// Writes refused as too large.
-    pub too_large: u64,
-    /// Items that sweeps and their samples have checked against clears and marks.
-    pub swept: u64,
-}
 
 /// What a new item replaces.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -259,6 +222,17 @@ impl Shard {
     pub fn entry(&self, hash: KeyHash, key: &[u8]) -> Option<StoredItem<'_>> {
         let (_, item) = self.partitions.find(&self.slab, hash, key)?;
         self.invalidations.stored_with(item, || Heat::UNKNOWN)
+    }
+
+    /// Like [`Contents::prefetch`], with what a write needs of each key's partition.
+    pub fn prefetch_for_writes(&self, hashes: &[KeyHash]) {
+        for &hash in hashes {
+            std::hint::black_box((
+                self.floors.floor(hash.partition()),
+                self.partitions.digest_for(hash),
+            ));
+        }
+        self.contents().prefetch(hashes);
     }
 
     /// Finds the key's item, unless a clear or a hard mark hides it.
@@ -449,11 +423,6 @@ impl Shard {
             .max(percent(self.bytes(), self.limits.bytes_max()))
     }
 
-    /// The number of values with a TTL.
-    pub fn expiring(&self) -> usize {
-        self.wheel.len().saturating_sub(self.inventory.tombstones())
-    }
-
     /// Total memory use, excluding lent values and what has a small fixed bound: permits, noted
     /// hits and victims, accounts, the curve's sample and the pool's latest idle pages.
     #[inline]
@@ -467,11 +436,6 @@ impl Shard {
     /// [`Shard::bytes`] minus reserved memory that was never written. Small for an empty shard.
     pub fn touched_bytes(&self) -> usize {
         self.bytes() - self.inventory.groups().untouched_bytes()
-    }
-
-    /// The part of [`Shard::bytes`] that is mapped from the OS, bypassing malloc.
-    pub fn page_bytes(&self) -> usize {
-        self.slab.pool.page_bytes()
     }
 
     /// The shard's counters.
@@ -488,6 +452,18 @@ impl Shard {
             &self.partitions,
             &self.invalidations,
             &self.inventory,
+        )
+    }
+
+    /// The figures of namespaces, expiries and the hit ratio curve.
+    pub fn usage(&self) -> Usage<'_> {
+        Usage::new(
+            &self.slab,
+            &self.inventory,
+            &self.wheel,
+            &self.sweeper,
+            &self.curve,
+            &self.stats,
         )
     }
 

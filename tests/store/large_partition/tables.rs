@@ -68,7 +68,7 @@ fn tables_stay_small_in_any_order() {
 #[test]
 fn an_emptied_partition_keeps_no_tables() {
     let (keys, partition) = tagged(KEYS);
-    let malloced = |shard: &Shard| shard.bytes() - shard.page_bytes();
+    let malloced = |shard: &Shard| shard.bytes() - shard.usage().page_bytes();
     let mut shard = filled(&keys);
     let mut left = [0; 2];
     for left in &mut left {
@@ -166,9 +166,14 @@ fn a_count_that_must_scan_brings_the_next_round_forward() {
         );
         while shard.clear_step(1_000, NOW) {}
     }
-    assert_eq!(shard.visible_lens(Namespace::DEFAULT, NOW), None);
+    assert_eq!(shard.usage().visible_lens(Namespace::DEFAULT, NOW), None);
     while shard.clear_step(1_000, NOW) {}
-    assert!(shard.visible_lens(Namespace::DEFAULT, NOW).is_some());
+    assert!(
+        shard
+            .usage()
+            .visible_lens(Namespace::DEFAULT, NOW)
+            .is_some()
+    );
 }
 
 #[test]

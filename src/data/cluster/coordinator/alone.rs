@@ -71,7 +71,7 @@ impl Coordinator {
             }
         }
         let (own, others) = hashes.split_at(own);
-        self.env.local.shard().prefetch(own);
+        self.env.local.shard().contents().prefetch(own);
         self.copies.prefetch(others, self.env.config.cores)
     }
 

@@ -167,7 +167,7 @@ impl Coordinator {
             if index.is_multiple_of(PREFETCHED_MAX) && index + 1 < batch.len() {
                 let mut hashes = [KeyHash(0); PREFETCHED_MAX];
                 let count = batch.hashes_from(index, &mut hashes);
-                self.env.local.shard().prefetch(&hashes[..count]);
+                self.env.local.shard().contents().prefetch(&hashes[..count]);
                 self.replica.promises().prefetch(&hashes[..count]);
             }
             if batch.is_finished(index)

@@ -196,7 +196,7 @@ impl Env {
         let own = Vec::from_iter(hashes.iter().filter(|hash| self.is_here(hash.partition())));
         let shard = self.local.shard_mut();
         for chunk in own.chunks(PREFETCHED_MAX) {
-            shard.prefetch_heads(chunk);
+            shard.contents().prefetch_heads(chunk);
             chunk.iter().for_each(|&hash| shard.touch(hash));
         }
     }

@@ -32,7 +32,8 @@ impl Shard {
             let group = self.inventory.group_of(&self.slab, id);
             self.inventory.policy(group).access(&mut self.slab, id);
             if self.curve.samples(hash) {
-                self.curve.touch(hash, Some(self.sampled_value(id)));
+                self.curve
+                    .touch(hash, Some(self.inventory.sampled_value(&self.slab, id)));
             }
         }
     }

@@ -59,7 +59,7 @@ fn a_short_busy_life_under_every_policy() {
         shard.clear(Version::MAX, UnixMs(0));
         while shard.clear_step(3, UnixMs(0)) {}
         while shard.slab.pool.give_back_spare() {}
-        assert_eq!(shard.page_bytes(), 0);
+        assert_eq!(shard.usage().page_bytes(), 0);
         assert!(shard.slab.bytes() - shard.slab.pool.bytes() < SHARED_VALUE_BYTES);
     }
 }

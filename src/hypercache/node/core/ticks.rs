@@ -252,7 +252,7 @@ impl Core {
             .handshakes_refused
             .set(clients.refused + peers.refused);
         counters.items.set(shard.len() as u64);
-        counters.expiring.set(shard.expiring() as u64);
+        counters.expiring.set(shard.usage().expiring() as u64);
         counters.bytes.set(shard.touched_bytes() as u64);
         counters
             .tombstones

@@ -238,7 +238,7 @@ impl KeyScan {
         let is_all = matches!(&*self.filter, KeyFilter::Redis(pattern) if pattern == b"*")
             && self.type_name.is_none();
         (self.goal == Goal::Count && is_all).then_some(())?;
-        let lens = shard.visible_lens(self.namespace?, now)?;
+        let lens = shard.usage().visible_lens(self.namespace?, now)?;
         self.end_with_counts(core, cores, |it| lens.get(it.place(cores)).copied());
         Some(())
     }

@@ -162,7 +162,7 @@ impl Sampler {
 
     fn recent_curve(&self, cluster: &Coordinator) -> CurveCounts {
         let copy_hits = cluster.copies().counts().hits;
-        let mut counts = cluster.local().shard().curve_counts(copy_hits);
+        let mut counts = cluster.local().shard().usage().curve_counts(copy_hits);
         counts.add(&self.faded.get(), -1.0);
         counts
     }
@@ -202,9 +202,9 @@ impl Sampler {
         let (shard, copy_hits) = (cluster.local().shard(), cluster.copies().counts().hits);
         counters.usage.publish(|usage| {
             usage.namespaces.clear();
-            usage.namespaces.extend(shard.namespaces(copy_hits));
+            usage.namespaces.extend(shard.usage().namespaces(copy_hits));
             usage.curve = self.recent_curve(cluster);
-            usage.sampled_keys = shard.sampled_keys() as u64;
+            usage.sampled_keys = shard.usage().sampled_keys() as u64;
             usage.crowded_core = is_crowded(cluster).then_some(cluster.config().core.index());
         });
     }

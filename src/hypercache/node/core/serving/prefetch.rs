@@ -114,7 +114,7 @@ impl Serving {
             let shard = cluster.local().shard();
             hashes
                 .chunks(PREFETCHED_MAX)
-                .for_each(|hashes| shard.prefetch(hashes));
+                .for_each(|hashes| shard.contents().prefetch(hashes));
         });
         match run.await {}
     }

@@ -1,20 +1,15 @@
-//! Who uses a shard, and whether more memory would help: its side of [`super::super::accounts`] and
-//! [`super::super::curve`].
+//! Counts reads and writes in the [accounts](super::super::accounts) and the [curve](super::super::curve).
 
-use super::super::accounts::NamespaceUsage;
-use super::super::curve::{CurveCounts, Room, Value};
+use super::super::curve::Room;
 use super::super::eviction::Policy;
 use super::super::item::{ItemId, ItemView};
 use super::Shard;
 use crate::clock::UnixMs;
 use crate::hash::KeyHash;
-use crate::namespace::{self, Namespace};
+use crate::namespace::{self};
 
 /// A slot has 5 bytes, and a table is about two thirds full.
 const TABLE_BYTES_PER_ITEM: usize = 8;
-
-/// A count looks at so many items that may have expired, which takes about a millisecond.
-const UNREAPED_MAX: usize = 16 << 10;
 
 impl Shard {
     /// Starts to estimate hit ratios at other sizes. Call it after [`Shard::with_quotas`].
@@ -39,7 +34,7 @@ impl Shard {
             None => false,
         };
         if self.curve.samples(hash) {
-            let value = found.map(|(id, _)| self.sampled_value(id));
+            let value = found.map(|(id, _)| self.inventory.sampled_value(&self.slab, id));
             is_news |= self.curve.read(hash, value, now);
         }
         if is_news {
@@ -63,23 +58,11 @@ impl Shard {
         }
     }
 
-    pub(super) fn sampled_value(&self, id: ItemId) -> Value {
-        let item = self.slab.item(id);
-        let written_at = item.version().stamped_at();
-        Value {
-            group: self.inventory.group_of(&self.slab, id),
-            charge: item.charge(),
-            ttl_ms: item
-                .expires_at()
-                .map(|at| at.0.saturating_sub(written_at.0)),
-        }
-    }
-
     /// Tells the curve of a write of a sampled key, which made this item.
     #[inline(never)]
     pub(super) fn sample_write(&mut self, hash: KeyHash, id: ItemId, now: UnixMs) {
         if self.slab[id].is_evictable() {
-            let (value, room) = (self.sampled_value(id), self.room());
+            let (value, room) = (self.inventory.sampled_value(&self.slab, id), self.room());
             self.curve.write(hash, value, room, now);
         } else {
             self.curve.remove(hash);
@@ -102,45 +85,5 @@ impl Shard {
                 .items_max()
                 .saturating_sub(self.inventory.kept()) as f64,
         }
-    }
-
-    /// The figures of each namespace, the default one first. `copy_hits` is the number of all calls
-    /// of [`count_copy_hit`](crate::store::Inventory::count_copy_hit).
-    pub fn namespaces(&self, copy_hits: u64) -> impl Iterator<Item = NamespaceUsage> {
-        let misses = self.stats.gets - self.stats.hits;
-        self.inventory
-            .accounts()
-            .all(self.stats.hits + copy_hits, misses)
-    }
-
-    /// How many visible values of a namespace each partition has, by its place in this core. Those beyond
-    /// the end have none. `None` if only a scan can tell.
-    pub fn visible_lens(&self, namespace: Namespace, now: UnixMs) -> Option<Vec<u32>> {
-        if self.sweeper.removing_since().is_some() {
-            // The caller's scan costs as much as the round, which spares later counts theirs.
-            self.sweeper.deferral().end();
-            return None;
-        }
-        let mut lens = self.inventory.stored_lens(namespace)?.to_vec();
-        let mut due = self.wheel.possibly_expired(&self.slab, now);
-        for item in due.by_ref().take(UNREAPED_MAX).map(|id| self.slab.item(id)) {
-            if item.resident().is_expired_value(now) && namespace.key(item.key()).is_some() {
-                lens[item.hash().partition().place(self.partitions.cores())] -= 1;
-            }
-        }
-        due.next().is_none().then_some(lens)
-    }
-
-    /// The counts for the hit ratio curve since the start.
-    pub fn curve_counts(&self, copy_hits: u64) -> CurveCounts {
-        let mut counts = self.curve.counts();
-        counts.reads = (self.stats.gets + copy_hits) as f64;
-        counts.misses = (self.stats.gets - self.stats.hits) as f64;
-        counts
-    }
-
-    /// How many keys the curve rests on.
-    pub fn sampled_keys(&self) -> usize {
-        self.curve.keys()
     }
 }
