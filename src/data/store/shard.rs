@@ -1,5 +1,8 @@
 //! One shard: the single owner of a core's items.
 //!
+//! Its parts stand beside this module. Each owns its fields, and none imports [`Shard`], which has the
+//! steps that change several parts at once. Callers ask a part for whatever concerns it alone.
+//!
 //! An item is in one of these states; each transition is a single call.
 //!
 //! ```text

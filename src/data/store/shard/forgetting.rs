@@ -157,29 +157,19 @@ impl Shard {
             .without(self.floors.overdue(partition))
     }
 
-    /// Gives up an evicted value, which is in no list and not in the wheel.
-    pub(super) fn retire_evicted(&mut self, hash: KeyHash, id: ItemId) {
-        // Other owners have the value under its own origin, so its tombstone must outrank that.
-        self.give_up(hash, id, Origin::DENIAL, true);
-    }
-
-    /// Gives up a value that was evicted for its namespace's quota. See [`super::quotas`].
-    pub(super) fn retire_over_quota(&mut self, hash: KeyHash, id: ItemId) {
-        self.give_up(hash, id, Origin::DENIAL, false);
-    }
-
-    fn give_up(&mut self, hash: KeyHash, id: ItemId, origin: Origin, is_pressed: bool) {
+    /// Gives up an item that is in no list and not in the wheel. If it `is_pressed` for memory, its floor may
+    /// pass its horizon. An evicted value takes [`Origin::DENIAL`], to outrank the copies of other owners.
+    pub(super) fn give_up(&mut self, hash: KeyHash, id: ItemId, origin: Origin, is_pressed: bool) {
         let is_held = self.floors.horizon(hash.partition()).is_some();
         let must_go = is_pressed && (is_held || planted(Mutation::UnheldRaisesFloor));
-        match must_go || self.is_covered(hash, id) {
+        match must_go
+            || self
+                .floors
+                .covers(hash.partition(), self.slab[id].version())
+        {
             true => self.forget_for_good(hash, id),
             false => self.make_overdue(hash, id, origin),
         }
-    }
-
-    fn is_covered(&self, hash: KeyHash, id: ItemId) -> bool {
-        self.floors
-            .covers(hash.partition(), self.slab[id].version())
     }
 
     /// Frees an item that is in no list and not in the wheel, and raises its floor.
@@ -232,7 +222,10 @@ impl Shard {
             return false;
         };
         let hash = self.slab[id].hash();
-        if self.is_covered(hash, id) {
+        if self
+            .floors
+            .covers(hash.partition(), self.slab[id].version())
+        {
             self.inventory
                 .unlist_overdue(&mut self.slab, &mut self.floors, hash, id);
             self.forget_for_good(hash, id);

@@ -8,6 +8,7 @@
 use super::super::eviction::Shortage;
 use super::super::item::ItemId;
 use super::{Shard, ShardTooSmall};
+use crate::clock::Origin;
 use crate::namespace::Namespace;
 
 impl Shard {
@@ -44,7 +45,7 @@ impl Shard {
             && let Some((hash, victim)) = self.take_victim(group, Shortage::Bytes)
         {
             self.inventory.count_quota_eviction(self.slab[victim].key());
-            self.retire_over_quota(hash, victim);
+            self.give_up(hash, victim, Origin::DENIAL, false);
         }
     }
 }

@@ -6,7 +6,7 @@ use super::super::groups::GroupId;
 use super::super::item::ItemId;
 use super::super::pool::Size;
 use super::{Overdue, Shard};
-use crate::clock::UnixMs;
+use crate::clock::{Origin, UnixMs};
 use crate::hash::KeyHash;
 
 /// A write looks for so many victims of co-owners. Most may have gone already.
@@ -139,7 +139,7 @@ impl Shard {
     pub(super) fn evict_one(&mut self, shortage: Shortage) -> bool {
         let victim = self.take_victim(self.inventory.groups().to_evict_from(shortage), shortage);
         victim
-            .inspect(|&(hash, id)| self.retire_evicted(hash, id))
+            .inspect(|&(hash, id)| self.give_up(hash, id, Origin::DENIAL, true))
             .is_some()
     }
 
@@ -174,11 +174,9 @@ impl Shard {
     /// Drops the oldest tombstone or, if there is none, the oldest kept item. The latter happens
     /// only for a value of over a quarter of the shard, or when its limit falls.
     pub(super) fn purge_oldest(&mut self) -> bool {
-        let oldest = self.inventory.oldest_unevictable();
-        oldest.inspect(|&id| self.purge(id)).is_some()
-    }
-
-    pub(super) fn purge(&mut self, id: ItemId) {
+        let Some(id) = self.inventory.oldest_unevictable() else {
+            return false;
+        };
         let hash = self.slab[id].hash();
         match self.slab[id].is_tombstone() {
             true => self.stats.tombstones_purged += 1,
@@ -188,6 +186,7 @@ impl Shard {
         self.inventory
             .unlist(&mut self.slab, &mut self.floors, hash, id);
         self.forget_for_good(hash, id);
+        true
     }
 
     /// Takes a tombstone out of its queue, which is at its limit.

@@ -12,10 +12,12 @@ use crate::collections::patch::{self, Head};
 use crate::collections::{Collection, Kind, Rope};
 use crate::mutation::{Mutation, planted};
 use crate::store::attributes::Attributes;
+use crate::store::detached_ropes::DetachedRopes;
 use crate::store::item::{Body, Item, ItemId, NewItem, ValueView};
 use crate::store::patch_log::{LoggedPatch, PatchLog};
 use crate::store::rope_rules::RopeRules;
 use crate::store::shared::{Large, PatchedString, StoredRope};
+use crate::store::slab::Slab;
 use crate::store::write::{Content, Write};
 
 /// So many copies of a flat collection cost about as much as its index.
@@ -111,7 +113,7 @@ impl Shard {
         {
             return Some(Form::Flat(flat));
         }
-        let mut made = self.base_made_for(head, kind, old)?;
+        let mut made = base_made_for(&self.slab, &mut self.detached_ropes, head, kind, old)?;
         let base = match &mut made {
             Some(made) => made,
             None => self.slab.rope_mut(old?)?,
@@ -137,27 +139,6 @@ impl Shard {
             true => Form::Rope(patched),
             false => Form::Flat(patched.rope.flatten()),
         })
-    }
-
-    /// `None` if this shard lacks the base of a patch, and `Some(None)` if it is the item's rope.
-    fn base_made_for(
-        &mut self,
-        head: Head,
-        kind: Kind,
-        old: Option<ItemId>,
-    ) -> Option<Option<Arc<StoredRope>>> {
-        if let Some(received) = self.detached_ropes.take_received(head.base) {
-            return Some(Some(stored(received)));
-        }
-        let old = self.slab.item(old?);
-        if (old.version(), old.origin()) != head.base && !planted(Mutation::PatchAnyBase) {
-            return None;
-        }
-        match old.value() {
-            ValueView::Rope(_) => Some(None),
-            _ if old.attributes().collection_kind() != Some(kind) => None,
-            flat => Some(Some(stored(Rope::of(kind, flat.bytes())?))),
-        }
     }
 
     /// Makes a rope of an item, if it is a collection that is to be one. Returns its id.
@@ -222,4 +203,26 @@ fn patch_flat(old: Item<'_>, head: Head, kind: Kind, patch: &[u8]) -> Option<Vec
         )
         && patch::step_count(patch) <= FLAT_STEPS_MAX;
     applies.then(|| patch::apply_flat(kind, flat, patch))?
+}
+
+/// `None` if the shard lacks the base of a patch, and `Some(None)` if it is the item's rope.
+fn base_made_for(
+    slab: &Slab,
+    detached: &mut DetachedRopes,
+    head: Head,
+    kind: Kind,
+    old: Option<ItemId>,
+) -> Option<Option<Arc<StoredRope>>> {
+    if let Some(received) = detached.take_received(head.base) {
+        return Some(Some(stored(received)));
+    }
+    let old = slab.item(old?);
+    if (old.version(), old.origin()) != head.base && !planted(Mutation::PatchAnyBase) {
+        return None;
+    }
+    match old.value() {
+        ValueView::Rope(_) => Some(None),
+        _ if old.attributes().collection_kind() != Some(kind) => None,
+        flat => Some(Some(stored(Rope::of(kind, flat.bytes())?))),
+    }
 }
