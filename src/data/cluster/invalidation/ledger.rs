@@ -95,7 +95,7 @@ pub struct Ledger {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CoresKnow {
     /// Since when any core has had an unapplied mark
-    /// ([`Shard::removing_since`](crate::store::Shard::removing_since)).
+    /// ([`Sweeper::removing_since`](crate::store::Sweeper::removing_since)).
     pub removing_since: Option<UnixMs>,
     /// The newest version any core has seen.
     pub newest: Version,

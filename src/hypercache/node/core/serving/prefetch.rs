@@ -2,7 +2,7 @@
 //! at once.
 //!
 //! A look-up is a chain of loads that miss the processor's caches
-//! ([`Shard::prefetch`](crate::store::Shard::prefetch)): a tenth of what a small request costs.
+//! ([`Contents::prefetch`](crate::store::Contents::prefetch)): a tenth of what a small request costs.
 //! Pipelined requests are prefetched together as they are parsed. But most clients send one request at
 //! a time, and then a turn of the core's loop finds many connections with one request each. So a
 //! connection that has received a request does not look its key up at once. It joins, and first lets
