@@ -40,6 +40,7 @@ pub struct Inventory {
     cores: CoreCount,
     /// Tombstones, the oldest arrival first.
     tombstones: List,
+    tombstones_max: usize,
     overdue: Overdue,
     kept: Kept,
     /// The number of values.
@@ -52,6 +53,7 @@ impl Inventory {
         cores: CoreCount,
         items_max: usize,
         bytes_max: usize,
+        tombstones_max: usize,
     ) -> Self {
         let shared = GroupConfig {
             quota: None,
@@ -65,6 +67,7 @@ impl Inventory {
             accounts: Accounts::new(GroupId::DEFAULT),
             cores,
             tombstones: List::default(),
+            tombstones_max: tombstones_max.max(1),
             overdue: Overdue::default(),
             kept: Kept::new(items_max, bytes_max),
             len: 0,
@@ -299,8 +302,8 @@ impl Inventory {
 
     /// The tombstone that has to leave the queue before another enters it.
     #[inline]
-    pub(super) fn surplus_tombstone(&self, tombstones_max: usize) -> Option<ItemId> {
-        (self.tombstones.len() >= tombstones_max).then(|| self.tombstones.front())?
+    pub(super) fn surplus_tombstone(&self) -> Option<ItemId> {
+        (self.tombstones.len() >= self.tombstones_max).then(|| self.tombstones.front())?
     }
 
     /// The oldest tombstone in the queue or, if there is none, the oldest kept item.

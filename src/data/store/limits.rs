@@ -57,7 +57,6 @@ pub struct Limits {
     collection_bytes_max: usize,
     /// The largest item, with its overhead.
     charge_max: usize,
-    tombstones_max: usize,
     tombstone_ttl_ms: u64,
 }
 
@@ -74,7 +73,6 @@ impl Limits {
             value_bytes_max: config.value_bytes_max.min(u32::MAX as usize),
             collection_bytes_max: config.value_bytes_max,
             charge_max: 0,
-            tombstones_max: config.tombstones_max.max(1),
             tombstone_ttl_ms: config.tombstone_ttl_ms,
         }
     }
@@ -152,11 +150,6 @@ impl Limits {
     #[inline]
     pub(super) fn charge_max(&self) -> usize {
         self.charge_max
-    }
-
-    #[inline]
-    pub(super) fn tombstones_max(&self) -> usize {
-        self.tombstones_max
     }
 
     #[inline]

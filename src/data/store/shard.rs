@@ -130,7 +130,13 @@ impl Shard {
         let limits = Limits::new(&config);
         let (items_max, bytes_max) = (limits.items_max(), limits.bytes_max());
         let floors = Floors::new(config.cores);
-        let inventory = Inventory::new(config.eviction, config.cores, items_max, bytes_max);
+        let inventory = Inventory::new(
+            config.eviction,
+            config.cores,
+            items_max,
+            bytes_max,
+            config.tombstones_max,
+        );
         let partitions = Partitions::new(config.cores, config.core);
         let mut shard = Self {
             own_bytes: size_of::<Self>()

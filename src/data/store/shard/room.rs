@@ -1,7 +1,7 @@
 //! Makes room within a shard's limits: eviction, the purging of tombstones, and compaction.
 
 use super::super::allocator::large_charge;
-use super::super::eviction::{Policy, Shortage};
+use super::super::eviction::Shortage;
 use super::super::groups::GroupId;
 use super::super::item::ItemId;
 use super::super::pool::Size;
@@ -75,10 +75,7 @@ impl Shard {
                 }
             }
             (false, true) => {
-                while let Some(oldest) = self
-                    .inventory
-                    .surplus_tombstone(self.limits.tombstones_max())
-                {
+                while let Some(oldest) = self.inventory.surplus_tombstone() {
                     self.retire_tombstone(oldest);
                 }
             }
