@@ -38,6 +38,10 @@ pub const COMMANDS_PER_BATCH: usize = 256;
 const SMALL_COMMANDS_MAX: usize = 8;
 const SMALL_ARENA_BYTES_MAX: usize = 4 << 10;
 
+/// From this length on, a value gets an allocation of its own. The frames to other owners then refer to it, and the
+/// arena stays small enough to be reused.
+const REFERRED_BYTES_MIN: usize = 2 << 10;
+
 #[inline]
 fn key_bit(hash: KeyHash) -> u64 {
     1 << (hash.for_table() % 64)
@@ -89,8 +93,10 @@ impl Arena {
     #[inline]
     fn add(&mut self, value: &ValueIn<'_>) -> Value {
         match value {
-            ValueIn::Bytes(bytes) => Value::Copied(self.copy(bytes)),
-            ValueIn::Shared(bytes) => self.refer(Arc::clone(bytes)),
+            ValueIn::Bytes(bytes) if bytes.len() < REFERRED_BYTES_MIN => {
+                Value::Copied(self.copy(bytes))
+            }
+            large => self.refer(large.to_shared()),
         }
     }
 
@@ -879,5 +885,19 @@ impl Fanout {
             self.open[batch.target.index()] = None;
             self.pool.keep(batch);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_of_kilobytes_is_copied_once_and_then_shared() {
+        let (mut arena, bytes) = (Arena::default(), [7; REFERRED_BYTES_MIN]);
+        let [small, large] = [&bytes[1..], &bytes].map(|it| arena.add(&ValueIn::Bytes(it)));
+        assert!(matches!(arena.value_in(small), ValueIn::Bytes(it) if it == &bytes[1..]));
+        assert!(matches!(arena.value_in(large), ValueIn::Shared(it) if *it == bytes));
+        assert_eq!(arena.bytes.len(), bytes.len() - 1);
     }
 }

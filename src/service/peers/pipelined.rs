@@ -11,6 +11,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::answer::AnswerBuffer;
@@ -26,6 +27,26 @@ pub enum Request {
 }
 
 impl Request {
+    /// `bytes` with each value at its offset in them. The offsets must not fall. Nothing is copied.
+    #[inline]
+    pub fn with_values<'v>(
+        bytes: Vec<u8>,
+        values: impl ExactSizeIterator<Item = (usize, &'v Arc<[u8]>)>,
+    ) -> Self {
+        if values.len() == 0 {
+            return Self::Whole(bytes);
+        }
+        let (end, bytes, mut taken) = (bytes.len(), Arc::new(bytes), 0);
+        let mut parts = Vec::with_capacity(2 * values.len() + 1);
+        for (offset, value) in values {
+            parts.push(Segment::Slice(Arc::clone(&bytes), taken..offset));
+            parts.push(Segment::Shared(Arc::clone(value)));
+            taken = offset;
+        }
+        parts.push(Segment::Slice(bytes, taken..end));
+        Self::Parts(parts)
+    }
+
     fn len(&self) -> usize {
         match self {
             Self::Whole(bytes) => bytes.len(),
@@ -308,5 +329,21 @@ impl<T> Receiver<T> {
             at,
             body,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_stand_at_their_offsets() {
+        let values = [b"1", b"2", b"3"].map(|it| Arc::<[u8]>::from(&it[..]));
+        let placed = [2, 2, 4].into_iter().zip(&values);
+        let Request::Parts(parts) = Request::with_values(b"abcd".to_vec(), placed) else {
+            panic!("the values were copied");
+        };
+        let sent = Vec::from_iter(parts.iter().flat_map(AsRef::as_ref).copied());
+        assert_eq!(sent, b"ab12cd3");
     }
 }

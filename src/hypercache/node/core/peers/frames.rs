@@ -14,7 +14,6 @@
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::{Rc, Weak};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Peers;
@@ -30,7 +29,7 @@ use crate::peers::client::HEAD_BYTES;
 use crate::peers::dialer::Dialer;
 use crate::peers::pipelined::{self, Answer, Connection, Receiver, Request, Sender};
 use crate::peers::round_trips::RoundTrips;
-use crate::runtime::{self, Alarm, Segment};
+use crate::runtime::{self, Alarm};
 use crate::server::memory_queue::hold_in_turn;
 use crate::telemetry::peers::PeerCounts;
 use crate::telemetry::work::Work;
@@ -242,20 +241,10 @@ impl PeerLink {
             &self.targets[usize::from(frame.spans_cores())],
             frame.encoded_len(),
         );
-        let mut parts = Vec::new();
-        let mut taken = 0;
-        for value in values {
-            pending.extend_from_slice(&bytes[taken..value.offset]);
-            taken = value.offset;
-            parts.push(Segment::Owned(std::mem::take(&mut pending)));
-            parts.push(Segment::Shared(Arc::clone(&value.bytes)));
-        }
-        pending.extend_from_slice(&bytes[taken..]);
-        if parts.is_empty() {
-            return Request::Whole(pending);
-        }
-        parts.push(Segment::Owned(pending));
-        Request::Parts(parts)
+        let head_len = pending.len();
+        pending.extend_from_slice(bytes);
+        let values = values.iter().map(|it| (head_len + it.offset, &it.bytes));
+        Request::with_values(pending, values)
     }
 
     /// Hands the answers of one connection to the coordinator.
