@@ -32,6 +32,7 @@ const CASES: &[(&str, fn())] = cases![
     a_partition_is_served_where_a_majority_is_and_heals,
     a_link_that_is_cut_one_way_costs_no_request_and_no_member,
     a_replica_that_missed_a_delete_does_not_get_its_key_listed,
+    a_listing_replaces_its_forgotten_connections,
     a_node_with_a_slow_link_serves_while_it_catches_up,
     a_node_that_nothing_reaches_is_found_dead_and_gets_what_it_missed,
     a_node_is_reached_where_it_is_although_its_name_leads_to_where_it_was,
@@ -272,6 +273,27 @@ fn a_replica_that_missed_a_delete_does_not_get_its_key_listed() {
     client.at(QUORUM, "DELETE", "deleted", b"").done();
     let listed = cluster.connect(1).get("/v1/cache/keys").json();
     assert_eq!(listed["keys"], serde_json::json!(["stays"]));
+}
+
+/// To a listing, the connection that it has kept to a lost machine is as silent as these.
+fn a_listing_replaces_its_forgotten_connections() {
+    const NODES: [usize; 3] = [0, 1, 2];
+    let env = [
+        ("HYPERCACHE_PEER_TIMEOUT", "5s"),
+        ("HYPERCACHE_HEARTBEAT", "5s"),
+    ];
+    let (network, cluster) = start(NODES.len(), &env);
+    let client = &mut cluster.connect(0);
+    client.at(ALL, "PUT", "key", b"v").done();
+    let before = client.get("/v1/cache/keys").json();
+    assert_eq!(before["keys"], serde_json::json!(["key"]));
+    let forgetful = Link {
+        forgets_connections: true,
+        ..Link::default()
+    };
+    network.set_between(&NODES, &NODES, forgetful);
+    // A node that has not answered would be named.
+    assert_eq!(client.get("/v1/cache/keys").json(), before);
 }
 
 fn a_link_that_is_cut_one_way_costs_no_request_and_no_member() {

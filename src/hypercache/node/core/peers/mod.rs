@@ -18,9 +18,10 @@ use std::time::Duration;
 use super::env::Env;
 use crate::budget::{ConnectionBudget, CoreBudget};
 use crate::cluster::coordinator::Lane;
+use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
 use crate::node::security::Security;
-use crate::peers::calls::PeerCalls;
+use crate::peers::calls::{Call, PeerCalls};
 use crate::peers::dialer::Dialing;
 use crate::peers::{RECEIVER, SENDER};
 use crate::runtime::{Deadlines, Timeouts};
@@ -66,8 +67,6 @@ pub struct Peers {
     bulk_dialing: Dialing,
     calls: PeerCalls,
     bulk_calls: PeerCalls,
-    /// Keeps no connections: a new one tells sooner that a machine is gone.
-    pub listing_calls: PeerCalls,
     answer_budget: Rc<CoreBudget>,
 }
 
@@ -84,7 +83,6 @@ impl Peers {
             nudges: NudgeTimer::default(),
             calls: PeerCalls::new(&dialing, steering, IDLE_CALLS_MAX),
             bulk_calls: PeerCalls::new(&bulk_dialing, steering, IDLE_CALLS_MAX),
-            listing_calls: PeerCalls::new(&bulk_dialing, None, 0),
             dialing,
             bulk_dialing,
             answer_budget: Rc::new(CoreBudget::new(Arc::clone(&env.node.peer_answers))),
@@ -102,7 +100,7 @@ impl Peers {
 
     pub fn follow(self: &Rc<Self>, view: &View) {
         self.links.follow(self, view);
-        for calls in [&self.calls, &self.bulk_calls, &self.listing_calls] {
+        for calls in [&self.calls, &self.bulk_calls] {
             calls.follow(view);
         }
     }
@@ -144,6 +142,17 @@ impl Peers {
         replies
     }
 
+    /// Takes a connection to a node, with the timeouts of `lane`.
+    pub fn begin_call(&self, lane: Lane, node: &Node) -> Call {
+        // An idle core would not time the request out.
+        self.env.note_activity();
+        let calls = match lane {
+            Lane::Data => &self.calls,
+            Lane::Bulk => &self.bulk_calls,
+        };
+        calls.begin(&address_of(node))
+    }
+
     /// Posts `body` to `path`, and returns the body of the answer. The node may get it twice.
     pub async fn post(
         &self,
@@ -152,16 +161,10 @@ impl Peers {
         path: &str,
         body: &[u8],
     ) -> io::Result<Vec<u8>> {
-        // An idle core would not time the request out.
-        self.env.note_activity();
         let view = self.env.view();
         let peer = view.node(node).ok_or(io::ErrorKind::NotFound)?;
         let target = format!("{path}?{RECEIVER}{}&{SENDER}{}", peer.hash, view.process());
-        let calls = match lane {
-            Lane::Data => &self.calls,
-            Lane::Bulk => &self.bulk_calls,
-        };
-        let mut call = calls.begin(&address_of(peer));
+        let mut call = self.begin_call(lane, peer);
         // Held for the whole call, it could be left to this core to free.
         drop(view);
         let answer = call.send("POST", &target, body).await;

@@ -13,12 +13,12 @@ use crate::budget::ConnectionBudget;
 use crate::clients::job::Awaited;
 use crate::clients::keyspace::scan::{KeyScan, Matches, Request};
 use crate::clock::NodeHash;
+use crate::cluster::coordinator::Lane;
 use crate::cluster::membership::State;
 use crate::cluster::{NodeIx, View};
 use crate::commands::Consistency;
 use crate::hash::PartitionId;
 use crate::node::core::connection::ConnectionState;
-use crate::node::core::peers::address_of;
 use crate::peers::calls::Call;
 use crate::peers::{KEYS_NAME, KEYS_PATH, KEYS_RECEIVER};
 use crate::runtime::{self, Alarm};
@@ -147,7 +147,7 @@ impl Serving {
         };
         gathered.open.borrow_mut().push(ix);
         let (id, gathered, request) = (node.id.to_string(), Rc::clone(gathered), request.clone());
-        let call = self.peers.listing_calls.begin(&address_of(node));
+        let call = self.peers.begin_call(Lane::Bulk, node);
         let (hash, name) = (node.hash, NodeHash::of(&node.peer_address));
         let target = format!(
             "{KEYS_PATH}?{KEYS_RECEIVER}{hash}&{KEYS_NAME}{name}&{}",
@@ -182,11 +182,13 @@ async fn keys_of(
         let admit = async |bytes| hold_in_turn(memory, bytes).await;
         call.client.exchange_within(request, admit).await
     };
-    match ask().await {
+    let answer = match ask().await {
         // Another node has answered, so the client now tries the peer's other address.
         Err(error) if error.kind() == io::ErrorKind::NotFound => ask().await,
         answered => answered,
-    }
+    };
+    call.end();
+    answer
 }
 
 /// How many nodes a listing can do without: none while owners change.
