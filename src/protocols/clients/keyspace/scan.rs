@@ -444,6 +444,19 @@ impl Request {
         request
     }
 
+    /// The cores that have partitions to scan, in order, and in any case the one that `asks`: a node counts as having
+    /// answered once one of its scans has.
+    pub fn cores(&self, cores: CoreCount, asks: CoreId) -> impl Iterator<Item = CoreId> + use<> {
+        let mut is_asked = vec![false; cores.get()];
+        is_asked[asks.index()] = true;
+        let range = self.positions.start.partition_index()..self.positions.end.partition_index();
+        let partitions = range.filter_map(PartitionId::new);
+        for partition in partitions.filter(|&it| is_in(&self.scope, it)) {
+            is_asked[partition.core(cores).index()] = true;
+        }
+        cores.cores().filter(move |core| is_asked[core.index()])
+    }
+
     /// The [`weight`] of as many keys as it may find.
     pub fn weight(&self, settings: &Settings) -> usize {
         weight(self.matches_max + DELETES_MAX, settings)
@@ -605,6 +618,21 @@ mod tests {
         assert_eq!(understood.positions, asked.positions);
         assert_eq!(understood.filter, asked.filter);
         assert_eq!(understood.matches_max, asked.matches_max);
+    }
+
+    #[test]
+    fn only_cores_with_partitions_in_range_and_scope_are_asked() {
+        let (cores, asks) = (CoreCount::new(4).unwrap(), CoreId::new(0));
+        let asked = |request: &Request| Vec::from_iter(request.cores(cores, asks));
+        let last = PartitionId::new(PARTITION_COUNT - 1).unwrap();
+        let within_last = Position::of_partition(last.index()).at_offset(5);
+        let narrow = Request::of_partitions(within_last, PARTITION_COUNT, b"*");
+        assert_eq!(asked(&narrow), [asks, last.core(cores)]);
+
+        let mut wide = Request::of_partitions(Position::START, PARTITION_COUNT, b"*");
+        assert_eq!(asked(&wide), Vec::from_iter(cores.cores()));
+        wide.scope = Some(Arc::new([last].into_iter().collect()));
+        assert_eq!(asked(&wide), [asks, last.core(cores)]);
     }
 
     /// A store of one core with so many keys.

@@ -221,7 +221,8 @@ impl OtherCores {
         mut merge: impl FnMut(KeyScan, &Shard) -> Option<KeyScan>,
     ) -> u64 {
         let (request, mut worked_ns) = (request.here(&self.env.view()), 0);
-        let mut scans = Vec::from_iter(self.env.cores.cores().map(|core| (core, request.scan())));
+        let cores = request.cores(self.env.cores, self.env.id);
+        let mut scans = Vec::from_iter(cores.map(|core| (core, request.scan())));
         while !scans.is_empty() {
             for (core, mut scan) in self.scan_pages(state, std::mem::take(&mut scans)).await {
                 worked_ns += std::mem::take(&mut scan.worked_ns);
