@@ -16,7 +16,7 @@ pub const COUNTERS: usize = 64;
 pub const SAMPLE: u64 = 32;
 
 /// A key and its number of sampled uses.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HotKey {
     /// The key.
     pub key: Vec<u8>,
@@ -32,8 +32,10 @@ pub struct HotKeys {
     /// Uses until the next sample.
     skip: u64,
     random: u64,
-    hashes: Vec<u64>,
-    keys: Vec<HotKey>,
+    /// A byte of the hash of each of `keys`, so that a search compares few of them.
+    tags: Box<[u8; COUNTERS]>,
+    /// A binary heap with the smallest count first. A counter that is not in use has a count of 0.
+    keys: Box<[HotKey; COUNTERS]>,
     looked_at: u64,
 }
 
@@ -44,24 +46,19 @@ impl HotKeys {
             // A first use that was always sampled would stand for many that never happened.
             skip: SAMPLE,
             random: seed,
-            hashes: Vec::with_capacity(COUNTERS),
-            keys: Vec::with_capacity(COUNTERS),
+            tags: Box::new([0; COUNTERS]),
+            keys: Box::new(std::array::from_fn(|_| HotKey::default())),
             looked_at: 0,
         }
     }
 
     /// A tracker that allocates nothing for keys of up to 128 bytes, however late they are first sampled.
     pub fn preallocated() -> Self {
-        let unused = |_| HotKey {
-            key: Vec::with_capacity(128),
-            count: 0,
-            error: 0,
-        };
-        Self {
-            hashes: vec![0; COUNTERS],
-            keys: (0..COUNTERS).map(unused).collect(),
-            ..Self::new(0)
+        let mut hot = Self::new(0);
+        for unused in hot.keys.iter_mut() {
+            unused.key.reserve_exact(128);
         }
+        hot
     }
 
     /// Records a use of a key. Returns whether the use was sampled.
@@ -86,36 +83,43 @@ impl HotKeys {
     #[inline]
     fn count(&mut self, hash: KeyHash, key: &[u8], uses: u64) {
         self.looked_at += uses;
-        let known = self.hashes.iter().position(|&known| known == hash.0);
-        if let Some(index) = known
-            && self.keys[index].key == key
-        {
-            self.keys[index].count += uses;
-        } else if self.keys.len() < COUNTERS {
-            self.hashes.push(hash.0);
-            self.keys.push(HotKey {
-                key: key.to_vec(),
-                count: uses,
-                error: 0,
-            });
-        } else {
-            let counts = self.keys.iter().map(|hot| hot.count).enumerate();
-            let Some((index, least)) = counts.min_by_key(|&(_, count)| count) else {
-                return;
-            };
-            self.hashes[index] = hash.0;
-            let hot = &mut self.keys[index];
+        let tag = hash.0 as u8;
+        let known = memchr::memchr_iter(tag, &*self.tags).find(|&it| self.keys[it].key == key);
+        let index = known.unwrap_or_else(|| {
+            let least = &mut self.keys[0];
             // Reuse the allocation.
-            hot.key.clear();
-            hot.key.extend_from_slice(key);
-            hot.count = least + uses;
-            hot.error = least;
+            least.key.clear();
+            least.key.extend_from_slice(key);
+            least.error = least.count;
+            self.tags[0] = tag;
+            0
+        });
+        self.keys[index].count += uses;
+        self.sift_down(index);
+    }
+
+    /// Restores the heap after the count at `index` has grown.
+    fn sift_down(&mut self, mut index: usize) {
+        loop {
+            let (left, right) = (2 * index + 1, 2 * index + 2);
+            let count = |it: usize| self.keys.get(it).map_or(u64::MAX, |hot| hot.count);
+            let child = if count(right) < count(left) {
+                right
+            } else {
+                left
+            };
+            if count(child) >= count(index) {
+                return;
+            }
+            self.keys.swap(index, child);
+            self.tags.swap(index, child);
+            index = child;
         }
     }
 
     /// Halves all counts.
     pub fn age(&mut self) {
-        for hot in &mut self.keys {
+        for hot in self.keys.iter_mut() {
             hot.count /= 2;
             hot.error /= 2;
         }
@@ -171,6 +175,24 @@ mod tests {
         );
         let total: u64 = hottest.iter().map(|hot| hot.count).sum();
         assert_eq!(total, hot.looked_at(), "what one loses another has");
+    }
+
+    #[test]
+    fn a_new_key_takes_over_the_smallest_counter() {
+        let mut hot = HotKeys::new(1);
+        for round in 0..5_000_u64 {
+            let random = splitmix64(round);
+            let (key, uses) = ((random % 200).to_le_bytes(), 1 + (random >> 32) % 50);
+            let least = hot.keys.iter().map(|it| it.count).min().unwrap();
+            let find = |hot: &HotKeys| hot.keys.iter().find(|it| it.key == key).cloned();
+            let before = find(&hot).map_or((least, least), |it| (it.count, it.error));
+            hot.add(KeyHash::of(&key), &key, uses);
+            let after = find(&hot).unwrap();
+            assert_eq!((after.count - uses, after.error), before, "round {round}");
+            if round % 700 == 0 {
+                hot.age();
+            }
+        }
     }
 
     #[test]
