@@ -713,13 +713,19 @@ impl ConnectionBudget {
     }
 
     /// Sets how much this connection holds.
-    #[inline]
+    #[inline(always)]
     pub fn hold(&mut self, bytes: usize) {
-        self.hold_for(Passing::Output, bytes);
+        if bytes == self.held {
+            return;
+        }
+        // Every request comes here twice, and nearly all are small.
+        match bytes <= SMALL_BYTES_MAX && !self.is_reserved() && self.passing == NO_SHARES {
+            true => self.count(bytes, 0),
+            false => self.hold_for(Passing::Output, bytes),
+        }
     }
 
     /// Like [`Self::hold`], and says what it grows for.
-    #[inline]
     pub fn hold_for(&mut self, kind: Passing, bytes: usize) {
         if bytes == self.held {
             return;
@@ -775,7 +781,7 @@ impl ConnectionBudget {
         self.reserved > 0
     }
 
-    #[inline]
+    #[inline(always)]
     fn count(&mut self, held: usize, reserved: usize) {
         let (core, before) = (&self.core, self.held.max(self.reserved));
         core.held.set(core.held.get() - before + held.max(reserved));
