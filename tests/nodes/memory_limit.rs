@@ -12,7 +12,7 @@ use hypercache_perf::servers::number_after;
 use serde_json::json;
 
 use crate::commands::run;
-use crate::redis::client::{Client, LISTENS};
+use crate::redis::client::{Client, LISTENS, PER_KEY};
 use crate::redis::large_requests::hold_working_memory;
 use crate::support::cluster::{Cluster, until};
 use crate::support::files::Folder;
@@ -274,6 +274,7 @@ fn scripts_leave_working_memory_alone() {
     set_limit(&cgroups, 192 * MIB);
     let settings = [
         LISTENS,
+        PER_KEY,
         ("HYPERCACHE_MEMORY_LIMIT", "128MiB"),
         ("HYPERCACHE_BUFFER_LIMIT", "128MiB"),
         ("HYPERCACHE_WRITE_TIMEOUT", "10m"),

@@ -602,6 +602,16 @@ impl Paxos {
                 }
                 here.env.operations.wait_for_rosters(slot);
             }
+            Step::StepAside => {
+                proposer.pause();
+                if proposer.has_used_up_patience(here.env.steady.now()) {
+                    proposer.renew_patience(here.env);
+                }
+                here.env.operations.renew_call(slot);
+                change.is_queued = false;
+                self.queues.leave(hash);
+                here.env.operations.wait_for_rosters(slot);
+            }
             Step::Queue => {
                 // Answers to its earlier rounds must not advance it.
                 here.env.operations.renew_call(slot);

@@ -163,7 +163,8 @@ impl Attempt {
         self.verdict.commits()
     }
 
-    /// The command that ends the part in a record. Once all have succeeded, the verdict may be deleted.
+    /// The command that ends the part in a record. If it is `Unmet`, that has been done. Once all parts have ended, the
+    /// verdict may be deleted.
     pub fn end(&self, record: PartitionId, commits: bool) -> Command<'static> {
         command(record, Arc::new(End(Arc::clone(self.key()), commits)))
     }

@@ -9,6 +9,7 @@ pub use hypercache_perf::resp::request;
 use crate::support::cluster::Cluster;
 use crate::support::node::{self, Node};
 
+pub const PER_KEY: (&str, &str) = ("HYPERCACHE_MULTI", "per-key");
 pub const LISTENS: (&str, &str) = ("HYPERCACHE_REDIS_ADDR", "127.0.0.1:0");
 
 /// Three nodes that listen for Redis clients.

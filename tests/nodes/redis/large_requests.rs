@@ -2,7 +2,7 @@
 
 use hypercache_perf::in_parallel;
 
-use super::client::{Client, LISTENS, request};
+use super::client::{Client, LISTENS, PER_KEY, request};
 use super::large_collections::{NO_SYNC, key_of, peer_bytes};
 use super::scripts_that_clean_up::peak_bytes;
 use crate::support::cluster::{Cluster, until};
@@ -103,6 +103,7 @@ fn large_commands_take_turns_and_keep_their_order() {
 }
 
 /// Returns a client that reads no replies, and whose transaction keeps 400 KB of working memory for each of its `sets`.
+/// The node needs [`PER_KEY`]: an atomic transaction has ended before it replies.
 pub fn hold_working_memory(node: &Node, sets: usize) -> Client {
     let (mut paused, mut other) = (Client::of(node), Client::of(node));
     let mut requests = vec![request(["MULTI"])];
@@ -124,6 +125,7 @@ pub fn hold_working_memory(node: &Node, sets: usize) -> Client {
 fn a_transaction_whose_replies_are_not_read_holds_up_no_large_command() {
     let node = Node::start(&[
         LISTENS,
+        PER_KEY,
         ("HYPERCACHE_BUFFER_LIMIT", "64MiB"),
         ("HYPERCACHE_WRITE_TIMEOUT", "10m"),
         ("HYPERCACHE_PLACEMENT", "slots"),
@@ -148,6 +150,7 @@ fn commands_on_a_hash_tag_reserve_what_they_need() {
         2,
         &[
             LISTENS,
+            PER_KEY,
             NO_SYNC,
             ("HYPERCACHE_REPLICATION", "1"),
             ("HYPERCACHE_MEMORY_LIMIT", "256MiB"),

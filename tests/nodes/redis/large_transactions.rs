@@ -119,7 +119,7 @@ fn a_killed_node_leaves_no_part() {
     let (mut client, keys) = (Client::of(cluster.node(0)), keys(10 * KEYS));
     client.send(request(mset(&keys, "v")));
     until("a part is staged", || {
-        cluster.metric(0, "dist_conditional_attempts_total") > 0
+        cluster.node(0).metric("dist_conditional_attempts_total") > 0
     });
     cluster.kill(0);
     let left = values(&mut Client::of(cluster.node(1)), &keys);

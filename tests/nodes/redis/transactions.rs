@@ -5,7 +5,7 @@ use std::net::Shutdown;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
-use super::client::{Client, LISTENS, cluster, request};
+use super::client::{Client, LISTENS, PER_KEY, cluster, request};
 use crate::support::cluster::until;
 use crate::support::node::Node;
 
@@ -126,8 +126,6 @@ fn scripts_share_the_write_of_their_key_and_fail_alone() {
     let lines = ["GET n", &format!("EVAL {incr} 1 other"), &by_hash];
     assert_eq!(client.transaction(&lines), "[6 1 7]");
 }
-
-const PER_KEY: (&str, &str) = ("HYPERCACHE_MULTI", "per-key");
 
 #[test]
 fn a_transaction_with_more_work_than_one_write_takes_is_refused() {

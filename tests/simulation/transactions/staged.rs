@@ -70,7 +70,7 @@ impl Large {
                 self.attempt.propose().map(|it| (again, it))
             }
             Doing::Ending { commits } => {
-                self.has_ended_all &= is_done;
+                self.has_ended_all &= is_done || matches!(told, Told::Unmet);
                 self.end(commits)
             }
         };

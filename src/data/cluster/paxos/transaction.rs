@@ -98,6 +98,8 @@ pub struct Transaction {
     refusals: u8,
     blocked_since: Option<SteadyMs>,
     takes_no_followers: bool,
+    /// Whether it has left its record's queue, in order to wait for a large transaction.
+    has_stepped_aside: bool,
     /// Whether the newest record may be replaced, once the writes of its holds are installed.
     may_replace_record: bool,
     has_awaited_retirement: bool,
@@ -124,6 +126,7 @@ impl Transaction {
     /// Weighs the responses to the present round.
     pub fn step(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
         match self.proposer.phase() {
+            Phase::Start if std::mem::take(&mut self.has_stepped_aside) => Step::Queue,
             Phase::Start if !first.is_queued && first.consistency == Consistency::One => {
                 self.begin_glancing()
             }

@@ -214,15 +214,15 @@ impl Holds {
             return refusal;
         }
         let (wanted, now) = (self.wanted.get(&hash)?, env.steady.now());
-        if now < wanted.by_shared_record && !op.is_staged {
+        let is_staged = now < wanted.by_part;
+        if is_staged || now < wanted.by_shared_record && !op.is_staged {
             return Some(Answer::OnHold {
                 ballot: NO_BALLOT,
                 home: SHARED_RECORD,
-                is_staged: false,
+                is_staged,
             });
         }
-        (now < wanted.by_write && !insists || now < wanted.by_part)
-            .then_some(Answer::Refused(Refusal::Busy))
+        (now < wanted.by_write && !insists).then_some(Answer::Refused(Refusal::Busy))
     }
 
     #[inline]

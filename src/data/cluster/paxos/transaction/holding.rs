@@ -2,7 +2,7 @@
 //!
 //! | in its way is | the group |
 //! |---|---|
-//! | the hold of a large transaction's part | gives way at once, and keeps to its record |
+//! | the hold of a large transaction's part | gives way at once, and lets the others in its record's queue pass |
 //! | a hold of another record | moves to the [shared record](SHARED_RECORD), unless it is there or is a part |
 //! | any other hold | asks again at once for half a turn, and then gives way |
 //! | a write, or a key that is kept free for one | asks again, and after a few tries insists, which keeps new writes away |
@@ -153,8 +153,14 @@ impl Transaction {
             return Some(self.supersede(here, first, Vec::new()));
         }
         if registers().any(|it| it.votes().met_part) {
+            // The next part may need this record.
             self.takes_no_followers = true;
-            return Some(Step::Pause);
+            self.has_stepped_aside = self.proposer.unconfirmed().is_none();
+            return Some(if self.has_stepped_aside {
+                Step::StepAside
+            } else {
+                Step::Pause
+            });
         }
         let contended = registers().filter(|it| it.votes().holder.is_some_and(|it| it != home));
         let contended = Vec::from_iter(contended.map(|it| it.hash()).take(TOLD_KEYS_MAX));

@@ -35,7 +35,7 @@ const PARTS_AT_ONCE: usize = 4;
 /// How often it starts over after other failures, and how long it first waits.
 const RETRIES_MAX: u32 = 3;
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
-/// How often it proposes its verdict, or ends a part.
+/// How often it proposes its verdict.
 const TRIES_MAX: usize = 4;
 
 /// The error of a transaction that is beyond a limit.
@@ -279,27 +279,18 @@ impl Staging<'_> {
     }
 
     /// Installs or drops the parts. The owners of their keys do so if this fails.
-    async fn end(&mut self, commits: bool, steps: &mut Steps<'_>) {
-        for _ in 0..TRIES_MAX {
-            for records in Vec::from_iter(self.attempt.staged.clone()).chunks(PARTS_AT_ONCE) {
-                let fanout = steps.fanout();
-                let asked = Vec::from_iter(
-                    records
-                        .iter()
-                        .map(|&it| fanout.ask(self.attempt.end(it, commits))),
-                );
-                steps.run(IfOverBudget::Fail).await;
-                for (record, asked) in records.iter().zip(asked) {
-                    match steps.outcome(asked) {
-                        Outcome::Stored(_) => drop(self.attempt.staged.remove(record)),
-                        Outcome::Unmet { .. } => {}
-                        // Each further one could take as long to fail.
-                        _ => return,
-                    }
-                }
+    async fn end(&self, commits: bool, steps: &mut Steps<'_>) {
+        for records in Vec::from_iter(&self.attempt.staged).chunks(PARTS_AT_ONCE) {
+            let fanout = steps.fanout();
+            let ends = records.iter().map(|&&it| self.attempt.end(it, commits));
+            let asked = Vec::from_iter(ends.map(|end| fanout.ask(end)));
+            steps.run(IfOverBudget::Fail).await;
+            // Each further one could take as long to fail.
+            if (asked.into_iter()).any(|it| Error::of(&steps.outcome(it), false).is_some()) {
+                return;
             }
         }
-        if commits && self.attempt.staged.is_empty() {
+        if commits {
             steps
                 .ask(Command::new(
                     self.attempt.key(),
