@@ -210,11 +210,14 @@ impl Env {
 
     /// The reachable targets.
     pub fn in_reach(&self, targets: &Targets) -> OwnerSet {
-        targets.filter(targets.all(), |owner| {
-            let link = self.peers.links.get(owner.index());
-            let is_up = link.is_some_and(|link| link.data.is_up());
-            owner == self.view.me() || is_up && self.view.reachable(owner)
-        })
+        targets.filter(targets.all(), |owner| self.is_in_reach(owner))
+    }
+
+    #[inline]
+    pub fn is_in_reach(&self, node: NodeIx) -> bool {
+        let link = self.peers.links.get(node.index());
+        let is_up = link.is_some_and(|link| link.data.is_up());
+        node == self.view.me() || is_up && self.view.reachable(node)
     }
 
     pub fn keep_hint(&mut self, node: NodeIx, write: &WriteOp<'_>) {

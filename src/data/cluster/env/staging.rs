@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use super::Env;
 use crate::clock::{Origin, SteadyMs};
 use crate::cluster::pubsub::Messages;
-use crate::cluster::view::NodeIx;
 use crate::commands::staged::STAGED_MS;
 use crate::hash::PartitionId;
 
@@ -86,11 +85,8 @@ impl Env {
     /// Whether the node that has begun to stage a part so long ago may still be at work.
     pub fn spares(&self, coordinator: Origin, age_ms: u64) -> bool {
         let (view, hash) = (&self.view, coordinator.node());
-        let is_up = |node: NodeIx| {
-            let link = self.peers.links.get(node.index());
-            node == view.me() || view.reachable(node) && link.is_some_and(|it| it.data.is_up())
-        };
         let found = view.nodes().find(|(_, it)| it.hash == hash);
-        age_ms < STAGED_MS && found.is_some_and(|(node, _)| is_up(node) && !view.is_starting(node))
+        age_ms < STAGED_MS
+            && found.is_some_and(|(node, _)| self.is_in_reach(node) && !view.is_starting(node))
     }
 }

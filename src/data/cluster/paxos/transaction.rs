@@ -100,6 +100,8 @@ pub struct Transaction {
     takes_no_followers: bool,
     /// Whether it has left its record's queue, in order to wait for a large transaction.
     has_stepped_aside: bool,
+    /// A key which that holds. To take the others meanwhile, again and again, could keep its next part from them.
+    awaited_key: Option<Box<[u8]>>,
     /// Whether the newest record may be replaced, once the writes of its holds are installed.
     may_replace_record: bool,
     has_awaited_retirement: bool,
@@ -213,7 +215,10 @@ impl Transaction {
             && (record.survey().unasked.is_empty() || record.votes().done.any())
         {
             for member in queued_transactions(here.env, first, self.proposer.group.followers()) {
-                self.keys.add_all(&*member);
+                match self.awaited_key.take() {
+                    Some(key) => drop(self.keys.add(&key, false)),
+                    None => drop(self.keys.add_all(&*member)),
+                }
                 self.members.push(member);
                 if self.keys.len() >= SHARED_KEYS_MAX || self.takes_no_followers {
                     break;

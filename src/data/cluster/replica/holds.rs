@@ -50,7 +50,7 @@ pub struct Hold {
     number: u64,
     /// When its coordinator last asked for it.
     pub renewed: SteadyMs,
-    /// When it first kept a request waiting.
+    /// When it first kept a request waiting. The time for which it is spared does not count.
     pub awaited_since: Option<SteadyMs>,
     /// This core's reads that wait for it.
     readers: Vec<Call>,
@@ -61,7 +61,6 @@ impl Hold {
     pub fn is_stuck(&self, env: &Env) -> bool {
         self.awaited_since
             .is_some_and(|it| env.steady.now().since(it) >= env.config.patience_ms)
-            && !self.is_spared(env)
     }
 
     /// Whether it is for a part of a transaction, whose coordinator may still be at work.
@@ -306,10 +305,18 @@ impl Holds {
 
     /// Gives up the reads that wait in vain, and forgets who has stopped asking.
     pub fn tick(&mut self, env: &Env) {
-        for hold in self.table.iter_mut().filter(|it| it.is_stuck(env)) {
-            self.readers.append(&mut hold.readers);
-        }
         let now = env.steady.now();
+        for hold in self
+            .table
+            .iter_mut()
+            .filter(|it| it.awaited_since.is_some())
+        {
+            if hold.is_spared(env) {
+                hold.awaited_since = Some(now);
+            } else if hold.is_stuck(env) {
+                self.readers.append(&mut hold.readers);
+            }
+        }
         (self.wanted).retain(|_, it| {
             now < it
                 .by_write

@@ -2,7 +2,7 @@
 //!
 //! | in its way is | the group |
 //! |---|---|
-//! | the hold of a large transaction's part | gives way at once, and lets the others in its record's queue pass |
+//! | the hold of a large transaction's part | lets the others in its record's queue pass, and then asks for that key before any other |
 //! | a hold of another record | moves to the [shared record](SHARED_RECORD), unless it is there or is a part |
 //! | any other hold | asks again at once for half a turn, and then gives way |
 //! | a write, or a key that is kept free for one | asks again, and after a few tries insists, which keeps new writes away |
@@ -152,7 +152,8 @@ impl Transaction {
         if self.may_replace_record && here.env.local.records().is_awaited(home) {
             return Some(self.supersede(here, first, Vec::new()));
         }
-        if registers().any(|it| it.votes().met_part) {
+        if let Some(key) = self.keys.iter().find(|it| it.register.votes().met_part) {
+            self.awaited_key = Some(key.name.clone());
             // The next part may need this record.
             self.takes_no_followers = true;
             self.has_stepped_aside = self.proposer.unconfirmed().is_none();

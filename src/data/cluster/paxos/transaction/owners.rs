@@ -55,9 +55,9 @@ impl Owners {
         self.suffice(targets, |it| it.has_failed || it.owed > 0)
     }
 
-    /// Whether that is worth waiting for. After a failure, a slow owner is not.
+    /// Whether that is worth waiting for. A slow owner is not, if another try could reach the one that has failed.
     pub fn may_store(&self, env: &Env, targets: &Targets) -> bool {
-        let has_failure = self.0.iter().any(|it| it.has_failed);
+        let has_failure = (self.0.iter()).any(|it| it.has_failed && env.is_in_reach(it.node));
         self.suffice(targets, |it| {
             it.has_failed || has_failure && it.owed > 0 && env.is_slow(it.node)
         })
