@@ -3,6 +3,9 @@
 //! It holds at most one request (head and body limits) plus one read of what follows. It doubles as
 //! bytes come, within what its [`ConnectionBudget`] allows, and shrinks again when a request was
 //! handled: thousands of connections that once sent much do not keep room for it.
+//!
+//! While the node has little in flight, a buffer grows by more than it is known to need, which saves reads
+//! and copies. A large one is then only *borrowed*: it goes back to the allocator as soon as it is empty.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -28,6 +31,14 @@ const INPUT_BYTES_KEPT: usize = 256 << 10;
 
 /// A pipeline that fills the buffer doubles it, up to this. Each read of writes costs a round trip to the replicas.
 const INPUT_BYTES_PIPELINED: usize = 32 << 10;
+
+/// And up to this if its requests have at least [`LONG_REQUEST_BYTES_MIN`]. Such a read has fewer requests than
+/// the smaller one has short ones, so it makes no longer turn.
+const INPUT_BYTES_PIPELINED_LONG: usize = 128 << 10;
+const LONG_REQUEST_BYTES_MIN: usize = 2 << 10;
+
+/// The largest size that a buffer is rounded up to.
+const INPUT_BYTES_ROUNDED: usize = 1 << 20;
 
 /// How much the buffer grows at once while the length of a request is not known.
 const INPUT_GROWTH_MAX: usize = 256 << 10;
@@ -100,16 +111,18 @@ pub struct Input {
     pause_in_us: u32,
     /// If the connection has had a turn: how much of its transaction was queued at the last look.
     queued: Option<usize>,
-    /// How much the last buffer held that was too large to keep; 0 while memory is scarce.
+    /// Whether the last request had at least [`LONG_REQUEST_BYTES_MIN`].
+    was_long: bool,
+    /// Whether the buffer is larger than its requests are known to need, and than [`INPUT_BYTES_PIPELINED`].
+    is_borrowed: bool,
+    /// How much recent buffers held that were not kept, rounded up; 0 while memory is scarce.
     proven: usize,
-    pipelined_bytes_max: usize,
     body_bytes_max: usize,
 }
 
 impl Input {
     pub(super) fn new(body_bytes_max: usize) -> Self {
         Self {
-            pipelined_bytes_max: INPUT_BYTES_PIPELINED.min(body_bytes_max),
             buffer: Vec::with_capacity(INPUT_BYTES_FIRST),
             body_bytes_max,
             ..Self::default()
@@ -147,6 +160,7 @@ impl Input {
     #[inline]
     pub fn consume(&mut self, bytes: usize) {
         self.start += bytes;
+        self.was_long = bytes >= LONG_REQUEST_BYTES_MIN;
         self.needed = 0;
         self.has_waited = false;
         self.is_held_back = false;
@@ -217,23 +231,7 @@ impl Input {
         parsed: usize,
         pushes: Option<&Pushes>,
     ) -> Read {
-        // The first buffer was filled, or holds only a part of a request.
-        let received = self.buffer.len();
-        if received == INPUT_BYTES_FIRST || self.start < received {
-            self.buffer
-                .reserve_exact(INPUT_BYTES_IDLE.saturating_sub(received));
-        }
-        let was_filled = self.start > 0 && received == self.buffer.capacity();
-        let is_roomy = budget.core().is_roomy();
-        self.compact(is_roomy);
-        if was_filled && is_roomy && received < self.pipelined_bytes_max {
-            let _optional = self.grow(
-                received.min(self.pipelined_bytes_max - received),
-                budget,
-                parsed,
-            );
-        }
-        budget.hold(self.held() + parsed);
+        self.make_room(budget, parsed);
         if self.awaits_backlog(budget) {
             self.timed = false;
             watch.wait_for(Wait::Nothing);
@@ -253,7 +251,7 @@ impl Input {
             let grown = match self.needs_turn_to_grow(growth, budget) {
                 // Boxed, or each idle connection would reserve memory for it.
                 true => Box::pin(self.grow_in_turn(watch, budget, parsed)).await,
-                false => self.grow(growth, budget, parsed),
+                false => self.grow_ahead(growth, budget, parsed),
             };
             if let Err(over) = grown {
                 return Read::OverBudget(over);
@@ -311,6 +309,76 @@ impl Input {
             (self.has_waited, self.queued) = (false, None);
         }
         read
+    }
+
+    /// Drops what was handled.
+    #[inline(always)]
+    fn make_room(&mut self, budget: &mut ConnectionBudget, parsed: usize) {
+        // Most reads bring whole, small requests into a small buffer.
+        if self.start == self.buffer.len() && self.start < INPUT_BYTES_FIRST && self.held() == 0 {
+            self.buffer.clear();
+            self.start = 0;
+        } else {
+            self.resize(budget, parsed);
+        }
+        budget.hold(self.held() + parsed);
+    }
+
+    /// Drops what was handled, and sizes the buffer for what the last read has shown.
+    #[inline(never)]
+    fn resize(&mut self, budget: &mut ConnectionBudget, parsed: usize) {
+        // The first buffer was filled, or holds only a part of a request.
+        let received = self.buffer.len();
+        if received == INPUT_BYTES_FIRST || self.start < received {
+            self.buffer
+                .reserve_exact(INPUT_BYTES_IDLE.saturating_sub(received));
+        }
+        let was_filled = self.start > 0 && received == self.buffer.capacity();
+        let is_roomy = budget.core().is_roomy();
+        self.compact(is_roomy);
+        if was_filled && is_roomy {
+            self.grow_for_pipeline(received, budget, parsed);
+        }
+    }
+
+    /// Grows a buffer that a pipeline has filled with so many bytes, if the budget allows.
+    fn grow_for_pipeline(&mut self, received: usize, budget: &mut ConnectionBudget, parsed: usize) {
+        // If no request has begun, the client may now be idle.
+        let most = match self.was_long && !self.buffer.is_empty() {
+            true => INPUT_BYTES_PIPELINED_LONG,
+            false => INPUT_BYTES_PIPELINED,
+        };
+        let size = (2 * received).max(self.proven);
+        let size = size.min(most).min(self.body_bytes_max);
+        if size > received
+            && let growth @ 1.. = size.saturating_sub(self.buffer.capacity())
+            && self.grow(growth, budget, parsed).is_ok()
+        {
+            self.is_borrowed |= size > INPUT_BYTES_PIPELINED;
+        }
+    }
+
+    /// Grows by at least `growth`. With memory to spare, two kinds of buffer grow to a power of two: one for further
+    /// arguments, so that they come in few reads, and one that is too large to keep, so that the allocator has a
+    /// block of its size at hand.
+    fn grow_ahead(
+        &mut self,
+        growth: usize,
+        budget: &mut ConnectionBudget,
+        parsed: usize,
+    ) -> Result<(), OverBudget> {
+        let capacity = self.buffer.capacity();
+        let size = match (self.rest, capacity + growth) {
+            (Rest::Arguments, least) => least.max(self.proven.min(INPUT_BYTES_ROUNDED)),
+            (_, ..=INPUT_BYTES_KEPT) => return self.grow(growth, budget, parsed),
+            (_, least) => least,
+        };
+        let size = size.next_power_of_two();
+        if size > INPUT_BYTES_ROUNDED || !budget.core().budget().is_roomy_with(size - capacity) {
+            return self.grow(growth, budget, parsed);
+        }
+        self.is_borrowed |= size > INPUT_BYTES_PIPELINED;
+        self.grow(size - capacity, budget, parsed)
     }
 
     fn grow(
@@ -442,26 +510,30 @@ impl Input {
     /// Drops what was handled, and a buffer that is far larger than the rest.
     #[inline]
     fn compact(&mut self, is_roomy: bool) {
-        if !is_roomy {
-            self.proven = 0;
-        } else if self.start > INPUT_BYTES_KEPT {
-            self.proven = self.start;
-        }
-        self.buffer.drain(..self.start);
-        self.start = 0;
         let kept = match is_roomy {
             true => INPUT_BYTES_KEPT,
             false => INPUT_BYTES_IDLE,
         };
-        if self.buffer.capacity() > kept && self.buffer.len() <= INPUT_BYTES_IDLE / 2 {
+        let is_too_large = self.buffer.capacity() > kept;
+        if !is_roomy {
+            self.proven = 0;
+        } else if self.start > 0 && (is_too_large || self.is_borrowed) {
+            // The last read of a pipeline is short, so one read only halves it.
+            self.proven = self.start.next_power_of_two().max(self.proven / 2);
+        }
+        self.buffer.drain(..self.start);
+        self.start = 0;
+        if is_too_large && self.buffer.len() <= INPUT_BYTES_IDLE / 2
+            || self.is_borrowed && self.buffer.is_empty()
+        {
             let mut small = Vec::with_capacity(INPUT_BYTES_IDLE);
             small.extend_from_slice(&self.buffer);
-            self.buffer = small;
+            (self.buffer, self.is_borrowed) = (small, false);
         }
     }
 
-    /// How much the buffer must grow for the next read. At most as much as was received, for this request
-    /// or an earlier one: memory follows bytes that came, not bytes that were announced.
+    /// How much the buffer must grow for the next read. At most as much as was received for this request,
+    /// or twice that of an earlier one: memory follows bytes that came, not bytes that were announced.
     #[inline]
     fn growth(&self) -> usize {
         let received = self.buffer.len().max(INPUT_BYTES_IDLE);
@@ -479,5 +551,120 @@ impl Input {
             0
         };
         wanted.saturating_sub(spare)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::budget::{Budget, CoreBudget};
+
+    const KIB: usize = 1 << 10;
+
+    /// A connection whose socket has all that the client has sent.
+    struct Receiving {
+        input: Input,
+        budget: ConnectionBudget,
+    }
+
+    /// What it took to receive some requests.
+    #[derive(Default)]
+    struct Effort {
+        reads: usize,
+        capacity_max: usize,
+    }
+
+    impl Receiving {
+        fn within(limit: usize) -> Self {
+            Self {
+                input: Input::new(8 << 20),
+                budget: ConnectionBudget::new(Rc::new(CoreBudget::new(Budget::new(limit)))),
+            }
+        }
+
+        fn roomy() -> Self {
+            Self::within(256 << 20)
+        }
+
+        /// Receives and handles a pipeline of equal requests, and prepares for the next read. Each argument tells
+        /// only its own length, and as in Redis' protocol a short request tells none.
+        fn receive(&mut self, requests: usize, arguments: usize, argument_bytes: usize) -> Effort {
+            let (input, budget) = (&mut self.input, &mut self.budget);
+            let request_bytes = arguments * argument_bytes;
+            let (mut left, mut effort) = (requests * request_bytes, Effort::default());
+            loop {
+                input.make_room(budget, 0);
+                if let growth @ 1.. = input.growth() {
+                    input.grow_ahead(growth, budget, 0).unwrap();
+                }
+                if left == 0 {
+                    return effort;
+                }
+                let (len, capacity) = (input.buffer.len(), input.buffer.capacity());
+                let count = left.min(capacity - len);
+                input.buffer.resize(len + count, 0);
+                left -= count;
+                effort.reads += 1;
+                effort.capacity_max = effort.capacity_max.max(capacity);
+                while input.unread().len() >= request_bytes {
+                    input.consume(request_bytes);
+                }
+                input.rest = Rest::Short;
+                if let unread @ 1.. = input.unread().len() {
+                    let end = (unread + 1).next_multiple_of(argument_bytes);
+                    input.wait_for(if end > 16 * KIB { end } else { unread + 1 });
+                    if end < request_bytes {
+                        input.rest = Rest::Arguments;
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn many_arguments_come_in_few_reads() {
+        let mut connection = Receiving::roomy();
+        assert!(connection.receive(1, 100, 2500).reads <= 8);
+        assert_eq!(connection.receive(1, 100, 2500).reads, 2);
+    }
+
+    #[test]
+    fn requests_too_large_to_keep_get_buffers_of_one_size() {
+        let mut connection = Receiving::roomy();
+        connection.receive(1, 1, 260 * KIB);
+        for bytes in [270 * KIB, 400 * KIB, 300 * KIB] {
+            let effort = connection.receive(1, 1, bytes);
+            assert_eq!((effort.reads, effort.capacity_max), (2, 512 * KIB));
+        }
+    }
+
+    #[test]
+    fn only_a_pipeline_of_long_requests_gets_long_reads() {
+        let largest = |bytes| Receiving::roomy().receive(1000, 1, bytes).capacity_max;
+        assert_eq!(largest(140), INPUT_BYTES_PIPELINED);
+        assert_eq!(largest(4040), INPUT_BYTES_PIPELINED_LONG);
+    }
+
+    #[test]
+    fn an_idle_connection_keeps_no_borrowed_buffer() {
+        for (requests, arguments, bytes) in [(100, 1, 4040), (1, 20, 2500), (1, 100, 2500)] {
+            let mut connection = Receiving::roomy();
+            connection.receive(requests, arguments, bytes);
+            assert_eq!(connection.budget.held(), 0, "{requests} of {arguments}");
+        }
+    }
+
+    #[test]
+    fn a_buffer_is_not_rounded_up_while_memory_is_scarce() {
+        let effort = Receiving::within(1 << 20).receive(1, 1, 300 * KIB);
+        assert_eq!(effort.capacity_max, 300 * KIB);
+    }
+
+    #[test]
+    fn a_large_request_is_forgotten_after_smaller_ones() {
+        let mut connection = Receiving::roomy();
+        connection.receive(1, 100, 10_000);
+        let last = (0..8).map(|_| connection.receive(1, 4, 2500)).last();
+        assert!(last.unwrap().capacity_max <= INPUT_BYTES_PIPELINED);
     }
 }
