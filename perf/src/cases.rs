@@ -11,7 +11,6 @@ use clap::ValueEnum;
 use hypercache_perf::fail;
 
 use crate::load::Load;
-use crate::redis_commands::{FIELD_BYTES, RedisCommand};
 use crate::report::Table;
 
 /// Bytes of all values together, at most: of large ones there are fewer keys.
@@ -67,13 +66,10 @@ impl Timing {
 
 /// How the parts of a scenario's name are written.
 pub const SCENARIOS: &str = "\
-A scenario is get, put or mix (10 % PUT), and what differs from 10,000 keys of 100 bytes, used alike, \
+A scenario is get, put, mix (10 % PUT) or incr, and what differs from 10,000 keys of 100 bytes, used alike, \
 over 64 connections, one request at a time on each, as many as the server answers: \
 get-16b, get-64k, get-million (keys), get-zipf (0.99), get-c1000 (connections), get-p16 (pipelined), get-m100 (by MGET or an HTTP batch), \
-get-50000/s (a fixed rate), or several of these: mix-zipf-16k-c8.
-
-For servers that speak RESP it can also be incr, expire, limiter (a script), hget, hset, sadd or zadd: \
-incr-p16, limiter-hot (one key), hset-n10 (members; 100 by default).";
+get-50000/s (a fixed rate), or several of these: mix-zipf-16k-c8.";
 
 /// A scenario by its name.
 impl FromStr for Load {
@@ -81,11 +77,7 @@ impl FromStr for Load {
 
     fn from_str(name: &str) -> Result<Self, String> {
         let mut load = Load::default().scenario(name)?;
-        let item_bytes = match load.command {
-            None => load.value_bytes,
-            Some(_) => load.members.saturating_mul(2 * FIELD_BYTES),
-        };
-        load.keys.end = load.keys.end.min(VALUES_BYTES_MAX / item_bytes).max(1);
+        load.keys.end = (load.keys.end.min(VALUES_BYTES_MAX / load.value_bytes)).max(1);
         Ok(load)
     }
 }
@@ -96,22 +88,13 @@ impl Load {
         let mut load = self.clone();
         for (index, part) in name.split('-').enumerate() {
             let (count, unit): (String, String) = part.chars().partition(char::is_ascii_digit);
-            let is_plain = load.command.is_none();
+            let is_plain = !load.is_incr;
             match (index, &*unit, count.parse().unwrap_or(0)) {
                 (0, "get", 0) => {}
                 (0, "put", 0) => load.put_percent = 100,
                 (0, "mix", 0) => load.put_percent = 10,
-                (0, name, 0)
-                    if let Ok(command) = <RedisCommand as ValueEnum>::from_str(name, false) =>
-                {
-                    load.command = Some(command);
-                    match command {
-                        RedisCommand::Hget => load.value_bytes = FIELD_BYTES,
-                        _ => load.put_percent = 100,
-                    }
-                }
+                (0, "incr", 0) => (load.put_percent, load.is_incr) = (100, true),
                 (1.., "hot", 0) => load.keys = 0..1,
-                (1.., "n", members @ 1..) if !is_plain => load.members = members,
                 (1.., "zipf", 0) => load.zipf = 0.99,
                 (1.., "million", 0) => load.keys = 0..1_000_000,
                 (1.., "b", bytes @ 1..) if is_plain => load.value_bytes = bytes,
@@ -145,14 +128,14 @@ mod tests {
     }
 
     #[test]
-    fn a_scenario_can_name_a_redis_command() {
-        let load: Load = "zadd-hot-n10-p16".parse().unwrap();
-        assert_eq!((load.command, load.members), (Some(RedisCommand::Zadd), 10));
+    fn a_scenario_can_increment() {
+        let load: Load = "incr-hot-p16".parse().unwrap();
+        assert!(load.is_incr);
         assert_eq!(
             (load.keys, load.pipeline, load.put_percent),
             (0..1, 16, 100)
         );
-        for wrong in ["get-n10", "hget-16k", "incr-m100", "get-incr"] {
+        for wrong in ["incr-16k", "incr-m100", "get-incr"] {
             assert!(wrong.parse::<Load>().is_err(), "{wrong}");
         }
     }

@@ -25,8 +25,8 @@ use rustix::event::epoll::{self, EventData, EventFlags};
 use rustix::event::{Timespec, epoll::Event};
 use rustls::ClientConfig;
 
+use crate::exchanges::Exchanges;
 use crate::protocol::{Answer, Answers, Protocol};
-use crate::redis_commands::RedisCommand;
 use crate::slots::{Slots, slot};
 use crate::socket::Socket;
 
@@ -53,9 +53,6 @@ const DRAWN_BYTES_MAX: usize = 512 << 20;
 const STORE_REQUESTS: usize = 64;
 const STORE_BYTES: usize = 64 << 10;
 
-/// Each write of a collection is undone so many requests later, beyond the usual pipeline.
-const UNDO_DISTANCE: usize = 16;
-
 /// Bytes read at once.
 const READ_BYTES: usize = 256 << 10;
 
@@ -72,7 +69,7 @@ pub enum Awareness {
 }
 
 /// One way to load servers.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Load {
     /// Its row in tables.
     pub name: String,
@@ -81,10 +78,10 @@ pub struct Load {
     /// Where the servers listen; connections are spread over them.
     pub targets: Vec<String>,
     pub protocol: Protocol,
-    /// What is sent instead of GET and SET.
-    pub command: Option<RedisCommand>,
-    /// The size of that command's collections.
-    pub members: usize,
+    /// Whether its requests increment their keys.
+    pub is_incr: bool,
+    /// What is sent in place of requests for `keys`.
+    pub exchanges: Option<Exchanges>,
     /// How many of a hundred requests write instead of reading.
     pub put_percent: usize,
     pub keys: Range<usize>,
@@ -117,8 +114,8 @@ impl Default for Load {
             pids: Vec::new(),
             targets: Vec::new(),
             protocol: Protocol::Http,
-            command: None,
-            members: 100,
+            is_incr: false,
+            exchanges: None,
             put_percent: 0,
             keys: 0..10_000,
             zipf: 0.0,
@@ -227,7 +224,10 @@ impl Load {
         stream.tcp.set_read_timeout(Some(PATIENCE))?;
         Ok(Pipeline {
             stream,
-            answers: Answers::new(self.protocol),
+            answers: match self.exchanges {
+                Some(_) => self.answers(),
+                None => Answers::new(self.protocol),
+            },
             chunk: vec![0; 4096],
         })
     }
@@ -396,10 +396,6 @@ impl Load {
     }
 
     fn draw(&self, stream: Socket, index: usize, keys: &[usize], zipf: &Zipf) -> Connection<'_> {
-        let request_bytes = 100 + self.value_bytes * self.put_percent / 100;
-        let all = DRAWN_MIN.max(DRAWN_PER_KEY * self.keys.len());
-        let all = all.min(DRAWN_BYTES_MAX / request_bytes);
-        let count = all.div_ceil(self.connections * self.pipeline) * self.pipeline;
         let mut connection = Connection {
             stream,
             answers: self.answers(),
@@ -415,27 +411,26 @@ impl Load {
             answered: 0,
             misses: 0,
         };
+        if let Some(exchanges) = &self.exchanges {
+            for bytes in (exchanges.of_connection)(index) {
+                connection.bytes.extend(bytes);
+                connection.places.push(connection.bytes.len());
+                connection.puts.push(false);
+            }
+            return connection;
+        }
+        let request_bytes = 100 + self.value_bytes * self.put_percent / 100;
+        let all = DRAWN_MIN.max(DRAWN_PER_KEY * self.keys.len());
+        let all = all.min(DRAWN_BYTES_MAX / request_bytes);
+        let count = all.div_ceil(self.connections * self.pipeline) * self.pipeline;
         let mut random = Random::new(index as u64);
-        let mut to_undo = [(0, 0); UNDO_DISTANCE];
         for number in 0..count {
             let key = keys[zipf.draw(&mut random)];
             let put = random.below(100) < self.put_percent;
             if number % self.pipeline == 0 {
                 self.begin_pipeline(&mut connection.bytes);
             }
-            match self.command {
-                None => self.write(key, put, &mut connection.bytes),
-                Some(command) => {
-                    let undoes = command.is_undone() && number / UNDO_DISTANCE % 2 == 1;
-                    let (place, member) = (number % UNDO_DISTANCE, random.below(self.members));
-                    if !undoes {
-                        to_undo[place] = (key, member);
-                    }
-                    let (key, member) = to_undo[place];
-                    let request = self.request(command, &format!("key{key}"), member, undoes);
-                    connection.bytes.extend(request);
-                }
-            }
+            self.write(key, put, &mut connection.bytes);
             if (number + 1) % self.pipeline == 0 {
                 self.end_pipeline(&mut connection.bytes);
             }
@@ -465,7 +460,7 @@ impl Run<'_> {
     pub fn measure(&mut self, warm_up: Duration, duration: Duration) -> io::Result<Outcome> {
         let Load { rate, pids, .. } = self.load;
         if rate.is_none() {
-            self.closed_loop(warm_up)?;
+            self.repeat_for(warm_up)?;
         }
         let (before, started) = (usage(pids)?[ALL_THREADS], Instant::now());
         let mut outcome = Outcome {
@@ -478,7 +473,7 @@ impl Run<'_> {
         };
         let answered = match *rate {
             None => {
-                let answered = self.closed_loop(duration)?;
+                let answered = self.repeat_for(duration)?;
                 outcome.per_s = answered as f64 / started.elapsed().as_secs_f64();
                 answered
             }
@@ -504,19 +499,28 @@ impl Run<'_> {
         self.connections.iter().map(|one| one.misses).sum()
     }
 
-    /// Sends and receives for so long, then lets what is outstanding arrive; how much did.
-    fn closed_loop(&mut self, duration: Duration) -> io::Result<u64> {
+    /// Has each connection send so many more requests in a closed loop. All connections must have had as many answers.
+    pub fn repeat(&mut self, requests: u64) -> io::Result<u64> {
+        let goal = self.answered() / self.connections.len() as u64 + requests;
+        self.closed_loop(|connection| connection.answered >= goal)
+    }
+
+    fn repeat_for(&mut self, duration: Duration) -> io::Result<u64> {
+        let deadline = Instant::now() + duration;
+        self.closed_loop(|_| Instant::now() >= deadline)
+    }
+
+    /// Sends and receives until each connection is done, and has nothing outstanding; how many answers came.
+    fn closed_loop(&mut self, is_done: impl Fn(&Connection) -> bool) -> io::Result<u64> {
         for connection in &mut self.connections {
             connection.send(connection.load.pipeline)?;
         }
-        let deadline = Instant::now() + duration;
         let (mut answered, mut running) = (0, self.connections.len());
         while running > 0 {
-            let over = Instant::now() >= deadline;
             let ready = self.wait(SILENCE_MAX, |connection, count| {
                 answered += count as u64;
                 match connection.outstanding {
-                    0 if count > 0 && over => running -= 1,
+                    0 if count > 0 && is_done(connection) => running -= 1,
                     0 if count > 0 => connection.send(connection.load.pipeline)?,
                     _ => {}
                 }

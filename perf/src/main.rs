@@ -10,6 +10,7 @@ mod collections;
 mod compare;
 mod conditional;
 mod copy;
+mod exchanges;
 mod faults;
 mod floor;
 mod full;
@@ -29,8 +30,6 @@ mod peer;
 mod peers;
 mod profile;
 mod protocol;
-mod pubsub;
-mod redis_commands;
 mod report;
 mod rolling_restart;
 mod round_trip;
@@ -49,6 +48,7 @@ mod tail;
 mod tls;
 mod tracking;
 mod valkey_cluster;
+mod workloads;
 
 use std::io;
 use std::path::PathBuf;
@@ -77,6 +77,7 @@ struct Program {
 
 #[derive(clap::Subcommand)]
 enum Command {
+    Workloads(workloads::Options),
     Compare(compare::Options),
     Peers(peers::Options),
     RoundTrip(round_trip::Options),
@@ -100,12 +101,9 @@ enum Command {
     Collections(collections::Options),
     LargeCollections(large_collections::Options),
     Scripts(scripts::Options),
-    /// Measures the CPU time to deliver a published message, beside Valkey
-    Pubsub(Timing),
     /// Measures how soon a write reaches a client that caches its key
     Tracking,
     Members(members::Options),
-    Tls(tls::Options),
     Stalls(stalls::Options),
     Neighbours(neighbours::Options),
     AtRest(at_rest::Options),
@@ -154,6 +152,7 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
     setrlimit(Resource::Nofile, descriptors)?;
     print_machine();
     match command {
+        Command::Workloads(options) => workloads::run(&options),
         Command::Compare(options) => compare::run(&options),
         Command::Peers(options) => peers::run(&options, targets),
         Command::RoundTrip(options) => round_trip::run(&options, targets),
@@ -173,10 +172,8 @@ fn run(program: Program, targets: &mut Targets) -> io::Result<()> {
         Command::Collections(options) => collections::run(&options, targets),
         Command::LargeCollections(options) => large_collections::run(&options, targets),
         Command::Scripts(options) => scripts::run(&options, targets),
-        Command::Pubsub(timing) => pubsub::run(timing, targets),
         Command::Tracking => tracking::run(targets),
         Command::Members(options) => members::run(&options, targets),
-        Command::Tls(options) => tls::run(&options, targets),
         Command::Stalls(options) => stalls::run(&options, targets),
         Command::Neighbours(options) => neighbours::run(&options, targets),
         Command::Size(options) => size::run(&options, targets),

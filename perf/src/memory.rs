@@ -178,19 +178,14 @@ fn churn(churn: &Churn, duration: Duration, targets: &mut Targets) -> io::Result
 fn idle(targets: &mut Targets) -> io::Result<()> {
     let allowed = (CONNECTIONS + 100).to_string();
     let settings = [("CONNECTIONS", &*allowed), ("IDLE_TIMEOUT", "10m")];
-    tls::with_and_without(
-        &Load::default(),
-        &settings,
-        &rustls::version::TLS13,
-        |loads| {
-            for load in loads {
-                let (mut open, get) = (Vec::new(), request("GET", "/healthz", "", b""));
-                let connect = |_| open.push_mut(load.open()?).ask(&get, 1);
-                let taken = growth(&load, || (0..CONNECTIONS).try_for_each(connect))?;
-                let what = format!("MiB of idle connections {}", load.name);
-                targets.at_most(&what, taken / f64::from(1 << 20), IDLE_MIB_MAX);
-            }
-            Ok(())
-        },
-    )
+    tls::with_and_without(&settings, |loads| {
+        for load in loads {
+            let (mut open, get) = (Vec::new(), request("GET", "/healthz", "", b""));
+            let connect = |_| open.push_mut(load.open()?).ask(&get, 1);
+            let taken = growth(&load, || (0..CONNECTIONS).try_for_each(connect))?;
+            let what = format!("MiB of idle connections {}", load.name);
+            targets.at_most(&what, taken / f64::from(1 << 20), IDLE_MIB_MAX);
+        }
+        Ok(())
+    })
 }

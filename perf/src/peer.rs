@@ -13,7 +13,6 @@ use crate::cases::name_of;
 use crate::files::Folder;
 use crate::load::Load;
 use crate::protocol::Protocol;
-use crate::redis_commands::{LIMITER, RedisCommand};
 use crate::resp::Value;
 
 /// More connections than any scenario opens.
@@ -36,10 +35,6 @@ pub enum Peer {
     Memcached,
     /// A static answer
     Nginx,
-    /// Three nodes that write at QUORUM, by HTTP
-    HypercacheQuorum,
-    /// redis with two replicas, and WAIT 1 behind each pipeline
-    RedisWait,
     /// Three nodes with default settings, by redis' protocol
     #[value(name = "hypercache-3")]
     HypercacheThree,
@@ -63,6 +58,12 @@ pub struct Launcher {
 }
 
 impl Launcher {
+    /// Runs servers as they are, with this build of the node.
+    pub fn of(node: PathBuf) -> Self {
+        let wrapper = Vec::new();
+        Self { node, wrapper }
+    }
+
     fn spawn(&self, servers: &mut Cluster, index: usize, server: &mut Command) -> io::Result<()> {
         let Some((wrapper, options)) = self.wrapper.split_first() else {
             return servers.spawn(index, server);
@@ -83,6 +84,42 @@ impl Launcher {
         }
         servers.await_ready().map(|()| servers)
     }
+
+    /// Starts nodes as in pods of so many cores, which serve all protocols.
+    pub fn pods(&self, mut servers: Cluster, cores: usize) -> io::Result<Cluster> {
+        let shape = [
+            ("CORES", &*cores.to_string()),
+            ("PIN_CORES", "false"),
+            ("MEMORY_LIMIT", "2GiB"),
+            ("IO_DRIVER", "epoll"),
+        ];
+        servers
+            .env
+            .extend(shape.map(|(name, value)| (format!("HYPERCACHE_{name}"), value.into())));
+        servers.all_protocols = true;
+        let servers = self.nodes(servers)?;
+        servers.await_rebalance(0.0).map(|()| servers)
+    }
+
+    /// Starts a server at the first address. If there are others, it is like Redis, and they get its replicas.
+    pub fn with_replicas(
+        &self,
+        mut servers: Cluster,
+        primary: &mut Command,
+    ) -> io::Result<Cluster> {
+        let at = servers.targets();
+        let (host, port) = at[0].split_once(':').unwrap_or_default();
+        self.spawn(&mut servers, 0, primary)?;
+        for (index, address) in at.iter().enumerate().skip(1) {
+            let mut replica = like_redis(primary.get_program(), address);
+            replica.args(["--replicaof", host, port]);
+            self.spawn(&mut servers, index, &mut replica)?;
+        }
+        if at.len() > 1 {
+            await_replicas(&at[0], at.len() - 1)?;
+        }
+        Ok(servers)
+    }
 }
 
 /// Whether a program exists, on the `PATH` if it is only a name.
@@ -102,8 +139,7 @@ impl Peer {
     pub fn takes(self, load: &Load) -> bool {
         match self {
             Self::Hypercache | Self::HypercacheEpoll if load.is_mget => load.put_percent == 0,
-            _ if load.is_mget || load.command.is_some() => self.protocol() == Protocol::Resp,
-            Self::HypercacheQuorum | Self::RedisWait => load.put_percent == 100,
+            _ if load.is_mget || load.is_incr => self.protocol() == Protocol::Resp,
             Self::Nginx => true,
             _ => !self.is_static() || load.put_percent == 0,
         }
@@ -115,7 +151,6 @@ impl Peer {
             Self::HypercacheThree | Self::ValkeyThree => Protocol::Resp,
             Self::PodsRedis => Protocol::Resp,
             Self::PodsMemcached => Protocol::Memcached,
-            Self::RedisWait => Protocol::RespWait(1),
             Self::Memcached | Self::HypercacheMemcached => Protocol::Memcached,
             _ => Protocol::Http,
         }
@@ -128,11 +163,7 @@ impl Peer {
         settings: Settings,
         files: &Folder,
     ) -> io::Result<Option<(Cluster, Load)>> {
-        let launcher = Launcher {
-            node: this_build()?,
-            wrapper: Vec::new(),
-        };
-        self.start_with(&launcher, load, settings, files)
+        self.start_with(&Launcher::of(this_build()?), load, settings, files)
     }
 
     pub fn start_with(
@@ -158,11 +189,6 @@ impl Peer {
                 _ => addresses.map(|at| at.redis.clone()).collect(),
             };
         }
-        if load.command == Some(RedisCommand::Limiter) {
-            for target in &load.targets {
-                Connection::open(target)?.ask(&["SCRIPT", "LOAD", LIMITER])?;
-            }
-        }
         Ok(Some((servers, load)))
     }
 
@@ -174,8 +200,7 @@ impl Peer {
         files: &Folder,
     ) -> io::Result<Cluster> {
         let count = match self {
-            Self::HypercacheQuorum | Self::HypercacheThree => 3,
-            Self::RedisWait | Self::ValkeyThree => 3,
+            Self::HypercacheThree | Self::ValkeyThree => 3,
             Self::PodsRedis | Self::PodsMemcached | Self::PodsHttp => 3,
             _ => 1,
         };
@@ -183,7 +208,7 @@ impl Peer {
         let at = servers.targets();
         let (host, port) = at[0].split_once(':').unwrap_or_default();
         let mut command = match self {
-            Self::Hypercache | Self::HypercacheQuorum => return launcher.nodes(servers),
+            Self::Hypercache => return launcher.nodes(servers),
             Self::HypercacheEpoll => {
                 servers
                     .env
@@ -195,46 +220,24 @@ impl Peer {
                 return launcher.nodes(servers);
             }
             Self::PodsRedis | Self::PodsMemcached | Self::PodsHttp => {
-                return pods(launcher, servers);
+                (servers.cluster_mode, servers.zones) = (true, 3);
+                let mut servers = launcher.pods(servers, 4)?;
+                // The first gets all load.
+                servers.addresses.truncate(1);
+                return Ok(servers);
             }
             Self::Floor => floor(&at[0], "io_uring", bytes)?,
             Self::FloorEpoll => floor(&at[0], "epoll", bytes)?,
-            Self::Redis | Self::RedisWait => like_redis("redis-server", &at[0]),
+            Self::Redis => like_redis("redis-server", &at[0]),
             Self::Valkey | Self::ValkeyThree => like_redis("valkey-server", &at[0]),
             Self::Memcached => memcached(host, port),
             Self::Nginx => nginx(&at[0], bytes, files),
         };
-        launcher.spawn(&mut servers, 0, &mut command)?;
-        for (index, address) in at.iter().enumerate().skip(1) {
-            let mut replica = like_redis(command.get_program(), address);
-            replica.args(["--replicaof", host, port]);
-            launcher.spawn(&mut servers, index, &mut replica)?;
-        }
-        if count > 1 {
-            await_replicas(&at[0], count - 1)?;
-            // They serve no clients.
-            servers.addresses.truncate(1);
-        }
+        let mut servers = launcher.with_replicas(servers, &mut command)?;
+        // Replicas serve no clients.
+        servers.addresses.truncate(1);
         Ok(servers)
     }
-}
-
-/// Three pods in cluster mode, of which the first gets all load.
-fn pods(launcher: &Launcher, mut servers: Cluster) -> io::Result<Cluster> {
-    let shape = [
-        ("CORES", "4"),
-        ("PIN_CORES", "false"),
-        ("MEMORY_LIMIT", "2GiB"),
-        ("IO_DRIVER", "epoll"),
-    ];
-    servers
-        .env
-        .extend(shape.map(|(name, value)| (format!("HYPERCACHE_{name}"), value.into())));
-    (servers.all_protocols, servers.cluster_mode, servers.zones) = (true, true, 3);
-    let mut servers = launcher.nodes(servers)?;
-    servers.await_rebalance(0.0)?;
-    servers.addresses.truncate(1);
-    Ok(servers)
 }
 
 fn await_replicas(primary: &str, count: usize) -> io::Result<()> {

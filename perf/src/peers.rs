@@ -47,20 +47,8 @@ const TARGETS: &[(&str, Peer, Peer, f64)] = &[
     ("put", Peer::HypercacheMemcached, Peer::Memcached, 0.9),
     ("get-p16", Peer::HypercacheMemcached, Peer::Memcached, 0.75),
     ("put-p16", Peer::HypercacheMemcached, Peer::Memcached, 0.75),
-    ("limiter", Peer::HypercacheRedis, Peer::Valkey, 1.0),
-    ("hget", Peer::HypercacheRedis, Peer::Valkey, 1.0),
-    ("hset", Peer::HypercacheRedis, Peer::Valkey, 1.0),
-    ("sadd", Peer::HypercacheRedis, Peer::Valkey, 1.0),
-    ("zadd", Peer::HypercacheRedis, Peer::Valkey, 1.0),
     ("incr", Peer::HypercacheThree, Peer::ValkeyThree, 1.0),
-    ("expire", Peer::HypercacheThree, Peer::ValkeyThree, 1.0),
     ("incr-p16", Peer::HypercacheThree, Peer::ValkeyThree, 2.0),
-    ("limiter", Peer::HypercacheThree, Peer::ValkeyThree, 1.5),
-    ("limiter-hot", Peer::HypercacheThree, Peer::ValkeyThree, 1.5),
-    ("hget", Peer::HypercacheThree, Peer::ValkeyThree, 1.5),
-    ("hset", Peer::HypercacheThree, Peer::ValkeyThree, 1.5),
-    ("sadd", Peer::HypercacheThree, Peer::ValkeyThree, 1.5),
-    ("zadd", Peer::HypercacheThree, Peer::ValkeyThree, 1.5),
 ];
 
 pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {

@@ -5,12 +5,12 @@
 
 use std::io;
 
+use crate::exchanges::Replies;
 use crate::load::Load;
-use crate::redis_commands::RedisCommand;
 use crate::resp::request;
 
 /// Bytes of an answer's head or line. A server that sends more speaks something else.
-const HEAD_BYTES_MAX: usize = 8192;
+pub const HEAD_BYTES_MAX: usize = 8192;
 
 /// Spaces pad each key of an HTTP batch to this length, so that the head can be written before the keys are drawn.
 const BATCH_KEY_BYTES: usize = r#""key999999""#.len();
@@ -46,17 +46,21 @@ pub enum Answer {
     Unreplicated,
     /// The replicas have all that was stored before.
     Replicated,
+    /// All replies of an [exchange](crate::exchanges).
+    Exchanged,
 }
 
 impl Load {
-    /// Writes the request that reads a key, or stores it. For a Redis command it always stores.
+    /// Writes the request that reads a key, stores it or increments it.
     pub fn write(&self, key: usize, put: bool, out: &mut Vec<u8>) {
-        if let Some(command) = self.command {
-            let key = format!("key{key}");
-            if self.protocol == Protocol::Http {
-                return out.extend(self.request(command, &key, 0, false));
-            }
-            return out.extend(command.setup(&key, self.members, self.value_bytes));
+        if self.is_incr {
+            return out.extend(match self.protocol {
+                Protocol::Http => format!(
+                    "POST /v1/cache/key{key}/add?by=1 HTTP/1.1\r\nHost: perf\r\nContent-Length: 0\r\n\r\n"
+                )
+                .into_bytes(),
+                _ => request(["INCR", &format!("key{key}")]),
+            });
         }
         let (bytes, query, headers) = (self.value_bytes, self.query, self.headers);
         let head = match (self.protocol, put) {
@@ -85,29 +89,13 @@ impl Load {
         }
     }
 
-    /// The request for a Redis command. Of these, HTTP has only the increment.
-    pub fn request(
-        &self,
-        command: RedisCommand,
-        key: &str,
-        member: usize,
-        undoes: bool,
-    ) -> Vec<u8> {
-        match (self.protocol, command) {
-            (Protocol::Http, RedisCommand::Incr) => format!(
-                "POST /v1/cache/{key}/add?by=1 HTTP/1.1\r\nHost: perf\r\nContent-Length: 0\r\n\r\n"
-            )
-            .into_bytes(),
-            _ => command.request(key, member, undoes),
-        }
-    }
-
     /// What takes the answers to its requests.
     pub fn answers(&self) -> Answers {
         Answers {
             pipeline: self.pipeline,
             may_miss: self.may_miss,
             batch_value_bytes: self.is_http_batch().then_some(self.value_bytes),
+            replies: (self.exchanges.as_ref()).map(|it| Replies::new(self.protocol, it.replies)),
             ..Answers::new(self.protocol)
         }
     }
@@ -202,6 +190,7 @@ impl Protocol {
             Answer::Value(_) => self == Self::Http,
             Answer::Miss => !put,
             Answer::Stored => put,
+            Answer::Exchanged => true,
             Answer::Unreplicated | Answer::Replicated => false,
         }
     }
@@ -216,6 +205,8 @@ pub struct Answers {
     may_miss: bool,
     /// The size of each value, if a response is that of an HTTP batch of `pipeline` keys.
     batch_value_bytes: Option<usize>,
+    /// What takes the stream instead, if the load has [exchanges](crate::exchanges).
+    replies: Option<Replies>,
     /// A head that is not complete.
     cut: Vec<u8>,
     /// The answer whose head was taken, and how much of it is to come.
@@ -238,6 +229,9 @@ impl Answers {
         bytes: &[u8],
         mut complete: impl FnMut(Answer) -> io::Result<()>,
     ) -> io::Result<()> {
+        if let Some(replies) = &mut self.replies {
+            return (0..replies.take(bytes)?).try_for_each(|_| complete(Answer::Exchanged));
+        }
         let joined;
         let mut bytes = bytes;
         if !self.cut.is_empty() {
@@ -289,13 +283,13 @@ impl Answers {
 
 /// What came instead of a success.
 #[cold]
-fn refused(bytes: &[u8]) -> io::Error {
+pub fn refused(bytes: &[u8]) -> io::Error {
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(1000)]);
     io::Error::other(format!("not a success: {text}"))
 }
 
 #[inline]
-fn number(digits: &[u8]) -> Option<usize> {
+pub fn number(digits: &[u8]) -> Option<usize> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
@@ -307,7 +301,7 @@ pub fn is_redirect(error: &io::Error) -> bool {
 /// The head of an answer 200, or of a miss: its Content-Length, and how long it is itself. Walking along its
 /// lines takes half the time of searching for its end and for the name.
 #[inline]
-fn http_head(bytes: &[u8], is_miss: bool) -> io::Result<Option<(usize, usize)>> {
+pub fn http_head(bytes: &[u8], is_miss: bool) -> io::Result<Option<(usize, usize)>> {
     let (mut at, mut length) = (0, None);
     while let Some(end) = memchr::memchr(b'\n', &bytes[at..]) {
         let line = &bytes[at..at + end];

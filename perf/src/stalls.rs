@@ -73,11 +73,9 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     pin(&[1])?;
     for &circumstance in &options.circumstances {
         match circumstance {
-            Circumstance::Large => {
-                tls::with_and_without(&Load::default(), &[], &rustls::version::TLS13, |loads| {
-                    large_answers::measure(loads, options.seconds, targets)
-                })?
-            }
+            Circumstance::Large => tls::with_and_without(&[], |loads| {
+                large_answers::measure(loads, options.seconds, targets)
+            })?,
             _ => measure(circumstance, options, targets)?,
         }
     }

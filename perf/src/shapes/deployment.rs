@@ -13,7 +13,6 @@ use crate::faults::{System, check_full};
 use crate::files::Folder;
 use crate::load::{Awareness, Load};
 use crate::protocol::Protocol;
-use crate::redis_commands::RedisCommand;
 use crate::slots::Slots;
 use crate::valkey_cluster;
 
@@ -247,7 +246,7 @@ impl Deployment {
         if !values.may_miss {
             (0..FIRST_READS).try_for_each(|_| load.read_all())?;
         }
-        load.command = Some(RedisCommand::Incr);
+        load.is_incr = true;
         load.store(counters(values), None)?;
         match self.system {
             _ if !values.may_miss => Ok(()),

@@ -52,7 +52,7 @@ impl Hops {
             push(MISROUTED, 100.0 - 100.0 * each(|hops| hops.direct));
         }
         // The nodes do not count which conditional writes they forward.
-        if load.command.is_none() {
+        if !load.is_incr {
             push(FORWARDED, 100.0 * each(|hops| hops.forwarded));
         }
         push(

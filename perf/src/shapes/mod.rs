@@ -24,7 +24,6 @@ use crate::cases::{name_of, seconds};
 use crate::faults::System;
 use crate::load::{Load, Run};
 use crate::protocol::{Protocol, is_redirect};
-use crate::redis_commands::RedisCommand;
 use crate::report::{CPU_US, Table, Targets};
 use crate::{chart, valkey_cluster};
 use deployment::{COPIES, Deployment, counters, keys_to_fill};
@@ -218,9 +217,9 @@ impl Options {
         let scenarios = self.scenarios.iter().map(|name| {
             let mut load = values.scenario(name).map_err(io::Error::other)?;
             let has_values = load.keys == values.keys && load.value_bytes == value_bytes;
-            match load.command {
-                None if has_values && !load.is_mget => {}
-                Some(RedisCommand::Incr) if has_values => load.keys = counters(&values),
+            match load.is_incr {
+                false if has_values && !load.is_mget => {}
+                true if has_values => load.keys = counters(&values),
                 _ => return fail(format!("{name} is no scenario of shapes: see --help")),
             }
             Ok(load)
