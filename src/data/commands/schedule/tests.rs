@@ -390,6 +390,7 @@ fn add_random(
     let (keys, access, partition) = match footprint {
         Footprint::Message | Footprint::Chore => (Vec::new(), Access::Write, None),
         Footprint::Keys(keys, access) => (keys, access, None),
+        Footprint::Shared(keys) => (keys, Access::Write, None),
         Footprint::Partition(keys) => (keys, Access::Write, Some(first.partition())),
     };
     Request {
