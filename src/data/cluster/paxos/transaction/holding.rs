@@ -153,9 +153,13 @@ impl Transaction {
             return Some(self.supersede(here, first, Vec::new()));
         }
         if let Some(key) = self.keys.iter().find(|it| it.register.votes().met_part) {
+            // The key may be a follower's.
+            self.takes_no_followers = true;
+            if self.members.len() > 1 {
+                return None;
+            }
             self.awaited_key = Some(key.name.clone());
             // The next part may need this record.
-            self.takes_no_followers = true;
             self.has_stepped_aside = self.proposer.unconfirmed().is_none();
             return Some(if self.has_stepped_aside {
                 Step::StepAside
