@@ -273,8 +273,11 @@ impl Coordinator {
         };
         // Other coordinators stop at the same time. A snapshot keeps the holds that they leave.
         let is_recent = |since| env.steady.now().since(since) < 2 * ABANDONED_MS;
-        let holds = replica.key_holds().iter();
-        let holds = holds.filter(|it| env.view.is_full_stop() && is_recent(it.renewed));
+        let holds = env.view.is_full_stop().then(|| replica.key_holds().iter());
+        let holds = holds
+            .into_iter()
+            .flatten()
+            .filter(|it| is_recent(it.renewed));
         self.waiting() + hints.sum::<usize>() + offers + env.events.queued() + holds.count()
     }
 
@@ -426,7 +429,7 @@ impl Coordinator {
 
     /// How many keys transactions hold on this core.
     pub fn held_keys(&self) -> usize {
-        self.replica.key_holds().iter().count()
+        self.replica.key_holds().len()
     }
 
     /// How many tours come by this core.

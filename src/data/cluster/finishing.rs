@@ -28,6 +28,9 @@ pub const ABANDONED_MS: u64 = 1_000;
 /// The most keys that a core asks its peers for at once.
 const FETCHES_MAX: usize = 2_048;
 
+/// A core looks through so many holds for each millisecond, so that a large transaction costs it little.
+const SCANNED_PER_MS: usize = 500;
+
 /// For so long a core remembers whose holds were overdue.
 const LATE_MS: u64 = 5_000;
 
@@ -39,6 +42,7 @@ pub struct Finishing {
     late: HashMap<(PartitionId, Origin), (Version, SteadyMs)>,
     /// When it next looks after the holds that are [spared](Hold::is_spared).
     next_review: SteadyMs,
+    next_scan: SteadyMs,
 }
 
 #[derive(Debug)]
@@ -79,8 +83,12 @@ impl Finishing {
     /// Asks for the records of overdue holds to be finished.
     pub fn tick(&mut self, here: &mut Here<'_>) {
         let (env, holds) = (&mut *here.env, here.replica.key_holds_mut());
-        holds.tick(env);
         let (now, repeat_ms) = (env.steady.now(), TURN_MS + env.late_ms());
+        if now < self.next_scan {
+            return;
+        }
+        self.next_scan = now.later((holds.len() / SCANNED_PER_MS) as u64);
+        holds.tick(env);
         self.fetches.retain(|_, it| now.since(it.began) < repeat_ms);
         self.late.retain(|_, it| now.since(it.1) < LATE_MS);
         let (mut homes, mut ended) = (BTreeMap::new(), Vec::new());

@@ -112,6 +112,10 @@ impl Holds {
         self.table.is_empty()
     }
 
+    pub fn len(&self) -> usize {
+        self.table.len()
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = &Hold> {
         self.table.iter()
     }

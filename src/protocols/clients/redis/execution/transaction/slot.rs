@@ -729,7 +729,7 @@ pub fn begin(
         return None;
     }
     // Its requests, and the drafts and the record of all that commits at once.
-    let at_once = args.held().min(moment.work_bytes_max());
+    let at_once = args.held().min(moment.work_bytes_max() / UNSTAGED_SHARE);
     let weight = args.held() + 2 * at_once + keys.len() * ITEM_BYTES;
     let common = |requests| Common::new(requests, table, moment, resp, Publisher::default());
     let group = Arc::new(alone(span, (command, args), database, common));

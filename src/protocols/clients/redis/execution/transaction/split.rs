@@ -90,6 +90,9 @@ impl Units {
                     for (index, key) in keys.iter().enumerate() {
                         let bytes = command.for_key(args, index).from(1).map(<[u8]>::len).sum();
                         add(hash_of(key), Some(index as u32), bytes);
+                        if (index + 1).is_multiple_of(UNITS_PER_TURN) {
+                            runtime::yield_to_io().await;
+                        }
                     }
                 }
                 _ => {
@@ -108,7 +111,9 @@ impl Units {
         units
             .iter_mut()
             .for_each(|it| it.hash = ties.lowest(it.hash));
+        runtime::yield_to_io().await;
         units.sort_unstable();
+        runtime::yield_to_io().await;
         Some(Self(units))
     }
 
