@@ -39,7 +39,7 @@ const MEMCACHED_PORT: u16 = 11311;
 /// The seed port for clients of Redis Cluster. The cores take the next ones.
 const REDIS_CLUSTER_PORT: u16 = 17000;
 
-/// The settings of the chart's `recommended.yaml`. The environment overrides them.
+/// Cluster mode, with scripts that run ahead of other requests. The environment overrides them.
 const CLUSTER_MODE: [(&str, &str); 2] = [
     ("HYPERCACHE_PLACEMENT", "slots"),
     ("HYPERCACHE_SCRIPT_ORDER", "key"),
