@@ -22,10 +22,11 @@ const PARTS: &str =
     "coordinator paxos finishing quorum inquiry repair replica env invalidation membership";
 
 /// The files of `src/data/cluster/membership` that add methods to `Membership`, and so combine its parts.
-const MEMBERSHIP_METHODS: &str = "beliefs contact incompatible joining lease news reach recovery redis_address returning review time twins watching";
+const MEMBERSHIP_METHODS: &str = "beliefs contact granting joining news reach recovery redis_address returning review twins watching";
 
 /// All its other files, from the top to the bottom.
-const MEMBERSHIP: &str = "tenure waits room abstention founding member_list zones saved placing roll_call waves fence sealing away situation
+const MEMBERSHIP: &str = "actions gossip id_conflicts incompatible lease retention time
+    tenure waits room abstention founding member_list zones saved placing roll_call waves fence sealing away situation
     probing partners members grants clocks watch message tag_log_fields member standing roster_change roster";
 
 /// The modules in `src/data/cluster/paxos`, from the top to the bottom.
@@ -37,7 +38,7 @@ const CORE: &str =
     "serving peer_service messaging peers other_cores register env observation connection";
 
 /// The modules in `src/protocols/clients/redis/execution`, from the top to the bottom.
-const EXECUTION: &str = "answer eval across multi_key flush query call session delegated_change transaction script listing
+const EXECUTION: &str = "answer eval across tagged_reads multi_key flush query call session delegated_change transaction script listing
     array plan dispatch draft procedure delegation combined acknowledged order admission command effect long_reply hash_tag job";
 
 pub fn sources(folder: &Path) -> Vec<PathBuf> {
