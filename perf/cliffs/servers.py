@@ -1,4 +1,4 @@
-"""The two sides of a comparison: pods in cluster mode, and a Valkey that keeps as many copies."""
+"""The two sides of a comparison: pods, and a Valkey that keeps as many copies."""
 
 import contextlib
 import functools
@@ -16,7 +16,8 @@ from protocols import Redis  # type: ignore[import-not-found]
 
 ZONES = "abc"
 # The memory is that of pods of 2Gi.
-SETTINGS = {"HYPERCACHE_MEMORY_LIMIT": "70% of 2Gi", "HYPERCACHE_SCRIPT_ORDER": "key"}
+SETTINGS = {"HYPERCACHE_MEMORY_LIMIT": "70% of 2Gi"}
+CLUSTER_MODE = {"redis_cluster": True, **SLOTS}
 # A core publishes its counters every 100 ms.
 PUBLISHED_S = 0.13
 
@@ -45,12 +46,14 @@ class Servers:
 
 
 @contextlib.contextmanager
-def pods(binary: str, count: int, cores: int, network: Network | None = None, offset: int = 0) -> Iterator[Servers]:
+def pods(
+    binary: str, count: int, cores: int, network: Network | None = None, offset: int = 0, cluster_mode: bool = True
+) -> Iterator[Servers]:
     """They take turns in the zones. In a network they are the hosts after `offset`, and otherwise on the loopback."""
     start = functools.partial(NetworkedCluster, network, offset=offset) if network else Cluster
     with (
         tempfile.TemporaryDirectory() as work,
-        start(binary, work, [cores] * count, zones=ZONES, redis_cluster=True, **SLOTS, **SETTINGS) as cluster,
+        start(binary, work, [cores] * count, zones=ZONES, **(CLUSTER_MODE if cluster_mode else {}), **SETTINGS) as cluster,
     ):
         addresses = [cluster.address(number, REDIS) for number in cluster.processes]
         yield Servers(addresses, [process.pid for process in cluster.processes.values()], cluster)
