@@ -12,7 +12,7 @@ from protocols import Redis  # type: ignore[import-not-found]
 
 from .servers import pods, valkey
 
-Commands = list[list[str | int]]
+Commands = list[list[str]]
 
 # The hosts of each zone. Valkey has 1 to 3, three pods have 4 to 6, and six pods 7 to 12.
 ZONES = [list(range(first, 13, 3)) for first in (1, 2, 3)]
@@ -29,7 +29,7 @@ def sets(count: int) -> Commands:
 
 
 def counters(count: int) -> Commands:
-    return [command for key in keys(count) for command in (["INCR", key], ["EXPIRE", key, 60])]
+    return [command for key in keys(count) for command in (["INCR", key], ["EXPIRE", key, "60"])]
 
 
 def multi(commands: Commands) -> Commands:
@@ -43,7 +43,7 @@ BATCHES: dict[str, Callable[[], Commands]] = {
     "those 100 in `MULTI`": lambda: multi(sets(100)),
     "100 counters with `EXPIRE` in `MULTI`": lambda: multi(counters(100)),
     "100 `GET`s in `MULTI`": lambda: multi([["GET", key] for key in keys(100)]),
-    "a pipeline of 50 scripts": lambda: [["EVAL", LIMITER, 1, key] for key in keys(50)],
+    "a pipeline of 50 scripts": lambda: [["EVAL", LIMITER, "1", key] for key in keys(50)],
 }
 
 
@@ -78,7 +78,7 @@ def main() -> None:
         primary = stack.enter_context(valkey(network)).addresses[0]
         sides["Valkey in the client's zone"] = connect(primary, 0), []
         sides["in another zone"] = connect(primary, 1), []
-        sides["there, with `WAIT 2`"] = connect(primary, 1), [["WAIT", 2, 0]]
+        sides["there, with `WAIT 2`"] = connect(primary, 1), [["WAIT", "2", "0"]]
 
         print("| median in ms |", " | ".join(sides), "|")
         print("|---" * (len(sides) + 1) + "|")

@@ -602,7 +602,7 @@ impl Paxos {
                 }
                 here.env.operations.wait_for_rosters(slot);
             }
-            Step::StepAside => {
+            Step::StandAside => {
                 proposer.pause();
                 if proposer.has_used_up_patience(here.env.steady.now()) {
                     proposer.renew_patience(here.env);

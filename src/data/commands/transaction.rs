@@ -40,6 +40,11 @@ pub trait Transact: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Gives up without a change, if it is not worth a run at the owners of a large value. Returns whether it has.
+    fn decline_delegation(&self) -> bool {
+        false
+    }
+
     /// Set if it belongs to a larger transaction.
     fn staging(&self) -> Option<Staging<'_>> {
         None

@@ -85,6 +85,32 @@ fn an_mset_with_one_value_that_is_too_large_changes_nothing() {
 }
 
 #[test]
+fn a_value_that_is_too_large_fails_only_its_own_command() {
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_VALUE_LIMIT", "1MiB")]);
+    let mut client = Client::of(&node);
+    let large = "x".repeat(1_400_000);
+    let requests = [
+        &["MULTI"][..],
+        &["SET", "a", "1"],
+        &["SET", "b", &large],
+        &["EXEC"],
+    ];
+    client.send(requests.map(request).concat());
+    let [.., reply] = [(); 4].map(|()| client.reply());
+    assert!(reply.starts_with("[OK -ERR 1400000 bytes"), "{reply}");
+}
+
+#[test]
+fn time_stands_still_for_all_parts() {
+    let node = Node::start(&[LISTENS]);
+    let lines = keys(KEYS).into_iter();
+    let lines = lines.flat_map(|key| [format!("SET {key} 1 EX 600"), format!("PEXPIRETIME {key}")]);
+    let reply = Client::of(&node).transaction(&Vec::from_iter(lines));
+    let first = reply.split(' ').nth(1).unwrap();
+    assert_eq!(reply.matches(first).count(), KEYS);
+}
+
+#[test]
 fn rival_transactions_do_not_mix_and_readers_see_none_in_part() {
     let cluster = Cluster::start(4, &[LISTENS, PATIENT, WAITS]);
     let (keys, has_ended) = (&keys(KEYS), AtomicBool::new(false));

@@ -50,7 +50,7 @@ pub enum Step {
     /// Retry after a short delay, or when another node's turn on the key ends.
     Pause,
     /// Pause outside the key's queue, so that those behind it go on.
-    StepAside,
+    StandAside,
     /// Retry once the transaction that the key awaits is out of the way.
     Defer,
     /// Wait in the key's queue.

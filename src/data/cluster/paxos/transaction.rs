@@ -99,7 +99,7 @@ pub struct Transaction {
     blocked_since: Option<SteadyMs>,
     takes_no_followers: bool,
     /// Whether it has left its record's queue, in order to wait for a large transaction.
-    has_stepped_aside: bool,
+    stands_aside: bool,
     /// A key which that holds. To take the others meanwhile, again and again, could keep its next part from them.
     awaited_key: Option<Box<[u8]>>,
     /// Whether the newest record may be replaced, once the writes of its holds are installed.
@@ -128,7 +128,7 @@ impl Transaction {
     /// Weighs the responses to the present round.
     pub fn step(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
         match self.proposer.phase() {
-            Phase::Start if std::mem::take(&mut self.has_stepped_aside) => Step::Queue,
+            Phase::Start if std::mem::take(&mut self.stands_aside) => Step::Queue,
             Phase::Start if !first.is_queued && first.consistency == Consistency::One => {
                 self.begin_glancing()
             }

@@ -107,6 +107,11 @@ impl Error {
         matches!(self.refusal, Some(Refusal::WorkLimit | Refusal::ValueLimit))
     }
 
+    /// The same, unless one value is the cause.
+    pub fn is_beyond_work_limit(&self) -> bool {
+        self.refusal == Some(Refusal::WorkLimit)
+    }
+
     /// Whether a request has changed nothing, because its reply can never fit.
     pub fn is_beyond_buffers(&self) -> bool {
         self.refusal == Some(Refusal::BufferLimit)

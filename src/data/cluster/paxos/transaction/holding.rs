@@ -160,9 +160,9 @@ impl Transaction {
             }
             self.awaited_key = Some(key.name.clone());
             // The next part may need this record.
-            self.has_stepped_aside = self.proposer.unconfirmed().is_none();
-            return Some(if self.has_stepped_aside {
-                Step::StepAside
+            self.stands_aside = self.proposer.unconfirmed().is_none();
+            return Some(if self.stands_aside {
+                Step::StandAside
             } else {
                 Step::Pause
             });

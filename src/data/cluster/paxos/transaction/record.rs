@@ -54,6 +54,11 @@ impl Transaction {
         }
         let is_remote =
             (self.members.first()).is_some_and(|it| self.keys.lacks_value_for(&**it, now));
+        if is_remote && self.members[0].decline_delegation() {
+            return Err(Some(Step::Done(Outcome::Stored(
+                self.proposer.register.ballot(),
+            ))));
+        }
         let results = is_remote.then(|| self.run_elsewhere(here)).transpose()?;
         // The members forget their last decisions, so no earlier record stands for them.
         self.decided.0.clear();

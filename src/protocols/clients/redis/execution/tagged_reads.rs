@@ -57,7 +57,8 @@ pub fn begin(call: &Call<'_, '_>) -> Called {
     job(Operation::BatchGet, weight, async move |steps| {
         let keys = args.get().without(1);
         let mut asked = read(keys, database, level, steps).await;
-        if !is_one_step(steps) && may_be_torn(&asked, steps) {
+        let needs_transaction = !is_one_step(steps) && may_be_torn(&asked, steps);
+        if needs_transaction && !slot::is_too_large_to_read(keys.len(), &moment, steps) {
             let (request, client) = ((command, args.get()), (database, resp));
             if Box::pin(slot::read(request, client, (table, moment), level, steps)).await? {
                 return Ok(());

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use super::Requests;
 use super::slot::Slot;
@@ -30,6 +31,9 @@ use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::settings::Multi;
 use crate::telemetry::protocols;
+
+/// Scripts that expect no common commit hold a core together for at most about so long.
+const SHARED_CPU_MAX: Duration = Duration::from_millis(10);
 
 /// What the groups of one segment have in common.
 #[derive(Debug)]
@@ -449,13 +453,25 @@ impl Group {
         Ok(Applied { reply, existed })
     }
 
+    /// Adds the last script's time. Returns whether the others are to run apart, if they [may](Self::may_split).
+    pub(super) fn has_run_long(&self, cpu_time: &mut Duration) -> bool {
+        self.may_split && {
+            *cpu_time += lua::last_cpu_time().unwrap_or_default();
+            *cpu_time > SHARED_CPU_MAX
+        }
+    }
+
     /// Applies the parts that are left, as far as the draft's budget goes.
     ///
     /// # Errors
     ///
     /// If the parts exceed that budget, unless they may go on in another write.
     fn apply_rest(&self, progress: &mut Progress, draft: &mut Draft<'_>) -> Result<(), Error> {
+        let mut cpu_time = Duration::ZERO;
         for &part in &self.parts[progress.done..] {
+            if !progress.decided.is_empty() && self.has_run_long(&mut cpu_time) {
+                break;
+            }
             match self.apply(part, draft, progress) {
                 Err(error) if draft.is_exhausted() => {
                     if matches!(self.access, Access::Watched(_)) {

@@ -7,6 +7,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use super::group::note_split;
 use super::group::{Aborted, Access, Applied, Common, Group, Part, PartReply, Progress};
@@ -247,14 +248,24 @@ impl Group {
             return staged.err();
         }
         let failure = self.transact_at_once(level, steps).await;
-        let is_too_large = match (&failure, &self.progress.get().aborted) {
-            (Some(error), _) | (None, Some(Aborted::Failed(error))) => error.is_too_large(),
-            _ => false,
+        let is_exhausted = matches!(&self.progress.get().aborted, Some(Aborted::Failed(it)) if it.is_beyond_work_limit());
+        let is_too_large = match &failure {
+            // More than a record may have would also be too much for the one core of a slot.
+            Some(error) => error.is_too_large() && !self.is_in_one_slot(),
+            None => is_exhausted,
         };
         if is_too_large && let Some(staged) = Box::pin(self.transact_in_parts(steps)).await {
             return staged.err();
         }
         failure
+    }
+
+    fn is_in_one_slot(&self) -> bool {
+        self.slot.as_ref().is_some_and(|slot| {
+            let known = &slot.get().known;
+            hash_tag::common_slot(known.keys.iter().skip(STAND_IN + 1).map(|it| &*it.name))
+                .is_some()
+        })
     }
 
     /// Whether it would hold a core for long as one record. Reads hold no keys that way, so they keep to it while they can.
@@ -276,7 +287,7 @@ impl Group {
         let database = self.slot.as_ref().map(|it| it.get()).and_then(|slot| {
             let is_batch =
                 slot.span == Span::Any && slot.watched.is_empty() && slot.script.is_none();
-            is_batch.then_some(slot.known.database)
+            (is_batch && !self.may_split).then_some(slot.known.database)
         })?;
         let units = Units::of(self, &database).await?;
         (units.0.first()?.hash != units.0.last()?.hash).then_some(())?;
@@ -382,8 +393,11 @@ impl Group {
         };
         let is_alone = self.parts.len() == 1 && slot.watched.is_empty();
         // After a guess the later parts run too, so that one more round finds the keys of all.
-        let mut guessed = Guessed::new();
+        let (mut guessed, mut cpu_time) = (Guessed::new(), Duration::ZERO);
         for (position, &part) in (0..).zip(&self.parts) {
+            if position > 0 && self.has_run_long(&mut cpu_time) {
+                return Err(runs_apart());
+            }
             let (command, args) = self.common.requests.get(part.request);
             drafts.turn_to(STAND_IN);
             let reply = match command.run {
@@ -468,6 +482,11 @@ impl Group {
     }
 }
 
+/// Ends a group whose requests then run one by one. No client gets it.
+fn runs_apart() -> Error {
+    Error::new("these requests are better run apart")
+}
+
 enum RunResult {
     Whole(Writes),
     Guessed(Guessed),
@@ -503,6 +522,16 @@ impl Transact for Group {
             .map(|it| self.common.requests.get(it.request).0);
         !self.common.moment.has_looked
             && commands.all(|it| !it.writes() && !matches!(it.run, Run::Script(_)))
+    }
+
+    /// The owner would need the whole collections of the other scripts.
+    fn decline_delegation(&self) -> bool {
+        if self.may_split {
+            let progress = &mut *self.progress.get();
+            self.begin_decision(progress);
+            self.end_decision(progress, Err(runs_apart()));
+        }
+        self.may_split
     }
 
     fn staging(&self) -> Option<Staging<'_>> {
@@ -567,6 +596,11 @@ impl Transact for Group {
             let bytes_max = working::estimate(self.common.moment.work_bytes_max(), 0);
             bytes_max.min(items.iter().flatten().copied().map(working_bytes).sum())
         };
+        // Time stands still for all parts of a transaction.
+        let now = self
+            .part_of
+            .as_ref()
+            .map_or(now, |_| self.common.moment.now);
         let (memory, mut moment) = (slot.memory.upgrade(), self.common.moment.at(now));
         if memory.as_ref().is_some_and(|it| !it.try_cover(needs())) {
             moment = moment.tried();
@@ -677,6 +711,16 @@ pub async fn run(
     Ok(commit(&group, Consistency::Linearizable, steps)
         .await?
         .reply)
+}
+
+/// Whether the values of the last step, on so many keys, are too large for [`read`]. The request then counts as split.
+pub fn is_too_large_to_read(keys: usize, moment: &Moment, steps: &Steps<'_>) -> bool {
+    let is_too_large =
+        steps.pipeline.fanout.found_bytes() > moment.work_bytes_max() / UNSTAGED_SHARE;
+    if is_too_large {
+        note_split(keys, 1);
+    }
+    is_too_large
 }
 
 /// Runs a request that only reads as a transaction, and writes its reply. Returns false if it is too large for that.

@@ -15,6 +15,7 @@ use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::hash_tag::Span;
 use crate::clients::redis::execution::script::fresh_seed;
 use crate::clients::redis::reply::Error;
+use crate::clients::redis::time::Moment;
 use crate::cluster::pubsub::Messages;
 use crate::commands::staged::{Attempt, PARTS_MAX};
 use crate::commands::{Action, Command, Consistency, Outcome};
@@ -60,6 +61,7 @@ enum Failure {
 /// One attempt at a group.
 struct Staging<'a> {
     whole: &'a Group,
+    moment: Moment,
     database: Namespace,
     units: &'a Units,
     attempt: Attempt,
@@ -75,26 +77,31 @@ pub(super) async fn commit(
     steps: &mut Steps<'_>,
 ) -> Option<Error> {
     let (mut divisor, mut retries) = (1, 0);
+    let mut too_large = refusal("the transaction changes too much data");
     loop {
         let parts = units.parts((PART_UNITS / divisor).max(1), PART_BYTES / divisor);
         if units.0.len() > UNITS_MAX {
             let why = format!("a transaction may have at most {UNITS_MAX} commands or keys");
             return Some(refusal(&why));
         } else if parts.len() >= PARTS_MAX {
-            return Some(refusal("the transaction changes too much data"));
+            return Some(too_large);
         }
+        let now = steps.core.context().now;
         let staging = Staging {
+            moment: whole.common.moment.at(now),
             whole,
             database,
             units,
-            attempt: Attempt::new(fresh_seed(), steps.core.context().now),
+            attempt: Attempt::new(fresh_seed(), now),
             replies: Replies::new(units),
             published: Vec::new(),
         };
         let at_once = if retries == 0 { PARTS_AT_ONCE } else { 1 };
         match staging.run(&parts, at_once, steps).await {
             Ok(()) | Err(Failure::NoRoom) => return None,
-            Err(Failure::TooLarge(_)) if divisor < PART_UNITS => divisor *= SHRINK,
+            Err(Failure::TooLarge(error)) if divisor < PART_UNITS => {
+                (divisor, too_large) = (divisor * SHRINK, error);
+            }
             Err(Failure::Passing(_)) if retries < RETRIES_MAX => {
                 runtime::sleep(FIRST_PAUSE * 2_u32.pow(retries)).await;
                 retries += 1;
@@ -138,7 +145,7 @@ impl Staging<'_> {
             ..Common::new(
                 requests,
                 all.table,
-                all.moment,
+                self.moment,
                 all.resp,
                 all.publisher.clone(),
             )
@@ -208,7 +215,9 @@ impl Staging<'_> {
         let progress = &mut *group.progress.get();
         let aborted = match progress.aborted.take() {
             // A request that is alone in its part fails as it would among others.
-            Some(Aborted::Failed(error)) if units.len() > 1 || error.is_too_large() => Some(error),
+            Some(Aborted::Failed(error)) if units.len() > 1 || error.is_beyond_work_limit() => {
+                Some(error)
+            }
             _ => None,
         };
         match failure.or(aborted) {

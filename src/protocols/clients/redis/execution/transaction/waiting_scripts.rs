@@ -182,19 +182,13 @@ impl WaitingScript {
             }
         }
         let all = Vec::from_iter(0..members.len());
-        if !is_on_key {
-            return Some(Group::in_slot(
-                Span::Any,
-                &all,
-                Vec::new(),
-                database,
-                &common,
-            ));
-        }
         // A change of one key needs no holds, so it also shares its write with those of other connections.
-        let mut group = Group::new(&database.stored(key), Access::Change, &common);
+        let mut group = match is_on_key {
+            true => Group::new(&database.stored(key), Access::Change, &common),
+            false => Group::in_slot(Span::Any, &all, Vec::new(), database, &common),
+        };
+        group.parts = Vec::from_iter(all.into_iter().map(|request| Part { request, key: 0 }));
         group.may_split = true;
-        (group.parts).extend(all.into_iter().map(|request| Part { request, key: 0 }));
         Some(group)
     }
 }
