@@ -399,6 +399,18 @@ impl ToRun {
         }
     }
 
+    /// Whether it waits for other requests, and may share a commit with the scripts among them.
+    fn may_share(&self, script: &Script, call: &Call<'_, '_>) -> bool {
+        let are_valid = |keys: Args<'_>| keys.from(0).all(|it| call.session.stored(it).is_ok());
+        self.order == ScriptOrder::Connection
+            && call.pipeline.is_waiting()
+            && call.session.exec.is_none()
+            && !call.context.view.solo()
+            && self.key.is_some()
+            && WaitingScript::may_share(script, call.args, &self.moment)
+            && declared_keys(call.args).is_ok_and(are_valid)
+    }
+
     /// The job that runs the script which `find` returns. This core may have `known` it, with whether it is stored.
     fn job(
         self,
@@ -408,10 +420,14 @@ impl ToRun {
     ) -> Job {
         let footprint = (known.as_ref()).and_then(|(script, _)| self.footprint(script, call));
         let (footprint, waiting) = match (footprint, known) {
-            (Some(Footprint::Keys(keys, _)), Some((script, is_stored)))
-                if self.order == ScriptOrder::Connection
-                    && let Some(waiting) = WaitingScript::join(&script, is_stored, call) =>
-            {
+            (Some(Footprint::Keys(keys, _)), Some(known)) if self.may_share(&known.0, call) => {
+                let waiting = WaitingScript::join(
+                    &mut call.session.last_script,
+                    known,
+                    (self.command, call.args),
+                    (self.table, self.moment),
+                    (call.session.database, self.resp),
+                );
                 (Some(Footprint::Shared(keys)), Some(waiting))
             }
             (footprint, _) => (footprint, None),

@@ -17,10 +17,10 @@ use super::group::{Aborted, Access, Common, Group, Part, PartReply};
 use crate::budget::ConnectionBudget;
 use crate::clients::redis::execution::hash_tag::Span;
 use crate::clients::redis::execution::script::declared_keys;
-use crate::clients::redis::execution::{Call, Command, Steps, Table};
+use crate::clients::redis::execution::{Command, Steps, Table};
 use crate::clients::redis::lua::Script;
 use crate::clients::redis::messaging::channels::Publisher;
-use crate::clients::redis::parser::OwnedArgs;
+use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::reply::Resp;
 use crate::clients::redis::time::Moment;
 use crate::namespace::Namespace;
@@ -59,44 +59,39 @@ enum State {
 }
 
 impl WaitingScript {
-    /// Puts a request behind the connection's last one, unless it has to run alone.
-    pub fn join(
-        script: &Arc<Script>,
-        is_stored: bool,
-        call: &mut Call<'_, '_>,
-    ) -> Option<Rc<Self>> {
-        let moment = call.moment();
-        let has_valid_keys = declared_keys(call.args).is_ok_and(|keys| {
-            keys.len() > 0 && keys.from(0).all(|key| call.session.stored(key).is_ok())
-        });
-        let may_share = call.pipeline.is_waiting()
-            && call.session.exec.is_none()
-            && call.args.size() <= REQUEST_BYTES_MAX
-            && has_valid_keys
+    /// Whether a request for this script, on valid keys, may share a commit.
+    pub fn may_share(script: &Script, args: Args<'_>, moment: &Moment) -> bool {
+        args.size() <= REQUEST_BYTES_MAX
             && moment.spans_slots
             && moment.scripts != Scripts::SingleKey
-            && !call.context.view.solo()
             && !script.takes_turns.load(Relaxed)
             // Its messages have to follow those of its own key.
-            && !script.may_publish();
-        may_share.then(|| {
-            let waiting = Rc::new(Self {
-                script: Arc::clone(script),
-                command: call.command,
-                args: OwnedArgs::new(call.args),
-                table: call.table,
-                moment,
-                client: (call.session.database, call.session.resp),
-                is_stored: is_stored.into(),
-                state: State::Waiting.into(),
-                next: RefCell::default(),
-            });
-            let last = std::mem::replace(&mut call.session.last_script, Rc::downgrade(&waiting));
-            if let Some(last) = last.upgrade() {
-                last.next.replace(Rc::downgrade(&waiting));
-            }
-            waiting
-        })
+            && !script.may_publish()
+    }
+
+    /// Puts such a request behind the connection's `last`.
+    pub fn join(
+        last: &mut LastScript,
+        (script, is_stored): (Arc<Script>, bool),
+        (command, args): (&'static Command, Args<'_>),
+        (table, moment): (&'static Table, Moment),
+        client: (Namespace, Resp),
+    ) -> Rc<Self> {
+        let waiting = Rc::new(Self {
+            script,
+            command,
+            args: OwnedArgs::new(args),
+            table,
+            moment,
+            client,
+            is_stored: is_stored.into(),
+            state: State::Waiting.into(),
+            next: RefCell::default(),
+        });
+        if let Some(last) = std::mem::replace(last, Rc::downgrade(&waiting)).upgrade() {
+            last.next.replace(Rc::downgrade(&waiting));
+        }
+        waiting
     }
 
     /// This request and the later ones.
