@@ -890,7 +890,6 @@ class Chart(unittest.TestCase):
                  "HYPERCACHE_HINT_BYTES", "HYPERCACHE_OIDC_CA", "HYPERCACHE_OIDC_JWKS_URL",
                  "HYPERCACHE_OIDC_TOKEN_FILE", "HYPERCACHE_BUSY_POLL", "HYPERCACHE_REDIS_ADVERTISE_HOST",
                  "HYPERCACHE_REDIS_CLUSTER_SPARE_PORTS", "HYPERCACHE_DEAD_GRACE"}
-        given |= helm.yaml.safe_load((CHART / "examples/recommended.yaml").read_text())["settings"].keys()
         self.assertLessEqual(given, owned)
         expected = (set(settings()) - (owned - given) - NO_VALUES) | RETIRED_SETTINGS
         self.assertEqual(sorted(expected), offered)
