@@ -34,7 +34,7 @@ impl Shape {
             pods: [6, 3][seed as usize % 2],
             weather,
             victims: 1 + usize::from(weather.is_fault() && seed % 16 < 8),
-            script_order: if seed % 5 < 2 { "key" } else { "connection" },
+            script_order: if seed % 5 < 3 { "key" } else { "connection" },
             placement: if seed % 7 < 3 { "slots" } else { "hash" },
             has_scarce_buffers: seed % 3 == 2,
             mailbox_depth: dice.pick(&[1024, 1024, 1024, 4]),
