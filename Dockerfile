@@ -7,7 +7,7 @@
 # TLS are compiled in, and all times are UTC: there is neither a file of certificates nor one of
 # time zones.
 
-FROM rust:1.95-slim AS build
+FROM rust:1.100-slim AS build
 # Luau, which runs the scripts of Redis clients, is C++. Python trains the guided build.
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends g++ python3 \

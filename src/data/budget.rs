@@ -398,7 +398,7 @@ impl CopyGrant {
     fn take(&mut self, needed: usize) -> Result<(), OverBudget> {
         let bytes = needed.max(GRANT_BYTES);
         let left = &self.budget.left;
-        left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+        left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
             left.checked_sub(bytes)
         })
         .map_err(|_| OverBudget::Request)?;

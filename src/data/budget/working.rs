@@ -63,7 +63,7 @@ impl WorkingGrant {
         } = &budget.working;
         let take = |taken: &AtomicUsize, bytes_max| {
             let add = |taken| Some(taken + bytes).filter(|&sum| sum <= bytes_max);
-            taken.fetch_update(Relaxed, Relaxed, add).is_ok()
+            taken.try_update(Relaxed, Relaxed, add).is_ok()
         };
         let pool = if take(shared, budget.base / SHARE) {
             Pool::Shared

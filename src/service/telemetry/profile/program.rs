@@ -4,10 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
 
-use framehop::{
-    CacheNative, ExplicitModuleSectionInfo, MayAllocateDuringUnwind, Module, UnwindRegsNative,
-    Unwinder, UnwinderNative,
-};
+use framehop::{CacheNative, ExplicitModuleSectionInfo, Module, UnwindRegsNative, UnwinderNative};
 use object::{Object, ObjectSection, ObjectSegment, ObjectSymbol, ReadCache, SymbolKind};
 
 use crate::runtime::stack_samples::Registers;
@@ -16,8 +13,8 @@ const FRAMES_MAX: usize = 128;
 
 #[derive(Default)]
 pub struct Program {
-    unwinder: UnwinderNative<Vec<u8>, MayAllocateDuringUnwind>,
-    cache: CacheNative<MayAllocateDuringUnwind>,
+    unwinder: UnwinderNative<Vec<u8>>,
+    cache: CacheNative,
     /// Sorted.
     functions: Vec<(Range<u64>, Box<str>)>,
     files: Vec<(Range<u64>, String)>,
