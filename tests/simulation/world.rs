@@ -1006,7 +1006,8 @@ impl World {
                 .unwrap();
             answers.push((*core, answer));
         }
-        let bytes = message::join(&split.order, &answers).unwrap();
+        let (frame, bytes) = (bytes, message::join(&split.order, &answers).unwrap());
+        crate::trace::frame(self.now, (envelope.from, target), frame, &bytes);
         if let Some(delay) = self.passes(target, envelope.from) {
             let delay = self.in_order(&envelope, true, delay);
             self.schedule(delay, Event::Answer { envelope, bytes });
