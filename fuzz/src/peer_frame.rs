@@ -128,7 +128,7 @@ fn answer(body: &[u8]) {
             assert!(items.iter().count() <= items.0.len());
         }
         Answer::Fetched { items, .. } => assert!(items.iter().count() <= items.0.len()),
-        Answer::Compared { verdicts } => {
+        Answer::Compared { verdicts, .. } => {
             let read = verdicts.iter().take(4 * body.len());
             let packed = pack_verdicts(read);
             assert!(packed.starts_with(verdicts.0) && body.ends_with(verdicts.0));
@@ -231,7 +231,11 @@ fn echo(frame: &[u8]) -> Vec<u8> {
                 });
                 let packed = pack_verdicts(told);
                 let verdicts = Verdicts(&packed);
-                Answer::Compared { verdicts }.encode(&mut out);
+                Answer::Compared {
+                    verdicts,
+                    holds: &[],
+                }
+                .encode(&mut out);
             }
             _ => {
                 let mut length = body.len();

@@ -30,6 +30,8 @@ pub enum Mutation {
     ReleaseWithoutWrite,
     /// A snapshot has no holds.
     SnapshotForgetsHolds,
+    /// The copy of a partition lacks the holds that its owner has from a snapshot.
+    CopyWithoutHolds,
     /// A verdict replaces the one that stands.
     OverruleVerdict,
     /// A staged record is dropped without a verdict, once its coordinator is out of reach.

@@ -110,6 +110,7 @@ struct Clients {
     /// One in so many operations is a transaction in parts; none if it is 0.
     large_share: usize,
     large: Vec<Large>,
+    has_had_large: bool,
 }
 
 impl Clients {
@@ -134,6 +135,7 @@ impl Clients {
             failures: 0,
             large_share: 0,
             large: Vec::new(),
+            has_had_large: false,
         })
     }
 
@@ -272,6 +274,16 @@ impl Clients {
         self.wait_for_all()
     }
 
+    /// All nodes end at once, and start from their snapshots.
+    fn stop_and_start_all(&mut self) {
+        let up = Vec::from_iter(self.world.up());
+        up.iter().for_each(|&it| self.world.kill(it));
+        for node in up {
+            let files = self.world.files_of(node);
+            self.world.restart_with(node, files);
+        }
+    }
+
     fn suffer_a_fault(&mut self) -> Result<(), Broken> {
         let up = Vec::from_iter(self.world.up());
         let (node, ms) = (up[self.rng.below(up.len())], self.rng.below(1_500) as u64);
@@ -293,20 +305,15 @@ impl Clients {
                 self.world.network.loss_percent = 0;
             }
             5 if up.len() < self.world.nodes.len() => self.world.restart_empty(up.len()),
-            _ => {
-                up.iter().for_each(|&it| self.world.kill(it));
-                for node in up {
-                    let files = self.world.files_of(node);
-                    self.world.restart_with(node, files);
-                }
-            }
+            _ => self.stop_and_start_all(),
         }
         self.serve(300, |it| it.settled() && it.lacking() == 0)
     }
 
     fn check(&mut self) -> Result<(), Broken> {
         self.wait_for_all()?;
-        let spared_ms = if self.large_share > 0 { STAGED_MS } else { 0 };
+        // A part's hold that nobody waits for stays as long as its coordinator may take.
+        let spared_ms = if self.has_had_large { STAGED_MS } else { 0 };
         run(&mut self.world, spared_ms + 10_000);
         for node in self.world.up() {
             for core in &self.world.nodes[node].cores {

@@ -368,6 +368,11 @@ impl Coordinator {
         for index in 0..self.env.peers.links.len() {
             let ix = NodeIx(index as u16);
             self.env.peers.links[index].crosses_zones = view.is_far(ix);
+            if !old.joined()
+                || view.node(ix).map(|it| it.process) != old.node(ix).map(|it| it.process)
+            {
+                self.env.peers.links[index].known_since = self.env.steady.now();
+            }
             if !view.reachable(ix) {
                 let link = &mut self.env.peers.links[index];
                 link.large_write_bytes = 0;

@@ -42,7 +42,7 @@ use super::env::Env;
 use super::membership::{Checkpoint, Message};
 use super::message::{FORMAT, Frames, PeerOp};
 use super::replica::encode_stored;
-use super::replica::holds::Holds;
+use super::replica::holds::{Holds, Source};
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::commands::transaction::record_key;
@@ -422,7 +422,8 @@ fn restore_open(
             env.local.restore(record.for_store(hash), now);
         }
     }
-    Ok(holds.restore(env, reader)?)
+    holds.restore(reader, Source::Snapshot, |it| env.is_here(it))?;
+    Ok(())
 }
 
 fn restore_floors(env: &mut Env, payload: &[u8]) -> Result<(), Unusable> {

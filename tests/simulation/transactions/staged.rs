@@ -137,6 +137,7 @@ impl Clients {
             saw: Vec::new(),
         });
         self.large.push(large);
+        self.has_had_large = true;
     }
 
     pub(super) fn go_on_with_large(&mut self) {
@@ -182,31 +183,38 @@ fn a_healthy_cluster_commits_all_parts_and_hides_them_until_then() {
     }
 }
 
-/// The coordinator stops after so many of its commands. If it is only paused, it then goes on.
-fn with_a_lost_coordinator(seed: u64) -> Result<(), Broken> {
+/// A cluster whose first node has got through so many commands of a large transaction.
+fn amid_a_transaction(seed: u64, commands: u64) -> Result<Clients, Broken> {
     let mut clients = Clients::new(seed, 3 + seed as usize % 3, Some(Consistency::Quorum))?;
     clients.fill()?;
     clients.begin_large(0, (0..KEYS).collect());
-    for _ in 0..seed / 2 % 8 {
+    for _ in 0..commands {
         let command = clients.large.first().map(|it| it.command);
         while command.is_some() && clients.large.first().map(|it| it.command) == command {
             run(&mut clients.world, 1);
             clients.collect();
         }
     }
-    let is_paused = seed.is_multiple_of(2);
-    match is_paused {
-        true => clients.world.pause(0),
-        false => clients.world.kill(0),
+    Ok(clients)
+}
+
+/// The coordinator is paused and then goes on, or it dies, or it restarts at once.
+fn with_a_lost_coordinator(seed: u64) -> Result<(), Broken> {
+    let (mut clients, fate) = (amid_a_transaction(seed, seed / 9 % 8)?, seed / 3 % 3);
+    match fate {
+        0 => clients.world.pause(0),
+        1 => clients.world.kill(0),
+        _ => clients.world.restart_empty(0),
     }
     run(&mut clients.world, 5_000);
     let cores = (clients.world.nodes[1..].iter()).flat_map(|node| &node.cores);
     if cores.map(|it| it.held_keys()).sum::<usize>() > 0 {
         return Err("keys are still held".to_owned());
     }
-    match is_paused {
-        true => clients.world.resume(0),
-        false => clients.world.restart_empty(0),
+    match fate {
+        0 => clients.world.resume(0),
+        1 => clients.world.restart_empty(0),
+        _ => {}
     }
     clients.serve(300, |it| it.settled() && it.lacking() == 0)?;
     clients.check()
@@ -214,8 +222,33 @@ fn with_a_lost_coordinator(seed: u64) -> Result<(), Broken> {
 
 #[test]
 fn the_parts_of_a_lost_coordinator_end_alike_within_seconds() {
-    for seed in seeds(48) {
+    for seed in seeds(72) {
         assert_eq!(with_a_lost_coordinator(seed), Ok(()), "seed {seed}");
+    }
+}
+
+/// All nodes start from snapshots. Two restart empty after each other, and their clients go on beside a paused third.
+fn with_a_roll_after_a_full_stop(seed: u64) -> Result<(), Broken> {
+    let mut clients = amid_a_transaction(seed, 3 + seed / 3 % 4)?;
+    clients.stop_and_start_all();
+    for node in 0..2 {
+        while !clients.world.settled() || clients.world.lacking() > 0 {
+            run(&mut clients.world, 1);
+        }
+        clients.world.restart_empty(node);
+    }
+    clients.serve(0, |it| it.settled() && it.lacking() == 0)?;
+    clients.world.pause(2);
+    clients.serve(500, |_| true)?;
+    clients.world.resume(2);
+    clients.serve(300, |it| it.settled() && it.lacking() == 0)?;
+    clients.check()
+}
+
+#[test]
+fn holds_outlast_a_roll_after_a_full_stop() {
+    for seed in seeds(48) {
+        assert_eq!(with_a_roll_after_a_full_stop(seed), Ok(()), "seed {seed}");
     }
 }
 
@@ -228,6 +261,12 @@ fn faults_of_parts_are_found() {
         Mutation::AbortWithoutVerdict,
         Mutation::InstallWithoutVerdict,
     ];
-    missed.retain(|&fault| !crate::planted::is_found(fault, 48, with_a_lost_coordinator));
+    missed.retain(|&fault| !crate::planted::is_found(fault, 72, with_a_lost_coordinator));
     assert!(missed.is_empty(), "not found: {missed:?}");
+    let fault = Mutation::CopyWithoutHolds;
+    assert!(crate::planted::is_found(
+        fault,
+        48,
+        with_a_roll_after_a_full_stop
+    ));
 }

@@ -327,7 +327,7 @@ impl Coordinator {
                 false => Answer::Stored { holding: false }.encode(reply),
             },
             PeerOp::CompareMany { digests } => {
-                handle_compare_many(&mut Here::new(env, replica, now), digests, reply)
+                handle_compare_many(&mut Here::new(env, replica, now), digests, budget, reply)
             }
             PeerOp::Compare { span, digest } => {
                 repair.handle_compare(env, replica, (span, digest), budget, now, reply)

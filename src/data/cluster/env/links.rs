@@ -81,6 +81,8 @@ pub struct Link {
     /// Whether the peer and this node both have a zone, and not the same.
     pub crosses_zones: bool,
     pub touches: Touches,
+    /// When this core first heard of the peer's present process.
+    pub known_since: SteadyMs,
 }
 
 impl Link {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::Env;
 use crate::clock::{Origin, SteadyMs};
 use crate::cluster::pubsub::Messages;
+use crate::cluster::view::NodeIx;
 use crate::commands::staged::STAGED_MS;
 use crate::hash::PartitionId;
 
@@ -82,11 +83,15 @@ impl Env {
         }
     }
 
-    /// Whether the node that has begun to stage a part so long ago may still be at work.
+    /// Whether the process that has begun to stage a part so long ago may still be at work.
     pub fn spares(&self, coordinator: Origin, age_ms: u64) -> bool {
         let (view, hash) = (&self.view, coordinator.node());
         let found = view.nodes().find(|(_, it)| it.hash == hash);
-        age_ms < STAGED_MS
-            && found.is_some_and(|(node, _)| self.is_in_reach(node) && !view.is_starting(node))
+        let is_at_work = |node: NodeIx| {
+            let link = self.peers.links.get(node.index());
+            link.is_some_and(|it| age_ms <= self.steady.now().since(it.known_since))
+                && self.is_in_reach(node)
+        };
+        age_ms < STAGED_MS && found.is_some_and(|(node, _)| is_at_work(node))
     }
 }

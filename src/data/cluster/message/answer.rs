@@ -153,6 +153,8 @@ pub enum Answer<'a> {
     Compared {
         /// One for each partition that was named, in order.
         verdicts: Verdicts<'a>,
+        /// The holds that their copies carry (`replica::holds`, rule 4), encoded.
+        holds: &'a [u8],
     },
     /// The digests agree.
     Same {
@@ -249,6 +251,7 @@ const LARGE: u8 = 12;
 const REPLY: u8 = 13;
 const TESTIMONY: u8 = 14;
 const ON_HOLD: u8 = 15;
+const COMPARED_WITH_HOLDS: u8 = 16;
 /// No answer, but what may follow the last.
 const WORK: u8 = 255;
 
@@ -399,7 +402,14 @@ impl<'a> Answer<'a> {
                 out.extend_from_slice(&(home.index() as u16).to_le_bytes());
                 out.push((*is_staged).into());
             }
-            Self::Compared { verdicts } => put_body(out, &[&[COMPARED], verdicts.0]),
+            Self::Compared {
+                verdicts,
+                holds: [],
+            } => put_body(out, &[&[COMPARED], verdicts.0]),
+            Self::Compared { verdicts, holds } => {
+                let length = (holds.len() as u32).to_le_bytes();
+                put_body(out, &[&[COMPARED_WITH_HOLDS], &length, holds, verdicts.0]);
+            }
         }
     }
 
@@ -533,7 +543,12 @@ impl<'a> Answer<'a> {
                 items: Items(reader.0),
             }),
             TESTIMONY => Testimony::decode(reader).map(Self::Testimony),
-            COMPARED => Ok(Self::Compared {
+            COMPARED | COMPARED_WITH_HOLDS => Ok(Self::Compared {
+                holds: if kind == COMPARED {
+                    &[]
+                } else {
+                    reader.part()?
+                },
                 verdicts: Verdicts(reader.0),
             }),
             _ => Err(Malformed),

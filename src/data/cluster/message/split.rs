@@ -165,35 +165,36 @@ pub fn join(order: &[Place], answers: &[(CoreId, Vec<u8>)]) -> Result<Vec<u8>, M
                 }
                 joined.encode(&mut out);
             }
-            Place::Cut(cores) => {
-                let packed = join_verdicts(cores, &mut next_of)?;
-                let verdicts = Verdicts(&packed);
-                Answer::Compared { verdicts }.encode(&mut out);
-            }
+            Place::Cut(cores) => join_compared(cores, &mut next_of, &mut out)?,
         }
     }
     Ok(out)
 }
 
 /// Merges the verdicts in each core's next answer back into request order.
-fn join_verdicts<'a>(
+fn join_compared<'a>(
     cores: &[CoreId],
     mut next_of: impl FnMut(CoreId) -> Result<&'a [u8], Malformed>,
-) -> Result<Vec<u8>, Malformed> {
-    let mut shares = Vec::new();
+    out: &mut Vec<u8>,
+) -> Result<(), Malformed> {
+    let (mut shares, mut all_holds) = (Vec::new(), Vec::new());
     let mut joined = Vec::with_capacity(cores.len());
     for &core in cores {
         let at = match shares.iter().position(|(owner, _)| *owner == core) {
             Some(at) => at,
             None => {
-                let Answer::Compared { verdicts } = Answer::decode(next_of(core)?)? else {
+                let Answer::Compared { verdicts, holds } = Answer::decode(next_of(core)?)? else {
                     return Err(Malformed);
                 };
+                all_holds.extend_from_slice(holds);
                 shares.push((core, Verdicts::iter(verdicts)));
                 shares.len() - 1
             }
         };
         joined.extend(shares[at].1.next());
     }
-    Ok(pack_verdicts(joined.into_iter()))
+    let packed = pack_verdicts(joined.into_iter());
+    let (verdicts, holds) = (Verdicts(&packed), &all_holds[..]);
+    Answer::Compared { verdicts, holds }.encode(out);
+    Ok(())
 }

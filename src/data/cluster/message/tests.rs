@@ -183,7 +183,11 @@ fn answer_all(frame: &[u8]) -> Vec<u8> {
                     },
                 }));
                 let verdicts = Verdicts(&packed);
-                Answer::Compared { verdicts }.encode(&mut out);
+                Answer::Compared {
+                    verdicts,
+                    holds: &[],
+                }
+                .encode(&mut out);
             }
             _ => {
                 put_length(&mut out, body.len());
@@ -407,6 +411,11 @@ fn the_lists_of_a_comparison_come_back_as_they_were() {
         },
         Answer::Compared {
             verdicts: Verdicts(&packed),
+            holds: &[],
+        },
+        Answer::Compared {
+            verdicts: Verdicts(&packed),
+            holds: b"encoded holds",
         },
     ];
     let mut bytes = vec![FORMAT];

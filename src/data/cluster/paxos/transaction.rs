@@ -98,9 +98,7 @@ pub struct Transaction {
     refusals: u8,
     blocked_since: Option<SteadyMs>,
     takes_no_followers: bool,
-    /// Whether it has left its record's queue, in order to wait for a large transaction.
-    stands_aside: bool,
-    /// A key which that holds. To take the others meanwhile, again and again, could keep its next part from them.
+    /// A key that a large transaction holds. To take the others meanwhile, again and again, could keep its next part from them.
     awaited_key: Option<Box<[u8]>>,
     /// Whether the newest record may be replaced, once the writes of its holds are installed.
     may_replace_record: bool,
@@ -128,7 +126,13 @@ impl Transaction {
     /// Weighs the responses to the present round.
     pub fn step(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
         match self.proposer.phase() {
-            Phase::Start if std::mem::take(&mut self.stands_aside) => Step::Queue,
+            // Two parts that have each got some of the holds would otherwise try again in step, for ever.
+            Phase::Start
+                if self.awaited_key.is_some() && self.is_part() && here.env.rng.below(2) == 0 =>
+            {
+                Step::Pause
+            }
+            Phase::Start if !first.is_queued && self.awaited_key.is_some() => Step::Queue,
             Phase::Start if !first.is_queued && first.consistency == Consistency::One => {
                 self.begin_glancing()
             }

@@ -13,12 +13,14 @@ use super::floors::{PeerFloor, adopt_floor, compared_digest, rechecked_digest};
 use super::serve::HANDED_ITEMS_MAX;
 use super::sweep::Outcome;
 use super::{Repair, Session};
+use crate::bytes::Reader;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::env::{Call, Env, Lane, PeerAnswer};
 use crate::cluster::message::{
     Answer, Entries, Entry, ExchangeOp, Hashes, Items, LEAVES, PeerOp, Refusal, Takes, Verdict,
     leaf_of, partition_digests, put_entry, put_hash, put_partition_digests,
 };
+use crate::cluster::replica::holds::Source;
 use crate::cluster::replica::{Here, Replica, encode_stored};
 use crate::cluster::view::NodeIx;
 use crate::hash::{KeyHash, PartitionId};
@@ -93,8 +95,19 @@ impl Repair {
             PeerOp::CompareMany { digests } => {
                 session.comparing = false;
                 session.compared = here.env.steady.now();
-                if let Answer::Compared { verdicts } = *answer {
+                let is_copied = |it| here.env.is_here(it) && self.is_missing(it);
+                if let Answer::Compared { verdicts, holds } = *answer
+                    && let Ok(lacking) = (here.replica.key_holds_mut()).restore(
+                        Reader(holds),
+                        Source::Copy,
+                        is_copied,
+                    )
+                {
                     for ((partition, _), verdict) in digests.iter().zip(verdicts.iter()) {
+                        let verdict = match lacking.contains(&partition) {
+                            true => Verdict::Refused,
+                            false => verdict,
+                        };
                         self.compared(here, session, partition, verdict);
                     }
                 } else {
@@ -194,7 +207,7 @@ impl Repair {
             Verdict::Differs | Verdict::Same { .. } => {
                 session.steps.push_back(Step::Compare(partition.into()))
             }
-            // The peer does not know yet that it is an owner, or no longer is one.
+            // The peer does not know yet that it is an owner, or no longer is one, or a hold is in the way.
             Verdict::Refused => session.pending_horizon = None,
         }
     }

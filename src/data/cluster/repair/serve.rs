@@ -208,13 +208,20 @@ impl Repair {
 pub(in crate::cluster) fn handle_compare_many(
     here: &mut Here<'_>,
     digests: PartitionDigests<'_>,
+    budget: &Budget,
     reply: &mut Vec<u8>,
 ) {
     let compared = digests.iter().zip(digests.floors());
     let may_be_copied = here.replica.may_be_copied(here.env, here.now);
+    let (to_carry, mut holds) = (here.replica.key_holds().to_carry(here.env), Vec::new());
     let packed = pack_verdicts(compared.map(|((partition, digest), floor)| {
         if here.replica.refusal(here.env, partition).is_some() || !may_be_copied(partition) {
             return Verdict::Refused;
+        }
+        match to_carry.get(&partition) {
+            Some(_) if reply.len() + holds.len() >= budget.reply_end => return Verdict::Refused,
+            Some(more) => holds.extend_from_slice(more),
+            None => {}
         }
         let holding = here.replica.holds(partition);
         let shard = here.env.local.shard();
@@ -242,8 +249,8 @@ pub(in crate::cluster) fn handle_compare_many(
             false => Verdict::Differs,
         }
     }));
-    let verdicts = Verdicts(&packed);
-    Answer::Compared { verdicts }.encode(reply);
+    let (verdicts, holds) = (Verdicts(&packed), &holds[..]);
+    Answer::Compared { verdicts, holds }.encode(reply);
 }
 
 pub(in crate::cluster) fn handle_fetch(

@@ -7,7 +7,8 @@
 //! 3. A plain read waits for a hold whose key may be written. It waits only for the first that it meets, since any later
 //!    one began after the read.
 //! 4. An owner serves a partition's copy only once its holds from earlier configurations have ended. The new owner
-//!    never got those. A snapshot keeps the holds that remain.
+//!    never got those. A snapshot keeps the holds that remain. Those may be unable to end before their partition is copied,
+//!    so the copy carries them.
 //! 5. An Install is committed, so the owner logs it as accepted, whatever its item, promise or configuration.
 //!
 //! So that nobody starves, a key that has refused a write stays free for it for a moment. So does one that has refused the
@@ -36,6 +37,16 @@ const CAPACITY_KEPT: usize = 1_024;
 /// The most keys that a core keeps free for those whom they have refused.
 const WANTED_MAX: usize = 16_384;
 
+/// How a hold has come to an owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// Its coordinator has asked for it.
+    Granted(Configuration),
+    Snapshot,
+    /// Another owner has it from a snapshot.
+    Copy,
+}
+
 /// One held key.
 #[derive(Debug)]
 pub struct Hold {
@@ -45,7 +56,7 @@ pub struct Hold {
     pub home: PartitionId,
     may_write: bool,
     is_staged: bool,
-    configuration: Configuration,
+    source: Source,
     /// Holds are numbered in the order in which they began.
     number: u64,
     /// When its coordinator last asked for it.
@@ -67,6 +78,14 @@ impl Hold {
     #[inline]
     pub fn is_spared(&self, env: &Env) -> bool {
         self.is_staged && env.spares(self.ballot.1, env.steady.now().since(self.renewed))
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        put_part(out, &self.key);
+        out.extend(self.ballot.0.get().to_le_bytes());
+        out.extend(self.ballot.1.0.to_le_bytes());
+        out.extend((self.home.index() as u16).to_le_bytes());
+        out.push(self.may_write.into());
     }
 
     fn refuse(&mut self, env: &Env) -> Answer<'static> {
@@ -257,7 +276,7 @@ impl Holds {
         &mut self,
         (hash, key): (KeyHash, &[u8]),
         (ballot, op): (Stamp, HoldOp),
-        configuration: Configuration,
+        source: Source,
         now: SteadyMs,
     ) {
         let entry = self
@@ -270,7 +289,7 @@ impl Holds {
             home: op.home,
             may_write: false,
             is_staged: op.is_staged,
-            configuration,
+            source,
             number: self.begun,
             renewed: now,
             awaited_since: None,
@@ -345,42 +364,51 @@ impl Holds {
 
     /// Appends all holds, for a snapshot.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        for hold in self.iter() {
-            put_part(out, &hold.key);
-            out.extend(hold.ballot.0.get().to_le_bytes());
-            out.extend(hold.ballot.1.0.to_le_bytes());
-            out.extend((hold.home.index() as u16).to_le_bytes());
-            out.push(hold.may_write.into());
-        }
+        self.iter().for_each(|it| it.encode(out));
     }
 
-    /// Takes those of a snapshot's holds that are this core's.
+    /// The encoded holds that the copy of each partition has to carry (rule 4).
+    pub fn to_carry(&self, env: &Env) -> HashMap<PartitionId, Vec<u8>> {
+        let mut carried = HashMap::<_, Vec<u8>>::new();
+        if env.view.all_speak(HOLDS) && !planted(Mutation::CopyWithoutHolds) {
+            for hold in (self.iter()).filter(|it| !matches!(it.source, Source::Granted(_))) {
+                hold.encode(carried.entry(hold.hash.partition()).or_default());
+            }
+        }
+        carried
+    }
+
+    /// Takes encoded holds of the partitions that `is_meant`. Returns the partitions that lack one of them, because its key
+    /// has another hold. An owner that has that from its own snapshot lacks none.
     ///
     /// # Errors
     ///
     /// If they are malformed.
-    pub fn restore(&mut self, env: &Env, mut reader: Reader<'_>) -> Result<(), Malformed> {
+    pub fn restore(
+        &mut self,
+        mut reader: Reader<'_>,
+        source: Source,
+        is_meant: impl Fn(PartitionId) -> bool,
+    ) -> Result<HashSet<PartitionId>, Malformed> {
+        let mut lacking = HashSet::new();
         while !reader.0.is_empty() {
             let key = reader.part()?;
             let version = Version::new(reader.u64()?).ok_or(Malformed)?;
             let (hash, ballot) = (KeyHash::of(key), (version, Origin(reader.u32()?)));
-            let home = PartitionId::new(reader.u16()?.into()).ok_or(Malformed)?;
-            let may_write = reader.u8()? != 0;
-            if env.is_here(hash.partition()) && !self.contains(hash) {
-                // Its coordinator has ended, so it is overdue.
-                let hold = (
-                    ballot,
-                    HoldOp {
-                        home,
-                        may_write,
-                        is_staged: false,
-                    },
-                );
-                let (configuration, renewed) = Default::default();
-                self.grant((hash, key), hold, configuration, renewed);
+            let op = HoldOp {
+                home: PartitionId::new(reader.u16()?.into()).ok_or(Malformed)?,
+                may_write: reader.u8()? != 0,
+                is_staged: false,
+            };
+            match self.get(hash) {
+                _ if !is_meant(hash.partition()) => {}
+                // Its coordinator has most likely ended, so it is overdue.
+                None => self.grant((hash, key), (ballot, op), source, SteadyMs::default()),
+                Some(own) if own.ballot == ballot || own.source == Source::Snapshot => {}
+                Some(_) => _ = lacking.insert(hash.partition()),
             }
         }
-        Ok(())
+        Ok(lacking)
     }
 }
 
@@ -441,8 +469,8 @@ impl Replica {
         if hold.may_write {
             env.local.shard_mut().revoke_permit(hash, op.key);
         }
-        let now = env.steady.now();
-        (self.holds).grant((hash, op.key), (ballot, hold), op.configuration, now);
+        let (source, now) = (Source::Granted(op.configuration), env.steady.now());
+        (self.holds).grant((hash, op.key), (ballot, hold), source, now);
     }
 
     /// Stores a write of a committed transaction, and ends its hold (rule 5).
@@ -496,9 +524,8 @@ impl Replica {
     pub fn may_be_copied(&self, env: &Env, now: UnixMs) -> impl Fn(PartitionId) -> bool + use<> {
         let earlier = self.holds.iter().filter_map(|hold| {
             let partition = hold.hash.partition();
-            // After a start from snapshots no owner counts before it has synced, so a restored hold could never end.
-            let is_earlier = hold.configuration != env.view.configuration(partition)
-                && hold.configuration != Configuration::default();
+            let is_earlier =
+                matches!(hold.source, Source::Granted(it) if it != env.view.configuration(partition));
             (is_earlier && self.holds(partition)).then_some(partition)
         });
         let mut withheld = HashSet::<PartitionId>::from_iter(earlier);

@@ -638,7 +638,7 @@ fn a_node_that_owns_nothing_there_has_a_verdict_for_each_partition() {
     let mut reply = Vec::new();
     here.handle_frame(&frame, NOW, &mut reply).unwrap();
     let body = message::answers(&reply).unwrap().1.next().unwrap().unwrap();
-    let Answer::Compared { verdicts } = Answer::decode(body).unwrap() else {
+    let Answer::Compared { verdicts, .. } = Answer::decode(body).unwrap() else {
         panic!("another answer");
     };
     for (partition, verdict) in PartitionId::all().zip(verdicts.iter()) {

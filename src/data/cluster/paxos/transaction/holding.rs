@@ -4,7 +4,7 @@
 //! |---|---|
 //! | the hold of a large transaction's part | lets the others in its record's queue pass, and then asks for that key before any other |
 //! | a hold of another record | moves to the [shared record](SHARED_RECORD), unless it is there or is a part |
-//! | any other hold | asks again at once for half a turn, and then gives way |
+//! | any other hold | asks again at once for a part of a turn, and then gives way |
 //! | a write, or a key that is kept free for one | asks again, and after a few tries insists, which keeps new writes away |
 //!
 //! Only the shared record's group and the parts of large transactions wait for other records while they hold keys. Both give
@@ -160,11 +160,9 @@ impl Transaction {
             }
             self.awaited_key = Some(key.name.clone());
             // The next part may need this record.
-            self.stands_aside = self.proposer.unconfirmed().is_none();
-            return Some(if self.stands_aside {
-                Step::StandAside
-            } else {
-                Step::Pause
+            return Some(match self.proposer.unconfirmed() {
+                None => Step::StandAside,
+                Some(_) => Step::Pause,
             });
         }
         let contended = registers().filter(|it| it.votes().holder.is_some_and(|it| it != home));
@@ -177,7 +175,9 @@ impl Transaction {
             return Some(step);
         }
         let since = *self.blocked_since.get_or_insert(now);
-        if now.since(since) < TURN_MS / 2 + here.env.late_ms() {
+        // A hold of this record is about to be installed, or else waits for a turn that these tries would take.
+        let wait_ms = TURN_MS / if contended.is_empty() { 10 } else { 2 };
+        if now.since(since) < wait_ms + here.env.late_ms() {
             return None;
         }
         // That hold may need this record's turn in order to end, and the key may be a follower's.
