@@ -7,9 +7,9 @@ fail() {
     exit 1
 }
 
-command -v python3 >/dev/null || fail "python3 is missing: install Python 3.11 or newer"
-python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' ||
-    fail "$(python3 --version) is too old: install Python 3.11 or newer"
+command -v python3 >/dev/null || fail "python3 is missing: install Python"
+python3 -c 'import sys; sys.exit(sys.version_info < (3, 15))' ||
+    fail "$(python3 --version) is too old: CONTRIBUTING.md names the version to install"
 command -v flock >/dev/null || fail "flock is missing: install util-linux"
 
 # Where what is fetched and made is kept, beside what cargo builds.

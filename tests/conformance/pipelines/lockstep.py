@@ -30,7 +30,7 @@ class Lockstep(io.RawIOBase):
         self.held: list[bytes] = []
         self.steps = 0
 
-    def __enter__(self) -> "Lockstep":
+    def __enter__(self) -> Lockstep:
         self.network.forwarding.acquire()
         return self
 

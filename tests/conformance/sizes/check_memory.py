@@ -70,7 +70,7 @@ class Pods:
 
     def fill(self):
         before = self.evicted()
-        while any(map(operator.eq, before, self.metric("evicted_items_total"))):
+        while any(map(operator.eq, before, self.metric("evicted_items_total"), strict=True)):
             self.client.pipeline([("SET", f"filler:{self.filled + it}", FILLER, "EX", 9999) for it in range(100)])
             self.filled += 100
 
