@@ -11,7 +11,7 @@ import yaml
 CHART = pathlib.Path(__file__).resolve().parents[3] / "chart" / "hypercache"
 PROGRAM = os.environ.get("HELM")
 # What is rendered for, whatever a Helm is built for.
-KUBERNETES = "1.36.0"
+KUBERNETES = "1.37.0"
 
 # What the notes are rendered as where Helm prints them for installed releases only.
 NOTES_OBJECT = """apiVersion: v1

@@ -9,7 +9,7 @@ import kubernetes_validate
 import referencing
 
 # An older one, the first to know a sleep before SIGTERM, and the newest there are schemas of.
-VERSIONS = ["1.30.0", "1.36.0"]
+VERSIONS = ["1.30.0", "1.37.0"]
 # Objects of the Prometheus operator, which Kubernetes does not describe.
 FOREIGN = {"ServiceMonitor", "PodMonitor", "PrometheusRule"}
 ROOT = pathlib.Path(kubernetes_validate.__file__).parent / "kubernetes-json-schema"
