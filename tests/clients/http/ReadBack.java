@@ -1,7 +1,7 @@
-import com.fasterxml.jackson.databind.ObjectMapper;
 import java.util.HashMap;
 import java.util.Map;
 import org.springframework.web.client.RestTemplate;
+import tools.jackson.databind.ObjectMapper;
 
 /** Stores values with Spring's RestTemplate, and prints what it reads back: java ReadBack URL_OF_A_KEY */
 public class ReadBack {

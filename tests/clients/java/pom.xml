@@ -11,7 +11,8 @@
   <artifactId>clients</artifactId>
   <version>1</version>
   <properties>
-    <java.version>17</java.version>
+    <java.version>25</java.version>
+    <lettuce.version>7.9.0.RELEASE</lettuce.version>
   </properties>
   <dependencies>
     <dependency>

@@ -4,14 +4,15 @@
   <parent>
     <groupId>org.springframework.boot</groupId>
     <artifactId>spring-boot-starter-parent</artifactId>
-    <version>3.5.16</version>
+    <version>4.2.0</version>
     <relativePath/>
   </parent>
   <groupId>test</groupId>
   <artifactId>libraries</artifactId>
   <version>1</version>
   <properties>
-    <java.version>17</java.version>
+    <java.version>25</java.version>
+    <lettuce.version>7.9.0.RELEASE</lettuce.version>
     <!-- Short tests spend more on optimising than they gain. -->
     <argLine>-XX:TieredStopAtLevel=1</argLine>
   </properties>
@@ -31,22 +32,22 @@
     <dependency>
       <groupId>org.springframework.cloud</groupId>
       <artifactId>spring-cloud-gateway-server-webflux</artifactId>
-      <version>4.3.5</version>
+      <version>5.1.0</version>
     </dependency>
     <dependency>
       <groupId>com.bucket4j</groupId>
       <artifactId>bucket4j_jdk17-lettuce</artifactId>
-      <version>8.15.0</version>
+      <version>8.19.0</version>
     </dependency>
     <dependency>
       <groupId>net.javacrumbs.shedlock</groupId>
       <artifactId>shedlock-provider-redis-spring</artifactId>
-      <version>6.10.0</version>
+      <version>7.10.1</version>
     </dependency>
     <dependency>
       <groupId>org.redisson</groupId>
       <artifactId>redisson</artifactId>
-      <version>3.52.0</version>
+      <version>4.8.0</version>
     </dependency>
     <dependency>
       <groupId>org.junit.jupiter</groupId>
