@@ -94,7 +94,7 @@ fn accepted(bytes: &[u8], limits: &Limits, head: &Head<'_>) {
 
     let lines = &bytes[..head.len];
     let pairs = lines.windows(2).filter(|pair| *pair == b"\r\n").count();
-    for end in [b'\r', b'\n'] {
+    for end in *b"\r\n" {
         assert_eq!(lines.iter().filter(|byte| **byte == end).count(), pairs);
     }
     assert_eq!(lenient_framing(lines), framing(head));

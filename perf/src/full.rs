@@ -217,8 +217,8 @@ fn hit_ratio(cluster: &Cluster, nodes: usize, reads: usize) -> io::Result<f64> {
 fn cached_hottest(cluster: &Cluster) -> io::Result<usize> {
     let keys: Vec<String> = (0..HOTTEST).map(key).collect();
     let mut fewest = HOTTEST;
-    for node in 0..cluster.nodes.len() {
-        let mut client = Connection::open(&cluster.addresses[node].redis)?;
+    for addresses in &cluster.addresses[..cluster.nodes.len()] {
+        let mut client = Connection::open(&addresses.redis)?;
         let replies = Redis.ask_for_all(&mut client, &keys, Request::Get)?;
         let hits = replies
             .iter()

@@ -81,7 +81,7 @@ fn hex<const DIGITS: usize>(text: &[u8]) -> Option<u128> {
 
 fn put_hex(bytes: &[u8], into: &mut [u8]) {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    for (byte, digits) in bytes.iter().zip(into.chunks_exact_mut(2)) {
+    for (byte, digits) in bytes.iter().zip(into.as_chunks_mut::<2>().0) {
         digits[0] = DIGITS[usize::from(byte >> 4)];
         digits[1] = DIGITS[usize::from(byte & 15)];
     }

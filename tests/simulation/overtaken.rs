@@ -425,8 +425,8 @@ fn a_change_that_nobody_began_in_this_life_can_be_given_up() {
     }
     world.kill(3);
     run(&mut world, 200_000);
-    for node in 0..3 {
-        let membership = &world.nodes[node].membership;
+    for (node, it) in world.nodes[..3].iter().enumerate() {
+        let membership = &it.membership;
         assert!(
             membership.placed(),
             "{node}: {:?}",

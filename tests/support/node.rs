@@ -66,11 +66,10 @@ pub fn command(env: &[(&str, &str)]) -> Command {
     command_of(binary().to_str().expect("a plain path"), env)
 }
 
-/// The node's binary, which cargo puts above the folder of the running test.
+/// The node's binary.
 fn binary() -> PathBuf {
-    let test = std::env::current_exe().expect("the test has a path");
-    let folder = test.ancestors().nth(2).expect("the test is in deps/");
-    folder.join("hypercache")
+    let path = std::env::var_os("CARGO_BIN_EXE_hypercache");
+    path.expect("cargo runs the test").into()
 }
 
 /// The same for another binary, such as that of a release.

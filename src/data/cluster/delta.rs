@@ -128,9 +128,8 @@ impl Search<'_> {
 }
 
 fn common_prefix(one: &[u8], other: &[u8]) -> usize {
-    let blocks = one
-        .chunks_exact(BLOCK_BYTES)
-        .zip(other.chunks_exact(BLOCK_BYTES));
+    let blocks = one.as_chunks::<BLOCK_BYTES>().0.iter();
+    let blocks = blocks.zip(other.as_chunks::<BLOCK_BYTES>().0);
     let same = BLOCK_BYTES * blocks.take_while(|(a, b)| a == b).count();
     let rest = one[same..].iter().zip(&other[same..]);
     same + rest.take_while(|(a, b)| a == b).count()

@@ -148,8 +148,18 @@ fn sum(lengths: &[u8], width: usize) -> usize {
     let of_bytes = |bytes: &[u8]| bytes.iter().map(|&byte| u16::from(byte)).sum::<u16>();
     match width {
         1 => lengths.chunks(256).map(of_bytes).map(usize::from).sum(),
-        2 => lengths.chunks_exact(2).map(length_of).sum(),
-        _ => lengths.chunks_exact(4).map(length_of).sum(),
+        2 => lengths
+            .as_chunks::<2>()
+            .0
+            .iter()
+            .map(|it| length_of(it))
+            .sum(),
+        _ => lengths
+            .as_chunks::<4>()
+            .0
+            .iter()
+            .map(|it| length_of(it))
+            .sum(),
     }
 }
 

@@ -133,8 +133,8 @@ impl Set {
     fn alike(&self, hash: KeyHash) -> impl Iterator<Item = (usize, usize)> {
         // Compare all tags first, without branches, to avoid mispredictions.
         let mut alike = 0_u32;
-        for way in 0..WAYS {
-            alike |= u32::from(self.tags[way] == tag_of(hash)) << way;
+        for (way, &tag) in self.tags.iter().enumerate() {
+            alike |= u32::from(tag == tag_of(hash)) << way;
         }
         std::iter::from_fn(move || {
             while alike != 0 {

@@ -284,6 +284,7 @@ pub async fn accept(
 /// A failure, and the connection if the peer may still read why.
 type Failure = (HandshakeError, Option<Stream>);
 
+#[expect(clippy::result_large_err, reason = "a success is larger still")]
 async fn server_handshake(
     stream: Stream,
     tls: &ServerTls,

@@ -211,10 +211,15 @@ impl<'a> Leaves<'a> {
 
     /// Bitmask of the leaves that differ from `own`.
     pub fn differing(self, own: &[Digest; LEAVES]) -> u64 {
-        let theirs = self.0.chunks_exact(8).map(|chunk| Reader(chunk).u64());
+        let theirs = self
+            .0
+            .as_chunks()
+            .0
+            .iter()
+            .map(|&it| u64::from_le_bytes(it));
         let pairs = own.iter().zip(theirs).enumerate();
         pairs
-            .filter(|(_, (own, theirs))| *theirs != Ok(own.0))
+            .filter(|(_, (own, theirs))| *theirs != own.0)
             .fold(0, |bits, (leaf, _)| bits | 1 << leaf)
     }
 }
@@ -246,7 +251,8 @@ impl<'a> Entries<'a> {
 
     /// Iterates over the entries, skipping those with an out-of-range version.
     pub fn iter(self) -> impl Iterator<Item = Entry> + 'a {
-        self.0.chunks_exact(ENTRY_BYTES).filter_map(|chunk| {
+        let (chunks, _) = self.0.as_chunks::<ENTRY_BYTES>();
+        chunks.iter().filter_map(|chunk| {
             let mut reader = Reader(chunk);
             Some(Entry {
                 hash: KeyHash(reader.u64().ok()?),
@@ -280,8 +286,8 @@ impl<'a> Hashes<'a> {
 
     /// Iterates over the hashes.
     pub fn iter(self) -> impl Iterator<Item = KeyHash> + 'a {
-        let chunks = self.0.chunks_exact(HASH_BYTES);
-        chunks.filter_map(|chunk| Reader(chunk).u64().ok().map(KeyHash))
+        let (chunks, _) = self.0.as_chunks::<HASH_BYTES>();
+        chunks.iter().map(|&it| KeyHash(u64::from_le_bytes(it)))
     }
 }
 

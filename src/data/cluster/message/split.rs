@@ -10,8 +10,6 @@ use super::{
 use crate::bytes::Malformed;
 use crate::hash::{CoreCount, CoreId};
 
-use std::slice::ChunksExact;
-
 /// Where an operation of a frame went.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
@@ -65,14 +63,14 @@ impl Split {
     }
 
     /// Gives each core its `records` of a list. Each begins with the hash of a key.
-    fn spread(
+    fn spread<const RECORD_BYTES: usize>(
         &mut self,
-        records: ChunksExact<'_, u8>,
+        records: &[u8],
         operation: fn(&[u8]) -> PeerOp<'_>,
         cores: CoreCount,
     ) {
         let (mut shares, mut place) = (vec![Vec::new(); cores.get()], Vec::new());
-        for record in records {
+        for record in records.as_chunks::<RECORD_BYTES>().0 {
             if let Some(hash) = Hashes(record).iter().next() {
                 shares[hash.partition().core(cores).index()].extend_from_slice(record);
             }
@@ -100,18 +98,19 @@ pub fn split(frame: &[u8], cores: CoreCount) -> Result<Split, Malformed> {
                 continue;
             }
             Ok(PeerOp::Touch { hashes }) => {
-                let records = hashes.0.chunks_exact(HASH_BYTES);
-                split.spread(records, |it| PeerOp::Touch { hashes: Hashes(it) }, cores);
+                split.spread::<HASH_BYTES>(
+                    hashes.0,
+                    |it| PeerOp::Touch { hashes: Hashes(it) },
+                    cores,
+                );
                 continue;
             }
             Ok(PeerOp::Evicted(entries)) => {
-                let records = entries.0.chunks_exact(ENTRY_BYTES);
-                split.spread(records, |it| PeerOp::Evicted(Entries(it)), cores);
+                split.spread::<ENTRY_BYTES>(entries.0, |it| PeerOp::Evicted(Entries(it)), cores);
                 continue;
             }
             Ok(PeerOp::Chosen(entries)) => {
-                let records = entries.0.chunks_exact(ENTRY_BYTES);
-                split.spread(records, |it| PeerOp::Chosen(Entries(it)), cores);
+                split.spread::<ENTRY_BYTES>(entries.0, |it| PeerOp::Chosen(Entries(it)), cores);
                 continue;
             }
             Ok(PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. } | PeerOp::Standing { .. }) => {

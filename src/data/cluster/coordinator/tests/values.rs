@@ -84,7 +84,7 @@ fn reads_in_one_frame_share_a_large_value() {
 
 #[test]
 fn a_read_shares_no_answer_from_before_a_write() {
-    let [old, new] = [b'a', b'b'].map(|byte| [byte; 10 * VALUE_BYTES]);
+    let [old, new] = b"ab".map(|byte| [byte; 10 * VALUE_BYTES]);
     let (mut nodes, outsider) = with_value(&old);
     let actions = vec![
         Action::Get,

@@ -52,7 +52,11 @@ pub fn encode(kind: Kind, reply: &Value) -> Option<(u8, Vec<u8>)> {
         _ => None,
     });
     let parts: Vec<&[u8]> = parts.collect::<Option<_>>()?;
-    let pairs = parts.chunks_exact(2).map(|pair| (pair[0], pair[1]));
+    let pairs = parts
+        .as_chunks()
+        .0
+        .iter()
+        .map(|&[name, value]| (name, value));
     let value = match kind {
         Kind::Hash => match Entry::of_fields(pairs.clone()) {
             Some(entry) => return Some((STRING, entry.value())),

@@ -63,7 +63,7 @@ impl Greeting {
     }
 
     fn hello_value(&self, name: &str) -> Option<&Value> {
-        let mut pairs = self.hello.chunks_exact(2);
+        let mut pairs = self.hello.as_chunks::<2>().0.iter();
         let pair = pairs.find(|pair| text(&pair[0]) == Some(name))?;
         Some(&pair[1])
     }

@@ -126,7 +126,7 @@ fn guess(
         };
         let owner = seed.announced(text(host).unwrap_or_default(), *port as u16);
         let details = more.get(1).and_then(Value::as_sequence);
-        for pair in details.unwrap_or_default().chunks_exact(2) {
+        for pair in details.unwrap_or_default().as_chunks::<2>().0 {
             if let (Some("hostname"), Some(name)) = (text(&pair[0]), text(&pair[1])) {
                 members.dialer.host_names.insert(owner.clone(), name.into());
             }

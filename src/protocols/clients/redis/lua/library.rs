@@ -1,7 +1,6 @@
 //! The functions that Rust provides to scripts. `prelude.lua` builds the globals from them.
 
 use std::cell::Cell;
-use std::sync::Once;
 
 use mlua::chunk::Compiler;
 use mlua::{
@@ -21,10 +20,6 @@ pub const DEPTH_MAX: usize = 100;
 
 /// The longest message of `redis.log`.
 const LOG_BYTES_MAX: usize = 1 << 10;
-
-/// Luau's fixes for crashes that this release of it leaves off. The first keeps a table whole if its
-/// resizing runs out of memory. The second checks an array's size before it counts in 32 bits.
-const FIXES: [&str; 2] = ["LuauTableRobustOom", "LuauTableArrayAdjustCheck"];
 
 /// The result of a library function. An error from [`failure`] is raised in the script.
 pub type Returned = mlua::Result<MultiValue>;
@@ -67,14 +62,6 @@ pub fn script_resp() -> Resp {
 
 /// An interpreter with Luau's own libraries.
 pub fn interpreter() -> mlua::Result<Lua> {
-    // All threads share the flags, so they are written once, before any thread reads them.
-    static FIX: Once = Once::new();
-    FIX.call_once(|| {
-        for name in FIXES {
-            let is_known = Lua::set_fflag(name, true).is_ok();
-            debug_assert!(is_known, "Luau no longer has the flag {name}");
-        }
-    });
     let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
     Lua::new_with(libraries, LuaOptions::new())
 }

@@ -218,7 +218,7 @@ fn span(text: &[u8], is_part: impl Fn(&u8) -> bool) -> usize {
 
 /// Reads `\uXXXX`, or a surrogate pair of them. Also returns the length.
 fn code_point(text: &[u8]) -> Option<(char, usize)> {
-    let units = text.chunks_exact(6).map_while(|escape| {
+    let units = text.as_chunks::<6>().0.iter().map_while(|escape| {
         let mut digits = escape.strip_prefix(b"\\u")?.iter();
         digits.try_fold(0, |unit, &digit| {
             Some(unit * 16 + char::from(digit).to_digit(16)? as u16)
