@@ -509,7 +509,7 @@ fn count_keys<S: KeyService>(
         }
     };
     match command.has_movable_keys() {
-        true => count(&mut command.named_keys(args).into_iter()),
+        true => count(&mut command.named_keys(args)),
         false => count(&mut command.concerns(args)),
     }
 }

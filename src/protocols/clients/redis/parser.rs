@@ -157,34 +157,47 @@ impl ArgsBuffer {
 /// Copies of the arguments of many requests, in few allocations.
 #[derive(Debug, Default)]
 pub struct ArgsList {
-    bytes: Vec<u8>,
+    /// The chunks that are full, and the memory that they take.
+    full: (Vec<Vec<u8>>, usize),
+    last: Vec<u8>,
     spans: Vec<Span>,
-    /// Where each request begins in `bytes` and in `spans`.
-    starts: Vec<(usize, usize)>,
+    /// For each request: its chunk, where it begins in that, and where in `spans`.
+    starts: Vec<(u32, u32, usize)>,
 }
+
+/// A chunk of an [`ArgsList`] takes no further request beyond this size. Growing copies it, which holds the core.
+const CHUNK_BYTES: usize = 1 << 20;
 
 impl ArgsList {
     pub fn push(&mut self, args: Args<'_>) {
-        self.starts.push((self.bytes.len(), self.spans.len()));
-        self.bytes.extend_from_slice(&args.bytes[..args.size()]);
+        let (full, full_bytes) = &mut self.full;
+        if !self.last.is_empty() && self.last.len() + args.size() > CHUNK_BYTES {
+            self.last.shrink_to_fit();
+            *full_bytes += self.last.capacity();
+            full.push(std::mem::take(&mut self.last));
+        }
+        (self.starts).push((full.len() as u32, self.last.len() as u32, self.spans.len()));
+        self.last.extend_from_slice(&args.bytes[..args.size()]);
         self.spans.extend_from_slice(args.spans);
     }
 
     /// The request at `index`, which must have been pushed.
     pub fn get(&self, index: usize) -> Args<'_> {
-        let (bytes, spans) = self.starts[index];
+        let (chunk, start, spans) = self.starts[index];
+        let chunk = self.full.0.get(chunk as usize).unwrap_or(&self.last);
         let next = self.starts.get(index + 1);
         Args {
-            bytes: &self.bytes[bytes..],
-            spans: &self.spans[spans..next.map_or(self.spans.len(), |next| next.1)],
+            bytes: &chunk[start as usize..],
+            spans: &self.spans[spans..next.map_or(self.spans.len(), |next| next.2)],
         }
     }
 
     /// Memory use in bytes.
     pub fn held(&self) -> usize {
-        self.bytes.capacity()
+        self.full.1
+            + self.last.capacity()
             + self.spans.capacity() * size_of::<Span>()
-            + self.starts.capacity() * size_of::<(usize, usize)>()
+            + self.starts.capacity() * size_of::<(u32, u32, usize)>()
     }
 }
 

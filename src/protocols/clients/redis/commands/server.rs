@@ -180,7 +180,7 @@ pub fn command(call: Call<'_, '_>) -> Called {
             command
                 .check(request.len())
                 .map_err(|_| Error::new("Invalid number of arguments specified for command"))?;
-            let keys = command.named_keys(request);
+            let keys = Vec::from_iter(command.named_keys(request));
             if keys.is_empty() && !command.is_script_without_keys(request) {
                 return Err(Error::new("The command has no key arguments"));
             }

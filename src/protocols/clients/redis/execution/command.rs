@@ -428,12 +428,16 @@ impl Command {
     }
 
     /// All keys that the request names.
-    pub fn named_keys<'a>(&self, args: Args<'a>) -> Vec<&'a [u8]> {
-        match self.keys {
-            Keys::Database => Vec::new(),
-            Keys::OfScript => counted_keys(args, 2).map(|place| args.get(place)).collect(),
-            _ => self.concerns(args).collect(),
-        }
+    pub fn named_keys<'a>(
+        &self,
+        args: Args<'a>,
+    ) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
+        let places = match self.keys {
+            Keys::Database => 0..0,
+            Keys::OfScript => counted_keys(args, 2),
+            _ => self.concerned_places(args),
+        };
+        self.keys_at(args, places)
     }
 
     /// Whether only the request tells where its keys are.
@@ -511,8 +515,13 @@ impl Command {
     /// The key prefixes to authorize: each of the request's keys, or the empty prefix for a
     /// database-wide command.
     pub fn concerns<'a>(&self, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
+        self.keys_at(args, self.concerned_places(args))
+    }
+
+    #[inline]
+    fn concerned_places(&self, args: Args<'_>) -> Range<usize> {
         let end = args.len();
-        let places = match self.keys {
+        match self.keys {
             Keys::None => 0..0,
             Keys::One => 1..2,
             Keys::All | Keys::Pairs => 1..end,
@@ -526,7 +535,15 @@ impl Command {
             Keys::OfScript => 3..4,
             // An out-of-range index yields the empty prefix.
             Keys::Database => end..end + 1,
-        };
+        }
+    }
+
+    #[inline]
+    fn keys_at<'a>(
+        &self,
+        args: Args<'a>,
+        places: Range<usize>,
+    ) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
         let step = self.arguments_per_key();
         let counter = matches!(self.keys, Keys::OneAndCounted).then_some(2);
         let places = places

@@ -378,8 +378,9 @@ impl Exec {
         if self.slot.is_some() {
             let publishes = self.may_publish_at_once(segment.clone());
             let requests = segment.map(|index| (index, self.requests.get(index)));
-            let has_keys =
-                |command, args| slot::keys_of(command, args).is_some_and(|it| !it.is_empty());
+            let has_keys = |command, args| {
+                slot::keys_of(command, args).is_some_and(|mut it| it.next().is_some())
+            };
             let parts = requests.filter(|&(_, (command, args))| {
                 has_keys(command, args)
                     || publishes && command.publishes()

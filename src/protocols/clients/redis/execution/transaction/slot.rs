@@ -66,7 +66,10 @@ thread_local! {
 pub type WatchedVersion = (Box<[u8]>, Option<Version>);
 
 /// The keys of a request; `None` if it cannot be part of a slot's group.
-pub fn keys_of<'a>(command: &Command, args: Args<'a>) -> Option<Vec<&'a [u8]>> {
+pub fn keys_of<'a>(
+    command: &Command,
+    args: Args<'a>,
+) -> Option<impl Iterator<Item = &'a [u8]> + Clone + use<'a>> {
     let is_apart =
         matches!(command.run, Run::Handler(_)) || command.concerns_elsewhere(args).next().is_some();
     (!is_apart).then(|| command.named_keys(args))
@@ -766,15 +769,14 @@ pub fn begin(
         return None;
     }
     let keys = keys_of(command, args)?;
-    let span = Span::of(keys.iter().copied(), &moment)?;
-    let is_in_slot = || hash_tag::common_slot(keys.iter().copied()).is_some();
-    let is_apart = deletes && keys.len() > KEYS_MAX || !is_in_slot();
-    if is_per_key && is_apart && !command.is_all_or_none(args) {
+    let (span, count) = (Span::of(keys.clone(), &moment)?, keys.clone().count());
+    let is_apart = || deletes && count > KEYS_MAX || hash_tag::common_slot(keys).is_none();
+    if is_per_key && is_apart() && !command.is_all_or_none(args) {
         return None;
     }
     // Its requests, and the drafts and the record of all that commits at once.
     let at_once = args.held().min(moment.work_bytes_max() / UNSTAGED_SHARE);
-    let weight = args.held() + 2 * at_once + keys.len() * ITEM_BYTES;
+    let weight = args.held() + 2 * at_once + count * ITEM_BYTES;
     let common = |requests| Common::new(requests, table, moment, resp, Publisher::default());
     let group = Arc::new(alone(span, (command, args), database, common));
     Some(job(Operation::BatchPut, weight, async move |steps| {

@@ -76,18 +76,17 @@ impl Units {
                     bytes: bytes as u32,
                 });
             };
-            let keys = command.named_keys(args);
-            let is_valid = |key: &&[u8]| keys::check(database, key).is_ok();
+            let mut keys = command.named_keys(args);
+            let is_valid = |key: &[u8]| keys::check(database, key).is_ok();
             match command.run {
                 _ if command.publishes() => {}
                 Run::Script(source) if !uses_declared_keys(group, source(args)) => return None,
                 // Any other MSET fails as a whole.
                 Run::OnEachKey(_, combine)
-                    if keys.len() > 1
-                        && command.key_count(args).is_ok()
-                        && (combine != Combine::AllOk || keys.iter().all(is_valid)) =>
+                    if command.key_count(args).is_ok_and(|count| count > 1)
+                        && (combine != Combine::AllOk || keys.clone().all(is_valid)) =>
                 {
-                    for (index, key) in keys.iter().enumerate() {
+                    for (index, key) in keys.enumerate() {
                         let bytes = command.for_key(args, index).from(1).map(<[u8]>::len).sum();
                         add(hash_of(key), Some(index as u32), bytes);
                         if (index + 1).is_multiple_of(UNITS_PER_TURN) {
@@ -96,10 +95,8 @@ impl Units {
                     }
                 }
                 _ => {
-                    let first = keys.first().map_or(0, |key| hash_of(key));
-                    keys.iter()
-                        .skip(1)
-                        .for_each(|key| ties.tie(first, hash_of(key)));
+                    let first = keys.next().map_or(0, hash_of);
+                    keys.for_each(|key| ties.tie(first, hash_of(key)));
                     add(first, None, args.size());
                 }
             }
