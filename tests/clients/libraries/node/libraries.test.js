@@ -1,5 +1,6 @@
-// Limiters, locks and a memcached client of Node.js, each used as two instances of an application would.
+// Limiters, locks, a cache and a memcached client of Node.js, each used as two instances of an application would.
 import fastifyRateLimit from "@fastify/rate-limit";
+import { createKeyv } from "@keyv/redis";
 import express from "express";
 import { rateLimit } from "express-rate-limit";
 import Fastify from "fastify";
@@ -82,6 +83,19 @@ test("a Semaphore of redis-semaphore has as many holders as its limit", async (t
   await holders[0].release();
   assert.equal(await others[0].tryAcquire(), true);
   assert.equal(await others[1].tryAcquire(), false);
+});
+
+test("Keyv shares, lists and clears its entries", async (t) => {
+  const namespace = randomUUID();
+  const [one, other] = [0, 1].map(() => createKeyv(`redis://${process.env.REDIS}`, { namespace }));
+  t.after(() => Promise.all([one.disconnect(), other.disconnect()]));
+  assert.equal(await one.set("a", { sold: 42 }, 600_000), true);
+  await one.setMany([{ key: "b", value: 2, ttl: 600_000 }, { key: "c", value: 3 }]);
+  assert.deepEqual(await other.getMany(["a", "none", "b"]), [{ sold: 42 }, undefined, 2]);
+  assert.equal(await other.delete("a"), true);
+  assert.deepEqual(Object.fromEntries(await Array.fromAsync(one.iterator())), { b: 2, c: 3 });
+  await other.clear();
+  assert.equal(await one.has("b"), false);
 });
 
 test("memjs stores and counts", async (t) => {
