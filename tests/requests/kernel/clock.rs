@@ -30,6 +30,7 @@ impl Clock {
         let source = folder.file("clock.c", include_str!("clock.c"));
         let compiled = Command::new("cc")
             .args([
+                "-std=gnu23",
                 "-O2",
                 "-shared",
                 "-fPIC",
