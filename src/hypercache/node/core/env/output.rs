@@ -85,7 +85,9 @@ impl Env {
 
     /// Sends a message that holds a credit, so there is room for it.
     pub fn send(&self, to: CoreId, message: CoreMessage) {
-        if self.node.mailboxes[to.index()].try_send(message).is_err() {
+        let sent = self.node.mailboxes[to.index()].try_send(message);
+        // While the node stops, the other core may have ended already.
+        if sent.is_err_and(|it| it.is_full()) {
             tracing::error!(
                 core = to.index(),
                 "a mailbox refused a message it has room for"
