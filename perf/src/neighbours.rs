@@ -110,12 +110,7 @@ pub fn run(options: &Options, targets: &mut Targets) -> io::Result<()> {
     }
     print!("{table}");
     for neighbour in options.neighbours.iter().filter(|_| options.pieces) {
-        let row = name_of(neighbour);
-        match neighbour {
-            // The owners of the new name index the hash without a pause.
-            Neighbour::Rename => targets.known_miss(&table, &row, LONGEST, LONGEST_MS_MAX),
-            _ => targets.figure_at_most(&table, &row, LONGEST, LONGEST_MS_MAX),
-        }
+        targets.figure_at_most(&table, &name_of(neighbour), LONGEST, LONGEST_MS_MAX);
     }
     Ok(())
 }

@@ -172,18 +172,6 @@ impl Targets {
         self.at_most(&format!("{row}: {column}"), reached, bound);
     }
 
-    /// Reports a figure beside a bound that it is known to exceed. That fails no run.
-    pub fn known_miss(&mut self, table: &Table, row: &str, column: &str, bound: f64) {
-        let reached = table.get(row, column).median();
-        let reached = figure(reached)
-            + if reached <= bound {
-                ""
-            } else {
-                ", **a known miss**"
-            };
-        (self.rows).push(format!("| {row}: {column} | {reached} | at most {bound} |"));
-    }
-
     /// Bounds the processor time of one row's requests, to that of another's.
     pub fn cost_at_most(&mut self, table: &Table, row: &str, other: &str, bound: f64) {
         let reached = table.ratio(row, other, CPU_US).median();

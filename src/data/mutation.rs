@@ -32,6 +32,10 @@ pub enum Mutation {
     SnapshotForgetsHolds,
     /// The copy of a partition lacks the holds that its owner has from a snapshot.
     CopyWithoutHolds,
+    /// A move installs its source before a quorum has the item.
+    InstallSourceFirst,
+    /// A move's item counts as evicted although no quorum has answered without it.
+    GiveUpMoveEarly,
     /// A verdict replaces the one that stands.
     OverruleVerdict,
     /// A staged record is dropped without a verdict, once its coordinator is out of reach.

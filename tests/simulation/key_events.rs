@@ -155,7 +155,7 @@ fn keys_expire_beside_a_fault(seed: u64) -> Result<(), Broken> {
             (Some(Some(Told::Written(_))), times) => {
                 times.is_empty() && probes.get(key).is_some_and(|&at| it.is_written(at))
             }
-            (Some(None | Some(Told::Failed)), times) => times.len() <= 1,
+            (Some(None | Some(Told::Failed | Told::Missing)), times) => times.len() <= 1,
             (_, &[at]) => at <= deadline + if fault == 0 { 700 } else { 1_300 },
             _ => false,
         };

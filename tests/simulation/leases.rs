@@ -34,6 +34,7 @@ const ASK: LeaseAsk = LeaseAsk {
 pub enum Told {
     /// The key's value.
     Found(Vec<u8>),
+    Missing,
     /// It is to be computed: by the one that was told a token.
     Due(Option<LeaseToken>),
     /// Something was written.
@@ -49,6 +50,7 @@ impl Told {
         let value = |found: Found<ValueView<'_>>| found.value.bytes().to_vec();
         match outcome {
             Outcome::Found(found) => Self::Found(value(found)),
+            Outcome::Missing => Self::Missing,
             Outcome::Due { lease, .. } => Self::Due(lease),
             Outcome::Stored(version) | Outcome::Deleted(version) => Self::Written(version),
             Outcome::Counted { version, .. } => Self::Written(version),

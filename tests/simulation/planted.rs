@@ -18,6 +18,7 @@ fn first_seed(fault: Mutation) -> u64 {
         Mutation::CloseAtOnce => 3,
         Mutation::ForgetFirstRound => 65,
         Mutation::ForgetUnsettled => 6,
+        Mutation::GiveUpMoveEarly => 34,
         Mutation::GrantFromLaterEpoch => 9,
         Mutation::KeepCopyPermits => 9,
         Mutation::PatchUnproven => 4,

@@ -3,6 +3,7 @@
 //! Each appends its number to some lists, so the final lists tell the order. A history is strictly serializable if every
 //! transaction is in all its lists or in none, has seen what precedes it there, and no cycle contradicts the real time.
 
+mod moves;
 mod staged;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use hypercache_data::commands::{Action, Change, Condition, Consistency};
 use hypercache_data::hash::KeyHash;
 use hypercache_data::store::ValueIn;
 
+use self::moves::Movers;
 use self::staged::Large;
 use crate::history::Broken;
 use crate::leases::Told;
@@ -111,6 +113,7 @@ struct Clients {
     large_share: usize,
     large: Vec<Large>,
     has_had_large: bool,
+    movers: Option<Movers>,
 }
 
 impl Clients {
@@ -136,6 +139,7 @@ impl Clients {
             large_share: 0,
             large: Vec::new(),
             has_had_large: false,
+            movers: None,
         })
     }
 
@@ -199,6 +203,7 @@ impl Clients {
     fn collect(&mut self) {
         self.go_on_with_large();
         let world = &mut self.world;
+        self.movers.iter_mut().for_each(|it| it.go_on(world));
         self.open.retain(|&number| {
             let operation = &mut self.history[number];
             let (node, life) = operation.node;
@@ -312,7 +317,7 @@ impl Clients {
 
     fn check(&mut self) -> Result<(), Broken> {
         self.wait_for_all()?;
-        // A part's hold that nobody waits for stays as long as its coordinator may take.
+        // The hold of a part or a move that nobody waits for stays as long as its coordinator may take.
         let spared_ms = if self.has_had_large { STAGED_MS } else { 0 };
         run(&mut self.world, spared_ms + 10_000);
         for node in self.world.up() {

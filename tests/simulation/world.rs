@@ -48,6 +48,8 @@ thread_local! {
     pub static LARGE_WRITE_BYTES_MIN: Cell<usize> = const { Cell::new(usize::MAX) };
     /// `Config::transfer_rate` of the nodes that this thread starts. Without one, a copy can be over within a tick.
     pub static TRANSFER_RATE: Cell<u64> = const { Cell::new(0) };
+    /// `Config::piece_bytes` of the nodes that this thread starts.
+    pub static PIECE_BYTES: Cell<usize> = const { Cell::new(crate::configs::COORDINATOR.piece_bytes) };
     /// `Config::span_keys_max` of the nodes that this thread starts.
     pub static SPAN_KEYS_MAX: Cell<usize> = Cell::new(match Placement::chosen() {
         Placement::Hash => usize::MAX,
@@ -536,6 +538,7 @@ pub fn core_config(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> 
         span_keys_max: SPAN_KEYS_MAX.get(),
         transfer_rate: TRANSFER_RATE.get(),
         large_write_bytes_min: LARGE_WRITE_BYTES_MIN.get(),
+        piece_bytes: PIECE_BYTES.get(),
         peer_bytes_max: usize::MAX,
         drop_grace_ms: 500,
         bootstrap_timeout_ms: NEVER_MS,

@@ -238,6 +238,7 @@ impl Paxos {
             match it.staging() {
                 Some(Staging::End(key, commits)) => env.end_part(key, partition, commits),
                 None if env.view.solo()
+                    && !it.refers()
                     && let Some(outcome) = transact_alone(env, replica.key_holds(), &**it, now) =>
                 {
                     return Some(outcome);
@@ -572,7 +573,6 @@ impl Paxos {
                 .tours_mut()
                 .note_use(here.env, hash, ballot, writes);
         }
-        let proposer = change.rounds.proposer_mut();
         if change.is_queued
             && matches!(
                 step,
@@ -588,6 +588,10 @@ impl Paxos {
                 .tours_mut()
                 .note_unmet(hash, matches!(step, Step::Unchanged(_)));
         }
+        if matches!(&change.rounds, Rounds::Transaction(it) if it.is_moving()) {
+            self.queues.note_progress(hash, here.env.patience());
+        }
+        let proposer = change.rounds.proposer_mut();
         match step {
             Step::Wait | Step::Sent | Step::Ask(_) => {}
             Step::Pause => {

@@ -53,6 +53,7 @@
 
 pub(super) mod exchange;
 mod floors;
+mod moves;
 pub(super) mod pull;
 mod recheck;
 mod replay;

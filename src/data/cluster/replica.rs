@@ -332,7 +332,7 @@ impl Replica {
                 _ => Answer::Stored { holding },
             },
             Ok(Applied::NoBase) if planted(Mutation::NoBaseIsStored) => Answer::Stored { holding },
-            Ok(Applied::NoBase) => match self.outdated.add(hash, key, (version, write.origin)) {
+            Ok(Applied::NoBase) => match self.outdated.add(hash, write) {
                 true => Answer::Refused(Refusal::Pulling),
                 false => Answer::Refused(Refusal::Full),
             },

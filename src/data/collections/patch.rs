@@ -9,7 +9,7 @@
 //!
 //! A step holds the edits of one command, in ascending order. A patch without steps is a *stub*. It
 //! stands for its base, so code that only passes a value on, such as EXPIRE or a repair, needs to
-//! know nothing of ropes.
+//! know nothing of ropes. A *reference* has `none` and a key in place of its steps. It stands for a base under that key.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -65,6 +65,17 @@ impl Head {
 /// The steps of a patch.
 pub fn steps(patch: &[u8]) -> &[u8] {
     patch.get(HEAD_BYTES..).unwrap_or_default()
+}
+
+/// The reference to an item of another key.
+pub fn reference(head: Head, key: &[u8]) -> Vec<u8> {
+    [&head.stub()[..], &NONE.to_le_bytes(), key].concat()
+}
+
+/// That key, if the patch is a reference.
+#[inline]
+pub fn referred_key(patch: &[u8]) -> Option<&[u8]> {
+    (steps(patch).strip_prefix(&NONE.to_le_bytes())).filter(|key| !key.is_empty())
 }
 
 /// Adds a patch that was made of this one's result.

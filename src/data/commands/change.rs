@@ -11,6 +11,7 @@ use crate::bytes::decimal;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::collections::Rope;
 use crate::collections::pages::{Base, PagedString};
+use crate::collections::patch::referred_key;
 use crate::store::Shard;
 use crate::store::{Attributes, NewAttributes, ValueIn};
 
@@ -297,6 +298,13 @@ pub struct Made<'a> {
 }
 
 impl Made<'_> {
+    /// The memory that its item takes, if it is a [reference](crate::collections::patch).
+    pub fn referred_bytes(&self) -> Option<usize> {
+        let value = self.value.as_deref()?;
+        let head = Attributes::of(&self.attributes).patch(value)?;
+        referred_key(value).map(|_| head.size)
+    }
+
     /// Adds an event, and `del` behind it if the write has left a collection empty.
     #[must_use]
     pub fn announcing(mut self, event: Event) -> Self {

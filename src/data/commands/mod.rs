@@ -15,6 +15,7 @@ mod clearing;
 mod consistency;
 mod events;
 pub mod lease;
+pub mod moves;
 pub mod order;
 pub mod queued_read;
 pub mod schedule;

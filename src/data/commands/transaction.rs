@@ -45,6 +45,11 @@ pub trait Transact: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Whether it is a [move](super::moves) by reference. That needs only stubs, and has its record to itself.
+    fn refers(&self) -> bool {
+        false
+    }
+
     /// Set if it belongs to a larger transaction.
     fn staging(&self) -> Option<Staging<'_>> {
         None

@@ -84,8 +84,6 @@ class Limits(large.Check):
             client = self.client(cluster, number)
             for command in "HGETALL", "HVALS", "DUMP":
                 self.assertIn(b"HSCAN", client(command, "cache"))
-            for key in "other", "{cache}other":
-                self.assertIn(b"nothing was changed", client("RENAME", "cache", key))
             self.assertEqual(len(client("HKEYS", "cache")), ENTRIES)
 
     def test_a_hash_of_64_mib_is_renamed_through_any_node(self):

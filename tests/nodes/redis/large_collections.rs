@@ -184,7 +184,7 @@ fn a_collection_beyond_the_work_limit_is_renamed_and_copied() {
 }
 
 #[test]
-fn a_bulky_collection_leaves_its_source_after_its_destination_has_it() {
+fn a_large_rename_announces_both_keys() {
     let events = ("HYPERCACHE_REDIS_KEY_EVENTS", "Eg");
     let node = Node::start(&[
         LISTENS,
@@ -197,13 +197,13 @@ fn a_bulky_collection_leaves_its_source_after_its_destination_has_it() {
     (0..3).for_each(|_| fill(&mut client, "RPUSH", "list"));
     listener.ask("PSUBSCRIBE __keyevent@0__:rename*");
     assert_eq!(client.ask("RENAME list other"), "OK");
-    for event in ["rename_to other]", "rename_from list]"] {
+    for event in ["rename_from list]", "rename_to other]"] {
         assert!(listener.reply().ends_with(event), "{event}");
     }
 }
 
 #[test]
-fn a_bulky_collection_keeps_what_is_added_during_its_rename() {
+fn a_large_collection_keeps_what_is_added_during_its_rename() {
     let cluster = Cluster::start(4, &[LISTENS, SMALL_VALUES, LARGE_COLLECTIONS]);
     let [mut mover, mut writer] = [0, 1].map(|it| Client::of(cluster.node(it)));
     (0..3).for_each(|_| fill(&mut writer, "RPUSH", "list"));
@@ -219,7 +219,7 @@ fn a_bulky_collection_keeps_what_is_added_during_its_rename() {
 }
 
 #[test]
-fn a_rename_fetches_its_item_once() {
+fn a_rename_fetches_its_item_at_most_once() {
     let values = ("HYPERCACHE_VALUE_LIMIT", "512KiB");
     let slots = ("HYPERCACHE_PLACEMENT", "slots");
     let cluster = Cluster::start(
@@ -237,7 +237,7 @@ fn a_rename_fetches_its_item_once() {
     let [from, to] = ["from", "to"].map(|it| key_of(&cluster, 1, it));
     let (tagged, part) = (format!("{{{from}}}next"), "v".repeat(500_000));
     let mut excess = Vec::new();
-    // The first list is bulky. The next two items replace a large one.
+    // The first list is beyond the work limit. The next two items replace a large one.
     for (write, parts, to) in [
         ("RPUSH", 7, &to),
         ("RPUSH", 1, &to),
@@ -247,45 +247,95 @@ fn a_rename_fetches_its_item_once() {
         (0..parts).for_each(|_| assert!(!owner.ask_words([write, &from, &part]).starts_with('-')));
         let before = peer_bytes(&cluster);
         assert_eq!(mover.ask(&format!("RENAME {from} {to}")), "OK");
-        // It is fetched, and sent to its destination; unless it is bulky also in the commit record.
+        // The owner of both keys pulls a list from itself. A string is fetched, and sent in the record and to its destination.
         let trips = (peer_bytes(&cluster) - before) / (parts * 500_000);
-        excess.extend((trips != 2 + u64::from(parts == 1)).then_some((write, parts, to, trips)));
+        excess
+            .extend((trips != 3 * u64::from(write == "SET")).then_some((write, parts, to, trips)));
     }
     assert_eq!(excess, []);
 }
 
-/// The source cannot leave because it outgrows the mover's limit, while the destination's owner is frozen.
 #[test]
-fn a_bulky_rename_that_fails_restores_its_destination() {
-    let mut cluster = Cluster::prepare(3, &[LISTENS, SMALL_VALUES, ONE_OWNER, NO_SYNC]);
-    cluster.launch_with(0, &[("HYPERCACHE_COLLECTION_LIMIT", "2MiB")]);
-    (1..3).for_each(|node| cluster.launch_with(node, &[LARGE_COLLECTIONS]));
-    cluster.settle();
-    let [mut mover, mut writer] = [0, 1].map(|it| Client::of(cluster.node(it)));
-    for old in ["nil", "old"] {
-        let (from, to) = (key_of(&cluster, 1, old), key_of(&cluster, 2, old));
-        if old != "nil" {
-            assert_eq!(writer.ask(&format!("SET {to} {old} EX 900")), "OK");
-        }
-        (0..3).for_each(|_| fill(&mut writer, "RPUSH", &from));
-        peer_bytes(&cluster);
-        let received = || cluster.metric(0, "PeerBytesReceived");
-        let before = received();
-        // It first tries a transaction, which needs an answer of both owners.
-        cluster.node(1).signal(libc::SIGSTOP);
-        mover.send(format!("RENAME {from} {to}\r\n"));
-        until("the destination's owner answers", || received() > before);
-        cluster.node(2).signal(libc::SIGSTOP);
-        cluster.node(1).signal(libc::SIGCONT);
-        until("the mover has a copy", || received() > before + 1_500_000);
-        (0..2).for_each(|_| fill(&mut writer, "RPUSH", &from));
-        cluster.node(2).signal(libc::SIGCONT);
-        let reply = mover.reply();
-        assert!(reply.ends_with("nothing was changed"), "{reply}");
-        assert_eq!(mover.ask(&format!("LLEN {from}")), "50000");
-        assert_eq!(mover.ask(&format!("GET {to}")), old);
-        assert_ne!(mover.ask(&format!("TTL {to}")), "-1");
+fn readers_find_a_large_collection_under_exactly_one_name() {
+    for nodes in [1, 4] {
+        let cluster = Cluster::start(nodes, &[LISTENS, WAITS, SMALL_VALUES, LARGE_COLLECTIONS]);
+        let [mut mover, mut reader] = [0, nodes - 1].map(|it| Client::of(cluster.node(it)));
+        (0..3).for_each(|_| fill(&mut mover, "RPUSH", "a"));
+        std::thread::scope(|scope| {
+            let moving = scope.spawn(|| {
+                for request in ["RENAME a b", "RENAME b a"].repeat(4) {
+                    assert_eq!(mover.ask(request), "OK");
+                }
+            });
+            while !moving.is_finished() {
+                let names = reader.transaction(&["EXISTS a", "EXISTS b"]);
+                assert!(["[1 0]", "[0 1]"].contains(&&*names), "{names}");
+            }
+        });
+        assert_eq!(reader.ask("LINDEX a -1"), member(MEMBERS - 1));
     }
+}
+
+#[test]
+fn a_large_move_heeds_its_conditions_and_keeps_its_expiry() {
+    let cluster = Cluster::start(4, &[LISTENS, WAITS, LARGE_COLLECTIONS]);
+    for node in 0..4 {
+        let mut client = Client::of(cluster.node(node));
+        fill(&mut client, "SADD", "set");
+        for (request, reply) in [
+            ("EXPIREAT set 4000000000", "1"),
+            ("SET taken old", "OK"),
+            ("RENAMENX set taken", "0"),
+            ("COPY set taken", "0"),
+            ("GET taken", "old"),
+            ("COPY set taken REPLACE", "1"),
+            ("SADD taken more", "1"),
+            ("RENAMENX set free", "1"),
+            ("SCARD free", "10000"),
+            ("RENAME taken free", "OK"),
+            ("SCARD free", "10001"),
+            ("EXPIRETIME free", "4000000000"),
+            ("DEL set taken free", "1"),
+        ] {
+            assert_eq!(client.ask(request), reply, "{request}");
+        }
+    }
+}
+
+#[test]
+fn a_large_copy_leaves_its_source_unchanged() {
+    let cluster = Cluster::start(3, &[LISTENS, WAITS]);
+    let [mut watcher, mut copier] = [0, 1].map(|it| Client::of(cluster.node(it)));
+    fill(&mut copier, "SADD", "set");
+    assert_eq!(watcher.ask("WATCH set"), "OK");
+    assert_eq!(copier.ask("COPY set other"), "1");
+    assert_eq!(watcher.transaction(&["SADD set more"]), "[1]");
+}
+
+#[test]
+fn a_move_that_a_core_has_no_room_for_changes_nothing() {
+    let memory = ("HYPERCACHE_MEMORY_LIMIT", "64MiB");
+    let node = Node::start(&[LISTENS, memory, ("HYPERCACHE_COLLECTION_LIMIT", "32MiB")]);
+    let (mut client, part) = (Client::of(&node), "v".repeat(1_000));
+    for _ in 0..90 {
+        let words = ["RPUSH", "list"].into_iter().chain([&*part; 100]);
+        assert!(!client.ask_words(words).starts_with('-'));
+    }
+    let reply = client.ask("RENAME list other");
+    assert!(reply.contains("HYPERCACHE_MEMORY_LIMIT"), "{reply}");
+    assert_eq!(client.ask("LLEN list"), "9000");
+}
+
+#[test]
+fn a_string_beyond_a_record_is_renamed_and_copied() {
+    let values = ("HYPERCACHE_VALUE_LIMIT", "24MiB");
+    let memory = ("HYPERCACHE_MEMORY_LIMIT", "512MiB");
+    let cluster = Cluster::start(4, &[LISTENS, WAITS, values, memory]);
+    let mut client = Client::of(cluster.node(0));
+    assert_eq!(client.ask("SETRANGE page 22000000 end"), "22000003");
+    let requests = ["RENAME page other", "COPY other third", "EXISTS page other"];
+    assert_eq!(requests.map(|it| client.ask(it)), ["OK", "1", "1"]);
+    assert_eq!(client.ask("GETRANGE third -3 -1"), "end");
 }
 
 #[test]

@@ -164,7 +164,9 @@ impl Coordinator {
         if link.lane(lane).may_send() {
             self.env.peers.dirty.push((node, lane));
         }
-        self.env.counters.peer_bytes_received += answer.len() as u64;
+        if node != self.env.view.me() {
+            self.env.counters.peer_bytes_received += answer.len() as u64;
+        }
         if link.crosses_zones {
             self.env.counters.peer_bytes_cross_zone += answer.len() as u64;
         }

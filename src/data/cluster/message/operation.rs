@@ -11,6 +11,7 @@ use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::membership::ProcessId;
 use crate::cluster::view::Configuration;
+use crate::collections::patch::referred_key;
 use crate::commands::lease::{LeaseAsk, Refresh};
 use crate::hash::{KeyHash, PartitionId};
 use crate::namespace::is_record;
@@ -36,6 +37,13 @@ pub struct WriteOp<'a> {
 }
 
 impl<'a> WriteOp<'a> {
+    /// The key and the stamp of the item that it takes, if it is a [reference](crate::collections::patch).
+    #[inline]
+    pub fn source(&self) -> Option<(&'a [u8], (Version, Origin))> {
+        let head = self.attributes.patch(self.value?)?;
+        Some((referred_key(self.value?)?, head.base))
+    }
+
     /// A tombstone with this item's stamp and expiry.
     pub fn tombstone(key: &'a [u8], item: Resident) -> Self {
         Self {

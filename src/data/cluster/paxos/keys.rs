@@ -24,6 +24,8 @@ use crate::store::{Attributes, TooLarge, ValueView};
 const RECORD_SHARE: usize = 4;
 /// And no more than this, so that the next coordinator can fetch it beside their values.
 const RECORD_BYTES_MAX: usize = 20 << 20;
+/// An item that moves by reference may take 1/N of a shard, which may also have its source and the item that it replaces.
+const MOVED_SHARE: usize = 3;
 /// About what a write takes in a record besides its key, attributes and value.
 const ENTRY_BYTES: usize = 52;
 
@@ -123,6 +125,10 @@ impl Key {
 
     pub fn has_write(&self) -> bool {
         self.write.is_some()
+    }
+
+    fn refers(&self) -> bool {
+        (self.write.as_ref()).is_some_and(|it| it.made.referred_bytes().is_some())
     }
 
     pub fn take_write(&mut self) -> Option<Made<'static>> {
@@ -386,10 +392,11 @@ impl Keys {
 
     /// If any patch has a base that is not proven, replaces all writes by rewrites of those bases (rule 5).
     pub fn rewrite_unproven_bases(&mut self, here: &Here<'_>) -> bool {
+        // The base of a reference is the other key's item.
+        let has_reference = self.iter().any(Key::refers);
         let is_premature = |key: &Key| {
-            key.write
-                .as_ref()
-                .is_some_and(|it| it.made.patch().is_some())
+            (key.write.as_ref()).is_some_and(|it| has_reference || it.made.patch().is_some())
+                && !key.refers()
                 && !key.register.is_proven()
                 && !planted(Mutation::PatchUnproven)
         };
@@ -477,7 +484,7 @@ impl Keys {
     /// Whether a transaction reads a value that only an owner can compute with.
     pub fn lacks_value_for(&self, transaction: &dyn Transact, now: UnixMs) -> bool {
         let mut lacks_any = false;
-        if self.keys.iter().any(|key| key.is_remote(now)) {
+        if !transaction.refers() && self.keys.iter().any(|key| key.is_remote(now)) {
             transaction.keys(&mut |name, needs_value| {
                 lacks_any |= needs_value && self.get(name).is_some_and(|key| key.is_remote(now));
             });
@@ -569,6 +576,11 @@ impl Keys {
                 bytes_max =
                     bytes_max.min(shard.limits().charge_max_of(shard.inventory(), &key.name));
             }
+            let bytes_max_moved = env.local.shard().limits().bytes_max() / MOVED_SHARE;
+            if let Some(bytes) = made.referred_bytes().filter(|&it| it > bytes_max_moved) {
+                let bytes_max = bytes_max_moved;
+                return Err(Outcome::TooLarge(TooLarge { bytes, bytes_max }));
+            }
             let replaced = Replaced::of(key.register.visible(now), now);
             protect(
                 env,
@@ -607,7 +619,10 @@ impl Keys {
         mut record: Vec<u8>,
     ) -> Vec<u8> {
         let (env, now) = (&*here.env, here.now);
-        for key in &mut self.keys {
+        // A reference comes first.
+        let first = self.iter().position(Key::refers).unwrap_or(0);
+        let (before, rest) = self.keys.split_at_mut(first);
+        for key in rest.iter_mut().chain(before) {
             // The store changes a rope in place only if nothing else refers to it.
             if let Some(made) = key.take_write() {
                 let content = content(env, &key.name, &made, now);

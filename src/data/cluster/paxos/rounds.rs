@@ -163,6 +163,7 @@ impl Rounds {
         let proposer = self.proposer();
         match (self, proposer.phase()) {
             (_, Phase::Prepare) | (Self::Transaction(_), Phase::Accept) => true,
+            (Self::Transaction(it), Phase::Install) if it.is_moving() => true,
             (_, Phase::Accept | Phase::Install) => is_next_beside(here, proposer.register.hash()),
             _ => false,
         }

@@ -26,11 +26,12 @@
 //!
 //! The transactions queued behind the first share its rounds, as the changes of one key do. Those that meet on a key move
 //! to one record, and so share theirs (`holding`). Those that only read mostly need no holds (`reads`, `glance`).
-//! A large one has several records, which wait for one verdict (`parts`).
+//! A large one has several records, which wait for one verdict (`parts`). That of a large item only refers to it (`moving`).
 
 mod glance;
 mod holding;
 mod install;
+mod moving;
 mod owners;
 mod parts;
 mod predecessor;
@@ -103,6 +104,8 @@ pub struct Transaction {
     /// Whether the newest record may be replaced, once the writes of its holds are installed.
     may_replace_record: bool,
     has_awaited_retirement: bool,
+    /// The version of the writes that it has last installed for an earlier group.
+    finished_writes: Option<Version>,
     /// The record's value, from the Accept round on.
     record: Vec<u8>,
     /// Whether that only clears the way, so that the members have yet to run.
@@ -120,6 +123,9 @@ pub struct Transaction {
     /// The owners of the keys in the Install round, and the version of their writes.
     written: Vec<Targets>,
     written_version: Version,
+    /// Set until the item of a move has arrived: for how long to ask for that.
+    moving_until: Option<SteadyMs>,
+    asked_to_move_at: SteadyMs,
 }
 
 impl Transaction {
@@ -128,7 +134,9 @@ impl Transaction {
         match self.proposer.phase() {
             // Two parts that have each got some of the holds would otherwise try again in step, for ever.
             Phase::Start
-                if self.awaited_key.is_some() && self.is_part() && here.env.rng.below(2) == 0 =>
+                if self.awaited_key.is_some()
+                    && self.holds_long()
+                    && here.env.rng.below(2) == 0 =>
             {
                 Step::Pause
             }
@@ -193,6 +201,10 @@ impl Transaction {
 
     pub fn takes_holds(&self) -> bool {
         self.takes_holds
+    }
+
+    pub fn is_moving(&self) -> bool {
+        self.moving_until.is_some()
     }
 
     pub fn only_reads(&self) -> bool {
@@ -313,6 +325,10 @@ impl Transaction {
         }
         record.note_heard(OwnerSet::NONE);
         match op {
+            PeerOp::Apply(_) if self.is_moving() => {
+                self.note_moved(peer.node, peer.answer);
+                self.owners.get(peer.node).has_failed |= !peer.agrees;
+            }
             PeerOp::Install(_) | PeerOp::Accept { .. } => {
                 self.note_installed(peer.node, peer.answer);
                 self.owners.get(peer.node).has_failed |= !peer.agrees;
@@ -365,11 +381,10 @@ fn queued_transactions<'a>(
         Action::Change(_, Change::Transaction(transaction)) => Some(Arc::clone(transaction)),
         _ => None,
     };
-    // A part has its record to itself.
-    let is_part = |it: &Arc<dyn Transact>| parts::verdict_key(&**it).is_some();
+    let is_alone = |it: &Arc<dyn Transact>| parts::verdict_key(&**it).is_some() || it.refers();
     let own = transaction_of(first);
     let followers = first
-        .followers(env, followers * usize::from(!own.iter().any(is_part)))
-        .map_while(move |it| transaction_of(&it).filter(|it| !is_part(it)));
+        .followers(env, followers * usize::from(!own.iter().any(is_alone)))
+        .map_while(move |it| transaction_of(&it).filter(|it| !is_alone(it)));
     own.into_iter().chain(followers)
 }

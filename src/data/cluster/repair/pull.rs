@@ -8,9 +8,10 @@
 //! ```
 //!
 //! Whatever it stores, the source once had as its item. So a pull is no more than a repair that was
-//! delayed. A core has one request in flight, and its keys take turns between two items.
+//! delayed. A core has one request in flight, and its keys take turns between two items. The item of a move
+//! comes the same way, from another key (`moves`).
 
-use super::Repair;
+use super::{Repair, moves};
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::cluster::env::{Call, Env, Lane, PeerAnswer, Stamp};
 use crate::cluster::message::{Answer, Items, PeerOp, PullOp, Refusal, WriteOp};
@@ -26,6 +27,8 @@ use crate::store::{Heat, Resident};
 pub const PIECE_BYTES: usize = 64 << 10;
 /// The pause after a source has failed or was busy.
 const RETRY_MS: u64 = 20;
+/// What an owner has of a key that it lacks.
+const NOTHING: Stamp = (Version::ZERO, Origin(0));
 
 #[derive(Debug, Default)]
 pub(super) struct Pull {
@@ -69,25 +72,34 @@ impl Repair {
                 .local
                 .known(hash, &lack.key)
                 .map(|it| (it.version, it.origin));
+            if lack.source.take_if(|it| own >= Some(it.write)).is_some() {
+                lack.asked.clear();
+                self.stop_receiving(env);
+            }
             let received = env.local.shard().detached_ropes().received_len() as u32;
             let next = match self.pull.receiving.filter(|_| received > 0) {
                 _ if !is_served || own >= Some(lack.wanted) => None,
-                Some(_) if self.is_throttled() => return,
+                // Requests wait for a move.
+                Some(_) if self.is_throttled() && lack.source.is_none() => return,
                 Some((node, item)) => Some((node, item, received)),
-                None => source(env, hash, lack)
-                    .map(|node| (node, own.unwrap_or((Version::ZERO, Origin(0))), 0)),
+                None => (moves::next_owner(env, lack).map(|node| (node, NOTHING, 0)))
+                    .or_else(|| Some((source(env, hash, lack)?, own.unwrap_or(NOTHING), 0))),
             };
             let Some((node, has, received)) = next else {
                 self.stop_receiving(env);
-                replica.outdated_mut().remove_first();
+                if let Some(lack) = replica.outdated_mut().remove_first().filter(|_| is_served) {
+                    moves::give_up(env, replica, lack, env.steady.told());
+                }
                 continue;
             };
-            let op = PeerOp::Pull(PullOp {
-                key: &lack.key,
-                has,
-                received,
-            });
-            match env.push(node, Lane::Bulk, Call::Pull, &op) {
+            let key = lack.pulled_source().map_or(&lack.key, |it| &it.key);
+            env.spans_cores |= !env.is_here(KeyHash::of(key).partition());
+            let lane = match node == env.view.me() {
+                true => Lane::Data,
+                false => Lane::Bulk,
+            };
+            let op = PeerOp::Pull(PullOp { key, has, received });
+            match env.push(node, lane, Call::Pull, &op) {
                 true => self.pull.is_in_flight = true,
                 false => self.pull_failed(env, replica),
             }
@@ -113,21 +125,38 @@ impl Repair {
         op: &PullOp<'_>,
         peer: &PeerAnswer<'_>,
     ) {
-        let hash = KeyHash::of(op.key);
-        let (items, left) = match *peer.answer {
-            Answer::Fetched { items, done, .. } => (items, done),
+        let (items, left, holding) = match *peer.answer {
+            Answer::Fetched {
+                items,
+                done,
+                holding,
+            } => (items, done, holding && peer.agrees),
             Answer::Refused(Refusal::Busy | Refusal::Later) => {
                 return self.pull_failed(here.env, here.replica);
             }
-            _ => (Items(&[]), 0),
+            _ => (Items(&[]), 0, false),
         };
         self.pull.is_in_flight = false;
-        self.charge(here.env, items.0.len());
+        let Some((hash, lack)) = here.replica.outdated_mut().first() else {
+            return;
+        };
+        let key = lack.key.clone();
+        let moved = lack.pulled_source().map(|it| (it.item, it.write));
+        if moved.is_none() {
+            self.charge(here.env, items.0.len());
+        }
         let mut has_progressed = false;
-        for write in items.iter().filter(|write| write.key == op.key) {
+        for piece in items.iter().filter(|write| write.key == op.key) {
+            let attributes = piece.attributes.for_another_value();
+            let write = match moved {
+                Some(stamps) => moves::renamed(piece, stamps, &key, attributes.get()),
+                None => Some(piece),
+            };
+            let Some(write) = write else { continue };
+            let stamp = (piece.version, piece.origin);
             has_progressed |= match op.received > 0 || left > 0 {
-                true => self.take_piece(here, op, (peer.node, &write), left),
-                false => is_stored(self.take_offered(here, hash, &write)),
+                true => self.take_piece(here, op, (peer.node, stamp), (&write, left)),
+                false => self.take_pulled(here, hash, &write),
             };
         }
         if has_progressed && self.is_missing(hash.partition()) {
@@ -136,6 +165,9 @@ impl Repair {
         }
         if !has_progressed && let Some(lack) = here.replica.outdated_mut().get_mut(hash) {
             lack.asked.push(peer.node);
+            if let Some(source) = lack.source.as_mut().filter(|_| holding) {
+                source.lacking.push(peer.node);
+            }
         }
         if !has_progressed || left == 0 {
             self.stop_receiving(here.env);
@@ -149,10 +181,10 @@ impl Repair {
         &mut self,
         here: &mut Here<'_>,
         op: &PullOp<'_>,
-        (source, piece): (NodeIx, &WriteOp<'_>),
-        left: u32,
+        source: (NodeIx, Stamp),
+        (piece, left): (&WriteOp<'_>, u32),
     ) -> bool {
-        let (hash, stamp) = (KeyHash::of(op.key), (piece.version, piece.origin));
+        let (hash, stamp) = (KeyHash::of(piece.key), (piece.version, piece.origin));
         let shard = here.env.local.shard_mut();
         let kind = piece.attributes.collection().and_then(Kind::of_number);
         let Some((kind, value)) = kind.zip(piece.value) else {
@@ -162,11 +194,11 @@ impl Repair {
             // The pieces so far had to make room. The next request starts over.
             return true;
         }
-        self.pull.receiving = Some((source, stamp));
+        self.pull.receiving = Some(source);
         let stub;
-        let write = match shard.receive(op.key, kind, value) {
+        let write = match shard.receive(piece.key, kind, value) {
             // Like any item that does not fit, it counts as evicted.
-            Err(_) => WriteOp::tombstone(op.key, Resident::denial(piece.version)),
+            Err(_) => WriteOp::tombstone(piece.key, Resident::denial(piece.version)),
             Ok(received) if left > 0 || received == 0 => return received > 0,
             Ok(_) => {
                 stub = shard.detached_ropes_mut().complete_received(stamp);
@@ -176,12 +208,18 @@ impl Repair {
                 }
             }
         };
-        is_stored(self.take_offered(here, hash, &write))
+        self.take_pulled(here, hash, &write)
     }
-}
 
-fn is_stored(answer: Answer<'_>) -> bool {
-    matches!(answer, Answer::Stored { .. })
+    /// Returns whether it has stored the write. That of a move is a client's, and no copy that a full node may decline.
+    fn take_pulled(&mut self, here: &mut Here<'_>, hash: KeyHash, write: &WriteOp<'_>) -> bool {
+        let lack = here.replica.outdated_mut().get_mut(hash);
+        let answer = match lack.is_some_and(|it| it.source.is_some()) {
+            true => here.replica.take_in(here.env, hash, write, here.now),
+            false => self.take_offered(here, hash, write),
+        };
+        matches!(answer, Answer::Stored { .. })
+    }
 }
 
 /// Serves a [`PeerOp::Pull`].

@@ -490,6 +490,10 @@ impl Replica {
         self.holds.end(hash, stamp);
         match self.take_in(env, hash, write, now) {
             Answer::Stored { .. } | Answer::Stale { .. } => {}
+            refusal if write.source().is_some() => {
+                self.outdated.ask_again(hash);
+                return refusal;
+            }
             Answer::Refused(Refusal::Pulling) if self.give_up_patch(env, hash, op, now) => {}
             refusal => return refusal,
         }

@@ -100,6 +100,9 @@ impl Shard {
                 Form::Rope(stored(rope))
             }));
         };
+        if patch::referred_key(value).is_some() {
+            return None;
+        }
         if attributes.is_string_patch() {
             return self.patch_string(write, (value, head, *expires_at), old?);
         }

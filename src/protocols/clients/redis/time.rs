@@ -32,6 +32,8 @@ pub struct Moment {
     pub has_looked: bool,
     /// Whether a transaction runs again, now that it has working memory.
     pub is_retry: bool,
+    /// Whether a large item is to move [by reference](crate::commands::moves) instead.
+    pub may_refer: bool,
     /// Whether keys of any slots can commit together. Beside release 0.11.0 they cannot.
     pub spans_slots: bool,
     pub multi: Multi,
@@ -49,6 +51,7 @@ impl Moment {
             script_cpu_limit: context.settings.script_cpu_limit,
             has_looked: false,
             is_retry: false,
+            may_refer: false,
             spans_slots: context.view.all_speak(HOLDS),
             multi: context.settings.multi,
         }
@@ -66,6 +69,7 @@ impl Moment {
             script_cpu_limit: ScriptCpuLimit::Auto,
             has_looked: false,
             is_retry: false,
+            may_refer: false,
             spans_slots: false,
             multi: Multi::Atomic,
         }

@@ -518,7 +518,8 @@ fn a_partition_is_not_held_while_a_rope_finds_the_pull_queue_full() {
     }
     let queue = pair.nodes[0].replica.outdated_mut();
     for key in (0..u64::MAX).map(u64::to_le_bytes) {
-        if !queue.add(KeyHash::of(&key), &key, (Version::at(NOW), Origin(1))) {
+        let write = WriteOp::tombstone(&key, crate::store::Resident::denial(Version::at(NOW)));
+        if !queue.add(KeyHash::of(&key), &write) {
             break;
         }
     }

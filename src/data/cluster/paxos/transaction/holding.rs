@@ -2,12 +2,12 @@
 //!
 //! | in its way is | the group |
 //! |---|---|
-//! | the hold of a large transaction's part | lets the others in its record's queue pass, and then asks for that key before any other |
-//! | a hold of another record | moves to the [shared record](SHARED_RECORD), unless it is there or is a part |
+//! | the hold of a large transaction's part, or of a move | lets the others in its record's queue pass, and then asks for that key before any other |
+//! | a hold of another record | moves to the [shared record](SHARED_RECORD), unless it is there, or is a part or a move |
 //! | any other hold | asks again at once for a part of a turn, and then gives way |
 //! | a write, or a key that is kept free for one | asks again, and after a few tries insists, which keeps new writes away |
 //!
-//! Only the shared record's group and the parts of large transactions wait for other records while they hold keys. Both give
+//! Only the shared record's group, parts and moves wait for other records while they hold keys. All give
 //! way, so there is no deadlock.
 
 use super::Transaction;
@@ -36,11 +36,12 @@ impl Transaction {
         let (proposer, record) = (&self.proposer, &self.proposer.register);
         let (home, call) = (record.hash().partition(), proposer.call(here.env));
         let promises = proposer.phase() == Phase::Prepare;
-        self.takes_holds |= here.env.view.all_speak(HOLDS) || !self.keys.are_all_in(home);
+        self.takes_holds |=
+            here.env.view.all_speak(HOLDS) || !self.keys.are_all_in(home) || self.refers();
         let hold = HoldOp {
             home,
             may_write: false,
-            is_staged: self.is_part(),
+            is_staged: self.holds_long(),
         };
         let ask = Ask {
             role: Role::KeyOfTransaction,
@@ -170,7 +171,7 @@ impl Transaction {
         for member in &self.members {
             contended.iter().for_each(|&it| member.note_contended(it));
         }
-        let may_move = !contended.is_empty() && home != SHARED_RECORD && !self.is_part();
+        let may_move = !contended.is_empty() && home != SHARED_RECORD && !self.holds_long();
         if may_move && let Some(step) = self.leave_record() {
             return Some(step);
         }

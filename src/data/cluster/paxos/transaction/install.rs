@@ -41,6 +41,7 @@ impl Transaction {
             && !self.record.is_empty()
             && !self.renews
             && self.renewals.is_none()
+            && self.moving_until.is_none()
             && owners.len > 1
             && (self.keys.iter()).all(|it| it.is_unanimous() && is_beside(it.register.targets()))
     }
@@ -63,6 +64,11 @@ impl Transaction {
         self.written.clear();
         self.written_version = self.proposer.register.ballot();
         let record = std::mem::take(&mut self.record);
+        if self.moving_until.is_some() {
+            self.ask_to_move(here, Installs(&record));
+            self.record = record;
+            return self.after_installing(here, first);
+        }
         for op in Installs(&record).entries() {
             match op {
                 PeerOp::Install(op) => self.install_key(here, op),
@@ -127,7 +133,12 @@ impl Transaction {
         }
         let hash = KeyHash::of(write.key);
         for (_, owner) in targets.among(whom) {
-            if here.env.is_local(owner, hash) {
+            if here.env.is_local(owner, hash) && self.is_moving() {
+                self.note_moved(
+                    owner,
+                    &here.replica.take_in(here.env, hash, write, here.now),
+                );
+            } else if here.env.is_local(owner, hash) {
                 let answer = store_here(here, hash, op, write);
                 self.note_installed(owner, &answer);
             } else if here.env.push(owner, Lane::Data, call, op) {
@@ -156,8 +167,11 @@ impl Transaction {
         if std::mem::take(&mut self.is_mid_answer) {
             return Step::Wait;
         }
+        let is_installed = self.written.iter().all(|it| self.owners.have_stored(it));
+        if let Some(step) = self.after_asking_to_move(here, first, is_installed) {
+            return step;
+        }
         let (owners, written) = (&self.owners, &self.written);
-        let is_installed = written.iter().all(|it| owners.have_stored(it));
         // Some keys may have no quorum, while the others still spread.
         let is_open = |it: &Targets| !owners.have_stored(it) && owners.may_store(here.env, it);
         if !is_installed && written.iter().any(is_open) {
@@ -171,7 +185,10 @@ impl Transaction {
         }
         self.proposer.contention.note(Setback::Interrupted);
         match is_installed && self.finishes {
-            true => Step::Ask(Phase::Start),
+            true => {
+                self.finished_writes = Some(self.written_version);
+                Step::Ask(Phase::Start)
+            }
             false => self.proposer.await_base(),
         }
     }

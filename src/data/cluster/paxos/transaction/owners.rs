@@ -15,6 +15,8 @@ pub(super) struct Owner {
     pub owed: u32,
     /// Whether it may lack one of the writes.
     pub has_failed: bool,
+    /// Whether that is because it is pulling an item.
+    pub is_pulling: bool,
     /// Whether it does not hold one of their partitions.
     pub is_copying: bool,
     /// Whether it is too far behind to keep the lines of keys.
@@ -36,7 +38,11 @@ impl Owners {
 
     pub fn begin_round(&mut self) {
         for owner in &mut self.0 {
-            (owner.owed, owner.has_failed, owner.is_copying) = (0, false, false);
+            *owner = Owner {
+                node: owner.node,
+                is_behind: owner.is_behind,
+                ..Owner::default()
+            };
         }
     }
 
@@ -47,7 +53,11 @@ impl Owners {
     }
 
     pub fn is(&self, node: NodeIx, is_so: impl Fn(&Owner) -> bool) -> bool {
-        self.0.iter().any(|it| it.node == node && is_so(it))
+        self.any(|other, it| other == node && is_so(it))
+    }
+
+    pub fn any(&self, is_so: impl Fn(NodeIx, &Owner) -> bool) -> bool {
+        self.0.iter().any(|it| is_so(it.node, it))
     }
 
     /// Whether a quorum of these owners has stored all writes.

@@ -33,17 +33,31 @@ impl Transaction {
         (self.members.first()).is_some_and(|it| verdict_key(&**it).is_some())
     }
 
+    /// Whether its holds may last for seconds, so that others stand aside and spare it.
+    pub(super) fn holds_long(&self) -> bool {
+        self.is_part() || self.refers()
+    }
+
+    /// Whether the coordinator of the newest record may still be at work.
+    pub(super) fn is_spared(&self, here: &Here<'_>) -> bool {
+        self.proposer.register.newest().is_some_and(|it| {
+            let age_ms = here.now.0.saturating_sub(it.version.stamped_at().0);
+            here.env.spares(it.origin, age_ms)
+        })
+    }
+
     /// Whether the record of the Accept round is this part's own.
     pub(super) fn is_staging(&self) -> bool {
         self.is_part() && !self.renews
     }
 
-    /// The beginning of the record, which is empty unless this is a part.
+    /// The beginning of the record. If the holds last long, it also ends those of the keys that it does not write.
     pub(super) fn begin_record(&self, here: &Here<'_>) -> Vec<u8> {
-        let mut record = Vec::new();
+        let (mut record, ballot) = (Vec::new(), self.proposer.register.ballot());
         if let Some(key) = self.members.first().and_then(|it| verdict_key(&**it)) {
-            let ballot = self.proposer.register.ballot();
             PeerOp::Finish { key, ballot }.encode(&mut record);
+        }
+        if self.holds_long() {
             for it in self.keys.iter().filter(|it| !it.has_write()) {
                 let (key, ballot) = (&it.name, (ballot, here.env.origin_for(it.register.hash())));
                 PeerOp::Withdraw { key, ballot }.encode(&mut record);
@@ -86,10 +100,7 @@ impl Transaction {
         first: &Request<'_>,
         (staged, key): (Installs<'_>, &[u8]),
     ) -> Step {
-        let is_spared = self.proposer.register.newest().is_some_and(|it| {
-            let age_ms = here.now.0.saturating_sub(it.version.stamped_at().0);
-            here.env.spares(it.origin, age_ms)
-        });
+        let is_spared = self.is_spared(here);
         let guess = match is_spared {
             false if planted(Mutation::AbortWithoutVerdict) => Some(false),
             _ => planted(Mutation::InstallWithoutVerdict).then_some(true),

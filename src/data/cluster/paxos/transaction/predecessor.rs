@@ -65,6 +65,9 @@ impl Transaction {
             let has_holds = self.takes_holds && self.proposer.unconfirmed().is_some();
             return has_holds.then(|| self.supersede(here, first, Vec::new()));
         }
+        if let Some(step) = self.avoid_move(here, first, Installs(&live)) {
+            return Some(step);
+        }
         if self.proposer.register.survey().is_undecidable {
             return Some(self.evict_writes(here, first, Installs(&live)));
         }
@@ -80,9 +83,12 @@ impl Transaction {
     fn is_installed(&self, env: &Env, record: Installs<'_>) -> bool {
         let is_stored = |InstallOp { write, .. }: InstallOp<'_>| {
             let register = self.keys.get(write.key).map(|it| &it.register);
-            register.is_some_and(|it| {
-                it.stamp() >= Some((write.version, write.origin)) && it.suffices(it.survey().have)
-            })
+            // Finishers that each commit the record again before the other retires it would go on for ever.
+            self.finished_writes == Some(write.version)
+                || register.is_some_and(|it| {
+                    it.stamp() >= Some((write.version, write.origin))
+                        && it.suffices(it.survey().have)
+                })
         };
         let register = &self.proposer.register;
         let version = register.newest().map_or(Version::ZERO, |it| it.version);

@@ -1,10 +1,10 @@
 //! Runs a group of transactions on what the owners have reported, and makes their commit record.
 
-use super::Transaction;
 use super::unheld::Due;
+use super::{Transaction, moving};
 use crate::bytes::Reader;
 use crate::cluster::env::Best;
-use crate::cluster::message::{Items, WriteOp};
+use crate::cluster::message::{Installs, Items, WriteOp};
 use crate::cluster::paxos::delegation::REQUEST_BYTES_MAX;
 use crate::cluster::paxos::deltas::delta_of;
 use crate::cluster::paxos::group::Outcomes;
@@ -229,6 +229,7 @@ impl Transaction {
         first: &Request<'_>,
         record: Vec<u8>,
     ) -> Step {
+        self.moving_until = moving::deadline(here.env, Installs(&record));
         self.record = record;
         if planted(Mutation::NoRecord) {
             return self.install(here, first);

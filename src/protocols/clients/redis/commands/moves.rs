@@ -3,9 +3,10 @@
 use super::collection::{count_reply, is};
 use super::connection::database;
 use crate::clients::keyspace::keys::check;
-use crate::clients::redis::execution::Lookup;
+use crate::clients::redis::execution::by_reference::{no_such_key, reply};
 use crate::clients::redis::execution::procedure::{Item, Key, Keys, Needs, Running};
-use crate::clients::redis::reply::{Error, OK};
+use crate::clients::redis::execution::{Lookup, by_reference};
+use crate::clients::redis::reply::Error;
 use crate::clients::redis::time::Moment;
 use crate::clock::Version;
 use crate::commands::Event;
@@ -16,18 +17,14 @@ const PUTS_MAX: usize = 4;
 
 /// RENAME and RENAMENX
 ///
-/// The source is taken first. If it were copied first, two renames could both succeed, and a
+/// Beside release 0.11.0 its changes are separate writes. The source is taken first. If it were copied first, two renames could both succeed, and a
 /// concurrent delete could be undone. But a [bulky](Moment::bulky_bytes) item can keep its owners too busy to
 /// store or restore it in time. So that leaves its source only once the destination has a copy.
 pub fn rename(mut keys: Keys<'_>) -> Running<'_> {
     Box::pin(async move {
         let args = keys.args();
         let replaces = is(args.get(0), "RENAME");
-        let reply = |is_moved: bool| match replaces {
-            true => Ok(OK.to_vec()),
-            false => Ok(count_reply(is_moved.into())),
-        };
-        let no_such_key = || Error::new("no such key");
+        let reply = |is_moved| Ok(reply(args, is_moved));
         check(&keys.database.unwrap_or_default(), args.get(2))?;
         if !replaces || args.get(1) == args.get(2) {
             match &keys.look_at(1..3).await?[..] {
@@ -152,8 +149,8 @@ async fn take(keys: &mut Keys<'_>, bytes_max: usize) -> Result<Option<Item>, Err
         let Some(present) = lookup.present else {
             return Ok((None, None));
         };
+        check_source(present, &lookup.moment)?;
         Item::check_size(present.size(), copied_bytes_max)?;
-        check_limit(present, &lookup.moment)?;
         let remove = || Made::default().announcing(Event::RenameFrom);
         let item = Item::within(present, copied_bytes_max)?;
         Ok(((present.size() <= bytes_max).then(remove), Some(item)))
@@ -161,15 +158,17 @@ async fn take(keys: &mut Keys<'_>, bytes_max: usize) -> Result<Option<Item>, Err
     keys.change_with(Needs::Copy, 1, take).await
 }
 
-/// Refuses an item from before its limit was lowered, which no key would take again.
-fn check_limit(item: Present<'_>, moment: &Moment) -> Result<(), Error> {
+/// Refuses an item from before its limit was lowered, which no key would take again, and one that is to move by reference.
+fn check_source(item: Present<'_>, moment: &Moment) -> Result<(), Error> {
     let bytes_max = match item.attributes.is_collection() {
         true => moment.collection_bytes_max.max(moment.value_bytes_max),
         false => moment.value_bytes_max,
     } as usize;
     match item.size() {
-        bytes if bytes > bytes_max => Err(Error::too_large(bytes, bytes_max)),
-        _ => Ok(()),
+        bytes if bytes > bytes_max => {
+            Err(Error::too_large(bytes, bytes_max).after("nothing was changed"))
+        }
+        _ => by_reference::check(item, moment),
     }
 }
 
@@ -193,6 +192,13 @@ pub fn copy(mut keys: Keys<'_>) -> Running<'_> {
         }
         if args.get(1) == args.get(2) && destination.database.is_none() {
             return Err(Error::new("source and destination objects are the same"));
+        }
+        if keys.moment.may_refer {
+            let check = |lookup: &Lookup<'_>| {
+                let checked = (lookup.present).map(|it| check_source(it, &lookup.moment));
+                checked.transpose().map(|_| (None, ()))
+            };
+            keys.change_with(Needs::Stub, 1, check).await?;
         }
         let is_copied = match &keys.read(1..2).await?[0] {
             Some(item) => put(&mut keys, destination, item, replaces).await?,

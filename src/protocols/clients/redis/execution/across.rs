@@ -13,7 +13,7 @@ use super::procedure::{
     Extent, Item, Items, Keys, Keyspace, Procedure, Running, Visit, working_bytes,
 };
 use super::transaction::slot;
-use super::{Call, Called, Steps, job, query};
+use super::{Call, Called, Steps, by_reference, job, query};
 use crate::budget::ConnectionBudget;
 use crate::budget::working::{self, COUNTED_BYTES_MIN};
 use crate::clients::job::{Boxed, IfOverBudget};
@@ -76,9 +76,35 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
                 )
                 .await
             };
-            match in_slot(commit, moment, working_memory.as_ref(), steps).await {
-                // An item that no record can take moves in steps.
-                Err(error) if error.is_too_large() && command.moves_item() => {}
+            let (may_refer, memory) = (
+                command.moves_item() && moment.spans_slots,
+                working_memory.as_ref(),
+            );
+            let mut reply = in_slot(
+                &commit,
+                Moment {
+                    may_refer,
+                    ..moment
+                },
+                memory,
+                steps,
+            )
+            .await;
+            let is_large = reply == Err(by_reference::is_large());
+            if is_large || may_refer && reply.as_ref().is_err_and(Error::is_beyond_work_limit) {
+                memory.iter().for_each(|it| it.shrink_to(0));
+                reply = by_reference::run(args.get(), database, steps).await;
+            }
+            // A record may take an item that is flat, and too large with an index.
+            if is_large && reply.as_ref().is_err_and(Error::is_too_large) {
+                let copied = in_slot(&commit, moment, memory, steps).await;
+                if !copied.as_ref().is_err_and(Error::is_too_large) {
+                    reply = copied;
+                }
+            }
+            match reply {
+                // Beside release 0.11.0, an item that no record can take moves in steps.
+                Err(error) if error.is_too_large() && command.moves_item() && !may_refer => {}
                 reply => {
                     return reply.map(|it| steps.pipeline.responses.bytes.extend_from_slice(&it));
                 }

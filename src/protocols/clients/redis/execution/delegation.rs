@@ -44,7 +44,9 @@ pub fn begin(out: &mut Vec<u8>, kind: Delegated, resp: Resp, moment: &Moment) {
         kind as u8,
         (resp == Resp::V3).into(),
         scripts as u8,
-        u8::from(moment.has_looked) | u8::from(moment.spans_slots) << 1,
+        u8::from(moment.has_looked)
+            | u8::from(moment.spans_slots) << 1
+            | u8::from(moment.may_refer) << 2,
     ]);
     let cpu_micros = match moment.script_cpu_limit {
         ScriptCpuLimit::Auto => u64::MAX,
@@ -78,6 +80,7 @@ pub fn read_beginning(reader: &mut Reader<'_>) -> Result<(u8, Resp, Moment), Mal
         scripts: *SCRIPTS.get(usize::from(scripts)).ok_or(Malformed)?,
         has_looked: flags & 1 != 0,
         is_retry: false,
+        may_refer: flags & 4 != 0,
         spans_slots: flags & 2 != 0,
         multi: Multi::Atomic,
     };

@@ -20,6 +20,7 @@
 //! | [`plan`] | atomic execution on one key |
 //! | [`dispatch`] | a request on the drafts of a transaction or script |
 //! | [`draft`] | a key's value while commands change it |
+//! | [`by_reference`] | moves and copies of large items |
 //! | [`procedure`] | what the function of a command across keys gets |
 //! | [`delegation`] | the request for a change that an owner computes |
 //! | [`combined`] | one reply for several keys |
@@ -38,6 +39,7 @@ pub mod across;
 mod admission;
 mod answer;
 mod array;
+pub mod by_reference;
 pub mod call;
 pub mod combined;
 pub mod command;
