@@ -107,7 +107,10 @@ impl Coroutine {
                 .set_compiler(Compiler::new().set_debug_level(0))
                 .call(())?;
             let thread = lua.create_thread(function)?;
-            Ok((thread, Interpreter::of(lua)?))
+            let interpreter = Interpreter::of(lua)?;
+            // In a coroutine, Luau's shortcuts would bypass the prelude's `pcall` and `xpcall`.
+            interpreter.lua.globals().set_safeenv(false);
+            Ok((thread, interpreter))
         };
         let (thread, interpreter) = make().map_err(internal)?;
         Ok(Self {
