@@ -4,7 +4,7 @@
 //! |---|---|
 //! | the hold of a large transaction's part, or of a move | lets the others in its record's queue pass, and then asks for that key before any other |
 //! | a hold of another record | moves to the [shared record](SHARED_RECORD), unless it is there, or is a part or a move |
-//! | any other hold | asks again at once for a part of a turn, and then gives way |
+//! | any other hold | asks again at once for half a turn, and then gives way |
 //! | a write, or a key that is kept free for one | asks again, and after a few tries insists, which keeps new writes away |
 //!
 //! Only the shared record's group, parts and moves wait for other records while they hold keys. All give
@@ -176,9 +176,7 @@ impl Transaction {
             return Some(step);
         }
         let since = *self.blocked_since.get_or_insert(now);
-        // A hold of this record is about to be installed, or else waits for a turn that these tries would take.
-        let wait_ms = TURN_MS / if contended.is_empty() { 10 } else { 2 };
-        if now.since(since) < wait_ms + here.env.late_ms() {
+        if now.since(since) < TURN_MS / 2 + here.env.late_ms() {
             return None;
         }
         // That hold may need this record's turn in order to end, and the key may be a follower's.
