@@ -443,6 +443,8 @@ fn a_healthy_cluster_refuses_no_transaction_and_shows_none_in_part() {
 
 #[test]
 fn the_keys_of_a_lost_coordinator_are_free_within_half_a_second() {
+    // The default. A shorter one than the half second would fail the requests that wait within the law.
+    crate::world::PEER_TIMEOUT.set(1_000);
     for seed in seeds(30) {
         let mut clients =
             Clients::new(seed, 3 + seed as usize % 3, Some(Consistency::One)).unwrap();
@@ -459,7 +461,7 @@ fn the_keys_of_a_lost_coordinator_are_free_within_half_a_second() {
         (0..KEYS / 2).for_each(|it| clients.begin(2, vec![2 * it, 2 * it + 1], 2));
         run(&mut clients.world, 500);
         clients.collect();
-        let late = clients.history[first..first + KEYS]
+        let late = clients.history[first..]
             .iter()
             .find(|it| it.ended.is_none());
         assert!(late.is_none(), "seed {seed}: {late:?}");

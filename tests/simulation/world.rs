@@ -55,6 +55,8 @@ thread_local! {
         Placement::Hash => usize::MAX,
         Placement::Slots => 1,
     });
+    /// The peer timeout in ms of the nodes that this thread starts. It is shortened like the heartbeat, which turns are not.
+    pub static PEER_TIMEOUT: Cell<u64> = const { Cell::new(PEER_TIMEOUT_MS) };
     /// The results of `crowd_keys`, by the number of partitions and of keys.
     static CROWDED: RefCell<BTreeMap<(usize, usize), Keys>> = RefCell::default();
 }
@@ -529,7 +531,7 @@ pub fn core_config(cores: CoreCount, core: CoreId, settings: &WorldSettings) -> 
         hint_replay_ms: 100,
         sync_interval_ms: settings.sync_interval_ms,
         sync_interval_ms_max: NEVER_MS,
-        patience_ms: PEER_TIMEOUT_MS,
+        patience_ms: PEER_TIMEOUT.get(),
         ack_window_ms: ACK_WINDOW_MS,
         promises_kept: PROMISES_KEPT,
         turn_ms: TURN_MS,
@@ -1114,7 +1116,7 @@ impl World {
         let timeout = Event::Timeout {
             envelope: envelope.clone(),
         };
-        self.schedule(PEER_TIMEOUT_MS, timeout);
+        self.schedule(PEER_TIMEOUT.get(), timeout);
         if envelope.lane == Lane::Bulk as u8 && self.cannot_repair.contains(&envelope.from) {
             return;
         }

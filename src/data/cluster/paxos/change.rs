@@ -229,6 +229,8 @@ impl KeyChange {
             _ if register.may_suffice(register.proofs(), slow) && !is_denied => Step::Wait,
             _ if is_told => Step::Ask(Phase::Confirm),
             OwnerSet::NONE => proposer.again(),
+            // The hold that has refused it ends sooner than the wait for a frozen owner.
+            _ if register.awaits_only_stalled(here.env) => proposer.again(),
             _ => Step::Wait,
         }
     }
