@@ -81,6 +81,7 @@ struct Race {
     stopped: Vec<usize>,
     promises_kept: usize,
     turn_ms: u64,
+    patience_ms: u64,
     eviction: EvictionPolicy,
     /// Whether the nodes are in three zones, in turn.
     has_zones: bool,
@@ -121,6 +122,7 @@ impl Race {
             stopped: Vec::new(),
             promises_kept,
             turn_ms,
+            patience_ms: 8_000,
             eviction: EvictionPolicy::default(),
             has_zones: seed / 4 % 2 == 1,
             protocol: PROTOCOL,
@@ -188,7 +190,7 @@ impl Race {
 
     fn node_with(&self, node: usize, view: Arc<View>) -> Coordinator {
         let config = Config {
-            patience_ms: 8_000,
+            patience_ms: self.patience_ms,
             promises_kept: self.promises_kept,
             turn_ms: self.turn_ms,
             read_change: lists::read_change,
@@ -420,8 +422,9 @@ impl Race {
                 .and_then(VecDeque::pop_front);
             self.flights.extend(next.map(|next| ((from, to), next)));
         } else {
-            flight.bytes = self.handle_frame(to, &flight.bytes);
-            (flight.is_served, flight.slowness) = (true, 1);
+            let answers = self.handle_frame(to, &flight.bytes);
+            crate::trace::frame(self.now.0, (from, to), &flight.bytes, &answers);
+            (flight.bytes, flight.is_served, flight.slowness) = (answers, true, 1);
             self.flights.insert((from, to), flight);
         }
     }

@@ -37,6 +37,8 @@ const HISTORIES: usize = 30;
 const READ_HISTORIES: usize = 15;
 const OPERATIONS: usize = 12;
 const CLIENTS: usize = 4;
+/// How many operations a node may run beside those of clients.
+const OWN_OPERATIONS_MAX: usize = 50;
 /// How many frames and answers travel while no time passes.
 const DELIVERIES_MAX: usize = 20_000;
 /// The replies are numbered from here on, apart from those of attempts.
@@ -529,6 +531,9 @@ impl Lists {
 
     pub fn collect(&mut self) {
         self.race.collect();
+        let waiting_max = self.open.len() + OWN_OPERATIONS_MAX;
+        let piles_up = self.race.nodes.iter().any(|it| it.waiting() > waiting_max);
+        assert!(!piles_up, "a node's own operations pile up");
         for (reply, batch) in std::mem::take(&mut self.race.returned) {
             let number = reply - self.replies;
             let Open {
@@ -812,12 +817,29 @@ fn race(kind: &'static str, seed: u64, transacts: bool) -> Result<(), Broken> {
     }
     (0..HISTORIES + usize::from(transacts) * READ_HISTORIES)
         .try_for_each(|number| lists.history(number, transacts))?;
+    // A history of failures would prove little. Keys on all nodes need more frames, and so meet more of the lost ones.
+    let known_per_failure = match lists.spread {
+        Spread::Anywhere => 2,
+        _ => 4,
+    };
     match lists.outcomes {
-        [known, unknown] if unknown * 4 > known => {
+        [known, unknown] if unknown * known_per_failure > known => {
             Err(format!("{unknown} operations have failed, and {known} not"))
         }
         _ => Ok(()),
     }
+}
+
+/// In this seed the finishers of one record outbid each other, and have long to learn what has become of their writes.
+#[test]
+fn the_finishers_of_a_record_do_not_pile_up() {
+    let mut lists = Lists::new(8, 0);
+    let race = &mut lists.race;
+    race.patience_ms *= 3;
+    race.nodes = Vec::from_iter((0..NODES).map(|node| race.empty_node(node)));
+    race.bootstrap();
+    (lists.kind, lists.spread) = ("string", Spread::Anywhere);
+    assert_eq!((0..15).try_for_each(|it| lists.history(it, true)), Ok(()));
 }
 
 #[test]

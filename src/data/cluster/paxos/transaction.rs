@@ -291,8 +291,10 @@ impl Transaction {
         if self.renewals.is_none() && !planted(Mutation::WithdrawLostProposal) {
             self.keys.set_promised(OwnerSet::NONE);
         }
+        // A record without keys is simply made again. If it inquired, each request to finish it would start one more.
+        let has_effect = !self.renews && self.keys.len() > 0;
         // A transaction that only rewrites its keys has yet to tell the owners their bases.
-        let changes = !self.renews && (self.proposer.may_inquire(env) || !self.only_reads);
+        let changes = has_effect && (self.proposer.may_inquire(env) || !self.only_reads);
         self.proposer.after_split(env, changes)
     }
 
