@@ -328,7 +328,7 @@ impl Deadlines {
     }
 
     #[inline]
-    fn now_ms(&self) -> u64 {
+    pub fn now_ms(&self) -> u64 {
         let swept_ms = self.now_ms.get();
         match self.pause.get() {
             None => swept_ms,

@@ -69,3 +69,25 @@ fn a_node_that_was_left_behind_reads_through_the_others_until_it_keeps_up() {
     });
     until("it has kept up", || cluster.metric(FROZEN, "Behind") == 0);
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_node_that_thaws_leaves_no_healthy_owner_behind() {
+    let cluster = Cluster::start(3, &[LISTENS, ("HYPERCACHE_PEER_TIMEOUT", "1s")]);
+    let mut writer = Client::of(cluster.node(0));
+    let signal = |node, signal| cluster.node(node).signal(signal);
+    assert_eq!(writer.ask("SET key old"), "OK");
+    // The write leaves as soon as its node runs again, and before that has looked at its deadlines.
+    let failures = cluster.metric(1, "PeerFailures");
+    signal(0, libc::SIGSTOP);
+    writer.send("SET key new\r\n");
+    assert_eq!(Client::of(cluster.node(1)).ask("SET other 1"), "OK");
+    until(
+        "it has been frozen for longer than the peer timeout",
+        || cluster.metric(1, "PeerFailures") > failures,
+    );
+    signal(0, libc::SIGCONT);
+    assert_eq!(writer.reply(), "OK");
+    assert_eq!(writer.ask("SET key newer"), "OK");
+    assert_eq!(cluster.metric(0, "PeerFailures"), 0);
+}

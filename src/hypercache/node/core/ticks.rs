@@ -65,9 +65,7 @@ impl Core {
         self.env.meter.note_late_piece(expected);
         // Needed even without peers: a request to one that left may still wait for its deadline.
         let now = self.env.now();
-        for deadlines in self.peers.deadlines() {
-            deadlines.sweep(self.env.uptime_ms());
-        }
+        self.peers.sweep(expected.elapsed());
         self.env.cluster.borrow_mut().tick(now);
         self.peers.tick();
         self.env.after_cluster();

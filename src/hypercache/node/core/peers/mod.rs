@@ -9,7 +9,7 @@ mod tasks;
 pub use links::address_of;
 pub use tasks::{PeerTasks, Replies};
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -37,6 +37,9 @@ const IDLE_CALLS_MAX: usize = 2;
 /// A TLS handshake with a peer may take this long, even if requests may not. It waits for its turn
 /// there; nodes under load that gave up early would begin again and again, and lose each other.
 const PEER_HANDSHAKE: Duration = Duration::from_secs(2);
+
+/// At most so much of a late tick counts against peers.
+const LATE_TICK_MAX: Duration = Duration::from_millis(50);
 
 /// How one thread connects to other nodes.
 pub fn dialing(
@@ -68,6 +71,8 @@ pub struct Peers {
     calls: PeerCalls,
     bulk_calls: PeerCalls,
     answer_budget: Rc<CoreBudget>,
+    /// The uptime at the last sweep, and the clock of the deadlines then.
+    swept_ms: Cell<(u64, u64)>,
 }
 
 impl Peers {
@@ -85,6 +90,7 @@ impl Peers {
             bulk_calls: PeerCalls::new(&bulk_dialing, steering, IDLE_CALLS_MAX),
             dialing,
             bulk_dialing,
+            swept_ms: Cell::default(),
             answer_budget: Rc::new(CoreBudget::new(Arc::clone(&env.node.peer_answers))),
         })
     }
@@ -113,6 +119,18 @@ impl Peers {
 
     pub fn deadlines(&self) -> [&Rc<Deadlines>; 2] {
         [&self.dialing.deadlines, &self.bulk_dialing.deadlines]
+    }
+
+    /// Ends the calls that are overdue, in a tick that is so `late`. Their time stops while this core stands still. Otherwise
+    /// it would give up healthy owners after a freeze, and acknowledge writes that their reads then miss.
+    pub fn sweep(&self, late: Duration) {
+        let (uptime_ms, (last_ms, clock_ms)) = (self.env.uptime_ms(), self.swept_ms.get());
+        let stood_ms = late.saturating_sub(LATE_TICK_MAX).as_millis() as u64;
+        let clock_ms = clock_ms + (uptime_ms - last_ms).saturating_sub(stood_ms);
+        // The deadlines of an idle core read the time themselves.
+        let clock_ms = clock_ms.max(self.dialing.deadlines.now_ms());
+        self.swept_ms.set((uptime_ms, clock_ms));
+        self.deadlines().iter().for_each(|it| it.sweep(clock_ms));
     }
 
     pub fn tick(&self) {
