@@ -472,6 +472,28 @@ fn the_keys_of_a_lost_coordinator_are_free_within_half_a_second() {
 }
 
 #[test]
+fn a_node_that_freezes_while_another_is_behind_holds_up_no_key_for_long() {
+    crate::world::PEER_TIMEOUT.set(1_000);
+    for seed in seeds(30) {
+        let mut clients = Clients::new(seed, 3, Some(Consistency::One)).unwrap();
+        clients.fill().unwrap();
+        for frozen in [2, 1] {
+            clients.world.pause(frozen);
+            let first = clients.history.len();
+            (0..KEYS / 2).for_each(|it| clients.begin(0, vec![2 * it, 2 * it + 1], 2));
+            run(&mut clients.world, 1 + seed % 12);
+            (0..KEYS).for_each(|key| clients.begin(0, vec![key], 0));
+            run(&mut clients.world, 500);
+            clients.collect();
+            let late = (clients.history[first..].iter()).find(|it| it.ended.is_none());
+            assert!(late.is_none(), "seed {seed}, node {frozen}: {late:?}");
+            clients.world.resume(frozen);
+            run(&mut clients.world, 300);
+        }
+    }
+}
+
+#[test]
 fn faults_of_holds_are_found() {
     use hypercache_data::mutation::Mutation;
 

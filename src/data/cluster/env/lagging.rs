@@ -13,7 +13,7 @@
 //! A notice that stays unconfirmed also goes [through other peers](super::relays).
 //!
 //! That adds work, so load alone must leave nobody behind. An owner is excused for the bytes that it was
-//! sent, and for delays that most peers have too. And only a minority is ever left behind for being late.
+//! sent, and for delays that most peers have too. And only a minority is left behind for being late, unless they are silent.
 
 use super::Env;
 use super::links::{Call, Lane};
@@ -31,6 +31,8 @@ const STEP_MS_MAX: u64 = 25;
 pub const DELAY_MS: u64 = 20;
 /// A wait is a stall once it is this much longer than a late frame.
 const STALL_MS: u64 = 50;
+/// An owner that causes such a wait is left behind even if others are, because transactions hold keys meanwhile.
+const SILENT_MS: u64 = 200;
 /// An owner that causes a delay after a tour has lapsed has most likely caused that too. The delay counts so much longer.
 pub const LAPSE_MS: u64 = 25;
 /// How much longer a responsive owner has to confirm a notice.
@@ -99,7 +101,9 @@ impl Env {
         for link in &mut self.peers.links {
             any_is_late |= link.latency.check(self.steady.now(), self.peers.late_ms);
         }
-        let latencies = self.peers.links.iter().map(|link| &link.latency);
+        // The stall of a peer that is behind excuses no other.
+        let awaited = self.peers.links.iter().filter(|link| link.lag.is_awaited());
+        let latencies = awaited.map(|link| &link.latency);
         self.peers.peak_ms = latency::peak_ms(latencies, &mut self.peers.scratch);
         any_is_late
     }
@@ -199,7 +203,7 @@ impl Env {
         for node in (0..self.peers.links.len()).map(|index| NodeIx(index as u16)) {
             let waited_ms = waits.get(node.index()).copied();
             let waited_ms = waited_ms
-                .filter(|&ms| ms > 0 && self.may_blame(node))
+                .filter(|&ms| ms >= SILENT_MS || ms > 0 && self.may_blame(node))
                 .unwrap_or(0);
             let lacks_nothing = self.peers.hints.len_for(node) == 0;
             let link = &mut self.peers.links[node.index()];
