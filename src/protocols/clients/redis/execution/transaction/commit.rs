@@ -82,6 +82,11 @@ async fn read_and_change(groups: &[Arc<Group>], level: Consistency, steps: &mut 
     if let [group] = groups
         && group.slot.is_some()
     {
+        // Under slot placement, the reads of one hash tag are linearizable.
+        let level = match group.is_in_one_slot() {
+            true => Consistency::Linearizable,
+            false => level,
+        };
         let failure = group.transact(level, steps).await;
         if failure.is_none() {
             group.publish(steps).await;

@@ -263,7 +263,7 @@ impl Group {
         failure
     }
 
-    fn is_in_one_slot(&self) -> bool {
+    pub(super) fn is_in_one_slot(&self) -> bool {
         self.slot.as_ref().is_some_and(|slot| {
             let known = &slot.get().known;
             hash_tag::common_slot(known.keys.iter().skip(STAND_IN + 1).map(|it| &*it.name))
