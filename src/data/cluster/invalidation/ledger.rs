@@ -285,7 +285,8 @@ impl Ledger {
             return;
         }
         let (now, remember_ms) = (members.clock().now(), members.config().remember_ms);
-        if self.complete.is_none() {
+        // A founder whose wall clock is ahead steps back to the cluster's time.
+        if self.complete.is_none_or(|complete| complete > now) {
             (self.complete, self.in_touch_since) = (Some(now), Some(now));
         }
         if !members.is_in_touch() {
