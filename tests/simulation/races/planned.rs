@@ -245,6 +245,13 @@ fn a_rewrite_that_inquires_holds_up_no_drain() {
     }
 }
 
+/// In this seed, a node rewrites a key while one of its changes has that key's turn.
+#[test]
+#[ignore = "slow"]
+fn a_rewrite_gives_way_to_a_change_of_its_own_node() {
+    assert_eq!(race(73), Ok(()));
+}
+
 #[cfg(feature = "mutations")]
 #[test]
 fn faults_of_planned_changes_are_found() {
