@@ -531,7 +531,7 @@ impl Lists {
 
     pub fn collect(&mut self) {
         self.race.collect();
-        let waiting_max = self.open.len() + OWN_OPERATIONS_MAX;
+        let waiting_max = self.open.len() + self.race.open.len() + OWN_OPERATIONS_MAX;
         let piles_up = self.race.nodes.iter().any(|it| it.waiting() > waiting_max);
         assert!(!piles_up, "a node's own operations pile up");
         for (reply, batch) in std::mem::take(&mut self.race.returned) {

@@ -42,10 +42,6 @@ impl KeyChange {
             Phase::Confirm => self.after_confirming(here, request),
             Phase::Prepare => self.after_promises(here, request),
             Phase::Accept if self.proposer.is_accepted() => self.after_acceptance(here, request),
-            // A rewrite and the head of its key's queue would otherwise outbid each other here, in step and for ever.
-            Phase::Accept if !request.is_queued && self.proposer.register.votes().is_unsent() => {
-                Step::Pause
-            }
             Phase::Accept => {
                 let call = self.proposer.call(here.env);
                 self.proposer.register.hedge_proposal(here.env, call);

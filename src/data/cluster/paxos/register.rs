@@ -102,11 +102,6 @@ impl Votes {
     pub fn may_have_effect(&self) -> bool {
         (self.done | self.lost).any()
     }
-
-    /// Whether this node has refused a write before any peer got it.
-    pub fn is_unsent(&self) -> bool {
-        self.refused && !self.heard && self.open.is_empty() && !self.may_have_effect()
-    }
 }
 
 impl Register {

@@ -69,6 +69,12 @@ impl Rounds {
             let step = match self.step(here, request) {
                 step @ (Step::Wait | Step::Decided(_)) => return step,
                 Step::Sent => continue,
+                // A rewrite and the head of its key's queue would otherwise outbid each other, in step and for ever.
+                Step::Ask(Phase::Start)
+                    if !request.is_queued && self.proposer().phase() == Phase::Accept =>
+                {
+                    Step::Pause
+                }
                 step => step,
             };
             let proposer = self.proposer_mut();
