@@ -102,6 +102,19 @@ fn nothing_acknowledged_is_lost_when_all_nodes_are_stopped() {
     }
 }
 
+#[test]
+fn founders_agree_on_the_time_whatever_their_wall_clocks_say() {
+    for seed in seeds(SEEDS) {
+        let nodes = 3 + seed as usize % 4;
+        let mut world = World::new(WorldSettings { nodes, ..SETTINGS }, Rng::new(seed));
+        while !world.nodes.iter().all(|it| it.membership.joined()) {
+            run(&mut world, 1);
+        }
+        let is_close = |node| world.time_of(node).0.abs_diff(world.time_of(0).0) < 100;
+        assert!((1..nodes).all(is_close), "seed {seed}");
+    }
+}
+
 /// One node is away for so long, and comes back with what it had. Meanwhile one key is deleted, one is forgotten with its tag, one
 /// with its namespace, and one stays. Says what is read of them.
 fn read_after_one_was_away(ms: u64) -> [Option<Done>; 4] {

@@ -8,6 +8,8 @@ use crate::clock::UnixMs;
 pub(super) struct Clocks {
     pub(super) cluster: i64,
     pub(super) wall: i64,
+    /// Whether it had joined when it told them. Otherwise `cluster` may be only its proposal.
+    pub(super) has_joined: bool,
 }
 
 impl Clocks {
@@ -17,6 +19,7 @@ impl Clocks {
         Self {
             cluster: ahead(message.time),
             wall: ahead(message.wall),
+            has_joined: message.joined,
         }
     }
 }

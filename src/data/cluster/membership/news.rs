@@ -172,7 +172,7 @@ impl Membership {
             newest: Version::ZERO,
             digest: self.digest(),
             remembered_from: self.retention.horizon(&self.members, self.clock.now()),
-            time: self.clock.now(),
+            time: self.clock.to_tell(&self.members),
             wall: self.clock.wall_at(self.clock.boot_ms()),
             kind,
             updates,

@@ -33,6 +33,8 @@ pub struct ClusterClock {
     started_ms: u64,
     offsets: Clocks,
     wall_is_known: bool,
+    /// The cluster offset that this node has brought along, while no node has joined.
+    proposed: Option<i64>,
     /// When this node's cluster time got too far ahead of the median.
     ahead_since_ms: Option<u64>,
 }
@@ -44,6 +46,7 @@ impl ClusterClock {
             started_ms: boot_ms,
             offsets: Clocks::default(),
             wall_is_known: false,
+            proposed: None,
             ahead_since_ms: None,
         }
     }
@@ -73,6 +76,14 @@ impl ClusterClock {
         self.time_at(self.boot_ms())
     }
 
+    /// The time in this node's messages. Founders tell their own times, because medians of medians need never agree.
+    pub(super) fn to_tell(&self, members: &Members) -> UnixMs {
+        match self.proposed.filter(|_| !members.joined) {
+            Some(ahead) => UnixMs(self.boot_ms().saturating_add_signed(ahead)),
+            None => self.now(),
+        }
+    }
+
     /// The local wall time at `boot_ms`, extrapolated from the last reading.
     pub(super) fn wall_at(&self, boot_ms: u64) -> UnixMs {
         UnixMs(boot_ms.saturating_add_signed(self.offsets.wall))
@@ -90,6 +101,7 @@ impl ClusterClock {
     /// Sets the cluster time.
     pub(super) fn set_time(&mut self, boot_ms: u64, time: UnixMs) {
         self.offsets.cluster = (time.0 as i64).wrapping_sub(boot_ms as i64);
+        self.proposed = None;
     }
 
     /// How far this machine's wall clock is ahead of the members' median, in milliseconds.
@@ -106,10 +118,12 @@ impl ClusterClock {
         let others = || {
             let there = members.others.values();
             let there = there.filter(|peer| peer.member.state.is_probed());
-            there.filter_map(|peer| Some((peer.member.standing.serves(), peer.clocks?.cluster)))
+            let told = there.filter_map(|peer| Some((peer.member.standing, peer.clocks?)));
+            told.map(|(standing, it)| (standing.serves() && it.has_joined, it.cluster))
         };
         let is_known = members.joined || others().any(|(serves, _)| serves);
-        let own = (!is_known || members.joined).then_some(self.offsets.cluster);
+        self.proposed = (!is_known).then(|| self.proposed.unwrap_or(self.offsets.cluster));
+        let own = (self.proposed).or(members.joined.then_some(self.offsets.cluster));
         let others = others().filter(|(serves, _)| !is_known || *serves);
         let Some(most) = median(others.map(|(_, cluster)| cluster).chain(own)) else {
             return;
