@@ -231,6 +231,17 @@ fn writer_stops_beside_a_broken_link(seed: u64) -> Result<(), Broken> {
     )
 }
 
+#[cfg(feature = "mutations")]
+#[test]
+fn an_owner_that_serves_without_catching_up_is_found() {
+    let fault = hypercache_data::mutation::Mutation::ServeWithoutCatchingUp;
+    assert!(crate::planted::is_found(
+        fault,
+        5,
+        writer_stops_beside_a_broken_link
+    ));
+}
+
 /// A value is superseded by `write`, or else invalidated. Before the pod returns with it, the others have
 /// evicted the new value or retired the mark, or the tombstone is overdue.
 fn late_return(seed: u64, outage: Outage, write: Option<Kind>) -> Result<(), Broken> {

@@ -372,7 +372,6 @@ fn faults_of_sequences_are_found() {
     use hypercache_data::mutation::Mutation;
 
     let mut missed = vec![
-        (Mutation::ServeWithoutCatchingUp, WAKE),
         (Mutation::AwaitedVote, DEATH_BESIDE_ZONE),
         (Mutation::GiveUpInFullStop, SLOW_STOP),
         (Mutation::ForgetInFullStop, SLOW_STOP),
