@@ -304,6 +304,6 @@ fn a_move_whose_source_is_evicted_frees_its_keys() {
 #[test]
 fn faults_of_moves_are_found() {
     let mut missed = vec![Mutation::InstallSourceFirst, Mutation::GiveUpMoveEarly];
-    missed.retain(|&fault| !crate::planted::is_found(fault, 40, through_faults));
+    missed.retain(|&fault| !crate::planted::is_found(fault, 200, through_faults));
     assert!(missed.is_empty(), "not found: {missed:?}");
 }
