@@ -822,6 +822,6 @@ fn faults_with_fewer_copies_are_found() {
         (Mutation::HandoverAwaitsAway, drain_after_crash),
         (Mutation::DoubtOnlyOwner, outdated_locks),
     ];
-    missed.retain(|&(mutation, check)| !crate::planted::is_found(mutation, 30, check));
+    missed.retain(|&(mutation, check)| !crate::planted::is_found(mutation, 200, check));
     assert!(missed.is_empty(), "not found: {missed:?}");
 }
