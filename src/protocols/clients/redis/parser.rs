@@ -172,9 +172,13 @@ impl ArgsList {
     pub fn push(&mut self, args: Args<'_>) {
         let (full, full_bytes) = &mut self.full;
         if !self.last.is_empty() && self.last.len() + args.size() > CHUNK_BYTES {
-            self.last.shrink_to_fit();
             *full_bytes += self.last.capacity();
             full.push(std::mem::take(&mut self.last));
+        }
+        let len = self.last.len() + args.size();
+        if len > self.last.capacity() {
+            let capacity = (2 * self.last.capacity()).min(CHUNK_BYTES).max(len);
+            self.last.reserve_exact(capacity - self.last.len());
         }
         (self.starts).push((full.len() as u32, self.last.len() as u32, self.spans.len()));
         self.last.extend_from_slice(&args.bytes[..args.size()]);
@@ -192,7 +196,7 @@ impl ArgsList {
         }
     }
 
-    /// Memory use in bytes.
+    /// Memory use in bytes. It never falls, because a connection takes less for its next transaction, and ends its turn.
     pub fn held(&self) -> usize {
         self.full.1
             + self.last.capacity()
