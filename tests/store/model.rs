@@ -125,7 +125,7 @@ fn op() -> impl Strategy<Value = Op> {
 fn check_invariants(shard: &Shard, config: &ShardConfig) -> Result<(), TestCaseError> {
     prop_assert!(shard.bytes() <= config.bytes_max);
     prop_assert!(config.items_max == 0 || shard.len() <= config.items_max);
-    prop_assert!(shard.inventory().tombstones() <= config.tombstones_max);
+    prop_assert!(shard.inventory().queued_tombstones() <= config.tombstones_max);
     prop_assert!(shard.inventory().kept() <= shard.len());
     let (mut values, mut tombstones) = (0, 0);
     for key in 0_u8..24 {

@@ -162,6 +162,11 @@ impl Inventory {
         self.tombstones.len() + self.kept.tombstones()
     }
 
+    /// The number of tombstones that `tombstones_max` bounds. Those of kept items have a share of their own.
+    pub fn queued_tombstones(&self) -> usize {
+        self.tombstones.len()
+    }
+
     /// The number of values and of all tombstones.
     pub fn stored_total(&self) -> usize {
         self.len + self.tombstones() + self.overdue_tombstones()
