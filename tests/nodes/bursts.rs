@@ -210,7 +210,7 @@ fn a_slow_chunked_body_times_out_although_it_takes_turns() {
     let node = start(LIMIT, &[("HYPERCACHE_READ_TIMEOUT", "2s")]);
     // Between its commands, a transaction has only the idle timeout.
     let mut open = node.connect_to("redis");
-    deliver(&node, &mut open, &open_transaction(10_000));
+    deliver(&node, &mut open, &open_transaction(16_000));
     let (mut slow, stop) = (node.connect(), AtomicBool::new(false));
     slow.send(open_upload());
     let mut writer = Client::over(slow.stream.try_clone().unwrap());

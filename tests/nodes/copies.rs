@@ -74,7 +74,9 @@ fn a_paused_owner_of_the_only_copy_serves_no_old_value() {
     assert_eq!(ask_all(&cluster, 0, "SET key# new"), ["OK"; KEYS]);
     send_all(&mut waiting, "GET key#");
     cluster.node(2).signal(libc::SIGCONT);
-    assert!((0..KEYS).all(|_| matches!(&*waiting.reply(), "nil" | "new")));
+    for reply in (0..KEYS).map(|_| waiting.reply()) {
+        assert!(matches!(&*reply, "nil" | "new"), "{reply}");
+    }
     await_settled(&cluster, 3, "MembersAway", 0);
     assert_eq!(ask_all(&cluster, 2, "GET key#"), ["new"; KEYS]);
 }

@@ -68,7 +68,8 @@ fn dbsize_follows_writes_deletes_and_flushes_of_each_database() {
 #[ignore = "slow"]
 fn dbsize_is_exact_while_a_node_joins_and_another_leaves() {
     for placement in ["hash", "slots"] {
-        let env = [LISTENS, ("HYPERCACHE_PLACEMENT", placement)];
+        let grace = ("HYPERCACHE_DEAD_GRACE", "5s");
+        let env = [LISTENS, ("HYPERCACHE_PLACEMENT", placement), grace];
         let mut cluster = Cluster::start_with_spares(4, 1, &env);
         set(&mut Client::of(cluster.node(0)), 0..MANY);
         cluster.launch(4);
@@ -76,9 +77,8 @@ fn dbsize_is_exact_while_a_node_joins_and_another_leaves() {
             assert_all_count(&cluster, 0..4, MANY);
             has_settled(&cluster, 0, 5)
         });
-        let drained = cluster.connect_management(3).post("/dist/drain", "");
-        assert_eq!(drained.status, 200, "{drained:?}");
-        until("the fourth node has handed its share over", || {
+        cluster.stop(3);
+        until("the others own the fourth node's share", || {
             assert_all_count(&cluster, 0..3, MANY);
             has_settled(&cluster, 0, 4)
         });

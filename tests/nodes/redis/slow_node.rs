@@ -61,11 +61,12 @@ fn a_node_that_was_left_behind_reads_through_the_others_until_it_keeps_up() {
     cluster.node(FROZEN).signal(libc::SIGCONT);
     until("it knows", || cluster.metric(FROZEN, "Behind") == 1);
     let mut reader = Client::of(cluster.node(FROZEN));
-    for key in 0..KEYS {
+    // After a stall, the first reads of each core compare a quorum instead.
+    for key in (0..KEYS).cycle().take(3 * KEYS) {
         assert_eq!(reader.ask(&format!("GET key-{key}")), "new");
     }
-    until("all reads were forwarded", || {
-        cluster.metric(FROZEN, "ForwardGet") >= KEYS as u64
+    until("all later reads were forwarded", || {
+        cluster.metric(FROZEN, "ForwardGet") >= 2 * KEYS as u64
     });
     until("it has kept up", || cluster.metric(FROZEN, "Behind") == 0);
 }
