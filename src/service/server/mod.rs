@@ -69,7 +69,8 @@ impl Context<'_> {
     pub fn read_level(&self, named: Option<Consistency>) -> Consistency {
         match named {
             Some(level) => level,
-            None if self.is_cut_off() => Consistency::Quorum,
+            // An only copy has its lease. Without that it counts as missing, where a quorum would fail.
+            None if self.is_cut_off() && self.view.replication() > 1 => Consistency::Quorum,
             None => self.settings.read_consistency,
         }
     }
