@@ -19,7 +19,7 @@ fn first_seed(fault: Mutation) -> u64 {
         Mutation::ForgetFirstRound => 65,
         Mutation::ForgetUnsettled => 6,
         Mutation::GiveUpMoveEarly => 34,
-        Mutation::GrantFromLaterEpoch => 9,
+        Mutation::GrantFromLaterEpoch => 75,
         Mutation::KeepCopyPermits => 9,
         Mutation::PatchUnproven => 4,
         Mutation::RepeatUnknown => 14,

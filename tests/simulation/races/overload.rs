@@ -110,16 +110,16 @@ fn overload_does_not_wait_for_a_frozen_owner() {
 }
 
 #[test]
-fn only_a_minority_is_left_behind_for_being_late() {
+fn only_a_minority_is_left_behind_for_being_late_and_others_once_they_are_silent() {
     let mut race = Race::new(0, PROMISES_KEPT, TURN_MS);
-    for frozen in 1..=3 {
-        for key in 0..50 {
+    for (frozen, steps, behind) in [(1, 50, 1), (2, 50, 2), (3, 19, 2), (3, 31, 3)] {
+        for key in 0..steps {
             race.key = format!("key-{key}").into_bytes();
             race.begin_at(0, Ask::Put("v".to_owned(), Consistency::Quorum));
             step(&mut race, 1, &[frozen]);
         }
+        assert_eq!(race.nodes[0].peers_behind().count(), behind);
     }
-    assert_eq!(race.nodes[0].peers_behind().count(), 2);
 }
 
 #[cfg(feature = "mutations")]
