@@ -141,7 +141,7 @@ fn tours_fare_no_worse_than_the_line() {
         let [line, tours] = [false, true].map(|starts_tours| {
             STARTS_TOURS.set(starts_tours);
             let mut figures = Figures::default();
-            (0..60).for_each(|seed| history(case, seed, &mut figures).unwrap());
+            (0..120).for_each(|seed| history(case, seed, &mut figures).unwrap());
             figures.longest_ms.sort_unstable();
             println!("{case:?}, tours {starts_tours}: {figures:?}");
             let (unknown, refused) = &mut failures[usize::from(starts_tours)];
@@ -149,7 +149,7 @@ fn tours_fare_no_worse_than_the_line() {
             figures
         });
         let ratio = |rank: usize| tours.longest_ms[rank] as f64 / line.longest_ms[rank] as f64;
-        let (median, worst) = (ratio(30), ratio(59));
+        let (median, worst) = (ratio(60), ratio(119));
         assert!(tours.requests > line.requests && median <= 1.2 && worst <= 1.2);
         // Real nodes in the line wait less than these. Three keep the law only if the wait for a lapse counts as the owner's.
         assert!(case.nodes > 3 || case.fault == Fault::Restart || median <= 0.7);
