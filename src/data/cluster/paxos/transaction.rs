@@ -101,6 +101,9 @@ pub struct Transaction {
     takes_no_followers: bool,
     /// A key that a large transaction holds. To take the others meanwhile, again and again, could keep its next part from them.
     awaited_key: Option<Box<[u8]>>,
+    /// Whether it waits twice as long for that key. Two parts that have each got some of the holds would otherwise try again
+    /// in step, for ever.
+    pauses_again: bool,
     /// Whether the newest record may be replaced, once the writes of its holds are installed.
     may_replace_record: bool,
     has_awaited_retirement: bool,
@@ -132,14 +135,7 @@ impl Transaction {
     /// Weighs the responses to the present round.
     pub fn step(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
         match self.proposer.phase() {
-            // Two parts that have each got some of the holds would otherwise try again in step, for ever.
-            Phase::Start
-                if self.awaited_key.is_some()
-                    && self.holds_long()
-                    && here.env.rng.below(2) == 0 =>
-            {
-                Step::Pause
-            }
+            Phase::Start if std::mem::take(&mut self.pauses_again) => Step::Pause,
             Phase::Start if !first.is_queued && self.awaited_key.is_some() => Step::Queue,
             Phase::Start if !first.is_queued && first.consistency == Consistency::One => {
                 self.begin_glancing()

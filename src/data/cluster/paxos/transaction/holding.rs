@@ -160,6 +160,7 @@ impl Transaction {
                 return None;
             }
             self.awaited_key = Some(key.name.clone());
+            self.pauses_again = self.holds_long() && here.env.rng.below(2) == 0;
             // The next part may need this record.
             return Some(match self.proposer.unconfirmed() {
                 None => Step::StandAside,
