@@ -52,7 +52,9 @@ def write_node(archive, name, node):
     """The node as its Dockerfile has it, but with the libraries that a build of this machine loads."""
     libraries = with_libraries(node)
     libraries.pop(str(node))
-    config = {"Entrypoint": ["/hypercache"], "User": "65532:65532", "StopSignal": "SIGTERM"}
+    # The image lacks the loader's cache, which finds those of a compiler outside /usr.
+    folders = ":".join(sorted({str(Path(it).parent) for it in libraries}))
+    config = {"Entrypoint": ["/hypercache"], "User": "65532:65532", "StopSignal": "SIGTERM", "Env": [f"LD_LIBRARY_PATH={folders}"]}
     write_image(archive, name, {"/hypercache": node, **libraries}, config)
 
 
