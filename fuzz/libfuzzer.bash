@@ -39,7 +39,7 @@ shrink() {
     if [[ ${FUZZ_QUICK:-} == 1 ]]; then
         local kept
         kept=$(mktemp -d)
-        quick_build "$1" && "target/quick/debug/$1" -merge=1 "$kept" "${@:2}" && rm "$2"/* && mv "${kept:?}"/* "$2" && rmdir "$kept"
+        quick_build "$1" && "target/quick/debug/$1" -merge=1 "$kept" "${@:2}" && rm "${2:?}"/* && mv "${kept:?}"/* "$2" && rmdir "$kept"
     else
         cargo +nightly fuzz cmin --fuzz-dir . "${@:1:2}" -- "${@:3}"
     fi
