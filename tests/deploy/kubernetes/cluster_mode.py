@@ -18,7 +18,7 @@ from helm import RELEASES, RESTRICTED, expect, expect_stayed
 from load import Client
 from nodes import running
 from pods import SCALED, TRIAL
-from running import IMAGE, THIS, TOKEN, manage, set_values
+from running import IMAGE, THIS, TOKEN, manage, metrics_of, set_values
 
 ON, OFF = (set_values(redisCluster__enabled=it) for it in ("true", "false"))
 TWO_CORES = set_values(settings__HYPERCACHE_CORES=2)
@@ -232,7 +232,7 @@ def stops_a_rollback(site):
 
         site.wait("the first pod to be refused", is_refused)
         # By now it has had every chance to join or to found a cluster.
-        site.wait("the others to give its keys new owners", lambda: site.has_settled(2))
+        site.wait("the others to await it", lambda: metrics_of(site.pod(0))["hypercache_dist_members_awaited"] == 1)
         expect("it is ready", condition(site.pod(2), "Ready"), False)
         expect_stayed(others, site.pods())
         load.check()

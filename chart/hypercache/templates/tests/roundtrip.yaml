@@ -123,7 +123,9 @@ spec:
           {{- end }}
           {{- with $seed }}
           # Cluster clients must reach every address in the map, and the certificate must fit it.
-          map=$(redis send {{ $host }}:{{ . }} "CLUSTER NODES" 2>&1) || true
+          # Kubernetes fills no namespace in within a command substitution.
+          discovery={{ $host }}:{{ . }}
+          map=$(redis send "$discovery" "CLUSTER NODES" 2>&1) || true
           shards=0 shard=
           set -f
           for word in $map; do
