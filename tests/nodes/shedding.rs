@@ -97,49 +97,29 @@ fn connections_with_state_stay() {
 
 #[test]
 #[ignore = "slow"]
-fn a_client_that_may_not_retry_loses_only_a_read() {
+fn a_client_that_may_not_retry_loses_only_a_ping() {
     let mut cluster = cluster(&[]);
     let node = cluster.node(0);
     let _crowd = crowd(node);
-    let [mut writer, mut reader] = [(); 2].map(|()| client(node, "other", &["SET a 1 EX 60"]));
+    let [mut writer, mut reader, mut pool] =
+        [(); 3].map(|()| client(node, "other", &["SET a 1 EX 60"]));
     let mut locker = client(node, "other", &["SET lock 1 NX"]);
     let mut shared = client(node, "node-redis", &[]);
-    grow(&mut cluster);
-    assert_eq!(writer.ask("SET b 1"), "OK");
-    until("a read after a pause meets the close", || {
-        thread::sleep(Duration::from_millis(450));
-        reader.send("GET a\r\n");
-        reader.try_reply().is_none()
-    });
-    assert_eq!([locker.ask("GET lock"), locker.ask("DEL lock")], ["1", "1"]);
-    assert_eq!(shared.ask("GET b"), "1");
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_memcached_client_loses_only_a_read() {
-    let mut cluster = cluster(&[]);
-    let _crowd = crowd(cluster.node(0));
-    let mut clients = [(); 3].map(|()| cluster.node(0).connect_to("memcached"));
-    let mut ask = |client: usize, request: &str| {
-        clients[client].send(format!("{request}\r\n"));
-        (*clients[client]).line().unwrap()
+    let mut memcached = node.connect_to("memcached");
+    let mut misses = || {
+        memcached.send("get none\r\n");
+        memcached.line() == "END"
     };
-    let (writer, reader, locker) = (0, 1, 2);
-    assert_eq!(ask(writer, "get none").unwrap(), "END");
-    assert_eq!(ask(reader, "get none").unwrap(), "END");
-    assert_eq!(ask(locker, "add lock 0 0 1\r\n1").unwrap(), "STORED");
+    assert!(misses());
     grow(&mut cluster);
-    assert_eq!(
-        ask(writer, "set a 0 0 1 noreply\r\n1\r\nincr a 1").unwrap(),
-        "2"
-    );
-    until("a read after a pause meets the close", || {
+    until("a PING after a pause meets the close", || {
         thread::sleep(Duration::from_millis(450));
-        ask(reader, "get none").is_none()
+        assert_eq!([writer.ask("SET b 1"), reader.ask("GET a")], ["OK", "1"]);
+        assert!(misses());
+        pool.send("PING\r\n");
+        pool.try_reply().is_none()
     });
-    assert_eq!(ask(writer, "get none").unwrap(), "END");
-    assert_eq!(ask(locker, "get none").unwrap(), "END");
+    assert_eq!([locker.ask("PING"), shared.ask("PING")], ["PONG"; 2]);
 }
 
 #[test]

@@ -64,7 +64,7 @@ pub enum Habit {
     Pinned,
 }
 
-/// How a node that stays can close a client's connection without costing it a write.
+/// How a node that stays can close a client's connection without failing a request on its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shedding {
     Never,
@@ -74,8 +74,9 @@ pub enum Shedding {
     InPause {
         ms_min: u64,
     },
-    /// The client may fail the request that meets the close. So that has to be a read, the first after a pause.
-    AtRead,
+    /// The client may fail the request that meets the close. So that has to be a PING after a pause, as a pool sends to
+    /// check its connections.
+    AtPing,
 }
 
 impl Shedding {
@@ -84,8 +85,8 @@ impl Shedding {
             Self::Never => false,
             Self::WithReply => habit <= Habit::Locks,
             Self::InPause { .. } => habit <= Habit::Pipelines,
-            // A lock's release may begin with a read.
-            Self::AtRead => habit == Habit::Plain,
+            // A command of a lock could cross the close, and be repeated.
+            Self::AtPing => habit == Habit::Plain,
         }
     }
 }
@@ -95,8 +96,8 @@ impl Shedding {
 pub enum Closing {
     #[default]
     NotYet,
-    /// Instead of running the next request, if that suits [`Shedding::AtRead`].
-    AtRead,
+    /// Instead of running the next request, if that suits [`Shedding::AtPing`].
+    AtPing,
     /// With the reply to the next request that suits [`Shedding::WithReply`].
     WithLoneReply,
     /// That request has come. Another one behind it puts the close off.
@@ -157,18 +158,12 @@ impl Profile {
         self.closing.set(self.closing.get().max(closing));
     }
 
-    #[inline]
-    pub fn note_habit(&self, shown: Habit) {
-        self.habit.set(self.habit.get().max(shown));
-    }
-
-    /// Decides whether the request that ends a pause meets [`Closing::AtRead`]. It must then not run.
-    #[inline]
-    pub fn closes_instead(&self, is_lone_read: impl FnOnce() -> bool) -> bool {
-        if self.closing.get() != Closing::AtRead {
+    /// Decides whether the request that ends a pause meets [`Closing::AtPing`]. It must then not run.
+    pub fn closes_instead(&self, is_lone_ping: bool) -> bool {
+        if self.closing.get() != Closing::AtPing {
             return false;
         }
-        let closes = Shedding::AtRead.suits(self.habit.get()) && is_lone_read();
+        let closes = Shedding::AtPing.suits(self.habit.get()) && is_lone_ping;
         (self.closing).set(if closes {
             Closing::Now
         } else {

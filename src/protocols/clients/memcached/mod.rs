@@ -41,7 +41,7 @@ pub mod table;
 
 use std::rc::Rc;
 
-use super::connected::{Habit, Profile, ReplyUse};
+use super::connected::{Profile, ReplyUse};
 use super::requests::{Handled, KeyProtocol};
 use super::service::KeyService;
 use super::{ClientProtocol, counted, execute, job, write_level};
@@ -65,7 +65,7 @@ use dump::Dump;
 use parse::{LINE_BYTES_MAX, Parser, Unparsed, VALUE_END};
 pub use render::MemcachedFormat;
 use render::{error_line, push_line};
-use request::{KeyRequest, Other, Parsed, Request, Verb};
+use request::{KeyRequest, Other, Parsed, Request};
 use style::Style;
 use table::Work;
 
@@ -160,17 +160,6 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
                 },
             },
         };
-        if parsed.rest.is_none() && whole < received.len() || pipeline.follows_others() {
-            self.profile.note_habit(Habit::Pipelines);
-        } else if matches!(parsed.request, Request::Key(it) if it.verb == Verb::Add || it.lease.is_some())
-        {
-            self.profile.note_habit(Habit::Locks);
-        }
-        let is_read = || matches!(parsed.request, Request::Key(it) if it.verb == Verb::Get && it.exptime.is_none());
-        if self.profile.closes_instead(is_read) {
-            pipeline.closes = true;
-            return Handled::Not(Next::Read);
-        }
         if others.is_multiple_of(PREFETCHED_MAX) {
             let behind = received.get(whole..).unwrap_or_default();
             if is_binary {

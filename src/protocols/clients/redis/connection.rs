@@ -432,20 +432,17 @@ fn may_lock(command: &Command, args: Args<'_>) -> bool {
 fn is_shed_at(command: &Command, is_lone: bool, session: &Session) -> bool {
     let profile = &session.profile;
     let is_free = is_lone && session.queue.is_none() && session.messaging.is_none();
-    let is_read = matches!(
-        command.name,
-        "get" | "mget" | "exists" | "hget" | "hmget" | "hgetall" | "ping" | "echo"
-    );
+    let is_ping = command.name == "ping";
     if let Closing::WithLoneReply | Closing::WithThisReply = profile.closing.get() {
         let suits = Shedding::WithReply.suits(profile.habit.get());
         profile
             .closing
-            .set(match is_free && suits && (is_read || command.uses_data()) {
+            .set(match is_free && suits && (is_ping || command.uses_data()) {
                 true => Closing::WithThisReply,
                 false => Closing::WithLoneReply,
             });
     }
-    profile.closes_instead(|| is_free && is_read)
+    profile.closes_instead(is_free && is_ping)
 }
 
 #[cold]

@@ -1,7 +1,7 @@
 //! Closes some connections of a node that has [too many](crate::node::control), so that they go to other nodes.
 //!
-//! Unlike a [drain](super::dismissal), this is optional. So each client is closed only in a [way](Shedding) that costs it
-//! no write, and a connection that offers no such moment stays.
+//! Unlike a [drain](super::dismissal), this is optional. So each client is closed only in a [way](Shedding) that fails
+//! no request on a key, and a connection that offers no such moment stays.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -20,10 +20,10 @@ const SHARE_HEARTBEATS: u32 = 2;
 /// How long a chosen connection is then closed at a fitting request. A longer silence shows that it is no load.
 const REQUEST_HEARTBEATS: u32 = 60;
 
-/// The shortest pause after which a read may meet a close.
-const READ_PAUSE_MS_MIN: u64 = 25;
+/// The shortest pause after which a PING may meet a close.
+const PING_PAUSE_MS_MIN: u64 = 25;
 
-/// With `HYPERCACHE_SHED_CONNECTIONS=all`, for the clients that would otherwise stay, or fail a read.
+/// With `HYPERCACHE_SHED_CONNECTIONS=all`, for the clients that would otherwise stay, or have to send a PING.
 const FORCED: Shedding = Shedding::InPause { ms_min: 200 };
 
 /// Asks a core to shed up to `count` connections.
@@ -60,7 +60,8 @@ impl Register {
         let usual = match entry.protocol {
             ClientProtocol::Http => Shedding::WithReply,
             ClientProtocol::Redis => Library::of(&profile.labels.borrow()).shedding,
-            ClientProtocol::Memcached => Shedding::AtRead,
+            // Some of these clients hang after a close, and others drop their writes for half a minute.
+            ClientProtocol::Memcached => Shedding::Never,
         };
         let may_force = self.env.node.settings.shed_connections == ShedConnections::All;
         let is_http = entry.protocol == ClientProtocol::Http;
@@ -68,7 +69,7 @@ impl Register {
             return None;
         }
         let habit = profile.habit.get();
-        let is_forced = may_force && !is_http && (usual == Shedding::AtRead || !usual.suits(habit));
+        let is_forced = may_force && !is_http && (usual == Shedding::AtPing || !usual.suits(habit));
         Some(if is_forced { FORCED } else { usual }).filter(|it| it.suits(habit))
     }
 
@@ -92,10 +93,10 @@ impl Register {
                 false
             }
             Some(Shedding::InPause { ms_min }) if pause_ms < ms_min => false,
-            Some(Shedding::AtRead) if pause_ms < READ_PAUSE_MS_MIN => false,
+            Some(Shedding::AtPing) if pause_ms < PING_PAUSE_MS_MIN => false,
             Some(_) if !candidate.has_paused(self, may_close) => true,
-            Some(Shedding::AtRead) => {
-                profile.close_no_later_than(Closing::AtRead);
+            Some(Shedding::AtPing) => {
+                profile.close_no_later_than(Closing::AtPing);
                 true
             }
             Some(Shedding::InPause { .. }) => {

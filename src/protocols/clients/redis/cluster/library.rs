@@ -78,7 +78,7 @@ impl Library {
         hears_switch_by_pattern: false,
         follows_every_sentinel: false,
         needs_close_with_reply: false,
-        shedding: Shedding::AtRead,
+        shedding: Shedding::AtPing,
     };
     /// Such as phpredis and redis-cli.
     pub const UNNAMED: Self = Self {
