@@ -13,7 +13,7 @@ use super::group::note_split;
 use super::group::{Aborted, Access, Applied, Common, Group, Part, PartReply, Progress};
 use super::queue::Requests;
 use super::split::Units;
-use super::staged;
+use super::{staged, throttle};
 use crate::budget::working;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
@@ -245,6 +245,22 @@ impl Group {
         level: Consistency,
         steps: &mut Steps<'_>,
     ) -> Option<Error> {
+        let keys = self.key_count();
+        match keys > throttle::FREE_KEYS_MAX && !self.only_reads() {
+            true => Box::pin(throttle::run(keys, self.transact_now(level, steps))).await,
+            false => self.transact_now(level, steps).await,
+        }
+    }
+
+    fn key_count(&self) -> usize {
+        self.slot.as_ref().map_or(0, |it| it.get().known.count())
+    }
+
+    async fn transact_now(
+        self: &Arc<Self>,
+        level: Consistency,
+        steps: &mut Steps<'_>,
+    ) -> Option<Error> {
         if self.is_large()
             && let Some(staged) = Box::pin(self.transact_in_parts(steps)).await
         {
@@ -273,7 +289,7 @@ impl Group {
 
     /// Whether it would hold a core for long as one record. Reads hold no keys that way, so they keep to it while they can.
     fn is_large(&self) -> bool {
-        let keys = self.slot.as_ref().map_or(0, |it| it.get().known.count());
+        let keys = self.key_count();
         let requests = self
             .parts
             .iter()
