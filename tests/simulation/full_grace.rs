@@ -188,6 +188,28 @@ fn requests_at_all_resume_after_the_grace_period_where_every_pod_has_every_key()
     }
 }
 
+/// The wait would last until the newcomer has its keys, and all that time requests at ALL would need the lost pod.
+#[test]
+fn a_newcomer_ends_the_wait_at_once_where_every_pod_has_every_key() {
+    for seed in seeds(10) {
+        let settings = WorldSettings {
+            nodes: 3,
+            ..SETTINGS
+        };
+        let mut world = started(seed, settings).unwrap();
+        world.kill(2);
+        run(&mut world, 2 * GRACE_MS);
+        assert_eq!(awaits(&world, 1), Ok(()), "seed {seed}");
+        world.restart_empty(5);
+        for _ in 0..3 * GRACE_MS / 10 {
+            run(&mut world, 10);
+            assert!(world.nodes[0].view.roster().count() <= 3, "seed {seed}");
+        }
+        assert_eq!(awaits(&world, 0), Ok(()), "seed {seed}");
+        assert_eq!(serves_at_all(&mut world), [true; 2], "seed {seed}");
+    }
+}
+
 /// The pod never stands still and keeps its majority, so only its peers know that hints have expired.
 #[test]
 fn lost_hints_keep_an_owner_behind_until_it_has_synced() {

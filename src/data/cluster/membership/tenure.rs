@@ -186,6 +186,10 @@ impl Tenure<'_> {
         // a member that returns can restore it, and requests at ALL go on meanwhile (`View::level_for`).
         let keeps_spare_vote = places.len() <= base.copies()
             && without(places, overdue).len() <= Consistency::Quorum.needed(places.len());
+        // A newcomer ends that. No member can gain keys, so none needs room.
+        if base.members.len() <= base.copies() && places.len() > base.copies() {
+            return false;
+        }
         if !self.is_at_rest(places) || keeps_spare_vote {
             return true;
         }
