@@ -258,6 +258,14 @@ impl Clients {
         Ok(())
     }
 
+    /// Lets the open operations go on for so long.
+    fn wait(&mut self, ms: u64) {
+        for _ in 0..ms {
+            run(&mut self.world, 1);
+            self.collect();
+        }
+    }
+
     fn wait_for_all(&mut self) -> Result<(), Broken> {
         for _ in 0..60_000 {
             if self.open.is_empty() && self.large.is_empty() {
@@ -468,6 +476,34 @@ fn the_keys_of_a_lost_coordinator_are_free_within_half_a_second() {
         let cores = (1..3).flat_map(|node| &clients.world.nodes[node].cores);
         let refused: u64 = cores.map(|it| it.counters().failed_requests()).sum();
         assert_eq!(refused, 0, "seed {seed}");
+    }
+}
+
+/// Its holds then get more time, because it might only be slow.
+#[test]
+fn a_coordinator_that_freezes_again_fails_no_request_of_others() {
+    crate::world::PEER_TIMEOUT.set(1_000);
+    for seed in seeds(30) {
+        let mut clients =
+            Clients::new(seed, 3 + seed as usize % 3, Some(Consistency::One)).unwrap();
+        clients.fill().unwrap();
+        for _ in 0..3 {
+            (0..KEYS / 2).for_each(|it| clients.begin(0, vec![2 * it, 2 * it + 1], 2));
+            run(&mut clients.world, 1 + seed % 12);
+            clients.world.pause(0);
+            run(&mut clients.world, 10);
+            (0..KEYS).for_each(|key| clients.begin(1, vec![key], 0));
+            let read_level = clients.read_level.take();
+            (0..KEYS).for_each(|key| clients.begin(2, vec![key], 1));
+            clients.read_level = read_level;
+            clients.wait(1_300);
+            clients.world.resume(0);
+            clients.wait(1_500);
+        }
+        let cores = (1..3).flat_map(|node| &clients.world.nodes[node].cores);
+        let refused: u64 = cores.map(|it| it.counters().failed_requests()).sum();
+        assert_eq!(refused, 0, "seed {seed}");
+        assert_eq!(clients.check(), Ok(()), "seed {seed}");
     }
 }
 

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, HashMap};
 use super::env::{Call, Env, Lane, OwnerSet, PeerAnswer, Stamp, Targets, is_ballot};
 use super::message::{Answer, Held, HeldBody, PeerOp, PrepareOp, WriteOp};
 use super::replica::Here;
-use super::replica::holds::Hold;
+use super::replica::holds::{Hold, Holds};
 use super::replica::promises::TURN_MS;
 use super::view::{Configuration, NodeIx};
 use crate::clock::{Origin, SteadyMs, Version};
@@ -80,6 +80,16 @@ impl Finishing {
         ballot <= first || held_ms >= ABANDONED_MS || planted(Mutation::HurrySlowTransaction)
     }
 
+    /// An owner that has missed the end of one part has most likely missed others. If it waited for a request on each,
+    /// the next large transaction would lose a second for each of its parts.
+    fn review_all(&mut self, env: &Env, holds: &mut Holds) {
+        let now = env.steady.now();
+        for hold in (holds.iter_mut()).filter(|it| it.awaited_since.is_none() && it.is_spared(env))
+        {
+            (hold.awaited_since, self.next_review) = (Some(now), now);
+        }
+    }
+
     /// Asks for the records of overdue holds to be finished.
     pub fn tick(&mut self, here: &mut Here<'_>) {
         let (env, holds) = (&mut *here.env, here.replica.key_holds_mut());
@@ -92,10 +102,17 @@ impl Finishing {
         self.fetches.retain(|_, it| now.since(it.began) < repeat_ms);
         self.late.retain(|_, it| now.since(it.1) < LATE_MS);
         let (mut homes, mut ended) = (BTreeMap::new(), Vec::new());
-        for hold in holds.iter().filter(|it| self.is_overdue(env, it)) {
+        let mut has_missed_end = false;
+        for hold in holds.iter_mut() {
+            if !self.is_overdue(env, hold) {
+                // Its requests would otherwise fail just as it becomes overdue.
+                hold.awaited_since = hold.awaited_since.and(Some(now));
+                continue;
+            }
             // A repair has brought its write, which is therefore committed.
             if own_item(env, hold) == Some(hold.ballot) || planted(Mutation::HoldLapses) {
                 ended.push((hold.hash, hold.ballot));
+                has_missed_end |= hold.is_spared(env);
             } else {
                 let highest: &mut Version = homes.entry(hold.home).or_default();
                 *highest = hold.ballot.0.max(*highest);
@@ -103,6 +120,9 @@ impl Finishing {
         }
         if now >= self.next_review {
             self.next_review = now.later(ABANDONED_MS);
+        }
+        if has_missed_end {
+            self.review_all(env, holds);
         }
         for (hash, ballot) in ended {
             match planted(Mutation::HoldLapses) {
@@ -141,7 +161,11 @@ impl Finishing {
 
     /// Goes on with the holds of a record that is finished up to `highest`.
     fn fetch_keys(&mut self, here: &mut Here<'_>, home: PartitionId, highest: Version) {
-        let holds = here.replica.key_holds().iter();
+        let holds = here.replica.key_holds_mut();
+        if holds.unstage(home, highest) {
+            self.review_all(here.env, holds);
+        }
+        let holds = holds.iter();
         let finished = holds.filter(|it| it.home == home && it.ballot.0 <= highest);
         let new = finished.filter(|it| !self.fetches.contains_key(&it.hash));
         let room = FETCHES_MAX.saturating_sub(self.fetches.len());

@@ -42,8 +42,11 @@ impl Latency {
 
     /// Records the failure of all frames in flight.
     pub(super) fn failed(&mut self, now: SteadyMs, late_ms: u64) {
+        let has_answered = self.average.is_some();
         self.sent.truncate(1);
         self.ended(now, late_ms);
+        // On a core that has called no other peer, that one timeout would become the usual round trip.
+        self.average.take_if(|_| !has_answered);
     }
 
     /// Records the answer to the oldest frame in flight.

@@ -9,7 +9,7 @@ use hypercache_data::hash::{KeyHash, PartitionId};
 use super::{Append, Clients, KEYS, Operation, through_faults_with};
 use crate::history::Broken;
 use crate::leases::Told;
-use crate::scenarios::run;
+use crate::scenarios::{isolate, run};
 use crate::seeds;
 use crate::world::World;
 
@@ -224,6 +224,29 @@ fn with_a_lost_coordinator(seed: u64) -> Result<(), Broken> {
 fn the_parts_of_a_lost_coordinator_end_alike_within_seconds() {
     for seed in seeds(72) {
         assert_eq!(with_a_lost_coordinator(seed), Ok(()), "seed {seed}");
+    }
+}
+
+/// Otherwise the next transaction on these keys would wait a second for each part.
+#[test]
+fn an_owner_that_has_missed_the_end_of_one_part_asks_for_all() {
+    crate::world::PEER_TIMEOUT.set(1_000);
+    for seed in seeds(40) {
+        let mut clients = Clients::new(seed, 3, None).unwrap();
+        clients.fill().unwrap();
+        clients.begin_large(0, (0..KEYS).collect());
+        while !matches!(clients.large[0].doing, Doing::Proposing { .. }) {
+            clients.wait(1);
+        }
+        let key = clients.history.last().unwrap().keys[0];
+        isolate(&mut clients.world, &[2]);
+        clients.wait(300);
+        clients.world.cut.clear();
+        clients.begin(2, vec![key], 1);
+        clients.wait(3_000);
+        let core = clients.world.core_of(2, key).index();
+        let held = clients.world.nodes[2].cores[core].held_keys();
+        assert_eq!((held, clients.check()), (0, Ok(())), "seed {seed}");
     }
 }
 

@@ -40,6 +40,8 @@ pub(super) enum Setback {
     Outrun,
     /// An owner has refused its write for this newer version.
     Outbid(Version),
+    /// A transaction holds its key.
+    Held,
     /// It has to start over although its turn had come.
     Interrupted,
 }
@@ -73,6 +75,7 @@ pub(super) enum Try {
 pub(super) struct Contention {
     has_tried: bool,
     was_refused: bool,
+    has_met_hold: bool,
     has_turn: bool,
     outruns: u8,
     looks: u8,
@@ -89,6 +92,7 @@ impl Contention {
             Setback::Refused => self.was_refused = true,
             Setback::Outrun => self.outruns = self.outruns.saturating_add(1),
             Setback::Outbid(version) => self.outbid_by = version.max(self.outbid_by),
+            Setback::Held => self.has_met_hold = true,
             Setback::Interrupted => self.has_turn = true,
         }
     }
@@ -200,6 +204,10 @@ impl Contention {
     /// Whether other writes of the key have been in its way.
     pub(super) fn has_met_rivals(&self) -> bool {
         self.was_refused
+    }
+
+    pub(super) fn has_met_hold(&self) -> bool {
+        self.has_met_hold
     }
 }
 

@@ -161,6 +161,8 @@ impl Proposer {
         let (deadline, targets) = (self.deadline(request), self.register.targets());
         let answering = env.in_reach(targets) | env.continuity.abstainers(self.asked.0, targets);
         now >= match self.unconfirmed {
+            // The owner that is out of reach may be the hold's coordinator, which is then given up only after a second.
+            _ if self.contention.has_met_hold() => env.under_contention(deadline),
             _ if self.contention.has_met_rivals()
                 && (answering == targets.all() || request.turn != Turn::Open) =>
             {

@@ -228,9 +228,12 @@ impl Register {
         if self.votes.refused {
             contention.note(Setback::Refused);
         }
-        // All owners then keep the key free for the next try.
-        if self.votes.holder.is_some() && self.ask.role == Role::OnlyKey {
-            contention.note(Setback::Interrupted);
+        if self.votes.holder.is_some() {
+            contention.note(Setback::Held);
+            // All owners then keep the key free for the next try.
+            if self.ask.role == Role::OnlyKey {
+                contention.note(Setback::Interrupted);
+            }
         }
         if std::mem::take(&mut self.votes.is_outrun) {
             contention.note(Setback::Outrun);

@@ -61,7 +61,7 @@ pub struct Hold {
     number: u64,
     /// When its coordinator last asked for it.
     pub renewed: SteadyMs,
-    /// When it first kept a request waiting. The time for which it is spared does not count.
+    /// When it first kept a request waiting. Only the time for which it is overdue counts.
     pub awaited_since: Option<SteadyMs>,
     /// This core's reads that wait for it.
     readers: Vec<Call>,
@@ -137,6 +137,10 @@ impl Holds {
 
     pub fn iter(&self) -> impl Iterator<Item = &Hold> {
         self.table.iter()
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Hold> {
+        self.table.iter_mut()
     }
 
     #[inline]
@@ -312,6 +316,15 @@ impl Holds {
             self.freed.extend(hold.awaited_since.map(|_| hash));
             self.readers.append(&mut hold.readers);
         }
+    }
+
+    /// Stops sparing the holds of a record that is finished up to `highest`. Returns whether one was staged.
+    pub fn unstage(&mut self, home: PartitionId, highest: Version) -> bool {
+        let mut has_any = false;
+        for hold in (self.iter_mut()).filter(|it| it.home == home && it.ballot.0 <= highest) {
+            has_any |= std::mem::take(&mut hold.is_staged);
+        }
+        has_any
     }
 
     /// Takes the keys that requests have waited for, and that have become free.
