@@ -111,6 +111,15 @@ struct Pods {
 impl Pods {
     /// `name` tells the cgroups from those of other tests.
     fn empty(name: &str, count: usize, limit_bytes: usize) -> Option<Self> {
+        Self::empty_with(name, count, limit_bytes, &[])
+    }
+
+    fn empty_with(
+        name: &str,
+        count: usize,
+        limit_bytes: usize,
+        env: &[(&str, &str)],
+    ) -> Option<Self> {
         let cgroups =
             (0..count).map(|number| Cgroup::new(&format!("{name}-{number}"), limit_bytes));
         let cgroups = Result::<Vec<_>, _>::from_iter(cgroups)
@@ -127,7 +136,7 @@ impl Pods {
             // So that only memory stops a script, however slow the build is.
             ("HYPERCACHE_SCRIPT_CPU_LIMIT", "1s"),
         ];
-        let mut cluster = Cluster::prepare(count, &settings);
+        let mut cluster = Cluster::prepare(count, &[&settings, env].concat());
         for node in 0..count {
             let launcher = cgroups
                 .get(node)
@@ -340,7 +349,7 @@ fn assert_limits(mebibytes: usize, empty: [usize; 4], full: [usize; 4]) -> Optio
 #[test]
 #[ignore = "slow"]
 fn limits_hold_in_256_mib() {
-    let Some(pods) = assert_limits(256, [20, 40, 20, 40_000], [4, 8, 4, 10_000]) else {
+    let Some(pods) = assert_limits(256, [20, 16, 16, 40_000], [4, 8, 4, 10_000]) else {
         return;
     };
     let (node, folder) = (pods.cluster.node(0), Folder::new());
@@ -357,13 +366,28 @@ fn limits_hold_in_256_mib() {
 #[test]
 #[ignore = "slow"]
 fn limits_hold_in_512_mib() {
-    assert_limits(512, [45, 80, 40, 100_000], [12, 24, 12, 30_000]);
+    assert_limits(512, [45, 32, 32, 100_000], [12, 24, 12, 30_000]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn limits_hold_in_2_gib() {
     assert_limits(2048, [48, 100, 60, 150_000], [48, 100, 60, 150_000]);
+}
+
+/// An atomic transaction may write only a tenth of the memory.
+#[test]
+#[ignore = "slow"]
+fn limits_hold_for_larger_batches_that_commit_per_key() {
+    for (mebibytes, sizes) in [(256, [20, 40, 20, 40_000]), (512, [45, 80, 40, 100_000])] {
+        let (name, per_key) = (
+            format!("per-key-{mebibytes}"),
+            ("HYPERCACHE_MULTI", "per-key"),
+        );
+        if let Some(pods) = Pods::empty_with(&name, 1, mebibytes * MIB, &[per_key]) {
+            assert_serves(pods.cluster.node(0), sizes);
+        }
+    }
 }
 
 /// The pool's receive buffers grow while the pod has room, and then all fill at once.

@@ -6,9 +6,11 @@ use crate::support::node::Node;
 /// Stores keys, lists them, and deletes them in one request, as Spring's `allEntries` does.
 fn list_and_delete(node: &Node, count: usize) {
     let mut client = Client::of(node);
-    let pairs = (0..count).flat_map(|key| [format!("books::{key:016}"), "v".to_owned()]);
-    client.send(request(["MSET".to_owned()].into_iter().chain(pairs)));
-    assert_eq!(client.reply(), "OK");
+    for keys in Vec::from_iter(0..count).chunks(25_000) {
+        let pairs = (keys.iter()).flat_map(|key| [format!("books::{key:016}"), "v".to_owned()]);
+        client.send(request(["MSET".to_owned()].into_iter().chain(pairs)));
+        assert_eq!(client.reply(), "OK");
+    }
     let listed = client.ask("KEYS books::*");
     let keys: Vec<&str> = listed.trim_matches(['[', ']']).split(' ').collect();
     assert_eq!(keys.len(), count, "{:.200}", listed);
