@@ -11,7 +11,7 @@ use hypercache_perf::resp;
 use crate::client::{Client, Pace};
 use crate::dice::Dice;
 use crate::kernel::{Clock, FileId, MILLISECOND};
-use crate::laws::serial;
+use crate::laws::serial::{self, Releases};
 use crate::shape::Shape;
 use crate::wire::{Protocol, Request};
 use crate::world::{Checked, World, address};
@@ -54,7 +54,7 @@ pub fn compare(seed: u64, program: &Path, release: &Path, clock: &Clock) -> Chec
             continue;
         }
         for (client, reference) in new.clients.iter().zip(&old.clients) {
-            serial::compare(client, reference)?;
+            serial::compare(client, reference, Releases::Two)?;
             requests += client.replies.len();
         }
         let differs = |event: &&String| new.events.get(*event) != old.events.get(*event);
@@ -65,11 +65,16 @@ pub fn compare(seed: u64, program: &Path, release: &Path, clock: &Clock) -> Chec
                 old.events.get(event)
             ));
         }
+        // Redis commands that commit together read and write each key once. The release ran many of those apart, and
+        // counted its commit records. `laws::accounts` checks the counts of writes.
+        let is_redis = new.clients[0].requests[0].protocol == Protocol::Redis;
         for (name, (counted, expected)) in COUNTERS
             .into_iter()
             .zip(new.counted.into_iter().zip(old.counted))
         {
-            if counted != expected {
+            let is_of_requests =
+                name.ends_with("requests_total") || name.ends_with("refused_total");
+            if counted != expected && (is_of_requests || !is_redis) {
                 return Err(format!(
                     "{name} has grown by {counted}, and in the release by {expected}{}",
                     new.clients[0].history(10)
@@ -106,8 +111,12 @@ fn play(seed: u64, program: &Path, pace: Option<Pace>, clock: &Clock) -> Checked
         .unwrap();
     let mut before = counters(world, shape.pods)?;
     let round = |number: usize| {
-        let (mut client, keys) =
-            serial::client(&mut dice, &format!("k{number}."), number % shape.pods);
+        let (mut client, keys) = serial::client(
+            &mut dice,
+            &format!("k{number}."),
+            number % shape.pods,
+            Releases::Two,
+        );
         if dice.one_in(3) {
             client.pace = Pace::ONE_BY_ONE;
         }
@@ -121,6 +130,7 @@ fn play(seed: u64, program: &Path, pace: Option<Pace>, clock: &Clock) -> Checked
             is_serial &= serial::compare(
                 client,
                 &world.one_by_one(shape.pods, client.requests.clone())?,
+                Releases::One,
             )
             .is_ok();
         }

@@ -7,6 +7,7 @@ use std::path::Path;
 use crate::client::Client;
 use crate::dice::Dice;
 use crate::kernel::{FileId, MILLISECOND, SECOND};
+use crate::laws::serial::Releases;
 use crate::laws::{self, Scene, Weather, accounts, locks, rivals, serial, tags};
 use crate::shape::{SCARCE_BUFFER_BYTES, Shape};
 use crate::wire::Protocol;
@@ -173,13 +174,16 @@ impl Run<'_, '_> {
     fn scene(&mut self, weather: Weather, pods: &[usize]) -> Scene {
         let (dice, single_node) = (&mut self.dice, self.shape.pods);
         let (name, pod) = (format!("k{:08x}.", dice.below(1 << 32)), dice.pick(pods));
-        let takes_several_keys =
-            self.shape.placement == "slots" || self.first_program == self.program;
+        let releases = match self.first_program == self.program {
+            true => Releases::One,
+            false => Releases::Two,
+        };
+        let takes_several_keys = self.shape.placement == "slots" || releases == Releases::One;
         match dice.below(if weather.is_fault() { 6 } else { 10 }) {
             0 if takes_several_keys && dice.one_in(2) => tags::scene(dice, &name, pods),
             0..4 => rivals::scene(dice, &name, pods),
             9 => locks::scene(dice, &name, pods),
-            _ => serial::scene(dice, &name, pod, single_node),
+            _ => serial::scene(dice, &name, pod, single_node, releases),
         }
     }
 

@@ -7,21 +7,49 @@ use crate::generate::Generator;
 use crate::wire::{Match, Protocol, Reply, Request, abridged};
 use crate::world::{Checked, World};
 
+/// Which releases answer.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Releases {
+    One,
+    /// Only the codes of their errors have to agree, and only what both can do is asked.
+    Two,
+}
+
 struct Serial {
     keys: Vec<String>,
     reference: usize,
+    releases: Releases,
 }
 
-pub fn scene(dice: &mut Dice, name: &str, pod: usize, reference: usize) -> Scene {
-    let (mut client, keys) = client(dice, name, pod);
+pub fn scene(
+    dice: &mut Dice,
+    name: &str,
+    pod: usize,
+    reference: usize,
+    releases: Releases,
+) -> Scene {
+    let (mut client, keys) = client(dice, name, pod, releases);
     client.pace.leaves = dice.one_in(12);
-    (vec![client], Box::new(Serial { keys, reference }))
+    (
+        vec![client],
+        Box::new(Serial {
+            keys,
+            reference,
+            releases,
+        }),
+    )
 }
 
 /// A connection with generated requests, and its keys.
-pub fn client(dice: &mut Dice, name: &str, pod: usize) -> (Client, Vec<String>) {
+pub fn client(
+    dice: &mut Dice,
+    name: &str,
+    pod: usize,
+    releases: Releases,
+) -> (Client, Vec<String>) {
     use Protocol::{Binary, Http, Memcached, Redis};
     let mut generator = Generator::new(dice.fork(), name);
+    generator.spans_keys = releases == Releases::One;
     let protocol = dice.pick(&[
         Redis, Redis, Redis, Redis, Redis, Redis, Memcached, Memcached, Binary, Http, Http,
     ]);
@@ -52,22 +80,25 @@ impl Law for Serial {
         compare(
             client,
             &world.one_by_one(self.reference, client.requests.clone())?,
+            self.releases,
         )?;
         if client.pace.leaves {
             return Ok(());
         }
         let [found, expected] =
             [client.pod, self.reference].map(|pod| world.one_by_one(pod, final_reads(&self.keys)));
-        compare(&found?, &expected?).map_err(|it| it + &client.history(client.requests.len()))
+        compare(&found?, &expected?, self.releases)
+            .map_err(|it| it + &client.history(client.requests.len()))
     }
 }
 
-pub fn compare(client: &Client, reference: &Client) -> Checked {
+pub fn compare(client: &Client, reference: &Client, releases: Releases) -> Checked {
     match (0..client.replies.len()).find(|&at| {
         !agree(
             &client.replies[at],
             &reference.replies[at],
             client.requests[at].matches,
+            releases,
         )
     }) {
         Some(at) => Err(format!(
@@ -79,12 +110,19 @@ pub fn compare(client: &Client, reference: &Client) -> Checked {
     }
 }
 
-fn agree(one: &Reply, other: &Reply, matches: Match) -> bool {
+fn agree(one: &Reply, other: &Reply, matches: Match, releases: Releases) -> bool {
     match (one, other, matches) {
+        (Reply::Error(one), Reply::Error(other), _) if releases == Releases::Two => {
+            one.split(' ').next() == other.split(' ').next()
+        }
         (Reply::Error(_), ..) | (_, Reply::Error(_), _) => one == other,
         (.., Match::InSuccess) => true,
         (Reply::Array(one), Reply::Array(other), _) => {
-            one.len() == other.len() && one.iter().zip(other).all(|it| agree(it.0, it.1, matches))
+            one.len() == other.len()
+                && one
+                    .iter()
+                    .zip(other)
+                    .all(|it| agree(it.0, it.1, matches, releases))
         }
         // Seconds or milliseconds. Different TTLs are a thousand seconds apart.
         (Reply::Integer(one @ 1_000_000..), Reply::Integer(other), Match::ButForTime) => {
