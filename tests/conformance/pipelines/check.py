@@ -29,6 +29,8 @@ ROUND_TRIPS_MAX = 10
 # The first requests of a mix with transactions or scripts take turns, and a non-owner needs up to three round trips for each.
 # So does a command for strings on a large collection, which no owner computes for it.
 MIXED_ROUND_TRIPS_MAX = 20
+# By default, scripts and other requests take turns. These are the round trips of a turn, by whether its node owns the key.
+TURN_ROUND_TRIPS_MAX = {True: 2, False: 3}
 FIRST_SEED = int(os.environ.get("SEED", "1"))
 SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("SEEDS", "1")))
 PODS = [int(count) for count in os.environ.get("PODS", "3 6").split()]
@@ -63,16 +65,22 @@ def transcript(kind: Kind, key: str, requests: list[str], sender: Sender, addres
     return [VERSION.sub(lambda it: numbers.setdefault(it[0], f"#{len(numbers)}"), line) for line in lines]
 
 
+def turns(requests: list[str]) -> int:
+    """How often a script follows another kind of request, or the reverse."""
+    return sum(one.startswith("EVAL") != other.startswith("EVAL") for one, other in itertools.pairwise(requests))
+
+
 class Pods:
     """A cluster and the servers that it is compared with, which all end with `stack`."""
 
-    def __init__(self, count: int, stack: contextlib.ExitStack) -> None:
+    def __init__(self, count: int, script_order: str, stack: contextlib.ExitStack) -> None:
         enter = stack.enter_context
+        self.script_order = script_order
         work = enter(tempfile.TemporaryDirectory())
         self.numbers = range(1, count + 1)
         self.network = enter(Network([[number] for number in self.numbers]))
         # TCP must not take a held packet for a lost one.
-        options = install.OPTIONS | {"HYPERCACHE_PEER_RTO_MIN": "0"}
+        options = install.OPTIONS | {"HYPERCACHE_PEER_RTO_MIN": "0", "HYPERCACHE_SCRIPT_ORDER": script_order}
         slow_since = enter(tempfile.NamedTemporaryFile(buffering=0))
         slow_since.write(struct.pack("l", 0))
         options |= {"LD_PRELOAD": os.environ["SLOW_CLOCK"], "SLOW_CLOCK_FILE": slow_since.name}
@@ -162,9 +170,12 @@ class Pods:
             error.add_note("\n".join(details))
             raise
         is_mixed = len({it.startswith(("MULTI", "EVAL")) for it in requests}) > 1 or "wrong types" in kind.name
-        is_slow = self.round_trips > (MIXED_ROUND_TRIPS_MAX if is_mixed and not through_owner else ROUND_TRIPS_MAX) and not kind.cannot_share
+        limit = MIXED_ROUND_TRIPS_MAX if is_mixed and not through_owner else ROUND_TRIPS_MAX
+        if self.script_order == "connection":
+            limit += TURN_ROUND_TRIPS_MAX[through_owner] * turns(requests)
+        is_slow = self.round_trips > limit and not kind.cannot_share
         verdict = "WRONG" if differences else "SLOW" if is_slow else "ok"
-        print(f"{verdict:5} {self.round_trips:3} round trips  {kind.name} ({way}) {kind.cannot_share}".rstrip(), flush=True)
+        print(f"{verdict:5} {self.round_trips:3} round trips  {kind.name} ({way}, {self.script_order} order) {kind.cannot_share}".rstrip(), flush=True)
         if verdict != "ok":
             print("\n".join(f"    {line[:600]}" for line in details + differences), flush=True)
         return verdict == "ok"
@@ -175,14 +186,15 @@ def main() -> None:
     if not (kinds and SEEDS and PODS):
         sys.exit("no pipeline is chosen")
     passed = []
-    for count in PODS:
+    with_scripts = [kind for kind in kinds if re.search("^redis .*(script|everything)", kind.name)]
+    for count, (script_order, chosen) in itertools.product(PODS, [("connection", kinds), ("key", with_scripts)]):
         with contextlib.ExitStack() as stack:
-            pods = Pods(count, stack)
+            pods = Pods(count, script_order, stack)
             pods.check_the_count()
             if count >= 6:
                 pods.check_racing_writes()
             ways = (True, False) if count > 3 else (True,)
-            passed += [pods.passes(kind, seed, through_owner) for seed in SEEDS for kind in kinds for through_owner in ways]
+            passed += [pods.passes(kind, seed, through_owner) for seed in SEEDS for kind in chosen for through_owner in ways]
     print(f"{sum(passed)} of {len(passed)} pipelines pass")
     sys.exit(not all(passed))
 
