@@ -172,6 +172,11 @@ def read_profile(text: str) -> dict[str, int]:
     return {"instructions": int(instructions), "system calls": int(calls), "allocations": sum(map(int, allocations))}
 
 
+def waits_without_timeout(process: subprocess.Popen[bytes]) -> bool:
+    """Whether its main thread is in a system call without a fourth argument, which is the timeout of a futex."""
+    return Path(f"/proc/{process.pid}/syscall").read_text().split()[4:5] == ["0x0"]
+
+
 class Counted:
     """A cluster whose nodes run under callgrind, with stopped clocks. All requests enter at its first node."""
 
@@ -185,6 +190,8 @@ class Counted:
         until("no peer is slow, and nothing is in flight", lambda: all(map(self.is_calm, cluster.processes)))
         clocks = (time.CLOCK_REALTIME, time.CLOCK_MONOTONIC, time.CLOCK_BOOTTIME)
         self.tell("stop " + " ".join(str(time.clock_gettime_ns(clock) + 10**9) for clock in clocks))
+        # A wait that began before the stop still ends once, and the main thread then reads its cgroup's limits.
+        until("no main thread has a timeout", lambda: all(map(waits_without_timeout, cluster.processes.values())))
         self.tell("instrumentation on")
         self.threads = [path for node in cluster.processes.values() for path in Path(f"/proc/{node.pid}/task").glob("*/stat")]
         if IS_ROOT:
