@@ -67,7 +67,7 @@ class Rollouts(Runbook):
 
     def test_nodes_get_zones(self):
         # Waves spare only nodes that are at most 90 % full.
-        with self.full_cluster(zones="", keeps=0.85) as site:
+        with self.full_cluster(zones="", keeps=0.74) as site:
             site.zone_letters = "abc"
             site.roll()
             # It takes many waves, and each gets the whole time limit.
