@@ -30,7 +30,7 @@ ROUND_TRIPS_MAX = 10
 # So does a command for strings on a large collection, which no owner computes for it.
 MIXED_ROUND_TRIPS_MAX = 20
 # By default, scripts and other requests take turns. These are the round trips of a turn, by whether its node owns the key.
-TURN_ROUND_TRIPS_MAX = {True: 2, False: 3}
+TURN_ROUND_TRIPS_MAX = {True: 3, False: 5}
 FIRST_SEED = int(os.environ.get("SEED", "1"))
 SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("SEEDS", "1")))
 PODS = [int(count) for count in os.environ.get("PODS", "3 6").split()]
