@@ -18,6 +18,7 @@ mod cgroup;
 mod clocks;
 mod connection_timeouts;
 mod cores;
+mod credits;
 mod driver;
 #[cfg(all(feature = "monoio", not(feature = "glommio")))]
 mod epoll;
@@ -61,6 +62,7 @@ pub use self::cores::{
     CORES_MAX, CoreFacts, CorePlan, CorePlanError, Ownership, PlanReason, plan, quota_cores,
     read_facts, set_affinity,
 };
+pub use self::credits::Credits;
 pub use self::driver::{DriverChoice, DriverKind, DriverReport};
 pub use self::mailbox::{RECEIVE_BATCH_MAX, Receiver, Sender, TrySendError, mailbox};
 pub use self::memory::{SocketMemory, anonymous_bytes, memory_limit_bytes, trim_malloc};

@@ -30,11 +30,10 @@ use crate::hash::CoreId;
 use crate::node::access::{ListenerKind, Session};
 use crate::node::core::connection::ConnectionState;
 use crate::node::core::env::Env;
-use crate::node::core::other_cores::Credits;
 use crate::node::core::peers::PeerTasks;
 use crate::node::messages::Task;
 use crate::peers::{LISTENERS_PATH, MESSAGES_PATH, RELAYS_PATH, SUBSCRIPTIONS_PATH};
-use crate::runtime::{self, BootNs};
+use crate::runtime::{self, BootNs, Credits};
 
 /// A publisher waits for a node for 1/N of the peer timeout.
 const WAIT_SHARE: u32 = 10;

@@ -12,12 +12,9 @@
 //! Once all credits between two cores wait for a hung peer, other operations between them are delayed.
 //! Clients wait for a lease on their own core, so that they hold no credit.
 
-mod credits;
 mod frames;
 
 pub use frames::PeerFrame;
-
-pub use credits::Credits;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -31,7 +28,7 @@ use crate::clients::keyspace::scan::{self, KeyScan};
 use crate::commands::{Batch, Fanout, ReplyTo};
 use crate::hash::CoreId;
 use crate::node::messages::{CoreMessage, Task};
-use crate::runtime;
+use crate::runtime::{self, Credits};
 use crate::server::memory_queue::{MemoryTurn, wait_for_memory};
 use crate::store::Shard;
 use crate::telemetry::work::Work;
