@@ -322,7 +322,7 @@ impl Messaging {
     /// Carries out a request on this core.
     pub async fn serve_subscribers(self: &Rc<Self>, request: &Request) -> Tally {
         let (pubsub, mut tally) = (&self.pubsub, Tally::default());
-        pubsub.turn.acquire().await;
+        let _turn = pubsub.turn.acquire(1).await;
         match request {
             Request::Count(question) => tally.census = pubsub.broker.census(question),
             Request::Hear(notice) => self.hear(notice),
@@ -343,7 +343,6 @@ impl Messaging {
                 (tally.counts, tally.worked_ns) = delivered.await;
             }
         }
-        pubsub.turn.release();
         tally
     }
 

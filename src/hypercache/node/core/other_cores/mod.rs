@@ -288,7 +288,8 @@ impl OtherCores {
     /// Gives another core a task, once there is a credit for it.
     pub async fn ask(&self, state: &ConnectionState, core: CoreId, task: Task) {
         let credits = self.siblings[core.index()].credits(&task);
-        credits.acquire().await;
+        // The credit travels with the task.
+        std::mem::forget(credits.acquire(1).await);
         state.answers.expect_one();
         self.env.send(
             core,
@@ -299,7 +300,7 @@ impl OtherCores {
     /// A task of this core has come back.
     pub fn task_returned(&self, task: Task, reply_to: ReplyTo) {
         let sibling = &self.siblings[reply_to.served_by.index()];
-        sibling.credits(&task).release();
+        sibling.credits(&task).release(1);
         self.env.connections.deliver(reply_to.reply, Some(task));
     }
 

@@ -385,7 +385,7 @@ impl PeerService {
                 Ok(b"draining".to_vec())
             }
             PeerJob::Keys(request) => {
-                self.listener.listings.acquire().await;
+                let _turn = self.listener.listings.acquire(1).await;
                 let mut memory = ConnectionBudget::new(Rc::clone(&self.listener.shared.budget));
                 memory.hold(request.weight(&env.node.settings));
                 let mut matches = request.matches(env.node.buffers.limit());
@@ -393,9 +393,7 @@ impl PeerService {
                 cores
                     .list_here(state, &request, |scan, shard| matches.merge(scan, shard))
                     .await;
-                let body = matches.into_answer(KEYS_BYTES_MAX);
-                self.listener.listings.release();
-                Ok(body)
+                Ok(matches.into_answer(KEYS_BYTES_MAX))
             }
         }
     }

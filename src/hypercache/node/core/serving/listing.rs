@@ -74,7 +74,7 @@ impl Serving {
         request: &Request,
         awaited: Awaited,
     ) -> (Matches, Vec<String>) {
-        self.listings.acquire().await;
+        let _turn = self.listings.acquire(1).await;
         let (view, began) = (self.env.view(), Instant::now());
         let spare = match awaited {
             Awaited::All => 0,
@@ -127,7 +127,6 @@ impl Serving {
         for &node in gathered.open.borrow().iter() {
             self.env.cluster.borrow_mut().note_slow(node);
         }
-        self.listings.release();
         let matches = gathered.matches.take().unwrap_or_else(no_matches);
         (matches, gathered.silent.take())
     }

@@ -4,12 +4,10 @@
 //! as the whole burst, and most would fail. Here they wait in their order instead, before any of those times begins.
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
-
-use crate::runtime;
+use crate::runtime::{self, Credits};
 
 /// A transaction with more keys is a batch. Smaller ones never wait here.
 pub(super) const FREE_KEYS_MAX: usize = 16;
@@ -19,13 +17,13 @@ const KEYS_MAX: usize = 2_048;
 const COUNTED_FOR: Duration = Duration::from_millis(500);
 
 thread_local! {
-    static ROOM: Arc<Semaphore> = Arc::new(Semaphore::new(KEYS_MAX));
+    static ROOM: Rc<Credits> = Rc::new(Credits::new(KEYS_MAX));
 }
 
 /// Runs the commit of so many keys once there is room for them.
 pub(super) async fn run<T>(keys: usize, commit: impl Future<Output = T>) -> T {
-    let room = ROOM.with(Arc::clone);
-    let taken = room.acquire_many(keys.min(KEYS_MAX) as u32).await;
+    let room = ROOM.with(Rc::clone);
+    let taken = room.acquire(keys.min(KEYS_MAX)).await;
     let mut commit = pin!(commit);
     if let Some(outcome) = runtime::timeout(COUNTED_FOR, commit.as_mut()).await {
         return outcome;
