@@ -1,7 +1,10 @@
 //! A MULTI or an MSET that is too large for one record commits in parts, and is still atomic.
 
+use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
+
+use hypercache_perf::in_parallel;
 
 use super::client::{Client, LISTENS, request};
 use super::scripts_that_clean_up::PATIENT;
@@ -152,4 +155,19 @@ fn a_killed_node_leaves_no_part() {
     assert!(left == ["nil"] || left == ["v"], "{left:?}");
     let mut other = Client::of(cluster.node(2));
     assert_eq!(other.ask_words(mset(&keys[..KEYS], "w")), "OK");
+}
+
+#[test]
+#[ignore = "slow"]
+fn every_mset_of_a_burst_commits() {
+    const CLIENTS: usize = 120;
+    const KEYS_EACH: usize = 1_500;
+    let cluster = Cluster::start(3, &[LISTENS]);
+    let (keys, start) = (keys(CLIENTS * KEYS_EACH), Barrier::new(CLIENTS));
+    let clients = (0..CLIENTS).map(|number| Client::of(cluster.node(number % 3)));
+    let replies = in_parallel(clients.zip(keys.chunks(KEYS_EACH)), |(mut client, keys)| {
+        start.wait();
+        Ok(client.ask_words(mset(keys, "v")))
+    });
+    assert_eq!(replies.unwrap(), ["OK"; CLIENTS]);
 }
