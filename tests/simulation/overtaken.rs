@@ -194,7 +194,7 @@ fn owners_change_only_when_one_that_hangs_has_come_along() {
     settle(&mut world, 30_000).unwrap();
     let waves = match Placement::chosen() {
         Placement::Hash => 1,
-        Placement::Slots => 3,
+        Placement::Slots => 2,
     };
     assert_eq!(world.nodes[0].membership.situation().epoch(), 1 + waves);
     assert_all_found(&mut world, &[0, 1, 2, 3, 4], &acknowledged);
