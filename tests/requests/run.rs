@@ -48,7 +48,8 @@ impl Run<'_, '_> {
             &[settings, vec![("CORES", "1".into())]].concat(),
         );
         self.world.wait_until_ready(0..shape.pods + 1)?;
-        if shape.weather == Weather::Calm && self.first_program == self.program {
+        let is_quiet = shape.weather == Weather::Calm && self.first_program == self.program;
+        if is_quiet {
             accounts::check_writes(self.world, 0..shape.pods, &mut self.dice)?;
         }
         rivals::load_scripts(self.world)?;
@@ -63,7 +64,11 @@ impl Run<'_, '_> {
             Weather::Freeze => self.freeze()?,
         }
         self.entries()
-            .try_for_each(|pod| self.world.wait_until(|world| accounts::check(world, pod)))
+            .try_for_each(|pod| self.world.wait_until(|world| accounts::check(world, pod)))?;
+        for pod in self.entries().filter(|_| is_quiet) {
+            accounts::check_errors(self.world, pod, &mut self.dice)?;
+        }
+        Ok(())
     }
 
     /// The pods that are no victims.

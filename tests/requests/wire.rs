@@ -117,6 +117,19 @@ impl Request {
         self.matching(next.matches)
     }
 
+    /// The Redis commands that it consists of, so that the reply of each is kept.
+    pub fn commands(&self) -> impl Iterator<Item = Self> {
+        let mut rest = &self.bytes[..];
+        self.rows.iter().map(move |row| {
+            let (_, length) = resp::parse(rest).unwrap().unwrap();
+            Self::new(
+                Protocol::Redis,
+                row,
+                rest.split_off(..length).unwrap().into(),
+            )
+        })
+    }
+
     pub fn matching(self, matches: Match) -> Self {
         Self {
             matches: matches.max(self.matches),

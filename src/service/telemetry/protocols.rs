@@ -113,6 +113,12 @@ impl Events {
     #[cold]
     pub fn fail(&mut self) {
         let command = std::mem::take(&mut self.running);
+        self.fail_other(command);
+    }
+
+    /// Counts an error of a command that has run together with others.
+    #[cold]
+    pub fn fail_other(&mut self, command: CommandIndex) {
         if command != CommandIndex::NONE {
             self.pending.push(Pending::Failed(command));
         }

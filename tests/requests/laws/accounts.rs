@@ -1,10 +1,11 @@
-//! Once its clients have gone, a pod has returned every budget, and has counted each request once.
+//! Once its clients have gone, a pod has returned every budget, and has counted each request and each error once.
 
 use std::ops::Range;
 
 use crate::client::{Client, Pace};
 use crate::dice::Dice;
-use crate::wire::Request;
+use crate::generate::Generator;
+use crate::wire::{Protocol, Reply, Request};
 use crate::world::{Checked, World};
 
 const EMPTY_AT_REST: [&str; 4] = [
@@ -66,5 +67,41 @@ pub fn check_writes(world: &mut World, pods: Range<usize>, dice: &mut Dice) -> C
         (counts == [(30, 20); 3]).then_some(()).ok_or(format!(
             "of 30 writes and 20 deletes, the owners count {counts:?}"
         ))
+    })
+}
+
+/// On a quiet cluster: a pod counts each error that a Redis client reads, also among the replies of a transaction.
+pub fn check_errors(world: &mut World, pod: usize, dice: &mut Dice) -> Checked {
+    let counted = |world: &mut World| -> Checked<usize> {
+        Ok(*world
+            .metrics(pod)?
+            .get("command_errors_total")
+            .unwrap_or(&0))
+    };
+    let errors = |(request, reply): (&Request, &Reply)| match reply {
+        Reply::Array(replies) if request.rows == ["EXEC"] => replies
+            .iter()
+            .filter(|it| matches!(it, Reply::Error(_)))
+            .count(),
+        _ => usize::from(matches!(reply, Reply::Error(_))),
+    };
+    let before = counted(world)?;
+    let mut generator = Generator::new(dice.fork(), "errors.");
+    generator.spans_keys = true;
+    let requests = generator.requests(Protocol::Redis, 90);
+    let commands = requests.iter().flat_map(Request::commands).collect();
+    let client = world.serve(Client::new(pod, commands, Pace::any(dice)))?;
+    let read: usize = client
+        .requests
+        .iter()
+        .zip(&client.replies)
+        .map(errors)
+        .sum();
+    world.wait_until(|world| match counted(world)? - before {
+        counted if counted == read => Ok(()),
+        counted => Err(format!(
+            "pod {pod} has counted {counted} of {read} errors{}",
+            client.history(client.requests.len())
+        )),
     })
 }

@@ -687,7 +687,7 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
         database: &session.database,
         is_tracked,
     };
-    match exec.turn(client, &mut pipeline.responses.bytes) {
+    match exec.turn(client, &mut pipeline.responses) {
         Turn::Group(segment) => match group(service, state, segment, session, budget) {
             Ok(None) => {
                 if let Some(exec) = &mut session.exec {

@@ -270,9 +270,22 @@ impl Error {
     /// Writes and counts the reply to a request, as [`Error::write_with_code`] does.
     pub fn answer_with_code(&self, responses: &mut Responses) {
         self.report(|| responses.events.command());
+        self.count(responses);
+        self.write_with_code(&mut responses.bytes);
+    }
+
+    /// Counts it as the reply of the running command.
+    #[cold]
+    fn count(&self, responses: &mut Responses) {
         responses.events.add(Event::redis_error(self.code));
         responses.events.fail();
-        self.write_with_code(&mut responses.bytes);
+    }
+
+    /// Counts it as the reply of a command in a transaction.
+    #[cold]
+    pub fn count_for(&self, command: &str, responses: &mut Responses) {
+        responses.events.add(Event::redis_error(self.code));
+        (responses.events).fail_other(refusals::command_named(command));
     }
 
     /// Counts the refusal that it is, if any.
@@ -309,6 +322,15 @@ impl Error {
         out.extend(bytes.map(|byte| if byte < b' ' { b' ' } else { byte }));
         out.extend_from_slice(b"\r\n");
     }
+}
+
+/// Writes a reply that was encoded earlier, and counts it if it is an error.
+#[inline]
+pub fn push_reply(responses: &mut Responses, reply: &[u8]) {
+    if let Some(error) = Error::of_reply(reply) {
+        error.count(responses);
+    }
+    responses.bytes.extend_from_slice(reply);
 }
 
 impl From<OverBudget> for Error {

@@ -12,7 +12,7 @@ use super::draft::Draft;
 use crate::budget::working::WorkingGrant;
 use crate::clients::redis::parser::OwnedArgs;
 use crate::clients::redis::render::RedisFormat;
-use crate::clients::redis::reply::{Error, OK, Resp};
+use crate::clients::redis::reply::{Error, OK, Resp, push_reply};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
 use crate::clients::update::ahead::RunAhead;
@@ -169,7 +169,7 @@ impl Replier for Plan {
             None => {
                 let reply = self.reply.get();
                 self.report_refusal(&reply);
-                responses.bytes.extend_from_slice(&reply);
+                push_reply(responses, &reply);
             }
         }
     }

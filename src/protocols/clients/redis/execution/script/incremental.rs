@@ -28,7 +28,7 @@ use crate::clients::redis::execution::command::ScanOptions;
 use crate::clients::redis::execution::listing::{Listing, push_page};
 use crate::clients::redis::lua::{Coroutine, Progress};
 use crate::clients::redis::parser::Args;
-use crate::clients::redis::reply::{Error, push_array, push_bulk};
+use crate::clients::redis::reply::{Error, push_array, push_bulk, push_reply};
 use crate::clients::redis::time::Moment;
 use crate::store::Position;
 use crate::telemetry::refusals::Refusal;
@@ -101,7 +101,7 @@ impl IncrementalScript {
             self.commit(&ran, steps).await?;
             let reply = ran.reply.as_ref().map_err(Error::clone)?;
             if progress == Progress::Replied {
-                steps.pipeline.responses.bytes.extend_from_slice(reply);
+                push_reply(&mut steps.pipeline.responses, reply);
                 return Ok(());
             }
             self.memory[0].admit(PAGE_KEYS * ITEM_BYTES)?;

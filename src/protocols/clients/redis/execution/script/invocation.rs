@@ -20,7 +20,7 @@ use crate::clients::redis::lua::{self, Input, Script};
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::messaging::script_reads::ScriptReads;
 use crate::clients::redis::parser::{Args, OwnedArgs};
-use crate::clients::redis::reply::{Error, Resp};
+use crate::clients::redis::reply::{Error, Resp, push_reply};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
 use crate::clients::update::ahead::RunAhead;
@@ -356,7 +356,7 @@ impl Invocation {
     /// Writes the reply of the last run.
     pub fn answer(&self, responses: &mut Responses) {
         match &*self.ended.get() {
-            Ended::Replied(reply, ..) => responses.bytes.extend_from_slice(reply),
+            Ended::Replied(reply, ..) => push_reply(responses, reply),
             Ended::Failed(error) | Ended::Stopped(error) => error.answer(responses),
             Ended::Restarts(_) => {}
         }

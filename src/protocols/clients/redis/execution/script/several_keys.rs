@@ -34,7 +34,7 @@ use crate::clients::redis::execution::Steps;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::procedure::Item;
 use crate::clients::redis::lua;
-use crate::clients::redis::reply::{Error, Resp};
+use crate::clients::redis::reply::{Error, Resp, push_reply};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::{self, Shared};
 use crate::clock::UnixMs;
@@ -427,7 +427,7 @@ async fn run_attempts(
         }
         if let Some(ran) = commit(attempt, ran, steps).await? {
             let reply = ran.reply.as_ref().map_err(Error::clone)?;
-            steps.pipeline.responses.bytes.extend_from_slice(reply);
+            push_reply(&mut steps.pipeline.responses, reply);
             return Ok(Some(ran.effects.messages.clone()));
         }
         to_read = Arc::make_mut(attempt).known.forget(|_| true);

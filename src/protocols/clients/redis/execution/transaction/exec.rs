@@ -27,6 +27,7 @@ use crate::clients::redis::reply::{Error, Resp, push_array, push_no_array};
 use crate::clients::redis::time::Moment;
 use crate::commands::Consistency;
 use crate::namespace;
+use crate::server::Responses;
 use crate::settings::Multi;
 
 use crate::cluster::pubsub::Messages;
@@ -201,9 +202,9 @@ impl Exec {
         }
     }
 
-    /// Says what to do next. Replies that are ready go to `out`.
-    pub fn turn(&mut self, client: Client<'_>, out: &mut Vec<u8>) -> Turn {
-        let count = self.requests.count();
+    /// Says what to do next. Replies that are ready go to `responses`.
+    pub fn turn(&mut self, client: Client<'_>, responses: &mut Responses) -> Turn {
+        let (count, out) = (self.requests.count(), &mut responses.bytes);
         match (self.stage, &mut self.segment) {
             (Stage::Watching, None) => {
                 self.slot = self.slot_of(0..count);
@@ -219,7 +220,10 @@ impl Exec {
                     Some(aborted) => {
                         match aborted {
                             Aborted::KeyChanged => push_no_array(out, client.resp),
-                            Aborted::Failed(error) => error.write(out),
+                            Aborted::Failed(error) => {
+                                error.write(out);
+                                error.count_for("exec", responses);
+                            }
                         }
                         return Turn::Done;
                     }
@@ -247,11 +251,13 @@ impl Exec {
             }
         }
         if let Stage::Refusing(over) = self.stage {
-            Error::from(over).write(out);
+            let error = Error::from(over);
+            error.write(out);
             self.advance();
+            error.count_for(self.answered().name, responses);
             return Turn::Replied(None);
         }
-        self.reply(client, out)
+        self.reply(client, responses)
     }
 
     /// The end of the next segment, if that is to be one group on several keys.
@@ -310,7 +316,7 @@ impl Exec {
     }
 
     /// Answers the next request from its groups, if it has any.
-    fn reply(&mut self, client: Client<'_>, out: &mut Vec<u8>) -> Turn {
+    fn reply(&mut self, client: Client<'_>, responses: &mut Responses) -> Turn {
         let next = self.next;
         let Some(segment) = self.segment.as_mut().filter(|it| it.due(next).is_some()) else {
             return Turn::Request(next);
@@ -319,13 +325,13 @@ impl Exec {
             self.next += count;
             return Turn::Job(job, next..self.next);
         }
-        match segment.reply(next, out) {
+        match segment.reply(next, responses) {
             Step::Run(commit) => Turn::Run(commit),
             Step::NeedsMore => {
                 // The rest of the segment is grouped key by key.
                 note_split(self.end - next, 1);
                 (self.end, self.is_per_key) = (next, true);
-                self.turn(client, out)
+                self.turn(client, responses)
             }
             Step::Replied(messages) => {
                 self.advance();

@@ -113,7 +113,7 @@ impl Request for Group {
         self.end(self.settle(&outcome));
         let mut segment = Segment::of(self);
         for request in 0..self.parts.len() {
-            let step = segment.reply(request, &mut responses.bytes);
+            let step = segment.reply(request, responses);
             debug_assert!(matches!(step, Step::Replied(None)), "it had no follow-up");
         }
     }

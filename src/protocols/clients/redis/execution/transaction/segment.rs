@@ -19,9 +19,11 @@ use crate::clients::redis::execution::combined::Combined;
 use crate::clients::redis::execution::command::Run;
 use crate::clients::redis::execution::script;
 use crate::clients::redis::execution::{Job, Steps};
+use crate::clients::redis::reply::Error;
 use crate::cluster::pubsub::Messages;
 use crate::commands::schedule::{self, Footprint};
 use crate::namespace::Namespace;
+use crate::server::Responses;
 use crate::telemetry::latency::Operation;
 
 /// How many groups run at once.
@@ -113,7 +115,8 @@ impl Segment {
     }
 
     /// Goes on with the reply to the request that is [due](Segment::due).
-    pub(super) fn reply(&mut self, request: usize, out: &mut Vec<u8>) -> Step {
+    pub(super) fn reply(&mut self, request: usize, responses: &mut Responses) -> Step {
+        let out = &mut responses.bytes;
         let (command, args) = self.common.requests.get(request);
         let is_in_slot = self.groups[0].slot.is_some();
         if let (Run::OnEachKey(_, combine), None, false) = (command.run, &self.combined, is_in_slot)
@@ -121,7 +124,7 @@ impl Segment {
             let keys = command.key_count(args).unwrap_or(0);
             self.combined = Some(Combined::begin(combine, keys, out));
         }
-        let mut messages = None;
+        let (mut messages, mut failure) = (None, None);
         while let Some(group) = self.due(request) {
             let Some(reply) = self.groups[group].take_reply() else {
                 return Step::Run(self.run(group));
@@ -148,12 +151,15 @@ impl Segment {
             match (&mut self.combined, reply) {
                 (Some(combined), Ok(applied)) => combined.add(applied.existed),
                 (Some(combined), Err(error)) => combined.fail(error, out),
-                (None, Ok(_)) => {}
-                (None, Err(error)) => error.write(out),
+                (None, Ok(applied)) => failure = Error::of_reply(&applied.reply),
+                (None, Err(error)) => failure.insert(error).write(out),
             }
         }
         if let Some(Err(error)) = self.combined.take().map(|it| it.end(command, args, out)) {
-            error.write(out);
+            failure.insert(error).write(out);
+        }
+        if let Some(error) = failure {
+            error.count_for(command.name, responses);
         }
         Step::Replied(messages)
     }
@@ -295,7 +301,7 @@ impl Segment {
         let mut has_run = false;
         for request in requests {
             let messages = loop {
-                match self.reply(request, &mut steps.pipeline.responses.bytes) {
+                match self.reply(request, &mut steps.pipeline.responses) {
                     Step::Replied(messages) => break messages,
                     Step::NeedsMore => unreachable!("the segment of a job is not grouped again"),
                     Step::Run(commit) => {

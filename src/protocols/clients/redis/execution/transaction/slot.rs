@@ -31,7 +31,7 @@ use crate::clients::redis::lua;
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::render::Reply;
-use crate::clients::redis::reply::{Error, Resp};
+use crate::clients::redis::reply::{Error, Resp, push_reply};
 use crate::clients::redis::time::Moment;
 use crate::clock::{UnixMs, Version};
 use crate::commands::Consistency;
@@ -836,11 +836,7 @@ pub async fn run_script(
     let reply = commit(&group, Consistency::Linearizable, steps).await;
     let restart = group.slot.as_ref().and_then(|slot| slot.get().restart);
     match reply {
-        Ok(applied) => steps
-            .pipeline
-            .responses
-            .bytes
-            .extend_from_slice(&applied.reply),
+        Ok(applied) => push_reply(&mut steps.pipeline.responses, &applied.reply),
         // After an unknown outcome, an earlier run may have been committed.
         Err(error) if restart.is_none() || error.is_unknown() => return Err(error),
         Err(_) => return Ok(restart),

@@ -21,7 +21,7 @@ use crate::clients::redis::execution::{Command, Steps, Table};
 use crate::clients::redis::lua::Script;
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::parser::{Args, OwnedArgs};
-use crate::clients::redis::reply::Resp;
+use crate::clients::redis::reply::{Resp, push_reply};
 use crate::clients::redis::time::Moment;
 use crate::namespace::Namespace;
 use crate::settings::Scripts;
@@ -111,7 +111,7 @@ impl WaitingScript {
     pub fn reply(&self, steps: &mut Steps<'_>) -> bool {
         let responses = &mut steps.pipeline.responses;
         match &*self.state.borrow() {
-            State::Committed(Ok(applied), _) => responses.bytes.extend_from_slice(&applied.reply),
+            State::Committed(Ok(applied), _) => push_reply(responses, &applied.reply),
             State::Committed(Err(error), _) => error.answer(responses),
             State::Waiting | State::RunsAlone => return false,
         }
