@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hypercache_data::clock::{UnixMs, Version};
+use hypercache_data::clock::{Origin, UnixMs, Version};
 use hypercache_data::hash::{KeyHash, PartitionId, splitmix64};
 use hypercache_data::namespace::{self, Namespace};
 use hypercache_data::store::{
@@ -332,6 +332,44 @@ fn in_a_full_shard_a_flood_pays_for_tombstones_that_let_delayed_writes_in() {
     assert!(lost < MIB + MIB / 8, "{lost}");
     // The quota holds 4,500 of these values, so it has turned over since.
     assert_eq!(tenants.refused("quiet", tenants.version - 5_000), 0);
+}
+
+#[test]
+fn a_quota_pays_for_its_tombstones_however_its_items_leave() {
+    const SOON: UnixMs = UnixMs(NOW.0 + 1_000);
+    let expired_tombstone = Content::Tombstone {
+        expires_at: NOW,
+        kept: false,
+    };
+    let refused = [
+        (value(VALUE), true),
+        (expiring(VALUE, SOON), false),
+        (expired_tombstone, false),
+        (tombstone(), false),
+    ]
+    .map(|(content, is_evicted_elsewhere)| {
+        let config = ShardConfig {
+            bytes_max: 4 * MIB,
+            tombstones_max: 10,
+            ..roomy()
+        };
+        let mut tenants = Tenants::of(config, &[("flood", MIB)]);
+        tenants.join(Version::ZERO);
+        tenants.fill("0", 20_000);
+        let delayed = tenants.version;
+        for number in 0..1_000 {
+            let key = key("flood", number);
+            tenants.apply(&key, content.clone());
+            if is_evicted_elsewhere {
+                let stamp = (version(tenants.version), Origin(1));
+                tenants.shard.follow_eviction(KeyHash::of(&key), stamp);
+            }
+        }
+        assert!(tenants.shard.is_full());
+        while tenants.shard.reap(UnixMs(SOON.0 + 1_000), 1_000) {}
+        tenants.refused("quiet", delayed)
+    });
+    assert_eq!(refused, [0; 4]);
 }
 
 fn script(number: u64) -> Vec<u8> {

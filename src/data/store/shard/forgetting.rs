@@ -85,8 +85,10 @@ impl Shard {
     }
 
     fn retire_as(&mut self, hash: KeyHash, id: ItemId, origin: Origin) {
-        // In a full shard, a lone overdue tombstone would make way for the next write.
-        let is_pressed = self.inventory.has_only_paid_overdue() && self.is_full();
+        // In a full shard, a lone overdue tombstone would make way for the next write, unless a quota pays for it.
+        let group = || &self.inventory.groups()[self.inventory.group_of(&self.slab, id)];
+        let is_pressed =
+            self.is_full() && self.inventory.has_only_paid_overdue() && group().quota.is_none();
         self.give_up(
             hash,
             id,
