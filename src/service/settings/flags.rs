@@ -40,6 +40,12 @@ pub(super) fn read(
     args: &[OsString],
     given: &mut Given,
 ) -> Result<Option<Invocation>, SettingsError> {
+    // clap takes what follows for words, and would name them with their values.
+    if args.iter().any(|it| it == "--") {
+        return Err(SettingsError(
+            "--: a node takes only flags, so leave this out; --help lists them".to_owned(),
+        ));
+    }
     let command = Command::new("hypercache")
         .no_binary_name(true)
         .disable_help_flag(true)

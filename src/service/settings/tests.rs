@@ -445,6 +445,15 @@ fn a_secret_is_given_in_one_way_only() {
 }
 
 #[test]
+fn two_dashes_alone_are_refused_without_what_follows() {
+    let error = refusal(&["--", "--peer-token=sesame"], &[]);
+    assert!(
+        error.starts_with("--: ") && !error.contains("sesame"),
+        "{error}"
+    );
+}
+
+#[test]
 fn settings_do_not_show_secrets() {
     let env = [
         ("HYPERCACHE_AUTH_TOKEN", "sesame"),
