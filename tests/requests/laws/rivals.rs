@@ -1,6 +1,6 @@
 //! Connections through several pods use one key. Their writes are linearizable in each connection's order. A read at ONE
 //! sees no later write of its connection, and is answered through any fault that leaves it an owner, unless that owner
-//! has an undecided write and finds no quorum to decide it.
+//! has an undecided write or record and finds no quorum to decide it.
 
 use super::linearizable::{Operation, Seen, Write, search};
 use super::{Law, SLOW_LUA, Scene, Weather};
@@ -278,12 +278,19 @@ impl Step {
     fn is_at_one(&self) -> bool {
         matches!(self.kind, Kind::Get | Kind::GetInTransaction)
     }
+
+    /// A script that reads several keys commits a record too. Its error does not tell of that, since nothing has changed.
+    fn may_be_undecided(&self, reply: &Reply) -> bool {
+        is_unknown(reply) || self.kind == Kind::OnTag(READ) && has_error(reply)
+    }
 }
 
 impl Law for Rivals {
     fn check(&self, clients: &[Client], weather: Weather, world: &mut World) -> Checked {
-        let mut replies = clients.iter().flat_map(|it| &it.replies);
-        let is_undecidable = !world.keeps_quorums && replies.any(is_unknown);
+        let mut replies =
+            (clients.iter().zip(&self.0)).flat_map(|(it, steps)| steps.iter().zip(&it.replies));
+        let is_undecidable =
+            !world.keeps_quorums && replies.any(|(step, reply)| step.may_be_undecided(reply));
         for (client, steps) in clients.iter().zip(&self.0) {
             for at in 0..steps.len() {
                 check_reply(&client.replies[at], steps, at, weather, is_undecidable)
@@ -335,7 +342,7 @@ impl Law for Rivals {
 
 /// Whether it says that a conditional write may have been made.
 fn is_unknown(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if text.contains("may yet be"))
+    matches!(reply, Reply::Error(text) if text.contains("may yet be") || text.starts_with("500 "))
         || reply.elements().iter().any(is_unknown)
 }
 
