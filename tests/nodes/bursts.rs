@@ -311,3 +311,26 @@ fn an_export_that_can_never_fit_gets_413() {
     });
     assert_eq!(statuses, [200, 413]);
 }
+
+#[test]
+fn a_batch_of_few_large_values_takes_no_memory_for_many_items() {
+    // Room for the bodies, but not for as many items as a batch may have.
+    let limits = [
+        ("HYPERCACHE_VALUE_LIMIT", "1MiB"),
+        ("HYPERCACHE_BODY_LIMIT", "1MiB"),
+        ("HYPERCACHE_BATCH_LIMIT", "100000"),
+    ];
+    let (node, value) = (start(8 * MIB, &limits), "v".repeat(700_000));
+    let batch = json!({"items": [{"key": "a", "value": value}]}).to_string();
+    let record = Record {
+        value: value.as_bytes().into(),
+        ..Record::of_key(Namespace::DEFAULT, b"b")
+    };
+    let import = record::encode_body(UnixMs(0), [record]);
+    let statuses = [
+        ("/v1/cache/batch/put", batch.as_bytes()),
+        ("/v1/import", &import),
+    ]
+    .map(|(path, body)| node.connect().request("POST", path, "", body).status);
+    assert_eq!(statuses, [200; 2]);
+}

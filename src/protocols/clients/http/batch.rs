@@ -25,9 +25,6 @@ use crate::server::response::{push_text, to_json};
 use crate::server::{ApiError, Context, ResponseWriter};
 use crate::store::NewAttributes;
 
-/// The length of the shortest item in JSON: `"",`.
-const ITEM_TEXT_MIN: usize = 3;
-
 /// A batch request with its unparsed body.
 #[derive(Debug)]
 pub struct Request {
@@ -87,7 +84,8 @@ impl Request {
 
     /// Estimated memory use: the body, the parts copied to other cores, and the items.
     pub fn weight(&self, items_max: usize) -> usize {
-        let items = items_max.min(self.body.len() / ITEM_TEXT_MIN);
+        // A comma comes between any two items.
+        let items = items_max.min(memchr::memchr_iter(b',', &self.body).count() + 1);
         2 * self.body.len() + items * ITEM_BYTES
     }
 

@@ -27,8 +27,6 @@ const EXPORT_BYTES_MAX: usize = 8 << 20;
 
 /// A larger body is sent from its own buffer. No response has room for it twice.
 const COPIED_BYTES_MAX: usize = RESPONSES_BYTES_MAX / 2;
-/// The length of the shortest record.
-const RECORD_BYTES_MIN: usize = 21;
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
@@ -110,7 +108,7 @@ impl Request {
 
     /// Estimated memory use: the body, the parts copied to other cores, and the items.
     pub fn weight(&self, items_max: usize) -> usize {
-        2 * self.body.len() + items_max.min(self.body.len() / RECORD_BYTES_MIN) * ITEM_BYTES
+        2 * self.body.len() + record::count_in_body(&self.body, items_max) * ITEM_BYTES
     }
 
     /// Decodes the body and adds one command per valid record to `fanout`.

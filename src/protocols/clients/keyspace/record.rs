@@ -156,6 +156,12 @@ pub fn decode_body(
         .collect()
 }
 
+/// How many records a body has, up to `records_max`. A malformed one counts, and is the last.
+pub fn count_in_body(body: &[u8], records_max: usize) -> usize {
+    let records = body.get(size_of::<u64>()..).unwrap_or_default();
+    decode(records).take(records_max).count()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
