@@ -50,6 +50,12 @@ pub enum Mutation {
     OverlookSilence,
     /// An owner serves a conditional write that it does not know to be chosen.
     ServeTentative,
+    /// An owner takes the copy of a recent conditional write for chosen.
+    RepairDropsMark,
+    /// The refusal of a resent plain write counts as final.
+    TrustResentWrite,
+    /// The same for a conditional write.
+    TrustResentRefusal,
     /// A read at QUORUM returns a conditional write that only a minority has.
     ReadMinorityBallot,
     /// A lock's release shares its write with the next request for the lock.

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::env::{Call, Env, Lane, OwnerSet, PeerAnswer, Stamp, Targets, is_ballot};
+use super::env::{Call, Env, Lane, OwnerSet, PeerAnswer, Stamp, Targets};
 use super::message::{Answer, Held, HeldBody, PeerOp, PrepareOp, WriteOp};
 use super::replica::Here;
 use super::replica::holds::{Hold, Holds};
@@ -227,9 +227,9 @@ impl Finishing {
             // This node learns of a clear by itself.
             Some(held) if held.origin != Origin::CLEAR => {
                 let write = as_write(here, op.key, &held);
-                here.take_in(hash, &write);
-                if is_ballot(held.stamp()) && held.stamp() > fetch.ballot {
-                    here.replica.note_tentative(hash, held.stamp());
+                match held.stamp() == fetch.ballot {
+                    true => here.take_in(hash, &write),
+                    false => here.take_copy(hash, &write),
                 }
             }
             _ => {}

@@ -20,7 +20,7 @@ mod votes;
 pub use self::here::Here;
 use self::outdated::Outdated;
 use super::delta;
-use super::env::{Env, Stamp, Targets};
+use super::env::{Env, Stamp, Targets, is_ballot};
 use super::leases::LeaseAnswer;
 use super::local::LocalStore;
 use super::membership::Abstention;
@@ -32,6 +32,7 @@ use crate::commands::Found;
 use crate::commands::{Command, Consistency, LeaseAsk};
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
+use crate::namespace::is_record;
 use crate::store::{Applied, ItemView, StoredItem, TooLarge, Write};
 use disputes::Disputes;
 use holds::Holds;
@@ -207,9 +208,27 @@ impl Replica {
             .is_some_and(|write| is_stored(env, hash, write))
     }
 
-    /// Records that a conditional write, which has come as a repair, may yet fail.
-    pub fn note_tentative(&mut self, hash: KeyHash, write: Stamp) {
-        self.tentative.add(hash, write);
+    /// Has `store` take a copy of another owner's item. No copy tells whether its write is chosen, so a recent
+    /// conditional one becomes tentative.
+    #[inline]
+    pub fn take_copy(
+        &mut self,
+        env: &mut Env,
+        (hash, write): (KeyHash, &WriteOp<'_>),
+        now: UnixMs,
+        store: impl FnOnce(&mut Self, &mut Env) -> Answer<'static>,
+    ) -> Answer<'static> {
+        let stamp = (write.version, write.origin);
+        let is_news = is_ballot(stamp)
+            && !env.is_late(write.version, now)
+            && !is_record(write.key)
+            && !is_stored(env, hash, stamp)
+            && !planted(Mutation::RepairDropsMark);
+        let answer = store(self, env);
+        if is_news && is_stored(env, hash, stamp) {
+            self.tentative.add(hash, stamp);
+        }
+        answer
     }
 
     /// Records that a conditional write is chosen.
@@ -603,7 +622,7 @@ fn tracks_tentative(env: &Env) -> bool {
         && !planted(Mutation::ServeTentative)
 }
 
-/// Whether a write that is marked as tentative is still its key's item.
+/// Whether a write is its key's item, on an owner that marks tentative ones.
 #[cold]
 fn is_stored(env: &Env, hash: KeyHash, write: Stamp) -> bool {
     let mut items = env

@@ -8,6 +8,7 @@ use crate::cluster::message::{self, AgainOp, Answer, Frames, PeerOp, Refusal};
 use crate::cluster::outbox::{Backlog, Frame, Leeway, Outbox};
 use crate::cluster::replica::Here;
 use crate::cluster::view::NodeIx;
+use crate::mutation::{Mutation, planted};
 
 /// At least one write that waits for room is sent in so many frames.
 const FRAMES_PER_WAITING_WRITE: u64 = 4;
@@ -196,6 +197,7 @@ impl Coordinator {
                 was_repeated
                     && matches!(op, PeerOp::Accept { .. } | PeerOp::Propose(_))
                     && !matches!(answer, Answer::Stored { .. })
+                    && !planted(Mutation::TrustResentRefusal)
             };
             match answer {
                 Some(answer) if may_be_done(&answer) => self.call_failed(node, *call, &op, now),
@@ -210,6 +212,7 @@ impl Coordinator {
                         node,
                         answer: &answer,
                         agrees,
+                        is_resent: was_repeated,
                         frame: sequence,
                         configuration: body.and_then(Answer::configuration),
                     };

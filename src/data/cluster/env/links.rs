@@ -60,6 +60,8 @@ pub struct PeerAnswer<'a> {
     pub answer: &'a Answer<'a>,
     /// Whether each node writes where the other reads. If not, their quorums may not overlap.
     pub agrees: bool,
+    /// Whether its frame was sent twice. A refusal then proves nothing, because the owner may have carried out the first copy.
+    pub is_resent: bool,
     /// The sequence number of its frame. An owner serves a frame in one step.
     pub frame: u64,
     /// Only present in responses to writes.

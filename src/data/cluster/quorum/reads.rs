@@ -517,7 +517,7 @@ fn repair_owners(
         let waits = |link: &Link| !link.data.is_idle();
         let coalesced = here.env.peers.links.get(node.index()).is_some_and(waits);
         if node == here.env.view.me() {
-            here.take_in(hash, &write);
+            here.take_copy(hash, &write);
             continue;
         }
         // An unacknowledged conditional write must not reach an owner that has promised a newer

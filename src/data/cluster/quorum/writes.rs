@@ -109,7 +109,7 @@ struct Answers {
     stale_held: OwnerSet,
     /// The subset of `stale` that has refused this version for good.
     declined: OwnerSet,
-    /// The subset of `declined` that has a newer plain write, no newer promise and no vote for this one.
+    /// The subset of `stale` that has a newer plain write, no newer promise and no vote for this one.
     overwritten: OwnerSet,
     /// Whether a promise or a reservation is in the way.
     is_outbid: bool,
@@ -166,6 +166,7 @@ impl WriteWork {
                 node,
                 answer,
                 agrees: true,
+                is_resent: false,
                 frame: 0,
                 configuration: None,
             };
@@ -225,8 +226,10 @@ impl WriteWork {
                     answers.stale |= bit;
                     answers.stale_held |= held(holding);
                     answers.is_outbid |= known.is_conditional() && !is_denial;
-                    // A late write is denied, but stored.
-                    if !is_denial && (known, origin) != reserved((version, own_origin)) {
+                    // A late write is denied, but stored. So may the first copy of a resent one be.
+                    let may_be_stored =
+                        is_denial || peer.is_resent && !planted(Mutation::TrustResentWrite);
+                    if !may_be_stored && (known, origin) != reserved((version, own_origin)) {
                         answers.declined |= bit;
                     }
                     if known > version && is_plain((known, origin)) {

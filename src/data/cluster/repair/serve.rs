@@ -189,9 +189,10 @@ impl Repair {
         here.replica
             .doubt_if_denied(here.env, hash, write, here.now);
         let evicted = here.env.local.shard().stats().evicted_items;
-        let answer =
-            here.replica
-                .take_in_with(here.env, LocalStore::apply_copied, hash, write, here.now);
+        let now = here.now;
+        let answer = (here.replica).take_copy(here.env, (hash, write), now, |replica, env| {
+            replica.take_in_with(env, LocalStore::apply_copied, hash, write, now)
+        });
         self.counters.keys_evicted += here.env.local.shard().stats().evicted_items - evicted;
         if matches!(answer, Answer::Stored { .. }) {
             here.env

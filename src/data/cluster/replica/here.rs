@@ -26,6 +26,13 @@ impl<'a> Here<'a> {
         self.replica.take_in(self.env, hash, write, self.now);
     }
 
+    /// The same for [a copy of another owner's item](Replica::take_copy).
+    pub fn take_copy(&mut self, hash: KeyHash, write: &WriteOp<'_>) {
+        let now = self.now;
+        let store = |replica: &mut Replica, env: &mut Env| replica.take_in(env, hash, write, now);
+        self.replica.take_copy(self.env, (hash, write), now, store);
+    }
+
     /// Has an owner, which may be this node, carry out an operation whose answer nobody needs.
     pub fn tell(&mut self, owner: NodeIx, hash: KeyHash, op: &PeerOp<'_>) {
         let Self { env, replica, now } = self;

@@ -913,7 +913,9 @@ impl Replica {
                 holding: self.holds(hash.partition()),
             },
             Some(base) => self.accept_ballot(env, hash, base, write, votes, now),
-            None => self.heed_promises(env, hash, write, now),
+            None => self.take_copy(env, (hash, write), now, |replica, env| {
+                replica.heed_promises(env, hash, write, now)
+            }),
         };
         if votes && made_from.is_none() && matches!(answer, Answer::Stored { .. }) {
             self.promises.votes.add(hash, stamp, VoteKind::Shown);

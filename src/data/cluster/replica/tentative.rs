@@ -1,4 +1,4 @@
-//! The conditional writes that this owner has accepted, and does not know to be chosen.
+//! The conditional writes that this owner has accepted or copied, and does not know to be chosen.
 //!
 //! Such a write can still fail, or be made again from another item. So a read of it goes to a vote, like a
 //! linearizable one. The write's coordinator tells the owners once it is chosen (`env::touches`), and so does a vote.
