@@ -50,6 +50,10 @@ pub enum Mutation {
     OverlookSilence,
     /// An owner serves a conditional write that it does not know to be chosen.
     ServeTentative,
+    /// An owner calls a plain write overwritten although it has accepted a ballot above it.
+    WriteIgnoresVotes,
+    /// A testimony leaves out the promises that ended when their writes were accepted.
+    TestimonyIgnoresVotes,
     /// An owner takes the copy of a recent conditional write for chosen.
     RepairDropsMark,
     /// The refusal of a resent plain write counts as final.

@@ -44,6 +44,16 @@ pub enum VoteKind {
     Proposed { base: (Version, Origin) },
 }
 
+impl VoteKind {
+    /// The write's predecessor, if the write has come under a ballot that this owner may have promised.
+    pub fn offered_base(self) -> Option<(Version, Origin)> {
+        match self {
+            Self::Accepted { base } | Self::Refused { base } => Some(base),
+            Self::Shown | Self::Possible | Self::Proposed { .. } => None,
+        }
+    }
+}
+
 impl Vote {
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_stamp(out, self.write);

@@ -41,7 +41,11 @@
 //! respond. By then, every operation involving the old process is decided: accepted by an owner
 //! that the new process copied from, or refused by all. This argument does not rely on clocks.
 //!
-//! **Memory.** A promise is *settled* once it is withdrawn or the owner has stored a write at least
+//! **Memory.** Accepting a change ends its promise. The item, or the floor in its place, then refuses older ballots, and
+//! the vote answers for the rest: rule 3, testimonies and the write's predecessor. Any other promise *lasts*: that of a
+//! transaction, a record or a guard, and one that is withdrawn or outlives its turn.
+//!
+//! Such a promise is *settled* once it is withdrawn or the owner has stored a write at least
 //! as new. A settled promise is safe to forget. That happens after [`KEPT_MS`], or sooner if the
 //! table exceeds [`PROMISES_KEPT`], so table size does not limit the conditional write rate. Only a
 //! crash or a lost or reordered message leaves a promise unsettled. It then stays for
@@ -142,6 +146,8 @@ struct Promise {
     in_transaction: (bool, bool),
     /// Whether `ballot` is that of a transaction which may build on an item that is not proven.
     may_adopt: bool,
+    /// Whether it is in [`Promises::lasting`], and so outlives its write.
+    lasts: bool,
     /// Whether this owner cast votes when it promised `ballot`.
     votes: bool,
     /// The greatest ballot before it that was not withdrawn; [`NO_BALLOT`] if there is none.
@@ -188,6 +194,12 @@ impl Promise {
     fn log_pending_votes(&self, log: &mut VoteLog) {
         for vote in self.pending_votes() {
             log.add(self.hash, vote.write, vote.kind);
+        }
+    }
+
+    fn make_lasting(&mut self, lasting: &mut VecDeque<(KeyHash, UnixMs)>, now: UnixMs) {
+        if !std::mem::replace(&mut self.lasts, true) {
+            lasting.push_back((self.hash, now));
         }
     }
 
@@ -243,8 +255,11 @@ impl Promise {
 #[derive(Debug, Default)]
 pub struct Promises {
     tables: Tables,
-    /// Keys in the order they are checked for removal, with the time each was queued.
-    order: VecDeque<(KeyHash, UnixMs)>,
+    len: usize,
+    /// The keys whose promises last, in the order they are checked for removal, with the time each was queued.
+    lasting: VecDeque<(KeyHash, UnixMs)>,
+    /// The table that [`Promises::sweep`] has last looked at.
+    swept: usize,
     /// The greatest forgotten ballot.
     floor: Version,
     votes: VoteLog,
@@ -253,13 +268,13 @@ pub struct Promises {
 impl Promises {
     /// The number of promises.
     pub fn len(&self) -> usize {
-        self.order.len()
+        self.len
     }
 
     /// Whether there are no promises.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.order.is_empty()
+        self.len == 0
     }
 
     #[inline]
@@ -275,7 +290,7 @@ impl Promises {
     /// Loads the promises of these keys into the CPU cache.
     #[inline]
     pub(in crate::cluster) fn prefetch(&self, hashes: &[KeyHash]) {
-        if !self.is_empty() {
+        if !self.lasting.is_empty() {
             let found = hashes.iter().filter_map(|&hash| self.get(hash));
             std::hint::black_box(found.fold(0, |seen, promise| seen ^ promise.since.0));
         }
@@ -287,10 +302,13 @@ impl Promises {
         self.get(hash)?.binding().filter(|&ballot| ballot > stamp)
     }
 
-    /// No ballot above this one binds the key.
-    pub(super) fn highest(&self, hash: KeyHash) -> Stamp {
+    /// No ballot above this one binds the key, or was accepted with one of these votes.
+    pub(super) fn highest(&self, hash: KeyHash, votes: &[Vote]) -> Stamp {
         let floor = (self.floor, Origin(u32::MAX));
-        self.above(hash, floor).unwrap_or(floor)
+        let ended = votes.iter().filter(|it| {
+            it.kind.offered_base().is_some() && !planted(Mutation::TestimonyIgnoresVotes)
+        });
+        (ended.map(|it| it.write)).fold(self.above(hash, floor).unwrap_or(floor), Ord::max)
     }
 
     /// The ballot that has its turn on a key whose item is `item`.
@@ -318,9 +336,13 @@ impl Promises {
         Some(logged.chain(pending.map(move |vote| Vote { kind, ..vote })))
     }
 
-    fn may_have_voted(&self, hash: KeyHash, write: Stamp) -> bool {
-        let votes = self.votes_since(hash, write);
-        votes.is_none_or(|mut votes| votes.any(|vote| vote.write == write))
+    /// Whether this owner may have voted for a write, or accepted a ballot that would have had to see it.
+    fn may_have_used(&self, hash: KeyHash, write: Stamp) -> bool {
+        let uses = |vote: Vote| {
+            vote.write == write
+                || vote.kind.offered_base().is_some() && !planted(Mutation::WriteIgnoresVotes)
+        };
+        (self.votes_since(hash, write)).is_none_or(|mut votes| votes.any(uses))
     }
 
     /// Whether this owner has given readers its word on a conditional write.
@@ -345,13 +367,13 @@ impl Promises {
         // Each hold ends, and settles its promise.
         let is_full = self.len() >= PROMISES_MAX && op.hold.is_none();
         let same = |promise: &Promise| promise.hash == hash;
-        match self
+        let promise = match self
             .tables
             .of_mut(hash)
             .entry(hash.for_table(), same, |promise| promise.hash.for_table())
         {
-            Entry::Occupied(mut known) => {
-                let known = known.get_mut();
+            Entry::Occupied(known) => {
+                let known = known.into_mut();
                 debug_assert!(ballot.0 > known.ballot.0, "a key's promises only rise");
                 known.log_pending_votes(&mut self.votes);
                 (known.may_adopt, known.votes, known.sharers) = (may_adopt, votes, 0);
@@ -361,33 +383,35 @@ impl Promises {
                 known.in_transaction = (in_transaction, known.is_bound_by_transaction());
                 known.earlier = known.binding().unwrap_or(NO_BALLOT);
                 (known.ballot, known.is_withdrawn, known.since) = (ballot, false, now);
+                known
             }
             Entry::Vacant(_) if is_full => return false,
             Entry::Vacant(place) => {
-                place.insert(Promise {
+                self.len += 1;
+                let entry = place.insert(Promise {
                     hash,
                     ballot,
                     is_withdrawn: false,
                     sharers: 0,
                     in_transaction: (in_transaction, false),
                     may_adopt,
+                    lasts: false,
                     votes,
                     earlier: NO_BALLOT,
                     told: item,
                     accepted: None,
                     since: now,
                 });
-                self.order.push_back((hash, now));
-                if self.len() == SPLIT_AT {
-                    self.tables.split();
-                }
+                entry.into_mut()
             }
+        };
+        if in_transaction || !is_ballot(ballot) || is_record(op.key) {
+            promise.make_lasting(&mut self.lasting, now);
         }
-        debug_assert_eq!(
-            self.order.len(),
-            self.tables.all.iter().map(HashTable::len).sum::<usize>(),
-            "each is queued once"
-        );
+        if self.len == SPLIT_AT {
+            self.tables.split();
+        }
+        debug_assert_eq!(self.len, self.tables.all.iter().map(HashTable::len).sum());
         true
     }
 
@@ -416,6 +440,7 @@ impl Promises {
             promise.may_adopt = false;
             promise.log_pending_votes(&mut self.votes);
             promise.is_withdrawn = true;
+            promise.make_lasting(&mut self.lasting, promise.since);
             if planted(Mutation::WithdrawEarlier) {
                 promise.earlier = NO_BALLOT;
             }
@@ -458,7 +483,9 @@ impl Promises {
         }
     }
 
-    /// Records an accepted write and its predecessor. Returns whether it is that of a transaction's key.
+    /// Records an accepted write and its predecessor, which ends a promise that does not last. Returns whether the write
+    /// is that of a transaction's key.
+    #[inline]
     fn note_accepted(
         &mut self,
         hash: KeyHash,
@@ -467,11 +494,20 @@ impl Promises {
         votes: bool,
     ) -> bool {
         self.votes.add(hash, write, acceptance(made_from, votes));
+        if self.is_empty() {
+            return false;
+        }
         let same = |promise: &Promise| promise.hash == hash;
-        let Some(promise) = self.tables.of_mut(hash).find_mut(hash.for_table(), same) else {
+        let Ok(mut entry) = self.tables.of_mut(hash).find_entry(hash.for_table(), same) else {
             return false;
         };
+        let promise = entry.get_mut();
         debug_assert_eq!(promise.ballot, write, "only the last promise is accepted");
+        if !promise.lasts {
+            entry.remove();
+            self.len -= 1;
+            return false;
+        }
         promise.accepted = Some((write, made_from));
         promise.in_transaction.0
     }
@@ -487,7 +523,7 @@ impl Promises {
         self.votes.add(hash, write, acceptance(base, votes));
     }
 
-    /// Checks the `steps` oldest promises. Forgets expired ones, and settled ones beyond `kept`.
+    /// Checks the `steps` oldest promises that last. Forgets expired ones, and settled ones beyond `kept`.
     /// `newest` returns the stamp of a key's newest item.
     fn forget(
         &mut self,
@@ -496,11 +532,11 @@ impl Promises {
         now: UnixMs,
         newest: impl Fn(KeyHash) -> Option<Stamp>,
     ) {
-        for _ in 0..steps.min(self.order.len()) {
+        for _ in 0..steps.min(self.lasting.len()) {
             let Some((hash, noted)) = self.next_to_forget(kept, now) else {
                 return;
             };
-            self.order.pop_front();
+            self.lasting.pop_front();
             let Ok(found) = self
                 .tables
                 .of_mut(hash)
@@ -519,20 +555,32 @@ impl Promises {
                 false => age_ms < UNSETTLED_MS,
             };
             if stays {
-                self.order.push_back((hash, now));
+                self.lasting.push_back((hash, now));
                 continue;
             }
             self.floor = self.floor.max(promise.ballot.0);
             promise.log_pending_votes(&mut self.votes);
             found.remove();
+            self.len -= 1;
+        }
+    }
+
+    /// Makes the promises of one table last that have outlived their turns, so that they are forgotten in the end.
+    fn sweep(&mut self, env: &Env, now: UnixMs) {
+        if self.len > self.lasting.len() {
+            self.swept = (self.swept + 1) & self.tables.mask;
+            let promises = self.tables.all[self.swept].iter_mut();
+            for promise in promises.filter(|it| !it.is_recent(env, now)) {
+                promise.make_lasting(&mut self.lasting, now);
+            }
         }
     }
 
     /// The oldest promise and when it was queued, if it is due for a check.
     #[inline]
     fn next_to_forget(&self, kept: usize, now: UnixMs) -> Option<(KeyHash, UnixMs)> {
-        let oldest = self.order.front().copied();
-        oldest.filter(|(_, noted)| self.len() > kept || now.0.saturating_sub(noted.0) >= KEPT_MS)
+        let oldest = self.lasting.front().copied();
+        oldest.filter(|(_, noted)| self.lasting.len() > kept || now.0.saturating_sub(noted.0) >= KEPT_MS)
     }
 }
 
@@ -551,6 +599,7 @@ impl Replica {
 
     /// Forgets the lines, reservations, votes and tentative writes that are over.
     pub fn forget_contention(&mut self, env: &Env, now: UnixMs) {
+        self.promises.sweep(env, now);
         self.lines.tick(now);
         self.reservations.tick(now);
         let is_late = |version| env.is_late(version, now);
@@ -609,7 +658,10 @@ impl Replica {
             || promise.is_some_and(|it| {
                 it.is_adopting() && it.is_recent(env, now) && item > Some(it.ballot)
             });
-        let made_from = promise.and_then(|promise| promise.made_from(item));
+        // Only a Look decides the fate of a change.
+        let looked_at = item.filter(|&it| op.ballot.is_none() && is_ballot(it));
+        let made_from = (promise.and_then(|promise| promise.made_from(item)))
+            .or_else(|| self.promises.votes.base_of(hash, looked_at?));
         let sure = !is_doubted && promise.is_none_or(|promise| promise.is_sure(item))
             || planted(Mutation::TrustRepairs);
         if let Some(item) = item
@@ -644,7 +696,7 @@ impl Replica {
             // It may only read the key.
             env.local.shard_mut().touch(hash);
         }
-        if let Err(refusal) = self.give_promise(env, hash, op, ballot, item, now) {
+        if let Err(refusal) = self.give_promise(env, hash, op, (ballot, false), item, now) {
             self.note_refused_hold(env, hash, op);
             return refusal;
         }
@@ -652,13 +704,15 @@ impl Replica {
         told
     }
 
-    /// Promises a ballot by rule 1, or returns the refusal. `item` is what this owner reports.
+    /// Promises a ballot by rule 1, or returns the refusal. `item` is what this owner reports. If the ballot's write
+    /// `follows` in the same step, no promise is recorded that would only end with it.
+    #[inline(always)]
     pub(super) fn give_promise(
         &mut self,
         env: &mut Env,
         hash: KeyHash,
         op: &PrepareOp<'_>,
-        ballot: Stamp,
+        (ballot, follows): (Stamp, bool),
         item: Option<Stamp>,
         now: UnixMs,
     ) -> Result<(), Answer<'static>> {
@@ -719,6 +773,7 @@ impl Replica {
         let insists = op.hold.is_some() && op.reserves;
         let must_wait =
             is_taken || has_rivals && !insists && self.is_out_of_turn(env, hash, op, ballot, now);
+        let is_recorded = (!follows || promised.is_some()) && !planted(Mutation::ForgetPromises);
         let (lines, waiting) = (&mut self.lines, in_line(ballot.1, in_transaction));
         // Also if the ballot is too low, so that the next one is not.
         if op.reserves && !must_wait && !planted(Mutation::IgnoreReservations) {
@@ -738,13 +793,11 @@ impl Replica {
         if has_rivals {
             self.begin_turn(env, hash, waiting, in_transaction);
         }
-        let votes = self.votes(env, hash.partition());
-        if !planted(Mutation::ForgetPromises)
-            && !self
-                .promises
-                .give(hash, ballot, op, item, votes, turn_since)
-        {
-            return Err(Answer::Refused(Refusal::Busy));
+        if is_recorded {
+            let votes = self.votes(env, hash.partition());
+            if !(self.promises).give(hash, ballot, op, item, votes, turn_since) {
+                return Err(Answer::Refused(Refusal::Busy));
+            }
         }
         // Keep this node's future stamps above the ballot.
         env.local.observe(ballot.0);
@@ -1066,10 +1119,10 @@ impl Replica {
                 let newest = self.promises.floor.max(version.conditional());
                 self.stale(hash, (newest, Origin(u32::MAX)))
             }
-            // A repair has brought the write earlier, and a reader may have used it.
+            // A repair may have brought the write to a reader or a change, here or at another owner.
             Answer::Stale {
                 version, origin, ..
-            } if self.promises.may_have_voted(hash, stamp) => {
+            } if self.promises.may_have_used(hash, stamp) => {
                 self.stale(hash, (version.conditional(), origin))
             }
             answer => answer,
@@ -1092,6 +1145,7 @@ fn acceptance(base: Stamp, votes: bool) -> VoteKind {
 
 /// How much longer a turn lasts if it has to finish a live record. Otherwise the nodes that try would
 /// keep outbidding each other, and each would send the writes again.
+#[inline]
 fn recovery_ms(env: &Env, hash: KeyHash, key: &[u8], now: UnixMs) -> u64 {
     let record = (is_record(key) && !planted(Mutation::OutbidRecovery))
         .then(|| env.local.shard().peek(hash, key, now));
@@ -1119,6 +1173,7 @@ fn awaits_transaction(
 }
 
 /// Whether `configuration` is valid and matches this node's.
+#[inline]
 pub(super) fn is_configured(env: &Env, hash: KeyHash, configuration: Configuration) -> bool {
     let own = env.view.configuration(hash.partition());
     own == configuration && own != Configuration::default()

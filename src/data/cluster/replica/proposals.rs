@@ -71,7 +71,7 @@ impl Replica {
                 ballot: Some(ballot),
                 ..PrepareOp::default()
             };
-            match self.give_promise(env, hash, &prepare, ballot, item, now) {
+            match self.give_promise(env, hash, &prepare, (ballot, true), item, now) {
                 // Nothing comes between the promise and its write, so the item is still older.
                 Ok(()) => self.store_promised(
                     env,

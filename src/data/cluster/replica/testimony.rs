@@ -49,7 +49,7 @@ pub fn testify<'a>(
         is_reserved: replica.reservations().contains(hash, now)
             || replica.key_holds().contains(hash),
         sealed: first_omitted.map_or(item, |vote| vote.write.min(item)),
-        promised: promises.highest(hash),
+        promised: promises.highest(hash, &votes),
         votes: listed,
     })
 }

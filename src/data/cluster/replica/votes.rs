@@ -1,5 +1,5 @@
 //! The votes that this owner has cast recently. They outlast the items that they were for, so that an
-//! overwritten write can still learn its outcome (`cluster::inquiry`).
+//! overwritten write can still learn its outcome (`cluster::inquiry`). They also stand for the promises that have ended.
 //!
 //! Only conditional writes and linearizable reads cause votes. Each is one append to a ring, and a
 //! link to the last vote of its bucket, so a key without contention pays no allocation and no search.
@@ -16,7 +16,8 @@ use crate::mutation::{Mutation, planted};
 const VOTES_MAX: usize = 65_536;
 /// The ring then takes its full size. Doubling it would copy megabytes in one turn.
 const COPIED_MAX: usize = 2048;
-const BUCKETS: usize = 1024;
+/// A Look at a recent item searches its bucket, which then has eight votes at most, on average.
+const BUCKETS: usize = 8192;
 
 #[derive(Debug)]
 struct LoggedVote {
@@ -79,6 +80,12 @@ impl VoteLog {
             .take_while(move |logged| logged.newest >= write.0)
             .filter(move |logged| logged.hash == hash && logged.vote.write >= write);
         (write.0 > self.forgotten).then(|| votes.map(|logged| logged.vote))
+    }
+
+    /// The item that a conditional write was made from, if its vote is still here.
+    pub fn base_of(&self, hash: KeyHash, write: Stamp) -> Option<Stamp> {
+        let mut votes = self.since(hash, write)?.filter(|it| it.write == write);
+        votes.find_map(|it| it.kind.offered_base())
     }
 
     /// Takes back the [`VoteKind::Possible`] for a ballot under which nothing was written.
