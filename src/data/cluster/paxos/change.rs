@@ -8,10 +8,10 @@ use super::proposer::{Proposer, await_verdict};
 use super::register::Role;
 use super::step::{Phase, Request, Step};
 use super::tours::sponsor_of;
-use crate::clock::{Origin, Version};
+use crate::clock::Version;
 use crate::cluster::env::{Best, Env, OwnerSet, PeerAnswer, Targets};
 use crate::cluster::inquiry::Verdict;
-use crate::cluster::message::{PeerOp, ProposeOp, WriteOp};
+use crate::cluster::message::{PeerOp, WriteOp};
 use crate::cluster::replica::Here;
 use crate::cluster::replica::tours::Turn;
 use crate::cluster::view::NodeIx;
@@ -192,14 +192,8 @@ impl KeyChange {
                 _ => Step::Wait,
             };
         }
-        // Absence is not proven up to any particular floor, so claim it for all older versions.
-        let absent = (group.first_version(ballot).previous(), Origin::DENIAL);
-        let op = ProposeOp {
-            configuration: register.survey().configuration,
-            base: register.stamp().unwrap_or(absent),
-            has_value: register.visible(here.now).is_some(),
-            write,
-        };
+        let configuration = register.survey().configuration;
+        let op = group.proposal(configuration, register.newest(), write, here.now);
         register.send_proposal(here, call, request, &op);
         Step::Sent
     }

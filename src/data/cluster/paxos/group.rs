@@ -20,20 +20,22 @@
 use super::delegation::Delegation;
 use super::making::{content, make};
 use super::protection::{NoRoom, Replaced, protect};
-use super::register::Register;
 use super::step::Request;
 use crate::branches::{Branch, reached};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::{Best, Env};
+use crate::cluster::message::{ProposeOp, WriteOp};
 use crate::cluster::pubsub::Messages;
 use crate::cluster::replica::Here;
 use crate::cluster::replica::promises::TURN_MS;
+use crate::cluster::replica::runs::Decision;
 use crate::cluster::replica::tours::Turn;
+use crate::cluster::view::Configuration;
 use crate::commands::change::{Made, Present, Unchanged};
 use crate::commands::{Action, Command, Outcome, Series};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
-use crate::store::{Resident, ValueView};
+use crate::store::{Resident, Tiers, ValueView};
 
 /// Maximum bytes of values that a group's followers work on. It bounds how long they hold the core.
 const WORKED_BYTES_MAX: usize = 4 << 20;
@@ -41,8 +43,26 @@ const WORKED_BYTES_MAX: usize = 4 << 20;
 /// The outcomes of a group's members, in their order.
 pub type Outcomes = Vec<Outcome<ValueView<'static>>>;
 
-/// What the members run on: the newest item, or what an owner has made of it.
-pub type Basis<'a> = (&'a Register, &'a mut Delegation);
+/// What the members run on.
+pub struct Basis<'a> {
+    /// The newest item, even if it is deleted or expired.
+    pub newest: Option<&'a Best>,
+    pub ballot: Version,
+    /// The tiers in which an owner has no room to keep an item.
+    pub full: Tiers,
+    /// What an owner has made of the item, if one was asked.
+    pub delegation: Option<&'a mut Delegation>,
+}
+
+impl<'a> Basis<'a> {
+    fn visible(&self, now: UnixMs) -> Option<&'a Best> {
+        self.newest.filter(|it| it.is_visible(now))
+    }
+
+    fn next_delegated(&mut self) -> Option<Decision> {
+        self.delegation.as_mut()?.next()
+    }
+}
 
 /// The changes that share one write.
 #[derive(Debug, Default)]
@@ -141,12 +161,27 @@ impl Group {
         env.local.stamp_conditional(now)
     }
 
-    /// The lowest version that a member may get.
-    pub fn first_version(&self, ballot: Version) -> Version {
-        version_before(ballot, self.followers)
+    /// The proposal of the group's write, which was made of the `base`.
+    #[inline]
+    pub fn proposal<'a>(
+        &self,
+        configuration: Configuration,
+        base: Option<&Best>,
+        write: WriteOp<'a>,
+        now: UnixMs,
+    ) -> ProposeOp<'a> {
+        // Absence is not proven up to any particular floor, so claim it for all versions below the members'.
+        let first = version_before(write.version, self.followers);
+        ProposeOp {
+            configuration,
+            base: base.map_or((first.previous(), Origin::DENIAL), Best::stamp),
+            has_value: base.is_some_and(|it| it.is_visible(now)),
+            write,
+        }
     }
 
     /// Turns a member's result into the item to write: decides whether it is kept, and runs the further followers.
+    #[inline(always)]
     pub fn complete<'a>(
         &mut self,
         here: &mut Here<'_>,
@@ -154,52 +189,53 @@ impl Group {
         basis: Basis<'_>,
         (mut made, before): (Made<'a>, Outcomes),
     ) -> Result<Made<'a>, NoRoom> {
-        let (newest, full, now) = (basis.0.newest(), basis.0.survey().full, here.now);
-        let replaced = Replaced::of(newest.filter(|it| it.is_visible(now)), now);
-        protect(here.env, first.key, &mut made, replaced, full, now)?;
+        let (newest, now) = (basis.newest, here.now);
+        let replaced = Replaced::of(basis.visible(now), now);
+        protect(here.env, first.key, &mut made, replaced, basis.full, now)?;
         self.events = Messages::default();
         let replaced = (first.key, || newest.map(Best::resident));
         (here.env.events).stage(&mut self.events, replaced, &made, now);
-        Ok(self.add_followers(here, first, basis, (made, before)))
+        // An earlier decision under this ballot may have had late followers.
+        self.outcomes.clear();
+        self.overwritten = (0, 0);
+        let size = self.count_followers_of_write(here.env, first, basis.ballot, now);
+        // What cannot be stored fails alone, even if a follower would replace it.
+        if size == 0 || !fits(here.env, first, &made, now) {
+            return Ok(made);
+        }
+        Ok(self.add_followers(here, first, (basis, size), (made, before)))
     }
 
-    /// Runs the further followers on the group's first result, and returns the item to write. `outcomes` are those of
+    /// Runs the further followers, up to `size`, on the group's first result, and returns the item to write. `outcomes` are those of
     /// the members before the one that has `made` it.
+    #[inline(never)]
     fn add_followers<'a>(
         &mut self,
         here: &mut Here<'_>,
         first: &Request<'_>,
-        (register, delegation): Basis<'_>,
+        (mut basis, size): (Basis<'_>, usize),
         (made, mut outcomes): (Made<'a>, Outcomes),
     ) -> Made<'a> {
         let (env, now) = (&mut *here.env, here.now);
-        let was_lock = register.newest().is_some_and(|it| it.is_kept_value(now));
+        let was_lock = basis.newest.is_some_and(|it| it.is_kept_value(now));
         let lines = here.replica.lines();
         let has_rivals = || first.turn != Turn::Open || lines.is_contended(first.hash);
-        self.overwritten = (0, 0);
-        let size = self.count_followers_of_write(env, first, register.ballot(), now);
-        // What cannot be stored fails alone, even if a follower would replace it.
-        if size == 0 || !fits(env, first, &made, now) {
-            // An earlier decision under this ballot may have had late followers.
-            self.outcomes.clear();
-            return made;
-        }
         let done = outcomes.len();
         let writer = done.checked_sub(1).and_then(|at| first.follower(env, at));
         let Action::Change(_, change) = writer.as_ref().map_or(&first.action, |it| &it.action)
         else {
             return made;
         };
-        let old = register.newest().map(|newest| newest.version);
+        let old = basis.newest.map(|newest| newest.version);
         let versions = (1..=size)
             .rev()
-            .map(|it| version_before(register.ballot(), it));
+            .map(|it| version_before(basis.ballot, it));
         let versions = Vec::from_iter(versions.filter(|&new| Some(new) > old));
-        let mut versions = versions.into_iter().chain([register.ballot()]).peekable();
-        let mut version = versions.next().unwrap_or(register.ballot());
+        let mut versions = versions.into_iter().chain([basis.ballot]).peekable();
+        let mut version = versions.next().unwrap_or(basis.ballot);
         outcomes.push(change.outcome(version, made.number));
         let (mut worked_bytes, mut was_slow) = (0, change.was_slow());
-        let base = register.newest().filter(|_| made.patch().is_some());
+        let base = basis.newest.filter(|_| made.patch().is_some());
         let base = base.and_then(|newest| env.value_of(first, newest, now));
         let mut series = Series::new(made, base.and_then(|(value, _)| value.rope()));
         for position in done..size {
@@ -210,7 +246,7 @@ impl Group {
             let Some(&next) = versions.peek() else { break };
             series.made.expires_at = env.end_of(first.key, series.made.expires_at, now);
             series.catch_up();
-            let patched = register.newest().filter(|_| series.made.is_string_patch());
+            let patched = basis.newest.filter(|_| series.made.is_string_patch());
             let base = patched.and_then(|newest| env.base_of(first, newest, now));
             let present = series.present(base, version, now);
             worked_bytes += series.made.value.as_ref().map_or(0, |value| value.len());
@@ -220,7 +256,7 @@ impl Group {
                 break;
             };
             let may_work = worked_bytes <= WORKED_BYTES_MAX && !was_slow;
-            let after = delegation.next().or_else(|| {
+            let after = basis.next_delegated().or_else(|| {
                 (may_work && !change.lacks_elements(present))
                     .then(|| change.make(condition, present, now))
             });
@@ -249,7 +285,7 @@ impl Group {
                     first.key,
                     &mut after,
                     replaced,
-                    register.survey().full,
+                    basis.full,
                     now,
                 )
                 .is_err()
@@ -265,7 +301,7 @@ impl Group {
             versions.next();
         }
         for outcome in &mut outcomes {
-            replace_version(outcome, version, register.ballot());
+            replace_version(outcome, version, basis.ballot);
         }
         self.outcomes = outcomes;
         series.made
@@ -296,7 +332,7 @@ impl Group {
         basis: Basis<'_>,
         unchanged: Unchanged,
     ) -> Option<(Made<'static>, Outcomes)> {
-        let size = self.count_followers_of_write(here.env, first, basis.0.ballot(), here.now);
+        let size = self.count_followers_of_write(here.env, first, basis.ballot, here.now);
         if size == 0 {
             return None;
         }
@@ -311,20 +347,20 @@ impl Group {
 fn run_until_write(
     here: &Here<'_>,
     first: &Request<'_>,
-    (register, delegation): Basis<'_>,
+    mut basis: Basis<'_>,
     unchanged: Unchanged,
     size: usize,
 ) -> (Outcomes, Option<Made<'static>>) {
     let (env, now) = (&*here.env, here.now);
-    let newest = register.newest();
-    let present = register.visible(now).map(|newest| newest.version);
+    let newest = basis.newest;
+    let present = basis.visible(now).map(|newest| newest.version);
     let (mut outcomes, mut goes_on) = (vec![unchanged.outcome(present)], !was_slow(first));
     for follower in first.followers(env, size) {
         if is_behind_put_off(env, first, &outcomes) {
             outcomes.push(Outcome::PutOff);
             continue;
         }
-        let delegated = delegation.next();
+        let delegated = basis.next_delegated();
         match delegated.or_else(|| goes_on.then(|| make(env, &follower, newest, now))?) {
             Some(Err(unchanged)) => outcomes.push(unchanged.outcome(present)),
             Some(Ok(made)) => return (outcomes, Some(made.into_owned())),

@@ -64,7 +64,7 @@ impl KeyChange {
         here: &Here<'_>,
         request: &'a Request<'_>,
     ) -> Option<Result<Made<'a>, Unchanged>> {
-        let (_, (register, delegation)) = self.group();
+        let (register, delegation) = (&self.proposer.register, &mut self.proposer.delegation);
         match delegation.first(here.env, request, register.stamp()) {
             None if delegates_for_followers(here, request, register) => None,
             None => make(here.env, request, register.newest(), here.now),
@@ -74,14 +74,17 @@ impl KeyChange {
 
     fn group(&mut self) -> (&mut Group, Basis<'_>) {
         let proposer = &mut self.proposer;
-        (
-            &mut proposer.group,
-            (&proposer.register, &mut proposer.delegation),
-        )
+        let basis = Basis {
+            newest: proposer.register.newest(),
+            ballot: proposer.register.ballot(),
+            full: proposer.register.survey().full,
+            delegation: Some(&mut proposer.delegation),
+        };
+        (&mut proposer.group, basis)
     }
 
     /// See [`Group::complete`].
-    pub(super) fn complete<'a>(
+    fn complete<'a>(
         &mut self,
         here: &mut Here<'_>,
         request: &Request<'_>,
@@ -93,7 +96,8 @@ impl KeyChange {
 
     /// Gets what the operation needs of the newest item's value, which is on other nodes.
     fn fetch(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
-        let (call, (_, (register, delegation))) = (self.proposer.call(here.env), self.group());
+        let call = self.proposer.call(here.env);
+        let (register, delegation) = (&self.proposer.register, &mut self.proposer.delegation);
         let votes = register.votes();
         if !register.newest().is_some_and(Best::is_stub) {
             // The other owners can form a quorum before the one that sends the value has answered.
