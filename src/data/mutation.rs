@@ -54,6 +54,18 @@ pub enum Mutation {
     WriteIgnoresVotes,
     /// A testimony leaves out the promises that ended when their writes were accepted.
     TestimonyIgnoresVotes,
+    /// A key's second change is proposed beside the first.
+    PassTheQueue,
+    /// A node stores its own proposal without an owner's checks.
+    StoreUnchecked,
+    /// A change that is unpacked starts over.
+    UnpackStartsOver,
+    /// A change that is unpacked gives up its promise.
+    UnpackWithdraws,
+    /// A plain write that is unpacked forgets who has stored it.
+    UnpackForgetsStored,
+    /// An attempt stays packed when a new view applies.
+    PackedInNewView,
     /// An owner takes the copy of a recent conditional write for chosen.
     RepairDropsMark,
     /// The refusal of a resent plain write counts as final.

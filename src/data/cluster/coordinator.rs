@@ -40,6 +40,7 @@
 //! | `alone`, `commands`, `order` | clients' commands |
 //! | `frames` | peers' operations |
 //! | `transport`, `answers` | frames to peers, and their answers |
+//! | `attempts` | the answers that a write's first try expects |
 //! | `repeats` | one answer to several reads of a large value |
 //! | `waiting` | retries, and news of slow owners |
 //! | `expiry` | expired items, and the writes that announce them |
@@ -59,6 +60,7 @@
 
 mod alone;
 mod answers;
+mod attempts;
 mod commands;
 mod expiry;
 mod frames;
@@ -338,8 +340,12 @@ impl Coordinator {
         self.env.steady.advance(now);
         // Under the new view, this core may no longer serve the same keys alone.
         self.env.local.shard_mut().permits_mut().revoke_all();
+        let differs_only_in_marks = view.differs_only_in_marks(&self.env.view);
+        if !differs_only_in_marks && !planted(Mutation::PackedInNewView) {
+            self.unpack_attempts(now);
+        }
         let old = std::mem::replace(&mut self.env.view, view);
-        if self.env.view.differs_only_in_marks(&old) {
+        if differs_only_in_marks {
             // Each invalidation makes a view. It must not cost a look at every partition.
             return self.follow_clearing(now);
         }

@@ -99,6 +99,31 @@ pub struct SharedValue {
     pub bytes: Arc<[u8]>,
 }
 
+/// An operation as its frame keeps it.
+#[derive(Clone, Copy, Debug)]
+pub struct Encoded<'a> {
+    body: &'a [u8],
+    /// Its [`SharedValue`].
+    value: Option<&'a [u8]>,
+}
+
+impl<'a> Encoded<'a> {
+    /// Its size with its value.
+    #[inline]
+    pub fn size(&self) -> usize {
+        self.body.len() + self.value.map_or(0, <[u8]>::len)
+    }
+
+    #[inline]
+    pub fn decode(&self) -> Option<PeerOp<'a>> {
+        let mut op = PeerOp::decode(self.body).ok()?;
+        if let (PeerOp::Write(write), Some(value)) = (&mut op, self.value) {
+            write.value = Some(value);
+        }
+        Some(op)
+    }
+}
+
 /// Operations sent together, each with a caller-defined tag.
 #[derive(Debug)]
 pub struct Frame<C> {
@@ -172,26 +197,32 @@ impl<C> Frame<C> {
     }
 
     /// Each operation with its tag. A delta appears as the operation that it stands for.
-    pub fn operations(&self) -> impl Iterator<Item = (&C, PeerOp<'_>)> {
+    #[inline]
+    pub fn encoded(&self) -> impl Iterator<Item = (&C, Encoded<'_>)> {
         let mut bodies = Frames::new(&self.bytes).ok();
         let mut values = self.values.iter().peekable();
         let mut wholes = self.wholes.iter();
-        let ops = (0..self.len()).map_while(move |index| {
-            let value = values
-                .next_if(|it| it.operation == index)
-                .map(|it| &*it.bytes);
-            let body = bodies
-                .as_mut()?
-                .next_without(value.map_or(0, <[u8]>::len))?;
-            match PeerOp::decode(body).ok()? {
-                PeerOp::Write(write) if value.is_some() => {
-                    Some(PeerOp::Write(WriteOp { value, ..write }))
+        self.calls
+            .iter()
+            .enumerate()
+            .map_while(move |(index, call)| {
+                let value = values
+                    .next_if(|it| it.operation == index)
+                    .map(|it| &*it.bytes);
+                let mut body = bodies
+                    .as_mut()?
+                    .next_without(value.map_or(0, <[u8]>::len))?;
+                if PeerOp::is_delta(body) {
+                    body = Frames::only(wholes.next()?)?;
                 }
-                PeerOp::Delta(_) => PeerOp::decode(Frames::only(wholes.next()?)?).ok(),
-                op => Some(op),
-            }
-        });
-        self.calls.iter().zip(ops)
+                Some((call, Encoded { body, value }))
+            })
+    }
+
+    /// The same, decoded.
+    pub fn operations(&self) -> impl Iterator<Item = (&C, PeerOp<'_>)> {
+        self.encoded()
+            .map_while(|(call, it)| Some((call, it.decode()?)))
     }
 
     /// What the operations hold here. It also bounds what they cost the receiver.

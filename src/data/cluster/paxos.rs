@@ -24,7 +24,7 @@
 //!   proven. After a while, the newest item is rewritten with a version above that promise.
 //! - A change that an owner may have stored is repeated only if it has had no effect (`unconfirmed`).
 //! - A change that plain writes have outrun reserves its key for the next try (`contention`).
-//! - An owner whose own item meets the condition first tries a single round trip (`register::propose`).
+//! - An owner whose own item meets the condition first tries a single round trip (`attempts`).
 //! - Each core queues changes per key, and the queued ones share a write (`group`). Owners admit one
 //!   node at a time and refuse the others. Those retry at the key's first owner, and ask the rest only
 //!   once it has admitted them (`replica::lines`).
@@ -36,6 +36,7 @@
 //! - Only a committed change leaves hints (`quorum::spread`): any other could be resurrected.
 
 pub mod alone;
+mod attempts;
 mod change;
 mod contention;
 mod delegation;
@@ -58,7 +59,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use self::alone::{change_alone, transact_alone};
+use self::attempts::Attempt;
 use self::contention::Setback;
+use self::group::Outcomes;
 use self::proposer::{Proposer, first_owner};
 use self::queues::Queues;
 use self::rounds::{Rounds, Spare};
@@ -83,7 +86,8 @@ use crate::store::ValueView;
 /// One core's changes and transactions in progress.
 #[derive(Debug, Default)]
 pub struct Paxos {
-    /// By slot.
+    /// By slot. A slot has an attempt, or the operation into which that was unpacked.
+    attempts: Vec<Option<Attempt>>,
     changes: Vec<Option<Operation>>,
     queues: Queues,
     /// Deferred changes that may go on. They come before those that are ready.
@@ -123,7 +127,20 @@ enum Purpose {
 impl Paxos {
     /// Whether this part has work for a slot.
     pub fn runs(&self, slot: usize) -> bool {
-        self.changes.get(slot).is_some_and(Option::is_some)
+        slot < self.changes.len() && self.purpose(slot).is_some()
+    }
+
+    fn purpose(&self, slot: usize) -> Option<Purpose> {
+        let unpacked = || Some(self.changes[slot].as_ref()?.purpose);
+        (self.attempts[slot].as_ref().map(|it| it.purpose)).or_else(unpacked)
+    }
+
+    #[inline]
+    fn make_room_for(&mut self, slot: usize) {
+        if self.changes.len() <= slot {
+            self.attempts.resize_with(slot + 1, || None);
+            self.changes.resize_with(slot + 1, || None);
+        }
     }
 
     fn proposer(&mut self, slot: usize) -> Option<&mut Proposer> {
@@ -277,8 +294,13 @@ impl Paxos {
             }
             _ => Purpose::Command,
         };
-        let change = self.add(slot, command, purpose, !reads && !glances);
-        change.assign(env, slot, command.hash, &targets, env.operations.allowed);
+        self.add(
+            env,
+            slot,
+            command,
+            purpose,
+            (!reads && !glances, env.operations.allowed),
+        );
         None
     }
 
@@ -287,7 +309,13 @@ impl Paxos {
         let (batch, index) = env.operations.place(slot);
         if let Some(held) = &env.operations.batches[batch] {
             let command = held.batch.command(index);
-            self.add_own(env, slot, &command, Purpose::Command, false);
+            self.add(
+                env,
+                slot,
+                &command,
+                Purpose::Command,
+                (false, Backlog::Short),
+            );
             env.operations.renew_call(slot);
             env.operations.hand_to(slot, Runner::Paxos);
         }
@@ -367,47 +395,42 @@ impl Paxos {
     /// Starts an operation that no client waits for.
     fn start_own(&mut self, env: &mut Env, command: Command<'_>, purpose: Purpose, queues: bool) {
         with_own_slot(env, command, |env, slot, command| {
-            self.add_own(env, slot, command, purpose, queues)
+            self.add(env, slot, command, purpose, (queues, Backlog::Short))
         });
     }
 
-    fn add_own(
+    /// Makes an operation ready, or puts it into its key's queue. It may be sent at the backlog that is `allowed`.
+    #[inline]
+    fn add(
         &mut self,
         env: &Env,
         slot: usize,
         command: &Command<'_>,
         purpose: Purpose,
-        queues: bool,
+        (is_queued, allowed): (bool, Backlog),
     ) {
-        let targets = Targets::of(&env.view, command.hash.partition());
-        let change = self.add(slot, command, purpose, queues);
-        change.assign(env, slot, command.hash, &targets, Backlog::Short);
-    }
-
-    /// Makes an operation ready, or puts it into its key's queue. Its proposer is blank.
-    fn add(
-        &mut self,
-        slot: usize,
-        command: &Command<'_>,
-        purpose: Purpose,
-        is_queued: bool,
-    ) -> &mut Proposer {
         debug_assert!(!self.runs(slot), "a slot has one operation");
-        if self.changes.len() <= slot {
-            self.changes.resize_with(slot + 1, || None);
-        }
-        let (hash, rounds) = (command.hash, Rounds::of(command, &mut self.spare));
+        self.make_room_for(slot);
+        let hash = command.hash;
         match is_queued {
             true => self.queues.enter(hash, slot),
             false => self.queues.ready.push(slot),
         }
-        let change = self.changes[slot].insert(Operation {
+        if matches!(&command.action, Action::Change(_, it) if !matches!(it, Change::Transaction(_)))
+        {
+            debug_assert!(is_queued, "a key has one change in flight");
+            self.attempts[slot] = Some(Attempt::new(env, hash, purpose, allowed));
+            return;
+        }
+        let mut rounds = Rounds::of(command, &mut self.spare);
+        let targets = Targets::of(&env.view, hash.partition());
+        (rounds.proposer_mut()).assign((slot, hash), &targets, env.patience(), allowed);
+        self.changes[slot] = Some(Operation {
             hash,
             purpose,
             is_queued,
             rounds,
         });
-        change.rounds.proposer_mut()
     }
 
     /// Advances all ready changes.
@@ -415,7 +438,10 @@ impl Paxos {
     pub fn go_on_with_changes(&mut self, here: &mut Here<'_>, quorum: &mut Quorum) {
         loop {
             if let Some(slot) = self.resumed.pop().or_else(|| self.queues.ready.pop()) {
-                self.advance_change(here, quorum, slot);
+                match self.attempts[slot] {
+                    Some(_) => self.begin_attempt(here, quorum, slot),
+                    None => self.advance_change(here, quorum, slot),
+                }
             } else if let Some(key) = here.replica.tours_mut().next_to_start() {
                 let hash = KeyHash::of(&key);
                 tours::start(here, hash, key);
@@ -499,10 +525,11 @@ impl Paxos {
 
     /// Goes on with a change that has paused.
     pub fn resume(&mut self, env: &Env, slot: usize) {
-        if let Some(proposer) = self.proposer(slot) {
-            proposer.resume(env);
-            self.queues.ready.push(slot);
-        }
+        self.attempts[slot].iter_mut().for_each(|it| it.resume(env));
+        self.proposer(slot)
+            .into_iter()
+            .for_each(|it| it.resume(env));
+        self.queues.ready.push(slot);
     }
 
     /// Restarts a change after a roster change or, if `waits`, after a pause.
@@ -522,6 +549,17 @@ impl Paxos {
 
     /// Takes a change as far as the responses so far allow.
     pub fn advance_change(&mut self, here: &mut Here<'_>, quorum: &mut Quorum, slot: usize) {
+        self.advance_from(here, quorum, slot, None);
+    }
+
+    /// The same, beginning with the step that its attempt has chosen.
+    fn advance_from(
+        &mut self,
+        here: &mut Here<'_>,
+        quorum: &mut Quorum,
+        slot: usize,
+        first: Option<Step>,
+    ) {
         // A wakeup may outlive its change.
         let Some(change) = &mut self.changes[slot] else {
             return;
@@ -547,7 +585,7 @@ impl Paxos {
                 },
                 turn,
             };
-            change.rounds.run(here, &request)
+            change.rounds.run(here, &request, first)
         });
         let register = &change.rounds.proposer().register;
         let chosen = match (&step, &change.rounds) {
@@ -559,7 +597,7 @@ impl Paxos {
             _ => None,
         };
         if let Some(write) = chosen {
-            (here.replica).confirm_everywhere(here.env, register.targets(), hash, write);
+            (here.replica).confirm_everywhere(here.env, register.targets().as_slice(), hash, write);
         }
         here.env.operations.context = None;
         here.env.operations.batches[batch] = held;
@@ -656,7 +694,7 @@ impl Paxos {
         outcome: Outcome<ValueView<'static>>,
     ) {
         let followers = self.finish_followers(here.env, slot);
-        self.count_change(here.env, slot, &outcome);
+        self.count_operation(here.env, slot, &outcome);
         if let Some(change) = &mut self.changes[slot] {
             let committed = change.rounds.commit(here.env, followers);
             // The outcome is final, so the key's next change need not wait for the reply.
@@ -685,8 +723,7 @@ impl Paxos {
             proposer.group.commit(env, change.hash);
             proposer.group.set_events(Default::default());
             self.queues.move_head(change.hash, own);
-            self.changes
-                .resize_with(self.changes.len().max(own + 1), || None);
+            self.make_room_for(own);
             self.changes[own] = Some(change);
         });
         quorum.finish(here, slot, outcome);
@@ -703,6 +740,11 @@ impl Paxos {
         };
         let hash = proposer.register.hash();
         let outcomes = proposer.group.replace_outcomes(Vec::new());
+        self.finish_members(env, hash, outcomes)
+    }
+
+    /// The same for the changes behind the head of a key's queue, whose own outcome is the first.
+    fn finish_members(&mut self, env: &mut Env, hash: KeyHash, outcomes: Outcomes) -> Vec<usize> {
         let mut batches = Vec::new();
         for outcome in outcomes.into_iter().skip(1) {
             let Some(follower) = self.queues.take_follower(hash) else {
@@ -711,7 +753,8 @@ impl Paxos {
             if let Some(change) = &mut self.changes[follower] {
                 change.is_queued = false;
             }
-            self.count_change(env, follower, &outcome);
+            self.count_operation(env, follower, &outcome);
+            self.attempts[follower] = None;
             self.drop_change(env, follower);
             if let Some((batch, index)) = env.operations.release(follower)
                 && let Some(held) = &mut env.operations.batches[batch]
@@ -758,7 +801,7 @@ impl Paxos {
         } else if outcome.lacks_owners() {
             outcome = failed_reads::conclude(here, slot, None).unwrap_or(outcome);
         }
-        self.count_change(here.env, slot, &outcome);
+        self.count_operation(here.env, slot, &outcome);
         self.drop_change(here.env, slot);
         quorum.finish(here, slot, outcome);
     }
@@ -797,11 +840,24 @@ impl Paxos {
         }
     }
 
-    fn count_change(&self, env: &mut Env, slot: usize, outcome: &Outcome<ValueView<'static>>) {
-        if self.changes[slot]
-            .as_ref()
-            .is_some_and(|it| matches!(it.purpose, Purpose::QueuedRead))
-        {
+    fn count_operation(&self, env: &mut Env, slot: usize, outcome: &Outcome<ValueView<'static>>) {
+        self.count_change(
+            env,
+            slot,
+            self.purpose(slot).unwrap_or(Purpose::Command),
+            outcome,
+        );
+    }
+
+    #[inline]
+    fn count_change(
+        &self,
+        env: &mut Env,
+        slot: usize,
+        purpose: Purpose,
+        outcome: &Outcome<ValueView<'static>>,
+    ) {
+        if matches!(purpose, Purpose::QueuedRead) {
             let (batch, index) = env.operations.place(slot);
             if let (Outcome::Unmet { present }, Some(held)) =
                 (outcome, &env.operations.batches[batch])
@@ -815,12 +871,7 @@ impl Paxos {
         let counter = match outcome {
             Outcome::PutOff => return,
             // It has left a staged record alone.
-            Outcome::Unmet { .. }
-                if (self.changes[slot].as_ref())
-                    .is_some_and(|it| matches!(it.purpose, Purpose::Settle(_))) =>
-            {
-                return;
-            }
+            Outcome::Unmet { .. } if matches!(purpose, Purpose::Settle(_)) => return,
             Outcome::Unmet { .. }
                 if (self.changes[slot].as_ref())
                     .is_some_and(|it| matches!(it.rounds, Rounds::Transaction(_))) =>

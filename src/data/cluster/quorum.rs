@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `forward`, `reads` | reads served by one other owner, and by a quorum |
 //! | `held` | reads that wait for a transaction's hold |
+//! | `attempts` | the first try of a write, while all goes well |
 //! | `writes` | plain writes |
 //! | `spread` | holds a write's reply until all prompt owners have it |
 //! | `leases` | reads that request a lease |
 
+pub mod attempts;
 mod forward;
 mod held;
 pub mod leases;
@@ -22,6 +24,7 @@ use super::replica::Here;
 use crate::clock::Version;
 use crate::commands::{LeaseAsk, Outcome};
 use crate::store::ValueView;
+use attempts::Attempt;
 use forward::{ForwardWork, Preference, peers_in_ring_order};
 use leases::LeaseWork;
 use reads::CollectWork;
@@ -45,7 +48,8 @@ enum Work {
     /// The slot is free or another part's.
     #[default]
     Vacant,
-    Write(WriteWork),
+    Attempt(Attempt),
+    Write(Box<WriteWork>),
     Collect(CollectWork),
     Forward(ForwardWork),
     Lease(LeaseWork),
@@ -57,6 +61,7 @@ enum Work {
 }
 
 impl Quorum {
+    #[inline(always)]
     fn put(&mut self, slot: usize, work: Work) {
         if self.work.len() <= slot {
             self.work.resize_with(slot + 1, Work::default);
@@ -92,7 +97,11 @@ impl Quorum {
             Work::Spread(work) => Some(work),
             _ => None,
         });
-        spreads.flat_map(SpreadWork::waits)
+        let attempts = self.work.iter().filter_map(|work| match work {
+            Work::Attempt(attempt) => Some(attempt),
+            _ => None,
+        });
+        (spreads.flat_map(SpreadWork::waits)).chain(attempts.flat_map(Attempt::waits))
     }
 
     /// The owners that were asked for a lease.
@@ -131,12 +140,14 @@ impl Quorum {
     /// Lets an operation go on without the owners that have been left behind.
     pub fn pass_over_laggards(&mut self, here: &mut Here<'_>, slot: usize) {
         match self.work[slot] {
+            Work::Attempt(_) => self.check_attempt(here.env, slot),
             Work::Spread(_) => self.check_spread(here.env, slot),
             Work::Lease(_) => self.pass_over_grantor(here, slot),
             _ => {}
         }
     }
 
+    #[inline(always)]
     fn wait(&mut self, env: &mut Env, place: (usize, usize), work: Work) {
         let slot = env.operations.wait(place, Runner::Quorum);
         self.put(slot, work);

@@ -20,7 +20,7 @@ mod votes;
 pub use self::here::Here;
 use self::outdated::Outdated;
 use super::delta;
-use super::env::{Env, Stamp, Targets, is_ballot};
+use super::env::{Env, Stamp, is_ballot};
 use super::leases::LeaseAnswer;
 use super::local::LocalStore;
 use super::membership::Abstention;
@@ -240,13 +240,13 @@ impl Replica {
     pub fn confirm_everywhere(
         &mut self,
         env: &mut Env,
-        targets: &Targets,
+        owners: &[NodeIx],
         hash: KeyHash,
         write: Stamp,
     ) {
         self.confirm(hash, write);
         if tracks_tentative(env) {
-            env.share_chosen(targets, hash, write);
+            env.share_chosen(owners, hash, write);
         }
     }
 

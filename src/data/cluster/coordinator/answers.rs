@@ -19,6 +19,7 @@ impl Coordinator {
         peer: &PeerAnswer<'_>,
         now: UnixMs,
     ) {
+        self.unpack_caller(call, now);
         let PeerAnswer { node, answer, .. } = *peer;
         match (op, answer) {
             // A peer with too many keys to pull may decline an offer, which is not a new write.
@@ -155,6 +156,7 @@ impl Coordinator {
     }
 
     pub(super) fn call_failed(&mut self, node: NodeIx, call: Call, op: &PeerOp<'_>, now: UnixMs) {
+        self.unpack_caller(call, now);
         let Self {
             env,
             replica,

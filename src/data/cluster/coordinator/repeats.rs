@@ -21,6 +21,12 @@ impl<'a, T: Copy> Repeats<'a, T> {
         Self { bytes_min, reads }
     }
 
+    /// Whether no answer can be shared so far, so that a write needs no [note](Self::note).
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.reads.is_empty()
+    }
+
     /// The answer to an earlier read that is the same as `op`.
     #[inline]
     pub(super) fn find(&self, op: &PeerOp<'_>) -> Option<T> {

@@ -176,8 +176,17 @@ impl Coordinator {
         let agrees = theirs.is_some_and(|theirs| self.env.view.terms().agree(theirs));
         // The owner counts an answer with its length, so this end must not be the stricter one.
         let mut repeats = Repeats::new(self.env.config.delta_bytes_min / 2);
-        for (call, op) in frame.operations() {
+        for (call, sent) in frame.encoded() {
             let body = bodies.next().and_then(Result::ok);
+            if agrees && body.is_some_and(|it| self.count_stored(node, (*call, &sent), it, now)) {
+                if !repeats.is_empty()
+                    && let Some(write) = sent.decode()
+                {
+                    repeats.note(&write, Answer::Stored { holding: true }, 0);
+                }
+                continue;
+            }
+            let Some(op) = sent.decode() else { break };
             let answer_bytes = body.map_or(0, <[u8]>::len);
             (self.last_event).add_answer(&self.env.operations, (*call, &op), answer_bytes);
             let mut answer = body.and_then(|body| Answer::decode(body).ok());

@@ -47,7 +47,21 @@ impl LastEvent {
             PeerOp::Query(_) | PeerOp::Run(_) => COMPUTED,
             _ => PLAIN + op.write().and_then(|it| it.value).map_or(0, <[u8]>::len),
         };
-        (self.weights).push((operations.batch_of(call), work + answer_bytes));
+        self.add(operations.batch_of(call), work + answer_bytes);
+    }
+
+    /// Adds a write of so many bytes that an owner has stored for a batch.
+    #[inline]
+    pub(super) fn add_stored(&mut self, batch: usize, bytes: usize) {
+        self.add(Some(batch), PLAIN + bytes);
+    }
+
+    #[inline]
+    fn add(&mut self, batch: Option<usize>, weight: usize) {
+        match self.weights.last_mut() {
+            Some((last, sum)) if *last == batch => *sum += weight,
+            _ => self.weights.push((batch, weight)),
+        }
     }
 }
 
@@ -63,9 +77,8 @@ impl Coordinator {
     pub fn charge(&mut self, nanos: u64) {
         let (weights, operations) = (&self.last_event.weights, &mut self.env.operations);
         let total: usize = weights.iter().map(|(_, weight)| weight).sum();
-        for same in weights.chunk_by(|one, next| one.0 == next.0) {
-            if let Some(batch) = same[0].0.and_then(|slot| operations.held_or_finished(slot)) {
-                let weight: usize = same.iter().map(|(_, weight)| weight).sum();
+        for &(slot, weight) in weights {
+            if let Some(batch) = slot.and_then(|slot| operations.held_or_finished(slot)) {
                 batch.worked_ns += nanos.saturating_mul(weight as u64) / total as u64;
             }
         }

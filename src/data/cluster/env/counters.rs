@@ -20,6 +20,8 @@ pub struct Counters {
     pub version_conflicts: u64,
     pub version_tie_breaks: u64,
     pub write_attempts: u64,
+    /// Writes of any kind that were sent as attempts, and have met an exception.
+    pub attempts_unpacked: u64,
     pub write_acks: u64,
     pub write_quorum_failures: u64,
     pub write_forward_promotion: u64,

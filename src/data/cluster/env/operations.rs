@@ -271,6 +271,15 @@ impl Operations {
         self.pending[slot].place
     }
 
+    /// Sets the outcome of a slot's operation, which its batch still waits for.
+    #[inline]
+    pub fn set_outcome(&mut self, slot: usize, outcome: Outcome<ValueView<'_>>) {
+        let (batch, index) = self.place(slot);
+        if let Some(held) = &mut self.batches[batch] {
+            held.batch.finish(index, outcome);
+        }
+    }
+
     /// `None` if the slot is free.
     pub fn runner(&self, slot: usize) -> Option<Runner> {
         self.pending[slot].runner

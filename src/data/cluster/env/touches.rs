@@ -11,7 +11,7 @@
 //! They may be lost, and are never forwarded.
 
 use super::links::{Call, Lane};
-use super::{Env, Stamp, Targets};
+use super::{Env, Stamp};
 use crate::cluster::message::{Entries, Entry, Hashes, PeerOp, put_entry, put_hash};
 use crate::cluster::outbox::{Delivery, Outbox};
 use crate::cluster::view::NodeIx;
@@ -127,17 +127,14 @@ impl Env {
     }
 
     /// Tells the other owners that a conditional write is chosen.
-    pub fn share_chosen(&mut self, targets: &Targets, hash: KeyHash, (version, origin): Stamp) {
+    #[inline]
+    pub fn share_chosen(&mut self, owners: &[NodeIx], hash: KeyHash, (version, origin): Stamp) {
         let entry = Entry {
             hash,
             version,
             origin,
         };
-        for &owner in targets
-            .as_slice()
-            .iter()
-            .filter(|&&it| it != self.view.me())
-        {
+        for &owner in owners.iter().filter(|&&it| it != self.view.me()) {
             if let Some(link) = self.peers.links.get_mut(owner.index()) {
                 put_entry(&mut link.touches.chosen, entry);
             }

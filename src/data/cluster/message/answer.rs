@@ -425,7 +425,14 @@ impl<'a> Answer<'a> {
         }
     }
 
+    /// Whether this is the body of an [`Answer::Stored`] from an owner that holds the partition.
+    #[inline]
+    pub fn is_stored_by_holder(body: &[u8]) -> bool {
+        matches!(body, [STORED, flags, ..] if flags & HOLDING != 0)
+    }
+
     /// Extracts the configuration added by [`Answer::encode_with`]. `body` has no length prefix.
+    #[inline]
     pub fn configuration(body: &[u8]) -> Option<Configuration> {
         match body {
             [STORED | STALE, flags, rest @ ..] if flags & WITH_CONFIGURATION != 0 => {

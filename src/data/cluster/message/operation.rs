@@ -562,6 +562,12 @@ impl<'a> PeerOp<'a> {
         }
     }
 
+    /// Whether this is the body of a [`PeerOp::Delta`].
+    #[inline]
+    pub fn is_delta(body: &[u8]) -> bool {
+        body.first() == Some(&DELTA)
+    }
+
     /// Whether this is the first byte of a plain read.
     pub(super) fn is_read(kind: u8) -> bool {
         matches!(kind, READ | QUERY | LEASE)

@@ -2,7 +2,8 @@
 
 mod decision;
 
-use super::contention::Start;
+use std::convert::Infallible;
+
 use super::making::{content, make_here};
 use super::proposer::{Proposer, await_verdict};
 use super::register::Role;
@@ -27,8 +28,8 @@ pub struct KeyChange {
     pub proposer: Proposer,
     /// Whether the newest item cannot be proven and must be rewritten.
     renews: bool,
-    /// The result of a counter.
-    number: Option<i128>,
+    /// The outcome if the last write is committed, unless its group has outcomes.
+    pub outcome: Option<Outcome<Infallible>>,
 }
 
 impl KeyChange {
@@ -50,7 +51,7 @@ impl KeyChange {
             }
             Phase::Inquire => match self.proposer.await_inquiry(here) {
                 None => Step::Wait,
-                Some(Verdict::Effective { .. }) => self.committed(request),
+                Some(Verdict::Effective { .. }) => self.committed(),
                 Some(Verdict::Void | Verdict::Unknown) => Step::Ask(Phase::Start),
             },
         }
@@ -112,13 +113,13 @@ impl KeyChange {
         }
     }
 
+    /// Chooses the first round of an operation that is no attempt, or no longer one.
     fn first_step(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
         let hash = request.hash;
         let is_read = request.action.reads() && request.settles.is_none();
-        let has_rivals = request.turn != Turn::Open || here.replica.lines().is_contended(hash);
-        let start = self.proposer.contention.start(is_read, has_rivals);
+        let reserves = self.proposer.contention.start(is_read);
         let Action::Change(condition, change) = &request.action else {
-            return match start == Start::Reserve {
+            return match reserves {
                 false if is_read => Step::Ask(Phase::Look),
                 // Its ballot would outbid this node's changes.
                 true if is_read && !request.is_queued => Step::Queue,
@@ -135,7 +136,7 @@ impl KeyChange {
         let looks_first = is_toured
             && here.replica.tours().was_unmet(hash)
             && self.proposer.contention.take_look();
-        if start == Start::Reserve || !looks_first && (is_toured || !is_owner) {
+        if reserves || !looks_first && (is_toured || !is_owner) {
             return Step::Ask(Phase::Prepare);
         }
         if !is_owner {
@@ -145,22 +146,8 @@ impl KeyChange {
             Err(Outcome::PutOff) => Step::Done(Outcome::PutOff),
             // It will most likely write nothing, and a promise would only hold up other nodes.
             Err(_) => Step::Ask(Phase::Look),
-            Ok(made) if start == Start::Propose && may_propose(here, hash, *condition, change) => {
-                self.propose(here, request, made)
-            }
             Ok(_) => Step::Ask(Phase::Prepare),
         }
-    }
-
-    /// Proposes `made`, which was computed from the local item (`register::propose`).
-    fn propose(&mut self, here: &mut Here<'_>, request: &Request<'_>, made: Made<'_>) -> Step {
-        if !self.proposer.promise_here(here, request) {
-            return Step::Ask(Phase::Prepare);
-        }
-        let Ok(made) = self.complete(here, request, (made, Vec::new())) else {
-            return Step::Done(Outcome::NoRoomForLock);
-        };
-        self.write(here, request, &made, true)
     }
 
     /// Begins the Accept round. Unless it `proposes`, a quorum has promised.
@@ -180,7 +167,7 @@ impl KeyChange {
         }
         let write = WriteOp::of(&write);
         let call = self.proposer.begin_accepting(here.env, write.expires_at);
-        self.number = made.number;
+        self.outcome = Some(request.outcome(ballot, made.number));
         let Proposer {
             register, group, ..
         } = &mut self.proposer;
@@ -270,7 +257,7 @@ impl KeyChange {
     fn after_acceptance(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
         debug_assert!(self.proposer.register.ballot().is_conditional());
         if !self.renews {
-            return self.committed(request);
+            return self.committed();
         }
         if request.settles.is_some() {
             return Step::Done(Outcome::Stored(self.proposer.register.ballot()));
@@ -281,18 +268,17 @@ impl KeyChange {
         self.answer_by_newest(here, request)
     }
 
-    fn committed(&self, request: &Request<'_>) -> Step {
-        let ballot = self.proposer.register.ballot();
-        Step::Committed(match (self.proposer.group.outcomes(), &request.action) {
-            ([first, ..], _) => *first,
-            (_, Action::Change(_, change)) => change.outcome(ballot, self.number),
-            _ => Outcome::Stored(ballot),
-        })
+    fn committed(&self) -> Step {
+        let own = self.outcome.map(|it| it.map(|never| match never {}));
+        let outcome = self.proposer.group.outcomes().first().copied().or(own);
+        debug_assert!(outcome.is_some(), "only a write is committed");
+        Step::Committed(outcome.unwrap_or(Outcome::Unknown))
     }
 }
 
 /// Whether a change that this node could make alone may try a single round trip.
-fn may_propose(
+#[inline]
+pub fn may_propose(
     here: &Here<'_>,
     hash: KeyHash,
     condition: Condition,

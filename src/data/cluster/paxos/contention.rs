@@ -5,7 +5,7 @@
 //!
 //! | the operation | its next ballot |
 //! |---|---|
-//! | is a change that has met nobody | is proposed in one round if possible, and otherwise goes to all owners at once |
+//! | is a change that has met nobody | is an attempt if possible (`attempts`), and otherwise goes to all owners at once |
 //! | is a transaction whose record has no rivals | goes to all owners at once, and takes a place in the line if it is refused |
 //! | is a change that was refused, or has rivals | goes to the key's first owner alone, which admits nodes in order (`replica::lines`) |
 //! | was admitted and then interrupted, or has met a hold | goes past the line, once |
@@ -44,17 +44,6 @@ pub(super) enum Setback {
     Held,
     /// It has to start over although its turn had come.
     Interrupted,
-}
-
-/// How an operation starts, or starts over.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Start {
-    /// It may write in one round.
-    Propose,
-    /// It may look at the key, but a write needs promises first.
-    Prepare,
-    /// It needs promises that keep plain writes away, even to read.
-    Reserve,
 }
 
 /// Whom a Prepare asks.
@@ -97,20 +86,15 @@ impl Contention {
         }
     }
 
-    /// `has_rivals` tells whether any change of the key was refused recently, by this core or to it.
-    pub(super) fn start(&mut self, is_read: bool, has_rivals: bool) -> Start {
+    /// Starts the operation, or starts it over. Returns whether it needs promises that keep plain writes away, even to read.
+    pub(super) fn start(&mut self, is_read: bool) -> bool {
         let outruns_max = match is_read {
             true => READ_OUTRUNS_MAX,
             false if self.has_toured() => PROPOSALS_ON_TOUR - 1,
             false => 0,
         };
         self.reserves = self.outruns > outruns_max;
-        match self.reserves {
-            true => Start::Reserve,
-            // A proposal would overtake the nodes in the line.
-            false if self.has_tried || has_rivals => Start::Prepare,
-            false => Start::Propose,
-        }
+        self.reserves
     }
 
     /// Records that the key's tour has come.
@@ -224,21 +208,13 @@ mod tests {
     #[test]
     fn quiet_key_skips_the_line() {
         let mut contention = after(&[]);
-        assert_eq!(contention.start(false, false), Start::Propose);
+        assert!(!contention.start(false));
         assert_eq!(contention.next_try(false, false), Try::AskAll);
         assert!(contention.expects_agreement() && !contention.has_met_rivals());
     }
 
     #[test]
-    fn only_the_first_ballot_is_proposed() {
-        let mut contention = after(&[]);
-        contention.begin_ballot();
-        assert_eq!(contention.start(false, false), Start::Prepare);
-    }
-
-    #[test]
     fn rivals_send_everybody_to_the_line() {
-        assert_eq!(after(&[]).start(false, true), Start::Prepare);
         for is_transaction in [false, true] {
             assert_eq!(after(&[]).next_try(is_transaction, true), Try::Queue);
         }
@@ -267,7 +243,7 @@ mod tests {
     fn outrun_write_reserves() {
         let mut contention = after(&[Setback::Outrun]);
         assert!(contention.reserves_keys());
-        assert_eq!(contention.start(false, false), Start::Reserve);
+        assert!(contention.start(false));
         assert!(contention.reserves());
     }
 
@@ -276,21 +252,21 @@ mod tests {
         let mut contention = after(&[]);
         contention.begin_turn();
         let tries = [(); 3].map(|()| {
-            let start = contention.start(false, true);
+            let start = contention.start(false);
             let next = contention.next_try_on_tour();
             contention.note(Setback::Outrun);
             (start, next)
         });
-        let proposal = (Start::Prepare, Try::AskSponsor);
-        assert_eq!(tries, [proposal, proposal, (Start::Reserve, Try::AskAll)]);
+        let proposal = (false, Try::AskSponsor);
+        assert_eq!(tries, [proposal, proposal, (true, Try::AskAll)]);
     }
 
     #[test]
     fn read_reserves_after_four_outruns() {
-        let reserves = |count| after(&vec![Setback::Outrun; count]).start(true, false);
-        assert_ne!(reserves(3), Start::Reserve);
-        assert_eq!(reserves(4), Start::Reserve);
-        assert_eq!(reserves(300), Start::Reserve);
+        let reserves = |count| after(&vec![Setback::Outrun; count]).start(true);
+        assert!(!reserves(3));
+        assert!(reserves(4));
+        assert!(reserves(300));
     }
 
     #[test]

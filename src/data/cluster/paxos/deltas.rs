@@ -19,7 +19,7 @@ pub const DELTA_BYTES_MIN: usize = 4 << 10;
 const UNCHANGED_BYTES_MIN: usize = 256;
 
 /// An operation in both forms, each encoded with its length.
-pub(super) struct Delta {
+pub struct Delta {
     short: Vec<u8>,
     whole: Arc<Vec<u8>>,
 }
@@ -54,6 +54,7 @@ pub(super) fn delta_of(
 }
 
 /// Like `push`, in the short form if there is one.
+#[inline]
 pub(super) fn push_change(
     env: &mut Env,
     node: NodeIx,

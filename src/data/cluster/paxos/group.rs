@@ -85,6 +85,12 @@ impl Group {
         (self.followers, self.invalidations) = (first.count_followers(), env.local.invalidations());
     }
 
+    /// Whether it has only its first change, and nothing to announce.
+    #[inline]
+    pub fn is_blank(&self) -> bool {
+        self.outcomes.is_empty() && self.events.is_empty()
+    }
+
     pub fn followers(&self) -> usize {
         self.followers
     }
@@ -227,9 +233,7 @@ impl Group {
             return made;
         };
         let old = basis.newest.map(|newest| newest.version);
-        let versions = (1..=size)
-            .rev()
-            .map(|it| version_before(basis.ballot, it));
+        let versions = (1..=size).rev().map(|it| version_before(basis.ballot, it));
         let versions = Vec::from_iter(versions.filter(|&new| Some(new) > old));
         let mut versions = versions.into_iter().chain([basis.ballot]).peekable();
         let mut version = versions.next().unwrap_or(basis.ballot);
@@ -280,15 +284,7 @@ impl Group {
             // A follower that cannot be stored fails alone, in its own turn.
             let replaced = present.map_or(Replaced::Nothing, as_replaced);
             if !fits(env, first, &after, now)
-                || protect(
-                    env,
-                    first.key,
-                    &mut after,
-                    replaced,
-                    basis.full,
-                    now,
-                )
-                .is_err()
+                || protect(env, first.key, &mut after, replaced, basis.full, now).is_err()
             {
                 break;
             }

@@ -6,7 +6,7 @@ use super::group::Group;
 use super::register::{Ask, Register, Role, Wants};
 use super::step::{Phase, Request, Step};
 use super::unconfirmed::Unconfirmed;
-use crate::clock::{SteadyMs, UnixMs};
+use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::env::{Call, Env, OwnerSet, PeerAnswer, Targets, ViewNumber, Wait};
 use crate::cluster::inquiry::{Inquiry, SplitWrite, Verdict};
 use crate::cluster::message::PeerOp;
@@ -57,14 +57,27 @@ impl Proposer {
     /// Gives a blank proposer its operation.
     pub fn assign(
         &mut self,
-        env: &Env,
-        slot: usize,
-        hash: KeyHash,
+        (slot, hash): (usize, KeyHash),
         targets: &Targets,
+        patience: SteadyMs,
         allowed: Backlog,
     ) {
         self.register.assign(hash, targets);
-        (self.slot, self.patience, self.allowed) = (slot, env.patience(), allowed);
+        (self.slot, self.patience, self.allowed) = (slot, patience, allowed);
+    }
+
+    /// Goes on with the Accept round of an attempt, whose `open` owners have yet to answer.
+    pub fn take_over(
+        &mut self,
+        env: &Env,
+        (ballot, open): (Version, OwnerSet),
+        expires_at: Option<UnixMs>,
+        group: Group,
+    ) {
+        self.contention.begin_ballot();
+        self.register.take_over(env, ballot, open);
+        self.asked = (env.operations.view(), env.peers.wait_clock.now());
+        (self.phase, self.expires_at, self.group) = (Phase::Accept, expires_at, group);
     }
 
     /// Has it go on in another slot.
@@ -249,10 +262,6 @@ impl Proposer {
         if self.wants_all_values || is_moving && ask.wants == Wants::Value {
             ask.wants = Wants::AllValues;
         }
-        self.survey_owners(env, ask);
-    }
-
-    fn survey_owners(&mut self, env: &mut Env, ask: Ask) {
         let partition = self.register.hash().partition();
         let targets = Targets::of(&env.view, partition);
         let configuration = env.view.configuration(partition);
@@ -292,30 +301,11 @@ impl Proposer {
             Try::QueueAndAskAll => (first(), targets.all()),
             Try::Queue => first().map_or((None, OwnerSet::NONE), |it| (Some(it), targets.bit(it))),
         };
-        self.begin_ballot(here, has_rivals, line);
-        self.ask(here, request, whom);
-    }
-
-    /// Asks only this node for a promise. Returns whether it has given one that counts.
-    pub fn promise_here(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> bool {
-        self.phase = Phase::Prepare;
-        self.group.begin(here.env, request);
-        let ask = Ask {
-            promises: true,
-            ..Ask::default()
-        };
-        self.survey_owners(here.env, ask);
-        self.begin_ballot(here, false, None);
-        let me = self.register.targets().bit(here.env.view.me());
-        self.ask(here, request, me);
-        self.register.survey().held == me
-    }
-
-    fn begin_ballot(&mut self, here: &mut Here<'_>, has_rivals: bool, line: Option<NodeIx>) {
         here.env.local.observe(self.contention.begin_ballot());
         let late = self.contention.late_versions(has_rivals);
         let ballot = self.group.stamp_ballot(here.env, late, here.now);
         self.register.begin_ballot(ballot, line);
+        self.ask(here, request, whom);
     }
 
     /// The wait for the first owner, if nothing else can happen until that answers.

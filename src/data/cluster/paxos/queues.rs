@@ -114,6 +114,12 @@ impl Queues {
 
     /// Removes the head, and lets the next change begin.
     pub fn leave(&mut self, hash: KeyHash) {
+        self.leave_with_progress(hash, SteadyMs::default());
+    }
+
+    /// The same, and the changes behind the head get at least this deadline.
+    #[inline]
+    pub fn leave_with_progress(&mut self, hash: KeyHash, patience: SteadyMs) {
         let Ok(mut entry) = self
             .by_key
             .find_entry(hash.for_table(), |queue| queue.hash == hash)
@@ -124,6 +130,7 @@ impl Queues {
         match queue.rest.pop_front() {
             Some(next) => {
                 (queue.head, queue.is_paused) = (next, false);
+                queue.patience = patience.max(queue.patience);
                 self.ready.push(next);
             }
             None => drop(entry.remove()),

@@ -12,6 +12,7 @@ mod withdrawal;
 use self::denials::Denial;
 pub use self::prepare::{Ask, Role, Wants};
 use self::propose::Proposal;
+pub use self::propose::propose_to;
 use super::contention::{Contention, Setback};
 use crate::clock::{UnixMs, Version};
 use crate::cluster::env::{Best, BestBody, Env, OwnerSet, PeerAnswer, Stamp, Targets};

@@ -62,11 +62,17 @@ impl Rounds {
         }
     }
 
-    /// Runs rounds until the operation has to wait, pause or end. Never returns [`Step::Ask`].
+    /// Runs rounds until the operation has to wait, pause or end. Never returns [`Step::Ask`]. `first` is the step that
+    /// its attempt has chosen.
     #[inline(always)]
-    pub fn run(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
+    pub fn run(
+        &mut self,
+        here: &mut Here<'_>,
+        request: &Request<'_>,
+        mut first: Option<Step>,
+    ) -> Step {
         loop {
-            let step = match self.step(here, request) {
+            let step = match first.take().unwrap_or_else(|| self.step(here, request)) {
                 step @ (Step::Wait | Step::Decided(_)) => return step,
                 Step::Sent => continue,
                 // A rewrite and the head of its key's queue would otherwise outbid each other, in step and for ever.

@@ -98,6 +98,15 @@ impl<'a> Request<'a> {
         self.queues.followers(self.hash).min(most)
     }
 
+    /// Its outcome if its write is committed under this ballot; `number` is that of the write.
+    #[inline]
+    pub fn outcome<V>(&self, ballot: Version, number: Option<i128>) -> Outcome<V> {
+        match &self.action {
+            Action::Change(_, change) => change.outcome(ballot, number),
+            _ => Outcome::Stored(ballot),
+        }
+    }
+
     /// The commands of up to so many followers.
     pub fn followers(&self, env: &'a Env, count: usize) -> impl Iterator<Item = Command<'a>> {
         (0..count).map_while(move |position| self.follower(env, position))

@@ -205,7 +205,8 @@ impl Quorum {
             return;
         }
         match &mut self.work[slot] {
-            Work::Write(_)
+            Work::Attempt(_)
+            | Work::Write(_)
             | Work::Lease(_)
             | Work::Spread(_)
             | Work::AwaitsHold(_)
@@ -260,7 +261,8 @@ impl Quorum {
 
     pub fn read_failed(&mut self, here: &mut Here<'_>, slot: usize) {
         match &mut self.work[slot] {
-            Work::Write(_)
+            Work::Attempt(_)
+            | Work::Write(_)
             | Work::Lease(_)
             | Work::Spread(_)
             | Work::AwaitsHold(_)

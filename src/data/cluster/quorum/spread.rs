@@ -59,6 +59,24 @@ pub(super) struct SpreadWork {
 }
 
 impl SpreadWork {
+    /// A write of one key, committed at `since`, whose `open` owners have yet to respond.
+    pub(super) fn new(
+        (targets, open): (&Targets, OwnerSet),
+        version: Version,
+        since: SteadyMs,
+        followers: Vec<usize>,
+    ) -> Self {
+        Self {
+            targets: *targets,
+            version,
+            open,
+            owed: Vec::new(),
+            since,
+            follows_lapse: false,
+            followers,
+        }
+    }
+
     pub(super) fn waits(&self) -> impl Iterator<Item = Wait> {
         self.open_owners().map(|node| Wait {
             node,
@@ -121,12 +139,9 @@ impl Quorum {
                 }
             }
         }
-        let (batch, index) = here.env.operations.place(slot);
         here.env.operations.hand_to(slot, Runner::Quorum);
+        here.env.operations.set_outcome(slot, outcome);
         self.put(slot, Work::Spread(work));
-        if let Some(held) = &mut here.env.operations.batches[batch] {
-            held.batch.finish(index, outcome);
-        }
         self.check_spread(here.env, slot);
     }
 
@@ -160,7 +175,7 @@ impl Quorum {
 
     /// Releases the reply unless an awaited owner has yet to respond.
     pub(super) fn check_spread(&mut self, env: &mut Env, slot: usize) {
-        let Work::Spread(work) = &self.work[slot] else {
+        let Work::Spread(work) = &mut self.work[slot] else {
             return;
         };
         if work.open_owners().any(|owner| env.waits_for(owner)) && !planted(Mutation::ReplyAtQuorum)
@@ -172,10 +187,15 @@ impl Quorum {
                 self.committed[owner.index()].insert(work.version, count);
             }
         }
-        if let Work::Spread(work) = &mut self.work[slot] {
-            for batch in std::mem::take(&mut work.followers) {
-                env.operations.count_completed(batch);
-            }
+        let followers = std::mem::take(&mut work.followers);
+        self.release_replies(env, slot, followers);
+    }
+
+    /// Ends a write that has spread, and lets its batch and those of its followers go on.
+    #[inline]
+    pub(super) fn release_replies(&mut self, env: &mut Env, slot: usize, followers: Vec<usize>) {
+        for batch in followers {
+            env.operations.count_completed(batch);
         }
         if let Some((batch, _)) = self.release(env, slot) {
             env.operations.count_completed(batch);

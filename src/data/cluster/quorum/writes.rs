@@ -1,7 +1,7 @@
 //! Plain writes.
 //!
 //! A write is stamped with a version, applied locally if this node is an owner, and sent to the
-//! other owners in parallel.
+//! other owners in parallel. It is an [attempt](super::attempts) until it meets an exception.
 //!
 //! ```text
 //!            enough owners stored it ────────────► Stored / Deleted
@@ -36,6 +36,7 @@
 //! An owner also refuses a write below its floor ([`crate::store`]), or one stamped more than
 //! [`Config::ack_window_ms`](crate::cluster::env::Config::ack_window_ms) ago. Either is restamped, and never counts as overwritten.
 
+use super::attempts::{Attempt, Awaited, Stage};
 use super::spread::{Committed, Missed};
 use super::{Quorum, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
@@ -49,6 +50,7 @@ use crate::cluster::replica::tours::Tour;
 use crate::cluster::replica::{Here, Replica};
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::{Action, Command, Consistency, Outcome};
+use crate::hash::PartitionId;
 use crate::mutation::{Mutation, planted};
 use crate::store::{Attributes, Content, TooLarge, ValueIn, ValueView, Write};
 
@@ -90,15 +92,26 @@ pub(super) struct WriteWork {
 
 /// When a version was first sent.
 #[derive(Clone, Copy, Debug)]
-struct Sent {
+pub struct Sent {
     at: UnixMs,
     view: ViewNumber,
-    configuration: Configuration,
+    pub(super) configuration: Configuration,
+}
+
+impl Sent {
+    #[inline]
+    fn new(env: &Env, partition: PartitionId, at: UnixMs) -> Self {
+        Self {
+            at,
+            view: env.operations.view(),
+            configuration: env.view.configuration(partition),
+        }
+    }
 }
 
 /// The owners' responses to a write.
 #[derive(Clone, Copy, Debug, Default)]
-struct Answers {
+pub(super) struct Answers {
     /// Owners that stored the write.
     stored: OwnerSet,
     /// The subset of `stored` that holds the partition.
@@ -123,7 +136,48 @@ struct Answers {
     are_outdated: bool,
 }
 
+impl Answers {
+    /// The owners in `stored` hold the partition, and no owner has answered otherwise.
+    pub(super) fn of_holders(stored: OwnerSet, open: OwnerSet) -> Self {
+        Self {
+            stored,
+            held: stored,
+            open,
+            ..Self::default()
+        }
+    }
+}
+
 impl WriteWork {
+    /// A write's first version in the present view, with the answers so far if it has been `sent`.
+    pub(super) fn new(
+        env: &Env,
+        partition: PartitionId,
+        (version, level): (Version, Consistency),
+        sent: Option<(Sent, Answers)>,
+        patience: SteadyMs,
+    ) -> Box<Self> {
+        let (sent, answers) = sent.unzip();
+        Box::new(Self {
+            version,
+            level,
+            targets: Targets::of(&env.view, partition),
+            answers: answers.unwrap_or_default(),
+            missed: Missed::default(),
+            restamps: 0,
+            outbids: 0,
+            patience,
+            sent,
+            repeats: 0,
+            configuration: env.view.configuration(partition),
+            learned: Vec::new(),
+            inquiry: None,
+            guarded: None,
+            newer: Vec::new(),
+            is_merged: false,
+        })
+    }
+
     /// Records a configuration. True if it may reflect a restart since this version was sent.
     fn learn(&mut self, configuration: Configuration) -> bool {
         if configuration == self.configuration
@@ -432,42 +486,51 @@ impl Quorum {
             Ok(sent) => sent,
             Err(too_large) => return Some(Outcome::TooLarge(too_large)),
         };
-        let answers = sent.unwrap_or_default();
-        let (view, configuration) = (env.operations.view(), env.view.configuration(partition));
-        let work = WriteWork {
-            version,
-            level,
-            targets,
-            answers,
-            missed: Missed::default(),
-            restamps: 0,
-            outbids: 0,
-            patience: env.patience(),
-            sent: sent.map(|_| Sent {
-                at: now,
-                view,
-                configuration,
-            }),
-            repeats: 0,
-            configuration,
-            learned: Vec::new(),
-            inquiry: None,
-            guarded: None,
-            newer: Vec::new(),
-            is_merged: false,
-        };
-        if work.is_met() {
-            env.operations.abandon_call();
-            env.counters.write_acks += 1;
-            if env.events.is_on() {
-                env.events.commit_plain(command);
+        let sent = sent.map(|answers| (Sent::new(env, partition, now), answers));
+        if let Some((
+            sent,
+            Answers {
+                stored, held, open, ..
+            },
+        )) = sent
+        {
+            if targets.suffice(level, stored, held) {
+                env.operations.abandon_call();
+                env.counters.write_acks += 1;
+                if env.events.is_on() {
+                    env.events.commit_plain(command);
+                }
+                return Some(written(deletes, version));
             }
-            return Some(written(deletes, version));
+            if held | open == targets.all() && level != Consistency::One && Awaited::suits(&targets)
+            {
+                let stage = Stage::Sent {
+                    level,
+                    needed: level.needed(targets.len) as u8,
+                    deletes,
+                    stored,
+                    sent,
+                    patience: env.patience(),
+                };
+                let awaited = Awaited::new(&targets, open);
+                self.wait(
+                    env,
+                    place,
+                    Work::Attempt(Attempt {
+                        partition,
+                        version,
+                        awaited,
+                        stage,
+                    }),
+                );
+                return None;
+            }
+            if !targets.suffice(level, stored | open, held | open) {
+                env.operations.abandon_call();
+                return Some(targets.shortage(level, stored, held));
+            }
         }
-        if sent.is_some() && !work.can_be_met(false) {
-            env.operations.abandon_call();
-            return Some(targets.shortage(work.level, answers.stored, answers.held));
-        }
+        let work = WriteWork::new(env, partition, (version, level), sent, env.patience());
         self.wait(env, place, Work::Write(work));
         None
     }
@@ -622,11 +685,8 @@ impl Quorum {
         let batch = here.env.operations.batches[batch].as_ref();
         let deletes =
             batch.is_some_and(|held| matches!(held.batch.command(index).action, Action::Delete));
-        if let Some(held) = batch.filter(|_| here.env.events.is_on()) {
-            here.env.events.commit_plain(&held.batch.command(index));
-        }
         let outcome = written(deletes, work.version);
-        here.env.counters.write_acks += 1;
+        count_acknowledged(here.env, slot);
         for inquiry in [&mut work.guarded, &mut work.inquiry].into_iter().flatten() {
             inquiry.lower_guard(here);
         }
@@ -752,20 +812,27 @@ impl Quorum {
         here.env.operations.batches[batch_slot] = Some(held);
         if let Work::Write(work) = &mut self.work[slot] {
             work.targets = targets;
-            let view = here.env.operations.view();
-            let configuration = here.env.view.configuration(partition);
-            (work.configuration, work.repeats) = (configuration, 0);
-            work.sent = matches!(sent, Ok(Some(_))).then_some(Sent {
-                at: here.now,
-                view,
-                configuration,
-            });
+            let sending = Sent::new(here.env, partition, here.now);
+            (work.configuration, work.repeats) = (sending.configuration, 0);
+            work.sent = matches!(sent, Ok(Some(_))).then_some(sending);
             // If the write no longer fits, no owner has this version.
             work.answers = sent.unwrap_or_default().unwrap_or_default();
         }
         if !matches!(sent, Ok(None)) {
             self.check_write(here, slot);
         }
+    }
+}
+
+/// Counts a slot's write, which has its quorum, and announces its key events.
+#[inline]
+pub(super) fn count_acknowledged(env: &mut Env, slot: usize) {
+    env.counters.write_acks += 1;
+    let (batch, index) = env.operations.place(slot);
+    if env.events.is_on()
+        && let Some(held) = &env.operations.batches[batch]
+    {
+        env.events.commit_plain(&held.batch.command(index));
     }
 }
 
@@ -832,6 +899,7 @@ pub fn write_alone(
 
 /// Applies a write locally if this node is a target, and sends or hints it to the others. `None` if it
 /// has to wait for [`Quorum::resume_write`].
+#[inline]
 fn send_write(
     env: &mut Env,
     replica: &mut Replica,
@@ -949,7 +1017,8 @@ pub fn attributes_of<'a>(given: &'a Option<ValueIn<'_>>) -> Attributes<'a> {
     bytes.map_or(Attributes::NONE, Attributes::of)
 }
 
-fn written(deletes: bool, version: Version) -> Outcome<ValueView<'static>> {
+#[inline]
+pub(super) fn written(deletes: bool, version: Version) -> Outcome<ValueView<'static>> {
     if deletes {
         Outcome::Deleted(version)
     } else {

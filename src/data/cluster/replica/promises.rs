@@ -580,7 +580,9 @@ impl Promises {
     #[inline]
     fn next_to_forget(&self, kept: usize, now: UnixMs) -> Option<(KeyHash, UnixMs)> {
         let oldest = self.lasting.front().copied();
-        oldest.filter(|(_, noted)| self.lasting.len() > kept || now.0.saturating_sub(noted.0) >= KEPT_MS)
+        oldest.filter(|(_, noted)| {
+            self.lasting.len() > kept || now.0.saturating_sub(noted.0) >= KEPT_MS
+        })
     }
 }
 
@@ -769,11 +771,11 @@ impl Replica {
                 !is_guard && other.ballot.1 == ballot.1 && other.in_transaction.0 == in_transaction;
             is_open && !is_own && other.is_recent(env, now)
         });
+        let is_recorded = (!follows || promised.is_some()) && !planted(Mutation::ForgetPromises);
         let has_rivals = !self.tours.is_empty() || self.lines.is_contended(hash);
         let insists = op.hold.is_some() && op.reserves;
         let must_wait =
             is_taken || has_rivals && !insists && self.is_out_of_turn(env, hash, op, ballot, now);
-        let is_recorded = (!follows || promised.is_some()) && !planted(Mutation::ForgetPromises);
         let (lines, waiting) = (&mut self.lines, in_line(ballot.1, in_transaction));
         // Also if the ballot is too low, so that the next one is not.
         if op.reserves && !must_wait && !planted(Mutation::IgnoreReservations) {

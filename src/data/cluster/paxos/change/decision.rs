@@ -47,7 +47,7 @@ impl KeyChange {
         Some(if unconfirmed.has_succeeded(here, register) {
             let owners = register.survey().same;
             self.proposer.register.note_effective(owners);
-            self.committed(request)
+            self.committed()
         } else if unconfirmed.is_superseded(here, register) {
             self.proposer.forget_unconfirmed();
             Step::Ask(Phase::Start)

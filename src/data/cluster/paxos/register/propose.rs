@@ -9,6 +9,7 @@
 //!    rounds would have had the same result.
 //! 3. On the first success, this node accepts too, under the usual rules.
 //!
+//! A change's first try goes this way as an [attempt](crate::cluster::paxos::attempts).
 //! A slow owner is sent the proposal only once the other has stalled or failed.
 //!
 //! On a tour (`tours`), a node that is no owner lets the owner in its zone play its part. Either is the proposal's
@@ -19,9 +20,10 @@
 //! refuses a delayed copy of the proposal (`replica::proposals`).
 
 use super::Register;
-use crate::cluster::env::{Call, Env, Lane, OwnerSet, Stamp};
-use crate::cluster::message::{PeerOp, ProposeOp, WriteOp};
-use crate::cluster::paxos::deltas::delta_of;
+use crate::clock::Version;
+use crate::cluster::env::{Call, Env, Lane, OwnerSet, Stamp, Targets};
+use crate::cluster::message::{Answer, PeerOp, ProposeOp, WriteOp};
+use crate::cluster::paxos::deltas::{Delta, delta_of, push_change};
 use crate::cluster::paxos::step::Request;
 use crate::cluster::replica::Here;
 use crate::cluster::replica::tours::Turn;
@@ -50,8 +52,52 @@ impl Proposal {
     }
 }
 
+/// What has become of a proposal's frames.
+#[derive(Clone, Copy, Debug)]
+pub struct Proposed {
+    /// The owners that will answer.
+    pub open: OwnerSet,
+    /// The slow ones that were not sent it.
+    withheld: OwnerSet,
+}
+
+/// Sends a proposal to those of `peers` that are prompt, or else to the best that there are.
+#[inline]
+pub fn propose_to(
+    env: &mut Env,
+    call: Call,
+    (targets, peers): (&Targets, OwnerSet),
+    is_toured: bool,
+    op: &ProposeOp<'_>,
+    delta: Option<&Delta>,
+) -> Proposed {
+    // If the others refused, nothing could be done until a slow owner had answered too.
+    let in_reach = targets.filter(peers, |owner| env.is_in_reach(owner));
+    let any = |owners: OwnerSet| owners.any().then_some(owners);
+    // On a tour, a slow owner needs the write for its own turn.
+    let whom = any(targets.filter(in_reach, |owner| !is_toured && !env.is_slow(owner)))
+        .or_else(|| any(targets.filter(in_reach, |owner| !env.is_stalled(owner))))
+        .or_else(|| any(targets.filter(in_reach, |owner| env.waits_for(owner))))
+        .unwrap_or(peers);
+    let (op, mut open) = (PeerOp::Propose(*op), OwnerSet::NONE);
+    for (bit, owner) in targets.among(whom) {
+        open |= bit.when(push_change(env, owner, call, &op, delta));
+    }
+    let withheld = peers & !whom;
+    Proposed { open, withheld }
+}
+
 impl Register {
-    /// Sends a write to the other owners, once its sponsor has promised.
+    /// Takes over an attempt's proposal, which this node has promised, and has yet to store.
+    pub fn take_over(&mut self, env: &Env, ballot: Version, open: OwnerSet) {
+        let me = self.targets().bit(env.view.me());
+        self.survey.configuration = env.view.configuration(self.hash.partition());
+        (self.survey.held, self.survey.unasked) = (me, me);
+        (self.ballot, self.promised, self.ask.promises) = (ballot, me, true);
+        (self.votes.is_on_new_item, self.votes.open) = (true, open);
+    }
+
+    /// Sends a write to the other owners in this node's turn of a tour, once its sponsor has promised.
     pub fn send_proposal(
         &mut self,
         here: &mut Here<'_>,
@@ -68,25 +114,40 @@ impl Register {
         {
             self.store_last(here, call, &proposal);
         }
-        // If the others refused, nothing could be done until a slow owner had answered too.
-        let env = &mut *here.env;
-        let in_reach = peers & env.in_reach(&targets);
-        let any = |owners: OwnerSet| owners.any().then_some(owners);
         let is_toured = request.turn != Turn::Open;
-        // On a tour, a slow owner needs the write for its own turn.
-        let whom = any(targets.filter(in_reach, |owner| !is_toured && !env.is_slow(owner)))
-            .or_else(|| any(targets.filter(in_reach, |owner| !env.is_stalled(owner))))
-            .or_else(|| any(targets.filter(in_reach, |owner| env.waits_for(owner))))
-            .unwrap_or(peers);
-        self.send(env, call, whom, &proposal, delta.as_ref());
+        let sent = propose_to(
+            here.env,
+            call,
+            (&targets, peers),
+            is_toured,
+            op,
+            delta.as_ref(),
+        );
+        self.votes.open |= sent.open;
         if self.votes.open != peers || is_toured && is_own {
-            self.missed.note(peers & !self.votes.open, &op.write);
-            self.votes.proposal = Some(Proposal {
-                withheld: peers & !whom,
-                base: op.base,
-                has_value: op.has_value,
-            });
+            self.keep_proposal(op, peers, sent);
         }
+    }
+
+    /// Keeps a copy of a proposal that was `sent` to some of `peers`.
+    pub fn keep_proposal(&mut self, op: &ProposeOp<'_>, peers: OwnerSet, sent: Proposed) {
+        self.missed.note(peers & !sent.open, &op.write);
+        self.votes.proposal = Some(Proposal {
+            withheld: sent.withheld,
+            base: op.base,
+            has_value: op.has_value,
+        });
+    }
+
+    /// Records what this node has answered to its own proposal, which it has tried to store last.
+    pub fn note_stored_last(
+        &mut self,
+        here: &mut Here<'_>,
+        write: &WriteOp<'_>,
+        answer: &Answer<'_>,
+    ) {
+        let me = self.take_unasked();
+        self.note_accepted(here, me, write, answer);
     }
 
     /// Stores this node's proposal here, if it is the `base` of another node's.

@@ -50,8 +50,7 @@ impl Looks {
 impl Transaction {
     /// Begins the first round, or starts over.
     pub(super) fn first_step(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
-        let has_rivals = here.replica.lines().is_contended(first.hash);
-        self.proposer.contention.start(false, has_rivals);
+        self.proposer.contention.start(false);
         if self.proposer.awaits_tour(first) {
             return Step::Ask(Phase::Turn);
         }
