@@ -196,6 +196,11 @@ impl<C> Frame<C> {
         &self.contexts
     }
 
+    /// The tags of its operations.
+    pub fn calls(&self) -> &[C] {
+        &self.calls
+    }
+
     /// Each operation with its tag. A delta appears as the operation that it stands for.
     #[inline]
     pub fn encoded(&self) -> impl Iterator<Item = (&C, Encoded<'_>)> {

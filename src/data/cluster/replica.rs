@@ -136,6 +136,22 @@ impl Replica {
         &self.promises
     }
 
+    /// Loads what the writes of these keys need into the CPU cache, so that their misses overlap.
+    pub fn prefetch_for_writes(&self, env: &Env, hashes: &[KeyHash]) {
+        let seen = hashes
+            .iter()
+            .map(|hash| hash.partition())
+            .fold(0, |seen, partition| {
+                let owner = env.view.owners(partition).first().map_or(0, |it| it.0);
+                seen ^ env.view.configuration(partition).0
+                    ^ u64::from(owner)
+                    ^ u64::from(self.holds(partition))
+            });
+        env.local.shard().prefetch_for_writes(hashes);
+        self.promises.prefetch(hashes);
+        std::hint::black_box(seen);
+    }
+
     /// Partitions that have other owners now.
     pub fn retired(&self) -> &Retired {
         &self.retired

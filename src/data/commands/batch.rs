@@ -267,6 +267,16 @@ impl Batch {
         }
     }
 
+    #[inline]
+    pub fn hash(&self, index: usize) -> KeyHash {
+        self.commands[index].hash
+    }
+
+    #[inline]
+    pub fn is_plain_read(&self, index: usize) -> bool {
+        self.commands[index].is_plain_read()
+    }
+
     /// Fills `into` with key hashes, starting at `index`. Returns the number copied.
     pub fn hashes_from(&self, index: usize, into: &mut [KeyHash]) -> usize {
         let copied = into.iter_mut().zip(&self.commands[index..]);

@@ -9,6 +9,8 @@ use crate::cluster::message::Answer;
 use crate::cluster::outbox::Encoded;
 use crate::cluster::replica::Here;
 use crate::cluster::view::NodeIx;
+use crate::hash::KeyHash;
+use crate::store::PREFETCHED_MAX;
 
 impl Coordinator {
     /// Handles an answer if it says that a holder has stored the write of an attempt. Returns whether it has.
@@ -43,6 +45,27 @@ impl Coordinator {
             self.last_event.add_stored(batch, sent.size());
         }
         is_counted
+    }
+
+    /// Prefetches the keys that this node stores once the first of these calls are answered.
+    pub(super) fn prefetch_attempts(&self, calls: &[Call]) {
+        let keys = calls
+            .iter()
+            .take(PREFETCHED_MAX)
+            .filter_map(|call| match *call {
+                Call::Pending { slot, .. } => self.paxos.attempted_key(slot as usize),
+                _ => None,
+            });
+        let mut hashes = [KeyHash(0); PREFETCHED_MAX];
+        let count = hashes
+            .iter_mut()
+            .zip(keys)
+            .map(|(place, hash)| *place = hash)
+            .count();
+        if count > 1 {
+            self.replica
+                .prefetch_for_writes(&self.env, &hashes[..count]);
+        }
     }
 
     /// Unpacks the attempt that waits for a call, if one does.

@@ -167,12 +167,16 @@ impl Coordinator {
             if index.is_multiple_of(PREFETCHED_MAX) && index + 1 < batch.len() {
                 let mut hashes = [KeyHash(0); PREFETCHED_MAX];
                 let count = batch.hashes_from(index, &mut hashes);
-                self.env.local.shard().contents().prefetch(&hashes[..count]);
-                self.replica.promises().prefetch(&hashes[..count]);
+                match batch.is_plain_read(index) {
+                    true => self.env.local.shard().contents().prefetch(&hashes[..count]),
+                    false => self
+                        .replica
+                        .prefetch_for_writes(&self.env, &hashes[..count]),
+                }
             }
             if batch.is_finished(index)
                 || held.batch.gives_way(index)
-                || self.order.is_waiting() && !self.admit(held, index, now)
+                || self.order.may_wait(|| held.batch.hash(index)) && !self.admit(held, index, now)
             {
                 continue;
             }

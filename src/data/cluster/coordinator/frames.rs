@@ -77,13 +77,7 @@ impl Coordinator {
             // The operations before a framing error are executed.
             let has_more = chunk.refill(&mut bodies);
             if chunk.keys > 0 {
-                self.env
-                    .local
-                    .shard()
-                    .prefetch_for_writes(&chunk.hashes[..chunk.keys]);
-                self.replica
-                    .promises()
-                    .prefetch(&chunk.hashes[..chunk.keys]);
+                (self.replica).prefetch_for_writes(&self.env, &chunk.hashes[..chunk.keys]);
             }
             for (op, hash) in &chunk.ops[..chunk.len] {
                 self.env.counters.peer_operations_served += 1;

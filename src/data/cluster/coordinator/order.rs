@@ -15,9 +15,13 @@
 //! last ones are deferred, which costs less CPU.
 
 use crate::cluster::quorum::writes::attributes_of;
+use crate::commands::batch::COMMANDS_PER_BATCH;
 use crate::commands::{Action, Batch, Command, Consistency};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
+
+/// That makes four bits for each command of a full batch.
+const FILTER_WORDS: usize = COMMANDS_PER_BATCH / 16;
 
 /// How a command keeps its place behind the earlier ones on its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +38,8 @@ pub(super) enum Admission {
 pub(super) struct KeyOrder {
     /// Whether any command is in progress.
     is_waiting: bool,
+    /// A Bloom filter of their keys, which spares most commands a search of the lists.
+    filter: [u64; FILTER_WORDS],
     /// The keys with a read, a plain write or a change in progress.
     reading: Vec<KeyHash>,
     writing: Vec<KeyHash>,
@@ -57,13 +63,15 @@ impl KeyOrder {
                 &mut self.deferred,
             ];
             lists.into_iter().for_each(Vec::clear);
-            self.has_unsent = false;
+            (self.filter, self.has_unsent) = Default::default();
         }
     }
 
     /// Records a command that waits.
     pub(super) fn note(&mut self, command: &Command<'_>, is_sent: bool) {
         self.is_waiting = true;
+        let (word, bit) = place_in_filter(command.hash);
+        self.filter[word] |= bit;
         let keys = match command.action {
             Action::Get | Action::Query(_) | Action::Lease(_) => &mut self.reading,
             Action::Change(..) => &mut self.changing,
@@ -82,10 +90,13 @@ impl KeyOrder {
         self.writing.iter().rev().take(4).any(|it| *it == hash)
     }
 
-    /// Whether the next command has to be [admitted](Self::admit).
+    /// Whether a command may have to wait for an earlier one, and so has to be [admitted](Self::admit).
     #[inline]
-    pub(super) fn is_waiting(&self) -> bool {
-        self.is_waiting
+    pub(super) fn may_wait(&self, hash: impl FnOnce() -> KeyHash) -> bool {
+        self.is_waiting && {
+            let (word, bit) = place_in_filter(hash());
+            self.filter[word] & bit != 0
+        }
     }
 
     /// Decides how the command at `index` begins. `reads_locally` says if this core would answer a read.
@@ -138,6 +149,12 @@ impl KeyOrder {
             .extend((admission == Admission::Defer).then_some(hash));
         admission
     }
+}
+
+#[inline]
+fn place_in_filter(hash: KeyHash) -> (usize, u64) {
+    let bits = hash.for_table() as usize;
+    (bits / 64 % FILTER_WORDS, 1 << (bits % 64))
 }
 
 /// Whether a command keeps its meaning as a change that follows others in its key's queue.

@@ -9,6 +9,7 @@ use crate::cluster::outbox::{Backlog, Frame, Leeway, Outbox};
 use crate::cluster::replica::Here;
 use crate::cluster::view::NodeIx;
 use crate::mutation::{Mutation, planted};
+use crate::store::PREFETCHED_MAX;
 
 /// At least one write that waits for room is sent in so many frames.
 const FRAMES_PER_WAITING_WRITE: u64 = 4;
@@ -176,7 +177,10 @@ impl Coordinator {
         let agrees = theirs.is_some_and(|theirs| self.env.view.terms().agree(theirs));
         // The owner counts an answer with its length, so this end must not be the stricter one.
         let mut repeats = Repeats::new(self.env.config.delta_bytes_min / 2);
-        for (call, sent) in frame.encoded() {
+        for (index, (call, sent)) in frame.encoded().enumerate() {
+            if index.is_multiple_of(PREFETCHED_MAX) && index + 1 < frame.len() {
+                self.prefetch_attempts(&frame.calls()[index..]);
+            }
             let body = bodies.next().and_then(Result::ok);
             if agrees && body.is_some_and(|it| self.count_stored(node, (*call, &sent), it, now)) {
                 if !repeats.is_empty()

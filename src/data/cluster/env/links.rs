@@ -163,7 +163,7 @@ impl Env {
         };
         let could_send = link.lane(lane).may_send();
         let was_lingering = link.lane(lane).may_linger();
-        if lane == Lane::Data {
+        if lane == Lane::Data && !link.touches.is_empty() {
             link.touches.send(&mut link.data);
         }
         let outbox = link.lane(lane);

@@ -35,6 +35,7 @@ pub struct Touches {
 }
 
 impl Touches {
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.hashes.is_empty()
             && self.victims.is_empty()
@@ -43,7 +44,6 @@ impl Touches {
     }
 
     /// Queues them in `outbox`, or drops them if that refuses.
-    #[inline]
     pub fn send(&mut self, outbox: &mut Outbox<Call>) {
         if !self.hashes.is_empty() {
             let hashes = Hashes(&self.hashes);

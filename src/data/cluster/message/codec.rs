@@ -33,6 +33,7 @@ pub(super) const WITH_FULL_TIERS: u8 = 128;
 pub(super) const HEAT_SHIFT: u32 = 5;
 
 /// Appends the kind of an operation or answer, and its item's attributes.
+#[inline]
 pub(super) fn put_kind(out: &mut Vec<u8>, kind: u8, attributes: Attributes<'_>) {
     if attributes.is_empty() {
         return out.push(kind);
@@ -64,9 +65,10 @@ pub(super) fn put_body(out: &mut Vec<u8>, parts: &[&[u8]]) {
 /// Bytes appended by [`put_stamp`].
 pub(super) const STAMP_BYTES: usize = 12;
 
+#[inline]
 pub(super) fn put_stamp(out: &mut Vec<u8>, (version, origin): (Version, Origin)) {
-    out.extend_from_slice(&version.get().to_le_bytes());
-    out.extend_from_slice(&origin.0.to_le_bytes());
+    let both = u128::from(version.get()) | u128::from(origin.0) << 64;
+    out.extend_from_slice(&both.to_le_bytes()[..STAMP_BYTES]);
 }
 
 /// Appends a length: seven bits to a byte, the lowest first (LEB128).

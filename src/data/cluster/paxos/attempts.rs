@@ -284,6 +284,12 @@ impl Paxos {
         }
     }
 
+    /// The key of a slot's attempt, if it has one.
+    #[inline]
+    pub fn attempted_key(&self, slot: usize) -> Option<KeyHash> {
+        Some(self.attempts.get(slot)?.as_ref()?.hash)
+    }
+
     /// Counts a holder that has stored a slot's write, if that is an attempt. It is committed once this node has stored it
     /// too. Returns false if the answer has yet to be handled.
     #[inline]

@@ -289,7 +289,7 @@ impl Promises {
 
     /// Loads the promises of these keys into the CPU cache.
     #[inline]
-    pub(in crate::cluster) fn prefetch(&self, hashes: &[KeyHash]) {
+    pub(super) fn prefetch(&self, hashes: &[KeyHash]) {
         if !self.lasting.is_empty() {
             let found = hashes.iter().filter_map(|&hash| self.get(hash));
             std::hint::black_box(found.fold(0, |seen, promise| seen ^ promise.since.0));
