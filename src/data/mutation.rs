@@ -54,8 +54,8 @@ pub enum Mutation {
     WriteIgnoresVotes,
     /// A testimony leaves out the promises that ended when their writes were accepted.
     TestimonyIgnoresVotes,
-    /// A key's second change is proposed beside the first.
-    PassTheQueue,
+    /// No rival meets the promise of an attempt.
+    HiddenPromise,
     /// A node stores its own proposal without an owner's checks.
     StoreUnchecked,
     /// A change that is unpacked starts over.

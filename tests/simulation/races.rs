@@ -6,6 +6,7 @@
 //! those that write.
 //! Coordinators and stores are real; only `pods` adds the membership protocol. Each history must be linearizable.
 
+mod attempts;
 mod full_owners;
 mod guards;
 mod healthy;
@@ -62,6 +63,7 @@ struct Flight {
     /// The frame, or its answer once it is served.
     bytes: Vec<u8>,
     is_served: bool,
+    is_resent: bool,
     /// One in so many chances to move on is taken.
     slowness: usize,
 }
@@ -70,6 +72,8 @@ struct Flight {
 enum Delivery {
     Arrives,
     Lost,
+    /// Its connection breaks, and the frame goes again over another one.
+    Resent,
 }
 
 struct Race {
@@ -95,6 +99,8 @@ struct Race {
     /// Those that follow it, within the window.
     followers: BTreeMap<(usize, usize), VecDeque<Flight>>,
     window: usize,
+    /// If set, it chooses when the nodes unpack their attempts without a reason.
+    unpacking: Option<Rng>,
     key: Vec<u8>,
     attempts: Vec<Attempt>,
     /// The attempts that have no outcome yet, by number.
@@ -131,6 +137,7 @@ impl Race {
             flights: BTreeMap::new(),
             followers: BTreeMap::new(),
             window: window_of(seed),
+            unpacking: (seed % 3 == 2).then(|| Rng::new(seed)),
             key: Vec::new(),
             attempts: Vec::new(),
             open: BTreeMap::new(),
@@ -269,6 +276,7 @@ impl Race {
                 37..40 => self.jump_clock(),
                 50..70 if restarts => restarts = !self.restart_lone_holder(),
                 70..73 => self.deliver(Delivery::Lost),
+                73..78 => self.deliver(Delivery::Resent),
                 _ => self.deliver(Delivery::Arrives),
             }
             self.collect();
@@ -333,6 +341,9 @@ impl Race {
     /// Takes the outcomes and the new frames of all nodes.
     fn collect(&mut self) {
         for node in 0..self.nodes.len() {
+            if self.unpacking.as_mut().is_some_and(|it| it.below(8) == 0) {
+                self.nodes[node].unpack_attempts(self.now);
+            }
             // What a node sends to itself arrives at once.
             let me = self.nodes[node].view().me();
             while let Some((sequence, frame)) = self.nodes[node].poll(me, Lane::Data) {
@@ -367,6 +378,7 @@ impl Race {
                     sequence,
                     bytes: frame,
                     is_served: false,
+                    is_resent: false,
                 };
                 match self.flights.entry((from, to)) {
                     Entry::Vacant(link) => drop(link.insert(flight)),
@@ -414,8 +426,24 @@ impl Race {
         if delivery == Delivery::Lost || !flight.is_served && self.is_refused(from, to) {
             self.nodes[from].failed(ix(to), Lane::Data, flight.sequence, self.now);
             self.followers.remove(&(from, to));
+        } else if delivery == Delivery::Resent && flight.is_served {
+            let frame = self.nodes[from].in_flight(ix(to), Lane::Data, flight.sequence);
+            (flight.bytes, flight.is_served, flight.is_resent) =
+                (frame.unwrap().to_vec(), false, true);
+            self.flights.insert((from, to), flight);
         } else if flight.is_served {
-            self.nodes[from].answered(ix(to), Lane::Data, flight.sequence, &flight.bytes, self.now);
+            let answered = match flight.is_resent {
+                true => Coordinator::answered_again,
+                false => Coordinator::answered,
+            };
+            answered(
+                &mut self.nodes[from],
+                ix(to),
+                Lane::Data,
+                flight.sequence,
+                &flight.bytes,
+                self.now,
+            );
             let next = self
                 .followers
                 .get_mut(&(from, to))
@@ -450,7 +478,7 @@ impl Race {
             heat: Default::default(),
         };
         let mut frame = vec![FORMAT];
-        PeerOp::Apply(write).encode(&mut frame);
+        PeerOp::Offer(write).encode(&mut frame);
         self.handle_frame(to, &frame);
     }
 

@@ -79,6 +79,8 @@ const REAP_STEPS: usize = 1_000;
 const ATTEMPTS: usize = 1 << 32;
 /// Those of commands from here on.
 const COMMANDS: usize = 1 << 33;
+/// After one event in so many, a node unpacks its attempts without a reason.
+const UNPACKED_ONCE_IN: u64 = 16;
 /// More deletes than any simulation has keys.
 pub const MANY_TOMBSTONES: usize = 10_000;
 /// Longer than any simulation.
@@ -1063,6 +1065,10 @@ impl World {
         self.follow(index);
         self.end_if_drained(index);
         for core in 0..self.nodes[index].cores.len() {
+            if self.order.is_multiple_of(UNPACKED_ONCE_IN) {
+                let now = self.time_of(index);
+                self.nodes[index].cores[core].unpack_attempts(now);
+            }
             self.collect(index, core);
             let peers: Vec<(NodeIx, String)> = self.nodes[index]
                 .view

@@ -16,15 +16,18 @@ const HISTORIES: usize = 30;
 const OPERATIONS: usize = 26;
 const CLIENTS: usize = 7;
 
+fn may_begin(lists: &Lists) -> bool {
+    let open = lists.operations.iter().filter(|it| it.ended.is_none());
+    open.count() < CLIENTS && lists.operations.len() < OPERATIONS
+}
+
 fn history(lists: &mut Lists, number: usize, transacts: bool) -> Result<(), Broken> {
     lists.choose_keys(number);
     let evicts = number % 8 == 7;
     while lists.operations.len() < OPERATIONS || lists.is_busy() {
         lists.race.step += 1;
-        let open = lists.operations.iter().filter(|it| it.ended.is_none());
-        let may_begin = open.count() < CLIENTS && lists.operations.len() < OPERATIONS;
         match lists.race.rng.below(1000) {
-            0..100 if may_begin => lists.begin_any(transacts, true),
+            0..100 if may_begin(lists) => lists.begin_any(transacts, true),
             // A plain write that a repair brings can replace a transaction's reserved key.
             100..110 if !transacts => lists.repair(),
             110..112 => lists.race.pass(3),
@@ -67,6 +70,38 @@ fn healthy_writes_take_effect_exactly_once() {
     for seed in seeds(30) {
         if let Err(broken) = race(seed, false).and_then(|()| race(seed, true)) {
             panic!("{broken}\nreplay it: HC_SIM_SEED={seed} ./perf/simulate healthy_writes");
+        }
+    }
+}
+
+/// Connections break, and their frames come twice. A write may then fail, but none takes effect twice.
+fn race_with_resent_frames(seed: u64) -> Result<(), Broken> {
+    let mut lists = Lists::new(seed, TURN_MS);
+    (0..HISTORIES).try_for_each(|number| {
+        lists.choose_keys(number);
+        while lists.operations.len() < OPERATIONS || lists.is_busy() {
+            lists.race.step += 1;
+            match lists.race.rng.below(100) {
+                0..10 if may_begin(&lists) => lists.begin_any(false, true),
+                10..50 => lists.race.deliver(Delivery::Resent),
+                50 => lists.race.pass(3),
+                51..53 => lists.race.carry_bulk(),
+                _ => lists.race.deliver(Delivery::Arrives),
+            }
+            lists.collect();
+        }
+        lists.operations.iter_mut().for_each(|it| it.is_once = true);
+        lists
+            .check(false)
+            .map_err(|broken| format!("history {number}: {broken}"))
+    })
+}
+
+#[test]
+fn resent_writes_take_effect_at_most_once() {
+    for seed in seeds(30) {
+        if let Err(broken) = race_with_resent_frames(seed) {
+            panic!("{broken}\nreplay it: HC_SIM_SEED={seed} ./perf/simulate resent_writes");
         }
     }
 }
@@ -186,6 +221,7 @@ fn faults_of_healthy_clusters_are_found() {
         (Mutation::CutBelowPromises, one_key),
         (Mutation::IgnoreBases, one_key),
         (Mutation::ForgetShown, one_key),
+        (Mutation::TrustResentWrite, race_with_resent_frames),
         (Mutation::AdoptUnreserved, |seed| race(seed, true)),
         (Mutation::IgnoreReservations, nothing_starves),
         (Mutation::OvertakeWrite, pipelines_keep_their_order),

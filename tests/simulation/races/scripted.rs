@@ -11,7 +11,7 @@ use crate::register::{Ask, Came};
 
 impl Race {
     /// A key with the value "v", and its three owners.
-    fn with_value() -> (Self, [usize; 3]) {
+    pub(super) fn with_value() -> (Self, [usize; 3]) {
         let mut race = Self::new(0, PROMISES_KEPT, TURN_MS);
         race.key = b"key".to_vec();
         let owners = race.nodes[0].view().owners(race.hash().partition());
@@ -43,7 +43,7 @@ impl Race {
         self.hop(from, to, Delivery::Arrives);
     }
 
-    fn drain(&mut self) {
+    pub(super) fn drain(&mut self) {
         self.collect();
         while let Some((&(from, to), _)) = self.flights.first_key_value() {
             self.hop(from, to, Delivery::Arrives);
@@ -51,7 +51,7 @@ impl Race {
     }
 
     /// Lets everything in progress end, and the replicas agree.
-    fn come_to_rest(&mut self) {
+    pub(super) fn come_to_rest(&mut self) {
         self.drain();
         while !self.open.is_empty() {
             self.pass(20);
@@ -105,7 +105,7 @@ impl Race {
     }
 
     /// Delivers everything, except what goes to `gone`.
-    fn drain_without(&mut self, gone: usize) {
+    pub(super) fn drain_without(&mut self, gone: usize) {
         while let Some((&(from, to), _)) = self.flights.first_key_value() {
             match to == gone {
                 true => self.hop(from, to, Delivery::Lost),
@@ -309,7 +309,7 @@ fn an_empty_owner_accepts_no_proposal() -> bool {
     race.value(a) == "w+1"
 }
 
-fn a_proposal_without_an_answer_keeps_its_promise() -> bool {
+pub(super) fn a_proposal_without_an_answer_keeps_its_promise() -> bool {
     no_write_slips_below_a_proposal(|_, _| {})
 }
 

@@ -170,6 +170,9 @@ impl Attempt {
         else {
             return give_up(here, Step::Ask(Phase::Prepare));
         };
+        if planted(Mutation::HiddenPromise) {
+            here.replica.take_withdrawal(hash, stamp);
+        }
         let base = held.filter(|it| !it.is_denial());
         let base = base.map(|it| Best::local(&it, me));
         let basis = Basis {
@@ -250,7 +253,7 @@ impl Paxos {
             return;
         };
         let allowed = *allowed;
-        if !self.queues.is_first(hash, slot) && !planted(Mutation::PassTheQueue) {
+        if !self.queues.is_first(hash, slot) {
             return;
         }
         let (batch, index) = here.env.operations.place(slot);
