@@ -584,7 +584,10 @@ fn promises_do_not_pile_up_however_many_keys_are_changed() {
             "{came:?}"
         );
     }
-    for node in &race.nodes {
-        assert_eq!(node.promises().len(), kept + 1);
-    }
+    // A node makes room before its last promise, which an accepted write has then ended or not.
+    let lens = race.nodes.iter().map(|it| it.promises().len());
+    assert_eq!(
+        (lens.clone().min(), lens.max()),
+        (Some(kept), Some(kept + 1))
+    );
 }
