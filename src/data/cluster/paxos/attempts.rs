@@ -23,7 +23,7 @@ use super::deltas::delta_of;
 use super::group::{Basis, Group};
 use super::making::{content, make_here};
 use super::register::propose_to;
-use super::rounds::Rounds;
+use super::rounds::{Rounds, Spare};
 use super::step::{Phase, Request, Step};
 use super::{Operation, Paxos, Purpose};
 use crate::clock::{SteadyMs, UnixMs, Version};
@@ -103,6 +103,7 @@ impl Attempt {
         here: &mut Here<'_>,
         (slot, allowed): (usize, Backlog),
         request: &Request<'_>,
+        spare: &mut Spare,
     ) -> Result<(), Exception> {
         let (hash, index) = (self.hash, here.env.operations.place(slot).1);
         let targets = Targets::of(&here.env.view, hash.partition());
@@ -128,7 +129,7 @@ impl Attempt {
         }
         self.stage = Stage::Queued(Backlog::Long);
         match make_here(here.env, request, condition, change, here.now) {
-            Ok(made) => self.propose(here, (slot, &targets), request, made),
+            Ok(made) => self.propose(here, (slot, &targets), request, made, spare),
             Err(Outcome::PutOff) => Err(Exception::Unsent(Some(Step::Done(Outcome::PutOff)))),
             // It will most likely write nothing, and a promise would only hold up other nodes.
             Err(_) => Err(Exception::Unsent(Some(Step::Ask(Phase::Look)))),
@@ -143,6 +144,7 @@ impl Attempt {
         (slot, targets): (usize, &Targets),
         request: &Request<'_>,
         made: Made<'_>,
+        spare: &mut Spare,
     ) -> Result<(), Exception> {
         let (hash, key, me, now) = (self.hash, request.key, here.env.view.me(), here.now);
         let mut group = Group::default();
@@ -207,7 +209,7 @@ impl Attempt {
             group: (!group.is_blank()).then(|| Box::new(group)),
         };
         if sent.open != peers {
-            let mut change = Box::<KeyChange>::default();
+            let mut change = spare.pop().unwrap_or_default();
             self.unpack_into(&mut change, here.env, slot, Stage::Proposed(proposal));
             change.proposer.register.keep_proposal(&op, peers, sent);
             return Err(Exception::SentInPart(change));
@@ -270,7 +272,7 @@ impl Paxos {
             settles: None,
             turn: here.replica.tours().turn(hash),
         };
-        let begun = attempt.begin(here, (slot, allowed), &request);
+        let begun = attempt.begin(here, (slot, allowed), &request, &mut self.spare);
         drop(request);
         here.env.operations.context = None;
         here.env.operations.batches[batch] = Some(held);
