@@ -146,6 +146,7 @@ const OTHERS: &[Metric] = &[
     counter("dist.write.delayed", "Times that a write waited for room in the queue to an owner, or for a conditional write of its key", Sum(|c| c.cluster.coordinator.writes_delayed)).field("WritesDelayed"),
     counter("dist.write.inquiries", "Writes that met another on their key, and asked the owners for their outcome", Sum(|c| c.cluster.coordinator.inquiries)).field("WriteInquiries"),
     counter("dist.write.inquiries_failed", "Inquiries that a fault left undecided; a plain write may then take effect twice", Sum(|c| c.cluster.coordinator.inquiries_failed)).field("WriteInquiriesFailed"),
+    counter("dist.write.detours", "Writes whose first try has met a rival, a fault or a slow owner, and so took more CPU", Sum(|c| c.cluster.coordinator.attempts_unpacked)),
     counter("dist.conditional.attempts", "Conditional writes and increments started", Sum(|c| c.cluster.coordinator.changes)).field("ConditionalWrites"),
     counter("dist.conditional.unmet", "Conditional writes whose precondition failed", Sum(|c| c.cluster.coordinator.changes_unmet)).field("ConditionalUnmet"),
     counter("dist.conditional.refused", "Conditional writes refused, with nothing written", Sum(|c| c.cluster.coordinator.changes_refused)).field("ConditionalRefused"),
