@@ -411,7 +411,10 @@ impl Promises {
         if self.len == SPLIT_AT {
             self.tables.split();
         }
-        debug_assert_eq!(self.len, self.tables.all.iter().map(HashTable::len).sum());
+        debug_assert_eq!(
+            self.len,
+            self.tables.all.iter().map(HashTable::len).sum::<usize>()
+        );
         true
     }
 
