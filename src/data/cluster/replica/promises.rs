@@ -1217,6 +1217,7 @@ mod tests {
                 sharers: 0,
                 in_transaction: (false, false),
                 may_adopt: false,
+                lasts: false,
                 votes: false,
                 earlier: NO_BALLOT,
                 told: None,
