@@ -60,7 +60,7 @@ RUN find src -name '*.rs' -exec touch {} + \
 FROM scratch
 ARG SOURCE
 ARG REVISION
-ARG VERSION=0.12.0
+ARG VERSION=0.13.0
 LABEL org.opencontainers.image.title="hypercache" \
       org.opencontainers.image.description="A distributed in-memory cache node: thread per core, HTTP/1.1, replicated" \
       org.opencontainers.image.licenses="MIT OR Apache-2.0" \

@@ -16,7 +16,7 @@ import readme
 import yaml
 from helm import CHART, in_chart, merged, template
 
-RELEASES = ("d8fff900",)
+RELEASES = ("0200ee4d",)
 RECOMMENDED = "chart/hypercache/examples/recommended.yaml"
 THREE_PODS = "chart/hypercache/examples/three-pods.yaml"
 INSTALL_PAGES = [pages.ROOT / "README.md", pages.ROOT / "docs/kubernetes.md"]

@@ -9,7 +9,7 @@ from pathlib import Path
 from controlplane import OPERATOR, wait_for
 
 # The commit of the last release, whose chart the upgrades start from.
-RELEASES = ["d8fff900"]
+RELEASES = ["0200ee4d"]
 # What Kubernetes puts into every namespace.
 OF_EVERY_NAMESPACE = {("ServiceAccount", "default"), ("ConfigMap", "kube-root-ca.crt")}
 # What controllers make of other objects without saying whose it is.

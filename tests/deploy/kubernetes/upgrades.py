@@ -12,7 +12,7 @@ from three_pods import VALUES as THREE_PODS
 # The number of pods, and the options. Only the second keeps the token that running pods get here.
 INSTALLS = {
     "the defaults": (5, set_values(auth__token__value="")),
-    "the README's install": (3, [*THREE_PODS, *set_values(http__semantics="standard")]),
+    "the README's install": (3, [*THREE_PODS]),
 }
 # This machine cannot reserve their CPUs and memory.
 SHARED = set_values(cpuPinning__enabled="false", resources__requests__cpu="50m", resources__requests__memory="256Mi")

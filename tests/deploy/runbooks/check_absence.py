@@ -5,7 +5,7 @@ import subprocess
 
 from nodes import PEERS
 from pages import ROOT
-from runbook import LARGER, LIKE_THIS_TREE, Runbook, Site, until
+from runbook import LARGER, Runbook, Site, until
 
 GRACE = "3s"
 
@@ -46,7 +46,7 @@ class Awaited(Runbook):
 
     def test_an_awaited_node_returns_with_the_last_release(self):
         last = subprocess.check_output([ROOT / "tests/support/last-release"], text=True).strip()
-        with self.full_cluster(dead_grace=GRACE, **LIKE_THIS_TREE) as site:
+        with self.full_cluster(dead_grace=GRACE) as site:
             site.crash(6)
             await_wait(site)
             site.binary = last

@@ -5,7 +5,7 @@ import subprocess
 from nodes import REDIS, redis_server
 from pages import ROOT
 from protocols import Redis
-from runbook import LIKE_THIS_TREE, NODE, VALUE, Runbook, Site, until
+from runbook import NODE, VALUE, Runbook, Site, until
 
 
 class Copies(Runbook):
@@ -41,7 +41,7 @@ class Copies(Runbook):
 class Rollouts(Runbook):
     def test_upgrade_and_rollback(self):
         last = subprocess.check_output([ROOT / "tests/support/last-release"], text=True).strip()
-        with self.full_cluster(binary=last, **LIKE_THIS_TREE) as site:
+        with self.full_cluster(binary=last) as site:
             for binary in NODE, last:
                 site.binary = binary
                 site.roll()

@@ -27,8 +27,6 @@ VALUE = b"v" * 60_000
 KEYS = [f"fill-{number}" for number in range(700)]
 # Owners hear of each other's victims two ticks late, and a copy to the smaller nodes is over by then.
 LARGER = {"memory_limit": "64MiB", "keys": [f"fill-{number}" for number in range(4 * len(KEYS))]}
-# With these the last release behaves as this tree does by default.
-LIKE_THIS_TREE = {"drain_writes": "serve", "full_grace": "1h"}
 # Each question costs a debug build milliseconds.
 until = functools.partial(nodes.until, pause_s=0.1)
 
