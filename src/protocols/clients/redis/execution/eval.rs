@@ -18,9 +18,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::listing::Sample;
 use super::script::{
-    FurtherKeys, Invocation, Place, Request, Restart, Source, check_enabled, declared_keys, fetch,
-    fresh_seed, further_keys, incremental, no_script, parse, publish, publish_job, script_key,
-    several_keys, store,
+    FurtherKeys, Invocation, Place, Request, Restart, Source, attempt, check_enabled,
+    declared_keys, fetch, fresh_seed, further_keys, incremental, no_script, parse, publish,
+    publish_job, script_key, store,
 };
 use super::transaction::{WaitingScript, slot};
 use super::{Call, Called, Command as Row, Job, Steps, Table};
@@ -188,12 +188,8 @@ async fn go_on(
     }
     // All are boxed, or a script on one key would pay for their size.
     if restart == Restart::OnSeveralKeys
-        && let Some(messages) = Box::pin(several_keys::run(
-            Arc::clone(&invocation),
-            place.database,
-            steps,
-        ))
-        .await?
+        && let Some(messages) =
+            Box::pin(attempt::run(Arc::clone(&invocation), place.database, steps)).await?
     {
         publish(messages, None, steps).await;
         return Ok(());

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`invocation`] | a script with its arguments, as a change of its first key |
 //! | [`host`] | the commands that it calls, on drafts of its keys |
-//! | [`several_keys`] | commits a script key by key: the steps of an incremental one, and any beside release 0.11.0 |
+//! | [`attempt`] | commits a script key by key: the steps of an incremental one, and any beside release 0.11.0 |
 //! | [`incremental`] | runs a script that lists keys, in steps |
 //! | [`read_set`] | the keys that these two have read, and their deletes |
 //! | [`index`] | their changes of collections that they have not read |
@@ -16,6 +16,7 @@
 //! from SCRIPT LOAD is protected from eviction. Those from EVAL evict each other within a quota, as
 //! in Redis: programs that generate scripts would fill any memory. Both outlive FLUSHALL.
 
+pub(super) mod attempt;
 mod host;
 pub(super) mod incremental;
 mod index;
@@ -24,7 +25,6 @@ mod named_keys;
 mod read_ahead;
 mod read_set;
 mod recent;
-pub(super) mod several_keys;
 
 use std::sync::Arc;
 

@@ -13,11 +13,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
+use super::attempt::{Attempt, IfChanged, RunResult, preview, write_all};
 use super::host::{Effects, Reach, lists_keys};
 use super::index::{self, IndexUpdate};
 use super::invocation::{Invocation, fresh_seed};
 use super::read_set::{KEYS_MAX, Name, ReadSet};
-use super::several_keys::{Attempt, IfChanged, RunResult, preview, write_all};
 use super::{Place, declared_keys, publish};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
