@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use hypercache::clock::{NodeHash, Origin, UnixMs};
 use hypercache::cluster::coordinator::{Config, Lane};
-use hypercache::cluster::membership::{PROTOCOL, State};
+use hypercache::cluster::membership::State;
 use hypercache::cluster::view::Node;
 use hypercache::cluster::{Coordinator, LocalStore, NodeIx, View};
 use hypercache::hash::{CoreCount, CoreId, KeyHash};
@@ -139,7 +139,6 @@ fn node(me: u16) -> Option<Coordinator> {
             placed: true,
             holding: true,
             draining: false,
-            protocol: PROTOCOL,
             zone: Default::default(),
         };
         (NodeIx(index), node)

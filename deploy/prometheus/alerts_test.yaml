@@ -377,8 +377,8 @@ tests:
   - name: one refusal on each of two nodes is one alert, for an hour
     interval: 1m
     input_series:
-      - {series: 'hypercache_redis_refusals_total{job="hypercache", instance="a", reason="script_keys", setting="HYPERCACHE_SCRIPTS=multi-key"}', values: '0x9 1x70'}
-      - {series: 'hypercache_redis_refusals_total{job="hypercache", instance="b", reason="script_keys", setting="HYPERCACHE_SCRIPTS=multi-key"}', values: '4x9 5x70'}
+      - {series: 'hypercache_redis_refusals_total{job="hypercache", instance="a", reason="script_keys", setting="HYPERCACHE_SCRIPTS"}', values: '0x9 1x70'}
+      - {series: 'hypercache_redis_refusals_total{job="hypercache", instance="b", reason="script_keys", setting="HYPERCACHE_SCRIPTS"}', values: '4x9 5x70'}
       - {series: 'hypercache_redis_refusals_total{job="hypercache", instance="a", reason="keyspace_events", setting="none"}', values: '0x80'}
       - {series: 'process_start_time_seconds{job="hypercache", instance="a"}', values: '-9000x80'}
       - {series: 'process_start_time_seconds{job="hypercache", instance="b"}', values: '-9000x80'}
@@ -387,18 +387,18 @@ tests:
       - eval_time: 10m
         alertname: HypercacheRequestsRefused
         exp_alerts:
-          - exp_labels: {severity: warning, job: hypercache, reason: script_keys, setting: HYPERCACHE_SCRIPTS=multi-key}
+          - exp_labels: {severity: warning, job: hypercache, reason: script_keys, setting: HYPERCACHE_SCRIPTS}
             exp_annotations:
               summary: "hypercache has refused Redis requests in the last hour: script_keys"
-              description: "The application may hide the error. The setting that allows them is HYPERCACHE_SCRIPTS=multi-key."
+              description: "The application may hide the error. The setting that allows them is HYPERCACHE_SCRIPTS."
               runbook: docs/operations.md#refused-requests
       - eval_time: 65m
         alertname: HypercacheRequestsRefused
         exp_alerts:
-          - exp_labels: {severity: warning, job: hypercache, reason: script_keys, setting: HYPERCACHE_SCRIPTS=multi-key}
+          - exp_labels: {severity: warning, job: hypercache, reason: script_keys, setting: HYPERCACHE_SCRIPTS}
             exp_annotations:
               summary: "hypercache has refused Redis requests in the last hour: script_keys"
-              description: "The application may hide the error. The setting that allows them is HYPERCACHE_SCRIPTS=multi-key."
+              description: "The application may hide the error. The setting that allows them is HYPERCACHE_SCRIPTS."
               runbook: docs/operations.md#refused-requests
       - {eval_time: 75m, alertname: HypercacheRequestsRefused}
 

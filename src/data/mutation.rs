@@ -140,20 +140,10 @@ pub enum Mutation {
     ExpireUnchecked,
     /// A transaction writes its keys without a commit record.
     NoRecord,
-    /// A change passes a transaction's open promise on its key.
-    IgnoreOpenPromise,
-    /// A change passes a live record that names its key.
-    IgnoreLiveRecord,
-    /// A transaction replaces a live record without taking over its writes.
-    NoWidening,
     /// A record is retired before a quorum has its keys.
     RetireEarly,
-    /// A key that an owner refuses for a newer promise counts as installed.
-    InstallIgnoresPromises,
     /// A transaction that writes nothing answers from items that are not proven.
     ReadUnproven,
-    /// A transaction trusts the reports of a mere quorum without asking again.
-    SkipValidation,
     /// A record has a patch whose base is not proven.
     PatchUnproven,
     /// A live record is evicted like any item.
@@ -376,8 +366,6 @@ pub enum Mutation {
     ForgetShown,
     /// An owner stores plain writes of a reserved key.
     IgnoreReservations,
-    /// A transaction builds on a plain write in progress without a reservation.
-    AdoptUnreserved,
     /// A pipeline's command does not wait for the plain write of its key before it.
     OvertakeWrite,
     /// A pipeline's write does not wait for the read of its key before it.

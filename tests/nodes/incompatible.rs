@@ -37,8 +37,8 @@ fn ping_with(change: impl FnOnce(&mut Message)) -> Vec<u8> {
     bytes
 }
 
-fn ping_of_0_10_0() -> Vec<u8> {
-    ping_with(|ping| ping.standing.protocol = 15)
+fn ping_of_0_11_0() -> Vec<u8> {
+    ping_with(|ping| ping.standing.protocol = 16)
 }
 
 fn ping(peer_address: &str, message: &[u8]) {
@@ -72,12 +72,12 @@ fn a_majority_of_seeds_founds_no_cluster_beside_an_incompatible_one() {
 }
 
 #[test]
-fn a_seed_of_0_10_0_is_incompatible() {
-    no_cluster_is_founded_beside("200 OK", ping_of_0_10_0());
+fn a_seed_of_0_11_0_is_incompatible() {
+    no_cluster_is_founded_beside("200 OK", ping_of_0_11_0());
 }
 
 #[test]
-fn a_seed_with_a_member_of_0_10_0_is_incompatible() {
+fn a_seed_with_a_member_of_0_11_0_is_incompatible() {
     let ping = ping_with(|ping| {
         let mut member = Update {
             identity: ping.from.clone(),
@@ -88,7 +88,7 @@ fn a_seed_with_a_member_of_0_10_0_is_incompatible() {
             places: ping.places,
         };
         member.identity.id = "older".into();
-        member.standing.protocol = 15;
+        member.standing.protocol = 16;
         ping.updates.push(member);
     });
     no_cluster_is_founded_beside("200 OK", ping);
@@ -120,13 +120,13 @@ fn no_cluster_is_founded_beside(status: &'static str, body: Vec<u8>) {
 
 #[test]
 fn a_node_without_seeds_is_unready_when_an_incompatible_peer_calls() {
-    for message in [OLD_PING, &ping_of_0_10_0()] {
+    for message in [OLD_PING, &ping_of_0_11_0()] {
         let node = Node::start(&[]);
         ping(node.serving["peer"].as_str().unwrap(), message);
         let health = health(node.connect_management());
         assert_eq!(health, (503, "incompatible peer".to_owned()));
         assert!(node.has_logged_soon("127.0.0.1:1"));
-        assert!(node.has_logged_soon("one release at a time until they run 0.11.0"));
+        assert!(node.has_logged_soon("one release at a time until they run 0.12.0"));
     }
 }
 

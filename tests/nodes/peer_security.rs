@@ -345,7 +345,7 @@ fn the_verdict_names_peers_that_refuse_a_token_or_a_certificate() {
 
 const TOKEN: (&str, &str) = ("HYPERCACHE_AUTH_TOKEN", "of-clients-and-admins");
 
-/// Takes the next request, and refuses it as a node of 0.11.0 does. Returns its head and its body.
+/// Takes the next request, and asks for the token itself. Returns its head and its body.
 fn overhear(stranger: &TcpListener) -> (String, Vec<u8>) {
     let mut stream = BufReader::new(stranger.accept().unwrap().0);
     let mut head = String::new();

@@ -65,16 +65,11 @@ pub fn compare(seed: u64, program: &Path, release: &Path, clock: &Clock) -> Chec
                 old.events.get(event)
             ));
         }
-        // Redis commands that commit together read and write each key once. The release ran many of those apart, and
-        // counted its commit records. `laws::accounts` checks the counts of writes.
-        let is_redis = new.clients[0].requests[0].protocol == Protocol::Redis;
         for (name, (counted, expected)) in COUNTERS
             .into_iter()
             .zip(new.counted.into_iter().zip(old.counted))
         {
-            let is_of_requests =
-                name.ends_with("requests_total") || name.ends_with("refused_total");
-            if counted != expected && (is_of_requests || !is_redis) {
+            if counted != expected {
                 return Err(format!(
                     "{name} has grown by {counted}, and in the release by {expected}{}",
                     new.clients[0].history(10)
@@ -111,12 +106,8 @@ fn play(seed: u64, program: &Path, pace: Option<Pace>, clock: &Clock) -> Checked
         .unwrap();
     let mut before = counters(world, shape.pods)?;
     let round = |number: usize| {
-        let (mut client, keys) = serial::client(
-            &mut dice,
-            &format!("k{number}."),
-            number % shape.pods,
-            Releases::Two,
-        );
+        let (mut client, keys) =
+            serial::client(&mut dice, &format!("k{number}."), number % shape.pods);
         if dice.one_in(3) {
             client.pace = Pace::ONE_BY_ONE;
         }

@@ -183,9 +183,8 @@ impl Run<'_, '_> {
             true => Releases::One,
             false => Releases::Two,
         };
-        let takes_several_keys = self.shape.placement == "slots" || releases == Releases::One;
         match dice.below(if weather.is_fault() { 6 } else { 10 }) {
-            0 if takes_several_keys && dice.one_in(2) => tags::scene(dice, &name, pods),
+            0 if dice.one_in(2) => tags::scene(dice, &name, pods),
             0..4 => rivals::scene(dice, &name, pods),
             9 => locks::scene(dice, &name, pods),
             _ => serial::scene(dice, &name, pod, single_node, releases),

@@ -54,10 +54,6 @@ impl Shape {
             ("PIN_CORES", "false"),
             ("IO_DRIVER", "epoll"),
             ("MEMORY_LIMIT", "256MiB"),
-            // The last release needs these three to behave like this one.
-            ("FULL_GRACE", "1h"),
-            ("DRAIN_WRITES", "serve"),
-            ("HTTP_SEMANTICS", "standard"),
             ("VALUE_LIMIT", &VALUE_LIMIT.to_string()),
             (
                 "BUFFER_LIMIT",

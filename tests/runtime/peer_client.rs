@@ -268,7 +268,6 @@ fn a_peer_is_found_where_it_was_seen_or_else_where_it_says_and_must_have_its_nam
             let address = PeerAddress {
                 advertised: format!("{host}:{}", address.port()).into(),
                 observed: Some(IpAddr::from(seen)),
-                gets_bearer: false,
             };
             let dialing = dialing();
             dialing.auth.replace(connecting(&ours, &node, None));

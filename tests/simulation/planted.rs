@@ -8,7 +8,6 @@ use crate::history::Broken;
 /// `./perf/simulate found --nocapture` prints the current ones.
 fn first_seed(fault: Mutation) -> u64 {
     match fault {
-        Mutation::AdoptUnreserved => 12,
         Mutation::AdoptWhileSealed => 18,
         Mutation::AnswerUnproven | Mutation::NewerIsStored => 36,
         Mutation::AbortIsConsent | Mutation::FollowWall => 10,

@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 use hypercache_data::clock::{NodeHash, Origin, UnixMs, Version};
 use hypercache_data::cluster::coordinator::{Config, Lane};
-use hypercache_data::cluster::membership::{PROTOCOL, ProcessId, State};
+use hypercache_data::cluster::membership::{ProcessId, State};
 use hypercache_data::cluster::message::{FORMAT, Frames, PeerOp, WriteOp};
 use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use hypercache_data::cluster::rng::Rng;
@@ -89,8 +89,6 @@ struct Race {
     eviction: EvictionPolicy,
     /// Whether the nodes are in three zones, in turn.
     has_zones: bool,
-    /// The version that all nodes speak.
-    protocol: u8,
     now: UnixMs,
     /// The clock of the history: it counts steps.
     step: u64,
@@ -131,7 +129,6 @@ impl Race {
             patience_ms: 8_000,
             eviction: EvictionPolicy::default(),
             has_zones: seed / 4 % 2 == 1,
-            protocol: PROTOCOL,
             now: UnixMs(EPOCH_MS),
             step: EPOCH_MS,
             flights: BTreeMap::new(),
@@ -181,7 +178,6 @@ impl Race {
             placed: true,
             holding: true,
             draining: false,
-            protocol: self.protocol,
             zone: match self.has_zones {
                 true => Zone::parse(["a", "b", "c"][node % 3]).unwrap(),
                 false => Zone::NONE,

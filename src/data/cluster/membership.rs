@@ -135,7 +135,7 @@ mod watching;
 mod waves;
 mod zones;
 
-pub use super::protocol::{PROTOCOL, TOKEN_PROOFS};
+pub use super::protocol::PROTOCOL;
 use abstention::Confirmation;
 use actions::ActionQueue;
 use fence::Fence;

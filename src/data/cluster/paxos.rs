@@ -269,7 +269,7 @@ impl Paxos {
                 .local
                 .known(command.hash, command.key)
                 .map(|it| (it.version, it.origin));
-            !is_transaction && !replica.awaits_transaction(env, command.hash, item, now)
+            !is_transaction && !replica.awaits_transaction(command.hash, item)
         };
         if targets.as_slice() == [env.view.me()] && replica.holds(partition) && is_undisturbed() {
             return Some(match reads {

@@ -1,12 +1,10 @@
 //! The live commit records of a shard. See `paxos::transaction`.
 //!
-//! A record's value is its transaction's writes, as [`Installs`], or as [`Items`] if that has taken no holds. It is *live*
-//! until it is retired.
+//! A record's value is its transaction's writes, as [`Installs`]. It is *live* until it is retired.
 
-use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-use super::message::{Installs, Items};
+use super::message::Installs;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::commands::transaction::record_key;
 use crate::hash::{KeyHash, PartitionId};
@@ -36,8 +34,6 @@ struct Live {
     version: Version,
     /// When it came, or was last found abandoned.
     since: UnixMs,
-    /// The hash of each key and the version of its write, sorted. Most records are retired before anyone asks.
-    keys: OnceCell<Vec<(KeyHash, Version)>>,
 }
 
 impl Records {
@@ -53,13 +49,12 @@ impl Records {
         match shard.peek(KeyHash::of(key), key, now) {
             Some(record) if self.version(partition) == Some(record.version) => {}
             Some(record) => {
-                let (version, keys) = (record.version, OnceCell::new());
+                let version = record.version;
                 self.live.insert(
                     partition,
                     Live {
                         version,
                         since: now,
-                        keys,
                     },
                 );
             }
@@ -97,12 +92,16 @@ impl Records {
         (self.asked.get(&partition)).is_some_and(|it| it.retired <= it.highest)
     }
 
-    /// The partitions whose live records have the writes of held keys.
-    pub fn with_holds(&self, shard: &Shard, now: UnixMs) -> impl Iterator<Item = PartitionId> {
-        self.live.keys().copied().filter(move |&partition| {
+    /// The live records, each with its partition.
+    pub fn values<'a>(
+        &'a self,
+        shard: &'a Shard,
+        now: UnixMs,
+    ) -> impl Iterator<Item = (PartitionId, Installs<'a>)> {
+        self.live.keys().filter_map(move |&partition| {
             let key = record_key(partition);
-            let record = shard.peek(KeyHash::of(key), key, now);
-            record.is_some_and(|it| !Installs(it.value.bytes()).is_empty())
+            let record = shard.peek(KeyHash::of(key), key, now)?;
+            Some((partition, Installs(record.value.bytes())))
         })
     }
 
@@ -110,24 +109,6 @@ impl Records {
     #[inline]
     pub fn version(&self, partition: PartitionId) -> Option<Version> {
         Some(self.live.get(&partition)?.version)
-    }
-
-    /// The version of a live record's write of a key.
-    pub fn version_for(&self, shard: &Shard, hash: KeyHash, now: UnixMs) -> Option<Version> {
-        let live = self.live.get(&hash.partition())?;
-        let keys = live.keys.get_or_init(|| {
-            let key = record_key(hash.partition());
-            let record = shard.peek(KeyHash::of(key), key, now);
-            let writes = Items(record.map_or(&[][..], |record| record.value.bytes()));
-            let mut keys = Vec::from_iter(
-                writes
-                    .iter()
-                    .map(|write| (KeyHash::of(write.key), write.version)),
-            );
-            keys.sort_unstable();
-            keys
-        });
-        Some(keys[keys.binary_search_by_key(&hash, |it| it.0).ok()?].1)
     }
 
     /// The partitions whose records someone has to finish. Each is returned again after a while.

@@ -25,7 +25,6 @@ use super::leases::LeaseAnswer;
 use super::local::LocalStore;
 use super::membership::Abstention;
 use super::message::{Answer, Held, HeldBody, LeaseOp, QueryOp, Refusal, WriteOp};
-use super::protocol::CHECKED_READS;
 use super::view::NodeIx;
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::commands::Found;
@@ -633,9 +632,7 @@ impl Replica {
 
 /// Whether owners mark the conditional writes that they accept. A sole owner's acceptance decides.
 fn tracks_tentative(env: &Env) -> bool {
-    env.view.replication() > 1
-        && env.view.all_speak(CHECKED_READS)
-        && !planted(Mutation::ServeTentative)
+    env.view.replication() > 1 && !planted(Mutation::ServeTentative)
 }
 
 /// Whether a write is its key's item, on an owner that marks tentative ones.

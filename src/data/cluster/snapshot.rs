@@ -6,7 +6,7 @@
 //! head     a piece: boot id u64, boot clock u64, complete until u64, a membership message ([`Checkpoint`])
 //! payload  a frame ([`super::message`]): each item of one partition as a write to apply
 //! floors   a piece, left out if nothing follows and it is empty: partition u16 and floor u64 for each floor above zero
-//! open     a piece, left out if no transaction is open: length u32, a frame with their live records; then for each hold
+//! open     a piece, left out if no key is held: length u32, a frame (only 0.12.0 has live records there); then for each hold
 //!          length u32, the key, the ballot's version u64 and origin u32, the record's partition u16, 1 if it may write
 //! ```
 //!
@@ -30,7 +30,8 @@
 //! **Tombstones** are restored only once the node has joined and knows the cluster time. Each then
 //! gets a full tombstone TTL again.
 //!
-//! **Open transactions** come last, where release 0.11.0 does not read.
+//! **Open transactions** are saved as their live records and their holds. Releases up to 0.11.0 took no holds, so the keys
+//! of their records are held from the restore on.
 //!
 //! **Not saved**: other promises of conditional writes, hints and leases. Promises are tied to processes,
 //! which have exited ([`super::promises`]). Like an empty owner, a restored owner counts towards
@@ -45,10 +46,8 @@ use super::replica::encode_stored;
 use super::replica::holds::{Holds, Source};
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::clock::{Origin, UnixMs, Version};
-use crate::commands::transaction::record_key;
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId, Placement, splitmix64};
 use crate::mutation::{Mutation, planted};
-use crate::namespace::is_record;
 use crate::store::Content;
 
 const MAGIC: [u8; 8] = *b"hc-items";
@@ -254,8 +253,6 @@ impl Snapshots {
         let node = u64::from(env.local.origin().0);
         let first = splitmix64(node) as usize % PARTITION_COUNT;
         let partitions: Vec<_> = env.own_partitions().collect();
-        let open = Vec::from_iter(env.local.records().with_holds(shard, now).map(record_key));
-        let mut records = vec![FORMAT];
         let (later, sooner) =
             partitions.split_at(partitions.partition_point(|partition| partition.index() < first));
         for &partition in sooner.iter().chain(later) {
@@ -266,9 +263,6 @@ impl Snapshots {
             shard.contents().scan_stored(partition, |item| {
                 if written.is_err() {
                     return;
-                }
-                if is_record(item.key()) && open.contains(&item.key()) {
-                    return encode_stored(item, usize::MAX, &mut records);
                 }
                 encode_stored(item, usize::MAX, &mut out);
                 if out.len() >= WRITTEN_BYTES {
@@ -291,12 +285,12 @@ impl Snapshots {
         let end = out.len();
         out.extend([0; PIECE_HEAD_BYTES]);
         seal(&mut out[end..], PartitionId::FIRST, seed);
-        let has_open = !open.is_empty() || !holds.is_empty();
+        let has_open = !holds.is_empty();
         put_floors(env, &mut out, seed, has_open);
         if has_open {
             let piece = out.len();
             out.extend([0; PIECE_HEAD_BYTES]);
-            put_part(&mut out, &records);
+            put_part(&mut out, &[FORMAT]);
             if !planted(Mutation::SnapshotForgetsHolds) {
                 holds.encode(&mut out);
             }
@@ -307,6 +301,19 @@ impl Snapshots {
 
     /// Loads this core's partitions from a file, and counts their items in `restored`.
     pub(super) fn restore_file<R: Fn(&mut [u8], u64) -> io::Result<()>>(
+        &mut self,
+        (env, holds): (&mut Env, &mut Holds),
+        saved: &Saved<R>,
+        now: UnixMs,
+        restored: &mut Restored,
+    ) -> Result<(), Unusable> {
+        let result = self.restore_pieces((env, holds), saved, now, restored);
+        // A torn file may have records too.
+        hold_keys_of_unheld_records(env, holds, now);
+        result
+    }
+
+    fn restore_pieces<R: Fn(&mut [u8], u64) -> io::Result<()>>(
         &mut self,
         (env, holds): (&mut Env, &mut Holds),
         saved: &Saved<R>,
@@ -424,6 +431,16 @@ fn restore_open(
     }
     holds.restore(reader, Source::Snapshot, |it| env.is_here(it))?;
     Ok(())
+}
+
+/// Nothing else would keep a change from passing such a record, whose writes are committed.
+fn hold_keys_of_unheld_records(env: &Env, holds: &mut Holds, now: UnixMs) {
+    let records = env.local.records().values(env.local.shard(), now);
+    for (home, record) in records.filter(|(_, it)| it.is_unheld()) {
+        record
+            .iter()
+            .for_each(|op| holds.restore_for(&op.write, home));
+    }
 }
 
 fn restore_floors(env: &mut Env, payload: &[u8]) -> Result<(), Unusable> {

@@ -13,8 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::invalidation::Ledger;
 use super::membership::RedisAddress;
 use super::membership::{
-    Abstention, ClusterPort, Member, Membership, PROTOCOL, ProcessId, Roster, RosterId, Stage,
-    State, Terms,
+    Abstention, ClusterPort, Member, Membership, ProcessId, Roster, RosterId, Stage, State, Terms,
 };
 use super::placement::{Partners, Placed, Ring, Table};
 use super::zone::Zone;
@@ -81,8 +80,6 @@ pub struct Node {
     pub draining: bool,
     /// See [`Membership::abstention`].
     pub abstention: Abstention,
-    /// The [`PROTOCOL`] of its release.
-    pub protocol: u8,
     /// Where it runs.
     pub zone: Zone,
 }
@@ -106,7 +103,6 @@ impl Node {
             holding: member.standing.holding,
             draining: member.standing.draining,
             abstention: membership.abstention(member),
-            protocol: member.standing.protocol,
             zone: member.standing.zone,
         }
     }
@@ -389,8 +385,6 @@ pub struct View {
     lease_end: AtomicU64,
     /// See [`Membership::contact_end`].
     contact_end: AtomicU64,
-    /// Of the members that are not dead.
-    oldest_protocol: u8,
 }
 
 impl View {
@@ -409,9 +403,7 @@ impl View {
         let mut processes: Vec<_> = nodes.iter().flatten().map(|node| node.process).collect();
         processes.sort_unstable();
         let summand = |node: &Option<Node>| splitmix64(node.as_ref().map_or(0, |it| it.process.0));
-        let live = nodes.iter().flatten().filter(|it| it.state != State::Dead);
         let mut view = Self {
-            oldest_protocol: live.map(|it| it.protocol).fold(PROTOCOL, u8::min),
             summands: nodes.iter().map(summand).collect(),
             rosters_summand: None,
             configurations: PartitionId::all().map(|_| AtomicU64::new(0)).collect(),
@@ -452,7 +444,6 @@ impl View {
             holding: true,
             draining: false,
             abstention: Abstention::None,
-            protocol: PROTOCOL,
             zone: Zone::NONE,
         };
         Self::settled(
@@ -629,12 +620,6 @@ impl View {
     #[inline]
     pub fn is_cut_off(&self, now: UnixMs) -> bool {
         now.0 >= self.contact_end.load(Ordering::Relaxed)
-    }
-
-    /// Whether every member that is not dead has this version of the peer protocol.
-    #[inline]
-    pub fn all_speak(&self, protocol: u8) -> bool {
-        self.oldest_protocol >= protocol
     }
 
     /// Renews the lease and the contact. Call it after each event of membership, on the newest view.

@@ -35,7 +35,7 @@ use super::chunks::Chunk;
 use super::claims::{Claim, Claims};
 use super::order::{Order, Rank, Ranks};
 use super::{Batch, BatchPool, Command, CommandId, Fanout, Outcome, Via};
-use crate::hash::{CoreCount, CoreId, KeyHash, PartitionId, RoughCores};
+use crate::hash::{CoreCount, CoreId, KeyHash, RoughCores};
 use crate::store::ValueView;
 use crate::trace_context::Context;
 use deletions::Deletions;
@@ -73,8 +73,6 @@ pub enum Footprint {
     Keys(Vec<KeyHash>, Access),
     /// It may write these keys in its turn, or an earlier job of this kind does that for it. See [`Schedule::company`].
     Shared(Vec<KeyHash>),
-    /// It may write these keys, and any of the first one's partition.
-    Partition(Vec<KeyHash>),
     /// It publishes, after all earlier requests but those that do the same.
     Message,
     /// It does a chore for the request before it, and holds up no other.
@@ -85,7 +83,7 @@ impl Footprint {
     /// Whether all its keys belong to one core.
     pub fn is_on(&self, core: CoreId, cores: CoreCount) -> bool {
         match self {
-            Self::Keys(keys, _) | Self::Shared(keys) | Self::Partition(keys) => {
+            Self::Keys(keys, _) | Self::Shared(keys) => {
                 keys.iter().all(|it| it.partition().core(cores) == core)
             }
             Self::Message | Self::Chore => cores == CoreCount::ONE,
@@ -162,8 +160,6 @@ pub struct Schedule {
     /// The number of the first of `entries`.
     first: u64,
     claims: Claims,
-    /// The jobs that claim a whole partition.
-    partitions: VecDeque<(PartitionId, EntryId)>,
     /// For each core, the batch that takes the commands which wait for nothing.
     open: Vec<Option<EntryId>>,
     /// The entries that wait for nothing, and have not started.
@@ -199,7 +195,6 @@ impl Schedule {
             entries: VecDeque::new(),
             first: 0,
             claims: Claims::default(),
-            partitions: VecDeque::new(),
             open: vec![None; fanout.cores.get()],
             ready: VecDeque::new(),
             oldest: 0,
@@ -262,7 +257,7 @@ impl Schedule {
     #[inline(never)]
     fn is_claimed(&self, hash: KeyHash) -> bool {
         let mut claims = self.claims.on(hash).map(|(_, claim)| claim.entry);
-        claims.any(|id| !self.has_ended(id)) || self.on_partition(hash.partition()).next().is_some()
+        claims.any(|id| !self.has_ended(id))
     }
 
     /// Sets the cores that are likely to get commands.
@@ -340,7 +335,7 @@ impl Schedule {
         let mut claim = Claim::of(command);
         self.blockers.clear();
         let newest = self.claims.on(claim.hash).next().map(|(at, it)| (at, *it));
-        if newest.is_some() || !self.partitions.is_empty() {
+        if newest.is_some() {
             self.find_blockers(claim.hash, claim.access);
         }
         let before = newest
@@ -549,24 +544,15 @@ impl Schedule {
     pub fn add_job(&mut self, footprint: &Footprint, order: Order) -> EntryId {
         let order = order.ranked();
         self.blockers.clear();
-        let (keys, access, partition) = match footprint {
+        let (keys, access) = match footprint {
             Footprint::Chore => return self.push_entry(Kind::Job, None),
             Footprint::Message => return self.push_claiming(Kind::Message, &[], Access::Read),
-            Footprint::Keys(keys, access) => (keys, *access, None),
-            Footprint::Shared(keys) => (keys, Access::Write, None),
-            Footprint::Partition(keys) => {
-                (keys, Access::Write, keys.first().map(|it| it.partition()))
-            }
+            Footprint::Keys(keys, access) => (keys, *access),
+            Footprint::Shared(keys) => (keys, Access::Write),
         };
 
         for &hash in keys {
             self.find_blockers(hash, access);
-        }
-        if let Some(partition) = partition {
-            let claims = (self.claims.iter()).filter(|it| it.hash.partition() == partition);
-            let entries = claims.map(|it| it.entry).filter(|&id| !self.has_ended(id));
-            let entries = Vec::from_iter(entries);
-            self.blockers.extend(entries);
         }
         let awaited = match access {
             Access::Write => self.awaited(order),
@@ -578,7 +564,6 @@ impl Schedule {
         let entry = self.push_claiming(Kind::Job, keys, access);
         self.count_compound(entry, order.rank, awaited);
         self.lead(entry, order.rank, access, None);
-        self.partitions.extend(partition.map(|it| (it, entry)));
         self.entry_mut(entry).is_shared = matches!(footprint, Footprint::Shared(_));
         entry
     }
@@ -609,7 +594,7 @@ impl Schedule {
     #[inline]
     fn find_blockers(&mut self, hash: KeyHash, access: Access) {
         let mut blockers = std::mem::take(&mut self.blockers);
-        let (mut awaited, others) = (None, blockers.len());
+        let mut awaited = None;
         for (_, claim) in self.claims.on(hash) {
             let stage = self.entry(claim.entry).map_or(Stage::Ended, |it| it.stage);
             if awaited.is_none() && claim.access == access && access != Access::Write {
@@ -627,18 +612,7 @@ impl Schedule {
                 break;
             }
         }
-        if let Some(job) = self.on_partition(hash.partition()).next() {
-            // A later entry on the key waits for that job anyway.
-            blockers.extend(blockers[others..].iter().all(|&it| it < job).then_some(job));
-        }
         self.blockers = blockers;
-    }
-
-    /// The jobs that have not ended and claim a partition, newest first.
-    fn on_partition(&self, partition: PartitionId) -> impl Iterator<Item = EntryId> {
-        let claims = self.partitions.iter().rev();
-        let jobs = claims.filter(move |it| it.0 == partition).map(|it| it.1);
-        jobs.filter(|&id| !self.has_ended(id))
     }
 
     /// The next thing that may begin. Call it until there is none, after requests were added or have ended.
@@ -746,7 +720,6 @@ impl Schedule {
         }
         let oldest = EntryId(self.oldest);
         self.claims.trim(|id| id < oldest);
-        while self.partitions.pop_front_if(|it| it.1 < oldest).is_some() {}
         self.leaders.trim(oldest);
     }
 

@@ -35,7 +35,7 @@ use crate::hash::CoreCount;
 use crate::node::LocalNode;
 use crate::node::security::{Loader, Watcher};
 use crate::runtime;
-use crate::settings::{Scripts, Settings};
+use crate::settings::Settings;
 use crate::telemetry::otlp::Exporter;
 use crate::telemetry::refusals;
 use memory::Memory;
@@ -71,7 +71,6 @@ pub fn run(settings: Settings) -> Result<ExitCode, StartError> {
     settings.placement.choose();
     refusals::Setup {
         commands: command_names(),
-        has_single_key_scripts: settings.scripts == Scripts::SingleKey,
         value_limit: settings.value_limit.0 as usize,
         collection_limit: settings.collection_limit.0 as usize,
         body_limit: (settings.is_body_limit_set).then_some(settings.body_limit.0 as usize),

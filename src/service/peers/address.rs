@@ -22,8 +22,6 @@ pub struct PeerAddress {
     pub advertised: Arc<str>,
     /// Where it spoke from.
     pub observed: Option<IpAddr>,
-    /// Whether it gets [the token itself](super::bearer).
-    pub gets_bearer: bool,
 }
 
 impl From<&str> for PeerAddress {
@@ -31,7 +29,6 @@ impl From<&str> for PeerAddress {
         Self {
             advertised: Arc::from(advertised),
             observed: None,
-            gets_bearer: false,
         }
     }
 }

@@ -5,7 +5,6 @@
 
 use std::io;
 
-use super::bearer::WantsBearer;
 use super::head;
 use crate::http::content_length;
 use crate::runtime::Watch;
@@ -76,9 +75,6 @@ pub fn parse_head(bytes: &[u8]) -> io::Result<Option<AnswerHead>> {
     match response.code {
         Some(200) => {}
         Some(400) => return Err(io::Error::new(io::ErrorKind::InvalidData, Unreadable)),
-        Some(401) if response.headers.iter().any(asks_for_bearer) => {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, WantsBearer));
-        }
         Some(401) => return Err(io::Error::from(io::ErrorKind::PermissionDenied)),
         Some(404) => return Err(io::Error::new(io::ErrorKind::NotFound, Misdirected)),
         _ => return Err(broken("the peer refused the request")),
@@ -106,10 +102,6 @@ pub fn parse_head(bytes: &[u8]) -> io::Result<Option<AnswerHead>> {
         body_len,
         closes,
     }))
-}
-
-fn asks_for_bearer(field: &httparse::Header<'_>) -> bool {
-    field.name.eq_ignore_ascii_case("WWW-Authenticate") && field.value == WantsBearer::CHALLENGE
 }
 
 /// What a connection has received, from the next answer on.

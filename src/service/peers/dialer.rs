@@ -189,19 +189,15 @@ impl Dialer {
             return;
         }
         out.extend_from_slice(b"Authorization: ");
-        if self.address.borrow().gets_bearer {
-            out.extend_from_slice(token.bearer().as_bytes());
-        } else {
-            let mut last = self.last_proof.borrow_mut();
-            if last.token != *token || last.target != target {
-                *last = Proof {
-                    token: token.clone(),
-                    target: target.to_owned(),
-                    authorization: token.proof(target),
-                };
-            }
-            out.extend_from_slice(last.authorization.as_bytes());
+        let mut last = self.last_proof.borrow_mut();
+        if last.token != *token || last.target != target {
+            *last = Proof {
+                token: token.clone(),
+                target: target.to_owned(),
+                authorization: token.proof(target),
+            };
         }
+        out.extend_from_slice(last.authorization.as_bytes());
         out.extend_from_slice(b"\r\n");
     }
 

@@ -2,7 +2,7 @@
 //!
 //! * [`address`]: where a peer is reached.
 //! * [`receiver`]: which node a request is for.
-//! * [`token`]: how a node proves the peer token, and [`bearer`]: who gets the token itself.
+//! * [`token`]: how a node proves the peer token.
 //! * [`dialer`]: opens connections to it.
 //! * [`pipelined`]: a connection with several requests in flight, for the coordinator's frames.
 //! * [`round_trips`]: what those take, and how many may therefore be in flight.
@@ -37,7 +37,6 @@
 
 pub mod address;
 pub mod answer;
-pub mod bearer;
 pub mod calls;
 pub mod client;
 pub mod dialer;

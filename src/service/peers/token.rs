@@ -50,11 +50,6 @@ impl PeerToken {
         proof(self.first(), path.as_bytes(), query.as_bytes())
     }
 
-    /// The `Authorization` with the token itself, for [a node of 0.11.0](super::bearer).
-    pub fn bearer(&self) -> String {
-        format!("Bearer {}", self.first())
-    }
-
     /// Whether an `Authorization` proves one of the tokens for this path and query, or shows it. Takes as
     /// long for a wrong one as for a right one.
     pub fn admits(&self, authorization: &[u8], path: &[u8], query: &[u8]) -> bool {

@@ -379,8 +379,6 @@ pub enum Scripts {
     SingleKey,
     /// It may access any key, atomically unless it lists keys.
     Auto,
-    /// The same. Beside release 0.11.0 it too may access any key, and each is then committed on its own.
-    MultiKey,
 }
 
 /// How MULTI and MSET commit the keys of several slots.
@@ -432,7 +430,7 @@ pub(super) fn eviction(text: &str) -> Option<EvictionPolicy> {
 }
 
 pub(super) fn scripts(text: &str) -> Option<Scripts> {
-    use Scripts::{Auto, MultiKey, Off, SingleKey};
+    use Scripts::{Auto, Off, SingleKey};
     // YAML turns an unquoted `off` into `false`.
     let switched = boolean(text).map(|is_on| if is_on { Auto } else { Off });
     switched.or_else(|| {
@@ -441,7 +439,7 @@ pub(super) fn scripts(text: &str) -> Option<Scripts> {
             &[
                 ("auto", Auto),
                 ("single-key", SingleKey),
-                ("multi-key", MultiKey),
+                ("multi-key", Auto),
             ],
         )
     })

@@ -70,7 +70,6 @@ thread_local! {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Setup {
     pub commands: &'static CommandNames,
-    pub has_single_key_scripts: bool,
     pub value_limit: usize,
     pub collection_limit: usize,
     /// These two are `None` unless they were set: otherwise they grow with the limits above.
@@ -179,7 +178,7 @@ impl Refusal {
             Self::UnsupportedCommand => ("a command that this cache lacks", None),
             Self::KeyspaceEvents => ("a request for key events, which are off", Some("HYPERCACHE_REDIS_KEY_EVENTS")),
             Self::TrackingMode => ("client tracking in RESP2 without REDIRECT", None),
-            Self::WatchedKeys => ("a transaction with WATCH on several keys", None),
+            Self::WatchedKeys => ("a command that cannot be part of a transaction after WATCH", None),
             Self::ScriptsOff => ("a script, while scripts are off", Some("HYPERCACHE_SCRIPTS")),
             Self::ScriptKeys => ("a script on more than its first key", Some("HYPERCACHE_SCRIPTS")),
             Self::ScriptUnsupported => ("a command or key that scripts cannot use", None),
@@ -198,7 +197,6 @@ impl Refusal {
     /// The setting that would allow it, unless the node has that already.
     fn missing_setting(self) -> Option<&'static str> {
         match self {
-            Self::ScriptKeys if !Setup::get().has_single_key_scripts => None,
             Self::ValueLimit if let Some(refused) = too_large() => Setup::get().limit_of(refused),
             _ => self.explained().1,
         }
@@ -207,9 +205,6 @@ impl Refusal {
     /// What to do about it under the node's settings.
     fn cure(self) -> String {
         match (self, self.missing_setting()) {
-            (Self::ScriptKeys | Self::WatchedKeys, None) => {
-                "finish the upgrade from 0.11.0".to_owned()
-            }
             (Self::ValueLimit, _) if let Some(refused) = too_large() => {
                 Setup::get().cure_for(refused)
             }

@@ -104,6 +104,11 @@ class Snapshots(unittest.TestCase):
             with self.subTest(folder):
                 self.assertEqual(expected(folder), commit_record.read(NODE, folder))
 
+    def test_a_change_does_not_pass_a_live_commit_record(self):
+        for folder in stored("commit-record"):
+            with self.subTest(folder):
+                self.assertEqual(expected(folder)[0] + "+", commit_record.append(NODE, folder))
+
 
 class Backups(unittest.TestCase):
     maxDiff = None

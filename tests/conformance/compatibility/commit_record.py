@@ -45,6 +45,15 @@ def crash_during_transactions(binary, folder):
         stop(nodes)
 
 
+def append(binary, folder):
+    """The first key's value after a change that meets the record, as soon as the nodes have started."""
+    with tempfile.TemporaryDirectory() as work:
+        shutil.copytree(folder, work, dirs_exist_ok=True)
+        with cluster(binary, NODES, HYPERCACHE_SNAPSHOT_DIR=work, HYPERCACHE_PLACEMENT="slots") as nodes:
+            nodes[0].redis("APPEND", KEYS[0], "+")
+            return nodes[0].redis("EVAL", "return redis.call('MGET', unpack(KEYS))", len(KEYS), *KEYS)[0]
+
+
 def read(binary, folder):
     """The values that a transaction reads after a start from a copy of the files in `folder`."""
     with tempfile.TemporaryDirectory() as work:

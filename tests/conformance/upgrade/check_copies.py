@@ -59,7 +59,7 @@ class Copies(unittest.TestCase):
         until(f"partners are {rule}", lambda: all(self.cluster.report(it, "cluster/partitions")["partners"] == rule for it in numbers))
 
     def test_each_count_survives_an_upgrade_and_a_rollback_with_fixed_partners(self):
-        self.start(RELEASE, 4, 3, HYPERCACHE_PARTNERS="auto" if os.environ["HC_PLACEMENT"] == "slots" else "fixed")
+        self.start(RELEASE, 4, 3, HYPERCACHE_PARTNERS="fixed")
         for binary in NODE, RELEASE:
             self.replace(4, binary, asks=3, has=3)
             self.await_partners("fixed", [1, 2, 3, 4])

@@ -82,10 +82,10 @@ class Requests(random.Random):
 
 
 class Responses(unittest.TestCase):
-    def connect(self, binary, **settings):
+    def connect(self, binary):
         work = self.enterContext(tempfile.TemporaryDirectory())
         # The owners are then the same in both clusters, and in the same order.
-        cluster = self.enterContext(Cluster(binary, work, [2, 1], HYPERCACHE_PLACEMENT="hash", HYPERCACHE_MEMORY_LIMIT="256MiB", **settings))
+        cluster = self.enterContext(Cluster(binary, work, [2, 1], HYPERCACHE_PLACEMENT="hash", HYPERCACHE_MEMORY_LIMIT="256MiB"))
         with Redis(cluster.address(1, REDIS)) as client:
             client("HSET", "hash", "field", "value")
         host, port = cluster.address(1, API).split(":")
@@ -99,7 +99,7 @@ class Responses(unittest.TestCase):
         return masked(head + (b"" if request.startswith(b"HEAD") else stream.read(length)))
 
     def test_responses_are_those_of_the_last_release(self):
-        release, node = self.connect(RELEASE, HYPERCACHE_HTTP_SEMANTICS="standard"), self.connect(NODE)
+        release, node = self.connect(RELEASE), self.connect(NODE)
         requests, statuses = Requests(SEED), set()
         for number in range(REQUESTS):
             request = requests.next()

@@ -13,7 +13,6 @@ NODE = os.environ["NODE"]
 RELEASE = os.environ["RELEASE"]
 HAS_SLOTS = os.environ["HC_PLACEMENT"] == "slots"
 NODES = (1, 2, 3, 4)
-# More than the last release counted exactly under hash placement.
 SPREAD_KEYS = 12_000
 # So many keys of one partition take several pages of a scan, and several spans of a repair.
 CROWDED_KEYS = 1_300
@@ -52,8 +51,6 @@ class Keyspace(unittest.TestCase):
         for node in itertools.cycle(nodes):
             [(cursor, page)] = self.ask(node, ("SCAN", cursor, "COUNT", 300))
             keys += page
-            # Whichever node is asked next: the last release would take it for the end.
-            self.assertTrue(HAS_SLOTS or int(cursor) < 4096, f"n{node} gave the cursor {cursor}")
             if cursor == "0":
                 return keys
 
@@ -69,7 +66,7 @@ class Keyspace(unittest.TestCase):
         return copies == dict.fromkeys(self.keys, 3)
 
     def check(self, upgraded):
-        for node in NODES if HAS_SLOTS else upgraded:
+        for node in NODES:
             self.assertEqual(self.ask(node, ("DBSIZE",)), [str(len(self.keys))], f"through n{node}, with {upgraded} upgraded")
         self.assertCountEqual(self.scan(NODES), self.keys)
         until("each key has three copies", self.has_three_copies, pause_s=0.5)
@@ -97,4 +94,4 @@ class Keyspace(unittest.TestCase):
 
         with tempfile.TemporaryDirectory() as work, Mixed(NODE, work, [1, 1, 1, 1]) as cluster:
             rules = [cluster.report(node, "cluster/partitions")["partners"] for node in NODES]
-            self.assertEqual(rules, ["fixed" if HAS_SLOTS else "spread"] * len(NODES))
+            self.assertEqual(rules, ["spread"] * len(NODES))

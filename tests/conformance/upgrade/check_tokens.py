@@ -1,4 +1,4 @@
-"""Nodes with a token: the last release takes only the token itself from its peers, and this one a proof of it."""
+"""Nodes with a token, which take each other's proofs of it across releases."""
 
 import itertools
 import os

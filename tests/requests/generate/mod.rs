@@ -30,8 +30,6 @@ pub struct Generator {
     /// What all its keys have in their names, and no others.
     name: String,
     pub keys: Vec<String>,
-    /// Whether scripts, `WATCH` and `MSETNX` may have several keys. The last release refuses most of those.
-    pub spans_keys: bool,
     threshold: Option<usize>,
     values: usize,
 }
@@ -51,7 +49,6 @@ impl Generator {
             dice,
             name: name.to_owned(),
             keys: keys.collect(),
-            spans_keys: true,
             threshold,
             values: 0,
         }

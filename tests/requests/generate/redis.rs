@@ -90,11 +90,6 @@ impl Row {
         self.syntax.split(' ').next().unwrap()
     }
 
-    fn names_one_key(&self) -> bool {
-        let words = self.syntax.split([' ', '[', ']']);
-        words.filter(|it| is_key(it)).count() == 1
-    }
-
     fn matches(&self) -> Match {
         match self.name() {
             name if VARY.contains(&name) => Match::InSuccess,
@@ -178,9 +173,6 @@ impl Generator {
     fn command(&mut self, rows: &[Row]) -> Request {
         let row = self.dice.pick(rows);
         let mut words = self.words(row);
-        if row.name() == "MSETNX" && !self.spans_keys {
-            words.truncate(3);
-        }
         if words.len() > 1 && !FORMS.contains(&row.syntax) && self.dice.one_in(60) {
             words.pop();
         }
@@ -193,11 +185,6 @@ impl Generator {
         if self.dice.one_in(2) {
             self.keys = vec![key.clone()];
         }
-        let mut rows = rows.to_vec();
-        if !self.spans_keys && self.keys.len() == 1 {
-            rows.retain(Row::names_one_key);
-        }
-        let rows = &rows[..];
         let commands = (0..=self.dice.below(4)).map(|_| match self.dice.one_in(16) {
             true => self.script(rows, &mut scripts.to_vec()),
             false => self.command(rows),
@@ -206,10 +193,8 @@ impl Generator {
             Request::transaction(commands),
             Request::redis(&["WATCH", &key]),
         );
-        let may_watch = self.spans_keys || self.keys.len() == 1;
         self.keys = keys;
         match self.dice.below(24) {
-            0 | 1 if !may_watch => transaction,
             0 => watch.then(transaction),
             1 => watch
                 .then(self.command(rows))
@@ -254,7 +239,7 @@ impl Generator {
     fn new_script(&mut self, rows: &[Row]) -> Script {
         let mut script = Script {
             text: String::new(),
-            keys: self.dice.pick(&[1, 1, 1, 1 + usize::from(self.spans_keys)]),
+            keys: self.dice.pick(&[1, 1, 1, 2]),
             arguments: Vec::new(),
             matches: Match::Exactly,
         };

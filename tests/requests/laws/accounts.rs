@@ -87,7 +87,6 @@ pub fn check_errors(world: &mut World, pod: usize, dice: &mut Dice) -> Checked {
     };
     let before = counted(world)?;
     let mut generator = Generator::new(dice.fork(), "errors.");
-    generator.spans_keys = true;
     let requests = generator.requests(Protocol::Redis, 90);
     let commands = requests.iter().flat_map(Request::commands).collect();
     let client = world.serve(Client::new(pod, commands, Pace::any(dice)))?;

@@ -28,7 +28,7 @@ pub fn scene(
     reference: usize,
     releases: Releases,
 ) -> Scene {
-    let (mut client, keys) = client(dice, name, pod, releases);
+    let (mut client, keys) = client(dice, name, pod);
     client.pace.leaves = dice.one_in(12);
     (
         vec![client],
@@ -41,15 +41,9 @@ pub fn scene(
 }
 
 /// A connection with generated requests, and its keys.
-pub fn client(
-    dice: &mut Dice,
-    name: &str,
-    pod: usize,
-    releases: Releases,
-) -> (Client, Vec<String>) {
+pub fn client(dice: &mut Dice, name: &str, pod: usize) -> (Client, Vec<String>) {
     use Protocol::{Binary, Http, Memcached, Redis};
     let mut generator = Generator::new(dice.fork(), name);
-    generator.spans_keys = releases == Releases::One;
     let protocol = dice.pick(&[
         Redis, Redis, Redis, Redis, Redis, Redis, Memcached, Memcached, Binary, Http, Http,
     ]);

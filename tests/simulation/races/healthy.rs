@@ -51,9 +51,6 @@ fn race(seed: u64, transacts: bool) -> Result<(), Broken> {
     // Short turns end while their writes are on the way, as under load.
     let turn_ms = [6, TURN_MS][(seed as usize % 2) | usize::from(transacts)];
     let mut lists = Lists::new(seed, turn_ms);
-    if transacts && seed % 2 == 1 {
-        lists = lists.without_holds();
-    }
     (0..HISTORIES).try_for_each(|number| history(&mut lists, number, transacts))?;
     let nodes = lists.race.nodes.iter();
     match nodes
@@ -222,7 +219,6 @@ fn faults_of_healthy_clusters_are_found() {
         (Mutation::IgnoreBases, one_key),
         (Mutation::ForgetShown, one_key),
         (Mutation::TrustResentWrite, race_with_resent_frames),
-        (Mutation::AdoptUnreserved, |seed| race(seed, true)),
         (Mutation::IgnoreReservations, nothing_starves),
         (Mutation::OvertakeWrite, pipelines_keep_their_order),
         (Mutation::RestampOverwritten, pipelines_keep_their_order),

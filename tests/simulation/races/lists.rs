@@ -2,7 +2,6 @@
 //! transactions on several. Ropes begin at a few elements, and travel in pieces of a few.
 //! The lists may also be strings, which take patches from the same size on.
 
-use hypercache_data::cluster::protocol::HOLDS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
@@ -92,9 +91,11 @@ fn pushed(key: &[u8], present: Option<Present<'_>>, numbers: &[u8]) -> Made<'sta
     }
     let mut editor = Editor::new(present.map_or(Collection::empty(Kind::List), elements));
     names.iter().for_each(|name| editor.push(name, Value::None));
+    let attributes = Attributes::NONE.as_collection(Kind::List as u8);
+    let is_kept = present.is_some_and(|it| it.attributes.is_kept());
     Made {
         value: editor.finish().map(Into::into),
-        attributes: Attributes::NONE.as_collection(Kind::List as u8).into(),
+        attributes: Attributes::of(&attributes).with_kept(is_kept).into(),
         ..Made::default()
     }
 }
@@ -280,13 +281,6 @@ pub struct Lists {
 impl Lists {
     pub fn new(seed: u64, turn_ms: u64) -> Self {
         Self::of(Race::new(seed, PROMISES_KEPT, turn_ms))
-    }
-
-    /// The same among nodes that take no holds, because they are beside the last release.
-    pub fn without_holds(mut self) -> Self {
-        self.race.protocol = HOLDS - 1;
-        self.race.update_views();
-        self
     }
 
     pub fn of(race: Race) -> Self {
@@ -810,8 +804,7 @@ fn race(kind: &'static str, seed: u64, transacts: bool) -> Result<(), Broken> {
     lists.kind = kind;
     match seed / 2 % 5 {
         _ if !transacts => {}
-        0 => lists = lists.without_holds(),
-        1 => {}
+        0 | 1 => {}
         2 => lists.spread = Spread::OverSameOwners,
         _ => lists.spread = Spread::Anywhere,
     }
@@ -861,8 +854,6 @@ fn faults_of_ropes_and_transactions_are_found() {
         (Mutation::NoBaseIsStored, false),
         (Mutation::RunOnAnyBase, false),
         (Mutation::NoRecord, true),
-        (Mutation::IgnoreOpenPromise, true),
-        (Mutation::NoWidening, true),
         (Mutation::RetireEarly, true),
         (Mutation::ReadUnproven, true),
         (Mutation::PatchUnproven, true),

@@ -55,56 +55,6 @@ pub fn carry(lists: &mut Lists, rule: impl Fn(usize, usize) -> Option<Delivery>)
     }
 }
 
-fn leave_behind(lists: &mut Lists, node: usize) {
-    let mut notice = vec![FORMAT];
-    PeerOp::Behind { lost_hints: false }.encode(&mut notice);
-    lists.race.handle_frame(node, &notice);
-}
-
-#[test]
-fn a_node_that_is_behind_has_only_a_brief_turn() {
-    let mut lists = Lists::new(1, TURN_MS).without_holds();
-    let [.., stalling, other] = lists.nodes();
-    leave_behind(&mut lists, stalling);
-    lists.change(stalling, &[0, 1], &[0, 1], Some(2));
-    for owner in &lists.nodes()[..3] {
-        lists.race.move_on(stalling, *owner, Delivery::Arrives);
-    }
-    lists.race.pass(BRIEF_TURN_MS);
-    lists.change(other, &[0, 1], &[0, 1], Some(2));
-    lists.deliver_all(|from, _| from == stalling);
-    assert_eq!(lists.outcomes, [1, 0]);
-    lists.finish();
-    lists.check(false).unwrap();
-}
-
-/// The transaction meets a plain write that only one owner has, and so reserves its keys. A rival that took its
-/// record, but could not have its keys, might keep it inquiring until the reservations had expired.
-#[test]
-fn a_transaction_that_reserves_keys_keeps_its_record_although_behind() {
-    for seed in 0..20 {
-        let mut lists = Lists::new(seed, TURN_MS).without_holds();
-        let [writer, .., behind, rival] = lists.nodes();
-        leave_behind(&mut lists, behind);
-        lists.put(writer, 0, 2);
-        lists.race.pass(1);
-        lists.change(behind, &[0, 1], &[0, 1], Some(2));
-        while (lists.race.nodes.iter()).all(|it| it.local().records().is_empty()) {
-            lists.collect();
-            let links = Vec::from_iter(lists.race.flights.keys().filter(|it| it.0 != writer));
-            let &(from, to) = links[lists.race.rng.below(links.len())];
-            lists.race.move_on(from, to, Delivery::Arrives);
-        }
-        lists.race.pass(BRIEF_TURN_MS);
-        lists.change(rival, &[0, 1], &[0, 1], Some(2));
-        lists.deliver_all(|from, _| from == behind || from == writer);
-        (0..4).for_each(|_| lists.rest(TURN_MS / 5));
-        let inquiries = lists.race.nodes[behind].counters().inquiries;
-        assert_eq!((lists.outcomes, inquiries), ([3, 0], 0), "seed {seed}");
-        lists.check(false).unwrap();
-    }
-}
-
 /// Has a node that owns nothing begin a transaction on two new keys, until so many owners have its record.
 fn commit_record(turn_ms: u64, owners: usize) -> Lists {
     commit_record_on(Lists::new(1, turn_ms), owners)
@@ -246,93 +196,6 @@ fn reads_during_a_clear(owner: usize, step: usize, is_trained: bool) -> bool {
     saw[0].1 == saw[1].1
 }
 
-/// The owners restart, and so have only the record to go by.
-fn changes_wait_for_a_live_record() -> bool {
-    let mut lists = commit_record_on(Lists::new(1, TURN_MS).without_holds(), 3);
-    lists.restart(lists.nodes()[3]);
-    let nodes = lists.nodes();
-    for &owner in &nodes[..3] {
-        lists.restart(owner);
-        lists.bootstrap_with_clients();
-    }
-    lists.change(nodes[4], &[0], &[0], None);
-    lists.finish();
-    lists.check(false).is_ok()
-}
-
-/// A transaction hears from one owner before two plain writes, and from another after them.
-fn a_quorum_is_asked_twice() -> bool {
-    let mut lists = Lists::new(1, 0).without_holds();
-    let [first, second, third, reader, writer] = lists.nodes();
-    let lead = |lists: &mut Lists, node: usize, ms| {
-        let local = lists.race.nodes[node].local_mut();
-        let ahead = local.stamp(lists.race.now).later(ms);
-        local.observe(ahead);
-    };
-    // The first plain writes that it meets make it ask again anyway, so these outrun its first ballot.
-    // Without turns, its reservations then hold up no write.
-    lead(&mut lists, writer, 50);
-    for key in [0, 1] {
-        lists.put(writer, key, 1);
-        lists.finish();
-    }
-    lists.change(reader, &[0, 1], &[], Some(2));
-    lead(&mut lists, reader, 100);
-    for owner in [first, first, second, second, third, third] {
-        lists.race.move_on(reader, owner, Delivery::Arrives);
-        lists.collect();
-    }
-    let between = |one, others: [usize; 2]| {
-        move |from, to| (from == one && others.contains(&to)).then_some(Delivery::Arrives)
-    };
-    carry(&mut lists, between(reader, [first; 2]));
-    lists.put(first, 0, 2);
-    carry(&mut lists, |from, to| {
-        (from == first).then_some(if to == third {
-            Delivery::Arrives
-        } else {
-            Delivery::Lost
-        })
-    });
-    lists.put(writer, 1, 0);
-    carry(&mut lists, |from, to| {
-        (from == writer).then_some(if to == first {
-            Delivery::Lost
-        } else {
-            Delivery::Arrives
-        })
-    });
-    lists.race.move_on(reader, third, Delivery::Lost);
-    carry(&mut lists, between(reader, [first, second]));
-    lists.finish();
-    lists.check(false).is_ok()
-}
-
-/// The next transaction reads the keys of one owner just before they are written there, and the record
-/// of another that lacks them.
-fn a_record_stays_until_its_keys_are_found() -> bool {
-    let mut lists = commit_record_on(Lists::new(1, 0).without_holds(), 3);
-    let [first, second, third, earlier, later] = lists.nodes();
-    lists.race.pass(5);
-    lists.change(later, &[0], &[0], Some(1));
-    carry(&mut lists, |from, to| {
-        (from == later && to == second).then_some(Delivery::Arrives)
-    });
-    carry(&mut lists, |from, to| {
-        (from == earlier && to != first).then_some(Delivery::Arrives)
-    });
-    lists.copy(third, first, KEYS);
-    carry(&mut lists, |from, to| {
-        (from == later).then_some(if to == third {
-            Delivery::Lost
-        } else {
-            Delivery::Arrives
-        })
-    });
-    lists.finish();
-    lists.check(false).is_ok()
-}
-
 /// Whether the horizons stay below a record that nobody can finish, while anti-entropy goes on.
 fn horizons_wait_for_the_record() -> bool {
     let mut lists = abandon();
@@ -376,38 +239,29 @@ fn leave_an_undecidable_record(lists: &mut Lists) {
 }
 
 fn an_undecidable_record_costs_only_its_keys() -> bool {
-    let both = [
-        Lists::new(1, TURN_MS),
-        Lists::new(1, TURN_MS).without_holds(),
-    ];
-    both.into_iter().all(|mut lists| {
-        for key in 0..KEYS {
-            lists.put(0, key, 1);
-            lists.finish();
-        }
-        leave_an_undecidable_record(&mut lists);
-        lists.bootstrap_with_clients();
-        lists.check(true).is_ok() && lists.operations.last().unwrap().saw[2].1.is_some()
-    })
+    let mut lists = Lists::new(1, TURN_MS);
+    for key in 0..KEYS {
+        lists.put(0, key, 1);
+        lists.finish();
+    }
+    leave_an_undecidable_record(&mut lists);
+    lists.bootstrap_with_clients();
+    lists.check(true).is_ok() && lists.operations.last().unwrap().saw[2].1.is_some()
 }
 
 fn an_undecidable_record_frees_no_lock() -> bool {
-    let both = [
-        Lists::new(1, TURN_MS),
-        Lists::new(1, TURN_MS).without_holds(),
-    ];
-    both.into_iter().all(|mut lists| {
-        lists.keeps = true;
-        lists.put(0, 1, 1);
-        lists.finish();
-        leave_an_undecidable_record(&mut lists);
-        (0..30).for_each(|_| lists.rest(100));
-        lists.stored(lists.nodes()[0], 1) == Some(vec![0])
-    })
+    let mut lists = Lists::new(1, TURN_MS);
+    lists.keeps = true;
+    lists.put(0, 1, 1);
+    lists.finish();
+    leave_an_undecidable_record(&mut lists);
+    (0..30).for_each(|_| lists.rest(100));
+    // The transaction renews the lock, so it is not given up, and its other write stays.
+    [0, 1].map(|key| lists.stored(lists.nodes()[0], key)) == [Some(vec![1]), Some(vec![0])]
 }
 
 /// Each with the fault that it finds.
-const SCENARIOS: [(fn() -> bool, Mutation); 10] = [
+const SCENARIOS: [(fn() -> bool, Mutation); 7] = [
     (
         full_owners_finish_an_abandoned_transaction,
         Mutation::EvictRecord,
@@ -415,12 +269,6 @@ const SCENARIOS: [(fn() -> bool, Mutation); 10] = [
     (
         slow_owners_send_an_abandoned_transaction_only_a_few_times,
         Mutation::OutbidRecovery,
-    ),
-    (changes_wait_for_a_live_record, Mutation::IgnoreLiveRecord),
-    (a_quorum_is_asked_twice, Mutation::SkipValidation),
-    (
-        a_record_stays_until_its_keys_are_found,
-        Mutation::InstallIgnoresPromises,
     ),
     (
         a_patch_outlasts_the_expiry_that_it_removes,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hypercache_data::clock::{NodeHash, Origin, UnixMs, Version};
 use hypercache_data::cluster::coordinator::{Config, Lane};
-use hypercache_data::cluster::membership::{PROTOCOL, State};
+use hypercache_data::cluster::membership::State;
 use hypercache_data::cluster::message::{FORMAT, PeerOp, WriteOp};
 use hypercache_data::cluster::repair::SPAN_KEYS_MAX;
 use hypercache_data::cluster::view::Node;
@@ -50,7 +50,6 @@ fn view(name: u32, me: u16, count: u16, replication: usize) -> Arc<View> {
         placed: true,
         holding: true,
         draining: false,
-        protocol: PROTOCOL,
         zone: Zone::NONE,
     };
     let nodes = (0..count).map(|index| (NodeIx(index), node(index)));

@@ -4,7 +4,7 @@ use super::*;
 use crate::clock::{Origin, VERSION_AHEAD_MS_MAX};
 use crate::cluster::hints::HintLimits;
 use crate::cluster::membership::State;
-use crate::cluster::membership::{PROTOCOL, RosterId, Terms};
+use crate::cluster::membership::{RosterId, Terms};
 use crate::cluster::message::{self, Answer, PeerOp, Refusal};
 use crate::cluster::message::{FORMAT, Frames, Held, HeldBody, QueryOp, WriteOp};
 use crate::cluster::promises::{PROMISES_KEPT, TURN_MS};
@@ -123,7 +123,6 @@ fn view_where(me: u16, count: u16, replication: u16, change: impl Fn(&mut Node))
             placed: true,
             holding: true,
             draining: false,
-            protocol: PROTOCOL,
             zone: Zone::NONE,
         };
         change(&mut node);

@@ -13,7 +13,6 @@ use crate::cluster::lag::Lag;
 use crate::cluster::latency::Latency;
 use crate::cluster::message::{Answer, PeerOp, WriteOp};
 use crate::cluster::outbox::{Backlog, Delivery, Outbox};
-use crate::cluster::protocol::HOLDS;
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::Consistency;
 use crate::hash::KeyHash;
@@ -149,9 +148,7 @@ impl Env {
         op: &PeerOp<'_>,
         delivery: Delivery<'_>,
     ) -> bool {
-        if !self.view.reachable(node)
-            || !self.view.all_speak(HOLDS) && !self.is_understood(node, op)
-        {
+        if !self.view.reachable(node) {
             return false;
         }
         let context = self
@@ -179,11 +176,6 @@ impl Env {
             self.peers.dirty.push((node, lane));
         }
         pushed
-    }
-
-    #[cold]
-    fn is_understood(&self, node: NodeIx, op: &PeerOp<'_>) -> bool {
-        self.view.node(node).is_some_and(|it| it.protocol >= HOLDS) || !op.needs_holds()
     }
 
     /// Queues a client's plain write. A large one takes the bulk lane while that is idle, so that small

@@ -8,7 +8,6 @@ use super::members::Members;
 use super::roster::Roster;
 use super::standing::PartnersWish;
 use crate::cluster::placement::Partners;
-use crate::cluster::protocol::SPREAD_BY_DEFAULT;
 
 impl Members {
     fn wishes(&self) -> impl Iterator<Item = PartnersWish> {
@@ -23,15 +22,12 @@ impl Members {
         mut roster: Roster,
         saved: Option<Partners>,
     ) -> Roster {
-        let founders = || self.all().filter(|it| it.state != State::Left);
-        let has_earlier = founders().any(|it| it.standing.protocol < SPREAD_BY_DEFAULT);
+        let mut founders = self.all().filter(|it| it.state != State::Left);
         let takes_fixed = |member: &Member| match member.standing.partners {
-            // This is how the earlier founder chooses.
-            PartnersWish::Auto if has_earlier => member.standing.zone.is_none(),
             PartnersWish::Auto => saved == Some(Partners::Fixed),
             wish => wish == PartnersWish::Fixed,
         };
-        if !founders().all(takes_fixed) {
+        if !founders.all(takes_fixed) {
             return roster;
         }
         roster.replication.partners = Partners::Fixed;

@@ -28,7 +28,20 @@ pub struct InstallOp<'a> {
     pub write: WriteOp<'a>,
 }
 
-/// The value of a commit record whose transaction has taken holds.
+impl<'a> InstallOp<'a> {
+    /// For a write of an [unheld](Installs::is_unheld) record. Only a patch tells what it was made from.
+    fn without_base(write: WriteOp<'a>) -> Self {
+        let patch = write.value.and_then(|it| write.attributes.patch(it));
+        let unknown = (write.version.previous(), Origin::DENIAL);
+        Self {
+            configuration: Configuration::default(),
+            base: patch.map_or(unknown, |head| head.base),
+            write,
+        }
+    }
+}
+
+/// The value of a commit record.
 ///
 /// That of a [part](crate::commands::staged) also has a Withdraw for each key that it does not write. While it is staged,
 /// it begins with a Finish, which names its verdict.
@@ -36,15 +49,22 @@ pub struct InstallOp<'a> {
 pub struct Installs<'a>(pub &'a [u8]);
 
 impl<'a> Installs<'a> {
-    /// Iterates over its operations. A record of another kind has none.
+    /// Iterates over its operations.
     pub fn entries(self) -> impl Iterator<Item = PeerOp<'a>> + 'a {
-        let all = Frames(Reader(self.0)).map_while(|body| PeerOp::decode(body.ok()?).ok());
-        all.take_while(|op| {
-            matches!(
-                op,
-                PeerOp::Install(_) | PeerOp::Withdraw { .. } | PeerOp::Finish { .. }
-            )
+        self.stored_entries().map_while(|op| match op {
+            PeerOp::Install(_) | PeerOp::Withdraw { .. } | PeerOp::Finish { .. } => Some(op),
+            PeerOp::Apply(write) => Some(PeerOp::Install(InstallOp::without_base(write))),
+            _ => None,
         })
+    }
+
+    fn stored_entries(self) -> impl Iterator<Item = PeerOp<'a>> + 'a {
+        Frames(Reader(self.0)).map_while(|body| PeerOp::decode(body.ok()?).ok())
+    }
+
+    /// Whether it has the form of releases up to 0.11.0, which their snapshots keep: bare writes, whose keys were not held.
+    pub fn is_unheld(self) -> bool {
+        matches!(self.stored_entries().next(), Some(PeerOp::Apply(_)))
     }
 
     /// Iterates over the writes.
@@ -61,10 +81,6 @@ impl<'a> Installs<'a> {
             PeerOp::Finish { key, .. } => Some(key),
             _ => None,
         }
-    }
-
-    pub fn is_empty(self) -> bool {
-        self.entries().next().is_none()
     }
 }
 

@@ -6,7 +6,7 @@ use super::codec::{
 };
 use super::codec::{IN_TRANSACTION, IS_BEHIND, IS_RETRY, RESERVES, TAKES_STUB};
 use super::comparison::{Entries, Hashes, PartitionDigests, read_span, span_bytes};
-use super::{AgainOp, HoldOp, InquireOp, InstallOp, Installs, TourOp};
+use super::{AgainOp, HoldOp, InquireOp, InstallOp, TourOp};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::membership::ProcessId;
@@ -14,7 +14,6 @@ use crate::cluster::view::Configuration;
 use crate::collections::patch::referred_key;
 use crate::commands::lease::{LeaseAsk, Refresh};
 use crate::hash::{KeyHash, PartitionId};
-use crate::namespace::is_record;
 use crate::store::{Attributes, Content, Digest, Heat, Resident, Span, ValueIn, Write};
 
 /// A write on its way to an owner.
@@ -571,17 +570,6 @@ impl<'a> PeerOp<'a> {
     /// Whether this is the first byte of a plain read.
     pub(super) fn is_read(kind: u8) -> bool {
         matches!(kind, READ | QUERY | LEASE)
-    }
-
-    /// Whether only a peer that knows holds understands the operation.
-    pub fn needs_holds(&self) -> bool {
-        match self {
-            Self::Prepare(op) => op.has_more(),
-            Self::Install(_) | Self::Again(_) => true,
-            _ => self.write().is_some_and(|write| {
-                is_record(write.key) && !Installs(write.value.unwrap_or_default()).is_empty()
-            }),
-        }
     }
 
     /// Appends the operation to a frame.

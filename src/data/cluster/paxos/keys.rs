@@ -7,7 +7,7 @@ use super::making::{content, renewed};
 use super::protection::{Replaced, protect};
 use super::register::{Ask, Register, Wants};
 use crate::clock::{Origin, UnixMs, Version};
-use crate::cluster::env::{Best, BestBody, Call, Env, OwnerSet, Stamp, Targets};
+use crate::cluster::env::{Best, Call, Env, OwnerSet, Stamp, Targets};
 use crate::cluster::message::WriteOp;
 use crate::cluster::pubsub::Messages;
 use crate::cluster::replica::Here;
@@ -109,15 +109,6 @@ impl Key {
         self.wants = Wants::AllValues;
     }
 
-    /// Whether only a hold allows building on the newest item: its write may be in progress, and the key is not reserved.
-    pub fn lacks_reservation(&self, here: &Here<'_>) -> bool {
-        let is_recent = |it: &Best| !it.is_denial() && !here.env.is_late(it.version, here.now);
-        !self.register.is_reserved()
-            && self.register.newest().is_some_and(is_recent)
-            && !self.register.is_proven()
-            && !planted(Mutation::AdoptUnreserved)
-    }
-
     /// Whether the key was only read, and has to be rewritten for that to count.
     pub fn is_doubted(&self) -> bool {
         self.write.is_none() && (self.register.survey().has_doubt || !self.register.is_proven())
@@ -214,21 +205,6 @@ impl Key {
                 self.write = Some(Series::new(made, rope));
             }
         }
-    }
-
-    /// Whether a write of a live record has yet to be stored. It never will be if it was cleared, or if
-    /// it is a patch whose base was evicted or overwritten. Owners keep a base that has only expired.
-    pub fn awaits(&self, env: &Env, entry: &WriteOp<'_>) -> bool {
-        let newest = self.register.newest();
-        let value = newest.filter(|it| !matches!(it.body, BestBody::Tombstone | BestBody::Gone));
-        let patch = entry.value.and_then(|value| entry.attributes.patch(value));
-        newest.map(Best::stamp) < Some((entry.version, entry.origin))
-            && env
-                .local
-                .shard()
-                .invalidations()
-                .keeps(entry.key, entry.version)
-            && patch.is_none_or(|head| value.map(Best::stamp) == Some(head.base))
     }
 
     pub fn renewed(&self, here: &Here<'_>) -> Option<Made<'static>> {
@@ -428,25 +404,6 @@ impl Keys {
         (positions, has_grown)
     }
 
-    /// Deletes the key of a record's write, unless a quorum has that write or a later one. Returns false if
-    /// it may be a lock, which must not look free.
-    pub fn evict(&mut self, here: &Here<'_>, entry: &WriteOp<'_>) -> bool {
-        let (key, env, now) = (self.get_mut(entry.key), &*here.env, here.now);
-        let Some(key) = key.filter(|key| !key.register.is_proven() || key.awaits(env, entry))
-        else {
-            return true;
-        };
-        let is_kept = key
-            .register
-            .visible(now)
-            .is_some_and(|it| it.is_kept_value(now));
-        if (is_kept || entry.attributes.is_kept()) && !planted(Mutation::EvictUndecidedLock) {
-            return false;
-        }
-        key.push(env, Made::default(), now);
-        true
-    }
-
     /// Whether some keys were reported before a clear, and others may have been reported after it.
     pub fn is_torn(&self, here: &Here<'_>) -> bool {
         let (shard, now) = (here.env.local.shard(), here.now);
@@ -463,13 +420,6 @@ impl Keys {
             })
         };
         self.keys.len() > 1 && self.keys.iter().any(is_cleared)
-    }
-
-    /// The owners that have reported this very write.
-    pub fn holders_of(&self, write: &WriteOp<'_>) -> OwnerSet {
-        let seen = self.get(write.key).map(|it| &it.register);
-        seen.filter(|it| it.stamp() == Some((write.version, write.origin)))
-            .map_or(OwnerSet::NONE, |it| it.survey().have)
     }
 
     /// The keys' newest items.

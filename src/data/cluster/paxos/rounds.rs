@@ -94,9 +94,7 @@ impl Rounds {
             // A transaction that waits for its record would hold up the changes in the lines of its keys.
             let asks_now =
                 matches!(step, Step::Ask(Phase::Prepare)) && !self.proposer().awaits_tour(request);
-            if let (Self::Transaction(it), false) = (&mut *self, asks_now)
-                && it.takes_holds()
-            {
+            if let (Self::Transaction(it), false) = (&mut *self, asks_now) {
                 it.leave_lines_of_keys(here);
             }
             let phase = match step {

@@ -37,7 +37,6 @@ mod parts;
 mod predecessor;
 mod reads;
 mod record;
-mod unheld;
 
 use std::sync::Arc;
 
@@ -86,8 +85,6 @@ pub struct Transaction {
     /// The first transaction and its followers. Empty until the keys are asked for.
     members: Vec<Arc<dyn Transact>>,
     keys: Keys,
-    /// Whether its promises are holds.
-    takes_holds: bool,
     owners: Owners,
     /// When they were last asked for the keys, by the `WaitClock`.
     asked_at: SteadyMs,
@@ -104,8 +101,6 @@ pub struct Transaction {
     /// Whether it waits twice as long for that key. Two parts that have each got some of the holds would otherwise try again
     /// in step, for ever.
     pauses_again: bool,
-    /// Whether the newest record may be replaced, once the writes of its holds are installed.
-    may_replace_record: bool,
     has_awaited_retirement: bool,
     /// The version of the writes that it has last installed for an earlier group.
     finished_writes: Option<Version>,
@@ -160,12 +155,7 @@ impl Transaction {
         }
         self.keys.clear(here.env);
         self.owners.begin_round();
-        (
-            self.members,
-            self.takes_holds,
-            self.is_mid_answer,
-            self.promised_keys,
-        ) = Default::default();
+        (self.members, self.is_mid_answer, self.promised_keys) = Default::default();
         (self.record, self.renewals, self.only_reads, self.finishes) = Default::default();
         if self.proposer.phase() == Phase::Prepare {
             return self.proposer.prepare(here, first, Role::Record, None);
@@ -193,10 +183,6 @@ impl Transaction {
         for key in self.keys.iter_mut() {
             key.register.leave_line(here, &key.name);
         }
-    }
-
-    pub fn takes_holds(&self) -> bool {
-        self.takes_holds
     }
 
     pub fn is_moving(&self) -> bool {

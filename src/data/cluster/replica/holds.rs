@@ -25,7 +25,6 @@ use crate::bytes::{Malformed, Reader, put_part};
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::cluster::env::{Call, Env, Stamp};
 use crate::cluster::message::{Answer, HoldOp, InstallOp, PrepareOp, Refusal, WriteOp};
-use crate::cluster::protocol::HOLDS;
 use crate::cluster::view::Configuration;
 use crate::commands::transaction::SHARED_RECORD;
 use crate::hash::{KeyHash, PartitionId};
@@ -381,14 +380,32 @@ impl Holds {
     }
 
     /// The encoded holds that the copy of each partition has to carry (rule 4).
-    pub fn to_carry(&self, env: &Env) -> HashMap<PartitionId, Vec<u8>> {
+    pub fn to_carry(&self) -> HashMap<PartitionId, Vec<u8>> {
         let mut carried = HashMap::<_, Vec<u8>>::new();
-        if env.view.all_speak(HOLDS) && !planted(Mutation::CopyWithoutHolds) {
+        if !planted(Mutation::CopyWithoutHolds) {
             for hold in (self.iter()).filter(|it| !matches!(it.source, Source::Granted(_))) {
                 hold.encode(carried.entry(hold.hash.partition()).or_default());
             }
         }
         carried
+    }
+
+    /// Holds a key for a write of a restored record, unless it is held already.
+    pub fn restore_for(&mut self, write: &WriteOp<'_>, home: PartitionId) {
+        let (hash, ballot) = (KeyHash::of(write.key), (write.version, write.origin));
+        let op = HoldOp {
+            home,
+            may_write: true,
+            is_staged: false,
+        };
+        if !self.contains(hash) {
+            self.grant(
+                (hash, write.key),
+                (ballot, op),
+                Source::Snapshot,
+                SteadyMs::default(),
+            );
+        }
     }
 
     /// Takes encoded holds of the partitions that `is_meant`. Returns the partitions that lack one of them, because its key
@@ -538,18 +555,14 @@ impl Replica {
 
     /// Whether a partition may be copied now (rule 4). An owner that is copying itself counts for no quorum, and the end
     /// of its holds may need its copy.
-    pub fn may_be_copied(&self, env: &Env, now: UnixMs) -> impl Fn(PartitionId) -> bool + use<> {
+    pub fn may_be_copied(&self, env: &Env) -> impl Fn(PartitionId) -> bool + use<> {
         let earlier = self.holds.iter().filter_map(|hold| {
             let partition = hold.hash.partition();
             let is_earlier =
                 matches!(hold.source, Source::Granted(it) if it != env.view.configuration(partition));
             (is_earlier && self.holds(partition)).then_some(partition)
         });
-        let mut withheld = HashSet::<PartitionId>::from_iter(earlier);
-        if !env.view.all_speak(HOLDS) {
-            // Release 0.11.0 would take such a record for an empty one.
-            withheld.extend(env.local.records().with_holds(env.local.shard(), now));
-        }
+        let withheld = HashSet::<PartitionId>::from_iter(earlier);
         move |partition| !withheld.contains(&partition) || planted(Mutation::CopyPastHolds)
     }
 }

@@ -23,11 +23,9 @@
 //!    Rules 3 and 4 then apply as if its Prepare had been lost. A Withdraw that is lost or arrives
 //!    after a greater ballot has no effect, which costs only time and memory.
 //!
-//! 6. A transaction's promise is a hold (`replica::holds`), except beside release 0.11.0. There a key *awaits a
-//!    transaction* while one has its promise and has not written it, or while a live
-//!    record has a newer write of it. Refuse other changes and linearizable reads of it. Then, and
-//!    while any other ballot is open, tell a transaction that the item is not sure, so that it rewrites
-//!    the key (`paxos::transaction`).
+//! 6. A transaction's promise is a hold (`replica::holds`). If that ends while the promise is open, the key *awaits a
+//!    transaction*: refuse other changes and linearizable reads of it. While any other ballot is open, tell a
+//!    transaction that the item is not sure, so that it rewrites the key (`paxos::transaction`).
 //! 7. Remember each write that is accepted, written back or reported as sure (`replica::votes`). An
 //!    item that is reported with a promise counts only if nothing is accepted under that promise.
 //! 8. On a tour, a write is often replaced before it comes a second time, or overtaken on its way to its sponsor. So
@@ -363,7 +361,7 @@ impl Promises {
         now: UnixMs,
     ) -> bool {
         let in_transaction = op.in_transaction;
-        let may_adopt = in_transaction && op.reserves || op.hold.is_some();
+        let may_adopt = op.hold.is_some();
         // Each hold ends, and settles its promise.
         let is_full = self.len() >= PROMISES_MAX && op.hold.is_none();
         let same = |promise: &Promise| promise.hash == hash;
@@ -641,7 +639,7 @@ impl Replica {
         let (held, holding) = self.report(env, hash, op.key, now);
         let item = held.as_ref().map(Held::stamp);
         let promise = self.promises.get(hash);
-        let awaits = awaits_transaction(env, hash, promise, item, op.ballot, now);
+        let awaits = awaits_transaction(promise, item, op.ballot);
         if awaits && !op.in_transaction {
             self.keep_record_in_line(hash, now);
             return Answer::Refused(Refusal::InTransaction);
@@ -659,7 +657,7 @@ impl Replica {
             && promise.is_some_and(|it| Some(it.ballot) == op.ballot && !it.is_withdrawn)
             && item < op.ballot;
         let is_open = || promise.is_some_and(|it| it.open_ballot(item, op.ballot).is_some());
-        let is_doubted = op.in_transaction && (awaits || is_held || is_open())
+        let is_doubted = op.in_transaction && (is_held || is_open())
             || promise.is_some_and(|it| {
                 it.is_adopting() && it.is_recent(env, now) && item > Some(it.ballot)
             });
@@ -860,15 +858,8 @@ impl Replica {
     }
 
     /// Whether a key is held, or awaits a transaction (rule 6).
-    pub fn awaits_transaction(
-        &self,
-        env: &Env,
-        hash: KeyHash,
-        item: Option<Stamp>,
-        now: UnixMs,
-    ) -> bool {
-        self.holds.contains(hash)
-            || awaits_transaction(env, hash, self.promises.get(hash), item, None, now)
+    pub fn awaits_transaction(&self, hash: KeyHash, item: Option<Stamp>) -> bool {
+        self.holds.contains(hash) || awaits_transaction(self.promises.get(hash), item, None)
     }
 
     /// Whether a transaction has a key's promise, and may still commit under it.
@@ -1162,19 +1153,11 @@ fn recovery_ms(env: &Env, hash: KeyHash, key: &[u8], now: UnixMs) -> u64 {
 /// Rule 6, for any transaction but that of `ballot`.
 #[inline]
 fn awaits_transaction(
-    env: &Env,
-    hash: KeyHash,
     promise: Option<&Promise>,
     item: Option<Stamp>,
     ballot: Option<Stamp>,
-    now: UnixMs,
 ) -> bool {
-    let records = env.local.records();
     promise.is_some_and(|promise| promise.open_ballot(item, ballot) == Some(true))
-        && !planted(Mutation::IgnoreOpenPromise)
-        || !records.is_empty()
-            && records.version_for(env.local.shard(), hash, now) > item.map(|item| item.0)
-            && !planted(Mutation::IgnoreLiveRecord)
 }
 
 /// Whether `configuration` is valid and matches this node's.

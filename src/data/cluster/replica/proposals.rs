@@ -59,7 +59,7 @@ impl Replica {
                 || is_stop.is_some() && planted(Mutation::TrustTheTurn))
             && has_room_for(env, &op.write, now)
             && is_stop.unwrap_or_else(|| self.lines.is_next(hash, ballot.1, now))
-            && !self.awaits_transaction(env, hash, item, now);
+            && !self.awaits_transaction(hash, item);
         let answer = if !may_accept {
             Answer::Refused(Refusal::Busy)
         } else if !is_configured(env, hash, op.configuration) {

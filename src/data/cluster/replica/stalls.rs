@@ -12,7 +12,6 @@
 use crate::clock::UnixMs;
 use crate::cluster::env::{Call, Env, Lane};
 use crate::cluster::message::PeerOp;
-use crate::cluster::protocol::CHECKED_READS;
 use crate::mutation::{Mutation, planted};
 
 /// The longest gap between two ticks in which no peer can have left this core behind.
@@ -73,8 +72,7 @@ impl Stalls {
     /// Call it with each tick and each view.
     pub fn review(&mut self, env: &mut Env, now: UnixMs) {
         let (view, stall_ms) = (&env.view, env.config.stall_ms);
-        let has_co_owners = !view.solo() && view.replication() > 1;
-        let is_needed = has_co_owners && view.all_speak(CHECKED_READS);
+        let is_needed = !view.solo() && view.replication() > 1;
         let ran_at = std::mem::replace(&mut self.ran_at, is_needed.then_some(now));
         if !is_needed || planted(Mutation::OverlookStall) {
             self.state = State::Sure;

@@ -305,7 +305,6 @@ struct Request {
     carrier: EntryId,
     command: Option<CommandId>,
     keys: Vec<KeyHash>,
-    partition: Option<PartitionId>,
     access: Access,
     is_message: bool,
     rank: Rank,
@@ -313,7 +312,7 @@ struct Request {
 
 impl Request {
     fn uses(&self, hash: KeyHash) -> bool {
-        self.keys.contains(&hash) || self.partition == Some(hash.partition())
+        self.keys.contains(&hash)
     }
 
     fn shares_batch_and_key_with(&self, other: &Self) -> bool {
@@ -355,7 +354,6 @@ fn add_random(
         1 => Footprint::Keys(vec![first, second], Access::Read),
         2 => Footprint::Keys(vec![first, second], Access::Write),
 
-        5 => Footprint::Partition(vec![first]),
         6..=8 => Footprint::Keys(vec![first], Access::Read),
         _ => Footprint::Keys(vec![first], Access::Write),
     };
@@ -387,18 +385,16 @@ fn add_random(
         || schedule.add_job(&footprint, order),
         |it| EntryId(it.slot),
     );
-    let (keys, access, partition) = match footprint {
-        Footprint::Message | Footprint::Chore => (Vec::new(), Access::Write, None),
-        Footprint::Keys(keys, access) => (keys, access, None),
-        Footprint::Shared(keys) => (keys, Access::Write, None),
-        Footprint::Partition(keys) => (keys, Access::Write, Some(first.partition())),
+    let (keys, access) = match footprint {
+        Footprint::Message | Footprint::Chore => (Vec::new(), Access::Write),
+        Footprint::Keys(keys, access) => (keys, access),
+        Footprint::Shared(keys) => (keys, Access::Write),
     };
     Request {
         entry,
         carrier: schedule.linked(entry).map_or(entry, CommandId::entry),
         command,
         keys,
-        partition,
         access,
         is_message: kind == 0,
         rank,

@@ -14,7 +14,6 @@ use crate::cluster::invalidation::RoundId;
 use crate::cluster::membership::{Kind, Message as Gossip};
 use crate::peers::address::PeerAddress;
 use crate::peers::answer::{Misdirected, Unreadable};
-use crate::peers::bearer::{self, WantsBearer};
 use crate::peers::token::{DIGEST, digest};
 use crate::peers::{MEMBERSHIP_PATH, receiver};
 use crate::runtime;
@@ -36,17 +35,9 @@ impl Control {
         round: Option<RoundId>,
     ) {
         let (membership, settings) = (&self.membership, &self.node.settings);
-        let has_failed = |address: &str, why: &dyn ToString| {
-            self.failures.borrow().get(address) == Some(&why.to_string())
-        };
-        let gets_bearer =
-            bearer::is_for_address(&membership.borrow(), &settings.seeds, &to, |it| {
-                has_failed(it, &WantsBearer)
-            });
         let address = PeerAddress {
             advertised: Arc::clone(&to),
             observed: ip,
-            gets_bearer,
         };
         let Some(mut call) = self.gossip.try_begin(&address, SENDS_MAX) else {
             if let Some(round) = round {
@@ -57,7 +48,7 @@ impl Control {
             return;
         };
         let query = receiver::membership_query(&membership.borrow(), settings, &to, |it| {
-            has_failed(it, &Misdirected)
+            self.failures.borrow().get(it) == Some(&Misdirected.to_string())
         });
         let mut body = Vec::new();
         message.encode(&mut body);
@@ -99,13 +90,7 @@ impl Control {
                 true => call.end(),
                 false => call.close_all(),
             }
-            match &answered {
-                // That says nothing about its token.
-                Err(error) if WantsBearer::is(error) && !gets_bearer => {
-                    control.note_for_start(&to, error);
-                }
-                _ => control.note_failure(&to, answered.as_ref().err()),
-            }
+            control.note_failure(&to, answered.as_ref().err());
             if let Some(reply) = reply {
                 control.receive(&reply);
             }
@@ -179,7 +164,7 @@ impl Control {
             tracing::error!(
                 %address,
                 placement = self.node.settings.placement.name(),
-                advice = "upgrade all nodes one release at a time until they run 0.11.0 or later, or move the data with `hypercache copy`",
+                advice = "upgrade all nodes one release at a time until they run 0.12.0 or later, or move the data with `hypercache copy`",
                 "incompatible peer: it runs a release that cannot form a cluster with this one, or has another HYPERCACHE_PLACEMENT"
             );
         }

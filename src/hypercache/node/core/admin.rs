@@ -11,7 +11,6 @@ use super::Core;
 use super::inspect::Inspection;
 use super::observation::sampling::{Samples, own_partitions};
 use crate::cluster::Coordinator;
-use crate::cluster::protocol::is_cursor_of_all_versions;
 use crate::hash::PartitionId;
 use crate::runtime::{self, oneshot};
 use crate::store::{HotKey, Position, Span};
@@ -130,9 +129,7 @@ impl Core {
         let mut found = KeysFrom::default();
         let mut keys_len = 0;
         while let Some((span, items)) = self.step_from(next) {
-            let may_end = is_cursor_of_all_versions(next);
-            if keys_len >= wanted && may_end && span.partition().core(self.env.cores) == self.env.id
-            {
+            if keys_len >= wanted && span.partition().core(self.env.cores) == self.env.id {
                 found.next = Some(next);
                 break;
             }

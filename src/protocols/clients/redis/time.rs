@@ -3,7 +3,6 @@
 use super::parser::{Args, integer};
 use super::reply::{Error, push_array, push_bulk};
 use crate::clock::UnixMs;
-use crate::cluster::protocol::HOLDS;
 use crate::server::{Calendar, Context};
 use crate::settings::Multi;
 use crate::settings::{ScriptCpuLimit, Scripts};
@@ -34,8 +33,6 @@ pub struct Moment {
     pub is_retry: bool,
     /// Whether a large item is to move [by reference](crate::commands::moves) instead.
     pub may_refer: bool,
-    /// Whether keys of any slots can commit together. Beside release 0.11.0 they cannot.
-    pub spans_slots: bool,
     pub multi: Multi,
 }
 
@@ -52,7 +49,6 @@ impl Moment {
             has_looked: false,
             is_retry: false,
             may_refer: false,
-            spans_slots: context.view.all_speak(HOLDS),
             multi: context.settings.multi,
         }
     }
@@ -70,7 +66,6 @@ impl Moment {
             has_looked: false,
             is_retry: false,
             may_refer: false,
-            spans_slots: false,
             multi: Multi::Atomic,
         }
     }
@@ -110,11 +105,6 @@ impl Moment {
     /// The size of the largest item that RENAME and COPY take.
     pub fn moved_bytes_max(&self) -> usize {
         (self.work_bytes_max()).max(self.collection_bytes_max.min(MOVED_BYTES_MAX) as usize)
-    }
-
-    /// The work limit before it is raised for large strings. More than that is *bulky*.
-    pub fn bulky_bytes(&self) -> usize {
-        work_limit(self.page_bytes_max())
     }
 
     /// The size of a scan's page.

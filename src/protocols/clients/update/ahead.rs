@@ -92,11 +92,7 @@ pub async fn ask<F, D: RunAhead>(
 }
 
 /// Runs a conditional write as a step of a job, whatever earlier requests have yet to end.
-pub async fn ask_now<F>(
-    key: &[u8],
-    change: Arc<dyn Decide>,
-    steps: &mut Steps<'_, F>,
-) -> CommandId {
+async fn ask_now<F>(key: &[u8], change: Arc<dyn Decide>, steps: &mut Steps<'_, F>) -> CommandId {
     let asked = steps.fanout().ask(command(key, change));
     steps.run(IfOverBudget::Retry).await;
     asked

@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::cluster::membership::{self, Checkpoint, Identity, Membership, ProcessId};
 use crate::cluster::snapshot::{Saved, Unusable};
+use crate::commands::transaction::record_key;
 use crate::store::SHARED_VALUE_BYTES;
 
 /// What is known of a key: its item, its attributes and its value.
@@ -117,6 +118,41 @@ fn what_a_core_holds_is_back_as_it_was() {
         next.local_mut().stamp(UnixMs(0)) > newest,
         "it stamps newer versions"
     );
+}
+
+#[test]
+fn the_keys_of_a_record_from_before_holds_are_held_for_its_writes() {
+    let (mut old, hash) = (coordinator("n0", &view(1)), KeyHash::of(b"k"));
+    let write = WriteOp {
+        key: b"k",
+        version: Version::at(NOW).conditional(),
+        origin: Origin(8),
+        value: Some(b"committed"),
+        attributes: Attributes::NONE,
+        expires_at: None,
+        heat: crate::store::Heat::UNKNOWN,
+    };
+    let (key, mut record) = (record_key(hash.partition()), Vec::new());
+    write.encode(&mut record);
+    let value = ValueIn::Bytes(&record);
+    (old.local_mut()
+        .put(KeyHash::of(key), key, value, Attributes::KEPT, None, NOW))
+    .unwrap();
+
+    let mut next = coordinator("n0", &view(1));
+    read(&mut next, &file_of(&mut old)).unwrap();
+    let hold = next.replica.key_holds().get(hash).unwrap();
+    assert_eq!(
+        (hold.ballot, hold.home),
+        ((write.version, write.origin), hash.partition())
+    );
+    let (_, restored) = (next
+        .local()
+        .records()
+        .values(next.local().shard(), NOW)
+        .next())
+    .unwrap();
+    assert_eq!(Vec::from_iter(restored.iter().map(|it| it.write)), [write]);
 }
 
 proptest! {

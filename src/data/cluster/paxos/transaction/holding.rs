@@ -19,7 +19,6 @@ use crate::cluster::paxos::proposer::{await_verdict, first_owner};
 use crate::cluster::paxos::register::{Ask, Role};
 use crate::cluster::paxos::step::{Phase, Request, Step};
 use crate::cluster::promises::TURN_MS;
-use crate::cluster::protocol::HOLDS;
 use crate::cluster::replica::Here;
 use crate::commands::Outcome;
 use crate::commands::transaction::SHARED_RECORD;
@@ -36,8 +35,6 @@ impl Transaction {
         let (proposer, record) = (&self.proposer, &self.proposer.register);
         let (home, call) = (record.hash().partition(), proposer.call(here.env));
         let promises = proposer.phase() == Phase::Prepare;
-        self.takes_holds |=
-            here.env.view.all_speak(HOLDS) || !self.keys.are_all_in(home) || self.refers();
         let hold = HoldOp {
             home,
             may_write: false,
@@ -46,7 +43,7 @@ impl Transaction {
         let ask = Ask {
             role: Role::KeyOfTransaction,
             promises,
-            hold: (promises && self.takes_holds).then_some(hold),
+            hold: promises.then_some(hold),
             takes_stub: self.members.iter().any(|it| it.works_on_parts()),
             is_retry: self.members.iter().all(|it| it.is_retry()),
             reserves: proposer.contention.reserves_keys(),
@@ -78,7 +75,7 @@ impl Transaction {
     /// Whether a prompt owner has yet to answer. One without the hold would serve old values at ONE, so it is awaited like
     /// one without a write.
     pub(super) fn awaits_owners(&self, env: &Env) -> bool {
-        let needs_all = self.takes_holds && !planted(Mutation::HoldAtQuorumOnly);
+        let needs_all = !planted(Mutation::HoldAtQuorumOnly);
         self.owners.open().any(|(owner, _)| match needs_all {
             true => env.waits_for(owner),
             false => !env.is_slow(owner),
@@ -87,9 +84,8 @@ impl Transaction {
 
     /// The owners whose holds are all that the group waits for.
     pub fn awaited_holders(&self) -> impl Iterator<Item = Wait> {
-        let is_holding = self.takes_holds
-            && self.proposer.phase() == Phase::Prepare
-            && self.proposer.register.has_quorum();
+        let is_holding =
+            self.proposer.phase() == Phase::Prepare && self.proposer.register.has_quorum();
         let open = self.owners.open().filter(move |_| is_holding);
         open.map(|(node, _)| Wait {
             node,
@@ -100,7 +96,7 @@ impl Transaction {
 
     /// `None` if a quorum has promised every key, and no owner has refused a hold.
     pub(super) fn check_keys(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Option<Step> {
-        let needs_all = self.takes_holds && !planted(Mutation::HoldAtQuorumOnly);
+        let needs_all = !planted(Mutation::HoldAtQuorumOnly);
         let mut keys = self.keys.iter_mut();
         let has_heard_peer = loop {
             let Key { register, .. } = keys.next()?;
@@ -122,7 +118,7 @@ impl Transaction {
         (self.keys.iter_mut()).for_each(|it| it.register.end_round(contention));
         let has_met_hold = (self.keys.iter()).any(|it| it.register.votes().holder.is_some());
         self.refusals = self.refusals.saturating_add(u8::from(!has_met_hold));
-        if self.takes_holds && self.refusals == YIELDS_MAX {
+        if self.refusals == YIELDS_MAX {
             contention.note(Setback::Outrun);
         }
         if let Some(step) = self.give_way(here, first) {
@@ -150,7 +146,7 @@ impl Transaction {
         let (home, now) = (first.hash.partition(), here.env.steady.now());
         let registers = || self.keys.iter().map(|it| &it.register);
         registers().find_map(|it| it.votes().holder)?;
-        if self.may_replace_record && here.env.local.records().is_awaited(home) {
+        if here.env.local.records().is_awaited(home) {
             return Some(self.supersede(here, first, Vec::new()));
         }
         if let Some(key) = self.keys.iter().find(|it| it.register.votes().met_part) {

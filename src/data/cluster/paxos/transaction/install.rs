@@ -2,11 +2,12 @@
 
 use super::Transaction;
 use super::parts::release;
-use super::unheld::is_overwritten;
-use crate::cluster::env::{Lane, OwnerSet, Targets};
+use crate::clock::Origin;
+use crate::cluster::env::{Env, Lane, OwnerSet, PeerAnswer, Targets};
 use crate::cluster::message::{Answer, InstallOp, Installs, Items, PeerOp, WriteOp};
 use crate::cluster::paxos::contention::Setback;
 use crate::cluster::paxos::step::{Phase, Request, Step};
+use crate::cluster::quorum::spread::resend;
 use crate::cluster::replica::Here;
 use crate::cluster::view::NodeIx;
 use crate::commands::Outcome;
@@ -36,8 +37,7 @@ impl Transaction {
                 && it.also.is_empty()
                 && it.select(owners, owners.all()) == it.all()
         };
-        self.takes_holds
-            && !self.members.is_empty()
+        !self.members.is_empty()
             && !self.record.is_empty()
             && !self.renews
             && self.renewals.is_none()
@@ -76,14 +76,8 @@ impl Transaction {
                 _ => unreachable!("a staged record waits for its verdict"),
             }
         }
-        let promised = match self.renewals.as_mut().map(std::mem::take) {
-            Some(renewals) => {
-                self.deliver(here, Items(&record));
-                renewals
-            }
-            None => record,
-        };
-        for write in Items(&promised).iter() {
+        let renewals = self.renewals.as_mut().map(std::mem::take);
+        for write in Items(&renewals.unwrap_or_default()).iter() {
             if let Some(key) = self.keys.get_mut(write.key) {
                 key.register.set_promised(OwnerSet::NONE);
                 let (targets, op) = (*key.register.targets(), key.register.successor(write));
@@ -159,6 +153,17 @@ impl Transaction {
         }
     }
 
+    /// Has an owner that refuses a write under its promise get it as a repair. Returns whether an answer will come.
+    pub(super) fn repair_refused(
+        &self,
+        env: &mut Env,
+        write: &WriteOp<'_>,
+        peer: &PeerAnswer<'_>,
+    ) -> bool {
+        !matches!(peer.answer, Answer::Stored { .. })
+            && resend(env, self.proposer.slot(), peer.node, write)
+    }
+
     pub(super) fn after_installing(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
         debug_assert!(
             self.proposer.unconfirmed().is_none(),
@@ -210,6 +215,12 @@ impl Transaction {
     }
 }
 
+/// Whether the next transaction will find a key's write or a later one at an owner that has refused it as stale. One that
+/// refuses it for a promise may have reported the older item already.
+fn is_overwritten(answer: &Answer<'_>) -> bool {
+    matches!(*answer, Answer::Stale { version, origin, .. } if !version.is_conditional() || origin == Origin::DENIAL)
+}
+
 /// Stores a committed write on this core. If it is refused under its promise, it counts as a repair.
 fn store_here(
     here: &mut Here<'_>,
@@ -231,10 +242,6 @@ fn store_here(
             }
             answer
         }
-        _ => {
-            replica.take_in(env, hash, write, *now);
-            let holding = replica.holds(hash.partition());
-            Answer::Stored { holding }
-        }
+        _ => unreachable!("only a move sends a repair"),
     }
 }

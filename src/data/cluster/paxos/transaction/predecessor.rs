@@ -3,7 +3,7 @@
 use super::Transaction;
 use crate::clock::Version;
 use crate::cluster::env::{Best, Env};
-use crate::cluster::message::{InstallOp, Installs, Items, PeerOp, WriteOp};
+use crate::cluster::message::{InstallOp, Installs, PeerOp, WriteOp};
 use crate::cluster::paxos::contention::Setback;
 use crate::cluster::paxos::step::{Phase, Request, Step};
 use crate::cluster::records::retirement;
@@ -15,7 +15,7 @@ use crate::store::Resident;
 
 impl Transaction {
     /// Whether the newest record is this group's own, which it has sent without learning its fate.
-    pub(super) fn has_decided(&self, env: &Env) -> bool {
+    fn has_decided(&self, env: &Env) -> bool {
         let is_own =
             |it: &Best| it.origin == env.local.origin() && self.decided.0.contains(&it.version);
         self.proposer.unconfirmed().is_some() && self.proposer.register.newest().is_some_and(is_own)
@@ -53,16 +53,12 @@ impl Transaction {
         if let Some(key) = Installs(&live).verdict_key() {
             return Some(self.meet_staged(here, first, (Installs(&live), key)));
         }
-        self.may_replace_record = Items(&live).iter().next().is_none();
-        if !self.may_replace_record {
-            return None;
-        }
         if has_decided {
             return Some(self.commit_again(here, first, live));
         }
         if self.is_installed(here.env, Installs(&live)) || planted(Mutation::ReplaceLiveRecord) {
             // The holds of its own unconfirmed record are in the way until that is superseded.
-            let has_holds = self.takes_holds && self.proposer.unconfirmed().is_some();
+            let has_holds = self.proposer.unconfirmed().is_some();
             return has_holds.then(|| self.supersede(here, first, Vec::new()));
         }
         if let Some(step) = self.avoid_move(here, first, Installs(&live)) {
@@ -108,17 +104,24 @@ impl Transaction {
     }
 
     /// Commits the group's own record once more.
-    pub(super) fn commit_again(
-        &mut self,
-        here: &mut Here<'_>,
-        first: &Request<'_>,
-        record: Vec<u8>,
-    ) -> Step {
+    fn commit_again(&mut self, here: &mut Here<'_>, first: &Request<'_>, record: Vec<u8>) -> Step {
         self.decided.0.push(self.proposer.register.ballot());
         self.proposer.group.replace_outcomes(self.decided.1.clone());
-        (self.renews, self.finishes) = (false, self.may_replace_record);
+        (self.renews, self.finishes) = (false, true);
         self.renewals = Some(Vec::new());
         self.commit_record(here, first, record)
+    }
+
+    /// Replaces an undecidable record that has nothing left to install with an empty one. The group then starts over.
+    pub(super) fn replace_undecidable(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
+        // The record may be this transaction's own.
+        if self.proposer.unconfirmed().is_some() {
+            return Step::Done(Outcome::Unknown);
+        }
+        // An owner takes a write over the record itself as proof that it was committed.
+        self.proposer.register.follow_denial(here.env);
+        self.renews = true;
+        self.commit_record(here, first, Vec::new())
     }
 
     /// Replaces an undecidable record with one that evicts its writes. That is right whether or not it was committed

@@ -1,10 +1,9 @@
 //! Runs a group of transactions on what the owners have reported, and makes their commit record.
 
-use super::unheld::Due;
 use super::{Transaction, moving};
 use crate::bytes::Reader;
 use crate::cluster::env::Best;
-use crate::cluster::message::{Installs, Items, WriteOp};
+use crate::cluster::message::{Installs, WriteOp};
 use crate::cluster::paxos::delegation::REQUEST_BYTES_MAX;
 use crate::cluster::paxos::deltas::delta_of;
 use crate::cluster::paxos::group::Outcomes;
@@ -27,10 +26,8 @@ impl Transaction {
             Ok(live) => live,
             Err(step) => return Some(step),
         };
-        match self.due_without_holds(here, first, Items(live.as_deref().unwrap_or_default())) {
-            Due::Nothing => {}
-            Due::AskForKeys => return None,
-            Due::Step(step) => return Some(step),
+        if self.proposer.register.survey().is_undecidable {
+            return Some(self.replace_undecidable(here, first));
         }
         if self.keys.is_torn(here) && !planted(Mutation::TearByClear) {
             return Some(Step::Pause);
@@ -211,12 +208,12 @@ impl Transaction {
         // Rule 6 is needless if each owner has granted all holds in one step.
         let is_one_step =
             self.promised_keys == 0 && keys.are_all_in(home) && keys.iter().all(Key::is_unanimous);
-        let is_one_moment = !self.takes_holds || keys.len() < 2 || is_one_step;
+        let is_one_moment = keys.len() < 2 || is_one_step;
         if !keys.has_writes() && !replaces_any && is_one_moment && !self.is_part() {
             return Some(Step::Unchanged(outcomes[0]));
         }
         let beginning = self.begin_record(here);
-        let record = self.keys.encode(here, ballot, self.takes_holds, beginning);
+        let record = self.keys.encode(here, ballot, true, beginning);
         self.proposer.group.set_events(self.keys.take_events());
         self.decided = (vec![ballot], outcomes);
         Some(self.commit_record(here, first, record))

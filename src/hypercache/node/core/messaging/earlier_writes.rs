@@ -8,7 +8,6 @@ use super::Messaging;
 use crate::clients::commit_order::{Ticket, unsent};
 use crate::clock::Version;
 use crate::cluster::NodeIx;
-use crate::cluster::protocol::ORDERED_MESSAGES;
 use crate::cluster::pubsub::{Inquiry, Oldest};
 use crate::node::core::peers::Replies;
 use crate::peers::UNSENT_PATH;
@@ -20,8 +19,7 @@ const PAUSE: Duration = Duration::from_millis(1);
 impl Messaging {
     /// Takes one round trip, unless another node has such messages. It waits for those for at most the peer timeout.
     pub(super) async fn follow_earlier_writes(self: &Rc<Self>, ticket: &Ticket) {
-        let is_spoken = self.env.view().all_speak(ORDERED_MESSAGES);
-        let Some((id, version)) = ticket.write().filter(|_| is_spoken) else {
+        let Some((id, version)) = ticket.write() else {
             return;
         };
         let Some((inquiry, mut cleared)) = unsent().inquiry(id) else {

@@ -15,7 +15,6 @@ use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
 use crate::hash::{CoreCount, CoreId};
 use crate::peers::address::PeerAddress;
-use crate::peers::bearer;
 use crate::peers::dialer::Dialer;
 use crate::peers::{OPERATIONS_PATH, RECEIVER, SENDER};
 use crate::runtime::Steering;
@@ -109,7 +108,6 @@ pub fn address_of(node: &Node) -> PeerAddress {
     PeerAddress {
         advertised: Arc::clone(&node.peer_address),
         observed: node.peer_ip,
-        gets_bearer: bearer::is_for_protocol(node.protocol),
     }
 }
 

@@ -36,7 +36,6 @@ use crate::clients::redis::RedisFormat;
 use crate::clients::redis::cluster::{CurrentMap, SlotMap};
 use crate::clock::UnixMs;
 use crate::cluster::coordinator::Lane;
-use crate::cluster::protocol::CLOSES_CLIENTS;
 use crate::hash::KeyHash;
 use crate::node::limits;
 use crate::node::messages::Event;
@@ -125,7 +124,7 @@ impl Serving {
         let (view, mut replies) = (self.env.view(), Replies::new());
         let body = Rc::<[u8]>::from(serde_json::json!(filter).to_string().into_bytes());
         for (ix, node) in view.nodes() {
-            if ix != view.me() && view.reachable(ix) && node.protocol >= CLOSES_CLIENTS {
+            if ix != view.me() && view.reachable(ix) {
                 let (peers, body, id) = (
                     Rc::clone(&self.peers),
                     Rc::clone(&body),

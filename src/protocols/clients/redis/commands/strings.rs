@@ -4,7 +4,6 @@ use std::borrow::Cow;
 
 use crate::clients::keyspace::keys::value_in;
 use crate::clients::redis::execution::effect::{Edit, read};
-use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::{Decision, Effect, Lookup, Translated};
 use crate::clients::redis::parser::{Args, integer};
 use crate::clients::redis::render::Reply;
@@ -222,7 +221,9 @@ pub fn msetnx<'a>(args: Args<'a>, moment: &Moment) -> Translated<'a> {
         len if len % 2 == 1 && args.from(3).step_by(2).all(|key| key == args.get(1)) => {
             setnx(args.without(len - 3), moment)
         }
-        _ => Err(hash_tag::refusal("MSETNX supports only one key or slot")),
+        _ => Err(Error::new(
+            "MSETNX takes only one key in a script that lists keys, or under HYPERCACHE_SCRIPTS=single-key",
+        )),
     }
 }
 

@@ -6,8 +6,6 @@ use std::sync::Arc;
 use crate::auth::Scope;
 use crate::clients::job::IfOverBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
-use crate::clients::redis::execution::hash_tag;
-use crate::clients::redis::execution::hash_tag::Span;
 use crate::clients::redis::execution::job;
 use crate::clients::redis::execution::plan::Plan;
 use crate::clients::redis::execution::plan::{Seen, Work};
@@ -19,9 +17,7 @@ use crate::clients::redis::reply::OK;
 use crate::clients::redis::reply::{Error, push_no_array};
 use crate::clients::redis::time::Moment;
 use crate::clients::update;
-use crate::namespace;
 use crate::telemetry::latency::Operation;
-use crate::telemetry::refusals::Refusal;
 
 /// MULTI
 pub fn multi(call: Call<'_, '_>) -> Called {
@@ -49,7 +45,6 @@ pub fn exec(call: Call<'_, '_>) -> Called {
     if !queue.scopes.is_empty() && session.refuses_while_loading(call.context, call.pipeline) {
         return Ok(None);
     }
-    let spans_slots = watched.iter().any(|it| it.spans_slots);
     let versions = watched.into_iter().map(|watched| {
         let seen = (*watched.seen.get())?;
         Some((watched.key, seen))
@@ -67,9 +62,7 @@ pub fn exec(call: Call<'_, '_>) -> Called {
     }
     call.pipeline.responses.is_for_lone_request = false;
     let out = &mut call.pipeline.responses.bytes;
-    // Its requests were queued by the rules of its WATCH.
-    let mut moment = Moment::of(call.context);
-    moment.spans_slots |= spans_slots;
+    let moment = Moment::of(call.context);
     let mut exec = Exec::new(queue.requests, watched, call.table, moment, out);
     exec.publisher = Publisher::of(call.context.caller);
     exec.reads = session.script_reads();
@@ -95,19 +88,7 @@ pub fn watch(call: Call<'_, '_>) -> Called {
         return Err(Error::new("WATCH inside MULTI is not allowed"));
     }
     let watched = &call.session.watched;
-    let all = || {
-        watched
-            .iter()
-            .map(|it| &*it.key)
-            .chain(keys.iter().map(|it| &**it))
-    };
-    let is_one_key = keys.len() == 1 && watched.iter().all(|it| *it.key == *keys[0]);
-    if !is_one_key && Span::of(all().map(|key| namespace::split(key).1), &call.moment()).is_none() {
-        return Err(
-            hash_tag::refusal("WATCH supports only one key or slot").refused(Refusal::WatchedKeys)
-        );
-    }
-    call.check_keys(all().count())?;
+    call.check_keys(watched.len() + keys.len())?;
     let (moment, resp) = (call.moment(), call.session.resp);
     // Watching a key again keeps the version seen first.
     let mut known: HashSet<&[u8]> = watched.iter().map(|it| &*it.key).collect();
@@ -115,7 +96,6 @@ pub fn watch(call: Call<'_, '_>) -> Called {
     let new = Vec::from_iter(new.map(|key| Watched {
         key: (&**key).into(),
         seen: Seen::default(),
-        spans_slots: moment.spans_slots,
     }));
 
     let plan = |it: &Watched| {

@@ -7,7 +7,6 @@ use std::sync::{Arc, Weak};
 
 use super::admission::JobMemory;
 use super::command::Command as Row;
-use super::hash_tag::Span;
 use super::plan::{Plan, Work};
 use super::procedure::{
     Extent, Item, Items, Keys, Keyspace, Procedure, Running, Visit, working_bytes,
@@ -24,7 +23,7 @@ use crate::clients::redis::render::over_budget;
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::{self};
-use crate::clock::{UnixMs, Version};
+use crate::clock::UnixMs;
 use crate::commands::change::{Decide, Made, Present};
 use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::namespace::Namespace;
@@ -41,8 +40,9 @@ const FIRST_READS: usize = 8;
 /// Runs a command on the cluster.
 pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
     let keys = call.command.concerns(call.args).count();
-    let (command, table, slot) = (call.command, call.table, span_of(call));
-    if slot.is_none() {
+    let (command, table) = (call.command, call.table);
+    let is_transaction = command.writes() && slot::keys_of(command, call.args).is_some();
+    if !is_transaction {
         call.check_keys(keys)?;
     }
     let (database, resp, moment) = (call.session.database, call.session.resp, call.moment());
@@ -60,14 +60,13 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
         .and_then(|it| it.requests.working_memory.as_ref());
     let has_turn = of_exec.is_some_and(|it| it.has_turn());
     let args = Arc::new(OwnedArgs::new(call.args));
-    let copies = if slot.is_some() { 3 } else { 1 };
+    let copies = if is_transaction { 3 } else { 1 };
     let weight = copies * call.args.held() + keys * ITEM_BYTES;
     job(operation, weight, async move |steps| {
         let working_memory = (!has_turn).then(|| JobMemory::new(steps));
-        if let Some(span) = slot {
+        if is_transaction {
             let commit = async |moment, memory, steps: &mut Steps<'_>| {
                 slot::run(
-                    span,
                     (command, args.get()),
                     (database, resp),
                     (table, moment),
@@ -76,10 +75,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
                 )
                 .await
             };
-            let (may_refer, memory) = (
-                command.moves_item() && moment.spans_slots,
-                working_memory.as_ref(),
-            );
+            let (may_refer, memory) = (command.moves_item(), working_memory.as_ref());
             let mut reply = in_slot(
                 &commit,
                 Moment {
@@ -102,13 +98,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
                     reply = copied;
                 }
             }
-            match reply {
-                // Beside release 0.11.0, an item that no record can take moves in steps.
-                Err(error) if error.is_too_large() && command.moves_item() && !may_refer => {}
-                reply => {
-                    return reply.map(|it| steps.pipeline.responses.bytes.extend_from_slice(&it));
-                }
-            }
+            return reply.map(|it| steps.pipeline.responses.bytes.extend_from_slice(&it));
         }
         let copied_bytes_max = match command.moves_item() {
             true => moment.moved_bytes_max(),
@@ -125,7 +115,6 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
             read_bytes_max: copied_bytes_max,
             sources: Vec::new(),
             is_outdated: false,
-            has_written: false,
         };
         let mut attempts = 1;
         let reply = loop {
@@ -136,14 +125,13 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
                 database: Some(database),
                 copied_bytes_max,
                 event,
-                written: None,
                 keyspace: &mut cluster,
             };
             let reply = procedure(keys).await;
             if !std::mem::take(&mut cluster.is_outdated) || attempts == ATTEMPTS_MAX {
                 break reply?;
             }
-            // The invalidation has undone the steps so far, so the command comes after it.
+            // Nothing is written yet, so the command comes after the invalidation.
             attempts += 1;
             cluster.sources.clear();
             (cluster.read_bytes, cluster.working_bytes) = (0, 0);
@@ -156,12 +144,6 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
         }
         Ok(())
     })
-}
-
-/// `None` unless a command commits as one transaction.
-fn span_of(call: &Call<'_, '_>) -> Option<Span> {
-    call.command.writes().then_some(())?;
-    Span::of(slot::keys_of(call.command, call.args)?, &call.moment())
 }
 
 /// A transaction cannot wait once it sees its keys. If it finds no working memory then, or another node computes
@@ -202,27 +184,9 @@ struct OnCluster<'a, 's> {
     sources: Vec<Arc<Source>>,
     /// Whether a change was refused because one of them has been invalidated.
     is_outdated: bool,
-    has_written: bool,
 }
 
 impl Keyspace for OnCluster<'_, '_> {
-    fn working_memory(&self) -> Weak<JobMemory> {
-        (self.working_memory.as_ref()).map_or_else(Weak::new, Arc::downgrade)
-    }
-
-    fn reserve(&mut self, bytes: usize) -> Boxed<'_, ()> {
-        Box::pin(async move {
-            if let Some(memory) = &self.working_memory {
-                memory.cover(bytes, self.steps).await;
-            }
-        })
-    }
-
-    fn add_source(&mut self, key: &[u8], item: Present<'_>) {
-        let key = self.database.stored(key);
-        (self.sources).push(Source::new(&key, item.version, item.attributes));
-    }
-
     fn run<'a>(
         &'a mut self,
         command: &'static Row,
@@ -273,7 +237,9 @@ impl Keyspace for OnCluster<'_, '_> {
                     _ => 0,
                 });
                 self.working_bytes += needs.sum::<usize>();
-                self.reserve(self.working_bytes).await;
+                if let Some(memory) = &self.working_memory {
+                    memory.cover(self.working_bytes, self.steps).await;
+                }
             }
             let bytes_max = self.read_bytes_max;
             let too_large = || {
@@ -343,39 +309,25 @@ impl Keyspace for OnCluster<'_, '_> {
         key: &'a [u8],
         database: Option<Namespace>,
         change: Arc<dyn Decide>,
-    ) -> Boxed<'a, Result<Option<Version>, Error>> {
+    ) -> Boxed<'a, Result<(), Error>> {
         Box::pin(async move {
             match keys::stored(&database.unwrap_or(self.database), key) {
                 Ok(key) => {
                     let change = GuardedChange::new(change, &self.sources);
-                    // Data that has left its source must not wait for other requests.
-                    let asked = match self.has_written {
-                        false => update::ahead::ask(&key, &change, self.steps).await?,
-                        true => {
-                            update::ahead::ask_now(&key, Arc::clone(&change) as _, self.steps).await
-                        }
-                    };
+                    let asked = update::ahead::ask(&key, &change, self.steps).await?;
                     let outcome = self.steps.outcome(asked);
-                    self.has_written |= !matches!(outcome, Outcome::Unmet { .. });
-                    match outcome {
-                        Outcome::Stored(version) => {
-                            self.sources.push(change.source(&key, version));
-                            return Ok(Some(version));
-                        }
-                        Outcome::Unmet { .. } if change.was_outdated() => {
-                            self.is_outdated = true;
-                            return Err(Error::new(
-                                "the source was invalidated while the command ran",
-                            ));
-                        }
-                        _ => {}
+                    if matches!(outcome, Outcome::Unmet { .. }) && change.was_outdated() {
+                        self.is_outdated = true;
+                        return Err(Error::new(
+                            "the source was invalidated while the command ran",
+                        ));
                     }
-                    Error::of(&outcome, false).map_or(Ok(None), Err)
+                    Error::of(&outcome, false).map_or(Ok(()), Err)
                 }
                 // A key that cannot exist is missing, and takes no value.
                 Err(error) => match change.decide(None, UnixMs::default()) {
                     Ok(Made { value: Some(_), .. }) => Err(error.into()),
-                    _ => Ok(None),
+                    _ => Ok(()),
                 },
             }
         })

@@ -26,13 +26,16 @@ pub enum Delegated {
     Slot = 3,
 }
 
-/// The positions are sent.
+/// The positions are sent. Release 0.12.0 sends the last for `multi-key`.
 const SCRIPTS: [Scripts; 4] = [
     Scripts::Off,
     Scripts::SingleKey,
     Scripts::Auto,
-    Scripts::MultiKey,
+    Scripts::Auto,
 ];
+
+/// Without this flag, release 0.12.0 would keep the request to the keys of one slot.
+const SPANS_SLOTS: u8 = 2;
 
 /// Begins a request. The owner runs it under this node's settings and clock.
 pub fn begin(out: &mut Vec<u8>, kind: Delegated, resp: Resp, moment: &Moment) {
@@ -44,9 +47,7 @@ pub fn begin(out: &mut Vec<u8>, kind: Delegated, resp: Resp, moment: &Moment) {
         kind as u8,
         (resp == Resp::V3).into(),
         scripts as u8,
-        u8::from(moment.has_looked)
-            | u8::from(moment.spans_slots) << 1
-            | u8::from(moment.may_refer) << 2,
+        u8::from(moment.has_looked) | SPANS_SLOTS | u8::from(moment.may_refer) << 2,
     ]);
     let cpu_micros = match moment.script_cpu_limit {
         ScriptCpuLimit::Auto => u64::MAX,
@@ -81,7 +82,6 @@ pub fn read_beginning(reader: &mut Reader<'_>) -> Result<(u8, Resp, Moment), Mal
         has_looked: flags & 1 != 0,
         is_retry: false,
         may_refer: flags & 4 != 0,
-        spans_slots: flags & 2 != 0,
         multi: Multi::Atomic,
     };
     let resp = if is_resp3 == 0 { Resp::V2 } else { Resp::V3 };

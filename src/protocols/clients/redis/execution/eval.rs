@@ -18,15 +18,14 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::listing::Sample;
 use super::script::{
-    FurtherKeys, Invocation, Place, Request, Restart, Source, attempt, check_enabled,
-    declared_keys, fetch, fresh_seed, further_keys, incremental, no_script, parse, publish,
-    publish_job, script_key, store,
+    Invocation, Place, Request, Restart, Source, check_enabled, declared_keys, fetch, fresh_seed,
+    incremental, names_only_declared_keys, no_script, parse, publish, publish_job, script_key,
+    store,
 };
 use super::transaction::{WaitingScript, slot};
 use super::{Call, Called, Command as Row, Job, Steps, Table};
 
 use crate::clients::keyspace::keys;
-use crate::clients::redis::execution::hash_tag::Span;
 use crate::clients::redis::lua::HASH_DIGITS;
 use crate::clients::redis::lua::{self, Script};
 use crate::clients::redis::messaging::channels::Publisher;
@@ -180,29 +179,21 @@ async fn go_on(
     }
     if restart == Restart::Later {
         invocation = Arc::new(invocation.again());
-        let Some(wider) = Box::pin(run_later(&invocation, place, steps)).await? else {
+        if !Box::pin(run_later(&invocation, place, steps)).await? {
             publish(invocation.take_messages(), invocation.take_ticket(), steps).await;
             return Ok(());
-        };
-        restart = wider;
+        }
     }
-    // All are boxed, or a script on one key would pay for their size.
-    if restart == Restart::OnSeveralKeys
-        && let Some(messages) =
-            Box::pin(attempt::run(Arc::clone(&invocation), place.database, steps)).await?
-    {
-        publish(messages, None, steps).await;
-        return Ok(());
-    }
+    // It is boxed, or a script on one key would pay for its size.
     Box::pin(incremental::run(invocation, place, steps)).await
 }
 
-/// Runs a script that was put off, on its first key or in its slot. The result says how it goes on if it needs more.
+/// Runs a script that was put off, on its first key or in its slot. Returns whether it has to run incrementally instead.
 async fn run_later(
     invocation: &Arc<Invocation>,
     place: Place,
     steps: &mut Steps<'_>,
-) -> Result<Option<Restart>, Error> {
+) -> Result<bool, Error> {
     // An earlier request may have been put off too.
     steps.wait_for_turn().await;
     steps.wait(lua::wait_to_run()).await;
@@ -211,10 +202,11 @@ async fn run_later(
         Some(key) => queued::write(&key, invocation, steps).await,
         None => invocation.run_without_keys_in_job(steps).await?,
     }
-    match invocation.restart() {
-        Some(Restart::InSlot) => slot::run_script(invocation, place.database, steps).await,
-        restart => Ok(restart),
-    }
+    let restart = match invocation.restart() {
+        Some(Restart::InSlot) => slot::run_script(invocation, place.database, steps).await?,
+        restart => restart,
+    };
+    Ok(restart.is_some())
 }
 
 impl ToRun {
@@ -245,11 +237,9 @@ impl ToRun {
 
     /// Whether it declares several keys that can be committed together. It most likely uses them.
     fn declares_several_keys(&self) -> bool {
-        let is_one_slot =
-            |keys: Args<'_>| keys.len() > 1 && Span::of(keys.from(0), &self.moment).is_some();
         self.place.is_some()
             && self.moment.scripts != Scripts::SingleKey
-            && declared_keys(self.args.get()).is_ok_and(is_one_slot)
+            && declared_keys(self.args.get()).is_ok_and(|keys| keys.len() > 1)
     }
 
     /// Estimated memory use: the request, plus a value built from it.
@@ -324,8 +314,7 @@ impl ToRun {
     /// Whether it is a request on one key that need not wait for requests on others.
     fn may_queue(&self, script: &Script, call: &Call<'_, '_>) -> bool {
         let has_one_key = |keys: Args<'_>| {
-            keys.len() == 1
-                && further_keys(script, keys.get(0), &self.moment, self.table) == FurtherKeys::None
+            keys.len() == 1 && names_only_declared_keys(script, &self.moment, self.table)
         };
         (self.order == ScriptOrder::Key || !call.pipeline.is_waiting())
             && !self.reads.is_enabled()
@@ -386,13 +375,8 @@ impl ToRun {
         let declared = declared_keys(call.args).ok()?;
         let keys = call.hashes(declared.from(0))?;
 
-        match further_keys(script, declared.get(0), &self.moment, self.table) {
-            _ if self.reads.is_enabled() => None,
-
-            FurtherKeys::None => Some(Footprint::Keys(keys, Access::Write)),
-            FurtherKeys::InSlot if self.key.is_some() => Some(Footprint::Partition(keys)),
-            FurtherKeys::InSlot | FurtherKeys::Any => None,
-        }
+        let is_known = names_only_declared_keys(script, &self.moment, self.table);
+        (is_known && !self.reads.is_enabled()).then_some(Footprint::Keys(keys, Access::Write))
     }
 
     /// Whether it waits for other requests, and may share a commit with the scripts among them.

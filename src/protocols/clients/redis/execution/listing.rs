@@ -19,7 +19,6 @@ use crate::clients::job::Awaited;
 use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::keyspace::scan::{self, Goal, Matches, is_in};
 use crate::clients::redis::reply::{Error, Resp, push_array, push_bulk, push_integer, push_null};
-use crate::cluster::protocol::is_cursor_of_all_versions;
 use crate::cluster::{Coordinator, View};
 use crate::commands::Consistency;
 use crate::hash::{CoreCount, CoreId, PARTITION_COUNT, PartitionId};
@@ -215,23 +214,7 @@ impl Listing {
         if self.next >= Position::END {
             return Ok(None);
         }
-        let keys = self.advance(steps).await?;
-        self.advance_to_cursor(keys, steps).await.map(Some)
-    }
-
-    /// Adds to `keys` until a client may get the position as its cursor.
-    async fn advance_to_cursor(
-        &mut self,
-        mut keys: Vec<Box<[u8]>>,
-        steps: &mut Steps<'_>,
-    ) -> Result<Vec<Box<[u8]>>, Error> {
-        while !is_cursor_of_all_versions(self.next) {
-            if keys.len() > scan::MATCHES_MAX {
-                return Err(Error::new("there are too many keys to list them"));
-            }
-            keys.append(&mut self.advance(steps).await?);
-        }
-        Ok(keys)
+        self.advance(steps).await.map(Some)
     }
 
     /// In a small database, leaves out the further partitions in which no node has a key of it.
@@ -269,7 +252,6 @@ impl Listing {
             keys.append(&mut self.search(steps).await?);
             keys.sort();
         }
-        let keys = self.advance_to_cursor(keys, steps).await?;
         push_page(&mut steps.pipeline.responses.bytes, self.next, &keys);
         Ok(())
     }

@@ -29,7 +29,7 @@
 //! | [`command`] | what a row says about a command |
 //! | [`effect`] | what the function of a command on a key returns |
 //! | [`long_reply`] | a reply that is written in pieces |
-//! | [`hash_tag`] | which keys commit together |
+//! | [`hash_tag`] | which keys share a partition |
 //! | [`mod@job`] | a request of several steps |
 //!
 //! Most requests map to one internal command and run immediately. The rest run as a [`Job`].

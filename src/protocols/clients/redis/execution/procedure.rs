@@ -3,7 +3,6 @@
 //! Such a function is a series of reads and changes. Each is atomic, but the series is not. It runs as a
 //! job on the cluster, or on the drafts of a script, where it never waits.
 
-use super::admission::JobMemory;
 use super::command::Command as Row;
 use super::{Decision, Lookup};
 use crate::budget::working;
@@ -22,8 +21,7 @@ use crate::store::{Attributes, ValueView};
 use crate::telemetry::refusals::Refusal;
 use std::fmt;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 /// The function of such a command.
 pub type Procedure = fn(Keys<'_>) -> Running<'_>;
@@ -66,8 +64,6 @@ pub enum Needs {
     /// It looks only at the version and the size, so a large value stays with its owners.
     Stub,
     Value,
-    /// It copies the value, which takes working memory.
-    Copy,
 }
 
 /// The members of a set or a sorted set that have these names, as a flat value in their own order, and how
@@ -200,18 +196,6 @@ pub type Visit<'a> = &'a mut dyn FnMut(&[u8], Option<Present<'_>>) -> Result<(),
 
 /// Where a [`Procedure`] finds its keys.
 pub(super) trait Keyspace {
-    fn working_memory(&self) -> Weak<JobMemory> {
-        Weak::new()
-    }
-
-    /// Waits until it has so much of that.
-    fn reserve(&mut self, _bytes: usize) -> Boxed<'_, ()> {
-        Box::pin(async {})
-    }
-
-    /// See [`Keys::add_source`].
-    fn add_source(&mut self, _key: &[u8], _item: Present<'_>) {}
-
     fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>, extent: Extent<'a>) -> Boxed<'a, Items>;
 
     /// Reads strings that need not all fit at once.
@@ -230,13 +214,13 @@ pub(super) trait Keyspace {
         resp: Resp,
     ) -> Running<'a>;
 
-    /// `database` is `None` for the selected one. Returns the version of the write, if that is committed.
+    /// `database` is `None` for the selected one.
     fn change<'a>(
         &'a mut self,
         key: &'a [u8],
         database: Option<Namespace>,
         change: Arc<dyn Decide>,
-    ) -> Boxed<'a, Result<Option<Version>, Error>>;
+    ) -> Boxed<'a, Result<(), Error>>;
 }
 
 /// A [`Procedure`]'s request, and its access to the keys.
@@ -247,8 +231,6 @@ pub struct Keys<'a> {
     /// The selected database. A script does not know it, and cannot reach another.
     pub database: Option<Namespace>,
     pub copied_bytes_max: usize,
-    /// The version that the last change has committed.
-    pub written: Option<Version>,
     /// That of the command's row.
     pub(super) event: Option<Event>,
     pub(super) keyspace: &'a mut dyn Keyspace,
@@ -257,11 +239,6 @@ pub struct Keys<'a> {
 impl<'a> Keys<'a> {
     pub fn args(&self) -> Args<'a> {
         self.args.get()
-    }
-
-    /// Has the command start over if this copy of a key is invalidated, as reads and writes do by themselves.
-    pub fn add_source(&mut self, argument: usize, copy: &Item) {
-        (self.keyspace).add_source(self.args.get().get(argument), copy.present());
     }
 
     /// Reads the keys in these arguments, each on its own.
@@ -325,8 +302,6 @@ impl<'a> Keys<'a> {
         let change = Arc::new(OneChange {
             decide,
             needs,
-            memory: self.keyspace.working_memory(),
-            is_retry: AtomicBool::new(false),
             args: Arc::clone(self.args),
             moment: self.moment,
             resp: self.resp,
@@ -334,17 +309,10 @@ impl<'a> Keys<'a> {
             result: Shared::default(),
         });
         let Key { argument, database } = key.into();
-        loop {
-            let (key, decides) = (self.args().get(argument), Arc::clone(&change));
-            self.written = self.keyspace.change(key, database, decides).await?;
-            if let Some(result) = change.result.get().take() {
-                return result;
-            }
-            let lacking = change.memory.upgrade().and_then(|it| *it.lacking.get());
-            let bytes = lacking.ok_or_else(|| Error::new("the change was not decided"))?;
-            self.keyspace.reserve(bytes).await;
-            change.is_retry.store(true, Relaxed);
-        }
+        let (key, decides) = (self.args().get(argument), Arc::clone(&change));
+        self.keyspace.change(key, database, decides).await?;
+        let result = change.result.get().take();
+        result.unwrap_or_else(|| Err(Error::new("the change was not decided")))
     }
 }
 
@@ -360,8 +328,6 @@ pub async fn undo<T>(error: Error, restore: impl Future<Output = Result<T, Error
 struct OneChange<F, T> {
     decide: F,
     needs: Needs,
-    memory: Weak<JobMemory>,
-    is_retry: AtomicBool,
     args: Arc<OwnedArgs>,
     moment: Moment,
     resp: Resp,
@@ -386,19 +352,11 @@ where
             elements: !takes_stub,
             parts: takes_stub,
             stub: takes_stub,
-            is_retry: self.is_retry.load(Relaxed),
             ..Inputs::ALL
         }
     }
 
     fn decide(&self, present: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
-        if let (Needs::Copy, Some(item)) = (self.needs, present)
-            && item.size() <= self.moment.moved_bytes_max()
-            && (self.memory.upgrade()).is_some_and(|it| !it.try_cover(working_bytes(item)))
-        {
-            *self.result.get() = None;
-            return Err(Unchanged::Unmet);
-        }
         let lookup = Lookup {
             args: self.args.get(),
             present,

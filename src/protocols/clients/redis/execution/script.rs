@@ -4,10 +4,10 @@
 //! |---|---|
 //! | [`invocation`] | a script with its arguments, as a change of its first key |
 //! | [`host`] | the commands that it calls, on drafts of its keys |
-//! | [`attempt`] | commits a script key by key: the steps of an incremental one, and any beside release 0.11.0 |
 //! | [`incremental`] | runs a script that lists keys, in steps |
-//! | [`read_set`] | the keys that these two have read, and their deletes |
-//! | [`index`] | their changes of collections that they have not read |
+//! | [`attempt`] | commits one of those steps, key by key |
+//! | [`read_set`] | the keys that a script has read, and its deletes |
+//! | [`index`] | an incremental script's changes of collections that it has not read |
 //! | [`read_ahead`] | predicts the keys of a script in a slot |
 //! | [`named_keys`] | the keys that a script can use, by its text |
 //! | [`recent`] | the scripts that a connection need not look up again |
@@ -16,7 +16,7 @@
 //! from SCRIPT LOAD is protected from eviction. Those from EVAL evict each other within a quota, as
 //! in Redis: programs that generate scripts would fill any memory. Both outlive FLUSHALL.
 
-pub(super) mod attempt;
+mod attempt;
 mod host;
 pub(super) mod incremental;
 mod index;
@@ -35,10 +35,9 @@ pub use invocation::{Invocation, Request, fresh_seed};
 pub use read_set::{ReadSet, STAND_IN};
 pub use recent::Recent;
 
-use super::command::Run;
 pub use super::command::Source;
 use super::listing::Sample;
-use super::{Command as Row, Job, Steps, Table, hash_tag};
+use super::{Job, Steps, Table};
 use crate::clients::commit_order::Ticket;
 use crate::clients::keyspace::keys::value_in;
 use crate::clients::redis::lua::{self, NamedKeys, Script};
@@ -51,7 +50,6 @@ use crate::commands::schedule::{Access, Footprint};
 use crate::commands::{Action, Command, Condition, Consistency, Outcome};
 use crate::namespace::Namespace;
 use crate::settings::Scripts;
-use crate::slot;
 use crate::telemetry::latency::Operation;
 use crate::telemetry::refusals::Refusal;
 
@@ -73,7 +71,7 @@ pub fn check_enabled(moment: &Moment) -> Result<(), Error> {
             "scripts are turned off on this server; see HYPERCACHE_SCRIPTS",
         )
         .refused(Refusal::ScriptsOff)),
-        Scripts::SingleKey | Scripts::Auto | Scripts::MultiKey => Ok(()),
+        Scripts::SingleKey | Scripts::Auto => Ok(()),
     }
 }
 
@@ -103,34 +101,9 @@ pub fn declared_keys(args: Args<'_>) -> Result<Args<'_>, Error> {
     }
 }
 
-/// Whether a request runs a script that may write several of its declared keys.
-pub fn may_span_keys(command: &Row, args: Args<'_>, moment: &Moment) -> bool {
-    !moment.spans_slots
-        && moment.scripts == Scripts::MultiKey
-        && matches!(command.run, Run::Script(_))
-        && declared_keys(args).is_ok_and(|keys| keys.len() > 1)
-}
-
-/// The keys that a script can use besides the declared ones.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum FurtherKeys {
-    None,
-    /// Those in the slot of its first key.
-    InSlot,
-    Any,
-}
-
-/// Which keys a script can use, as far as its text, its `first` key and the settings tell.
-pub fn further_keys(script: &Script, first: &[u8], moment: &Moment, table: &Table) -> FurtherKeys {
-    let has_tag = || hash_tag::is_enabled() && slot::hash_tag(first).is_some();
-    match (moment.scripts, named_keys::of(script, table)) {
-        (Scripts::Off | Scripts::SingleKey, _) | (_, NamedKeys::Declared) => FurtherKeys::None,
-        _ if moment.spans_slots => FurtherKeys::Any,
-        (Scripts::Auto, NamedKeys::Computed) if has_tag() => FurtherKeys::InSlot,
-        (Scripts::Auto, NamedKeys::Read) if hash_tag::is_enabled() => FurtherKeys::InSlot,
-        (Scripts::Auto, NamedKeys::Read) => FurtherKeys::None,
-        (Scripts::Auto | Scripts::MultiKey, _) => FurtherKeys::Any,
-    }
+/// Whether a script can use only its declared keys, as far as its text and the settings tell.
+pub fn names_only_declared_keys(script: &Script, moment: &Moment, table: &Table) -> bool {
+    moment.scripts != Scripts::Auto || named_keys::of(script, table) == NamedKeys::Declared
 }
 
 /// Whether this core knows that a script uses only its declared keys.
@@ -139,7 +112,7 @@ pub fn uses_declared_keys(source: Source<'_>, moment: &Moment, table: &Table) ->
         Source::Text(text) => parse(text, moment).ok(),
         Source::Hash(hash) => lua::compiled(hash),
     };
-    script.is_some_and(|script| further_keys(&script, &[], moment, table) == FurtherKeys::None)
+    script.is_some_and(|script| names_only_declared_keys(&script, moment, table))
 }
 
 /// Whether a script's text names a command that works on parts of a string. That decides only what

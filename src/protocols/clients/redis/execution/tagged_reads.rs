@@ -39,7 +39,6 @@ fn needs_job_on(tag: &[u8], call: &Call<'_, '_>) -> bool {
     };
     let stored = call.session.stored(keys.get(0));
     !(hash_tag::is_enabled() && stored.is_ok_and(|key| is_here(&key)))
-        && moment.spans_slots
         && moment.multi == Multi::Atomic
         && call.session.exec.is_none()
         && keys.len() <= KEYS_MAX

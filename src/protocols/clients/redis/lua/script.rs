@@ -16,14 +16,10 @@ pub type Hash = [u8; HASH_DIGITS];
 /// Makes the inputs local variables, so that no run writes a global. It adds no line.
 const DECLARATION: &[u8] = b"local KEYS, ARGV = ...; ";
 
-/// The keys that a script's commands can name, from the fewest to the most.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// The keys that a script's commands can name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NamedKeys {
     Declared,
-    /// Also others, but only in commands that read them.
-    Read,
-    /// The same, and no command is given a declared key as it is.
-    Computed,
     Any,
 }
 

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use crate::clients::update::Shared;
 use crate::clients::update::ahead::RunAhead;
 use crate::clock::{UnixMs, Version};
 use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use crate::store::{Attributes, Fate, Shard};
 
-/// An item that a step has read, or taken data from.
+/// An item that a step has read.
 #[derive(Debug)]
 pub struct Source {
     /// In stored form.
@@ -42,8 +41,6 @@ pub struct GuardedChange {
     change: Arc<dyn Decide>,
     sources: Vec<Arc<Source>>,
     was_outdated: AtomicBool,
-    /// The version and the attributes of the item that it has changed, unless another node has decided.
-    base: Shared<Option<(Version, Vec<u8>)>>,
 }
 
 impl GuardedChange {
@@ -52,19 +49,11 @@ impl GuardedChange {
             change,
             sources: sources.to_vec(),
             was_outdated: AtomicBool::default(),
-            base: Shared::default(),
         })
     }
 
     pub fn was_outdated(&self) -> bool {
         self.was_outdated.load(Relaxed)
-    }
-
-    /// The source for later steps, once the change is stored under `version`. The data is as old as the item
-    /// that it was taken from: `version` may be above an invalidation that this node had yet to hear of.
-    pub fn source(&self, key: &[u8], version: Version) -> Arc<Source> {
-        let (version, attributes) = self.base.get().take().unwrap_or((version, Vec::new()));
-        Source::new(key, version, Attributes::of(&attributes))
     }
 }
 
@@ -78,7 +67,6 @@ impl Decide for GuardedChange {
         present: Option<Present<'_>>,
         now: UnixMs,
     ) -> Result<Made<'static>, Unchanged> {
-        *self.base.get() = present.map(|it| (it.version, it.attributes.bytes().to_vec()));
         self.change.decide(present, now)
     }
 
@@ -110,7 +98,6 @@ impl Decide for GuardedChange {
     }
 
     fn adopt(&self, report: &[u8]) -> Result<(), Unchanged> {
-        *self.base.get() = None;
         self.change.adopt(report)
     }
 }
@@ -131,20 +118,10 @@ mod tests {
     }
 
     #[test]
-    fn data_taken_under_a_version_above_an_unknown_clear_is_still_cleared() {
-        let [pushed, cleared, popped] = [1, 2, 3].map(|ms| Version::ZERO.later(ms));
-        let pop = GuardedChange::new(Arc::new(Delete), &[]);
-        let list = Present {
-            version: pushed,
-            origin: None,
-            value: b"old",
-            rope: None,
-            base: None,
-            attributes: Attributes::NONE,
-            expires_at: None,
-        };
-        assert!(pop.decide(Some(list), UnixMs(0)).is_ok());
-        let push = GuardedChange::new(Arc::new(Delete), &[pop.source(b"a", popped)]);
+    fn a_change_is_outdated_once_its_source_is_cleared() {
+        let [stored, cleared] = [1, 2].map(|ms| Version::ZERO.later(ms));
+        let source = Source::new(b"a", stored, Attributes::NONE);
+        let change = GuardedChange::new(Arc::new(Delete), &[source]);
         let mut shard = Shard::new(ShardConfig {
             cores: CoreCount::ONE,
             core: CoreId::new(0),
@@ -156,8 +133,8 @@ mod tests {
             eviction: EvictionPolicy::Sieve,
         })
         .unwrap();
-        assert!(!push.is_outdated(&shard));
+        assert!(!change.is_outdated(&shard));
         shard.clear(cleared, UnixMs(0));
-        assert!(push.is_outdated(&shard));
+        assert!(change.is_outdated(&shard));
     }
 }

@@ -9,7 +9,6 @@ use crate::clients::redis::execution::procedure::{
 use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;
-use crate::clock::Version;
 use crate::commands::change::Decide;
 use crate::namespace::Namespace;
 use std::future::ready;
@@ -88,8 +87,8 @@ impl Keyspace for &mut dyn Drafts<'_> {
         key: &'a [u8],
         _: Option<Namespace>,
         change: Arc<dyn Decide>,
-    ) -> Boxed<'a, Result<Option<Version>, Error>> {
-        Box::pin(async move { self.draft(key)?.change(&*change).map(|()| None) })
+    ) -> Boxed<'a, Result<(), Error>> {
+        Box::pin(async move { self.draft(key)?.change(&*change) })
     }
 }
 
@@ -133,7 +132,6 @@ pub fn run_on(
         database: None,
         copied_bytes_max: moment.work_bytes_max(),
         event: command.event,
-        written: None,
         keyspace: &mut drafts,
     });
     match (running.as_mut()).poll(&mut task::Context::from_waker(Waker::noop())) {

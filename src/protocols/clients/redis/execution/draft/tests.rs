@@ -18,7 +18,6 @@ fn draft_of(item: Option<&Made<'static>>) -> Draft<'static> {
         scripts: Scripts::SingleKey,
         script_cpu_limit: ScriptCpuLimit::Auto,
         has_looked: false,
-        spans_slots: true,
         multi: crate::settings::Multi::Atomic,
         is_retry: false,
         may_refer: false,

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::index::{self, IndexUpdate};
+use super::index;
+use super::read_ahead;
 use super::read_set::{DELETES_AT_ONCE, Name, ReadSet, STAND_IN};
-use super::{FurtherKeys, further_keys, read_ahead};
 use crate::auth::Scope;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::command::InScripts;
@@ -13,9 +13,8 @@ use crate::clients::redis::execution::draft::BeforeScript;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::draft::Drafts;
 use crate::clients::redis::execution::hash_tag;
-use crate::clients::redis::execution::hash_tag::Span;
 use crate::clients::redis::execution::{Command, Table};
-use crate::clients::redis::lua::{self, Host, Script};
+use crate::clients::redis::lua::{self, Host};
 use crate::clients::redis::messaging::channels::{self, Publisher};
 use crate::clients::redis::messaging::script_reads::ScriptReads;
 use crate::clients::redis::messaging::script_reads::{Fingerprint, KeyUse};
@@ -35,9 +34,6 @@ const KEYLESS_BYTES: usize = 256;
 /// What the delete of a key without a draft is charged, besides the key.
 const DELETE_BYTES: usize = 64;
 
-/// A script that deletes more keys without reading them runs incrementally.
-const DELETES_MAX: usize = 5000;
-
 /// A script in a slot reads ahead once it has so many keys, and then as many again.
 const READ_AHEAD_FROM: usize = 8;
 
@@ -53,21 +49,21 @@ const TIME_LEAD_MICROS_MAX: u64 = 10_000_000;
 pub enum Reach<'a> {
     FirstKey,
     /// Keys that commit together. It guesses those that are not known yet.
-    Slot(&'a ReadSet, Span),
-    /// It takes other keys for missing, and for present if it only deletes them.
-    Guessing(&'a ReadSet),
+    Slot(&'a ReadSet),
+    /// It finds the keys that an incremental script will delete. It takes other keys for missing, and for present if it
+    /// only deletes them.
+    Preview(&'a ReadSet),
     /// It pauses for other keys. The reply is that of the request for which it has paused.
     Incremental(&'a ReadSet, Option<&'a [u8]>),
 }
 
-/// How a script has to start over.
+/// How a script has to start over. The numbers are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restart {
-    InSlot,
-    OnSeveralKeys,
-    Incrementally,
+    InSlot = 0,
+    Incrementally = 2,
     /// After the large runs of other cores. An owner never tells this to another node.
-    Later,
+    Later = 3,
 }
 
 impl Restart {
@@ -75,43 +71,23 @@ impl Restart {
     pub fn of_number(number: u8) -> Self {
         match number {
             0 => Self::InSlot,
-            1 => Self::OnSeveralKeys,
             _ => Self::Incrementally,
         }
     }
 }
 
-/// What a run with [`Reach::Guessing`] is for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Purpose {
-    /// To be committed. Index updates that are not sent yet reply 1.
-    #[default]
-    Commit,
-    /// To see what the script would do if they replied 0.
-    Counterfactual,
-    /// To find the keys that an incremental script will delete.
-    Preview,
-}
-
 /// What a run did besides changing its drafts.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// The position of the key that it wrote first.
-    pub first_written: Option<usize>,
+    pub has_written: bool,
     /// Set if it ended at a command beyond its [`Reach`] that the operator allows.
     pub restart: Option<Restart>,
-    /// The keys that it deletes without a draft, and whether it was told that they existed.
-    pub deletes: BTreeMap<Name, bool>,
+    /// The keys that it deletes without a draft.
+    pub deletes: BTreeSet<Name>,
     /// The keys whose values it has guessed, or waits for.
     pub to_read: BTreeSet<Name>,
     /// The same for keys of which it only needs to know whether they exist.
     pub to_look_for: Vec<Name>,
-    /// The keys that it has deleted without reading them, and then used without a draft.
-    pub to_replace: BTreeSet<Name>,
-    /// Set if it ended at a key that may become its [only one](ReadSet::only_key).
-    pub only_key: Option<Name>,
-    pub index_updates: Vec<IndexUpdate>,
-    pub purpose: Purpose,
     /// The SCAN, KEYS or index update that it waits for.
     pub awaited: Option<OwnedArgs>,
     /// What TIME replies. The first one sets it.
@@ -127,8 +103,6 @@ pub struct Effects {
 /// The [`Host`] of one run.
 pub struct Commands<'a, 'd> {
     table: &'a Table,
-    /// Until it has used a draft: the script, which may then still choose its only key.
-    unbound: Option<&'a Script>,
     keys: Args<'a>,
     reach: Reach<'a>,
     /// That of the first key, or one for each position of [`ReadSet`].
@@ -202,7 +176,7 @@ impl<'a, 'd> Commands<'a, 'd> {
     ) -> Self {
         let stored_time = match reach {
             // A transaction may have many scripts, and many keys besides theirs.
-            Reach::Slot(known, _) => keys
+            Reach::Slot(known) => keys
                 .from(0)
                 .filter_map(|key| drafts[known.position(key)?].script_time())
                 .max(),
@@ -210,7 +184,6 @@ impl<'a, 'd> Commands<'a, 'd> {
         };
         Self {
             table,
-            unbound: None,
             keys,
             reach,
             stored_time,
@@ -223,12 +196,6 @@ impl<'a, 'd> Commands<'a, 'd> {
             names: Vec::new(),
             tracked: None,
         }
-    }
-
-    #[inline]
-    pub fn of_script(mut self, script: &'a Script) -> Self {
-        self.unbound = Some(script);
-        self
     }
 
     #[inline]
@@ -272,13 +239,13 @@ impl<'a, 'd> Commands<'a, 'd> {
     /// Ends a run in a slot, and undoes it if it `has_failed`. The stand-in gets the budget back.
     pub fn leave_slot(self, has_failed: bool) {
         if has_failed
-            && let Reach::Slot(known, slot) = self.reach
+            && let Reach::Slot(known) = self.reach
             && let Some(key) = self.effects.to_read.first()
         {
             let room =
                 hash_tag::KEYS_MAX.saturating_sub(known.count() + self.effects.to_read.len());
             let next = read_ahead::following(key, &self.names, known.count().min(room / 2));
-            let is_valid = |key: &Name| slot.has(key) && keys::check(&known.database, key).is_ok();
+            let is_valid = |key: &Name| keys::check(&known.database, key).is_ok();
             self.effects
                 .to_read
                 .extend(next.into_iter().filter(is_valid));
@@ -294,7 +261,7 @@ impl<'a, 'd> Commands<'a, 'd> {
     /// Judges what the script has left in its keys. Call it once the script has succeeded.
     pub fn finish(&mut self) {
         self.report_uses();
-        if self.effects.first_written.is_none() {
+        if !self.effects.has_written {
             return;
         }
         let time = self.effects.time.or(self.stored_time);
@@ -318,11 +285,6 @@ impl<'a, 'd> Commands<'a, 'd> {
             found => return self.run_without_key(found.ok(), args, reply),
         };
         check(command, args)?;
-        if let Some(only) = self.known().and_then(|known| known.only_key.as_deref())
-            && command.concerns(args).any(|key| key != only)
-        {
-            return Err(Failure::Fatal(refusal(self.scripts())));
-        }
         if command.check_part().is_err() {
             if lists_keys(command) {
                 return self.list(reply);
@@ -353,10 +315,7 @@ impl<'a, 'd> Commands<'a, 'd> {
         let table = self.table;
         // On one draft, the dispatcher refuses an MSETNX whose keys do not commit together.
         if command.has_one_key(args)
-            || command.is_all_or_none(args)
-                && !command
-                    .concerns(args)
-                    .all(|key| self.commits_with_first(key))
+            || command.is_all_or_none(args) && !self.commits_keys_together()
         {
             dispatch::run(
                 self.draft_of(command.key(args))?,
@@ -421,7 +380,7 @@ impl<'a, 'd> Commands<'a, 'd> {
     fn known(&self) -> Option<&'a ReadSet> {
         match self.reach {
             Reach::FirstKey => None,
-            Reach::Slot(known, _) | Reach::Guessing(known) | Reach::Incremental(known, _) => {
+            Reach::Slot(known) | Reach::Preview(known) | Reach::Incremental(known, _) => {
                 Some(known)
             }
         }
@@ -429,10 +388,6 @@ impl<'a, 'd> Commands<'a, 'd> {
 
     fn scripts(&self) -> Scripts {
         self.drafts[0].moment().scripts
-    }
-
-    fn spans_slots(&self) -> bool {
-        self.drafts[0].moment().spans_slots
     }
 
     /// Whether the caller has the scopes for a command's keys. The connection has checked the first key.
@@ -471,47 +426,37 @@ impl<'a, 'd> Commands<'a, 'd> {
     fn has_too_many_deletes(&self) -> bool {
         let deletes = self.effects.deletes.len();
         match self.reach {
-            Reach::Slot(known, _) => {
+            Reach::Slot(known) => {
                 deletes > 0
                     && known.count() + deletes + self.effects.to_read.len() >= hash_tag::KEYS_MAX
             }
-            Reach::Guessing(_) => {
-                deletes == DELETES_MAX && self.effects.purpose != Purpose::Preview
-            }
-            Reach::FirstKey | Reach::Incremental(..) => false,
+            Reach::FirstKey | Reach::Preview(_) | Reach::Incremental(..) => false,
         }
     }
 
     /// Deletes a key that has no draft, and returns whether it existed.
     fn delete_unread(&mut self, key: &[u8]) -> Result<bool, Failure> {
         self.charge(DELETE_BYTES + key.len())?;
-        if self.effects.deletes.contains_key(key) {
+        if self.effects.deletes.contains(key) {
             return Ok(false);
         }
         let existed = match self.reach {
-            Reach::FirstKey if self.commits_with_first(key) => {
-                return Err(self.restart(Restart::InSlot));
-            }
-            Reach::Slot(known, _)
-                if self.commits_with_first(key) && keys::check(&known.database, key).is_err() =>
-            {
-                return Ok(false);
-            }
-            _ if self.has_too_many_deletes() => {
+            Reach::FirstKey => return Err(self.restart(Restart::InSlot)),
+            Reach::Slot(known) if keys::check(&known.database, key).is_err() => return Ok(false),
+            Reach::Slot(_) if self.has_too_many_deletes() => {
                 return Err(self.restart(Restart::Incrementally));
             }
-            Reach::Slot(..) if self.commits_with_first(key) => {
+            Reach::Slot(_) => {
                 self.effects.to_look_for.push(key.into());
                 true
             }
-            Reach::FirstKey | Reach::Slot(..) => return Err(self.restart(Restart::OnSeveralKeys)),
-            Reach::Guessing(known) => known.exists(key).unwrap_or_else(|| {
+            Reach::Preview(known) => known.exists(key).unwrap_or_else(|| {
                 self.effects.to_look_for.push(key.into());
                 true
             }),
             Reach::Incremental(known, _) => known.exists(key).ok_or_else(cannot_pause)?,
         };
-        self.effects.deletes.insert(key.into(), existed);
+        self.effects.deletes.insert(key.into());
         Ok(existed)
     }
 
@@ -539,7 +484,7 @@ impl<'a, 'd> Commands<'a, 'd> {
     ) -> Result<(), Failure> {
         let mut count = 0;
         for args in (0..command.key_count(args)?).map(|index| command.for_key(args, index)) {
-            if self.position(args.get(1)).is_none() || self.awaits_delete(args.get(1)) {
+            if self.position(args.get(1)).is_none() {
                 count += i64::from(self.delete_unread(args.get(1))?);
                 continue;
             }
@@ -551,60 +496,13 @@ impl<'a, 'd> Commands<'a, 'd> {
         Ok(())
     }
 
+    /// In the steps of an incremental script, such an update cannot conflict with other writers.
     fn is_index_update(&self, command: &Command, args: Args<'_>) -> bool {
         let key = args.get(1);
-        index::is_update(command, args)
-            && match self.scripts() {
-                Scripts::Off | Scripts::SingleKey => false,
-                // In the steps of an incremental script, it cannot conflict with other writers.
-                _ if self.spans_slots() => {
-                    !self.commits_with_first(key)
-                        && !self.is_first(key)
-                        && self.position(key).is_none()
-                }
-                scripts => scripts == Scripts::Auto && !self.may_access(key),
-            }
-    }
-
-    /// Whether the run has deleted a key without reading it. It then knows all that the key holds.
-    fn has_emptied(&self, key: &[u8]) -> bool {
-        matches!(self.reach, Reach::Guessing(_))
-            && self.effects.purpose != Purpose::Preview
-            && self.effects.deletes.contains_key(key)
-    }
-
-    /// Whether a key has a draft only because an earlier run replaced it, and this one has yet to.
-    fn awaits_delete(&self, key: &[u8]) -> bool {
-        matches!(self.reach, Reach::Guessing(known) if known.is_unread(key))
-            && !self.has_emptied(key)
-    }
-
-    /// Whether a key may take the place of the first, because the run has used no other. Later requests of
-    /// the connection must be waiting for it.
-    fn may_be_only_key(&self, key: &[u8]) -> bool {
-        let is_awaited = |script: &Script| {
-            let moment = self.drafts[0].moment();
-            self.keys.from(0).any(|declared| declared == key)
-                || further_keys(script, self.keys.get(0), &moment, self.table) == FurtherKeys::Any
-        };
-        let has_sent = self.known().is_some_and(|it| !it.index_replies.is_empty());
-        self.scripts() == Scripts::Auto
-            && !matches!(self.reach, Reach::Incremental(..))
-            && !has_sent
-            && self.effects.deletes.is_empty()
-            && self.effects.index_updates.iter().all(|it| it.key() == key)
-            && self.unbound.is_some_and(is_awaited)
-    }
-
-    /// Ends a run at a key that it may not access as it is.
-    #[cold]
-    fn refuse_key(&mut self, key: &[u8]) -> Failure {
-        match self.reach {
-            _ if !self.may_be_only_key(key) => {}
-            Reach::Guessing(_) => self.effects.only_key = Some(key.into()),
-            _ => return self.restart(Restart::OnSeveralKeys),
-        }
-        Failure::Fatal(refusal(self.scripts()))
+        matches!(self.reach, Reach::Preview(_) | Reach::Incremental(..))
+            && index::is_update(command, args)
+            && !self.is_first(key)
+            && self.position(key).is_none()
     }
 
     fn update_index(
@@ -613,34 +511,25 @@ impl<'a, 'd> Commands<'a, 'd> {
         args: Args<'_>,
         reply: &mut Vec<u8>,
     ) -> Result<(), Failure> {
-        let known = match self.reach {
-            Reach::FirstKey | Reach::Slot(..) => return Err(self.restart(Restart::OnSeveralKeys)),
-            Reach::Incremental(..) => return self.take_awaited(reply),
-            Reach::Guessing(known) => known,
+        let Reach::Preview(known) = self.reach else {
+            return self.take_awaited(reply);
         };
         self.charge(KEYLESS_BYTES + args.size())?;
         keys::check(&known.database, args.get(1)).map_err(Error::from)?;
-        // An empty key shows mistakes in the arguments, before anything is changed.
+        // An empty key shows mistakes in the arguments, as the real key would.
         Draft::new(None, self.drafts[0].moment(), Resp::V2).request(
             command,
             args,
             &mut Vec::new(),
         )?;
-        match known.index_replies.get(self.effects.index_updates.len()) {
-            Some(sent) => reply.extend_from_slice(sent),
-            None => push_integer(
-                reply,
-                (self.effects.purpose != Purpose::Counterfactual).into(),
-            ),
-        }
-        self.effects.index_updates.push(IndexUpdate::new(args));
+        push_integer(reply, 1);
         Ok(())
     }
 
     /// Call it after a command on the current draft.
     fn note_write(&mut self, command: &Command) {
         if command.writes() && self.drafts[self.current].is_changed() {
-            self.effects.first_written.get_or_insert(self.current);
+            self.effects.has_written = true;
         }
     }
 
@@ -655,33 +544,15 @@ impl<'a, 'd> Commands<'a, 'd> {
         self.keys.len() > 0 && self.keys.get(0) == key
     }
 
-    /// Whether the operator lets the script do more with a key than delete it.
+    /// Whether the operator lets the script use a key.
     fn may_access(&self, key: &[u8]) -> bool {
-        self.scripts() == Scripts::MultiKey
-            || self.scripts() == Scripts::Auto && self.spans_slots()
-            || self.is_first(key)
-            || self.commits_with_first(key)
-            || self.has_emptied(key)
-            || self
-                .known()
-                .is_some_and(|it| it.only_key.as_deref() == Some(key))
-            || (matches!(self.reach, Reach::Incremental(..))
-                || self.effects.purpose == Purpose::Preview)
-                && self.has_first_slot(key)
+        self.scripts() != Scripts::SingleKey || self.is_first(key)
     }
 
-    fn has_first_slot(&self, key: &[u8]) -> bool {
-        self.keys.len() > 0 && hash_tag::common_slot([self.keys.get(0), key]).is_some()
-    }
-
-    /// Whether a key can be committed together with the first.
-    fn commits_with_first(&self, key: &[u8]) -> bool {
+    /// Whether the run is one transaction on all the keys that it uses, or can start over as one.
+    fn commits_keys_together(&self) -> bool {
         self.scripts() != Scripts::SingleKey
-            && match self.reach {
-                Reach::FirstKey => self.spans_slots() || self.has_first_slot(key),
-                Reach::Slot(_, span) => span.has(key),
-                _ => false,
-            }
+            && matches!(self.reach, Reach::FirstKey | Reach::Slot(_))
     }
 
     /// Makes a key's draft the current one.
@@ -692,19 +563,18 @@ impl<'a, 'd> Commands<'a, 'd> {
     /// Unless it is to be `read`, the draft need not have the key's value.
     fn draft_for(&mut self, key: &[u8], read: bool) -> Result<&mut Draft<'d>, Failure> {
         let position = match (self.position(key), self.reach) {
-            (Some(at), Reach::Slot(known, _))
+            (Some(at), Reach::Slot(known))
                 if !self.may_access(key) || read && !known.keys[at].is_read =>
             {
                 self.guess(key)?
             }
-            (Some(_), _) if self.awaits_delete(key) => return Err(self.refuse_key(key)),
             (Some(position), _) => position,
             (None, _) => self.guess(key)?,
         };
         if let Ok([from, to]) = self.drafts.get_disjoint_mut([self.current, position]) {
             to.take_budget_of(from);
         }
-        (self.current, self.unbound) = (position, None);
+        self.current = position;
         let draft = &mut self.drafts[position];
         if matches!(self.reach, Reach::Slot(..)) && position != STAND_IN && !draft.is_in_script() {
             self.entered.push((position, draft.enter_script()?));
@@ -715,25 +585,17 @@ impl<'a, 'd> Commands<'a, 'd> {
     /// The position of an empty draft for a key that is not read yet. The run then only finds keys.
     #[cold]
     fn guess(&mut self, key: &[u8]) -> Result<usize, Failure> {
-        let mut bad_key = None;
-        match self.reach {
-            _ if !self.may_access(key) => return Err(self.refuse_key(key)),
-            Reach::FirstKey if self.commits_with_first(key) => {
-                return Err(self.restart(Restart::InSlot));
-            }
-            Reach::Slot(..) if self.has_too_many_deletes() => {
+        let bad_key = match self.reach {
+            _ if !self.may_access(key) => return Err(beyond_first_key()),
+            Reach::FirstKey => return Err(self.restart(Restart::InSlot)),
+            Reach::Slot(_) if self.has_too_many_deletes() => {
                 return Err(self.restart(Restart::Incrementally));
             }
-            Reach::Slot(known, _) if self.commits_with_first(key) => {
-                bad_key = keys::check(&known.database, key).err()
-            }
-            Reach::FirstKey | Reach::Slot(..) => return Err(self.restart(Restart::OnSeveralKeys)),
+            Reach::Slot(known) => keys::check(&known.database, key).err(),
             Reach::Incremental(..) => return Err(cannot_pause()),
-            Reach::Guessing(_) => {}
+            Reach::Preview(_) => None,
         };
-        if self.has_emptied(key) && self.scripts() == Scripts::Auto && !self.is_first(key) {
-            self.effects.to_replace.insert(key.into());
-        } else if bad_key.is_none() {
+        if bad_key.is_none() {
             self.effects.to_read.insert(key.into());
         }
         let missing = Draft::new(None, self.drafts[0].moment(), Resp::V2);
@@ -747,12 +609,9 @@ impl<'a, 'd> Commands<'a, 'd> {
     #[cold]
     fn restart(&mut self, restart: Restart) -> Failure {
         self.effects.restart = Some(restart);
-        let message = match self.reach {
-            _ if restart == Restart::Incrementally => {
+        let message = match restart {
+            Restart::Incrementally => {
                 "in this transaction, a script may neither list keys nor delete more than 10000"
-            }
-            Reach::Slot(..) => {
-                "in a transaction on one hash tag, a script may access only keys with that tag"
             }
             _ => {
                 "after WATCH, or in a transaction that uses a key or a hash tag twice, a script may access only KEYS[1]"
@@ -774,18 +633,10 @@ impl<'a, 'd> Commands<'a, 'd> {
     }
 }
 
-/// The error for a key that the operator does not allow.
 #[cold]
-pub fn refusal(scripts: Scripts) -> Error {
-    let error = match scripts {
-        Scripts::SingleKey => {
-            Error::new("a script may access only KEYS[1]; HYPERCACHE_SCRIPTS=auto allows all keys")
-        }
-        _ => hash_tag::refusal(
-            "a script may access only KEYS[1] and its slot, and delete other keys,",
-        ),
-    };
-    error.refused(Refusal::ScriptKeys)
+fn beyond_first_key() -> Failure {
+    let message = "a script may access only KEYS[1]; HYPERCACHE_SCRIPTS=auto allows all keys";
+    Failure::Fatal(Error::new(message).refused(Refusal::ScriptKeys))
 }
 
 fn cannot_pause() -> Failure {
@@ -812,7 +663,7 @@ impl Host for Commands<'_, '_> {
         let start = reply.len();
         match self.run(request, resp, reply) {
             Ok(()) => {
-                if matches!(self.reach, Reach::Slot(known, _) if known.count() >= READ_AHEAD_FROM)
+                if matches!(self.reach, Reach::Slot(known) if known.count() >= READ_AHEAD_FROM)
                     && reply.len() - start > self.names.len()
                     && reply[start] == b'*'
                 {

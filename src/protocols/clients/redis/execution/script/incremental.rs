@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::attempt::{Attempt, IfChanged, RunResult, preview, write_all};
+use super::attempt::{Attempt, RunResult, preview, write_all};
 use super::host::{Effects, Reach, lists_keys};
-use super::index::{self, IndexUpdate};
+use super::index;
 use super::invocation::{Invocation, fresh_seed};
 use super::read_set::{KEYS_MAX, Name, ReadSet};
 use super::{Place, declared_keys, publish};
@@ -140,13 +140,9 @@ impl IncrementalScript {
         self.has_changed_keys |= !ran.writes.is_empty() || !deleted.is_empty();
         let mut written = Ok(());
         if !ran.writes.is_empty() {
-            let further = &mut Vec::new();
-            written = write_all(&self.attempt, ran, 0, IfChanged::Conflict, further, steps).await;
+            written = write_all(&self.attempt, ran, steps).await;
         }
-        self.attempt
-            .known
-            .delete(&deleted, &ran.replacements, steps)
-            .await?;
+        self.attempt.known.delete(&deleted, steps).await?;
         written?;
         publish(ran.effects.messages.clone(), None, steps).await;
         // The last step's writes share the attempt, which would be copied.
@@ -177,9 +173,7 @@ impl IncrementalScript {
             self.has_changed_keys = true;
             let known = &mut Arc::make_mut(&mut self.attempt).known;
             known.note_existence(request.get(1), None);
-            self.awaited = index::send(&[IndexUpdate::new(request)], table, known.database, steps)
-                .await?
-                .pop();
+            self.awaited = Some(index::send(request, table, known.database, steps).await?);
             return Ok(());
         }
         if effects.to_read.is_empty() && effects.to_look_for.is_empty() {

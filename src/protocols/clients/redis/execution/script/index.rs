@@ -1,4 +1,4 @@
-//! *Index updates*: members that a script adds to, or removes from, a collection that it may not read.
+//! *Index updates*: members that a script adds to, or removes from, a collection that it has not read.
 //! They are sent as commands, so they cannot conflict with other writers.
 
 use std::sync::Arc;
@@ -14,33 +14,6 @@ use crate::clients::redis::time::Moment;
 use crate::clients::update;
 use crate::namespace::Namespace;
 
-/// How many one step sends. Those of one key wait for each other.
-const UPDATES_AT_ONCE: usize = 64;
-
-#[derive(Clone, Debug)]
-pub struct IndexUpdate(Arc<OwnedArgs>);
-
-impl PartialEq for IndexUpdate {
-    fn eq(&self, other: &Self) -> bool {
-        self.0.get().from(0).eq(other.0.get().from(0))
-    }
-}
-
-impl IndexUpdate {
-    pub fn new(request: Args<'_>) -> Self {
-        Self(Arc::new(OwnedArgs::new(request)))
-    }
-
-    pub fn key(&self) -> &[u8] {
-        self.0.get().get(1)
-    }
-
-    /// Memory use in bytes.
-    pub fn held(&self) -> usize {
-        self.0.held()
-    }
-}
-
 /// Whether a request only adds or removes members, and replies with their number.
 pub fn is_update(command: &Command, args: Args<'_>) -> bool {
     // ZADD's INCR comes before one score and one member.
@@ -55,36 +28,23 @@ pub fn is_update(command: &Command, args: Args<'_>) -> bool {
     }
 }
 
-/// Sends updates in their order, and returns their replies.
+/// Sends an update, and returns its reply.
 ///
 /// # Errors
 ///
-/// If the cluster fails to make one.
+/// If the cluster fails to make it.
 pub async fn send(
-    updates: &[IndexUpdate],
+    args: Args<'_>,
     table: &Table,
     database: Namespace,
     steps: &mut Steps<'_>,
-) -> Result<Vec<Vec<u8>>, Error> {
-    let mut replies = Vec::with_capacity(updates.len());
-    for updates in updates.chunks(UPDATES_AT_ONCE) {
-        let moment = Moment::of(&steps.core.context());
-        let fanout = steps.fanout();
-        let mut asked = Vec::new();
-        for args in updates.iter().map(|it| it.0.get()) {
-            let work = Work::Command((table.find)(args.get(0))?, OwnedArgs::new(args));
-            let plan = Arc::new(Plan::new(work, moment, Resp::V2));
-            let key = keys::stored(&database, args.get(1))?;
-            asked.push((
-                fanout.ask(update::command(&key, Arc::clone(&plan) as _)),
-                plan,
-            ));
-        }
-        steps.run(IfOverBudget::Fail).await;
-        for (id, plan) in asked {
-            Error::of(&steps.outcome(Some(id)), false).map_or(Ok(()), Err)?;
-            replies.push(plan.take_reply());
-        }
-    }
-    Ok(replies)
+) -> Result<Vec<u8>, Error> {
+    let work = Work::Command((table.find)(args.get(0))?, OwnedArgs::new(args));
+    let plan = Arc::new(Plan::new(work, Moment::of(&steps.core.context()), Resp::V2));
+    let key = keys::stored(&database, args.get(1))?;
+    let asked = steps
+        .fanout()
+        .ask(update::command(&key, Arc::clone(&plan) as _));
+    steps.run(IfOverBudget::Fail).await;
+    Error::of(&steps.outcome(Some(asked)), false).map_or_else(|| Ok(plan.take_reply()), Err)
 }

@@ -14,7 +14,6 @@ use crate::clients::collections::len_of;
 use crate::clients::commit_order::Ticket;
 use crate::clients::redis::execution::delegation::{self, Delegated};
 use crate::clients::redis::execution::draft::Draft;
-use crate::clients::redis::execution::hash_tag::Span;
 use crate::clients::redis::execution::{Command, Steps, Table};
 use crate::clients::redis::lua::{self, Input, Script};
 use crate::clients::redis::messaging::channels::Publisher;
@@ -91,7 +90,7 @@ impl Request {
     pub fn run_in_slot(
         &self,
         args: Args<'_>,
-        (known, slot, earlier_time): (&ReadSet, Span, u64),
+        (known, earlier_time): (&ReadSet, u64),
         drafts: &mut [Draft<'_>],
         reply: &mut Vec<u8>,
     ) -> (Result<(), Error>, Effects) {
@@ -103,7 +102,7 @@ impl Request {
             Ok(before) => before,
             Err(error) => return (Err(error), effects),
         };
-        let prepared = self.prepare(args, Reach::Slot(known, slot), drafts, &mut effects);
+        let prepared = self.prepare(args, Reach::Slot(known), drafts, &mut effects);
         let ran = prepared.and_then(|(input, mut commands)| {
             let ran =
                 lua::run(&self.script, input, &mut commands, reply).map(|()| commands.finish());
@@ -180,7 +179,6 @@ impl Request {
         let commands = Commands::new(
             self.table, keys, reach, drafts, may_write, publisher, effects,
         )
-        .of_script(&self.script)
         .tracking(&self.reads);
         Ok((input, commands))
     }

@@ -37,11 +37,10 @@ fn examine(text: &[u8], table: &Table) -> NamedKeys {
     }
     let declared = Declared::of(&tokens);
     let uses = (0..tokens.len()).filter(|&at| matches!(tokens[at], b"redis" | b"server"));
-    let calls = Vec::from_iter(uses.filter_map(|at| of_call(&tokens[at + 1..], &declared, table)));
-    match calls.iter().copied().max() {
-        Some(NamedKeys::Read) if !calls.contains(&NamedKeys::Declared) => NamedKeys::Computed,
-        widest => widest.unwrap_or(NamedKeys::Declared),
-    }
+    let mut calls = uses.filter_map(|at| of_call(&tokens[at + 1..], &declared, table));
+    calls
+        .find(|&it| it == NamedKeys::Any)
+        .unwrap_or(NamedKeys::Declared)
 }
 
 /// The keys of what follows the word `redis`, if it has any.
@@ -73,8 +72,7 @@ fn of_call(tokens: &Tokens<'_>, declared: &Declared<'_>, table: &Table) -> Optio
         InScripts::Keyless => return None,
         InScripts::Lists => NamedKeys::Any,
         _ if is_declared => NamedKeys::Declared,
-        InScripts::Reads => NamedKeys::Read,
-        InScripts::Deletes | InScripts::AddsMembers | InScripts::RemovesMembers => NamedKeys::Any,
+        _ => NamedKeys::Any,
     })
 }
 
@@ -227,14 +225,11 @@ mod tests {
     }
 
     #[test]
-    fn derived_keys_are_read() {
+    fn derived_keys_may_be_any() {
         assert_all(
-            NamedKeys::Read,
-            &["redis.call('get', KEYS[1]) redis.call('incr', KEYS[1] .. ARGV[1])"],
-        );
-        assert_all(
-            NamedKeys::Computed,
+            NamedKeys::Any,
             &[
+                "redis.call('get', KEYS[1]) redis.call('incr', KEYS[1] .. ARGV[1])",
                 "redis.call('time') redis.call('get', KEYS[1]:match('%w+$')) redis.log(1, 'a')",
                 "redis.call('incr', KEYS[1] .. ARGV[1])",
                 "local function count(key) redis.call('incr', key) end count(KEYS[1])",

@@ -1,8 +1,6 @@
 //! What a script's job has found out about keys, between the runs or steps of the script.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::collections::{BTreeSet, HashMap};
 
 use crate::budget::ConnectionBudget;
 use crate::clients::job::IfOverBudget;
@@ -12,8 +10,6 @@ use crate::clients::redis::execution::Steps;
 use crate::clients::redis::execution::procedure::Item;
 use crate::clients::redis::reply::Error;
 use crate::clients::write_level;
-use crate::clock::UnixMs;
-use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use crate::commands::{Action, Change, Command, CommandId, Condition, Consistency, Outcome};
 use crate::hash::checksum;
 use crate::namespace::Namespace;
@@ -53,31 +49,6 @@ pub struct ReadSet {
     /// Whether keys exist that were listed or looked for, by the hashes of their names. That is all
     /// that DEL needs for its reply.
     pub existence: HashMap<u64, bool>,
-    /// The replies to the script's index updates, once they are sent.
-    pub index_replies: Vec<Vec<u8>>,
-    /// The key that the script uses in place of its first. It may then use no other, so it is atomic.
-    pub only_key: Option<Name>,
-}
-
-/// What a script has made of keys after it deleted them unread.
-pub type Replacements = BTreeMap<Name, Made<'static>>;
-
-/// Stores one of these, whatever its key holds.
-#[derive(Debug)]
-struct Replace {
-    made: Made<'static>,
-    existed: AtomicBool,
-}
-
-impl Decide for Replace {
-    fn decide(&self, present: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
-        self.existed.store(present.is_some(), Relaxed);
-        Ok(self.made.clone())
-    }
-
-    fn inputs(&self) -> Inputs {
-        Inputs::STRING
-    }
 }
 
 impl ReadSet {
@@ -92,8 +63,6 @@ impl ReadSet {
             }],
             positions: HashMap::new(),
             existence: HashMap::new(),
-            index_replies: Vec::new(),
-            only_key: None,
         }
     }
 
@@ -101,13 +70,7 @@ impl ReadSet {
         self.positions.get(name).copied()
     }
 
-    /// Whether a key has a position, but was not read.
-    pub fn is_unread(&self, name: &[u8]) -> bool {
-        self.position(name).is_some_and(|at| !self.keys[at].is_read)
-    }
-
-    /// Adds a key without an item: one of a transaction, whose item comes with each run, or one to replace. Returns
-    /// its position.
+    /// Adds a key without an item, which comes with each run of its transaction. Returns its position.
     pub fn add(&mut self, name: &[u8], is_read: bool) -> usize {
         let position = self.position(name).unwrap_or_else(|| {
             self.positions.insert(name.into(), self.keys.len());
@@ -151,18 +114,14 @@ impl ReadSet {
         keys.sum()
     }
 
-    /// Forgets keys, and returns the names of those that were read. The others change their positions.
-    pub fn forget(&mut self, is_forgotten: impl Fn(&[u8]) -> bool) -> BTreeSet<Name> {
-        let forgotten = self
+    /// Forgets keys. The others change their positions.
+    pub fn forget(&mut self, is_forgotten: impl Fn(&[u8]) -> bool) {
+        (self
             .keys
-            .extract_if(STAND_IN + 1.., |key| is_forgotten(&key.name));
-        let forgotten = forgotten
-            .filter(|key| key.is_read)
-            .map(|key| key.name)
-            .collect();
+            .extract_if(STAND_IN + 1.., |key| is_forgotten(&key.name)))
+        .for_each(drop);
         let left = self.keys.iter().enumerate().skip(STAND_IN + 1);
         self.positions = left.map(|(at, key)| (key.name.clone(), at)).collect();
-        forgotten
     }
 
     /// Reads the keys that are not read yet.
@@ -227,39 +186,21 @@ impl ReadSet {
         Ok(())
     }
 
-    /// Deletes keys or stores their `replacements`, whatever they hold. Returns whether each existed.
+    /// Deletes keys, whatever they hold.
     ///
     /// # Errors
     ///
     /// If a delete fails.
-    pub async fn delete(
-        &self,
-        names: &[Name],
-        replacements: &Replacements,
-        steps: &mut Steps<'_>,
-    ) -> Result<Vec<bool>, Error> {
-        let replaces = BTreeMap::from_iter(replacements.iter().map(|(name, made)| {
-            let (made, existed) = (made.clone(), AtomicBool::default());
-            (name, Arc::new(Replace { made, existed }))
-        }));
-        let delete = |name: &Name| match replaces.get(name) {
-            Some(it) => Action::Change(Condition::Any, Change::Decided(Arc::clone(it) as _)),
-            None => Action::Change(Condition::Present, Change::Delete),
-        };
-        let mut found = Vec::with_capacity(names.len());
+    pub async fn delete(&self, names: &[Name], steps: &mut Steps<'_>) -> Result<(), Error> {
+        let delete = |_: &Name| Action::Change(Condition::Present, Change::Delete);
         for names in names.chunks(DELETES_AT_ONCE) {
             let context = steps.core.context();
             let level = write_level(context.settings.redis_consistency, &context);
-            for (name, asked) in names
-                .iter()
-                .zip(self.ask(names, delete, level, steps).await)
-            {
-                let was_deleted = existed(&steps.outcome(asked))?;
-                let replace = replaces.get(name);
-                found.push(replace.map_or(was_deleted, |it| it.existed.load(Relaxed)));
+            for asked in self.ask(names, delete, level, steps).await {
+                existed(&steps.outcome(asked))?;
             }
         }
-        Ok(found)
+        Ok(())
     }
 
     /// Runs one action on each key, as a step.

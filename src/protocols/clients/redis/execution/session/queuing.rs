@@ -4,12 +4,9 @@ use super::Session;
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
 use crate::clients::redis::execution::Command;
-use crate::clients::redis::execution::command::Run;
-use crate::clients::redis::execution::hash_tag;
-use crate::clients::redis::execution::transaction::{Watched, slot};
+use crate::clients::redis::execution::transaction::slot;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::Error;
-use crate::namespace;
 use crate::telemetry::refusals::Refusal;
 
 impl Session {
@@ -43,32 +40,15 @@ impl Session {
         let Some(queue) = self.queue.as_mut().filter(|_| !command.is_never_queued) else {
             return Ok(false);
         };
-        let commits_with = |watched: &Watched| {
-            slot::keys_of(command, args).is_some_and(|keys| {
-                let keys = [namespace::split(&watched.key).1].into_iter().chain(keys);
-                watched.spans_slots || hash_tag::common_slot(keys).is_some()
-            })
-        };
-        if let Some(watched) = self.watched.first().filter(|it| !commits_with(it)) {
-            if command.is_barrier(args)
-                && (watched.spans_slots || !matches!(command.run, Run::Across(_)))
-            {
-                let name = command.name;
-                return Err(Error::new(format!(
-                    "'{name}' is not allowed in a transaction after WATCH"
-                ))
-                .refused(Refusal::WatchedKeys));
-            }
-            let is_watched = || {
-                command.has_one_key(args)
-                    && *self.database.stored(command.key(args)) == *watched.key
-            };
-            if command.uses_data() && !command.is_script_without_keys(args) && !is_watched() {
-                return Err(hash_tag::refusal(
-                    "after WATCH, a transaction may access only the watched key",
-                )
-                .refused(Refusal::WatchedKeys));
-            }
+        if !self.watched.is_empty()
+            && command.is_barrier(args)
+            && slot::keys_of(command, args).is_none()
+        {
+            let name = command.name;
+            return Err(Error::new(format!(
+                "'{name}' is not allowed in a transaction after WATCH"
+            ))
+            .refused(Refusal::WatchedKeys));
         }
         budget.admit(args.size())?;
         queue.requests.push(command, args);

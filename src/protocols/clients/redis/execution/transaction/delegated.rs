@@ -11,7 +11,6 @@ use super::slot::{Guessed, Slot};
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::clients::redis::execution::command::{Run, Table};
 use crate::clients::redis::execution::delegation::{self, Delegated};
-use crate::clients::redis::execution::hash_tag::Span;
 use crate::clients::redis::execution::script::{ReadSet, Restart, STAND_IN, Source};
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::parser::ArgsBuffer;
@@ -54,19 +53,15 @@ fn seen_version(number: u64) -> Option<Version> {
     Version::new(number).filter(|_| number != 0)
 }
 
+/// Release 0.12.0 would keep a group to the slot that it finds in this place.
+const ANY_SLOT: u32 = u32::MAX;
+
 impl Slot {
     fn put(&self, out: &mut Vec<u8>) {
         out.extend(
-            [
-                match self.span {
-                    Span::Slot(number) => number.into(),
-                    Span::Any => u32::MAX,
-                },
-                self.runs as u32,
-                self.watched.len() as u32,
-            ]
-            .map(u32::to_le_bytes)
-            .as_flattened(),
+            [ANY_SLOT, self.runs as u32, self.watched.len() as u32]
+                .map(u32::to_le_bytes)
+                .as_flattened(),
         );
         for (key, seen) in &self.watched {
             put_part(out, key);
@@ -83,7 +78,9 @@ impl Slot {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let span = u16::try_from(reader.u32()?).map_or(Span::Any, Span::Slot);
+        if reader.u32()? != ANY_SLOT {
+            return Err(Malformed);
+        }
         let runs = reader.u32()? as usize;
         let watched =
             (0..reader.u32()?).map(|_| Ok((reader.part()?.into(), seen_version(reader.u64()?))));
@@ -93,7 +90,7 @@ impl Slot {
         read_keys(reader)?
             .iter()
             .for_each(|(key, is_read)| _ = known.add(key, *is_read));
-        let mut slot = Self::new(span, watched, known);
+        let mut slot = Self::new(watched, known);
         (slot.runs, slot.times) = (runs, times);
         Ok(slot)
     }

@@ -17,7 +17,6 @@ use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::command::{Combine, Run};
 use crate::clients::redis::execution::hash_tag;
-use crate::clients::redis::execution::hash_tag::Span;
 use crate::clients::redis::execution::script::{self, HASH_DIGITS, Source};
 use crate::clients::redis::execution::{Command, Job, Table};
 use crate::clients::redis::messaging::channels::Publisher;
@@ -47,8 +46,8 @@ pub struct Exec {
     table: &'static Table,
     /// The watched keys, until their group is made.
     watched: Vec<WatchedVersion>,
-    /// Set if the segment is one group, on several keys.
-    slot: Option<Span>,
+    /// Whether the segment is one group, on several keys.
+    is_one_group: bool,
     stage: Stage,
     /// The request that is answered next.
     next: usize,
@@ -137,7 +136,7 @@ impl Exec {
             read_level: Consistency::One,
             table,
             watched,
-            slot: None,
+            is_one_group: false,
             stage,
             next: 0,
             end: 0,
@@ -207,7 +206,7 @@ impl Exec {
         let (count, out) = (self.requests.count(), &mut responses.bytes);
         match (self.stage, &mut self.segment) {
             (Stage::Watching, None) => {
-                self.slot = self.slot_of(0..count);
+                self.is_one_group = self.needs_one_group(0..count);
                 return Turn::Group(0..count);
             }
             (Stage::Watching, Some(segment)) => {
@@ -242,7 +241,7 @@ impl Exec {
             }
             let is_barrier = |index| {
                 let (command, args) = self.requests.get(index);
-                command.is_barrier(args) || script::may_span_keys(command, args, &self.moment)
+                command.is_barrier(args)
             };
             let end = (self.next..count).find(|&index| is_barrier(index));
             match end.unwrap_or(count) {
@@ -266,7 +265,7 @@ impl Exec {
             let (command, args) = self.requests.get(index);
             slot::keys_of(command, args).is_none() && command.is_barrier(args)
         };
-        self.slot = None;
+        self.is_one_group = false;
         // Otherwise it is grouped key by key, and those segments are shorter.
         if self.next < self.mixed_end {
             return None;
@@ -278,33 +277,29 @@ impl Exec {
         let is_alone =
             end == self.next || end == self.next + 1 && self.requests.get(self.next).0.writes();
         self.is_per_key = false;
-        self.slot = (!is_alone).then(|| self.slot_of(self.next..end)).flatten();
-        self.slot.map(|_| end)
+        self.is_one_group = !is_alone && self.needs_one_group(self.next..end);
+        self.is_one_group.then_some(end)
     }
 
-    /// `None` unless a segment's keys and the watched ones need a group on several keys, and can have one.
-    fn slot_of(&mut self, segment: Range<usize>) -> Option<Span> {
+    /// Whether a segment's keys and the watched ones need a group on several keys.
+    fn needs_one_group(&self, segment: Range<usize>) -> bool {
         let (moment, is_watched) = (&self.moment, !self.watched.is_empty());
-        (moment.spans_slots || hash_tag::is_enabled()).then_some(())?;
         let requests = segment.clone().map(|index| self.requests.get(index));
         let named = (requests.clone()).filter_map(|(command, args)| slot::keys_of(command, args));
         let watched = self.watched.iter().map(|(key, _)| namespace::split(key).1);
         let keys = Vec::from_iter(watched.chain(named.flatten()));
         let may_find_keys = requests.clone().any(|(command, args)| match command.run {
-            Run::Script(source) => {
-                !moment.spans_slots || !script::uses_declared_keys(source(args), moment, self.table)
-            }
+            Run::Script(source) => !script::uses_declared_keys(source(args), moment, self.table),
             _ => false,
         });
         if keys.iter().all(|key| *key == keys[0]) && self.watched.len() < 2 && !may_find_keys {
-            return None;
+            return false;
         }
-        let span = Span::of(keys.iter().copied(), moment)?;
         let has_script = requests
             .clone()
             .any(|(it, _)| matches!(it.run, Run::Script(_)));
         let is_in_slot = || hash_tag::common_slot(keys.iter().copied()).is_some();
-        (moment.multi == Multi::Atomic || is_watched || has_script || is_in_slot()).then_some(span)
+        moment.multi == Multi::Atomic || is_watched || has_script || is_in_slot()
     }
 
     /// Has the requests of the segment that was just grouped become jobs, if they can. After WATCH, the
@@ -381,7 +376,7 @@ impl Exec {
     /// The requests of a segment that must be part of groups: those with a key that is used twice, or
     /// all that [one key publishes for](Self::publishes_for).
     pub fn to_group(&self, segment: Range<usize>) -> Vec<usize> {
-        if self.slot.is_some() {
+        if self.is_one_group {
             let publishes = self.may_publish_at_once(segment.clone());
             let requests = segment.map(|index| (index, self.requests.get(index)));
             let has_keys = |command, args| {
@@ -390,7 +385,7 @@ impl Exec {
             let parts = requests.filter(|&(_, (command, args))| {
                 has_keys(command, args)
                     || publishes && command.publishes()
-                    || self.moment.spans_slots && matches!(command.run, Run::Script(_))
+                    || matches!(command.run, Run::Script(_))
             });
             return parts.map(|(index, _)| index).collect();
         }
@@ -440,7 +435,7 @@ impl Exec {
         if let [(watched, _)] = &self.watched[..]
             && database.key(watched).is_none()
         {
-            self.slot = Span::of([namespace::split(watched).1], &self.moment);
+            self.is_one_group = true;
         }
         if grouped.is_empty() && !self.is_watching() {
             return Ok(());
@@ -461,16 +456,16 @@ impl Exec {
         }
         let common = Arc::new(self.common(resp));
         let mut watched = std::mem::take(&mut self.watched);
-        let (mut groups, mut parts) = match self.slot {
-            Some(span) => {
-                let mut group = Group::in_slot(span, grouped, watched, *database, &common);
+        let (mut groups, mut parts) = match self.is_one_group {
+            true => {
+                let mut group = Group::in_slot(grouped, watched, *database, &common);
                 if !self.may_publish_at_once(segment.clone()) {
                     group.publishes_for = None;
                 }
                 let parts = group.parts.iter().map(|&part| (part, 0)).collect();
                 (vec![group], parts)
             }
-            None => {
+            false => {
                 let watched = watched
                     .pop()
                     .map(|(key, seen)| Group::new(&key, Access::Watched(seen), &common));
@@ -478,7 +473,7 @@ impl Exec {
             }
         };
         // Without a write that is valid and authorized, each PUBLISH runs alone.
-        if self.slot.is_none()
+        if !self.is_one_group
             && let (Some(key), [group]) = (self.publishes_for(segment.clone()), &mut groups[..])
             && matches!(group.access, Access::Change | Access::Watched(_))
         {

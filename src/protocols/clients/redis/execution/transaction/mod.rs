@@ -1,7 +1,7 @@
 //! MULTI and EXEC. The commands on several keys form one group, which commits them together ([`slot`]).
 //!
 //! The rest of this describes transactions on one key, and those that commit key by key: under `HYPERCACHE_MULTI=per-key`,
-//! beside release 0.11.0, and around a script that lists keys.
+//! and around a script that lists keys.
 //!
 //! EXEC answers the queued requests in order. A request whose keys no other one uses runs as if it
 //! had just arrived, so a transaction that is only a batch costs what a pipeline does, except that

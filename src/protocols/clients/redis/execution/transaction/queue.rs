@@ -59,6 +59,4 @@ pub struct Watched {
     /// The key in stored form.
     pub key: Box<[u8]>,
     pub seen: Seen,
-    /// See [`Moment::spans_slots`](crate::clients::redis::time::Moment::spans_slots).
-    pub spans_slots: bool,
 }

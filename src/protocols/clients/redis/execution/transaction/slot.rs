@@ -23,7 +23,7 @@ use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::draft::Drafts;
 use crate::clients::redis::execution::hash_tag;
-use crate::clients::redis::execution::hash_tag::{KEYS_MAX, Span};
+use crate::clients::redis::execution::hash_tag::KEYS_MAX;
 use crate::clients::redis::execution::procedure::working_bytes;
 use crate::clients::redis::execution::script::{self, Invocation, ReadSet, Restart, STAND_IN};
 use crate::clients::redis::execution::{Called, Effect, Steps, Table, job};
@@ -43,7 +43,6 @@ use crate::commands::{Action, Change, Outcome};
 use crate::hash::{KeyHash, PartitionId, checksum, splitmix64};
 use crate::namespace::Namespace;
 use crate::settings::Multi;
-use crate::slot::slot_of;
 use crate::store::ValueView;
 use crate::telemetry::latency::Operation;
 use crate::telemetry::refusals::Refusal;
@@ -97,7 +96,6 @@ fn reads(command: &Command, args: Args<'_>, moment: &Moment) -> bool {
 /// What a group on several keys has beyond any other.
 #[derive(Debug)]
 pub struct Slot {
-    pub(super) span: Span,
     /// The partition of its first key, whose record it tries first.
     home: PartitionId,
     /// The positions in `known` of the keys that commands write. `None` if a script may write any.
@@ -126,9 +124,8 @@ pub struct Slot {
 pub(super) type Guessed = Vec<(Box<[u8]>, bool)>;
 
 impl Slot {
-    pub(super) fn new(span: Span, watched: Vec<WatchedVersion>, known: ReadSet) -> Self {
+    pub(super) fn new(watched: Vec<WatchedVersion>, known: ReadSet) -> Self {
         Self {
-            span,
             home: PartitionId::FIRST,
             written: None,
             contended: Vec::new(),
@@ -188,7 +185,6 @@ impl<'d> Drafts<'d> for SlotDrafts<'_, 'd> {
 impl Group {
     /// The group of these requests, whose keys commit together.
     pub(super) fn in_slot(
-        span: Span,
         requests: &[usize],
         watched: Vec<WatchedVersion>,
         database: Namespace,
@@ -205,7 +201,7 @@ impl Group {
             let is_read = reads(command, args, &common.moment);
             written.take_if(|_| matches!(command.run, Run::Script(_)) && command.writes());
             for (index, key) in keys_of(command, args).into_iter().flatten().enumerate() {
-                if !is_full(&known) && span.has(key) && keys::check(&database, key).is_ok() {
+                if !is_full(&known) && keys::check(&database, key).is_ok() {
                     let is_replaced = index > 0 && command.moves_item();
                     let position = known.add(key, is_read && !is_replaced);
                     if let Some(written) = &mut written {
@@ -219,10 +215,8 @@ impl Group {
             .keys
             .get(STAND_IN + 1)
             .map(|it| KeyHash::of(&database.stored(&it.name)));
-        let home = match (span, first.or(watched.first().map(|it| KeyHash::of(&it.0)))) {
-            (Span::Slot(number), _) => PartitionId::of_slot(number),
-            (Span::Any, first) => first.unwrap_or(KeyHash(common.seed)).partition(),
-        };
+        let first = first.or(watched.first().map(|it| KeyHash::of(&it.0)));
+        let home = first.unwrap_or(KeyHash(common.seed)).partition();
         let record = transaction::record_key(home);
         let mut group = Self::new(record, Access::Change, common);
         group
@@ -233,7 +227,7 @@ impl Group {
         let slot = Slot {
             home,
             written,
-            ..Slot::new(span, watched, known)
+            ..Slot::new(watched, known)
         };
         group.slot = Some(slot.into());
         group
@@ -304,8 +298,7 @@ impl Group {
     /// `None` if it cannot be divided.
     async fn transact_in_parts(&self, steps: &mut Steps<'_>) -> Option<Result<(), Error>> {
         let database = self.slot.as_ref().map(|it| it.get()).and_then(|slot| {
-            let is_batch =
-                slot.span == Span::Any && slot.watched.is_empty() && slot.script.is_none();
+            let is_batch = slot.watched.is_empty() && slot.script.is_none();
             (is_batch && !self.may_split).then_some(slot.known.database)
         })?;
         let units = Units::of(self, &database).await?;
@@ -324,8 +317,7 @@ impl Group {
     ) -> Option<Error> {
         let (own, now) = (self.slot.as_ref()?.get().home, steps.core.context().now);
         let home = CONTENDED.with_borrow_mut(|it| it.home(&**self, own, now));
-        let is_at_one =
-            level == Consistency::One && self.only_reads() && self.common.moment.spans_slots;
+        let is_at_one = level == Consistency::One && self.only_reads();
         let mut command = match is_at_one {
             true => transaction::read_at_one(own, Arc::clone(self) as _),
             false => transaction::command(home, Arc::clone(self) as _),
@@ -352,14 +344,11 @@ impl Group {
 
     /// The group for one request of a batch that has failed because it [needs more](Group::needs_more).
     pub(super) fn of_request(&self, request: usize) -> Option<Self> {
-        let (span, database) = self.slot.as_ref().map(|it| {
-            let slot = it.get();
-            (slot.span, slot.known.database)
-        })?;
+        let database = self.slot.as_ref()?.get().known.database;
         if request == self.parts[0].request {
             note_split(self.parts.len(), 1);
         }
-        let group = Self::in_slot(span, &[request], Vec::new(), database, &self.common);
+        let group = Self::in_slot(&[request], Vec::new(), database, &self.common);
         Some(group)
     }
 
@@ -433,11 +422,7 @@ impl Group {
                     let (ran, effects) = match request {
                         Ok(request) => request.run_in_slot(
                             args,
-                            (
-                                &slot.known,
-                                slot.span,
-                                slot.times.get(&position).map_or(0, |it| *it),
-                            ),
+                            (&slot.known, slot.times.get(&position).map_or(0, |it| *it)),
                             &mut drafts.drafts,
                             &mut reply,
                         ),
@@ -676,7 +661,6 @@ impl Transact for Group {
 
 /// The group of a request that comes alone.
 fn alone(
-    span: Span,
     (command, args): (&'static Command, Args<'_>),
     database: Namespace,
     common: impl FnOnce(Arc<Requests>) -> Common,
@@ -684,7 +668,6 @@ fn alone(
     let mut requests = Requests::default();
     requests.push(command, args);
     Group::in_slot(
-        span,
         &[0],
         Vec::new(),
         database,
@@ -715,7 +698,6 @@ async fn commit(group: &Arc<Group>, level: Consistency, steps: &mut Steps<'_>) -
 ///
 /// The command's, or if the commit fails.
 pub async fn run(
-    span: Span,
     request: (&'static Command, Args<'_>),
     (database, resp): (Namespace, Resp),
     (table, moment): (&'static Table, Moment),
@@ -723,7 +705,7 @@ pub async fn run(
     steps: &mut Steps<'_>,
 ) -> Result<Vec<u8>, Error> {
     let common = |requests| Common::new(requests, table, moment, resp, Publisher::default());
-    let group = Arc::new(alone(span, request, database, common));
+    let group = Arc::new(alone(request, database, common));
     if let Some(slot) = &group.slot {
         slot.get().memory = memory;
     }
@@ -755,7 +737,7 @@ pub async fn read(
     steps: &mut Steps<'_>,
 ) -> Result<bool, Error> {
     let common = |requests| Common::new(requests, table, moment, resp, Publisher::default());
-    let group = Arc::new(alone(Span::Any, request, database, common));
+    let group = Arc::new(alone(request, database, common));
     match commit(&group, level, steps).await {
         Ok(Applied { reply, .. }) => steps.pipeline.responses.bytes.extend_from_slice(&reply),
         Err(error) if error.is_too_large() || error.is_beyond_buffers() => {
@@ -785,7 +767,7 @@ pub fn begin(
         return None;
     }
     let keys = keys_of(command, args)?;
-    let (span, count) = (Span::of(keys.clone(), &moment)?, keys.clone().count());
+    let count = keys.clone().count();
     let is_apart = || deletes && count > KEYS_MAX || hash_tag::common_slot(keys).is_none();
     if is_per_key && is_apart() && !command.is_all_or_none(args) {
         return None;
@@ -794,7 +776,7 @@ pub fn begin(
     let at_once = args.held().min(moment.work_bytes_max() / UNSTAGED_SHARE);
     let weight = args.held() + 2 * at_once + count * ITEM_BYTES;
     let common = |requests| Common::new(requests, table, moment, resp, Publisher::default());
-    let group = Arc::new(alone(span, (command, args), database, common));
+    let group = Arc::new(alone((command, args), database, common));
     Some(job(Operation::BatchPut, weight, async move |steps| {
         let reply = commit(&group, Consistency::Linearizable, steps)
             .await?
@@ -827,11 +809,7 @@ pub async fn run_script(
             request.publisher.clone(),
         )
     };
-    let span = match invocation.moment().spans_slots {
-        true => Span::Any,
-        false => Span::Slot(slot_of(request.command.key(args))),
-    };
-    let group = Arc::new(alone(span, (request.command, args), database, common));
+    let group = Arc::new(alone((request.command, args), database, common));
     (group.slot.iter()).for_each(|slot| slot.get().script = Some(request.clone()));
     let reply = commit(&group, Consistency::Linearizable, steps).await;
     let restart = group.slot.as_ref().and_then(|slot| slot.get().restart);

@@ -11,7 +11,7 @@ use super::queue::Requests;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::combined::Combined;
 use crate::clients::redis::execution::command::{Combine, Command, Run, Source};
-use crate::clients::redis::execution::script::{self, FurtherKeys};
+use crate::clients::redis::execution::script;
 use crate::clients::redis::parser::{Args, ArgsBuffer};
 use crate::clients::redis::reply::Error;
 use crate::hash::KeyHash;
@@ -144,9 +144,7 @@ fn uses_declared_keys(group: &Group, source: Source<'_>) -> bool {
             _ => None,
         },
     };
-    script.is_none_or(|it| {
-        script::further_keys(&it, &[], &common.moment, common.table) == FurtherKeys::None
-    })
+    script.is_none_or(|it| script::names_only_declared_keys(&it, &common.moment, common.table))
 }
 
 /// One request for each of these units.

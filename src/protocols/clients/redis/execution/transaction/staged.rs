@@ -12,7 +12,6 @@ use super::split::{self, Replies, Unit, Units};
 use crate::clients::job::IfOverBudget;
 use crate::clients::redis::execution::Steps;
 use crate::clients::redis::execution::draft::Draft;
-use crate::clients::redis::execution::hash_tag::Span;
 use crate::clients::redis::execution::script::fresh_seed;
 use crate::clients::redis::reply::Error;
 use crate::clients::redis::time::Moment;
@@ -151,13 +150,7 @@ impl Staging<'_> {
             )
         };
         let requests = Vec::from_iter(0..units.len());
-        let mut group = Group::in_slot(
-            Span::Any,
-            &requests,
-            Vec::new(),
-            self.database,
-            &Arc::new(common),
-        );
+        let mut group = Group::in_slot(&requests, Vec::new(), self.database, &Arc::new(common));
         group.publishes_for = None;
         group.part_of = Some(Arc::clone(self.attempt.key()));
         Arc::new(group)

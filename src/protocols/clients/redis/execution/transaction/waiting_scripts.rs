@@ -15,7 +15,6 @@ use super::Requests;
 use super::commit::Commit;
 use super::group::{Aborted, Access, Common, Group, Part, PartReply};
 use crate::budget::ConnectionBudget;
-use crate::clients::redis::execution::hash_tag::Span;
 use crate::clients::redis::execution::script::declared_keys;
 use crate::clients::redis::execution::{Command, Steps, Table};
 use crate::clients::redis::lua::Script;
@@ -62,7 +61,6 @@ impl WaitingScript {
     /// Whether a request for this script, on valid keys, may share a commit.
     pub fn may_share(script: &Script, args: Args<'_>, moment: &Moment) -> bool {
         args.size() <= REQUEST_BYTES_MAX
-            && moment.spans_slots
             && moment.scripts != Scripts::SingleKey
             && !script.takes_turns.load(Relaxed)
             // Its messages have to follow those of its own key.
@@ -180,7 +178,7 @@ impl WaitingScript {
         // A change of one key needs no holds, so it also shares its write with those of other connections.
         let mut group = match is_on_key {
             true => Group::new(&database.stored(key), Access::Change, &common),
-            false => Group::in_slot(Span::Any, &all, Vec::new(), database, &common),
+            false => Group::in_slot(&all, Vec::new(), database, &common),
         };
         group.parts = Vec::from_iter(all.into_iter().map(|request| Part { request, key: 0 }));
         group.may_split = true;
