@@ -39,12 +39,6 @@ const MEMCACHED_PORT: u16 = 11311;
 /// The seed port for clients of Redis Cluster. The cores take the next ones.
 const REDIS_CLUSTER_PORT: u16 = 17000;
 
-/// Cluster mode, with scripts that run ahead of other requests. The environment overrides them.
-const CLUSTER_MODE: [(&str, &str); 2] = [
-    ("HYPERCACHE_PLACEMENT", "slots"),
-    ("HYPERCACHE_SCRIPT_ORDER", "key"),
-];
-
 /// Every CPU there is.
 pub const EVERY_CPU: &[usize] = &[];
 
@@ -150,7 +144,7 @@ pub struct Cluster {
     pub env: Vec<(String, String)>,
     /// Whether nodes that start from now on serve Redis and memcached too.
     pub all_protocols: bool,
-    /// Whether they serve clients of Redis Cluster, with the settings of [`CLUSTER_MODE`].
+    /// Whether they serve clients of Redis Cluster, under slot placement unless the environment has another.
     pub cluster_mode: bool,
     /// Over how many zones they are spread, in turn; 0 for none.
     pub zones: usize,
@@ -218,10 +212,10 @@ impl Cluster {
                 .env("HYPERCACHE_MEMCACHED_ADDR", &own.memcached);
         }
         if self.cluster_mode {
-            let is_unset = |(name, _): &(&str, &str)| std::env::var_os(name).is_none();
-            command
-                .envs(CLUSTER_MODE.into_iter().filter(is_unset))
-                .env("HYPERCACHE_REDIS_CLUSTER_ADDR", &own.redis_cluster);
+            if std::env::var_os("HYPERCACHE_PLACEMENT").is_none() {
+                command.env("HYPERCACHE_PLACEMENT", "slots");
+            }
+            command.env("HYPERCACHE_REDIS_CLUSTER_ADDR", &own.redis_cluster);
         }
         if self.addresses.len() > 1 {
             let all = self.addresses.iter().enumerate();

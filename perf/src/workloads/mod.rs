@@ -24,13 +24,16 @@ const BASELINE: &str = "the baseline";
 const VALKEY: &str = "Valkey";
 const WAITING: &str = "Valkey with WAIT";
 
-/// Measures the CPU time of 48 kinds of request, beside Valkey with and without WAIT
+/// Measures the CPU time of 56 kinds of request, beside Valkey with and without WAIT
 #[derive(clap::Args)]
 pub struct Options {
     /// The workloads; a name may end in *. All by default
     names: Vec<String>,
     #[arg(long, value_enum, default_value = "three-pods")]
     install: Install,
+    /// Use slot placement, as three-pods.yaml does, instead of the default
+    #[arg(long)]
+    cluster_mode: bool,
     /// Also measure this other binary of the node
     #[arg(long)]
     baseline: Option<PathBuf>,
@@ -97,9 +100,9 @@ impl Rivals {
     fn start(options: &Options, tls: Option<&Tls>) -> io::Result<Self> {
         let replicas = options.install.replicas();
         let valkey = Servers::valkey(replicas, tls)?;
-        let mut builds = vec![(NODES, Servers::nodes(&this_build()?, options.install, tls)?)];
+        let mut builds = vec![(NODES, Servers::nodes(&this_build()?, options, tls)?)];
         if let Some(build) = &options.baseline {
-            builds.push((BASELINE, Servers::nodes(build, options.install, tls)?));
+            builds.push((BASELINE, Servers::nodes(build, options, tls)?));
         }
         Ok(Self {
             builds,
@@ -200,7 +203,7 @@ mod tests {
 
     #[test]
     fn workloads_are_chosen_by_name_or_prefix() {
-        assert_eq!(names(&[]).unwrap().len(), 48);
+        assert_eq!(names(&[]).unwrap().len(), 56);
         let chosen = names(&["del", "paced*"]).unwrap();
         assert_eq!(chosen, ["del", "paced-get", "paced-set"]);
         assert!(names(&["del", "paced"]).is_err());

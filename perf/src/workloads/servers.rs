@@ -10,6 +10,7 @@ use hypercache_perf::fail;
 use hypercache_perf::servers::Cluster;
 use rustls::ClientConfig;
 
+use super::Options;
 use super::table::LIMITER;
 use super::workload::Workload;
 use crate::exchanges::Exchanges;
@@ -27,7 +28,7 @@ const KEYS_AT_ONCE: usize = 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Install {
-    /// Three pods of four cores in three zones, in cluster mode, as in three-pods.yaml
+    /// Three pods of four cores in three zones
     ThreePods,
     /// Five pods of two cores, as the chart has by default
     FivePods,
@@ -66,16 +67,17 @@ impl Drop for Subscribers {
 }
 
 impl Servers {
-    pub fn nodes(build: &Path, install: Install, tls: Option<&Tls>) -> io::Result<Self> {
-        let (nodes, cores) = match install {
+    pub fn nodes(build: &Path, options: &Options, tls: Option<&Tls>) -> io::Result<Self> {
+        let (nodes, cores) = match options.install {
             Install::ThreePods => (3, 4),
             Install::FivePods => (5, 2),
             Install::OneNode => (1, 1),
         };
         let settings = Vec::from_iter(tls.into_iter().flat_map(Tls::settings));
         let mut cluster = Cluster::new(nodes, &[0], &settings)?;
-        if install == Install::ThreePods {
-            (cluster.cluster_mode, cluster.zones) = (true, 3);
+        cluster.cluster_mode = options.cluster_mode;
+        if options.install == Install::ThreePods {
+            cluster.zones = 3;
         }
         let cluster = Launcher::of(build.into()).pods(cluster, cores)?;
         let redis = Vec::from_iter(cluster.addresses.iter().map(|at| at.redis.clone()));

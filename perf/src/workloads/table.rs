@@ -16,8 +16,19 @@ pub const LIMITER: &str = "local n = redis.call('incr', KEYS[1]) \
 /// The keys of an `MGET`, and of most `MSET`s.
 const BATCH_KEYS: usize = 20;
 
+/// The keys in one pipeline of a shared connection.
+const PIPED_KEYS: usize = 100;
+
 pub fn all() -> Vec<Workload> {
-    [strings(), changes(), collections(), others(), clients()].concat()
+    [
+        strings(),
+        changes(),
+        collections(),
+        others(),
+        piped(),
+        clients(),
+    ]
+    .concat()
 }
 
 fn strings() -> Vec<Workload> {
@@ -52,16 +63,6 @@ fn strings() -> Vec<Workload> {
 
 fn changes() -> Vec<Workload> {
     let removing = |it: &mut Workload| (it.keys, it.removes_keys) = (it.exchanges, true);
-    let expire = on_key("EXPIRE", |draw| vec![(3600 + draw.number).to_string()]);
-    let sha = digest(&SHA1_FOR_LEGACY_USE_ONLY, LIMITER.as_bytes());
-    let sha = String::from_iter(sha.as_ref().iter().map(|byte| format!("{byte:02x}")));
-    let limit = command("EVALSHA", move |draw| {
-        vec![sha.clone(), "1".into(), draw.key.clone()]
-    });
-    let transaction = Arc::new(|Draw { key, .. }: &Draw| {
-        let (incr, expire) = (request(["INCR", key]), request(["EXPIRE", key, "60"]));
-        vec![request(["MULTI"]), incr, expire, request(["EXEC"])]
-    });
     vec![
         Workload::writing("del", 2000, plain("DEL"))
             .after(set(100))
@@ -73,33 +74,27 @@ fn changes() -> Vec<Workload> {
         Workload::writing("unlink100-absent", 100, on_parts("UNLINK", 100))
             .keys(100)
             .connections(20),
-        Workload::writing("expire-1k", 3000, expire).after(set(1000)),
+        Workload::writing("expire-1k", 3000, expire()).after(set(1000)),
         Workload::writing("incr", 3000, plain("INCR")),
         Workload::writing("append-10k", 1500, on_key("APPEND", |_| vec![value(50)]))
             .after(set(10_000))
             .keys(500),
-        Workload::writing("evalsha", 2500, limit),
-        Workload::writing("multi", 2000, transaction),
+        Workload::writing("evalsha", 2500, limit()),
+        Workload::writing("multi", 2000, transaction()),
     ]
 }
 
 fn collections() -> Vec<Workload> {
-    let field = |number: usize| format!("field{number}");
     let member = |number: usize| format!("member:{number:030}");
     let mut all = Vec::new();
     for (size, members, keys) in [("small", 10, 1000), ("8k", 200, 300), ("100k", 2500, 40)] {
         let name = |command| format!("{command}-{size}");
-        let hash = on_key("HSET", move |_| {
-            Vec::from_iter((0..members).flat_map(|it| [field(it), value(30)]))
-        });
-        let hset = on_key("HSET", move |draw| {
-            vec![field(draw.random % members), format!("{:030}", draw.number)]
-        });
+        let hash = fill_hash(members);
         let hmget = on_key("HMGET", move |draw| {
             Vec::from_iter([0, 8, 16].map(|shift| field((draw.random >> shift) % members)))
         });
         let hashes = [
-            Workload::writing(name("hset"), 2000, hset),
+            Workload::writing(name("hset"), 2000, hset(members)),
             Workload::reading(name("hmget"), 4000, hmget),
             Workload::reading(
                 name("hgetall"),
@@ -153,6 +148,30 @@ fn others() -> Vec<Workload> {
         mget("mc-get20-1k", 1000, 1000).with(|it| it.translation = Some(by_memcached)),
         get("http-get-1k", 5000, 1000).with(|it| it.translation = Some(by_http)),
     ]
+}
+
+/// A few shared connections, each with the commands of many keys in flight.
+fn piped() -> Vec<Workload> {
+    const FIELDS: usize = 10;
+    let hget = on_key("HGET", |_| vec![field(3)]);
+    let all = [
+        Workload::reading("get", 400, plain("GET")).after(set(100)),
+        Workload::writing("set", 120, set(100)),
+        Workload::writing("incr", 120, plain("INCR")),
+        Workload::writing("expire", 120, expire()).after(set(100)),
+        Workload::reading("hget", 400, hget).after(fill_hash(FIELDS)),
+        Workload::writing("hset", 120, hset(FIELDS)).after(fill_hash(FIELDS)),
+        Workload::writing("evalsha", 40, limit()),
+        Workload::writing("multi", 40, transaction()),
+    ];
+    Vec::from_iter(all.map(|it| Workload {
+        name: format!("piped-{}", it.name),
+        commands: on_each_part(it.commands),
+        prepare: it.prepare.map(on_each_part),
+        keys: 100,
+        connections: 4,
+        ..it
+    }))
 }
 
 /// Few, slow, short-lived and encrypted connections.
@@ -214,6 +233,56 @@ fn set(bytes: usize) -> Commands {
 /// A pipeline with a `SET` for each part.
 fn set_parts(keys: usize, bytes: usize) -> Commands {
     Arc::new(move |draw| Vec::from_iter(parts(draw, keys).map(|key| set_request(&key, bytes))))
+}
+
+/// A pipeline with these commands for each part.
+fn on_each_part(commands: Commands) -> Commands {
+    Arc::new(move |draw| {
+        let each = parts(draw, PIPED_KEYS).zip(draw.random..);
+        Vec::from_iter(each.flat_map(|(key, random)| {
+            commands(&Draw {
+                key,
+                random,
+                ..*draw
+            })
+        }))
+    })
+}
+
+fn expire() -> Commands {
+    on_key("EXPIRE", |draw| vec![(3600 + draw.number).to_string()])
+}
+
+fn limit() -> Commands {
+    let sha = digest(&SHA1_FOR_LEGACY_USE_ONLY, LIMITER.as_bytes());
+    let sha = String::from_iter(sha.as_ref().iter().map(|byte| format!("{byte:02x}")));
+    command("EVALSHA", move |draw| {
+        vec![sha.clone(), "1".into(), draw.key.clone()]
+    })
+}
+
+fn transaction() -> Commands {
+    Arc::new(|Draw { key, .. }| {
+        let (incr, expire) = (request(["INCR", key]), request(["EXPIRE", key, "60"]));
+        vec![request(["MULTI"]), incr, expire, request(["EXEC"])]
+    })
+}
+
+fn fill_hash(fields: usize) -> Commands {
+    on_key("HSET", move |_| {
+        Vec::from_iter((0..fields).flat_map(|it| [field(it), value(30)]))
+    })
+}
+
+/// Changes one of so many fields.
+fn hset(fields: usize) -> Commands {
+    on_key("HSET", move |draw| {
+        vec![field(draw.random % fields), format!("{:030}", draw.number)]
+    })
+}
+
+fn field(number: usize) -> String {
+    format!("field{number}")
 }
 
 fn set_request(key: &str, bytes: usize) -> Vec<u8> {

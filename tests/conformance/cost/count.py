@@ -54,7 +54,6 @@ VALUE = b"v" * 100
 LIMITER = b"local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('expire', KEYS[1], 60) end return n"
 LIMITER_SHA = hashlib.sha1(LIMITER).hexdigest().encode()
 SETTINGS = SLOTS | {
-    "HYPERCACHE_SCRIPT_ORDER": "key",
     "HYPERCACHE_IO_DRIVER": "epoll",
     "HYPERCACHE_HOT_COPIES": "0",
     "HYPERCACHE_HEARTBEAT": "3s",
