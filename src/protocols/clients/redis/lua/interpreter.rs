@@ -5,7 +5,7 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use mlua::chunk::{ChunkMode, Compiler};
@@ -355,6 +355,9 @@ impl Interpreter {
 }
 
 fn bytecode_of(source: &[u8]) -> mlua::Result<Vec<u8>> {
+    static FLAGS: Once = Once::new();
+    // Otherwise Luau takes a field of a local table for a constant, although a metamethod has written it.
+    FLAGS.call_once(|| _ = Lua::set_fflag("LuauCompileTableFoldFix", true));
     let compiler = Compiler::new().set_disabled_builtins(adapters::WITHOUT_SHORTCUT);
     let compile = |source: &[u8]| {
         compiler.compile(source).or_else(|error| {

@@ -27,7 +27,7 @@ use crate::cluster::pubsub::Messages;
 use crate::commands::Consistency;
 use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use crate::commands::order::{Order, Rank};
-use crate::hash::KeyHash;
+use crate::hash::{KeyHash, splitmix64};
 use crate::namespace::Namespace;
 use crate::settings::Multi;
 use crate::telemetry::protocols;
@@ -402,7 +402,8 @@ impl Group {
             resp,
             publisher: self.common.publisher.clone(),
             reads: self.common.reads.clone(),
-            seed: self.common.seed.wrapping_add(request as u64),
+            // Seeds that are close together would begin with the same number.
+            seed: splitmix64(self.common.seed.wrapping_add(request as u64)),
             may_be_put_off: false,
         })
     }
