@@ -467,10 +467,10 @@ fn route<S: KeyService>(
     let Some(key) = command.routing_key(args) else {
         return Ok(());
     };
-    let context = match (&session.watched[..], &session.queue) {
-        ([], None) if is_alone => RequestContext::Alone,
-        ([], None) => RequestContext::Pipeline,
-        ([], Some(queue)) if queue.is_refused || queue.requests.count() == 0 => {
+    let context = match (session.watched.is_empty(), &session.queue) {
+        (true, None) if is_alone => RequestContext::Alone,
+        (true, None) => RequestContext::Pipeline,
+        (true, Some(queue)) if queue.is_refused || queue.requests.count() == 0 => {
             RequestContext::Pipeline
         }
         _ => RequestContext::Transaction,

@@ -117,6 +117,16 @@ impl Error {
         self.refusal == Some(Refusal::BufferLimit)
     }
 
+    /// The reply to an EXEC that is refused with this error.
+    #[must_use]
+    pub fn aborting_exec(&self) -> Self {
+        Self {
+            code: "EXECABORT",
+            message: format!("Transaction discarded because of: {}", self.message).into(),
+            ..*self
+        }
+    }
+
     /// An error that a script raised. Its first word is its code, which may be any.
     pub fn of_script(line: String) -> Self {
         Self::coded("", line)

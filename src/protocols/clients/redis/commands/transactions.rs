@@ -1,6 +1,6 @@
 //! Commands that begin, guard and end a [transaction](crate::clients::redis::execution::transaction).
 
-use std::collections::HashSet;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use crate::auth::Scope;
@@ -10,11 +10,11 @@ use crate::clients::redis::execution::job;
 use crate::clients::redis::execution::plan::Plan;
 use crate::clients::redis::execution::plan::{Seen, Work};
 use crate::clients::redis::execution::read_level;
-use crate::clients::redis::execution::transaction::{Exec, Watched};
+use crate::clients::redis::execution::transaction::Exec;
 use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::messaging::channels::Publisher;
+use crate::clients::redis::reply::Error;
 use crate::clients::redis::reply::OK;
-use crate::clients::redis::reply::{Error, push_no_array};
 use crate::clients::redis::time::Moment;
 use crate::clients::update;
 use crate::telemetry::latency::Operation;
@@ -45,18 +45,13 @@ pub fn exec(call: Call<'_, '_>) -> Called {
     if !queue.scopes.is_empty() && session.refuses_while_loading(call.context, call.pipeline) {
         return Ok(None);
     }
-    let versions = watched.into_iter().map(|watched| {
-        let seen = (*watched.seen.get())?;
-        Some((watched.key, seen))
-    });
-    let Some(watched) = versions
+    let versions = (watched.into_iter()).map(|(key, seen)| Some((key, (*seen.get())?)));
+    // After a null the client would try again, but it may not know that it has a transaction without a guard.
+    let watched = versions
         .collect::<Option<_>>()
-        .filter(|_| !has_refused_watch)
-    else {
-        // WATCH failed and already replied with an error.
-        push_no_array(&mut call.pipeline.responses.bytes, session.resp);
-        return Ok(None);
-    };
+        .filter(|_| !has_refused_watch);
+    let watched =
+        watched.ok_or_else(|| Error::new("an earlier WATCH has failed").aborting_exec())?;
     if queue.scopes.iter().any(|&scope| scope != Scope::Read) {
         (session.acknowledged).note(call.command, call.args, call.context);
     }
@@ -74,10 +69,11 @@ pub fn exec(call: Call<'_, '_>) -> Called {
 
 /// DISCARD
 pub fn discard(call: Call<'_, '_>) -> Called {
-    match call.session.discard() {
-        true => call.ok(),
-        false => Err(Error::new("DISCARD without MULTI")),
+    if call.session.queue.is_none() {
+        return Err(Error::new("DISCARD without MULTI"));
     }
+    call.session.discard();
+    call.ok()
 }
 
 /// WATCH
@@ -87,25 +83,15 @@ pub fn watch(call: Call<'_, '_>) -> Called {
     if call.session.queue.is_some() {
         return Err(Error::new("WATCH inside MULTI is not allowed"));
     }
-    let watched = &call.session.watched;
-    call.check_keys(watched.len() + keys.len())?;
-    let (moment, resp) = (call.moment(), call.session.resp);
-    // Watching a key again keeps the version seen first.
-    let mut known: HashSet<&[u8]> = watched.iter().map(|it| &*it.key).collect();
-    let new = keys.iter().filter(|key| known.insert(key));
-    let new = Vec::from_iter(new.map(|key| Watched {
-        key: (&**key).into(),
-        seen: Seen::default(),
-    }));
-
-    let plan = |it: &Watched| {
-        (
-            it.key.clone(),
-            Plan::new(Work::Watch(Arc::clone(&it.seen)), moment, resp),
-        )
-    };
-    let plans = Vec::from_iter(new.iter().map(plan));
-    call.session.watched.extend(new);
+    call.check_keys(call.session.watched.len() + keys.len())?;
+    let (moment, resp, mut plans) = (call.moment(), call.session.resp, Vec::new());
+    for key in keys {
+        // Watching a key again keeps the version seen first.
+        if let Entry::Vacant(place) = call.session.watched.entry((&*key).into()) {
+            let seen = Arc::clone(place.insert(Seen::default()));
+            plans.push((Box::from(key), Plan::new(Work::Watch(seen), moment, resp)));
+        }
+    }
     job(
         Operation::Put,
         plans.len() * ITEM_BYTES,
@@ -127,6 +113,6 @@ pub fn watch(call: Call<'_, '_>) -> Called {
 
 /// UNWATCH
 pub fn unwatch(call: Call<'_, '_>) -> Called {
-    (call.session.watched, call.session.has_refused_watch) = (Vec::new(), false);
+    call.session.unwatch();
     call.ok()
 }

@@ -55,8 +55,8 @@ pub struct Session {
     /// How many owners have its writes.
     pub acknowledged: Acknowledged,
     /// The keys named by WATCH.
-    pub watched: Vec<Watched>,
-    /// Whether a WATCH was refused, so that the next transaction lacks its guard.
+    pub watched: Watched,
+    /// Whether a WATCH that Redis would take was refused, so that the next transaction lacks its guard.
     pub has_refused_watch: bool,
     /// The scripts that the client has run lately.
     pub scripts: Recent,
@@ -134,7 +134,7 @@ impl Session {
         error.answer(&mut pipeline.responses);
     }
 
-    /// Like [`Session::refuse`], for a request that may be a WATCH. Its EXEC then does nothing.
+    /// Like [`Session::refuse`], for a request that may be a WATCH or an EXEC.
     #[cold]
     pub fn refuse_request(
         &mut self,
@@ -142,8 +142,14 @@ impl Session {
         error: &Error,
         pipeline: &mut Pipeline<RedisFormat>,
     ) {
-        self.has_refused_watch |=
-            self.queue.is_none() && args.get(0).eq_ignore_ascii_case(b"watch");
+        let is = |name: &[u8]| args.get(0).eq_ignore_ascii_case(name);
+        if is(b"exec") && self.queue.is_some() {
+            self.discard();
+            return error.aborting_exec().answer(&mut pipeline.responses);
+        }
+        // Redis refuses a WATCH only without keys or rights, and keeps nothing of it.
+        let is_valid = args.len() > 1 && !error.is_forbidden() && !error.is_unauthorized();
+        self.has_refused_watch |= is(b"watch") && is_valid && self.queue.is_none();
         self.refuse(error, pipeline);
     }
 

@@ -9,6 +9,56 @@ use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::Error;
 use crate::telemetry::refusals::Refusal;
 
+/// The subcommands that Valkey has. It queues no other, and a node answers each of these in its turn.
+const SUBCOMMANDS: [(&str, &str); 11] = [
+    (
+        "acl",
+        "cat deluser dryrun genpass getuser help list load log save setuser users whoami",
+    ),
+    (
+        "client",
+        "caching capa getname getredir help id import-source info kill list no-evict no-touch pause reply setinfo setname tracking trackinginfo unblock unpause",
+    ),
+    (
+        "cluster",
+        "addslots addslotsrange bumpepoch cancelslotmigrations count-failure-reports countkeysinslot delslots delslotsrange failover flushslot flushslots forget getkeysinslot getslotmigrations help info keyslot links meet migrateslots myid myshardid nodes replicas replicate reset saveconfig set-config-epoch setslot shards slaves slot-stats slots syncslots",
+    ),
+    (
+        "command",
+        "count docs getkeys getkeysandflags help info list",
+    ),
+    ("config", "get help resetstat rewrite set"),
+    (
+        "function",
+        "delete dump flush help kill list load restore stats",
+    ),
+    ("memory", "doctor help malloc-stats purge stats usage"),
+    ("object", "encoding freq help idletime refcount"),
+    (
+        "pubsub",
+        "channels help numpat numsub shardchannels shardnumsub",
+    ),
+    ("script", "debug exists flush help kill load show"),
+    ("slowlog", "get help len reset"),
+];
+
+fn check_subcommand(command: &Command, args: Args<'_>) -> Result<(), Error> {
+    let known = SUBCOMMANDS.iter().find(|it| it.0 == command.name);
+    let (Some((name, known)), Some(given)) = (known, args.from(1).next()) else {
+        return Ok(());
+    };
+    if known
+        .split(' ')
+        .any(|it| given.eq_ignore_ascii_case(it.as_bytes()))
+    {
+        return Ok(());
+    }
+    let given = given[..given.len().min(128)].escape_ascii();
+    Err(Error::new(format!(
+        "unknown subcommand '{given}' of '{name}'"
+    )))
+}
+
 impl Session {
     /// For EXEC, the scopes of the queued requests. Empty for other commands.
     #[inline]
@@ -19,17 +69,21 @@ impl Session {
         }
     }
 
-    /// Drops the queue and the watch. Returns whether a transaction was open.
-    pub fn discard(&mut self) -> bool {
-        (self.watched, self.has_refused_watch) = (Vec::new(), false);
-        self.queue.take().is_some()
+    /// Drops the queue and the watch.
+    pub fn discard(&mut self) {
+        self.unwatch();
+        self.queue = None;
+    }
+
+    pub fn unwatch(&mut self) {
+        (self.watched, self.has_refused_watch) = Default::default();
     }
 
     /// Queues a request if a transaction is open. Returns whether it was queued.
     ///
     /// # Errors
     ///
-    /// If the memory budget is exceeded, or a key is watched and the request cannot commit together with it.
+    /// If its subcommand is unknown, the memory budget is exceeded, or a key is watched and the request cannot commit together with it.
     #[inline]
     pub fn queues(
         &mut self,
@@ -40,6 +94,7 @@ impl Session {
         let Some(queue) = self.queue.as_mut().filter(|_| !command.is_never_queued) else {
             return Ok(false);
         };
+        check_subcommand(command, args)?;
         if !self.watched.is_empty()
             && command.is_barrier(args)
             && slot::keys_of(command, args).is_none()

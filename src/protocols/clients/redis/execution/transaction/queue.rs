@@ -1,5 +1,6 @@
 //! The requests between MULTI and EXEC.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::auth::Scope;
@@ -53,10 +54,5 @@ impl Requests {
     }
 }
 
-/// A watched key and the version that WATCH saw.
-#[derive(Debug)]
-pub struct Watched {
-    /// The key in stored form.
-    pub key: Box<[u8]>,
-    pub seen: Seen,
-}
+/// The watched keys in stored form, each with the version that WATCH saw.
+pub type Watched = BTreeMap<Box<[u8]>, Seen>;
