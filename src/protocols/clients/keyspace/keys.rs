@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::auth::{Identity, Refusal, Scope};
-use crate::namespace::{NAME_BYTES_MAX, Namespace};
+use crate::namespace::{NAME_BYTES_MAX, Namespace, split};
 use crate::server::ApiError;
 use crate::server::response::as_text;
 use crate::store::{KEY_BYTES_MAX, SHARED_VALUE_BYTES, ValueIn};
@@ -65,6 +65,12 @@ pub fn check(namespace: &Namespace, key: &[u8]) -> Result<(), ApiError> {
         1..=KEY_BYTES_MAX if !key.is_empty() => Ok(()),
         stored_bytes => Err(bad_length(key.len(), stored_bytes)),
     }
+}
+
+/// [`check`] for a key in stored form.
+#[inline]
+pub fn is_valid(stored: &[u8]) -> bool {
+    stored.len() <= KEY_BYTES_MAX && !split(stored).1.is_empty()
 }
 
 #[cold]

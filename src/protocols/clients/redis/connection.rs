@@ -354,8 +354,8 @@ struct Request<'a> {
 fn authorize<S: KeyService<Format = RedisFormat, Job = Job>>(
     service: &S,
     state: &S::State,
-    command: &Command,
-    args: Args<'_>,
+    (command, args): (&Command, Args<'_>),
+    database: &Namespace,
     session: &Session,
 ) -> Result<Option<Next<Job>>, ApiError> {
     let admit = |scope| {
@@ -365,7 +365,7 @@ fn authorize<S: KeyService<Format = RedisFormat, Job = Job>>(
                 return channels::is_within(caller, command.name, args);
             }
             let mut beginnings = command.concerns(args);
-            beginnings.all(|beginning| caller.may(scope, &session.database, beginning))
+            beginnings.all(|beginning| caller.may(scope, database, beginning))
                 && (command.concerns_elsewhere(args))
                     .all(|(other, key)| caller.may(scope, &other, key))
         })
@@ -526,7 +526,7 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
     pipeline: &mut Pipeline<RedisFormat>,
 ) -> Result<Handled<Job>, Error> {
     service.begin_span(pipeline, || traced(session, command.name));
-    match authorize(service, state, command, args, session) {
+    match authorize(service, state, (command, args), session.next_database(), session) {
         Ok(None) => {}
         Ok(Some(next)) => return Ok(Handled::Not(next)),
         Err(error) => return Err(error.into()),
@@ -684,7 +684,6 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
     let count = |command, pipeline: &mut _| count_grouped(service, state, command, pipeline);
     let client = Client {
         resp: session.resp,
-        database: &session.database,
         is_tracked,
     };
     match exec.turn(client, &mut pipeline.responses) {
@@ -775,8 +774,8 @@ fn exec_on_one_key<S: KeyService<Format = RedisFormat, Job = Job>>(
             && pipeline.schedule().is_busy_writing(KeyHash::of(key))
     };
     let whole = exec.as_one_key(&session.database, session.resp, budget, follow_writes)?;
-    for (command, args) in exec.requests.iter() {
-        if let Some(next) = authorize(service, state, command, args, session).ok()? {
+    for request in exec.requests.iter() {
+        if let Some(next) = authorize(service, state, request, &session.database, session).ok()? {
             return Some(Handled::Not(next));
         }
     }
@@ -803,8 +802,8 @@ fn group<S: KeyService<Format = RedisFormat, Job = Job>>(
     };
     let mut grouped = Vec::new();
     for index in exec.to_group(segment.clone()) {
-        let (command, args) = exec.requests.get(index);
-        match authorize(service, state, command, args, session) {
+        let (request, database) = (exec.requests.get(index), exec.requests.database(index));
+        match authorize(service, state, request, database, session) {
             Ok(None) => grouped.push(index),
             Ok(next) => return Ok(next),
             Err(error) if exec.is_watching() => return Err(error.into()),
@@ -813,7 +812,7 @@ fn group<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
     }
     if let Some(exec) = &mut session.exec {
-        exec.group(segment, &grouped, &session.database, session.resp, budget)?;
+        exec.group(segment, &grouped, session.resp, budget)?;
     }
     Ok(None)
 }

@@ -1,7 +1,7 @@
 //! What [`messaging`](super::messaging) adds to the handling of a connection's requests. A
 //! connection that does not use it never gets here.
 
-use super::commands::{connection, pubsub};
+use super::commands::pubsub;
 use super::execution::command::Run;
 use super::execution::{Command, Session, script};
 use super::messaging::channels;
@@ -68,9 +68,8 @@ pub fn take_pushes<S: KeyService<Format = RedisFormat, Job = Job>>(
 /// The job that tracks what the last request's scripts have read, if that is due.
 #[inline(never)]
 pub fn track_script_reads(session: &mut Session) -> Option<Job> {
-    let database = session.database;
     let tracking = session.tracking_mut().filter(|it| it.has_script_reads())?;
-    tracking.track_script_reads(database)
+    tracking.track_script_reads()
 }
 
 /// Called before a request runs or is queued. Returns whether it has been answered here.
@@ -127,13 +126,9 @@ fn track(command: &Command, args: Args<'_>, session: &mut Session, out: &mut Vec
     };
     match (command.name, &session.queue) {
         ("exec", Some(queue)) => {
-            let mut database = session.database;
             let requests = (0..queue.requests.count()).map(move |index| {
                 let (command, args) = queue.requests.get(index);
-                if command.name == "select" {
-                    database = connection::database(args.get(1)).unwrap_or(database);
-                }
-                (command, args, database)
+                (command, args, *queue.requests.database(index))
             });
             tracking.begin();
             // With CLIENT CACHING among them, some reads may be tracked.

@@ -271,7 +271,7 @@ const COMMANDS: &[Command] = &[
     row(Sets, "sdiffstore destination key [key ...]", Across(sets::store),
         "Stores the result of SDIFF.").needs(Write, All).returns(Always),
     row(Connection, "select database", Handler(connection::select),
-        "Selects a database from 0 to 15.").changes_session(),
+        "Selects a database from 0 to 15.").in_scripts(InScripts::Selects),
     row(Server, "sentinel subcommand [name]", Handler(sentinel::sentinel),
         "Names the client's primary (GET-MASTER-ADDR-BY-NAME, MASTER, MASTERS), no REPLICAS, and the other nodes as SENTINELS. Not on a cluster port.").needs(Read, NoKeys),
     row(Strings, "set key value [NX|XX|IFEQ value|IFNE value] [GET] [KEEPTTL|EX|PX|EXAT|PXAT time]", OnKey(strings::set),

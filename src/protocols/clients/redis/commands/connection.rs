@@ -1,14 +1,12 @@
 //! Commands on the connection: handshakes and database selection.
 
 use super::server::REDIS_VERSION;
+use crate::clients::redis::execution::command::database;
 use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::login::Hello;
-use crate::clients::redis::parser::integer;
 use crate::clients::redis::reply::{
     Error, push_array, push_bulk, push_integer, push_map, push_pair, push_word,
 };
-use crate::namespace::DATABASES;
-use crate::namespace::Namespace;
 
 /// A login, a name, READONLY and PING.
 const HANDSHAKE_COMMANDS_MAX: u64 = 4;
@@ -58,14 +56,6 @@ pub fn hello(call: Call<'_, '_>) -> Called {
 pub fn select(call: Call<'_, '_>) -> Called {
     call.session.database = database(call.args.get(1))?;
     call.ok()
-}
-
-/// Parses the number of a database.
-pub fn database(text: &[u8]) -> Result<Namespace, Error> {
-    let number = u32::try_from(integer(text)?).ok();
-    let number = number.filter(|&number| number < DATABASES);
-    let number = number.ok_or_else(|| Error::new("DB index is out of range"))?;
-    Ok(Namespace::of_database(number))
 }
 
 /// PING. Proxies check a server's health with it.

@@ -1,9 +1,9 @@
 //! Commands that move or copy a whole item to another key.
 
 use super::collection::{count_reply, is};
-use super::connection::database;
 use crate::clients::keyspace::keys::check;
 use crate::clients::redis::execution::by_reference::{no_such_key, reply};
+use crate::clients::redis::execution::command::database;
 use crate::clients::redis::execution::procedure::{Item, Key, Keys, Needs, Running, undo};
 use crate::clients::redis::execution::{Lookup, by_reference};
 use crate::clients::redis::reply::Error;
@@ -79,7 +79,7 @@ pub fn copy(mut keys: Keys<'_>) -> Running<'_> {
             let number = options.next().filter(|_| is(option, "DB"));
             let other = Some(database(number.ok_or_else(Error::syntax)?)?);
             if keys.database.is_none() {
-                return Err(Error::new("a script cannot copy to another database"));
+                return Err(Error::new("this transaction cannot copy to another database"));
             }
             destination.database = other.filter(|_| other != keys.database);
         }

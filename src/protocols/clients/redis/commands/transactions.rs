@@ -10,7 +10,7 @@ use crate::clients::redis::execution::job;
 use crate::clients::redis::execution::plan::Plan;
 use crate::clients::redis::execution::plan::{Seen, Work};
 use crate::clients::redis::execution::read_level;
-use crate::clients::redis::execution::transaction::Exec;
+use crate::clients::redis::execution::transaction::{Exec, Queue};
 use crate::clients::redis::execution::{Call, Called};
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::reply::Error;
@@ -24,7 +24,7 @@ pub fn multi(call: Call<'_, '_>) -> Called {
     if call.session.queue.is_some() {
         return Err(Error::new("MULTI calls can not be nested"));
     }
-    call.session.queue = Some(Box::default());
+    call.session.queue = Some(Box::new(Queue::new(call.session.database)));
     call.ok()
 }
 

@@ -41,7 +41,7 @@ const FIRST_READS: usize = 8;
 pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
     let keys = call.command.concerns(call.args).count();
     let (command, table) = (call.command, call.table);
-    let is_transaction = command.writes() && slot::keys_of(command, call.args).is_some();
+    let is_transaction = command.writes();
     if !is_transaction {
         call.check_keys(keys)?;
     }
@@ -89,7 +89,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
             let is_large = reply == Err(by_reference::is_large());
             if is_large || may_refer && reply.as_ref().is_err_and(Error::is_beyond_work_limit) {
                 memory.iter().for_each(|it| it.shrink_to(0));
-                reply = by_reference::run(args.get(), database, steps).await;
+                reply = by_reference::run((command, args.get()), database, steps).await;
             }
             // A record may take an item that is flat, and too large with an index.
             if is_large && reply.as_ref().is_err_and(Error::is_too_large) {

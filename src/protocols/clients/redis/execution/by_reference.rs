@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::Steps;
+use super::{Command, Steps};
 use crate::clients::keyspace::keys;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, OK, push_integer};
@@ -54,14 +54,15 @@ pub fn reply(args: Args<'_>, is_moved: bool) -> Vec<u8> {
 ///
 /// The command's, or if the commit fails.
 pub async fn run(
-    args: Args<'_>,
+    (command, args): (&Command, Args<'_>),
     database: Namespace,
     steps: &mut Steps<'_>,
 ) -> Result<Vec<u8>, Error> {
     let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+    let destination = command.concerns_elsewhere(args).last().map_or(database, |it| it.0);
     let moving = Arc::new(Move {
         from: keys::stored(&database, args.get(1))?.into(),
-        to: keys::stored(&database, args.get(2))?.into(),
+        to: keys::stored(&destination, args.get(2))?.into(),
         keeps_source: is(args.get(0), "COPY"),
         replaces: is(args.get(0), "RENAME") || args.from(3).any(|it| is(it, "REPLACE")),
         result: Default::default(),

@@ -1,5 +1,6 @@
 //! What a row of the table says about a command.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use super::call::Respond;
@@ -10,7 +11,7 @@ use crate::clients::redis::parser::{Args, integer};
 use crate::clients::redis::reply::Error;
 use crate::clients::redis::time::Moment;
 use crate::commands::Event;
-use crate::namespace::Namespace;
+use crate::namespace::{DATABASES, Namespace};
 use crate::store::Position;
 use crate::telemetry::commands::CommandIndex;
 
@@ -63,7 +64,7 @@ pub struct Command {
     pub is_never_queued: bool,
     /// Whether the command can carry credentials.
     pub may_log_in: bool,
-    /// Whether it changes how later requests are read: their database, caller or protocol.
+    /// Whether it changes how later requests are read: their caller or protocol.
     changes_session: bool,
     /// Whether clients release locks with it. It must not overtake the writes that a lock guards.
     pub releases_locks: bool,
@@ -92,6 +93,8 @@ pub enum InScripts {
     Lists,
     /// It has none, and works without a connection too.
     Keyless,
+    /// The same, but it changes the database of all later keys.
+    Selects,
 }
 
 /// A family of commands.
@@ -210,6 +213,18 @@ pub enum Keys {
     OfScript,
     /// No argument, but the command covers the whole database.
     Database,
+}
+
+/// Parses the number of a database.
+///
+/// # Errors
+///
+/// If it is none.
+pub fn database(text: &[u8]) -> Result<Namespace, Error> {
+    let number = u32::try_from(integer(text)?).ok();
+    let number = number.filter(|&number| number < DATABASES);
+    let number = number.ok_or_else(|| Error::new("DB index is out of range"))?;
+    Ok(Namespace::of_database(number))
 }
 
 /// The places of the keys that the argument at `counter` counts, as far as there are any.
@@ -440,6 +455,20 @@ impl Command {
         self.keys_at(args, places)
     }
 
+    /// The same in stored form, if the request is made in `database`.
+    pub fn stored_keys<'a, 'd>(
+        &self,
+        args: Args<'a>,
+        database: &'d Namespace,
+    ) -> impl Iterator<Item = Cow<'a, [u8]>> + use<'a, 'd> {
+        let destination = self.concerns_elsewhere(args).last();
+        let keys = self.named_keys(args).enumerate();
+        keys.map(move |(index, key)| match &destination {
+            Some((other, _)) if index == 1 => other.stored(key),
+            _ => database.stored(key),
+        })
+    }
+
     /// Whether only the request tells where its keys are.
     pub fn has_movable_keys(&self) -> bool {
         matches!(
@@ -597,6 +626,11 @@ impl Command {
     /// Whether it carries an item to another key as it is.
     pub fn moves_item(&self) -> bool {
         matches!(self.name, "rename" | "renamenx" | "copy")
+    }
+
+    /// Whether it is SELECT.
+    pub fn selects(&self) -> bool {
+        self.in_scripts == InScripts::Selects
     }
 
     /// Whether it is PUBLISH or SPUBLISH.

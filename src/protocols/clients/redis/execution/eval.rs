@@ -40,6 +40,7 @@ use crate::commands::Outcome;
 use crate::commands::order::Order;
 use crate::commands::schedule::{Access, Footprint};
 use crate::hash::KeyHash;
+use crate::namespace::Namespace;
 use crate::server::Context;
 use crate::server::pipeline::{Replier, Responses};
 use crate::settings::{ScriptOrder, Scripts};
@@ -56,6 +57,7 @@ struct ToRun {
     bad_key: Option<Error>,
     /// `None` if its transaction limits it to that key.
     place: Option<Place>,
+    database: Namespace,
     command: &'static Row,
     args: OwnedArgs,
     table: &'static Table,
@@ -224,6 +226,7 @@ impl ToRun {
             bad_key: first.clone().and_then(Result::err),
             key: first.and_then(Result::ok).map(|key| (&*key).into()),
             place,
+            database: call.session.database,
             command: call.command,
             args: OwnedArgs::new(call.args),
             table: call.table,
@@ -251,6 +254,7 @@ impl ToRun {
         let request = Request {
             script,
             command: self.command,
+            database: Some(self.database),
             table: self.table,
             resp: self.resp,
             publisher: self.publisher,

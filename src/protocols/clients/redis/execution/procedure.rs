@@ -228,7 +228,7 @@ pub struct Keys<'a> {
     pub(super) args: &'a Arc<OwnedArgs>,
     pub moment: Moment,
     pub resp: Resp,
-    /// The selected database. A script does not know it, and cannot reach another.
+    /// The selected database. The draft of one key does not know it, and cannot reach another.
     pub database: Option<Namespace>,
     pub copied_bytes_max: usize,
     /// That of the command's row.

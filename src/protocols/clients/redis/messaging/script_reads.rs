@@ -32,6 +32,7 @@ pub struct KeyUse {
     pub seen: Option<Fingerprint>,
 }
 
+/// By their stored keys.
 pub type KeyUses = BTreeMap<Box<[u8]>, KeyUse>;
 
 /// Collects uses from the cores that run the scripts. The default one ignores them.

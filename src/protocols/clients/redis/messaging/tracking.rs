@@ -6,7 +6,7 @@ use super::Invalidator;
 use super::audience::Audience;
 use super::invalidator::push_invalidation;
 use super::redirect::{Link, LinkState};
-use super::script_reads::{Fingerprint, ScriptReads};
+use super::script_reads::{Fingerprint, KeyUse, ScriptReads};
 use crate::clients::connected::Profile;
 use crate::clients::job::IfOverBudget;
 use crate::clients::keyspace::keys;
@@ -16,7 +16,7 @@ use crate::cluster::Prefixes;
 use crate::cluster::tracking::ClientId;
 use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::hash::KeyHash;
-use crate::namespace::Namespace;
+use crate::namespace::{Namespace, split};
 use crate::server::pushes::Pushes;
 use crate::telemetry::latency::Operation;
 
@@ -166,7 +166,7 @@ impl Tracking {
             && let Ok(stored) = keys::stored(database, key)
             && self.invalidator.untrack(KeyHash::of(&stored), key, self.id)
         {
-            self.suspended.push(key.into());
+            self.suspended.push(stored.into());
         }
     }
 
@@ -180,34 +180,32 @@ impl Tracking {
     }
 
     /// Follows the reply of a script. Returns the job that tracks its reads, if any are left.
-    pub fn track_script_reads(&mut self, database: Namespace) -> Option<Job> {
+    pub fn track_script_reads(&mut self) -> Option<Job> {
         let mut uses = self.script_reads.take();
         for key in std::mem::take(&mut self.suspended) {
             // The client still has its older copy, and may have missed a write.
             if !uses.get(&key).is_some_and(|it| it.is_written) {
                 uses.remove(&key);
-                self.invalidator.invalidate(&key, self.id);
+                self.invalidator.invalidate(split(&key).1, self.id);
             }
         }
         let mut reads = Verification {
             keys: Vec::new(),
             has_written: false,
-            database,
             client: self.id,
             invalidator: Rc::clone(&self.invalidator),
         };
-        for (key, used) in uses.into_iter().filter(|(_, used)| used.is_read) {
-            let Ok(hash) = keys::stored(&database, &key).map(|it| KeyHash::of(&it)) else {
-                continue;
-            };
-            if self.invalidator.untrack(hash, &key, self.id) {
+        let is_read = |(stored, used): &(Box<[u8]>, KeyUse)| used.is_read && keys::is_valid(stored);
+        for (stored, used) in uses.into_iter().filter(is_read) {
+            let (hash, key) = (KeyHash::of(&stored), split(&stored).1);
+            if self.invalidator.untrack(hash, key, self.id) {
                 // It has been tracked since before the script.
-                self.invalidator.track(hash, &key, self.id);
+                self.invalidator.track(hash, key, self.id);
             } else if let Some(seen) = used.seen {
                 reads.has_written |= used.is_written;
-                reads.keys.push((key, seen));
+                reads.keys.push((stored, seen));
             } else if !(used.is_written && self.skips_own_writes) {
-                self.invalidator.invalidate(&key, self.id);
+                self.invalidator.invalidate(key, self.id);
             }
         }
         (!reads.keys.is_empty())
@@ -222,9 +220,9 @@ impl Tracking {
 
 /// Tracks the keys that a script has read, and invalidates those that have changed since.
 struct Verification {
+    /// In stored form.
     keys: Vec<(Box<[u8]>, Fingerprint)>,
     has_written: bool,
-    database: Namespace,
     client: ClientId,
     invalidator: Rc<Invalidator>,
 }
@@ -237,14 +235,14 @@ impl Verification {
         }
         for keys in self.keys.chunks(READS_AT_ONCE) {
             let fanout = steps.fanout();
-            let asked = Vec::from_iter(keys.iter().map(|(key, _)| {
-                let stored = self.database.stored(key);
-                let read = Command::new(&stored, Action::Get, Consistency::Quorum);
-                self.invalidator.track(read.hash, key, self.client);
+            let asked = Vec::from_iter(keys.iter().map(|(stored, _)| {
+                let read = Command::new(stored, Action::Get, Consistency::Quorum);
+                self.invalidator.track(read.hash, split(stored).1, self.client);
                 (read.hash, fanout.ask(read))
             }));
             steps.run(IfOverBudget::Fail).await;
-            for ((key, seen), (hash, asked)) in keys.iter().zip(asked) {
+            for ((stored, seen), (hash, asked)) in keys.iter().zip(asked) {
+                let key = split(stored).1;
                 let is_same = match steps.outcome(asked) {
                     Outcome::Found(found) => Fingerprint::of(Some(found.present())) == *seen,
                     Outcome::Missing => Fingerprint::of(None) == *seen,

@@ -32,6 +32,14 @@ pub trait Drafts<'a> {
     fn has_keys_of(&self, _: &Row, _: Args<'_>) -> bool {
         true
     }
+
+    /// The database of the keys that are asked for next. `None` if it cannot be another.
+    fn database(&self) -> Option<Namespace> {
+        None
+    }
+
+    /// Changes that database.
+    fn select(&mut self, _: Namespace) {}
 }
 
 /// For a request that names no other key.
@@ -85,10 +93,14 @@ impl Keyspace for &mut dyn Drafts<'_> {
     fn change<'a>(
         &'a mut self,
         key: &'a [u8],
-        _: Option<Namespace>,
+        database: Option<Namespace>,
         change: Arc<dyn Decide>,
     ) -> Boxed<'a, Result<(), Error>> {
-        Box::pin(async move { self.draft(key)?.change(&*change) })
+        let selected = database.and(self.database());
+        database.into_iter().for_each(|it| self.select(it));
+        let changed = self.draft(key).and_then(|it| it.change(&*change));
+        selected.into_iter().for_each(|it| self.select(it));
+        Box::pin(ready(changed))
     }
 }
 
@@ -129,7 +141,7 @@ pub fn run_on(
         args: &args,
         moment,
         resp,
-        database: None,
+        database: drafts.database(),
         copied_bytes_max: moment.work_bytes_max(),
         event: command.event,
         keyspace: &mut drafts,

@@ -24,7 +24,7 @@ use crate::clock::UnixMs;
 use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::{CommandId, Fanout, Outcome};
 use crate::hash::KeyHash;
-use crate::namespace::Namespace;
+use crate::namespace::{Namespace, split};
 use crate::telemetry::refusals::Refusal;
 
 /// A preview reads up to so many keys, in order to get further.
@@ -101,15 +101,11 @@ impl RunResult {
 }
 
 impl Attempt {
-    pub fn new(
-        invocation: Arc<Invocation>,
-        database: Namespace,
-        steps: &mut Steps<'_>,
-    ) -> Arc<Self> {
+    pub fn new(invocation: Arc<Invocation>, steps: &mut Steps<'_>) -> Arc<Self> {
         Arc::new(Self {
             seed: invocation.request.seed,
             invocation,
-            known: ReadSet::new(database),
+            known: ReadSet::default(),
             moment: Moment::of(&steps.core.context()),
         })
     }
@@ -122,7 +118,8 @@ impl Attempt {
     }
 
     fn draft<'a>(&self, key: &Key, present: Option<Present<'a>>) -> Draft<'a> {
-        let bad_key = keys::check(&self.known.database, &key.name).err();
+        let (database, name) = split(&key.name);
+        let bad_key = keys::check(&Namespace::of_stored(database).unwrap_or_default(), name).err();
         Draft::new(present, self.moment.in_script(), Resp::V2)
             .with_bad_key(bad_key.map(Error::from))
             .with_seed(self.seed ^ KeyHash::of(&key.name).0)
@@ -145,7 +142,7 @@ impl Attempt {
 
     /// How an error names the key at a position.
     fn label(&self, position: usize) -> String {
-        let name = &*self.known.keys[position].name;
+        let name = split(&self.known.keys[position].name).1;
         let declared = declared_keys(self.invocation.args.get()).ok();
         match declared.and_then(|keys| keys.from(0).position(|key| key == name)) {
             Some(index) => format!("KEYS[{}]", index + 1),
@@ -177,10 +174,9 @@ impl Decide for Write {
 
 impl Write {
     fn ask(self: &Arc<Self>, fanout: &mut Fanout) -> Option<CommandId> {
-        let known = &self.attempt.known;
+        let key = &self.attempt.known.keys[self.position].name;
         // The draft of a key that cannot exist has no write.
-        let key = keys::stored(&known.database, &known.keys[self.position].name).ok()?;
-        Some(fanout.ask(update::command(&key, Arc::clone(self) as _)))
+        keys::is_valid(key).then(|| fanout.ask(update::command(key, Arc::clone(self) as _)))
     }
 }
 

@@ -1,28 +1,30 @@
 //! Runs the commands that a script calls, on drafts of its keys.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::index;
+use super::invocation::Request;
 use super::read_ahead;
 use super::read_set::{DELETES_AT_ONCE, Name, ReadSet, STAND_IN};
 use crate::auth::Scope;
 use crate::clients::keyspace::keys;
-use crate::clients::redis::execution::command::InScripts;
+use crate::clients::redis::execution::command::{InScripts, database};
 use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::BeforeScript;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::draft::Drafts;
 use crate::clients::redis::execution::hash_tag;
-use crate::clients::redis::execution::{Command, Table};
+use crate::clients::redis::execution::Command;
 use crate::clients::redis::lua::{self, Host};
-use crate::clients::redis::messaging::channels::{self, Publisher};
-use crate::clients::redis::messaging::script_reads::ScriptReads;
+use crate::clients::redis::messaging::channels;
 use crate::clients::redis::messaging::script_reads::{Fingerprint, KeyUse};
 use crate::clients::redis::parser::{Args, OwnedArgs};
-use crate::clients::redis::reply::{Error, Resp, push_bulk, push_integer, push_word};
+use crate::clients::redis::reply::{Error, OK, Resp, push_bulk, push_integer, push_word};
 use crate::clients::redis::time::push_time;
 use crate::clients::redis::unsupported;
 use crate::cluster::pubsub::Messages;
+use crate::namespace::{Namespace, split};
 use crate::runtime::corrected_wall_micros;
 use crate::settings::Scripts;
 use crate::telemetry::commands::CommandIndex;
@@ -90,6 +92,8 @@ pub struct Effects {
     pub to_look_for: Vec<Name>,
     /// The SCAN, KEYS or index update that it waits for.
     pub awaited: Option<OwnedArgs>,
+    /// The database that it has selected, unless that is its request's.
+    pub selected: Option<Namespace>,
     /// What TIME replies. The first one sets it.
     pub time: Option<u64>,
     /// What it replied in an earlier run, or 0.
@@ -102,15 +106,13 @@ pub struct Effects {
 
 /// The [`Host`] of one run.
 pub struct Commands<'a, 'd> {
-    table: &'a Table,
+    request: &'a Request,
     keys: Args<'a>,
     reach: Reach<'a>,
     /// That of the first key, or one for each position of [`ReadSet`].
     drafts: &'a mut [Draft<'d>],
     /// The draft that has the budget which all of them share.
     current: usize,
-    may_write: bool,
-    publisher: &'a Publisher,
     /// The latest [`Draft::script_time`] when the run began.
     stored_time: Option<u64>,
     effects: &'a mut Effects,
@@ -118,8 +120,8 @@ pub struct Commands<'a, 'd> {
     entered: Vec<(usize, BeforeScript)>,
     /// In a slot: its longest reply that is an array, for [`read_ahead`].
     names: Vec<u8>,
-    /// For a tracking client: where its keys go, and how it has used each so far.
-    tracked: Option<(&'a ScriptReads, BTreeMap<Name, LastUse>)>,
+    /// For a tracking client: how it has used each key so far.
+    uses: BTreeMap<Name, LastUse>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -144,7 +146,7 @@ impl From<Error> for Failure {
 
 /// Whether scripts can call a command that otherwise needs a connection.
 pub fn runs_without_key(command: &Command) -> bool {
-    command.in_scripts == InScripts::Keyless
+    matches!(command.in_scripts, InScripts::Keyless | InScripts::Selects)
 }
 
 /// Whether a script that calls the command runs incrementally.
@@ -166,50 +168,51 @@ fn time_after(stored: Option<u64>) -> u64 {
 
 impl<'a, 'd> Commands<'a, 'd> {
     pub fn new(
-        table: &'a Table,
+        request: &'a Request,
         keys: Args<'a>,
         reach: Reach<'a>,
         drafts: &'a mut [Draft<'d>],
-        may_write: bool,
-        publisher: &'a Publisher,
         effects: &'a mut Effects,
     ) -> Self {
         let stored_time = match reach {
             // A transaction may have many scripts, and many keys besides theirs.
             Reach::Slot(known) => keys
                 .from(0)
-                .filter_map(|key| drafts[known.position(key)?].script_time())
+                .filter_map(|key| drafts[known.position(&request.database?.stored(key))?].script_time())
                 .max(),
             _ => drafts.iter().filter_map(Draft::script_time).max(),
         };
         Self {
-            table,
+            request,
             keys,
             reach,
             stored_time,
             drafts,
             current: 0,
-            may_write,
-            publisher,
             effects,
             entered: Vec::new(),
             names: Vec::new(),
-            tracked: None,
+            uses: BTreeMap::new(),
         }
     }
 
-    #[inline]
-    pub fn tracking(mut self, reads: &'a ScriptReads) -> Self {
-        self.tracked = reads.is_enabled().then(|| (reads, BTreeMap::new()));
-        self
+    /// The database of the next command.
+    fn selected(&self) -> &Namespace {
+        let selected = (self.effects.selected.as_ref()).or(self.request.database.as_ref());
+        selected.unwrap_or(&Namespace::DEFAULT)
+    }
+
+    /// A key of that database in stored form.
+    fn stored<'k>(&self, key: &'k [u8]) -> Cow<'k, [u8]> {
+        self.selected().stored(key)
     }
 
     fn note_use(&mut self, command: &Command, args: Args<'_>) {
-        let Some((_, uses)) = &mut self.tracked else {
+        if !self.request.reads.is_enabled() {
             return;
-        };
-        for key in command.concerns(args) {
-            let last = uses.entry(key.into()).or_insert(LastUse::Write);
+        }
+        for key in command.stored_keys(args, &{ *self.selected() }) {
+            let last = self.uses.entry(key.into()).or_insert(LastUse::Write);
             *last = match *last {
                 _ if !command.writes() => LastUse::Read,
                 LastUse::Write => LastUse::Write,
@@ -219,11 +222,10 @@ impl<'a, 'd> Commands<'a, 'd> {
     }
 
     fn report_uses(&mut self) {
-        let Some((reads, uses)) = self.tracked.take() else {
-            return;
-        };
-        for (key, last) in uses {
-            let Some(draft) = self.position(&key).map(|at| &self.drafts[at]) else {
+        for (key, last) in std::mem::take(&mut self.uses) {
+            // Any other key than the first would have ended a run on that one.
+            let position = self.known().map_or(Some(0), |known| known.position(&key));
+            let Some(draft) = position.map(|at| &self.drafts[at]) else {
                 continue;
             };
             let is_current = last == LastUse::Read || !draft.is_changed();
@@ -232,7 +234,7 @@ impl<'a, 'd> Commands<'a, 'd> {
                 is_written: draft.is_changed(),
                 seen: is_current.then(|| Fingerprint::of(draft.present())),
             };
-            reads.note(&key, used);
+            self.request.reads.note(&key, used);
         }
     }
 
@@ -244,11 +246,10 @@ impl<'a, 'd> Commands<'a, 'd> {
         {
             let room =
                 hash_tag::KEYS_MAX.saturating_sub(known.count() + self.effects.to_read.len());
-            let next = read_ahead::following(key, &self.names, known.count().min(room / 2));
-            let is_valid = |key: &Name| keys::check(&known.database, key).is_ok();
-            self.effects
-                .to_read
-                .extend(next.into_iter().filter(is_valid));
+            let next = read_ahead::following(split(key).1, &self.names, known.count().min(room / 2));
+            let database = *self.selected();
+            let next = next.iter().filter_map(|key| keys::stored(&database, key).ok());
+            self.effects.to_read.extend(next.map(Name::from));
         }
         if let Ok([from, to]) = self.drafts.get_disjoint_mut([self.current, STAND_IN]) {
             to.take_budget_of(from);
@@ -280,7 +281,7 @@ impl<'a, 'd> Commands<'a, 'd> {
     }
 
     fn run(&mut self, args: Args<'_>, resp: Resp, reply: &mut Vec<u8>) -> Result<(), Failure> {
-        let command = match (self.table.find)(args.get(0)) {
+        let command = match (self.request.table.find)(args.get(0)) {
             Ok(command) if !runs_without_key(command) => command,
             found => return self.run_without_key(found.ok(), args, reply),
         };
@@ -312,7 +313,7 @@ impl<'a, 'd> Commands<'a, 'd> {
         if self.is_index_update(command, args) {
             return self.update_index(command, args, reply);
         }
-        let table = self.table;
+        let table = self.request.table;
         // On one draft, the dispatcher refuses an MSETNX whose keys do not commit together.
         if command.has_one_key(args)
             || command.is_all_or_none(args) && !self.commits_keys_together()
@@ -329,16 +330,34 @@ impl<'a, 'd> Commands<'a, 'd> {
         }
         self.charge(KEYLESS_BYTES)?;
         // A key that the script must not use ends it before the first step.
-        command
-            .concerns(args)
-            .try_for_each(|key| self.draft_of(key).map(drop))?;
+        self.visit_drafts(command, args, |_| ())?;
         let result = dispatch::run(self, table, (command, args), resp, reply);
         // A move that has failed may have written its source too, to restore it.
-        for key in command.concerns(args) {
-            self.draft_of(key)?;
-            self.note_write(command);
-        }
+        self.visit_drafts(command, args, |it| it.note_write(command))?;
         Ok(result?)
+    }
+
+    /// Makes the draft of each key of a request the current one.
+    fn visit_drafts(
+        &mut self,
+        command: &Command,
+        args: Args<'_>,
+        visit: impl Fn(&mut Self),
+    ) -> Result<(), Failure> {
+        let destination = command.concerns_elsewhere(args).last();
+        for key in (command.concerns(args)).take(destination.map_or(usize::MAX, |_| 1)) {
+            self.draft_of(key)?;
+            visit(self);
+        }
+        if let Some((database, key)) = destination {
+            let selected = self.effects.selected;
+            self.select(database);
+            let found = self.draft_of(key).map(drop);
+            self.effects.selected = selected;
+            found?;
+            visit(self);
+        }
+        Ok(())
     }
 
     fn run_without_key(
@@ -353,6 +372,10 @@ impl<'a, 'd> Commands<'a, 'd> {
             check(command, args)?;
             match (command.name, args.len()) {
                 _ if command.writes() => self.publish(command, args, reply)?,
+                _ if command.selects() => {
+                    self.select(database(args.get(1))?);
+                    reply.extend_from_slice(OK);
+                }
                 ("time", _) => {
                     let earlier = Some(self.effects.earlier_time)
                         .filter(|&it| it > self.stored_time.unwrap_or(0));
@@ -372,9 +395,13 @@ impl<'a, 'd> Commands<'a, 'd> {
         Ok(())
     }
 
+    fn may_write(&self) -> bool {
+        self.request.command.writes() && !self.request.script.is_read_only
+    }
+
     fn check_may_write(&self) -> Result<(), Error> {
         let refusal = || Error::new("Write commands are not allowed from read-only scripts.");
-        self.may_write.then_some(()).ok_or_else(refusal)
+        self.may_write().then_some(()).ok_or_else(refusal)
     }
 
     fn known(&self) -> Option<&'a ReadSet> {
@@ -392,13 +419,15 @@ impl<'a, 'd> Commands<'a, 'd> {
 
     /// Whether the caller has the scopes for a command's keys. The connection has checked the first key.
     fn is_authorized(&self, command: &Command, args: Args<'_>) -> bool {
-        let (Some(known), Some(caller)) = (self.known(), self.publisher.restricted()) else {
+        let (Some(_), Some(caller)) = (self.known(), self.request.publisher.restricted()) else {
             return true;
         };
-        command.concerns(args).all(|key| {
-            let may = |scope| caller.may(scope, &known.database, key);
+        let may_use = |database: &Namespace, key| {
+            let may = |scope| caller.may(scope, database, key);
             (only_deletes(command) || may(Scope::Read)) && (!command.writes() || may(Scope::Write))
-        })
+        };
+        command.concerns(args).all(|key| may_use(self.selected(), key))
+            && (command.concerns_elsewhere(args)).all(|(other, key)| may_use(&other, key))
     }
 
     /// SCAN and KEYS
@@ -437,12 +466,13 @@ impl<'a, 'd> Commands<'a, 'd> {
     /// Deletes a key that has no draft, and returns whether it existed.
     fn delete_unread(&mut self, key: &[u8]) -> Result<bool, Failure> {
         self.charge(DELETE_BYTES + key.len())?;
+        let key = &*self.stored(key);
         if self.effects.deletes.contains(key) {
             return Ok(false);
         }
         let existed = match self.reach {
             Reach::FirstKey => return Err(self.restart(Restart::InSlot)),
-            Reach::Slot(known) if keys::check(&known.database, key).is_err() => return Ok(false),
+            Reach::Slot(_) if !keys::is_valid(key) => return Ok(false),
             Reach::Slot(_) if self.has_too_many_deletes() => {
                 return Err(self.restart(Restart::Incrementally));
             }
@@ -468,7 +498,7 @@ impl<'a, 'd> Commands<'a, 'd> {
     ) -> Result<(), Error> {
         self.check_may_write()?;
         let message = channels::message(command.name, args)?;
-        self.publisher.check(message.channel)?;
+        self.request.publisher.check(message.channel)?;
         self.effects.messages.push(message);
         // Nobody has received it yet.
         push_integer(reply, 0);
@@ -511,11 +541,11 @@ impl<'a, 'd> Commands<'a, 'd> {
         args: Args<'_>,
         reply: &mut Vec<u8>,
     ) -> Result<(), Failure> {
-        let Reach::Preview(known) = self.reach else {
+        let Reach::Preview(_) = self.reach else {
             return self.take_awaited(reply);
         };
         self.charge(KEYLESS_BYTES + args.size())?;
-        keys::check(&known.database, args.get(1)).map_err(Error::from)?;
+        keys::check(self.selected(), args.get(1)).map_err(Error::from)?;
         // An empty key shows mistakes in the arguments, as the real key would.
         Draft::new(None, self.drafts[0].moment(), Resp::V2).request(
             command,
@@ -536,12 +566,12 @@ impl<'a, 'd> Commands<'a, 'd> {
     fn position(&self, key: &[u8]) -> Option<usize> {
         match self.known() {
             None => self.is_first(key).then_some(0),
-            Some(known) => known.position(key),
+            Some(known) => known.position(&self.stored(key)),
         }
     }
 
     fn is_first(&self, key: &[u8]) -> bool {
-        self.keys.len() > 0 && self.keys.get(0) == key
+        self.effects.selected.is_none() && self.keys.len() > 0 && self.keys.get(0) == key
     }
 
     /// Whether the operator lets the script use a key.
@@ -591,12 +621,12 @@ impl<'a, 'd> Commands<'a, 'd> {
             Reach::Slot(_) if self.has_too_many_deletes() => {
                 return Err(self.restart(Restart::Incrementally));
             }
-            Reach::Slot(known) => keys::check(&known.database, key).err(),
+            Reach::Slot(_) => keys::check(self.selected(), key).err(),
             Reach::Incremental(..) => return Err(cannot_pause()),
             Reach::Preview(_) => None,
         };
         if bad_key.is_none() {
-            self.effects.to_read.insert(key.into());
+            self.effects.to_read.insert(self.stored(key).into());
         }
         let missing = Draft::new(None, self.drafts[0].moment(), Resp::V2);
         let mut missing = missing.with_bad_key(bad_key.map(Error::from));
@@ -656,6 +686,14 @@ impl<'d> Drafts<'d> for Commands<'_, 'd> {
         self.draft_of(key)
             .map_err(|(Failure::Reply(error) | Failure::Fatal(error))| error)
     }
+
+    fn database(&self) -> Option<Namespace> {
+        self.effects.selected.or(self.request.database)
+    }
+
+    fn select(&mut self, database: Namespace) {
+        self.effects.selected = Some(database).filter(|&it| Some(it) != self.request.database);
+    }
 }
 
 impl Host for Commands<'_, '_> {
@@ -675,7 +713,8 @@ impl Host for Commands<'_, '_> {
                 reply.truncate(start);
                 error.write_unreported(reply);
                 if let Some(refusal) = error.refusal() {
-                    let known = (self.table.find)(request.get(0)).map(|it| self.table.counted(it));
+                    let table = self.request.table;
+let known = (table.find)(request.get(0)).map(|it| table.counted(it));
                     let called = known.ok().or_else(|| unsupported::find(request.get(0)));
                     self.effects.refusal = Some((refusal, called.unwrap_or_default().0));
                 }
@@ -700,7 +739,7 @@ impl Host for Commands<'_, '_> {
             return true;
         }
         // A command that will be refused waits for nothing.
-        let command = (self.table.find)(request.get(0)).ok();
+        let command = (self.request.table.find)(request.get(0)).ok();
         let Some(command) = command.filter(|command| check(command, request).is_ok()) else {
             return false;
         };
@@ -708,7 +747,7 @@ impl Host for Commands<'_, '_> {
             self.effects.awaited = Some(OwnedArgs::new(request));
             return true;
         }
-        let is_allowed = command.check_part().is_ok() && (self.may_write || !command.writes());
+        let is_allowed = command.check_part().is_ok() && (self.may_write() || !command.writes());
         if !is_allowed || !self.is_authorized(command, request) {
             return false;
         }
@@ -716,9 +755,9 @@ impl Host for Commands<'_, '_> {
             self.effects.awaited = Some(OwnedArgs::new(request));
             return true;
         }
-        let mut unread = command
-            .concerns(request)
-            .filter(|key| known.position(key).is_none());
+        let database = *self.selected();
+        let keys = || command.stored_keys(request, &database);
+        let mut unread = keys().filter(|key| known.position(key).is_none());
         if only_deletes(command) {
             let unseen = unread.filter(|key| known.exists(key).is_none());
             self.effects.to_look_for.extend(unseen.map(Name::from));
@@ -726,9 +765,7 @@ impl Host for Commands<'_, '_> {
             && command.concerns(request).all(|key| self.may_access(key))
         {
             // All of them, because the job may forget some to make room for the others.
-            self.effects
-                .to_read
-                .extend(command.concerns(request).map(Name::from));
+            self.effects.to_read.extend(keys().map(Name::from));
         }
         !self.effects.to_look_for.is_empty() || !self.effects.to_read.is_empty()
     }

@@ -18,18 +18,20 @@ use super::host::{Effects, Reach, lists_keys};
 use super::index;
 use super::invocation::{Invocation, fresh_seed};
 use super::read_set::{KEYS_MAX, Name, ReadSet};
-use super::{Place, declared_keys, publish};
+use super::{Place, publish};
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
 use crate::clients::job::IfOverBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::redis::execution::Steps;
 use crate::clients::redis::execution::command::ScanOptions;
+use crate::clients::redis::execution::draft::Drafts;
 use crate::clients::redis::execution::listing::{Listing, push_page};
 use crate::clients::redis::lua::{Coroutine, Progress};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, push_array, push_bulk, push_reply};
 use crate::clients::redis::time::Moment;
+use crate::namespace::Namespace;
 use crate::store::Position;
 use crate::telemetry::refusals::Refusal;
 
@@ -51,6 +53,8 @@ const DURATION_FACTOR: u32 = 3000;
 struct IncrementalScript {
     coroutine: Coroutine,
     attempt: Arc<Attempt>,
+    /// The database that it has selected last, or else its request's.
+    database: Namespace,
     /// How many partitions have about [`PAGE_KEYS`] keys.
     partitions: usize,
     /// The reply to the request that the script waits for.
@@ -72,7 +76,8 @@ pub async fn run(
 ) -> Result<(), Error> {
     let mut script = IncrementalScript {
         coroutine: Coroutine::new(Arc::clone(&invocation.request.script))?,
-        attempt: Attempt::new(invocation, place.database, steps),
+        attempt: Attempt::new(invocation, steps),
+        database: place.database,
         partitions: place
             .sample
             .partitions_for(PAGE_KEYS, steps.core.context().view),
@@ -126,7 +131,9 @@ impl IncrementalScript {
             invocation
                 .request
                 .prepare(args, reach, &mut drafts, &mut effects)?;
+        commands.select(self.database);
         let resumed = self.coroutine.resume(input, &mut commands, &mut reply);
+        self.database = commands.database().unwrap_or(self.database);
         commands.finish();
         let progress = resumed.clone().unwrap_or(Progress::Replied);
         Ok((
@@ -172,8 +179,8 @@ impl IncrementalScript {
             }
             self.has_changed_keys = true;
             let known = &mut Arc::make_mut(&mut self.attempt).known;
-            known.note_existence(request.get(1), None);
-            self.awaited = Some(index::send(request, table, known.database, steps).await?);
+            known.note_existence(&self.database.stored(request.get(1)), None);
+            self.awaited = Some(index::send(request, table, self.database, steps).await?);
             return Ok(());
         }
         if effects.to_read.is_empty() && effects.to_look_for.is_empty() {
@@ -187,8 +194,8 @@ impl IncrementalScript {
         } = Arc::make_mut(&mut self.attempt);
         if known.count() + effects.to_read.len() >= KEYS_MAX || known.read_bytes() > READ_BYTES_MAX
         {
-            let first = declared_keys(invocation.args.get())?.from(0).next();
-            known.forget(|name| Some(name) != first && !effects.to_read.contains(name));
+            let first = invocation.request.first_key(invocation.args.get());
+            known.forget(|name| Some(name) != first.as_deref() && !effects.to_read.contains(name));
         }
         known
             .read(effects.to_read.clone(), &mut self.memory[1], steps)
@@ -203,7 +210,7 @@ impl IncrementalScript {
         } = Arc::make_mut(&mut self.attempt);
         // As outside a script: a right to some keys is none to learn their names.
         let caller = invocation.request.publisher.restricted();
-        if caller.is_some_and(|caller| !caller.may(Scope::Read, &known.database, b"")) {
+        if caller.is_some_and(|caller| !caller.may(Scope::Read, &self.database, b"")) {
             return Err(Error::coded(
                 "NOPERM",
                 "this identity may not list the keys of the database",
@@ -225,7 +232,7 @@ impl IncrementalScript {
                 count: PAGE_KEYS,
                 ..options
             };
-            Listing::new(known.database, &options, self.partitions)
+            Listing::new(self.database, &options, self.partitions)
         };
         let mut reply = Vec::new();
         let mut listing = match options.and_then(begin) {
@@ -239,7 +246,7 @@ impl IncrementalScript {
             known.existence.clear();
         }
         if is_scan {
-            let keys = next_keys(&mut listing, known, steps)
+            let keys = next_keys(&mut listing, &self.database, known, steps)
                 .await?
                 .unwrap_or_default();
             push_page(&mut reply, listing.position(), &keys);
@@ -247,7 +254,7 @@ impl IncrementalScript {
             return Ok(reply);
         }
         let (mut elements, mut count) = (Vec::new(), 0);
-        while let Some(keys) = next_keys(&mut listing, known, steps).await? {
+        while let Some(keys) = next_keys(&mut listing, &self.database, known, steps).await? {
             count += keys.len();
             keys.iter().for_each(|key| push_bulk(&mut elements, key));
             self.memory[1].hold(known.held() + elements.len());
@@ -267,12 +274,13 @@ impl IncrementalScript {
 /// [`Listing::next_keys`], which are then known to exist.
 async fn next_keys(
     listing: &mut Listing,
+    database: &Namespace,
     known: &mut ReadSet,
     steps: &mut Steps<'_>,
 ) -> Result<Option<Vec<Name>>, Error> {
     let keys = listing.next_keys(steps).await?;
     for key in keys.iter().flatten() {
-        known.note_existence(key, Some(true));
+        known.note_existence(&database.stored(key), Some(true));
     }
     Ok(keys)
 }

@@ -1,5 +1,6 @@
 //! A script with its arguments, as one atomic change of its first key.
 
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use crate::cluster::pubsub::Messages;
 use crate::commands::Outcome;
 use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use crate::hash::splitmix64;
+use crate::namespace::Namespace;
 use crate::server::pipeline::Replier;
 use crate::server::{Context, Responses};
 use crate::store::{Attributes, ValueView};
@@ -41,6 +43,8 @@ pub struct Request {
     pub script: Arc<Script>,
     /// EVAL, or one of its variants.
     pub command: &'static Command,
+    /// `None` on an owner that runs it on one key for another node.
+    pub database: Option<Namespace>,
     pub table: &'static Table,
     pub resp: Resp,
     pub publisher: Publisher,
@@ -61,6 +65,12 @@ pub fn fresh_seed() -> u64 {
 }
 
 impl Request {
+    /// Its first key in stored form, if it declares one.
+    pub fn first_key<'a>(&self, args: Args<'a>) -> Option<Cow<'a, [u8]>> {
+        let key = declared_keys(args).ok()?.from(0).next()?;
+        Some(self.database?.stored(key))
+    }
+
     /// See [`Inputs::parts`].
     pub fn works_on_parts(&self) -> bool {
         let examine = || names_command_on_parts(&self.script.text, self.table);
@@ -174,13 +184,7 @@ impl Request {
             may_be_put_off: self.may_be_put_off
                 && matches!(reach, Reach::FirstKey | Reach::Slot(..)),
         };
-        let may_write = self.command.writes() && !self.script.is_read_only;
-        let publisher = &self.publisher;
-        let commands = Commands::new(
-            self.table, keys, reach, drafts, may_write, publisher, effects,
-        )
-        .tracking(&self.reads);
-        Ok((input, commands))
+        Ok((input, Commands::new(self, keys, reach, drafts, effects)))
     }
 }
 
@@ -249,6 +253,7 @@ impl Invocation {
         let request = Request {
             script,
             command,
+            database: None,
             table,
             resp,
             publisher,
@@ -411,9 +416,9 @@ impl Decide for Invocation {
     }
 
     fn adopt(&self, report: &[u8]) -> Result<(), Unchanged> {
-        self.request
-            .reads
-            .note_delegated(self.request.command.key(self.args.get()));
+        if let Some(key) = self.request.first_key(self.args.get()) {
+            self.request.reads.note_delegated(&key);
+        }
         let ended = self.read_report(&mut Reader(report));
         let is_read = ended.is_ok();
         *self.ended.get() = ended.unwrap_or_else(|_| Ended::Failed(delegation::unreadable()));

@@ -70,7 +70,7 @@ fn of_call(tokens: &Tokens<'_>, declared: &Declared<'_>, table: &Table) -> Optio
     };
     Some(match command.in_scripts {
         InScripts::Keyless => return None,
-        InScripts::Lists => NamedKeys::Any,
+        InScripts::Lists | InScripts::Selects => NamedKeys::Any,
         _ if is_declared => NamedKeys::Declared,
         _ => NamedKeys::Any,
     })
@@ -247,6 +247,7 @@ mod tests {
                 "redis.call('del', KEYS[1] .. 'x')",
                 "redis.call('sadd', 'index', KEYS[1])",
                 "redis.call('scan', 0)",
+                "redis.call('select', KEYS[2]) redis.call('del', KEYS[1])",
                 "redis.call(ARGV[1], KEYS[1])",
                 "redis.call('get' .. 'del', KEYS[1])",
                 "local call = redis.call call('get', KEYS[1])",

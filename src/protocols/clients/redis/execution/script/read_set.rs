@@ -12,7 +12,6 @@ use crate::clients::redis::reply::Error;
 use crate::clients::write_level;
 use crate::commands::{Action, Change, Command, CommandId, Condition, Consistency, Outcome};
 use crate::hash::checksum;
-use crate::namespace::Namespace;
 use crate::store::{ValueIn, ValueView};
 use crate::telemetry::refusals::Refusal;
 
@@ -28,7 +27,7 @@ pub const DELETES_AT_ONCE: usize = 1024;
 /// The position that no key has. Its draft stands in for keys that are not read yet.
 pub const STAND_IN: usize = 0;
 
-/// A key as a script names it.
+/// A key in stored form.
 pub type Name = Box<[u8]>;
 
 /// A key that was read.
@@ -42,7 +41,6 @@ pub struct Key {
 
 #[derive(Clone, Debug)]
 pub struct ReadSet {
-    pub database: Namespace,
     /// By position.
     pub keys: Vec<Key>,
     positions: HashMap<Name, usize>,
@@ -51,11 +49,10 @@ pub struct ReadSet {
     pub existence: HashMap<u64, bool>,
 }
 
-impl ReadSet {
-    pub fn new(database: Namespace) -> Self {
+impl Default for ReadSet {
+    fn default() -> Self {
         let (name, item) = Default::default();
         Self {
-            database,
             keys: vec![Key {
                 name,
                 item,
@@ -65,7 +62,9 @@ impl ReadSet {
             existence: HashMap::new(),
         }
     }
+}
 
+impl ReadSet {
     pub fn position(&self, name: &[u8]) -> Option<usize> {
         self.positions.get(name).copied()
     }
@@ -213,8 +212,7 @@ impl ReadSet {
     ) -> Vec<Option<CommandId>> {
         let fanout = steps.fanout();
         let ask = |name: &Name| {
-            let key = keys::stored(&self.database, name).ok()?;
-            Some(fanout.ask(Command::new(&key, action(name), level)))
+            keys::is_valid(name).then(|| fanout.ask(Command::new(name, action(name), level)))
         };
         let asked = names.iter().map(ask).collect();
         steps.run(IfOverBudget::Retry).await;

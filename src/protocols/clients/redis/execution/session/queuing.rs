@@ -4,9 +4,11 @@ use super::Session;
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
 use crate::clients::redis::execution::Command;
+use crate::clients::redis::execution::command::database;
 use crate::clients::redis::execution::transaction::slot;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::Error;
+use crate::namespace::Namespace;
 use crate::telemetry::refusals::Refusal;
 
 /// The subcommands that Valkey has. It queues no other, and a node answers each of these in its turn.
@@ -69,6 +71,15 @@ impl Session {
         }
     }
 
+    /// The database in which the next request runs, or is queued.
+    #[inline]
+    pub fn next_database(&self) -> &Namespace {
+        match &self.queue {
+            Some(queue) => queue.requests.database(queue.requests.count()),
+            None => &self.database,
+        }
+    }
+
     /// Drops the queue and the watch.
     pub fn discard(&mut self) {
         self.unwatch();
@@ -97,7 +108,7 @@ impl Session {
         check_subcommand(command, args)?;
         if !self.watched.is_empty()
             && command.is_barrier(args)
-            && slot::keys_of(command, args).is_none()
+            && !slot::may_group(command)
         {
             let name = command.name;
             return Err(Error::new(format!(
@@ -107,6 +118,11 @@ impl Session {
         }
         budget.admit(args.size())?;
         queue.requests.push(command, args);
+        if command.selects()
+            && let Ok(database) = database(args.get(1))
+        {
+            queue.requests.select(&database);
+        }
         if let Some(scope) = command.scope
             && !queue.scopes.contains(&scope)
         {

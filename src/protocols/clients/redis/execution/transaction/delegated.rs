@@ -20,18 +20,39 @@ use crate::clock::Version;
 use crate::cluster::pubsub::Messages;
 use crate::namespace::Namespace;
 
-fn put_keys<'k>(out: &mut Vec<u8>, keys: impl ExactSizeIterator<Item = (&'k [u8], bool)>) {
+/// The flags of a key.
+const IS_READ: u8 = 1;
+const IS_STORED_FORM: u8 = 2;
+
+/// The keys of the `first` request's database go by their names, as release 0.12.0 reads them.
+fn put_keys<'k>(
+    out: &mut Vec<u8>,
+    first: &Namespace,
+    keys: impl ExactSizeIterator<Item = (&'k [u8], bool)>,
+) {
     out.extend((keys.len() as u32).to_le_bytes());
-    for (key, is_read) in keys {
+    for (stored, is_read) in keys {
+        let (key, form) = first.key(stored).map_or((stored, IS_STORED_FORM), |key| (key, 0));
         put_part(out, key);
-        out.push(is_read.into());
+        out.push(form | if is_read { IS_READ } else { 0 });
     }
 }
 
-fn read_keys(reader: &mut Reader<'_>) -> Result<Guessed, Malformed> {
-    (0..reader.u32()?)
-        .map(|_| Ok((reader.part()?.into(), reader.u8()? != 0)))
-        .collect()
+fn read_keys(reader: &mut Reader<'_>, first: &Namespace) -> Result<Guessed, Malformed> {
+    let count = reader.u32()?;
+    let read = |_| {
+        let (key, flags) = (reader.part()?, reader.u8()?);
+        let stored = match flags & IS_STORED_FORM {
+            0 => first.stored(key).into(),
+            _ => key.into(),
+        };
+        Ok((stored, flags & IS_READ != 0))
+    };
+    (0..count).map(read).collect()
+}
+
+fn read_database(reader: &mut Reader<'_>) -> Result<Namespace, Malformed> {
+    Namespace::parse(reader.part()?).ok_or(Malformed)
 }
 
 fn put_times(out: &mut Vec<u8>, times: &BTreeMap<u32, u64>) {
@@ -57,7 +78,8 @@ fn seen_version(number: u64) -> Option<Version> {
 const ANY_SLOT: u32 = u32::MAX;
 
 impl Slot {
-    fn put(&self, out: &mut Vec<u8>) {
+    /// `databases` has that of each part, and at least one.
+    fn put(&self, out: &mut Vec<u8>, databases: &[Namespace]) {
         out.extend(
             [ANY_SLOT, self.runs as u32, self.watched.len() as u32]
                 .map(u32::to_le_bytes)
@@ -68,16 +90,21 @@ impl Slot {
             out.extend(seen.map_or(0, Version::get).to_le_bytes());
         }
         put_times(out, &self.times);
-        put_part(out, self.known.database.name().as_bytes());
-        put_keys(
-            out,
-            self.known.keys[STAND_IN + 1..]
-                .iter()
-                .map(|key| (&*key.name, key.is_read)),
-        );
+        let (first, keys) = (&databases[0], &self.known.keys[STAND_IN + 1..]);
+        let is_plain = databases.iter().all(|it| it == first)
+            && keys.iter().all(|it| first.key(&it.name).is_some());
+        // Release 0.12.0 refuses the other form, which begins with an empty name.
+        if !is_plain {
+            put_part(out, b"");
+            out.extend((databases.len() as u32).to_le_bytes());
+        }
+        let named = &databases[..if is_plain { 1 } else { databases.len() }];
+        named.iter().for_each(|it| put_part(out, it.name().as_bytes()));
+        put_keys(out, first, keys.iter().map(|key| (&*key.name, key.is_read)));
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    /// Also returns the databases. The last one counts for all further parts.
+    fn read(reader: &mut Reader<'_>) -> Result<(Self, Vec<Namespace>), Malformed> {
         if reader.u32()? != ANY_SLOT {
             return Err(Malformed);
         }
@@ -86,17 +113,25 @@ impl Slot {
             (0..reader.u32()?).map(|_| Ok((reader.part()?.into(), seen_version(reader.u64()?))));
         let watched = watched.collect::<Result<_, _>>()?;
         let times = read_times(reader)?;
-        let mut known = ReadSet::new(Namespace::parse(reader.part()?).ok_or(Malformed)?);
-        read_keys(reader)?
+        let mut known = ReadSet::default();
+        let databases = match reader.part()? {
+            b"" => (0..reader.u32()?).map(|_| read_database(reader)).collect::<Result<_, _>>()?,
+            name => vec![Namespace::parse(name).ok_or(Malformed)?],
+        };
+        read_keys(reader, databases.first().ok_or(Malformed)?)?
             .iter()
             .for_each(|(key, is_read)| _ = known.add(key, *is_read));
         let mut slot = Self::new(watched, known);
         (slot.runs, slot.times) = (runs, times);
-        Ok(slot)
+        Ok((slot, databases))
     }
 }
 
 impl Group {
+    fn first_database(&self) -> &Namespace {
+        (self.common.requests).database(self.parts.first().map_or(0, |it| it.request))
+    }
+
     pub(super) fn put_request(&self, out: &mut Vec<u8>) {
         let common = &self.common;
         let slot = self.slot.as_ref().map(|slot| slot.get());
@@ -110,7 +145,10 @@ impl Group {
             _ => common.moment,
         };
         delegation::begin(out, kind, common.resp, &moment);
-        slot.iter().for_each(|slot| slot.put(out));
+        if let Some(slot) = &slot {
+            let later = self.parts.iter().skip(1).map(|it| common.requests.database(it.request));
+            slot.put(out, &Vec::from_iter([self.first_database()].into_iter().chain(later).copied()));
+        }
         common.publisher.put(out);
         out.extend(common.seed.to_le_bytes());
         let watched = match self.access {
@@ -157,18 +195,28 @@ impl Group {
         resp: Resp,
         reader: &mut Reader<'_>,
     ) -> Result<Self, Malformed> {
+        Self::read_parts(table, (moment, resp), &[], reader)
+    }
+
+    fn read_parts(
+        table: &'static Table,
+        (moment, resp): (Moment, Resp),
+        databases: &[Namespace],
+        reader: &mut Reader<'_>,
+    ) -> Result<Self, Malformed> {
         let (publisher, seed) = (Publisher::read(reader)?, reader.u64()?);
         let access = match reader.u64()? {
             u64::MAX => Access::Change,
             seen => Access::Watched(seen_version(seen)),
         };
-        let (mut requests, mut scripts) = (Requests::default(), Vec::new());
+        let (mut requests, mut scripts) = (Requests::new(databases.first().copied().unwrap_or_default()), Vec::new());
         while !reader.0.is_empty() {
             let (text, (command, args)) =
                 (reader.part()?, delegation::read_command(table, reader)?);
             if !text.is_empty() {
                 scripts.push((args.get().get(1).to_ascii_lowercase(), Ok(text.into())));
             }
+            databases.get(requests.count()).into_iter().for_each(|it| requests.select(it));
             requests.push(command, args.get());
         }
         let parts = (0..requests.count()).map(|request| Part { request, key: 0 });
@@ -194,10 +242,10 @@ impl Group {
         resp: Resp,
         reader: &mut Reader<'_>,
     ) -> Result<Self, Malformed> {
-        let slot = Some(Slot::read(reader)?.into());
+        let (slot, databases) = Slot::read(reader)?;
         Ok(Self {
-            slot,
-            ..Self::read(table, moment, resp, reader)?
+            slot: Some(slot.into()),
+            ..Self::read_parts(table, (moment, resp), &databases, reader)?
         })
     }
 
@@ -207,6 +255,7 @@ impl Group {
             put_times(out, &slot.times);
             put_keys(
                 out,
+                self.first_database(),
                 slot.guessed.iter().map(|(key, is_read)| (&**key, *is_read)),
             );
         }
@@ -282,7 +331,7 @@ impl Group {
                     .filter(|key| key.is_read);
                 read.for_each(|key| self.common.reads.note_delegated(&key.name));
             }
-            match read_keys(reader)? {
+            match read_keys(reader, self.first_database())? {
                 guessed if guessed.is_empty() => {}
                 guessed => slot.widen(guessed),
             }

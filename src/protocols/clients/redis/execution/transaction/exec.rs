@@ -1,5 +1,6 @@
 //! Finds the segments of a transaction and their groups, and says what its connection does next.
 
+use std::borrow::Cow;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::ops::Range;
 use std::rc::Rc;
@@ -73,9 +74,8 @@ enum Stage {
 
 /// The state of the connection, which the requests of a transaction can change.
 #[derive(Clone, Copy)]
-pub struct Client<'a> {
+pub struct Client {
     pub resp: Resp,
-    pub database: &'a Namespace,
     pub is_tracked: bool,
 }
 
@@ -202,7 +202,7 @@ impl Exec {
     }
 
     /// Says what to do next. Replies that are ready go to `responses`.
-    pub fn turn(&mut self, client: Client<'_>, responses: &mut Responses) -> Turn {
+    pub fn turn(&mut self, client: Client, responses: &mut Responses) -> Turn {
         let (count, out) = (self.requests.count(), &mut responses.bytes);
         match (self.stage, &mut self.segment) {
             (Stage::Watching, None) => {
@@ -249,7 +249,10 @@ impl Exec {
                 _ => self.end += 1,
             }
         }
-        if let Stage::Refusing(over) = self.stage {
+        // Later segments count on every SELECT.
+        if let Stage::Refusing(over) = self.stage
+            && !self.requests.get(self.next).0.selects()
+        {
             let error = Error::from(over);
             error.write(out);
             self.advance();
@@ -263,7 +266,7 @@ impl Exec {
     fn slot_segment(&mut self) -> Option<usize> {
         let is_barrier = |&index: &usize| {
             let (command, args) = self.requests.get(index);
-            slot::keys_of(command, args).is_none() && command.is_barrier(args)
+            !slot::may_group(command) && command.is_barrier(args)
         };
         self.is_one_group = false;
         // Otherwise it is grouped key by key, and those segments are shorter.
@@ -285,9 +288,10 @@ impl Exec {
     fn needs_one_group(&self, segment: Range<usize>) -> bool {
         let (moment, is_watched) = (&self.moment, !self.watched.is_empty());
         let requests = segment.clone().map(|index| self.requests.get(index));
-        let named = (requests.clone()).filter_map(|(command, args)| slot::keys_of(command, args));
-        let watched = self.watched.iter().map(|(key, _)| namespace::split(key).1);
-        let keys = Vec::from_iter(watched.chain(named.flatten()));
+        let is_grouped = |&index: &usize| slot::may_group(self.requests.get(index).0);
+        let named = (segment.filter(is_grouped)).flat_map(|index| self.requests.stored_keys(index));
+        let watched = self.watched.iter().map(|(key, _)| Cow::from(&**key));
+        let keys = Vec::from_iter(watched.chain(named));
         let may_find_keys = requests.clone().any(|(command, args)| match command.run {
             Run::Script(source) => !script::uses_declared_keys(source(args), moment, self.table),
             _ => false,
@@ -298,7 +302,7 @@ impl Exec {
         let has_script = requests
             .clone()
             .any(|(it, _)| matches!(it.run, Run::Script(_)));
-        let is_in_slot = || hash_tag::common_slot(keys.iter().copied()).is_some();
+        let is_in_slot = || hash_tag::common_slot(keys.iter().map(|it| namespace::split(it).1)).is_some();
         moment.multi == Multi::Atomic || is_watched || has_script || is_in_slot()
     }
 
@@ -311,12 +315,12 @@ impl Exec {
     }
 
     /// Answers the next request from its groups, if it has any.
-    fn reply(&mut self, client: Client<'_>, responses: &mut Responses) -> Turn {
+    fn reply(&mut self, client: Client, responses: &mut Responses) -> Turn {
         let next = self.next;
         let Some(segment) = self.segment.as_mut().filter(|it| it.due(next).is_some()) else {
             return Turn::Request(next);
         };
-        if let Some((job, count)) = segment.take_job(next, client.database, client.is_tracked) {
+        if let Some((job, count)) = segment.take_job(next, client.is_tracked) {
             self.next += count;
             return Turn::Job(job, next..self.next);
         }
@@ -379,8 +383,8 @@ impl Exec {
         if self.is_one_group {
             let publishes = self.may_publish_at_once(segment.clone());
             let requests = segment.map(|index| (index, self.requests.get(index)));
-            let has_keys = |command, args| {
-                slot::keys_of(command, args).is_some_and(|mut it| it.next().is_some())
+            let has_keys = |command: &Command, args| {
+                slot::may_group(command) && command.named_keys(args).next().is_some()
             };
             let parts = requests.filter(|&(_, (command, args))| {
                 has_keys(command, args)
@@ -426,17 +430,10 @@ impl Exec {
         &mut self,
         segment: Range<usize>,
         grouped: &[usize],
-        database: &Namespace,
         resp: Resp,
         budget: &ConnectionBudget,
     ) -> Result<(), Error> {
         self.end = segment.end;
-        // After SELECT, a key with the watched one's name is another key.
-        if let [(watched, _)] = &self.watched[..]
-            && database.key(watched).is_none()
-        {
-            self.is_one_group = true;
-        }
         if grouped.is_empty() && !self.is_watching() {
             return Ok(());
         }
@@ -458,7 +455,7 @@ impl Exec {
         let mut watched = std::mem::take(&mut self.watched);
         let (mut groups, mut parts) = match self.is_one_group {
             true => {
-                let mut group = Group::in_slot(grouped, watched, *database, &common);
+                let mut group = Group::in_slot(grouped, watched, &common);
                 if !self.may_publish_at_once(segment.clone()) {
                     group.publishes_for = None;
                 }
@@ -469,7 +466,7 @@ impl Exec {
                 let watched = watched
                     .pop()
                     .map(|(key, seen)| Group::new(&key, Access::Watched(seen), &common));
-                group_by_key(&common, watched, grouped, database)
+                group_by_key(&common, watched, grouped)
             }
         };
         // Without a write that is valid and authorized, each PUBLISH runs alone.
@@ -498,13 +495,13 @@ fn group_by_key(
     common: &Arc<Common>,
     watched: Option<Group>,
     requests: &[usize],
-    database: &Namespace,
 ) -> (Vec<Group>, VecDeque<(Part, usize)>) {
     let is_watched = watched.is_some();
     let (mut groups, mut parts) = (Vec::from_iter(watched), VecDeque::new());
-    let mut known: HashMap<&[u8], usize> = HashMap::new();
+    let mut known: HashMap<(&[u8], &[u8]), usize> = HashMap::new();
     for &request in requests {
         let (command, args) = common.requests.get(request);
+        let database = common.requests.database(request);
         let is_valid = |key| keys::check(database, key).is_ok();
         let only_looks = matches!(
             command.run,
@@ -515,7 +512,7 @@ fn group_by_key(
             continue;
         }
         for (key, name) in keys_of(command, args).enumerate() {
-            let index = *known.entry(name).or_insert_with(|| {
+            let index = *known.entry((database.as_bytes(), name)).or_insert_with(|| {
                 if !is_watched {
                     let access = if is_valid(name) {
                         Access::Read

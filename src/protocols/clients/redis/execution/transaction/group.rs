@@ -28,7 +28,6 @@ use crate::commands::Consistency;
 use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use crate::commands::order::{Order, Rank};
 use crate::hash::{KeyHash, splitmix64};
-use crate::namespace::Namespace;
 use crate::settings::Multi;
 use crate::telemetry::protocols;
 
@@ -281,13 +280,12 @@ impl Group {
     }
 
     /// The keys that its requests name.
-    pub fn hashes(&self, database: &Namespace) -> Vec<KeyHash> {
+    pub fn hashes(&self) -> Vec<KeyHash> {
         if self.slot.is_none() {
             return vec![KeyHash::of(&self.key)];
         }
-        let requests = (self.parts.iter()).map(|part| self.common.requests.get(part.request));
-        let keys = requests.flat_map(|(command, args)| command.named_keys(args));
-        keys.map(|key| KeyHash::of(&database.stored(key))).collect()
+        let keys = (self.parts.iter()).flat_map(|part| self.common.requests.stored_keys(part.request));
+        keys.map(|key| KeyHash::of(&key)).collect()
     }
 
     /// Sends the messages of a decision that is committed, if that is up to the group. It cannot leave
@@ -398,6 +396,8 @@ impl Group {
         Ok(script::Request {
             script: script::parse(text, &moment)?,
             command: self.common.requests.get(request).0,
+            // An owner that decides on one key for another node is not told.
+            database: (self.slot.is_some() || !self.key.is_empty()).then(|| *self.common.requests.database(request)),
             table,
             resp,
             publisher: self.common.publisher.clone(),

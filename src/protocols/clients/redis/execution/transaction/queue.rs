@@ -1,5 +1,6 @@
 //! The requests between MULTI and EXEC.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use crate::budget::working::WorkingGrant;
 use crate::clients::redis::execution::Command;
 use crate::clients::redis::execution::plan::Seen;
 use crate::clients::redis::parser::{Args, ArgsList};
+use crate::namespace::Namespace;
 
 /// Requests that are waiting for EXEC.
 #[derive(Debug, Default)]
@@ -19,15 +21,55 @@ pub struct Queue {
     pub is_refused: bool,
 }
 
+impl Queue {
+    pub fn new(database: Namespace) -> Self {
+        Self {
+            requests: Requests::new(database),
+            ..Self::default()
+        }
+    }
+}
+
 /// The requests of a transaction.
 #[derive(Debug, Default)]
 pub struct Requests {
     commands: Vec<&'static Command>,
     args: ArgsList,
+    /// The database of the first request.
+    database: Namespace,
+    /// Each further one, after the index of its first request.
+    selected: Vec<(usize, Namespace)>,
     pub working_memory: Option<Arc<WorkingGrant>>,
 }
 
 impl Requests {
+    pub fn new(database: Namespace) -> Self {
+        Self {
+            database,
+            ..Self::default()
+        }
+    }
+
+    /// Sets the database of the requests that are pushed from now on.
+    pub fn select(&mut self, database: &Namespace) {
+        if database != self.database(self.count()) {
+            self.selected.push((self.count(), *database));
+        }
+    }
+
+    /// The database of the request at `index`, or of the next one.
+    #[inline]
+    pub fn database(&self, index: usize) -> &Namespace {
+        let earlier = &self.selected[..self.selected.partition_point(|it| it.0 <= index)];
+        earlier.last().map_or(&self.database, |it| &it.1)
+    }
+
+    /// The keys that the request at `index` names, in stored form.
+    pub fn stored_keys(&self, index: usize) -> impl Iterator<Item = Cow<'_, [u8]>> {
+        let (command, args) = self.get(index);
+        command.stored_keys(args, self.database(index))
+    }
+
     pub fn push(&mut self, command: &'static Command, args: Args<'_>) {
         self.commands.push(command);
         self.args.push(args);
@@ -50,7 +92,7 @@ impl Requests {
 
     /// Memory use in bytes.
     pub fn held(&self) -> usize {
-        self.commands.capacity() * size_of::<&Command>() + self.args.held()
+        self.commands.capacity() * size_of::<&Command>() + self.args.held() + size_of_val(&*self.selected)
     }
 }
 

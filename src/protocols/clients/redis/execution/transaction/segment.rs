@@ -22,7 +22,6 @@ use crate::clients::redis::execution::{Job, Steps};
 use crate::clients::redis::reply::Error;
 use crate::cluster::pubsub::Messages;
 use crate::commands::schedule::{self, Footprint};
-use crate::namespace::Namespace;
 use crate::server::Responses;
 use crate::telemetry::latency::Operation;
 
@@ -225,7 +224,6 @@ impl Segment {
     pub(super) fn take_job(
         &mut self,
         first: usize,
-        database: &Namespace,
         is_tracked: bool,
     ) -> Option<(Job, usize)> {
         let waiting = Rc::clone(self.waiting.as_ref()?);
@@ -248,7 +246,7 @@ impl Segment {
         };
         let keys = groups
             .iter()
-            .flat_map(|group| group.hashes(database))
+            .flat_map(|group| group.hashes())
             .collect();
         let sizes = (first..end).map(|index| self.common.requests.get(index).1.size());
         let weight = sizes.sum::<usize>() + taken * ITEM_BYTES;

@@ -41,7 +41,7 @@ use crate::commands::transaction::{self, Transact, Writes};
 use crate::commands::transaction::{ContendedKeys, SHARED_RECORD};
 use crate::commands::{Action, Change, Outcome};
 use crate::hash::{KeyHash, PartitionId, checksum, splitmix64};
-use crate::namespace::Namespace;
+use crate::namespace::{self, Namespace};
 use crate::settings::Multi;
 use crate::store::ValueView;
 use crate::telemetry::latency::Operation;
@@ -64,14 +64,9 @@ thread_local! {
 /// A watched key in stored form, and the version that WATCH saw.
 pub type WatchedVersion = (Box<[u8]>, Option<Version>);
 
-/// The keys of a request; `None` if it cannot be part of a slot's group.
-pub fn keys_of<'a>(
-    command: &Command,
-    args: Args<'a>,
-) -> Option<impl Iterator<Item = &'a [u8]> + Clone + use<'a>> {
-    let is_apart =
-        matches!(command.run, Run::Handler(_)) || command.concerns_elsewhere(args).next().is_some();
-    (!is_apart).then(|| command.named_keys(args))
+/// Whether a command can be part of a group on several keys.
+pub fn may_group(command: &Command) -> bool {
+    !matches!(command.run, Run::Handler(_))
 }
 
 /// Whether a request needs the values of its keys. Otherwise they stay with their owners.
@@ -120,7 +115,7 @@ pub struct Slot {
     pub(super) working_bytes: usize,
 }
 
-/// Keys that a script has guessed, each with whether it reads it.
+/// Keys that a script has guessed, in stored form, each with whether it reads it.
 pub(super) type Guessed = Vec<(Box<[u8]>, bool)>;
 
 impl Slot {
@@ -153,6 +148,8 @@ impl Slot {
 /// The drafts of a slot's known keys, by position. Between requests the stand-in has the budget.
 struct SlotDrafts<'k, 'd> {
     known: &'k ReadSet,
+    /// That of the running request.
+    database: Namespace,
     drafts: Vec<Draft<'d>>,
     current: usize,
 }
@@ -168,17 +165,25 @@ impl SlotDrafts<'_, '_> {
 
 impl<'d> Drafts<'d> for SlotDrafts<'_, 'd> {
     fn draft(&mut self, key: &[u8]) -> Result<&mut Draft<'d>, Error> {
-        let position = self.known.position(key);
+        let position = self.known.position(&self.database.stored(key));
         self.turn_to(position.unwrap_or(STAND_IN));
         let draft = &mut self.drafts[self.current];
         if position.is_none() {
             draft.set_bad_key(
-                keys::check(&self.known.database, key)
+                keys::check(&self.database, key)
                     .err()
                     .map(Error::from),
             );
         }
         Ok(draft)
+    }
+
+    fn database(&self) -> Option<Namespace> {
+        Some(self.database)
+    }
+
+    fn select(&mut self, database: Namespace) {
+        self.database = database;
     }
 }
 
@@ -187,10 +192,9 @@ impl Group {
     pub(super) fn in_slot(
         requests: &[usize],
         watched: Vec<WatchedVersion>,
-        database: Namespace,
         common: &Arc<Common>,
     ) -> Self {
-        let (mut known, mut written) = (ReadSet::new(database), Some(Vec::new()));
+        let (mut known, mut written) = (ReadSet::default(), Some(Vec::new()));
         // With more keys it is staged or refused.
         let is_full = |known: &ReadSet| known.count() > KEYS_MAX;
         for &request in requests {
@@ -200,10 +204,11 @@ impl Group {
             let (command, args) = common.requests.get(request);
             let is_read = reads(command, args, &common.moment);
             written.take_if(|_| matches!(command.run, Run::Script(_)) && command.writes());
-            for (index, key) in keys_of(command, args).into_iter().flatten().enumerate() {
-                if !is_full(&known) && keys::check(&database, key).is_ok() {
+            let keys = common.requests.stored_keys(request).enumerate();
+            for (index, key) in keys.filter(|_| may_group(command)) {
+                if !is_full(&known) && keys::is_valid(&key) {
                     let is_replaced = index > 0 && command.moves_item();
-                    let position = known.add(key, is_read && !is_replaced);
+                    let position = known.add(&key, is_read && !is_replaced);
                     if let Some(written) = &mut written {
                         written.resize(known.keys.len(), false);
                         written[position] |= command.writes();
@@ -214,7 +219,7 @@ impl Group {
         let first = known
             .keys
             .get(STAND_IN + 1)
-            .map(|it| KeyHash::of(&database.stored(&it.name)));
+            .map(|it| KeyHash::of(&it.name));
         let first = first.or(watched.first().map(|it| KeyHash::of(&it.0)));
         let home = first.unwrap_or(KeyHash(common.seed)).partition();
         let record = transaction::record_key(home);
@@ -276,7 +281,7 @@ impl Group {
     pub(super) fn is_in_one_slot(&self) -> bool {
         self.slot.as_ref().is_some_and(|slot| {
             let known = &slot.get().known;
-            hash_tag::common_slot(known.keys.iter().skip(STAND_IN + 1).map(|it| &*it.name))
+            hash_tag::common_slot(known.keys.iter().skip(STAND_IN + 1).map(|it| namespace::split(&it.name).1))
                 .is_some()
         })
     }
@@ -297,14 +302,12 @@ impl Group {
 
     /// `None` if it cannot be divided.
     async fn transact_in_parts(&self, steps: &mut Steps<'_>) -> Option<Result<(), Error>> {
-        let database = self.slot.as_ref().map(|it| it.get()).and_then(|slot| {
-            let is_batch = slot.watched.is_empty() && slot.script.is_none();
-            (is_batch && !self.may_split).then_some(slot.known.database)
-        })?;
-        let units = Units::of(self, &database).await?;
+        let is_batch = |slot: &Slot| slot.watched.is_empty() && slot.script.is_none();
+        (is_batch(&self.slot.as_ref()?.get()) && !self.may_split).then_some(())?;
+        let units = Units::of(self).await?;
         (units.0.first()?.hash != units.0.last()?.hash).then_some(())?;
         Some(
-            staged::commit(self, database, &units, steps)
+            staged::commit(self, &units, steps)
                 .await
                 .map_or(Ok(()), Err),
         )
@@ -344,11 +347,11 @@ impl Group {
 
     /// The group for one request of a batch that has failed because it [needs more](Group::needs_more).
     pub(super) fn of_request(&self, request: usize) -> Option<Self> {
-        let database = self.slot.as_ref()?.get().known.database;
+        self.slot.as_ref()?;
         if request == self.parts[0].request {
             note_split(self.parts.len(), 1);
         }
-        let group = Self::in_slot(&[request], Vec::new(), database, &self.common);
+        let group = Self::in_slot(&[request], Vec::new(), &self.common);
         Some(group)
     }
 
@@ -396,6 +399,7 @@ impl Group {
     ) -> Result<RunResult, Error> {
         let mut drafts = SlotDrafts {
             known: &slot.known,
+            database: Namespace::DEFAULT,
             drafts,
             current: STAND_IN,
         };
@@ -408,6 +412,7 @@ impl Group {
             }
             let (command, args) = self.common.requests.get(part.request);
             drafts.turn_to(STAND_IN);
+            drafts.select(*self.common.requests.database(part.request));
             let reply = match command.run {
                 // Another run would hold the core as long again.
                 Run::Script(_) if progress.stopped.contains_key(&part.request) => {
@@ -503,7 +508,7 @@ impl Transact for Group {
         if known.count() <= KEYS_MAX {
             watched.iter().for_each(|(key, _)| visit(key, false));
             let named = known.keys.iter().skip(STAND_IN + 1);
-            named.for_each(|key| visit(&known.database.stored(&key.name), key.is_read));
+            named.for_each(|key| visit(&key.name, key.is_read));
         }
     }
 
@@ -665,12 +670,11 @@ fn alone(
     database: Namespace,
     common: impl FnOnce(Arc<Requests>) -> Common,
 ) -> Group {
-    let mut requests = Requests::default();
+    let mut requests = Requests::new(database);
     requests.push(command, args);
     Group::in_slot(
         &[0],
         Vec::new(),
-        database,
         &Arc::new(common(Arc::new(requests))),
     )
 }
@@ -766,7 +770,7 @@ pub fn begin(
     if is_per_key && !hash_tag::is_enabled() && !command.is_all_or_none(args) {
         return None;
     }
-    let keys = keys_of(command, args)?;
+    let keys = command.named_keys(args);
     let count = keys.clone().count();
     let is_apart = || deletes && count > KEYS_MAX || hash_tag::common_slot(keys).is_none();
     if is_per_key && is_apart() && !command.is_all_or_none(args) {

@@ -3,6 +3,7 @@
 //! A command on each of several keys becomes one *unit* for each key. Any other request is one unit, and ties its keys
 //! together. Units on the same or on tied keys stay in one part, in their order.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ops::Range;
 
@@ -15,7 +16,6 @@ use crate::clients::redis::execution::script;
 use crate::clients::redis::parser::{Args, ArgsBuffer};
 use crate::clients::redis::reply::Error;
 use crate::hash::KeyHash;
-use crate::namespace::Namespace;
 use crate::runtime;
 
 /// Other connections get a turn after so many units.
@@ -62,9 +62,9 @@ impl Ties {
 
 impl Units {
     /// `None` if a script of the group may use keys that it has not declared.
-    pub(super) async fn of(group: &Group, database: &Namespace) -> Option<Self> {
+    pub(super) async fn of(group: &Group) -> Option<Self> {
         let (mut units, mut ties, mut turn_end) = (Vec::new(), Ties::default(), 0);
-        let hash_of = |key: &[u8]| KeyHash::of(&database.stored(key)).0;
+        let hash_of = |key: Cow<'_, [u8]>| KeyHash::of(&key).0;
         for part in &group.parts {
             let (command, args) = group.common.requests.get(part.request);
             let mut add = |hash, key, bytes: usize| {
@@ -76,15 +76,15 @@ impl Units {
                     bytes: bytes as u32,
                 });
             };
-            let mut keys = command.named_keys(args);
-            let is_valid = |key: &[u8]| keys::check(database, key).is_ok();
+            let stored_keys = || group.common.requests.stored_keys(part.request);
+            let mut keys = stored_keys();
             match command.run {
                 _ if command.publishes() => {}
                 Run::Script(source) if !uses_declared_keys(group, source(args)) => return None,
                 // Any other MSET fails as a whole.
                 Run::OnEachKey(_, combine)
                     if command.key_count(args).is_ok_and(|count| count > 1)
-                        && (combine != Combine::AllOk || keys.clone().all(is_valid)) =>
+                        && (combine != Combine::AllOk || stored_keys().all(|key| keys::is_valid(&key))) =>
                 {
                     for (index, key) in keys.enumerate() {
                         let bytes = command.for_key(args, index).from(1).map(<[u8]>::len).sum();
@@ -152,6 +152,7 @@ pub(super) fn requests_of(units: &[Unit], all: &Requests) -> Requests {
     let (mut requests, mut own) = (Requests::default(), ArgsBuffer::default());
     for unit in units {
         let (command, args) = all.get(unit.request as usize);
+        requests.select(all.database(unit.request as usize));
         let Some(key) = unit.key else {
             requests.push(command, args);
             continue;

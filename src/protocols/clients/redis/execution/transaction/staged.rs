@@ -19,7 +19,6 @@ use crate::cluster::pubsub::Messages;
 use crate::commands::staged::{Attempt, PARTS_MAX};
 use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::hash::KeyHash;
-use crate::namespace::Namespace;
 use crate::runtime;
 use crate::telemetry::refusals::Refusal;
 
@@ -61,7 +60,6 @@ enum Failure {
 struct Staging<'a> {
     whole: &'a Group,
     moment: Moment,
-    database: Namespace,
     units: &'a Units,
     attempt: Attempt,
     replies: Replies,
@@ -71,7 +69,6 @@ struct Staging<'a> {
 /// Commits a group, and returns the error if that has failed.
 pub(super) async fn commit(
     whole: &Group,
-    database: Namespace,
     units: &Units,
     steps: &mut Steps<'_>,
 ) -> Option<Error> {
@@ -89,7 +86,6 @@ pub(super) async fn commit(
         let staging = Staging {
             moment: whole.common.moment.at(now),
             whole,
-            database,
             units,
             attempt: Attempt::new(fresh_seed(), now),
             replies: Replies::new(units),
@@ -150,7 +146,7 @@ impl Staging<'_> {
             )
         };
         let requests = Vec::from_iter(0..units.len());
-        let mut group = Group::in_slot(&requests, Vec::new(), self.database, &Arc::new(common));
+        let mut group = Group::in_slot(&requests, Vec::new(), &Arc::new(common));
         group.publishes_for = None;
         group.part_of = Some(Arc::clone(self.attempt.key()));
         Arc::new(group)

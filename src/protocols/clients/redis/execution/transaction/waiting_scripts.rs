@@ -156,7 +156,7 @@ impl WaitingScript {
             declared_keys(it.args.get()).is_ok_and(|keys| keys.len() == 1 && keys.get(0) == key)
         });
         (members.len() >= if is_on_key { 2 } else { SPREAD_SCRIPTS_MIN }).then_some(())?;
-        let mut requests = Requests::default();
+        let mut requests = Requests::new(database);
         for member in members {
             requests.push(member.command, member.args.get());
         }
@@ -178,7 +178,7 @@ impl WaitingScript {
         // A change of one key needs no holds, so it also shares its write with those of other connections.
         let mut group = match is_on_key {
             true => Group::new(&database.stored(key), Access::Change, &common),
-            false => Group::in_slot(&all, Vec::new(), database, &common),
+            false => Group::in_slot(&all, Vec::new(), &common),
         };
         group.parts = Vec::from_iter(all.into_iter().map(|request| Part { request, key: 0 }));
         group.may_split = true;
