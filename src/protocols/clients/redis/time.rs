@@ -33,6 +33,8 @@ pub struct Moment {
     pub is_retry: bool,
     /// Whether a large item is to move [by reference](crate::commands::moves) instead.
     pub may_refer: bool,
+    /// Whether the job of a transaction fetches what its scripts ask of all nodes.
+    pub may_ask: bool,
     pub multi: Multi,
 }
 
@@ -49,6 +51,7 @@ impl Moment {
             has_looked: false,
             is_retry: false,
             may_refer: false,
+            may_ask: true,
             multi: context.settings.multi,
         }
     }
@@ -66,6 +69,7 @@ impl Moment {
             has_looked: false,
             is_retry: false,
             may_refer: false,
+            may_ask: false,
             multi: Multi::Atomic,
         }
     }

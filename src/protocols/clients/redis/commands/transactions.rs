@@ -7,6 +7,7 @@ use crate::auth::Scope;
 use crate::clients::job::IfOverBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::redis::execution::job;
+use crate::clients::redis::execution::listing::Sample;
 use crate::clients::redis::execution::plan::Plan;
 use crate::clients::redis::execution::plan::{Seen, Work};
 use crate::clients::redis::execution::read_level;
@@ -62,7 +63,7 @@ pub fn exec(call: Call<'_, '_>) -> Called {
     exec.publisher = Publisher::of(call.context.caller);
     exec.reads = session.script_reads();
     exec.read_level = read_level(call.context, false);
-
+    exec.sample = Some(Sample::of(call.cluster));
     session.exec = Some(Box::new(exec));
     Ok(None)
 }

@@ -47,7 +47,7 @@ pub fn begin(out: &mut Vec<u8>, kind: Delegated, resp: Resp, moment: &Moment) {
         kind as u8,
         (resp == Resp::V3).into(),
         scripts as u8,
-        u8::from(moment.has_looked) | SPANS_SLOTS | u8::from(moment.may_refer) << 2,
+        u8::from(moment.has_looked) | SPANS_SLOTS | u8::from(moment.may_refer) << 2 | u8::from(moment.may_ask) << 3,
     ]);
     let cpu_micros = match moment.script_cpu_limit {
         ScriptCpuLimit::Auto => u64::MAX,
@@ -82,6 +82,7 @@ pub fn read_beginning(reader: &mut Reader<'_>) -> Result<(u8, Resp, Moment), Mal
         has_looked: flags & 1 != 0,
         is_retry: false,
         may_refer: flags & 4 != 0,
+        may_ask: flags & 8 != 0,
         multi: Multi::Atomic,
     };
     let resp = if is_resp3 == 0 { Resp::V2 } else { Resp::V3 };

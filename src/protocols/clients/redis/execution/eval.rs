@@ -174,7 +174,7 @@ async fn go_on(
     steps: &mut Steps<'_>,
 ) -> Result<(), Error> {
     if restart == Restart::InSlot {
-        match Box::pin(slot::run_script(&invocation, place.database, steps)).await? {
+        match Box::pin(slot::run_script(&invocation, place, steps)).await? {
             Some(wider) => restart = wider,
             None => return Ok(()),
         }
@@ -205,7 +205,7 @@ async fn run_later(
         None => invocation.run_without_keys_in_job(steps).await?,
     }
     let restart = match invocation.restart() {
-        Some(Restart::InSlot) => slot::run_script(invocation, place.database, steps).await?,
+        Some(Restart::InSlot) => slot::run_script(invocation, place, steps).await?,
         restart => restart,
     };
     Ok(restart.is_some())

@@ -4,10 +4,11 @@
 //! |---|---|
 //! | [`invocation`] | a script with its arguments, as a change of its first key |
 //! | [`host`] | the commands that it calls, on drafts of its keys |
-//! | [`incremental`] | runs a script that lists keys, in steps |
+//! | [`incremental`] | runs a script that lists or deletes too many keys for a transaction, in steps |
 //! | [`attempt`] | commits one of those steps, key by key |
 //! | [`read_set`] | the keys that a script has read, and its deletes |
 //! | [`index`] | an incremental script's changes of collections that it has not read |
+//! | [`questions`] | its listings, and how many clients would get its messages |
 //! | [`read_ahead`] | predicts the keys of a script in a slot |
 //! | [`named_keys`] | the keys that a script can use, by its text |
 //! | [`recent`] | the scripts that a connection need not look up again |
@@ -22,16 +23,18 @@ pub(super) mod incremental;
 mod index;
 mod invocation;
 mod named_keys;
+mod questions;
 mod read_ahead;
 mod read_set;
 mod recent;
 
 use std::sync::Arc;
 
-pub use host::Restart;
+pub use host::{Restart, too_many_keys};
 #[cfg(test)]
 pub use host::{lists_keys, runs_without_key};
 pub use invocation::{Invocation, Request, fresh_seed};
+pub use questions::{Answers, Question};
 pub use read_set::{ReadSet, STAND_IN};
 pub use recent::Recent;
 
@@ -106,13 +109,13 @@ pub fn names_only_declared_keys(script: &Script, moment: &Moment, table: &Table)
     moment.scripts != Scripts::Auto || named_keys::of(script, table) == NamedKeys::Declared
 }
 
-/// Whether this core knows that a script uses only its declared keys.
+/// Whether this core knows that a script uses only its declared keys, and asks no [`Question`].
 pub fn uses_declared_keys(source: Source<'_>, moment: &Moment, table: &Table) -> bool {
     let script = match source {
         Source::Text(text) => parse(text, moment).ok(),
         Source::Hash(hash) => lua::compiled(hash),
     };
-    script.is_some_and(|script| names_only_declared_keys(&script, moment, table))
+    script.is_some_and(|it| names_only_declared_keys(&it, moment, table) && !it.counts_receivers())
 }
 
 /// Whether a script's text names a command that works on parts of a string. That decides only what

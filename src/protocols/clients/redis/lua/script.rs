@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicBool;
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
+use super::tokens;
 use crate::clients::redis::reply::Error;
 
 /// The length of a SHA-1 in hexadecimal.
@@ -36,6 +37,8 @@ pub struct Script {
     pub works_on_parts: OnceLock<bool>,
     /// Whether its text has the word `publish`. Set when it is first needed.
     may_publish: OnceLock<bool>,
+    /// Set when it is first needed.
+    counts_receivers: OnceLock<bool>,
     /// For speed only: whether its last run was slow or has published, so that the next would be put off.
     pub takes_turns: AtomicBool,
     /// The length of the `#!` line, if there is one.
@@ -60,6 +63,11 @@ impl Script {
         *self.may_publish.get_or_init(has_word)
     }
 
+    /// Whether its text uses the reply of a PUBLISH, or of a command whose name it computes.
+    pub fn counts_receivers(&self) -> bool {
+        *self.counts_receivers.get_or_init(|| uses_reply_of_publish(&self.text))
+    }
+
     /// Reads the flags. The caller has yet to compile the script.
     pub(super) fn new(hash: Hash, text: &[u8]) -> Result<Self, Error> {
         let shebang = match text.starts_with(b"#!") {
@@ -74,6 +82,7 @@ impl Script {
             named_keys: OnceLock::new(),
             works_on_parts: OnceLock::new(),
             may_publish: OnceLock::new(),
+            counts_receivers: OnceLock::new(),
             takes_turns: AtomicBool::new(false),
             shebang_bytes: shebang.len(),
         })
@@ -83,6 +92,31 @@ impl Script {
     pub(super) fn source(&self) -> Vec<u8> {
         [DECLARATION, &self.text[self.shebang_bytes..]].concat()
     }
+}
+
+fn uses_reply_of_publish(text: &[u8]) -> bool {
+    let tokens = Vec::from_iter(tokens::of(text).filter(|it| !tokens::is_blank(it)));
+    let is_name = |token: &[u8]| {
+        let inner = token.get(1..token.len() - 1).unwrap_or_default();
+        inner.eq_ignore_ascii_case(b"publish") || inner.eq_ignore_ascii_case(b"spublish")
+    };
+    (0..tokens.len()).any(|at| match (&tokens[..at], tokens[at]) {
+        ([before @ .., b"redis" | b"server", b".", b"call" | b"pcall", b"("], name) => {
+            (is_name(name) || !matches!(name, [b'"' | b'\'', ..])) && !ends_statement(before)
+        }
+        ([before @ .., _, b"("], name @ [b'"' | b'\'', ..]) => is_name(name) && !ends_statement(before),
+        (_, name @ [b'"' | b'\'', ..]) => is_name(name),
+        _ => false,
+    })
+}
+
+/// Whether a call that follows these tokens is a statement, and so drops its result.
+fn ends_statement(tokens: &[&[u8]]) -> bool {
+    tokens.last().is_none_or(|&last| match last {
+        b"return" | b"if" | b"elseif" | b"while" | b"until" | b"and" | b"or" | b"not" | b"in" => false,
+        b")" | b"]" | b"}" | b";" | [b'"' | b'\'', ..] | [b'[', _, ..] => true,
+        _ => last[0].is_ascii_alphanumeric() || last[0] == b'_',
+    })
 }
 
 /// Checks a line such as `#!lua flags=no-writes,allow-stale`.
@@ -106,4 +140,25 @@ fn forbids_writes(shebang: &str) -> Result<bool, Error> {
         }
     }
     Ok(forbids)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_publish_within_an_expression_has_its_reply_used() {
+        for (text, is_used) in [
+            ("redis.call('publish', 'c', 1) return redis.call('get', 'k')", false),
+            ("if x then redis.call(ARGV[1], 'c', 1) end", false),
+            ("local call = redis.call call('PUBLISH', 'c', 1)", false),
+            ("return redis.call('publish', 'c', 1)", true),
+            ("if redis.pcall(\"SPUBLISH\", 'c', 1) == 0 then end", true),
+            ("local n = redis.call(ARGV[1], 'c', 1)", true),
+            ("local call = redis.call local n = call('publish', 'c', 1)", true),
+            ("local _, n = pcall(redis.call, 'publish', 'c', 1)", true),
+        ] {
+            assert_eq!(uses_reply_of_publish(text.as_bytes()), is_used, "{text}");
+        }
+    }
 }

@@ -21,6 +21,7 @@ fn draft_of(item: Option<&Made<'static>>) -> Draft<'static> {
         multi: crate::settings::Multi::Atomic,
         is_retry: false,
         may_refer: false,
+        may_ask: false,
     };
     let mut draft = Draft::new(None, moment, Resp::V3);
     draft.made = item.cloned();

@@ -5,28 +5,35 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::index;
 use super::invocation::Request;
+use super::questions::{Answer, Question, is_scan, listing_options};
 use super::read_ahead;
 use super::read_set::{DELETES_AT_ONCE, Name, ReadSet, STAND_IN};
 use crate::auth::Scope;
+use crate::clients::collections::type_name;
+use crate::clients::keyspace::glob::matches_redis;
 use crate::clients::keyspace::keys;
+use crate::clients::keyspace::scan::check_pattern;
 use crate::clients::redis::execution::command::{InScripts, database};
 use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::BeforeScript;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::draft::Drafts;
 use crate::clients::redis::execution::hash_tag;
+use crate::clients::redis::execution::listing::push_page;
 use crate::clients::redis::execution::Command;
 use crate::clients::redis::lua::{self, Host};
 use crate::clients::redis::messaging::channels;
 use crate::clients::redis::messaging::script_reads::{Fingerprint, KeyUse};
 use crate::clients::redis::parser::{Args, OwnedArgs};
-use crate::clients::redis::reply::{Error, OK, Resp, push_bulk, push_integer, push_word};
+use crate::clients::redis::reply::{Error, OK, Resp, push_array, push_bulk, push_integer, push_word};
 use crate::clients::redis::time::push_time;
 use crate::clients::redis::unsupported;
 use crate::cluster::pubsub::Messages;
+use crate::hash::KeyHash;
 use crate::namespace::{Namespace, split};
 use crate::runtime::corrected_wall_micros;
 use crate::settings::Scripts;
+use crate::store::Position;
 use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::refusals::Refusal;
 
@@ -90,6 +97,9 @@ pub struct Effects {
     pub to_read: BTreeSet<Name>,
     /// The same for keys of which it only needs to know whether they exist.
     pub to_look_for: Vec<Name>,
+    /// What it has asked of all nodes, and guessed.
+    pub questions: Vec<Question>,
+    pub has_listed: bool,
     /// The SCAN, KEYS or index update that it waits for.
     pub awaited: Option<OwnedArgs>,
     /// The database that it has selected, unless that is its request's.
@@ -149,7 +159,7 @@ pub fn runs_without_key(command: &Command) -> bool {
     matches!(command.in_scripts, InScripts::Keyless | InScripts::Selects)
 }
 
-/// Whether a script that calls the command runs incrementally.
+/// Whether it is SCAN or KEYS.
 pub fn lists_keys(command: &Command) -> bool {
     command.in_scripts == InScripts::Lists
 }
@@ -288,7 +298,7 @@ impl<'a, 'd> Commands<'a, 'd> {
         check(command, args)?;
         if command.check_part().is_err() {
             if lists_keys(command) {
-                return self.list(reply);
+                return self.list(args, reply);
             }
             return Err(Error::new("This Redis command is not allowed from script")
                 .refused(Refusal::ScriptUnsupported)
@@ -431,13 +441,58 @@ impl<'a, 'd> Commands<'a, 'd> {
     }
 
     /// SCAN and KEYS
-    fn list(&mut self, reply: &mut Vec<u8>) -> Result<(), Failure> {
+    fn list(&mut self, args: Args<'_>, reply: &mut Vec<u8>) -> Result<(), Failure> {
         if self.scripts() == Scripts::SingleKey {
             return Err(Failure::Reply(Error::new(
                 "This Redis command is not allowed from script; HYPERCACHE_SCRIPTS=auto allows it",
             ).refused(Refusal::ScriptKeys)));
         }
-        self.take_awaited(reply)
+        match self.reach {
+            Reach::FirstKey => Err(self.restart(Restart::InSlot)),
+            Reach::Slot(known) if self.drafts[0].moment().may_ask => self.list_in_slot(known, args, reply),
+            _ => self.take_awaited(reply),
+        }
+    }
+
+    /// Replies with the listing that the job has fetched, as the run's own writes have changed it.
+    fn list_in_slot(&mut self, known: &ReadSet, args: Args<'_>, reply: &mut Vec<u8>) -> Result<(), Failure> {
+        let database = *self.selected();
+        self.request.check_may_list(&database).map_err(Failure::Fatal)?;
+        let options = listing_options(args, self.request.table)?;
+        check_pattern(options.pattern).map_err(Error::from)?;
+        self.effects.has_listed = true;
+        let (question, guess) = (Question::new(&database, args), Answer::default());
+        let answer = known.answers.get(&question).unwrap_or_else(|| {
+            self.effects.questions.push(question);
+            &guess
+        });
+        let next = match answer.number {
+            0 => Position::END,
+            cursor => Position::of_cursor(cursor as usize),
+        };
+        let is_untouched = |key: &&Name| {
+            let stored = database.stored(key);
+            let draft = known.position(&stored).map(|at| &self.drafts[at]);
+            !self.effects.deletes.contains(&*stored)
+                && draft.is_none_or(|it| !it.is_changed() && it.present().is_some())
+        };
+        let drafts = known.keys.iter().zip(&*self.drafts).skip(STAND_IN + 1);
+        let written = drafts.filter(|it| it.1.is_changed()).filter_map(|(key, draft)| {
+            let (name, item) = (database.key(&key.name)?, draft.present()?);
+            let is_listed = (options.next..next).contains(&Position::of(KeyHash::of(&key.name)))
+                && matches_redis(options.pattern, name)
+                && options.only.is_none_or(|it| it == type_name(item.attributes, item.value));
+            is_listed.then(|| name.into())
+        });
+        let keys = Vec::from_iter(answer.keys.iter().filter(is_untouched).cloned().chain(written));
+        let start = reply.len();
+        if is_scan(args) {
+            push_page(reply, next, &keys);
+        } else {
+            push_array(reply, keys.len());
+            keys.iter().for_each(|key| push_bulk(reply, key));
+        }
+        Ok(self.charge(KEYLESS_BYTES + known.count() + reply.len() - start)?)
     }
 
     /// Appends the reply for which an incremental script has paused.
@@ -495,14 +550,28 @@ impl<'a, 'd> Commands<'a, 'd> {
         command: &Command,
         args: Args<'_>,
         reply: &mut Vec<u8>,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Failure> {
         self.check_may_write()?;
         let message = channels::message(command.name, args)?;
         self.request.publisher.check(message.channel)?;
         self.effects.messages.push(message);
-        // Nobody has received it yet.
-        push_integer(reply, 0);
+        push_integer(reply, self.receivers(args)? as i64);
         Ok(())
+    }
+
+    /// How many clients listen. The message is sent only after the commit, so that takes a question to all nodes.
+    fn receivers(&mut self, args: Args<'_>) -> Result<u64, Failure> {
+        let may_ask = self.commits_keys_together() && self.drafts[0].moment().may_ask;
+        if !may_ask || !self.request.script.counts_receivers() {
+            return Ok(0);
+        }
+        let Reach::Slot(known) = self.reach else {
+            return Err(self.restart(Restart::InSlot));
+        };
+        let question = Question::new(&Namespace::DEFAULT, args.first(2));
+        let number = known.answers.get(&question).map(|it| it.number);
+        self.effects.questions.extend(number.is_none().then_some(question));
+        Ok(number.unwrap_or(0))
     }
 
     /// DEL and UNLINK
@@ -639,15 +708,11 @@ impl<'a, 'd> Commands<'a, 'd> {
     #[cold]
     fn restart(&mut self, restart: Restart) -> Failure {
         self.effects.restart = Some(restart);
-        let message = match restart {
-            Restart::Incrementally => {
-                "in this transaction, a script may neither list keys nor delete more than 10000"
-            }
-            _ => {
-                "after WATCH, or in a transaction that uses a key or a hash tag twice, a script may access only KEYS[1]"
-            }
-        };
-        Failure::Fatal(Error::new(message).refused(Refusal::ScriptUnsupported))
+        let message = "after WATCH, or in a transaction that uses a key or a hash tag twice, a script may access only KEYS[1]";
+        Failure::Fatal(match restart {
+            Restart::Incrementally => too_many_keys(),
+            _ => Error::new(message).refused(Refusal::ScriptUnsupported),
+        })
     }
 
     /// Whether an incremental script should commit what it has done, and let the core serve others.
@@ -663,6 +728,12 @@ impl<'a, 'd> Commands<'a, 'd> {
     }
 }
 
+/// The error of a script that would have to run incrementally, where it cannot.
+pub fn too_many_keys() -> Error {
+    Error::new("in this transaction, a script may neither list nor delete more than 10000 keys")
+        .refused(Refusal::ScriptUnsupported)
+}
+
 #[cold]
 fn beyond_first_key() -> Failure {
     let message = "a script may access only KEYS[1]; HYPERCACHE_SCRIPTS=auto allows all keys";
@@ -671,7 +742,7 @@ fn beyond_first_key() -> Failure {
 
 fn cannot_pause() -> Failure {
     Failure::Fatal(Error::new(
-        "a script that lists keys cannot wait for a command inside a metamethod, or inside a function \
+        "a script that lists or deletes this many keys cannot wait for a command inside a metamethod, or inside a function \
          that table.foreach, table.sort, string.gsub or a failed xpcall calls; use a loop",
     ).refused(Refusal::ScriptUnsupported))
 }

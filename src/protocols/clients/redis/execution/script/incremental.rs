@@ -1,4 +1,4 @@
-//! Runs a script that lists keys, or deletes very many. It pauses whenever it needs the cluster, so
+//! Runs a script that lists or deletes more keys than a transaction may have. It pauses whenever it needs the cluster, so
 //! neither its memory nor the time for which it holds the core grows with the keys.
 //!
 //! ```text
@@ -17,14 +17,13 @@ use super::attempt::{Attempt, RunResult, preview, write_all};
 use super::host::{Effects, Reach, lists_keys};
 use super::index;
 use super::invocation::{Invocation, fresh_seed};
+use super::questions::{PAGE_KEYS, is_scan, listing_options};
 use super::read_set::{KEYS_MAX, Name, ReadSet};
 use super::{Place, publish};
-use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
 use crate::clients::job::IfOverBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::redis::execution::Steps;
-use crate::clients::redis::execution::command::ScanOptions;
 use crate::clients::redis::execution::draft::Drafts;
 use crate::clients::redis::execution::listing::{Listing, push_page};
 use crate::clients::redis::lua::{Coroutine, Progress};
@@ -32,11 +31,7 @@ use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, push_array, push_bulk, push_reply};
 use crate::clients::redis::time::Moment;
 use crate::namespace::Namespace;
-use crate::store::Position;
 use crate::telemetry::refusals::Refusal;
-
-/// How many keys a round of a listing looks at, whatever COUNT says. Each round asks all nodes.
-const PAGE_KEYS: usize = 2000;
 
 /// The longest reply to KEYS. Its table takes several times as much of the script's memory.
 const KEYS_BYTES_MAX: usize = 16 << 20;
@@ -208,32 +203,9 @@ impl IncrementalScript {
         let Attempt {
             invocation, known, ..
         } = Arc::make_mut(&mut self.attempt);
-        // As outside a script: a right to some keys is none to learn their names.
-        let caller = invocation.request.publisher.restricted();
-        if caller.is_some_and(|caller| !caller.may(Scope::Read, &self.database, b"")) {
-            return Err(Error::coded(
-                "NOPERM",
-                "this identity may not list the keys of the database",
-            )
-            .refused(Refusal::ForbiddenWrite));
-        }
-        let is_scan = request.get(0).eq_ignore_ascii_case(b"SCAN");
-        let options = match is_scan {
-            true => (invocation.request.table.scan_options)(request),
-            false => Ok(ScanOptions {
-                next: Position::START,
-                pattern: request.get(1),
-                count: PAGE_KEYS,
-                only: None,
-            }),
-        };
-        let begin = |options| {
-            let options = ScanOptions {
-                count: PAGE_KEYS,
-                ..options
-            };
-            Listing::new(self.database, &options, self.partitions)
-        };
+        invocation.request.check_may_list(&self.database)?;
+        let options = listing_options(request, invocation.request.table);
+        let begin = |options| Listing::new(self.database, &options, self.partitions);
         let mut reply = Vec::new();
         let mut listing = match options.and_then(begin) {
             Ok(listing) => listing,
@@ -245,7 +217,7 @@ impl IncrementalScript {
         if known.existence.len() > LISTED_MAX {
             known.existence.clear();
         }
-        if is_scan {
+        if is_scan(request) {
             let keys = next_keys(&mut listing, &self.database, known, steps)
                 .await?
                 .unwrap_or_default();

@@ -10,6 +10,7 @@ use super::Place;
 use super::host::{Commands, Effects, Reach, Restart};
 use super::read_set::{ReadSet, STAND_IN};
 use super::{declared_keys, names_command_on_parts};
+use crate::auth::Scope;
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::clients::collections::len_of;
 use crate::clients::commit_order::Ticket;
@@ -33,6 +34,7 @@ use crate::namespace::Namespace;
 use crate::server::pipeline::Replier;
 use crate::server::{Context, Responses};
 use crate::store::{Attributes, ValueView};
+use crate::telemetry::refusals::Refusal;
 
 /// Room for the usual reply, so that it is allocated once.
 const REPLY_BYTES: usize = 64;
@@ -69,6 +71,17 @@ impl Request {
     pub fn first_key<'a>(&self, args: Args<'a>) -> Option<Cow<'a, [u8]>> {
         let key = declared_keys(args).ok()?.from(0).next()?;
         Some(self.database?.stored(key))
+    }
+
+    /// As outside a script, a right to some keys is none to learn their names.
+    pub(super) fn check_may_list(&self, database: &Namespace) -> Result<(), Error> {
+        match self.publisher.restricted() {
+            Some(caller) if !caller.may(Scope::Read, database, b"") => {
+                let message = "this identity may not list the keys of the database";
+                Err(Error::coded("NOPERM", message).refused(Refusal::ForbiddenWrite))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// See [`Inputs::parts`].

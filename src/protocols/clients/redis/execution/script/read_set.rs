@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use super::questions::Answers;
 use crate::budget::ConnectionBudget;
 use crate::clients::job::IfOverBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
@@ -47,6 +48,7 @@ pub struct ReadSet {
     /// Whether keys exist that were listed or looked for, by the hashes of their names. That is all
     /// that DEL needs for its reply.
     pub existence: HashMap<u64, bool>,
+    pub answers: Answers,
 }
 
 impl Default for ReadSet {
@@ -60,6 +62,7 @@ impl Default for ReadSet {
             }],
             positions: HashMap::new(),
             existence: HashMap::new(),
+            answers: Answers::default(),
         }
     }
 }

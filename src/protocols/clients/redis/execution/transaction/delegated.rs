@@ -11,7 +11,7 @@ use super::slot::{Guessed, Slot};
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::clients::redis::execution::command::{Run, Table};
 use crate::clients::redis::execution::delegation::{self, Delegated};
-use crate::clients::redis::execution::script::{ReadSet, Restart, STAND_IN, Source};
+use crate::clients::redis::execution::script::{Answers, Question, ReadSet, Restart, STAND_IN, Source};
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::parser::ArgsBuffer;
 use crate::clients::redis::reply::{Error, Resp};
@@ -92,10 +92,12 @@ impl Slot {
         put_times(out, &self.times);
         let (first, keys) = (&databases[0], &self.known.keys[STAND_IN + 1..]);
         let is_plain = databases.iter().all(|it| it == first)
-            && keys.iter().all(|it| first.key(&it.name).is_some());
+            && keys.iter().all(|it| first.key(&it.name).is_some())
+            && self.known.answers.is_empty();
         // Release 0.12.0 refuses the other form, which begins with an empty name.
         if !is_plain {
             put_part(out, b"");
+            self.known.answers.put(out);
             out.extend((databases.len() as u32).to_le_bytes());
         }
         let named = &databases[..if is_plain { 1 } else { databases.len() }];
@@ -115,7 +117,10 @@ impl Slot {
         let times = read_times(reader)?;
         let mut known = ReadSet::default();
         let databases = match reader.part()? {
-            b"" => (0..reader.u32()?).map(|_| read_database(reader)).collect::<Result<_, _>>()?,
+            b"" => {
+                known.answers = Answers::read(reader)?;
+                (0..reader.u32()?).map(|_| read_database(reader)).collect::<Result<_, _>>()?
+            }
             name => vec![Namespace::parse(name).ok_or(Malformed)?],
         };
         read_keys(reader, databases.first().ok_or(Malformed)?)?
@@ -287,7 +292,9 @@ impl Group {
         }
         // All parts have a reply then, so the reader cannot take this for one.
         if let (Some(slot), Some(Aborted::Failed(_))) = (&self.slot, &progress.aborted) {
-            out.extend((slot.get().working_bytes as u64).to_le_bytes());
+            let slot = slot.get();
+            out.extend((slot.working_bytes as u64).to_le_bytes());
+            slot.questions.iter().for_each(|it| put_part(out, &it.0));
         }
     }
 
@@ -321,6 +328,7 @@ impl Group {
         if let Some(mut slot) = self.slot.as_ref().map(|slot| slot.get()) {
             slot.restart = reader.u8()?.checked_sub(1).map(Restart::of_number);
             slot.times = read_times(reader)?;
+            slot.questions.clear();
             // A transaction's declared keys are tracked already.
             if slot.script.is_some() || slot.runs > 0 {
                 let read = slot
@@ -355,10 +363,14 @@ impl Group {
                 .published
                 .extend((!messages.is_empty()).then_some((part.request, messages)));
         }
-        if let (Some(slot), Some(Aborted::Failed(_))) = (&self.slot, &aborted)
-            && let Some(memory) = slot.get().memory.upgrade()
-        {
-            *memory.lacking.get() = Some(reader.u64()? as usize);
+        if let (Some(slot), Some(Aborted::Failed(_))) = (&self.slot, &aborted) {
+            let (mut slot, working_bytes) = (slot.get(), reader.u64()? as usize);
+            if let Some(memory) = slot.memory.upgrade() {
+                *memory.lacking.get() = Some(working_bytes);
+            }
+            while !reader.0.is_empty() {
+                slot.questions.insert(Question(reader.part()?.into()));
+            }
         }
         Ok(aborted)
     }

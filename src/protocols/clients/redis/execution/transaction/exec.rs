@@ -18,6 +18,7 @@ use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::command::{Combine, Run};
 use crate::clients::redis::execution::hash_tag;
+use crate::clients::redis::execution::listing::Sample;
 use crate::clients::redis::execution::script::{self, HASH_DIGITS, Source};
 use crate::clients::redis::execution::{Command, Job, Table};
 use crate::clients::redis::messaging::channels::Publisher;
@@ -44,6 +45,7 @@ pub struct Exec {
     pub publisher: Publisher,
     pub reads: ScriptReads,
     pub read_level: Consistency,
+    pub sample: Option<Sample>,
     table: &'static Table,
     /// The watched keys, until their group is made.
     watched: Vec<WatchedVersion>,
@@ -134,6 +136,7 @@ impl Exec {
             publisher: Publisher::default(),
             reads: ScriptReads::default(),
             read_level: Consistency::One,
+            sample: None,
             table,
             watched,
             is_one_group: false,
@@ -197,6 +200,7 @@ impl Exec {
         let (requests, publisher) = (Arc::clone(&self.requests), self.publisher.clone());
         Common {
             reads: self.reads.clone(),
+            sample: self.sample,
             ..Common::new(requests, self.table, self.moment, resp, publisher)
         }
     }

@@ -12,6 +12,7 @@ use crate::clients::commit_order::Ticket;
 use crate::clients::redis::execution::command::Run;
 use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::Draft;
+use crate::clients::redis::execution::listing::Sample;
 use crate::clients::redis::execution::order;
 use crate::clients::redis::execution::script::{self, Source};
 use crate::clients::redis::execution::{Steps, Table};
@@ -47,6 +48,8 @@ pub struct Common {
     pub seed: u64,
     pub publisher: Publisher,
     pub reads: ScriptReads,
+    /// Sizes the listings of those scripts.
+    pub sample: Option<Sample>,
     /// The size of the replies that wait for their turn.
     pub waiting_bytes: AtomicUsize,
 }
@@ -68,6 +71,7 @@ impl Common {
             seed: script::fresh_seed(),
             publisher,
             reads: ScriptReads::default(),
+            sample: None,
             waiting_bytes: 0.into(),
         }
     }

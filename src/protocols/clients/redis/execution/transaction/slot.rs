@@ -5,7 +5,7 @@
 //! group runs again with that key.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::group::{Aborted, Access, Applied, Common, Group, Part, PartReply, Pro
 use super::queue::Requests;
 use super::split::Units;
 use super::{staged, throttle};
-use crate::budget::working;
+use crate::budget::{ConnectionBudget, working};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::admission::JobMemory;
@@ -25,7 +25,7 @@ use crate::clients::redis::execution::draft::Drafts;
 use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::hash_tag::KEYS_MAX;
 use crate::clients::redis::execution::procedure::working_bytes;
-use crate::clients::redis::execution::script::{self, Invocation, ReadSet, Restart, STAND_IN};
+use crate::clients::redis::execution::script::{self, Invocation, Place, Question, ReadSet, Restart, STAND_IN};
 use crate::clients::redis::execution::{Called, Effect, Steps, Table, job};
 use crate::clients::redis::lua;
 use crate::clients::redis::messaging::channels::Publisher;
@@ -103,6 +103,8 @@ pub struct Slot {
     pub(super) runs: usize,
     /// The keys that the last run has found.
     pub(super) guessed: Guessed,
+    /// What the last run has asked of all nodes, if it has found no further keys.
+    pub(super) questions: BTreeSet<Question>,
     /// What TIME last replied, by the position of each script's part. Keys may be made of it.
     pub(super) times: BTreeMap<u32, u64>,
     /// A script that comes alone.
@@ -128,6 +130,7 @@ impl Slot {
             known,
             runs: 0,
             guessed: Vec::new(),
+            questions: BTreeSet::new(),
             times: BTreeMap::new(),
             script: None,
             restart: None,
@@ -265,17 +268,43 @@ impl Group {
         {
             return staged.err();
         }
-        let failure = self.transact_at_once(level, steps).await;
+        let (mut failure, mut memory) = (self.transact_at_once(level, steps).await, None);
+        while failure.is_none() && !self.slot.as_ref()?.get().questions.is_empty() {
+            let memory = memory.get_or_insert_with(|| steps.memory());
+            failure = match Box::pin(self.fetch_answers(memory, steps)).await {
+                Ok(true) => self.transact_at_once(level, steps).await,
+                Ok(false) => return None,
+                Err(error) => return Some(error),
+            };
+        }
         let is_exhausted = matches!(&self.progress.get().aborted, Some(Aborted::Failed(it)) if it.is_beyond_work_limit());
         let is_too_large = match &failure {
             // More than a record may have would also be too much for the one core of a slot.
             Some(error) => error.is_too_large() && !self.is_in_one_slot(),
             None => is_exhausted,
         };
+        if is_too_large || failure.as_ref().is_some_and(Error::is_too_large) {
+            let mut slot = self.slot.as_ref()?.get();
+            if slot.known.answers.has_listing() {
+                slot.restart = Some(Restart::Incrementally);
+            }
+        }
         if is_too_large && let Some(staged) = Box::pin(self.transact_in_parts(steps)).await {
             return staged.err();
         }
         failure
+    }
+
+    /// Answers the last run's questions. Returns false if that is too much, and its script has to run incrementally.
+    async fn fetch_answers(&self, memory: &mut ConnectionBudget, steps: &mut Steps<'_>) -> Result<bool, Error> {
+        let Some(slot) = &self.slot else { return Ok(true) };
+        let questions = std::mem::take(&mut slot.get().questions);
+        let mut answers = std::mem::take(&mut slot.get().known.answers);
+        let fits = answers.fetch(questions, (self.common.table, self.common.sample), steps).await?;
+        memory.hold(answers.held());
+        let mut slot = slot.get();
+        (slot.known.answers, slot.restart) = (answers, (!fits).then_some(Restart::Incrementally));
+        Ok(fits)
     }
 
     pub(super) fn is_in_one_slot(&self) -> bool {
@@ -337,7 +366,7 @@ impl Group {
         }
     }
 
-    /// Whether it has failed with this error and done nothing, because one of its scripts lists keys. Its requests can then
+    /// Whether it has failed with this error and done nothing, because one of its scripts lists or deletes too many keys. Its requests can then
     /// run key by key.
     pub(super) fn needs_more(&self, error: &Error) -> bool {
         !self.common.moment.has_looked
@@ -405,7 +434,7 @@ impl Group {
         };
         let is_alone = self.parts.len() == 1 && slot.watched.is_empty();
         // After a guess the later parts run too, so that one more round finds the keys of all.
-        let (mut guessed, mut cpu_time) = (Guessed::new(), Duration::ZERO);
+        let (mut guessed, mut questions, mut cpu_time) = (Guessed::new(), BTreeSet::new(), Duration::ZERO);
         for (position, &part) in (0..).zip(&self.parts) {
             if position > 0 && self.has_run_long(&mut cpu_time) {
                 return Err(runs_apart());
@@ -435,7 +464,7 @@ impl Group {
                     };
                     slot.times.extend(effects.time.map(|time| (position, time)));
                     let read = effects.to_read.into_iter().map(|key| (key, true));
-                    let follows_guess = !guessed.is_empty();
+                    let follows_guess = !guessed.is_empty() || !questions.is_empty();
                     if follows_guess && (lua::exceeded_limit() || effects.restart.is_some()) {
                         break;
                     }
@@ -443,14 +472,19 @@ impl Group {
                         read.chain(effects.to_look_for.into_iter().map(|key| (key, false))),
                     );
                     match &ran {
+                        // Its steps would each have the limits of a run.
+                        Err(_) if lua::exceeded_limit() && effects.has_listed => {
+                            slot.restart = Some(Restart::Incrementally);
+                        }
                         Err(error) if lua::exceeded_limit() => {
                             drop(progress.stopped.insert(part.request, (error.clone(), 0)))
                         }
                         // With a guess, it may have gone a way that it would not go otherwise.
-                        _ if !own_guesses.is_empty()
+                        _ if (!own_guesses.is_empty() || !effects.questions.is_empty())
                             && effects.restart != Some(Restart::Incrementally) =>
                         {
                             guessed.extend(own_guesses);
+                            questions.extend(effects.questions);
                         }
                         _ => slot.restart = effects.restart,
                     }
@@ -472,7 +506,7 @@ impl Group {
                 _ => self.apply_in_slot(part, &mut drafts, progress),
             };
             match reply {
-                _ if !guessed.is_empty() => {}
+                _ if !guessed.is_empty() || !questions.is_empty() => {}
                 // As in Redis, a command that fails does not stop the others. One that is alone leaves nothing.
                 Err(error) if is_alone || drafts.drafts[drafts.current].is_exhausted() => {
                     return Err(error);
@@ -482,6 +516,10 @@ impl Group {
         }
         if !guessed.is_empty() {
             return Ok(RunResult::Guessed(guessed));
+        }
+        if !questions.is_empty() {
+            slot.questions = questions;
+            return Err(script::too_many_keys());
         }
         let drafts = drafts.drafts.into_iter().skip(STAND_IN + 1);
         let writes = (slot.watched.len()..)
@@ -598,7 +636,7 @@ impl Transact for Group {
     fn decide(&self, items: &[Option<Present<'_>>], now: UnixMs) -> Option<Writes> {
         let (slot, progress) = (&mut *self.slot.as_ref()?.get(), &mut *self.progress.get());
         self.begin_decision(progress);
-        (slot.guessed, slot.restart) = Default::default();
+        (slot.guessed, slot.questions, slot.restart) = Default::default();
         let refused = |message: String| Err(Error::new(message).refused(Refusal::WorkLimit));
         let version = |item: &Option<Present<'_>>| item.map(|known| known.version);
         let needs = || {
@@ -798,12 +836,13 @@ pub fn begin(
 /// The script's, or if the commit fails.
 pub async fn run_script(
     invocation: &Arc<Invocation>,
-    database: Namespace,
+    Place { database, sample }: Place,
     steps: &mut Steps<'_>,
 ) -> Result<Option<Restart>, Error> {
     let (request, args) = (&invocation.request, invocation.args.get());
     let common = |requests| Common {
         seed: request.seed,
+        sample: Some(sample),
         reads: request.reads.clone(),
         ..Common::new(
             requests,

@@ -84,7 +84,7 @@ pub(super) async fn commit(
         }
         let now = steps.core.context().now;
         let staging = Staging {
-            moment: whole.common.moment.at(now),
+            moment: Moment { may_ask: false, ..whole.common.moment.at(now) },
             whole,
             units,
             attempt: Attempt::new(fresh_seed(), now),
