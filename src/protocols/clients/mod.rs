@@ -36,6 +36,7 @@ pub mod redis;
 pub mod reply_memory;
 pub mod requests;
 pub mod service;
+mod throttle;
 pub mod update;
 
 use std::sync::Arc;

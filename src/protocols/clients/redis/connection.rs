@@ -526,7 +526,13 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
     pipeline: &mut Pipeline<RedisFormat>,
 ) -> Result<Handled<Job>, Error> {
     service.begin_span(pipeline, || traced(session, command.name));
-    match authorize(service, state, (command, args), session.next_database(), session) {
+    match authorize(
+        service,
+        state,
+        (command, args),
+        session.next_database(),
+        session,
+    ) {
         Ok(None) => {}
         Ok(Some(next)) => return Ok(Handled::Not(next)),
         Err(error) => return Err(error.into()),

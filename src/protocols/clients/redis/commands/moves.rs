@@ -79,7 +79,9 @@ pub fn copy(mut keys: Keys<'_>) -> Running<'_> {
             let number = options.next().filter(|_| is(option, "DB"));
             let other = Some(database(number.ok_or_else(Error::syntax)?)?);
             if keys.database.is_none() {
-                return Err(Error::new("this transaction cannot copy to another database"));
+                return Err(Error::new(
+                    "this transaction cannot copy to another database",
+                ));
             }
             destination.database = other.filter(|_| other != keys.database);
         }

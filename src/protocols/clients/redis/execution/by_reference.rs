@@ -59,7 +59,10 @@ pub async fn run(
     steps: &mut Steps<'_>,
 ) -> Result<Vec<u8>, Error> {
     let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
-    let destination = command.concerns_elsewhere(args).last().map_or(database, |it| it.0);
+    let destination = command
+        .concerns_elsewhere(args)
+        .last()
+        .map_or(database, |it| it.0);
     let moving = Arc::new(Move {
         from: keys::stored(&database, args.get(1))?.into(),
         to: keys::stored(&destination, args.get(2))?.into(),

@@ -47,7 +47,10 @@ pub fn begin(out: &mut Vec<u8>, kind: Delegated, resp: Resp, moment: &Moment) {
         kind as u8,
         (resp == Resp::V3).into(),
         scripts as u8,
-        u8::from(moment.has_looked) | SPANS_SLOTS | u8::from(moment.may_refer) << 2 | u8::from(moment.may_ask) << 3,
+        u8::from(moment.has_looked)
+            | SPANS_SLOTS
+            | u8::from(moment.may_refer) << 2
+            | u8::from(moment.may_ask) << 3,
     ]);
     let cpu_micros = match moment.script_cpu_limit {
         ScriptCpuLimit::Auto => u64::MAX,

@@ -65,7 +65,9 @@ impl Script {
 
     /// Whether its text uses the reply of a PUBLISH, or of a command whose name it computes.
     pub fn counts_receivers(&self) -> bool {
-        *self.counts_receivers.get_or_init(|| uses_reply_of_publish(&self.text))
+        *self
+            .counts_receivers
+            .get_or_init(|| uses_reply_of_publish(&self.text))
     }
 
     /// Reads the flags. The caller has yet to compile the script.
@@ -101,10 +103,19 @@ fn uses_reply_of_publish(text: &[u8]) -> bool {
         inner.eq_ignore_ascii_case(b"publish") || inner.eq_ignore_ascii_case(b"spublish")
     };
     (0..tokens.len()).any(|at| match (&tokens[..at], tokens[at]) {
-        ([before @ .., b"redis" | b"server", b".", b"call" | b"pcall", b"("], name) => {
-            (is_name(name) || !matches!(name, [b'"' | b'\'', ..])) && !ends_statement(before)
+        (
+            [
+                before @ ..,
+                b"redis" | b"server",
+                b".",
+                b"call" | b"pcall",
+                b"(",
+            ],
+            name,
+        ) => (is_name(name) || !matches!(name, [b'"' | b'\'', ..])) && !ends_statement(before),
+        ([before @ .., _, b"("], name @ [b'"' | b'\'', ..]) => {
+            is_name(name) && !ends_statement(before)
         }
-        ([before @ .., _, b"("], name @ [b'"' | b'\'', ..]) => is_name(name) && !ends_statement(before),
         (_, name @ [b'"' | b'\'', ..]) => is_name(name),
         _ => false,
     })
@@ -113,7 +124,9 @@ fn uses_reply_of_publish(text: &[u8]) -> bool {
 /// Whether a call that follows these tokens is a statement, and so drops its result.
 fn ends_statement(tokens: &[&[u8]]) -> bool {
     tokens.last().is_none_or(|&last| match last {
-        b"return" | b"if" | b"elseif" | b"while" | b"until" | b"and" | b"or" | b"not" | b"in" => false,
+        b"return" | b"if" | b"elseif" | b"while" | b"until" | b"and" | b"or" | b"not" | b"in" => {
+            false
+        }
         b")" | b"]" | b"}" | b";" | [b'"' | b'\'', ..] | [b'[', _, ..] => true,
         _ => last[0].is_ascii_alphanumeric() || last[0] == b'_',
     })
@@ -149,13 +162,19 @@ mod tests {
     #[test]
     fn only_a_publish_within_an_expression_has_its_reply_used() {
         for (text, is_used) in [
-            ("redis.call('publish', 'c', 1) return redis.call('get', 'k')", false),
+            (
+                "redis.call('publish', 'c', 1) return redis.call('get', 'k')",
+                false,
+            ),
             ("if x then redis.call(ARGV[1], 'c', 1) end", false),
             ("local call = redis.call call('PUBLISH', 'c', 1)", false),
             ("return redis.call('publish', 'c', 1)", true),
             ("if redis.pcall(\"SPUBLISH\", 'c', 1) == 0 then end", true),
             ("local n = redis.call(ARGV[1], 'c', 1)", true),
-            ("local call = redis.call local n = call('publish', 'c', 1)", true),
+            (
+                "local call = redis.call local n = call('publish', 'c', 1)",
+                true,
+            ),
             ("local _, n = pcall(redis.call, 'publish', 'c', 1)", true),
         ] {
             assert_eq!(uses_reply_of_publish(text.as_bytes()), is_used, "{text}");

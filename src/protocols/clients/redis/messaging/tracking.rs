@@ -237,7 +237,8 @@ impl Verification {
             let fanout = steps.fanout();
             let asked = Vec::from_iter(keys.iter().map(|(stored, _)| {
                 let read = Command::new(stored, Action::Get, Consistency::Quorum);
-                self.invalidator.track(read.hash, split(stored).1, self.client);
+                self.invalidator
+                    .track(read.hash, split(stored).1, self.client);
                 (read.hash, fanout.ask(read))
             }));
             steps.run(IfOverBudget::Fail).await;

@@ -13,6 +13,7 @@ use crate::clients::collections::type_name;
 use crate::clients::keyspace::glob::matches_redis;
 use crate::clients::keyspace::keys;
 use crate::clients::keyspace::scan::check_pattern;
+use crate::clients::redis::execution::Command;
 use crate::clients::redis::execution::command::{InScripts, database};
 use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::BeforeScript;
@@ -20,12 +21,13 @@ use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::draft::Drafts;
 use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::listing::push_page;
-use crate::clients::redis::execution::Command;
 use crate::clients::redis::lua::{self, Host};
 use crate::clients::redis::messaging::channels;
 use crate::clients::redis::messaging::script_reads::{Fingerprint, KeyUse};
 use crate::clients::redis::parser::{Args, OwnedArgs};
-use crate::clients::redis::reply::{Error, OK, Resp, push_array, push_bulk, push_integer, push_word};
+use crate::clients::redis::reply::{
+    Error, OK, Resp, push_array, push_bulk, push_integer, push_word,
+};
 use crate::clients::redis::time::push_time;
 use crate::clients::redis::unsupported;
 use crate::cluster::pubsub::Messages;
@@ -188,7 +190,9 @@ impl<'a, 'd> Commands<'a, 'd> {
             // A transaction may have many scripts, and many keys besides theirs.
             Reach::Slot(known) => keys
                 .from(0)
-                .filter_map(|key| drafts[known.position(&request.database?.stored(key))?].script_time())
+                .filter_map(|key| {
+                    drafts[known.position(&request.database?.stored(key))?].script_time()
+                })
                 .max(),
             _ => drafts.iter().filter_map(Draft::script_time).max(),
         };
@@ -256,9 +260,12 @@ impl<'a, 'd> Commands<'a, 'd> {
         {
             let room =
                 hash_tag::KEYS_MAX.saturating_sub(known.count() + self.effects.to_read.len());
-            let next = read_ahead::following(split(key).1, &self.names, known.count().min(room / 2));
+            let next =
+                read_ahead::following(split(key).1, &self.names, known.count().min(room / 2));
             let database = *self.selected();
-            let next = next.iter().filter_map(|key| keys::stored(&database, key).ok());
+            let next = next
+                .iter()
+                .filter_map(|key| keys::stored(&database, key).ok());
             self.effects.to_read.extend(next.map(Name::from));
         }
         if let Ok([from, to]) = self.drafts.get_disjoint_mut([self.current, STAND_IN]) {
@@ -436,7 +443,9 @@ impl<'a, 'd> Commands<'a, 'd> {
             let may = |scope| caller.may(scope, database, key);
             (only_deletes(command) || may(Scope::Read)) && (!command.writes() || may(Scope::Write))
         };
-        command.concerns(args).all(|key| may_use(self.selected(), key))
+        command
+            .concerns(args)
+            .all(|key| may_use(self.selected(), key))
             && (command.concerns_elsewhere(args)).all(|(other, key)| may_use(&other, key))
     }
 
@@ -449,15 +458,24 @@ impl<'a, 'd> Commands<'a, 'd> {
         }
         match self.reach {
             Reach::FirstKey => Err(self.restart(Restart::InSlot)),
-            Reach::Slot(known) if self.drafts[0].moment().may_ask => self.list_in_slot(known, args, reply),
+            Reach::Slot(known) if self.drafts[0].moment().may_ask => {
+                self.list_in_slot(known, args, reply)
+            }
             _ => self.take_awaited(reply),
         }
     }
 
     /// Replies with the listing that the job has fetched, as the run's own writes have changed it.
-    fn list_in_slot(&mut self, known: &ReadSet, args: Args<'_>, reply: &mut Vec<u8>) -> Result<(), Failure> {
+    fn list_in_slot(
+        &mut self,
+        known: &ReadSet,
+        args: Args<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
         let database = *self.selected();
-        self.request.check_may_list(&database).map_err(Failure::Fatal)?;
+        self.request
+            .check_may_list(&database)
+            .map_err(Failure::Fatal)?;
         let options = listing_options(args, self.request.table)?;
         check_pattern(options.pattern).map_err(Error::from)?;
         self.effects.has_listed = true;
@@ -477,14 +495,26 @@ impl<'a, 'd> Commands<'a, 'd> {
                 && draft.is_none_or(|it| !it.is_changed() && it.present().is_some())
         };
         let drafts = known.keys.iter().zip(&*self.drafts).skip(STAND_IN + 1);
-        let written = drafts.filter(|it| it.1.is_changed()).filter_map(|(key, draft)| {
-            let (name, item) = (database.key(&key.name)?, draft.present()?);
-            let is_listed = (options.next..next).contains(&Position::of(KeyHash::of(&key.name)))
-                && matches_redis(options.pattern, name)
-                && options.only.is_none_or(|it| it == type_name(item.attributes, item.value));
-            is_listed.then(|| name.into())
-        });
-        let keys = Vec::from_iter(answer.keys.iter().filter(is_untouched).cloned().chain(written));
+        let written = drafts
+            .filter(|it| it.1.is_changed())
+            .filter_map(|(key, draft)| {
+                let (name, item) = (database.key(&key.name)?, draft.present()?);
+                let is_listed = (options.next..next)
+                    .contains(&Position::of(KeyHash::of(&key.name)))
+                    && matches_redis(options.pattern, name)
+                    && options
+                        .only
+                        .is_none_or(|it| it == type_name(item.attributes, item.value));
+                is_listed.then(|| name.into())
+            });
+        let keys = Vec::from_iter(
+            answer
+                .keys
+                .iter()
+                .filter(is_untouched)
+                .cloned()
+                .chain(written),
+        );
         let start = reply.len();
         if is_scan(args) {
             push_page(reply, next, &keys);
@@ -570,7 +600,9 @@ impl<'a, 'd> Commands<'a, 'd> {
         };
         let question = Question::new(&Namespace::DEFAULT, args.first(2));
         let number = known.answers.get(&question).map(|it| it.number);
-        self.effects.questions.extend(number.is_none().then_some(question));
+        self.effects
+            .questions
+            .extend(number.is_none().then_some(question));
         Ok(number.unwrap_or(0))
     }
 
@@ -785,7 +817,7 @@ impl Host for Commands<'_, '_> {
                 error.write_unreported(reply);
                 if let Some(refusal) = error.refusal() {
                     let table = self.request.table;
-let known = (table.find)(request.get(0)).map(|it| table.counted(it));
+                    let known = (table.find)(request.get(0)).map(|it| table.counted(it));
                     let called = known.ok().or_else(|| unsupported::find(request.get(0)));
                     self.effects.refusal = Some((refusal, called.unwrap_or_default().0));
                 }

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use super::read_set::Name;
 use crate::bytes::{Malformed, Reader, put_part};
-use crate::clients::redis::cluster::scope::CensusScope;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::glob::matches_redis;
+use crate::clients::redis::cluster::scope::CensusScope;
 use crate::clients::redis::execution::command::ScanOptions;
 use crate::clients::redis::execution::hash_tag::KEYS_MAX;
 use crate::clients::redis::execution::listing::{Listing, Sample};
@@ -107,7 +107,10 @@ impl Answers {
 
     /// Memory use in bytes.
     pub fn held(&self) -> usize {
-        let names = self.all.iter().flat_map(|(question, answer)| answer.keys.iter().chain([&question.0]));
+        let names = self
+            .all
+            .iter()
+            .flat_map(|(question, answer)| answer.keys.iter().chain([&question.0]));
         names.map(|it| ITEM_BYTES + it.len()).sum()
     }
 
@@ -135,7 +138,8 @@ impl Answers {
                 };
                 channels.push((question, topic, request.get(1).to_vec()));
             } else if self.keys <= KEYS_MAX {
-                let listing = Listing::new(database, &listing_options(request, table)?, partitions)?;
+                let listing =
+                    Listing::new(database, &listing_options(request, table)?, partitions)?;
                 self.has_listing = true;
                 self.list(listing, &database, request, steps).await?;
             }
@@ -173,7 +177,9 @@ impl Answers {
             }
             if is_scan(request) {
                 let (mut next, cursor) = (ArgsBuffer::default(), number.to_string());
-                let words = [request.get(0), cursor.as_bytes()].into_iter().chain(request.from(2));
+                let words = [request.get(0), cursor.as_bytes()]
+                    .into_iter()
+                    .chain(request.from(2));
                 words.for_each(|word| next.push(word));
                 question = Question::new(database, next.get());
                 if self.all.contains_key(&question) {
@@ -184,22 +190,41 @@ impl Answers {
         Ok(())
     }
 
-    async fn count_receivers(&mut self, channels: Vec<(Question, Topic, Vec<u8>)>, steps: &mut Steps<'_>) {
+    async fn count_receivers(
+        &mut self,
+        channels: Vec<(Question, Topic, Vec<u8>)>,
+        steps: &mut Steps<'_>,
+    ) {
         let mut counts = BTreeMap::new();
         for topic in Topic::ALL {
-            let of = if topic == Topic::Pattern { Topic::Channel } else { topic };
-            let names = Vec::from_iter(channels.iter().filter(|it| it.1 == of).map(|it| it.2.clone()));
+            let of = if topic == Topic::Pattern {
+                Topic::Channel
+            } else {
+                topic
+            };
+            let names = Vec::from_iter(
+                channels
+                    .iter()
+                    .filter(|it| it.1 == of)
+                    .map(|it| it.2.clone()),
+            );
             let selection = match topic {
                 _ if names.is_empty() => continue,
                 Topic::Pattern => Selection::Matching(b"*".to_vec()),
                 _ => Selection::Named(names),
             };
             let question = Arc::new(pubsub::Question { topic, selection });
-            counts.insert(topic, steps.core.census(question, CensusScope::default()).await.0);
+            counts.insert(
+                topic,
+                steps.core.census(question, CensusScope::default()).await.0,
+            );
         }
         for (question, topic, channel) in channels {
-            let patterns = counts.get(&Topic::Pattern).filter(|_| topic == Topic::Channel);
-            let matching = (patterns.into_iter().flatten()).filter(|it| matches_redis(it.0, &channel));
+            let patterns = counts
+                .get(&Topic::Pattern)
+                .filter(|_| topic == Topic::Channel);
+            let matching =
+                (patterns.into_iter().flatten()).filter(|it| matches_redis(it.0, &channel));
             let all = matching.map(|it| it.1).chain(counts[&topic].get(&channel));
             let (number, keys) = (all.map(|&it| u64::from(it)).sum(), Vec::new());
             self.all.insert(question, Answer { number, keys });

@@ -106,10 +106,7 @@ impl Session {
             return Ok(false);
         };
         check_subcommand(command, args)?;
-        if !self.watched.is_empty()
-            && command.is_barrier(args)
-            && !slot::may_group(command)
-        {
+        if !self.watched.is_empty() && command.is_barrier(args) && !slot::may_group(command) {
             let name = command.name;
             return Err(Error::new(format!(
                 "'{name}' is not allowed in a transaction after WATCH"

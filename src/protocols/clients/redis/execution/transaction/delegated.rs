@@ -11,7 +11,9 @@ use super::slot::{Guessed, Slot};
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::clients::redis::execution::command::{Run, Table};
 use crate::clients::redis::execution::delegation::{self, Delegated};
-use crate::clients::redis::execution::script::{Answers, Question, ReadSet, Restart, STAND_IN, Source};
+use crate::clients::redis::execution::script::{
+    Answers, Question, ReadSet, Restart, STAND_IN, Source,
+};
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::parser::ArgsBuffer;
 use crate::clients::redis::reply::{Error, Resp};
@@ -32,7 +34,9 @@ fn put_keys<'k>(
 ) {
     out.extend((keys.len() as u32).to_le_bytes());
     for (stored, is_read) in keys {
-        let (key, form) = first.key(stored).map_or((stored, IS_STORED_FORM), |key| (key, 0));
+        let (key, form) = first
+            .key(stored)
+            .map_or((stored, IS_STORED_FORM), |key| (key, 0));
         put_part(out, key);
         out.push(form | if is_read { IS_READ } else { 0 });
     }
@@ -101,7 +105,9 @@ impl Slot {
             out.extend((databases.len() as u32).to_le_bytes());
         }
         let named = &databases[..if is_plain { 1 } else { databases.len() }];
-        named.iter().for_each(|it| put_part(out, it.name().as_bytes()));
+        named
+            .iter()
+            .for_each(|it| put_part(out, it.name().as_bytes()));
         put_keys(out, first, keys.iter().map(|key| (&*key.name, key.is_read)));
     }
 
@@ -119,7 +125,9 @@ impl Slot {
         let databases = match reader.part()? {
             b"" => {
                 known.answers = Answers::read(reader)?;
-                (0..reader.u32()?).map(|_| read_database(reader)).collect::<Result<_, _>>()?
+                (0..reader.u32()?)
+                    .map(|_| read_database(reader))
+                    .collect::<Result<_, _>>()?
             }
             name => vec![Namespace::parse(name).ok_or(Malformed)?],
         };
@@ -151,8 +159,15 @@ impl Group {
         };
         delegation::begin(out, kind, common.resp, &moment);
         if let Some(slot) = &slot {
-            let later = self.parts.iter().skip(1).map(|it| common.requests.database(it.request));
-            slot.put(out, &Vec::from_iter([self.first_database()].into_iter().chain(later).copied()));
+            let later = self
+                .parts
+                .iter()
+                .skip(1)
+                .map(|it| common.requests.database(it.request));
+            slot.put(
+                out,
+                &Vec::from_iter([self.first_database()].into_iter().chain(later).copied()),
+            );
         }
         common.publisher.put(out);
         out.extend(common.seed.to_le_bytes());
@@ -214,14 +229,20 @@ impl Group {
             u64::MAX => Access::Change,
             seen => Access::Watched(seen_version(seen)),
         };
-        let (mut requests, mut scripts) = (Requests::new(databases.first().copied().unwrap_or_default()), Vec::new());
+        let (mut requests, mut scripts) = (
+            Requests::new(databases.first().copied().unwrap_or_default()),
+            Vec::new(),
+        );
         while !reader.0.is_empty() {
             let (text, (command, args)) =
                 (reader.part()?, delegation::read_command(table, reader)?);
             if !text.is_empty() {
                 scripts.push((args.get().get(1).to_ascii_lowercase(), Ok(text.into())));
             }
-            databases.get(requests.count()).into_iter().for_each(|it| requests.select(it));
+            databases
+                .get(requests.count())
+                .into_iter()
+                .for_each(|it| requests.select(it));
             requests.push(command, args.get());
         }
         let parts = (0..requests.count()).map(|request| Part { request, key: 0 });

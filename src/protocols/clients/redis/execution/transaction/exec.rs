@@ -306,7 +306,8 @@ impl Exec {
         let has_script = requests
             .clone()
             .any(|(it, _)| matches!(it.run, Run::Script(_)));
-        let is_in_slot = || hash_tag::common_slot(keys.iter().map(|it| namespace::split(it).1)).is_some();
+        let is_in_slot =
+            || hash_tag::common_slot(keys.iter().map(|it| namespace::split(it).1)).is_some();
         moment.multi == Multi::Atomic || is_watched || has_script || is_in_slot()
     }
 

@@ -288,7 +288,8 @@ impl Group {
         if self.slot.is_none() {
             return vec![KeyHash::of(&self.key)];
         }
-        let keys = (self.parts.iter()).flat_map(|part| self.common.requests.stored_keys(part.request));
+        let keys =
+            (self.parts.iter()).flat_map(|part| self.common.requests.stored_keys(part.request));
         keys.map(|key| KeyHash::of(&key)).collect()
     }
 
@@ -401,7 +402,8 @@ impl Group {
             script: script::parse(text, &moment)?,
             command: self.common.requests.get(request).0,
             // An owner that decides on one key for another node is not told.
-            database: (self.slot.is_some() || !self.key.is_empty()).then(|| *self.common.requests.database(request)),
+            database: (self.slot.is_some() || !self.key.is_empty())
+                .then(|| *self.common.requests.database(request)),
             table,
             resp,
             publisher: self.common.publisher.clone(),

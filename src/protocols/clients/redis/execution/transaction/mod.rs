@@ -31,7 +31,6 @@
 //! | [`one_key`] | a transaction that is one such group |
 //! | [`slot`] | the commands on several keys, as one group |
 //! | [`staged`] | commits a large one of those in parts |
-//! | [`throttle`] | limits how many keys commit at once |
 //! | [`split`] | divides its requests, and joins their replies |
 //! | [`delegated`] | a group that an owner runs for this node |
 //! | [`commit`] | the job that runs groups |
@@ -47,7 +46,6 @@ mod segment;
 pub mod slot;
 mod split;
 mod staged;
-mod throttle;
 mod waiting_scripts;
 
 pub use exec::{Client, Exec, Turn};

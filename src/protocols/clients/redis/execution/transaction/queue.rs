@@ -92,7 +92,9 @@ impl Requests {
 
     /// Memory use in bytes.
     pub fn held(&self) -> usize {
-        self.commands.capacity() * size_of::<&Command>() + self.args.held() + size_of_val(&*self.selected)
+        self.commands.capacity() * size_of::<&Command>()
+            + self.args.held()
+            + size_of_val(&*self.selected)
     }
 }
 

@@ -221,11 +221,7 @@ impl Segment {
 
     /// The job for the request that is due, and for those after it that need no other group. Also returns
     /// how many they are. `None` unless the segment [overlaps](Segment::overlap).
-    pub(super) fn take_job(
-        &mut self,
-        first: usize,
-        is_tracked: bool,
-    ) -> Option<(Job, usize)> {
+    pub(super) fn take_job(&mut self, first: usize, is_tracked: bool) -> Option<(Job, usize)> {
         let waiting = Rc::clone(self.waiting.as_ref()?);
         let (taken, end) = self.parts_of_job(first);
         let (mut groups, mut parts) = (Vec::<Arc<Group>>::new(), VecDeque::new());
@@ -244,10 +240,7 @@ impl Segment {
             true => schedule::Access::Read,
             false => schedule::Access::Write,
         };
-        let keys = groups
-            .iter()
-            .flat_map(|group| group.hashes())
-            .collect();
+        let keys = groups.iter().flat_map(|group| group.hashes()).collect();
         let sizes = (first..end).map(|index| self.common.requests.get(index).1.size());
         let weight = sizes.sum::<usize>() + taken * ITEM_BYTES;
         let scripts = match follows_all {

@@ -13,7 +13,7 @@ use super::group::note_split;
 use super::group::{Aborted, Access, Applied, Common, Group, Part, PartReply, Progress};
 use super::queue::Requests;
 use super::split::Units;
-use super::{staged, throttle};
+use super::staged;
 use crate::budget::{ConnectionBudget, working};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
@@ -25,7 +25,9 @@ use crate::clients::redis::execution::draft::Drafts;
 use crate::clients::redis::execution::hash_tag;
 use crate::clients::redis::execution::hash_tag::KEYS_MAX;
 use crate::clients::redis::execution::procedure::working_bytes;
-use crate::clients::redis::execution::script::{self, Invocation, Place, Question, ReadSet, Restart, STAND_IN};
+use crate::clients::redis::execution::script::{
+    self, Invocation, Place, Question, ReadSet, Restart, STAND_IN,
+};
 use crate::clients::redis::execution::{Called, Effect, Steps, Table, job};
 use crate::clients::redis::lua;
 use crate::clients::redis::messaging::channels::Publisher;
@@ -33,6 +35,7 @@ use crate::clients::redis::parser::Args;
 use crate::clients::redis::render::Reply;
 use crate::clients::redis::reply::{Error, Resp, push_reply};
 use crate::clients::redis::time::Moment;
+use crate::clients::throttle;
 use crate::clock::{UnixMs, Version};
 use crate::commands::Consistency;
 use crate::commands::change::Present;
@@ -172,11 +175,7 @@ impl<'d> Drafts<'d> for SlotDrafts<'_, 'd> {
         self.turn_to(position.unwrap_or(STAND_IN));
         let draft = &mut self.drafts[self.current];
         if position.is_none() {
-            draft.set_bad_key(
-                keys::check(&self.database, key)
-                    .err()
-                    .map(Error::from),
-            );
+            draft.set_bad_key(keys::check(&self.database, key).err().map(Error::from));
         }
         Ok(draft)
     }
@@ -219,10 +218,7 @@ impl Group {
                 }
             }
         }
-        let first = known
-            .keys
-            .get(STAND_IN + 1)
-            .map(|it| KeyHash::of(&it.name));
+        let first = known.keys.get(STAND_IN + 1).map(|it| KeyHash::of(&it.name));
         let first = first.or(watched.first().map(|it| KeyHash::of(&it.0)));
         let home = first.unwrap_or(KeyHash(common.seed)).partition();
         let record = transaction::record_key(home);
@@ -296,11 +292,19 @@ impl Group {
     }
 
     /// Answers the last run's questions. Returns false if that is too much, and its script has to run incrementally.
-    async fn fetch_answers(&self, memory: &mut ConnectionBudget, steps: &mut Steps<'_>) -> Result<bool, Error> {
-        let Some(slot) = &self.slot else { return Ok(true) };
+    async fn fetch_answers(
+        &self,
+        memory: &mut ConnectionBudget,
+        steps: &mut Steps<'_>,
+    ) -> Result<bool, Error> {
+        let Some(slot) = &self.slot else {
+            return Ok(true);
+        };
         let questions = std::mem::take(&mut slot.get().questions);
         let mut answers = std::mem::take(&mut slot.get().known.answers);
-        let fits = answers.fetch(questions, (self.common.table, self.common.sample), steps).await?;
+        let fits = answers
+            .fetch(questions, (self.common.table, self.common.sample), steps)
+            .await?;
         memory.hold(answers.held());
         let mut slot = slot.get();
         (slot.known.answers, slot.restart) = (answers, (!fits).then_some(Restart::Incrementally));
@@ -310,8 +314,14 @@ impl Group {
     pub(super) fn is_in_one_slot(&self) -> bool {
         self.slot.as_ref().is_some_and(|slot| {
             let known = &slot.get().known;
-            hash_tag::common_slot(known.keys.iter().skip(STAND_IN + 1).map(|it| namespace::split(&it.name).1))
-                .is_some()
+            hash_tag::common_slot(
+                known
+                    .keys
+                    .iter()
+                    .skip(STAND_IN + 1)
+                    .map(|it| namespace::split(&it.name).1),
+            )
+            .is_some()
         })
     }
 
@@ -434,7 +444,8 @@ impl Group {
         };
         let is_alone = self.parts.len() == 1 && slot.watched.is_empty();
         // After a guess the later parts run too, so that one more round finds the keys of all.
-        let (mut guessed, mut questions, mut cpu_time) = (Guessed::new(), BTreeSet::new(), Duration::ZERO);
+        let (mut guessed, mut questions, mut cpu_time) =
+            (Guessed::new(), BTreeSet::new(), Duration::ZERO);
         for (position, &part) in (0..).zip(&self.parts) {
             if position > 0 && self.has_run_long(&mut cpu_time) {
                 return Err(runs_apart());
@@ -710,11 +721,7 @@ fn alone(
 ) -> Group {
     let mut requests = Requests::new(database);
     requests.push(command, args);
-    Group::in_slot(
-        &[0],
-        Vec::new(),
-        &Arc::new(common(Arc::new(requests))),
-    )
+    Group::in_slot(&[0], Vec::new(), &Arc::new(common(Arc::new(requests))))
 }
 
 /// Commits such a group and sends its messages. Returns its reply.

@@ -84,7 +84,8 @@ impl Units {
                 // Any other MSET fails as a whole.
                 Run::OnEachKey(_, combine)
                     if command.key_count(args).is_ok_and(|count| count > 1)
-                        && (combine != Combine::AllOk || stored_keys().all(|key| keys::is_valid(&key))) =>
+                        && (combine != Combine::AllOk
+                            || stored_keys().all(|key| keys::is_valid(&key))) =>
                 {
                     for (index, key) in keys.enumerate() {
                         let bytes = command.for_key(args, index).from(1).map(<[u8]>::len).sum();

@@ -67,11 +67,7 @@ struct Staging<'a> {
 }
 
 /// Commits a group, and returns the error if that has failed.
-pub(super) async fn commit(
-    whole: &Group,
-    units: &Units,
-    steps: &mut Steps<'_>,
-) -> Option<Error> {
+pub(super) async fn commit(whole: &Group, units: &Units, steps: &mut Steps<'_>) -> Option<Error> {
     let (mut divisor, mut retries) = (1, 0);
     let mut too_large = refusal("the transaction changes too much data");
     loop {
@@ -84,7 +80,10 @@ pub(super) async fn commit(
         }
         let now = steps.core.context().now;
         let staging = Staging {
-            moment: Moment { may_ask: false, ..whole.common.moment.at(now) },
+            moment: Moment {
+                may_ask: false,
+                ..whole.common.moment.at(now)
+            },
             whole,
             units,
             attempt: Attempt::new(fresh_seed(), now),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::runtime::{self, Credits};
 
 /// A transaction with more keys is a batch. Smaller ones never wait here.
-pub(super) const FREE_KEYS_MAX: usize = 16;
+pub const FREE_KEYS_MAX: usize = 16;
 /// A batch with more keys takes all the room.
 const KEYS_MAX: usize = 2_048;
 /// A batch gives its room back after this time, because it may be waiting for a hold or a lost node.
@@ -21,7 +21,7 @@ thread_local! {
 }
 
 /// Runs the commit of so many keys once there is room for them.
-pub(super) async fn run<T>(keys: usize, commit: impl Future<Output = T>) -> T {
+pub async fn run<T>(keys: usize, commit: impl Future<Output = T>) -> T {
     let room = ROOM.with(Rc::clone);
     let taken = room.acquire(keys.min(KEYS_MAX)).await;
     let mut commit = pin!(commit);
