@@ -815,6 +815,12 @@ impl Fanout {
         }
     }
 
+    /// A command whose batch is here.
+    pub fn command(&self, id: CommandId) -> Option<Command<'_>> {
+        let batch = self.batches.get(id.slot as usize)?.as_ref()?;
+        Some(batch.command(id.index as usize))
+    }
+
     /// The key and the outcome of a command whose batch has returned.
     pub fn outcome(&self, id: CommandId) -> Option<(&[u8], Outcome<ValueView<'_>>)> {
         let batch = self.batches.get(id.slot as usize)?.as_ref()?;

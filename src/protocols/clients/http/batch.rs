@@ -1,10 +1,11 @@
 //! Many keys in one request: `/v1/cache/batch/{get,put,delete}`.
 //!
 //! There is one result for each item, in the same order. A malformed item gets an error of its own and
-//! does not fail the others. Sizes are bounded: at most
+//! does not fail the others, unless the batch is [atomic](super::atomic_batch). Sizes are bounded: at most
 //! `HYPERCACHE_BATCH_LIMIT` items, and a response over [`RESPONSE_BYTES_MAX`] is refused with 413
 //! rather than built.
 
+use super::atomic_batch::{self, AtomicBatch};
 use super::batch_body::{Body, Fields};
 use super::json::{Text, parse};
 use super::key_requests::expiry;
@@ -31,6 +32,8 @@ pub struct Request {
     pub kind: Kind,
     namespace: Namespace,
     body: Vec<u8>,
+    /// Known once the body is parsed.
+    pub is_atomic: bool,
     consistency: Consistency,
     /// The caller, if its access is restricted to some keys.
     caller: Option<Identity>,
@@ -62,6 +65,7 @@ impl Request {
             kind,
             namespace,
             body,
+            is_atomic: false,
             consistency,
             caller: None,
         }
@@ -108,7 +112,7 @@ impl Request {
         };
         if self.kind == Kind::Put {
             let body: Body<'_, Fields<'_>> = parse(&mut text, items_max, expected)?;
-            bound(body.list.len(), items_max)?;
+            self.admit(&body, items_max)?;
             let shared = body.rest.resolved(&self.namespace);
             let put = |item: Fields<'_>| {
                 let key = item.key();
@@ -122,7 +126,7 @@ impl Request {
             return Ok(body.list.into_iter().map(put).collect());
         }
         let body: Body<'_, Text<'_>> = parse(&mut text, items_max, expected)?;
-        bound(body.list.len(), items_max)?;
+        self.admit(&body, items_max)?;
         body.rest.check_for_keys(self.kind, &self.namespace)?;
         let action = || match self.kind {
             Kind::Get => Action::Get,
@@ -130,6 +134,17 @@ impl Request {
         };
         let ask = |Text(key)| self.one(key, 0, Ok(action()), fanout);
         Ok(body.list.into_iter().map(ask).collect())
+    }
+
+    fn admit<T>(&mut self, body: &Body<'_, T>, items_max: usize) -> Result<(), ApiError> {
+        self.is_atomic = body.is_atomic;
+        match (body.is_atomic, self.kind) {
+            (false, _) => bound(body.list.len(), items_max),
+            (true, Kind::Get) => Err(ApiError::bad_request(
+                "only a put or a delete can be atomic",
+            )),
+            (true, _) => bound(body.list.len(), items_max.min(atomic_batch::ITEMS_MAX)),
+        }
     }
 
     fn put(&self, item: &Fields<'_>, now: UnixMs, fanout: &mut Fanout) -> Result<Entry, ApiError> {
@@ -200,6 +215,30 @@ impl Request {
         }
     }
 
+    /// Writes the response to an atomic batch that is committed. It has no versions, because other transactions may share its own.
+    pub fn respond_to_atomic(
+        &self,
+        entries: &[Entry],
+        batch: &AtomicBatch,
+        writer: &mut ResponseWriter<'_>,
+    ) {
+        let mut out = b"{\"results\":[".to_vec();
+        for (index, (entry, write)) in entries.iter().zip(&batch.writes).enumerate() {
+            out.extend((index > 0).then_some(b','));
+            self.begin(namespace::split(&write.key).1, true, &mut out);
+            if let (Entry::Asked { bytes, .. }, Kind::Put) = (entry, self.kind) {
+                members::number(&mut out, "bytes", *bytes as u64);
+            }
+            members::owners(
+                &mut out,
+                OwnerIds::of_hash(writer.context.view, KeyHash::of(&write.key)),
+            );
+            out.push(b'}');
+        }
+        end_results(&mut out, writer.context);
+        writer.respond(Status::Ok, "application/json", &out, &[]);
+    }
+
     fn results(
         &self,
         entries: &[Entry],
@@ -227,9 +266,7 @@ impl Request {
                 return Err(refusal(out.len()).into());
             }
         }
-        out.push(b']');
-        members::text(out, "node", &writer.context.settings.node_id);
-        out.push(b'}');
+        end_results(out, writer.context);
         Ok(())
     }
 
@@ -314,6 +351,33 @@ impl Request {
         }
         Ok(())
     }
+}
+
+/// The transaction of the commands that [`Request::ask`] has added.
+///
+/// # Errors
+///
+/// That of the first item which was refused.
+pub fn as_one(entries: &[Entry], fanout: &Fanout) -> Result<AtomicBatch, ApiError> {
+    let mut batch = AtomicBatch::default();
+    for entry in entries {
+        match entry {
+            Entry::Asked { command, .. } => fanout
+                .command(*command)
+                .into_iter()
+                .for_each(|it| batch.add(it)),
+            Entry::Refused { key, error } => {
+                return Err(atomic_batch::of_item(key.as_bytes(), (**error).clone()));
+            }
+        }
+    }
+    Ok(batch)
+}
+
+fn end_results(out: &mut Vec<u8>, context: &Context<'_>) {
+    out.push(b']');
+    members::text(out, "node", &context.settings.node_id);
+    out.push(b'}');
 }
 
 fn bound(items: usize, items_max: usize) -> Result<(), ApiError> {

@@ -30,6 +30,7 @@ use crate::store::TAGS_MAX;
 /// A list of keys or items, and the fields beside it.
 pub(super) struct Body<'a, T> {
     pub(super) list: Vec<T>,
+    pub(super) is_atomic: bool,
     pub(super) rest: Fields<'a>,
 }
 
@@ -175,6 +176,8 @@ impl<'a> Fields<'a> {
                 "tags; use tags, with a list of strings"
             } else if is_other_namespace(&plain, &value, namespace) {
                 NAMESPACE_ADVICE
+            } else if let Some(advice) = advice_on_mode(&plain) {
+                advice
             } else {
                 continue;
             };
@@ -228,6 +231,11 @@ impl<'a> Fields<'a> {
             let plain = folded(name);
             if is_other_namespace(&plain, value, namespace) {
                 return Err(unsafe_to_ignore(name, NAMESPACE_ADVICE));
+            }
+            if kind == Kind::Delete
+                && let Some(advice) = advice_on_mode(&plain)
+            {
+                return Err(unsafe_to_ignore(name, advice));
             }
             if kind == Kind::Delete && Meaning::Condition.is_in(&plain) {
                 let advice = "a condition; delete one key at a time, with If-Match";
@@ -349,6 +357,24 @@ fn is_value(name: &str) -> bool {
     ["v", "val", "data", "body", "content", "payload"].contains(&name) || is_typo(name, "value")
 }
 
+/// For a field that may ask for another kind of write.
+fn advice_on_mode(name: &str) -> Option<&'static str> {
+    let is_like = |names: &[&str]| {
+        names
+            .iter()
+            .any(|it| name.starts_with(it) || is_typo(name, it))
+    };
+    if is_like(&["atomic", "transactional", "allornothing", "allornone"])
+        || ["transaction", "tx", "txn"].contains(&name)
+    {
+        Some("atomicity; put \"atomic\": true beside the list")
+    } else if is_like(&["dryrun", "validateonly"]) {
+        Some("data; a batch has no trial run")
+    } else {
+        None
+    }
+}
+
 fn is_other_namespace(name: &str, value: &Value<'_>, namespace: &Namespace) -> bool {
     Meaning::Namespace.is_in(name) && value.as_str() != Some(namespace.name())
 }
@@ -428,8 +454,12 @@ impl<'de, T: Listed + Deserialize<'de>> Visitor<'de> for BodyVisitor<T> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Self::Value, A::Error> {
-        let (mut list, mut rest) = (None, Fields::default());
+        let (mut list, mut is_atomic, mut rest) = (None, None, Fields::default());
         while let Some(Text(name)) = members.next_key()? {
+            if name == "atomic" {
+                read_once(&mut is_atomic, ("atomic", "true or false"), &mut members)?;
+                continue;
+            }
             if name != T::LIST {
                 rest.read_other(name, &mut members)?;
                 continue;
@@ -442,6 +472,10 @@ impl<'de, T: Listed + Deserialize<'de>> Visitor<'de> for BodyVisitor<T> {
         let list = list.ok_or_else(|| de::Error::missing_field(T::LIST))?;
         // The value has no default, so a field such as `data` beside the list loses nothing.
         rest.value = Some(Text(""));
-        Ok(Body { list, rest })
+        Ok(Body {
+            list,
+            is_atomic: is_atomic == Some(true),
+            rest,
+        })
     }
 }

@@ -1,5 +1,7 @@
 //! The HTTP requests of several steps.
 
+use std::sync::Arc;
+
 use serde::Serialize;
 
 use super::{HttpFormat, Job, batch, leases, list, scan, transfer};
@@ -78,12 +80,33 @@ pub fn batch(
             Ok(entries) => entries,
             Err(error) => return refuse(steps, form, now, &error),
         };
+        if request.is_atomic {
+            // Boxed, or every batch would pay for its size.
+            return Box::pin(atomic_batch(&request, &entries, (form, now), steps)).await;
+        }
         steps.run(IfOverBudget::Retry).await;
         respond(steps, form, now, |fanout, writer| {
             request.respond(&entries, weight, fanout, writer);
         });
     });
     Ok(job.naming(footprint).ordered(order))
+}
+
+async fn atomic_batch(
+    request: &batch::Request,
+    entries: &[batch::Entry],
+    (form, now): (Form, UnixMs),
+    steps: &mut Steps<'_>,
+) {
+    let batch = match batch::as_one(entries, &steps.pipeline.fanout) {
+        Ok(batch) => Arc::new(batch),
+        Err(error) => return refuse(steps, form, now, &error),
+    };
+    let committed = batch.commit(steps).await;
+    respond(steps, form, now, |_, writer| match committed {
+        Ok(()) => request.respond_to_atomic(entries, &batch, writer),
+        Err(error) => writer.error(&error),
+    });
 }
 
 /// An export or an import.

@@ -13,6 +13,7 @@
 //! | [`members`] | writes the JSON of items |
 //! | [`jobs`] | requests of several steps |
 //! | [`batch`], [`batch_body`] | many keys in one request |
+//! | [`atomic_batch`] | such a request as one transaction |
 //! | [`json`] | reads JSON bodies |
 //! | [`invalidate`], [`tags`] | invalidation by tag, prefix and namespace |
 //! | [`leases`] | stampede protection |
@@ -23,6 +24,7 @@
 //! | [`prefetch`] | for speed only |
 
 pub mod accept;
+mod atomic_batch;
 pub mod batch;
 mod batch_body;
 pub mod condition;

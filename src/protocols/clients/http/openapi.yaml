@@ -352,6 +352,7 @@ paths:
         "401": { $ref: "#/components/responses/Unauthorized" }
         "403": { $ref: "#/components/responses/Forbidden" }
         "408": { $ref: "#/components/responses/TooSlow" }
+        "412": { $ref: "#/components/responses/PreconditionFailed" }
         "413": { $ref: "#/components/responses/TooLarge" }
         "415": { $ref: "#/components/responses/EncodedJson" }
         "431": { $ref: "#/components/responses/HeadTooLarge" }
@@ -1015,11 +1016,15 @@ components:
     BatchDeleteRequest:
       type: object
       required: [ keys ]
-      properties: { keys: { type: array, items: { type: string } } }
+      properties:
+        keys: { type: array, items: { type: string } }
+        atomic: { type: boolean, description: "Deletes up to 2,048 keys at one moment, or none." }
     BatchPutRequest:
       type: object
       required: [ items ]
-      properties: { items: { type: array, items: { $ref: "#/components/schemas/BatchPutItem" } } }
+      properties:
+        items: { type: array, items: { $ref: "#/components/schemas/BatchPutItem" } }
+        atomic: { type: boolean, description: "Stores up to 2,048 items at one moment, or none." }
     BatchPutItem:
       type: object
       required: [ key, value ]
