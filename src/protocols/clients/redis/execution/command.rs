@@ -215,6 +215,13 @@ pub enum Keys {
     Database,
 }
 
+/// Whether a flush takes these options. It ignores them, because it is immediate either way.
+pub fn are_flush_options(options: Args<'_>) -> bool {
+    let is_known =
+        |it: &[u8]| it.eq_ignore_ascii_case(b"ASYNC") || it.eq_ignore_ascii_case(b"SYNC");
+    options.len() <= 1 && options.from(0).all(is_known)
+}
+
 /// Parses the number of a database.
 ///
 /// # Errors

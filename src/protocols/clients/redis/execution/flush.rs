@@ -1,5 +1,6 @@
 //! Clears a database, or everything but the scripts.
 
+use super::command::are_flush_options;
 use super::{Call, Called, job};
 use crate::clients::redis::reply::{Error, OK};
 use crate::commands::NotCleared;
@@ -13,11 +14,7 @@ use crate::telemetry::latency::Operation;
 ///
 /// For any other argument.
 pub fn flush(call: &Call<'_, '_>, options: usize, namespace: Option<Namespace>) -> Called {
-    // The option is ignored: clearing is immediate either way.
-    let is_known = |option: &[u8]| {
-        option.eq_ignore_ascii_case(b"ASYNC") || option.eq_ignore_ascii_case(b"SYNC")
-    };
-    if call.args.len() > options + 1 || !call.args.from(options).all(is_known) {
+    if !are_flush_options(call.args.without(options)) {
         return Err(Error::syntax());
     }
     job(Operation::BatchDelete, 0, async move |steps| {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::flushes::Flushed;
 use super::group::{Aborted, Access, Applied, Common, Group, Part, Progress};
 use super::queue::Requests;
 use super::slot::{Guessed, Slot};
@@ -83,7 +84,7 @@ const ANY_SLOT: u32 = u32::MAX;
 
 impl Slot {
     /// `databases` has that of each part, and at least one.
-    fn put(&self, out: &mut Vec<u8>, databases: &[Namespace]) {
+    fn put(&self, out: &mut Vec<u8>, databases: &[Namespace], flushed: Flushed) {
         out.extend(
             [ANY_SLOT, self.runs as u32, self.watched.len() as u32]
                 .map(u32::to_le_bytes)
@@ -97,10 +98,12 @@ impl Slot {
         let (first, keys) = (&databases[0], &self.known.keys[STAND_IN + 1..]);
         let is_plain = databases.iter().all(|it| it == first)
             && keys.iter().all(|it| first.key(&it.name).is_some())
-            && self.known.answers.is_empty();
+            && self.known.answers.is_empty()
+            && flushed.is_empty();
         // Release 0.12.0 refuses the other form, which begins with an empty name.
         if !is_plain {
             put_part(out, b"");
+            out.extend(flushed.0.to_le_bytes());
             self.known.answers.put(out);
             out.extend((databases.len() as u32).to_le_bytes());
         }
@@ -111,8 +114,8 @@ impl Slot {
         put_keys(out, first, keys.iter().map(|key| (&*key.name, key.is_read)));
     }
 
-    /// Also returns the databases. The last one counts for all further parts.
-    fn read(reader: &mut Reader<'_>) -> Result<(Self, Vec<Namespace>), Malformed> {
+    /// The last of the databases counts for all further parts.
+    fn read(reader: &mut Reader<'_>) -> Result<(Self, Vec<Namespace>, Flushed), Malformed> {
         if reader.u32()? != ANY_SLOT {
             return Err(Malformed);
         }
@@ -121,9 +124,10 @@ impl Slot {
             (0..reader.u32()?).map(|_| Ok((reader.part()?.into(), seen_version(reader.u64()?))));
         let watched = watched.collect::<Result<_, _>>()?;
         let times = read_times(reader)?;
-        let mut known = ReadSet::default();
+        let (mut known, mut flushed) = (ReadSet::default(), Flushed::default());
         let databases = match reader.part()? {
             b"" => {
+                flushed = Flushed(u16::from_le_bytes(reader.array()?));
                 known.answers = Answers::read(reader)?;
                 (0..reader.u32()?)
                     .map(|_| read_database(reader))
@@ -136,7 +140,7 @@ impl Slot {
             .for_each(|(key, is_read)| _ = known.add(key, *is_read));
         let mut slot = Self::new(watched, known);
         (slot.runs, slot.times) = (runs, times);
-        Ok((slot, databases))
+        Ok((slot, databases, flushed))
     }
 }
 
@@ -167,6 +171,7 @@ impl Group {
             slot.put(
                 out,
                 &Vec::from_iter([self.first_database()].into_iter().chain(later).copied()),
+                common.flushed,
             );
         }
         common.publisher.put(out);
@@ -215,13 +220,13 @@ impl Group {
         resp: Resp,
         reader: &mut Reader<'_>,
     ) -> Result<Self, Malformed> {
-        Self::read_parts(table, (moment, resp), &[], reader)
+        Self::read_parts(table, (moment, resp), (&[], Flushed::default()), reader)
     }
 
     fn read_parts(
         table: &'static Table,
         (moment, resp): (Moment, Resp),
-        databases: &[Namespace],
+        (databases, flushed): (&[Namespace], Flushed),
         reader: &mut Reader<'_>,
     ) -> Result<Self, Malformed> {
         let (publisher, seed) = (Publisher::read(reader)?, reader.u64()?);
@@ -248,6 +253,7 @@ impl Group {
         let parts = (0..requests.count()).map(|request| Part { request, key: 0 });
         let common = Arc::new(Common {
             seed,
+            flushed,
             ..Common::new(Arc::new(requests), table, moment, resp, publisher)
         });
         common.scripts.get().extend(scripts);
@@ -268,10 +274,10 @@ impl Group {
         resp: Resp,
         reader: &mut Reader<'_>,
     ) -> Result<Self, Malformed> {
-        let (slot, databases) = Slot::read(reader)?;
+        let (slot, databases, flushed) = Slot::read(reader)?;
         Ok(Self {
             slot: Some(slot.into()),
-            ..Self::read_parts(table, (moment, resp), &databases, reader)?
+            ..Self::read_parts(table, (moment, resp), (&databases, flushed), reader)?
         })
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::Requests;
 use super::commit::{CalledScript, Commit};
+use super::flushes::Flushed;
 use super::group::note_split;
 use super::group::{Aborted, Access, Common, Group, Part};
 use super::one_key::{self, OneKey};
@@ -284,8 +285,16 @@ impl Exec {
         let is_alone =
             end == self.next || end == self.next + 1 && self.requests.get(self.next).0.writes();
         self.is_per_key = false;
-        self.is_one_group = !is_alone && self.needs_one_group(self.next..end);
+        self.is_one_group = self.precedes_flush(self.next..end)
+            || !is_alone && self.needs_one_group(self.next..end);
         self.is_one_group.then_some(end)
+    }
+
+    /// Whether a segment has writes, and ends at a flush.
+    fn precedes_flush(&self, mut segment: Range<usize>) -> bool {
+        self.moment.multi == Multi::Atomic
+            && !Flushed::by(&self.requests, segment.end).is_empty()
+            && segment.any(|index| self.requests.get(index).0.writes())
     }
 
     /// Whether a segment's keys and the watched ones need a group on several keys.
@@ -456,7 +465,10 @@ impl Exec {
             self.stage = Stage::Refusing(over);
             return Ok(());
         }
-        let common = Arc::new(self.common(resp));
+        let common = Arc::new(Common {
+            flushed: Flushed::by(&self.requests, segment.end),
+            ..self.common(resp)
+        });
         let mut watched = std::mem::take(&mut self.watched);
         let (mut groups, mut parts) = match self.is_one_group {
             true => {

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::Requests;
+use super::flushes::Flushed;
 use super::slot::Slot;
 use super::staged;
 use crate::clients::commit_order::Ticket;
@@ -48,6 +49,8 @@ pub struct Common {
     pub seed: u64,
     pub publisher: Publisher,
     pub reads: ScriptReads,
+    /// What the transaction flushes after this segment.
+    pub flushed: Flushed,
     /// Sizes the listings of those scripts.
     pub sample: Option<Sample>,
     /// The size of the replies that wait for their turn.
@@ -71,6 +74,7 @@ impl Common {
             seed: script::fresh_seed(),
             publisher,
             reads: ScriptReads::default(),
+            flushed: Flushed::default(),
             sample: None,
             waiting_bytes: 0.into(),
         }

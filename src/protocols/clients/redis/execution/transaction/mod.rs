@@ -1,7 +1,7 @@
 //! MULTI and EXEC. The commands on several keys form one group, which commits them together ([`slot`]).
 //!
 //! The rest of this describes transactions on one key, and those that commit key by key: under `HYPERCACHE_MULTI=per-key`,
-//! and around a script that lists keys.
+//! and around a script that lists or deletes too many keys for that.
 //!
 //! EXEC answers the queued requests in order. A request whose keys no other one uses runs as if it
 //! had just arrived, so a transaction that is only a batch costs what a pipeline does, except that
@@ -26,6 +26,7 @@
 //! |---|---|
 //! | [`queue`] | the requests between MULTI and EXEC |
 //! | [`exec`] | finds the segments and their groups |
+//! | [`flushes`] | the writes that a flush is about to remove |
 //! | [`segment`] | writes the replies of groups in order |
 //! | [`group`] | the commands on one key, as one conditional write |
 //! | [`one_key`] | a transaction that is one such group |
@@ -39,6 +40,7 @@
 mod commit;
 mod delegated;
 mod exec;
+mod flushes;
 mod group;
 mod one_key;
 mod queue;

@@ -38,7 +38,7 @@ use crate::clients::redis::time::Moment;
 use crate::clients::throttle;
 use crate::clock::{UnixMs, Version};
 use crate::commands::Consistency;
-use crate::commands::change::Present;
+use crate::commands::change::{Made, Present};
 use crate::commands::staged::Staging;
 use crate::commands::transaction::{self, Transact, Writes};
 use crate::commands::transaction::{ContendedKeys, SHARED_RECORD};
@@ -532,10 +532,26 @@ impl Group {
             slot.questions = questions;
             return Err(script::too_many_keys());
         }
-        let drafts = drafts.drafts.into_iter().skip(STAND_IN + 1);
+        let drafts = drafts
+            .drafts
+            .into_iter()
+            .zip(&slot.known.keys)
+            .skip(STAND_IN + 1);
         let writes = (slot.watched.len()..)
             .zip(drafts)
-            .filter_map(|(at, draft)| Some((at, draft.finish()?)));
+            .filter_map(|(at, (draft, key))| {
+                let made = draft.finish()?;
+                Some(match self.common.flushed.has(&key.name) {
+                    true => (
+                        at,
+                        Made {
+                            events: made.events,
+                            ..Made::default()
+                        },
+                    ),
+                    false => (at, made),
+                })
+            });
         Ok(RunResult::Whole(writes.collect()))
     }
 }

@@ -136,6 +136,7 @@ impl Staging<'_> {
         let common = Common {
             scripts: all.scripts.get().clone().into(),
             reads: all.reads.clone(),
+            flushed: all.flushed,
             ..Common::new(
                 requests,
                 all.table,
