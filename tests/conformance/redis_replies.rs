@@ -368,6 +368,40 @@ fn what_stands_between_multi_and_exec_is_done_in_order() {
 }
 
 #[test]
+fn a_refused_request_ends_a_transaction_or_a_watch_as_in_valkey() {
+    converse(&[
+        (
+            "WATCH",
+            "-ERR wrong number of arguments for 'watch' command",
+        ),
+        ("MULTI", "+OK"),
+        ("EXEC", "*0"),
+        ("WATCH k", "+OK"),
+        ("DISCARD", "-ERR DISCARD without MULTI"),
+        ("SET k 1", "+OK"),
+        ("MULTI", "+OK"),
+        ("EXEC", "*-1"),
+        ("MULTI", "+OK"),
+        ("SET k 2", "+QUEUED"),
+        (
+            "CLIENT NO-SUCH",
+            "-ERR unknown subcommand 'NO-SUCH' of 'client'",
+        ),
+        (
+            "EXEC",
+            "-EXECABORT Transaction discarded because of previous errors.",
+        ),
+        ("MULTI", "+OK"),
+        ("SET k 3", "+QUEUED"),
+        (
+            "EXEC now",
+            "-EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
+        ),
+        ("INCR k", ":2"),
+    ]);
+}
+
+#[test]
 fn locks_are_kept_by_the_scripts_of_their_libraries() {
     let release = "EVAL 'if redis.call(\"get\",KEYS[1]) == ARGV[1] then return redis.call(\"del\",KEYS[1]) else return 0 end'";
     let refresh = "EVAL 'if redis.call(\"get\",KEYS[1]) == ARGV[1] then return redis.call(\"pexpire\",KEYS[1],ARGV[2]) else return 0 end'";

@@ -170,6 +170,68 @@ fn items_of_a_batch_have_conditions_of_their_own() {
 }
 
 #[test]
+fn an_atomic_batch_writes_all_its_items_or_none() {
+    let cluster = Cluster::start(3, &[]);
+    let mut client = Client::connect(&cluster.address(0, API));
+    let put = |client: &mut Client, last: Value| {
+        let body = json!({"atomic": true, "items": [{"key": "a", "value": "new", "ttl_ms": 60_000}, last]});
+        client.post("/v1/cache/batch/put", &body.to_string())
+    };
+    let version: u64 = tag(&client.put("/v1/cache/b", b"old"))
+        .trim_matches('"')
+        .parse()
+        .unwrap();
+    let unmet = put(
+        &mut client,
+        json!({"key": "b", "value": "new", "if_absent": true}),
+    );
+    unmet.expect_error(412, "PRECONDITION_FAILED");
+    assert!(unmet.text().contains(r#"because of \"b\""#), "{unmet:?}");
+    put(&mut client, json!({"key": "", "value": "new"})).expect_error(400, "BAD_REQUEST");
+    assert_eq!(client.get("/v1/cache/a").status, 404);
+
+    let stored = put(
+        &mut client,
+        json!({"key": "b", "value": "new", "if_version": version}),
+    )
+    .json();
+    assert_eq!(stored["results"][1]["stored"], true, "{stored}");
+    assert_eq!(
+        ["a", "b"].map(|key| client.get(&format!("/v1/cache/{key}")).text().to_owned()),
+        ["new"; 2]
+    );
+    let deleted = client
+        .post(
+            "/v1/cache/batch/delete",
+            r#"{"atomic": true, "keys": ["a", "b"]}"#,
+        )
+        .json();
+    assert_eq!(deleted["results"][0]["deleted"], true, "{deleted}");
+    assert_eq!(client.get("/v1/cache/b").status, 404);
+}
+
+#[test]
+fn a_batch_ignores_no_field_that_asks_for_another_kind_of_write() {
+    let node = Node::start(&[]);
+    let mut client = node.connect();
+    for field in ["Atomic", "transaction", "all_or_nothing", "dry_run"] {
+        let body = json!({field: true, "items": [{"key": "a", "value": "1"}]});
+        let answer = client.post("/v1/cache/batch/put", &body.to_string()).json();
+        assert_eq!(answer["results"][0]["code"], "BAD_REQUEST", "{field}");
+        let body = json!({field: true, "keys": ["a"]});
+        (client.post("/v1/cache/batch/delete", &body.to_string())).expect_error(400, "BAD_REQUEST");
+    }
+    let too_many = json!({"atomic": true, "keys": vec!["a"; 2_049]});
+    assert_eq!(
+        client
+            .post("/v1/cache/batch/delete", &too_many.to_string())
+            .status,
+        413
+    );
+    assert_eq!(client.get("/v1/cache/a").status, 404);
+}
+
+#[test]
 #[ignore = "slow"]
 fn all_nodes_agree_on_who_was_first_and_on_each_count() {
     const EACH: usize = 200;

@@ -233,7 +233,7 @@ settings! {
     "Scripts" {
         pub scripts: Scripts = "HYPERCACHE_SCRIPTS", "auto",
             accepts("auto, single-key, multi-key or off", scripts),
-            "which keys Lua scripts may use; auto is all, atomically unless they list keys; single-key is their first; multi-key is the same as auto";
+            "which keys Lua scripts may use; auto is all; single-key is their first; multi-key is the same as auto";
         pub multi: Multi = "HYPERCACHE_MULTI", "atomic",
             accepts("atomic or per-key", multi),
             "how MULTI and MSET commit several keys; atomic is all at one moment; per-key is each on its own, which saves a round trip and CPU for programs that only batch";

@@ -1,6 +1,7 @@
 //! Whatever touches several keys is atomic. Under hash placement a hash tag means nothing, so these keys have different
 //! owners and cores. Under slot placement they share one partition.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
@@ -12,17 +13,17 @@ use crate::support::node::Node;
 
 const SLOTS: (&str, &str) = ("HYPERCACHE_PLACEMENT", "slots");
 /// Requests wait for every node, even on a busy machine.
-const WAITS: (&str, &str) = ("HYPERCACHE_PEER_TIMEOUT", "1m");
+pub const WAITS: (&str, &str) = ("HYPERCACHE_PEER_TIMEOUT", "1m");
 
 const COUNT_BOTH: &str = "return redis.call('incr', KEYS[1]) - redis.call('incr', KEYS[2])";
 
 /// Runs `check` through a node on its own under slot placement, and through each of five under hash placement.
-fn through_every_node(check: impl Fn(&mut Client)) {
+pub fn through_every_node(check: impl Fn(&mut Client)) {
     let node = Node::start(&[LISTENS, SLOTS, PATIENT]);
     let cluster = Cluster::start(5, &[LISTENS, PATIENT, WAITS]);
     for node in (0..5).map(|number| cluster.node(number)).chain([&node]) {
         let mut client = Client::of(node);
-        assert_eq!(client.ask("FLUSHDB"), "OK");
+        assert_eq!(client.ask("FLUSHALL"), "OK");
         check(&mut client);
     }
 }
@@ -93,14 +94,26 @@ fn watch_guards_other_keys() {
 }
 
 #[test]
-fn a_refused_watch_fails_its_transaction() {
+fn a_watch_that_only_this_server_refuses_fails_its_transaction() {
     let node = Node::start(&[LISTENS, ("HYPERCACHE_BATCH_LIMIT", "2")]);
     let mut client = Client::of(&node);
-    for watch in ["WATCH a b c", "WATCH"] {
-        assert!(client.ask(watch).starts_with("-ERR"), "{watch}");
-        assert_eq!(client.transaction(&["INCR a"]), "nil", "{watch}");
-    }
+    assert!(client.ask("WATCH a b c").starts_with("-ERR"));
+    assert_eq!(
+        client.transaction(&["INCR a"]),
+        "-EXECABORT Transaction discarded because of: an earlier WATCH has failed"
+    );
     assert_eq!(client.transaction(&["INCR a"]), "[1]");
+}
+
+#[test]
+fn scripts_that_commit_together_draw_numbers_of_their_own() {
+    let node = Node::start(&[LISTENS]);
+    let draw =
+        |key| format!("EVAL \"redis.call('incr', KEYS[1]) return math.random(600)\" 1 k{key}");
+    let numbers = Client::of(&node).transaction(&Vec::from_iter((0..200).map(draw)));
+    // About 170 of 200 fair draws differ, with a standard deviation of 4.
+    let distinct = BTreeSet::from_iter(numbers.trim_matches(['[', ']']).split(' '));
+    assert!(distinct.len() > 130, "{numbers}");
 }
 
 #[test]

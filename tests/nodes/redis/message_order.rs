@@ -130,7 +130,7 @@ fn each_publish_of_a_transaction_replies_with_its_own_subscribers() {
     let [mut subscriber, mut client] = [(); 2].map(|()| Client::of(&node));
     assert_eq!(subscriber.ask("SUBSCRIBE c"), "[subscribe c 1]");
     let keyless = r#"EVAL "return redis.call('publish', 'c', 'b')" 0"#;
-    for (middle, replies) in [(&*eval("b"), "[1 7 8 0 1]"), (keyless, "[1 15 0 0 1]")] {
+    for (middle, replies) in [(&*eval("b"), "[1 7 8 0 1]"), (keyless, "[1 15 1 0 1]")] {
         let requests = [
             "PUBLISH c a",
             "INCRBY n 7",

@@ -31,6 +31,10 @@ const BY_TAG: &str = "local count = 0
     redis.call('del', KEYS[1])
     return count";
 
+/// Makes a script incremental, unless the database is empty: each listing depends on the one before.
+const INCREMENTAL: &str =
+    "for i = 1, 17 do if #redis.call('keys', string.rep('*', i)) == 0 then break end end";
+
 fn flush(client: &mut Client, script: &str, pattern: &str) -> String {
     client.send(request(["EVAL", script, "0", pattern]));
     client.reply()
@@ -139,7 +143,7 @@ fn del_counts_the_keys_that_existed_once_each() {
     let deletes = "return {redis.call('del', 'a', 'none', 'a', '', KEYS[1]), redis.call('del', 'a'), redis.call('del', 'b')}";
     for start in [
         "",
-        "redis.call('scan', 0)",
+        INCREMENTAL,
         "redis.call('keys', 'a') redis.call('del', 'c')",
     ] {
         assert_eq!(client.ask("MSET a 1 b 1 first 1"), "OK");
@@ -221,7 +225,7 @@ fn no_page_outlives_its_tag_while_others_add_pages() {
 }
 
 #[test]
-fn an_error_undoes_the_deletes_unless_the_script_has_listed_keys() {
+fn an_error_undoes_the_deletes_unless_the_script_is_incremental() {
     let node = Node::start(&[LISTENS]);
     let mut client = Client::of(&node);
     for end in [
@@ -233,11 +237,7 @@ fn an_error_undoes_the_deletes_unless_the_script_has_listed_keys() {
         let script = format!("redis.call('del', 'a') {end} redis.call('del', 'b')");
         assert!(eval(&mut client, &script, &[]).starts_with('-'));
         assert_eq!(client.ask("MGET a b"), "[1 1]");
-        let reply = eval(
-            &mut client,
-            &format!("redis.call('keys', '*') {script}"),
-            &[],
-        );
+        let reply = eval(&mut client, &format!("{INCREMENTAL} {script}"), &[]);
         assert!(
             reply.contains("earlier changes remain") && !reply.contains("nothing"),
             "{reply}"
@@ -268,13 +268,20 @@ fn a_paused_script_keeps_its_state_and_its_protected_calls() {
             "[]",
         ),
     ] {
-        assert_eq!(eval(&mut client, script, &[]), reply, "{script}");
+        for start in ["", INCREMENTAL] {
+            assert_eq!(
+                eval(&mut client, &format!("{start} {script}"), &[]),
+                reply,
+                "{script}"
+            );
+            assert_eq!(client.ask("SET a 1"), "OK");
+        }
     }
-    let reply = eval(&mut client, "redis.call('scan', 0)\nerror('no')", &[]);
+    let reply = eval(&mut client, &format!("{INCREMENTAL}\nerror('no')"), &[]);
     assert!(reply.ends_with("@user_script:2."), "{reply}");
     let reply = eval(
         &mut client,
-        "table.foreach({1}, function() redis.call('scan', 0) end)",
+        &format!("{INCREMENTAL} table.foreach({{1}}, function() redis.call('scan', 0) end)"),
         &[],
     );
     assert!(reply.ends_with("use a loop"), "{reply}");
@@ -459,16 +466,18 @@ fn a_flush_keeps_its_place_in_a_pipeline_or_transaction() {
     );
     assert_eq!(client.transaction(&["INCR c", "INCR c", flush]), "[2 3 1]");
 
-    // Both commands on the key are one write, so the script cannot run between them.
-    let refusal =
-        "-ERR in this transaction, a script may neither list keys nor delete more than 10000";
     assert_eq!(
         client.transaction(&["SET a 1", flush, "INCR a"]),
-        format!("[OK {refusal} 2]")
+        "[OK 1 1]"
     );
+
+    // After WATCH, a transaction is one write or none.
     assert_eq!(client.ask("WATCH a"), "OK");
-    assert_eq!(client.transaction(&[flush]), format!("[{refusal}]"));
-    assert_eq!(client.ask("GET a"), "2");
+    assert_eq!(
+        client.transaction(&["INCR a", &format!("EVAL \"{INCREMENTAL}\" 0")]),
+        "-ERR in this transaction, a script may neither list nor delete more than 10000 keys"
+    );
+    assert_eq!(client.ask("GET a"), "1");
 }
 
 #[test]

@@ -157,6 +157,23 @@ fn statements_are_those_of_lua() {
 }
 
 #[test]
+fn a_script_sees_what_a_metamethod_has_written() {
+    for (name, operation) in [
+        ("index", "queue[job]"),
+        ("add", "queue + job"),
+        ("concat", "queue .. job"),
+    ] {
+        let queue = format!("setmetatable({{}}, {{__{name} = function(_, it) it.tries = 2 end}})");
+        returns(
+            &format!(
+                "local job = {{tries = 1}} local queue = {queue} local _ = {operation} return job.tries"
+            ),
+            "2",
+        );
+    }
+}
+
+#[test]
 fn what_only_our_own_parser_accepted_still_runs() {
     for (text, expected) in [
         (";local a = 1;; if a then; return ';' end", "\";\""),
