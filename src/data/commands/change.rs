@@ -12,7 +12,6 @@ use crate::clock::{Origin, UnixMs, Version};
 use crate::collections::Rope;
 use crate::collections::pages::{Base, PagedString};
 use crate::collections::patch::referred_key;
-use crate::store::Shard;
 use crate::store::{Attributes, NewAttributes, ValueIn};
 
 /// The precondition for a change.
@@ -84,13 +83,6 @@ pub trait Decide: fmt::Debug + Send + Sync {
         Inputs::ALL
     }
 
-    /// Whether it carries data from another key that has since been invalidated. It is then unmet:
-    /// under a new version, the data would outlive the invalidation. Such a change must
-    /// [need the version](Inputs::version), so that it leads its group.
-    fn is_outdated(&self, _shard: &Shard) -> bool {
-        false
-    }
-
     /// Whether the decision that has just been made took long. The changes queued behind it then
     /// wait for another write, so that the core can serve others in between.
     fn was_slow(&self) -> bool {
@@ -125,8 +117,6 @@ pub struct Inputs {
     pub parts: bool,
     /// Whether a node that lacks such a string should get only its stub, and have an owner decide.
     pub stub: bool,
-    /// Whether it carries data from other keys.
-    pub sources: bool,
     /// The level of the read that it stands for, if any. It then counts as no conditional write.
     pub read_level: Option<Consistency>,
     /// Whether its command has fetched the value before, and so has counted the hit.
@@ -150,7 +140,6 @@ impl Inputs {
             elements: true,
             parts,
             stub: parts,
-            sources: false,
             read_level: None,
             is_retry: false,
         }

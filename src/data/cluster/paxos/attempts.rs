@@ -114,7 +114,7 @@ impl Attempt {
                     // A proposal would overtake the nodes that wait for the key.
                     && request.turn == Turn::Open
                     && !here.replica.lines().is_contended(hash)
-                    && may_propose(here, hash, *condition, change)
+                    && may_propose(here, hash, *condition)
                     && !request.batch.is_finished(index) =>
             {
                 (*condition, change)

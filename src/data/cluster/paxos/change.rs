@@ -94,7 +94,7 @@ impl KeyChange {
         let running = targets.filter(env.in_reach(&targets), |it| !env.is_stalled(it));
         sponsor_of(env, hash, env.view.me())
             .filter(|&it| it == env.view.me() || running.len() == 3)
-            .filter(|_| is_simple && may_propose(here, hash, *condition, change))
+            .filter(|_| is_simple && may_propose(here, hash, *condition))
     }
 
     pub fn note_answer(&mut self, here: &mut Here<'_>, op: &PeerOp<'_>, peer: &PeerAnswer<'_>) {
@@ -278,19 +278,11 @@ impl KeyChange {
 
 /// Whether a change that this node could make alone may try a single round trip.
 #[inline]
-pub fn may_propose(
-    here: &Here<'_>,
-    hash: KeyHash,
-    condition: Condition,
-    change: &Change<ValueIn<'_>>,
-) -> bool {
-    // This node's versions run ahead after an invalidation. It may not know of that one yet, and only a Prepare would tell.
-    let may_outrank_invalidation = || here.env.local.newest() > Version::at(here.now).later(1);
+pub fn may_propose(here: &Here<'_>, hash: KeyHash, condition: Condition) -> bool {
     matches!(here.env.view.owners(hash.partition()).len(), 2 | 3)
         && here.env.view.owners_also(hash.partition()).is_none()
         // A lease also depends on the floors of the other owners.
         && !matches!(condition, Condition::Lease(_))
-        && !(change.inputs().sources && may_outrank_invalidation())
 }
 
 /// An owner that a change's first Look can do without. This node and one peer are a quorum of three, and nearly always

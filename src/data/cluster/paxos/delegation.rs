@@ -247,7 +247,7 @@ impl Delegation {
 pub fn delegates_for_followers(here: &Here<'_>, first: &Request<'_>, register: &Register) -> bool {
     let may_delegate = |command: &Command<'_>| {
         matches!(&command.action, Action::Change(condition, change)
-            if !change.inputs().sources && put_change(&mut Vec::new(), *condition, change))
+            if put_change(&mut Vec::new(), *condition, change))
     };
     let needs_elements = |command: Command<'_>| matches!(command.action, Action::Change(_, Change::Decided(it)) if it.inputs().elements);
     let followers = || first.followers(here.env, first.count_followers());

@@ -41,8 +41,7 @@ pub(super) fn content<'a>(env: &Env, key: &[u8], made: &'a Made<'_>, now: UnixMs
 }
 
 /// For a write under a lease: whether the key and the new value's tags are untouched since the
-/// lease was granted. For one that carries data: whether its sources are not invalidated. For one
-/// that announces an expiry: whether no write has followed the expired value.
+/// lease was granted. For one that announces an expiry: whether no write has followed the expired value.
 fn is_untouched(
     env: &Env,
     command: &Command<'_>,
@@ -62,7 +61,6 @@ fn is_untouched(
             newest().is_some_and(|item| item.is_expired_value(now))
                 || planted(Mutation::ExpireUnchecked)
         }
-        Action::Change(_, Change::Decided(change)) => !change.is_outdated(env.local.shard()),
         _ => true,
     }
 }

@@ -7,9 +7,6 @@ use crate::server::{Calendar, Context};
 use crate::settings::Multi;
 use crate::settings::{ScriptCpuLimit, Scripts};
 
-/// An item travels in one frame, and nodes take this much whatever their own limits are.
-const MOVED_BYTES_MAX: u64 = 64 << 20;
-
 /// The value limit of a transaction that has no working memory.
 const TRIED_VALUE_BYTES: u64 = 256 << 10;
 
@@ -104,11 +101,6 @@ impl Moment {
     /// How many bytes one request may copy, replies included. That work blocks its core.
     pub fn work_bytes_max(&self) -> usize {
         work_limit(self.value_bytes_max)
-    }
-
-    /// The size of the largest item that RENAME and COPY take.
-    pub fn moved_bytes_max(&self) -> usize {
-        (self.work_bytes_max()).max(self.collection_bytes_max.min(MOVED_BYTES_MAX) as usize)
     }
 
     /// The size of a scan's page.

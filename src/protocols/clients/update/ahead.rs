@@ -22,15 +22,11 @@ use crate::clock::UnixMs;
 use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use crate::commands::{CommandId, Outcome};
 use crate::mutation::{Mutation, planted};
-use crate::store::Shard;
 
 /// A conditional write that can be tried ahead of its turn.
 pub trait RunAhead: Decide + 'static {
     /// Whether [`RunAhead::may_overtake`] has to see the items, so that no owner can decide instead.
     const IS_JUDGED: bool = false;
-
-    /// Whether it keeps a reply, which may have to wait for memory.
-    const HAS_REPLY: bool = true;
 
     /// The size of the reply that the last decision has left.
     fn reply_bytes(&self) -> usize {
@@ -146,14 +142,8 @@ impl<D: RunAhead> Attempt<D> {
         {
             return Err(self.put_off(Branch::PutOffForTurn, NoRoom::TURN));
         }
-        match D::HAS_REPLY || self.is_ahead {
-            true => self
-                .memory
-                .get()
-                .admit(reply_bytes)
-                .map_err(|it| self.put_off(Branch::PutOffForMemory, it)),
-            false => Ok(()),
-        }
+        let admitted = self.memory.get().admit(reply_bytes);
+        admitted.map_err(|it| self.put_off(Branch::PutOffForMemory, it))
     }
 }
 
@@ -173,11 +163,7 @@ impl<D: RunAhead> Decide for Attempt<D> {
             return Err(self.put_off(Branch::PutOffAfterSlowScript, NoRoom::TURN));
         }
         let made = self.change.decide(present, now);
-        // A change without a reply of its own holds no more than the value.
-        let reply_bytes = match D::HAS_REPLY {
-            true => self.change.reply_bytes(),
-            false => present.map_or(0, |it| it.value.len()),
-        };
+        let reply_bytes = self.change.reply_bytes();
         self.judge(present.zip(made.as_ref().ok()), reply_bytes)
             .and(made)
     }
@@ -189,10 +175,6 @@ impl<D: RunAhead> Decide for Attempt<D> {
             read_level: inputs.read_level.filter(|_| !self.is_put_off()),
             ..inputs
         }
-    }
-
-    fn is_outdated(&self, shard: &Shard) -> bool {
-        self.change.is_outdated(shard)
     }
 
     fn was_slow(&self) -> bool {

@@ -656,51 +656,6 @@ fn the_owner_that_is_not_asked_hears_of_the_use() {
     assert_eq!(heat(&trio.nodes[1]), heat(&trio.nodes[2]));
 }
 
-/// Stores what it has taken from another key at this version.
-#[derive(Debug)]
-struct Carry(Version);
-
-impl Decide for Carry {
-    fn decide(&self, _: Option<Present<'_>>, _: UnixMs) -> Result<Made<'static>, Unchanged> {
-        Ok(Made {
-            value: Some(b"old"[..].into()),
-            ..Made::default()
-        })
-    }
-
-    fn is_outdated(&self, shard: &crate::store::Shard) -> bool {
-        !shard.invalidations().keeps(b"source", self.0)
-    }
-
-    fn inputs(&self) -> Inputs {
-        Inputs {
-            sources: true,
-            ..Inputs::ALL
-        }
-    }
-}
-
-#[test]
-fn a_move_waits_for_a_clear_that_the_owners_know() {
-    let mut trio = Nodes::new();
-    let cleared = Version::at(trio.now).later(1_500);
-    (1..3).for_each(|node| trio.nodes[node].local_mut().clear(cleared, trio.now));
-    trio.nodes[0].local_mut().observe(cleared.later(1));
-    let carry = Action::Change(
-        Condition::Any,
-        Change::Decided(Arc::new(Carry(Version::at(trio.now)))),
-    );
-    let started = start_at(&mut trio.nodes[0], carry, Consistency::Quorum, trio.now);
-    trio.carry();
-    trio.nodes[0].local_mut().clear(cleared, trio.now);
-    (0..5).for_each(|_| trio.pass(20));
-    assert!(
-        outcome_of(&mut trio.nodes[0], started)
-            .unwrap()
-            .starts_with("Unmet")
-    );
-}
-
 #[test]
 fn a_committed_write_does_not_lift_its_node_above_an_unknown_clear() {
     let mut nodes = Nodes::with_copies(4, 3);

@@ -117,22 +117,6 @@ impl KeyChange {
         self.proposer.again()
     }
 
-    /// Whether an owner knows of a recent invalidation that this node does not. It may cover the change's sources.
-    fn awaits_invalidation(&self, here: &Here<'_>, request: &Request<'_>) -> bool {
-        let is_news = |newest: &Best| {
-            newest.origin == Origin::CLEAR
-                && newest.version > Version::at(here.now)
-                && here
-                    .env
-                    .local
-                    .shard()
-                    .invalidations()
-                    .keeps(request.key, newest.version)
-        };
-        self.proposer.register.newest().is_some_and(is_news)
-            && matches!(&request.action, Action::Change(_, change) if change.inputs().sources)
-    }
-
     pub(super) fn after_promises(&mut self, here: &mut Here<'_>, request: &Request<'_>) -> Step {
         if self.proposer.take_sponsored()
             && let Some(step) = self.propose_in_turn(here, request)
@@ -145,9 +129,6 @@ impl KeyChange {
         }
         if !self.proposer.may_write(here, request.key) {
             return Step::Ask(Phase::Look);
-        }
-        if self.awaits_invalidation(here, request) {
-            return Step::Pause;
         }
         let made = match self.make(here, request) {
             Some(Ok(made)) => {

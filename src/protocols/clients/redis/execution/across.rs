@@ -1,16 +1,10 @@
-//! Runs a [`Procedure`] as a job on the cluster.
-
-mod sources;
+//! Runs a [`Procedure`] as a job on the cluster: as a transaction if it writes, and otherwise in steps of reads.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use super::admission::JobMemory;
-use super::command::Command as Row;
-use super::plan::{Plan, Work};
-use super::procedure::{
-    Extent, Item, Items, Keys, Keyspace, Procedure, Running, Visit, working_bytes,
-};
+use super::procedure::{Extent, Item, Items, Keys, Keyspace, Procedure, Visit, working_bytes};
 use super::transaction::slot;
 use super::{Call, Called, Steps, by_reference, job, query};
 use crate::budget::ConnectionBudget;
@@ -18,21 +12,14 @@ use crate::budget::working::{self, COUNTED_BYTES_MIN};
 use crate::clients::job::{Boxed, IfOverBudget};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
-use crate::clients::redis::parser::{Args, OwnedArgs};
+use crate::clients::redis::parser::OwnedArgs;
 use crate::clients::redis::render::over_budget;
-use crate::clients::redis::reply::{Error, Resp};
+use crate::clients::redis::reply::Error;
 use crate::clients::redis::time::Moment;
-use crate::clients::update::{self};
-use crate::clock::UnixMs;
-use crate::commands::change::{Decide, Made, Present};
 use crate::commands::{Action, Command, Consistency, Outcome};
 use crate::namespace::Namespace;
 use crate::store::ValueIn;
 use crate::telemetry::latency::Operation;
-use sources::{GuardedChange, Source};
-
-/// How often a command starts over because its sources were invalidated.
-const ATTEMPTS_MAX: usize = 16;
 
 /// How many keys [`Keyspace::read_each`] reads before it knows how large they are.
 const FIRST_READS: usize = 8;
@@ -46,11 +33,10 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
         call.check_keys(keys)?;
     }
     let (database, resp, moment) = (call.session.database, call.session.resp, call.moment());
-    let (writes, event) = (call.command.writes(), call.command.event);
-    let (operation, level) = match writes {
-        // What is stored must not be made from outdated values.
-        true => (Operation::BatchPut, Consistency::Linearizable),
-        false => (Operation::BatchGet, call.read_level()),
+    let level = call.read_level();
+    let operation = match is_transaction {
+        true => Operation::BatchPut,
+        false => Operation::BatchGet,
     };
     // It must not wait for the turn that its transaction has.
     let of_exec = call
@@ -100,10 +86,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
             }
             return reply.map(|it| steps.pipeline.responses.bytes.extend_from_slice(&it));
         }
-        let copied_bytes_max = match command.moves_item() {
-            true => moment.moved_bytes_max(),
-            false => moment.work_bytes_max(),
-        };
+        let copied_bytes_max = moment.work_bytes_max();
         let mut cluster = OnCluster {
             memory: steps.memory(),
             working_bytes: 0,
@@ -113,32 +96,19 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
             level,
             read_bytes: 0,
             read_bytes_max: copied_bytes_max,
-            sources: Vec::new(),
-            is_outdated: false,
         };
-        let mut attempts = 1;
-        let reply = loop {
-            let keys = Keys {
-                args: &args,
-                moment,
-                resp,
-                database: Some(database),
-                copied_bytes_max,
-                event,
-                keyspace: &mut cluster,
-            };
-            let reply = procedure(keys).await;
-            if !std::mem::take(&mut cluster.is_outdated) || attempts == ATTEMPTS_MAX {
-                break reply?;
-            }
-            // Nothing is written yet, so the command comes after the invalidation.
-            attempts += 1;
-            cluster.sources.clear();
-            (cluster.read_bytes, cluster.working_bytes) = (0, 0);
+        let keys = Keys {
+            args: &args,
+            moment,
+            resp,
+            database: Some(database),
+            copied_bytes_max,
+            event: None,
+            keyspace: &mut cluster,
         };
+        let reply = procedure(keys).await?;
         let responses = &mut steps.pipeline.responses;
-        // The reply to a write may hold the only copy of what it removed.
-        match writes || responses.has_room_for(reply.len()) {
+        match responses.has_room_for(reply.len()) {
             true => responses.bytes.extend_from_slice(&reply),
             false => over_budget(responses),
         }
@@ -181,32 +151,9 @@ struct OnCluster<'a, 's> {
     working_bytes: usize,
     /// `None` if its transaction has the node's turn, with which it may take any amount.
     working_memory: Option<Arc<JobMemory>>,
-    sources: Vec<Arc<Source>>,
-    /// Whether a change was refused because one of them has been invalidated.
-    is_outdated: bool,
 }
 
 impl Keyspace for OnCluster<'_, '_> {
-    fn run<'a>(
-        &'a mut self,
-        command: &'static Row,
-        args: Args<'a>,
-        moment: Moment,
-        resp: Resp,
-    ) -> Running<'a> {
-        Box::pin(async move {
-            let plan = Arc::new(Plan::new(
-                Work::Command(command, OwnedArgs::new(args)),
-                moment,
-                resp,
-            ));
-            self.change(command.key(args), None, Arc::clone(&plan) as _)
-                .await?;
-            let reply = plan.take_reply();
-            Error::of_reply(&reply).map_or(Ok(reply), Err)
-        })
-    }
-
     fn read<'a>(&'a mut self, keys: Vec<&'a [u8]>, extent: Extent<'a>) -> Boxed<'a, Items> {
         Box::pin(async move {
             let request = match extent {
@@ -253,13 +200,6 @@ impl Keyspace for OnCluster<'_, '_> {
                     && !found.present().is_stub()
                 {
                     self.read_bytes += found.value.bytes().len();
-                    let Present {
-                        version,
-                        attributes,
-                        ..
-                    } = found.present();
-                    let source = || Source::new(&self.database.stored(key), version, attributes);
-                    self.sources.extend((extent != Extent::Type).then(source));
                 }
                 match outcome {
                     _ if self.read_bytes > bytes_max => Err(too_large()),
@@ -301,35 +241,6 @@ impl Keyspace for OnCluster<'_, '_> {
                 (left, at_once) = (rest, (room / largest).max(1));
             }
             Ok(())
-        })
-    }
-
-    fn change<'a>(
-        &'a mut self,
-        key: &'a [u8],
-        database: Option<Namespace>,
-        change: Arc<dyn Decide>,
-    ) -> Boxed<'a, Result<(), Error>> {
-        Box::pin(async move {
-            match keys::stored(&database.unwrap_or(self.database), key) {
-                Ok(key) => {
-                    let change = GuardedChange::new(change, &self.sources);
-                    let asked = update::ahead::ask(&key, &change, self.steps).await?;
-                    let outcome = self.steps.outcome(asked);
-                    if matches!(outcome, Outcome::Unmet { .. }) && change.was_outdated() {
-                        self.is_outdated = true;
-                        return Err(Error::new(
-                            "the source was invalidated while the command ran",
-                        ));
-                    }
-                    Error::of(&outcome, false).map_or(Ok(()), Err)
-                }
-                // A key that cannot exist is missing, and takes no value.
-                Err(error) => match change.decide(None, UnixMs::default()) {
-                    Ok(Made { value: Some(_), .. }) => Err(error.into()),
-                    _ => Ok(()),
-                },
-            }
         })
     }
 }

@@ -205,22 +205,24 @@ pub(super) trait Keyspace {
         visit: Visit<'a>,
     ) -> Boxed<'a, Result<(), Error>>;
 
-    /// Runs a command on one key, and returns its reply.
-    fn run<'a>(
-        &'a mut self,
-        command: &'static Row,
-        args: Args<'a>,
-        moment: Moment,
-        resp: Resp,
-    ) -> Running<'a>;
+    /// Runs a command on one key, and returns its reply. Only a command that writes does.
+    fn run<'a>(&'a mut self, _: &'static Row, _: Args<'a>, _: Moment, _: Resp) -> Running<'a> {
+        Box::pin(async { Err(only_reads()) })
+    }
 
-    /// `database` is `None` for the selected one.
+    /// The same for a change of a key, in the selected database unless it names another.
     fn change<'a>(
         &'a mut self,
-        key: &'a [u8],
-        database: Option<Namespace>,
-        change: Arc<dyn Decide>,
-    ) -> Boxed<'a, Result<(), Error>>;
+        _: &'a [u8],
+        _: Option<Namespace>,
+        _: Arc<dyn Decide>,
+    ) -> Boxed<'a, Result<(), Error>> {
+        Box::pin(async { Err(only_reads()) })
+    }
+}
+
+fn only_reads() -> Error {
+    Error::new("this command only reads")
 }
 
 /// A [`Procedure`]'s request, and its access to the keys.
