@@ -21,6 +21,7 @@ fn first_seed(fault: Mutation) -> u64 {
         Mutation::GrantFromLaterEpoch => 75,
         Mutation::KeepCopyPermits => 9,
         Mutation::PatchUnproven => 4,
+        Mutation::ReadUnproven => 6,
         Mutation::RepeatUnknown => 14,
         Mutation::RunOnAnyBase => 41,
         Mutation::ServeWhileSealed => 3,

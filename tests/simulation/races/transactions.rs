@@ -96,6 +96,29 @@ fn full_owners_finish_an_abandoned_transaction() -> bool {
     })
 }
 
+/// Only one owner gets the writes. Its record spreads, and then it restarts, as does the coordinator.
+fn a_record_stays_until_a_quorum_has_its_writes() -> bool {
+    let mut lists = commit_record(TURN_MS, 3);
+    let [first, second, third, coordinator, _] = lists.nodes();
+    for owner in [second, third] {
+        lists.race.move_on(coordinator, owner, Delivery::Arrives);
+    }
+    carry(&mut lists, |from, to| {
+        ((from, to) == (coordinator, first)).then_some(Delivery::Arrives)
+    });
+    assert_eq!(
+        [first, second].map(|it| lists.stored(it, 0)),
+        [Some(vec![0]), None]
+    );
+    for owner in [second, third] {
+        lists.copy(first, owner, KEYS);
+    }
+    lists.restart(coordinator);
+    lists.restart(first);
+    (0..30).for_each(|_| lists.rest(100));
+    [0, 1].map(|key| lists.stored(second, key)) == [Some(vec![0]), Some(vec![0])]
+}
+
 /// Each round trip takes longer than a turn.
 fn slow_owners_send_an_abandoned_transaction_only_a_few_times() -> bool {
     let mut lists = Lists::new(1, BRIEF_TURN_MS);
@@ -256,12 +279,21 @@ fn an_undecidable_record_frees_no_lock() -> bool {
     lists.finish();
     leave_an_undecidable_record(&mut lists);
     (0..30).for_each(|_| lists.rest(100));
-    // The transaction renews the lock, so it is not given up, and its other write stays.
-    [0, 1].map(|key| lists.stored(lists.nodes()[0], key)) == [Some(vec![1]), Some(vec![0])]
+    // The transaction renews the lock, so its record must not become one that evicts the keys.
+    let first = lists.nodes()[0];
+    let local = lists.race.nodes[first].local();
+    let records = local.records().values(local.shard(), lists.race.now);
+    let writes = records.flat_map(|(_, record)| record.iter());
+    writes.filter(|it| it.write.value.is_some()).count() == 2
+        && lists.stored(first, 1) == Some(vec![0])
 }
 
 /// Each with the fault that it finds.
-const SCENARIOS: [(fn() -> bool, Mutation); 7] = [
+const SCENARIOS: [(fn() -> bool, Mutation); 8] = [
+    (
+        a_record_stays_until_a_quorum_has_its_writes,
+        Mutation::RetireEarly,
+    ),
     (
         full_owners_finish_an_abandoned_transaction,
         Mutation::EvictRecord,
