@@ -88,6 +88,12 @@ A policy may admit everybody, so it counts only if its Secret can be read and do
 {{- if or (and $needsLogin $isRequired) $needsCertificate }}yes{{ end -}}
 {{- end }}
 
+{{/* The annotations of a Service. Takes a list: the root, and "client" or "mgmt". */}}
+{{- define "hypercache.balancerAnnotations" -}}
+{{- $values := (first .).Values -}}
+{{ merge dict ((get $values.service (last .)).annotations | default dict) ($values.commonAnnotations | default dict) | toYaml }}
+{{- end }}
+
 {{/*
 "yes" if the chart keeps a load balancer to private addresses. Takes a list: the root, and "client" or "mgmt".
 A Service changes at once and the pods one by one, so the installed pods must refuse strangers too.
@@ -95,8 +101,12 @@ A Service changes at once and the pods one by one, so the installed pods must re
 {{- define "hypercache.isKeptPrivate" -}}
 {{- $root := first . -}}
 {{- $service := get $root.Values.service (last .) -}}
-{{- $annotations := merge dict ($service.annotations | default dict) ($root.Values.commonAnnotations | default dict) -}}
-{{- $hasRanges := or $service.loadBalancerSourceRanges (get $annotations "service.beta.kubernetes.io/load-balancer-source-ranges") -}}
+{{- $annotations := include "hypercache.balancerAnnotations" . | fromYaml -}}
+{{- $hasRanges := $service.loadBalancerSourceRanges -}}
+{{- /* These list callers too. Ranges beside them would be rejected, or would replace or widen the list. */ -}}
+{{- range list "load-balancer-source-ranges" "azure-allowed-ip-ranges" "azure-allowed-service-tags" "aws-load-balancer-security-group-prefix-lists" "do-loadbalancer-allow-rules" -}}
+{{- $hasRanges = or $hasRanges (get $annotations (printf "service.beta.kubernetes.io/%s" .) | trim) -}}
+{{- end -}}
 {{- if and (eq $service.type "LoadBalancer") (not $hasRanges) -}}
 {{- $isOpen := false -}}
 {{- range list (include "hypercache.wantedVariables" $root) (include "hypercache.installedVariables" $root) -}}
@@ -107,23 +117,48 @@ A Service changes at once and the pods one by one, so the installed pods must re
 {{- end }}
 
 {{/*
-The source ranges and IP families of a Service. Takes a list: the root, and "client" or "mgmt".
-A family without a range is open to everybody, and a load balancer may reject a range of a family that it lacks. So a
-Service that is kept private names its family: that of the values, or else the one that it has, or else IPv4.
+The IP families of a load balancer that is kept private, as a dict: `ranges` has those that get ranges, and `service` those that the
+Service must name. Takes a list: the root, and "client" or "mgmt".
+Most load balancers open a family without a range to everybody. So a family goes without one only if the Service cannot have it.
 */}}
+{{- define "hypercache.privateFamilies" -}}
+{{- $root := first . -}}
+{{- $all := $root.Values.service -}}
+{{- $annotations := include "hypercache.balancerAnnotations" . | fromYaml -}}
+{{- $apis := $root.Capabilities.APIVersions -}}
+{{- $class := (get $all (last .)).loadBalancerClass | default "" -}}
+{{- $named := $all.ipFamilies -}}
+{{- $ranges := list "IPv4" "IPv6" -}}
+{{- if eq (get $annotations "service.beta.kubernetes.io/aws-load-balancer-ip-address-type") "dualstack" -}}
+{{- else if or ($apis.Has "vpcresources.k8s.aws/v1beta1") ($apis.Has "elbv2.k8s.aws/v1beta1") (has $class (list "service.k8s.aws/nlb" "eks.amazonaws.com/nlb")) -}}
+{{- /* On AWS only that annotation gives a load balancer IPv6, and one without it rejects such a range. */ -}}
+{{- $ranges = list "IPv4" -}}
+{{- else if not (hasSuffix "DualStack" ($all.ipFamilyPolicy | default "")) -}}
+{{- if not $named -}}
+{{- $name := printf "%s%s" (include "hypercache.fullname" $root) (eq (last .) "mgmt" | ternary "-mgmt" "") -}}
+{{- with lookup "v1" "Service" $root.Release.Namespace $name | dig "spec" "ipFamilies" list -}}
+{{- $named = list (first .) -}}
+{{- else -}}
+{{- /* A firewall rule of Google's takes one family. An annotation does not prove that this is AWS, so the Service names its family. */ -}}
+{{- if or ($apis.Has "networking.gke.io/v1") (keys $annotations | join " " | contains "/aws-load-balancer-") }}{{ $named = list "IPv4" }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- $ranges = $named | default $ranges -}}
+{{- end -}}
+{{ dict "ranges" $ranges "service" $named | toYaml }}
+{{- end }}
+
+{{/* The source ranges and IP families of a Service. Takes a list: the root, and "client" or "mgmt". */}}
 {{- define "hypercache.sources" -}}
 {{- $all := (first .).Values.service -}}
 {{- $ranges := (get $all (last .)).loadBalancerSourceRanges -}}
 {{- $families := $all.ipFamilies -}}
 {{- if include "hypercache.isKeptPrivate" . -}}
-{{- $isDual := hasSuffix "DualStack" ($all.ipFamilyPolicy | default "") -}}
-{{- if not (or $families $isDual) -}}
-{{- $name := printf "%s%s" (include "hypercache.fullname" (first .)) (eq (last .) "mgmt" | ternary "-mgmt" "") -}}
-{{- $families = lookup "v1" "Service" (first .).Release.Namespace $name | dig "spec" "ipFamilies" (list "IPv4") | first | list -}}
-{{- end -}}
+{{- $of := include "hypercache.privateFamilies" . | fromYaml -}}
+{{- $families = $of.service -}}
 {{- $private := dict "IPv4" (list "10.0.0.0/8" "100.64.0.0/10" "172.16.0.0/12" "192.168.0.0/16") "IPv6" (list "fc00::/7") -}}
 {{- $ranges = list -}}
-{{- range $isDual | ternary (list "IPv4" "IPv6") $families }}{{ $ranges = concat $ranges (get $private .) }}{{ end -}}
+{{- range $of.ranges }}{{ $ranges = concat $ranges (get $private .) }}{{ end -}}
 {{- end -}}
 {{- $fields := dict -}}
 {{- range $name, $value := dict "loadBalancerSourceRanges" $ranges "ipFamilies" $families "ipFamilyPolicy" $all.ipFamilyPolicy -}}
