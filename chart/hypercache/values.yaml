@@ -184,7 +184,7 @@ service:
     nodePort: null
     # Load balancer class, for type LoadBalancer.
     loadBalancerClass: ""
-    # CIDRs that may use the load balancer. Empty allows all if clients need credentials, and otherwise only private addresses.
+    # CIDRs that may use the load balancer. Empty allows all if Helm sees that clients need credentials, and otherwise only private addresses, as always with Argo CD.
     loadBalancerSourceRanges: []
     # Cluster, or Local to keep the client's address. For type NodePort or LoadBalancer.
     externalTrafficPolicy: ""
@@ -199,7 +199,7 @@ service:
     annotations: {}
     # Node port, for type NodePort or LoadBalancer. Kubernetes picks one if null.
     nodePort: null
-    # CIDRs that may use the load balancer. Empty allows all if callers need credentials, and otherwise only private addresses.
+    # CIDRs that may use the load balancer. Empty allows all if Helm sees that callers need credentials, and otherwise only private addresses, as always with Argo CD.
     loadBalancerSourceRanges: []
   # IP family policy of all Services: SingleStack, PreferDualStack or RequireDualStack. Empty uses the cluster's default.
   ipFamilyPolicy: ""

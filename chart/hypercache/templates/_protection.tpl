@@ -88,6 +88,36 @@ A policy may admit everybody, so it counts only if its Secret can be read and do
 {{- if or (and $needsLogin $isRequired) $needsCertificate }}yes{{ end -}}
 {{- end }}
 
+{{/*
+"yes" if the cluster shows that no pod of this release serves strangers. Takes a list: the root, and "client" or "mgmt".
+The StatefulSet speaks for its pods only once its rollout has ended. Otherwise they are listed, which needs another permission.
+*/}}
+{{- define "hypercache.installedPodsRefuseStrangers" -}}
+{{- $root := first . -}}
+{{- $specs := list -}}
+{{- $isKnown := false -}}
+{{- with lookup "apps/v1" "StatefulSet" $root.Release.Namespace (include "hypercache.fullname" $root) -}}
+{{- $specs = list .spec.template.spec -}}
+{{- $isKnown = and (eq (int .status.observedGeneration) (int .metadata.generation)) (eq (int .status.updatedReplicas) (int .status.replicas)) -}}
+{{- end -}}
+{{- if not $isKnown -}}
+{{- /* A list is a map even if it has no items. It is empty only without a cluster, as for Argo CD. */ -}}
+{{- with lookup "v1" "Pod" $root.Release.Namespace "" -}}
+{{- $isKnown = true -}}
+{{- range .items -}}
+{{- if eq (dig "metadata" "labels" "app.kubernetes.io/instance" "" .) $root.Release.Name }}{{ $specs = append $specs .spec }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- $refuse := $isKnown -}}
+{{- range $specs }}{{ range .containers -}}
+{{- if eq .name "hypercache" -}}
+{{- $refuse = and $refuse (include "hypercache.variablesOf" (.env | default list) | fromYaml | append $ | include "hypercache.refusesStrangers") -}}
+{{- end -}}
+{{- end }}{{ end -}}
+{{- if $refuse }}yes{{ end -}}
+{{- end }}
+
 {{/* The annotations of a Service. Takes a list: the root, and "client" or "mgmt". */}}
 {{- define "hypercache.balancerAnnotations" -}}
 {{- $values := (first .).Values -}}
@@ -108,11 +138,12 @@ A Service changes at once and the pods one by one, so the installed pods must re
 {{- $hasRanges = or $hasRanges (get $annotations (printf "service.beta.kubernetes.io/%s" .) | trim) -}}
 {{- end -}}
 {{- if and (eq $service.type "LoadBalancer") (not $hasRanges) -}}
-{{- $isOpen := false -}}
-{{- range list (include "hypercache.wantedVariables" $root) (include "hypercache.installedVariables" $root) -}}
-{{- with fromYaml . }}{{ $isOpen = or $isOpen (not (include "hypercache.refusesStrangers" (append $ .))) }}{{ end -}}
+{{- $wanted := include "hypercache.wantedVariables" $root | fromYaml -}}
+{{- if not (include "hypercache.refusesStrangers" (append . $wanted)) -}}
+yes
+{{- else if not (include "hypercache.installedPodsRefuseStrangers" .) -}}
+yes
 {{- end -}}
-{{- if $isOpen }}yes{{ end -}}
 {{- end -}}
 {{- end }}
 

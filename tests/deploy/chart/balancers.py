@@ -1,4 +1,4 @@
-"""Whom a load balancer admits. Upgrades and policies need an API server: ../kubernetes/protection.py has them.
+"""Whom a load balancer admits. Opening one needs an API server: ../kubernetes/protection.py has that.
 
 HELM=… python -m unittest balancers
 """
@@ -35,24 +35,12 @@ def ranges(rendered):
 
 
 class LoadBalancers(unittest.TestCase):
-    def test_only_required_credentials_open_one_to_the_internet(self):
-        for values, kept_private in {
-            "replicaCount=5": ["client", "mgmt"],
-            "auth.token.value=t": [],
-            "auth.token.existingSecret=t,auth.token.from=environment": [],
-            ISSUER: [],
-            CERTIFICATES: ["mgmt"],
-            f"{CERTIFICATES},tls.client.clientAuth=request": ["client", "mgmt"],
-            "tls.client.existingSecret=tls": ["client", "mgmt"],
-            "auth.peerToken.existingSecret=peers": ["client", "mgmt"],
-            "auth.token.value=t,auth.mode=accept": ["client", "mgmt"],
-            "auth.token.value=t,extraEnv[0].name=HYPERCACHE_AUTH_MODE,extraEnv[0].value=accept": ["client", "mgmt"],
-            f"{ISSUER},auth.policy.existingSecret=unknown": ["client", "mgmt"],
-        }.items():
+    def test_without_a_cluster_to_ask_credentials_open_none(self):
+        for values in "replicaCount=5", "auth.token.value=t", ISSUER, CERTIFICATES:
             with self.subTest(values):
                 rendered = render(values)
-                self.assertEqual({it: PRIVATE if it in kept_private else None for it in SERVICES}, ranges(rendered))
-                self.assertEqual(len(kept_private), rendered.notes.count("ONLY PRIVATE ADDRESSES"))
+                self.assertEqual(dict.fromkeys(SERVICES, PRIVATE), ranges(rendered))
+                self.assertEqual(2, rendered.notes.count("ONLY PRIVATE ADDRESSES"))
 
     def test_the_notes_say_so_first(self):
         self.assertRegex(render().notes, "^THE LOAD BALANCER OF service.client ADMITS ONLY PRIVATE ADDRESSES")

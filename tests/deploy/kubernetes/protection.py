@@ -1,7 +1,10 @@
 """No upgrade opens a release by accident: it keeps its credentials and TLS, and its load balancer stays private until then."""
 
+import contextlib
+import json
+
 import pages
-from controlplane import wait_for
+from controlplane import Refused, wait_for
 from helm import RELEASES, RESTRICTED, Site, expect
 
 # The values that turn each protection on, and those that turn it off. A token cannot stand beside a policy.
@@ -30,6 +33,56 @@ def variables(site: Site) -> list[str]:
 
 def is_private(site: Site) -> bool:
     return "10.0.0.0/8" in site.service()["spec"].get("loadBalancerSourceRanges", [])
+
+
+def finish_rollout(site: Site) -> None:
+    """No kubelet runs here, so a rollout waits for its first pod. Pods that are deleted return as the new revision."""
+    revision = site.settled(5)["status"]["updateRevision"]
+    for name, pod in site.pods().items():
+        if pod["metadata"]["labels"]["controller-revision-hash"] != revision:
+            with contextlib.suppress(Refused):
+                site.server.delete(f"/api/v1/namespaces/{site.namespace}/pods/{name}")
+    wait_for("the rollout to end", lambda: site.stateful_set()["status"].get("updatedReplicas") == 5)
+
+
+def opens_only_with_required_credentials(site: Site) -> None:
+    """Protection: only credentials that pods require open the load balancers of a new release."""
+    site.make_namespace(RESTRICTED)
+    issuer = f"{BESIDES_THE_TOKEN['auth.oidc'][0]},auth.peerToken.existingSecret=peers"
+    certificates = "tls.client.existingSecret=tls,tls.client.caKey=ca.crt,tls.mgmt.existingSecret=tls,tls.mgmt.caKey=ca.crt"
+    for values, kept_private in {
+        "replicaCount=5": ["client", "mgmt"],
+        "auth.token.value=t": [],
+        "auth.token.existingSecret=t,auth.token.from=environment": [],
+        issuer: [],
+        certificates: ["mgmt"],
+        f"{certificates},tls.client.clientAuth=request": ["client", "mgmt"],
+        "tls.client.existingSecret=tls": ["client", "mgmt"],
+        "auth.peerToken.existingSecret=peers": ["client", "mgmt"],
+        "auth.token.value=t,auth.mode=accept": ["client", "mgmt"],
+        "auth.token.value=t,extraEnv[0].name=HYPERCACHE_AUTH_MODE,extraEnv[0].value=accept": ["client", "mgmt"],
+        f"{issuer},auth.policy.existingSecret=unknown": ["client", "mgmt"],
+    }.items():
+        options = [*BALANCER, "--set", f"service.mgmt.type=LoadBalancer,{values}", "--dry-run=server", "--output=json"]
+        release = json.loads(site.install(*options))
+        named = [it for it in ("client", "mgmt") if f"OF service.{it} ADMITS ONLY PRIVATE" in release["info"]["notes"]]
+        expect(f"private with {values}", (named, release["manifest"].count("10.0.0.0/8")), (kept_private, len(kept_private)))
+
+
+def stays_private_during_a_rollout(site: Site) -> None:
+    """Protection: however often an upgrade is repeated, the load balancer opens only when the last pod has the token."""
+    site.make_namespace(RESTRICTED)
+    site.install(*BALANCER)
+    site.expect_pods(5)
+    for _ in range(2):
+        site.upgrade(*BALANCER, *TOKEN)
+        expect("private beside old pods", is_private(site), True)
+    finish_rollout(site)
+    site.upgrade(*BALANCER, *TOKEN)
+    expect("private after the rollout", is_private(site), False)
+    for size in "3Gi", "4Gi":
+        site.upgrade(*BALANCER, *TOKEN, "--set", f"resources.limits.memory={size}")
+        expect("private in a later rollout", is_private(site), False)
 
 
 def keeps_a_forgotten_token(site: Site) -> None:
@@ -77,6 +130,7 @@ def follows_the_manual(site: Site) -> None:
         seen = []
         for options in accept, require, require, *removal:
             notes = site.upgrade(*options)
+            finish_rollout(site)
             seen.append(("HYPERCACHE_AUTH_TOKEN_FILE" in variables(site), is_private(site), "is not refused" in notes))
         tokens, private, warned = (list(it) for it in zip(*seen, strict=True))
         expect("pods have the token", tokens, [True, True, True, True, False, False])
@@ -98,4 +152,12 @@ def reads_the_policy(site: Site) -> None:
         expect(f"private with {policy!r}", is_private(site), expected)
 
 
-CASES = [keeps_a_forgotten_token, removes_only_what_is_named, finds_pods_without_their_stateful_set, follows_the_manual, reads_the_policy]
+CASES = [
+    opens_only_with_required_credentials,
+    stays_private_during_a_rollout,
+    keeps_a_forgotten_token,
+    removes_only_what_is_named,
+    finds_pods_without_their_stateful_set,
+    follows_the_manual,
+    reads_the_policy,
+]
