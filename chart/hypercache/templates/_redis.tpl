@@ -163,6 +163,15 @@ first pod, an upgrade must be able to undo it. They are listed only when in doub
 {{- fail (printf "extraEnv has %s, which the chart must know about: set %s instead" .name (get $values .name)) -}}
 {{- end -}}
 {{- end -}}
+{{- range $name := list "redis" "memcached" -}}
+{{- $variable := printf "HYPERCACHE_%s_ADDR" (upper $name) -}}
+{{- range $.Values.extraEnv -}}
+{{- /* A listener on the loopback serves a sidecar, and needs no Service. */ -}}
+{{- if and (eq .name $variable) (or .value .valueFrom) (not (regexMatch "^(localhost|127[.][0-9.]+|[[]::1]):" (default "" .value))) -}}
+{{- fail (printf "extraEnv has %s, which would get no port in the Service: set ports.%s instead" $variable $name) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
 {{- if and (or .Values.sentinel.names .Values.sentinel.anonymous .Values.sentinel.localZone) (not .Values.ports.redis) -}}
 {{- fail "sentinel.names, sentinel.anonymous and sentinel.localZone need the port that answers Sentinel: set ports.redis=6379" -}}
 {{- end -}}

@@ -1,5 +1,6 @@
 {{/* Rejects values that would break a guarantee of the cluster. */}}
 {{- define "hypercache.validate" -}}
+{{- include "hypercache.validateNames" . -}}
 {{- include "hypercache.validateRemovals" . -}}
 {{- include "hypercache.validateQos" . -}}
 {{- include "hypercache.validateSnapshots" . -}}
@@ -11,6 +12,17 @@
 {{- include "hypercache.validateServices" . -}}
 {{- include "hypercache.validateAutoscaling" . -}}
 {{- include "hypercache.validateVariables" . -}}
+{{- end }}
+
+{{- define "hypercache.validateNames" -}}
+{{- $advice := list -}}
+{{- range $name, $instead := .Files.Get "files/foreign-values.yaml" | fromYaml -}}
+{{- $path := splitList "." $name -}}
+{{- $parent := $.Values -}}
+{{- range initial $path }}{{ $parent = get $parent . | default dict }}{{ end -}}
+{{- if hasKey $parent (last $path) }}{{ $advice = append $advice (printf "instead of %s, set %s" $name $instead) }}{{ end -}}
+{{- end -}}
+{{- with $advice }}{{ fail (printf "this chart has other names for some values: %s" (join "; " .)) }}{{ end -}}
 {{- end }}
 
 {{- define "hypercache.validateVariables" -}}

@@ -188,6 +188,9 @@ REFUSED = {
     "redisCluster.localZone=true": ["redisCluster.enabled=true"],
     "extraEnv[0].name=HYPERCACHE_PLACEMENT,extraEnv[0].value=slots": ["set redisCluster.enabled"],
     "extraEnv[0].name=HYPERCACHE_REDIS_CLUSTER_ADDR,extraEnv[0].value=:7000": ["set ports.redisCluster"],
+    "extraEnv[0].name=HYPERCACHE_REDIS_ADDR,extraEnv[0].value=:6379": ["no port in the Service", "set ports.redis"],
+    "extraEnv[0].name=HYPERCACHE_MEMCACHED_ADDR,extraEnv[0].valueFrom.configMapKeyRef.key=a": ["set ports.memcached"],
+    "auth.password=x,service.port=6379": ["auth.password, set auth.token.value", "service.port, set service.client.port"],
     "autoscaling.enabled=true,settings.HYPERCACHE_BUSY_POLL=auto": ["BUSY_POLL=auto", "autoscaling.busyMetric"],
     "autoscaling.enabled=true,settings.HYPERCACHE_BUSY_POLL=0.5ms": ["BUSY_POLL=0.5ms", "autoscaling.busyMetric"],
     "autoscaling.enabled=true,extraEnv[0].name=HYPERCACHE_BUSY_POLL,extraEnv[0].value=1ms": ["HYPERCACHE_BUSY_POLL"],
@@ -205,7 +208,8 @@ REFUSED = {
     "extraEnv[0].name=POD_NAMESPACE,extraEnv[0].value=other": ["POD_NAMESPACE", "already sets"],
     # By the schema.
     "allowRemoval={auth}": ["allowRemoval", "one of"],
-    "replicas=5": ["replicas", "not allowed"],
+    "pods=5": ["pods", "not allowed"],
+    "auth.passwords=x": ["passwords", "not allowed"],
     "cluster.replication=3": ["replication", "not allowed"],
     "resources.limit.cpu=2": ["limit", "not allowed"],
     "replicaCount=five": ["replicaCount", "integer"],
@@ -389,6 +393,27 @@ class Chart(unittest.TestCase):
             said = " ".join(str(refusal.exception).split())
             for word in words:
                 self.assertIn(word, said)
+
+    def test_each_value_of_other_charts_is_refused_with_the_name_of_ours(self):
+        def passing(schema, path=()):
+            for pattern in schema.get("patternProperties", {}):
+                yield from (".".join((*path, name)) for name in pattern.strip("^($)").split("|"))
+            for key, inner in schema.get("properties", {}).items():
+                yield from passing(inner, (*path, key))
+
+        foreign = helm.yaml.safe_load((CHART / "files/foreign-values.yaml").read_text())
+        self.assertCountEqual(foreign, passing(readme.schema()))
+        with self.assertRaises(Refused) as refusal:
+            template(["--set", ",".join(f"{name}=s3cret" for name in foreign)])
+        said = " ".join(str(refusal.exception).split())
+        self.assertNotIn("s3cret", said)
+        for name, instead in foreign.items():
+            self.assertIn(f"instead of {name}, set {instead}", said)
+            self.assertIn(tuple(re.match(r"[\w.]+", instead)[0].split(".")), {it[:n] for it in readme.described() for n in (1, 2, 3)})
+
+    def test_a_listener_for_a_sidecar_needs_no_service(self):
+        rendered = template(["--set", "extraEnv[0].name=HYPERCACHE_REDIS_ADDR,extraEnv[0].value=127.0.0.1:6379"])
+        self.assertEqual("127.0.0.1:6379", rendered.variables["HYPERCACHE_REDIS_ADDR"])
 
     def test_the_token_may_be_what_openssl_prints(self):
         secret = self.rendered["an inline token"].one("Secret")
