@@ -59,6 +59,7 @@ fn a_value_with_one_meaning_is_honoured() {
         (r#""value":"aGk/\nPg==\n","encoding":"base64""#, ""),
         (r#""value":"aGk/Pg==""#, r#","value_encoding":"base64""#),
         (r#""value":"hi?>","value_encoding":"utf-8""#, ""),
+        (r#""value":"hi?>","value_encoding":"string""#, ""),
         (
             r#""value":"hi?>","id":7,"version":3,"meta":{"ttl":[1]},"namespace":"0""#,
             r#","request_id":"a","tags":{"env":"test"},"data":{"a":1}"#,
@@ -75,9 +76,8 @@ fn an_empty_value_is_stored() {
     let mut client = node.connect();
     for fields in [
         r#""value":"""#,
-        r#""value":null"#,
         r#""Value":"""#,
-        r#""val":null"#,
+        r#""value":"","value_encoding":"""#,
     ] {
         put(&mut client, fields, "");
         let found = client.get("/v1/cache/k");
@@ -100,6 +100,11 @@ fn a_field_that_cannot_be_honoured_fails_its_item_alone() {
         (r#""val":5"#, "the value"),
         (r#""ttl_ms":600000"#, "missing value"),
         (r#""val":0"#, "missing value"),
+        (r#""value":null"#, "missing value"),
+        (r#""val":null"#, "missing value"),
+        (r#""value":"6869","value_encoding":"hex""#, "or base64"),
+        (r#""value":"6869","valueEncoding":"base32""#, "or base64"),
+        (r#""value":"6869","encoding":"HEX""#, "or base64"),
         (r#""data":"""#, "missing value"),
         (r#""cas":5"#, "a condition"),
         (r#""overwrite":false"#, "a condition"),

@@ -378,7 +378,7 @@ fn what_is_null_in_a_batch_is_absent() {
         let answer = client.post(&format!("/v1/cache/batch/{route}"), empty);
         assert_eq!(answer.json(), json!({"results": [], "node": "test-node"}));
     }
-    let items = r#"{"items":[null,{"key":null,"value":"v"},{"key":"k","value":null,
+    let items = r#"{"items":[null,{"key":null,"value":"v"},{"key":"k","value":"",
         "value_encoding":null,"ttl_ms":null}]}"#;
     let put = client.post("/v1/cache/batch/put", items).json();
     let errors = [0, 1, 2].map(|at| put["results"][at]["error"].clone());

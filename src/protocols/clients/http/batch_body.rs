@@ -52,7 +52,7 @@ impl Listed for Fields<'_> {
 pub(super) struct Fields<'a> {
     key: Option<Text<'a>>,
     value: Option<Text<'a>>,
-    /// Whether a field for the value is `null` or empty. Another spelling may still have the value.
+    /// Whether a field for the value is empty. Another spelling may still have the value.
     has_empty_value: bool,
     value_encoding: Option<Text<'a>>,
     ttl_ms: Option<Whole>,
@@ -76,7 +76,7 @@ impl<'a> Fields<'a> {
         self.key.or_else(other).unwrap_or_default().0
     }
 
-    /// The decoded value. Encodings other than base64 leave the text as it is.
+    /// The decoded value.
     pub(super) fn value(&self) -> Result<Cow<'a, [u8]>, ApiError> {
         let Some(Text(text)) = self.value.or(self.has_empty_value.then(Text::default)) else {
             return Err(ApiError::bad_request(
@@ -85,6 +85,9 @@ impl<'a> Fields<'a> {
         };
         match self.value_encoding {
             Some(Text(encoding)) if is_base64(encoding) => base64(text).map(Cow::Owned),
+            Some(Text(encoding)) if !is_plain_text(encoding) => Err(ApiError::bad_request(
+                "value_encoding must be string or base64",
+            )),
             _ => Ok(Cow::Borrowed(text.as_bytes())),
         }
     }
@@ -191,7 +194,9 @@ impl<'a> Fields<'a> {
         let is_true = value.as_bool() == Some(true);
         match (name, text(value), value) {
             ("value" | "val", Some(text), _) => _ = self.value.get_or_insert(text),
-            ("valueencoding" | "encoding", Some(name), _) if is_base64(name.0) => {
+            ("valueencoding", Some(name), _) => _ = self.value_encoding.get_or_insert(name),
+            // Any other text under this name may be a program's own label, such as `gzip`.
+            ("encoding", Some(name), _) if is_base64(name.0) || *folded(name.0) == *"hex" => {
                 self.value_encoding.get_or_insert(name);
             }
             ("ifabsent" | "ifnotexists" | "nx", ..) if is_true => {
@@ -249,11 +254,7 @@ impl<'a> Fields<'a> {
     fn read<A: MapAccess<'a>>(&mut self, name: &'a str, from: &mut A) -> Result<(), A::Error> {
         match name {
             "key" => read_once(&mut self.key, ("key", "a string"), from),
-            "value" => {
-                read_once(&mut self.value, ("value", "a string"), from)?;
-                self.has_empty_value |= self.value.is_none();
-                Ok(())
-            }
+            "value" => read_once(&mut self.value, ("value", "a string"), from),
             "value_encoding" => read_once(
                 &mut self.value_encoding,
                 ("value_encoding", "a string"),
@@ -284,8 +285,7 @@ impl<'a> Fields<'a> {
     }
 
     fn note(&mut self, name: &'a str, value: Value<'a>) {
-        let is_empty = value == () || value == "";
-        self.has_empty_value |= is_empty && matches!(&*folded(name), "value" | "val");
+        self.has_empty_value |= value == "" && matches!(&*folded(name), "value" | "val");
         // Of all conditions, only this one is given by `false`.
         if !is_zero(&value) || name == "overwrite" && value == false {
             self.others.push((name, value));
@@ -381,6 +381,10 @@ fn is_other_namespace(name: &str, value: &Value<'_>, namespace: &Namespace) -> b
 
 fn is_base64(encoding: &str) -> bool {
     encoding == "base64" || ["base64", "b64", "base64url"].contains(&&*folded(encoding))
+}
+
+fn is_plain_text(encoding: &str) -> bool {
+    ["", "string", "text", "plain", "raw", "utf8", "none"].contains(&&*folded(encoding))
 }
 
 /// Also decodes base64 that is URL-safe, unpadded or wrapped in lines, as other tools write it.

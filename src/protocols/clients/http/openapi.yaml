@@ -1031,7 +1031,7 @@ components:
       properties:
         key: { type: string, examples: [ greeting ] }
         value: { type: string }
-        value_encoding: { type: string, enum: [ string, base64 ], default: string, description: "If base64, the value is decoded; otherwise stored as is." }
+        value_encoding: { type: string, enum: [ string, base64 ], default: string, description: "A string is stored as is, and base64 is decoded. An unknown encoding fails the item." }
         ttl_ms: { type: integer, format: int64, description: TTL in ms; omit or use 0 for no expiry. }
         if_version: { type: integer, format: int64, description: Write only if the key has this version. }
         if_absent: { type: boolean, description: Write only if the key is missing. }
