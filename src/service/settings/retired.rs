@@ -2,7 +2,7 @@
 
 pub(super) struct Retired {
     pub(super) variable: &'static str,
-    /// The value that describes every node.
+    /// The value that describes every node. With a reservation, all values get the warning.
     always: &'static str,
 }
 
@@ -17,7 +17,7 @@ pub(super) const RETIRED: [Retired; 3] = [
     },
     Retired {
         variable: "HYPERCACHE_REFUSE_UNKEPT_LOCKS",
-        always: "true",
+        always: "true, but only for locks of up to a minute",
     },
 ];
 

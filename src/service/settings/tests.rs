@@ -151,16 +151,18 @@ fn a_retired_setting_is_valid_and_warns_of_its_old_value() {
             "refuse",
             "serve",
         ),
-        (
-            "HYPERCACHE_REFUSE_UNKEPT_LOCKS",
-            "--refuse-unkept-locks",
-            "false",
-            "true",
-        ),
     ] {
         assert_eq!(settings(&[], &[(name, kept)]).warnings, [""; 0]);
         assert!(settings(&[], &[(name, old)]).warnings[0].starts_with(name));
         assert!(settings(&[flag, old], &[]).warnings[0].starts_with(flag));
+    }
+}
+
+#[test]
+fn no_value_of_the_retired_setting_for_locks_is_taken_in_silence() {
+    for value in ["true", "false"] {
+        let warnings = settings(&["--refuse-unkept-locks", value], &[]).warnings;
+        assert!(warnings[0].ends_with("only for locks of up to a minute"));
     }
 }
 
@@ -564,6 +566,15 @@ fn durations_take_days_and_words() {
     }
     let ttls = settings(&["--namespace-ttl", "0=7d"], &[]).namespace_ttl;
     assert_eq!(ttls.of(b"key", 0), 7 * 86_400_000);
+}
+
+#[test]
+fn durations_take_the_spellings_of_go() {
+    for (text, ms) in [(".5s", 500), ("1.s", 1000), ("+2s", 2000), ("3000μs", 3)] {
+        let read = settings(&["--idle-timeout", text], &[]).idle_timeout;
+        assert_eq!(read.as_millis(), ms, "{text}");
+    }
+    refusal(&["--idle-timeout=-1s"], &[]);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use super::security::Secret;
 use crate::auth::mistakes::is_file_contents;
 use crate::cluster::membership::{ID_BYTES_MAX, Seed};
 use crate::commands::Consistency;
+use crate::duration::GoDuration;
 use crate::namespace::Namespace;
 use crate::store::{EvictionPolicy, QUOTAS_MAX};
 use crate::tls::ClientAuth;
@@ -350,8 +351,12 @@ pub(super) fn interval(text: &str) -> Option<Duration> {
 
 /// A duration such as `1m30s`, `5min` or `30 seconds`.
 pub(super) fn duration(text: &str, range: RangeInclusive<Duration>) -> Option<Duration> {
-    // In lower case, `5M` is minutes and not months.
-    let duration = humantime::parse_duration(&text.to_ascii_lowercase()).ok()?;
+    // Only Go's grammar has `.5s`, `1.s`, `+1s` and `1μs`.
+    let duration = match GoDuration::parse(text) {
+        Ok(parsed) => Duration::from_nanos(u64::try_from(parsed.as_nanos()).ok()?),
+        // In lower case, `5M` is minutes and not months.
+        Err(_) => humantime::parse_duration(&text.to_ascii_lowercase()).ok()?,
+    };
     range.contains(&duration).then_some(duration)
 }
 
