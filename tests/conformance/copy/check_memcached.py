@@ -4,7 +4,9 @@ import base64
 import json
 import os
 import signal
+import socket
 import subprocess
+import threading
 from pathlib import Path
 
 from common import NODE, Check, url
@@ -48,7 +50,7 @@ class FromMemcached(Check):
 
     def server(self, *options):
         # Without -u it refuses to run as root. Other users stay who they are.
-        process = self.enterContext(running(["memcached", "-u", "root", "-t", "1", "-l", self.theirs, "-p", str(MEMCACHED), *options]))
+        process = self.enterContext(running([os.environ["MEMCACHED"], "-u", "root", "-t", "1", "-l", self.theirs, "-p", str(MEMCACHED), *options]))
         until("memcached listens", lambda: listens(self.theirs))
         return process
 
@@ -78,6 +80,30 @@ class FromMemcached(Check):
         summary = self.copy(self.source, url(self.nodes))
         self.assertEqual((summary["copied"], summary["skipped"]), (1, {"expired": 1}))
         self.assertEqual(ask_memcached(self.ours, "mg old v\r\nmg missing v"), ["VA 1 X", "v", "EN"])
+
+    def test_the_next_reader_of_a_stale_value_is_still_told_to_recompute_it(self):
+        self.server()
+        keys = [b"page", b"a b", b"taken"]
+        store(self.theirs, [(key, b"old", 0, 600) for key in keys])
+        ask_memcached(self.theirs, "".join(f"md {named(key).decode()} I\r\n" for key in keys) + "mg taken")
+        self.assertEqual(self.copy(self.source, url(self.nodes))["copied"], 3)
+        replies = ask_memcached(self.theirs, "\r\n".join(f"mg {named(key).decode()}" for key in keys))
+        self.assertEqual(replies, ["HD X W", "HD X W", "HD Z X"])
+
+    def test_the_copy_waits_while_the_hash_table_grows(self):
+        """A real table has grown within moments, so a model gives memcached's replies, with and without the OK of 1.6.43."""
+        locked = b"ERROR locked try again later\r\n"
+        replies = [b"EN\r\n", locked, b"OK\r\n" + locked, b"OK\r\nkey=k exp=-1 size=60\nEND\r\n", b"VA 1 f0 t-1 c1\r\nv\r\n"]
+
+        def serve():
+            with listener.accept()[0] as client, client.makefile("rb") as requests:
+                for reply in replies:
+                    requests.readline()
+                    client.sendall(reply)
+
+        listener = self.enterContext(socket.create_server((self.theirs.split(":")[0], MEMCACHED)))
+        threading.Thread(target=serve, daemon=True).start()
+        self.assertEqual(self.copy(self.source, url(self.nodes))["copied"], 1)
 
     def test_what_cannot_be_carried_is_named(self):
         self.server("-I", "8m")
