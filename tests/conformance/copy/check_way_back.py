@@ -90,6 +90,17 @@ class ToRedis(WithRedis):
         self.assertIn('Dropped the attribute "flags" of 1 key, such as pickled', text)
         self.assertEqual(self.back("-n", "0", to=f"{self.there}/1", exits=1)["skipped"], {"refused": 2})
 
+    def test_only_a_keep_that_a_client_has_asked_for_is_a_loss(self):
+        self.server()
+        script = "redis.call('GET', KEYS[1]) redis.call('SET', KEYS[1], 'v', 'EX', 600)"
+        self.node.pipeline([("SET", "lock", "v", "NX", "EX", 600), ("SETNX", "once", "v"), ("SET", "lock", "w", "XX", "EX", 600)])
+        self.node("EVAL", script, 1, "scripted")
+        self.node.pipeline([("MULTI",), ("INCR", "count"), ("EXPIRE", "count", 600), ("HSET", "hash", "a", 1), ("EXPIRE", "hash", 600), ("EXEC",)])
+        summary = self.back()
+        self.assertEqual((summary["copied"], summary["dropped"]), (5, {}))
+        self.ours.ask("PUT", path(b"settings") + "?keep=true", b"v")
+        self.assertEqual(self.back(exits=1)["dropped"], {"keep": 1})
+
     def test_a_value_does_not_outlive_its_freshness(self):
         redis = self.server()
         self.ours.ask("PUT", path(b"fresh") + "?ttl=10m&stale=1h", b"v")

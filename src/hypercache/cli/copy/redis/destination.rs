@@ -21,6 +21,7 @@ use crate::cli::failure::Failure;
 use crate::clients::collections::{self, Collection, Editor, Entry, Kind};
 use crate::clients::keyspace::record::{self, STRING};
 use crate::clients::redis::dump_of;
+use crate::commands::change::LOCK_BYTES_MAX;
 use crate::runtime::wall_time;
 use crate::slot::{SLOT_COUNT, slot_of};
 use crate::store::Attributes;
@@ -184,12 +185,15 @@ impl Write {
 /// What an item has that Redis cannot store.
 fn attribute_names(item: &Item) -> Vec<&'static str> {
     let attributes = Attributes::of(&item.attributes);
+    // A node keeps by itself what looks like a lock. Redis never did that for its clients, so they lose nothing.
+    let is_like_a_lock =
+        item.kind != STRING || item.expires_at.is_some() && item.value.len() <= LOCK_BYTES_MAX;
     let all = [
         ("flags", attributes.client_flags() != 0),
         ("content-type", attributes.content_type().is_some()),
         ("content-encoding", attributes.content_encoding().is_some()),
         ("tags", attributes.tags().next().is_some()),
-        ("keep", attributes.is_kept()),
+        ("keep", attributes.is_kept() && !is_like_a_lock),
     ];
     Vec::from_iter(
         all.into_iter()
