@@ -108,6 +108,17 @@ class ToRedis(WithRedis):
         self.assertEqual(self.back()["skipped"], {"expired": 1})
         self.assertIn(int(redis("TTL", "fresh")), range(400, 601))
 
+    def test_a_value_that_is_too_large_is_named_and_the_rest_arrives(self):
+        redis = self.server()
+        self.fill(self.node, 300)
+        self.node.pipeline([("SET", "fits", "v" * 1_010_000), ("SET", "large", "v" * 3_000_000), ("RPUSH", "long", *["v" * 100_000] * 20)])
+        for limit in "proto-max-bulk-len", "client-query-buffer-limit":
+            redis.pipeline([("FLUSHALL",), ("CONFIG", "SET", limit, "1mb")])
+            summary = self.back(exits=1)
+            self.assertEqual((summary["copied"], redis("DBSIZE")), (301, b"301"))
+            self.assertEqual({it["key"] for it in summary["examples"] if limit in it["detail"]}, {"large", "long"})
+            redis("CONFIG", "SET", limit, "512mb")
+
     def test_a_full_destination_fails_the_copy_whether_or_not_it_evicts(self):
         redis = self.server("--maxmemory", "4mb")
         self.node.pipeline([("SET", number, "v" * 10_000) for number in range(1000)])

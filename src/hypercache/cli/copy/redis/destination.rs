@@ -10,6 +10,7 @@ use redis::{Cmd, IntoConnectionInfo, Value};
 
 use super::connection::{Address, Dialer, error_text};
 use super::members::Members;
+use super::session::LARGE_BYTES;
 use super::values::Route;
 use super::{command, database_in, says, slots};
 use crate::cli::access::{self, Access};
@@ -94,6 +95,13 @@ impl Destination {
                 Err((reason, why)) => report.skip(&item.namespace, &item.key, reason, &why)?,
             }
         }
+        for large in Vec::from_iter(writes.extract_if(.., |it| it.bytes() >= LARGE_BYTES)) {
+            self.write(vec![large], report)?;
+        }
+        self.write(writes, report)
+    }
+
+    fn write(&self, writes: Vec<Write>, report: &Report) -> Result<(), Failure> {
         let keys = Vec::from_iter(writes.iter().map(|it| (it.database, &*it.item.key)));
         let replies =
             (self.servers()).ask(&keys, |index| writes[index].command(self.overwrites))?;
@@ -164,6 +172,10 @@ impl Destination {
 }
 
 impl Write {
+    fn bytes(&self) -> usize {
+        self.dump.as_ref().map_or(self.item.value.len(), Vec::len)
+    }
+
     fn command(&self, overwrites: bool) -> Cmd {
         let item = &self.item;
         // Relative, because the clocks may differ.
@@ -219,6 +231,10 @@ fn outcome(address: &Address, reply: &Value) -> Result<Option<Skip>, Failure> {
         // The reply to an unknown command quotes the value.
         _ if says(reply, "unknown command") || says(reply, "'restore'") => {
             let why = "a collection needs RESTORE, which Redis does not let this user run";
+            Ok(Some((Reason::Refused, why.into())))
+        }
+        _ if says(reply, "invalid bulk length") => {
+            let why = "Redis takes no value of this size; raise its proto-max-bulk-len and client-query-buffer-limit, or --timeout";
             Ok(Some((Reason::Refused, why.into())))
         }
         "ERR" | "NOPERM" | "MOVED" | "ASK" => Ok(Some((Reason::Refused, error_text(error)))),

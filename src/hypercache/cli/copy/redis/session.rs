@@ -1,6 +1,6 @@
 //! Talks to one Redis server, across closed connections.
 
-use redis::{Cmd, InfoDict, Value};
+use redis::{Arg, Cmd, InfoDict, Value};
 
 use super::connection::{Address, Connection, Dialer, is_transient};
 use super::{command, says, text};
@@ -8,6 +8,15 @@ use crate::cli::failure::Failure;
 use crate::cli::retry::retrying;
 use crate::clock::UnixMs;
 use crate::runtime::wall_time;
+
+/// Redis may close the connection on an argument of this size, because its limits can be set to a mebibyte.
+pub const LARGE_BYTES: usize = 1_000_000;
+
+/// So many connections break on a large argument before its size counts as the cause.
+const BREAKS_MAX: usize = 3;
+
+/// Stands for the reply that Redis sends before it closes, and which the close can overtake.
+const TOO_LARGE: &[u8] = b"-ERR Protocol error: invalid bulk length\r\n";
 
 /// What a server tells about itself, and what it lets this user do.
 pub struct Greeting {
@@ -166,19 +175,31 @@ impl Session {
         self.exchange_anew(dialer, || commands)
     }
 
-    /// Like [`Session::exchange`], with commands that are made for each attempt.
+    /// Like [`Session::exchange`], with commands that are made for each attempt. A command with an argument of
+    /// [`LARGE_BYTES`] must go alone: if the server takes new connections and never that argument, all get an error.
     pub fn exchange_anew<C: AsRef<[Cmd]>>(
         &mut self,
         dialer: &Dialer,
         commands: impl Fn() -> C,
     ) -> Result<Vec<Value>, Failure> {
+        let mut breaks = 0;
         retrying(|| {
             let mut connection = match self.connection.take() {
                 Some(connection) => connection,
                 None => self.reconnect(dialer)?,
             };
             self.asked_at = wall_time();
-            let replies = connection.exchange(commands().as_ref())?;
+            let made = commands();
+            let replies = match connection.exchange(made.as_ref()) {
+                Err(failure @ Failure::Unavailable(_)) if made.as_ref().iter().any(is_large) => {
+                    breaks += 1;
+                    return match redis::parse_redis_value(TOO_LARGE) {
+                        Ok(reply) if breaks >= BREAKS_MAX => Ok(vec![reply; made.as_ref().len()]),
+                        _ => Err(failure),
+                    };
+                }
+                replies => replies?,
+            };
             self.connection = Some(connection);
             let is_busy =
                 |reply: &&Value| matches!(reply, Value::ServerError(error) if is_transient(error));
@@ -210,4 +231,9 @@ impl Session {
         self.greeting = greeting;
         Ok(connection)
     }
+}
+
+fn is_large(command: &Cmd) -> bool {
+    let mut arguments = command.args_iter();
+    arguments.any(|it| matches!(it, Arg::Simple(bytes) if bytes.len() >= LARGE_BYTES))
 }
