@@ -2,14 +2,17 @@
 
 import json
 import os
+import re
 import subprocess
 from pathlib import Path
 
 from common import path, url
 from nodes import MEMCACHED, REDIS, until
+from pages import ROOT
 from protocols import ask_memcached
 from servers import PORT, TLS_PORT, Redis, WithRedis, begin_migration, slot_of
 
+RIGHTS = re.search(r"Give the user `(\+set .*?)`", (ROOT / "docs/reference/command-line.md").read_text())[1].split()
 MANY = [f"member {number}" for number in range(3000)]
 WRITES = [
     ("SET", b"\xff\x00/", b"\r\n\x00"),
@@ -156,8 +159,7 @@ class ToRedis(WithRedis):
         self.assertEqual((summary["copied"], summary["skipped"]), (1, {"refused": 1}))
         self.assertIn("RESTORE", summary["examples"][0]["detail"])
         self.back(to=self.user([redis], "+@read"), exits=4)
-        rights = "+set +restore +exists +@connection +info +cluster|slots +cluster|nodes"
-        summary = self.back("--overwrite", to=self.user([redis], *rights.split()))
+        summary = self.back("--overwrite", to=self.user([redis], *RIGHTS))
         self.assertEqual((summary["copied"], summary["warnings"]), (2, []))
 
     def test_a_cluster_gets_each_key_where_its_slot_is_even_in_a_migration(self):
@@ -168,7 +170,7 @@ class ToRedis(WithRedis):
         begin_migration(*servers, moving[:1])
         self.fill(self.node, 300)
         self.node.pipeline([("HSET", key, "field", 1) for key in moving] + [("EXPIRE", moving[2], 3600), ("SELECT", 1), ("SET", "k", "v")])
-        summary = self.back(to=f"redis://{servers[1].host}:{PORT}", exits=1)
+        summary = self.back(to=self.user(servers, *RIGHTS).replace(servers[0].host, servers[1].host), exits=1)
         self.assertEqual((summary["copied"], summary["skipped"]), (301, {"exists": 2, "refused": 1}))
         for number in range(300):
             self.assertEqual(servers[slot_of(servers[0], f"key:{number}") // 8192]("GET", f"key:{number}"), b"%d" % number)

@@ -90,7 +90,7 @@ pub fn find(
                     ("NOPERM", _) => {
                         return Err(Failure::Denied(format!(
                             "Redis at {owner} does not tell this user where the keys of slot {slot} are; \
-                             allow +cluster|slots and +cluster|nodes, and let migrations finish"
+                             allow +cluster|slots, +cluster|nodes and +type"
                         )));
                     }
                     _ => return Err(owner.unexpected(&reply)),
