@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`connection`] | the socket and the login |
 //! | [`session`], [`members`] | what each server allows; new connections after closed ones |
-//! | [`databases`], [`slots`] | where keys are |
+//! | [`sentinel`], [`databases`], [`slots`] | where keys are |
 //! | [`values`], [`collections`] | from keys to items |
 //! | [`destination`] | the other way: writes items |
 
@@ -13,6 +13,7 @@ mod connection;
 mod databases;
 mod destination;
 mod members;
+mod sentinel;
 mod session;
 mod slots;
 mod values;
@@ -64,7 +65,7 @@ impl Source {
         let passwords = access::source_passwords(options)?;
         let dialer = Dialer::new(&parsed, &access.with_source_tls(options)?, passwords)?;
         Ok(Self {
-            members: Members::open(dialer)?,
+            members: Members::open(dialer, url)?,
             named,
             total: 0,
             listed: 0,

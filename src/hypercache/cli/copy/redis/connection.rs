@@ -93,6 +93,9 @@ pub struct Dialer {
     user: Option<String>,
     /// Tried in this order.
     passwords: Vec<Vec<u8>>,
+    /// Those of the options. The primary behind a Sentinel gets them, even if the Sentinel's URL has its own.
+    given_passwords: Vec<Vec<u8>>,
+    is_behind_sentinel: bool,
     tls: Option<Tls>,
     timeout: Duration,
 }
@@ -131,10 +134,22 @@ impl Dialer {
             },
             host_names: BTreeMap::new(),
             user: login.username().map(str::to_owned),
-            passwords: login.password().map_or(passwords, |own| vec![own.into()]),
+            passwords: (login.password()).map_or_else(|| passwords.clone(), |own| vec![own.into()]),
+            given_passwords: passwords,
+            is_behind_sentinel: false,
             tls: tls.transpose()?,
             timeout: access.timeout,
         })
+    }
+
+    /// Replaces the seed, which is a Sentinel, with its primary.
+    pub fn turn_to(&mut self, primary: Address) {
+        let sentinel = std::mem::replace(&mut self.seed, primary.clone());
+        self.host_names.insert(primary, sentinel.host);
+        if !self.given_passwords.is_empty() {
+            self.passwords = self.given_passwords.clone();
+        }
+        self.is_behind_sentinel = true;
     }
 
     pub fn connect(&self, address: &Address) -> Result<Connection, Failure> {
@@ -164,7 +179,17 @@ impl Dialer {
                 )),
             });
         }
-        refusal.map_or(Ok(connection), Err)
+        match refusal {
+            Some(refusal) if !self.does_without_login(&mut connection) => Err(refusal),
+            _ => Ok(connection),
+        }
+    }
+
+    /// Often only one of a Sentinel and its primary has a password.
+    fn does_without_login(&self, connection: &mut Connection) -> bool {
+        let reply = connection.ask(&command("INFO server"));
+        let info = reply.as_ref().ok().and_then(super::text);
+        info.is_some_and(|it| self.is_behind_sentinel || it.contains("_mode:sentinel"))
     }
 
     fn stream(&self, address: &Address) -> io::Result<Box<dyn Stream>> {

@@ -69,7 +69,7 @@ impl Destination {
             options.destination_token_file.as_deref(),
             options.destination_token.as_deref(),
         )?;
-        let members = Members::open(Dialer::new(&parsed, access, passwords)?)?;
+        let members = Members::open(Dialer::new(&parsed, access, passwords)?, url)?;
         Ok(Self {
             servers: Servers::find(members)?.into(),
             only: database_in(url, database),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use super::connection::{Address, Dialer};
+use super::sentinel;
 use super::session::Session;
 use crate::cli::failure::Failure;
 
@@ -13,9 +14,19 @@ pub struct Members {
 }
 
 impl Members {
-    /// Fails at once if the server of the URL is unreachable.
-    pub fn open(dialer: Dialer) -> Result<Self, Failure> {
-        let seed = Session::open(&dialer, &dialer.seed)?;
+    /// Fails at once if the server of the URL is unreachable. If that is a Sentinel, its primary takes its place.
+    pub fn open(mut dialer: Dialer, url: &str) -> Result<Self, Failure> {
+        let mut seed = Session::open(&dialer, &dialer.seed)?;
+        if seed.greeting.is_sentinel() {
+            let primary = sentinel::primary(&mut seed, &dialer, sentinel::name_in(url))?;
+            dialer.turn_to(primary);
+            seed = Session::open(&dialer, &dialer.seed).map_err(|failure| match failure {
+                Failure::Unavailable(why) => Failure::Failed(format!(
+                    "{why}; the primary must answer at the address that the Sentinel announces"
+                )),
+                failure => failure,
+            })?;
+        }
         Ok(Self {
             sessions: [(dialer.seed.clone(), seed)].into(),
             dialer,

@@ -81,6 +81,12 @@ impl Greeting {
         text(self.hello_value(name)?)
     }
 
+    /// Valkey has renamed the field of INFO.
+    pub fn is_sentinel(&self) -> bool {
+        let by_info = self.info("redis_mode").or_else(|| self.info("server_mode"));
+        by_info.as_deref().or(self.hello("mode")) == Some("sentinel")
+    }
+
     /// `None` if the server does not tell.
     pub fn is_cluster(&self) -> Option<bool> {
         let by_info = self.info("cluster_enabled").map(|flag| flag == "1");
