@@ -41,6 +41,17 @@ class FromRedis(WithRedis):
         ]:
             self.assertEqual(self.copy(source, "/dev/null", *options)["copied"], copied)
 
+    def test_a_password_that_would_end_the_host_is_refused_with_its_encoding(self):
+        self.server("--requirepass", "12/#?sesame")
+        self.copy(self.source.replace("//", "//:12%2F%23%3Fsesame@"), "/dev/null")
+        for scheme in "redis", "memcached":
+            for sign in "/#?":
+                place = f"{scheme}://{self.network}.1:12{sign}sesame@{self.network}.1"
+                for ends in (place, "/dev/null"), (url(self.nodes), place):
+                    error = self.copy(*ends, exits=2)["error"]
+                    self.assertIn("%2F, %23 and %3F", error)
+                    self.assertNotIn("sesame", error)
+
     def test_what_a_node_cannot_store_is_reported_key_by_key(self):
         redis = self.server()
         redis("RPUSH", "huge list", *[b"v" * (1 << 20)] * 17)

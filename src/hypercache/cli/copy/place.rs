@@ -21,13 +21,20 @@ impl Place {
     pub fn of(argument: &OsStr) -> Result<Self, Failure> {
         let text = argument.to_string_lossy();
         if let Some((scheme, rest)) = text.split_once("://") {
+            let login = rest.rsplit_once('@').map_or("", |(login, _)| login);
             return match scheme.to_ascii_lowercase().as_str() {
                 "http" | "https" => Ok(Self::Server(Some(text.into()))),
+                "file" => Ok(Self::File(rest.into())),
+                // These end the host, so a part of the password would be dialled or shown.
+                _ if login.contains(['/', '#', '?']) => Err(Failure::Usage(
+                    "the URL's user or password has a /, # or ?: write these as %2F, %23 and %3F, \
+                     or give the password with --source-token or --destination-token"
+                        .into(),
+                )),
                 "redis" | "valkey" => Ok(Self::Redis(format!("redis://{rest}"))),
                 "rediss" | "valkeys" => Ok(Self::Redis(format!("rediss://{rest}"))),
                 "memcached" | "memcache" => Ok(Self::Memcached(format!("memcached://{rest}"))),
                 "memcacheds" => Ok(Self::Memcached(format!("memcacheds://{rest}"))),
-                "file" => Ok(Self::File(rest.into())),
                 _ => Err(Failure::Usage(format!(
                     "{scheme}://: expected http(s)://, redis(s)://, memcached(s):// or the path of a file"
                 ))),
