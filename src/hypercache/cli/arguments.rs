@@ -208,6 +208,10 @@ pub struct Copy {
     /// Copy only this namespace or Redis database; can be repeated [default: all]
     #[arg(short, long = "namespace", value_name = "NAMESPACE", value_parser = namespace)]
     pub namespaces: Vec<Namespace>,
+    /// Store the keys in this namespace or Redis database; the source must be a single one [default:
+    /// the database in the destination's URL, or the source's own]
+    #[arg(long, value_name = "NAMESPACE", value_parser = namespace)]
+    pub destination_namespace: Option<Namespace>,
     /// Replace keys that exist at the destination, or an existing file
     #[arg(long)]
     pub overwrite: bool,

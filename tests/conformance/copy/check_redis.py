@@ -41,6 +41,15 @@ class FromRedis(WithRedis):
         ]:
             self.assertEqual(self.copy(source, "/dev/null", *options)["copied"], copied)
 
+    def test_one_database_is_copied_to_another_number(self):
+        redis = self.server("--databases", "32")
+        redis.pipeline([("SET", "key:0", "other"), ("SELECT", 20)])
+        self.fill(redis, 3)
+        summary = self.copy(f"{self.source}/20", url(self.nodes), "--destination-namespace", "2")
+        self.assertEqual((summary["copied"], summary["warnings"], self.ours.get(b"key:0", "20")), (3, [], None))
+        self.assert_arrived(3, namespace="2")
+        self.assertIn("a single source", self.copy(self.source, url(self.nodes), "--destination-namespace", "2", exits=2)["error"])
+
     def test_a_password_that_would_end_the_host_is_refused_with_its_encoding(self):
         self.server("--requirepass", "12/#?sesame")
         self.copy(self.source.replace("//", "//:12%2F%23%3Fsesame@"), "/dev/null")

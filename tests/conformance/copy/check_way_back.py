@@ -91,7 +91,22 @@ class ToRedis(WithRedis):
         self.assertEqual(redis("MGET", "page", "pickled", "shop", "7"), [b"<p>", b"v", None, None])
         text = self.hypercache("copy", url(self.nodes), self.there, "--overwrite", "-n", "0", exits=1)
         self.assertIn('Dropped the attribute "flags" of 1 key, such as pickled', text)
-        self.assertEqual(self.back("-n", "0", to=f"{self.there}/1", exits=1)["skipped"], {"refused": 2})
+        self.assertEqual(self.back(to=f"{self.there}/1", exits=1)["skipped"], {"refused": 4})
+
+    def test_a_single_namespace_goes_to_the_database_of_the_url(self):
+        redis = self.server()
+        for namespace in "0", "shop":
+            self.ours.ask("PUT", path(b"k", namespace), namespace.encode())
+        self.back("-n", "0", to=f"{self.there}/3")
+        self.back("-n", "shop", "--destination-namespace", "4")
+        self.assertEqual(redis.pipeline([("DBSIZE",), ("SELECT", 3), ("GET", "k"), ("SELECT", 4), ("GET", "k")])[::2], [b"0", b"0", b"shop"])
+        self.assertIn("differs", self.back("-n", "0", "--destination-namespace", "4", to=f"{self.there}/3", exits=2)["error"])
+
+    def test_tags_cannot_move_to_another_namespace(self):
+        self.ours.ask("PUT", path(b"plain"), b"v")
+        self.ours.ask("PUT", path(b"page"), b"v", {"X-Cache-Tags": "news"})
+        summary = self.back("-n", "0", "--destination-namespace", "shop", to=url(self.nodes), exits=1)
+        self.assertEqual((summary["skipped"], self.ours.get(b"plain", "shop"), self.ours.get(b"page", "shop")), ({"refused": 1}, b"v", None))
 
     def test_only_a_keep_that_a_client_has_asked_for_is_a_loss(self):
         self.server()

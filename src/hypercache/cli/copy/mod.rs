@@ -52,7 +52,9 @@ use super::server::{Api, Server};
 use super::{go_server, output, retry};
 use crate::clients::keyspace::record::Record;
 use crate::clock::UnixMs;
+use crate::namespace::Namespace;
 use crate::runtime::wall_time;
+use crate::store::Attributes;
 use feed::{Batch, Feed};
 use fetch::Exporter;
 use go_peers::PeerReader;
@@ -86,6 +88,13 @@ enum Fetcher<'a> {
     GoServer(PeerReader<'a>),
 }
 
+/// Where the items go.
+struct Sink {
+    destination: Destination,
+    /// The one for all items. Otherwise each stays in its own.
+    namespace: Option<Namespace>,
+}
+
 enum Destination {
     Server(store::Destination),
     Redis(Box<redis::Destination>),
@@ -105,8 +114,8 @@ pub fn run(options: &Copy, json: bool) -> Result<Answer, Failure> {
             print(&json!({"complete": false, "error": failure.to_string()}).to_string());
         }
     };
-    let (source, destination, report) = to.and_then(|to| open(options, to)).inspect_err(refuse)?;
-    let copied = copy(options, source, destination, &report);
+    let (source, sink, report) = to.and_then(|to| open(options, to)).inspect_err(refuse)?;
+    let copied = copy(options, source, sink, &report);
     let summary = report.finish(copied.as_ref().err());
     print(&if json {
         summary.json().to_string()
@@ -118,12 +127,13 @@ pub fn run(options: &Copy, json: bool) -> Result<Answer, Failure> {
 }
 
 /// Checks both ends before anything is written.
-fn open(options: &Copy, to: Place) -> Result<(Source, Destination, Report), Failure> {
+fn open(options: &Copy, to: Place) -> Result<(Source, Sink, Report), Failure> {
     let from = Place::of(&options.source)?;
     overlap::check(&from, &to, options)?;
     let warning = to.may_mean_a_host(&from);
     let access = Access::of(&options.connection)?;
     let source = open_source(from, options, access.clone())?;
+    let namespace = namespace_for_all(options, &source, &to)?;
     retry::catch_signals()
         .map_err(|error| Failure::Failed(format!("cannot handle signals: {error}")))?;
     let destination = match to {
@@ -148,7 +158,37 @@ fn open(options: &Copy, to: Place) -> Result<(Source, Destination, Report), Fail
     if let Some(warning) = warning {
         report.warn(&warning);
     }
-    Ok((source, destination, report))
+    let sink = Sink {
+        destination,
+        namespace,
+    };
+    Ok((source, sink, report))
+}
+
+/// Keys of several namespaces could replace each other in one, so only a single one can move.
+fn namespace_for_all(
+    options: &Copy,
+    source: &Source,
+    to: &Place,
+) -> Result<Option<Namespace>, Failure> {
+    let is_single = match source {
+        Source::Redis(redis) => redis.is_one_database(),
+        Source::Memcached(_) | Source::GoServer(_) => true,
+        Source::Node(_) | Source::File(_) => options.namespaces.len() == 1,
+    };
+    let in_url = match to {
+        Place::Redis(url) => redis::database_in(url).map(Namespace::of_database),
+        _ => None,
+    };
+    match (options.destination_namespace, in_url) {
+        (Some(_), _) if !is_single => Err(Failure::Usage(
+            "--destination-namespace needs a single source: name one with --namespace".into(),
+        )),
+        (Some(named), Some(in_url)) if named != in_url => Err(Failure::Usage(
+            "--destination-namespace differs from the database in the destination's URL".into(),
+        )),
+        (named, _) => Ok(named.or(in_url).filter(|_| is_single)),
+    }
 }
 
 fn open_source(place: Place, options: &Copy, access: Access) -> Result<Source, Failure> {
@@ -177,12 +217,7 @@ fn open_source(place: Place, options: &Copy, access: Access) -> Result<Source, F
     })
 }
 
-fn copy(
-    options: &Copy,
-    source: Source,
-    destination: Destination,
-    report: &Report,
-) -> Result<(), Failure> {
+fn copy(options: &Copy, source: Source, sink: Sink, report: &Report) -> Result<(), Failure> {
     let consistency = &options.source_connection.source_consistency;
     let consistency = consistency.to_ascii_uppercase();
     let mut filter = Filter::new(options.namespaces.clone(), options.pattern.as_bytes());
@@ -195,11 +230,9 @@ fn copy(
         thread::scope(|scope| {
             for _ in 0..WORKERS {
                 let (batches, fetcher) = (batches.clone(), fetcher.clone());
-                let (destination, first_failure) = (&destination, &first_failure);
+                let (sink, first_failure) = (&sink, &first_failure);
                 scope.spawn(move || {
-                    if let Err(failure) =
-                        work(&batches, fetcher, destination, report, first_failure)
-                    {
+                    if let Err(failure) = work(&batches, fetcher, sink, report, first_failure) {
                         let _ = first_failure.set(failure);
                     }
                 });
@@ -235,11 +268,14 @@ fn copy(
                 let _ = first_failure.set(failure);
             }
         }
-        Source::Redis(mut redis) => run(None, &mut |feed| redis.read(&filter, feed)),
+        Source::Redis(mut redis) => {
+            redis.keeps_numbers = sink.namespace.is_none();
+            run(None, &mut |feed| redis.read(&filter, feed));
+        }
         Source::Memcached(mut memcached) => run(None, &mut |feed| memcached.read(&filter, feed)),
         Source::File(mut file) => run(None, &mut |feed| file.read(&filter, feed)),
     }
-    match (first_failure.into_inner(), destination) {
+    match (first_failure.into_inner(), sink.destination) {
         (Some(Failure::Emptied(why)), Destination::File(file)) => {
             let file = file.into_inner().unwrap_or_else(PoisonError::into_inner);
             let name = file.finish_incomplete()?;
@@ -261,11 +297,11 @@ fn copy(
 fn work(
     batches: &Receiver<Batch>,
     mut fetcher: Option<Fetcher<'_>>,
-    destination: &Destination,
+    sink: &Sink,
     report: &Report,
     first_failure: &OnceLock<Failure>,
 ) -> Result<(), Failure> {
-    let write = |items| write(items, destination, report);
+    let write = |items| write(items, sink, report);
     for batch in batches.iter().take_while(|_| first_failure.get().is_none()) {
         retry::check_interrupt()?;
         match (batch, &mut fetcher) {
@@ -278,9 +314,21 @@ fn work(
     Ok(())
 }
 
-fn write(items: Vec<Item>, destination: &Destination, report: &Report) -> Result<(), Failure> {
-    let items = unexpired(items, wall_time(), report)?;
-    match destination {
+fn write(items: Vec<Item>, sink: &Sink, report: &Report) -> Result<(), Failure> {
+    let mut items = unexpired(items, wall_time(), report)?;
+    if let Some(namespace) = sink.namespace {
+        // A tag is stored as a hash of its text and its namespace. Redis drops tags anyway.
+        let keeps_tags = !matches!(sink.destination, Destination::Redis(_));
+        let has_tags = |it: &Item| Attributes::of(&it.attributes).tags().next().is_some();
+        for item in items.extract_if(.., |it| {
+            keeps_tags && it.namespace != namespace && has_tags(it)
+        }) {
+            let why = "its tags would not invalidate it in another namespace";
+            report.skip(&item.namespace, &item.key, Reason::Refused, why)?;
+        }
+        items.iter_mut().for_each(|it| it.namespace = namespace);
+    }
+    match &sink.destination {
         Destination::Server(server) => server.store(items, report),
         Destination::Redis(redis) => redis.store(items, report),
         Destination::File(file) => {

@@ -45,6 +45,8 @@ pub struct Source {
     members: Members,
     /// The databases that the user named; empty for all.
     named: Vec<u32>,
+    /// Whether each database becomes the namespace of its number.
+    pub keeps_numbers: bool,
     /// For the progress: how many keys the servers have, and how many of them have been listed.
     total: u64,
     listed: u64,
@@ -60,16 +62,21 @@ impl Source {
         let expected = "expected a URL such as redis://user:password@host:6379/0";
         let invalid = || Failure::Usage(format!("the Redis source is malformed: {expected}"));
         let parsed = url.into_connection_info().map_err(|_| invalid())?;
-        let database = u32::try_from(parsed.redis_settings().db()).map_err(|_| invalid())?;
-        let named = named_databases(database_in(url, database), namespaces)?;
+        u32::try_from(parsed.redis_settings().db()).map_err(|_| invalid())?;
+        let named = named_databases(database_in(url), namespaces)?;
         let passwords = access::source_passwords(options)?;
         let dialer = Dialer::new(&parsed, &access.with_source_tls(options)?, passwords)?;
         Ok(Self {
             members: Members::open(dialer, url)?,
             named,
+            keeps_numbers: true,
             total: 0,
             listed: 0,
         })
+    }
+
+    pub fn is_one_database(&self) -> bool {
+        self.named.len() == 1
     }
 
     pub fn read(&mut self, filter: &Filter, feed: &mut Feed<'_>) -> Result<(), Failure> {
@@ -152,7 +159,7 @@ impl Source {
         };
         for database in databases {
             let has_keys = self.read_database(route, database, is_wanted, filter, feed)?;
-            if has_keys && database >= REDIS_DATABASES {
+            if has_keys && self.keeps_numbers && database >= REDIS_DATABASES {
                 let text = format!(
                     "database {database} became namespace {database}, which only HTTP clients can \
                      reach: SELECT takes 0 to {}",
@@ -160,7 +167,7 @@ impl Source {
                 );
                 match filter.namespaces.is_empty() {
                     true => feed.report.doubt(&format!(
-                        "{text}; MOVE its keys to a lower database first, or accept this with --namespace {database}"
+                        "{text}; copy it with --namespace {database}, and give a lower one as --destination-namespace"
                     )),
                     false => feed.report.warn(&text),
                 }
@@ -219,10 +226,10 @@ impl Source {
     }
 }
 
-/// `database`, unless it is only the default of a URL that names none.
-fn database_in(url: &str, database: u32) -> Option<u32> {
+/// The database that a URL names, if any.
+pub fn database_in(url: &str) -> Option<u32> {
     let after_host = url.split(['?', '#']).next()?.splitn(4, '/').nth(3)?;
-    (!after_host.is_empty()).then_some(database)
+    after_host.trim_matches('/').parse().ok()
 }
 
 /// The databases that the URL and `--namespace` select; none for all.

@@ -63,7 +63,7 @@ impl Destination {
         let expected = "expected a URL such as redis://user:password@host:6379";
         let invalid = || Failure::Usage(format!("the Redis destination is malformed: {expected}"));
         let parsed = url.into_connection_info().map_err(|_| invalid())?;
-        let database = u32::try_from(parsed.redis_settings().db()).map_err(|_| invalid())?;
+        u32::try_from(parsed.redis_settings().db()).map_err(|_| invalid())?;
         let passwords = access::passwords(
             "--destination-token-file",
             options.destination_token_file.as_deref(),
@@ -72,7 +72,7 @@ impl Destination {
         let members = Members::open(Dialer::new(&parsed, access, passwords)?, url)?;
         Ok(Self {
             servers: Servers::find(members)?.into(),
-            only: database_in(url, database),
+            only: database_in(url),
             overwrites: options.overwrite,
             sample: Sample::default(),
         })
@@ -126,11 +126,12 @@ impl Destination {
     fn prepare(&self, item: &mut Item) -> Result<(u32, Option<Vec<u8>>), Skip> {
         let refused = |why: &str| (Reason::Refused, why.to_owned());
         let database = item.namespace.database();
-        let database =
-            database.ok_or_else(|| refused("Redis has no namespaces, only numbered databases"))?;
+        let database = database.ok_or_else(|| {
+            refused("Redis has only numbered databases; see --destination-namespace")
+        })?;
         if let Some(only) = self.only.filter(|&only| only != database) {
             return Err(refused(&format!(
-                "it belongs in database {database}, and the URL names only {only}"
+                "it belongs in database {database}, and the URL names only {only}; to move a namespace there, select it with --namespace"
             )));
         }
         // Redis would tell nobody to recompute a stale value.
