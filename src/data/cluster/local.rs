@@ -301,23 +301,26 @@ impl LocalStore {
         request: &[u8],
         now: UnixMs,
     ) -> Option<ItemView<'_>> {
-        self.fetch(hash, key, is_second_read(request), now)
+        if !is_second_read(request) {
+            return self.get(hash, key, now);
+        }
+        self.shard.heed_soft_marks(hash, key, now);
+        self.shard.peek(hash, key, now)
     }
 
-    /// Reads a key. That counts as no further read if the command `has_read` it before.
+    /// Reads a key for a proposer. A change counts its hits and misses itself.
     #[inline]
     pub fn fetch(
         &mut self,
         hash: KeyHash,
         key: &[u8],
-        has_read: bool,
+        is_for_change: bool,
         now: UnixMs,
     ) -> Option<ItemView<'_>> {
-        if !has_read {
-            return self.get(hash, key, now);
+        match is_for_change {
+            true => self.shard.get_for_change(hash, key, now),
+            false => self.get(hash, key, now),
         }
-        self.shard.heed_soft_marks(hash, key, now);
-        self.shard.peek(hash, key, now)
     }
 
     #[cold]

@@ -119,8 +119,6 @@ pub struct Inputs {
     pub stub: bool,
     /// The level of the read that it stands for, if any. It then counts as no conditional write.
     pub read_level: Option<Consistency>,
-    /// Whether its command has fetched the value before, and so has counted the hit.
-    pub is_retry: bool,
 }
 
 impl Inputs {
@@ -141,7 +139,6 @@ impl Inputs {
             parts,
             stub: parts,
             read_level: None,
-            is_retry: false,
         }
     }
 }
@@ -430,14 +427,6 @@ impl<V> Change<V> {
                 elements: false,
                 ..Inputs::on_parts(matches!(other, Self::Touch { .. }))
             },
-        }
-    }
-
-    /// See [`Inputs::is_retry`].
-    pub fn is_retry(&self) -> bool {
-        match self {
-            Self::Transaction(transaction) => transaction.is_retry(),
-            other => other.inputs().is_retry,
         }
     }
 

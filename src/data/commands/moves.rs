@@ -116,8 +116,4 @@ impl Transact for Move {
     fn works_on_parts(&self) -> bool {
         true
     }
-
-    fn is_retry(&self) -> bool {
-        true
-    }
 }

@@ -74,11 +74,6 @@ pub trait Transact: fmt::Debug + Send + Sync {
         false
     }
 
-    /// See [`Inputs::is_retry`](super::change::Inputs::is_retry).
-    fn is_retry(&self) -> bool {
-        false
-    }
-
     /// See [`Decide::delegate`](super::change::Decide::delegate). The owner's copy has the same keys.
     fn delegate(&self, _request: &mut Vec<u8>) -> bool {
         false

@@ -210,6 +210,10 @@ impl Accounts {
         }
     }
 
+    pub(super) fn of_scripts(&self) -> &NamespaceUsage {
+        &self.scripts.usage
+    }
+
     /// The quota of Redis scripts, if they have one.
     pub(super) fn scripts_quota(&self) -> Option<u64> {
         self.scripts.usage.quota_bytes

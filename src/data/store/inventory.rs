@@ -230,9 +230,14 @@ impl Inventory {
     /// Counts a read in its key's account, and returns the key's group.
     #[inline(always)]
     pub(super) fn count_read(&mut self, key: &[u8], is_hit: bool) -> GroupId {
+        self.count_reads(key, is_hit.into(), (!is_hit).into())
+    }
+
+    #[inline(always)]
+    pub(super) fn count_reads(&mut self, key: &[u8], hits: u64, misses: u64) -> GroupId {
         let account = self.accounts.of(key);
-        account.usage.hits += u64::from(is_hit);
-        account.usage.misses += u64::from(!is_hit);
+        account.usage.hits += hits;
+        account.usage.misses += misses;
         account.group
     }
 

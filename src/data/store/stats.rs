@@ -7,6 +7,9 @@ pub struct ShardStats {
     pub gets: u64,
     /// Gets that found a visible item.
     pub hits: u64,
+    /// The part of those two that [`Shard::count_lookups`](super::Shard::count_lookups) has added.
+    pub gets_in_changes: u64,
+    pub hits_in_changes: u64,
     /// Values stored.
     pub sets: u64,
     /// Tombstones stored.

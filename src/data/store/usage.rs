@@ -51,6 +51,16 @@ impl<'a> Usage<'a> {
             .all(self.stats.hits + copy_hits, misses)
     }
 
+    /// The reads of clients' keys, and the hits among them. Looking up the text of a script is neither.
+    pub fn reads(&self, copy_hits: u64) -> (u64, u64) {
+        let scripts = self.inventory.accounts().of_scripts();
+        let (gets, hits) = (self.stats.gets + copy_hits, self.stats.hits + copy_hits);
+        (
+            gets.saturating_sub(scripts.hits + scripts.misses),
+            hits.saturating_sub(scripts.hits),
+        )
+    }
+
     /// How many visible values of a namespace each partition has, by its place in this core. Those beyond
     /// the end have none. `None` if only a scan can tell.
     pub fn visible_lens(&self, namespace: Namespace, now: UnixMs) -> Option<Vec<u32>> {
@@ -82,8 +92,10 @@ impl<'a> Usage<'a> {
     /// The counts for the hit ratio curve since the start.
     pub fn curve_counts(&self, copy_hits: u64) -> CurveCounts {
         let mut counts = self.curve.counts();
-        counts.reads = (self.stats.gets + copy_hits) as f64;
-        counts.misses = (self.stats.gets - self.stats.hits) as f64;
+        // The miniatures see only plain reads.
+        let gets = self.stats.gets - self.stats.gets_in_changes;
+        counts.reads = (gets + copy_hits) as f64;
+        counts.misses = (gets - (self.stats.hits - self.stats.hits_in_changes)) as f64;
         counts
     }
 

@@ -31,6 +31,7 @@ pub mod counted;
 pub mod http;
 pub mod job;
 pub mod keyspace;
+pub mod lookups;
 pub mod memcached;
 pub mod redis;
 pub mod reply_memory;

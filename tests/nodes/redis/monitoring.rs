@@ -61,6 +61,32 @@ fn info_counts_the_commands_and_errors_of_all_connections() {
 }
 
 #[test]
+fn changes_count_the_hits_and_misses_of_their_reads_and_no_others() {
+    let cluster = Cluster::start(2, &[LISTENS, ("HYPERCACHE_REPLICATION", "1")]);
+    let mut client = Client::of(cluster.node(0));
+    let script =
+        "redis.call('GET', KEYS[1]) redis.call('GET', KEYS[2]) redis.call('INCR', KEYS[1])";
+    for number in 0..8 {
+        let [a, b, none] = ["a", "b", "none"].map(|it| format!("{it}{number}"));
+        assert_eq!(client.ask(&format!("MSET {a} 1 {b} 1")), "OK");
+        for key in [&a, &none] {
+            client.ask(&format!("EXPIRE {key} 600"));
+            client.ask(&format!("GETEX {key} EX 600"));
+            client.transaction(&[format!("GET {key}"), format!("EXPIRE {key} 600")]);
+            client.transaction(&[format!("GET {key}"), format!("INCR {b}")]);
+            client.transaction(&[format!("GET {b}"), format!("GET {key}")]);
+            assert_eq!(client.ask_words(["EVAL", script, "2", &b, key]), "nil");
+        }
+    }
+    let counted = || {
+        let of_node = |node, name| cluster.node(node).metric(name);
+        ["hits_total", "gets_total"].map(|name| of_node(0, name) + of_node(1, name))
+    };
+    until("all reads show", || counted()[1] >= 8 * 14);
+    assert_eq!(counted(), [8 * 9, 8 * 14]);
+}
+
+#[test]
 fn set_algebra_counts_one_hit_for_each_set() {
     let cluster = Cluster::start(2, &[LISTENS, ("HYPERCACHE_REPLICATION", "1")]);
     let mut clients = [0, 1].map(|node| Client::of(cluster.node(node)));

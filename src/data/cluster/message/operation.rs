@@ -111,7 +111,7 @@ pub struct PrepareOp<'a> {
     pub value: bool,
     /// Whether the stub of a large string will do for that.
     pub takes_stub: bool,
-    /// Whether the sender has fetched the value for this command before.
+    /// Whether the fetch counts as no hit or miss, because it serves a change.
     pub is_retry: bool,
     /// The ballot to promise, if any. The receiver then refuses older writes.
     pub ballot: Option<(Version, Origin)>,

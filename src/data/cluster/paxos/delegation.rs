@@ -127,7 +127,7 @@ impl Delegation {
                     }
                     PeerOp::Run(op(&changes))
                 }
-                Action::Change(_, change) if change.is_retry() => PeerOp::Query(op(WHOLE_AGAIN)),
+                Action::Change(..) => PeerOp::Query(op(WHOLE_AGAIN)),
                 _ => PeerOp::Query(op(WHOLE)),
             };
             if self.ask_owner(env, call, owner, &op) {

@@ -253,7 +253,7 @@ impl Proposer {
         };
         if let Action::Change(_, change) = &request.action {
             ask.takes_stub = change.inputs().stub && !self.group.needs_whole(env, request);
-            ask.is_retry = change.is_retry();
+            ask.is_retry = true;
             ask.wants = Wants::value_if(change.needs_value());
         }
         ask.takes_stub |= matches!(request.action, Action::Query(_)) && !self.wants_all_values;

@@ -6,7 +6,7 @@ use super::super::item::{ItemId, ItemView};
 use super::Shard;
 use crate::clock::UnixMs;
 use crate::hash::KeyHash;
-use crate::namespace::{self};
+use crate::namespace::{self, Namespace};
 
 /// A slot has 5 bytes, and a table is about two thirds full.
 const TABLE_BYTES_PER_ITEM: usize = 8;
@@ -56,6 +56,32 @@ impl Shard {
         if namespace::may_be_named(key) {
             self.inventory.count_read(key, is_hit);
         }
+    }
+
+    /// [`Shard::get`] for a change. It is a use of the item, but only the change knows whether it is a read.
+    pub fn get_for_change(
+        &mut self,
+        hash: KeyHash,
+        key: &[u8],
+        now: UnixMs,
+    ) -> Option<ItemView<'_>> {
+        let counted = (self.stats.gets, self.stats.hits);
+        let found = self.find_visible(hash, key, now);
+        (self.stats.gets, self.stats.hits) = counted;
+        let (id, _) = found?;
+        if self.touch_item(hash, id) {
+            self.note_hit(hash);
+        }
+        Some(self.slab.item(id).view())
+    }
+
+    /// Counts the reads that changes have made in a namespace. Their keys may be of any core.
+    pub fn count_lookups(&mut self, namespace: &Namespace, hits: u64, misses: u64) {
+        self.stats.gets += hits + misses;
+        self.stats.hits += hits;
+        self.stats.gets_in_changes += hits + misses;
+        self.stats.hits_in_changes += hits;
+        (self.inventory).count_reads(&namespace.stored(b"any key"), hits, misses);
     }
 
     /// Tells the curve of a write of a sampled key, which made this item.

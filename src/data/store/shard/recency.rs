@@ -21,21 +21,24 @@ impl Shard {
     pub fn touch(&mut self, hash: KeyHash) {
         let found = self.partitions.with_hash(&self.slab, hash).next();
         match found.filter(|&id| !self.slab[id].is_tombstone()) {
-            Some(id) => self.touch_item(hash, id),
+            Some(id) => _ = self.touch_item(hash, id),
             None if self.curve.samples(hash) => self.curve.touch(hash, None),
             None => {}
         }
     }
 
-    pub(super) fn touch_item(&mut self, hash: KeyHash, id: ItemId) {
-        if self.slab[id].is_evictable() {
-            let group = self.inventory.group_of(&self.slab, id);
-            self.inventory.policy(group).access(&mut self.slab, id);
-            if self.curve.samples(hash) {
-                self.curve
-                    .touch(hash, Some(self.inventory.sampled_value(&self.slab, id)));
-            }
+    /// Returns whether that is news to the policy.
+    pub(super) fn touch_item(&mut self, hash: KeyHash, id: ItemId) -> bool {
+        if !self.slab[id].is_evictable() {
+            return false;
         }
+        let group = self.inventory.group_of(&self.slab, id);
+        let is_news = self.inventory.policy(group).access(&mut self.slab, id);
+        if self.curve.samples(hash) {
+            self.curve
+                .touch(hash, Some(self.inventory.sampled_value(&self.slab, id)));
+        }
+        is_news
     }
 
     /// Gives a transferred item the standing and the age that it had at its source.

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::Core;
 use super::env::idle::IDLE_MAX;
+use crate::clients::lookups;
 use crate::clock::UnixMs;
 use crate::node::readiness::CoreReport;
 use crate::runtime::{self, Deadlines, Wait};
@@ -165,6 +166,7 @@ impl Core {
             self.env
                 .sampler
                 .age(&mut self.env.cluster.borrow_mut(), now);
+            lookups::pass_on(&mut self.env.cluster.borrow_mut());
             self.collect_lent();
             Allocator::shrink_idle_caches(self.env.uptime_ms());
             self.env.cluster.borrow_mut().tick_copies(time);
@@ -265,8 +267,9 @@ impl Core {
         counters.copies_taken.set(copies.counts().taken);
         counters.permits.set(permits as u64);
         counters.permits_revoked.set(permits_revoked);
-        counters.gets.set(stats.gets + copies.counts().hits);
-        counters.hits.set(stats.hits + copies.counts().hits);
+        let (gets, hits) = shard.usage().reads(copies.counts().hits);
+        counters.gets.set(gets);
+        counters.hits.set(hits);
         counters.stale_answers.set(self.serving.stale_answers());
         counters.sets.set(stats.sets);
         counters.removes.set(stats.removes);

@@ -8,6 +8,7 @@ use super::render::MemcachedFormat;
 use super::request::Verb;
 use super::stats;
 use super::style::Style;
+use crate::clients::lookups::Lookups;
 use crate::clients::update::Shared;
 use crate::clients::update::ahead::RunAhead;
 use crate::clients::update::queued::Request;
@@ -125,6 +126,11 @@ impl Request for Revise {
             Revision::Add(..) => self.format.verb,
         };
         stats::count(verb, &outcome, responses);
+        if self.format.verb == Verb::Get
+            && matches!(outcome, Outcome::Stored(_) | Outcome::Unmet { .. })
+        {
+            Lookups::one(matches!(outcome, Outcome::Stored(_))).note(key);
+        }
         let decided = self.decided.get();
         let outcome = match (&*decided, outcome) {
             (Some(item), Outcome::Stored(version)) => Outcome::Found(Found {

@@ -26,8 +26,6 @@ pub struct Moment {
     pub script_cpu_limit: ScriptCpuLimit,
     /// Whether the request is part of a script or follows WATCH, and so may already have read the key.
     pub has_looked: bool,
-    /// Whether a transaction runs again, now that it has working memory.
-    pub is_retry: bool,
     /// Whether a large item is to move [by reference](crate::commands::moves) instead.
     pub may_refer: bool,
     /// Whether the job of a transaction fetches what its scripts ask of all nodes.
@@ -46,7 +44,6 @@ impl Moment {
             scripts: context.settings.scripts,
             script_cpu_limit: context.settings.script_cpu_limit,
             has_looked: false,
-            is_retry: false,
             may_refer: false,
             may_ask: true,
             multi: context.settings.multi,
@@ -64,7 +61,6 @@ impl Moment {
             scripts: Scripts::Off,
             script_cpu_limit: ScriptCpuLimit::Auto,
             has_looked: false,
-            is_retry: false,
             may_refer: false,
             may_ask: false,
             multi: Multi::Atomic,

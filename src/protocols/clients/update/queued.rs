@@ -58,7 +58,11 @@ pub trait Request: RunAhead + Sized {
     fn settle(&self, _outcome: &Outcome<ValueView<'_>>) {}
 
     /// The response and the rest of a request that [goes on](RunAhead::goes_on) after its write.
-    fn go_on(self: Arc<Self>, _steps: &mut Steps<'_, Self::Format>) -> impl Future<Output = ()> {
+    fn go_on(
+        self: Arc<Self>,
+        _key: &[u8],
+        _steps: &mut Steps<'_, Self::Format>,
+    ) -> impl Future<Output = ()> {
         async {}
     }
 }
@@ -185,7 +189,7 @@ impl<R: Request> Tentative for Attempt<R> {
                     steps.wait_for_turn().await;
                     Arc::clone(&request).run(&key, steps).await;
                 } else {
-                    Arc::clone(&request).go_on(steps).await;
+                    Arc::clone(&request).go_on(&key, steps).await;
                 }
                 request.drop_reply();
                 drop(grant);

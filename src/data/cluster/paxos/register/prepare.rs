@@ -130,7 +130,7 @@ impl Register {
                 let answer = here.replica.promise(here.env, self.hash, &op, here.now);
                 if ask.is_alone && ask.wants != Wants::Stamp {
                     // It counts as a hit or a miss, as it would at any other owner.
-                    here.env.local.fetch(self.hash, key, false, here.now);
+                    here.env.local.fetch(self.hash, key, ask.is_retry, here.now);
                 }
                 self.note_promised(here, owner, &answer);
                 continue;

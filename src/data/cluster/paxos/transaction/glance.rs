@@ -65,6 +65,7 @@ impl Transaction {
         let ask = Ask {
             role: Role::KeyOfTransaction,
             is_alone: true,
+            is_retry: true,
             wants_only_stamp: !is_first,
             takes_stub: self.members.iter().any(|it| it.works_on_parts()),
             ..Ask::default()

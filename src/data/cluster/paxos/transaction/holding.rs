@@ -45,7 +45,7 @@ impl Transaction {
             promises,
             hold: promises.then_some(hold),
             takes_stub: self.members.iter().any(|it| it.works_on_parts()),
-            is_retry: self.members.iter().all(|it| it.is_retry()),
+            is_retry: true,
             reserves: proposer.contention.reserves_keys(),
             needs_whole_turn: proposer.contention.reserves_keys(),
             ..Ask::default()

@@ -132,8 +132,7 @@ async fn in_slot(
     {
         let bytes_max = working::estimate(moment.work_bytes_max(), 0);
         memory.cover(bytes.min(bytes_max), steps).await;
-        let is_retry = true;
-        return commit(Moment { is_retry, ..moment }, Weak::new(), steps).await;
+        return commit(moment, Weak::new(), steps).await;
     }
     reply
 }

@@ -507,6 +507,11 @@ impl Command {
         !self.writes() || self.also_reads(args)
     }
 
+    /// Whether the request counts as a hit or a miss. As in Redis, a write does only if it returns the old string.
+    pub fn looks_up(&self, args: Args<'_>) -> bool {
+        !self.writes() || self.group == Group::Strings && self.also_reads(args)
+    }
+
     /// Whether the request runs a script that declares no key.
     pub fn is_script_without_keys(&self, args: Args<'_>) -> bool {
         matches!(self.keys, Keys::OfScript) && args.get(2) == b"0"

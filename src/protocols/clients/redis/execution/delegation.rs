@@ -83,7 +83,6 @@ pub fn read_beginning(reader: &mut Reader<'_>) -> Result<(u8, Resp, Moment), Mal
         },
         scripts: *SCRIPTS.get(usize::from(scripts)).ok_or(Malformed)?,
         has_looked: flags & 1 != 0,
-        is_retry: false,
         may_refer: flags & 4 != 0,
         may_ask: flags & 8 != 0,
         multi: Multi::Atomic,

@@ -25,6 +25,9 @@ pub fn run<'d>(
         Run::Across(procedure)
             if !command.has_one_key(args) && drafts.has_keys_of(command, args) =>
         {
+            for key in command.named_keys(args).filter(|_| !command.writes()) {
+                drafts.draft(key)?.look_up(command, args);
+            }
             let first = drafts.draft(command.key(args))?;
             first.charge(args.size())?;
             let moment = first.moment();
@@ -43,6 +46,7 @@ pub fn run<'d>(
         _ => {
             let draft = drafts.draft(command.key(args))?;
             draft.set_resp(resp);
+            draft.look_up(command, args);
             draft.request(command, args, reply)
         }
     }
@@ -63,6 +67,7 @@ fn run_on_each(
     for args in (0..count).map(|index| command.for_key(args, index)) {
         let draft = drafts.draft(args.get(1))?;
         draft.set_resp(resp);
+        draft.look_up(command, args);
         combined.add(draft.request_for_key(command, args, reply)?);
     }
     combined.end(command, args, reply)

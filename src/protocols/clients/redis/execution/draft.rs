@@ -13,6 +13,7 @@ use super::command::{Combine, Run};
 use super::procedure::Item;
 use super::{Command, Effect, Lookup};
 use crate::clients::collections::{Entry, Kind, Rope, patch};
+use crate::clients::lookups::Lookups;
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::render::{RedisFormat, Reply};
 use crate::clients::redis::reply::{Error, Resp};
@@ -52,6 +53,7 @@ pub struct Draft<'a> {
     /// The steps of all patches so far.
     steps: Vec<u8>,
     is_in_script: bool,
+    lookups: Lookups,
     /// What commands were charged for the flat collection, since there last was a rope.
     flat_bytes: usize,
     /// Why the key cannot exist. It is then missing, and takes no value.
@@ -101,6 +103,7 @@ impl<'a> Draft<'a> {
             rope,
             steps: Vec::new(),
             is_in_script: false,
+            lookups: Lookups::default(),
             flat_bytes: 0,
             bad_key: None,
             bytes_left: moment.work_bytes_max(),
@@ -238,6 +241,18 @@ impl<'a> Draft<'a> {
     /// Sets the protocol version of the next replies.
     pub fn set_resp(&mut self, resp: Resp) {
         self.resp = resp;
+    }
+
+    pub fn lookups(&self) -> Lookups {
+        self.lookups
+    }
+
+    /// Counts a hit or a miss before a client's request runs, if that [reads](Command::looks_up).
+    #[inline]
+    pub fn look_up(&mut self, command: &Command, args: Args<'_>) {
+        if command.looks_up(args) && self.bad_key.is_none() {
+            self.lookups = self.lookups.and(self.present().is_some());
+        }
     }
 
     /// Whether a request has written the key.

@@ -150,7 +150,8 @@ impl queued::Request for Invocation {
         self.settle_ticket(outcome);
     }
 
-    async fn go_on(self: Arc<Self>, steps: &mut Steps<'_>) {
+    async fn go_on(self: Arc<Self>, key: &[u8], steps: &mut Steps<'_>) {
+        self.note_lookups(key);
         self.answer(&mut steps.pipeline.responses);
         finish(self, steps).await;
     }

@@ -10,6 +10,7 @@ use super::command::{Command, Group};
 use super::delegation::{self, Delegated};
 use super::draft::Draft;
 use crate::budget::working::WorkingGrant;
+use crate::clients::lookups::Lookups;
 use crate::clients::redis::parser::OwnedArgs;
 use crate::clients::redis::render::RedisFormat;
 use crate::clients::redis::reply::{Error, OK, Resp, push_reply};
@@ -46,6 +47,8 @@ pub struct Plan {
     reply: Shared<Vec<u8>>,
     /// Only valid while the reply is an error.
     refusal: Shared<Option<Refusal>>,
+    /// Those of the last decision.
+    lookups: Shared<Lookups>,
     pub working_memory: Option<Arc<WorkingGrant>>,
 }
 
@@ -79,6 +82,13 @@ impl Decide for Plan {
     fn adopt(&self, report: &[u8]) -> Result<(), Unchanged> {
         report.clone_into(&mut self.reply.get());
         *self.refusal.get() = refusal_in(report);
+        // Only a large value is worth a delegation, so there is one.
+        let reads = matches!(&self.work, Work::Command(it, args) if it.looks_up(args.get()));
+        *self.lookups.get() = if reads {
+            Lookups::one(true)
+        } else {
+            Lookups::default()
+        };
         Ok(())
     }
 
@@ -92,13 +102,17 @@ impl Decide for Plan {
         let reply = &mut *self.reply.get();
         reply.clear();
         let done = match &self.work {
-            Work::Command(command, args) => draft.request(command, args.get(), reply),
+            Work::Command(command, args) => {
+                draft.look_up(command, args.get());
+                draft.request(command, args.get(), reply)
+            }
             Work::Watch(seen) => {
                 *seen.get() = Some(version);
                 reply.extend_from_slice(OK);
                 Ok(())
             }
         };
+        *self.lookups.get() = draft.lookups();
         if let Err(error) = done {
             // Roll back: discard the draft and the partial reply.
             reply.clear();
@@ -159,7 +173,7 @@ impl Request for Plan {
 impl Replier for Plan {
     fn reply(
         &self,
-        _: &[u8],
+        key: &[u8],
         outcome: Outcome<ValueView<'_>>,
         responses: &mut Responses,
         _: &Context<'_>,
@@ -167,6 +181,7 @@ impl Replier for Plan {
         match Error::of(&outcome, false) {
             Some(error) => error.answer(responses),
             None => {
+                std::mem::take(&mut *self.lookups.get()).note(key);
                 let reply = self.reply.get();
                 self.report_refusal(&reply);
                 push_reply(responses, &reply);
@@ -183,6 +198,7 @@ impl Plan {
             resp,
             reply: Shared::default(),
             refusal: Shared::default(),
+            lookups: Shared::default(),
             working_memory: None,
         }
     }

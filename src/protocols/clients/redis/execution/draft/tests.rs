@@ -19,7 +19,6 @@ fn draft_of(item: Option<&Made<'static>>) -> Draft<'static> {
         script_cpu_limit: ScriptCpuLimit::Auto,
         has_looked: false,
         multi: crate::settings::Multi::Atomic,
-        is_retry: false,
         may_refer: false,
         may_ask: false,
     };

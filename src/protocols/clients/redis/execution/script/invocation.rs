@@ -14,6 +14,7 @@ use crate::auth::Scope;
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::clients::collections::len_of;
 use crate::clients::commit_order::Ticket;
+use crate::clients::lookups::Lookups;
 use crate::clients::redis::execution::delegation::{self, Delegated};
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::{Command, Steps, Table};
@@ -226,6 +227,8 @@ pub struct Invocation {
     /// Set while a lookup has yet to show that the script of an EVALSHA is still stored.
     pub is_unconfirmed: AtomicBool,
     ended: Shared<Ended>,
+    /// Those of the last decision.
+    lookups: Shared<Lookups>,
 }
 
 #[derive(Debug)]
@@ -249,6 +252,7 @@ impl Invocation {
             place: None,
             is_unconfirmed: AtomicBool::new(false),
             ended: Ended::Replied(Vec::new(), Messages::default(), None).into(),
+            lookups: Shared::default(),
         }
     }
 
@@ -369,6 +373,14 @@ impl Invocation {
         Ok(decided.await?)
     }
 
+    /// Counts the last run's reads of its first key, unless the script starts over.
+    pub fn note_lookups(&self, key: &[u8]) {
+        let lookups = std::mem::take(&mut *self.lookups.get());
+        if !lookups.is_empty() && self.restart().is_none() {
+            lookups.note(key);
+        }
+    }
+
     /// Writes the reply of the last run.
     pub fn answer(&self, responses: &mut Responses) {
         match &*self.ended.get() {
@@ -426,13 +438,16 @@ impl Decide for Invocation {
             }
             Ended::Restarts(restart) => out.push(3 + *restart as u8),
         }
+        self.lookups.get().put(out);
     }
 
     fn adopt(&self, report: &[u8]) -> Result<(), Unchanged> {
         if let Some(key) = self.request.first_key(self.args.get()) {
             self.request.reads.note_delegated(&key);
         }
-        let ended = self.read_report(&mut Reader(report));
+        let reader = &mut Reader(report);
+        let ended = self.read_report(reader);
+        *self.lookups.get() = Lookups::read(reader).unwrap_or_default();
         let is_read = ended.is_ok();
         *self.ended.get() = ended.unwrap_or_else(|_| Ended::Failed(delegation::unreadable()));
         is_read.then_some(()).ok_or(Unchanged::Unmet)
@@ -451,6 +466,7 @@ impl Decide for Invocation {
         let (mut effects, mut reply) = (Effects::default(), Vec::with_capacity(REPLY_BYTES));
         let args = self.args.get();
         let ran = (self.request).run_on_first(args, &mut draft, &mut effects, &mut reply);
+        *self.lookups.get() = draft.lookups();
         let takes_turns = self.was_slow() || !effects.messages.is_empty();
         if self.request.script.takes_turns.load(Relaxed) != takes_turns {
             self.request.script.takes_turns.store(takes_turns, Relaxed);
@@ -517,13 +533,15 @@ impl RunAhead for Invocation {
 impl Replier for Invocation {
     fn reply(
         &self,
-        _: &[u8],
+        key: &[u8],
         outcome: Outcome<ValueView<'_>>,
         responses: &mut Responses,
         _: &Context<'_>,
     ) {
         if let Some(error) = Error::of(&outcome, false) {
             *self.ended.get() = Ended::Failed(error);
+        } else {
+            self.note_lookups(key);
         }
         self.settle_ticket(&outcome);
         self.answer(responses);

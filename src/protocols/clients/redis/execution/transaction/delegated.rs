@@ -10,6 +10,7 @@ use super::group::{Aborted, Access, Applied, Common, Group, Part, Progress};
 use super::queue::Requests;
 use super::slot::{Guessed, Slot};
 use crate::bytes::{Malformed, Reader, put_part};
+use crate::clients::lookups::Lookups;
 use crate::clients::redis::execution::command::{Run, Table};
 use crate::clients::redis::execution::delegation::{self, Delegated};
 use crate::clients::redis::execution::script::{
@@ -322,6 +323,11 @@ impl Group {
             let slot = slot.get();
             out.extend((slot.working_bytes as u64).to_le_bytes());
             slot.questions.iter().for_each(|it| put_part(out, &it.0));
+        } else if progress.decided.len() == self.parts.len() {
+            for (position, lookups) in &progress.lookups {
+                out.extend((*position as u32).to_le_bytes());
+                lookups.put(out);
+            }
         }
     }
 
@@ -398,6 +404,11 @@ impl Group {
             while !reader.0.is_empty() {
                 slot.questions.insert(Question(reader.part()?.into()));
             }
+        }
+        while aborted.is_none()
+            && let (Ok(position), Some(lookups)) = (reader.u32(), Lookups::read(reader))
+        {
+            progress.lookups.push((position as usize, lookups));
         }
         Ok(aborted)
     }

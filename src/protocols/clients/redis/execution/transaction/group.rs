@@ -10,6 +10,7 @@ use super::flushes::Flushed;
 use super::slot::Slot;
 use super::staged;
 use crate::clients::commit_order::Ticket;
+use crate::clients::lookups::Lookups;
 use crate::clients::redis::execution::command::Run;
 use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::Draft;
@@ -121,6 +122,8 @@ pub struct Group {
     pub(super) part_of: Option<Arc<[u8]>>,
     /// Whether its requests expect no common commit.
     pub(super) may_split: bool,
+    /// Whether plain reads have counted its hits and misses already.
+    pub(super) is_counted: bool,
     /// Set if it only reads, and waits in its key's queue.
     pub(super) read_level: Option<Consistency>,
     pub(super) works_on_parts: OnceLock<bool>,
@@ -154,6 +157,8 @@ pub(super) struct Progress {
     replies: VecDeque<PartReply>,
     /// The replies of the last decision, which count once it is committed.
     pub(super) decided: Vec<PartReply>,
+    /// The reads of the last decision, by the position of their key in the slot.
+    pub(super) lookups: Vec<(usize, Lookups)>,
     /// The messages, each with its request: of the last decision, and final ones.
     pub(super) published: Vec<(usize, Messages)>,
     messages: VecDeque<(usize, Messages)>,
@@ -170,6 +175,11 @@ pub(super) struct Progress {
 }
 
 impl Progress {
+    pub(super) fn take_lookups_of(&mut self, drafts: &[Draft<'_>]) {
+        let all = drafts.iter().map(Draft::lookups).enumerate();
+        self.lookups.extend(all.filter(|(_, it)| !it.is_empty()));
+    }
+
     pub(super) fn decided_bytes(&self) -> usize {
         self.decided.iter().flatten().map(|it| it.reply.len()).sum()
     }
@@ -204,6 +214,7 @@ impl Group {
             slot: None,
             part_of: None,
             may_split: false,
+            is_counted: access == Access::Read,
             read_level: None,
             works_on_parts: OnceLock::new(),
             common: Arc::clone(common),
@@ -326,6 +337,9 @@ impl Group {
 
     /// Ends a run: the last decision holds, unless the write has failed.
     pub fn end(&self, failure: Option<Error>) {
+        if failure.is_none() && !self.is_counted {
+            self.take_lookups(Lookups::note);
+        }
         let progress = &mut *self.progress.get();
         let mut replies = std::mem::take(&mut progress.decided);
         let published = std::mem::take(&mut progress.published);
@@ -349,6 +363,21 @@ impl Group {
         match progress.replies.is_empty() {
             true => progress.replies = replies.into(),
             false => progress.replies.extend(replies),
+        }
+    }
+
+    /// Visits the reads of the last decision, with their stored keys.
+    pub(super) fn take_lookups(&self, mut visit: impl FnMut(Lookups, &[u8])) {
+        let read = std::mem::take(&mut self.progress.get().lookups);
+        let slot = self.slot.as_ref().map(|it| it.get());
+        for (position, lookups) in read {
+            match slot.as_ref().map(|it| &it.known) {
+                None => visit(lookups, &self.key),
+                Some(known) => {
+                    let key = known.keys.get(position).map_or(&[][..], |it| &it.name);
+                    visit(lookups, &known.database.stored(key));
+                }
+            }
         }
     }
 
@@ -429,6 +458,7 @@ impl Group {
         match command.run {
             Run::OnEachKey(..) => {
                 let args = command.for_key(args, part.key);
+                draft.look_up(command, args);
                 existed = draft.request_for_key(command, args, &mut reply)?;
             }
             Run::Script(source) => {
@@ -510,6 +540,7 @@ impl Group {
     /// Forgets the last decision.
     pub(super) fn begin_decision(&self, progress: &mut Progress) {
         progress.decided.clear();
+        progress.lookups.clear();
         progress.published.clear();
         progress.ticket = None;
         progress.aborted = None;
@@ -522,6 +553,7 @@ impl Group {
             progress.decided = vec![Err(error.clone()); self.parts.len() - progress.done];
             progress.aborted = Some(Aborted::Failed(error));
             progress.published.clear();
+            progress.lookups.clear();
             return false;
         }
         let bytes = progress.decided_bytes();
@@ -585,6 +617,7 @@ impl Decide for Group {
         }
         let mut draft = Draft::new(present, self.common.moment.at(now), self.common.resp);
         let applied = self.apply_rest(progress, &mut draft);
+        progress.take_lookups_of(std::slice::from_ref(&draft));
         let made = self.end_decision(progress, applied).then(|| draft.finish());
         made.flatten().ok_or(Unchanged::Unmet)
     }

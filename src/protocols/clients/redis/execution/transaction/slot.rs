@@ -532,6 +532,7 @@ impl Group {
             slot.questions = questions;
             return Err(script::too_many_keys());
         }
+        progress.take_lookups_of(&drafts.drafts);
         let drafts = drafts
             .drafts
             .into_iter()
@@ -641,10 +642,6 @@ impl Transact for Group {
 
     fn works_on_parts(&self) -> bool {
         self.has_command_on_parts()
-    }
-
-    fn is_retry(&self) -> bool {
-        self.common.moment.is_retry
     }
 
     fn delegate(&self, request: &mut Vec<u8>) -> bool {
@@ -802,7 +799,9 @@ pub async fn read(
     steps: &mut Steps<'_>,
 ) -> Result<bool, Error> {
     let common = |requests| Common::new(requests, table, moment, resp, Publisher::default());
-    let group = Arc::new(alone(request, database, common));
+    let mut group = alone(request, database, common);
+    group.is_counted = true;
+    let group = Arc::new(group);
     match commit(&group, level, steps).await {
         Ok(Applied { reply, .. }) => steps.pipeline.responses.bytes.extend_from_slice(&reply),
         Err(error) if error.is_too_large() || error.is_beyond_buffers() => {

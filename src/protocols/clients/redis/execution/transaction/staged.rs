@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::group::{Aborted, Common, Group};
 use super::split::{self, Replies, Unit, Units};
 use crate::clients::job::IfOverBudget;
+use crate::clients::lookups::Lookups;
 use crate::clients::redis::execution::Steps;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::script::fresh_seed;
@@ -64,6 +65,8 @@ struct Staging<'a> {
     attempt: Attempt,
     replies: Replies,
     published: Vec<(usize, Messages)>,
+    /// The stored keys that its parts have read.
+    lookups: Vec<(Lookups, Vec<u8>)>,
 }
 
 /// Commits a group, and returns the error if that has failed.
@@ -89,6 +92,7 @@ pub(super) async fn commit(whole: &Group, units: &Units, steps: &mut Steps<'_>) 
             attempt: Attempt::new(fresh_seed(), now),
             replies: Replies::new(units),
             published: Vec::new(),
+            lookups: Vec::new(),
         };
         let at_once = if retries == 0 { PARTS_AT_ONCE } else { 1 };
         match staging.run(&parts, at_once, steps).await {
@@ -124,6 +128,9 @@ impl Staging<'_> {
             self.propose(steps).await
         };
         let verdict = verdict.await;
+        for (lookups, key) in self.lookups.drain(..).filter(|_| verdict.is_ok()) {
+            lookups.note(&key);
+        }
         if !matches!(&verdict, Err(Failure::Final(error)) if error.is_unknown()) {
             self.end(verdict.is_ok(), steps).await;
         }
@@ -201,6 +208,7 @@ impl Staging<'_> {
         group: &Group,
         failure: Option<Error>,
     ) -> Result<(), Failure> {
+        group.take_lookups(|lookups, key| self.lookups.push((lookups, key.to_vec())));
         let progress = &mut *group.progress.get();
         let aborted = match progress.aborted.take() {
             // A request that is alone in its part fails as it would among others.
