@@ -55,6 +55,8 @@ impl Namespace {
     pub const SCRIPTS: Self = Self::of(b"-script");
     /// Holds the commit records of transactions. Clients cannot address it.
     pub const RECORDS: Self = Self::of(b"-record");
+    /// Those that have no keys of clients.
+    pub const INTERNAL: [Self; 2] = [Self::SCRIPTS, Self::RECORDS];
 
     /// Parses a name: 1 to [`NAME_BYTES_MAX`] letters, digits, `.`, `_` and `-`, starting with a
     /// letter or digit. `0` is the default namespace.
@@ -72,9 +74,7 @@ impl Namespace {
 
     /// The namespace with this name in stored keys, unless it is the default one.
     pub fn of_stored(name: &[u8]) -> Option<Self> {
-        let hidden = [Self::SCRIPTS, Self::RECORDS]
-            .into_iter()
-            .find(|it| name == it.as_bytes());
+        let hidden = Self::INTERNAL.into_iter().find(|it| name == it.as_bytes());
         hidden.or_else(|| Self::parse(name).filter(|it| *it != Self::DEFAULT))
     }
 

@@ -124,7 +124,7 @@ fn a_stopped_member_is_not_called_draining() {
 #[test]
 #[ignore = "slow"]
 fn keys_count_without_their_replicas() {
-    for (nodes, is_estimate) in [(3, false), (4, true)] {
+    for nodes in [3, 4] {
         let mut cluster = Cluster::start(nodes, &short_timers(&[]));
         let mut client = cluster.connect(0);
         (0..400).for_each(|key| drop(client.at(ALL, "PUT", &key.to_string(), b"v").done()));
@@ -132,13 +132,7 @@ fn keys_count_without_their_replicas() {
         until("all are counted", || stats(&cluster)["keys"] == all);
         cluster.kill(1);
         cluster.await_state(0, 1, "dead");
-        let keys = stats(&cluster)["keys"].take();
-        assert_eq!(keys["is_estimate"], is_estimate);
-        let error_max = if is_estimate { 20 } else { 0 };
-        assert!(
-            keys["count"].as_u64().unwrap().abs_diff(400) <= error_max,
-            "{keys}"
-        );
+        until("others count its keys", || stats(&cluster)["keys"] == all);
     }
 }
 

@@ -39,6 +39,8 @@ pub struct NamespaceUsage {
     pub evictions: u64,
     /// Those evicted because the namespace was at its quota.
     pub quota_evictions: u64,
+    /// See [`KeyCounts::evicted`](super::KeyCounts::evicted).
+    pub evicted_keys: u64,
 }
 
 impl NamespaceUsage {
@@ -60,6 +62,7 @@ impl NamespaceUsage {
         self.misses += other.misses;
         self.evictions += other.evictions;
         self.quota_evictions += other.quota_evictions;
+        self.evicted_keys += other.evicted_keys;
         if let Some(quota) = other.quota_bytes {
             *self.quota_bytes.get_or_insert(0) += quota;
         }
@@ -259,6 +262,18 @@ impl Accounts {
             (_, Some(at)) => Some(&self.named[at].lens),
             (_, None) => (self.overflow.usage.items == 0).then_some(&[]),
         }
+    }
+
+    /// The [`Account::lens`] of the namespaces that clients use.
+    pub(super) fn lens_of_clients(&self) -> impl Iterator<Item = &[u32]> {
+        let named = self.named.iter();
+        let named = named.filter(|it| it.usage.namespace != Some(Namespace::RECORDS));
+        named.chain([&self.default]).map(|it| &it.lens[..])
+    }
+
+    /// The values of the namespaces without an account.
+    pub(super) fn overflow_items(&self) -> u64 {
+        self.overflow.usage.items
     }
 
     /// The group of the account that [`Accounts::of`] returns.

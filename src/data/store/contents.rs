@@ -135,6 +135,14 @@ impl<'a> Contents<'a> {
         })
     }
 
+    /// For each item of a span, whether no clear or mark hides it. Yields `None` for a tombstone.
+    pub(super) fn shown(self, span: impl Into<Span>) -> impl Iterator<Item = Option<bool>> {
+        self.ids(span).map(move |id| {
+            let item = self.slab.item(id);
+            (!item.is_tombstone()).then(|| self.invalidations.fate_of(&item).is_shown())
+        })
+    }
+
     /// The hash and the memory of each value that is stored outside its item, from a place in their
     /// table on. Yields `None` for a vacant place.
     pub fn large_sizes(self, from: usize) -> impl Iterator<Item = Option<(KeyHash, usize)>> {

@@ -306,6 +306,10 @@ impl Inventory {
         Some((hash, id))
     }
 
+    pub(super) fn count_evicted_key(&mut self, key: &[u8]) {
+        self.accounts.of(key).usage.evicted_keys += 1;
+    }
+
     pub(super) fn count_quota_eviction(&mut self, key: &[u8]) {
         self.accounts.of(key).usage.quota_evictions += 1;
     }

@@ -47,6 +47,7 @@ mod invalidations;
 mod inventory;
 mod item;
 mod kept;
+mod key_counts;
 mod limits;
 mod list;
 mod loans;
@@ -97,6 +98,7 @@ pub use invalidations::Invalidations;
 pub use inventory::{Inventory, QUOTAS_MAX};
 pub use item::{ItemView, Resident, StoredItem, ValueView};
 pub use kept::{LOCK_MS_MAX, Tier, Tiers};
+pub use key_counts::{KeyCounts, Keys};
 pub use limits::{Limits, ShardConfig, ShardTooSmall};
 pub use loans::Loans;
 pub use marks::{

@@ -68,6 +68,7 @@ use super::invalidations::Invalidations;
 use super::inventory::{Inventory, Overdue};
 use super::item::{Body, Item, ItemId, ItemView, NewItem, Resident, StoredItem};
 use super::kept;
+use super::key_counts::KeyCounts;
 use super::limits::{Limits, ShardConfig, ShardTooSmall};
 use super::loans::Loans;
 use super::marks::Fate;
@@ -120,6 +121,7 @@ pub struct Shard {
     permits: CopyPermits,
     changes: ChangeRecorder,
     evictions: EvictionList,
+    key_counts: KeyCounts,
     rope_rules: RopeRules,
     detached_ropes: DetachedRopes,
 }
@@ -158,6 +160,7 @@ impl Shard {
             permits: CopyPermits::default(),
             changes: ChangeRecorder::default(),
             evictions: EvictionList::default(),
+            key_counts: KeyCounts::default(),
             rope_rules: RopeRules::new(usize::MAX, config.value_bytes_max, false),
             detached_ropes: DetachedRopes::default(),
         };

@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::key_count::{self, Replicas};
+use super::key_count;
 use super::rankings::elements;
 use crate::node::traffic::{Period, Traffic};
+use crate::node::usage::CountedKeys;
 
 const INTERVAL_SECONDS: u64 = 10;
 
@@ -22,7 +23,7 @@ const INTERVALS: u64 = 60;
 pub struct Reading {
     pub traffic: Traffic,
     pub memory_bytes: u64,
-    pub replicas: Replicas,
+    pub replicas: CountedKeys,
 }
 
 /// The time between two readings. Nodes exchange this as JSON, so fields can be added.
@@ -35,7 +36,7 @@ struct Interval {
     /// See [`Counts::filled`](crate::telemetry::histogram::Counts::filled).
     latencies: Vec<(u64, u64)>,
     memory_bytes: u64,
-    replicas: Replicas,
+    replicas: CountedKeys,
 }
 
 /// This node's readings, the oldest first. There is always one.
@@ -46,7 +47,7 @@ impl Timeline {
         Self(VecDeque::from([Reading {
             traffic,
             memory_bytes: 0,
-            replicas: Replicas::default(),
+            replicas: CountedKeys::default(),
         }]))
     }
 
@@ -159,7 +160,11 @@ mod tests {
         Reading {
             traffic,
             memory_bytes: second,
-            replicas: Replicas { keys, partitions },
+            replicas: CountedKeys {
+                keys,
+                partitions,
+                is_estimate: false,
+            },
         }
     }
 

@@ -10,7 +10,7 @@ mod cluster;
 mod dashboard;
 mod history;
 mod inspector;
-mod key_count;
+pub mod key_count;
 mod live_settings;
 mod prefixes;
 pub mod profile;
@@ -47,6 +47,7 @@ use crate::node::control::Control;
 use crate::node::core::admin::AdminRequest;
 use crate::node::figures::{Figures, Topic};
 use crate::node::traffic::Traffic;
+use crate::node::usage::CountedKeys;
 use crate::node::{LocalNode, limits, symptoms};
 use crate::runtime::{
     self, Aborter, Alarm, Listener, Stream, Transport, Watch, oneshot, wall_time,
@@ -66,7 +67,6 @@ use crate::telemetry::usage::StoreUsage;
 use crate::tls::{self, Handshakes};
 use cluster::{DistMetrics, Pace};
 use history::{Reading, Timeline};
-use key_count::Replicas;
 use profile::{ProfileRequest, Profiler};
 use requests::Cores;
 use routes::{ENDPOINTS, Operation, Route};
@@ -164,13 +164,10 @@ impl Admin {
 
     fn reading(&self) -> Reading {
         let node = &self.node;
-        let unready = node.readiness.unready(self.is_draining());
-        let report =
-            json!({"usage": self.usage(), "rebalance": self.rebalance(), "unready": unready});
         Reading {
             traffic: Traffic::of(node),
             memory_bytes: node.counters.iter().map(|core| core.bytes.get()).sum(),
-            replicas: Replicas::of(&self.control.view(), &node.settings.node_id, &report),
+            replicas: CountedKeys::of(&StoreUsage::of(&node.counters)),
         }
     }
 
@@ -326,7 +323,7 @@ impl Admin {
             Topic::History => return Ok(history::of(&all)),
             Topic::Stats | Topic::Figures => {
                 all["verdict"] = wording::verdict_json(&status::Status::of(&all)?);
-                all["keys"] = key_count::of(&all, &self.control.view());
+                all["keys"] = key_count::of(&all);
             }
         }
         Ok(all)

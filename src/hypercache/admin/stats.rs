@@ -163,6 +163,8 @@ fn of_core(snapshot: &Snapshot, core: usize) -> Value {
         "tombstones": counters.tombstones.get(),
         "evicted": counters.evicted.get(),
         "expired": counters.expired.get(),
+        "evicted_keys": counters.evicted_keys.get(),
+        "expired_keys": counters.expired_keys.get(),
         "connections": counters.connections_open.get(),
         "operations_for_others": counters.operations_for_others.get(),
         "batches_sent": counters.batches_sent.get(),

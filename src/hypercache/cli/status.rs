@@ -12,6 +12,7 @@ use super::failure::{Answer, Failure};
 use super::local::{self, Listener};
 use super::output::{self, printable};
 use super::server::Server;
+use crate::admin::key_count;
 use crate::admin::status::{Member, Status};
 use crate::admin::verdict::{Health, Verdict};
 use crate::admin::wording::describe;
@@ -58,6 +59,7 @@ pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
     notes.extend(status.majority_lost.then(|| MAJORITY_CURE.to_owned()));
     let rates = status.members.iter().map(|member| rate(&before, member));
     let members: Vec<(&Member, Option<f64>)> = status.members.iter().zip(rates).collect();
+    let keys = Keys::of(&status);
     let printed = if json {
         output::json(&json!({
             "verdict": word,
@@ -66,6 +68,9 @@ pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
             "refusals": status.refusals,
             "node": status.node,
             "replication": status.replication,
+            "keys": keys.count,
+            "evicted_keys": keys.evicted,
+            "expired_keys": keys.expired,
             "members": Vec::from_iter(members.iter().map(|it| member_json(&status, it))),
         }))
     } else {
@@ -75,8 +80,9 @@ pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
             .into_iter()
             .chain(members.iter().map(|it| row(&status, it)));
         output::line(&format!(
-            "{word}: {reason}\n\n{}\n\n{}",
+            "{word}: {reason}\n\n{}\n\n{}{}",
             output::table(&Vec::from_iter(rows)),
+            keys.line().unwrap_or_default(),
             windows(&status)
         ))
     };
@@ -84,6 +90,37 @@ pub fn run(options: &Management, json: bool) -> Result<Answer, Failure> {
         // `status | head -1` must not pass for healthy.
         Ok(()) | Err(Failure::OutputClosed) => Ok(Answer::of(verdict.health == Health::Healthy)),
         Err(failure) => Err(failure),
+    }
+}
+
+/// The totals of the cluster, without replicas.
+struct Keys {
+    count: Option<u64>,
+    is_estimate: bool,
+    evicted: u64,
+    expired: u64,
+}
+
+impl Keys {
+    fn of(status: &Status) -> Self {
+        let figures = status.members.iter().flat_map(|it| &it.figures);
+        let counted = figures.clone().filter_map(|it| it.keys);
+        Self {
+            count: key_count::without_replicas(counted.clone()),
+            is_estimate: key_count::is_estimate(counted),
+            evicted: figures.clone().filter_map(|it| it.evicted_keys).sum(),
+            expired: figures.filter_map(|it| it.expired_keys).sum(),
+        }
+    }
+
+    fn line(&self) -> Option<String> {
+        Some(format!(
+            "Keys without replicas: {}{} stored; {} evicted and {} expired since the nodes' starts.\n",
+            if self.is_estimate { "about " } else { "" },
+            HumanCount(self.count?),
+            HumanCount(self.evicted),
+            HumanCount(self.expired)
+        ))
     }
 }
 

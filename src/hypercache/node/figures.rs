@@ -9,6 +9,7 @@ use super::cpu_limit::CpuLimitChange;
 use super::lost::LostMember;
 use super::symptoms::Symptoms;
 use super::traffic::{Period, Traffic};
+use super::usage::CountedKeys;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::hung_cores;
 use crate::telemetry::peers::PeerCounts;
@@ -60,6 +61,10 @@ pub struct Figures {
     /// `None` if its release does not tell them.
     pub evicted: Option<u64>,
     pub evicted_for_copies: Option<u64>,
+    /// This node's part of the cluster's keys, and of those that it has lost. `None` if its release does not tell them.
+    pub keys: Option<CountedKeys>,
+    pub evicted_keys: Option<u64>,
+    pub expired_keys: Option<u64>,
     pub requests: u64,
     pub gets: u64,
     pub hits: u64,
@@ -98,7 +103,7 @@ impl Figures {
     pub fn of(node: &LocalNode, is_draining: bool) -> Self {
         let sum =
             |read: fn(&CoreCounters) -> u64| node.counters.iter().map(|core| read(core)).sum();
-        let traffic = Traffic::of(node);
+        let (traffic, usage) = (Traffic::of(node), StoreUsage::of(&node.counters));
         let since_start = traffic.since(&Traffic::none());
         let last_minute = traffic.since(&node.minute_ago());
         Self {
@@ -109,7 +114,10 @@ impl Figures {
             memory_bytes: sum(|core| core.bytes.get()),
             memory_limit_bytes: node.memory.items.get(),
             items: sum(|core| core.items.get()),
-            evicted: Some(traffic.evicted),
+            keys: Some(CountedKeys::of(&usage)),
+            evicted_keys: Some(traffic.evicted),
+            expired_keys: Some(sum(|core| core.expired_keys.get())),
+            evicted: Some(sum(|core| core.evicted.get())),
             evicted_for_copies: Some(sum(|core| core.evicted_for_copies.get())),
             requests: traffic.requests,
             gets: traffic.gets,
@@ -123,7 +131,7 @@ impl Figures {
             credential_mismatches: node.credential_mismatches.read(),
             broken_links: node.broken_links().clone(),
             lost_members: node.lost_members().clone(),
-            crowded_core: StoreUsage::of(&node.counters).crowded_core,
+            crowded_core: usage.crowded_core,
             hung_core: hung_cores::first(),
             cpu_limit_change: *node.cpu_limit_change(),
             symptoms: node.symptoms.read(),

@@ -17,6 +17,7 @@ pub struct Traffic {
     pub requests: u64,
     pub gets: u64,
     pub hits: u64,
+    /// Keys, without their replicas.
     pub evicted: u64,
     pub errors: u64,
     /// Of single-key requests. Batches and listings take as long as they are large.
@@ -67,7 +68,7 @@ impl Traffic {
             // Read first, so that they never exceed the reads.
             hits: sum(|core| core.hits.get()),
             gets: sum(|core| core.gets.get()),
-            evicted: sum(|core| core.evicted.get()),
+            evicted: sum(|core| core.evicted_keys.get()),
             errors: commands.iter().map(|it| it.errors).sum(),
             latencies: Counts::of(histograms.flatten()),
         }

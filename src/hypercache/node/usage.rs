@@ -1,6 +1,6 @@
 //! Who uses this node, without key names or addresses: the body of `/stats/usage`.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::LocalNode;
 use crate::clients::counted::command_names;
@@ -12,10 +12,31 @@ use crate::telemetry::usage::{StoreUsage, name_of};
 #[derive(Debug, Serialize)]
 pub struct Report {
     node: String,
+    keys: CountedKeys,
     namespaces: Vec<NamespaceRow>,
     commands: Vec<CommandUsage>,
     refusals: Vec<RefusalUsage>,
     hit_ratio_curve: Curve,
+}
+
+/// The keys that [count](crate::store::KeyCounts) on one node. Nodes exchange this as JSON, so fields can be added.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct CountedKeys {
+    pub keys: u64,
+    /// How many partitions they are in.
+    pub partitions: u64,
+    pub is_estimate: bool,
+}
+
+impl CountedKeys {
+    pub fn of(usage: &StoreUsage) -> Self {
+        Self {
+            keys: usage.keys.count,
+            partitions: usage.keys.partitions,
+            is_estimate: usage.keys.is_estimate,
+        }
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -29,6 +50,7 @@ struct NamespaceRow {
     misses: u64,
     evictions: u64,
     quota_evictions: u64,
+    evicted_keys: u64,
     average_ttl_ms: Option<u64>,
 }
 
@@ -60,6 +82,7 @@ impl Report {
             misses: it.misses,
             evictions: it.evictions,
             quota_evictions: it.quota_evictions,
+            evicted_keys: it.evicted_keys,
             average_ttl_ms: it.average_ttl_ms(now),
         });
         let ratios = CURVE_FACTORS.into_iter().zip(usage.curve.hit_ratios());
@@ -70,6 +93,7 @@ impl Report {
         });
         Self {
             node: node.settings.node_id.clone(),
+            keys: CountedKeys::of(&usage),
             namespaces: namespaces.collect(),
             commands: commands::requested(&node.counters, command_names()),
             refusals: refusals::occurred(false),

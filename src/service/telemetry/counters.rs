@@ -153,6 +153,7 @@ counters! {
     peer_connections_displaced: Counter "Idle peer connections closed to make room for new ones";
     peer_unauthorized: Counter "Peer requests refused because they had no valid peer token";
     items: Gauge "Items stored";
+    keys: Gauge "Keys without their replicas: each counts on one node";
     expiring = "expiring_items": Gauge "Items stored with a TTL";
     bytes = "store": Gauge "Memory used by the store, overhead included" in BYTES;
     tombstones: Gauge "Tombstones stored";
@@ -170,9 +171,11 @@ counters! {
     sets: Counter "Values written";
     removes: Counter "Deletes";
     evicted = "evicted_items": Counter "Items evicted to make room";
+    evicted_keys: Counter "Keys lost to eviction, without their replicas: each counts on one node";
     evicted_for_copies = "evicted_for_copies": Counter "Items evicted to make room for copies from other nodes, as in a rebalance";
     evicted_persistent = "evicted_persistent_items": Counter "Items without a TTL evicted to make room";
     expired = "expired_items": Counter "Items removed because their TTL had passed";
+    expired_keys: Counter "Keys removed because their TTL had passed, without their replicas: each counts on one node";
     too_large = "values_too_large": Counter "Writes refused because the value was too large";
     cpu_us = "core_cpu": Counter "CPU time of the core's thread, busy polling included" in US;
     busy_us = "core_busy": Counter "CPU time of the core's thread without busy polling" in US;

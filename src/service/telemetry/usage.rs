@@ -9,12 +9,13 @@ use super::metric::Read::Points;
 use super::metric::{Kind, Metric, Point, Read, Unit, label};
 use super::snapshot::Snapshot;
 use crate::namespace::Namespace;
-use crate::store::{ACCOUNTS_MAX, CURVE_FACTORS, CurveCounts, NamespaceUsage};
+use crate::store::{ACCOUNTS_MAX, CURVE_FACTORS, CurveCounts, Keys, NamespaceUsage};
 
 /// The figures of one core, or of all.
 #[derive(Clone, Debug, Default)]
 pub struct StoreUsage {
     pub namespaces: Vec<NamespaceUsage>,
+    pub keys: Keys,
     /// Of the last minutes.
     pub curve: CurveCounts,
     pub sampled_keys: u64,
@@ -31,6 +32,9 @@ impl StoreUsage {
         for core in cores {
             core.usage.read(|usage| {
                 total.curve.add(&usage.curve, 1.0);
+                total.keys.count += usage.keys.count;
+                total.keys.partitions += usage.keys.partitions;
+                total.keys.is_estimate |= usage.keys.is_estimate;
                 total.sampled_keys += usage.sampled_keys;
                 total.crowded_core = total.crowded_core.or(usage.crowded_core);
                 usage

@@ -3,6 +3,7 @@
 use super::super::curve::Room;
 use super::super::eviction::Policy;
 use super::super::item::{ItemId, ItemView};
+use super::super::key_counts::{KeyCounts, Keys};
 use super::Shard;
 use crate::clock::UnixMs;
 use crate::hash::KeyHash;
@@ -82,6 +83,29 @@ impl Shard {
         self.stats.gets_in_changes += hits + misses;
         self.stats.hits_in_changes += hits;
         (self.inventory).count_reads(&namespace.stored(b"any key"), hits, misses);
+    }
+
+    pub fn key_counts(&self) -> &KeyCounts {
+        &self.key_counts
+    }
+
+    pub fn key_counts_mut(&mut self) -> &mut KeyCounts {
+        &mut self.key_counts
+    }
+
+    /// The keys that [count here](KeyCounts).
+    pub fn keys(&self) -> Keys {
+        let has_hidden = self.sweeper.removing_since().is_some();
+        (self.key_counts).keys(&self.inventory, self.contents(), has_hidden)
+    }
+
+    /// Counts the key of a value that is about to go for lack of room, here or at another owner.
+    pub(super) fn count_evicted_key(&mut self, hash: KeyHash, id: ItemId) {
+        let key = self.slab[id].key();
+        if self.key_counts.has(hash.partition(), key) {
+            self.key_counts.evicted += 1;
+            self.inventory.count_evicted_key(key);
+        }
     }
 
     /// Tells the curve of a write of a sampled key, which made this item.

@@ -63,6 +63,7 @@ impl Shard {
     pub(super) fn note_denied(&mut self, id: ItemId) {
         let item = &self.slab[id];
         if !item.is_tombstone() && !item.is_kept() {
+            self.count_evicted_key(item.hash(), id);
             self.stats.denied += 1;
             self.evictions.note(&self.slab, id);
             let group = self.inventory.group_of(&self.slab, id);
@@ -326,6 +327,8 @@ impl Shard {
             true => self.stats.tombstones_expired += 1,
             false => self.stats.expired += 1,
         }
+        let counts = !known.tombstone && self.key_counts.has(hash.partition(), item.key());
+        self.key_counts.expired += u64::from(counts);
         let kept_key = (item.is_kept() && !known.tombstone).then(|| item.key().to_vec());
         self.inventory
             .unlist(&mut self.slab, &mut self.floors, hash, id);

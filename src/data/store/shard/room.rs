@@ -149,6 +149,7 @@ impl Shard {
         let (hash, id) = self
             .inventory
             .take_victim(&mut self.slab, group, shortage)?;
+        self.count_evicted_key(hash, id);
         self.evictions.note(&self.slab, id);
         self.recency.note_victim(&self.slab, hash, id);
         self.wheel.remove(&mut self.slab, id);

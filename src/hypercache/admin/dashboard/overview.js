@@ -62,8 +62,8 @@ const TILES = [
     note: model => model.cluster?.keys?.is_estimate ? "estimate, no replicas" : "without replicas" },
   { label: "Memory", field: "memory_bytes", format: bytes, value: model => ofCores(model.reports, "bytes"), top: memoryLimit,
     note: model => percent(ratio(ofCores(model.reports, "bytes"), memoryLimit(model))) + " of " + bytes(memoryLimit(model)) },
-  { label: "Evictions", field: "evictions_per_second", format: perSecond, value: model => model.rate("evicted"),
-    note: model => rate(model.rate("expired")) + " expiries /s" },
+  { label: "Evictions", field: "evictions_per_second", format: perSecond, value: model => model.rate("evicted_keys"),
+    note: model => rate(model.rate("expired_keys")) + " expiries /s" },
   { label: "Errors", field: "errors_per_second", format: perSecond, value: model => model.rate("command errors"),
     note: model => rate(model.rate("command refused")) + " refused /s" },
 ];

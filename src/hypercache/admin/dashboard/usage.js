@@ -39,7 +39,7 @@ function merge(rows, keyOf, size) {
 function namespaceRows(model) {
   const rows = merge(model.reports.flatMap(report => report.usage.namespaces), row => row.name, row => row.bytes);
   return rows.map(row => {
-    const [hits, misses, evictions] = ["hits", "misses", "evictions"].map(name => model.rate(`namespace ${row.name} ${name}`));
+    const [hits, misses, evictions] = ["hits", "misses", "evicted_keys"].map(name => model.rate(`namespace ${row.name} ${name}`));
     const reads = isKnown(hits) && isKnown(misses) ? hits + misses : null;
     return { ...row, reads, evictionRate: evictions, hitRatio: ratio(hits, reads),
       quota: sum(row.all, it => it.quota_bytes) || null };
@@ -254,7 +254,7 @@ function drawCurve(model) {
 export function drawUsage(model) {
   const partial = coverage(model.members), none = "No member has reported.";
   const rates = ` Rates cover the last ${RATE_SECONDS} seconds`, totals = `${rates}, and totals the time since each member's start.${partial}`;
-  namespaces.draw(namespaceRows(model), "Sums over all replicas. Requests that name no namespace use 0." + rates + "." + partial, none);
+  namespaces.draw(namespaceRows(model), "Memory and items include all replicas. Requests that name no namespace use 0." + rates + "." + partial, none);
   commands.draw(commandRows(model), "Refused commands first." + totals, "No commands yet.");
   const refused = refusalRows(model);
   $("refused").hidden = !refused.length;

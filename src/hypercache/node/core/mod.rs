@@ -312,6 +312,7 @@ impl Core {
         self.peers.follow(&view);
         self.messaging.follow_subscribers(&view);
         if !view.differs_only_in_marks(&old) {
+            observation::sampling::choose_counted_partitions(&mut self.env.cluster.borrow_mut());
             self.serving.follow_topology(&old, &view);
             self.messaging.follow_listeners(&view);
         }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::Core;
 use super::env::idle::IDLE_MAX;
+use super::observation::sampling;
 use crate::clients::lookups;
 use crate::clock::UnixMs;
 use crate::node::readiness::CoreReport;
@@ -131,6 +132,7 @@ impl Core {
     }
 
     pub(super) async fn tick(self: Rc<Self>) {
+        sampling::choose_counted_partitions(&mut self.env.cluster.borrow_mut());
         let mut clients_ms = 0;
         let mut last = Instant::now();
         let mut expected = last + TICK;
@@ -277,6 +279,8 @@ impl Core {
         counters.evicted_for_copies.set(counts.sync.keys_evicted);
         counters.evicted_persistent.set(stats.evicted_persistent);
         counters.expired.set(stats.expired);
+        counters.evicted_keys.set(shard.key_counts().evicted);
+        counters.expired_keys.set(shard.key_counts().expired);
         counters.key_events_dropped.set(cluster.events().dropped());
         counters.too_large.set(stats.too_large);
     }

@@ -102,7 +102,7 @@ pub fn write(
             stat("threads", &cores.len());
             stat("curr_items", &sum(|core| &core.items));
             stat("bytes", &sum(|core| &core.bytes));
-            stat("evictions", &sum(|core| &core.evicted));
+            stat("evictions", &sum(|core| &core.evicted_keys));
             stat("store_too_large", &sum(|core| &core.too_large));
         }
         b"settings" => {

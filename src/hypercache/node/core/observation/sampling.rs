@@ -9,6 +9,7 @@ use super::costs::Costs;
 use super::meter::Meter;
 use super::ranking::{Ranking, Shares};
 use crate::cluster::Coordinator;
+use crate::cluster::view::NodeIx;
 use crate::hash::{PartitionId, Placement, splitmix64};
 use crate::node::core::connection::ConnectionState;
 use crate::runtime;
@@ -200,7 +201,10 @@ impl Sampler {
     /// Copies the figures of namespaces and of the curve to where other threads may read them.
     pub fn publish_usage(&self, cluster: &Coordinator, counters: &CoreCounters) {
         let (shard, copy_hits) = (cluster.local().shard(), cluster.copies().counts().hits);
+        let keys = shard.keys();
+        counters.keys.set(keys.count);
         counters.usage.publish(|usage| {
+            usage.keys = keys;
             usage.namespaces.clear();
             usage.namespaces.extend(shard.usage().namespaces(copy_hits));
             usage.curve = self.recent_curve(cluster);
@@ -227,6 +231,21 @@ impl Sampler {
 pub fn own_partitions(cluster: &Coordinator) -> impl Iterator<Item = PartitionId> {
     let config = cluster.config();
     PartitionId::all().filter(|partition| partition.core(config.cores) == config.core)
+}
+
+/// Has each partition's keys count on its first owner that is up and has them.
+pub fn choose_counted_partitions(cluster: &mut Coordinator) {
+    let view = cluster.view();
+    let counts_here = |partition: &PartitionId| {
+        let owners = view.owners(*partition).iter().copied();
+        let mut up = owners.filter(|&it| view.reachable(it));
+        let holds = |it: &NodeIx| view.node(*it).is_some_and(|node| node.holding);
+        up.clone().find(holds).or_else(|| up.next()) == Some(view.me())
+    };
+    let held = own_partitions(cluster).filter(|&it| view.owns(it)).count();
+    let counted = own_partitions(cluster).filter(counts_here).collect();
+    let counts = cluster.local_mut().shard_mut().key_counts_mut();
+    counts.choose(counted, held);
 }
 
 /// Whether one hash tag makes this core evict.
