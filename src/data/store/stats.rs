@@ -36,6 +36,8 @@ pub struct ShardStats {
     pub tombstones_purged: u64,
     /// Writes refused as too large.
     pub too_large: u64,
+    /// How often clears and marks have covered most items, as a flush does.
+    pub flushes: u64,
     /// Items that sweeps and their samples have checked against clears and marks.
     pub swept: u64,
 }

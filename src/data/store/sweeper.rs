@@ -99,12 +99,15 @@ impl Sweeper {
             && (self.is_urgent || now >= self.tags_wait_until && !self.deferral.holds(now))
     }
 
-    pub(super) fn begin_if_due(&mut self, now: UnixMs) {
-        if self.is_due(now) {
+    /// Returns whether a round has begun.
+    pub(super) fn begin_if_due(&mut self, now: UnixMs) -> bool {
+        let is_due = self.is_due(now);
+        if is_due {
             self.deferral = Deferral::new(now.0.saturating_sub(self.began.0));
             (self.next, self.began) = (Some(Position::START), now);
             (self.covers, self.is_urgent) = (self.waits.take(), false);
         }
+        is_due
     }
 
     /// Moves on to `next`. Returns false at the end, where the caller must [`Self::finish`] the round.

@@ -275,7 +275,7 @@ impl Admin {
         Some(match topic {
             Topic::Figures => json!(Figures::of(&self.node, self.is_draining())),
             Topic::Stats => {
-                let snapshot = self.snapshot();
+                let (snapshot, usage) = (self.snapshot(), StoreUsage::of(&self.node.counters));
                 json!({
                     "node": node,
                     "unready": self.node.readiness.unready(self.is_draining()),
@@ -285,12 +285,13 @@ impl Admin {
                     "credential_mismatches": self.node.credential_mismatches.read(),
                     "broken_links": *self.node.broken_links(),
                     "lost_members": *self.node.lost_members(),
-                    "crowded_core": StoreUsage::of(&self.node.counters).crowded_core,
+                    "crowded_core": usage.crowded_core,
                     "hung_core": crate::telemetry::hung_cores::first(),
                     "cpu_limit_change": *self.node.cpu_limit_change(),
                     "memory_bytes": snapshot.sum(|core| core.bytes.get()),
                     "memory_limit_bytes": snapshot.memory().items.get(),
                     "evicted_for_copies": snapshot.sum(|core| core.evicted_for_copies.get()),
+                    "recently_evicted_for_copies": usage.evicted_for_copies,
                     "symptoms": self.node.symptoms.read(),
                     "refusals": refusals::occurred(false),
                     "stats": self.core_stats(&snapshot),

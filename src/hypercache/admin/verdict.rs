@@ -135,7 +135,7 @@ pub enum Cause<'s> {
         id: &'s str,
         percent: u64,
     },
-    /// The members have evicted so many items since their starts, to make room for each other's.
+    /// The members have evicted so many items since their starts or the last flush, to make room for each other's.
     EvictedForCopies {
         count: u64,
     },
@@ -566,7 +566,7 @@ fn evicted_percent(status: &Status) -> usize {
 fn evicted_for_copies(status: &Status) -> Option<Cause<'_>> {
     let figures = status.members.iter().flat_map(|member| &member.figures);
     let count = figures
-        .filter_map(|it| it.evicted_for_copies)
+        .filter_map(|it| it.recently_evicted_for_copies.or(it.evicted_for_copies))
         .fold(0, u64::saturating_add);
     (count > 0).then_some(Cause::EvictedForCopies { count })
 }

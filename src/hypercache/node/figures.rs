@@ -61,6 +61,8 @@ pub struct Figures {
     /// `None` if its release does not tell them.
     pub evicted: Option<u64>,
     pub evicted_for_copies: Option<u64>,
+    /// The part of those since the last flush.
+    pub recently_evicted_for_copies: Option<u64>,
     /// This node's part of the cluster's keys, and of those that it has lost. `None` if its release does not tell them.
     pub keys: Option<CountedKeys>,
     pub evicted_keys: Option<u64>,
@@ -119,6 +121,7 @@ impl Figures {
             expired_keys: Some(sum(|core| core.expired_keys.get())),
             evicted: Some(sum(|core| core.evicted.get())),
             evicted_for_copies: Some(sum(|core| core.evicted_for_copies.get())),
+            recently_evicted_for_copies: Some(usage.evicted_for_copies),
             requests: traffic.requests,
             gets: traffic.gets,
             hits: traffic.hits,

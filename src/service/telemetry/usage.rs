@@ -19,6 +19,8 @@ pub struct StoreUsage {
     /// Of the last minutes.
     pub curve: CurveCounts,
     pub sampled_keys: u64,
+    /// The items that have made room for copies from other nodes, since the last flush.
+    pub evicted_for_copies: u64,
     /// A core that is full, largely of one hash tag.
     pub crowded_core: Option<usize>,
 }
@@ -35,6 +37,7 @@ impl StoreUsage {
                 total.keys.count += usage.keys.count;
                 total.keys.partitions += usage.keys.partitions;
                 total.keys.is_estimate |= usage.keys.is_estimate;
+                total.evicted_for_copies += usage.evicted_for_copies;
                 total.sampled_keys += usage.sampled_keys;
                 total.crowded_core = total.crowded_core.or(usage.crowded_core);
                 usage

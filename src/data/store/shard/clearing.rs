@@ -150,7 +150,9 @@ impl Shard {
                 self.sweeper.deferral().end();
             }
         }
-        self.sweeper.begin_if_due(now);
+        if self.sweeper.begin_if_due(now) {
+            self.notice_flush();
+        }
         let mut left = steps_max;
         while left > 0
             && let Some((span, looked_at)) = self

@@ -85,6 +85,17 @@ impl Shard {
         (self.inventory).count_reads(&namespace.stored(b"any key"), hits, misses);
     }
 
+    /// Starts the curve anew if the sweep that begins covers most items. Its larger miniatures have keys that no sweep visits.
+    pub(super) fn notice_flush(&mut self) {
+        let sample = self.contents().sample_marked();
+        if 2 * sample.marked > sample.sampled {
+            self.stats.flushes += 1;
+            if self.curve.keys() > 0 {
+                self.start_curve();
+            }
+        }
+    }
+
     pub fn key_counts(&self) -> &KeyCounts {
         &self.key_counts
     }

@@ -98,6 +98,9 @@ pub struct Sampler {
     aged_period: Cell<Duration>,
     /// The part of the curve's counts that no longer matters.
     faded: Cell<CurveCounts>,
+    /// The shard's count of flushes, and its evictions for copies at the last of them.
+    flushes: Cell<u64>,
+    evicted_before_flush: Cell<u64>,
 }
 
 impl Sampler {
@@ -113,6 +116,8 @@ impl Sampler {
             aged_at: Cell::new(Instant::now()),
             aged_period: Cell::default(),
             faded: Cell::default(),
+            flushes: Cell::default(),
+            evicted_before_flush: Cell::default(),
         }
     }
 
@@ -163,7 +168,13 @@ impl Sampler {
 
     fn recent_curve(&self, cluster: &Coordinator) -> CurveCounts {
         let copy_hits = cluster.copies().counts().hits;
-        let mut counts = cluster.local().shard().usage().curve_counts(copy_hits);
+        let shard = cluster.local().shard();
+        let mut counts = shard.usage().curve_counts(copy_hits);
+        // What was too small for the flushed keys says nothing about the next ones.
+        if self.flushes.replace(shard.stats().flushes) != shard.stats().flushes {
+            self.faded.set(counts);
+            (self.evicted_before_flush).set(cluster.sync().counters().keys_evicted);
+        }
         counts.add(&self.faded.get(), -1.0);
         counts
     }
@@ -208,6 +219,8 @@ impl Sampler {
             usage.namespaces.clear();
             usage.namespaces.extend(shard.usage().namespaces(copy_hits));
             usage.curve = self.recent_curve(cluster);
+            usage.evicted_for_copies =
+                cluster.sync().counters().keys_evicted - self.evicted_before_flush.get();
             usage.sampled_keys = shard.usage().sampled_keys() as u64;
             usage.crowded_core = is_crowded(cluster).then_some(cluster.config().core.index());
         });
