@@ -147,17 +147,32 @@ fn a_write_counts_once_for_a_hot_key() {
 fn the_keys_of_all_kinds_of_requests_can_be_hot() {
     let node = Node::start(&[LISTENS, ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0")]);
     let (mut redis, mut http) = (Client::of(&node), node.connect());
-    repeat(&mut redis, 200, "MGET first second");
-    (0..100).for_each(|_| drop(redis.transaction(&["INCR queued", "INCR queued"])));
-    (0..200).for_each(|_| drop(http.get("/v1/ns/shop/cache/a%20b")));
-    (0..200).for_each(|_| drop(http.post("/v1/cache/batch/get", r#"{"keys": ["batched"]}"#)));
+    repeat(&mut redis, 1_500, "MGET first second");
+    (0..750).for_each(|_| drop(redis.transaction(&["INCR queued", "INCR queued"])));
+    (0..1_500).for_each(|_| drop(http.get("/v1/ns/shop/cache/a%20b")));
+    (0..1_500).for_each(|_| drop(http.post("/v1/cache/batch/get", r#"{"keys": ["batched"]}"#)));
     let mut memcached = node::Client::connect(node.address("memcached"));
-    memcached.send("get classic\r\n".repeat(200) + "quit\r\n");
+    memcached.send("get classic\r\n".repeat(1_500) + "quit\r\n");
     std::io::copy(&mut memcached.stream, &mut std::io::sink()).unwrap();
     let keys = top(&node)["hot_keys"].take();
     for key in ["first", "second", "queued", "a b", "batched", "classic"] {
         assert!(amount(&keys, key, "uses_per_second") > 0.0, "{key}: {keys}");
     }
+}
+
+#[test]
+fn even_traffic_has_no_hot_key_and_a_costly_one_in_a_pipeline_shows() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    assert_eq!(client.ask_words(["SET", "key7", &"v".repeat(12_000)]), "OK");
+    let pipeline = String::from_iter((0..200).map(|it| format!("GET key{it}\r\n")));
+    for _ in 0..200 {
+        client.send(&pipeline);
+        (0..200).for_each(|_| drop(client.reply()));
+    }
+    let top = top(&node);
+    assert_eq!(top["hot_keys"], serde_json::json!([]));
+    assert_eq!(top["keys_by_bytes"][0]["key"], "key7", "{top}");
 }
 
 #[test]

@@ -26,6 +26,15 @@ const KEY_CLIENTS_MAX: usize = 3;
 /// What the names leave of their address is a rounding error below this share.
 const UNNAMED_SHARE_MIN: f64 = 0.001;
 
+/// A key is listed if it surely has this share of the whole, and this multiple of the median key's amount.
+const KEY_SHARE_MIN: f64 = 0.02;
+const KEY_MEDIANS_MIN: f64 = 2.0;
+/// From this share on it is listed even among its equals.
+const KEY_SHARE_LARGE: f64 = 0.05;
+/// With this share it takes only more than a few samples.
+const KEY_SHARE_PLAIN: f64 = 0.1;
+const KEY_SAMPLES_FEW: f64 = 3.0;
+
 /// A hash tag is listed from this share of its core's bytes on.
 const HASH_TAG_SHARE_MIN: f64 = 0.05;
 
@@ -139,6 +148,17 @@ fn top_clients(cores: &[Samples], shares: fn(&Samples) -> &Shares, field: &str) 
     rows.collect()
 }
 
+/// Keeps the keys that stand out by more than chance. One sample stands for the rate `of_sample`.
+fn retain_outstanding<K: Ord>(rates: &mut BTreeMap<K, f64>, total: f64, of_sample: f64) {
+    let mut sorted = Vec::from_iter(rates.values().copied());
+    sorted.sort_by(f64::total_cmp);
+    let median = sorted.get(sorted.len() / 2).copied().unwrap_or_default();
+    let least = (KEY_MEDIANS_MIN * median).clamp(KEY_SHARE_MIN * total, KEY_SHARE_LARGE * total);
+    let plain = f64::max(KEY_SHARE_PLAIN * total, KEY_SAMPLES_FEW * of_sample);
+    // A count of n samples is off by up to twice its square root.
+    rates.retain(|_, rate| *rate > plain || *rate - 2.0 * (*rate * of_sample).sqrt() >= least);
+}
+
 /// Each with its busiest clients.
 fn top_keys(cores: &[Samples], shares: fn(&Samples) -> &Shares, field: &str) -> Vec<Value> {
     // Some requests have a cost, but no one key to charge it to.
@@ -150,9 +170,13 @@ fn top_keys(cores: &[Samples], shares: fn(&Samples) -> &Shares, field: &str) -> 
         .iter()
         .map(|it| per_second(it, whole(shares(it)), 1))
         .sum();
-    let keys = rates(cores, |it| {
+    let mut keys = rates(cores, |it| {
         shares(it).keys.iter().map(|it| (&it.key, it.amount))
     });
+    let of_sample = cores
+        .iter()
+        .map(|it| per_second(it, 1, shares(it).per_sample));
+    retain_outstanding(&mut keys, total, of_sample.fold(0.0, f64::max));
     let rows = greatest(keys).map(|(key, rate)| {
         let clients = rates(cores, |it| {
             let own = shares(it).keys.iter().filter(move |it| it.key == *key);
@@ -256,4 +280,24 @@ fn rated(mut row: Value, field: &str, rate: f64, total: f64) -> Value {
     row[field] = rate.into();
     row["share"] = (rate / total).into();
     row
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_keys_that_stand_out_are_listed() {
+        let listed = |counts: &[f64], total| {
+            let mut rates = BTreeMap::from_iter(counts.iter().copied().enumerate());
+            retain_outstanding(&mut rates, total, 1.0);
+            rates.len()
+        };
+        assert_eq!(listed(&[100.0], 100.0), 1);
+        assert_eq!(listed(&[100.0; 3], 300.0), 3);
+        assert_eq!(listed(&[1000.0; 30], 30_000.0), 0, "all are equal");
+        assert_eq!(listed(&[3.0, 1.0, 1.0], 5.0), 0, "too few samples");
+        assert_eq!(listed(&[20.0, 4.0, 1.0], 25.0), 2);
+        assert_eq!(listed(&[500.0, 50.0, 2.0, 1.0, 1.0], 10_000.0), 1);
+    }
 }

@@ -485,6 +485,7 @@ pub struct Measured {
     pub heaviest: Heaviest,
     /// The stored key of the first of them, if it is too long for an excerpt.
     long_key: Vec<u8>,
+    draw: blame::Draw,
     /// The slow requests that the slow log lacks yet, and the time that it already has of this pass.
     pub unlogged: u64,
     pub logged_ns: u64,
@@ -505,6 +506,7 @@ pub struct Measured {
 impl Measured {
     #[inline]
     fn weigh(&mut self, command: CommandIndex, key: &[u8], via: Via, weight: u64) {
+        self.draw.add(key, weight);
         match self.keyed {
             // A lone request was resumed without its key.
             0 => self.note_first_key(command, key),
@@ -521,6 +523,12 @@ impl Measured {
         if self.heaviest.key.get().len() < key.len() {
             key.clone_into(&mut self.long_key);
         }
+    }
+
+    /// A stored key that stands for a pass on several, and the multiple of the pass's cost to charge it with.
+    #[inline]
+    pub fn drawn_key(&self) -> Option<(&[u8], f64)> {
+        self.draw.key().filter(|_| self.only_key().is_none())
     }
 
     /// The whole stored key of the request, if there was only one.
@@ -642,6 +650,7 @@ impl<F: Format> Pipeline<F> {
         self.has_postponed = false;
         self.began = None;
         self.measured.keyed = 0;
+        self.measured.draw.begin();
         self.measured.worked_ns = 0;
         self.measured.logged_ns = 0;
         self.measured.response_at = 0;

@@ -4,7 +4,7 @@
 
 use std::cell::{Cell, RefCell};
 
-use super::ranking::Ranking;
+use super::ranking::{Ranking, Shares};
 use crate::hash::splitmix64;
 use crate::node::core::connection::ConnectionState;
 use crate::runtime;
@@ -27,16 +27,21 @@ impl Costs {
         }
     }
 
-    /// Charges the requests of one pass to their client, and to their key if they have only one.
+    /// Charges the requests of one pass to their client, and to their key. Of several keys, one is drawn now and then.
     #[inline]
     pub fn charge<F>(&self, state: &ConnectionState, pipeline: &Pipeline<F>) {
         let measured = &pipeline.measured;
         self.nanos
             .charge(measured.worked_ns, state, || measured.only_key());
         let response = (pipeline.responses.len()).saturating_sub(measured.response_at);
-        (self.bytes).charge((measured.bytes + response) as u64, state, || {
-            measured.only_key()
-        });
+        let bytes = (measured.bytes + response) as u64;
+        self.bytes.charge(bytes, state, || measured.only_key());
+        if let Some((key, multiple)) = measured.drawn_key() {
+            for (sampler, amount) in [(&self.nanos, measured.worked_ns), (&self.bytes, bytes)] {
+                let amount = (amount as f64 * multiple) as u64;
+                sampler.ranking.borrow_mut().add_key(state, key, amount);
+            }
+        }
     }
 
     /// Charges the making of a response in pieces, which ends long after its pass.
@@ -63,6 +68,10 @@ impl CostSampler {
         }
     }
 
+    pub fn shares(&self) -> Shares {
+        self.ranking.borrow().shares(self.per_sample)
+    }
+
     #[inline]
     fn charge<'k>(
         &self,
@@ -73,23 +82,26 @@ impl CostSampler {
         self.until_sample
             .set(self.until_sample.get() - amount as i64);
         if self.until_sample.get() < 0 {
-            self.sample(state, key());
+            self.sample(amount, state, key());
         }
     }
 
     #[cold]
-    fn sample(&self, state: &ConnectionState, key: Option<&[u8]>) {
-        // The bulk of a large amount needs no dice.
-        let mut samples = self.until_sample.get().unsigned_abs() / self.per_sample;
-        self.until_sample
-            .update(|it| it + (samples * self.per_sample) as i64);
-        while self.until_sample.get() < 0 {
-            self.random.set(splitmix64(self.random.get()));
-            self.until_sample
-                .set(self.until_sample.get() + (self.random.get() % (2 * self.per_sample)) as i64);
-            samples += 1;
+    fn sample(&self, mut amount: u64, state: &ConnectionState, key: Option<&[u8]>) {
+        let gap_max = 2 * self.per_sample;
+        if amount >= gap_max {
+            // It is always sampled, so it stands only for itself.
+            self.until_sample.update(|it| it + amount as i64);
+        } else {
+            amount = 0;
+            while self.until_sample.get() < 0 {
+                self.random.update(splitmix64);
+                let gap = self.random.get() % gap_max;
+                self.until_sample.update(|it| it + gap as i64);
+                amount += self.per_sample;
+            }
         }
-        let (mut ranking, amount) = (self.ranking.borrow_mut(), samples * self.per_sample);
+        let mut ranking = self.ranking.borrow_mut();
         ranking.add_client(state, amount);
         if let Some(key) = key {
             ranking.add_key(state, key, amount);

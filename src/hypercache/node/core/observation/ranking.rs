@@ -63,6 +63,8 @@ pub struct Shares {
     pub clients_total: u64,
     pub keys: Vec<KeyShare>,
     pub keys_total: u64,
+    /// The amount that one sample stands for.
+    pub per_sample: u64,
 }
 
 #[derive(Debug)]
@@ -121,7 +123,7 @@ impl Ranking {
         self.key_clients.age();
     }
 
-    pub fn shares(&self) -> Shares {
+    pub fn shares(&self, per_sample: u64) -> Shares {
         let clients = |counts| {
             let decoded = |(key, amount): (Vec<u8>, u64)| Some((Client::decode(&key)?, amount));
             certain(counts).filter_map(decoded).collect()
@@ -144,6 +146,7 @@ impl Ranking {
             clients_total: self.addresses.looked_at(),
             keys: keys.collect(),
             keys_total: self.keys.looked_at(),
+            per_sample,
         }
     }
 }

@@ -231,12 +231,12 @@ impl Sampler {
         let largest = sample_large_items(cluster, &mut items).await;
         Samples {
             period: self.period(),
-            requests: self.requests.borrow().shares(),
+            requests: self.requests.borrow().shares(self.keys_sample.get()),
             items,
             largest,
             misses: cluster.borrow().local().misses.clone(),
-            nanos: self.costs.nanos.ranking.borrow().shares(),
-            bytes: self.costs.bytes.ranking.borrow().shares(),
+            nanos: self.costs.nanos.shares(),
+            bytes: self.costs.bytes.shares(),
         }
     }
 }
