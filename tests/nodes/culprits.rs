@@ -196,6 +196,23 @@ fn clients_of_one_address_show_by_their_names() {
 }
 
 #[test]
+fn http_clients_on_one_connection_show_by_their_user_agents() {
+    let node = Node::start(&[]);
+    let mut sidecar = node.connect();
+    for _ in 0..1_000 {
+        for (agent, key) in [("shop/1", "cart"), ("blog/1", "post"), ("blog/1", "post")] {
+            let fields = format!("User-Agent: {agent}\r\n");
+            sidecar.request("GET", &format!("/v1/cache/{key}"), &fields, b"");
+        }
+    }
+    let keys = top(&node)["hot_keys"].take();
+    let names = |row: &Value| format!("{} {}", row["key"], row["busiest_client"]["name"]);
+    let mut found = Vec::from_iter(keys.as_array().unwrap().iter().map(names));
+    found.sort();
+    assert_eq!(found, [r#""cart" "shop/1""#, r#""post" "blog/1""#]);
+}
+
+#[test]
 fn a_name_for_each_connection_does_not_hide_an_address() {
     let node = Node::start(&[LISTENS]);
     for worker in 0..100 {

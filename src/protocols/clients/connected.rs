@@ -192,7 +192,8 @@ impl Default for Profile {
 /// What a client says about itself.
 #[derive(Debug, Default)]
 pub struct Labels {
-    pub name: Box<[u8]>,
+    /// For HTTP, the `User-Agent` of the last request.
+    pub name: Vec<u8>,
     pub library: Box<[u8]>,
     pub library_version: Box<[u8]>,
     pub began_with_ping: bool,
@@ -260,7 +261,7 @@ impl Filter {
             && self.address.is_none_or(|it| it == client.address)
             && (self.local_address).is_none_or(|it| it == client.local_address)
             && (self.ip).is_none_or(|it| it.to_canonical() == client.address.ip().to_canonical())
-            && (self.name.as_ref()).is_none_or(|it| *it == client.profile.labels.borrow().name)
+            && (self.name.as_ref()).is_none_or(|it| **it == *client.profile.labels.borrow().name)
             && (self.user.as_deref()).is_none_or(|it| it == client.user.as_bytes())
             && (self.is_subscriber).is_none_or(|it| it == client.profile.is_subscriber())
             && client.age >= self.age_min

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 use crate::bytes::Excerpt;
 use crate::clients::ClientProtocol;
 use crate::clients::connected::Profile;
+use crate::clients::http::user_agent;
 use crate::commands::ReplyTo;
 use crate::commands::schedule::EntryId;
 use crate::hash::CoreId;
@@ -40,6 +41,7 @@ impl Connections {
             ip: None,
             source: None,
             is_over_limit: false,
+            user_agent: Cell::default(),
             worked_ns: Cell::new(0),
         }
     }
@@ -155,6 +157,7 @@ pub struct ConnectionState {
     pub(super) source: Option<Source>,
     /// Whether it was accepted above the limit, for liveness probes only.
     pub(super) is_over_limit: bool,
+    pub(super) user_agent: Cell<user_agent::Place>,
     /// The time of its batches and jobs that no command is charged with yet.
     pub(super) worked_ns: Cell<u64>,
 }

@@ -44,6 +44,7 @@ pub mod router;
 pub mod scan;
 mod tags;
 pub mod transfer;
+pub mod user_agent;
 
 pub use render::HttpFormat;
 pub use router::Route;

@@ -10,7 +10,7 @@ use super::key_service::Clients;
 use crate::auth::Scope;
 use crate::clients::connected::{Closing, Habit};
 use crate::clients::counted;
-use crate::clients::http::{self, HttpFormat, Job, Request, Route, prefetch, router};
+use crate::clients::http::{self, HttpFormat, Job, Request, Route, prefetch, router, user_agent};
 use crate::commands::Via;
 use crate::hash::RoughCores;
 use crate::http::{Head, Method};
@@ -75,6 +75,7 @@ impl HttpService for Clients<HttpFormat> {
         request: Request<'_>,
         pipeline: &mut Pipeline<HttpFormat>,
     ) -> Option<Self::Job> {
+        user_agent::note(&request, &state.user_agent, &self.profile);
         let events = &mut pipeline.responses.events;
         match counted::of_route(request.route) {
             CommandIndex::OTHER_HTTP => events.refuse(CommandIndex::OTHER_HTTP),

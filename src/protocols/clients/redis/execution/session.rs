@@ -155,7 +155,7 @@ impl Session {
 
     /// Returns to the state of a new connection, which is still the same one to an operator.
     pub fn reset(&mut self) {
-        self.profile.labels.borrow_mut().name = Box::default();
+        self.profile.labels.borrow_mut().name = Vec::new();
         *self = Self {
             profile: Rc::clone(&self.profile),
             last_command: self.last_command,
