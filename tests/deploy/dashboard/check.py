@@ -223,7 +223,8 @@ def saves_a_flamegraph(page):
         page.get_by_role("button", name="Record a flamegraph").click()
     picture = download.value.path().read_text()
     assert "<svg" in picture and "hypercache" in picture and "all cores" in picture and "thread core-" not in picture
-    assert "}}</text>" not in re.sub(r"<title>(.+?) \([\d.]+ %\)</title><rect[^>]+><text[^>]+>\1</text>", "", picture)
+    labels = re.findall(r"<text[^>]+>([^<]+)</text></g>", picture)
+    assert any(re.search(r"[A-Z]\w+::\w+$", it) for it in labels) and not any("&lt;" in it or "{" in it for it in labels), labels
     (SHOTS / "flamegraph.svg").write_text(picture)
     expect(page.locator("#profile-result")).to_have_text("Saved as flamegraph.svg.")
 

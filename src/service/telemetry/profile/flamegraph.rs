@@ -51,32 +51,49 @@ impl Picture<'_> {
     }
 }
 
-/// What fits of a name into so many letters. The modules go first, because most frames share them. Then the name of
-/// the function is cut at its end.
+/// What fits of a name into so many letters. The modules go first, because most frames share them. A type is only
+/// shortened, because `poll` or `read` alone says nothing.
 fn label(name: &str, letters: usize) -> String {
-    let fits = |text: &String| text.chars().count() <= letters;
+    let len = |text: &str| text.chars().count();
+    let cut =
+        |text: &str, letters: usize| String::from_iter(text.chars().take(letters - 1).chain(['…']));
     let path = plain_path(name);
-    let tails = (0..path.len()).map(|first| path[first..].join("::"));
-    let cut = || {
-        let function = path.last().filter(|_| letters >= LETTERS_MIN)?;
-        Some(String::from_iter(
-            function.chars().take(letters - 1).chain(['…']),
-        ))
-    };
-    let mut choices = [name.to_owned()].into_iter().chain(tails);
-    choices.find(fits).or_else(cut).unwrap_or_default()
+    let owner = path.iter().rev().nth(1).filter(|it| is_type(it));
+    let needed = path.len().saturating_sub(1 + usize::from(owner.is_some()));
+    let mut tails = (0..=needed).map(|first| path[first..].join("::"));
+    if let Some(whole) = tails.find(|it| len(it) <= letters) {
+        return whole;
+    }
+    let function = path.last().map_or("", String::as_str);
+    match (owner, letters.saturating_sub(len(function) + 2)) {
+        (Some(owner), left @ LETTERS_MIN..) => format!("{}::{function}", cut(owner, left)),
+        _ if letters < LETTERS_MIN => String::new(),
+        _ => cut(&path[needed..].join("::"), letters),
+    }
 }
 
-/// The parts of a path, without closures and without what stands in angle brackets.
+fn is_type(part: &str) -> bool {
+    part.starts_with(char::is_uppercase)
+}
+
+/// The parts of a path, without closures and parameters. `<a::Type<T> as Trait>::f` becomes `a`, `Type` and `f`.
 fn plain_path(name: &str) -> Vec<String> {
-    let (mut plain, mut depth) = (String::new(), 0_usize);
-    for letter in name.replace("->", "").chars() {
+    let (mut plain, name) = (String::new(), name.replace("->", ""));
+    // How many of the brackets at the beginning, which hold the type, are still open; and how many others.
+    let mut around_type = name.len() - name.trim_start_matches('<').len();
+    let (mut depth, mut is_trait) = (0_usize, false);
+    for (at, letter) in name.char_indices().skip(around_type) {
         match letter {
             '<' => depth += 1,
-            '>' => depth = depth.saturating_sub(1),
-            _ => plain.extend((depth == 0).then_some(letter)),
+            '>' if depth > 0 => depth -= 1,
+            '>' if around_type > 0 => (around_type, is_trait) = (around_type - 1, false),
+            _ if depth > 0 || is_trait => {}
+            ' ' if around_type > 0 && name[at..].starts_with(" as ") => is_trait = true,
+            _ => plain.push(letter),
         }
     }
+    let prefixes = ["&", "mut ", "dyn "];
+    let plain = (prefixes.iter()).fold(&*plain, |rest, it| rest.trim_start_matches(it));
     let parts = plain.split("::");
     let named = parts.filter(|part| !part.is_empty() && !part.starts_with('{'));
     named.map(str::to_owned).collect()
@@ -114,17 +131,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_label_loses_its_modules_and_then_its_end() {
+    fn a_label_has_the_type_and_the_function_without_parameters() {
         let closure = "server::Connection<S>::respond::{{closure}}";
         let method = "<core::Box<dyn Fn() -> u8> as core::Future>::poll";
+        let nested = "<<io::Tcp<a::B>>::read::{closure#0} as core::FnOnce<()>>::call";
         for (name, letters, expected) in [
-            (closure, 50, closure),
-            (closure, 30, "server::Connection::respond"),
+            (closure, 50, "server::Connection::respond"),
             (closure, 20, "Connection::respond"),
-            (closure, 7, "respond"),
-            (closure, 5, "resp…"),
+            (closure, 14, "Conn…::respond"),
+            (closure, 7, "Connec…"),
             (closure, 2, ""),
-            (method, 20, "poll"),
+            (method, 90, "core::Box::poll"),
+            (method, 10, "Box::poll"),
+            (
+                "<&mut io::Cursor<&u8> as io::Read>::read",
+                12,
+                "Cursor::read",
+            ),
+            (nested, 90, "io::Tcp::read::call"),
+            ("runtime::spawn::<<a::Core>::poll::{closure#0}>", 9, "spawn"),
             ("thread core-0", 8, "thread …"),
         ] {
             assert_eq!(label(name, letters), expected);
