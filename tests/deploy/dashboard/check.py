@@ -170,13 +170,14 @@ def names_clients(page, cluster):
 def escapes_only_hidden_characters(page, cluster):
     with Redis(cluster.address(1, REDIS)) as redis:
         redis("SET", "نامه\u200cها", "سلام\nمی\u200cروم \\", "EX", str(3 * 3600 - 5))
-        redis("HSET", "letter", "text", "Grüße\naus Köln")
+        redis("HSET", "letter", "text", "Grüße\naus\tKöln \\")
     page.get_by_role("checkbox", name="Read").check()
     look_up(page, r"نامه\xe2\x80\x8cها")
     expect(page.locator("#item")).to_contain_text(re.compile(r"Read at\d\d:\d\d:\d\d.*Expiresin 2\u202fh 59\u202fmin"))
     assert region(page, "Value").inner_text() == "سلام\n" + r"می\xe2\x80\x8cروم \x5c"
     look_up(page, "letter")
-    expect(region(page, "Value")).to_have_text(r"text = Grüße\x0aaus Köln")
+    expect(region(page, "Value")).to_contain_text("Grüße")
+    assert region(page, "Value").inner_text() == "text = Grüße\n  aus\tKöln \\"
 
 
 def keeps_keys_and_values_as_text(page, cluster):
@@ -215,6 +216,22 @@ def shows_the_elements_of_collections(page, cluster):
         assert region(page, "Value").inner_text().split("\n") == lines
     expect(page.locator("#inspected")).to_have_text("Found. These are the first 100 elements.")
     expect(page.locator("#item")).to_contain_text("Elements150")
+
+
+def keeps_the_figures_beside_long_keys_in_sight(page, cluster):
+    key = "shop:catalog:page:" + "0123456789abcdef" * 12
+    with Redis(cluster.address(1, REDIS)) as redis:
+        redis("CLIENT", "SETNAME", "checkout-production-eu-west-1-7d9f8b6c5d-x2k4p")
+        redis("SET", key, "v" * 50_000)
+        for _ in range(20):
+            redis.pipeline([("GET", key)] * 200)
+    for table in "Hot keys", "Costliest keys", "Largest keys":
+        expect(region(page, table).get_by_role("button", name=re.compile("^shop:catalog"))).to_be_visible()
+    for width in 1100, 1280, 1440:
+        page.set_viewport_size({"width": width, "height": 900})
+        for table in "hot", "clients", "costly", "largest", "slow":
+            assert page.locator(f"#{table} .scroll").evaluate("it => it.scrollWidth <= it.clientWidth + 1"), f"{table} is cut at {width} px"
+    page.screenshot(path=SHOTS / "long-keys-light-1440.png", full_page=True)
 
 
 def saves_a_flamegraph(page):
@@ -411,6 +428,7 @@ def in_use(work, browser):
             step(keeps_keys_and_values_as_text, page, cluster)
             step(escapes_only_hidden_characters, page, cluster)
             step(shows_the_elements_of_collections, page, cluster)
+            step(keeps_the_figures_beside_long_keys_in_sight, page, cluster)
             step(is_understood_by_readers, page)
             step(stays_quiet, page)
             step(showed_no_value_above_its_peak, page)

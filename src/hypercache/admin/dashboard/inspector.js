@@ -40,9 +40,11 @@ function showItem({ item, owners, partition }) {
   if (item.flags) facts.push(["memcached flags", String(item.flags)]);
   if (item.value_withheld) return show(`Found. The value is not shown, because ${item.value_withheld}.`, facts);
   if (item.elements) {
-    const lines = item.elements.map(({ name_base64: name, value_base64: value, cut }) =>
-      [name, value].flatMap(part => part === null ? [] : readable(decodeBase64(part), { isCut: cut }).text).join(" = ") +
-      (cut ? "\u2026" : ""));
+    const lines = item.elements.map(({ name_base64: name, value_base64: value, cut }) => {
+      const parts = [name, value].flatMap(part => part === null ? [] : readable(decodeBase64(part), { isValue: true, isCut: cut }).text);
+      // The further lines of an element are indented, so that they cannot pass for other elements.
+      return parts.join(" = ").replace(/\r\n?|\n/g, "\n  ") + (cut ? "\u2026" : "");
+    });
     facts.push(["Elements", count(item.length)]);
     return show(lines.length === item.length ? "Found." : `Found. These are the first ${lines.length} elements.`,
       facts, lines.join("\n"));

@@ -3,6 +3,9 @@
 import { $, element, icon, setAttribute, setChildren, setIcon, setText } from "./dom.js";
 import { shortened } from "./format.js";
 
+/** Such a name, as an IPv4 address, stays on one line. */
+const SHORT_NAME_MAX = 16;
+
 /** @template {{ key: string }} R */
 export class Table {
   /** @type {WeakMap<Element, R>} */
@@ -81,6 +84,7 @@ function updateCell(cell, column, row) {
   const isName = column.style?.includes("name");
   setText(text, isName ? shortened(column.text(row)) : column.text(row));
   if (isName) setAttribute(cell, "title", column.text(row));
+  if (isName) cell.classList.toggle("long", column.text(row).length > SHORT_NAME_MAX);
   if (column.level) setAttribute(text, "class", column.level(row));
   if (column.icon) setIcon(svg, column.icon(row));
   if (column.bar) bar.style.width = (100 * Math.min(1, column.bar(row) || 0)).toFixed(1) + "%";
