@@ -1,5 +1,6 @@
 """What ./run does in a browser: check.py NODE CHROMIUM SCREENSHOTS [SCENARIO ...]"""
 
+import random
 import re
 import signal
 import sys
@@ -8,6 +9,7 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
+import figures
 from browser import FAILED, FLAGS, REFUSED, SHOTS, UNREACHED, is_legible, tab_through, until, visit
 from install import OPTIONS
 from nodes import GUARD_S, MANAGEMENT, PEERS, REDIS, Cluster
@@ -609,6 +611,81 @@ def in_the_present(work, browser):
             step(calls_a_stopped_node_stopped, page)
 
 
+# Figures.
+
+
+def shows_the_rates_of_known_traffic(page, traffic):
+    def agrees():
+        for _ in range(5):
+            traffic.round()
+        texts = [tile(page, label).locator(part).first.inner_text() for label, part in (("Hit ratio", ".big"), ("Hit ratio", ".note"), ("Evictions", ".note"))]
+        ratio, reads, expiries = map(number, texts)
+        rounds = reads / (figures.HITS + figures.MISSES)
+        return rounds and abs(ratio - 100 * figures.HITS / (figures.HITS + figures.MISSES)) < 1.5 and 0.7 < expiries / rounds / figures.BRIEF < 1.3
+
+    until(page, "the hit ratio and the expiries are those of the traffic", agrees)
+
+
+def ranks_as_top_does(page, traffic):
+    def is_ranked():
+        for _ in range(20):
+            traffic.round()
+        top = figures.command(traffic.cluster, "top")
+        keys, names = ({it.get(field) for it in top[name]} for name, field in (("hot_keys", "key"), ("clients", "name")))
+        return keys == {"session", "count", "missing:user"} and figures.AGENT in names and top["missed_prefixes"][0]["prefix"] == "missing:"
+
+    until(page, "top has the keys and clients of the traffic", is_ranked)
+    for key in "session", "count", "missing:user":
+        expect(row(page, "Hot keys", key)).to_be_visible()
+    expect(row(page, "Misses by prefix", "missing:")).to_be_visible()
+    expect(region(page, "Busiest clients").get_by_role("cell", name=figures.AGENT, exact=True)).to_be_visible()
+
+
+def counts_as_all_others_do(page, traffic):
+    written, found = 2000, {}
+    traffic.flood(written)
+
+    def agree():
+        rounds, left = traffic.rounds, traffic.flooded_keys()
+        found["sent"] = {"hits": rounds * figures.HITS, "reads": rounds * (figures.HITS + figures.MISSES),
+                         "keys": figures.KEYS + left, "evicted": written - left, "expired": rounds * figures.BRIEF}
+        found.update({it.__name__: it(traffic.cluster) for it in (figures.of_prometheus, figures.of_info, figures.of_status, figures.of_dashboard)})
+        return all(it.items() <= found["sent"].items() for it in found.values())
+
+    try:
+        until(page, "all agree with what was sent", agree)
+    finally:
+        print(f"  {found}")
+    assert found["sent"]["evicted"] > written / 2
+    expect(tile(page, "Keys").locator(".big")).to_have_text(f"{found['sent']['keys']:,}")
+    page.screenshot(path=SHOTS / "figures-light-1440.png", full_page=True)
+
+
+def ends_its_advice_at_a_flush(page, cluster):
+    answer, chance = page.locator("#curve-answer"), random.Random(1)
+    with Redis(cluster.address(1, REDIS)) as redis:
+        def advises():
+            keys = [f"page:{chance.randrange(8000)}" for _ in range(2000)]
+            missed = [key for key, reply in zip(keys, redis.pipeline([("GET", it) for it in keys]), strict=True) if reply == b"$-1\r\n"]
+            redis.pipeline([("SET", it, "p" * 4000) for it in missed])
+            return answer.inner_text().startswith("Yes.")
+
+        until(page, "more memory would help", advises)
+        redis("FLUSHDB")
+    expect(answer).to_have_text("There are too few reads to tell yet.", timeout=15_000)
+    expect(tile(page, "Keys").locator(".big")).to_have_text("0")
+
+
+def agreeing_with_the_traffic(work, browser):
+    with Cluster(BINARY, work, cores=[1, 2, 1], HYPERCACHE_NAMESPACE_QUOTA="1=2MiB") as cluster, figures.Traffic(cluster) as traffic:
+        with visit(browser, cluster.page()) as (page, _):
+            step(shows_the_rates_of_known_traffic, page, traffic)
+            step(ranks_as_top_does, page, traffic)
+            step(counts_as_all_others_do, page, traffic)
+    with Cluster(BINARY, work, cores=[1], HYPERCACHE_MEMORY_LIMIT="16MiB") as cluster, visit(browser, cluster.page()) as (page, _):
+        step(ends_its_advice_at_a_flush, page, cluster)
+
+
 # Who may see it.
 
 POLICY = """tokens:
@@ -742,7 +819,10 @@ def step(check, *args):
     print(f"  {check.__name__.replace('_', ' ')}: {time.monotonic() - began:.1f} s", flush=True)
 
 
-SCENARIOS = {each.__name__: each for each in (in_use, in_the_present, losing_nodes, beside_a_slow_member, with_tokens_and_tls)}
+SCENARIOS = {
+    each.__name__: each
+    for each in (in_use, in_the_present, agreeing_with_the_traffic, losing_nodes, beside_a_slow_member, with_tokens_and_tls)
+}
 
 # A signal unwinds, so that nodes and browser end with us.
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
