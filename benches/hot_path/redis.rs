@@ -9,6 +9,7 @@ use hypercache::clients::requests::{Handled, KeyProtocol};
 use hypercache::hash::{CoreCount, CoreId};
 use hypercache::server::Pipeline;
 use hypercache::server::connection::{Limits, Service};
+use hypercache::server::hosts::Hosts;
 use hypercache::telemetry::latency::{Latencies, Via};
 
 use super::fake_core::FakeCore;
@@ -36,6 +37,7 @@ impl RedisPath {
             pipeline_depth: 128,
             copied_bytes_max: 0,
             idle_seconds: 60,
+            hosts: Hosts::Any,
         };
         Ok(Self {
             connection: Connection::new(&limits),

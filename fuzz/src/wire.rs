@@ -10,6 +10,7 @@ use hypercache::budget::{Budget, CoreBudget};
 use hypercache::http;
 use hypercache::runtime::{Aborter, Deadlines, Segment, Timeouts, Transport};
 use hypercache::server::connection::{Limits, Protocol, Service, Shared, serve};
+use hypercache::server::hosts::Hosts;
 
 /// Limits that are small enough for short inputs to reach.
 pub const fn small_limits(body_bytes_max: u64) -> Limits {
@@ -23,6 +24,7 @@ pub const fn small_limits(body_bytes_max: u64) -> Limits {
         pipeline_depth: 3,
         copied_bytes_max: 0,
         idle_seconds: 60,
+        hosts: Hosts::Any,
     }
 }
 

@@ -121,7 +121,7 @@ pub async fn run(
         profiler: Profiler::default(),
         reports: reports::Collector::default(),
         started: Instant::now(),
-        shared: Shared::new(limits::clients(&node.settings), Rc::new(buffers)),
+        shared: Shared::new(limits::management(&node.settings), Rc::new(buffers)),
         handshakes: Handshakes::new(CONNECTIONS_MAX),
         pace: RefCell::default(),
         timeline: RefCell::new(Timeline::new(at_start)),

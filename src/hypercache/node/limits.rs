@@ -9,6 +9,7 @@ use crate::http;
 use crate::peers::BODY_BYTES_MAX;
 use crate::runtime::Timeouts;
 use crate::server::connection::Limits;
+use crate::server::hosts::Hosts;
 use crate::settings::Settings;
 
 /// What requests of peers need, however low the limits for clients are.
@@ -34,11 +35,25 @@ pub fn clients(settings: &Settings) -> Limits {
         pipeline_depth: settings.pipeline_depth,
         copied_bytes_max: COPIES_BYTES_MAX,
         idle_seconds: u16::try_from(settings.idle_timeout.as_secs()).unwrap_or(u16::MAX),
+        hosts: any_host_if(settings.is_api_open(), Hosts::Local),
     }
+}
+
+pub fn management(settings: &Settings) -> Limits {
+    Limits {
+        hosts: any_host_if(settings.is_mgmt_open(), Hosts::Local),
+        ..clients(settings)
+    }
+}
+
+fn any_host_if(is_open: bool, local: Hosts) -> Hosts {
+    if is_open { Hosts::Any } else { local }
 }
 
 pub fn peers(settings: &Settings) -> Limits {
     let mut limits = clients(settings);
+    let local = Hosts::LocalOr(settings.node_id.clone());
+    limits.hosts = any_host_if(settings.is_peer_port_open(), local);
     let request = &mut limits.request;
     request.body_bytes_max = BODY_BYTES_MAX + settings.item_limit();
     request.headers_max = request.headers_max.max(PEER_HEADERS_MIN);
@@ -90,4 +105,31 @@ pub fn allocator_cache(settings: &Settings, cores: CoreCount, shard_bytes: usize
 /// A core's part of a limit of the node, rounded up or down so that the parts add up.
 pub fn core_share(total: usize, core: CoreId, cores: CoreCount) -> usize {
     total / cores.get() + usize::from(core.index() < total % cores.get())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::Invocation;
+
+    /// Whether the client, management and peer listeners serve any host name.
+    fn serve_any_host(flag: &str) -> [bool; 3] {
+        let Ok(Invocation::Run(settings)) = Settings::from([flag.into()], [], "n") else {
+            panic!("{flag} is refused");
+        };
+        [clients, management, peers].map(|limits| limits(&settings).hosts == Hosts::Any)
+    }
+
+    #[test]
+    fn only_an_address_or_credentials_admit_other_host_names() {
+        for (flag, expected) in [
+            ("--cores=1", [false; 3]),
+            ("--api-addr=127.0.0.1:8080", [true, false, false]),
+            ("--mgmt-addr=:8081", [false, true, false]),
+            ("--seeds=node-2:7946", [false, false, true]),
+            ("--auth-token=sesame", [true; 3]),
+        ] {
+            assert_eq!(serve_any_host(flag), expected, "{flag}");
+        }
+    }
 }

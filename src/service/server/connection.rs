@@ -36,6 +36,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use super::hosts::Hosts;
 use super::input::{INPUT_BYTES_IDLE, Input, Read};
 use super::pipeline::{Format, LaterWrite, Lone, LongBody, PIPELINE_BYTES_KEPT};
 use super::pushes::Pushes;
@@ -56,6 +57,7 @@ pub struct Limits {
     /// How many bytes of values other cores and nodes may copy for one request.
     pub copied_bytes_max: usize,
     pub idle_seconds: u16,
+    pub hosts: Hosts,
 }
 
 impl Limits {

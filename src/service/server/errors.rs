@@ -220,6 +220,14 @@ impl ApiError {
         )
     }
 
+    /// 403
+    pub fn foreign_host() -> Self {
+        Self::forbidden(
+            "this listener has no credentials, so Host must be localhost or an IP address; \
+             to use another name, set the listener's address, as in HYPERCACHE_API_ADDR=127.0.0.1:8080",
+        )
+    }
+
     /// Whether the error is about the caller, and not about the request.
     pub fn is_about_the_caller(&self) -> bool {
         matches!(self.status, Status::Unauthorized | Status::Forbidden)

@@ -182,6 +182,9 @@ impl<S: HttpService> Protocol<S> for Http {
             {
                 return self.ask_for_body();
             }
+            if !self.limits.hosts.admit(&input.unread()[..head.len]) {
+                return Next::Refuse(ApiError::foreign_host());
+            }
             let route = service.route(head.method, head.path);
             let decision = match service.admit(state, &head, route) {
                 AccessDecision::DeniedAndClose(error) => return Next::Refuse(error),

@@ -26,6 +26,7 @@ pub mod calendar;
 pub mod checks;
 pub mod connection;
 pub mod errors;
+pub mod hosts;
 pub mod http;
 pub mod input;
 pub mod memory_queue;

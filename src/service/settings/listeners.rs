@@ -1,7 +1,7 @@
 //! Where the HTTP, management and peer listeners bind.
 //!
 //! An address that was not set opens every interface only if credentials guard its listener. Otherwise it is
-//! the loopback.
+//! the loopback, and the listener serves only local host names.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -19,29 +19,38 @@ pub struct SetAddresses {
 
 impl Settings {
     pub fn api_listener(&self) -> ListenAddr {
-        let is_open = self.set_addresses.api || self.guards(self.security.api_tls.as_ref());
-        loopback_unless(is_open, &self.api_addr)
+        loopback_unless(self.is_api_open(), &self.api_addr)
     }
 
     pub fn mgmt_listener(&self) -> ListenAddr {
-        let is_open = self.set_addresses.mgmt || self.guards(self.security.mgmt_tls.as_ref());
-        loopback_unless(is_open, &self.mgmt_addr)
+        loopback_unless(self.is_mgmt_open(), &self.mgmt_addr)
     }
 
-    /// A node that names other nodes cannot work without this port, so it stays open.
     pub fn peer_listener(&self) -> ListenAddr {
-        let security = &self.security;
-        let has_token = !security.peer_token.is_empty() || security.peer_token_file.is_some();
-        let is_open = self.set_addresses.dist
-            || has_token
-            || self.guards(security.peer_tls.as_ref())
-            || !self.seeds.is_empty()
-            || self.listed_nodes().is_ok_and(|nodes| !nodes.is_empty());
         let address = ListenAddr {
             host: self.dist_addr.host.as_deref().and_then(bound_for_peers),
             port: self.dist_addr.port,
         };
-        loopback_unless(is_open, &address)
+        loopback_unless(self.is_peer_port_open(), &address)
+    }
+
+    pub fn is_api_open(&self) -> bool {
+        self.set_addresses.api || self.guards(self.security.api_tls.as_ref())
+    }
+
+    pub fn is_mgmt_open(&self) -> bool {
+        self.set_addresses.mgmt || self.guards(self.security.mgmt_tls.as_ref())
+    }
+
+    /// A node that names other nodes cannot work without this port, so it stays open.
+    pub fn is_peer_port_open(&self) -> bool {
+        let security = &self.security;
+        let has_token = !security.peer_token.is_empty() || security.peer_token_file.is_some();
+        self.set_addresses.dist
+            || has_token
+            || self.guards(security.peer_tls.as_ref())
+            || !self.seeds.is_empty()
+            || self.listed_nodes().is_ok_and(|nodes| !nodes.is_empty())
     }
 
     /// Whether the callers of a listener with this TLS need credentials.
