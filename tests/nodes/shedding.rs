@@ -97,14 +97,12 @@ fn connections_with_state_stay() {
 
 #[test]
 #[ignore = "slow"]
-fn a_client_that_may_not_retry_loses_only_a_ping() {
+fn clients_that_might_fail_a_request_stay() {
     let mut cluster = cluster(&[]);
     let node = cluster.node(0);
     let _crowd = crowd(node);
-    let [mut writer, mut reader, mut pool] =
-        [(); 3].map(|()| client(node, "other", &["SET a 1 EX 60"]));
-    let mut locker = client(node, "other", &["SET lock 1 NX"]);
-    let mut shared = client(node, "node-redis", &[]);
+    let libraries = ["redis-py", "go-redis", "jedis", "node-redis", "other"];
+    let mut staying = libraries.map(|library| client(node, library, &["GET a"]));
     let mut memcached = node.connect_to("memcached");
     let mut misses = || {
         memcached.send("get none\r\n");
@@ -112,34 +110,10 @@ fn a_client_that_may_not_retry_loses_only_a_ping() {
     };
     assert!(misses());
     grow(&mut cluster);
-    until("a PING after a pause meets the close", || {
-        thread::sleep(Duration::from_millis(450));
-        assert_eq!([writer.ask("SET b 1"), reader.ask("GET a")], ["OK", "1"]);
-        assert!(misses());
-        pool.send("PING\r\n");
-        pool.try_reply().is_none()
-    });
-    assert_eq!([locker.ask("PING"), shared.ask("PING")], ["PONG"; 2]);
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_pool_that_checks_its_connections_gets_the_close_with_a_lone_reply() {
-    let mut cluster = cluster(&[]);
-    let _crowd = crowd(cluster.node(0));
-    let [mut plain, mut subscriber, mut pipelining] =
-        [(); 3].map(|()| client(cluster.node(0), "go-redis", &[]));
-    grow(&mut cluster);
-    assert_eq!(plain.transaction(&["INCR a"]), "[1]");
-    assert_eq!(plain.ask("INCR a"), "2");
-    assert_eq!(plain.try_reply(), None);
-    subscriber.ask("SUBSCRIBE news");
-    pipelining.send("INCR a\r\nINCR a\r\n");
-    assert_eq!([pipelining.reply(), pipelining.reply()], ["3", "4"]);
-    for _ in 0..2 {
-        assert!(subscriber.ask("PING").contains("pong"));
-        assert_eq!(pipelining.ask("GET a"), "4");
+    for client in &mut staying {
+        assert_eq!([client.ask("PING"), client.ask("GET a")], ["PONG", "nil"]);
     }
+    assert!(misses());
 }
 
 #[test]

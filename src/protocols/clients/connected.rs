@@ -29,7 +29,8 @@ pub struct Profile {
     /// See [`KeyProtocol::must_stay_open`](super::requests::KeyProtocol::must_stay_open).
     pub must_stay_open: Cell<bool>,
     pub closing: Cell<Closing>,
-    pub habit: Cell<Habit>,
+    /// Whether it must not be shed: it has watched a key, has come to a cluster port, or has pipelined over HTTP.
+    pub is_pinned: Cell<bool>,
     reply_use: Cell<ReplyUse>,
 }
 
@@ -50,57 +51,14 @@ pub enum ReplyUse {
     Off,
 }
 
-/// The most that a connection has done of what a close could disturb.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Habit {
-    /// It sends one request at a time.
-    #[default]
-    Plain,
-    /// It has sent a request that may take a lock, or a transaction.
-    Locks,
-    /// It has sent a request before it had the last reply, outside a transaction.
-    Pipelines,
-    /// It is of use only here: it has watched a key, or has come to a cluster port.
-    Pinned,
-}
-
-/// How a node that stays can close a client's connection without failing a request on its keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shedding {
-    Never,
-    /// The client notices a close that comes with a reply. But it would repeat a pipeline that has run in part.
-    WithReply,
-    /// The client sends again what has got no reply.
-    InPause {
-        ms_min: u64,
-    },
-    /// The client may fail the request that meets the close. So that has to be a PING after a pause, as a pool sends to
-    /// check its connections.
-    AtPing,
-}
-
-impl Shedding {
-    pub fn suits(self, habit: Habit) -> bool {
-        match self {
-            Self::Never => false,
-            Self::WithReply => habit <= Habit::Locks,
-            Self::InPause { .. } => habit <= Habit::Pipelines,
-            // A command of a lock could cross the close, and be repeated.
-            Self::AtPing => habit == Habit::Plain,
-        }
-    }
-}
-
 /// When a node closes a connection, from the latest to the soonest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Closing {
     #[default]
     NotYet,
-    /// Instead of running the next request, if that suits [`Shedding::AtPing`].
-    AtPing,
-    /// With the reply to the next request that suits [`Shedding::WithReply`].
+    /// With the response to the next HTTP request that overlaps no other.
     WithLoneReply,
-    /// That request has come. Another one behind it puts the close off.
+    /// That request has come.
     WithThisReply,
     /// The node drains.
     AfterReply,
@@ -128,7 +86,7 @@ impl Profile {
             pushes: RefCell::default(),
             must_stay_open: Cell::default(),
             closing: Cell::default(),
-            habit: Cell::default(),
+            is_pinned: Cell::default(),
             reply_use: Cell::default(),
         }
     }
@@ -156,20 +114,6 @@ impl Profile {
 
     pub fn close_no_later_than(&self, closing: Closing) {
         self.closing.set(self.closing.get().max(closing));
-    }
-
-    /// Decides whether the request that ends a pause meets [`Closing::AtPing`]. It must then not run.
-    pub fn closes_instead(&self, is_lone_ping: bool) -> bool {
-        if self.closing.get() != Closing::AtPing {
-            return false;
-        }
-        let closes = Shedding::AtPing.suits(self.habit.get()) && is_lone_ping;
-        (self.closing).set(if closes {
-            Closing::Now
-        } else {
-            Closing::NotYet
-        });
-        closes
     }
 
     /// Whether it has subscriptions or tracking.

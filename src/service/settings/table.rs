@@ -293,7 +293,7 @@ settings! {
             "timeout after which an idle connection is closed; for Redis and memcached clients that are logged in, only if this is set";
         pub shed_connections: ShedConnections = "HYPERCACHE_SHED_CONNECTIONS", "safe",
             accepts("safe, all or off", shed_connections),
-            "which connections a node with far more than its zone's share closes after a member has joined or restarted; safe is those whose clients fail no request on a key by that; all closes other Redis and memcached connections in a pause, which can fail their next request, even a write";
+            "which connections a node with far more than its zone's share closes after a member has joined or restarted; safe is those of HTTP, Lettuce and ioredis, which fail no request by that; all closes other Redis and memcached connections in a pause, which can fail their next request, even a write";
         pub shutdown_timeout: Duration = "HYPERCACHE_SHUTDOWN_TIMEOUT", "30s", INTERVAL,
             "timeout for graceful shutdown: handing off data, finishing requests and writing the snapshot";
         // Zero stands for `auto` until [`Settings::complete`].

@@ -417,7 +417,7 @@ pub(super) fn script_order(text: &str) -> Option<ScriptOrder> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShedConnections {
     Off,
-    /// Those whose clients lose no write by that.
+    /// Those whose clients cannot notice.
     Safe,
     All,
 }

@@ -11,8 +11,8 @@ from drivers import NAMES, Driver
 from nodes import MANAGEMENT, REDIS, Cluster, listens, running, until
 from protocols import Redis
 
-# The others have taken locks, and might fail a request that meets a close.
-MOVING = {"go-redis", "ioredis", "lettuce"}
+# The others might fail a request that meets a close.
+MOVING = {"ioredis", "lettuce"}
 TOKEN = "token"
 SERVICE = 200
 

@@ -31,7 +31,7 @@ use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
 use crate::budget::working::Writing;
 use crate::clients::ClientProtocol;
-use crate::clients::connected::{Closing, Habit, Profile, ReplyUse, Shedding};
+use crate::clients::connected::{Profile, ReplyUse};
 use crate::clients::requests::{Handled, KeyProtocol};
 use crate::clients::service::{KeyService, SAMPLED_KEYS_MAX};
 use crate::commands::order::Order;
@@ -181,13 +181,8 @@ impl Connection {
         // Not `and_then`: a closure would get a stack frame of its own, and its result be copied.
         let error = match command_of(args.get(0), args.len(), length) {
             Ok(command) => {
-                let overlaps = !is_first || has_more || pipeline.follows_others();
-                note_habit(command, args, overlaps, session);
-                if session.profile.closing.get() != Closing::NotYet
-                    && is_shed_at(command, pipeline.responses.is_for_lone_request, session)
-                {
-                    pipeline.closes = true;
-                    return Handled::Not(Next::Read);
+                if command.is_never_queued && command.name == "watch" {
+                    session.profile.is_pinned.set(true);
                 }
                 if session.admission.concerns(length) {
                     let is_first = pipeline.responses.is_empty() && !pipeline.is_waiting();
@@ -401,48 +396,6 @@ fn needs_reply(command: &Command, args: Args<'_>) -> bool {
         | "pexpire" => false,
         _ => true,
     }
-}
-
-#[inline]
-fn note_habit(command: &Command, args: Args<'_>, overlaps: bool, session: &Session) {
-    let habit = &session.profile.habit;
-    if command.is_never_queued && command.name == "watch" {
-        habit.set(Habit::Pinned);
-    } else if habit.get() < Habit::Pipelines {
-        // Many clients greet in a pipeline.
-        if overlaps && session.queue.is_none() && command.uses_data() {
-            habit.set(Habit::Pipelines);
-        } else if session.queue.is_some() || command.writes() && may_lock(command, args) {
-            habit.set(Habit::Locks);
-        }
-    }
-}
-
-#[inline]
-fn may_lock(command: &Command, args: Args<'_>) -> bool {
-    match command.name {
-        "set" => needs_reply(command, args),
-        "setnx" | "msetnx" | "hsetnx" | "getset" | "getlease" => true,
-        _ => command.releases_locks,
-    }
-}
-
-/// Decides whether this request is the moment to [shed](Shedding) its connection. Returns whether it must not run.
-#[cold]
-fn is_shed_at(command: &Command, is_lone: bool, session: &Session) -> bool {
-    let profile = &session.profile;
-    let is_free = is_lone && session.queue.is_none() && session.messaging.is_none();
-    let is_ping = command.name == "ping";
-    if let Closing::WithLoneReply | Closing::WithThisReply = profile.closing.get() {
-        let suits = Shedding::WithReply.suits(profile.habit.get());
-        profile
-            .closing
-            .set(match is_free && suits && (is_ping || command.uses_data()) {
-                true => Closing::WithThisReply,
-                false => Closing::WithLoneReply,
-            });
-    }
-    profile.closes_instead(is_free && is_ping)
 }
 
 #[cold]

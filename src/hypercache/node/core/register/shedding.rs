@@ -1,7 +1,7 @@
 //! Closes some connections of a node that has [too many](crate::node::control), so that they go to other nodes.
 //!
-//! Unlike a [drain](super::dismissal), this is optional. So each client is closed only in a [way](Shedding) that fails
-//! no request on a key, and a connection that offers no such moment stays.
+//! Unlike a [drain](super::dismissal), this is optional. So only clients that cannot notice are closed, and a
+//! connection that offers no [moment](Shedding) for that stays.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::dismissal::{Candidate, PAUSES_MS, look_at_all};
 use super::{Entry, Register};
 use crate::clients::ClientProtocol;
-use crate::clients::connected::{Closing, Shedding};
+use crate::clients::connected::Closing;
 use crate::clients::redis::cluster::Library;
 use crate::runtime::{self, oneshot};
 use crate::settings::ShedConnections;
@@ -17,14 +17,20 @@ use crate::settings::ShedConnections;
 /// How long each pause is looked for.
 const SHARE_HEARTBEATS: u32 = 2;
 
-/// How long a chosen connection is then closed at a fitting request. A longer silence shows that it is no load.
+/// How long a chosen HTTP connection is then closed at its next request. A longer silence shows that it is no load.
 const REQUEST_HEARTBEATS: u32 = 60;
 
-/// The shortest pause after which a PING may meet a close.
-const PING_PAUSE_MS_MIN: u64 = 25;
+/// The pause with `HYPERCACHE_SHED_CONNECTIONS=all`, for the clients that would otherwise stay.
+const FORCED_PAUSE_MS: u64 = 200;
 
-/// With `HYPERCACHE_SHED_CONNECTIONS=all`, for the clients that would otherwise stay, or have to send a PING.
-const FORCED: Shedding = Shedding::InPause { ms_min: 200 };
+/// When a connection is closed.
+enum Shedding {
+    /// HTTP announces the close in a response.
+    WithReply,
+    InPause {
+        ms_min: u64,
+    },
+}
 
 /// Asks a core to shed up to `count` connections.
 #[derive(Debug)]
@@ -57,20 +63,18 @@ impl Register {
     /// `None` if the connection has to stay.
     fn shedding_of(&self, entry: &Entry) -> Option<Shedding> {
         let profile = &entry.profile;
-        let usual = match entry.protocol {
-            ClientProtocol::Http => Shedding::WithReply,
-            ClientProtocol::Redis => Library::of(&profile.labels.borrow()).shedding,
-            // Some of these clients hang after a close, and others drop their writes for half a minute.
-            ClientProtocol::Memcached => Shedding::Never,
-        };
-        let may_force = self.env.node.settings.shed_connections == ShedConnections::All;
-        let is_http = entry.protocol == ClientProtocol::Http;
-        if profile.gets_pushes() || !is_http && !profile.reads_replies() {
+        if profile.is_pinned.get() || profile.gets_pushes() {
             return None;
         }
-        let habit = profile.habit.get();
-        let is_forced = may_force && !is_http && (usual == Shedding::AtPing || !usual.suits(habit));
-        Some(if is_forced { FORCED } else { usual }).filter(|it| it.suits(habit))
+        let safe_ms = match entry.protocol {
+            ClientProtocol::Http => return Some(Shedding::WithReply),
+            ClientProtocol::Redis => Library::of(&profile.labels.borrow()).shedding_pause_ms,
+            // Some of these clients hang after a close, and others drop their writes for half a minute.
+            ClientProtocol::Memcached => None,
+        };
+        let may_force = self.env.node.settings.shed_connections == ShedConnections::All;
+        let ms_min = safe_ms.or(may_force.then_some(FORCED_PAUSE_MS))?;
+        (profile.reads_replies()).then_some(Shedding::InPause { ms_min })
     }
 
     /// Takes the next step with a chosen connection, where pauses of `pause_ms` count. Returns whether it still waits.
@@ -87,18 +91,13 @@ impl Register {
         };
         let may_close = !profile.must_stay_open.get();
         match shedding {
-            None | Some(Shedding::Never) => false,
+            None => false,
             Some(Shedding::WithReply) => {
                 profile.close_no_later_than(Closing::WithLoneReply);
                 false
             }
             Some(Shedding::InPause { ms_min }) if pause_ms < ms_min => false,
-            Some(Shedding::AtPing) if pause_ms < PING_PAUSE_MS_MIN => false,
             Some(_) if !candidate.has_paused(self, may_close) => true,
-            Some(Shedding::AtPing) => {
-                profile.close_no_later_than(Closing::AtPing);
-                true
-            }
             Some(Shedding::InPause { .. }) => {
                 candidate.close_now(self);
                 false

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use super::Serving;
 use super::key_service::Clients;
-use crate::clients::connected::Habit;
 use crate::clients::redis::cluster::{Port, Routing};
 use crate::clients::{ClientProtocol, memcached, redis};
 use crate::hash::CoreId;
@@ -227,7 +226,7 @@ impl Serving {
         if slot.is_some() {
             self.register.add(port.protocol(), &session, &watch);
             if matches!(port, ClientPort::Cluster(_)) {
-                self.register.profile(&watch).habit.set(Habit::Pinned);
+                self.register.profile(&watch).is_pinned.set(true);
             }
         }
         match port.protocol() {

@@ -8,7 +8,7 @@
 
 use super::key_service::Clients;
 use crate::auth::Scope;
-use crate::clients::connected::{Closing, Habit};
+use crate::clients::connected::Closing;
 use crate::clients::counted;
 use crate::clients::http::{self, HttpFormat, Job, Request, Route, prefetch, router, user_agent};
 use crate::commands::Via;
@@ -58,10 +58,8 @@ impl HttpService for Clients<HttpFormat> {
         let profile = &self.profile;
         if is_pipelined {
             // The requests behind a close would get no response.
-            profile.habit.set(Habit::Pipelines);
-        } else if profile.closing.get() == Closing::WithLoneReply
-            && profile.habit.get() == Habit::Plain
-        {
+            profile.is_pinned.set(true);
+        } else if profile.closing.get() == Closing::WithLoneReply && !profile.is_pinned.get() {
             profile.closing.set(Closing::WithThisReply);
             return true;
         }

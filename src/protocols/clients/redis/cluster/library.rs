@@ -3,7 +3,7 @@
 //! A row follows from the name that a client gives with CLIENT SETINFO. Only Redisson's is a guess, so that
 //! row alone must change no reply about keys or subscribers.
 
-use crate::clients::connected::{Labels, Shedding};
+use crate::clients::connected::Labels;
 
 /// One row of the table.
 #[derive(Debug, PartialEq, Eq)]
@@ -25,8 +25,9 @@ pub struct Library {
     /// Whether it checks a connection before each request, but may not retry. It always notices a close that
     /// comes with a reply, whereas one in a pause can cross a request.
     pub needs_close_with_reply: bool,
-    /// redis-py has the default: its asyncio client misses a close that comes with a reply, and may not retry.
-    pub shedding: Shedding,
+    /// The shortest pause in which a crowded node may close its connection. Only a library has one that always sends
+    /// again what has got no reply.
+    pub shedding_pause_ms: Option<u64>,
 }
 
 /// Where the map names replicas. A library that does not need them would read there, across a core.
@@ -78,7 +79,7 @@ impl Library {
         hears_switch_by_pattern: false,
         follows_every_sentinel: false,
         needs_close_with_reply: false,
-        shedding: Shedding::AtPing,
+        shedding_pause_ms: None,
     };
     /// Such as phpredis and redis-cli.
     pub const UNNAMED: Self = Self {
@@ -99,7 +100,6 @@ impl Library {
         aliases: &["Glide*"],
         rerouting: Rerouting::RedirectAtOnce,
         moved_subscription: MovedSubscription::EndedAtDrain,
-        shedding: Shedding::Never,
         ..Self::UNKNOWN
     };
     /// CLIENT LIST has always shown it as unknown.
@@ -108,18 +108,12 @@ impl Library {
         follows_every_sentinel: true,
         ..Self::UNKNOWN
     };
-    /// The same.
-    const GO_REDIS: Self = Self {
-        aliases: &["go-redis*"],
-        shedding: Shedding::WithReply,
-        ..Self::UNKNOWN
-    };
     const LETTUCE: Self = Self {
         name: "lettuce",
         aliases: &["Lettuce*"],
         replicas: Replicas::InNodes,
         hears_switch_by_pattern: true,
-        shedding: Shedding::InPause { ms_min: 1 },
+        shedding_pause_ms: Some(1),
         ..Self::UNKNOWN
     };
     pub const REDIS_PY: Self = Self {
@@ -133,28 +127,24 @@ impl Library {
         name: "ioredis",
         aliases: &["ioredis*", "iovalkey*"],
         // It fails the rest of a pipeline that has run in part, and TCP may stall within one.
-        shedding: Shedding::InPause { ms_min: 25 },
+        shedding_pause_ms: Some(25),
         moved_subscription: MovedSubscription::Ended,
         ..Self::UNKNOWN
     };
     const NODE_REDIS: Self = Self {
         name: "node-redis",
         aliases: &["node-redis*"],
-        // It fails all requests in flight, and ends a program that has no listener for errors.
-        shedding: Shedding::Never,
         moved_subscription: MovedSubscription::Ended,
         ..Self::UNKNOWN
     };
     const RUEIDIS: Self = Self {
         name: "rueidis",
         aliases: &["rueidis*", "valkey"],
-        shedding: Shedding::Never,
         moved_subscription: MovedSubscription::Ended,
         ..Self::UNKNOWN
     };
 
-    const NAMED: [&Self; 8] = [
-        &Self::GO_REDIS,
+    const NAMED: [&Self; 7] = [
         &Self::JEDIS,
         &Self::GLIDE,
         &Self::LETTUCE,
