@@ -328,12 +328,11 @@ fn a_stopping_node_fails_the_writes_of_a_client_that_reads_no_replies() {
 }
 
 #[test]
-fn a_draining_node_closes_redis_py_with_a_reply() {
+fn a_draining_node_closes_a_named_client_in_its_pause_too() {
     let node = Node::start(&[LISTENS, ONE_CORE]);
     let mut client = Client::of(&node);
     assert_eq!(client.ask("CLIENT SETINFO LIB-NAME redis-py"), "OK");
-    drain_past_a_pause(&node);
-    assert_eq!(client.ask("SET k v"), "OK");
+    drain(&node);
     assert_eq!(client.try_reply(), None);
 }
 

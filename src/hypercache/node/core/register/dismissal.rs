@@ -18,7 +18,6 @@ use std::time::{Duration, Instant};
 use super::{Entry, Register, VISITS_PER_TURN};
 use crate::clients::ClientProtocol;
 use crate::clients::connected::{Closing, Profile};
-use crate::clients::redis::cluster::Library;
 use crate::runtime::{self, Aborter};
 
 /// Each of these pauses is looked for during an equal share of the time.
@@ -50,12 +49,7 @@ impl Candidate {
         if register.profile_at(self.slot, profile.id).is_none() {
             return false;
         }
-        let is_stopping = register.deadlines.stopping();
-        if !is_stopping && Library::of(&profile.labels.borrow()).needs_close_with_reply {
-            self.close_after_reply();
-            return false;
-        }
-        let may_close = is_stopping || !profile.must_stay_open.get();
+        let may_close = register.deadlines.stopping() || !profile.must_stay_open.get();
         let has_paused = self.has_paused(register, may_close);
         if has_paused {
             self.close_now(register);

@@ -22,9 +22,6 @@ pub struct Library {
     pub hears_switch_by_pattern: bool,
     /// Whether it moves to the primary that any of its Sentinels has named last, so that all must agree.
     pub follows_every_sentinel: bool,
-    /// Whether it checks a connection before each request, but may not retry. It always notices a close that
-    /// comes with a reply, whereas one in a pause can cross a request.
-    pub needs_close_with_reply: bool,
     /// The shortest pause in which a crowded node may close its connection. Only a library has one that always sends
     /// again what has got no reply.
     pub shedding_pause_ms: Option<u64>,
@@ -78,7 +75,6 @@ impl Library {
         counts_at_first_shard: false,
         hears_switch_by_pattern: false,
         follows_every_sentinel: false,
-        needs_close_with_reply: false,
         shedding_pause_ms: None,
     };
     /// Such as phpredis and redis-cli.
@@ -120,7 +116,6 @@ impl Library {
         name: "redis-py",
         aliases: &["redis-py*", "valkey-py*"],
         counts_at_first_shard: true,
-        needs_close_with_reply: true,
         ..Self::UNKNOWN
     };
     const IOREDIS: Self = Self {
