@@ -19,7 +19,7 @@ use crate::slot::{SLOT_COUNT, slot_of};
 /// node, whatever its size or release, cuts the space the same way.
 pub const PARTITION_COUNT: usize = 4096;
 
-const PARTITION_BITS: u32 = PARTITION_COUNT.trailing_zeros();
+pub(crate) const PARTITION_BITS: u32 = PARTITION_COUNT.trailing_zeros();
 
 /// Under [`Placement::Slots`], how many runs of consecutive slots there are. Each is a range in the
 /// map that clients parse, and clients are slow with thousands of those.

@@ -37,7 +37,7 @@ use std::sync::Arc;
 
 use super::attributes::Attributes;
 use crate::clock::{UnixMs, Version};
-use crate::hash::{KeyHash, splitmix64};
+use crate::hash::{KeyHash, PARTITION_BITS, splitmix64};
 use crate::namespace::{self, Namespace};
 
 /// The highest configurable number of marks in a namespace. The table is copied whenever a mark is added, and sent
@@ -66,16 +66,17 @@ impl Tag {
     /// The stored size of a tag.
     pub const BYTES: usize = 6;
 
-    /// The tag of this text in a namespace.
+    /// The tag of this text in a namespace. Items match it by [`Tag::identity`].
     pub fn of(namespace: &Namespace, text: &[u8]) -> Self {
         let [a, b, c, d, e, f, ..] = KeyHash::of(&namespace.stored(text)).0.to_be_bytes();
         Self([a, b, c, d, e, f])
     }
 
-    /// The name of the tag's soft mark. The hard mark's name is a suffix of it.
-    fn soft_name(self) -> [u8; SOFT.len() + TAG.len() + Self::BYTES] {
+    /// The 36 bits by which a tag matches, at the top of a word. The other 12 follow the
+    /// [placement](crate::hash::Placement) of the cluster that first stored the item.
+    pub(super) fn identity(self) -> u64 {
         let [a, b, c, d, e, f] = self.0;
-        [SOFT[0], SOFT[1], TAG[0], TAG[1], a, b, c, d, e, f]
+        u64::from_be_bytes([a, b, c, d, e, f, 0, 0]) << PARTITION_BITS
     }
 }
 
@@ -144,7 +145,7 @@ impl Name {
 
     /// The items with a tag.
     pub fn tag(tag: Tag) -> Self {
-        Self::from(Cow::Borrowed(&tag.soft_name()[SOFT.len()..]))
+        Self::from(Cow::Owned([&TAG[..], &tag.0].concat()))
     }
 
     /// The same, counted against the room of `namespace`, which must be the tag's.
@@ -229,6 +230,15 @@ pub struct Mark {
     pub until: UnixMs,
 }
 
+impl Mark {
+    fn merged(self, other: Self) -> Self {
+        Self {
+            version: self.version.max(other.version),
+            until: self.until.max(other.until),
+        }
+    }
+}
+
 /// The effect of marks on an item, in increasing severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fate {
@@ -254,6 +264,8 @@ impl Fate {
 pub struct Marks {
     marks: BTreeMap<Name, Mark>,
     // The remaining fields are derived from `marks`.
+    /// By [`Tag::identity`], and whether the mark is soft.
+    by_tag: BTreeMap<(u64, bool), Mark>,
     newest: Version,
     newest_soft: Version,
     newest_partial: Version,
@@ -406,17 +418,13 @@ impl Marks {
     fn of_tags(&self, attributes: Attributes<'_>, soft: bool) -> impl Iterator<Item = &Mark> {
         let attributes = Some(attributes).filter(|attributes| !attributes.is_empty());
         let tags = attributes.into_iter().flat_map(Attributes::tags);
-        let start = if soft { 0 } else { SOFT.len() };
-        tags.filter_map(move |tag| self.marks.get(&tag.soft_name()[start..]))
+        tags.filter_map(move |tag| self.by_tag.get(&(tag.identity(), soft)))
     }
 
     /// Merges in a local or remote mark. Returns whether anything changed.
     pub fn add(&mut self, name: Name, mark: Mark) -> bool {
         let known = self.marks.get(&name).copied().unwrap_or_default();
-        let all = Mark {
-            version: mark.version.max(known.version),
-            until: mark.until.max(known.until),
-        };
+        let all = known.merged(mark);
         if all == known {
             return false;
         }
@@ -464,6 +472,10 @@ impl Marks {
         }
         if is_soft || is_tag {
             self.newest_partial = self.newest_partial.max(mark.version);
+        }
+        if let Some((tag, _)) = name.as_tag() {
+            let known = self.by_tag.entry((tag.identity(), is_soft)).or_default();
+            *known = known.merged(mark);
         }
         self.concerns_default |= !is_tag && namespace::split(concerned).0.is_empty();
         self.add_to_digests(name, digest_of(name, mark));

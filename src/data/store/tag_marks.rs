@@ -14,13 +14,13 @@ use crate::clock::{UnixMs, Version};
 const FANOUT_BITS: u32 = 4;
 const FANOUT: usize = 1 << FANOUT_BITS;
 
-/// A tag's hash, followed by a bit that is set for a soft mark.
+/// A tag's [identity](Tag::identity), followed by a bit that is set for a soft mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key(u64);
 
 impl Key {
-    fn of(Tag([a, b, c, d, e, f]): Tag, is_soft: bool) -> Self {
-        Self(u64::from_be_bytes([a, b, c, d, e, f, 0, u8::from(is_soft)]))
+    fn of(tag: Tag, is_soft: bool) -> Self {
+        Self(tag.identity() | u64::from(is_soft))
     }
 
     /// Its index at each level of the trie.
@@ -170,6 +170,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::hash::Placement;
     use crate::namespace::Namespace;
     use crate::store::{Marks, Name, NewAttributes};
 
@@ -194,6 +195,27 @@ mod tests {
         assert_eq!((marks.len(), clone.len()), (1, 500));
         assert_eq!(marks.get(tag(0), false), Some(mark(6).version));
         assert!((0..500).all(|number| clone.get(tag(number), false) == Some(mark(5).version)));
+    }
+
+    #[test]
+    fn a_tag_matches_whichever_placement_stored_it() {
+        let [by_hash, by_slots] = [Placement::Hash, Placement::Slots].map(|placement| {
+            let [a, b, c, d, e, f, ..] = placement.hash(b"product:7").0.to_be_bytes();
+            Tag([a, b, c, d, e, f])
+        });
+        assert_ne!(by_hash, by_slots);
+        let (version, until) = (Version::at(UnixMs(1)), UnixMs(9));
+        for (stored, marked) in [(by_hash, by_slots), (by_slots, by_hash)] {
+            let attributes = NewAttributes::default().with_tags(&[stored]).unwrap();
+            let (mut log, mut marks) = (TagMarks::default(), Marks::default());
+            log.add(marked, false, Mark { version, until });
+            marks.add(Name::tag(marked), Mark { version, until });
+            let fates = [
+                log.fate(version, attributes.get()),
+                marks.fate(b"page", version, attributes.get()),
+            ];
+            assert_eq!(fates, [Fate::Deleted(until); 2]);
+        }
     }
 
     proptest! {
