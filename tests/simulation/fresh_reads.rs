@@ -7,7 +7,7 @@ use hypercache_data::commands::Consistency;
 
 use crate::history::{Done, Kind, Request};
 use crate::register::{Ask, Came};
-use crate::scenarios::{SETTINGS, put, run};
+use crate::scenarios::{SETTINGS, isolate, put, run};
 use crate::settle;
 use crate::slow::time_until;
 use crate::world::{HEARTBEAT_MS, World, WorldSettings};
@@ -128,6 +128,37 @@ fn only_a_minority_counts_as_cut_off_and_within_four_heartbeats() {
         for nodes in [3, 5, 6, 9, 12] {
             let zone = Vec::from_iter((0..nodes).step_by(3));
             assert_eq!(cut_off_nodes(seed, nodes), zone, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_node_takes_writes_from_the_moment_at_which_it_is_no_longer_cut_off() {
+    // Before its fence, within it, and after its removal.
+    for (seed, apart_ms) in (0..30).zip([1_000, 3_000, 6_000].into_iter().cycle()) {
+        let settings = WorldSettings {
+            replication: 3,
+            keys: KEYS,
+            dead_grace_ms: 4_000,
+            ..SETTINGS
+        };
+        let mut world = World::new(settings, Rng::new(seed));
+        settle(&mut world, 20_000).unwrap();
+        isolate(&mut world, &[0, 1]);
+        run(&mut world, apart_ms);
+        assert!(is_cut_off(&world, 0));
+        world.cut.clear();
+        time_until(&mut world, |world| !is_cut_off(world, 0));
+        let first = world.requests.len();
+        for key in 0..KEYS {
+            world.request(0, key, put("new"), Consistency::Quorum);
+        }
+        time_until(&mut world, |world| {
+            world.requests[first..].iter().all(|it| it.result.is_some())
+        });
+        for write in &world.requests[first..] {
+            let is_written = matches!(write.result, Some(Done::Written(_)));
+            assert!(is_written, "seed {seed}, {apart_ms} ms apart: {write}");
         }
     }
 }

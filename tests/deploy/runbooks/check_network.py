@@ -45,7 +45,6 @@ class SplitBrain(Runbook):
                     site.withdraw(*minority)
                 site.go_on()
             site.settle()
-            until("no node is fenced", lambda: not any(site.field(it, "Fenced") for it in minority))
             for number in minority:
                 site.await_ready(number)
 

@@ -25,6 +25,10 @@ impl Membership {
         let Some(last_ms) = last_contact_ms(self.situation()).filter(|_| is_needed) else {
             return UnixMs(u64::MAX);
         };
+        // It hears the others a moment before they have told their rosters, and takes no write until then.
+        if self.fence.is_up() {
+            return UnixMs(0);
+        }
         let silent_ms = self.members.now_ms.saturating_sub(last_ms);
         let end = self.clock.now().0 + CONTACT_HEARTBEATS * self.members.config.heartbeat_ms;
         UnixMs(end.saturating_sub(silent_ms))
