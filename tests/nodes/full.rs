@@ -358,18 +358,77 @@ fn a_lock_stays_protected_when_it_gets_its_expiry_later_or_is_extended() {
 }
 
 #[test]
-fn longer_locks_without_room_are_stored_and_counted() {
+fn longer_locks_that_lose_their_protection_in_a_full_cache_are_counted() {
     let nodes = Nodes::start(3, &[]);
-    let locks = keys("lock", CAPACITY * 3 / 4);
-    assert_eq!(
-        nodes.write(0, Protocol::Memcached, &locks, Request::Add("mine", 600)),
-        locks.len()
-    );
+    let take = |name| {
+        let locks = keys(name, CAPACITY * 3 / 4);
+        let taken = nodes.write(0, Protocol::Memcached, &locks, Request::Add("mine", 600));
+        assert_eq!(taken, locks.len());
+    };
     let metric = |name| nodes.cluster.node(0).metric(name);
-    until("each is kept or counted", || {
-        metric("kept_items") + metric("unkept_items_total") == locks.len() as u64
+    take("first");
+    until("a tenth is kept", || {
+        metric("kept_items") == CAPACITY as u64 / 10
     });
-    assert!(metric("unkept_items_total") > 0);
+    assert_eq!(metric("unkept_items_total"), 0);
+    take("second");
+    until("some are counted", || metric("unkept_items_total") > 0);
+}
+
+#[test]
+fn a_new_long_lock_outlasts_the_fills_of_every_protocol() {
+    let mut nodes = Nodes::start(3, &[]);
+    let fills = keys("fill", 3 * CAPACITY / 4);
+    for (protocol, fills) in Protocol::ALL.into_iter().zip(fills.chunks(CAPACITY / 4)) {
+        nodes.write(0, protocol, fills, Request::Add("value", 86_400));
+    }
+    let locks = keys("lock", 40);
+    let take = |nodes: &Nodes| nodes.write(1, Protocol::Redis, &locks, Request::Add("mine", 1_800));
+    assert_eq!(take(&nodes), locks.len());
+    nodes.fill(2 * CAPACITY);
+    assert_eq!(take(&nodes), 0);
+    assert!(nodes.hits(2, &fills) < CAPACITY / 20);
+}
+
+#[test]
+fn a_counter_with_a_ttl_outlasts_a_turnover() {
+    for count in [1, 3] {
+        let mut nodes = Nodes::full(count, &[]);
+        let mut client = nodes.redis(0);
+        assert_eq!(client.transaction(&["INCR a", "EXPIRE a 60"]), "[1 1]");
+        let requests = [
+            "INCR b",
+            "EXPIRE b 3600",
+            "INCR c",
+            "EXPIRE c 60",
+            "PERSIST c",
+        ];
+        assert_eq!(requests.map(|it| client.ask(it)), ["1"; 5]);
+        nodes.fill(4 * CAPACITY);
+        assert_eq!(["INCR a", "INCR b"].map(|it| client.ask(it)), ["2"; 2]);
+        let kept = || nodes.cluster.node(0).metric("kept_items");
+        until("only those with a TTL are kept", || kept() == 2);
+    }
+}
+
+#[test]
+fn an_item_that_asks_to_be_kept_stays_or_is_refused() {
+    // The first fill the share of the items, and the others that of the bytes.
+    for (count, bytes) in [(CAPACITY / 4, 10), (12, 300_000)] {
+        let mut nodes = Nodes::start(3, &[("HYPERCACHE_MEMORY_LIMIT", "16MiB")]);
+        let mut client = nodes.cluster.connect(0);
+        let mut stored = keys("setting", count);
+        stored.retain(|key| {
+            let answer = client.put(&format!("/v1/cache/{key}?keep=true"), &vec![b'v'; bytes]);
+            assert!([200, 503].contains(&answer.status), "{answer:?}");
+            answer.status == 200
+        });
+        assert!((1..count).contains(&stored.len()), "{}", stored.len());
+        let kept = || nodes.cluster.node(1).metric("kept_items");
+        until("all are kept", || kept() == stored.len() as u64);
+        nodes.fill(2 * CAPACITY);
+        assert_eq!(nodes.hits(1, &stored), stored.len());
+    }
 }
 
 #[test]

@@ -425,7 +425,7 @@ impl Replica {
             return Answer::Refused(refusal);
         }
         let (held, holding) = self.report(env, hash, key, now);
-        let (sure, full) = (true, env.local.shard().inventory().full_tiers());
+        let (sure, full) = (true, env.local.shard().inventory().full_tiers(key));
         Answer::Promised {
             holding,
             sure,

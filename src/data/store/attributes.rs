@@ -40,6 +40,8 @@ const VALUE_VERSION: u8 = 7;
 /// it out of backups, whose readers would refuse an unknown tag.
 const SCRIPT_TIME: u8 = VALUE_VERSION;
 const PRESUMED_LOCK: u8 = 8;
+/// The value of [`PRESUMED_LOCK`] for a counter. It is empty for any other item.
+const COUNTER: u8 = 1;
 const COLLECTION: u8 = 9;
 
 /// The type that marks a [patch of a string](crate::collections::pages). No item is stored with it. An
@@ -80,6 +82,12 @@ impl<'a> Attributes<'a> {
 
     /// Only the kept flag.
     pub const KEPT: Self = Self(&[KEPT, 0]);
+
+    /// The flags of a kept item that looks like a lock.
+    pub const PRESUMED_LOCK: Self = Self(&[KEPT, 0, PRESUMED_LOCK, 0]);
+
+    /// The flags of a kept number with a TTL.
+    pub const COUNTER: Self = Self(&[KEPT, 0, PRESUMED_LOCK, 1, COUNTER]);
 
     /// Wraps the output of [`Attributes::bytes`]. Oversized input yields no attributes.
     #[inline]
@@ -161,7 +169,28 @@ impl<'a> Attributes<'a> {
         !self.is_empty() && self.find(KEPT).is_some()
     }
 
-    /// Whether the item looks like a lock, although its client did not ask to keep it.
+    /// Whether the item's client has asked to keep it.
+    pub fn asks_to_be_kept(self) -> bool {
+        self.is_kept() && !self.is_presumed_lock()
+    }
+
+    /// Whether the item has the flags of [`Attributes::COUNTER`].
+    pub fn is_counter(self) -> bool {
+        !self.is_empty() && self.find(PRESUMED_LOCK) == Some(&[COUNTER])
+    }
+
+    /// The encoded attributes with `flags` in place of those that protect the item, if they fit.
+    pub fn with_protection(self, flags: Attributes<'_>) -> Vec<u8> {
+        let mut others = NewAttributes::default();
+        let is_other = |(tag, _): &(u8, _)| ![KEPT, PRESUMED_LOCK].contains(tag);
+        (self.each().filter(is_other)).for_each(|(tag, value)| others.push(tag, value));
+        match flags.0.len() + others.len <= ATTRIBUTES_BYTES_MAX {
+            true => [flags.0, others.get().0].concat(),
+            false => others.get().0.to_vec(),
+        }
+    }
+
+    /// Whether the item looks like a lock or a counter, although its client did not ask to keep it.
     pub fn is_presumed_lock(self) -> bool {
         !self.is_empty() && self.find(PRESUMED_LOCK).is_some()
     }
@@ -268,7 +297,11 @@ impl<'a> Attributes<'a> {
 
     /// The encoded attributes of a collection that is made from this item's value.
     pub fn as_collection(self, kind: u8) -> Vec<u8> {
-        self.derived(&[COLLECTION, 1, kind])
+        let derived = self.derived(&[COLLECTION, 1, kind]);
+        match self.is_presumed_lock() && self.collection() == Some(kind) {
+            true => Attributes::of(&derived).with_protection(Self::PRESUMED_LOCK),
+            false => derived,
+        }
     }
 
     /// The encoded attributes for a backup: those that [`Attributes::checked`] accepts, and any of a

@@ -14,13 +14,14 @@
 //!
 //! Redis scripts have a quota too, so that a program which generates them evicts only scripts.
 //!
-//! Kept items are in no group: they have their own room ([`super::kept`]).
+//! A group's policy does not see its [kept values](super::kept), but its quota counts them.
 
 use std::iter::once;
 use std::ops::{Index, IndexMut};
 
 use super::eviction::{EvictionPolicy, Evictor, Policy, Shortage};
 use super::item::ItemId;
+use super::kept::KeptValues;
 use super::memory::malloc_charge;
 use super::slab::Slab;
 
@@ -88,11 +89,13 @@ impl Class {
     }
 }
 
-/// The evictable values of one namespace with a quota, or of all without one.
+/// The values of one namespace with a quota, or of all without one.
 pub(super) struct Group {
     pub(super) policy: Evictor,
     pub(super) quota: Option<usize>,
     pub(super) is_for_scripts: bool,
+    pub(super) kept: KeptValues,
+    /// Of the evictable values, as is `bytes`.
     len: usize,
     bytes: usize,
     /// The parts of `len` and `bytes` of each [`Class`].
@@ -107,6 +110,8 @@ impl Group {
             policy: Evictor::new(policy, config.items),
             quota: config.quota,
             is_for_scripts: config.is_for_scripts,
+            // Loaded scripts must stay, however many others are sent with EVAL.
+            kept: KeptValues::new(config.quota.filter(|_| !config.is_for_scripts)),
             len: 0,
             bytes: 0,
             classes: Default::default(),
@@ -177,16 +182,20 @@ impl Group {
 
     /// How many more bytes the group may have.
     pub(super) fn room_in_quota(&self) -> usize {
-        let used = self.bytes + self.paid_overdue_bytes();
-        self.quota
-            .map_or(usize::MAX, |quota| quota.saturating_sub(used))
+        self.quota.map_or(usize::MAX, |quota| {
+            quota.saturating_sub(self.charged_bytes())
+        })
     }
 
     /// Whether the group would be over its quota with `more` bytes.
     #[inline]
     pub(super) fn exceeds_quota(&self, more: usize) -> bool {
         self.quota
-            .is_some_and(|quota| self.bytes + self.paid_overdue_bytes() + more > quota)
+            .is_some_and(|quota| self.charged_bytes() + more > quota)
+    }
+
+    fn charged_bytes(&self) -> usize {
+        self.bytes + self.kept.charged_bytes() + self.paid_overdue_bytes()
     }
 
     fn paid_overdue_bytes(&self) -> usize {
@@ -225,8 +234,12 @@ impl Groups {
         !self.others.is_empty()
     }
 
-    fn all(&self) -> impl Iterator<Item = &Group> {
+    fn all(&self) -> impl Iterator<Item = &Group> + Clone {
         once(&self.default).chain(&self.others)
+    }
+
+    pub(super) fn all_kept(&self) -> impl Iterator<Item = &KeptValues> + Clone {
+        self.all().map(|group| &group.kept)
     }
 
     pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Group> {

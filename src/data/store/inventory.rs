@@ -12,7 +12,7 @@ use super::eviction::{EvictionPolicy, Evictor, Heat, Policy, Shortage};
 use super::floors::Floors;
 use super::groups::{GroupConfig, GroupId, Groups, ITEM_BYTES_GUESS};
 use super::item::{Item, ItemId, NewItem};
-use super::kept::{self, Kept, Tiers};
+use super::kept::{self, Kept, KeptValues, Need, Tier, Tiers};
 use super::list::List;
 use super::slab::Slab;
 use super::timing_wheel::Wheel;
@@ -146,9 +146,23 @@ impl Inventory {
         self.len
     }
 
-    /// The tiers of kept items that have no room left.
-    pub fn full_tiers(&self) -> Tiers {
-        self.kept.full_tiers()
+    /// The tiers of kept items that have no room left for this key.
+    pub fn full_tiers(&self, key: &[u8]) -> Tiers {
+        self.kept.full_tiers(self.kept_beside(key))
+    }
+
+    fn kept_beside(&self, key: &[u8]) -> &KeptValues {
+        &self.groups[self.group_of_key(key)].kept
+    }
+
+    /// Whether a value of this key can be kept.
+    pub(super) fn admits(&self, key: &[u8], need: Need) -> bool {
+        self.kept.admits(self.kept_beside(key), need)
+    }
+
+    /// The kept value that has to become an ordinary one after a write of this key.
+    pub(super) fn yielding(&self, key: &[u8]) -> Option<(Tier, ItemId)> {
+        (self.kept).yielding(self.kept_beside(key), self.groups.all_kept())
     }
 
     /// The number of values kept from eviction.
@@ -252,7 +266,10 @@ impl Inventory {
         is_tombstone: bool,
     ) {
         match (!is_tombstone).then(|| self.count_value(slab, hash, id)) {
-            _ if is_kept => self.kept.insert(slab, id),
+            _ if is_kept => {
+                let group = self.group_of(slab, id);
+                self.kept.insert(&mut self.groups[group].kept, slab, id);
+            }
             None => self.tombstones.push_back(slab, id),
             Some(group) => self.groups[group].policy.insert(slab, id),
         }
@@ -272,7 +289,11 @@ impl Inventory {
         let group = (!is_tombstone).then(|| self.uncount_value(slab, hash, id));
         match group {
             None if Overdue::contains(slab, id) => self.unlist_overdue(slab, floors, hash, id),
-            _ if is_kept => self.kept.remove(slab, id),
+            _ if is_kept => {
+                let (group, pool) = (self.group_of(slab, id), kept::Pool::of(slab.item(id)));
+                self.kept
+                    .remove(&mut self.groups[group].kept, slab, id, pool);
+            }
             None => self.tombstones.remove(slab, id),
             Some(group) => self.groups[group].policy.remove(slab, id),
         }
@@ -285,7 +306,7 @@ impl Inventory {
         }
         let group = self.group_of(slab, to);
         match (slab[to].is_kept(), slab[to].is_tombstone()) {
-            (true, _) => self.kept.moved(slab, to),
+            (true, _) => self.kept.moved(&mut self.groups[group].kept, slab, to),
             (_, true) => self.tombstones.moved(slab, to),
             _ => self.groups[group].policy.moved(slab, from, to),
         }
@@ -322,7 +343,9 @@ impl Inventory {
 
     /// The oldest tombstone in the queue or, if there is none, the oldest kept item.
     pub(super) fn oldest_unevictable(&self) -> Option<ItemId> {
-        self.tombstones.front().or_else(|| self.kept.oldest())
+        self.tombstones
+            .front()
+            .or_else(|| self.kept.oldest(self.groups.all_kept()))
     }
 
     /// The group that evicts an item, or would if it were an evictable value.
@@ -352,7 +375,9 @@ impl Inventory {
         match write.content {
             Content::Value { attributes, .. } => {
                 attributes.is_kept()
-                    && self.kept.has_room(write, replaced)
+                    && self
+                        .kept
+                        .has_room(self.kept_beside(write.key), write, replaced)
                     && !planted(Mutation::EvictKept)
             }
             Content::Tombstone { kept, .. } => kept || replaced.is_some_and(|item| item.is_kept()),
@@ -409,7 +434,11 @@ impl Inventory {
             wheel.reschedule(slab, id, from, to);
         }
         match old_pool {
-            Some(pool) => self.kept.renew(slab, id, pool),
+            Some(pool) => {
+                let values = &mut self.groups[account.group].kept;
+                self.kept.remove(values, slab, id, pool);
+                self.kept.insert(values, slab, id);
+            }
             None => _ = self.groups[account.group].policy.access(slab, id),
         }
     }

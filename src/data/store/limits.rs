@@ -241,6 +241,7 @@ impl Limits {
         let group = &inventory.groups()[inventory.group_of_key(key)];
         // A script may exceed the quota alone: it may be a loaded one, or about to run by its SHA-1.
         let quota = group.quota.filter(|_| !group.is_for_scripts);
+        let quota = quota.map(|it| it.saturating_sub(group.kept.charged_bytes()).max(it / 8));
         let charge_max = self.charge_max.min(inventory.kept_items().charge_max());
         charge_max.min(quota.unwrap_or(usize::MAX))
     }

@@ -41,6 +41,7 @@
 mod clearing;
 mod counting;
 mod forgetting;
+mod keeping;
 mod lending;
 mod quotas;
 mod recency;
@@ -360,6 +361,9 @@ impl Shard {
         // A denial is another owner's eviction, which would not happen at every size.
         if self.curve.samples(hash) && write.origin != Origin::DENIAL {
             self.sample_write(hash, id, now);
+        }
+        if kept {
+            self.yield_oldest(write.key, now);
         }
         self.tidy(1);
         Ok(Applied::Stored)

@@ -254,7 +254,7 @@ impl ApiError {
             Outcome::OverRequestLimit => OverBudget::Request.into(),
             Outcome::OverBudget => Self::over_budget(),
             Outcome::NoRoomForLock => Self::unavailable(
-                "no room to protect this lock from eviction, so nothing was written; see HYPERCACHE_MEMORY_LIMIT and HYPERCACHE_CAPACITY",
+                "no room to protect this lock from eviction, so nothing was written; see HYPERCACHE_MEMORY_LIMIT, HYPERCACHE_CAPACITY and HYPERCACHE_NAMESPACE_QUOTA",
             ),
             Outcome::TooFewOwners { reached, needed } => {
                 Self::too_few_owners(is_plain_write, reached, needed)

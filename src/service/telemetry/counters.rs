@@ -158,7 +158,7 @@ counters! {
     bytes = "store": Gauge "Memory used by the store, overhead included" in BYTES;
     tombstones: Gauge "Tombstones stored";
     kept = "kept_items": Gauge "Items protected from eviction";
-    unkept = "unkept_items": Counter "Items stored without the requested eviction protection because its limit was reached";
+    unkept = "unkept_items": Counter "Locks and other items left without eviction protection because its limit was reached";
     copies = "hot_copies": Gauge "Copies held of other cores' hot items";
     copy_bytes = "hot_copies.size": Gauge "Memory used by copies of other cores' hot items, their table included" in BYTES;
     copy_hits = "hot_copy_hits": Counter "Reads of other cores' keys answered from copies";

@@ -200,7 +200,7 @@ const OTHERS: &[Metric] = &[
     counter("dist.transactions.moved", "Transactions that have met another on a key, and moved to the shared record", Sum(|c| c.cluster.coordinator.transactions_moved)),
     counter("dist.holds.finished", "Holds that an owner has ended in place of their transaction's node", Sum(|c| c.cluster.coordinator.holds_finished)),
     counter("dist.locks.disputed", "Rounds started to decide whether a protected item stands that another owner lacks", Sum(|c| c.cluster.coordinator.disputes)).field("LocksDisputed"),
-    counter("dist.locks.refused", "Locks of up to a minute refused for lack of room to protect them from eviction", Sum(|c| c.cluster.coordinator.locks_refused)).field("LocksRefused"),
+    counter("dist.locks.refused", "Locks of up to a minute, and items with keep=true, refused for lack of room to protect them from eviction", Sum(|c| c.cluster.coordinator.locks_refused)).field("LocksRefused"),
     counter("dist.rebalance.keys", "Items copied into partitions that this node did not hold yet", Sum(|c| c.cluster.sync.keys_copied)).field("RebalancedKeys"),
     counter("dist.rebalance.bytes", "Bytes copied into partitions that this node did not hold yet", Sum(|c| c.cluster.sync.bytes_copied)).unit(Unit::BYTES).field("RebalancedBytes"),
     counter("dist.rebalance.batches", "Batches of items received for partitions that this node did not hold yet", Sum(|c| c.cluster.sync.copies)).field("RebalanceBatches"),

@@ -2,7 +2,7 @@
 
 use super::keys::{Keys, RunResult};
 use super::making::{content, make_here};
-use super::protection::{Replaced, protect};
+use super::protection::{Replaced, may_be_kept, protect};
 use crate::clock::UnixMs;
 use crate::cluster::env::Env;
 use crate::cluster::pubsub::Messages;
@@ -29,14 +29,14 @@ pub fn change_alone(
             return unchanged;
         }
     };
-    if !made.attributes.is_empty() {
+    if may_be_kept(env, key, &made, now) {
         let shard = env.local.shard();
         let replaced = match shard.entry(hash, key) {
             Some(item) if is_claim(item, now) => Replaced::Kept(item.resident()),
             _ if shard.peek(hash, key, now).is_some() => Replaced::Evictable,
             _ => Replaced::Nothing,
         };
-        let full = shard.inventory().full_tiers();
+        let full = shard.inventory().full_tiers(key);
         if protect(env, key, &mut made, replaced, full, now).is_err() {
             return Outcome::NoRoomForLock;
         }

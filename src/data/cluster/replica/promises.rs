@@ -678,7 +678,7 @@ impl Replica {
         let told = Answer::Promised {
             holding: holding && self.counts(env, hash.partition()),
             sure,
-            full: env.local.shard().inventory().full_tiers(),
+            full: env.local.shard().inventory().full_tiers(op.key),
             held: held.map(|held| Held { made_from, ..held }),
         };
         let Some(ballot) = op.ballot else {

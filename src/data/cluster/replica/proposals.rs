@@ -134,5 +134,11 @@ fn fits_base(env: &Env, op: &ProposeOp<'_>, held: Option<Held<'_>>, now: UnixMs)
 fn has_room_for(env: &Env, write: &WriteOp<'_>, now: UnixMs) -> bool {
     let tier = || Tier::of(write.attributes, Version::at(now), write.expires_at);
     !write.attributes.is_kept()
-        || tier().is_none_or(|tier| !env.local.shard().inventory().full_tiers().contains(tier))
+        || tier().is_none_or(|tier| {
+            !env.local
+                .shard()
+                .inventory()
+                .full_tiers(write.key)
+                .contains(tier)
+        })
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::super::attributes::Attributes;
 use super::super::item::{Body, ItemId, NewItem, Resident};
 use super::super::marks::{Fate, Mark, Marks, Name};
 use super::super::sweeper::{SAMPLE_FINDS_MIN, Scope};
@@ -31,16 +32,28 @@ impl Shard {
     /// Flags an item as stale, keeping its version, origin and eviction position.
     pub(super) fn make_stale(&mut self, id: ItemId, now: UnixMs) -> ItemId {
         let item = self.slab.item(id);
+        let (attributes, kept) = (item.attributes().made_stale(), item.is_kept());
+        self.relabel(id, attributes.get(), kept, now)
+    }
+
+    /// Gives a value other attributes, but no other version.
+    pub(super) fn relabel(
+        &mut self,
+        id: ItemId,
+        attributes: Attributes<'_>,
+        kept: bool,
+        now: UnixMs,
+    ) -> ItemId {
+        let item = self.slab.item(id);
         let (hash, key, known) = (item.hash(), item.key().to_vec(), item.resident());
-        let attributes = item.attributes().made_stale();
         let copied;
         let noted = NewItem {
             key: &key,
             version: known.version,
             origin: known.origin,
             expires_at: known.expires_at,
-            attributes: attributes.get(),
-            kept: item.is_kept(),
+            attributes,
+            kept,
             body: match item.large() {
                 Some(value) => Body::Shared(value.clone()),
                 None => {

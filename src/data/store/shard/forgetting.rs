@@ -15,6 +15,7 @@ use super::super::digest::Digest;
 use super::super::eviction::{Heat, Policy};
 use super::super::inventory::Overdue;
 use super::super::item::{Body, ItemId, NewItem, Resident, StoredItem};
+use super::super::kept::Pool;
 use super::super::span::Span;
 use super::super::timing_wheel::Step;
 use super::Shard;
@@ -61,11 +62,12 @@ impl Shard {
 
     /// Records that a value is about to go because another owner has forgotten it.
     pub(super) fn note_denied(&mut self, id: ItemId) {
-        let item = &self.slab[id];
-        if !item.is_tombstone() && !item.is_kept() {
-            self.count_evicted_key(item.hash(), id);
+        if !self.slab[id].is_tombstone() {
+            self.count_evicted_key(self.slab[id].hash(), id);
             self.stats.denied += 1;
             self.evictions.note(&self.slab, id);
+        }
+        if self.slab[id].is_evictable() {
             let group = self.inventory.group_of(&self.slab, id);
             self.inventory
                 .policy(group)
@@ -131,7 +133,10 @@ impl Shard {
     ) -> bool {
         let is_meant = |&id: &ItemId| {
             let item = self.slab.item(id);
-            let is_claim = origin == Origin::DOUBT || item.is_kept() && !item.is_tombstone();
+            // Owners have different values, so one yields sooner than another. A dispute would bring the value back
+            // as the newest, and so make the next one yield.
+            let is_firm = || !item.is_tombstone() && !Pool::of(item).yields();
+            let is_claim = origin == Origin::DOUBT || item.is_kept() && is_firm();
             (item.version(), item.origin()) == (version, origin)
                 && !is_claim
                 && id != unlisted

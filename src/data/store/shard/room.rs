@@ -79,8 +79,7 @@ impl Shard {
                     self.retire_tombstone(oldest);
                 }
             }
-            (false, false) => self.make_room_in_quota(id),
-            (true, false) => {}
+            (_, false) => self.make_room_in_quota(id),
         }
         let len_max = self.limits.items_max() - usize::from(!is_tombstone);
         if self.is_over(len_max) {

@@ -8,7 +8,7 @@
 use super::atomic_batch::{self, AtomicBatch};
 use super::batch_body::{Body, Fields};
 use super::json::{Text, parse};
-use super::key_requests::expiry;
+use super::key_requests::{expiry, put_action};
 use super::{members, tags};
 use crate::auth::{Identity, Scope};
 use crate::budget::{OverBudget, SMALL_BYTES_MAX};
@@ -156,7 +156,7 @@ impl Request {
         let attributes = tags::with_list(attributes, &self.namespace, item.tags())?;
         let condition = item.condition()?;
         let expires_at = expiry(item.ttl_ms()?, now);
-        let put = Action::put_if(condition, value_in(&value), attributes.to_put(), expires_at);
+        let put = put_action(condition, value_in(&value), attributes.to_put(), expires_at);
         Ok(self.one(item.key(), value.len(), Ok(put), fanout))
     }
 

@@ -15,7 +15,7 @@ use crate::http::{Head, Query, fields, list, percent_decode, says_type};
 use crate::namespace::Namespace;
 use crate::server::response::as_text;
 use crate::server::{ApiError, Context};
-use crate::store::NewAttributes;
+use crate::store::{Attributes, NewAttributes, ValueIn};
 
 /// The lifetime of a new value.
 #[derive(Clone, Copy, Debug, Default)]
@@ -205,12 +205,31 @@ pub fn action<'r>(
             let (bytes, ttl_ms) = (request.body.len(), life.ttl_ms);
             let expires_at = expiry(ttl_ms.saturating_add(life.stale_ms), now);
             let attributes = attributes.and_then(NewAttributes::to_put);
-            let put = Action::put_if(condition, value_in(&request.body), attributes, expires_at);
+            let put = put_action(condition, value_in(&request.body), attributes, expires_at);
             Ok((put, Body::Stored { bytes, ttl_ms }))
         }
         Operation::DeleteKey if !is_restricted => Ok((Action::Delete, Body::Deleted)),
         _ => change(operation, request, context),
     }
+}
+
+/// A write with `keep=true` is decided like a conditional one, so that all owners keep it or it is refused.
+#[inline]
+pub fn put_action<'a>(
+    condition: Condition,
+    value: ValueIn<'a>,
+    attributes: Option<ValueIn<'a>>,
+    expires_at: Option<UnixMs>,
+) -> Action<'a> {
+    if !(attributes.as_ref()).is_some_and(|it| Attributes::of(it.bytes()).is_kept()) {
+        return Action::put_if(condition, value, attributes, expires_at);
+    }
+    let put = Change::Put {
+        value,
+        attributes,
+        expires_at,
+    };
+    Action::Change(condition, put)
 }
 
 /// Like [`action`], for conditional deletes and read-modify-writes.

@@ -807,8 +807,8 @@ components:
       name: keep
       in: query
       description: >-
-        Protects the value from eviction, like a lock. A node has room for 10% of its capacity in such values that
-        live for up to 15 minutes, and as much in others. It stores the excess as ordinary items.
+        Protects the value from eviction. The write needs a quorum at any level, and gets 503 if the owners have no
+        room for further such values.
       schema: { type: boolean, default: false }
     IfMatch:
       name: If-Match

@@ -289,7 +289,7 @@ impl Register {
 
     /// Takes the local item, on a node that has no peers to ask.
     pub fn look_here(&mut self, env: &Env, key: &[u8]) {
-        self.survey.full = env.local.shard().inventory().full_tiers();
+        self.survey.full = env.local.shard().inventory().full_tiers(key);
         self.survey.newest = env.local.shard().entry(self.hash, key).map(|item| {
             let mut held = Held::of(item.resident());
             held.attributes = if item.is_kept() {

@@ -195,7 +195,7 @@ fn put_attributes(
     has_looked: bool,
 ) -> Option<&'static [u8]> {
     let is_lock = has_looked && expires_at.is_some() && value.len() <= LOCK_BYTES_MAX;
-    is_lock.then(|| Attributes::KEPT.bytes())
+    is_lock.then(|| Attributes::PRESUMED_LOCK.bytes())
 }
 
 /// SETEX and PSETEX

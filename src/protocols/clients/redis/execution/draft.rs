@@ -298,8 +298,10 @@ impl<'a> Draft<'a> {
         // A sliding window starts as small as a lock, and must not take their room once it has grown.
         let has_grown = was && is_long;
         let attributes = Attributes::of(&made.attributes);
-        if (is || has_grown) && attributes.is_kept() != is {
-            made.attributes = attributes.with_kept(is).into();
+        if has_grown {
+            made.attributes = attributes.with_protection(Attributes::NONE).into();
+        } else if is && !attributes.asks_to_be_kept() {
+            made.attributes = attributes.with_protection(Attributes::PRESUMED_LOCK).into();
         }
     }
 

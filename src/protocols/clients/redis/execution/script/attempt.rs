@@ -25,6 +25,7 @@ use crate::commands::change::{Decide, Made, Present, Unchanged};
 use crate::commands::{CommandId, Fanout, Outcome};
 use crate::hash::KeyHash;
 use crate::namespace::{Namespace, split};
+use crate::store::Attributes;
 use crate::telemetry::refusals::Refusal;
 
 /// A preview reads up to so many keys, in order to get further.
@@ -33,8 +34,13 @@ const PREVIEW_READS_MAX: usize = 128;
 /// Whether a script cannot tell two states of a key apart. Versions are not compared: repairs change
 /// them, and changes that are committed together have none yet.
 fn is_same<'a>(one: Option<Present<'a>>, other: Option<Present<'a>>) -> bool {
-    let described =
-        |known: Present<'_>| known.attributes.for_another_value().get().with_kept(false);
+    let described = |known: Present<'_>| {
+        known
+            .attributes
+            .for_another_value()
+            .get()
+            .with_protection(Attributes::NONE)
+    };
     let state = |known: Present<'a>| {
         let value = known
             .rope
