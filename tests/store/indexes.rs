@@ -1,4 +1,4 @@
-//! Sets and sorted sets without a TTL, which may list the keys of a tag, outlive other items.
+//! Collections without a TTL, which may list the keys of a tag or the jobs of a queue, outlive other items.
 
 use hypercache_data::collections::Kind;
 use hypercache_data::hash::{KeyHash, splitmix64};
@@ -83,17 +83,18 @@ fn for_each_cache(check: impl Fn(Cache, &str)) {
 }
 
 #[test]
-fn only_sets_without_a_ttl_outlive_the_pages() {
+fn only_collections_without_a_ttl_outlive_the_pages() {
     for_each_cache(|mut cache, case| {
         for number in 0..200 {
             cache.put_collection(&format!("set{number}"), Kind::Set, false);
             cache.put_collection(&format!("sorted{number}"), Kind::SortedSet, false);
-            cache.put_collection(&format!("hash{number}"), Kind::Hash, false);
+            let kind = [Kind::Hash, Kind::List][number % 2];
+            cache.put_collection(&format!("other{number}"), kind, false);
             cache.put_collection(&format!("expiring{number}"), Kind::Set, true);
         }
         cache.churn(1);
-        let survivors = ["set", "sorted", "hash", "expiring"].map(|it| cache.survivors(it, 200));
-        assert_eq!(survivors, [200, 200, 0, 0], "{case}");
+        let survivors = ["set", "sorted", "other", "expiring"].map(|it| cache.survivors(it, 200));
+        assert_eq!(survivors, [200, 200, 200, 0], "{case}");
     });
 }
 
@@ -103,6 +104,18 @@ fn unused_sets_keep_a_quarter() {
         (0..6_000).for_each(|it| cache.put_collection(&format!("set{it}"), Kind::Set, false));
         (1..4).for_each(|seed| cache.churn(seed));
         let percent = 100 * cache.survivors("set", 6_000) / cache.shard.len();
+        assert!((23..=26).contains(&percent), "{case}: {percent}");
+    });
+}
+
+#[test]
+fn hashes_take_only_what_the_sets_leave_of_that_quarter() {
+    for_each_cache(|mut cache, case| {
+        (0..200).for_each(|it| cache.put_collection(&format!("set{it}"), Kind::Set, false));
+        (0..6_000).for_each(|it| cache.put_collection(&format!("hash{it}"), Kind::Hash, false));
+        (1..4).for_each(|seed| cache.churn(seed));
+        assert_eq!(cache.survivors("set", 200), 200, "{case}");
+        let percent = 100 * (200 + cache.survivors("hash", 6_000)) / cache.shard.len();
         assert!((23..=26).contains(&percent), "{case}: {percent}");
     });
 }

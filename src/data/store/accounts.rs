@@ -104,7 +104,7 @@ impl NamespaceUsage {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Counted {
     pub(super) charge: usize,
-    is_index: bool,
+    class: Class,
     expires_at: Option<UnixMs>,
 }
 
@@ -113,7 +113,7 @@ impl Counted {
     pub(super) fn of(item: Item<'_>) -> Self {
         Self {
             charge: item.charge(),
-            is_index: item.is_index(),
+            class: Class::of_block(&item),
             expires_at: item.expires_at(),
         }
     }
@@ -125,10 +125,7 @@ impl Counted {
 
     #[inline]
     pub(super) fn class(self) -> Class {
-        match self.is_index {
-            true => Class::Index,
-            false => Class::of(self.is_persistent()),
-        }
+        self.class
     }
 }
 

@@ -306,12 +306,6 @@ impl Block {
         !self.is(EXPIRING)
     }
 
-    /// Whether the item may list the keys of a tag: it is a set or a sorted set without a TTL.
-    #[inline(always)]
-    pub(super) fn is_index(&self) -> bool {
-        self.is_persistent() && self.attributes().is_set()
-    }
-
     /// Whether a read at `now` sees the item.
     #[inline(always)]
     pub(super) fn is_visible(&self, now: UnixMs) -> bool {

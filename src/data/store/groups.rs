@@ -7,7 +7,8 @@
 //!
 //! Libraries keep the keys of a tag in an *index*, a set or sorted set without a TTL, and read it only to invalidate
 //! them. By use alone, it would go long before the items that it lists. So a group spares its indexes while they have
-//! at most 1/[`INDEX_SHARE`] of it. Beyond that they compete like other items.
+//! at most 1/[`SPARED_SHARE`] of it. Beyond that they compete like other items. Lists and hashes without a TTL, such as
+//! queues, are spared too, while they fit into that share beside the indexes.
 //!
 //! A volatile policy spares the items without a TTL within its own group. They give way only to
 //! leave 1/[`EXPIRING_SHARE_MIN`] of the group to the others.
@@ -19,6 +20,8 @@
 use std::iter::once;
 use std::ops::{Index, IndexMut};
 
+use super::attributes::Attributes;
+use super::block::Block;
 use super::eviction::{EvictionPolicy, Evictor, Policy, Shortage};
 use super::item::ItemId;
 use super::kept::KeptValues;
@@ -33,10 +36,10 @@ const SHARED_SHARE_MIN: usize = 10;
 /// above writes that are still on their way.
 const EXPIRING_SHARE_MIN: usize = 10;
 
-/// Indexes are spared while they have at most 1/N of their group.
-const INDEX_SHARE: usize = 4;
+/// Collections without a TTL are spared while they have at most 1/N of their group.
+const SPARED_SHARE: usize = 4;
 
-/// One eviction spares so many indexes in a row, which takes under a millisecond.
+/// One eviction spares so many collections in a row, which takes under a millisecond.
 const SPARED_MAX: usize = 4096;
 
 /// A group pays for its overdue tombstones with up to 1/N of its quota.
@@ -70,21 +73,32 @@ pub(super) struct GroupConfig {
 }
 
 /// The kinds of value that a group counts apart.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Class {
     Expiring,
     Index,
+    /// A list or a hash without a TTL.
+    Collection,
     /// Any other value without a TTL.
     Persistent,
 }
 
 impl Class {
-    /// The class of a value that is no index.
-    #[inline]
-    pub(super) fn of(is_persistent: bool) -> Self {
+    #[inline(always)]
+    pub(super) fn of(is_persistent: bool, attributes: Attributes<'_>) -> Self {
         match is_persistent {
-            true => Self::Persistent,
             false => Self::Expiring,
+            true if !attributes.is_collection() => Self::Persistent,
+            true if attributes.is_set() => Self::Index,
+            true => Self::Collection,
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn of_block(block: &Block) -> Self {
+        match block.is_persistent() {
+            false => Self::Expiring,
+            true => Self::of(true, block.attributes()),
         }
     }
 }
@@ -99,7 +113,7 @@ pub(super) struct Group {
     len: usize,
     bytes: usize,
     /// The parts of `len` and `bytes` of each [`Class`].
-    classes: [(usize, usize); 3],
+    classes: [(usize, usize); 4],
     /// The memory of its namespaces' overdue tombstones.
     pub(super) overdue_bytes: usize,
 }
@@ -150,9 +164,15 @@ impl Group {
     pub(super) fn evict(&mut self, slab: &mut Slab, shortage: Shortage) -> Option<ItemId> {
         let mut victim = self.next_victim(slab, shortage)?;
         let (indexes, all) = self.part(Class::Index, shortage);
-        if (1..=all / INDEX_SHARE).contains(&indexes) {
+        let collections = indexes + self.part(Class::Collection, shortage).0;
+        if collections > 0 && indexes <= all / SPARED_SHARE {
             for _ in 0..SPARED_MAX {
-                if !slab[victim].is_index() {
+                let is_spared = match Class::of_block(&slab[victim]) {
+                    Class::Index => true,
+                    Class::Collection => collections <= all / SPARED_SHARE,
+                    Class::Expiring | Class::Persistent => false,
+                };
+                if !is_spared {
                     break;
                 }
                 // As a used item, so that every policy turns to the others first.

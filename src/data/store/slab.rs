@@ -13,6 +13,7 @@ use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
 use super::block::{Block, Form};
+use super::groups::Class;
 use super::item::{Body, Item, ItemId, NewItem};
 use super::origins::Origins;
 use super::pool::{Pool, block_bytes};
@@ -102,8 +103,7 @@ impl Slab {
         let is_alike = !block.is_tombstone()
             && block.shared_number().is_none()
             && block.is_kept() == new.kept
-            && block.is_persistent() == new.expires_at.is_none()
-            && block.is_index() == (block.is_persistent() && new.attributes.is_set());
+            && Class::of_block(block) == Class::of(new.expires_at.is_none(), new.attributes);
         let (Body::Inline(value), true) = (&new.body, is_alike) else {
             return false;
         };

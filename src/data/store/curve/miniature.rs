@@ -57,7 +57,7 @@ impl Miniature {
         let group = &mut self.groups[entry.group];
         slab[id].set_state(state);
         group.policy.insert(slab, id);
-        group.add(entry.charge as usize, Class::of(entry.is_persistent));
+        group.add(entry.charge as usize, class_of(entry.is_persistent));
         id
     }
 
@@ -95,7 +95,7 @@ impl Miniature {
             policy.resized(slab, id, old.charge as usize);
         }
         self.count_removed(old);
-        self.groups[new.group].add(new.charge as usize, Class::of(new.is_persistent));
+        self.groups[new.group].add(new.charge as usize, class_of(new.is_persistent));
         id
     }
 
@@ -106,7 +106,7 @@ impl Miniature {
     }
 
     pub(super) fn count_removed(&mut self, entry: &Entry) {
-        self.groups[entry.group].remove(entry.charge as usize, Class::of(entry.is_persistent));
+        self.groups[entry.group].remove(entry.charge as usize, class_of(entry.is_persistent));
     }
 
     /// Evicts one item if a limit is exceeded, counting a new item of `charge` bytes in `group`. The
@@ -143,4 +143,9 @@ impl Miniature {
     pub(super) fn take_has_evicted(&mut self) -> bool {
         std::mem::take(&mut self.has_evicted)
     }
+}
+
+/// A miniature does not know the types of its values.
+fn class_of(is_persistent: bool) -> Class {
+    Class::of(is_persistent, super::super::Attributes::NONE)
 }
