@@ -14,14 +14,14 @@ from pathlib import Path
 import libcachesim
 
 BOUND = 0.5
-# What each policy's paper says, even where it is the default there: LFU among equals evicts the
+# The parameters of our policies, even where they are the default there: LFU among equals evicts the
 # one whose last use is longest ago, CLOCK has one bit, S3-FIFO a small queue of a tenth and a ghost
-# as long as the main queue, and moves to the main queue what was used more than once.
+# as long as the main queue, and moves to the main queue what was used.
 REFERENCES = {
     "sieve": (libcachesim.Sieve, {}),
     "s3fifo": (
         libcachesim.S3FIFO,
-        {"small_size_ratio": 0.1, "ghost_size_ratio": 0.9, "move_to_main_threshold": 2},
+        {"small_size_ratio": 0.1, "ghost_size_ratio": 0.9, "move_to_main_threshold": 1},
     ),
     "lru": (libcachesim.LRU, {}),
     "lfu": (libcachesim.LFU, {}),

@@ -2,8 +2,9 @@
 //! eviction" (SOSP '23).
 //!
 //! New items enter the small queue, which holds a tenth of what is short: bytes, or under a limit on
-//! items, items. At its end, items used more than once move to the main queue; the rest are evicted
-//! and recorded in the ghost. A key found in the ghost enters the main queue directly. There, each
+//! items, items. At its end, items that were used move to the main queue; the rest are evicted
+//! and recorded in the ghost. (The paper asks for two uses, which loses a session that was read once.)
+//! A key found in the ghost enters the main queue directly. There, each
 //! use earns one reinsertion, up to three.
 //!
 //! The ghost is an 8-way set-associative table of fingerprints; a full set drops its oldest. Its
@@ -145,7 +146,7 @@ impl S3Fifo {
             && let Some(id) = self.small.list.front()
         {
             self.small.remove(slab, id);
-            if spare && slab[id].state() & USES > 1 {
+            if spare && slab[id].state() & USES > 0 {
                 self.push_main(slab, id, 0);
                 return None;
             }

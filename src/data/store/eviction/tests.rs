@@ -192,7 +192,7 @@ impl Model for S3FifoModel {
             let tenth = self.small.len() * 10 >= self.small.len() + self.main.len();
             if (tenth || self.main.is_empty()) && !self.small.is_empty() {
                 let id = self.small.pop_front()?;
-                if self.uses[&id] > 1 {
+                if self.uses[&id] > 0 {
                     self.uses.insert(id, 0);
                     self.main.push_back(id);
                     continue;

@@ -5,7 +5,7 @@ use super::super::item::ItemId;
 use super::Shard;
 use crate::hash::KeyHash;
 
-/// The fewest uses for which every policy spares an item once.
+/// With so many uses every policy spares an item, and LFU ranks it above one that was read once.
 const PRESUMED_USES: usize = 2;
 
 impl Shard {
