@@ -106,6 +106,7 @@ fn operation(body: &[u8]) {
         | PeerOp::Compare { .. }
         | PeerOp::Behind { .. }
         | PeerOp::Standing { .. }
+        | PeerOp::Vouch(_)
         | PeerOp::RelayedNotice { .. } => {}
     }
 }

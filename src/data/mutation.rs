@@ -446,8 +446,10 @@ pub enum Mutation {
     NoticeOnlyDirectly,
     /// An owner serves reads once relayed notices stop, although their sender's hints have not come.
     TrustEndOfRelays,
-    /// Newer writes to a partition that was copied put the bootstrap timeout off.
-    RecopyIsProgress,
+    /// An owner votes on what it has after the bootstrap timeout.
+    HoldAfterTimeout,
+    /// An owner vouches for a partition before it has synced with the other owners.
+    VouchUnsynced,
     /// Nothing warns of a zone whose loss would stop writes.
     OverlookCriticalZone,
     /// A member that answers only through relays is not reported.

@@ -380,7 +380,6 @@ fn faults_of_sequences_are_found() {
         (Mutation::FoundBySeedsAlone, SEEDS_CUT_OFF),
         (Mutation::NoticeOnlyDirectly, BROKEN_LINK),
         (Mutation::OverlookBrokenLink, BROKEN_LINK),
-        (Mutation::RecopyIsProgress, RESTART_BESIDE_LINK),
         (Mutation::OverlookCriticalZone, TWO_ZONES),
     ];
     missed.retain(|&(fault, (install, steps))| {

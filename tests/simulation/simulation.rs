@@ -9,6 +9,7 @@
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
 
+mod bootstrap;
 mod copies;
 mod deltas;
 mod departures;

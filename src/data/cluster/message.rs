@@ -30,6 +30,7 @@ mod operation;
 mod split;
 mod testimony;
 mod tour;
+mod vouch;
 
 pub use crate::bytes::Malformed;
 pub use answer::{Answer, Held, HeldBody, Refusal, put_differs, put_work, work_ns};
@@ -44,6 +45,7 @@ pub use operation::{
 pub use split::{Place, Split, join, split};
 pub use testimony::{InquireOp, Testimony, Vote, VoteKind};
 pub use tour::{Lap, Stop, TourOp};
+pub use vouch::VouchOp;
 
 /// The first byte of every frame.
 pub const FORMAT: u8 = 2;

@@ -33,8 +33,9 @@
 //! neither its acks nor its reads count until it has synced with enough holders to intersect every
 //! write quorum: n - w + 1 for n owners and quorum w. Syncing with all other owners, holders or
 //! not, also suffices, since no node has more; dead owners that the cluster has given up on are
-//! skipped. After `bootstrap_timeout_ms` without progress, the node holds the partition anyway and
-//! counts a timeout.
+//! skipped. Beside a broken link, another owner can sync with those that this node cannot reach (`vouching`).
+//! After `bootstrap_timeout_ms` without progress the node counts a timeout and is ready, but still holds nothing that
+//! it has not got.
 //!
 //! "Owners" here means those in the read roster. A future owner
 //! ([`super::membership::Stage::Joint`]) copies from them. Its copies count only if made after all
@@ -59,6 +60,7 @@ mod recheck;
 mod replay;
 pub(super) mod serve;
 mod sweep;
+mod vouching;
 
 pub use pull::PIECE_BYTES;
 
@@ -79,6 +81,7 @@ use exchange::{Fetching, Step};
 use floors::{begin_alone, horizon_of_session};
 use replay::Replay;
 use sweep::Sweeps;
+use vouching::Vouching;
 
 pub use sweep::SPAN_KEYS_MAX;
 
@@ -127,7 +130,7 @@ pub struct SyncCounters {
     pub keys_scanned: u64,
     /// Sessions that failed.
     pub failed: u64,
-    /// Partitions held after the bootstrap timeout, without being in sync.
+    /// Partitions that were not copied within the bootstrap timeout.
     pub bootstrap_timeouts: u64,
     /// How long the last session took, in milliseconds.
     pub last_ms: u64,
@@ -140,6 +143,9 @@ struct Missing {
     in_step_with: Vec<(NodeIx, bool)>,
     /// The peer it is being copied from.
     copied_from: Option<NodeIx>,
+    /// The owner that has [vouched](vouching) for it, and when.
+    voucher: Option<(NodeIx, SteadyMs)>,
+    has_timed_out: bool,
 }
 
 impl Missing {
@@ -208,6 +214,8 @@ struct Session {
     compared: SteadyMs,
     /// Whether this session left a partition for the other node to copy.
     skipped: bool,
+    /// Whether the peer owns a partition that it does not hold yet.
+    peer_lacks: bool,
     /// The peer's floors for spans whose leaves were compared and are not exchanged yet.
     floors: Vec<(Span, Version)>,
     /// The horizon that this session will support; `None` once it has left anything out.
@@ -247,6 +255,7 @@ pub struct Repair {
     /// By [`NodeIx`].
     replays: Vec<Replay>,
     pull: pull::Pull,
+    vouching: Vouching,
     next_replay: SteadyMs,
     counters: SyncCounters,
 }
@@ -265,6 +274,7 @@ impl Repair {
             last_failed: None,
             replays: Vec::new(),
             pull: pull::Pull::default(),
+            vouching: Vouching::default(),
             next_replay: SteadyMs(0),
             counters: SyncCounters::default(),
         }
@@ -358,6 +368,8 @@ impl Repair {
                 since,
                 in_step_with: Vec::new(),
                 copied_from: None,
+                voucher: None,
+                has_timed_out: false,
             });
             self.missing_count += 1;
         }
@@ -389,9 +401,7 @@ impl Repair {
     /// Records that `node` has sent items of a partition. Once all its items are here, further ones are writes that
     /// this node keeps missing, as beside a broken link. They must not put the bootstrap timeout off.
     fn note_progress(&mut self, env: &Env, partition: PartitionId, node: NodeIx) {
-        let is_new = |it: &Missing| {
-            !it.in_step_with.contains(&(node, true)) || planted(Mutation::RecopyIsProgress)
-        };
+        let is_new = |it: &Missing| !it.in_step_with.contains(&(node, true));
         if self.missing[partition.index()].as_ref().is_some_and(is_new) {
             self.progressed = env.steady.now();
         }
@@ -448,6 +458,7 @@ impl Repair {
                 && (all || replica.holds(partition) || !env.view.owns(partition))
             {
                 missing.in_step_with.clear();
+                missing.voucher = None;
             }
         }
         for session in self.peers.iter_mut().flat_map(|it| &mut it.running) {
@@ -513,6 +524,7 @@ impl Repair {
             .for_each(|partition| self.follow_holding(env, replica, partition));
         if view.rosters() != old.rosters() || !view.has_same_processes(old) {
             // A write may have moved from an owner not yet asked to one that was.
+            self.vouching = Vouching::since(now);
             for peer in &mut self.peers {
                 peer.horizon = None;
                 if let Some(session) = &mut peer.running {
@@ -548,7 +560,7 @@ impl Repair {
             return;
         }
         if self.missing_count > 0 {
-            self.end_overdue_bootstrap(here.env, here.replica);
+            self.count_overdue_copies(here.env, here.replica);
         }
         self.drop_retired(here.env, here.replica);
         self.time_copying(here.env);
@@ -654,21 +666,23 @@ impl Repair {
         self.counters.throttled += u64::from(had && self.credit < 0);
     }
 
-    fn end_overdue_bootstrap(&mut self, env: &mut Env, replica: &mut Replica) {
-        let now = env.steady.now();
-        if now.since(self.progressed) < env.config.bootstrap_timeout_ms {
+    fn count_overdue_copies(&mut self, env: &mut Env, replica: &mut Replica) {
+        let (now, timeout_ms) = (env.steady.now(), env.config.bootstrap_timeout_ms);
+        if now.since(self.progressed) < timeout_ms {
             return;
         }
         for partition in env.own_partitions() {
             // A future owner need not time out: the current owners keep serving.
-            let may_end = env.view.owns(partition) && !replica.holds(partition);
-            let overdue = self.missing[partition.index()]
-                .as_ref()
-                .is_some_and(|missing| now.since(missing.since) >= env.config.bootstrap_timeout_ms);
-            if may_end && overdue {
+            if env.view.owns(partition)
+                && !replica.holds(partition)
+                && let Some(missing) = &mut self.missing[partition.index()]
+                && now.since(missing.since) >= timeout_ms
+                && !std::mem::replace(&mut missing.has_timed_out, true)
+            {
                 self.counters.bootstrap_timeouts += 1;
-                self.hold(replica, partition);
-                self.follow_holding(env, replica, partition);
+                if planted(Mutation::HoldAfterTimeout) {
+                    self.hold(replica, partition);
+                }
             }
         }
     }
@@ -743,6 +757,7 @@ impl Repair {
             told,
             failed,
             skipped,
+            peer_lacks,
             needs,
             ..
         } = *session;
@@ -763,8 +778,8 @@ impl Repair {
         peer.due = now.later(match peer.next.is_hurried {
             _ if failed || awaited => env.config.rebalance_interval_ms * peer.backoff,
             true => 0,
-            // If the peer cannot pull, push its items before its bootstrap times out.
-            false if skipped => interval.min(env.config.bootstrap_timeout_ms / 3),
+            // If the peer cannot pull, push its items, or vouch, before its bootstrap times out.
+            false if skipped || peer_lacks => interval.min(env.config.bootstrap_timeout_ms / 3),
             false => (interval * stretch).min(longest.max(interval)) + jitter,
         });
         env.activities.add(Activity {
@@ -809,6 +824,9 @@ impl Repair {
     ) {
         let node = session.node;
         session.pending_horizon.take_if(|_| !holding);
+        if replica.holds(partition) {
+            self.vouch(env, partition, session, holding);
+        }
         // A current owner recovering lost data need not wait for writes to the new roster.
         let (counts, void) = (session.counts, session.void);
         let is_owner = env.view.owns(partition) && !replica.holds(partition);
@@ -820,6 +838,10 @@ impl Repair {
             missing.in_step_with.retain(|(known, _)| *known != node);
             let holding = holding || planted(Mutation::CountEmptyCoOwners);
             missing.in_step_with.push((node, holding));
+            let has_vouched = |(voucher, at)| voucher == node && session.started > at;
+            if is_owner && holding && missing.voucher.is_some_and(has_vouched) {
+                return self.complete_copy(env, replica, partition);
+            }
             self.hold_if_in_step(env, replica, partition);
         }
     }
@@ -841,10 +863,14 @@ impl Repair {
         let all = || others().all(|owner| seen(*owner).is_some() || view.given_up(*owner));
         let may_count_all = view.copying() || own == 0 && view.owns(partition);
         if holders.count() >= needed || may_count_all && all() {
-            self.progressed = env.steady.now();
-            self.hold(replica, partition);
-            self.follow_holding(env, replica, partition);
+            self.complete_copy(env, replica, partition);
         }
+    }
+
+    fn complete_copy(&mut self, env: &mut Env, replica: &mut Replica, partition: PartitionId) {
+        self.progressed = env.steady.now();
+        self.hold(replica, partition);
+        self.follow_holding(env, replica, partition);
     }
 
     /// Drops some keys of retired partitions, once no node uses the roster in which it owned them.

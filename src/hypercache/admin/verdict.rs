@@ -371,7 +371,7 @@ fn failures(status: &Status) -> [Option<Reason<'_>>; 7] {
                 Health::Degraded
             },
         ),
-        // Reads may have missed acknowledged writes.
+        // Those keys need all their other owners.
         any(
             |it| it.bootstrap_timeouts,
             |count| Cause::BootstrapTimeouts { count },

@@ -156,12 +156,8 @@ pub fn describe(status: &Status, cause: Cause<'_>) -> String {
             counted(count, "hint was", "hints were")
         ),
         Cause::BootstrapTimeouts { count } => format!(
-            "{} fully copied",
-            counted(
-                count,
-                "partition was put to use before it was",
-                "partitions were put to use before they were"
-            )
+            "{} not copied in time, and in no quorum meanwhile",
+            counted(count, "partition was", "partitions were")
         ),
         Cause::VersionsRefused { count } => format!(
             "{} refused in the last minute because clocks differ",

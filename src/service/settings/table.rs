@@ -372,7 +372,7 @@ settings! {
         pub join_timeout: Duration = "HYPERCACHE_JOIN_TIMEOUT", "3s", INTERVAL,
             "how long a starting node waits for its seeds before forming a cluster; if set, also for members with snapshots";
         pub bootstrap_timeout: Duration = "HYPERCACHE_BOOTSTRAP_TIMEOUT", "30s", INTERVAL,
-            "how long a starting node waits for the data of its partitions";
+            "how long a starting node waits for the data of its partitions before it is ready without them";
         pub dead_grace: Duration = "HYPERCACHE_DEAD_GRACE", "60s", INTERVAL,
             "how long a dead node keeps its partitions before others take them over";
         pub full_grace: Duration = "HYPERCACHE_FULL_GRACE", "1h",

@@ -211,7 +211,7 @@ const OTHERS: &[Metric] = &[
     gauge("dist.partitions.missing", "Partitions that this node owns and has not copied yet", Sum(|c| c.cluster.partitions_missing)).field("PartitionsMissing"),
     gauge("dist.partitions.retired", "Partitions that this node no longer owns and has not dropped yet", Sum(|c| c.cluster.partitions_retired)).field("PartitionsRetired"),
     counter("dist.partitions.dropped", "Partitions dropped because other nodes own them", Sum(|c| c.cluster.partitions_dropped)).field("PartitionsDropped"),
-    counter("dist.bootstrap.timeouts", "Partitions put into service incomplete because the bootstrap timed out", Sum(|c| c.cluster.sync.bootstrap_timeouts)).field("BootstrapTimeouts"),
+    counter("dist.bootstrap.timeouts", "Partitions that were not copied within the bootstrap timeout, and count towards no quorum until they are", Sum(|c| c.cluster.sync.bootstrap_timeouts)).field("BootstrapTimeouts"),
     counter("dist.roster.retries", "Operations retried because nodes were in different stages of a rebalance", Sum(|c| c.cluster.coordinator.roster_retries)).field("RosterRetries"),
     counter("dist.fenced.requests", "Requests refused because this node is fenced", Sum(|c| c.cluster.coordinator.fenced)).field("FencedRequests"),
     // A node injects no faults into itself: these two are always 0.

@@ -246,6 +246,10 @@ impl Coordinator {
                 }
                 Answer::Stored { holding: false }.encode(reply);
             }
+            PeerOp::Vouch(op) => {
+                repair.handle_vouch(env, replica, &op);
+                Answer::Stored { holding: false }.encode(reply);
+            }
             PeerOp::RelayedNotice { owner, is_last_hop } => {
                 if owner == env.view.process() {
                     replica.handle_relayed_notice(env);

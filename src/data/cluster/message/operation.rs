@@ -412,6 +412,8 @@ pub enum PeerOp<'a> {
         /// Whether a relay has sent it, so that it goes no further.
         is_last_hop: bool,
     },
+    /// Needs no answer.
+    Vouch(super::VouchOp),
     /// Answered like the operation that it stands for.
     Delta(DeltaOp<'a>),
     /// Answered like a `Get` or a `Read`, but perhaps with [`super::HeldBody::Reply`].
@@ -462,6 +464,7 @@ const COMPARE_LIVE: u8 = 21;
 const EVICTED: u8 = 22;
 const LOST_HINTS: u8 = 23;
 const RELAYED_NOTICE: u8 = 24;
+const VOUCH: u8 = 48;
 const OVERWRITTEN: u8 = 25;
 const TOUR: u8 = 26;
 const CHOSEN: u8 = 27;
@@ -497,6 +500,7 @@ impl<'a> PeerOp<'a> {
                 first.map_or(PartitionId::FIRST, |it| it.hash.partition())
             }
             Self::Fetch { partition, .. } | Self::Overwritten { partition, .. } => *partition,
+            Self::Vouch(op) => op.partition,
             _ => self
                 .key()
                 .map_or(PartitionId::FIRST, |key| KeyHash::of(key).partition()),
@@ -536,6 +540,7 @@ impl<'a> PeerOp<'a> {
             Self::Delta(op) => Some(op.write.key),
             Self::Behind { .. }
             | Self::RelayedNotice { .. }
+            | Self::Vouch(_)
             | Self::CompareMany { .. }
             | Self::Touch { .. }
             | Self::Evicted(_)
@@ -631,6 +636,7 @@ impl<'a> PeerOp<'a> {
                     &owner.0.to_le_bytes(),
                 ],
             ),
+            Self::Vouch(op) => put_body(out, &[&[VOUCH], &op.bytes()]),
             Self::Delta(op) => put_body(out, &[&[DELTA], op.body]),
             Self::CompareMany { digests } if digests.floors.is_empty() => {
                 put_body(out, &[&[COMPARE_MANY], digests.bytes])
@@ -773,6 +779,7 @@ impl<'a> PeerOp<'a> {
                     .end()
                     .map(|()| Self::RelayedNotice { owner, is_last_hop })
             }
+            VOUCH => super::VouchOp::decode(&mut reader).map(Self::Vouch),
             DELTA => DeltaOp::of(reader.0).map(Self::Delta),
             COMPARE_MANY => {
                 let digests = PartitionDigests::parse(reader.0)?;

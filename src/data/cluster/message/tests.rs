@@ -59,6 +59,12 @@ fn op<'a>(
             request: value.unwrap_or_default(),
             unless_behind: expires,
         }),
+        16 if seed.is_multiple_of(5) => PeerOp::Vouch(VouchOp {
+            partition,
+            roster: RosterId(seed),
+            voucher: crate::cluster::membership::ProcessId(seed / 2),
+            owner: crate::cluster::membership::ProcessId(seed / 3),
+        }),
         16 if value.is_some() => PeerOp::RelayedNotice {
             owner: crate::cluster::membership::ProcessId(seed),
             is_last_hop: expires,
@@ -173,6 +179,7 @@ fn answer_all(frame: &[u8]) -> Vec<u8> {
             | PeerOp::Chosen(_)
             | PeerOp::Standing { .. }
             | PeerOp::Behind { .. }
+            | PeerOp::Vouch(_)
             | PeerOp::RelayedNotice { .. } => Answer::Stored { holding: false }.encode(&mut out),
             PeerOp::CompareMany { digests } => {
                 let packed = pack_verdicts(digests.iter().map(|(_, digest)| match digest.0 % 4 {
