@@ -281,25 +281,28 @@ impl Step {
 
     /// A script that reads several keys commits a record too. Its error does not tell of that, since nothing has changed.
     fn may_be_undecided(&self, reply: &Reply) -> bool {
-        is_unknown(reply) || self.kind == Kind::OnTag(READ) && has_error(reply)
+        match self.kind {
+            Kind::Beside | Kind::Get | Kind::GetInTransaction => false,
+            Kind::OnTag(READ) => has_error(reply),
+            _ => is_unknown(reply),
+        }
     }
 }
 
 impl Law for Rivals {
     fn check(&self, clients: &[Client], weather: Weather, world: &mut World) -> Checked {
-        let mut replies =
-            (clients.iter().zip(&self.0)).flat_map(|(it, steps)| steps.iter().zip(&it.replies));
-        let is_undecidable =
-            !world.keeps_quorums && replies.any(|(step, reply)| step.may_be_undecided(reply));
+        let undecided = clients.iter().zip(&self.0).flat_map(|(client, steps)| {
+            let is_undecided = |&at: &usize| steps[at].may_be_undecided(&client.replies[at]);
+            ((0..steps.len()).filter(is_undecided)).map(|at| client.sent_at[at])
+        });
+        let undecidable_from = undecided.min().filter(|_| !world.keeps_quorums);
         for (client, steps) in clients.iter().zip(&self.0) {
             for at in 0..steps.len() {
+                let is_undecidable =
+                    undecidable_from.is_some_and(|it| it <= client.answered_at[at]);
                 check_reply(&client.replies[at], steps, at, weather, is_undecidable)
                     .map_err(|it| it + &client.history(at))?;
             }
-        }
-        // A plain write during which an owner fails may take effect twice.
-        if weather.is_fault() && self.0.iter().flatten().any(|it| it.kind == Kind::Set) {
-            return Ok(());
         }
         // A read at ONE may see a rival's write that is still in flight, or after a fault an old value.
         let trusts_reads = clients.len() == 1 && weather == Weather::Calm;
