@@ -9,7 +9,6 @@ use super::proposer::{Proposer, await_verdict};
 use super::register::Role;
 use super::step::{Phase, Request, Step};
 use super::tours::sponsor_of;
-use crate::clock::Version;
 use crate::cluster::env::{Best, Env, OwnerSet, PeerAnswer, Targets};
 use crate::cluster::inquiry::Verdict;
 use crate::cluster::message::{PeerOp, WriteOp};
@@ -17,10 +16,9 @@ use crate::cluster::replica::Here;
 use crate::cluster::replica::tours::Turn;
 use crate::cluster::view::NodeIx;
 use crate::commands::change::Made;
-use crate::commands::{Action, Change, Condition, Outcome};
+use crate::commands::{Action, Condition, Outcome};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
-use crate::store::ValueIn;
 
 /// A conditional write of one key, or a linearizable read.
 #[derive(Debug, Default)]
@@ -84,8 +82,7 @@ impl KeyChange {
     #[cold]
     fn sponsor(&self, here: &Here<'_>, request: &Request<'_>) -> Option<NodeIx> {
         let (env, hash) = (&*here.env, request.hash);
-        let (Action::Change(condition, change), Turn::Held) = (&request.action, request.turn)
-        else {
+        let (Action::Change(condition, _), Turn::Held) = (&request.action, request.turn) else {
             return None;
         };
         let is_simple = !self.renews && self.proposer.unconfirmed().is_none();

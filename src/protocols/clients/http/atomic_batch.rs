@@ -49,7 +49,7 @@ impl AtomicBatch {
     pub async fn commit<F>(self: &Arc<Self>, steps: &mut Steps<'_, F>) -> Result<(), ApiError> {
         match self.writes.len() {
             0 => return Ok(()),
-            ..=throttle::FREE_KEYS_MAX => self.transact(steps).await?,
+            1..=throttle::FREE_KEYS_MAX => self.transact(steps).await?,
             keys => throttle::run(keys, self.transact(steps)).await?,
         }
         let Some((index, present)) = *self.unmet.get() else {

@@ -1,7 +1,7 @@
 //! What a change does with the newest item that the owners have reported.
 
 use super::KeyChange;
-use crate::clock::{Origin, Version};
+use crate::clock::Origin;
 use crate::cluster::env::{Best, BestBody};
 use crate::cluster::paxos::contention::Setback;
 use crate::cluster::paxos::delegation::delegates_for_followers;

@@ -193,7 +193,7 @@ impl Keyspace for OnCluster<'_, '_> {
                     "the keys hold more than {bytes_max} bytes in all; name fewer of them"
                 ))
             };
-            let item = |(asked, key)| {
+            let item = |asked| {
                 let outcome = self.steps.outcome(asked);
                 if let Outcome::Found(found) | Outcome::Computed(found) = &outcome
                     && !found.present().is_stub()
@@ -208,7 +208,7 @@ impl Keyspace for OnCluster<'_, '_> {
                     _ => Item::read(outcome),
                 }
             };
-            let items = asked.into_iter().zip(keys).map(item).collect();
+            let items = asked.into_iter().map(item).collect();
             self.memory.hold(self.read_bytes);
             items
         })

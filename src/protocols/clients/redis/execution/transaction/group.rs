@@ -375,7 +375,7 @@ impl Group {
                 None => visit(lookups, &self.key),
                 Some(known) => {
                     let key = known.keys.get(position).map_or(&[][..], |it| &it.name);
-                    visit(lookups, &known.database.stored(key));
+                    visit(lookups, key);
                 }
             }
         }
