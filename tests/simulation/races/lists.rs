@@ -854,7 +854,6 @@ fn faults_of_ropes_and_transactions_are_found() {
         (Mutation::NoBaseIsStored, false),
         (Mutation::RunOnAnyBase, false),
         (Mutation::NoRecord, true),
-        (Mutation::ReadUnproven, true),
         (Mutation::PatchUnproven, true),
         (Mutation::DropWriteOfReader, true),
     ];

@@ -119,6 +119,20 @@ fn a_record_stays_until_a_quorum_has_its_writes() -> bool {
     [0, 1].map(|key| lists.stored(second, key)) == [Some(vec![0]), Some(vec![0])]
 }
 
+/// The transaction reads a plain write that only one owner has, and that owner then restarts.
+fn what_a_transaction_has_read_stays() -> bool {
+    let mut lists = Lists::new(1, TURN_MS);
+    let [first, .., reader] = lists.nodes();
+    lists.put(first, 0, 2);
+    lists.race.pass(1);
+    lists.change(reader, &[0, 1], &[], Some(2));
+    lists.deliver_all(|from, _| from == first);
+    assert_eq!(lists.operations[1].saw[0].1, Some(vec![0, 0]));
+    lists.restart(first);
+    lists.bootstrap_with_clients();
+    lists.check(false).is_ok()
+}
+
 /// Each round trip takes longer than a turn.
 fn slow_owners_send_an_abandoned_transaction_only_a_few_times() -> bool {
     let mut lists = Lists::new(1, BRIEF_TURN_MS);
@@ -289,7 +303,8 @@ fn an_undecidable_record_frees_no_lock() -> bool {
 }
 
 /// Each with the fault that it finds.
-const SCENARIOS: [(fn() -> bool, Mutation); 8] = [
+const SCENARIOS: [(fn() -> bool, Mutation); 9] = [
+    (what_a_transaction_has_read_stays, Mutation::ReadUnproven),
     (
         a_record_stays_until_a_quorum_has_its_writes,
         Mutation::RetireEarly,
