@@ -214,8 +214,8 @@ struct Session {
     compared: SteadyMs,
     /// Whether this session left a partition for the other node to copy.
     skipped: bool,
-    /// Whether the peer owns a partition that it does not hold yet.
-    peer_lacks: bool,
+    /// Whether the peer lacks a partition for which this node cannot [vouch](vouching) yet.
+    owes_vouch: bool,
     /// The peer's floors for spans whose leaves were compared and are not exchanged yet.
     floors: Vec<(Span, Version)>,
     /// The horizon that this session will support; `None` once it has left anything out.
@@ -757,7 +757,7 @@ impl Repair {
             told,
             failed,
             skipped,
-            peer_lacks,
+            owes_vouch,
             needs,
             ..
         } = *session;
@@ -779,7 +779,7 @@ impl Repair {
             _ if failed || awaited => env.config.rebalance_interval_ms * peer.backoff,
             true => 0,
             // If the peer cannot pull, push its items, or vouch, before its bootstrap times out.
-            false if skipped || peer_lacks => interval.min(env.config.bootstrap_timeout_ms / 3),
+            false if skipped || owes_vouch => interval.min(env.config.bootstrap_timeout_ms / 3),
             false => (interval * stretch).min(longest.max(interval)) + jitter,
         });
         env.activities.add(Activity {

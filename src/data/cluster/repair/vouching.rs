@@ -55,10 +55,10 @@ impl Repair {
         if is_held_by_peer || !owners.contains(&node) || !env.view.owns(partition) {
             return;
         }
-        session.peer_lacks = true;
         let delay_ms =
             (env.config.bootstrap_timeout_ms / DELAY_SHARE).min(env.config.ack_window_ms);
         if env.steady.now().since(changed) < delay_ms {
+            session.owes_vouch = true;
             return;
         }
         let synced = self.vouching.synced.entry(partition).or_default();
@@ -69,6 +69,7 @@ impl Repair {
                 && !planted(Mutation::VouchUnsynced)
         };
         let unsynced = Vec::from_iter(owners.iter().copied().filter(is_unsynced));
+        session.owes_vouch |= !unsynced.is_empty();
         if let (true, Some(owner)) = (unsynced.is_empty(), env.view.node(node)) {
             let op = PeerOp::Vouch(VouchOp {
                 partition,
