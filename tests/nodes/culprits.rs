@@ -147,13 +147,18 @@ fn a_write_counts_once_for_a_hot_key() {
 fn the_keys_of_all_kinds_of_requests_can_be_hot() {
     let node = Node::start(&[LISTENS, ("HYPERCACHE_MEMCACHED_ADDR", "127.0.0.1:0")]);
     let (mut redis, mut http) = (Client::of(&node), node.connect());
-    repeat(&mut redis, 1_500, "MGET first second");
-    (0..750).for_each(|_| drop(redis.transaction(&["INCR queued", "INCR queued"])));
-    (0..1_500).for_each(|_| drop(http.get("/v1/ns/shop/cache/a%20b")));
-    (0..1_500).for_each(|_| drop(http.post("/v1/cache/batch/get", r#"{"keys": ["batched"]}"#)));
-    let mut memcached = node::Client::connect(node.address("memcached"));
-    memcached.send("get classic\r\n".repeat(1_500) + "quit\r\n");
-    std::io::copy(&mut memcached.stream, &mut std::io::sink()).unwrap();
+    // In turns, so that the counts of all keys age alike.
+    for _ in 0..10 {
+        repeat(&mut redis, 100, "MGET first second");
+        (0..50).for_each(|_| drop(redis.transaction(&["INCR queued", "INCR queued"])));
+        for _ in 0..100 {
+            drop(http.get("/v1/ns/shop/cache/a%20b"));
+            drop(http.post("/v1/cache/batch/get", r#"{"keys": ["batched"]}"#));
+        }
+        let mut memcached = node::Client::connect(node.address("memcached"));
+        memcached.send("get classic\r\n".repeat(100) + "quit\r\n");
+        std::io::copy(&mut memcached.stream, &mut std::io::sink()).unwrap();
+    }
     let keys = top(&node)["hot_keys"].take();
     for key in ["first", "second", "queued", "a b", "batched", "classic"] {
         assert!(amount(&keys, key, "uses_per_second") > 0.0, "{key}: {keys}");
