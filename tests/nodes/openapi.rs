@@ -379,6 +379,8 @@ fn check_conditions(client: &mut Client, checker: &mut Checker) {
     let items = r#"{"items":[{"key":"text","value":"v","if_absent":true},
         {"key":"text","value":"v","if_version":1},{"key":"text","value":"v","if_version":-1}]}"#;
     checker.check("batchPut", &client.post("/v1/cache/batch/put", items));
+    let unmet = r#"{"atomic":true,"items":[{"key":"text","value":"v","if_version":1}]}"#;
+    checker.check("batchPut", &client.post("/v1/cache/batch/put", unmet));
     for (id, target, body) in [
         ("batchPut", "/v1/cache/batch/put", items),
         ("batchDelete", "/v1/cache/batch/delete", r#"{"keys":["a"]}"#),

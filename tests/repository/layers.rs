@@ -30,7 +30,7 @@ const MEMBERSHIP: &str = "actions gossip id_conflicts incompatible lease retenti
     probing partners members grants clocks watch message tag_log_fields member standing roster_change roster";
 
 /// The modules in `src/data/cluster/paxos`, from the top to the bottom.
-const PAXOS: &str = "failed_reads rounds transaction change tours proposer unconfirmed group delegation alone keys register contention step deltas
+const PAXOS: &str = "attempts failed_reads rounds transaction change tours proposer unconfirmed group delegation alone keys register contention step deltas
     making protection queues";
 
 /// The parts of `src/hypercache/node/core`, from the top to the bottom.

@@ -472,9 +472,10 @@ fn a_flush_keeps_its_place_in_a_pipeline_or_transaction() {
     );
 
     // After WATCH, a transaction is one write or none.
+    assert_eq!(client.ask("SET b 1"), "OK");
     assert_eq!(client.ask("WATCH a"), "OK");
     assert_eq!(
-        client.transaction(&["INCR a", &format!("EVAL \"{INCREMENTAL}\" 0")]),
+        client.transaction(&["DEL a", &format!("EVAL \"{INCREMENTAL}\" 0")]),
         "-ERR in this transaction, a script may neither list nor delete more than 10000 keys"
     );
     assert_eq!(client.ask("GET a"), "1");
