@@ -17,6 +17,7 @@ pub enum Branch {
     ShareWrittenValue,
     ShareFollowersWrite,
     ShareReadOfTag,
+    ReadJointlyAgain,
 }
 
 /// With `REPORT_BRANCHES` in its environment, a debug build prints each branch once.

@@ -10,6 +10,8 @@
 pub enum Mutation {
     /// An owner acknowledges a plain write of a held key.
     PlainWritePassesHold,
+    /// A read of several keys is not repeated, although an item was stored after it began.
+    TrustYoungItems,
     /// A hold ends by time.
     HoldLapses,
     /// A new owner copies from owners that have older holds.
@@ -502,7 +504,8 @@ impl Mutation {
     ];
 
     /// The faults that the simulation of whole requests finds.
-    pub const OF_REQUESTS: [Self; 10] = [
+    pub const OF_REQUESTS: [Self; 11] = [
+        Self::TrustYoungItems,
         Self::OvertakePutOff,
         Self::ForgetPutOff,
         Self::StartBehindPutOff,

@@ -504,6 +504,7 @@ impl Coordinator {
         self.env.steady.advance(now);
         self.replica.stalls_mut().review(&mut self.env, now);
         self.env.local.shard_mut().clear_step(CLEAR_STEPS, now);
+        self.env.local.shard_mut().ages(now);
         self.repair.tick_hints(&mut self.env, now);
         self.env.tick_touches();
         self.repair

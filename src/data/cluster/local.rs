@@ -9,7 +9,7 @@ use super::records::Records;
 use super::scripts::StoredScripts;
 use crate::clock::{HybridClock, Origin, UnixMs, Version};
 use crate::commands::lease::{LeaseAsk, LeaseToken};
-use crate::commands::{Action, Command, is_second_read};
+use crate::commands::{Action, Batch, Command, is_second_read};
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
@@ -340,6 +340,18 @@ impl LocalStore {
     /// A key's metadata, even if it is deleted or expired.
     pub fn resident(&self, hash: KeyHash, key: &[u8]) -> Option<Resident> {
         self.shard.resident(hash, key)
+    }
+
+    /// Notes the age of what a read has just found here, or has not found.
+    #[inline]
+    pub fn note_age(&mut self, batch: &mut Batch, index: usize, now: UnixMs) {
+        if batch.wants_ages && batch.is_plain_read(index) {
+            let version = batch.found_version(index).or_else(|| {
+                let command = batch.command(index);
+                Some(self.resident(command.hash, command.key)?.version)
+            });
+            batch.set_age(index, self.shard.ages(now).of(version));
+        }
     }
 
     /// What this owner knows of a key: its item's metadata, or else its denial.

@@ -449,6 +449,7 @@ impl Replica {
             Answer::Refused(refusal).encode(reply);
             return 0;
         }
+        let ages = env.local.shard_mut().ages(now);
         let Some(item) = env.local.query(hash, op.key, op.request, now) else {
             self.handle_read(env, hash, op.key, false, now, reply);
             return 0;
@@ -470,7 +471,8 @@ impl Replica {
             .as_deref()
             .map_or(HeldBody::Value(&flat), HeldBody::Reply);
         let (holding, held) = (self.holds(hash.partition()), Some(shown(item, body)));
-        Answer::Read { holding, held }.encode(reply);
+        let age = Some(ages.of(Some(item.version)));
+        Answer::Read { holding, held, age }.encode(reply);
         match item.value.rope() {
             Some(rope) => reply.len() - before + rope.take_scanned_bytes(),
             None => bytes,
@@ -486,15 +488,20 @@ impl Replica {
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
-        let holding = self.holds(hash.partition());
+        let (holding, ages) = (
+            self.holds(hash.partition()),
+            env.local.shard_mut().ages(now),
+        );
         if value && let Some(item) = env.local.get(hash, key, now) {
             let held = Some(shown(item, HeldBody::Value(item.value.bytes())));
-            Answer::Read { holding, held }.encode(reply);
+            let age = Some(ages.of(Some(item.version)));
+            Answer::Read { holding, held, age }.encode(reply);
             return;
         }
         // The value was not requested, or is deleted, expired or missing.
         let (held, holding) = self.report(env, hash, key, now);
-        Answer::Read { holding, held }.encode(reply);
+        let age = Some(ages.of(held.and_then(|it| it.stored_version())));
+        Answer::Read { holding, held, age }.encode(reply);
     }
 
     /// Serves a peer's read, and grants it the lease if that is due and free.
@@ -510,8 +517,8 @@ impl Replica {
         }
         let hash = KeyHash::of(op.key);
         if !self.holds(hash.partition()) {
-            let (holding, held) = (false, None);
-            return Answer::Read { holding, held }.encode(reply);
+            let (holding, held, age) = (false, None, None);
+            return Answer::Read { holding, held, age }.encode(reply);
         }
         if op.value
             && let Some(refusal) = self.doubt_of_item(env, hash, now)
@@ -572,11 +579,6 @@ impl Replica {
         now: UnixMs,
     ) -> bool {
         self.has_readable_item(env, hash, consistency) && self.stalls.is_sure(now)
-    }
-
-    /// Whether that is the same for all keys of a partition.
-    pub fn has_only_settled_items(&self) -> bool {
-        self.holds.is_empty() && self.tentative.is_empty() && self.outdated.is_empty()
     }
 
     /// Like [`Replica::answers_alone`], even if this core has stood still.

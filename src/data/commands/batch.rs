@@ -27,7 +27,7 @@ use crate::budget::{Budget, CopyBudget, CopyGrant, OverBudget};
 use crate::clock::Version;
 use crate::collections::Rope;
 use crate::hash::{CoreCount, CoreId, KeyHash};
-use crate::store::{CopyPermit, ValueIn, ValueView};
+use crate::store::{Age, CopyPermit, ValueIn, ValueView};
 use crate::trace_context::Context;
 
 /// Maximum commands per batch: few enough not to stall the owner's event loop, and enough to
@@ -154,6 +154,8 @@ struct StoredCommand {
     is_postponed: bool,
     /// Whether it is a link, which its schedule sends again if it is put off.
     is_link: bool,
+    /// See [`Batch::age`].
+    age: Age,
     outcome: Option<Outcome<Value>>,
 }
 
@@ -198,6 +200,8 @@ pub struct Batch {
     copies_wanted: Vec<usize>,
     /// The permits granted, by command index.
     permits: Vec<(usize, CopyPermit)>,
+    /// Whether its sender checks [the ages](Batch::age) of the items.
+    pub wants_ages: bool,
     /// For measuring only: how long other cores and nodes have worked on it.
     pub worked_ns: u64,
     /// For measuring only: its slot in the coordinator, if it has waited for other nodes.
@@ -228,6 +232,7 @@ impl Batch {
             contexts: Vec::new(),
             copies_wanted: Vec::new(),
             permits: Vec::new(),
+            wants_ages: false,
             worked_ns: 0,
             held_in: 0,
         })
@@ -315,6 +320,26 @@ impl Batch {
     /// Notes that a command has to wait for other nodes.
     pub fn forwarded(&mut self, index: usize) {
         self.commands[index].forwarded = true;
+        self.commands[index].age = Age::NEW;
+    }
+
+    /// How long an owner had had the item or the tombstone that a read has found. If none has told, it is new.
+    #[inline]
+    pub fn age(&self, index: usize) -> Age {
+        self.commands[index].age
+    }
+
+    #[inline]
+    pub fn set_age(&mut self, index: usize, age: Age) {
+        self.commands[index].age = age;
+    }
+
+    #[inline]
+    pub fn found_version(&self, index: usize) -> Option<Version> {
+        match &self.commands[index].outcome {
+            Some(Outcome::Found(found) | Outcome::Computed(found)) => Some(found.version),
+            _ => None,
+        }
     }
 
     /// [`Batch::finish`] for an outcome that may have a rope. That stays on its core, so a query is
@@ -491,6 +516,7 @@ impl Batch {
             forwarded: false,
             is_postponed: false,
             is_link: false,
+            age: Age::NEW,
             outcome: None,
         });
         if let Some(context) = context {
@@ -654,6 +680,7 @@ impl Batch {
 
     #[inline]
     pub(super) fn clear(&mut self) {
+        self.wants_ages = false;
         self.commands.clear();
         self.contexts.clear();
         self.copies_wanted.clear();
@@ -869,9 +896,40 @@ impl Fanout {
         self.batches.iter().flatten().map(|it| found(it)).sum()
     }
 
-    /// Whether all its commands go to their core at once.
-    pub fn is_one_batch(&self) -> bool {
-        self.batches.len() == 1
+    /// Comes after the last command, if [`Fanout::age`] will be needed.
+    pub fn want_ages(&mut self) {
+        (self.batches.iter_mut().flatten()).for_each(|it| it.wants_ages = true);
+    }
+
+    /// The [age](Batch::age) of the youngest item. Failed reads have none.
+    pub fn age(&self) -> Age {
+        let age = |read: &StoredCommand| match read.outcome {
+            Some(Outcome::Found(_) | Outcome::Computed(_) | Outcome::Missing) => read.age,
+            _ => Age::OLDEST,
+        };
+        self.commands().map(age).min().unwrap_or(Age::OLDEST)
+    }
+
+    /// Leaves an empty fanout in its place.
+    #[must_use]
+    pub fn take_commands(&mut self) -> Self {
+        let mut empty = Self::within(self.cores, Rc::clone(&self.pool));
+        empty.context = self.context;
+        std::mem::replace(self, empty)
+    }
+
+    /// Gives the commands other outcomes, in the order of [`Fanout::keys`].
+    pub fn replace_outcomes<'a>(
+        &mut self,
+        mut outcomes: impl Iterator<Item = Outcome<ValueView<'a>>>,
+    ) {
+        for batch in self.batches.iter_mut().flatten() {
+            batch.forget_outcomes();
+            batch.repeatable = 0;
+            for (index, outcome) in (0..batch.len()).zip(&mut outcomes) {
+                batch.finish(index, outcome);
+            }
+        }
     }
 
     /// Whether values were not copied because memory was over budget.

@@ -20,6 +20,7 @@
 //! that. An entry only ever waits for earlier ones, so no two wait for each other.
 
 mod chains;
+mod checks;
 mod deletions;
 mod leaders;
 mod lone;
@@ -100,6 +101,8 @@ pub enum Start {
     Job(EntryId),
     /// All requests before a link have ended, except those on its key.
     KeyTurn(EntryId),
+    /// A [check](checks) is due. It is [ended](Schedule::end_job) like a job.
+    Check(EntryId),
     /// A job that has started has its turn.
     Turn(EntryId),
 }
@@ -116,6 +119,8 @@ enum Kind {
     Batch,
     Job,
     Message,
+    /// See [`checks`].
+    Check,
     /// It ends as soon as some leaders have, so that each write after them waits for one entry.
     Gate,
 }
@@ -160,6 +165,8 @@ pub struct Schedule {
     /// The number of the first of `entries`.
     first: u64,
     claims: Claims,
+    /// The keys of [`checks`] that have no claims yet.
+    unclaimed: VecDeque<(EntryId, KeyHash)>,
     /// For each core, the batch that takes the commands which wait for nothing.
     open: Vec<Option<EntryId>>,
     /// The entries that wait for nothing, and have not started.
@@ -195,6 +202,7 @@ impl Schedule {
             entries: VecDeque::new(),
             first: 0,
             claims: Claims::default(),
+            unclaimed: VecDeque::new(),
             open: vec![None; fanout.cores.get()],
             ready: VecDeque::new(),
             oldest: 0,
@@ -222,10 +230,11 @@ impl Schedule {
     /// Like [`Schedule::uses`], for a command that may write.
     #[inline]
     pub fn holds_up(&self, command: &Command<'_>) -> bool {
+        let writes = || !command.action.reads();
         !self.claims.is_empty()
             && (self.is_claimed(command.hash)
-                || !command.action.reads()
-                    && self.has_leaders(self.awaited(self.order.of(command))))
+                || writes() && self.has_leaders(self.awaited(self.order.of(command))))
+            || !self.unclaimed.is_empty() && writes()
     }
 
     /// Whether two entries on a key have yet to end, and the last of them writes.
@@ -312,6 +321,9 @@ impl Schedule {
         is_tentative: bool,
     ) -> CommandId {
         let (order, writes) = (self.order.of(command), !command.action.reads());
+        if writes || is_tentative {
+            self.claim_for_checks();
+        }
         if writes && order.rank == Rank::Plain {
             self.precede_write(command.hash);
         }
@@ -486,7 +498,7 @@ impl Schedule {
         if self.blockers.is_empty() && kind != Kind::Message {
             self.ready.push_back(id);
         }
-        if matches!(kind, Kind::Job | Kind::Message) {
+        if matches!(kind, Kind::Job | Kind::Message | Kind::Check) {
             self.deletions.note_job(id);
         }
         self.entries.push_back(Entry {
@@ -543,6 +555,7 @@ impl Schedule {
 
     pub fn add_job(&mut self, footprint: &Footprint, order: Order) -> EntryId {
         let order = order.ranked();
+        self.claim_for_checks();
         self.blockers.clear();
         let (keys, access) = match footprint {
             Footprint::Chore => return self.push_entry(Kind::Job, None),
@@ -630,7 +643,10 @@ impl Schedule {
         let entry = self.entry_mut(id);
         let is_new = std::mem::replace(&mut entry.stage, Stage::Started) == Stage::Waiting;
         let Some(mut batch) = entry.batch.take() else {
-            return Some(Start::Job(id));
+            return Some(match entry.kind {
+                Kind::Check => Start::Check(id),
+                _ => Start::Job(id),
+            });
         };
         if is_new {
             batch.close(true);
@@ -658,7 +674,7 @@ impl Schedule {
     fn next_turn(&mut self) -> Option<EntryId> {
         let id = EntryId(self.oldest);
         let entry = self.entry(id).filter(|_| self.next_turn <= id.0)?;
-        let is_job = entry.kind == Kind::Job;
+        let is_job = matches!(entry.kind, Kind::Job | Kind::Check);
         self.next_turn = id.0 + 1;
         is_job.then_some(id)
     }
@@ -687,7 +703,7 @@ impl Schedule {
     /// the release of its lock.
     fn may_change_later(&self, hash: KeyHash, batch: EntryId) -> bool {
         let mut claims = self.claims.on(hash).map(|(_, claim)| claim);
-        let mut entries = self.entries.iter();
+        let mut entries = self.entries.iter().filter(|it| it.kind != Kind::Check);
         claims.any(|it| it.access != Access::Read && it.entry != batch && !self.has_ended(it.entry))
             || entries.any(|it| it.kind != Kind::Batch && it.stage != Stage::Ended)
     }
@@ -721,6 +737,7 @@ impl Schedule {
         let oldest = EntryId(self.oldest);
         self.claims.trim(|id| id < oldest);
         self.leaders.trim(oldest);
+        self.forget_ended_checks();
     }
 
     /// The key and the outcome of a command that [has one](Schedule::has_outcome).
@@ -781,6 +798,7 @@ impl Schedule {
         if self.entries.is_empty() {
             debug_assert!(self.claims.is_empty() && self.ready.is_empty() && self.load() == 0);
             self.entries.shrink_to(ENTRIES_KEPT);
+            self.unclaimed.shrink_to(ENTRIES_KEPT);
             self.deletions.clear();
         }
     }

@@ -25,6 +25,7 @@
 //! ```
 
 mod accounts;
+mod ages;
 mod allocator;
 mod attributes;
 mod block;
@@ -76,6 +77,7 @@ mod usage;
 mod write;
 
 pub use accounts::{ACCOUNTS_MAX, NamespaceUsage};
+pub use ages::{Age, Ages};
 pub use allocator::Allocator;
 pub use attributes::{
     ATTRIBUTES_BYTES_MAX, Attributes, CONTENT_ENCODING_BYTES_MAX, CONTENT_TYPE_BYTES_MAX,

@@ -55,6 +55,7 @@ mod transit;
 
 use self::ropes::Form;
 use super::accounts::Counted;
+use super::ages::{Ages, Arrivals};
 use super::attributes::Attributes;
 use super::change_recorder::ChangeRecorder;
 use super::contents::Contents;
@@ -123,6 +124,7 @@ pub struct Shard {
     changes: ChangeRecorder,
     evictions: EvictionList,
     key_counts: KeyCounts,
+    arrivals: Arrivals,
     rope_rules: RopeRules,
     detached_ropes: DetachedRopes,
 }
@@ -162,6 +164,7 @@ impl Shard {
             changes: ChangeRecorder::default(),
             evictions: EvictionList::default(),
             key_counts: KeyCounts::default(),
+            arrivals: Arrivals::default(),
             rope_rules: RopeRules::new(usize::MAX, config.value_bytes_max, false),
             detached_ropes: DetachedRopes::default(),
         };
@@ -223,6 +226,12 @@ impl Shard {
         let item = item.is_visible(now).then(|| item.view())?;
         self.changes.note_read(hash, item.attributes);
         Some(item)
+    }
+
+    /// Tells how long ago the items were stored. Calls on a timer make that more exact.
+    #[inline]
+    pub fn ages(&mut self, now: UnixMs) -> Ages {
+        self.arrivals.ages(now)
     }
 
     /// The key's metadata, even if it is deleted or expired.
@@ -357,6 +366,9 @@ impl Shard {
         }
         if !(is_new && planted(Mutation::MissCreations)) {
             self.changes.log_change(hash, item.key);
+        }
+        if write.origin != Origin::DENIAL {
+            self.arrivals.note(write.version, now);
         }
         // A denial is another owner's eviction, which would not happen at every size.
         if self.curve.samples(hash) && write.origin != Origin::DENIAL {

@@ -28,7 +28,8 @@ use crate::cluster::key_events::Choice;
 use crate::cluster::pubsub::{Census, Counts, Messages, Question};
 use crate::commands::order::Order;
 use crate::commands::schedule::Footprint;
-use crate::commands::{Command, CommandId, Fanout, NotCleared, Outcome, Via};
+use crate::commands::transaction::{self, SHARED_RECORD, Transact};
+use crate::commands::{Command, CommandId, Consistency, Fanout, NotCleared, Outcome, Via};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::server::memory_queue::wait_for_memory;
@@ -293,6 +294,31 @@ impl<F> Steps<'_, F> {
         let asked = self.fanout().ask(command);
         self.run(IfOverBudget::Retry).await;
         self.outcome(asked)
+    }
+
+    /// Runs a transaction, which has succeeded if the outcome is [`Outcome::Stored`]. Only one that writes nothing may
+    /// ask for a `level` below linearizable.
+    pub async fn transact(
+        &mut self,
+        transaction: Arc<dyn Transact>,
+        level: Consistency,
+    ) -> Outcome<ValueView<'_>> {
+        let mut first = None;
+        transaction.keys(&mut |key, _| _ = first.get_or_insert_with(|| KeyHash::of(key)));
+        let record = first.map_or(SHARED_RECORD, KeyHash::partition);
+        let mut command = match level {
+            Consistency::One => transaction::read_at_one(record, Arc::clone(&transaction)),
+            _ => transaction::command(record, Arc::clone(&transaction)),
+        };
+        loop {
+            let asked = self.fanout().ask(command);
+            self.run(IfOverBudget::Retry).await;
+            if !matches!(self.outcome(asked), Outcome::Unmet { .. }) {
+                return self.outcome(asked);
+            }
+            // It has met another transaction.
+            command = transaction::command(SHARED_RECORD, Arc::clone(&transaction));
+        }
     }
 
     /// See [`JobService::list`].

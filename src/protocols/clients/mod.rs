@@ -30,6 +30,7 @@ pub mod connected;
 pub mod counted;
 pub mod http;
 pub mod job;
+mod joint_reads;
 pub mod keyspace;
 pub mod lookups;
 pub mod memcached;

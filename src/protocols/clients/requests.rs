@@ -170,7 +170,9 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
                 }
                 break Next::Read;
             }
-            if handled == self.pipeline_depth || pipeline.is_full() {
+            if (handled >= self.pipeline_depth || pipeline.is_full())
+                && !pipeline.is_within_joint_read()
+            {
                 break Next::Write;
             }
             let received = input.unread();
@@ -201,6 +203,7 @@ impl<S: KeyService, P: KeyProtocol<S>> Protocol<S> for Requests<P> {
             }
             handled += 1;
         };
+        pipeline.abandon_joint_read();
         input.rest = self.protocol.rest(input.unread());
         self.protocol.shrink();
         self.protocol.publish();

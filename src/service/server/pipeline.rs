@@ -11,6 +11,7 @@
 
 mod blame;
 mod job_place;
+mod joint_reads;
 mod lone;
 mod passes;
 mod tentative;
@@ -22,6 +23,8 @@ use std::sync::Arc;
 
 pub use blame::{Heaviest, Shares};
 pub use job_place::JobPlace;
+use joint_reads::OpenRead;
+pub use joint_reads::{JOINT_KEYS_MAX, ReadAgain, StoredKeys};
 use lone::{First, Writer};
 pub use lone::{Lone, LoneAnswer};
 use passes::Passes;
@@ -403,7 +406,7 @@ struct Waiting<F> {
     /// Its place in [`Responses::bytes`].
     at: usize,
     command: CommandId,
-    /// If the command is [`Tentative`], the entry of its job.
+    /// If the command is [`Tentative`], the entry of its job. For the first of a joint read, that of its check.
     job: Option<EntryId>,
     format: F,
     counted_as: CommandIndex,
@@ -449,6 +452,7 @@ pub struct Pipeline<F> {
     repliers: VecDeque<(usize, Arc<dyn Replier>)>,
     /// The earlier passes.
     passes: Passes<F>,
+    open_read: OpenRead,
     /// The service takes these after [`Pipeline::next_batch`].
     pub follow_ups: Vec<FollowUp>,
     /// Whether the node has no peers.
@@ -608,6 +612,7 @@ impl<F: Format> Pipeline<F> {
             waiting: Vec::new(),
             repliers: VecDeque::new(),
             passes: Passes::new(),
+            open_read: OpenRead::default(),
             follow_ups: Vec::new(),
             is_solo: false,
             is_crowded: false,
@@ -637,11 +642,6 @@ impl<F: Format> Pipeline<F> {
         let postpones = self.is_crowded && is_large(outcome) && !fits(outcome, self.passing_max);
         self.has_postponed |= postpones;
         postpones
-    }
-
-    /// Whether no read that this core can answer has to wait, for earlier requests or for memory.
-    pub fn answers_at_once(&self) -> bool {
-        !self.is_waiting() && !self.is_crowded
     }
 
     /// Begins with the next requests.
@@ -739,6 +739,7 @@ impl<F: Format> Pipeline<F> {
         self.responses.held()
             + first
             + self.passes.held()
+            + self.open_read.held()
             + self.schedule.held()
             + self.fanout.held()
     }

@@ -30,14 +30,6 @@ impl Coordinator {
         Some(found(self.env.local.get(hash, key, now)))
     }
 
-    /// Whether [`Coordinator::get_here`] would now answer for every key in the partition of this one.
-    pub fn reads_at_once(&self, hash: KeyHash, consistency: Consistency, now: UnixMs) -> bool {
-        self.env.is_here(hash.partition())
-            && self.env.view.has_lease(now)
-            && self.replica.has_only_settled_items()
-            && (self.replica).answers_alone(&self.env, hash, consistency, now)
-    }
-
     /// Reads another core's key from a local copy, if one is valid at this consistency level.
     #[inline]
     pub fn get_copy(

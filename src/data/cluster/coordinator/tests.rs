@@ -206,6 +206,7 @@ fn answer_by(cluster: &mut Coordinator, node: u16, terms: Terms, answer: &Answer
 fn held(version: Version, body: HeldBody<'static>) -> Answer<'static> {
     Answer::Read {
         holding: true,
+        age: None,
         held: Some(Held {
             made_from: None,
             version,

@@ -2,8 +2,8 @@
 
 use super::codec::{
     ABSENT_HERE, DOUBTFUL, EXPIRES, HOLDING, MADE_FROM, STAMP_BYTES, TOMBSTONE, WITH_CONFIGURATION,
-    WITH_FLOOR, WITH_FULL_TIERS, WITH_VALUE, flag, kind_len, put_body, put_kind, put_length,
-    put_stamp,
+    WITH_FLOOR, WITH_FULL_TIERS, WITH_VALUE, age_in, flag, flags_of_age, kind_len, put_body,
+    put_kind, put_length, put_stamp,
 };
 use super::comparison::{HASH_BYTES, Hashes, Items, LEAVES, Leaves, Verdicts};
 use super::{Testimony, WriteOp};
@@ -12,7 +12,7 @@ use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::view::Configuration;
 use crate::commands::lease::LeaseToken;
 use crate::hash::PartitionId;
-use crate::store::{Attributes, Digest, Resident, Tiers};
+use crate::store::{Age, Attributes, Digest, Resident, Tiers};
 
 /// Why an operation was not carried out. The numbers are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,6 +148,8 @@ pub enum Answer<'a> {
         holding: bool,
         /// The item, if there is one.
         held: Option<Held<'a>>,
+        /// How long the receiver has had that, if it tells.
+        age: Option<Age>,
     },
     /// How the digests of many partitions compare.
     Compared {
@@ -316,11 +318,11 @@ impl<'a> Answer<'a> {
                 put_stamp(out, (*version, *origin));
             }
             Self::Refused(refusal) => out.extend_from_slice(&[2, REFUSED, *refusal as u8]),
-            Self::Read { holding, held } => match held {
+            Self::Read { holding, held, age } => match held {
                 Some(held) => {
                     let is_reply = matches!(held.body, HeldBody::Reply(_));
                     let kind = if is_reply { REPLY } else { HELD };
-                    held.encode(kind, flag(HOLDING, *holding), &[], out);
+                    held.encode(kind, flag(HOLDING, *holding) | flags_of_age(*age), &[], out);
                 }
                 None => out.extend_from_slice(&[2, ABSENT, flag(HOLDING, *holding)]),
             },
@@ -475,6 +477,7 @@ impl<'a> Answer<'a> {
             ABSENT => Ok(Self::Read {
                 holding: reader.holding()?,
                 held: None,
+                age: None,
             }),
             HELD | REPLY => {
                 let flags = reader.u8()?;
@@ -485,6 +488,7 @@ impl<'a> Answer<'a> {
                 Ok(Self::Read {
                     holding: flags & HOLDING != 0,
                     held: Some(held),
+                    age: age_in(flags),
                 })
             }
             PROMISE => {
@@ -587,6 +591,11 @@ impl Held<'_> {
     /// Whether the owner has no item, and reports its floor instead.
     pub(in crate::cluster) fn is_denial(&self) -> bool {
         self.origin == Origin::DENIAL
+    }
+
+    /// The version of the item or the tombstone, unless this is a denial.
+    pub(in crate::cluster) fn stored_version(&self) -> Option<Version> {
+        (!self.is_denial()).then_some(self.version)
     }
 
     /// Whether this is a kept value that has not expired.

@@ -5,7 +5,7 @@ use super::{Held, HeldBody, WriteOp};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::PartitionId;
-use crate::store::{Attributes, Heat, KEY_BYTES_MAX};
+use crate::store::{Age, Attributes, Heat, KEY_BYTES_MAX};
 
 /// Set in the kind byte of an operation or answer if a 1-byte length and item attributes follow.
 pub(super) const WITH_ATTRIBUTES: u8 = 0x80;
@@ -31,6 +31,18 @@ pub(super) const WITH_FULL_TIERS: u8 = 128;
 
 /// A write's three highest flags are its heat.
 pub(super) const HEAT_SHIFT: u32 = 5;
+
+/// The flags of a read's answer that hold the three bits of its age.
+const AGE_FLAGS: [u8; 2] = [0b0011_0000, 0b1000_0000];
+
+pub(super) fn flags_of_age(age: Option<Age>) -> u8 {
+    let code = Age::code(age);
+    code << 4 & AGE_FLAGS[0] | code << 5 & AGE_FLAGS[1]
+}
+
+pub(super) fn age_in(flags: u8) -> Option<Age> {
+    Age::from_code((flags & AGE_FLAGS[0]) >> 4 | (flags & AGE_FLAGS[1]) >> 5)
+}
 
 /// Appends the kind of an operation or answer, and its item's attributes.
 #[inline]

@@ -8,7 +8,7 @@ use crate::cluster::view::Configuration;
 use crate::commands::lease::{LeaseAsk, LeaseToken, Refresh};
 use crate::hash::CoreCount;
 use crate::hash::{KeyHash, PartitionId};
-use crate::store::{Attributes, Digest, Heat, Tiers};
+use crate::store::{Age, Attributes, Digest, Heat, Tiers};
 use crate::store::{POSITIONS_PER_PARTITION, Span};
 
 fn op<'a>(
@@ -334,22 +334,27 @@ fn answers_come_back_as_they_were() {
             full: Tiers(5),
         },
         Answer::Read {
+            age: None,
             holding: true,
             held: None,
         },
         Answer::Read {
+            age: None,
             holding: true,
             held: Some(held(HeldBody::Reply(b""))),
         },
         Answer::Read {
+            age: Some(Age::NEW),
             holding: false,
             held: Some(held(HeldBody::Tombstone)),
         },
         Answer::Read {
+            age: Some(Age::OLDEST),
             holding: true,
             held: Some(held(HeldBody::Value(b"v"))),
         },
         Answer::Read {
+            age: Age::from_code(4),
             holding: true,
             held: Some(held(HeldBody::Omitted)),
         },

@@ -154,6 +154,7 @@ impl Quorum {
             Answer::Read {
                 holding: true,
                 held,
+                ..
             } => {
                 let found = held.and_then(|held| visible(&held, here.now));
                 self.finish(here, slot, found.map_or(Outcome::Missing, Outcome::Found));

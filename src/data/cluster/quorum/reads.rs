@@ -19,7 +19,7 @@ use crate::cluster::replica::{Here, Replica};
 use crate::cluster::view::NodeIx;
 use crate::commands::{Action, Command, Consistency, Found, Outcome};
 use crate::mutation::{Mutation, planted};
-use crate::store::{Attributes, Heat, ValueView};
+use crate::store::{Age, Attributes, Heat, ValueView};
 
 /// The outcome of a read that needs one owner and reaches none.
 pub(super) const NOBODY: Outcome<ValueView<'static>> = Outcome::TooFewOwners {
@@ -40,6 +40,8 @@ pub(super) struct CollectWork {
     /// Owners that have yet to answer.
     open: usize,
     best: Option<Best>,
+    /// How long the owner that has reported `best` had had it.
+    age: Age,
     /// The stamp that each responding owner reported.
     seen: Vec<(NodeIx, Option<Stamp>)>,
     /// Whether an owner reported a kept value.
@@ -193,7 +195,7 @@ impl Quorum {
                 return;
             }
         }
-        let Answer::Read { holding, held } = *answer else {
+        let Answer::Read { holding, held, age } = *answer else {
             self.read_failed(here, slot);
             return;
         };
@@ -204,6 +206,10 @@ impl Quorum {
             self.read_failed(here, slot);
             return;
         }
+        let age = age.unwrap_or_else(|| {
+            let version = held.and_then(|it| it.stored_version());
+            version.map_or(Age::OLDEST, |it| Age::guess(it, here.now))
+        });
         match &mut self.work[slot] {
             Work::Attempt(_)
             | Work::Write(_)
@@ -213,8 +219,12 @@ impl Quorum {
             | Work::Disputed
             | Work::Vacant => {}
             Work::Forward(_) => match held.filter(|held| !held.is_denial()) {
-                Some(held) => self.finish_with(here, slot, &held),
+                Some(held) => {
+                    note_age(here.env, slot, age);
+                    self.finish_with(here, slot, &held);
+                }
                 None if holding => {
+                    note_age(here.env, slot, age);
                     here.env.counters.replica_get_miss += 1;
                     self.finish(here, slot, Outcome::Missing);
                 }
@@ -232,7 +242,7 @@ impl Quorum {
                             return;
                         }
                         here.env.operations.collected_bytes += best.bytes();
-                        work.best = Some(best);
+                        (work.best, work.age) = (Some(best), age);
                         self.conclude(here, slot);
                     }
                     _ => self.read_failed(here, slot),
@@ -251,7 +261,7 @@ impl Quorum {
                     here.env.operations.collected_bytes -= work.best_bytes();
                     let room =
                         COLLECTED_BYTES_MAX.saturating_sub(here.env.operations.collected_bytes);
-                    work.best = Some(Best::from_held(held, node, room));
+                    (work.best, work.age) = (Some(Best::from_held(held, node, room)), age);
                     here.env.operations.collected_bytes += work.best_bytes();
                 }
                 self.check_collect(here, slot);
@@ -312,6 +322,7 @@ impl Quorum {
             return;
         };
         let Some(mut best) = work.best.take() else {
+            note_age(here.env, slot, Age::OLDEST);
             self.finish(here, slot, Outcome::Missing);
             return;
         };
@@ -330,7 +341,7 @@ impl Quorum {
             self.work[slot] = Work::Disputed;
             return;
         }
-        let seen = std::mem::take(&mut work.seen);
+        let (seen, age) = (std::mem::take(&mut work.seen), work.age);
         if matches!(best.body, BestBody::Local)
             && local_stamp(here.env, &command) < Some(best.stamp())
         {
@@ -359,6 +370,7 @@ impl Quorum {
         }
         repair_owners(here, &command, &best, &seen);
         here.env.operations.batches[batch] = Some(held);
+        note_age(here.env, slot, age);
         self.finish_with_best(here, slot, &best);
     }
 
@@ -435,7 +447,9 @@ fn collect(
         ..CollectWork::default()
     };
     if owners.contains(&me) {
+        let ages = env.local.shard_mut().ages(now);
         let (held, holding) = replica.report(env, command.hash, command.key, now);
+        work.age = ages.of(held.and_then(|it| it.stored_version()));
         work.count(holding);
         work.seen.push((me, held.as_ref().map(Held::stamp)));
         work.has_kept = held.is_some_and(|held| held.is_kept_value(now));
@@ -459,6 +473,14 @@ fn collect(
         }
     }
     work
+}
+
+/// Comes right before a read is finished with what an owner has reported.
+fn note_age(env: &mut Env, slot: usize, age: Age) {
+    let (batch, index) = env.operations.place(slot);
+    if let Some(held) = &mut env.operations.batches[batch] {
+        held.batch.set_age(index, age);
+    }
 }
 
 fn local_stamp(env: &Env, command: &Command<'_>) -> Option<Stamp> {

@@ -266,7 +266,12 @@ impl Replica {
                 ..nothing
             });
             let holding = self.holds(hash.partition());
-            Answer::Read { holding, held }.encode(reply);
+            Answer::Read {
+                holding,
+                held,
+                age: None,
+            }
+            .encode(reply);
             return was_slow == Some(true);
         }
         env.local.shard_mut().heed_soft_marks(hash, op.key, now);
@@ -313,7 +318,12 @@ impl Replica {
         }
         let held = Some(shown(item, HeldBody::Reply(&results)));
         let holding = self.holds(hash.partition());
-        Answer::Read { holding, held }.encode(reply);
+        Answer::Read {
+            holding,
+            held,
+            age: None,
+        }
+        .encode(reply);
         was_slow
     }
 }

@@ -36,10 +36,6 @@ impl Tentative {
         found.map(|&(_, write)| write)
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.writes.is_empty()
-    }
-
     pub fn add(&mut self, hash: KeyHash, write: Stamp) {
         let entry = self
             .writes

@@ -33,7 +33,7 @@ fn waves(schedule: &mut Schedule) -> usize {
         for start in started {
             match start {
                 Start::Batch(batch) => schedule.put_back(batch),
-                Start::Job(job) => schedule.end_job(job),
+                Start::Job(job) | Start::Check(job) => schedule.end_job(job),
                 Start::Turn(_) | Start::KeyTurn(_) => {}
             }
         }
@@ -271,6 +271,27 @@ fn a_chain_that_was_put_off_is_sent_again_before_later_commands() {
 }
 
 #[test]
+fn a_check_holds_up_only_the_writes_of_its_keys() {
+    // The key `here` was answered at once.
+    for (key, action, waves_expected) in [
+        ("here", change(), 3),
+        ("there", change(), 3),
+        ("there", Action::Get, 2),
+        ("other", change(), 2),
+    ] {
+        let mut schedule = schedule();
+        let read = add(&mut schedule, "there", Action::Get);
+        schedule.add_check([read].into_iter(), &[hash("here"), hash("there")]);
+        let next = add(&mut schedule, key, action);
+        assert_eq!(waves(&mut schedule), waves_expected, "{key}");
+        [read, next]
+            .into_iter()
+            .for_each(|it| answer(&mut schedule, it));
+        assert!(schedule.entries.is_empty() && schedule.unclaimed.is_empty());
+    }
+}
+
+#[test]
 fn reads_wait_for_no_read() {
     let mut schedule = schedule();
     add(&mut schedule, "hot", Action::Get);
@@ -427,7 +448,7 @@ fn random_requests_keep_their_orders_and_all_end() {
             while let Some(start) = schedule.next_start() {
                 let (entry, batch, is_turn) = match start {
                     Start::Batch(batch) => (EntryId(batch.slot), Some(batch), false),
-                    Start::Job(job) => (job, None, false),
+                    Start::Job(job) | Start::Check(job) => (job, None, false),
                     Start::Turn(job) => (job, None, true),
                     Start::KeyTurn(job) => {
                         let index = requests.iter().position(|it| it.entry == job).unwrap();

@@ -1,4 +1,4 @@
-//! A batch with `"atomic": true`: its writes and their conditions as one [transaction].
+//! A batch with `"atomic": true`: its writes and their conditions as one [transaction](crate::commands::transaction).
 
 use std::sync::Arc;
 
@@ -7,9 +7,8 @@ use crate::clients::throttle;
 use crate::clients::update::Shared;
 use crate::clock::{UnixMs, Version};
 use crate::commands::change::Present;
-use crate::commands::transaction::{self, SHARED_RECORD, Transact, Writes};
-use crate::commands::{Change, Command, Condition, Outcome};
-use crate::hash::KeyHash;
+use crate::commands::transaction::{Transact, Writes};
+use crate::commands::{Change, Command, Condition, Consistency, Outcome};
 use crate::namespace;
 use crate::server::ApiError;
 use crate::store::ValueIn;
@@ -60,20 +59,11 @@ impl AtomicBatch {
     }
 
     async fn transact<F>(self: &Arc<Self>, steps: &mut Steps<'_, F>) -> Result<(), ApiError> {
-        let mut record = KeyHash::of(&self.writes[0].key).partition();
-        loop {
-            match steps
-                .ask(transaction::command(record, Arc::clone(self) as _))
-                .await
-            {
-                Outcome::Stored(_) => return Ok(()),
-                // It has met another transaction.
-                Outcome::Unmet { .. } => record = SHARED_RECORD,
-                failed @ Outcome::Unknown => {
-                    return Err(ApiError::of(&failed, false).maybe_applied());
-                }
-                failed => return Err(ApiError::of(&failed, false).with_nothing_written()),
-            }
+        let transaction = Arc::clone(self) as _;
+        match steps.transact(transaction, Consistency::Linearizable).await {
+            Outcome::Stored(_) => Ok(()),
+            failed @ Outcome::Unknown => Err(ApiError::of(&failed, false).maybe_applied()),
+            failed => Err(ApiError::of(&failed, false).with_nothing_written()),
         }
     }
 }

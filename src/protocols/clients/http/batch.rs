@@ -34,7 +34,7 @@ pub struct Request {
     body: Vec<u8>,
     /// Known once the body is parsed.
     pub is_atomic: bool,
-    consistency: Consistency,
+    pub consistency: Consistency,
     /// The caller, if its access is restricted to some keys.
     caller: Option<Identity>,
 }

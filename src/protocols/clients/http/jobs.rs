@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::{HttpFormat, Job, batch, leases, list, scan, transfer};
 use crate::clients::job::{self, Awaited, IfOverBudget};
+use crate::clients::joint_reads;
 use crate::clients::keyspace::batch::Kind;
 use crate::clients::keyspace::scan::{Matches, Request as ScanRequest};
 use crate::clock::UnixMs;
@@ -84,7 +85,10 @@ pub fn batch(
             // Boxed, or every batch would pay for its size.
             return Box::pin(atomic_batch(&request, &entries, (form, now), steps)).await;
         }
-        steps.run(IfOverBudget::Retry).await;
+        match request.kind {
+            Kind::Get => joint_reads::run(request.consistency, steps).await,
+            Kind::Put | Kind::Delete => steps.run(IfOverBudget::Retry).await,
+        }
         respond(steps, form, now, |fanout, writer| {
             request.respond(&entries, weight, fanout, writer);
         });

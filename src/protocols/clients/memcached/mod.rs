@@ -19,8 +19,8 @@
 //! | [`dump`] | key listings |
 //! | [`prefetch`] | for speed only |
 //!
-//! Each key of a `get` is a separate command. A long `get` is answered in parts, like a pipeline,
-//! so its memory use does not grow with the number of keys.
+//! Each key of a `get` is a separate command, and together they are a joint read. A `get` that is too large for that is
+//! answered in parts, like a pipeline, so its memory use does not grow with the number of keys.
 //!
 //! When a well-formed request is rejected, its value is read and discarded, and the connection
 //! stays usable. If a malformed request leaves the framing ambiguous, the connection is closed, so
@@ -42,6 +42,7 @@ pub mod table;
 use std::rc::Rc;
 
 use super::connected::{Profile, ReplyUse};
+use super::joint_reads;
 use super::requests::{Handled, KeyProtocol};
 use super::service::KeyService;
 use super::{ClientProtocol, counted, execute, job, write_level};
@@ -143,7 +144,10 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
             Err(error) if is_binary => {
                 return binary::connection::denied(&error, self.last_binary, &parsed, pipeline);
             }
-            Err(error) => return self.denied(service, state, &error, &parsed, received, pipeline),
+            Err(error) => {
+                pipeline.abandon_joint_read();
+                return self.denied(service, state, &error, &parsed, received, pipeline);
+            }
         }
         let whole = parsed.whole();
         let value = match parsed.value_bytes() {
@@ -171,6 +175,9 @@ impl<S: KeyService<Format = MemcachedFormat, Job = Job>> KeyProtocol<S> for Conn
         let job = match &parsed.request {
             Request::Key(request) => {
                 count(&parsed.request, service, pipeline);
+                if self.parser.begins_joint_read(&parsed) {
+                    pipeline.begin_joint_read();
+                }
                 if let Some(uses) = service.samples_keys() {
                     count_key(request, service, state, uses);
                 }
@@ -298,6 +305,7 @@ impl Connection {
         state: &S::State,
         pipeline: &mut Pipeline<MemcachedFormat>,
     ) -> Handled<Job> {
+        pipeline.abandon_joint_read();
         let received_bytes = received.len();
         let is_long = match why {
             Unparsed::Long(_) => true,
@@ -468,6 +476,12 @@ pub fn run(
             };
             let command = Command::new(&key, action, consistency);
             execute(&command, format, cluster, pipeline, context);
+            pipeline.note_joint_key(command.hash, &key);
+            if let Some(style) = format.style.before_last() {
+                let again =
+                    joint_reads::again([MemcachedFormat { style, ..format }, format], consistency);
+                pipeline.end_joint_read(context.now, again);
+            }
         }
         Work::Revise(revise) => {
             let queued = Queued {

@@ -197,6 +197,12 @@ impl Parser {
         }
     }
 
+    /// Whether a request is the first of several keys of a `get` or `gets`.
+    #[inline]
+    pub fn begins_joint_read(&self, parsed: &Parsed<'_>) -> bool {
+        self.rest.is_none() && parsed.rest.is_some_and(|it| it.exptime.is_none())
+    }
+
     /// Advances past the last parsed request, once it is handled.
     #[inline]
     pub fn go_on(&mut self, rest: Option<Retrieval>) {

@@ -101,6 +101,18 @@ impl Opaque {
 }
 
 impl Style {
+    /// For the last of several keys of a retrieval line, the style of the others.
+    #[inline]
+    pub fn before_last(self) -> Option<Self> {
+        let place = Place::Between;
+        match self {
+            Self::Text(text) if text.place == Place::Last => {
+                Some(Self::Text(Text { place, ..text }))
+            }
+            _ => None,
+        }
+    }
+
     /// The style of a text command other than a retrieval.
     pub fn text(noreply: bool) -> Self {
         Self::Text(Text {

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::job_place::{JobPlace, Stage};
+use super::joint_reads::JointRead;
 use super::tentative::Trial;
 use super::{
     Format, Measured, PIPELINE_BYTES_KEPT, PIPELINE_BYTES_MAX, Pipeline, Replier, Responses,
@@ -66,6 +67,8 @@ struct Cursor {
     waiting: usize,
     at: usize,
     shared: usize,
+    /// The responses before this one were replaced by that of a joint read's job.
+    replaced: usize,
     /// Whether it has stopped for lack of memory.
     needs_memory: bool,
 }
@@ -79,6 +82,10 @@ pub(super) struct Passes<F> {
     jobs: VecDeque<Rc<JobPlace>>,
     /// The job of the current pass, and its weight.
     job: Option<(Rc<JobPlace>, usize)>,
+    /// Those of the queue and of the current pass.
+    joint_reads: VecDeque<JointRead<F>>,
+    /// How many passes have left the queue.
+    completed: u64,
     completing: Option<Cursor>,
     /// The end of the pushes in the passes that are complete.
     pushes: Position,
@@ -95,6 +102,8 @@ impl<F> Passes<F> {
             spares: Vec::new(),
             jobs: VecDeque::new(),
             job: None,
+            joint_reads: VecDeque::new(),
+            completed: 0,
             completing: None,
             pushes: Position::default(),
             held: 0,
@@ -124,6 +133,33 @@ impl<F> Passes<F> {
         self.jobs.get(position.ok()?)
     }
 
+    /// Adds a job that earlier ones may follow already.
+    pub(super) fn insert_job(&mut self, place: Rc<JobPlace>) {
+        let position = self.jobs.partition_point(|job| job.entry < place.entry);
+        self.jobs.insert(position, place);
+    }
+
+    pub(super) fn keep_joint_read(&mut self, read: JointRead<F>) {
+        self.held += read.held;
+        self.joint_reads.push_back(read);
+    }
+
+    pub(super) fn joint_read(&mut self, check: EntryId) -> Option<&mut JointRead<F>> {
+        let position = self.joint_reads.binary_search_by_key(&check, |it| it.check);
+        self.joint_reads.get_mut(position.ok()?)
+    }
+
+    /// The number of the current pass.
+    pub(super) fn current(&self) -> u64 {
+        self.completed + self.queue.len() as u64
+    }
+
+    /// The places of a pass in the queue.
+    pub(super) fn waiting_of(&mut self, pass: u64) -> Option<&mut Vec<Waiting<F>>> {
+        let pass = self.queue.get_mut((pass - self.completed) as usize)?;
+        Some(&mut pass.waiting)
+    }
+
     fn take_spare(&mut self) -> Box<Pass<F>> {
         let spare = self.spares.pop().inspect(|pass| self.held -= pass.held);
         spare.unwrap_or_else(|| {
@@ -151,6 +187,10 @@ impl<F> Passes<F> {
             self.jobs.pop_front();
         }
         (self.completing, self.pushes) = (None, pass.pushes);
+        self.completed += 1;
+        if self.joint_reads.is_empty() {
+            self.joint_reads.shrink_to(SPARES_MAX);
+        }
         self.held -= pass.held;
         self.bytes -= pass.bytes;
         if self.spares.len() < SPARES_MAX {
@@ -226,12 +266,13 @@ impl<F: Format> Pipeline<F> {
     }
 
     /// The next batch that may leave. Jobs that may go on are woken meanwhile.
-    pub fn next_batch(&mut self) -> Option<Box<Batch>> {
+    pub fn next_batch(&mut self, now: impl Fn() -> UnixMs) -> Option<Box<Batch>> {
         loop {
             // A job that has ended ahead of its turn may be gone.
             match self.schedule.next_start()? {
                 Start::Batch(batch) => return Some(batch),
                 Start::Job(entry) => self.start_job(entry),
+                Start::Check(entry) => self.check(entry, now()),
                 Start::KeyTurn(link) => {
                     let trial = self.passes.job(link).and_then(|it| it.trial.as_ref());
                     trial.inspect(|it| it.write.note_key_turn());
@@ -253,7 +294,9 @@ impl<F: Format> Pipeline<F> {
             return false;
         };
         while let Some(next) = pass.waiting.get_mut(pass.returned) {
-            if !self.schedule.has_outcome(&mut next.command) {
+            if !self.schedule.has_outcome(&mut next.command)
+                || next.job.is_some_and(|it| !self.schedule.has_ended(it))
+            {
                 let written = self.passes.completing.map_or(0, |it| it.waiting);
                 return next.job.is_some() && pass.returned > written && !budget.is_roomy();
             }
@@ -333,10 +376,27 @@ impl<F: Format> Pipeline<F> {
             if responses.len() > PIPELINE_BYTES_MAX || cursor.waiting == *returned {
                 return;
             }
-            if cursor.at < next.at || between.has_shared() {
-                responses.append_from(between, cursor.at, next.at, &mut cursor.shared);
+            if next.job.is_some()
+                && let Some(read) =
+                    (passes.joint_reads).pop_front_if(|it| Some(it.check) == next.job)
+            {
+                passes.held -= read.held;
+                let place = passes.jobs.pop_front_if(|it| it.entry == read.check);
+                let again = place.and_then(|it| it.take_response());
+                if let Some(again) = again.filter(|it| !it.is_empty()) {
+                    let (start, end) = (read.responses.start, read.responses.end);
+                    responses.append_from(between, cursor.at, start.at, &mut cursor.shared);
+                    responses.append(again);
+                    (cursor.at, cursor.shared, cursor.replaced) = (end.at, end.shared, end.waiting);
+                }
             }
-            cursor.at = next.at;
+            let is_replaced = cursor.waiting < cursor.replaced;
+            if !is_replaced {
+                if cursor.at < next.at || between.has_shared() {
+                    responses.append_from(between, cursor.at, next.at, &mut cursor.shared);
+                }
+                cursor.at = next.at;
+            }
             // Every batch comes back with all its outcomes.
             let nothing = Outcome::TooFewOwners {
                 reached: 0,
@@ -357,7 +417,7 @@ impl<F: Format> Pipeline<F> {
             let lacks_room = || !*is_abandoned && lacks_room(&outcome, responses);
             let needs_memory =
                 is_postponed || *is_crowded && (is_built_from_large() || lacks_room());
-            if needs_memory && !has_waited && !is_skipped {
+            if needs_memory && !has_waited && !is_skipped && !is_replaced {
                 cursor.needs_memory = true;
                 return;
             }
@@ -392,6 +452,7 @@ impl<F: Format> Pipeline<F> {
                     }
                 }
                 _ if is_skipped => {}
+                _ if is_replaced => count_only(next.format, (key, outcome), responses, context),
                 None => next.format.write(key, outcome, responses, context),
                 Some((_, replier)) => replier.reply(key, outcome, responses, context),
             }
@@ -415,6 +476,20 @@ impl<F: Format> Pipeline<F> {
         }
         passes.pop();
     }
+}
+
+/// Counts what a response would count, without writing it.
+#[cold]
+fn count_only(
+    format: impl Format,
+    (key, outcome): (&[u8], Outcome<ValueView<'_>>),
+    responses: &mut Responses,
+    context: &Context<'_>,
+) {
+    let mut discarded = Responses::default();
+    discarded.events.running = responses.events.running;
+    format.write(key, outcome, &mut discarded, context);
+    responses.take_counts(&mut discarded);
 }
 
 /// Whether an outcome has large bytes of its own, for which the responses have no room.

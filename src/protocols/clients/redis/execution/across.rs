@@ -1,4 +1,5 @@
 //! Runs a [`Procedure`] as a job on the cluster: as a transaction if it writes, and otherwise in steps of reads.
+//! If those may not have seen one moment, it runs again as a transaction.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -9,7 +10,8 @@ use super::transaction::slot;
 use super::{Call, Called, Steps, by_reference, job, query};
 use crate::budget::ConnectionBudget;
 use crate::budget::working::{self, COUNTED_BYTES_MIN};
-use crate::clients::job::{Boxed, IfOverBudget};
+use crate::clients::job::Boxed;
+use crate::clients::joint_reads::{self, Check};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::parser::OwnedArgs;
@@ -26,11 +28,11 @@ const FIRST_READS: usize = 8;
 
 /// Runs a command on the cluster.
 pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
-    let keys = call.command.concerns(call.args).count();
+    let key_count = call.command.concerns(call.args).count();
     let (command, table) = (call.command, call.table);
     let is_transaction = command.writes();
     if !is_transaction {
-        call.check_keys(keys)?;
+        call.check_keys(key_count)?;
     }
     let (database, resp, moment) = (call.session.database, call.session.resp, call.moment());
     let level = call.read_level();
@@ -45,9 +47,10 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
         .as_ref()
         .and_then(|it| it.requests.working_memory.as_ref());
     let has_turn = of_exec.is_some_and(|it| it.has_turn());
+    let is_joint = call.session.exec.is_none() && !command.has_one_key(call.args);
     let args = Arc::new(OwnedArgs::new(call.args));
     let copies = if is_transaction { 3 } else { 1 };
-    let weight = copies * call.args.held() + keys * ITEM_BYTES;
+    let weight = copies * call.args.held() + key_count * ITEM_BYTES;
     job(operation, weight, async move |steps| {
         let working_memory = (!has_turn).then(|| JobMemory::new(steps));
         if is_transaction {
@@ -88,6 +91,8 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
         }
         let copied_bytes_max = moment.work_bytes_max();
         let mut cluster = OnCluster {
+            check: Check::begin(steps),
+            found_bytes: 0,
             memory: steps.memory(),
             working_bytes: 0,
             working_memory,
@@ -106,7 +111,25 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
             event: None,
             keyspace: &mut cluster,
         };
-        let reply = procedure(keys).await?;
+        let mut reply = procedure(keys).await;
+        let OnCluster {
+            check, found_bytes, ..
+        } = { cluster };
+        if is_joint
+            && !check.has_passed(steps)
+            && joint_reads::fits(key_count, found_bytes, &steps.core.context())
+            && let again = slot::read(
+                (command, args.get()),
+                (database, resp),
+                (table, moment),
+                level,
+                steps,
+            )
+            && let Some(again) = Box::pin(again).await
+        {
+            reply = Ok(again);
+        }
+        let reply = reply?;
         let responses = &mut steps.pipeline.responses;
         match responses.has_room_for(reply.len()) {
             true => responses.bytes.extend_from_slice(&reply),
@@ -142,6 +165,9 @@ struct OnCluster<'a, 's> {
     steps: &'a mut Steps<'s>,
     database: Namespace,
     level: Consistency,
+    check: Check,
+    /// The size of all that it has read.
+    found_bytes: usize,
     /// The size of the values that were read, which `memory` holds.
     read_bytes: usize,
     read_bytes_max: usize,
@@ -174,7 +200,8 @@ impl Keyspace for OnCluster<'_, '_> {
                 })
             };
             let asked: Vec<_> = keys.iter().copied().map(ask).collect();
-            self.steps.run(IfOverBudget::Retry).await;
+            self.check.run(self.steps).await;
+            self.found_bytes += self.steps.pipeline.fanout.found_bytes();
             if self.steps.pipeline.fanout.found_bytes() >= COUNTED_BYTES_MIN {
                 let needs = asked.iter().map(|&it| match self.steps.outcome(it) {
                     Outcome::Found(found) if !found.present().is_stub() => {

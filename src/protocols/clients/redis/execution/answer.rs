@@ -3,7 +3,7 @@
 use super::command::{Combine, Run};
 use super::transaction::Exec;
 use super::transaction::slot;
-use super::{Call, Called, Effect, across, eval, multi_key, query, tagged_reads};
+use super::{Call, Called, Effect, across, eval, multi_key, query};
 use crate::clients::redis::render::Reply;
 use crate::commands::Action;
 
@@ -26,9 +26,6 @@ pub fn answer(call: Call<'_, '_>) -> Called {
             call.read_modify_write()
         }
         Run::Across(procedure) => call.on_its_keys(across::begin(&call, procedure)),
-        Run::OnEachKey(_, Combine::Array) if tagged_reads::needs_job(&call) => {
-            call.on_its_keys(tagged_reads::begin(&call))
-        }
         Run::OnEachKey(translate, Combine::Array) => multi_key::array(call, translate),
         Run::OnEachKey(translate, combine) if !call.command.has_one_key(call.args) => {
             let key_by_key = || multi_key::combined(&call, translate, combine);

@@ -47,6 +47,7 @@ impl Reads {
             let mut sorted = hashes;
             expect(&mut sorted[..count], cluster, pipeline.schedule());
             for (&hash, key) in hashes[..count].iter().zip(&ahead) {
+                pipeline.note_joint_key(hash, key);
                 if key.is_empty() {
                     push_null(&mut pipeline.responses.bytes, self.format.resp);
                     continue;

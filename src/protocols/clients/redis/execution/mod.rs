@@ -9,7 +9,6 @@
 //! | [`eval`] | a script that comes alone, which may become a transaction |
 //! | [`across`] | requests that carry data between keys |
 //! | [`multi_key`] | requests on each of several keys |
-//! | [`tagged_reads`] | an MGET on one hash tag |
 //! | [`flush`] | removes all keys |
 //! | [`query`] | reads of a part of a value, here or at an owner |
 //! | [`call`], [`session`] | a request, and the state of its connection |
@@ -61,7 +60,6 @@ pub mod procedure;
 pub mod query;
 pub mod script;
 pub mod session;
-mod tagged_reads;
 pub mod transaction;
 
 pub use answer::answer;

@@ -1,8 +1,8 @@
 //! Requests on several keys that commit one by one. `transaction::slot` has the others.
 //!
 //! A request that returns an array runs as a sequence of commands. One with a combined reply is
-//! a job: its keys are processed concurrently and the outcomes counted. This is not atomic, so a
-//! failed request may have changed some keys.
+//! a job: its keys are processed concurrently and the outcomes counted. Reads are checked, and see one moment.
+//! Writes are not atomic, so a failed request may have changed some keys.
 //!
 //! Both go in steps, so the number of keys is limited only by the memory for the request itself.
 //! A key that cannot exist is a miss.
@@ -11,8 +11,10 @@ use super::array::{ArrayRest, Reads};
 use super::combined::Combined;
 use super::command::Combine;
 use super::effect::Translate;
+use super::transaction::slot;
 use super::{Call, Called, Effect, job};
 use crate::clients::job::IfOverBudget;
+use crate::clients::joint_reads::{self, Check};
 use crate::clients::keyspace::batch::{ITEM_BYTES, Kind};
 use crate::clients::keyspace::keys;
 use crate::clients::redis::parser::{Args, OwnedArgs};
@@ -65,7 +67,12 @@ pub fn array(call: Call<'_, '_>, translate: Translate) -> Called {
     };
     push_array(&mut call.pipeline.responses.bytes, count);
     let keys = call.args.without(1);
+    if step == count && count > 1 && call.session.exec.is_none() {
+        call.pipeline.begin_joint_read();
+    }
     reads.run(keys.first(step), call.cluster, call.pipeline, call.context);
+    let again = joint_reads::again([reads.format; 2], reads.consistency);
+    call.pipeline.end_joint_read(call.context.now, again);
     if step < count {
         let keys = OwnedArgs::new(keys);
         call.session.array = Some(Box::new(ArrayRest {
@@ -98,7 +105,10 @@ pub fn combined(call: &Call<'_, '_>, translate: Translate, combine: Combine) -> 
     let step_keys = step_keys.min(CORE_KEYS_MAX * call.cluster.config().cores.get());
     // The request, and the copies and overhead of one step.
     let weight = request.held() + request.held().min(2 * STEP_BYTES) + step_keys * ITEM_BYTES;
+    let (table, resp) = (call.table, call.session.resp);
+    let is_joint = kind == Kind::Get && call.session.exec.is_none();
     job(kind.operation(), weight, async move |steps| {
+        let mut check = Check::begin(steps);
         let mut combined = Combined::begin(combine, count, &mut steps.pipeline.responses.bytes);
         let (mut next, mut asked) = (0, Vec::with_capacity(step_keys));
         while next < count && !combined.has_failed() {
@@ -116,7 +126,10 @@ pub fn combined(call: &Call<'_, '_>, translate: Translate, combine: Combine) -> 
                     asked.push(fanout.ask(KeyCommand::new(&key, action, level)));
                 }
             }
-            steps.run(IfOverBudget::Retry).await;
+            match is_joint {
+                true => check.run(steps).await,
+                false => steps.run(IfOverBudget::Retry).await,
+            }
             for asked in asked.drain(..) {
                 let outcome = steps.outcome(asked);
                 let existed = !matches!(outcome, Outcome::Missing | Outcome::Unmet { .. });
@@ -125,6 +138,22 @@ pub fn combined(call: &Call<'_, '_>, translate: Translate, combine: Combine) -> 
                     Some(error) => combined.fail(error, &mut steps.pipeline.responses.bytes),
                 }
             }
+        }
+        if is_joint
+            && !combined.has_failed()
+            && !check.has_passed(steps)
+            && joint_reads::fits(count, 0, &steps.core.context())
+            && let again = slot::read(
+                (command, request.get()),
+                (database, resp),
+                (table, moment),
+                level,
+                steps,
+            )
+            && let Some(reply) = Box::pin(again).await
+        {
+            steps.pipeline.responses.bytes.extend_from_slice(&reply);
+            return Ok(());
         }
         combined.end(command, request.get(), &mut steps.pipeline.responses.bytes)
     })

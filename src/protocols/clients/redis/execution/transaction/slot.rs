@@ -776,41 +776,19 @@ pub async fn run(
         .reply)
 }
 
-/// Whether the values of the last step, on so many keys, are too large for [`read`]. The request then counts as split.
-pub fn is_too_large_to_read(keys: usize, moment: &Moment, steps: &Steps<'_>) -> bool {
-    let is_too_large =
-        steps.pipeline.fanout.found_bytes() > moment.work_bytes_max() / UNSTAGED_SHARE;
-    if is_too_large {
-        note_split(keys, 1);
-    }
-    is_too_large
-}
-
-/// Runs a request that only reads as a transaction, and writes its reply. Returns false if it is too large for that.
-///
-/// # Errors
-///
-/// If its keys cannot be read.
+/// The reply to a request that only reads, from a transaction. `None` if that fails, as it does for large values.
 pub async fn read(
     request: (&'static Command, Args<'_>),
     (database, resp): (Namespace, Resp),
     (table, moment): (&'static Table, Moment),
     level: Consistency,
     steps: &mut Steps<'_>,
-) -> Result<bool, Error> {
+) -> Option<Vec<u8>> {
     let common = |requests| Common::new(requests, table, moment, resp, Publisher::default());
     let mut group = alone(request, database, common);
     group.is_counted = true;
-    let group = Arc::new(group);
-    match commit(&group, level, steps).await {
-        Ok(Applied { reply, .. }) => steps.pipeline.responses.bytes.extend_from_slice(&reply),
-        Err(error) if error.is_too_large() || error.is_beyond_buffers() => {
-            note_split(request.1.len() - 1, 1);
-            return Ok(false);
-        }
-        Err(error) => return Err(error),
-    }
-    Ok(true)
+    let applied = commit(&Arc::new(group), level, steps).await;
+    applied.ok().map(|it| it.reply)
 }
 
 /// The job for a write of several keys, if that is a transaction. Within MULTI, `is_per_key` tells how that commits.

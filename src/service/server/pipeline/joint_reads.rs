@@ -1,0 +1,231 @@
+//! A *joint read* is one request for several keys, such as MGET. It sees them at one moment.
+//!
+//! Its keys are read one by one, like those of any pipeline. If each owner had stored its item before the request began,
+//! all were current at that moment: a transaction holds all its keys before it writes any, and reads wait for holds.
+//! Otherwise a job reads the keys again, and its response replaces theirs. The keys that this core has answered
+//! at once need no check, since they were read at that very moment.
+
+use std::any::Any;
+use std::ops::Range;
+use std::rc::Rc;
+
+use super::job_place::Stage;
+use super::{FollowUp, Format, JobPlace, Pipeline, Responses, Waiting};
+use crate::branches::{Branch, reached};
+use crate::bytes::{Reader, put_part};
+use crate::clock::UnixMs;
+use crate::commands::schedule::EntryId;
+use crate::commands::{Consistency, Outcome, Schedule};
+use crate::hash::KeyHash;
+use crate::mutation::{Mutation, planted};
+use crate::store::Age;
+
+/// A read of more keys is not checked.
+pub const JOINT_KEYS_MAX: usize = 10_000;
+
+/// If its keys arrive as requests of their own, their responses stay together up to this size.
+const UNWRITTEN_BYTES_MAX: usize = 4 << 20;
+
+/// The buffers for the keys keep room for about so many.
+const KEYS_KEPT: usize = 128;
+
+/// What it takes to read the keys again.
+#[derive(Debug)]
+pub struct ReadAgain<F> {
+    /// For all keys but the last, and for that.
+    pub formats: [F; 2],
+    pub level: Consistency,
+    /// Makes the job, of the service's type. It gets the keys and the size of their values. If its response is empty,
+    /// the first one stays.
+    pub job: fn(Self, StoredKeys, usize) -> Box<dyn Any>,
+}
+
+/// Keys in stored form. An empty one cannot exist.
+#[derive(Debug, Default)]
+pub struct StoredKeys(Vec<u8>);
+
+impl StoredKeys {
+    #[inline]
+    pub fn push(&mut self, key: &[u8]) {
+        put_part(&mut self.0, key);
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let mut reader = Reader(&self.0);
+        std::iter::from_fn(move || reader.part().ok())
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.0.len()
+    }
+}
+
+/// A place among the responses of a pass.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Mark {
+    pub(super) waiting: usize,
+    pub(super) at: usize,
+    pub(super) shared: usize,
+    /// [`Responses::len`].
+    len: usize,
+}
+
+/// The joint read whose keys are being handled.
+#[derive(Debug, Default)]
+pub(super) struct OpenRead {
+    start: Option<Mark>,
+    keys: StoredKeys,
+    hashes: Vec<KeyHash>,
+}
+
+/// A joint read that waits for its check, or for its place in the responses.
+#[derive(Debug)]
+pub(super) struct JointRead<F> {
+    pub(super) check: EntryId,
+    /// The number of its pass.
+    pass: u64,
+    pub(super) responses: Range<Mark>,
+    began: UnixMs,
+    /// `None` after the check.
+    again: Option<(ReadAgain<F>, StoredKeys)>,
+    /// Its memory use.
+    pub(super) held: usize,
+}
+
+impl OpenRead {
+    #[inline]
+    pub(super) fn held(&self) -> usize {
+        self.keys.0.capacity() + self.hashes.capacity() * size_of::<KeyHash>()
+    }
+}
+
+impl<F: Format> Pipeline<F> {
+    #[inline]
+    fn mark(&mut self) -> Mark {
+        // A lone request has no place yet.
+        self.schedule();
+        let Responses { bytes, shared, .. } = &self.responses;
+        Mark {
+            waiting: self.waiting.len(),
+            at: bytes.len(),
+            shared: shared.len(),
+            len: self.responses.len(),
+        }
+    }
+
+    /// Comes before the response to the first key.
+    #[inline]
+    pub fn begin_joint_read(&mut self) {
+        self.abandon_joint_read();
+        self.open_read.start = Some(self.mark());
+    }
+
+    /// Whether a joint read lacks further keys, and has room for their responses.
+    #[inline]
+    pub fn is_within_joint_read(&self) -> bool {
+        self.open_read.start.is_some_and(|start| {
+            let bytes_max = self.responses.room.min(start.len + UNWRITTEN_BYTES_MAX);
+            self.responses.len() <= bytes_max && !self.is_crowded
+        })
+    }
+
+    /// Adds a key to the joint read, if there is one.
+    #[inline]
+    pub fn note_joint_key(&mut self, hash: KeyHash, key: &[u8]) {
+        let open = &mut self.open_read;
+        if open.hashes.len() == JOINT_KEYS_MAX {
+            self.abandon_joint_read();
+        } else if open.start.is_some() {
+            open.keys.push(key);
+            open.hashes.push(hash);
+        }
+    }
+
+    /// Leaves the keys so far unchecked.
+    #[inline]
+    pub fn abandon_joint_read(&mut self) {
+        let open = &mut self.open_read;
+        if open.start.take().is_some() {
+            open.keys.0.clear();
+            open.keys.0.shrink_to(64 * KEYS_KEPT);
+            open.hashes.clear();
+            open.hashes.shrink_to(KEYS_KEPT);
+        }
+    }
+
+    /// Comes after the response to the last key. The request has begun no earlier than `began`.
+    #[inline]
+    pub fn end_joint_read(&mut self, began: UnixMs, again: ReadAgain<F>) {
+        if let Some(start) = self.open_read.start
+            && let end = self.mark()
+            && start.waiting < end.waiting
+        {
+            self.add_check(start..end, began, again);
+        }
+        self.abandon_joint_read();
+    }
+
+    fn add_check(&mut self, responses: Range<Mark>, began: UnixMs, again: ReadAgain<F>) {
+        let waiting = &mut self.waiting[responses.start.waiting..];
+        let (commands, open) = (waiting.iter().map(|it| it.command), &self.open_read);
+        let check = self.schedule.add_check(commands, &open.hashes);
+        waiting[0].job = Some(check);
+        let keys = StoredKeys(open.keys.0.clone());
+        self.passes.keep_joint_read(JointRead {
+            check,
+            pass: self.passes.current(),
+            responses,
+            began,
+            held: size_of::<JointRead<F>>() + keys.bytes() + 2 * size_of_val(&open.hashes[..]),
+            again: Some((again, keys)),
+        });
+    }
+
+    /// Ends a check that has started, or else hands it to the job that reads again.
+    pub(super) fn check(&mut self, entry: EntryId, now: UnixMs) {
+        let Some(read) = self.passes.joint_read(entry) else {
+            unreachable!("a read stays until its check has ended")
+        };
+        let (Range { start, end }, pass, began) = (read.responses.clone(), read.pass, read.began);
+        let again = read.again.take();
+        let waiting = self.passes.waiting_of(pass).unwrap_or(&mut self.waiting);
+        let waiting = &mut waiting[start.waiting..end.waiting];
+        let counted_as = waiting[0].counted_as;
+        let is_current = age_of(waiting, &mut self.schedule).predates(began, now);
+        if !is_current
+            && !planted(Mutation::TrustYoungItems)
+            && let Some(bytes) = found_bytes(waiting, &self.schedule)
+            && let Some((again, keys)) = again
+        {
+            reached(Branch::ReadJointlyAgain);
+            let place = Rc::new(JobPlace::new(entry, None));
+            place.advance(Stage::Ahead);
+            self.passes.insert_job(Rc::clone(&place));
+            return self.follow_ups.push(FollowUp {
+                job: (again.job)(again, keys, bytes + end.len - start.len),
+                place,
+                counted_as,
+            });
+        }
+        self.schedule.end_job(entry);
+    }
+}
+
+/// That of the youngest item.
+fn age_of<F>(reads: &mut [Waiting<F>], schedule: &mut Schedule) -> Age {
+    let age = |read: &mut Waiting<F>| match schedule.has_outcome(&mut read.command) {
+        true => schedule.age(read.command),
+        false => unreachable!("a check follows its commands"),
+    };
+    reads.iter_mut().map(age).min().unwrap_or(Age::OLDEST)
+}
+
+/// The size of the values. `None` if a read has failed, or waits for memory.
+fn found_bytes<F>(reads: &[Waiting<F>], schedule: &Schedule) -> Option<usize> {
+    let bytes = |read: &Waiting<F>| match schedule.outcome(read.command)?.1 {
+        Outcome::Found(found) => Some(found.size()),
+        Outcome::Missing => Some(0),
+        _ => None,
+    };
+    reads.iter().map(bytes).sum()
+}
