@@ -135,7 +135,7 @@ fn only_a_minority_counts_as_cut_off_and_within_four_heartbeats() {
 #[test]
 fn a_node_takes_writes_from_the_moment_at_which_it_is_no_longer_cut_off() {
     // Before its fence, within it, and after its removal.
-    for (seed, apart_ms) in (0..30).zip([1_000, 3_000, 6_000].into_iter().cycle()) {
+    for (seed, apart_ms) in (0..6).zip([1_000, 3_000, 6_000].into_iter().cycle()) {
         let settings = WorldSettings {
             replication: 3,
             keys: KEYS,

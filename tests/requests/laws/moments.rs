@@ -1,5 +1,6 @@
 //! A read of several keys sees them at one moment, in every protocol, and never a later write of its connection.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::json;
 
 use super::{Law, Scene, Weather};
@@ -27,16 +28,24 @@ enum Seen {
 /// By client and request.
 struct Moments(Vec<Vec<Seen>>);
 
+fn value(number: usize) -> String {
+    format!("@{number}@")
+}
+
 pub fn scene(dice: &mut Dice, name: &str, pods: &[usize]) -> Scene {
     let keys = ["a", "b", "c", "own"].map(|it| format!("{name}{it}"));
     let [a, b, c, own] = keys.each_ref().map(String::as_str);
-    let value = |number: usize| format!("@{number}@");
     let mset = |it| Request::redis(&["MSET", a, &value(it), b, &value(it), c, &value(it)]);
     let in_each_protocol = |keys: &[&str]| {
         let body = json!({ "keys": keys }).to_string();
+        // A node counts each key as a request.
+        let get = Request {
+            rows: vec!["get".to_owned(); keys.len()],
+            ..Request::memcached(&format!("get {}", keys.join(" ")))
+        };
         vec![
             Request::redis(&[&["MGET"], keys].concat()),
-            Request::memcached(&format!("get {}", keys.join(" "))),
+            get,
             Request::http("POST /v1/cache/batch/get", "", "", "", &body),
         ]
     };
@@ -91,7 +100,9 @@ pub fn scene(dice: &mut Dice, name: &str, pods: &[usize]) -> Scene {
 
 /// Those of the keys that exist.
 fn numbers(reply: &Reply) -> Vec<usize> {
-    let text = format!("{reply:?}");
+    // An HTTP batch encodes its values.
+    let decode = |text: String, it: String| text.replace(&BASE64_STANDARD.encode(&it), &it);
+    let text = (1..=WRITES).map(value).fold(format!("{reply:?}"), decode);
     let between = text.split('@').skip(1).step_by(2);
     between.map(|it| it.parse().unwrap()).collect()
 }
