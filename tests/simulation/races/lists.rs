@@ -15,7 +15,7 @@ use hypercache_data::commands::change::{Decide, Inputs, Made, Present, Unchanged
 use hypercache_data::commands::transaction::{self, SHARED_RECORD, Transact, Writes, record_key};
 use hypercache_data::commands::{
     Action, Change, Command, CommandId, Condition, Consistency, Fanout, Found, Outcome, ReplyTo,
-    WHOLE,
+    WHOLE, WHOLE_AGAIN,
 };
 use hypercache_data::hash::{CoreCount, CoreId, KeyHash, PartitionId};
 use hypercache_data::store::{Attributes, ValueIn, ValueView};
@@ -101,7 +101,7 @@ fn pushed(key: &[u8], present: Option<Present<'_>>, numbers: &[u8]) -> Made<'sta
 }
 
 pub fn answer_query(request: &[u8], _: &[u8], item: Present<'_>) -> Option<Vec<u8>> {
-    (request != WHOLE).then(|| numbers(item))
+    (![WHOLE, WHOLE_AGAIN].contains(&request)).then(|| numbers(item))
 }
 
 pub fn read_change(request: &[u8]) -> Option<Change<ValueIn<'static>>> {
