@@ -50,6 +50,8 @@ pub enum Mutation {
     OverlookStall,
     /// A node that hears from nobody does not count as cut off.
     OverlookSilence,
+    /// A write is acknowledged while a silent owner may still have its read lease.
+    OverlookReadLease,
     /// An owner serves a conditional write that it does not know to be chosen.
     ServeTentative,
     /// An owner calls a plain write overwritten although it has accepted a ballot above it.

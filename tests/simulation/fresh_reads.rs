@@ -97,6 +97,68 @@ fn a_node_that_has_missed_nothing_reads_alone_again_after_one_round_trip() {
     }
 }
 
+/// Reads every key through a node, at the level that its listeners choose.
+fn read_by_default(world: &mut World, node: usize) -> Vec<usize> {
+    let level = match world.nodes[node].view.may_read_alone(world.time_of(node)) {
+        true => Consistency::One,
+        false => Consistency::Quorum,
+    };
+    Vec::from_iter((0..KEYS).map(|key| world.request(node, key, Kind::Get, level)))
+}
+
+/// Cuts the last node's links to the `others`, at any moment of its lease, and deletes all keys. Counts the old values
+/// that it reads after the acknowledgement.
+fn deleted_values_after_a_cut(seed: u64, nodes: usize, others: &[usize]) -> usize {
+    let (mut world, cut) = (start(seed, nodes), nodes - 1);
+    write_all(&mut world, &put("old"));
+    for _ in 0..30 + world.rng.below(10) {
+        read_by_default(&mut world, cut);
+        run(&mut world, 10);
+    }
+    let reads = read_by_default(&mut world, cut);
+    assert_eq!(world.requests[reads[0]].consistency, Consistency::One);
+    (world.cut).extend(others.iter().flat_map(|&it| [(it, cut), (cut, it)]));
+    let began = world.now;
+    write_all(&mut world, &Kind::Delete);
+    assert!(world.now - began <= 300, "{} ms", world.now - began);
+    let mut reads = Vec::new();
+    for _ in 0..100 {
+        reads.extend(read_by_default(&mut world, cut));
+        run(&mut world, 10);
+    }
+    run(&mut world, 3_000);
+    let is_old = |&&it: &&usize| matches!(world.requests[it].result, Some(Done::Found(..)));
+    reads.iter().filter(is_old).count()
+}
+
+#[test]
+fn a_node_that_has_just_been_cut_off_serves_no_deleted_value() {
+    for seed in 0..4 {
+        for nodes in [3, 5, 6] {
+            // From all peers, or only from the writer.
+            for others in [Vec::from_iter(0..nodes - 1), vec![0]] {
+                let old = deleted_values_after_a_cut(seed, nodes, &others);
+                assert_eq!(old, 0, "seed {seed}, {nodes} nodes, cut from {others:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_node_keeps_its_read_lease_while_a_minority_stands_still() {
+    for nodes in [3, 5, 12] {
+        let mut world = start(1, nodes);
+        read_by_default(&mut world, 0);
+        run(&mut world, 100);
+        (nodes / 2 + 1..nodes).for_each(|node| world.pause(node));
+        for _ in 0..200 {
+            run(&mut world, 10);
+            let view = &world.nodes[0].view;
+            assert!(view.may_read_alone(world.time_of(0)), "{nodes} nodes");
+        }
+    }
+}
+
 fn is_cut_off(world: &World, node: usize) -> bool {
     world.nodes[node].view.is_cut_off(world.time_of(node))
 }
@@ -254,6 +316,8 @@ fn faults_that_make_reads_old_or_false_are_found() {
     use hypercache_data::mutation::{Mutation, plant};
     plant(Some(Mutation::OverlookStall));
     assert!(deleted_values_after_a_stall(0, 3) > 0);
+    plant(Some(Mutation::OverlookReadLease));
+    assert!(deleted_values_after_a_cut(0, 3, &[0, 1]) > 0);
     plant(Some(Mutation::OverlookSilence));
     assert_eq!(cut_off_nodes(0, 3), [0; 0]);
     plant(Some(Mutation::ServeTentative));

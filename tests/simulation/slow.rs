@@ -7,7 +7,7 @@ use hypercache_data::hash::KeyHash;
 
 use crate::history::{Done, Kind};
 use crate::leases::Told;
-use crate::register::{Ask, Came};
+use crate::register::{Ask, Attempt, Came};
 use crate::scenarios::{SETTINGS, put, run};
 use crate::settle;
 use crate::world::{World, WorldSettings};
@@ -16,6 +16,8 @@ const KEYS: usize = 40;
 const SLOW: usize = 4;
 /// The node whose first choice for reads is [`SLOW`].
 const READER: usize = SLOW - 1;
+/// A writer waits out the read lease of a silent owner.
+const STALL_MS_MAX: u64 = 300;
 
 fn start() -> World {
     start_with_replicas(3)
@@ -149,7 +151,7 @@ fn a_slow_owner_delays_writes_briefly_and_then_not_at_all() {
         let healthy = longest_ms(&mut world, ask);
         world.nodes[SLOW].slow_ms = 150;
         let onset = longest_ms(&mut world, ask).max(longest_ms(&mut world, ask));
-        assert!(onset <= 100, "{:?}: {onset} ms", ask());
+        assert!(onset <= STALL_MS_MAX, "{:?}: {onset} ms", ask());
         let later = longest_ms(&mut world, ask);
         assert!(
             later <= 2 * healthy,
@@ -165,7 +167,9 @@ fn a_frozen_owner_delays_writes_briefly() {
         let mut world = start();
         world.pause(SLOW);
         let onset = longest_ms(&mut world, ask);
-        assert!(onset <= 100, "{:?}: {onset} ms", ask());
+        assert!(onset <= STALL_MS_MAX, "{:?}: {onset} ms", ask());
+        let later = longest_ms(&mut world, ask);
+        assert!(later <= 100, "{:?}: {later} ms", ask());
     }
 }
 
@@ -223,10 +227,12 @@ fn all_nodes_go_on_changing_one_key_whose_first_owner_freezes() {
         }
     }
     run(&mut world, 100);
+    let is_stalled = |it: &&Attempt| it.ended - it.started > 120;
+    assert!(world.attempts.iter().filter(is_stalled).count() <= SLOW, "each node waits once");
     for attempt in &world.attempts {
         let wait = attempt.ended - attempt.started;
         assert!(
-            matches!(attempt.came, Came::Done(_)) && wait <= 120,
+            matches!(attempt.came, Came::Done(_)) && wait <= STALL_MS_MAX,
             "{:?} after {wait} ms",
             attempt.came
         );

@@ -507,6 +507,7 @@ impl Coordinator {
         self.env.local.shard_mut().ages(now);
         self.repair.tick_hints(&mut self.env, now);
         self.env.tick_touches();
+        self.env.renew_read_lease();
         self.repair
             .sync_tick(&mut Here::new(&mut self.env, &mut self.replica, now));
         while let Some((key, disputed)) = self.replica.next_dispute(&self.env, now) {
@@ -579,6 +580,7 @@ impl Coordinator {
             && self.expiries.is_empty()
             && !replica.has_disputes()
             && !replica.stalls().stays_awake(now)
+            && !env.wants_read_lease()
             && replica.tours().is_empty()
             && replica.key_holds().is_empty()
             && replica.outdated().is_empty()

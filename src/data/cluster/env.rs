@@ -12,6 +12,7 @@ mod operations;
 mod owner_set;
 mod read_history;
 mod relays;
+mod renewal;
 mod staging;
 mod targets;
 mod touches;

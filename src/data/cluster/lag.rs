@@ -18,8 +18,9 @@ use crate::clock::SteadyMs;
 const BEHIND_MS_MIN: u64 = 1_000;
 /// How often a notice is repeated.
 const NOTICE_EVERY_MS: u64 = 500;
-/// How long a notice may stay unconfirmed before other peers are asked to relay it.
-const RELAY_AFTER_MS: u64 = 200;
+/// How long a notice may stay unconfirmed before other peers are asked to relay it. Theirs arrives before the writer has
+/// waited out the read lease.
+const RELAY_AFTER_MS: u64 = 100;
 /// How long a peer that says it is behind is passed over.
 const DEFERS_MS: u64 = 1_000;
 /// How long a prompt answer to a ping counts.

@@ -75,9 +75,14 @@ impl Latency {
         is_late
     }
 
+    /// When the oldest frame in flight was sent.
+    pub(super) fn oldest(&self) -> Option<SteadyMs> {
+        self.sent.front().copied()
+    }
+
     /// The age of the oldest frame in flight; 0 if there is none.
     pub(super) fn in_flight_ms(&self, now: SteadyMs) -> u64 {
-        self.sent.front().map_or(0, |&sent| now.since(sent))
+        self.oldest().map_or(0, |sent| now.since(sent))
     }
 
     pub(super) fn is_stalled(&self) -> bool {

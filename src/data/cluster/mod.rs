@@ -39,6 +39,7 @@ mod prefixes;
 pub mod protocol;
 pub mod pubsub;
 mod quorum;
+pub mod read_lease;
 mod records;
 pub mod repair;
 mod replica;

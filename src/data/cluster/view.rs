@@ -16,6 +16,7 @@ use super::membership::{
     Abstention, ClusterPort, Member, Membership, ProcessId, Roster, RosterId, Stage, State, Terms,
 };
 use super::placement::{Partners, Placed, Ring, Table};
+use super::read_lease::ReadLease;
 use super::zone::Zone;
 use crate::clock::{NodeHash, Origin, UnixMs, Version};
 use crate::commands::Consistency;
@@ -114,6 +115,7 @@ pub struct Views {
     numbers: BTreeMap<Arc<str>, usize>,
     replication: usize,
     virtual_nodes: u32,
+    read_lease: Arc<ReadLease>,
 }
 
 impl Views {
@@ -124,6 +126,7 @@ impl Views {
             numbers: BTreeMap::new(),
             replication,
             virtual_nodes,
+            read_lease: Arc::default(),
         }
     }
 
@@ -179,6 +182,8 @@ impl Views {
             copying: membership.situation().copying(),
             excused,
             stalls: membership.stalls(),
+            contacts_needed: membership.contacts_needed(),
+            read_lease: Arc::clone(&self.read_lease),
             fenced: membership.fenced(),
             is_sealed: membership.situation().is_sealed(),
             is_closing: membership.situation().is_closing(),
@@ -252,6 +257,9 @@ pub struct Parts {
     pub excused: Vec<NodeIx>,
     /// See [`Membership::stalls`].
     pub stalls: u64,
+    /// See [`Membership::contacts_needed`].
+    pub contacts_needed: usize,
+    pub read_lease: Arc<ReadLease>,
     /// Whether the others may have removed this node.
     pub fenced: bool,
     /// See [`Situation::is_sealed`](super::membership::Situation::is_sealed).
@@ -487,6 +495,8 @@ impl View {
             copying: 0,
             excused: Vec::new(),
             stalls: 0,
+            contacts_needed: 0,
+            read_lease: Arc::default(),
             fenced: false,
             is_sealed: false,
             is_closing: false,
@@ -574,6 +584,8 @@ impl View {
         let Parts {
             version: _,
             nodes: _,
+            contacts_needed: _,
+            read_lease: _,
             marks,
             me,
             founding,
@@ -620,6 +632,25 @@ impl View {
     #[inline]
     pub fn is_cut_off(&self, now: UnixMs) -> bool {
         now.0 >= self.contact_end.load(Ordering::Relaxed)
+    }
+
+    /// Whether this node would know if it had been left behind. Asking has its [`ReadLease`] renewed.
+    #[inline]
+    pub fn may_read_alone(&self, now: UnixMs) -> bool {
+        self.contacts_needed() == 0 || self.parts.read_lease.covers(now)
+    }
+
+    /// How many peers renew the [`ReadLease`]. With fewer than three copies no owner is left behind, so it needs none.
+    #[inline]
+    pub(super) fn contacts_needed(&self) -> usize {
+        match self.replication() {
+            ..3 => 0,
+            _ => self.parts.contacts_needed,
+        }
+    }
+
+    pub(super) fn read_lease(&self) -> &ReadLease {
+        &self.parts.read_lease
     }
 
     /// Renews the lease and the contact. Call it after each event of membership, on the newest view.

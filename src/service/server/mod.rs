@@ -72,6 +72,11 @@ impl Context<'_> {
             Some(level) => level,
             // An only copy has its lease. Without that it counts as missing, where a quorum would fail.
             None if self.is_cut_off() && self.view.replication() > 1 => Consistency::Quorum,
+            None if !self.settings.is_read_consistency_set
+                && !self.view.may_read_alone(self.now) =>
+            {
+                Consistency::Quorum
+            }
             None => self.settings.read_consistency,
         }
     }

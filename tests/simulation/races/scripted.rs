@@ -186,15 +186,20 @@ fn a_proposal_goes_to_a_slow_owner_when_the_prompt_one_stalls() {
     let (mut race, [a, b, _]) = Race::with_value();
     race.nodes[a].note_slow(ix(b));
     let change = race.start(a, append("+1"));
-    for _ in 0..10 {
-        race.pass(10);
-        race.collect();
-        if race.flights.contains_key(&(a, b)) {
-            race.round_trip(a, b);
+    let pass = |race: &mut Race, ms: u64| {
+        for _ in 0..ms / 10 {
+            race.pass(10);
+            race.collect();
+            if race.flights.contains_key(&(a, b)) {
+                race.round_trip(a, b);
+            }
         }
-    }
-    assert!(matches!(race.attempts[change].came, Came::Done(_)));
+    };
+    pass(&mut race, 100);
     assert_eq!([a, b].map(|owner| race.value(owner)), ["v+1"; 2]);
+    // The reply waits out the read lease of the silent owner.
+    pass(&mut race, 200);
+    assert!(matches!(race.attempts[change].came, Came::Done(_)));
 }
 
 #[test]

@@ -215,8 +215,14 @@ impl Coordinator {
 
     /// Takes the completed batches.
     pub fn take_finished(&mut self, into: &mut Vec<(Box<Batch>, ReplyTo)>) {
-        let known = into.len();
-        into.append(&mut self.env.operations.finished);
+        let (known, operations) = (into.len(), &mut self.env.operations);
+        if self.env.peers.awaits_leases {
+            let writes = operations
+                .finished
+                .extract_if(.., |it| has_quorum_write(&it.0));
+            operations.withheld.extend(writes);
+        }
+        into.append(&mut operations.finished);
         into[known..]
             .iter()
             .for_each(|(batch, _)| self.count_failures(batch));
@@ -354,4 +360,10 @@ impl Coordinator {
             }
         }
     }
+}
+
+/// Whether a batch has a write that later reads must see.
+fn has_quorum_write(batch: &Batch) -> bool {
+    let mut commands = (0..batch.len()).map(|index| batch.command(index));
+    commands.any(|it| !it.action.reads() && it.consistency != Consistency::One)
 }

@@ -158,6 +158,7 @@ impl Coordinator {
             return;
         };
         let steady = self.env.steady.advance(now);
+        let sent = link.latency.oldest().filter(|_| lane == Lane::Data);
         match lane {
             Lane::Data if node == self.env.view.me() => {}
             Lane::Data => link.latency.ended(steady, self.env.peers.late_ms),
@@ -171,6 +172,9 @@ impl Coordinator {
         }
         if link.crosses_zones {
             self.env.counters.peer_bytes_cross_zone += answer.len() as u64;
+        }
+        if let Some(sent) = sent {
+            self.env.note_heard(node, sent);
         }
         let (theirs, bodies) = message::answers(answer).ok().unzip();
         let mut bodies = bodies.into_iter().flatten();

@@ -22,7 +22,7 @@ use super::targets::Targets;
 use crate::clock::SteadyMs;
 use crate::cluster::latency;
 use crate::cluster::membership::ProcessId;
-use crate::cluster::message::{Hashes, PeerOp, WriteOp};
+use crate::cluster::message::{PeerOp, WriteOp};
 use crate::cluster::view::NodeIx;
 
 /// The most that one tick adds to a wait. If a tick is later, this core has stalled, not its peer.
@@ -191,6 +191,7 @@ impl Env {
     /// A warned peer knows that it is behind, so no write need wait for it.
     pub fn notice_answered(&mut self, node: NodeIx) {
         self.peers.links[node.index()].lag.notice_confirmed();
+        self.stop_waiting_out(node);
         if self.peers.links[node.index()].lag.is_warned() {
             self.leave_behind(node);
         }
@@ -214,6 +215,7 @@ impl Env {
             if waited_ms >= stall_ms && may_confirm {
                 link.lag.warn(steady);
             } else if waited_ms >= stall_ms {
+                self.begin_to_wait_out(node);
                 self.leave_behind(node);
             } else if waited_ms > 0 {
                 self.ping(node);
@@ -229,24 +231,20 @@ impl Env {
             }
         }
         self.limit_outboxes();
+        self.review_leases_of_others();
     }
 
     /// Asks a late peer for nothing, over the lane that its late frame has not taken.
     fn ping(&mut self, node: NodeIx) {
         let link = &self.peers.links[node.index()];
         if link.lag.is_awaited() {
-            // It is the hash of no key, so the touch does nothing.
-            let (sent, hashes) = (self.steady.now(), Hashes(&[0; 8]));
-            self.push(
-                node,
-                Lane::Bulk,
-                Call::Ping { sent },
-                &PeerOp::Touch { hashes },
-            );
+            let sent = self.steady.now();
+            self.touch_nothing(node, Lane::Bulk, Call::Ping { sent });
         }
     }
 
     pub fn ping_answered(&mut self, node: NodeIx, sent: SteadyMs) {
+        self.note_heard(node, sent);
         let now = self.steady.now();
         if now.since(sent) <= self.peers.late_ms {
             self.peers.links[node.index()].lag.note_responsive(now);

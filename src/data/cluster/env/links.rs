@@ -84,6 +84,12 @@ pub struct Link {
     pub touches: Touches,
     /// When this core first heard of the peer's present process.
     pub known_since: SteadyMs,
+    /// When the last frame was sent that the peer has answered.
+    pub heard: Option<SteadyMs>,
+    /// When it may be asked again to renew this node's read lease.
+    pub next_renewal: SteadyMs,
+    /// Until then it may read alone, although it was left behind.
+    pub lease_end: SteadyMs,
 }
 
 impl Link {
@@ -109,6 +115,8 @@ pub struct Peers {
     pub dirty: Vec<(NodeIx, Lane)>,
     /// False only if every backlog is short, and no write waits for room.
     pub has_backlog: bool,
+    /// Whether the [`Link::lease_end`] of a peer has yet to come.
+    pub awaits_leases: bool,
     pub hints: Hints,
     /// After how many milliseconds a frame is late.
     pub late_ms: u64,
@@ -124,6 +132,7 @@ impl Peers {
             links: Vec::new(),
             dirty: Vec::new(),
             has_backlog: false,
+            awaits_leases: false,
             hints: Hints::new(hints),
             late_ms: u64::MAX,
             peak_ms: 0,

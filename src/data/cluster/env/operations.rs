@@ -137,6 +137,8 @@ pub struct Operations {
     /// How many operations began in an earlier view.
     older: usize,
     pub finished: Vec<(Box<Batch>, ReplyTo)>,
+    /// Finished ones with writes, while an owner that lacks those may still have a read lease.
+    pub withheld: Vec<(Box<Batch>, ReplyTo)>,
     /// Operations to retry: those refused over a roster mismatch, and paused changes.
     refused: Vec<Call>,
     next_retry: SteadyMs,

@@ -1,6 +1,6 @@
 //! Whether this node may be cut off: most of the roster is silent, and could be taking writes without it.
 //!
-//! The notice that it is behind cannot reach such a node, so its default reads go to a quorum, and it is not ready. The
+//! The notice that it is behind cannot reach such a node, so it is not ready. Its reads have stopped sooner (`cluster::read_lease`). The
 //! cores compare the end of its contact with the time of each request.
 
 use std::sync::Arc;
@@ -34,6 +34,14 @@ impl Membership {
         UnixMs(end.saturating_sub(silent_ms))
     }
 
+    /// From how many members this node has to hear, so that the silent ones are no majority.
+    pub fn contacts_needed(&self) -> usize {
+        match self.members.joined {
+            true => contacts_needed(self.situation()),
+            false => 0,
+        }
+    }
+
     /// Pings further members if the probes have not kept up the contact, as while they wait for a lost zone.
     pub(super) fn keep_contact(&mut self, rng: &mut Rng) {
         let is_old = |at_ms| (self.members).heartbeats_passed(CONTACT_HEARTBEATS / 2, at_ms);
@@ -57,15 +65,21 @@ fn rivals(situation: Situation<'_>) -> impl Iterator<Item = (&Arc<str>, &Peer)> 
     others.filter(move |(id, peer)| situation.base().contains(id) && !peer.member.standing.gone)
 }
 
+fn contacts_needed(situation: Situation<'_>) -> usize {
+    let silent_max = situation.base().members.len() / 2;
+    let needed = rivals(situation).count().saturating_sub(silent_max);
+    needed.min(CONTACTS_MAX)
+}
+
 /// When this node last knew that the silent members were no majority. `None` if they cannot be one.
 fn last_contact_ms(situation: Situation<'_>) -> Option<u64> {
     let silent_max = situation.base().members.len() / 2;
     let mut heard = Vec::from_iter(rivals(situation).map(|(_, peer)| peer.said.heard_ms));
-    let spare = heard.len().checked_sub(silent_max + 1)?;
+    let spare = contacts_needed(situation).checked_sub(1)?;
     let dead = rivals(situation).filter(|it| !it.1.member.state.is_probed());
     if dead.count() > silent_max {
         return Some(0);
     }
     heard.sort_unstable();
-    heard.into_iter().nth_back(spare.min(CONTACTS_MAX - 1))
+    heard.into_iter().nth_back(spare)
 }
