@@ -16,6 +16,8 @@ pub enum Mutation {
     HoldLapses,
     /// A new owner copies from owners that have older holds.
     CopyPastHolds,
+    /// A copy waits for a hold that cannot end without it.
+    CopyAwaitsEveryHold,
     /// A transaction does not finish the record that it replaces.
     ReplaceLiveRecord,
     /// A record counts as finished as soon as an owner asks.

@@ -228,7 +228,10 @@ fn all_nodes_go_on_changing_one_key_whose_first_owner_freezes() {
     }
     run(&mut world, 100);
     let is_stalled = |it: &&Attempt| it.ended - it.started > 120;
-    assert!(world.attempts.iter().filter(is_stalled).count() <= SLOW, "each node waits once");
+    assert!(
+        world.attempts.iter().filter(is_stalled).count() <= SLOW,
+        "each node waits once"
+    );
     for attempt in &world.attempts {
         let wait = attempt.ended - attempt.started;
         assert!(

@@ -54,6 +54,21 @@ fn holders(lists: &Lists) -> usize {
         .count()
 }
 
+/// Two owners lose their data at once. The third has holds that only a quorum can end.
+fn holds_do_not_keep_two_owners_empty() -> bool {
+    let mut lists = start();
+    let [first, second, third, coordinator, _] = lists.nodes();
+    lists.transact_plainly(coordinator, &[0, 1]);
+    commit(&mut lists, coordinator, &[first, second, third]);
+    for node in [coordinator, first, second] {
+        lists.restart(node);
+    }
+    (0..1_000).any(|_| {
+        lists.rest(50);
+        holders(&lists) == 0 && lists.race.nodes.iter().all(|it| it.sync().missing() == 0)
+    })
+}
+
 /// Two owners restart after each other, before anybody has finished an acknowledged transaction. Its record is elsewhere.
 fn a_roll_waits_for_holds() -> bool {
     let mut lists = start();
@@ -239,7 +254,7 @@ fn a_slow_transaction_commits() -> bool {
     has_ended && lists.check(false).is_ok()
 }
 
-const PLOTS: [(fn() -> bool, Mutation); 8] = [
+const PLOTS: [(fn() -> bool, Mutation); 9] = [
     (
         a_hold_lasts_until_its_record_is_finished,
         Mutation::FinishAtOnce,
@@ -247,6 +262,10 @@ const PLOTS: [(fn() -> bool, Mutation); 8] = [
     (a_read_waits_for_one_hold, Mutation::ReadAwaitsEveryHold),
     (a_slow_transaction_commits, Mutation::HurrySlowTransaction),
     (a_roll_waits_for_holds, Mutation::CopyPastHolds),
+    (
+        holds_do_not_keep_two_owners_empty,
+        Mutation::CopyAwaitsEveryHold,
+    ),
     (
         a_plain_write_waits_for_a_hold,
         Mutation::PlainWritePassesHold,

@@ -214,7 +214,7 @@ pub(in crate::cluster) fn handle_compare_many(
 ) {
     let compared = digests.iter().zip(digests.floors());
     let may_be_copied = here.replica.may_be_copied(here.env);
-    let (to_carry, mut holds) = (here.replica.key_holds().to_carry(), Vec::new());
+    let (to_carry, mut holds) = (here.replica.key_holds().to_carry(here.env), Vec::new());
     let packed = pack_verdicts(compared.map(|((partition, digest), floor)| {
         if here.replica.refusal(here.env, partition).is_some() || !may_be_copied(partition) {
             return Verdict::Refused;

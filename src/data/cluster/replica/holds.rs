@@ -7,8 +7,8 @@
 //! 3. A plain read waits for a hold whose key may be written. It waits only for the first that it meets, since any later
 //!    one began after the read.
 //! 4. An owner serves a partition's copy only once its holds from earlier configurations have ended. The new owner
-//!    never got those. A snapshot keeps the holds that remain. Those may be unable to end before their partition is copied,
-//!    so the copy carries them.
+//!    never got those. But a hold may be unable to end before its partition is copied: one from a snapshot, or one whose
+//!    other owners have lost their data. So the copy carries those from snapshots, and those that have lasted.
 //! 5. An Install is committed, so the owner logs it as accepted, whatever its item, promise or configuration.
 //!
 //! So that nobody starves, a key that has refused a write stays free for it for a moment. So does one that has refused the
@@ -42,7 +42,7 @@ pub enum Source {
     /// Its coordinator has asked for it.
     Granted(Configuration),
     Snapshot,
-    /// Another owner has it from a snapshot.
+    /// The copy of its partition has carried it.
     Copy,
 }
 
@@ -77,6 +77,20 @@ impl Hold {
     #[inline]
     pub fn is_spared(&self, env: &Env) -> bool {
         self.is_staged && env.spares(self.ballot.1, env.steady.now().since(self.renewed))
+    }
+
+    /// Whether it was granted before the owners or their processes changed.
+    fn is_earlier(&self, env: &Env) -> bool {
+        let present = || env.view.configuration(self.hash.partition());
+        matches!(self.source, Source::Granted(it) if it != present())
+    }
+
+    /// Whether a copy of its partition carries it, instead of waiting for its end (rule 4).
+    fn is_carried(&self, env: &Env) -> bool {
+        let has_lasted = env.steady.now().since(self.renewed) >= 2 * env.config.patience_ms
+            && !self.is_spared(env)
+            && !planted(Mutation::CopyAwaitsEveryHold);
+        !matches!(self.source, Source::Granted(_)) || has_lasted && self.is_earlier(env)
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -380,10 +394,10 @@ impl Holds {
     }
 
     /// The encoded holds that the copy of each partition has to carry (rule 4).
-    pub fn to_carry(&self) -> HashMap<PartitionId, Vec<u8>> {
+    pub fn to_carry(&self, env: &Env) -> HashMap<PartitionId, Vec<u8>> {
         let mut carried = HashMap::<_, Vec<u8>>::new();
         if !planted(Mutation::CopyWithoutHolds) {
-            for hold in (self.iter()).filter(|it| !matches!(it.source, Source::Granted(_))) {
+            for hold in (self.iter()).filter(|it| it.is_carried(env)) {
                 hold.encode(carried.entry(hold.hash.partition()).or_default());
             }
         }
@@ -558,9 +572,8 @@ impl Replica {
     pub fn may_be_copied(&self, env: &Env) -> impl Fn(PartitionId) -> bool + use<> {
         let earlier = self.holds.iter().filter_map(|hold| {
             let partition = hold.hash.partition();
-            let is_earlier =
-                matches!(hold.source, Source::Granted(it) if it != env.view.configuration(partition));
-            (is_earlier && self.holds(partition)).then_some(partition)
+            (hold.is_earlier(env) && !hold.is_carried(env) && self.holds(partition))
+                .then_some(partition)
         });
         let withheld = HashSet::<PartitionId>::from_iter(earlier);
         move |partition| !withheld.contains(&partition) || planted(Mutation::CopyPastHolds)
