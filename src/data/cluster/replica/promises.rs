@@ -47,7 +47,7 @@
 //! as new. A settled promise is safe to forget. That happens after [`KEPT_MS`], or sooner if the
 //! table exceeds [`PROMISES_KEPT`], so table size does not limit the conditional write rate. Only a
 //! crash or a lost or reordered message leaves a promise unsettled. It then stays for
-//! [`UNSETTLED_MS`], and at [`PROMISES_MAX`] promises (15 MB) new keys are refused. The greatest
+//! [`UNSETTLED_MS`], and at [`PROMISES_MAX`] promises beside those of holds (15 MB) new keys are refused. The greatest
 //! forgotten ballot is the *floor* for all keys: no older ballot is promised, and no older plain
 //! write counts itself as overwritten. An empty table costs plain writes no lookup.
 
@@ -144,6 +144,8 @@ struct Promise {
     in_transaction: (bool, bool),
     /// Whether `ballot` is that of a transaction which may build on an item that is not proven.
     may_adopt: bool,
+    /// Whether a hold has put it into the table.
+    began_as_hold: bool,
     /// Whether it is in [`Promises::lasting`], and so outlives its write.
     lasts: bool,
     /// Whether this owner cast votes when it promised `ballot`.
@@ -254,6 +256,8 @@ impl Promise {
 pub struct Promises {
     tables: Tables,
     len: usize,
+    /// How many of them began as holds.
+    of_holds: usize,
     /// The keys whose promises last, in the order they are checked for removal, with the time each was queued.
     lasting: VecDeque<(KeyHash, UnixMs)>,
     /// The table that [`Promises::sweep`] has last looked at.
@@ -362,8 +366,8 @@ impl Promises {
     ) -> bool {
         let in_transaction = op.in_transaction;
         let may_adopt = op.hold.is_some();
-        // Each hold ends, and settles its promise.
-        let is_full = self.len() >= PROMISES_MAX && op.hold.is_none();
+        // Each hold ends and settles its promise, so a large transaction takes no room from other writes.
+        let is_full = self.len() - self.of_holds >= PROMISES_MAX && op.hold.is_none();
         let same = |promise: &Promise| promise.hash == hash;
         let promise = match self
             .tables
@@ -386,6 +390,7 @@ impl Promises {
             Entry::Vacant(_) if is_full => return false,
             Entry::Vacant(place) => {
                 self.len += 1;
+                self.of_holds += usize::from(may_adopt);
                 let entry = place.insert(Promise {
                     hash,
                     ballot,
@@ -393,6 +398,7 @@ impl Promises {
                     sharers: 0,
                     in_transaction: (in_transaction, false),
                     may_adopt,
+                    began_as_hold: may_adopt,
                     lasts: false,
                     votes,
                     earlier: NO_BALLOT,
@@ -505,7 +511,7 @@ impl Promises {
         let promise = entry.get_mut();
         debug_assert_eq!(promise.ballot, write, "only the last promise is accepted");
         if !promise.lasts {
-            entry.remove();
+            self.of_holds -= usize::from(entry.remove().0.began_as_hold);
             self.len -= 1;
             return false;
         }
@@ -561,7 +567,7 @@ impl Promises {
             }
             self.floor = self.floor.max(promise.ballot.0);
             promise.log_pending_votes(&mut self.votes);
-            found.remove();
+            self.of_holds -= usize::from(found.remove().0.began_as_hold);
             self.len -= 1;
         }
     }
@@ -1185,6 +1191,33 @@ pub(super) fn cleared(env: &Env, key: &[u8], now: UnixMs) -> Option<Held<'static
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::message::HoldOp;
+    use crate::hash::PartitionId;
+
+    #[test]
+    fn holds_take_no_room_from_other_promises() {
+        let mut promises = Promises::default();
+        let mut give = |number: usize, hold: Option<HoldOp>| {
+            let op = PrepareOp {
+                hold,
+                in_transaction: hold.is_some(),
+                ..PrepareOp::default()
+            };
+            let (hash, ballot) = (
+                KeyHash::of(&number.to_le_bytes()),
+                (Version::ZERO.conditional(), Origin(1)),
+            );
+            promises.give(hash, ballot, &op, None, true, UnixMs(0))
+        };
+        let hold = HoldOp {
+            home: PartitionId::FIRST,
+            may_write: true,
+            is_staged: true,
+        };
+        assert!((0..PROMISES_MAX).all(|it| give(it, Some(hold))));
+        assert!((PROMISES_MAX..2 * PROMISES_MAX).all(|it| give(it, None)));
+        assert!(!give(2 * PROMISES_MAX, None));
+    }
 
     #[test]
     fn every_promise_is_found_after_the_table_has_split() {
@@ -1200,6 +1233,7 @@ mod tests {
                 sharers: 0,
                 in_transaction: (false, false),
                 may_adopt: false,
+                began_as_hold: false,
                 lasts: false,
                 votes: false,
                 earlier: NO_BALLOT,
