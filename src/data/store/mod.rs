@@ -25,8 +25,9 @@
 //! ```
 
 mod accounts;
-mod ages;
+
 mod allocator;
+mod arrivals;
 mod attributes;
 mod block;
 mod change_log;
@@ -77,8 +78,8 @@ mod usage;
 mod write;
 
 pub use accounts::{ACCOUNTS_MAX, NamespaceUsage};
-pub use ages::{Age, Ages};
 pub use allocator::Allocator;
+pub use arrivals::{Age, Ages};
 pub use attributes::{
     ATTRIBUTES_BYTES_MAX, Attributes, CONTENT_ENCODING_BYTES_MAX, CONTENT_TYPE_BYTES_MAX,
     NewAttributes, TAGS_ALWAYS, TAGS_MAX,

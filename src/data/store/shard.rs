@@ -55,7 +55,7 @@ mod transit;
 
 use self::ropes::Form;
 use super::accounts::Counted;
-use super::ages::{Ages, Arrivals};
+use super::arrivals::{Ages, Arrivals};
 use super::attributes::Attributes;
 use super::change_recorder::ChangeRecorder;
 use super::contents::Contents;
