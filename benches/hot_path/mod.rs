@@ -239,7 +239,7 @@ impl HttpPath {
             served_by: CoreId::new(1),
         };
         self.pipeline.end_pass(Default::default());
-        while let Some(batch) = self.pipeline.next_batch(|| NOW) {
+        while let Some(batch) = self.pipeline.next_batch() {
             let _ = to.0.try_send(batch);
         }
         to.1.try_drain(&mut self.arrived);

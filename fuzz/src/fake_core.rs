@@ -199,7 +199,7 @@ impl<F: Format + 'static, C: Checks> Service for FakeCore<F, C> {
                 .map(|job| Box::pin(run(job))),
         );
         for _ in 0..STEPS_MAX {
-            while let Some(batch) = pipeline.next_batch(|| NOW) {
+            while let Some(batch) = pipeline.next_batch() {
                 pipeline.schedule().put_back(self.run_batch(batch));
             }
             for FollowUp { job, place, .. } in pipeline.follow_ups.drain(..) {

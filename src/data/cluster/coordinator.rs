@@ -504,7 +504,7 @@ impl Coordinator {
         self.env.steady.advance(now);
         self.replica.stalls_mut().review(&mut self.env, now);
         self.env.local.shard_mut().clear_step(CLEAR_STEPS, now);
-        self.env.local.shard_mut().ages(now);
+        self.env.local.shard_mut().arrivals_mut().advance(now);
         self.repair.tick_hints(&mut self.env, now);
         self.env.tick_touches();
         self.env.renew_read_lease();

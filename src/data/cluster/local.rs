@@ -15,8 +15,8 @@ use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
 use crate::store::Misses;
 use crate::store::{
-    Applied, Attributes, Content, HotKeys, ItemView, Mark, Marks, Resident, Shard, Spare, TagMarks,
-    TooLarge, ValueIn, Write,
+    Applied, Attributes, Content, HotKeys, ItemView, LONG_AGO, Mark, Marks, Resident, Shard, Spare,
+    TagMarks, TooLarge, ValueIn, Write,
 };
 
 /// One core's items and clock. Invariant: the clock is never behind a version applied here.
@@ -342,15 +342,23 @@ impl LocalStore {
         self.shard.resident(hash, key)
     }
 
-    /// Notes the age of what a read has just found here, or has not found.
+    /// The latest time at which a key's item or tombstone was stored.
+    pub fn stored_by(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) -> UnixMs {
+        let item = self.resident(hash, key);
+        item.map_or(LONG_AGO, |it| {
+            self.shard.arrivals_mut().stored_by(it.version, now)
+        })
+    }
+
+    /// Notes that time for what a read has just found here, or has not found.
     #[inline]
-    pub fn note_age(&mut self, batch: &mut Batch, index: usize, now: UnixMs) {
-        if batch.wants_ages && batch.is_plain_read(index) {
-            let version = batch.found_version(index).or_else(|| {
-                let command = batch.command(index);
-                Some(self.resident(command.hash, command.key)?.version)
-            });
-            batch.set_age(index, self.shard.ages(now).of(version));
+    pub fn note_arrival(&mut self, batch: &mut Batch, index: usize, now: UnixMs) {
+        if batch.wants_arrivals && batch.is_plain_read(index) {
+            let stored_by = match batch.found_version(index) {
+                Some(version) => self.shard.arrivals_mut().stored_by(version, now),
+                None => self.stored_by(batch.hash(index), batch.command(index).key, now),
+            };
+            batch.set_stored_by(index, stored_by);
         }
     }
 

@@ -199,7 +199,9 @@ impl Quorum {
                     here.env.config.answer_query,
                     here.now,
                 );
-                here.env.local.note_age(&mut held.batch, place.1, here.now);
+                here.env
+                    .local
+                    .note_arrival(&mut held.batch, place.1, here.now);
             }
             self.complete_or_ask_lease(here, place, ask);
         }

@@ -32,7 +32,7 @@ use crate::commands::{Command, Consistency, LeaseAsk};
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
-use crate::store::{Applied, ItemView, StoredItem, TooLarge, Write};
+use crate::store::{Age, Applied, ItemView, StoredItem, TooLarge, Write};
 use disputes::Disputes;
 use holds::Holds;
 use lines::Lines;
@@ -449,7 +449,7 @@ impl Replica {
             Answer::Refused(refusal).encode(reply);
             return 0;
         }
-        let ages = env.local.shard_mut().ages(now);
+        let age = Some(Age::of(env.local.stored_by(hash, op.key, now), now));
         let Some(item) = env.local.query(hash, op.key, op.request, now) else {
             self.handle_read(env, hash, op.key, false, now, reply);
             return 0;
@@ -471,7 +471,6 @@ impl Replica {
             .as_deref()
             .map_or(HeldBody::Value(&flat), HeldBody::Reply);
         let (holding, held) = (self.holds(hash.partition()), Some(shown(item, body)));
-        let age = Some(ages.of(Some(item.version)));
         Answer::Read { holding, held, age }.encode(reply);
         match item.value.rope() {
             Some(rope) => reply.len() - before + rope.take_scanned_bytes(),
@@ -488,19 +487,15 @@ impl Replica {
         now: UnixMs,
         reply: &mut Vec<u8>,
     ) {
-        let (holding, ages) = (
-            self.holds(hash.partition()),
-            env.local.shard_mut().ages(now),
-        );
+        let holding = self.holds(hash.partition());
+        let age = Some(Age::of(env.local.stored_by(hash, key, now), now));
         if value && let Some(item) = env.local.get(hash, key, now) {
             let held = Some(shown(item, HeldBody::Value(item.value.bytes())));
-            let age = Some(ages.of(Some(item.version)));
             Answer::Read { holding, held, age }.encode(reply);
             return;
         }
         // The value was not requested, or is deleted, expired or missing.
         let (held, holding) = self.report(env, hash, key, now);
-        let age = Some(ages.of(held.and_then(|it| it.stored_version())));
         Answer::Read { holding, held, age }.encode(reply);
     }
 

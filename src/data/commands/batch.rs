@@ -24,10 +24,10 @@ use super::chunks::{Chunk, Chunks, Slice};
 use super::{AnswerQuery, Found};
 use super::{Command, Consistency, KeyAction, LeaseAsk, LeaseToken, Outcome, Via};
 use crate::budget::{Budget, CopyBudget, CopyGrant, OverBudget};
-use crate::clock::Version;
+use crate::clock::{UnixMs, Version};
 use crate::collections::Rope;
 use crate::hash::{CoreCount, CoreId, KeyHash};
-use crate::store::{Age, CopyPermit, ValueIn, ValueView};
+use crate::store::{CopyPermit, JUST_NOW, LONG_AGO, ValueIn, ValueView};
 use crate::trace_context::Context;
 
 /// Maximum commands per batch: few enough not to stall the owner's event loop, and enough to
@@ -154,8 +154,8 @@ struct StoredCommand {
     is_postponed: bool,
     /// Whether it is a link, which its schedule sends again if it is put off.
     is_link: bool,
-    /// See [`Batch::age`].
-    age: Age,
+    /// See [`Batch::stored_by`].
+    stored_by: UnixMs,
     outcome: Option<Outcome<Value>>,
 }
 
@@ -200,8 +200,8 @@ pub struct Batch {
     copies_wanted: Vec<usize>,
     /// The permits granted, by command index.
     permits: Vec<(usize, CopyPermit)>,
-    /// Whether its sender checks [the ages](Batch::age) of the items.
-    pub wants_ages: bool,
+    /// Whether its sender checks [when the items were stored](Batch::stored_by).
+    pub wants_arrivals: bool,
     /// For measuring only: how long other cores and nodes have worked on it.
     pub worked_ns: u64,
     /// For measuring only: its slot in the coordinator, if it has waited for other nodes.
@@ -232,7 +232,7 @@ impl Batch {
             contexts: Vec::new(),
             copies_wanted: Vec::new(),
             permits: Vec::new(),
-            wants_ages: false,
+            wants_arrivals: false,
             worked_ns: 0,
             held_in: 0,
         })
@@ -320,18 +320,18 @@ impl Batch {
     /// Notes that a command has to wait for other nodes.
     pub fn forwarded(&mut self, index: usize) {
         self.commands[index].forwarded = true;
-        self.commands[index].age = Age::NEW;
+        self.commands[index].stored_by = JUST_NOW;
     }
 
-    /// How long an owner had had the item or the tombstone that a read has found. If none has told, it is new.
+    /// The latest time at which an owner has stored the item or the tombstone that a read has found.
     #[inline]
-    pub fn age(&self, index: usize) -> Age {
-        self.commands[index].age
+    pub fn stored_by(&self, index: usize) -> UnixMs {
+        self.commands[index].stored_by
     }
 
     #[inline]
-    pub fn set_age(&mut self, index: usize, age: Age) {
-        self.commands[index].age = age;
+    pub fn set_stored_by(&mut self, index: usize, stored_by: UnixMs) {
+        self.commands[index].stored_by = stored_by;
     }
 
     #[inline]
@@ -516,7 +516,7 @@ impl Batch {
             forwarded: false,
             is_postponed: false,
             is_link: false,
-            age: Age::NEW,
+            stored_by: JUST_NOW,
             outcome: None,
         });
         if let Some(context) = context {
@@ -680,7 +680,7 @@ impl Batch {
 
     #[inline]
     pub(super) fn clear(&mut self) {
-        self.wants_ages = false;
+        self.wants_arrivals = false;
         self.commands.clear();
         self.contexts.clear();
         self.copies_wanted.clear();
@@ -896,18 +896,18 @@ impl Fanout {
         self.batches.iter().flatten().map(|it| found(it)).sum()
     }
 
-    /// Comes after the last command, if [`Fanout::age`] will be needed.
-    pub fn want_ages(&mut self) {
-        (self.batches.iter_mut().flatten()).for_each(|it| it.wants_ages = true);
+    /// Comes after the last command, if [`Fanout::stored_by`] will be needed.
+    pub fn want_arrivals(&mut self) {
+        (self.batches.iter_mut().flatten()).for_each(|it| it.wants_arrivals = true);
     }
 
-    /// The [age](Batch::age) of the youngest item. Failed reads have none.
-    pub fn age(&self) -> Age {
-        let age = |read: &StoredCommand| match read.outcome {
-            Some(Outcome::Found(_) | Outcome::Computed(_) | Outcome::Missing) => read.age,
-            _ => Age::OLDEST,
+    /// [That time](Batch::stored_by) for all items. Failed reads have none.
+    pub fn stored_by(&self) -> UnixMs {
+        let stored_by = |read: &StoredCommand| match read.outcome {
+            Some(Outcome::Found(_) | Outcome::Computed(_) | Outcome::Missing) => read.stored_by,
+            _ => LONG_AGO,
         };
-        self.commands().map(age).min().unwrap_or(Age::OLDEST)
+        self.commands().map(stored_by).max().unwrap_or(LONG_AGO)
     }
 
     /// Leaves an empty fanout in its place.

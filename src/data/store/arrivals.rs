@@ -1,29 +1,47 @@
-//! How long ago a shard has stored an item, without a timestamp in the item.
+//! When a shard has stored an item, without a timestamp in the item.
 //!
 //! A version tells when a write was stamped, by another clock, and not when it has arrived. So a shard remembers the
-//! lowest version that it has stored in each of a few recent periods. An item with a lower one came before.
+//! lowest version that it has stored in each span of time. An item with a lower one came before.
 
 use crate::clock::{UnixMs, Version};
-
-/// The ages that are told apart.
-const AGES_MS: [u64; 7] = [0, 3, 8, 32, 128, 1_024, 8_192];
-const PERIODS: usize = AGES_MS.len() - 1;
 
 /// A write that is so late is a repair. It would make all newer items look young.
 const DELAY_MS_MAX: u64 = 60_000;
 
-/// Two differences of whole milliseconds are compared, and each may be off by one.
-const ROUNDING_MS: u64 = 2;
+/// Beyond so many spans, old ones merge. Fewer than 80 then cover ten years.
+const SPANS_MAX: usize = 128;
+
+/// The ages that peers tell each other.
+const AGES_MS: [u64; 7] = [0, 3, 8, 32, 128, 1_024, OLDEST_MS];
+const OLDEST_MS: u64 = 8_192;
+
+/// The time of an item that may have just been stored, and of one that has always been there.
+pub const JUST_NOW: UnixMs = UnixMs(u64::MAX);
+pub const LONG_AGO: UnixMs = UnixMs(0);
 
 /// The least time for which an owner has had an item.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Age(u8);
 
 impl Age {
-    pub const NEW: Self = Self(0);
-    pub const OLDEST: Self = Self(PERIODS as u8);
+    pub fn of(stored_by: UnixMs, now: UnixMs) -> Self {
+        let ms = now.0.saturating_sub(stored_by.0);
+        Self(AGES_MS.iter().rposition(|&it| it <= ms).unwrap_or(0) as u8)
+    }
 
-    /// Three bits for peers. Zero stands for `None`.
+    /// For an owner of release 0.12.0, which tells no age.
+    pub fn guess(version: Version, now: UnixMs) -> Self {
+        let is_old = version.stamped_at().0 + OLDEST_MS < now.0;
+        Self::of(if is_old { LONG_AGO } else { now }, now)
+    }
+
+    /// The latest time at which the item was stored, if its age has arrived by `now`.
+    pub fn stored_by(self, now: UnixMs) -> UnixMs {
+        // The owner has counted whole milliseconds.
+        UnixMs((now.0 + 1).saturating_sub(AGES_MS[usize::from(self.0)]))
+    }
+
+    /// Three bits. Zero stands for `None`.
     pub fn code(age: Option<Self>) -> u8 {
         age.map_or(0, |it| it.0 + 1)
     }
@@ -31,49 +49,17 @@ impl Age {
     pub fn from_code(code: u8) -> Option<Self> {
         code.checked_sub(1).map(Self)
     }
-
-    /// For an owner of release 0.12.0, which tells no age.
-    pub fn guess(version: Version, now: UnixMs) -> Self {
-        match version.stamped_at().0 + AGES_MS[PERIODS] < now.0 {
-            true => Self::OLDEST,
-            false => Self::NEW,
-        }
-    }
-
-    /// Whether an item that was read between `began` and `now` was surely stored before.
-    pub fn predates(self, began: UnixMs, now: UnixMs) -> bool {
-        AGES_MS[usize::from(self.0)] >= now.0.saturating_sub(began.0) + ROUNDING_MS
-    }
 }
 
-/// The ages of all versions at one moment: for each period, the lowest version that may have been stored in it.
-#[derive(Clone, Copy, Debug)]
-pub struct Ages([Version; PERIODS]);
-
-impl Ages {
-    /// `None` stands for a key without an item or a tombstone.
-    #[inline]
-    pub fn of(&self, version: Option<Version>) -> Age {
-        let last = version.and_then(|it| self.0.iter().rposition(|&lowest| it < lowest));
-        match (version, last) {
-            (None, _) => Age::OLDEST,
-            (_, None) => Age::NEW,
-            (_, Some(period)) => Age(period as u8 + 1),
-        }
-    }
-}
-
-/// The versions that a shard has lately stored.
+/// The versions that a shard has stored.
 #[derive(Debug)]
 pub struct Arrivals {
     /// The latest time that it was told. A caller's time may be stale, so only a later one shows when a write had arrived.
     now: UnixMs,
     /// The lowest version since then.
     lowest: Version,
-    /// For each period, when its present span began, and the lowest version in it.
-    spans: [(UnixMs, Version); PERIODS],
-    /// Covers those spans, the whole spans before them, and `lowest`.
-    ages: Ages,
+    /// The end of each earlier span, and the lowest version from its beginning on. Both ascend.
+    spans: Vec<(UnixMs, Version)>,
 }
 
 impl Default for Arrivals {
@@ -81,8 +67,7 @@ impl Default for Arrivals {
         Self {
             now: UnixMs(0),
             lowest: Version::MAX,
-            spans: [(UnixMs(0), Version::MAX); PERIODS],
-            ages: Ages([Version::MAX; PERIODS]),
+            spans: Vec::with_capacity(SPANS_MAX),
         }
     }
 }
@@ -93,34 +78,63 @@ impl Arrivals {
         self.advance(now);
         if version < self.lowest && version.stamped_at().0 + DELAY_MS_MAX > now.0 {
             self.lowest = version;
-            self.ages.0 = self.ages.0.map(|it| it.min(version));
         }
     }
 
+    /// The latest time at which an item or a tombstone of this version was stored.
     #[inline]
-    pub(super) fn ages(&mut self, now: UnixMs) -> Ages {
+    pub fn stored_by(&mut self, version: Version, now: UnixMs) -> UnixMs {
         self.advance(now);
-        self.ages
+        if version >= self.lowest {
+            return JUST_NOW;
+        }
+        let spans = &self.spans[..self.spans.partition_point(|it| it.1 <= version)];
+        spans.last().map_or(LONG_AGO, |it| it.0)
     }
 
+    /// Call it on a timer too, or a write that no other follows seems to be stored when it is first read.
     #[inline]
-    fn advance(&mut self, now: UnixMs) {
-        if now > self.now {
-            self.end_spans(now);
+    pub fn advance(&mut self, now: UnixMs) {
+        if now != self.now {
+            self.end_span(now);
         }
     }
 
     #[inline(never)]
-    fn end_spans(&mut self, now: UnixMs) {
-        let lowest = std::mem::replace(&mut self.lowest, Version::MAX);
-        self.now = now;
-        for (period, (began, in_span)) in self.spans.iter_mut().enumerate() {
-            *in_span = lowest.min(*in_span);
-            if now.0 - began.0 >= AGES_MS[period + 1] {
-                self.ages.0[period] = std::mem::replace(in_span, Version::MAX);
-                *began = now;
-            }
+    fn end_span(&mut self, now: UnixMs) {
+        if now < self.now {
+            return self.step_back(now);
         }
+        self.now = now;
+        let lowest = std::mem::replace(&mut self.lowest, Version::MAX);
+        if lowest < Version::MAX {
+            while self.spans.pop_if(|it| it.1 >= lowest).is_some() {}
+            if self.spans.len() == SPANS_MAX {
+                self.merge_old_spans();
+            }
+            self.spans.push((now, lowest));
+        }
+    }
+
+    /// A caller's time may be a little stale. After a real step of the cluster time, all items count as new.
+    fn step_back(&mut self, now: UnixMs) {
+        if self.now.0 - now.0 > OLDEST_MS {
+            let oldest = self.spans.drain(..).next().map_or(Version::MAX, |it| it.1);
+            (self.now, self.lowest) = (now, self.lowest.min(oldest));
+        }
+    }
+
+    /// A merged span lasts no longer than it is past, so an item seems at least half as old as it is.
+    fn merge_old_spans(&mut self) {
+        let (now, mut began) = (self.now.0, None);
+        self.spans.dedup_by(|next, span| {
+            let merges = began.is_some_and(|began| next.0.0 - began <= now - next.0.0);
+            match merges {
+                true => span.0 = next.0,
+                false => began = Some(span.0.0),
+            }
+            merges
+        });
     }
 }
 
@@ -144,24 +158,37 @@ mod tests {
             // Some writes are late, and some come from a clock that is ahead.
             let written = version(now + 50 - (random >> 8) % [60, 3_000][step as usize % 2]);
             arrivals.note(written, UnixMs(now));
-            stored.push((written, now));
-            let ages = arrivals.ages(UnixMs(now));
-            for &(written, at) in stored.iter().rev().take(100) {
-                assert!(AGES_MS[usize::from(ages.of(Some(written)).0)] <= now - at);
+            stored.push((written, UnixMs(now)));
+            for &(written, at) in stored.iter().rev().step_by(1 + stored.len() / 50) {
+                let stored_by = arrivals.stored_by(written, UnixMs(now));
+                let told = Age::of(stored_by, UnixMs(now)).stored_by(UnixMs(now));
+                assert!(stored_by >= at && told >= at);
             }
         }
     }
 
     #[test]
-    fn an_item_ages_beside_other_writes_and_repairs() {
-        let (mut arrivals, item) = (Arrivals::default(), version(START));
-        arrivals.note(item, UnixMs(START));
-        for now in START + 1..START + 20_000 {
+    fn an_item_seems_half_as_old_as_it_is_beside_other_writes_and_repairs() {
+        let (mut arrivals, at) = (Arrivals::default(), START + 1_000);
+        for now in START..START + 200_000 {
             arrivals.note(version(now), UnixMs(now));
             arrivals.note(version(START - DELAY_MS_MAX), UnixMs(now));
-            let age = arrivals.ages(UnixMs(now)).of(Some(item));
-            let sure = AGES_MS.iter().rposition(|&it| 2 * it < now - START);
-            assert!(usize::from(age.0) >= sure.unwrap(), "{}", now - START);
+            let stored_by = arrivals.stored_by(version(at), UnixMs(now)).0;
+            assert!(now <= at || 2 * (stored_by - 1 - at) <= now - at, "{now}");
+            assert!(arrivals.spans.len() <= SPANS_MAX);
         }
+    }
+
+    #[test]
+    fn items_age_again_after_the_time_has_stepped_back() {
+        let (mut arrivals, earlier) = (Arrivals::default(), START - 3_600_000);
+        arrivals.note(version(START), UnixMs(START));
+        arrivals.advance(UnixMs(START + 1));
+        assert_eq!(
+            arrivals.stored_by(version(START), UnixMs(earlier)),
+            JUST_NOW
+        );
+        let next = UnixMs(earlier + 1);
+        assert_eq!(arrivals.stored_by(version(START), next), next);
     }
 }

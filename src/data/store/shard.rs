@@ -55,7 +55,7 @@ mod transit;
 
 use self::ropes::Form;
 use super::accounts::Counted;
-use super::arrivals::{Ages, Arrivals};
+use super::arrivals::Arrivals;
 use super::attributes::Attributes;
 use super::change_recorder::ChangeRecorder;
 use super::contents::Contents;
@@ -228,10 +228,9 @@ impl Shard {
         Some(item)
     }
 
-    /// Tells how long ago the items were stored. Calls on a timer make that more exact.
     #[inline]
-    pub fn ages(&mut self, now: UnixMs) -> Ages {
-        self.arrivals.ages(now)
+    pub fn arrivals_mut(&mut self) -> &mut Arrivals {
+        &mut self.arrivals
     }
 
     /// The key's metadata, even if it is deleted or expired.

@@ -12,7 +12,7 @@ use crate::commands::transaction::{Transact, Writes};
 use crate::commands::{Consistency, Found, Outcome};
 use crate::server::pipeline::{Format, JOINT_KEYS_MAX, ReadAgain, StoredKeys};
 use crate::server::{Context, Responses};
-use crate::store::{Age, Attributes, ValueView};
+use crate::store::{Attributes, ValueView};
 use crate::telemetry::latency::Operation;
 
 /// The values of a joint read may exceed the value limit by so much. Larger ones are not read again.
@@ -31,26 +31,28 @@ fn bytes_max(context: &Context<'_>) -> usize {
 #[derive(Debug)]
 pub struct Check {
     began: UnixMs,
-    /// That of the youngest item.
-    age: Age,
+    /// Whether an owner may have stored an item since then.
+    has_young_item: bool,
 }
 
 impl Check {
     /// Comes before the first read.
     pub fn begin<F>(steps: &mut Steps<'_, F>) -> Self {
-        let (began, age) = (steps.core.context().now, Age::OLDEST);
-        Self { began, age }
+        Self {
+            began: steps.core.context().now,
+            has_young_item: false,
+        }
     }
 
     /// Runs a step of reads.
     pub async fn run<F>(&mut self, steps: &mut Steps<'_, F>) {
-        steps.pipeline.fanout.want_ages();
+        steps.pipeline.fanout.want_arrivals();
         steps.run(IfOverBudget::Retry).await;
-        self.age = self.age.min(steps.pipeline.fanout.age());
+        self.has_young_item |= steps.pipeline.fanout.stored_by() >= self.began;
     }
 
-    pub fn has_passed<F>(&self, steps: &mut Steps<'_, F>) -> bool {
-        self.age.predates(self.began, steps.core.context().now)
+    pub fn has_passed(&self) -> bool {
+        !self.has_young_item
     }
 }
 
@@ -176,7 +178,7 @@ fn job<F: Format>(again: ReadAgain<F>, keys: StoredKeys, bytes: usize) -> Box<dy
 pub async fn run<F>(level: Consistency, steps: &mut Steps<'_, F>) {
     let mut check = Check::begin(steps);
     check.run(steps).await;
-    if steps.pipeline.fanout.keys().nth(1).is_some() && !check.has_passed(steps) {
+    if steps.pipeline.fanout.keys().nth(1).is_some() && !check.has_passed() {
         // Boxed, or every batch would pay for its size.
         Box::pin(replace_outcomes(level, steps)).await;
     }

@@ -195,7 +195,7 @@ impl Coordinator {
                 }
                 Some(outcome) => {
                     batch.finish_read(index, outcome, answer);
-                    self.env.local.note_age(batch, index, now);
+                    self.env.local.note_arrival(batch, index, now);
                     if batch.wants_copy(index) {
                         self.lend(batch, index, now);
                     }

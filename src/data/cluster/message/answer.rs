@@ -593,11 +593,6 @@ impl Held<'_> {
         self.origin == Origin::DENIAL
     }
 
-    /// The version of the item or the tombstone, unless this is a denial.
-    pub(in crate::cluster) fn stored_version(&self) -> Option<Version> {
-        (!self.is_denial()).then_some(self.version)
-    }
-
     /// Whether this is a kept value that has not expired.
     pub(in crate::cluster) fn is_kept_value(&self, now: UnixMs) -> bool {
         self.body != HeldBody::Tombstone

@@ -344,12 +344,12 @@ fn answers_come_back_as_they_were() {
             held: Some(held(HeldBody::Reply(b""))),
         },
         Answer::Read {
-            age: Some(Age::NEW),
+            age: Age::from_code(1),
             holding: false,
             held: Some(held(HeldBody::Tombstone)),
         },
         Answer::Read {
-            age: Some(Age::OLDEST),
+            age: Age::from_code(7),
             holding: true,
             held: Some(held(HeldBody::Value(b"v"))),
         },

@@ -19,7 +19,7 @@ use crate::cluster::replica::{Here, Replica};
 use crate::cluster::view::NodeIx;
 use crate::commands::{Action, Command, Consistency, Found, Outcome};
 use crate::mutation::{Mutation, planted};
-use crate::store::{Age, Attributes, Heat, ValueView};
+use crate::store::{Age, Attributes, Heat, LONG_AGO, ValueView};
 
 /// The outcome of a read that needs one owner and reaches none.
 pub(super) const NOBODY: Outcome<ValueView<'static>> = Outcome::TooFewOwners {
@@ -40,8 +40,8 @@ pub(super) struct CollectWork {
     /// Owners that have yet to answer.
     open: usize,
     best: Option<Best>,
-    /// How long the owner that has reported `best` had had it.
-    age: Age,
+    /// The latest time at which the owner that has reported `best` has stored it.
+    stored_by: UnixMs,
     /// The stamp that each responding owner reported.
     seen: Vec<(NodeIx, Option<Stamp>)>,
     /// Whether an owner reported a kept value.
@@ -206,10 +206,9 @@ impl Quorum {
             self.read_failed(here, slot);
             return;
         }
-        let age = age.unwrap_or_else(|| {
-            let version = held.and_then(|it| it.stored_version());
-            version.map_or(Age::OLDEST, |it| Age::guess(it, here.now))
-        });
+        let item = held.filter(|it| !it.is_denial());
+        let age = item.map(|it| age.unwrap_or_else(|| Age::guess(it.version, here.now)));
+        let stored_by = age.map_or(LONG_AGO, |it| it.stored_by(here.now));
         match &mut self.work[slot] {
             Work::Attempt(_)
             | Work::Write(_)
@@ -218,13 +217,13 @@ impl Quorum {
             | Work::AwaitsHold(_)
             | Work::Disputed
             | Work::Vacant => {}
-            Work::Forward(_) => match held.filter(|held| !held.is_denial()) {
+            Work::Forward(_) => match item {
                 Some(held) => {
-                    note_age(here.env, slot, age);
+                    note_arrival(here.env, slot, stored_by);
                     self.finish_with(here, slot, &held);
                 }
                 None if holding => {
-                    note_age(here.env, slot, age);
+                    note_arrival(here.env, slot, stored_by);
                     here.env.counters.replica_get_miss += 1;
                     self.finish(here, slot, Outcome::Missing);
                 }
@@ -242,7 +241,7 @@ impl Quorum {
                             return;
                         }
                         here.env.operations.collected_bytes += best.bytes();
-                        (work.best, work.age) = (Some(best), age);
+                        (work.best, work.stored_by) = (Some(best), stored_by);
                         self.conclude(here, slot);
                     }
                     _ => self.read_failed(here, slot),
@@ -261,7 +260,8 @@ impl Quorum {
                     here.env.operations.collected_bytes -= work.best_bytes();
                     let room =
                         COLLECTED_BYTES_MAX.saturating_sub(here.env.operations.collected_bytes);
-                    (work.best, work.age) = (Some(Best::from_held(held, node, room)), age);
+                    (work.best, work.stored_by) =
+                        (Some(Best::from_held(held, node, room)), stored_by);
                     here.env.operations.collected_bytes += work.best_bytes();
                 }
                 self.check_collect(here, slot);
@@ -322,7 +322,7 @@ impl Quorum {
             return;
         };
         let Some(mut best) = work.best.take() else {
-            note_age(here.env, slot, Age::OLDEST);
+            note_arrival(here.env, slot, LONG_AGO);
             self.finish(here, slot, Outcome::Missing);
             return;
         };
@@ -341,7 +341,7 @@ impl Quorum {
             self.work[slot] = Work::Disputed;
             return;
         }
-        let (seen, age) = (std::mem::take(&mut work.seen), work.age);
+        let (seen, stored_by) = (std::mem::take(&mut work.seen), work.stored_by);
         if matches!(best.body, BestBody::Local)
             && local_stamp(here.env, &command) < Some(best.stamp())
         {
@@ -370,7 +370,7 @@ impl Quorum {
         }
         repair_owners(here, &command, &best, &seen);
         here.env.operations.batches[batch] = Some(held);
-        note_age(here.env, slot, age);
+        note_arrival(here.env, slot, stored_by);
         self.finish_with_best(here, slot, &best);
     }
 
@@ -447,9 +447,8 @@ fn collect(
         ..CollectWork::default()
     };
     if owners.contains(&me) {
-        let ages = env.local.shard_mut().ages(now);
+        work.stored_by = env.local.stored_by(command.hash, command.key, now);
         let (held, holding) = replica.report(env, command.hash, command.key, now);
-        work.age = ages.of(held.and_then(|it| it.stored_version()));
         work.count(holding);
         work.seen.push((me, held.as_ref().map(Held::stamp)));
         work.has_kept = held.is_some_and(|held| held.is_kept_value(now));
@@ -476,10 +475,10 @@ fn collect(
 }
 
 /// Comes right before a read is finished with what an owner has reported.
-fn note_age(env: &mut Env, slot: usize, age: Age) {
+fn note_arrival(env: &mut Env, slot: usize, stored_by: UnixMs) {
     let (batch, index) = env.operations.place(slot);
     if let Some(held) = &mut env.operations.batches[batch] {
-        held.batch.set_age(index, age);
+        held.batch.set_stored_by(index, stored_by);
     }
 }
 

@@ -4,9 +4,10 @@
 //! keys meanwhile, so it claims them only when a write is added.
 
 use super::{Access, Claim, EntryId, Kind, Schedule};
+use crate::clock::UnixMs;
 use crate::commands::CommandId;
 use crate::hash::KeyHash;
-use crate::store::Age;
+use crate::store::JUST_NOW;
 
 impl Schedule {
     /// Adds the check of a read on `keys`. `commands` are those that were not answered at once.
@@ -19,7 +20,7 @@ impl Schedule {
         for entry in commands.map(CommandId::entry) {
             if !self.blockers.iter().rev().take(16).any(|&it| it == entry) {
                 self.blockers.push(entry);
-                (self.entry_mut(entry).batch.iter_mut()).for_each(|it| it.wants_ages = true);
+                (self.entry_mut(entry).batch.iter_mut()).for_each(|it| it.wants_arrivals = true);
             }
         }
         let check = self.push_entry(Kind::Check, None);
@@ -57,9 +58,9 @@ impl Schedule {
         }
     }
 
-    /// See [`Batch::age`](crate::commands::Batch::age).
+    /// See [`Batch::stored_by`](crate::commands::Batch::stored_by).
     #[inline]
-    pub fn age(&self, id: CommandId) -> Age {
-        (self.batch(id)).map_or(Age::NEW, |it| it.age(id.index as usize))
+    pub fn stored_by(&self, id: CommandId) -> UnixMs {
+        (self.batch(id)).map_or(JUST_NOW, |it| it.stored_by(id.index as usize))
     }
 }

@@ -18,7 +18,6 @@ use crate::commands::schedule::EntryId;
 use crate::commands::{Consistency, Outcome, Schedule};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
-use crate::store::Age;
 
 /// A read of more keys is not checked.
 pub const JOINT_KEYS_MAX: usize = 10_000;
@@ -182,7 +181,7 @@ impl<F: Format> Pipeline<F> {
     }
 
     /// Ends a check that has started, or else hands it to the job that reads again.
-    pub(super) fn check(&mut self, entry: EntryId, now: UnixMs) {
+    pub(super) fn check(&mut self, entry: EntryId) {
         let Some(read) = self.passes.joint_read(entry) else {
             unreachable!("a read stays until its check has ended")
         };
@@ -191,8 +190,7 @@ impl<F: Format> Pipeline<F> {
         let waiting = self.passes.waiting_of(pass).unwrap_or(&mut self.waiting);
         let waiting = &mut waiting[start.waiting..end.waiting];
         let counted_as = waiting[0].counted_as;
-        let is_current = age_of(waiting, &mut self.schedule).predates(began, now);
-        if !is_current
+        if has_young_item(waiting, began, &mut self.schedule)
             && !planted(Mutation::TrustYoungItems)
             && let Some(bytes) = found_bytes(waiting, &self.schedule)
             && let Some((again, keys)) = again
@@ -211,13 +209,16 @@ impl<F: Format> Pipeline<F> {
     }
 }
 
-/// That of the youngest item.
-fn age_of<F>(reads: &mut [Waiting<F>], schedule: &mut Schedule) -> Age {
-    let age = |read: &mut Waiting<F>| match schedule.has_outcome(&mut read.command) {
-        true => schedule.age(read.command),
-        false => unreachable!("a check follows its commands"),
-    };
-    reads.iter_mut().map(age).min().unwrap_or(Age::OLDEST)
+/// Whether an owner may have stored an item since the request began.
+fn has_young_item<F>(reads: &mut [Waiting<F>], began: UnixMs, schedule: &mut Schedule) -> bool {
+    // This also turns each link into its command.
+    let has_ended = reads
+        .iter_mut()
+        .all(|it| schedule.has_outcome(&mut it.command));
+    debug_assert!(has_ended, "a check follows its commands");
+    reads
+        .iter()
+        .any(|it| schedule.stored_by(it.command) >= began)
 }
 
 /// The size of the values. `None` if a read has failed, or waits for memory.

@@ -266,13 +266,13 @@ impl<F: Format> Pipeline<F> {
     }
 
     /// The next batch that may leave. Jobs that may go on are woken meanwhile.
-    pub fn next_batch(&mut self, now: impl Fn() -> UnixMs) -> Option<Box<Batch>> {
+    pub fn next_batch(&mut self) -> Option<Box<Batch>> {
         loop {
             // A job that has ended ahead of its turn may be gone.
             match self.schedule.next_start()? {
                 Start::Batch(batch) => return Some(batch),
                 Start::Job(entry) => self.start_job(entry),
-                Start::Check(entry) => self.check(entry, now()),
+                Start::Check(entry) => self.check(entry),
                 Start::KeyTurn(link) => {
                     let trial = self.passes.job(link).and_then(|it| it.trial.as_ref());
                     trial.inspect(|it| it.write.note_key_turn());

@@ -59,7 +59,7 @@ impl Serving {
             pipeline.schedule().end_job(job);
         }
         let mut has_started = false;
-        while let Some(batch) = pipeline.next_batch(|| self.env.now()) {
+        while let Some(batch) = pipeline.next_batch() {
             has_started = true;
             if let Some(batch) = self.other_cores.start_batch(state, batch).await {
                 self.put_back(state, pipeline, batch);

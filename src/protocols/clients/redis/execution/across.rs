@@ -116,7 +116,7 @@ pub fn begin(call: &Call<'_, '_>, procedure: Procedure) -> Called {
             check, found_bytes, ..
         } = { cluster };
         if is_joint
-            && !check.has_passed(steps)
+            && !check.has_passed()
             && joint_reads::fits(key_count, found_bytes, &steps.core.context())
             && let again = slot::read(
                 (command, args.get()),

@@ -141,7 +141,7 @@ pub fn combined(call: &Call<'_, '_>, translate: Translate, combine: Combine) -> 
         }
         if is_joint
             && !combined.has_failed()
-            && !check.has_passed(steps)
+            && !check.has_passed()
             && joint_reads::fits(count, 0, &steps.core.context())
             && let again = slot::read(
                 (command, request.get()),
