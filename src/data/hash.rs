@@ -204,6 +204,16 @@ impl CoreId {
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
+
+    /// One in so many of its partitions, in order.
+    pub fn partitions(self, cores: CoreCount, one_in: usize) -> impl Iterator<Item = PartitionId> {
+        let first_of = |core: usize| (core * PARTITION_COUNT).div_ceil(cores.get());
+        let (range, step) = match Placement::chosen() {
+            Placement::Hash => (self.index()..PARTITION_COUNT, cores.get()),
+            Placement::Slots => (first_of(self.index())..first_of(self.index() + 1), 1),
+        };
+        range.step_by(step * one_in).filter_map(PartitionId::new)
+    }
 }
 
 /// An approximate set of cores. Core numbers are taken modulo 64, so it has false positives.

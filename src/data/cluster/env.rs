@@ -94,8 +94,7 @@ impl Env {
     }
 
     pub fn own_partitions(&self) -> impl Iterator<Item = PartitionId> + use<> {
-        let (core, cores) = (self.config.core, self.config.cores);
-        PartitionId::all().filter(move |partition| partition.core(cores) == core)
+        self.config.core.partitions(self.config.cores, 1)
     }
 
     /// Whether a partition is this core's.

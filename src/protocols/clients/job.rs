@@ -122,13 +122,25 @@ pub enum IfOverBudget {
 }
 
 /// The nodes that a listing waits for.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Awaited {
     /// All that are not dead. HTTP listings name each node that has not answered, and programs
     /// take that for a failure.
     All,
     /// Enough to include a quorum of every key's owners.
     Quorum,
+    /// One owner of every key that would serve a read at ONE, or else a quorum.
+    One,
+}
+
+impl Awaited {
+    /// For a client that reads at this level.
+    pub fn at(level: Consistency) -> Self {
+        match level {
+            Consistency::One => Self::One,
+            _ => Self::Quorum,
+        }
+    }
 }
 
 /// A request of several steps that has yet to begin.

@@ -63,6 +63,7 @@ pub const KEYS_PARAMETERS: &[&str] = &[
     "page",
     "count",
     "occupancy",
+    "alone",
     "scope",
     "to",
     "max",

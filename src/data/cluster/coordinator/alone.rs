@@ -30,6 +30,20 @@ impl Coordinator {
         Some(found(self.env.local.get(hash, key, now)))
     }
 
+    /// Whether this core has all acknowledged writes of its partitions, as far as a read at ONE can tell.
+    pub fn may_list_alone(&mut self, now: UnixMs) -> bool {
+        if !self.replica.stalls().is_sure(now) {
+            self.replica.stalls_mut().ask(&mut self.env, now);
+        }
+        let view = &self.env.view;
+        view.joined()
+            && !view.is_rebalancing()
+            && self.repair.missing() == 0
+            && !self.replica.is_behind()
+            && self.replica.outdated().is_empty()
+            && self.replica.stalls().is_sure(now)
+    }
+
     /// Reads another core's key from a local copy, if one is valid at this consistency level.
     #[inline]
     pub fn get_copy(

@@ -8,7 +8,8 @@
 //! A partition can have any number of keys. So in a scan that can be resumed, each core stops after a page
 //! ([`Goal::Page`]), and the listing reaches only as far as all have come ([`Matches::reach`]).
 //!
-//! A replica may lag behind a delete or a clear that was acknowledged. So scans report versions and
+//! At ONE, each partition is listed at one owner that is up to date ([`Request::is_alone`]). Otherwise all are asked,
+//! and a replica may lag behind a delete or a clear that was acknowledged. So scans report versions and
 //! their newest deletes, and the last write of each key wins, as in a read. A delete can arrive after
 //! the limits have applied, so a truncated listing can have fewer than `max` keys.
 
@@ -107,6 +108,8 @@ pub struct Request {
     pub goal: Goal,
     /// The only type to list.
     pub type_name: Option<&'static str>,
+    /// Whether no other owner is asked, so that a core which may lack writes has to [decline](KeyScan::decline).
+    pub is_alone: bool,
 }
 
 /// Parses the query parameter `name`.
@@ -166,6 +169,9 @@ pub struct KeyScan {
     peer: Option<NodeIx>,
     /// Whether a peer has left matching keys out.
     truncated: bool,
+    /// See [`Request::is_alone`].
+    pub is_alone: bool,
+    is_declined: bool,
     /// For measuring only: how long its core has worked on it.
     pub worked_ns: u64,
 }
@@ -268,6 +274,11 @@ impl KeyScan {
         self.positions.start = self.positions.end;
     }
 
+    /// Ends the scan, and makes its listing [worthless](Matches::is_declined).
+    pub fn decline(&mut self) {
+        (self.is_declined, self.positions.start) = (true, self.positions.end);
+    }
+
     /// Leaves out some partitions.
     pub fn omit(&mut self, is_omitted: impl Fn(PartitionId) -> bool) {
         let left = PartitionId::all().filter(|&it| is_in(&self.scope, it) && !is_omitted(it));
@@ -346,6 +357,7 @@ impl Request {
             scope: None,
             goal: Goal::All,
             type_name: None,
+            is_alone: false,
         };
         for (name, value) in Query::new(query.unwrap_or_default()).flatten() {
             match name.as_ref() {
@@ -390,6 +402,7 @@ impl Request {
                     request.positions.start = request.positions.start.at_offset(offset as u32);
                 }
                 b"page" => request.goal = Goal::Page(number("page", &value, 1)?.min(PAGE_KEYS_MAX)),
+                b"alone" => request.is_alone = true,
                 b"count" => request.goal = Goal::Count,
                 b"occupancy" => request.goal = Goal::Occupancy,
                 b"scope" => {
@@ -414,6 +427,7 @@ impl Request {
             scope: None,
             goal: Goal::All,
             type_name: None,
+            is_alone: false,
         }
     }
 
@@ -444,14 +458,19 @@ impl Request {
         request
     }
 
+    /// The partitions to scan.
+    pub fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+        let range = self.positions.start.partition_index()..self.positions.end.partition_index();
+        let partitions = range.filter_map(PartitionId::new);
+        partitions.filter(|&it| is_in(&self.scope, it))
+    }
+
     /// The cores that have partitions to scan, in order, and in any case the one that `asks`: a node counts as having
     /// answered once one of its scans has.
     pub fn cores(&self, cores: CoreCount, asks: CoreId) -> impl Iterator<Item = CoreId> + use<> {
         let mut is_asked = vec![false; cores.get()];
         is_asked[asks.index()] = true;
-        let range = self.positions.start.partition_index()..self.positions.end.partition_index();
-        let partitions = range.filter_map(PartitionId::new);
-        for partition in partitions.filter(|&it| is_in(&self.scope, it)) {
+        for partition in self.partitions() {
             is_asked[partition.core(cores).index()] = true;
         }
         cores.cores().filter(move |core| is_asked[core.index()])
@@ -489,6 +508,8 @@ impl Request {
             deletes: BinaryHeap::new(),
             peer: None,
             truncated: false,
+            is_alone: self.is_alone,
+            is_declined: false,
         }
     }
 
@@ -508,6 +529,9 @@ impl Request {
             Goal::Page(keys) => query.push_str(&format!("&page={keys}")),
             Goal::Count => query.push_str("&count=1"),
             Goal::Occupancy => query.push_str("&occupancy=1"),
+        }
+        if self.is_alone {
+            query.push_str("&alone=1");
         }
         if let offset @ 1.. = self.positions.start.offset() {
             query.push_str(&format!("&offset={offset}"));

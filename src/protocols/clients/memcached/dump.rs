@@ -122,7 +122,9 @@ impl Progress {
         let end = self.next.partition_index() + self.partitions;
         let mut request = scan::Request::of_partitions(self.next, end, b"*");
         request.goal = Goal::Page(PAGE_KEYS_MAX);
-        let (matches, silent) = steps.list(&request, Awaited::Quorum).await;
+        let context = steps.core.context();
+        let awaited = Awaited::at(context.read_level(context.settings.memcached_consistency));
+        let (matches, silent) = steps.list(&request, awaited).await;
         let view = steps.core.context().view;
         // If fewer than a quorum are silent, every QUORUM write is on a node that answered.
         if !view.joined() || silent.len() >= Consistency::Quorum.needed(view.fewest_owners()) {

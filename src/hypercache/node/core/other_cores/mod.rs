@@ -310,6 +310,11 @@ impl OtherCores {
         while present.is_some_and(|it| self.env.cluster.borrow_mut().awaits_holds(it)) {
             runtime::sleep(HOLD_PAUSE).await;
         }
+        if scan.is_alone && !(self.env.cluster.borrow_mut()).may_list_alone(self.env.now()) {
+            // It may have begun to ask its peers.
+            self.env.after_cluster();
+            return scan.decline();
+        }
         if !self.env.cluster.borrow().retired().is_empty() {
             // Deletes no longer reach these partitions.
             scan.omit(|partition| self.env.cluster.borrow().retired().contains(partition));

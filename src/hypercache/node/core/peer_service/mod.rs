@@ -393,7 +393,10 @@ impl PeerService {
                 cores
                     .list_here(state, &request, |scan, shard| matches.merge(scan, shard))
                     .await;
-                Ok(matches.into_answer(KEYS_BYTES_MAX))
+                match matches.is_declined() {
+                    true => Err(ApiError::unavailable("this node may lack writes")),
+                    false => Ok(matches.into_answer(KEYS_BYTES_MAX)),
+                }
             }
         }
     }

@@ -1,16 +1,19 @@
 //! Gathers the keys of all nodes.
 //!
 //! Every acknowledged write is on a quorum of its owners, so a listing is complete without a
-//! minority of them. Redis listings use that to go on without slow nodes.
+//! minority of them. Redis listings use that to go on without slow nodes. At ONE they first try
+//! one owner of each partition, this node if possible.
 
 use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Serving;
 use crate::budget::ConnectionBudget;
 use crate::clients::job::Awaited;
+use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::keyspace::scan::{KeyScan, Matches, Request};
 use crate::clock::NodeHash;
 use crate::cluster::coordinator::Lane;
@@ -75,10 +78,15 @@ impl Serving {
         awaited: Awaited,
     ) -> (Matches, Vec<String>) {
         let _turn = self.listings.acquire(1).await;
+        if awaited == Awaited::One
+            && let Some(matches) = self.list_at_one_owner(state, request).await
+        {
+            return (matches, Vec::new());
+        }
         let (view, began) = (self.env.view(), Instant::now());
         let spare = match awaited {
             Awaited::All => 0,
-            Awaited::Quorum => spare_nodes(&view),
+            Awaited::Quorum | Awaited::One => spare_nodes(&view),
         };
         let no_matches = || request.matches(self.env.node.buffers.limit());
         let gathered = Rc::new(Gathered {
@@ -131,6 +139,38 @@ impl Serving {
         (matches, gathered.silent.take())
     }
 
+    /// `None` if an owner may lack writes, or does not answer soon.
+    async fn list_at_one_owner(
+        &self,
+        state: &ConnectionState,
+        request: &Request,
+    ) -> Option<Matches> {
+        let (view, began) = (self.env.view(), Instant::now());
+        let others = choose_owners(&view, request, |it| self.env.cluster.borrow().is_slow(it))?;
+        let mut request = request.clone();
+        request.is_alone = true;
+        let gathered = Rc::new(Gathered {
+            matches: RefCell::new(Some(request.matches(self.env.node.buffers.limit()))),
+            ..Gathered::default()
+        });
+        for (node, partitions) in others {
+            let mut part = request.clone();
+            part.scope = Some(Arc::new(partitions));
+            self.ask_for_keys(&view, node, &part, &gathered);
+        }
+        let nodes = 1 + gathered.open.borrow().len() as u64;
+        let merge = |scan, shard: &Shard| gathered.merge(scan, shard);
+        state.add_work(nodes * self.other_cores.list_here(state, &request, merge).await);
+        let deadline = Instant::now() + began.elapsed().max(STALL);
+        while !gathered.open.borrow().is_empty()
+            && let Some(left) = deadline.checked_duration_since(Instant::now())
+        {
+            gathered.answered.pause(left).await;
+        }
+        let is_whole = gathered.open.borrow().is_empty() && gathered.silent.borrow().is_empty();
+        (gathered.matches.take()).filter(|it| is_whole && !it.is_declined())
+    }
+
     fn awaits_prompt_node(&self, gathered: &Gathered) -> bool {
         let cluster = self.env.cluster.borrow();
         gathered
@@ -168,6 +208,33 @@ impl Serving {
             gathered.answered.ring();
         });
     }
+}
+
+/// A few other nodes, each with the partitions to list there, for those that this node lacks. `None` if a
+/// partition has no owner that is fit for that.
+fn choose_owners(
+    view: &View,
+    request: &Request,
+    is_slow: impl Fn(NodeIx) -> bool,
+) -> Option<Vec<(NodeIx, PartitionSet)>> {
+    (!view.is_rebalancing() && view.away().next().is_none()).then_some(())?;
+    let is_fit = |&ix: &NodeIx| {
+        let node = view.node(ix);
+        node.is_some_and(|it| it.state == State::Alive && it.holding) && !is_slow(ix)
+    };
+    let mut chosen: Vec<(NodeIx, PartitionSet)> = Vec::new();
+    for partition in request.partitions().filter(|&it| !view.owns(it)) {
+        let owners = view.owners(partition);
+        match chosen.iter_mut().find(|it| owners.contains(&it.0)) {
+            Some((_, partitions)) => partitions.insert(partition),
+            None => {
+                let fit = owners.iter().copied().filter(is_fit);
+                let owner = fit.max_by_key(|&it| view.is_near(it))?;
+                chosen.push((owner, PartitionSet::from_iter([partition])));
+            }
+        }
+    }
+    Some(chosen)
 }
 
 /// The answer of one node, which `memory` then holds.

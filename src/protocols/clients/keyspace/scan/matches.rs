@@ -55,6 +55,7 @@ pub struct Matches {
     /// The smallest key that found no room. Its deletes and those of larger keys are not known any more.
     cutoff: Option<Box<[u8]>>,
     is_truncated: bool,
+    is_declined: bool,
     reach: Position,
     counts: Counts,
 }
@@ -69,6 +70,7 @@ impl Matches {
             size: Size::default(),
             cutoff: None,
             is_truncated: false,
+            is_declined: false,
             reach: request.positions.end,
             counts: Counts::default(),
         }
@@ -87,6 +89,7 @@ impl Matches {
             return Some(scan);
         }
         self.is_truncated |= scan.truncated;
+        self.is_declined |= scan.is_declined;
         self.limit_reach(scan.positions.start);
         let went_on = scan.positions.start > self.reach;
         let deletes = scan.deletes.into_iter().map(|delete| delete.0.1);
@@ -147,6 +150,11 @@ impl Matches {
         let mut deletes = Vec::from_iter(self.writes.values().copied().filter(|it| it.deleted));
         let median = *deletes.select_nth_unstable(MERGED_DELETES_MAX / 2).1;
         self.writes.retain(|_, it| !it.deleted || *it > median);
+    }
+
+    /// Whether a core has [declined](KeyScan::decline).
+    pub fn is_declined(&self) -> bool {
+        self.is_declined
     }
 
     /// How far all scans have come. The listing is complete up to there.

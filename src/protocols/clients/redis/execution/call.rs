@@ -9,6 +9,7 @@ use super::listing::Listing;
 use super::plan::{Plan, Work};
 use super::{Called, Command, Session, Steps, Table, job};
 use crate::budget::ConnectionBudget;
+use crate::clients::job::Awaited;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::partition_set::PartitionSet;
 use crate::clients::keyspace::scan;
@@ -96,7 +97,8 @@ impl Call<'_, '_> {
     ) -> Called {
         let sought = (self.session.database, scan::check_pattern(pattern)?.into());
         let scope = self.session.routing.as_ref().and_then(scope);
-        let listing = Listing::at(sought, scope, (next, keys), self.cluster, self.context.view);
+        let mut listing = Listing::at(sought, scope, (next, keys), self.cluster, self.context.view);
+        listing.awaited = Awaited::at(self.read_level());
         let weight = scan::weight(keys, self.context.settings);
         job(Operation::List, weight, async |steps| {
             function(listing, steps).await

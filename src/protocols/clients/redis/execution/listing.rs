@@ -1,13 +1,13 @@
 //! Lists the keys of a database, for KEYS, SCAN, DBSIZE and RANDOMKEY.
 //!
-//! They query all nodes for a range of partitions at a time, until they have enough keys.
+//! They query the owners for a range of partitions at a time, until they have enough keys.
 //! The range is sized from this core's key count. A SCAN cursor is a [`Position`]: a partition
 //! number, or a place in a large partition. Keys never change position, so
 //! a scan returns every key that exists throughout it.
 //!
 //! A round costs more than the items that it looks at, so KEYS and SCAN widen the range after a round
 //! with few matches. In a small database they first ask which partitions have any of its keys. No owner may
-//! skip a partition by itself, because its deletes there hide the keys of an owner that lags.
+//! skip a partition by itself, because among several its deletes there hide the keys of an owner that lags.
 
 mod count;
 
@@ -35,6 +35,9 @@ const KEYS_COUNTED_AT_ONCE: usize = 100_000;
 /// A round is widened to about so many keys at most, matching or not.
 const KEYS_SEARCHED_AT_ONCE: usize = scan::PAGE_KEYS_MAX * scan::ITEMS_PER_PAGE_KEY;
 
+/// A core sizes a round from about so many of its partitions.
+const PARTITIONS_SAMPLED: usize = 64;
+
 /// A key listing in progress.
 #[derive(Clone, Debug)]
 pub struct Listing {
@@ -58,6 +61,7 @@ pub struct Listing {
     type_name: Option<&'static str>,
     /// Whether the owners are likely to know how many keys they have: no clear or invalidation is being swept.
     has_counts: bool,
+    pub awaited: Awaited,
 }
 
 /// How many keys one core has. A job that has begun cannot ask the core.
@@ -79,9 +83,8 @@ impl Sample {
 
     /// How many partitions have about so many keys.
     pub fn partitions_for(self, keys: usize, view: &View) -> usize {
-        let is_own = |&one: &PartitionId| one.core(self.cores) == self.core && view.owns(one);
-        let own = PartitionId::all().filter(is_own).count();
-        partitions_for(keys, own, self.keys)
+        let own = self.core.partitions(self.cores, 1);
+        partitions_for(keys, own.filter(|&it| view.owns(it)).count(), self.keys)
     }
 }
 
@@ -120,12 +123,15 @@ impl Listing {
         view: &View,
     ) -> Self {
         let config = cluster.config();
-        let own = PartitionId::all().filter(|one| one.core(config.cores) == config.core);
+        let one_in = (PARTITION_COUNT / config.cores.get()).div_ceil(PARTITIONS_SAMPLED);
+        let own = config.core.partitions(config.cores, one_in);
         let own = own.filter(|&partition| view.owns(partition));
         let shard = cluster.local().shard();
         // A large partition ends its own round, and says nothing about the others.
         let lens = own.map(|partition| shard.contents().stored_len(partition).min(keys));
-        let (own, here) = lens.fold((0, 0), |(own, here), len| (own + 1, here + len));
+        let (own, here) = lens.fold((0, 0), |(own, here), len| {
+            (own + one_in, here + one_in * len)
+        });
         let partitions = partitions_for(keys, own, here);
         let is_sparse = |lens: &[u32]| {
             let occupied = lens.iter().filter(|&&len| len > 0).count();
@@ -147,6 +153,7 @@ impl Listing {
             partitions_counted: partitions_for(KEYS_COUNTED_AT_ONCE, own, shard.len()),
             type_name: None,
             has_counts: shard.sweeper().removing_since().is_none(),
+            awaited: Awaited::Quorum,
         }
         .within_hash_tag()
     }
@@ -173,6 +180,7 @@ impl Listing {
             is_sparse: false,
             type_name: options.only,
             has_counts: false,
+            awaited: Awaited::Quorum,
         }
         .within_hash_tag())
     }
@@ -222,7 +230,9 @@ impl Listing {
         let is_at_partition = self.next.offset() == 0;
         if self.is_sparse && is_at_partition && self.end_of(self.partitions) < PARTITION_COUNT {
             let request = self.request_of(Goal::Occupancy, PARTITION_COUNT);
-            let counts = Self::gather(&request, steps).await?.into_counts();
+            let counts = Self::gather(&request, self.awaited, steps)
+                .await?
+                .into_counts();
             self.scope = Some(Arc::new(counts.reported().map(|(it, _)| it).collect()));
             self.is_sparse = false;
         }
@@ -368,8 +378,12 @@ impl Listing {
         }
     }
 
-    async fn gather(request: &scan::Request, steps: &mut Steps<'_>) -> Result<Matches, Error> {
-        let (matches, silent) = steps.list(request, Awaited::Quorum).await;
+    async fn gather(
+        request: &scan::Request,
+        awaited: Awaited,
+        steps: &mut Steps<'_>,
+    ) -> Result<Matches, Error> {
+        let (matches, silent) = steps.list(request, awaited).await;
         // If fewer than a quorum are silent, every QUORUM write is on a node that answered.
         let owners = steps.core.context().view.fewest_owners();
         if silent.len() >= Consistency::Quorum.needed(owners) {
@@ -382,7 +396,7 @@ impl Listing {
     }
 
     async fn round(&self, steps: &mut Steps<'_>) -> Result<Round, Error> {
-        let matches = Self::gather(&self.request(), steps).await?;
+        let matches = Self::gather(&self.request(), self.awaited, steps).await?;
         let reach = matches.reach();
         let (keys, is_truncated) = matches.into_keys();
         Ok(Round {
@@ -442,6 +456,7 @@ mod tests {
             is_sparse: false,
             type_name: None,
             has_counts: false,
+            awaited: Awaited::Quorum,
         }
     }
 

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use super::{Error, Listing, Steps};
+use crate::clients::job::Awaited;
 use crate::clients::keyspace::scan::{Goal, Request, Tally};
 use crate::clients::redis::reply::push_integer;
 use crate::hash::PARTITION_COUNT;
@@ -45,7 +46,9 @@ struct Count {
 }
 
 impl Count {
-    fn of(listing: Listing) -> Self {
+    fn of(mut listing: Listing) -> Self {
+        // Only all owners together can settle a dispute.
+        listing.awaited = Awaited::Quorum;
         Self {
             listing,
             keys: 0,
@@ -133,7 +136,9 @@ impl Count {
 async fn tallies(request: &Request, steps: &mut Steps<'_>) -> Result<Vec<Tally>, Error> {
     loop {
         let rosters = steps.core.context().view.rosters();
-        let counts = Listing::gather(request, steps).await?.into_counts();
+        let counts = Listing::gather(request, Awaited::Quorum, steps)
+            .await?
+            .into_counts();
         let view = steps.core.context().view;
         if view.rosters() == rosters {
             return Ok(counts.into_tallies(view));
