@@ -74,6 +74,10 @@ pub enum Footprint {
     Keys(Vec<KeyHash>, Access),
     /// It may write these keys in its turn, or an earlier job of this kind does that for it. See [`Schedule::company`].
     Shared(Vec<KeyHash>),
+    /// It may use any key in its turn, so all later requests wait for it. It may be shared in the same way.
+    AnyKey {
+        is_shared: bool,
+    },
     /// It publishes, after all earlier requests but those that do the same.
     Message,
     /// It does a chore for the request before it, and holds up no other.
@@ -87,7 +91,7 @@ impl Footprint {
             Self::Keys(keys, _) | Self::Shared(keys) => {
                 keys.iter().all(|it| it.partition().core(cores) == core)
             }
-            Self::Message | Self::Chore => cores == CoreCount::ONE,
+            Self::AnyKey { .. } | Self::Message | Self::Chore => cores == CoreCount::ONE,
         }
     }
 }
@@ -135,7 +139,7 @@ struct Entry {
     leading_key: Option<KeyHash>,
     /// Whether it has a deletion of one key that waits for plain writes.
     has_deletion: bool,
-    /// Whether it is a job with a [`Footprint::Shared`].
+    /// Whether it is a job that may be [shared](Footprint::Shared).
     is_shared: bool,
     stage: Stage,
     /// How many entries it still waits for.
@@ -167,6 +171,8 @@ pub struct Schedule {
     claims: Claims,
     /// The keys of [`checks`] that have no claims yet.
     unclaimed: VecDeque<(EntryId, KeyHash)>,
+    /// The last job with a [`Footprint::AnyKey`], until it has ended.
+    on_any_key: Option<EntryId>,
     /// For each core, the batch that takes the commands which wait for nothing.
     open: Vec<Option<EntryId>>,
     /// The entries that wait for nothing, and have not started.
@@ -203,6 +209,7 @@ impl Schedule {
             first: 0,
             claims: Claims::default(),
             unclaimed: VecDeque::new(),
+            on_any_key: None,
             open: vec![None; fanout.cores.get()],
             ready: VecDeque::new(),
             oldest: 0,
@@ -266,7 +273,7 @@ impl Schedule {
     #[inline(never)]
     fn is_claimed(&self, hash: KeyHash) -> bool {
         let mut claims = self.claims.on(hash).map(|(_, claim)| claim.entry);
-        claims.any(|id| !self.has_ended(id))
+        self.on_any_key.is_some() || claims.any(|id| !self.has_ended(id))
     }
 
     /// Sets the cores that are likely to get commands.
@@ -358,11 +365,13 @@ impl Schedule {
             .map(|it| self.linked(it).map_or(it, CommandId::entry))
             .filter(|&batch| {
                 self.takes_commands(batch)
+                    && Some(batch) > self.on_any_key
                     && (!follows_leaders || self.is_behind_leaders(batch, claim.hash, awaited))
             });
         if follows_leaders && joined.is_none() {
             self.follow_leaders(awaited);
         }
+        self.blockers.extend(self.on_any_key);
         claim.entry = match joined {
             Some(batch) => batch,
             None if self.blockers.is_empty() => self.open_batch(core),
@@ -560,8 +569,9 @@ impl Schedule {
         let (keys, access) = match footprint {
             Footprint::Chore => return self.push_entry(Kind::Job, None),
             Footprint::Message => return self.push_claiming(Kind::Message, &[], Access::Read),
-            Footprint::Keys(keys, access) => (keys, *access),
-            Footprint::Shared(keys) => (keys, Access::Write),
+            Footprint::Keys(keys, access) => (&keys[..], *access),
+            Footprint::Shared(keys) => (&keys[..], Access::Write),
+            Footprint::AnyKey { .. } => (&[][..], Access::Write),
         };
 
         for &hash in keys {
@@ -574,10 +584,17 @@ impl Schedule {
         if self.has_leaders(awaited) {
             self.follow_leaders(awaited);
         }
+        self.blockers.extend(self.on_any_key);
         let entry = self.push_claiming(Kind::Job, keys, access);
         self.count_compound(entry, order.rank, awaited);
         self.lead(entry, order.rank, access, None);
-        self.entry_mut(entry).is_shared = matches!(footprint, Footprint::Shared(_));
+        self.entry_mut(entry).is_shared = matches!(
+            footprint,
+            Footprint::Shared(_) | Footprint::AnyKey { is_shared: true }
+        );
+        if matches!(footprint, Footprint::AnyKey { .. }) {
+            self.on_any_key = Some(entry);
+        }
         entry
     }
 
@@ -710,6 +727,7 @@ impl Schedule {
 
     pub fn end_job(&mut self, id: EntryId) {
         debug_assert!(self.entry(id).is_some_and(|it| it.kind != Kind::Batch));
+        self.on_any_key.take_if(|it| *it == id);
         self.end_entry(id);
         self.trim();
     }

@@ -292,6 +292,31 @@ fn a_check_holds_up_only_the_writes_of_its_keys() {
 }
 
 #[test]
+fn all_later_requests_wait_for_a_job_on_any_key() {
+    let mut schedule = schedule();
+    add(&mut schedule, "a", change());
+    let job = schedule.add_job(
+        &Footprint::AnyKey { is_shared: true },
+        Order::compound(false),
+    );
+    assert!(schedule.uses(hash("other")));
+    add(&mut schedule, "a", change());
+    add(&mut schedule, "other", Action::Get);
+    schedule.add_job(
+        &Footprint::Keys(vec![hash("b")], Access::Read),
+        Order::default(),
+    );
+    let first = take_batch(&mut schedule);
+    assert_eq!(first.len(), 1);
+    schedule.put_back(first);
+    assert!(matches!(next_work(&mut schedule), Some(Start::Job(it)) if it == job));
+    assert!(next_work(&mut schedule).is_none());
+    schedule.end_job(job);
+    assert_eq!(waves(&mut schedule), 1);
+    assert!(!schedule.uses(hash("other")));
+}
+
+#[test]
 fn reads_wait_for_no_read() {
     let mut schedule = schedule();
     add(&mut schedule, "hot", Action::Get);

@@ -19,8 +19,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::listing::Sample;
 use super::script::{
     Invocation, Place, Request, Restart, Source, check_enabled, declared_keys, fetch, fresh_seed,
-    incremental, names_only_declared_keys, no_script, parse, publish, publish_job, script_key,
-    store,
+    incremental, names_only_declared_keys, no_script, only_computes_keys, parse, publish,
+    publish_job, script_key, store,
 };
 use super::transaction::{WaitingScript, slot};
 use super::{Call, Called, Command as Row, Job, Steps, Table};
@@ -47,6 +47,9 @@ use crate::settings::{ScriptOrder, Scripts};
 use crate::store::ValueView;
 use crate::telemetry::latency::Operation;
 use crate::telemetry::protocols;
+
+/// A script whose run on its first key has needed further keys so often in a row skips that run, except one time in 16.
+const RUNS_BEYOND_FIRST_KEY_MAX: u32 = 3;
 
 /// All that a run needs besides its script.
 #[derive(Debug)]
@@ -374,14 +377,21 @@ impl ToRun {
         job.naming(Some(Footprint::Chore))
     }
 
-    /// What requests on other keys may overlap. `None` if the script may use any key, or what it reads has
+    /// What requests on other keys may overlap. `None` if the script may list keys, or what it reads has
     /// to be tracked before the next request.
     fn footprint(&self, script: &Script, call: &Call<'_, '_>) -> Option<Footprint> {
         let declared = declared_keys(call.args).ok()?;
         let keys = call.hashes(declared.from(0))?;
 
-        let is_known = names_only_declared_keys(script, &self.moment, self.table);
-        (is_known && !self.reads.is_enabled()).then_some(Footprint::Keys(keys, Access::Write))
+        let waits_for_all = self.order == ScriptOrder::Connection && call.session.exec.is_none();
+        if self.reads.is_enabled() {
+            None
+        } else if names_only_declared_keys(script, &self.moment, self.table) {
+            Some(Footprint::Keys(keys, Access::Write))
+        } else {
+            let computes = waits_for_all && only_computes_keys(script, &self.moment, self.table);
+            computes.then_some(Footprint::AnyKey { is_shared: false })
+        }
     }
 
     /// Whether it waits for other requests, and may share a commit with the scripts among them.
@@ -404,19 +414,26 @@ impl ToRun {
         find: impl AsyncFnOnce(&mut Steps<'_>) -> Result<Arc<Script>, Error> + 'static,
     ) -> Job {
         let footprint = (known.as_ref()).and_then(|(script, _)| self.footprint(script, call));
-        let (footprint, waiting) = match (footprint, known) {
-            (Some(Footprint::Keys(keys, _)), Some(known)) if self.may_share(&known.0, call) => {
-                let waiting = WaitingScript::join(
-                    &mut call.session.last_script,
-                    known,
-                    (self.command, call.args),
-                    (self.table, self.moment),
-                    (call.session.database, self.resp),
-                );
-                (Some(Footprint::Shared(keys)), Some(waiting))
-            }
-            (footprint, _) => (footprint, None),
+        // A shared commit does not check the keys that a script computes.
+        let may_share = |it: &(Arc<Script>, bool)| match footprint {
+            Some(Footprint::Keys(..)) => self.may_share(&it.0, call),
+            Some(_) => self.may_share(&it.0, call) && self.publisher.restricted().is_none(),
+            None => false,
         };
+        let waiting = known.filter(may_share).map(|known| {
+            WaitingScript::join(
+                &mut call.session.last_script,
+                known,
+                (self.command, call.args),
+                (self.table, self.moment),
+                (call.session.database, self.resp),
+            )
+        });
+        let footprint = footprint.map(|footprint| match footprint {
+            _ if waiting.is_none() => footprint,
+            Footprint::Keys(keys, _) => Footprint::Shared(keys),
+            _ => Footprint::AnyKey { is_shared: true },
+        });
         let weight = self.weight() + waiting.as_ref().map_or(0, |_| self.args.held());
         let job = Job::new(Operation::Put, weight, async move |steps| {
             if waiting.as_ref().is_some_and(|it| it.reply(steps)) {
@@ -463,13 +480,20 @@ impl ToRun {
             steps.wait_for_turn().await;
         }
         let invocation = self.invocation(script);
-        if let Some(place) = place.filter(|_| is_in_slot) {
+        let runs_beyond = &invocation.request.script.runs_beyond_first_key;
+        let skips_first_run = runs_beyond.load(Relaxed) >= RUNS_BEYOND_FIRST_KEY_MAX
+            && !invocation.request.seed.is_multiple_of(16)
+            && !steps.is_ahead();
+        if let Some(place) = place.filter(|_| is_in_slot || skips_first_run) {
             return go_on(Restart::InSlot, invocation, place, steps).await;
         }
         match &key {
             Some(key) => queued::write(key, &invocation, steps).await,
             None => invocation.run_without_keys_in_job(steps).await?,
         }
+        let is_beyond = invocation.restart() == Some(Restart::InSlot);
+        let runs = runs_beyond.load(Relaxed).saturating_add(1);
+        runs_beyond.store(if is_beyond { runs } else { 0 }, Relaxed);
         finish(invocation, steps).await;
         Ok(())
     }

@@ -109,6 +109,11 @@ pub fn names_only_declared_keys(script: &Script, moment: &Moment, table: &Table)
     moment.scripts != Scripts::Auto || named_keys::of(script, table) == NamedKeys::Declared
 }
 
+/// Whether a script may use keys that it does not declare, but neither lists keys nor selects a database.
+pub fn only_computes_keys(script: &Script, moment: &Moment, table: &Table) -> bool {
+    moment.scripts == Scripts::Auto && named_keys::of(script, table) == NamedKeys::Computed
+}
+
 /// Whether this core knows that a script uses only its declared keys, and asks no [`Question`].
 pub fn uses_declared_keys(source: Source<'_>, moment: &Moment, table: &Table) -> bool {
     let script = match source {

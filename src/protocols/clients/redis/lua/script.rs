@@ -1,7 +1,7 @@
 //! A script's text, its SHA-1, and the flags in its first line.
 
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
@@ -18,9 +18,11 @@ pub type Hash = [u8; HASH_DIGITS];
 const DECLARATION: &[u8] = b"local KEYS, ARGV = ...; ";
 
 /// The keys that a script's commands can name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NamedKeys {
     Declared,
+    /// Any, but its commands are known, and none lists keys or selects a database.
+    Computed,
     Any,
 }
 
@@ -41,6 +43,8 @@ pub struct Script {
     counts_receivers: OnceLock<bool>,
     /// For speed only: whether its last run was slow or has published, so that the next would be put off.
     pub takes_turns: AtomicBool,
+    /// For speed only: how many of its last runs on its first key have needed further keys.
+    pub runs_beyond_first_key: AtomicU32,
     /// The length of the `#!` line, if there is one.
     shebang_bytes: usize,
 }
@@ -86,6 +90,7 @@ impl Script {
             may_publish: OnceLock::new(),
             counts_receivers: OnceLock::new(),
             takes_turns: AtomicBool::new(false),
+            runs_beyond_first_key: AtomicU32::new(0),
             shebang_bytes: shebang.len(),
         })
     }

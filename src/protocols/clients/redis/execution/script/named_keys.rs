@@ -37,10 +37,8 @@ fn examine(text: &[u8], table: &Table) -> NamedKeys {
     }
     let declared = Declared::of(&tokens);
     let uses = (0..tokens.len()).filter(|&at| matches!(tokens[at], b"redis" | b"server"));
-    let mut calls = uses.filter_map(|at| of_call(&tokens[at + 1..], &declared, table));
-    calls
-        .find(|&it| it == NamedKeys::Any)
-        .unwrap_or(NamedKeys::Declared)
+    let calls = uses.filter_map(|at| of_call(&tokens[at + 1..], &declared, table));
+    calls.max().unwrap_or(NamedKeys::Declared)
 }
 
 /// The keys of what follows the word `redis`, if it has any.
@@ -72,7 +70,7 @@ fn of_call(tokens: &Tokens<'_>, declared: &Declared<'_>, table: &Table) -> Optio
         InScripts::Keyless => return None,
         InScripts::Lists | InScripts::Selects => NamedKeys::Any,
         _ if is_declared => NamedKeys::Declared,
-        _ => NamedKeys::Any,
+        _ => NamedKeys::Computed,
     })
 }
 
@@ -225,9 +223,9 @@ mod tests {
     }
 
     #[test]
-    fn derived_keys_may_be_any() {
+    fn derived_keys_are_computed() {
         assert_all(
-            NamedKeys::Any,
+            NamedKeys::Computed,
             &[
                 "redis.call('get', KEYS[1]) redis.call('incr', KEYS[1] .. ARGV[1])",
                 "redis.call('time') redis.call('get', KEYS[1]:match('%w+$')) redis.log(1, 'a')",
@@ -239,20 +237,13 @@ mod tests {
     }
 
     #[test]
-    fn what_may_delete_or_list_other_keys_names_any() {
+    fn what_may_delete_other_keys_computes_them() {
         assert_all(
-            NamedKeys::Any,
+            NamedKeys::Computed,
             &[
                 "redis.call('del', KEYS[1], ARGV[1])",
                 "redis.call('del', KEYS[1] .. 'x')",
                 "redis.call('sadd', 'index', KEYS[1])",
-                "redis.call('scan', 0)",
-                "redis.call('select', KEYS[2]) redis.call('del', KEYS[1])",
-                "redis.call(ARGV[1], KEYS[1])",
-                "redis.call('get' .. 'del', KEYS[1])",
-                "local call = redis.call call('get', KEYS[1])",
-                "local r = redis r.call('get', KEYS[1])",
-                "_G['redis'].call('get', KEYS[1])",
                 "KEYS[1] = 'other' redis.call('del', KEYS[1])",
                 "KEYS[1], KEYS[2] = 'a', 'b' redis.call('del', KEYS[1])",
                 "table.insert(KEYS, 'other') redis.call('del', unpack(KEYS))",
@@ -264,6 +255,23 @@ mod tests {
                 "local other, key = KEYS[1], ARGV[1] redis.call('del', key)",
                 "local key = KEYS[1] for _, key in ipairs(ARGV) do redis.call('del', key) end",
                 "local key = KEYS[1] local function drop(key) redis.call('del', key) end",
+            ],
+        );
+    }
+
+    #[test]
+    fn what_may_list_select_or_hide_its_commands_names_any() {
+        assert_all(
+            NamedKeys::Any,
+            &[
+                "redis.call('scan', 0)",
+                "redis.call('select', KEYS[2]) redis.call('del', KEYS[1])",
+                "redis.call(ARGV[1], KEYS[1])",
+                "redis.call('get' .. 'del', KEYS[1])",
+                "local call = redis.call call('get', KEYS[1])",
+                "local r = redis r.call('get', KEYS[1])",
+                "_G['redis'].call('get', KEYS[1])",
+                "redis.call('del', ARGV[1]) redis.call('keys', '*')",
             ],
         );
     }

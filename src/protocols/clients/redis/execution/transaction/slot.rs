@@ -6,6 +6,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -247,6 +248,18 @@ impl Group {
         match keys > throttle::FREE_KEYS_MAX && !self.only_reads() {
             true => Box::pin(throttle::run(keys, self.transact_now(level, steps))).await,
             false => self.transact_now(level, steps).await,
+        }
+    }
+
+    /// Adds the keys that its scripts use if all keys are missing. That saves a round trip for those that they derive.
+    fn guess_keys(&self, now: UnixMs) {
+        let items = vec![None; self.key_count()];
+        Transact::decide(self, &items, now);
+        let progress = &mut *self.progress.get();
+        self.begin_decision(progress);
+        progress.stopped.clear();
+        if let Some(mut slot) = self.slot.as_ref().map(|it| it.get()) {
+            (slot.runs, slot.guessed, slot.questions, slot.restart) = Default::default();
         }
     }
 
@@ -854,6 +867,12 @@ pub async fn run_script(
     };
     let group = Arc::new(alone((request.command, args), database, common));
     (group.slot.iter()).for_each(|slot| slot.get().script = Some(request.clone()));
+    let moment = invocation.moment();
+    if script::only_computes_keys(&request.script, &moment, request.table)
+        && !request.script.takes_turns.load(Relaxed)
+    {
+        group.guess_keys(moment.now);
+    }
     let reply = commit(&group, Consistency::Linearizable, steps).await;
     let restart = group.slot.as_ref().and_then(|slot| slot.get().restart);
     match reply {

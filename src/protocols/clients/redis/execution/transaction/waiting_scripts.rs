@@ -15,7 +15,7 @@ use super::Requests;
 use super::commit::Commit;
 use super::group::{Aborted, Access, Common, Group, Part, PartReply};
 use crate::budget::ConnectionBudget;
-use crate::clients::redis::execution::script::declared_keys;
+use crate::clients::redis::execution::script::{declared_keys, names_only_declared_keys};
 use crate::clients::redis::execution::{Command, Steps, Table};
 use crate::clients::redis::lua::Script;
 use crate::clients::redis::messaging::channels::Publisher;
@@ -34,7 +34,7 @@ const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// A connection's last script that may share a commit.
 pub type LastScript = Weak<WaitingScript>;
 
-/// A request for a script that uses only its declared keys.
+/// A request for a script that lists no keys, and stays in its database.
 #[derive(Debug)]
 pub struct WaitingScript {
     script: Arc<Script>,
@@ -154,6 +154,7 @@ impl WaitingScript {
         let key = self.command.key(self.args.get());
         let is_on_key = members.iter().all(|it| {
             declared_keys(it.args.get()).is_ok_and(|keys| keys.len() == 1 && keys.get(0) == key)
+                && names_only_declared_keys(&it.script, &self.moment, self.table)
         });
         (members.len() >= if is_on_key { 2 } else { SPREAD_SCRIPTS_MIN }).then_some(())?;
         let mut requests = Requests::new(database);
