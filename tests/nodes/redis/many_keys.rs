@@ -1,6 +1,7 @@
 //! Requests with more keys and bytes than one batch has.
 
 use super::client::{Client, LISTENS, cluster, request};
+use crate::support::cluster::Cluster;
 use crate::support::node::Node;
 
 /// Stores keys, lists them, and deletes them in one request, as Spring's `allEntries` does.
@@ -51,4 +52,36 @@ fn an_mset_may_exceed_the_body_limit_up_to_a_third_of_the_buffer_limit() {
     client.send(mset(50, &value));
     assert_eq!(client.reply(), "OK");
     assert!(client.ask("MGET 0 49") == format!("[{value} {value}]"));
+}
+
+#[test]
+fn a_node_that_has_stood_still_lists_no_deleted_key() {
+    let cluster = Cluster::start(5, &[LISTENS]);
+    let mut clients = [0, 1, 4].map(|node| Client::of(cluster.node(node)));
+    let keys = Vec::from_iter((0..200).map(|key| format!("{key:03}")));
+    let pairs = String::from_iter(keys.iter().map(|key| format!(" {key} v")));
+    let listed = |client: &mut Client| {
+        let reply = client.ask("KEYS *");
+        let mut listed = Vec::from_iter(reply.split(['[', ']', ' ']).map(str::to_owned));
+        listed.retain(|it| !it.is_empty());
+        listed.sort();
+        listed
+    };
+    assert_eq!(clients[0].ask(&format!("MSET{pairs}")), "OK");
+    // The first listing after a pause asks all nodes.
+    for _ in 0..2 {
+        clients
+            .iter_mut()
+            .for_each(|it| assert_eq!(listed(it), keys));
+    }
+    cluster.node(4).signal(libc::SIGSTOP);
+    assert_eq!(
+        clients[0].ask(&format!("DEL {}", keys[100..].join(" "))),
+        "100"
+    );
+    assert_eq!(listed(&mut clients[1]), keys[..100]);
+    cluster.node(4).signal(libc::SIGCONT);
+    for _ in 0..5 {
+        (clients.iter_mut().rev()).for_each(|it| assert_eq!(listed(it), keys[..100]));
+    }
 }
