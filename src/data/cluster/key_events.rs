@@ -7,7 +7,8 @@
 //! ```
 //!
 //! **Writes.** Only the coordinator announces a write, and only its committed run. The command has named
-//! the events ([`Made::events`]).
+//! the events ([`Made::events`]). A key's events all leave through its core, so that they keep their order. The core that has
+//! committed a transaction hands them over before it does anything else with those keys.
 //!
 //! **Expiry** is a conditional write while somebody listens. Owners keep an expired value, and take turns
 //! to replace it with a tombstone (`coordinator::expiry`). The conditional write that replaces such a
@@ -20,11 +21,14 @@ mod listeners;
 pub use interests::Interests;
 pub use listeners::{Choice, Listeners, Notice};
 
+use std::collections::BTreeMap;
+
 use super::pubsub::{Message, MessageKind, Messages};
 use crate::clock::UnixMs;
 use crate::commands::change::Made;
 use crate::commands::{Action, Command, Event, EventFlags, Events};
-use crate::namespace::in_database;
+use crate::hash::{CoreCount, CoreId, KeyHash};
+use crate::namespace::{Namespace, in_database};
 use crate::store::Resident;
 
 /// The events that a core has yet to publish may take so many bytes. Further ones are dropped.
@@ -78,6 +82,10 @@ pub struct KeyEvents {
     /// What was wanted before, and until when it holds back expiries.
     former: Option<(Box<Interests>, UnixMs)>,
     queue: Messages,
+    /// Its core, unless that publishes the events of all keys.
+    place: Option<(CoreId, CoreCount)>,
+    /// The committed events of other cores' keys.
+    of_others: BTreeMap<CoreId, Messages>,
     dropped: u64,
 }
 
@@ -161,8 +169,38 @@ impl KeyEvents {
     #[inline]
     pub(super) fn commit(&mut self, staged: &Messages) {
         if !staged.is_empty() {
-            (staged.iter().filter_map(KeyEvent::of)).for_each(|event| self.enqueue(event));
+            (staged.iter().filter_map(KeyEvent::of)).for_each(|event| self.route(event));
         }
+    }
+
+    fn route(&mut self, event: KeyEvent<'_>) {
+        let other = self.place.and_then(|(own, cores)| {
+            let stored = Namespace::of_database(event.database.into()).stored(event.key);
+            Some(KeyHash::of(&stored).partition().core(cores)).filter(|&it| it != own)
+        });
+        match other {
+            Some(core) => event.push_to(self.of_others.entry(core).or_default()),
+            None => self.enqueue(event),
+        }
+    }
+
+    /// From now on, the events of other cores' keys wait for [`KeyEvents::take_of_others`].
+    pub fn place_on(&mut self, core: CoreId, cores: CoreCount) {
+        self.place = Some((core, cores));
+    }
+
+    #[inline]
+    pub fn has_of_others(&self) -> bool {
+        !self.of_others.is_empty()
+    }
+
+    pub fn take_of_others(&mut self) -> BTreeMap<CoreId, Messages> {
+        std::mem::take(&mut self.of_others)
+    }
+
+    /// Queues events that a core has handed over.
+    pub fn take_over(&mut self, events: &Messages) {
+        (events.iter().filter_map(KeyEvent::of)).for_each(|event| self.enqueue(event));
     }
 
     /// Queues the events of a plain write that has succeeded.

@@ -17,6 +17,7 @@ use super::figures::Topic;
 use super::security::Security;
 use crate::clients::keyspace::scan::KeyScan;
 use crate::clock::Version;
+use crate::cluster::pubsub::Messages;
 use crate::cluster::{Forget, View};
 use crate::commands::{Batch, ReplyTo};
 use crate::hash::CoreId;
@@ -44,6 +45,8 @@ pub enum CoreMessage {
     Ask(Task, ReplyTo),
     /// A task that this core has sent, carried out.
     Done(Task, ReplyTo),
+    /// Publish these events of this core's keys. Counted as views are, by each sender.
+    KeyEvents(Box<Messages>, Arc<()>),
     /// Serve this connection: another core has accepted it.
     Adopt(ClientPort, std::net::TcpStream),
     /// The cluster has changed. The `Arc<()>` counts such messages that wait here.

@@ -437,3 +437,26 @@ fn more_expiries_than_the_queues_hold_are_all_announced() {
     store_brief(&mut Client::of(cluster.node(1)), KEYS);
     expect_each_expiry_once(&mut listener, KEYS);
 }
+
+#[test]
+fn the_event_of_a_move_precedes_those_of_later_writes() {
+    const MOVES: usize = 200;
+    let cluster = Cluster::start(3, &[LISTENS, ("HYPERCACHE_REDIS_KEY_EVENTS", "Kl")]);
+    let (mut listener, mut client) = (Client::of(cluster.node(1)), Client::of(cluster.node(0)));
+    listener.ask("PSUBSCRIBE __keyspace@0__:to*");
+    let requests = (0..MOVES).map(|it| {
+        format!("RPUSH from{it} a b\r\nLMOVE from{it} to{it} LEFT RIGHT\r\nLSET to{it} 0 x\r\n")
+    });
+    client.send(String::from_iter(requests));
+    for _ in 0..MOVES {
+        assert_eq!([(); 3].map(|()| client.reply()), ["2", "a", "OK"]);
+    }
+    let mut pushed = BTreeSet::new();
+    for _ in 0..2 * MOVES {
+        let message = listener.reply();
+        match message.rsplit_once(' ').unwrap() {
+            (channel, "rpush]") => assert!(pushed.insert(channel.to_owned())),
+            (channel, _) => assert!(pushed.contains(channel), "{message} comes first"),
+        }
+    }
+}

@@ -81,7 +81,8 @@ use serving::balance::MOVING_MAX;
 /// batches outstanding at the others (see [`other_cores`]).
 pub fn mailbox_capacity(cores: usize, depth: usize) -> usize {
     const CONTROL: usize = 16 + ADMIN_REQUESTS_MAX;
-    2 * other_cores::tasks_max(cores, depth) * (cores - 1) + MOVING_MAX + CONTROL
+    let of_each_core = 2 * other_cores::tasks_max(cores, depth) + env::HANDOVERS_MAX;
+    of_each_core * (cores - 1) + MOVING_MAX + CONTROL
 }
 
 pub struct Core {
@@ -155,6 +156,9 @@ impl Core {
                     }
                     CoreMessage::Done(task, reply_to) => {
                         self.other_cores.task_returned(task, reply_to)
+                    }
+                    CoreMessage::KeyEvents(events, _) => {
+                        (self.env.cluster.borrow_mut().events_mut()).take_over(&events)
                     }
                     CoreMessage::Adopt(port, stream) => self.serving.adopt(port, stream),
                     CoreMessage::View(known, _) => {

@@ -29,6 +29,7 @@ use crate::server::{Calendar, Context};
 use crate::telemetry::counters::CoreCounters;
 use crate::tls::Handshakes;
 use idle::Idle;
+pub use output::HANDOVERS_MAX;
 use output::Output;
 
 /// A view that one core's requests share: counting its users touches no line of memory
@@ -71,6 +72,7 @@ impl Env {
         (cluster.local_mut().shard_mut())
             .changes_mut()
             .log_to(&node.change_logs[id.index()]);
+        cluster.events_mut().place_on(id, cores);
         Rc::new(Self {
             id,
             cores,

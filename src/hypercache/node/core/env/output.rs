@@ -3,6 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::Env;
 use crate::cluster::NodeIx;
@@ -12,6 +13,9 @@ use crate::hash::CoreId;
 use crate::node::messages::{CoreMessage, Task};
 use crate::runtime::Alarm;
 
+/// How many messages with key events a core may have in the mailboxes of the others. It publishes further ones itself.
+pub const HANDOVERS_MAX: usize = 128;
+
 #[derive(Default)]
 pub struct Output {
     finished: Cell<Vec<(Box<Batch>, ReplyTo)>>,
@@ -20,6 +24,8 @@ pub struct Output {
     outboxes: RefCell<Vec<[Rc<Alarm>; 2]>>,
     /// Rings when the coordinator has key events.
     pub events: Alarm,
+    /// Counts those messages.
+    handovers: Arc<()>,
     /// Tells busy polling of work that is no activity, such as the answer of a peer.
     pub has_coordinated: Cell<bool>,
 }
@@ -78,8 +84,25 @@ impl Env {
     /// Call it after the coordinator may have committed a write.
     #[inline]
     pub fn note_key_events(&self) {
+        if self.cluster.borrow().events().has_of_others() {
+            self.hand_over_key_events();
+        }
         if self.cluster.borrow().events().queued() > 0 {
             self.output.events.ring();
+        }
+    }
+
+    #[cold]
+    fn hand_over_key_events(&self) {
+        let (mut cluster, count) = (self.cluster.borrow_mut(), &self.output.handovers);
+        for (core, events) in cluster.events_mut().take_of_others() {
+            match Arc::strong_count(count) <= HANDOVERS_MAX {
+                true => self.send(
+                    core,
+                    CoreMessage::KeyEvents(events.into(), Arc::clone(count)),
+                ),
+                false => cluster.events_mut().take_over(&events),
+            }
         }
     }
 
