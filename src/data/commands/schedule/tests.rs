@@ -435,6 +435,7 @@ fn add_random(
         Footprint::Message | Footprint::Chore => (Vec::new(), Access::Write),
         Footprint::Keys(keys, access) => (keys, access),
         Footprint::Shared(keys) => (keys, Access::Write),
+        Footprint::AnyKey { .. } => unreachable!("no kind has it"),
     };
     Request {
         entry,
