@@ -12,6 +12,8 @@
 //! Limits: [`ATTRIBUTES_BYTES_MAX`] per item. What a client gives always leaves room for what a node
 //! must note.
 
+use std::borrow::Cow;
+
 use super::marks::Tag;
 use super::write::{TooLarge, ValueIn};
 use crate::bytes::Reader;
@@ -180,13 +182,14 @@ impl<'a> Attributes<'a> {
     }
 
     /// The encoded attributes with `flags` in place of those that protect the item, if they fit.
-    pub fn with_protection(self, flags: Attributes<'_>) -> Vec<u8> {
+    pub fn with_protection(self, flags: Attributes<'static>) -> Cow<'static, [u8]> {
         let mut others = NewAttributes::default();
         let is_other = |(tag, _): &(u8, _)| ![KEPT, PRESUMED_LOCK].contains(tag);
         (self.each().filter(is_other)).for_each(|(tag, value)| others.push(tag, value));
-        match flags.0.len() + others.len <= ATTRIBUTES_BYTES_MAX {
-            true => [flags.0, others.get().0].concat(),
-            false => others.get().0.to_vec(),
+        match others.get().0 {
+            [] => flags.0.into(),
+            others if flags.0.len() + others.len() > ATTRIBUTES_BYTES_MAX => others.to_vec().into(),
+            others => [flags.0, others].concat().into(),
         }
     }
 
@@ -299,7 +302,9 @@ impl<'a> Attributes<'a> {
     pub fn as_collection(self, kind: u8) -> Vec<u8> {
         let derived = self.derived(&[COLLECTION, 1, kind]);
         match self.is_presumed_lock() && self.collection() == Some(kind) {
-            true => Attributes::of(&derived).with_protection(Self::PRESUMED_LOCK),
+            true => Attributes::of(&derived)
+                .with_protection(Attributes::PRESUMED_LOCK)
+                .into_owned(),
             false => derived,
         }
     }

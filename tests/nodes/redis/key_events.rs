@@ -441,7 +441,11 @@ fn more_expiries_than_the_queues_hold_are_all_announced() {
 #[test]
 fn the_event_of_a_move_precedes_those_of_later_writes() {
     const MOVES: usize = 200;
-    let settings = [LISTENS, ("HYPERCACHE_REDIS_KEY_EVENTS", "Kl"), ("HYPERCACHE_CORES", "4")];
+    let settings = [
+        LISTENS,
+        ("HYPERCACHE_REDIS_KEY_EVENTS", "Kl"),
+        ("HYPERCACHE_CORES", "4"),
+    ];
     let cluster = Cluster::start(3, &settings);
     let (mut listener, mut client) = (Client::of(cluster.node(1)), Client::of(cluster.node(0)));
     listener.ask("PSUBSCRIBE __keyspace@0__:to*");

@@ -72,7 +72,7 @@ pub(super) fn protect(
             (false, Some(_)) => Attributes::NONE,
             _ => return Ok(()),
         };
-        made.attributes = Cow::Owned(attributes.with_protection(flags));
+        made.attributes = attributes.with_protection(flags);
         return Ok(());
     };
     let is_asked = attributes.asks_to_be_kept();

@@ -99,7 +99,9 @@ pub fn holding(lookup: &Lookup<'_>, kind: Kind, value: Option<Vec<u8>>) -> Chang
     let mut attributes = attributes.as_collection(kind as u8);
     // What a script left as small as a lock must not take the room of locks once it has grown.
     if bytes > LOCK_BYTES_MAX && Attributes::of(&attributes).is_kept() {
-        attributes = Attributes::of(&attributes).with_protection(Attributes::NONE);
+        attributes = Attributes::of(&attributes)
+            .with_protection(Attributes::NONE)
+            .into_owned();
     }
     Ok(Some(Made {
         value: Some(value.into()),

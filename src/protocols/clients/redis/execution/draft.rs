@@ -299,9 +299,9 @@ impl<'a> Draft<'a> {
         let has_grown = was && is_long;
         let attributes = Attributes::of(&made.attributes);
         if has_grown {
-            made.attributes = attributes.with_protection(Attributes::NONE).into();
+            made.attributes = attributes.with_protection(Attributes::NONE);
         } else if is && !attributes.asks_to_be_kept() {
-            made.attributes = attributes.with_protection(Attributes::PRESUMED_LOCK).into();
+            made.attributes = attributes.with_protection(Attributes::PRESUMED_LOCK);
         }
     }
 
