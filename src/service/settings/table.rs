@@ -232,8 +232,8 @@ settings! {
 
     "Scripts" {
         pub scripts: Scripts = "HYPERCACHE_SCRIPTS", "auto",
-            accepts("auto, single-key, multi-key or off", scripts),
-            "which keys Lua scripts may use; auto is all; single-key is their first; multi-key is the same as auto";
+            accepts("auto or off; single-key and multi-key mean auto", scripts),
+            "whether clients may run Lua scripts";
         pub multi: Multi = "HYPERCACHE_MULTI", "atomic",
             accepts("atomic or per-key", multi),
             "how MULTI and MSET commit several keys; atomic is all at one moment; per-key is each on its own, which saves a round trip and CPU for programs that only batch";

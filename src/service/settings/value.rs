@@ -380,9 +380,6 @@ pub enum Pinning {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scripts {
     Off,
-    /// A script accesses only its first key, atomically.
-    SingleKey,
-    /// It may access any key, atomically unless it lists keys.
     Auto,
 }
 
@@ -435,17 +432,13 @@ pub(super) fn eviction(text: &str) -> Option<EvictionPolicy> {
 }
 
 pub(super) fn scripts(text: &str) -> Option<Scripts> {
-    use Scripts::{Auto, Off, SingleKey};
+    use Scripts::{Auto, Off};
     // YAML turns an unquoted `off` into `false`.
     let switched = boolean(text).map(|is_on| if is_on { Auto } else { Off });
     switched.or_else(|| {
         word(
             text,
-            &[
-                ("auto", Auto),
-                ("single-key", SingleKey),
-                ("multi-key", Auto),
-            ],
+            &[("auto", Auto), ("single-key", Auto), ("multi-key", Auto)],
         )
     })
 }

@@ -25,7 +25,6 @@ named_enum! {
         TrackingMode = "tracking_mode",
         WatchedKeys = "watched_keys",
         ScriptsOff = "scripts_off",
-        ScriptKeys = "script_keys",
         ScriptUnsupported = "script_unsupported",
         ScriptCpu = "script_cpu",
         WorkLimit = "work_limit",
@@ -180,9 +179,8 @@ impl Refusal {
             Self::TrackingMode => ("client tracking in RESP2 without REDIRECT", None),
             Self::WatchedKeys => ("a command that cannot be part of a transaction after WATCH", None),
             Self::ScriptsOff => ("a script, while scripts are off", Some("HYPERCACHE_SCRIPTS")),
-            Self::ScriptKeys => ("a script on more than its first key", Some("HYPERCACHE_SCRIPTS")),
             Self::ScriptUnsupported => ("a command or key that scripts cannot use", None),
-            Self::ScriptPartial => ("the rest of a script that commits key by key, after a conflict", None),
+            Self::ScriptPartial => ("an incremental script's delete of a key that another client has changed", None),
             Self::ScriptCpu => ("a script that takes too much CPU time", Some("HYPERCACHE_SCRIPT_CPU_LIMIT")),
             Self::WorkLimit => ("a script or transaction that needs too much work or memory", Some("HYPERCACHE_VALUE_LIMIT")),
             Self::ValueLimit => ("a value that is too large", Some("HYPERCACHE_VALUE_LIMIT")),
@@ -212,7 +210,7 @@ impl Refusal {
                 format!("raise {limit}, and keep HYPERCACHE_BUFFER_LIMIT at four times as much")
             }
             (Self::TrackingMode, _) => "use RESP3 or REDIRECT".to_owned(),
-            (Self::ScriptsOff | Self::ScriptKeys, Some(setting)) => format!("set {setting}=auto"),
+            (Self::ScriptsOff, Some(setting)) => format!("set {setting}=auto"),
             (Self::KeyspaceEvents, Some(setting)) => format!("set {setting}"),
             (Self::ForbiddenWrite, Some(setting)) => format!("grant the scope in {setting}"),
             (_, Some(limit)) => format!("raise {limit}"),

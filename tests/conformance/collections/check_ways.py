@@ -76,7 +76,8 @@ def ways(request, keys):
         "in a script": [script("", keys)],
         "in a script in a transaction": transaction(["EXISTS", keys[0]], script("", keys)),
         "undeclared in a script": [script("redis.call('incr', KEYS[1]) ", ["@other"])],
-        "in an incremental script": [script("redis.call('scan', 0) ", keys)],
+        "in a script that lists keys": [script("redis.call('scan', 0) ", keys)],
+        "in a script in parts": [script("redis.call('keys', '') for _ = 1, 20 do redis.call('ping', ('x'):rep(1e6)) end ", keys)],
     }
 
 

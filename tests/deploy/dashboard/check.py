@@ -135,11 +135,11 @@ def shows_what_was_refused(page, cluster):
     expect(cell(page, table, "unsupported_command", "Allowed by")).to_have_text("no setting")
     for node in (2, 3):
         with Redis(cluster.address(node, REDIS)) as redis:
-            redis("EVAL", "return redis.pcall('mget', KEYS[1], KEYS[2])", "2", "a", "b")
-    expect(cell(page, table, "script_keys", "Total")).to_have_text("2")
-    expect(cell(page, table, "script_keys", "Allowed by")).to_have_text("HYPERCACHE_SCRIPTS")
-    expect(cell(page, table, "script_keys", "Cure")).to_contain_text("HYPERCACHE_SCRIPTS=auto")
-    expect(cell(page, table, "script_keys", "Client")).to_contain_text("127.")
+            redis("SUBSCRIBE", "__keyevent@0__:expired")
+    expect(cell(page, table, "keyspace_events", "Total")).to_have_text("2")
+    expect(cell(page, table, "keyspace_events", "Allowed by")).to_have_text("HYPERCACHE_REDIS_KEY_EVENTS")
+    expect(cell(page, table, "keyspace_events", "Cure")).to_contain_text("set HYPERCACHE_REDIS_KEY_EVENTS")
+    expect(cell(page, table, "keyspace_events", "Client")).to_contain_text("127.")
 
 
 def shows_the_use_of_quotas(page):
@@ -412,7 +412,7 @@ def tells_long_names_apart_on_a_phone(browser, url):
 
 def in_use(work, browser):
     settings = {"HYPERCACHE_MEMORY_LIMIT": "16MiB", "HYPERCACHE_SLOW_REQUEST": "1ms", "HYPERCACHE_NAMESPACE_QUOTA": "search=2MiB"}
-    with Cluster(BINARY, work, cores=[1, 2, 1], HYPERCACHE_SCRIPTS="single-key", **settings) as cluster:
+    with Cluster(BINARY, work, cores=[1, 2, 1], **settings) as cluster:
         # One lookup names an invalid namespace.
         with visit(browser, cluster.page(), expected=["status of 400"]) as (page, _):
             step(shows_the_members, page)

@@ -184,19 +184,6 @@ fn a_killed_node_loses_no_renamed_key() {
 }
 
 #[test]
-fn single_key_scripts_stay_on_their_first_key() {
-    let node = Node::start(&[LISTENS, SLOTS, ("HYPERCACHE_SCRIPTS", "single-key")]);
-    let mut client = Client::of(&node);
-    assert!(eval(&mut client, COUNT_BOTH, &["{t}a", "{t}b"]).contains("only KEYS[1]"));
-    let replies = client.transaction(&[
-        "SET {t}b 1",
-        &format!(r#"EVAL "{COUNT_BOTH}" 2 {{t}}a {{t}}b"#),
-    ]);
-    assert!(replies.contains("only KEYS[1]"), "{replies}");
-    assert_eq!(client.ask("MGET {t}a {t}b"), "[nil 1]");
-}
-
-#[test]
 fn two_counters_of_many_clients_never_differ() {
     let cluster = Cluster::start(5, &[LISTENS, PATIENT, WAITS]);
     thread::scope(|scope| {

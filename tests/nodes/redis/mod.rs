@@ -13,6 +13,7 @@ mod errors;
 mod key_events;
 mod large_collections;
 pub mod large_requests;
+mod large_scripts;
 mod large_strings;
 mod large_transactions;
 mod many_keys;

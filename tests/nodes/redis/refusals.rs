@@ -10,8 +10,6 @@ use crate::support::node::Node;
 
 const LOGGED: &str = "a Redis request was refused";
 
-const SINGLE_KEY: (&str, &str) = ("HYPERCACHE_SCRIPTS", "single-key");
-
 fn reported(node: &Node) -> Value {
     node.connect_management().get("/stats/usage").json()["refusals"].take()
 }
@@ -68,12 +66,11 @@ fn each_refusal_counts_under_its_reason() {
 
 #[test]
 fn a_refusal_counts_although_its_script_catches_it() {
-    let node = Node::start(&[LISTENS, SINGLE_KEY, ("HYPERCACHE_VALUE_LIMIT", "100")]);
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_VALUE_LIMIT", "100")]);
     for (reason, call) in [
         ("unsupported_command", "redis.pcall('xadd', KEYS[1])"),
         ("unsupported_command", "pcall(redis.call, 'nothing')"),
         ("script_unsupported", "redis.pcall('flushall')"),
-        ("script_keys", "pcall(redis.call, 'mget', KEYS[1], KEYS[2])"),
         (
             "value_limit",
             "redis.pcall('set', KEYS[1], string.rep('x', 101))",
@@ -89,11 +86,15 @@ fn a_refusal_counts_although_its_script_catches_it() {
 
 #[test]
 fn a_refusal_counts_inside_a_transaction() {
-    let node = Node::start(&[LISTENS, SINGLE_KEY]);
-    let script = r#"EVAL "return redis.call('mget', KEYS[1], KEYS[2])" 2 a b"#;
+    let node = Node::start(&[LISTENS]);
+    let script = r#"EVAL "return redis.call('flushall')" 2 a b"#;
     assert_counts(&node, "unsupported_command", &["MULTI", "XLEN a", "EXEC"]);
-    assert_counts(&node, "script_keys", &["MULTI", script, "EXEC"]);
-    assert_counts(&node, "script_keys", &["MULTI", "INCR a", script, "EXEC"]);
+    assert_counts(&node, "script_unsupported", &["MULTI", script, "EXEC"]);
+    assert_counts(
+        &node,
+        "script_unsupported",
+        &["MULTI", "INCR a", script, "EXEC"],
+    );
 }
 
 #[test]
@@ -354,22 +355,22 @@ fn forbidden_writes_count_but_not_reads_or_missing_logins() {
 
 #[test]
 fn a_refusal_is_logged_once_with_its_setting_and_nothing_that_the_client_sent() {
-    let node = Node::start(&[LISTENS, SINGLE_KEY]);
+    let node = Node::start(&[LISTENS, ("HYPERCACHE_BATCH_LIMIT", "2")]);
     let mut client = Client::of(&node);
     for round in 0..20 {
         client.ask(&format!("XADD secret{round} * secret secret"));
         client.ask(&format!("FT.secret{round} secret"));
         client.ask(&format!(r#"EVAL "redis.pcall('secret{round}')" 0"#));
     }
-    client.ask(r#"EVAL "redis.call('mget', KEYS[1], KEYS[2]) -- secret" 2 secret1 secret2"#);
-    assert!(node.has_logged_soon(r#""setting":"HYPERCACHE_SCRIPTS""#));
+    client.ask("SUNION secret1 secret2 secret3");
+    assert!(node.has_logged_soon(r#""setting":"HYPERCACHE_BATCH_LIMIT""#));
     assert_eq!(node.times_logged(LOGGED), 4);
     assert_eq!(node.times_logged(r#""command":"xadd","setting":"none""#), 1);
 
     let (metrics, report) = (node.metrics(), reported(&node));
     let expected = [
         r#"{reason="unsupported_command",setting="none"} 60"#,
-        r#"{reason="script_keys",setting="HYPERCACHE_SCRIPTS"} 1"#,
+        r#"{reason="batch_limit",setting="HYPERCACHE_BATCH_LIMIT"} 1"#,
     ];
     assert_eq!(counted(&metrics), expected);
     assert_eq!(report[0]["commands"], json!(["ft.*", "xadd"]));

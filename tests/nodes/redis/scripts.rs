@@ -77,22 +77,18 @@ fn the_cpu_limit_is_40_ms_unless_given() {
 
 #[test]
 fn an_empty_declared_key_is_missing_and_takes_no_value() {
-    for scripts in ["single-key", "multi-key"] {
-        let node = Node::start(&[LISTENS, ("HYPERCACHE_SCRIPTS", scripts)]);
-        let mut client = Client::of(&node);
-        let look = "return {redis.call('exists', KEYS[1]), redis.call('del', KEYS[1])}";
-        let store = "return redis.call('set', KEYS[1], 1)";
-        for keys in [&[""][..], &["", ""], &["", "k"]] {
-            assert_eq!(eval(&mut client, look, keys), "[0 0]");
-            let refused = eval(&mut client, store, keys);
-            assert!(refused.starts_with(&client.ask("SET '' 1")), "{refused}");
-        }
-        if scripts == "multi-key" {
-            let count = "return redis.call('incr', KEYS[3])";
-            assert_eq!(eval(&mut client, count, &["", "a", "n"]), "1");
-            assert_eq!(eval(&mut client, count, &["a", "", "n"]), "2");
-        }
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    let look = "return {redis.call('exists', KEYS[1]), redis.call('del', KEYS[1])}";
+    let store = "return redis.call('set', KEYS[1], 1)";
+    for keys in [&[""][..], &["", ""], &["", "k"]] {
+        assert_eq!(eval(&mut client, look, keys), "[0 0]");
+        let refused = eval(&mut client, store, keys);
+        assert!(refused.starts_with(&client.ask("SET '' 1")), "{refused}");
     }
+    let count = "return redis.call('incr', KEYS[3])";
+    assert_eq!(eval(&mut client, count, &["", "a", "n"]), "1");
+    assert_eq!(eval(&mut client, count, &["a", "", "n"]), "2");
 }
 
 #[test]

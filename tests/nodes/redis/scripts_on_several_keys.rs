@@ -113,7 +113,7 @@ fn a_run_on_guessed_keys_changes_and_publishes_nothing() {
 }
 
 #[test]
-fn a_script_follows_many_links_and_its_keys_are_limited() {
+fn a_script_follows_many_links_and_stores_many_keys() {
     let node = Node::start(&[LISTENS, PATIENT]);
     let mut client = Client::of(&node);
     for link in 0..70 {
@@ -126,11 +126,10 @@ fn a_script_follows_many_links_and_its_keys_are_limited() {
     assert_eq!(eval(&mut client, &follow(60), &[]), "60");
 
     let store = |keys| format!("for i = 1, {keys} do redis.call('set', 'k' .. i, 1) end");
-    let reply = eval(&mut client, &store(10_001), &[]);
-    assert!(reply.contains("at most 10000 keys"), "{reply}");
-    assert_eq!(client.ask("DBSIZE"), "70");
-    assert_eq!(eval(&mut client, &store(5_000), &[]), "nil");
-    assert_eq!(client.ask("DBSIZE"), "5070");
+    for keys in [5_000, 10_001] {
+        assert_eq!(eval(&mut client, &store(keys), &[]), "nil");
+        assert_eq!(client.ask("DBSIZE"), (70 + keys).to_string());
+    }
 }
 
 #[test]

@@ -228,11 +228,7 @@ fn no_page_outlives_its_tag_while_others_add_pages() {
 fn an_error_undoes_the_deletes_unless_the_script_is_incremental() {
     let node = Node::start(&[LISTENS]);
     let mut client = Client::of(&node);
-    for end in [
-        "error('no')",
-        "while true do end",
-        "redis.call('lpop', 'b')",
-    ] {
+    for end in ["error('no')", "redis.call('llen', 'b')"] {
         assert_eq!(client.ask("MSET a 1 b 1"), "OK");
         let script = format!("redis.call('del', 'a') {end} redis.call('del', 'b')");
         assert!(eval(&mut client, &script, &[]).starts_with('-'));
@@ -243,6 +239,18 @@ fn an_error_undoes_the_deletes_unless_the_script_is_incremental() {
             "{reply}"
         );
         assert_eq!(client.ask("MGET a b"), "[nil 1]");
+    }
+}
+
+#[test]
+fn a_script_that_is_stopped_has_deleted_nothing() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    assert_eq!(client.ask("SET a 1"), "OK");
+    for start in ["", INCREMENTAL] {
+        let script = format!("{start} redis.call('del', 'a') while true do end");
+        assert!(eval(&mut client, &script, &[]).contains("nothing was changed"));
+        assert_eq!(client.ask("GET a"), "1");
     }
 }
 
@@ -303,21 +311,47 @@ fn a_script_that_lists_keys_may_use_any() {
 }
 
 #[test]
-fn a_paused_script_does_not_overwrite_what_another_client_has_written() {
+fn an_incremental_script_deletes_an_index_last_and_only_if_it_is_unchanged() {
     let node = Node::start(&[LISTENS]);
     let [mut paused, mut other] = [(); 2].map(|()| Client::of(&node));
-    assert_eq!(other.ask("MSET n 1 unread 1 wait 1"), "OK");
-    let script = "redis.call('scan', 0)
-        local n = redis.call('get', KEYS[1])
-        redis.call('del', 'unread')
-        while #redis.call('keys', 'wait') > 0 do end
-        redis.call('set', KEYS[1], n + 1)";
-    paused.send(request(["EVAL", script, "1", "n"]));
-    until("it has read its key", || other.ask("EXISTS unread") == "0");
-    assert_eq!([other.ask("SET n 10"), other.ask("DEL wait")], ["OK", "1"]);
-    let reply = paused.reply();
-    assert!(reply.contains("KEYS[1] was not written because"), "{reply}");
-    assert_eq!(other.ask("GET n"), "10");
+    let script = format!(
+        "{INCREMENTAL} local pages = redis.call('smembers', KEYS[1])
+        redis.call('del', KEYS[1], unpack(pages))
+        while redis.call('exists', 'wait') == 1 do end"
+    );
+    for (write, reply, left) in [
+        ("SADD tag late", "'tag' was not deleted because", "[tag]"),
+        ("SADD tag page", "nil", "[]"),
+    ] {
+        assert_eq!(other.ask("MSET page 1 wait 1"), "OK");
+        assert_eq!(other.ask("SADD tag page"), "1");
+        paused.send(request(["EVAL", &script, "1", "tag"]));
+        until("it has deleted the page", || {
+            other.ask("EXISTS page") == "0"
+        });
+        assert_eq!(other.ask("EXISTS tag"), "1");
+        assert!(!other.ask(write).starts_with('-'));
+        assert_eq!(other.ask("DEL wait"), "1");
+        assert!(paused.reply().contains(reply));
+        assert_eq!(other.ask("KEYS *"), left);
+        other.ask("DEL tag");
+    }
+}
+
+#[test]
+fn only_a_script_that_stores_nothing_is_incremental() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    for (name, refusal, left) in [
+        ("'set'", "lists too many keys; nothing was changed", "[a]"),
+        ("('SET'):lower()", "may only read and delete", "[]"),
+    ] {
+        assert_eq!(client.ask("SET a 1"), "OK");
+        let script = format!("{INCREMENTAL} redis.call('del', 'a') redis.call({name}, 'b', 1)");
+        let reply = eval(&mut client, &script, &[]);
+        assert!(reply.contains(refusal), "{reply}");
+        assert_eq!(client.ask("KEYS *"), left);
+    }
 }
 
 #[test]
@@ -438,22 +472,6 @@ fn a_script_lists_and_deletes_only_within_its_scopes() {
 }
 
 #[test]
-fn single_key_refuses_with_the_setting_that_would_allow_it() {
-    let node = Node::start(&[LISTENS, ("HYPERCACHE_SCRIPTS", "single-key")]);
-    let mut client = Client::of(&node);
-    assert_eq!(client.ask("SET a 1"), "OK");
-    for script in [BY_SCAN, BY_KEYS, "redis.pcall('del', 'a')"] {
-        let reply = flush(&mut client, script, "*");
-        assert!(
-            reply.starts_with("-ERR ") && reply.contains("HYPERCACHE_SCRIPTS=auto"),
-            "{reply}"
-        );
-    }
-    assert_eq!(client.ask("GET a"), "1");
-    assert_eq!(node.metric("redis_refusals_total"), 3);
-}
-
-#[test]
 fn a_flush_keeps_its_place_in_a_pipeline_or_transaction() {
     let node = Node::start(&[LISTENS]);
     let mut client = Client::of(&node);
@@ -476,7 +494,7 @@ fn a_flush_keeps_its_place_in_a_pipeline_or_transaction() {
     assert_eq!(client.ask("WATCH a"), "OK");
     assert_eq!(
         client.transaction(&["DEL a", &format!("EVAL \"{INCREMENTAL}\" 0")]),
-        "-ERR in this transaction, a script may neither list nor delete more than 10000 keys"
+        "-ERR after WATCH, a script may use or list at most 10000 keys; nothing was changed"
     );
     assert_eq!(client.ask("GET a"), "1");
 }

@@ -221,9 +221,7 @@ pub fn msetnx<'a>(args: Args<'a>, moment: &Moment) -> Translated<'a> {
         len if len % 2 == 1 && args.from(3).step_by(2).all(|key| key == args.get(1)) => {
             setnx(args.without(len - 3), moment)
         }
-        _ => Err(Error::new(
-            "MSETNX takes only one key in a script that lists keys, or under HYPERCACHE_SCRIPTS=single-key",
-        )),
+        _ => Err(Error::new("MSETNX takes only one key here")),
     }
 }
 

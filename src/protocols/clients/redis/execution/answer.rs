@@ -1,7 +1,6 @@
 //! Chooses how a request of a connection runs.
 
 use super::command::{Combine, Run};
-use super::transaction::Exec;
 use super::transaction::slot;
 use super::{Call, Called, Effect, across, eval, multi_key, query};
 use crate::clients::redis::render::Reply;
@@ -54,6 +53,6 @@ fn in_one_slot(call: &Call<'_, '_>) -> Option<Called> {
         client,
         call.table,
         call.moment(),
-        call.session.exec.as_deref().map(Exec::is_per_key),
+        call.session.exec.is_some(),
     )
 }

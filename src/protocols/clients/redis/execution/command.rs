@@ -85,9 +85,7 @@ pub enum InScripts {
     Reads,
     /// Only whether they exist.
     Deletes,
-    /// Nothing: the command can be sent to an index that the script has not read.
-    AddsMembers,
-    /// The same.
+    /// Their values, of which it only removes members.
     RemovesMembers,
     /// A listing, for which it pauses.
     Lists,
@@ -633,6 +631,19 @@ impl Command {
     #[inline]
     pub fn writes(&self) -> bool {
         !matches!(self.scope, None | Some(Scope::Read))
+    }
+
+    /// Whether it only deletes keys, or members of a collection.
+    pub fn removes(&self) -> bool {
+        matches!(
+            self.in_scripts,
+            InScripts::Deletes | InScripts::RemovesMembers
+        )
+    }
+
+    /// Whether it writes keys in another way.
+    pub fn stores(&self) -> bool {
+        self.writes() && !self.removes() && !self.publishes()
     }
 
     /// Whether it carries an item to another key as it is.

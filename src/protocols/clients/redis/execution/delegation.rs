@@ -26,27 +26,18 @@ pub enum Delegated {
     Slot = 3,
 }
 
-/// The positions are sent. Release 0.12.0 sends the last for `multi-key`.
-const SCRIPTS: [Scripts; 4] = [
-    Scripts::Off,
-    Scripts::SingleKey,
-    Scripts::Auto,
-    Scripts::Auto,
-];
+/// What is sent unless scripts are off. Release 0.12.0 would keep a script to its first key for a 1.
+const SCRIPTS_ON: u8 = 2;
 
 /// Without this flag, release 0.12.0 would keep the request to the keys of one slot.
 const SPANS_SLOTS: u8 = 2;
 
 /// Begins a request. The owner runs it under this node's settings and clock.
 pub fn begin(out: &mut Vec<u8>, kind: Delegated, resp: Resp, moment: &Moment) {
-    let scripts = SCRIPTS
-        .iter()
-        .take_while(|it| **it != moment.scripts)
-        .count();
     out.extend([
         kind as u8,
         (resp == Resp::V3).into(),
-        scripts as u8,
+        SCRIPTS_ON * u8::from(moment.scripts != Scripts::Off),
         u8::from(moment.has_looked)
             | SPANS_SLOTS
             | u8::from(moment.may_refer) << 2
@@ -81,7 +72,11 @@ pub fn read_beginning(reader: &mut Reader<'_>) -> Result<(u8, Resp, Moment), Mal
             u64::MAX => ScriptCpuLimit::Auto,
             micros => ScriptCpuLimit::Given(Duration::from_micros(micros.clamp(1, 1_000_000))),
         },
-        scripts: *SCRIPTS.get(usize::from(scripts)).ok_or(Malformed)?,
+        scripts: if scripts == 0 {
+            Scripts::Off
+        } else {
+            Scripts::Auto
+        },
         has_looked: flags & 1 != 0,
         may_refer: flags & 4 != 0,
         may_ask: flags & 8 != 0,

@@ -43,7 +43,7 @@ use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::server::Context;
 use crate::server::pipeline::{Replier, Responses};
-use crate::settings::{ScriptOrder, Scripts};
+use crate::settings::ScriptOrder;
 use crate::store::ValueView;
 use crate::telemetry::latency::Operation;
 use crate::telemetry::protocols;
@@ -177,7 +177,7 @@ async fn go_on(
     place: Place,
     steps: &mut Steps<'_>,
 ) -> Result<(), Error> {
-    if restart == Restart::InSlot {
+    if restart != Restart::Later {
         match Box::pin(slot::run_script(&invocation, place, steps)).await? {
             Some(wider) => restart = wider,
             None => return Ok(()),
@@ -208,11 +208,8 @@ async fn run_later(
         Some(key) => queued::write(&key, invocation, steps).await,
         None => invocation.run_without_keys_in_job(steps).await?,
     }
-    let restart = match invocation.restart() {
-        Some(Restart::InSlot) => slot::run_script(invocation, place, steps).await?,
-        restart => restart,
-    };
-    Ok(restart.is_some())
+    Ok(invocation.restart().is_some()
+        && slot::run_script(invocation, place, steps).await?.is_some())
 }
 
 impl ToRun {
@@ -244,9 +241,7 @@ impl ToRun {
 
     /// Whether it declares several keys that can be committed together. It most likely uses them.
     fn declares_several_keys(&self) -> bool {
-        self.place.is_some()
-            && self.moment.scripts != Scripts::SingleKey
-            && declared_keys(self.args.get()).is_ok_and(|keys| keys.len() > 1)
+        self.place.is_some() && declared_keys(self.args.get()).is_ok_and(|keys| keys.len() > 1)
     }
 
     /// Estimated memory use: the request, plus a value built from it.
@@ -321,9 +316,8 @@ impl ToRun {
 
     /// Whether it is a request on one key that need not wait for requests on others.
     fn may_queue(&self, script: &Script, call: &Call<'_, '_>) -> bool {
-        let has_one_key = |keys: Args<'_>| {
-            keys.len() == 1 && names_only_declared_keys(script, &self.moment, self.table)
-        };
+        let has_one_key =
+            |keys: Args<'_>| keys.len() == 1 && names_only_declared_keys(script, self.table);
         (self.order == ScriptOrder::Key || !call.pipeline.is_waiting())
             && !self.reads.is_enabled()
             && queued::has_room(self.weight(), call.budget.core())
@@ -386,10 +380,10 @@ impl ToRun {
         let waits_for_all = self.order == ScriptOrder::Connection && call.session.exec.is_none();
         if self.reads.is_enabled() {
             None
-        } else if names_only_declared_keys(script, &self.moment, self.table) {
+        } else if names_only_declared_keys(script, self.table) {
             Some(Footprint::Keys(keys, Access::Write))
         } else {
-            let computes = waits_for_all && only_computes_keys(script, &self.moment, self.table);
+            let computes = waits_for_all && only_computes_keys(script, self.table);
             computes.then_some(Footprint::AnyKey { is_shared: false })
         }
     }
@@ -402,7 +396,7 @@ impl ToRun {
             && call.session.exec.is_none()
             && !call.context.view.solo()
             && self.key.is_some()
-            && WaitingScript::may_share(script, call.args, &self.moment)
+            && WaitingScript::may_share(script, call.args)
             && declared_keys(call.args).is_ok_and(are_valid)
     }
 

@@ -1,7 +1,7 @@
 //! The [order](crate::commands::order) of a Redis request.
 
 use super::Command;
-use super::command::{Group, InScripts, Run};
+use super::command::{Group, Run};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::time::{Moment, expiry_argument};
 use crate::commands::Event;
@@ -13,10 +13,8 @@ pub fn deletes(command: &Command, args: Args<'_>, moment: Option<&Moment>) -> bo
     let ends_now = |moment: &Moment| {
         args.len() > 2 && expiry_argument(args, moment).is_ok_and(|end| end <= moment.now)
     };
-    matches!(
-        command.in_scripts,
-        InScripts::Deletes | InScripts::RemovesMembers
-    ) || command.event == Some(Event::Del)
+    command.removes()
+        || command.event == Some(Event::Del)
         || command.group == Group::Expiry && moment.is_some_and(ends_now)
 }
 

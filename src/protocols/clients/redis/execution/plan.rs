@@ -203,13 +203,6 @@ impl Plan {
         }
     }
 
-    /// The reply of the last decision.
-    pub fn take_reply(&self) -> Vec<u8> {
-        let reply = std::mem::take(&mut *self.reply.get());
-        self.report_refusal(&reply);
-        reply
-    }
-
     #[cold]
     fn fail(&self, error: &Error, reply: &mut Vec<u8>) {
         *self.refusal.get() = error.refusal();

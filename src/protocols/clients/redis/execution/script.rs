@@ -4,10 +4,10 @@
 //! |---|---|
 //! | [`invocation`] | a script with its arguments, as a change of its first key |
 //! | [`host`] | the commands that it calls, on drafts of its keys |
-//! | [`incremental`] | runs a script that lists or deletes too many keys for a transaction, in steps |
-//! | [`attempt`] | commits one of those steps, key by key |
-//! | [`read_set`] | the keys that a script has read, and its deletes |
-//! | [`index`] | an incremental script's changes of collections that it has not read |
+//! | [`read_set`] | the keys that a transaction's scripts have found |
+//! | [`trace`] | the commands of scripts that use too many keys for drafts |
+//! | [`incremental`] | runs a script that deletes too many keys for a transaction, in steps |
+//! | [`deletes`] | the deletes of those steps |
 //! | [`questions`] | its listings, and how many clients would get its messages |
 //! | [`read_ahead`] | predicts the keys of a script in a slot |
 //! | [`named_keys`] | the keys that a script can use, by its text |
@@ -17,26 +17,28 @@
 //! from SCRIPT LOAD is protected from eviction. Those from EVAL evict each other within a quota, as
 //! in Redis: programs that generate scripts would fill any memory. Both outlive FLUSHALL.
 
-mod attempt;
+mod deletes;
 mod host;
 pub(super) mod incremental;
-mod index;
 mod invocation;
 mod named_keys;
 mod questions;
 mod read_ahead;
 mod read_set;
 mod recent;
+mod trace;
 
 use std::sync::Arc;
 
-pub use host::{Restart, too_many_keys};
+pub use host::{Effects, Reach, Restart, too_many_keys};
 #[cfg(test)]
 pub use host::{lists_keys, runs_without_key};
 pub use invocation::{Invocation, Request, fresh_seed};
+pub use named_keys::only_cleans_up;
 pub use questions::{Answers, Question};
 pub use read_set::{ReadSet, STAND_IN};
 pub use recent::Recent;
+pub use trace::{Next, Trace};
 
 pub use super::command::Source;
 use super::listing::Sample;
@@ -74,7 +76,7 @@ pub fn check_enabled(moment: &Moment) -> Result<(), Error> {
             "scripts are turned off on this server; see HYPERCACHE_SCRIPTS",
         )
         .refused(Refusal::ScriptsOff)),
-        Scripts::SingleKey | Scripts::Auto => Ok(()),
+        Scripts::Auto => Ok(()),
     }
 }
 
@@ -104,14 +106,14 @@ pub fn declared_keys(args: Args<'_>) -> Result<Args<'_>, Error> {
     }
 }
 
-/// Whether a script can use only its declared keys, as far as its text and the settings tell.
-pub fn names_only_declared_keys(script: &Script, moment: &Moment, table: &Table) -> bool {
-    moment.scripts != Scripts::Auto || named_keys::of(script, table) == NamedKeys::Declared
+/// Whether a script can use only its declared keys, as far as its text tells.
+pub fn names_only_declared_keys(script: &Script, table: &Table) -> bool {
+    named_keys::of(script, table) == NamedKeys::Declared
 }
 
 /// Whether a script may use keys that it does not declare, but neither lists keys nor selects a database.
-pub fn only_computes_keys(script: &Script, moment: &Moment, table: &Table) -> bool {
-    moment.scripts == Scripts::Auto && named_keys::of(script, table) == NamedKeys::Computed
+pub fn only_computes_keys(script: &Script, table: &Table) -> bool {
+    named_keys::of(script, table) == NamedKeys::Computed
 }
 
 /// Whether this core knows that a script uses only its declared keys, and asks no [`Question`].
@@ -120,7 +122,7 @@ pub fn uses_declared_keys(source: Source<'_>, moment: &Moment, table: &Table) ->
         Source::Text(text) => parse(text, moment).ok(),
         Source::Hash(hash) => lua::compiled(hash),
     };
-    script.is_some_and(|it| names_only_declared_keys(&it, moment, table) && !it.counts_receivers())
+    script.is_some_and(|it| names_only_declared_keys(&it, table) && !it.counts_receivers())
 }
 
 /// Whether a script's text names a command that works on parts of a string. That decides only what

@@ -406,7 +406,10 @@ impl Buffers {
         }
         match mistake {
             Some(mistake) => Error::new(mistake).write(&mut self.reply),
-            None if may_pause && stack.can_yield() && host.waits(self.request.get()) => {
+            None if may_pause
+                && stack.can_yield()
+                && host.waits(self.request.get(), library::script_resp()) =>
+            {
                 return Ok(Answer::Later);
             }
             None => host.call(self.request.get(), library::script_resp(), &mut self.reply)?,

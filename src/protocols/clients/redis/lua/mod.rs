@@ -67,7 +67,7 @@ pub trait Host {
     }
 
     /// Whether a [`Coroutine`] should pause before this command.
-    fn waits(&mut self, _request: Args<'_>) -> bool {
+    fn waits(&mut self, _request: Args<'_>, _resp: Resp) -> bool {
         false
     }
 

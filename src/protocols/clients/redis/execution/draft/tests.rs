@@ -15,7 +15,7 @@ fn draft_of(item: Option<&Made<'static>>) -> Draft<'static> {
         calendar: Calendar::new(NOW, NOW),
         value_bytes_max: 4 << 20,
         collection_bytes_max: 4 << 20,
-        scripts: Scripts::SingleKey,
+        scripts: Scripts::Auto,
         script_cpu_limit: ScriptCpuLimit::Auto,
         has_looked: false,
         multi: crate::settings::Multi::Atomic,

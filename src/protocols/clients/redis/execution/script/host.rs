@@ -1,20 +1,23 @@
 //! Runs the commands that a script calls, on drafts of its keys.
 
 use std::borrow::Cow;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use super::index;
+use super::deletes::{DELETES_AT_ONCE, Deletes};
 use super::invocation::Request;
 use super::questions::{Answer, Question, is_scan, listing_options};
 use super::read_ahead;
-use super::read_set::{DELETES_AT_ONCE, Name, ReadSet, STAND_IN};
+use super::read_set::{Name, ReadSet, STAND_IN};
+use super::trace::Trace;
 use crate::auth::Scope;
 use crate::clients::collections::type_name;
 use crate::clients::keyspace::glob::matches_redis;
 use crate::clients::keyspace::keys;
 use crate::clients::keyspace::scan::check_pattern;
 use crate::clients::redis::execution::Command;
-use crate::clients::redis::execution::command::{InScripts, database};
+use crate::clients::redis::execution::command::{InScripts, ScanOptions, database};
 use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::BeforeScript;
 use crate::clients::redis::execution::draft::Draft;
@@ -24,7 +27,7 @@ use crate::clients::redis::execution::listing::push_page;
 use crate::clients::redis::lua::{self, Host};
 use crate::clients::redis::messaging::channels;
 use crate::clients::redis::messaging::script_reads::{Fingerprint, KeyUse};
-use crate::clients::redis::parser::{Args, OwnedArgs};
+use crate::clients::redis::parser::{Args, ArgsBuffer, OwnedArgs};
 use crate::clients::redis::reply::{
     Error, OK, Resp, push_array, push_bulk, push_integer, push_word,
 };
@@ -34,7 +37,6 @@ use crate::cluster::pubsub::Messages;
 use crate::hash::KeyHash;
 use crate::namespace::{Namespace, split};
 use crate::runtime::corrected_wall_micros;
-use crate::settings::Scripts;
 use crate::store::Position;
 use crate::telemetry::commands::CommandIndex;
 use crate::telemetry::refusals::Refusal;
@@ -48,7 +50,7 @@ const DELETE_BYTES: usize = 64;
 /// A script in a slot reads ahead once it has so many keys, and then as many again.
 const READ_AHEAD_FROM: usize = 8;
 
-/// An incremental script pauses at its next command once it has used this part of a run's CPU time or work.
+/// A script without drafts pauses at its next command once it has used this part of a run's CPU time or work.
 const STEP_DIVISOR: u32 = 4;
 
 /// A stored time that is further ahead means that the clocks were set back. TIME then follows them,
@@ -61,18 +63,18 @@ pub enum Reach<'a> {
     FirstKey,
     /// Keys that commit together. It guesses those that are not known yet.
     Slot(&'a ReadSet),
-    /// It finds the keys that an incremental script will delete. It takes other keys for missing, and for present if it
-    /// only deletes them.
-    Preview(&'a ReadSet),
-    /// It pauses for other keys. The reply is that of the request for which it has paused.
-    Incremental(&'a ReadSet, Option<&'a [u8]>),
+    /// None: the trace has the replies of its commands, and the set has its answers.
+    Trace(&'a ReadSet, &'a RefCell<Trace>),
+    /// None: it pauses for each command but a delete. The reply is that of the request for which it has paused.
+    Incremental(&'a Deletes, Option<&'a [u8]>),
 }
 
 /// How a script has to start over. The numbers are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restart {
     InSlot = 0,
-    Incrementally = 2,
+    /// It is too large for one record.
+    InParts = 2,
     /// After the large runs of other cores. An owner never tells this to another node.
     Later = 3,
 }
@@ -82,7 +84,7 @@ impl Restart {
     pub fn of_number(number: u8) -> Self {
         match number {
             0 => Self::InSlot,
-            _ => Self::Incrementally,
+            _ => Self::InParts,
         }
     }
 }
@@ -91,19 +93,19 @@ impl Restart {
 #[derive(Debug, Default)]
 pub struct Effects {
     pub has_written: bool,
-    /// Set if it ended at a command beyond its [`Reach`] that the operator allows.
+    /// Set if it ended at a command beyond its [`Reach`].
     pub restart: Option<Restart>,
     /// The keys that it deletes without a draft.
     pub deletes: BTreeSet<Name>,
-    /// The keys whose values it has guessed, or waits for.
+    /// The keys whose values it has guessed.
     pub to_read: BTreeSet<Name>,
-    /// The same for keys of which it only needs to know whether they exist.
+    /// The keys of which it only needs to know whether they exist.
     pub to_look_for: Vec<Name>,
     /// What it has asked of all nodes, and guessed.
     pub questions: Vec<Question>,
     pub has_listed: bool,
-    /// The SCAN, KEYS or index update that it waits for.
-    pub awaited: Option<OwnedArgs>,
+    /// The request that it waits for.
+    pub awaited: Option<(OwnedArgs, Resp)>,
     /// The database that it has selected, unless that is its request's.
     pub selected: Option<Namespace>,
     /// What TIME replies. The first one sets it.
@@ -237,9 +239,16 @@ impl<'a, 'd> Commands<'a, 'd> {
 
     fn report_uses(&mut self) {
         for (key, last) in std::mem::take(&mut self.uses) {
-            // Any other key than the first would have ended a run on that one.
-            let position = self.known().map_or(Some(0), |known| known.position(&key));
+            let position = match self.reach {
+                // Any other key would have ended the run.
+                Reach::FirstKey => Some(0),
+                Reach::Slot(known) => known.position(&key),
+                Reach::Trace(..) | Reach::Incremental(..) => None,
+            };
             let Some(draft) = position.map(|at| &self.drafts[at]) else {
+                if last != LastUse::Write {
+                    self.request.reads.note_delegated(&key);
+                }
                 continue;
             };
             let is_current = last == LastUse::Read || !draft.is_changed();
@@ -324,17 +333,15 @@ impl<'a, 'd> Commands<'a, 'd> {
             ));
         }
         self.note_use(command, args);
-        if only_deletes(command) && self.scripts() != Scripts::SingleKey {
-            return self.delete(command, args, reply);
-        }
-        if self.is_index_update(command, args) {
-            return self.update_index(command, args, reply);
+        match self.reach {
+            Reach::Trace(_, trace) => return self.replay(trace, (command, args), resp, reply),
+            _ if only_deletes(command) => return self.delete(command, args, reply),
+            Reach::Incremental(..) if command.stores() => return Err(stores_too_late()),
+            Reach::Incremental(..) => return self.take_awaited(reply),
+            Reach::FirstKey | Reach::Slot(_) => {}
         }
         let table = self.request.table;
-        // On one draft, the dispatcher refuses an MSETNX whose keys do not commit together.
-        if command.has_one_key(args)
-            || command.is_all_or_none(args) && !self.commits_keys_together()
-        {
+        if command.has_one_key(args) {
             dispatch::run(
                 self.draft_of(command.key(args))?,
                 table,
@@ -352,6 +359,19 @@ impl<'a, 'd> Commands<'a, 'd> {
         // A move that has failed may have written its source too, to restore it.
         self.visit_drafts(command, args, |it| it.note_write(command))?;
         Ok(result?)
+    }
+
+    fn replay(
+        &mut self,
+        trace: &RefCell<Trace>,
+        request: (&'static Command, Args<'_>),
+        resp: Resp,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
+        self.charge(KEYLESS_BYTES + request.1.size())?;
+        let start = reply.len();
+        (trace.borrow_mut()).call(self.selected(), request, resp, reply)?;
+        Ok(self.charge(reply.len() - start)?)
     }
 
     /// Makes the draft of each key of a request the current one.
@@ -421,22 +441,10 @@ impl<'a, 'd> Commands<'a, 'd> {
         self.may_write().then_some(()).ok_or_else(refusal)
     }
 
-    fn known(&self) -> Option<&'a ReadSet> {
-        match self.reach {
-            Reach::FirstKey => None,
-            Reach::Slot(known) | Reach::Preview(known) | Reach::Incremental(known, _) => {
-                Some(known)
-            }
-        }
-    }
-
-    fn scripts(&self) -> Scripts {
-        self.drafts[0].moment().scripts
-    }
-
     /// Whether the caller has the scopes for a command's keys. The connection has checked the first key.
     fn is_authorized(&self, command: &Command, args: Args<'_>) -> bool {
-        let (Some(_), Some(caller)) = (self.known(), self.request.publisher.restricted()) else {
+        let caller = self.request.publisher.restricted();
+        let Some(caller) = caller.filter(|_| !matches!(self.reach, Reach::FirstKey)) else {
             return true;
         };
         let may_use = |database: &Namespace, key| {
@@ -451,22 +459,17 @@ impl<'a, 'd> Commands<'a, 'd> {
 
     /// SCAN and KEYS
     fn list(&mut self, args: Args<'_>, reply: &mut Vec<u8>) -> Result<(), Failure> {
-        if self.scripts() == Scripts::SingleKey {
-            return Err(Failure::Reply(Error::new(
-                "This Redis command is not allowed from script; HYPERCACHE_SCRIPTS=auto allows it",
-            ).refused(Refusal::ScriptKeys)));
-        }
         match self.reach {
             Reach::FirstKey => Err(self.restart(Restart::InSlot)),
-            Reach::Slot(known) if self.drafts[0].moment().may_ask => {
-                self.list_in_slot(known, args, reply)
+            Reach::Slot(known) | Reach::Trace(known, _) if self.drafts[0].moment().may_ask => {
+                self.list_answer(known, args, reply)
             }
             _ => self.take_awaited(reply),
         }
     }
 
     /// Replies with the listing that the job has fetched, as the run's own writes have changed it.
-    fn list_in_slot(
+    fn list_answer(
         &mut self,
         known: &ReadSet,
         args: Args<'_>,
@@ -488,6 +491,32 @@ impl<'a, 'd> Commands<'a, 'd> {
             0 => Position::END,
             cursor => Position::of_cursor(cursor as usize),
         };
+        let (listed, page) = (answer.keys.iter(), options.next..next);
+        let keys = match self.reach {
+            Reach::Trace(_, trace) => {
+                self.as_traced(&mut trace.borrow_mut(), listed, page, &options)?
+            }
+            _ => self.as_drafted(known, listed, page, &options),
+        };
+        let start = reply.len();
+        if is_scan(args) {
+            push_page(reply, next, &keys);
+        } else {
+            push_array(reply, keys.len());
+            keys.iter().for_each(|key| push_bulk(reply, key));
+        }
+        Ok(self.charge(KEYLESS_BYTES + known.count() + reply.len() - start)?)
+    }
+
+    /// The `listed` keys of a page, after the writes of the drafts.
+    fn as_drafted<'k>(
+        &self,
+        known: &ReadSet,
+        listed: impl Iterator<Item = &'k Name>,
+        page: Range<Position>,
+        options: &ScanOptions<'_>,
+    ) -> Vec<Name> {
+        let database = self.selected();
         let is_untouched = |key: &&Name| {
             let stored = database.stored(key);
             let draft = known.position(&stored).map(|at| &self.drafts[at]);
@@ -499,30 +528,41 @@ impl<'a, 'd> Commands<'a, 'd> {
             .filter(|it| it.1.is_changed())
             .filter_map(|(key, draft)| {
                 let (name, item) = (database.key(&key.name)?, draft.present()?);
-                let is_listed = (options.next..next)
-                    .contains(&Position::of(KeyHash::of(&key.name)))
+                let is_listed = page.contains(&Position::of(KeyHash::of(&key.name)))
                     && matches_redis(options.pattern, name)
                     && options
                         .only
                         .is_none_or(|it| it == type_name(item.attributes, item.value));
                 is_listed.then(|| name.into())
             });
-        let keys = Vec::from_iter(
-            answer
-                .keys
-                .iter()
-                .filter(is_untouched)
-                .cloned()
-                .chain(written),
-        );
-        let start = reply.len();
-        if is_scan(args) {
-            push_page(reply, next, &keys);
-        } else {
-            push_array(reply, keys.len());
-            keys.iter().for_each(|key| push_bulk(reply, key));
+        (listed.filter(is_untouched).cloned().chain(written)).collect()
+    }
+
+    /// The same after the writes of a trace, which asks for the type of each key that it has written.
+    fn as_traced<'k>(
+        &self,
+        trace: &mut Trace,
+        listed: impl Iterator<Item = &'k Name>,
+        page: Range<Position>,
+        options: &ScanOptions<'_>,
+    ) -> Result<Vec<Name>, Error> {
+        let (database, command) = (self.selected(), (self.request.table.find)(b"type")?);
+        let untouched = listed.filter(|key| !trace.has_written(&database.stored(key)));
+        let mut keys = Vec::from_iter(untouched.cloned());
+        for stored in trace.written_in(page) {
+            let Some(name) =
+                (database.key(&stored)).filter(|it| matches_redis(options.pattern, it))
+            else {
+                continue;
+            };
+            let (mut args, mut reply) = (ArgsBuffer::default(), Vec::new());
+            [&b"type"[..], name].iter().for_each(|word| args.push(word));
+            trace.call(database, (command, args.get()), Resp::V2, &mut reply)?;
+            let kind = reply[1..].trim_ascii_end();
+            let is_listed = kind != b"none" && options.only.is_none_or(|it| it.as_bytes() == kind);
+            keys.extend(is_listed.then(|| name.into()));
         }
-        Ok(self.charge(KEYLESS_BYTES + known.count() + reply.len() - start)?)
+        Ok(keys)
     }
 
     /// Appends the reply for which an incremental script has paused.
@@ -531,21 +571,15 @@ impl<'a, 'd> Commands<'a, 'd> {
             Reach::Incremental(_, awaited) => {
                 reply.extend_from_slice(awaited.take().ok_or_else(cannot_pause)?)
             }
-            _ => return Err(self.restart(Restart::Incrementally)),
+            _ => return Err(self.restart(Restart::InParts)),
         }
         Ok(())
     }
 
-    /// Whether one more key makes the script incremental.
-    fn has_too_many_deletes(&self) -> bool {
-        let deletes = self.effects.deletes.len();
-        match self.reach {
-            Reach::Slot(known) => {
-                deletes > 0
-                    && known.count() + deletes + self.effects.to_read.len() >= hash_tag::KEYS_MAX
-            }
-            Reach::FirstKey | Reach::Preview(_) | Reach::Incremental(..) => false,
-        }
+    /// Whether one more key is too many for a record.
+    fn is_full(&self, known: &ReadSet) -> bool {
+        known.count() + self.effects.deletes.len() + self.effects.to_read.len()
+            >= hash_tag::KEYS_MAX
     }
 
     /// Deletes a key that has no draft, and returns whether it existed.
@@ -558,18 +592,12 @@ impl<'a, 'd> Commands<'a, 'd> {
         let existed = match self.reach {
             Reach::FirstKey => return Err(self.restart(Restart::InSlot)),
             Reach::Slot(_) if !keys::is_valid(key) => return Ok(false),
-            Reach::Slot(_) if self.has_too_many_deletes() => {
-                return Err(self.restart(Restart::Incrementally));
-            }
-            Reach::Slot(_) => {
+            Reach::Slot(known) if self.is_full(known) => return Err(self.restart(Restart::InParts)),
+            Reach::Slot(_) | Reach::Trace(..) => {
                 self.effects.to_look_for.push(key.into());
                 true
             }
-            Reach::Preview(known) => known.exists(key).unwrap_or_else(|| {
-                self.effects.to_look_for.push(key.into());
-                true
-            }),
-            Reach::Incremental(known, _) => known.exists(key).ok_or_else(cannot_pause)?,
+            Reach::Incremental(deletes, _) => deletes.exists(key).ok_or_else(cannot_pause)?,
         };
         self.effects.deletes.insert(key.into());
         Ok(existed)
@@ -591,12 +619,13 @@ impl<'a, 'd> Commands<'a, 'd> {
 
     /// How many clients listen. The message is sent only after the commit, so that takes a question to all nodes.
     fn receivers(&mut self, args: Args<'_>) -> Result<u64, Failure> {
-        let may_ask = self.commits_keys_together() && self.drafts[0].moment().may_ask;
-        if !may_ask || !self.request.script.counts_receivers() {
-            return Ok(0);
-        }
-        let Reach::Slot(known) = self.reach else {
-            return Err(self.restart(Restart::InSlot));
+        let known = match self.reach {
+            _ if !self.drafts[0].moment().may_ask || !self.request.script.counts_receivers() => {
+                return Ok(0);
+            }
+            Reach::FirstKey => return Err(self.restart(Restart::InSlot)),
+            Reach::Slot(known) | Reach::Trace(known, _) => known,
+            Reach::Incremental(..) => return Ok(0),
         };
         let question = Question::new(&Namespace::DEFAULT, args.first(2));
         let number = known.answers.get(&question).map(|it| it.number);
@@ -627,36 +656,6 @@ impl<'a, 'd> Commands<'a, 'd> {
         Ok(())
     }
 
-    /// In the steps of an incremental script, such an update cannot conflict with other writers.
-    fn is_index_update(&self, command: &Command, args: Args<'_>) -> bool {
-        let key = args.get(1);
-        matches!(self.reach, Reach::Preview(_) | Reach::Incremental(..))
-            && index::is_update(command, args)
-            && !self.is_first(key)
-            && self.position(key).is_none()
-    }
-
-    fn update_index(
-        &mut self,
-        command: &Command,
-        args: Args<'_>,
-        reply: &mut Vec<u8>,
-    ) -> Result<(), Failure> {
-        let Reach::Preview(_) = self.reach else {
-            return self.take_awaited(reply);
-        };
-        self.charge(KEYLESS_BYTES + args.size())?;
-        keys::check(self.selected(), args.get(1)).map_err(Error::from)?;
-        // An empty key shows mistakes in the arguments, as the real key would.
-        Draft::new(None, self.drafts[0].moment(), Resp::V2).request(
-            command,
-            args,
-            &mut Vec::new(),
-        )?;
-        push_integer(reply, 1);
-        Ok(())
-    }
-
     /// Call it after a command on the current draft.
     fn note_write(&mut self, command: &Command) {
         if command.writes() && self.drafts[self.current].is_changed() {
@@ -665,25 +664,15 @@ impl<'a, 'd> Commands<'a, 'd> {
     }
 
     fn position(&self, key: &[u8]) -> Option<usize> {
-        match self.known() {
-            None => self.is_first(key).then_some(0),
-            Some(known) => known.position(&self.stored(key)),
+        match self.reach {
+            Reach::FirstKey => self.is_first(key).then_some(0),
+            Reach::Slot(known) => known.position(&self.stored(key)),
+            Reach::Trace(..) | Reach::Incremental(..) => None,
         }
     }
 
     fn is_first(&self, key: &[u8]) -> bool {
         self.effects.selected.is_none() && self.keys.len() > 0 && self.keys.get(0) == key
-    }
-
-    /// Whether the operator lets the script use a key.
-    fn may_access(&self, key: &[u8]) -> bool {
-        self.scripts() != Scripts::SingleKey || self.is_first(key)
-    }
-
-    /// Whether the run is one transaction on all the keys that it uses, or can start over as one.
-    fn commits_keys_together(&self) -> bool {
-        self.scripts() != Scripts::SingleKey
-            && matches!(self.reach, Reach::FirstKey | Reach::Slot(_))
     }
 
     /// Makes a key's draft the current one.
@@ -694,11 +683,7 @@ impl<'a, 'd> Commands<'a, 'd> {
     /// Unless it is to be `read`, the draft need not have the key's value.
     fn draft_for(&mut self, key: &[u8], read: bool) -> Result<&mut Draft<'d>, Failure> {
         let position = match (self.position(key), self.reach) {
-            (Some(at), Reach::Slot(known))
-                if !self.may_access(key) || read && !known.keys[at].is_read =>
-            {
-                self.guess(key)?
-            }
+            (Some(at), Reach::Slot(known)) if read && !known.keys[at].is_read => self.guess(key)?,
             (Some(position), _) => position,
             (None, _) => self.guess(key)?,
         };
@@ -717,14 +702,9 @@ impl<'a, 'd> Commands<'a, 'd> {
     #[cold]
     fn guess(&mut self, key: &[u8]) -> Result<usize, Failure> {
         let bad_key = match self.reach {
-            _ if !self.may_access(key) => return Err(beyond_first_key()),
-            Reach::FirstKey => return Err(self.restart(Restart::InSlot)),
-            Reach::Slot(_) if self.has_too_many_deletes() => {
-                return Err(self.restart(Restart::Incrementally));
-            }
+            Reach::Slot(known) if self.is_full(known) => return Err(self.restart(Restart::InParts)),
             Reach::Slot(_) => keys::check(self.selected(), key).err(),
-            Reach::Incremental(..) => return Err(cannot_pause()),
-            Reach::Preview(_) => None,
+            _ => return Err(self.restart(Restart::InSlot)),
         };
         if bad_key.is_none() {
             self.effects.to_read.insert(self.stored(key).into());
@@ -742,12 +722,12 @@ impl<'a, 'd> Commands<'a, 'd> {
         self.effects.restart = Some(restart);
         let message = "after WATCH, or in a transaction that uses a key or a hash tag twice, a script may access only KEYS[1]";
         Failure::Fatal(match restart {
-            Restart::Incrementally => too_many_keys(),
+            Restart::InParts => too_many_keys(),
             _ => Error::new(message).refused(Refusal::ScriptUnsupported),
         })
     }
 
-    /// Whether an incremental script should commit what it has done, and let the core serve others.
+    /// Whether a script without drafts should let the core serve others.
     fn is_step_full(&self) -> bool {
         let draft = &self.drafts[self.current];
         let (work, limit) = (
@@ -760,16 +740,16 @@ impl<'a, 'd> Commands<'a, 'd> {
     }
 }
 
-/// The error of a script that would have to run incrementally, where it cannot.
+/// The error of a script that would have to commit in parts, where it cannot.
 pub fn too_many_keys() -> Error {
-    Error::new("in this transaction, a script may neither list nor delete more than 10000 keys")
+    Error::new("after WATCH, a script may use or list at most 10000 keys; nothing was changed")
         .refused(Refusal::ScriptUnsupported)
 }
 
 #[cold]
-fn beyond_first_key() -> Failure {
-    let message = "a script may access only KEYS[1]; HYPERCACHE_SCRIPTS=auto allows all keys";
-    Failure::Fatal(Error::new(message).refused(Refusal::ScriptKeys))
+fn stores_too_late() -> Failure {
+    let message = "a script that is too large for a transaction may only read and delete";
+    Failure::Fatal(Error::new(message).refused(Refusal::ScriptUnsupported))
 }
 
 fn cannot_pause() -> Failure {
@@ -831,13 +811,12 @@ impl Host for Commands<'_, '_> {
         self.effects.refusal.take()
     }
 
-    fn waits(&mut self, request: Args<'_>) -> bool {
-        let Reach::Incremental(known, awaited) = self.reach else {
-            return false;
+    fn waits(&mut self, request: Args<'_>, resp: Resp) -> bool {
+        let deletes = match self.reach {
+            Reach::Trace(_, trace) => return self.is_step_full() || trace.borrow().is_full(),
+            Reach::Incremental(deletes, None) => deletes,
+            _ => return false,
         };
-        if awaited.is_some() {
-            return false;
-        }
         if self.is_step_full() {
             return true;
         }
@@ -846,31 +825,18 @@ impl Host for Commands<'_, '_> {
         let Some(command) = command.filter(|command| check(command, request).is_ok()) else {
             return false;
         };
-        if lists_keys(command) {
-            self.effects.awaited = Some(OwnedArgs::new(request));
-            return true;
-        }
-        let is_allowed = command.check_part().is_ok() && (self.may_write() || !command.writes());
-        if !is_allowed || !self.is_authorized(command, request) {
-            return false;
-        }
-        if self.is_index_update(command, request) {
-            self.effects.awaited = Some(OwnedArgs::new(request));
-            return true;
-        }
-        let database = *self.selected();
-        let keys = || command.stored_keys(request, &database);
-        let mut unread = keys().filter(|key| known.position(key).is_none());
-        if only_deletes(command) {
-            let unseen = unread.filter(|key| known.exists(key).is_none());
+        let is_allowed = command.check_part().is_ok()
+            && (!command.writes() || self.may_write() && command.removes())
+            && self.is_authorized(command, request);
+        if is_allowed && only_deletes(command) {
+            let database = *self.selected();
+            let keys = command.stored_keys(request, &database);
+            let unseen = keys.filter(|key| deletes.exists(key).is_none());
             self.effects.to_look_for.extend(unseen.map(Name::from));
-        } else if unread.next().is_some()
-            && command.concerns(request).all(|key| self.may_access(key))
-        {
-            // All of them, because the job may forget some to make room for the others.
-            self.effects.to_read.extend(keys().map(Name::from));
+        } else if is_allowed || lists_keys(command) {
+            self.effects.awaited = Some((OwnedArgs::new(request), resp));
         }
-        !self.effects.to_look_for.is_empty() || !self.effects.to_read.is_empty()
+        !self.effects.to_look_for.is_empty() || self.effects.awaited.is_some()
     }
 
     fn charge(&mut self, bytes: usize) -> Result<(), Error> {

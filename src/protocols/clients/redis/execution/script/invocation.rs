@@ -18,7 +18,7 @@ use crate::clients::lookups::Lookups;
 use crate::clients::redis::execution::delegation::{self, Delegated};
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::{Command, Steps, Table};
-use crate::clients::redis::lua::{self, Input, Script};
+use crate::clients::redis::lua::{self, Coroutine, Input, Progress, Script};
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::messaging::script_reads::ScriptReads;
 use crate::clients::redis::parser::{Args, OwnedArgs};
@@ -153,34 +153,35 @@ impl Request {
         reply: &mut Vec<u8>,
     ) -> Result<(), Error> {
         draft.as_script(|draft| {
-            self.run_on(
-                args,
-                Reach::FirstKey,
-                std::slice::from_mut(draft),
-                effects,
-                reply,
-            )
+            let drafts = std::slice::from_mut(draft);
+            let (input, mut commands) = self.prepare(args, Reach::FirstKey, drafts, effects)?;
+            lua::run(&self.script, input, &mut commands, reply).map(|()| commands.finish())
         })
     }
 
-    /// Runs the script on drafts. There is at least one, even without keys.
-    pub(super) fn run_on(
+    /// Runs the next step of a script that has no drafts, and appends its reply if it is the last.
+    ///
+    /// # Errors
+    ///
+    /// If the script fails or exceeds a limit.
+    pub fn resume(
         &self,
-        args: Args<'_>,
+        coroutine: &mut Coroutine,
+        (args, moment): (Args<'_>, Moment),
         reach: Reach<'_>,
-        drafts: &mut [Draft<'_>],
         effects: &mut Effects,
         reply: &mut Vec<u8>,
-    ) -> Result<(), Error> {
-        let (input, mut commands) = self.prepare(args, reach, drafts, effects)?;
-        lua::run(&self.script, input, &mut commands, reply)?;
+    ) -> Result<Progress, Error> {
+        let mut budget = [Draft::new(None, moment.in_script(), Resp::V2)];
+        let (input, mut commands) = self.prepare(args, reach, &mut budget, effects)?;
+        let resumed = coroutine.resume(input, &mut commands, reply);
         commands.finish();
-        Ok(())
+        resumed
     }
 
     /// What the interpreter needs for a run, or for a step of one.
     #[inline]
-    pub(super) fn prepare<'a, 'd>(
+    fn prepare<'a, 'd>(
         &'a self,
         args: Args<'a>,
         reach: Reach<'a>,

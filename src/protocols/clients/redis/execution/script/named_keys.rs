@@ -27,6 +27,17 @@ pub fn of(script: &Script, table: &Table) -> NamedKeys {
         .get_or_init(|| examine(&script.text, table))
 }
 
+/// Whether a script's text calls no command that stores something. It may still compute the name of one.
+pub fn only_cleans_up(script: &Script, table: &Table) -> bool {
+    let tokens = Vec::from_iter(tokens::of(&script.text).filter(|it| !tokens::is_blank(it)));
+    tokens.windows(3).all(|call| match call {
+        [b"call" | b"pcall", b"(", [b'"' | b'\'', name @ .., _]] => {
+            (table.find)(name).ok().is_none_or(|it| !it.stores())
+        }
+        _ => true,
+    })
+}
+
 fn examine(text: &[u8], table: &Table) -> NamedKeys {
     if text.len() > TEXT_BYTES_MAX {
         return NamedKeys::Any;

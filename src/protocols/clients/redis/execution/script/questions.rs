@@ -12,7 +12,6 @@ use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::glob::matches_redis;
 use crate::clients::redis::cluster::scope::CensusScope;
 use crate::clients::redis::execution::command::ScanOptions;
-use crate::clients::redis::execution::hash_tag::KEYS_MAX;
 use crate::clients::redis::execution::listing::{Listing, Sample};
 use crate::clients::redis::execution::{Steps, Table, delegation};
 use crate::clients::redis::parser::{Args, ArgsBuffer};
@@ -23,6 +22,9 @@ use crate::store::Position;
 
 /// How many keys a round of a script's listing looks at, whatever COUNT says. Each round asks all nodes.
 pub const PAGE_KEYS: usize = 2000;
+
+/// The most that the names of listed keys may take. Their tables take several times as much of the script's memory.
+pub const LISTED_BYTES_MAX: usize = 16 << 20;
 
 /// How often a transaction fetches answers.
 const FETCHES_MAX: u32 = 16;
@@ -45,8 +47,9 @@ pub struct Answer {
 #[derive(Clone, Debug, Default)]
 pub struct Answers {
     all: BTreeMap<Question, Answer>,
-    /// How many keys they list.
+    /// How many keys they list, and the size of those names.
     keys: usize,
+    bytes: usize,
     fetches: u32,
     has_listing: bool,
 }
@@ -92,6 +95,19 @@ pub fn listing_options<'a>(request: Args<'a>, table: &Table) -> Result<ScanOptio
 }
 
 impl Answers {
+    /// No answers, for a transaction that starts over. It goes on with as many pages at once.
+    #[must_use]
+    pub fn emptied(self) -> Self {
+        Self {
+            fetches: self.fetches,
+            ..Self::default()
+        }
+    }
+
+    fn fits(&self, keys_max: usize) -> bool {
+        self.keys <= keys_max && self.bytes <= LISTED_BYTES_MAX
+    }
+
     pub fn get(&self, question: &Question) -> Option<&Answer> {
         self.all.get(question)
     }
@@ -107,14 +123,10 @@ impl Answers {
 
     /// Memory use in bytes.
     pub fn held(&self) -> usize {
-        let names = self
-            .all
-            .iter()
-            .flat_map(|(question, answer)| answer.keys.iter().chain([&question.0]));
-        names.map(|it| ITEM_BYTES + it.len()).sum()
+        self.all.len() * ITEM_BYTES + self.keys * 2 * size_of::<Name>() + self.bytes
     }
 
-    /// Adds the answers to these questions. Returns false if they are too many for a transaction.
+    /// Adds the answers to these questions. Returns false if they list more than `keys_max` keys, or take too many rounds.
     ///
     /// # Errors
     ///
@@ -123,6 +135,7 @@ impl Answers {
         &mut self,
         questions: BTreeSet<Question>,
         (table, sample): (&Table, Option<Sample>),
+        keys_max: usize,
         steps: &mut Steps<'_>,
     ) -> Result<bool, Error> {
         let view = steps.core.context().view;
@@ -137,24 +150,25 @@ impl Answers {
                     _ => Topic::ShardChannel,
                 };
                 channels.push((question, topic, request.get(1).to_vec()));
-            } else if self.keys <= KEYS_MAX {
+            } else if self.fits(keys_max) {
                 let listing =
                     Listing::new(database, &listing_options(request, table)?, partitions)?;
                 self.has_listing = true;
-                self.list(listing, &database, request, steps).await?;
+                self.list(listing, (&database, request), keys_max, steps)
+                    .await?;
             }
         }
         self.count_receivers(channels, steps).await;
         self.fetches += 1;
-        Ok(self.keys <= KEYS_MAX && self.fetches <= FETCHES_MAX)
+        Ok(self.fits(keys_max) && self.fetches <= FETCHES_MAX)
     }
 
     /// Answers a KEYS, or a SCAN and some of those that would follow it.
     async fn list(
         &mut self,
         mut listing: Listing,
-        database: &Namespace,
-        request: Args<'_>,
+        (database, request): (&Namespace, Args<'_>),
+        keys_max: usize,
         steps: &mut Steps<'_>,
     ) -> Result<(), Error> {
         let mut question = Question::new(database, request);
@@ -169,10 +183,11 @@ impl Answers {
             };
             let number = listing.position().cursor().unwrap_or(0) as u64;
             self.keys += keys.len();
+            self.bytes += keys.iter().map(|it| it.len()).sum::<usize>();
             let answer = self.all.entry(question.clone()).or_default();
             answer.number = number;
             answer.keys.append(&mut keys);
-            if self.keys > KEYS_MAX {
+            if !self.fits(keys_max) {
                 break;
             }
             if is_scan(request) {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use super::Requests;
 use super::commit::{CalledScript, Commit};
 use super::flushes::Flushed;
-use super::group::note_split;
 use super::group::{Aborted, Access, Common, Group, Part};
 use super::one_key::{self, OneKey};
 use super::segment::{Segment, Step};
@@ -59,8 +58,6 @@ pub struct Exec {
     end: usize,
     /// Up to here, the requests were looked at for one such group.
     mixed_end: usize,
-    /// Whether those commit key by key, although they have several.
-    is_per_key: bool,
     segment: Option<Segment>,
 }
 
@@ -145,7 +142,6 @@ impl Exec {
             next: 0,
             end: 0,
             mixed_end: 0,
-            is_per_key: false,
             segment: None,
         }
     }
@@ -159,11 +155,6 @@ impl Exec {
     /// if later commands may have run already.
     pub fn lets_scripts_reach(&self) -> bool {
         !self.moment.has_looked && !self.segment.as_ref().is_some_and(Segment::has_run_ahead)
-    }
-
-    /// Whether the request that runs now is part of a batch whose keys commit one by one.
-    pub fn is_per_key(&self) -> bool {
-        self.is_per_key || self.moment.multi == Multi::PerKey
     }
 
     /// Whether all its requests are answered, or have their jobs.
@@ -284,7 +275,6 @@ impl Exec {
         // A write that is alone makes its own group.
         let is_alone =
             end == self.next || end == self.next + 1 && self.requests.get(self.next).0.writes();
-        self.is_per_key = false;
         self.is_one_group = self.precedes_flush(self.next..end)
             || !is_alone && self.needs_one_group(self.next..end);
         self.is_one_group.then_some(end)
@@ -340,12 +330,6 @@ impl Exec {
         }
         match segment.reply(next, responses) {
             Step::Run(commit) => Turn::Run(commit),
-            Step::NeedsMore => {
-                // The rest of the segment is grouped key by key.
-                note_split(self.end - next, 1);
-                (self.end, self.is_per_key) = (next, true);
-                self.turn(client, responses)
-            }
             Step::Replied(messages) => {
                 self.advance();
                 Turn::Replied(messages)

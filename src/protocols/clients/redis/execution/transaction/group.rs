@@ -191,7 +191,7 @@ fn size_of_reply(reply: &PartReply) -> usize {
 
 /// Tells the operator of a transaction that is not atomic. The log gets the 1st, 2nd, 4th, 8th…
 #[cold]
-pub(super) fn note_split(commands: usize, in_first_write: usize) {
+fn note_split(commands: usize, in_first_write: usize) {
     let so_far = protocols::count_split_transaction();
     if so_far.is_power_of_two() {
         tracing::warn!(

@@ -1,7 +1,6 @@
 //! MULTI and EXEC. The commands on several keys form one group, which commits them together ([`slot`]).
 //!
-//! The rest of this describes transactions on one key, and those that commit key by key: under `HYPERCACHE_MULTI=per-key`,
-//! and around a script that lists or deletes too many keys for that.
+//! The rest of this describes transactions on one key, and those that commit key by key: under `HYPERCACHE_MULTI=per-key`.
 //!
 //! EXEC answers the queued requests in order. A request whose keys no other one uses runs as if it
 //! had just arrived, so a transaction that is only a batch costs what a pipeline does, except that
@@ -32,6 +31,7 @@
 //! | [`one_key`] | a transaction that is one such group |
 //! | [`slot`] | the commands on several keys, as one group |
 //! | [`staged`] | commits a large one of those in parts |
+//! | [`traced`] | does so for one whose scripts find their keys as they run |
 //! | [`split`] | divides its requests, and joins their replies |
 //! | [`delegated`] | a group that an owner runs for this node |
 //! | [`commit`] | the job that runs groups |
@@ -48,9 +48,11 @@ mod segment;
 pub mod slot;
 mod split;
 mod staged;
+mod traced;
 mod waiting_scripts;
 
 pub use exec::{Client, Exec, Turn};
 pub use group::Group;
 pub use queue::{Queue, Requests, Watched};
+pub use split::{Ties, UNITS_MAX, combine_replies};
 pub use waiting_scripts::{LastScript, WaitingScript};

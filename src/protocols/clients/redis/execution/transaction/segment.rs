@@ -58,8 +58,6 @@ pub(super) enum Step {
     Replied(Option<Messages>),
     /// These groups have to run first.
     Run(Commit),
-    /// The group on several keys has done nothing, and [needs more](Group::needs_more).
-    NeedsMore,
 }
 
 impl Segment {
@@ -128,20 +126,6 @@ impl Segment {
             let Some(reply) = self.groups[group].take_reply() else {
                 return Step::Run(self.run(group));
             };
-            let failed = &self.groups[group];
-            if reply.as_ref().is_err_and(|it| failed.needs_more(it)) {
-                if self.waiting.is_none() {
-                    return Step::NeedsMore;
-                }
-                // Later requests are under way, so it is too late to group the segment again.
-                if failed.parts.len() > 1
-                    && let Some(own) = failed.of_request(request)
-                {
-                    self.parts[0].1 = self.groups.len();
-                    self.groups.push(Arc::new(own));
-                    continue;
-                }
-            }
             self.parts.pop_front();
             messages = self.groups[group].take_messages(request);
             if let Ok(applied) = &reply {
@@ -209,7 +193,6 @@ impl Segment {
                 _ => part.key >= VALUES_MAX && command.returns_values(args),
             }
         };
-        // A job commits a batch that turns out to be too large one request after the other, which would take long.
         let is_large = self.groups[0].slot.is_some() && self.weight > OVERLAPPED_BYTES_MAX;
         // Each job looks at all parts of its groups.
         let is_long = (self.groups.iter()).any(|it| it.parts.len() > GROUPS_AT_ONCE * VALUES_MAX);
@@ -294,7 +277,6 @@ impl Segment {
             let messages = loop {
                 match self.reply(request, &mut steps.pipeline.responses) {
                     Step::Replied(messages) => break messages,
-                    Step::NeedsMore => unreachable!("the segment of a job is not grouped again"),
                     Step::Run(commit) => {
                         // A group had no room to run ahead, or needs several writes.
                         if std::mem::replace(&mut has_run, true) {

@@ -10,11 +10,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::group::note_split;
 use super::group::{Aborted, Access, Applied, Common, Group, Part, PartReply, Progress};
 use super::queue::Requests;
 use super::split::Units;
-use super::staged;
+use super::staged::{self, PART_UNITS};
+use super::traced;
 use crate::budget::{ConnectionBudget, working};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
@@ -272,6 +272,39 @@ impl Group {
         level: Consistency,
         steps: &mut Steps<'_>,
     ) -> Option<Error> {
+        let failure = self.transact_on_drafts(level, steps).await;
+        match self.needs_trace(failure.as_ref()) {
+            true => Box::pin(traced::commit(self, steps)).await,
+            false => failure,
+        }
+    }
+
+    /// Whether it has changed nothing, because its scripts are too large for one record.
+    fn needs_trace(&self, failure: Option<&Error>) -> bool {
+        let progress = self.progress.get();
+        let error = match (failure, &progress.aborted) {
+            (Some(error), _) | (None, Some(Aborted::Failed(error))) => error.clone(),
+            _ => return false,
+        };
+        drop(progress);
+        let Some(slot) = self.slot.as_ref().map(|it| it.get()) else {
+            return false;
+        };
+        let mut commands = (self.parts.iter()).map(|it| self.common.requests.get(it.request).0);
+        let is_too_large = error.is_beyond_work_limit()
+            && (slot.known.count() > PART_UNITS || slot.known.answers.has_listing())
+            && commands.any(|it| matches!(it.run, Run::Script(_)));
+        (is_too_large || slot.restart == Some(Restart::InParts))
+            && slot.watched.is_empty()
+            && !self.may_split
+            && !error.is_unknown()
+    }
+
+    async fn transact_on_drafts(
+        self: &Arc<Self>,
+        level: Consistency,
+        steps: &mut Steps<'_>,
+    ) -> Option<Error> {
         if self.is_large()
             && let Some(staged) = Box::pin(self.transact_in_parts(steps)).await
         {
@@ -292,19 +325,13 @@ impl Group {
             Some(error) => error.is_too_large() && !self.is_in_one_slot(),
             None => is_exhausted,
         };
-        if is_too_large || failure.as_ref().is_some_and(Error::is_too_large) {
-            let mut slot = self.slot.as_ref()?.get();
-            if slot.known.answers.has_listing() {
-                slot.restart = Some(Restart::Incrementally);
-            }
-        }
         if is_too_large && let Some(staged) = Box::pin(self.transact_in_parts(steps)).await {
             return staged.err();
         }
         failure
     }
 
-    /// Answers the last run's questions. Returns false if that is too much, and its script has to run incrementally.
+    /// Answers the last run's questions. Returns false if that is too much, for one record.
     async fn fetch_answers(
         &self,
         memory: &mut ConnectionBudget,
@@ -316,11 +343,16 @@ impl Group {
         let questions = std::mem::take(&mut slot.get().questions);
         let mut answers = std::mem::take(&mut slot.get().known.answers);
         let fits = answers
-            .fetch(questions, (self.common.table, self.common.sample), steps)
+            .fetch(
+                questions,
+                (self.common.table, self.common.sample),
+                KEYS_MAX,
+                steps,
+            )
             .await?;
         memory.hold(answers.held());
         let mut slot = slot.get();
-        (slot.known.answers, slot.restart) = (answers, (!fits).then_some(Restart::Incrementally));
+        (slot.known.answers, slot.restart) = (answers, (!fits).then_some(Restart::InParts));
         Ok(fits)
     }
 
@@ -356,13 +388,12 @@ impl Group {
     async fn transact_in_parts(&self, steps: &mut Steps<'_>) -> Option<Result<(), Error>> {
         let is_batch = |slot: &Slot| slot.watched.is_empty() && slot.script.is_none();
         (is_batch(&self.slot.as_ref()?.get()) && !self.may_split).then_some(())?;
-        let units = Units::of(self).await?;
+        let units = Units::of(&self.common, self.parts.iter().map(|it| it.request)).await?;
         (units.0.first()?.hash != units.0.last()?.hash).then_some(())?;
-        Some(
-            staged::commit(self, &units, steps)
-                .await
-                .map_or(Ok(()), Err),
-        )
+        let stage = async |staging: &mut staged::Staging<'_>, steps: &mut Steps<'_>| {
+            staging.stage_all(&self.common, &units, steps).await
+        };
+        Some(staged::commit(self, steps, stage).await.map_or(Ok(()), Err))
     }
 
     async fn transact_at_once(
@@ -387,24 +418,6 @@ impl Group {
             CONTENDED.with_borrow_mut(|it| contended.into_iter().for_each(|key| it.add(key, now)));
             command = transaction::command(SHARED_RECORD, Arc::clone(self) as _);
         }
-    }
-
-    /// Whether it has failed with this error and done nothing, because one of its scripts lists or deletes too many keys. Its requests can then
-    /// run key by key.
-    pub(super) fn needs_more(&self, error: &Error) -> bool {
-        !self.common.moment.has_looked
-            && !error.is_unknown()
-            && (self.slot.as_ref()).is_some_and(|it| it.get().restart.is_some())
-    }
-
-    /// The group for one request of a batch that has failed because it [needs more](Group::needs_more).
-    pub(super) fn of_request(&self, request: usize) -> Option<Self> {
-        self.slot.as_ref()?;
-        if request == self.parts[0].request {
-            note_split(self.parts.len(), 1);
-        }
-        let group = Self::in_slot(&[request], Vec::new(), &self.common);
-        Some(group)
     }
 
     /// Takes the outcome of its write, and returns the error if that has failed.
@@ -498,24 +511,21 @@ impl Group {
                     match &ran {
                         // Its steps would each have the limits of a run.
                         Err(_) if lua::exceeded_limit() && effects.has_listed => {
-                            slot.restart = Some(Restart::Incrementally);
+                            slot.restart = Some(Restart::InParts);
                         }
                         Err(error) if lua::exceeded_limit() => {
                             drop(progress.stopped.insert(part.request, (error.clone(), 0)))
                         }
                         // With a guess, it may have gone a way that it would not go otherwise.
                         _ if (!own_guesses.is_empty() || !effects.questions.is_empty())
-                            && effects.restart != Some(Restart::Incrementally) =>
+                            && effects.restart != Some(Restart::InParts) =>
                         {
                             guessed.extend(own_guesses);
                             questions.extend(effects.questions);
                         }
                         _ => slot.restart = effects.restart,
                     }
-                    // Without WATCH, the requests can run without the slot instead.
-                    if let (Err(error), Some(_), false) =
-                        (&ran, slot.restart, self.common.moment.has_looked)
-                    {
+                    if let (Err(error), Some(_)) = (&ran, slot.restart) {
                         return Err(error.clone());
                     }
                     let has_messages = ran.is_ok() && !effects.messages.is_empty();
@@ -804,20 +814,20 @@ pub async fn read(
     applied.ok().map(|it| it.reply)
 }
 
-/// The job for a write of several keys, if that is a transaction. Within MULTI, `is_per_key` tells how that commits.
+/// The job for a write of several keys, if that is a transaction.
 pub fn begin(
     (command, args): (&'static Command, Args<'_>),
     (database, resp): (Namespace, Resp),
     table: &'static Table,
     moment: Moment,
-    is_per_key: Option<bool>,
+    is_in_multi: bool,
 ) -> Option<Called> {
     if !command.writes() || command.has_one_key(args) {
         return None;
     }
     let deletes = matches!(command.run, Run::OnEachKey(_, Combine::Count));
     // A bare DEL of several slots stays per key, because a partial one looks like an eviction.
-    let is_per_key = is_per_key.unwrap_or(deletes || moment.multi == Multi::PerKey);
+    let is_per_key = deletes && !is_in_multi || moment.multi == Multi::PerKey;
     if is_per_key && !hash_tag::is_enabled() && !command.is_all_or_none(args) {
         return None;
     }
@@ -841,8 +851,8 @@ pub fn begin(
     }))
 }
 
-/// Runs a script as a transaction, and writes its reply. If it needs more than that,
-/// it has done nothing, and the result says how it goes on.
+/// Runs a script as a transaction, and writes its reply. If it is put off, or only cleans up and is too
+/// large for one, it has done nothing, and the result says so.
 ///
 /// # Errors
 ///
@@ -868,17 +878,19 @@ pub async fn run_script(
     let group = Arc::new(alone((request.command, args), database, common));
     (group.slot.iter()).for_each(|slot| slot.get().script = Some(request.clone()));
     let moment = invocation.moment();
-    if script::only_computes_keys(&request.script, &moment, request.table)
+    if script::only_computes_keys(&request.script, request.table)
         && !request.script.takes_turns.load(Relaxed)
     {
         group.guess_keys(moment.now);
     }
     let reply = commit(&group, Consistency::Linearizable, steps).await;
     let restart = group.slot.as_ref().and_then(|slot| slot.get().restart);
+    let goes_on =
+        |it| it == Restart::Later || script::only_cleans_up(&request.script, request.table);
     match reply {
         Ok(applied) => push_reply(&mut steps.pipeline.responses, &applied.reply),
         // After an unknown outcome, an earlier run may have been committed.
-        Err(error) if restart.is_none() || error.is_unknown() => return Err(error),
+        Err(error) if !restart.is_some_and(goes_on) || error.is_unknown() => return Err(error),
         Err(_) => return Ok(restart),
     }
     Ok(None)

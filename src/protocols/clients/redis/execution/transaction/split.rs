@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::ops::Range;
 
-use super::group::{Applied, Group, PartReply};
+use super::group::{Applied, Common, PartReply};
 use super::queue::Requests;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::combined::Combined;
@@ -17,6 +17,9 @@ use crate::clients::redis::parser::{Args, ArgsBuffer};
 use crate::clients::redis::reply::Error;
 use crate::hash::KeyHash;
 use crate::runtime;
+
+/// How many commands or keys a transaction may have.
+pub const UNITS_MAX: usize = 250_000;
 
 /// Other connections get a turn after so many units.
 const UNITS_PER_TURN: usize = 8_192;
@@ -40,10 +43,10 @@ pub(super) struct Units(pub Vec<Unit>);
 
 /// Which keys are tied together: each leads to one with a lower hash.
 #[derive(Default)]
-struct Ties(HashMap<u64, u64>);
+pub struct Ties(HashMap<u64, u64>);
 
 impl Ties {
-    fn lowest(&mut self, mut hash: u64) -> u64 {
+    pub fn lowest(&mut self, mut hash: u64) -> u64 {
         while let Some(&next) = self.0.get(&hash) {
             let after = self.0.get(&next).copied().unwrap_or(next);
             self.0.insert(hash, after);
@@ -52,7 +55,7 @@ impl Ties {
         hash
     }
 
-    fn tie(&mut self, one: u64, other: u64) {
+    pub fn tie(&mut self, one: u64, other: u64) {
         let (one, other) = (self.lowest(one), self.lowest(other));
         if one != other {
             self.0.insert(one.max(other), one.min(other));
@@ -61,26 +64,26 @@ impl Ties {
 }
 
 impl Units {
-    /// `None` if a script of the group may use keys that it has not declared.
-    pub(super) async fn of(group: &Group) -> Option<Self> {
+    /// The units of some of the `common` requests. `None` if a script among them may use keys that it has not declared.
+    pub(super) async fn of(common: &Common, requests: impl Iterator<Item = usize>) -> Option<Self> {
         let (mut units, mut ties, mut turn_end) = (Vec::new(), Ties::default(), 0);
         let hash_of = |key: Cow<'_, [u8]>| KeyHash::of(&key).0;
-        for part in &group.parts {
-            let (command, args) = group.common.requests.get(part.request);
+        for request in requests {
+            let (command, args) = common.requests.get(request);
             let mut add = |hash, key, bytes: usize| {
                 units.push(Unit {
                     hash,
                     number: units.len() as u32,
-                    request: part.request as u32,
+                    request: request as u32,
                     key,
                     bytes: bytes as u32,
                 });
             };
-            let stored_keys = || group.common.requests.stored_keys(part.request);
+            let stored_keys = || common.requests.stored_keys(request);
             let mut keys = stored_keys();
             match command.run {
                 _ if command.publishes() => {}
-                Run::Script(source) if !uses_declared_keys(group, source(args)) => return None,
+                Run::Script(source) if !uses_declared_keys(common, source(args)) => return None,
                 // Any other MSET fails as a whole.
                 Run::OnEachKey(_, combine)
                     if command.key_count(args).is_ok_and(|count| count > 1)
@@ -136,8 +139,7 @@ impl Units {
 }
 
 /// A script that is not stored uses none.
-fn uses_declared_keys(group: &Group, source: Source<'_>) -> bool {
-    let common = &group.common;
+fn uses_declared_keys(common: &Common, source: Source<'_>) -> bool {
     let script = match source {
         Source::Text(text) => script::parse(text, &common.moment).ok(),
         Source::Hash(hash) => match common.scripts.get().get(&hash.to_ascii_lowercase()) {
@@ -145,7 +147,7 @@ fn uses_declared_keys(group: &Group, source: Source<'_>) -> bool {
             _ => None,
         },
     };
-    script.is_none_or(|it| script::names_only_declared_keys(&it, &common.moment, common.table))
+    script.is_none_or(|it| script::names_only_declared_keys(&it, common.table))
 }
 
 /// One request for each of these units.
@@ -167,7 +169,6 @@ pub(super) fn requests_of(units: &[Unit], all: &Requests) -> Requests {
 }
 
 /// The replies of the units, by their numbers.
-#[derive(Default)]
 pub(super) struct Replies(Vec<Option<(Unit, PartReply)>>);
 
 impl Replies {
@@ -195,7 +196,10 @@ impl Replies {
                 (Run::OnEachKey(_, combine), Some(_)) => {
                     let is_same = |it: &(Unit, _)| it.0.request == unit.request;
                     let rest = std::iter::from_fn(|| Some(units.next_if(is_same)?.1));
-                    combined((command, args), combine, [first].into_iter().chain(rest))
+                    let each = [first].into_iter().chain(rest).map(|it| Ok(it?.reply));
+                    let existed = false;
+                    combine_replies((command, args), combine, each)
+                        .map(|reply| Applied { reply, existed })
                 }
                 _ => first,
             });
@@ -208,21 +212,22 @@ impl Replies {
 }
 
 /// Makes a request's reply of those that it would get for each key alone.
-fn combined(
+///
+/// # Errors
+///
+/// The first among those.
+pub fn combine_replies(
     (command, args): (&Command, Args<'_>),
     combine: Combine,
-    each: impl Iterator<Item = PartReply>,
-) -> PartReply {
+    each: impl Iterator<Item = Result<Vec<u8>, Error>>,
+) -> Result<Vec<u8>, Error> {
     let mut reply = Vec::new();
     let mut combined = Combined::begin(combine, command.key_count(args)?, &mut reply);
     for own in each {
-        let own = own?.reply;
+        let own = own?;
         combined.add(own == b":1\r\n");
         reply.extend(own.strip_prefix(b"*1\r\n").unwrap_or_default());
     }
     combined.end(command, args, &mut reply)?;
-    Ok(Applied {
-        reply,
-        existed: false,
-    })
+    Ok(reply)
 }

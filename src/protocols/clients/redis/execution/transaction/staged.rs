@@ -3,12 +3,11 @@
 //! Each part is a small [`Group`], so no step holds a core for long. An attempt that fails has changed nothing, and the
 //! next one uses smaller parts, or stages them one at a time.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::group::{Aborted, Common, Group};
-use super::split::{self, Replies, Unit, Units};
+use super::group::{Aborted, Common, Group, PartReply};
+use super::split::{self, Replies, UNITS_MAX, Unit, Units};
 use crate::clients::job::IfOverBudget;
 use crate::clients::lookups::Lookups;
 use crate::clients::redis::execution::Steps;
@@ -23,10 +22,8 @@ use crate::hash::KeyHash;
 use crate::runtime;
 use crate::telemetry::refusals::Refusal;
 
-/// How many commands or keys a transaction may have.
-pub const UNITS_MAX: usize = 250_000;
 /// A part has about so many, and so many bytes.
-const PART_UNITS: usize = 512;
+pub(super) const PART_UNITS: usize = 512;
 const PART_BYTES: usize = 512 << 10;
 /// After a part was too large, the next attempt divides those by this.
 const SHRINK: usize = 8;
@@ -46,60 +43,61 @@ pub(super) fn refusal(why: &str) -> Error {
     .refused(Refusal::WorkLimit)
 }
 
+fn too_much_data() -> Failure {
+    Failure::Final(refusal("the transaction changes too much data"))
+}
+
 /// Why an attempt has not committed.
-enum Failure {
+pub(super) enum Failure {
     /// Smaller parts may succeed.
     TooLarge(Error),
     /// Another attempt may.
     Passing(Error),
+    /// It has staged other commands than a script now calls.
+    Outdated,
     Final(Error),
     /// The group's reply has to wait for memory.
     NoRoom,
 }
 
 /// One attempt at a group.
-struct Staging<'a> {
+pub(super) struct Staging<'a> {
     whole: &'a Group,
-    moment: Moment,
-    units: &'a Units,
+    pub(super) moment: Moment,
     attempt: Attempt,
-    replies: Replies,
-    published: Vec<(usize, Messages)>,
+    /// What the size of a part is divided by.
+    divisor: usize,
+    /// How many parts are staged at once.
+    at_once: usize,
+    pub(super) published: Vec<(usize, Messages)>,
     /// The stored keys that its parts have read.
     lookups: Vec<(Lookups, Vec<u8>)>,
 }
 
-/// Commits a group, and returns the error if that has failed.
-pub(super) async fn commit(whole: &Group, units: &Units, steps: &mut Steps<'_>) -> Option<Error> {
+/// Commits a group, and returns the error if that has failed. Each attempt has `stage` [stage all](Staging::stage_all) of
+/// it, which returns the replies to the requests that do not publish.
+pub(super) async fn commit(
+    whole: &Group,
+    steps: &mut Steps<'_>,
+    mut stage: impl AsyncFnMut(&mut Staging<'_>, &mut Steps<'_>) -> Result<Vec<PartReply>, Failure>,
+) -> Option<Error> {
     let (mut divisor, mut retries) = (1, 0);
-    let mut too_large = refusal("the transaction changes too much data");
     loop {
-        let parts = units.parts((PART_UNITS / divisor).max(1), PART_BYTES / divisor);
-        if units.0.len() > UNITS_MAX {
-            let why = format!("a transaction may have at most {UNITS_MAX} commands or keys");
-            return Some(refusal(&why));
-        } else if parts.len() >= PARTS_MAX {
-            return Some(too_large);
-        }
         let now = steps.core.context().now;
-        let staging = Staging {
-            moment: Moment {
-                may_ask: false,
-                ..whole.common.moment.at(now)
-            },
+        let mut staging = Staging {
             whole,
-            units,
+            moment: whole.common.moment.at(now),
             attempt: Attempt::new(fresh_seed(), now),
-            replies: Replies::new(units),
+            divisor,
+            at_once: if retries == 0 { PARTS_AT_ONCE } else { 1 },
             published: Vec::new(),
             lookups: Vec::new(),
         };
-        let at_once = if retries == 0 { PARTS_AT_ONCE } else { 1 };
-        match staging.run(&parts, at_once, steps).await {
+        let staged = stage(&mut staging, steps).await;
+        match staging.conclude(staged, steps).await {
             Ok(()) | Err(Failure::NoRoom) => return None,
-            Err(Failure::TooLarge(error)) if divisor < PART_UNITS => {
-                (divisor, too_large) = (divisor * SHRINK, error);
-            }
+            Err(Failure::Outdated) => {}
+            Err(Failure::TooLarge(_)) if divisor < PART_UNITS => divisor *= SHRINK,
             Err(Failure::Passing(_)) if retries < RETRIES_MAX => {
                 runtime::sleep(FIRST_PAUSE * 2_u32.pow(retries)).await;
                 retries += 1;
@@ -112,22 +110,41 @@ pub(super) async fn commit(whole: &Group, units: &Units, steps: &mut Steps<'_>) 
 }
 
 impl Staging<'_> {
-    async fn run(
+    /// Stages units of the `common` requests, on keys that it does not hold yet. Returns the replies to their requests.
+    pub(super) async fn stage_all(
+        &mut self,
+        common: &Common,
+        units: &Units,
+        steps: &mut Steps<'_>,
+    ) -> Result<Vec<PartReply>, Failure> {
+        let parts = units.parts(PART_UNITS / self.divisor, PART_BYTES / self.divisor);
+        if units.0.len() > UNITS_MAX {
+            let why = format!("a transaction may have at most {UNITS_MAX} commands or keys");
+            return Err(Failure::Final(refusal(&why)));
+        } else if parts.len() >= PARTS_MAX {
+            return Err(too_much_data());
+        }
+        let mut replies = Replies::new(units);
+        // The first goes alone, so that of two transactions on the same keys only one gets further.
+        let (first, rest) = parts.split_at(parts.len().min(1));
+        for parts in [first].into_iter().chain(rest.chunks(self.at_once)) {
+            let units = parts.iter().map(|part| &units.0[part.clone()]);
+            let groups = Vec::from_iter(units.map(|units| (units, self.group_of(common, units))));
+            self.stage(groups, &mut replies, steps).await?;
+        }
+        Ok(replies.join(&common.requests).await)
+    }
+
+    /// Commits if all is `staged`, and else aborts.
+    async fn conclude(
         mut self,
-        parts: &[Range<usize>],
-        at_once: usize,
+        staged: Result<Vec<PartReply>, Failure>,
         steps: &mut Steps<'_>,
     ) -> Result<(), Failure> {
-        let verdict = async {
-            // The first goes alone, so that of two transactions on the same keys only one gets further.
-            let (first, rest) = parts.split_at(parts.len().min(1));
-            for parts in [first].into_iter().chain(rest.chunks(at_once)) {
-                self.stage(parts, steps).await?;
-            }
-            self.decide().await?;
-            self.propose(steps).await
+        let verdict = match staged.and_then(|replies| self.decide(replies)) {
+            Ok(()) => self.propose(steps).await,
+            failed => failed,
         };
-        let verdict = verdict.await;
         for (lookups, key) in self.lookups.drain(..).filter(|_| verdict.is_ok()) {
             lookups.note(&key);
         }
@@ -137,20 +154,17 @@ impl Staging<'_> {
         verdict
     }
 
-    fn group_of(&self, units: &[Unit]) -> Arc<Group> {
-        let all = &*self.whole.common;
+    fn group_of(&self, all: &Common, units: &[Unit]) -> Arc<Group> {
         let requests = Arc::new(split::requests_of(units, &all.requests));
+        let moment = Moment {
+            may_ask: false,
+            ..self.moment
+        };
         let common = Common {
             scripts: all.scripts.get().clone().into(),
             reads: all.reads.clone(),
             flushed: all.flushed,
-            ..Common::new(
-                requests,
-                all.table,
-                self.moment,
-                all.resp,
-                all.publisher.clone(),
-            )
+            ..Common::new(requests, all.table, moment, all.resp, all.publisher.clone())
         };
         let requests = Vec::from_iter(0..units.len());
         let mut group = Group::in_slot(&requests, Vec::new(), &Arc::new(common));
@@ -161,19 +175,16 @@ impl Staging<'_> {
 
     async fn stage(
         &mut self,
-        parts: &[Range<usize>],
+        mut left: Vec<(&[Unit], Arc<Group>)>,
+        replies: &mut Replies,
         steps: &mut Steps<'_>,
     ) -> Result<(), Failure> {
-        let units = parts.iter().map(|part| &self.units.0[part.clone()]);
-        let mut left = Vec::from_iter(units.map(|units| (units, self.group_of(units))));
         while !left.is_empty() {
             let (fanout, mut asked) = (steps.fanout(), Vec::new());
             for (units, group) in &left {
                 let near = KeyHash(units[0].hash).partition();
                 let command =
-                    (self.attempt.stage(Arc::clone(group) as _, near)).ok_or_else(|| {
-                        Failure::Final(refusal("the transaction changes too much data"))
-                    })?;
+                    (self.attempt.stage(Arc::clone(group) as _, near)).ok_or_else(too_much_data)?;
                 asked.push((command.hash.partition(), fanout.ask(command)));
             }
             steps.run(IfOverBudget::Fail).await;
@@ -194,7 +205,7 @@ impl Staging<'_> {
                         let why = "too few replicas of the transaction's keys have answered; nothing was changed";
                         return Err(Failure::Passing(Error::coded("NOREPLICAS", why)));
                     }
-                    outcome => self.collect(units, &group, group.settle(&outcome))?,
+                    outcome => self.collect(units, &group, group.settle(&outcome), replies)?,
                 }
             }
         }
@@ -207,6 +218,7 @@ impl Staging<'_> {
         units: &[Unit],
         group: &Group,
         failure: Option<Error>,
+        replies: &mut Replies,
     ) -> Result<(), Failure> {
         group.take_lookups(|lookups, key| self.lookups.push((lookups, key.to_vec())));
         let progress = &mut *group.progress.get();
@@ -225,7 +237,7 @@ impl Staging<'_> {
             None => {}
         }
         for (&unit, reply) in units.iter().zip(progress.decided.drain(..)) {
-            self.replies.add(unit, reply).map_err(Failure::Final)?;
+            replies.add(unit, reply).map_err(Failure::Final)?;
         }
         let published = progress.published.drain(..);
         (self.published)
@@ -234,12 +246,9 @@ impl Staging<'_> {
     }
 
     /// Gives the whole group its replies and messages, if there is room for them.
-    async fn decide(&mut self) -> Result<(), Failure> {
+    fn decide(&mut self, replies: Vec<PartReply>) -> Result<(), Failure> {
         let (whole, common) = (self.whole, &*self.whole.common);
-        let mut joined = std::mem::take(&mut self.replies)
-            .join(&common.requests)
-            .await
-            .into_iter();
+        let mut joined = replies.into_iter();
         let progress = &mut *whole.progress.get();
         whole.begin_decision(progress);
         progress.published.append(&mut self.published);

@@ -23,7 +23,6 @@ use crate::clients::redis::parser::{Args, OwnedArgs};
 use crate::clients::redis::reply::{Resp, push_reply};
 use crate::clients::redis::time::Moment;
 use crate::namespace::Namespace;
-use crate::settings::Scripts;
 use crate::telemetry::protocols;
 
 /// Fewer scripts on different keys are as quick one after the other, and hold no keys.
@@ -59,9 +58,8 @@ enum State {
 
 impl WaitingScript {
     /// Whether a request for this script, on valid keys, may share a commit.
-    pub fn may_share(script: &Script, args: Args<'_>, moment: &Moment) -> bool {
+    pub fn may_share(script: &Script, args: Args<'_>) -> bool {
         args.size() <= REQUEST_BYTES_MAX
-            && moment.scripts != Scripts::SingleKey
             && !script.takes_turns.load(Relaxed)
             // Its messages have to follow those of its own key.
             && !script.may_publish()
@@ -154,7 +152,7 @@ impl WaitingScript {
         let key = self.command.key(self.args.get());
         let is_on_key = members.iter().all(|it| {
             declared_keys(it.args.get()).is_ok_and(|keys| keys.len() == 1 && keys.get(0) == key)
-                && names_only_declared_keys(&it.script, &self.moment, self.table)
+                && names_only_declared_keys(&it.script, self.table)
         });
         (members.len() >= if is_on_key { 2 } else { SPREAD_SCRIPTS_MIN }).then_some(())?;
         let mut requests = Requests::new(database);
