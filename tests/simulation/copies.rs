@@ -183,7 +183,8 @@ impl Trial {
         let keys = 0..self.world.keys.len();
         let asked =
             Vec::from_iter(keys.map(|key| self.world.request(node, key, kind.clone(), level)));
-        self.pass(250);
+        // A write waits once for the read lease of an owner that is cut off.
+        self.pass(300);
         Vec::from_iter(
             asked
                 .iter()
