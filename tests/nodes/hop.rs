@@ -6,6 +6,7 @@ use std::time::UNIX_EPOCH;
 use hypercache::hash::{CoreCount, KeyHash};
 use hypercache::node::core::mailbox_capacity;
 
+use crate::support::eventually;
 use crate::support::node::{self, Answer, Client, DRIVERS, Node, StopOnDrop, key_on};
 
 /// How many reads make a key hot for certain.
@@ -234,9 +235,13 @@ fn a_request_sends_one_batch_to_the_core_of_its_key_however_many_cores_there_are
         }
         assert_eq!(node.metric("batches_sent_total"), hops, "{cores:?}");
         let body = serde_json::json!({ "keys": together }).to_string();
-        assert_eq!(client.post("/v1/cache/batch/get", &body).status, 200);
-        let batches = node.metric("batches_sent_total") - hops;
-        assert!(batches < cores.get() as u64, "{batches} on {cores:?}");
+        let mut read_all = || {
+            let before = node.metric("batches_sent_total");
+            assert_eq!(client.post("/v1/cache/batch/get", &body).status, 200);
+            node.metric("batches_sent_total") - before
+        };
+        // Items that may be as young as the request are read twice.
+        eventually(&mut read_all, |&batches| batches < cores.get() as u64);
     }
 }
 

@@ -81,7 +81,7 @@ use serving::balance::MOVING_MAX;
 /// batches outstanding at the others (see [`other_cores`]).
 pub fn mailbox_capacity(cores: usize, depth: usize) -> usize {
     const CONTROL: usize = 16 + ADMIN_REQUESTS_MAX;
-    let of_each_core = 2 * other_cores::tasks_max(cores, depth) + env::HANDOVERS_MAX;
+    let of_each_core = 2 * other_cores::tasks_max(cores, depth) + env::handovers_max(cores);
     of_each_core * (cores - 1) + MOVING_MAX + CONTROL
 }
 

@@ -29,8 +29,8 @@ use crate::server::{Calendar, Context};
 use crate::telemetry::counters::CoreCounters;
 use crate::tls::Handshakes;
 use idle::Idle;
-pub use output::HANDOVERS_MAX;
 use output::Output;
+pub use output::handovers_max;
 
 /// A view that one core's requests share: counting its users touches no line of memory
 /// that other cores write.

@@ -14,7 +14,9 @@ use crate::node::messages::{CoreMessage, Task};
 use crate::runtime::Alarm;
 
 /// How many messages with key events a core may have in the mailboxes of the others. It publishes further ones itself.
-pub const HANDOVERS_MAX: usize = 128;
+pub fn handovers_max(cores: usize) -> usize {
+    512_usize.div_ceil((cores - 1).clamp(1, 32))
+}
 
 #[derive(Default)]
 pub struct Output {
@@ -96,7 +98,7 @@ impl Env {
     fn hand_over_key_events(&self) {
         let (mut cluster, count) = (self.cluster.borrow_mut(), &self.output.handovers);
         for (core, events) in cluster.events_mut().take_of_others() {
-            match Arc::strong_count(count) <= HANDOVERS_MAX {
+            match Arc::strong_count(count) <= handovers_max(self.cores.get()) {
                 true => self.send(
                     core,
                     CoreMessage::KeyEvents(events.into(), Arc::clone(count)),
