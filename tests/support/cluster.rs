@@ -222,6 +222,17 @@ impl Cluster {
         }
     }
 
+    /// Waits until all know that all have their data. Until then a listing waits for every other node.
+    pub fn await_copies(&self) {
+        for node in self.running() {
+            let mut management = self.connect_management(node);
+            until("it knows that all have their data", || {
+                management.get("/cluster/rebalance").json()["copyingMembers"]
+                    == serde_json::json!([])
+            });
+        }
+    }
+
     pub fn running(&self) -> impl Iterator<Item = usize> {
         (0..self.count()).filter(|&node| self.nodes[node].is_some())
     }

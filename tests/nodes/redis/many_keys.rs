@@ -57,6 +57,7 @@ fn an_mset_may_exceed_the_body_limit_up_to_a_third_of_the_buffer_limit() {
 #[test]
 fn a_node_that_has_stood_still_lists_no_deleted_key() {
     let cluster = Cluster::start(5, &[LISTENS]);
+    cluster.await_copies();
     let mut clients = [0, 1, 4].map(|node| Client::of(cluster.node(node)));
     let keys = Vec::from_iter((0..200).map(|key| format!("{key:03}")));
     let pairs = String::from_iter(keys.iter().map(|key| format!(" {key} v")));

@@ -15,13 +15,7 @@ fn full_cluster() -> Cluster {
         ("HYPERCACHE_HEARTBEAT", "1m"),
     ];
     let cluster = Cluster::start(5, &env);
-    // A listing waits for all others while it takes one node to be copying its data.
-    for node in 0..5 {
-        let mut management = cluster.connect_management(node);
-        until("it knows that all have their data", || {
-            management.get("/cluster/rebalance").json()["copyingMembers"] == serde_json::json!([])
-        });
-    }
+    cluster.await_copies();
     let mut client = Client::of(cluster.node(0));
     for from in (0..2_000).step_by(100) {
         let pairs = String::from_iter((from..from + 100).map(|key| format!(" fill-{key} v")));
