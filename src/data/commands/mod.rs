@@ -145,6 +145,12 @@ impl<V> KeyAction<V> {
         matches!(self, Self::Delete | Self::Change(_, Change::Delete))
     }
 
+    /// Whether it may be an attempt to take a lock.
+    #[inline]
+    pub fn is_only_if_absent(&self) -> bool {
+        matches!(self, Self::Change(Condition::Absent, _))
+    }
+
     /// Converts the values to another representation.
     #[inline(always)]
     pub fn map<'v, W>(&'v self, mut value_of: impl FnMut(&'v V) -> W) -> KeyAction<W> {

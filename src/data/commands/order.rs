@@ -21,6 +21,8 @@ pub enum Rank {
     /// Any other request. If it only reads, only those on its keys wait for it.
     #[default]
     Plain,
+    /// A write only if its key is absent has this rank besides its own. Reads wait for it.
+    Lock,
     /// A deletion of one key or of its members, outside a transaction. The schedule gives it this rank.
     Deletion,
 }
@@ -36,6 +38,10 @@ pub(super) struct Ranks(u8);
 
 impl Ranks {
     pub(super) const NONE: Self = Self(0);
+
+    pub(super) const fn of(rank: Rank) -> Self {
+        Self(1 << rank as u8)
+    }
 
     #[inline]
     pub(super) fn below(rank: Rank) -> Self {

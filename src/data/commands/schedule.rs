@@ -14,7 +14,7 @@
 //! ```
 //!
 //! A write also waits for its *leaders*: the earlier entries of a lower [rank](super::order). Every
-//! deletion waits for plain writes too, within [a limit](deletions).
+//! deletion waits for plain writes too, within [a limit](deletions). A read waits for attempts to take [locks].
 //!
 //! A job also learns when it has its *turn*, because all earlier entries have ended. It can wait for
 //! that. An entry only ever waits for earlier ones, so no two wait for each other.
@@ -23,6 +23,7 @@ mod chains;
 mod checks;
 mod deletions;
 mod leaders;
+mod locks;
 mod lone;
 
 pub use lone::Packed;
@@ -41,6 +42,7 @@ use crate::store::ValueView;
 use crate::trace_context::Context;
 use deletions::Deletions;
 use leaders::{Leader, Leaders};
+use locks::AWAITED_BY_READS;
 
 /// An idle schedule keeps room for so many entries.
 const ENTRIES_KEPT: usize = 64;
@@ -164,6 +166,8 @@ pub struct Schedule {
     pub only_deletions_wait: bool,
     leaders: Leaders,
     deletions: Deletions,
+    /// See [`locks`].
+    waiting_locks: Vec<EntryId>,
     pool: Rc<BatchPool>,
     entries: VecDeque<Entry>,
     /// The number of the first of `entries`.
@@ -204,6 +208,7 @@ impl Schedule {
             only_deletions_wait: false,
             leaders: Leaders::default(),
             deletions: Deletions::default(),
+            waiting_locks: Vec::new(),
             pool: Rc::clone(&fanout.pool),
             entries: VecDeque::new(),
             first: 0,
@@ -273,7 +278,9 @@ impl Schedule {
     #[inline(never)]
     fn is_claimed(&self, hash: KeyHash) -> bool {
         let mut claims = self.claims.on(hash).map(|(_, claim)| claim.entry);
-        self.on_any_key.is_some() || claims.any(|id| !self.has_ended(id))
+        self.on_any_key.is_some()
+            || self.has_leaders(AWAITED_BY_READS)
+            || claims.any(|id| !self.has_ended(id))
     }
 
     /// Sets the cores that are likely to get commands.
@@ -336,7 +343,7 @@ impl Schedule {
         }
         let awaited = match writes {
             true => self.awaited(order),
-            false => Ranks::NONE,
+            false => AWAITED_BY_READS,
         };
         self.add_ranked(core, command, context, is_tentative, (order.rank, awaited))
     }
@@ -386,6 +393,9 @@ impl Schedule {
         let is_link = is_tentative || leads || before != claim.entry;
         let asked = self.push_command(claim.entry, command, context, is_link);
         self.count_compound(claim.entry, rank, awaited);
+        if command.action.is_only_if_absent() {
+            self.note_lock(claim.entry, claim.hash);
+        }
         if follows_leaders && rank == Rank::Deletion && awaited.contains(Rank::Plain) {
             self.note_deletion(claim.entry);
         }
@@ -579,7 +589,7 @@ impl Schedule {
         }
         let awaited = match access {
             Access::Write => self.awaited(order),
-            Access::Read => Ranks::NONE,
+            Access::Read => AWAITED_BY_READS,
         };
         if self.has_leaders(awaited) {
             self.follow_leaders(awaited);
@@ -818,6 +828,7 @@ impl Schedule {
             self.entries.shrink_to(ENTRIES_KEPT);
             self.unclaimed.shrink_to(ENTRIES_KEPT);
             self.deletions.clear();
+            self.waiting_locks.clear();
         }
     }
 

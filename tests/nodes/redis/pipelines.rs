@@ -144,3 +144,28 @@ fn reads_between_failed_writes_need_no_quorum() {
         }
     });
 }
+
+#[test]
+fn a_read_behind_a_lock_sees_the_write_of_its_last_holder() {
+    let cluster = Cluster::start(3, &[LISTENS, ("HYPERCACHE_CORES", "2")]);
+    assert_eq!(Client::of(cluster.node(0)).ask("SET stock 0"), "OK");
+    std::thread::scope(|scope| {
+        for node in 0..3 {
+            let mut client = Client::of(cluster.node(node));
+            scope.spawn(move || {
+                let mut updates = 0;
+                while updates < 100 {
+                    client.send("SET lock 1 NX\r\nGET stock\r\n");
+                    let [taken, stock] = [(); 2].map(|()| client.reply());
+                    if taken == "OK" {
+                        let next = stock.parse::<u32>().unwrap() + 1;
+                        assert_eq!(client.ask(&format!("SET stock {next}")), "OK");
+                        assert_eq!(client.ask("DEL lock"), "1");
+                        updates += 1;
+                    }
+                }
+            });
+        }
+    });
+    assert_eq!(Client::of(cluster.node(0)).ask("GET stock"), "300");
+}

@@ -13,6 +13,7 @@ use crate::store::ValueView;
 pub struct Packed {
     claim: Claim,
     rank: Rank,
+    may_lock: bool,
     /// Its part of [`Schedule::held`] and of [`Schedule::value_bytes`].
     pub batch_bytes: usize,
     pub value_bytes: usize,
@@ -50,6 +51,7 @@ impl Schedule {
         let packed = Packed {
             claim: Claim::of(command),
             rank: self.order.of(command).rank,
+            may_lock: command.action.is_only_if_absent(),
             batch_bytes: batch.held(),
             value_bytes: batch.shared_bytes(0),
         };
@@ -109,6 +111,9 @@ impl Schedule {
         let entry = self.entry_mut(id);
         (entry.unanswered, entry.batch_bytes, entry.value_bytes) = counts;
         (self.unanswered, self.batch_bytes, self.value_bytes) = counts;
+        if packed.may_lock {
+            self.note_lock(id, packed.claim.hash);
+        }
         CommandId {
             slot: id.0,
             index: 0,

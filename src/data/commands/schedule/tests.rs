@@ -291,6 +291,47 @@ fn a_check_holds_up_only_the_writes_of_its_keys() {
     }
 }
 
+fn lock() -> Action<'static> {
+    Action::put_if(
+        Condition::Absent,
+        crate::store::ValueIn::Bytes(b"1"),
+        None,
+        None,
+    )
+}
+
+#[test]
+fn reads_wait_for_an_earlier_attempt_to_lock() {
+    let mut schedule = schedule();
+    add(&mut schedule, "lock", lock());
+    assert!(schedule.uses(hash("stock")));
+    add(&mut schedule, "stock", Action::Get);
+    let read = Footprint::Keys(vec![hash("other")], Access::Read);
+    schedule.add_job(&read, Order::default());
+    let first = take_batch(&mut schedule);
+    assert_eq!(first.len(), 1);
+    assert!(next_work(&mut schedule).is_none());
+    schedule.put_back(first);
+    assert_eq!(waves(&mut schedule), 1);
+    assert!(!schedule.uses(hash("stock")));
+}
+
+#[test]
+fn alternating_reads_and_locks_take_few_waves() {
+    for (same_key, expected) in [(false, 2), (true, 4)] {
+        let mut schedule = schedule();
+        for key in (0..50).map(|number| number.to_string()) {
+            add(
+                &mut schedule,
+                if same_key { &key } else { "stock" },
+                Action::Get,
+            );
+            add(&mut schedule, &key, lock());
+        }
+        assert_eq!(waves(&mut schedule), expected);
+    }
+}
+
 #[test]
 fn all_later_requests_wait_for_a_job_on_any_key() {
     let mut schedule = schedule();
