@@ -188,7 +188,8 @@ class Counted:
             client("SCRIPT", "LOAD", LIMITER)
         until("no peer is slow, and nothing is in flight", lambda: all(map(self.is_calm, cluster.processes)))
         clocks = (time.CLOCK_REALTIME, time.CLOCK_MONOTONIC, time.CLOCK_BOOTTIME)
-        self.tell("stop " + " ".join(str(time.clock_gettime_ns(clock) + 10**9) for clock in clocks))
+        self.times_ns = [time.clock_gettime_ns(clock) for clock in clocks]
+        self.step_clocks(10**9)
         # A wait that began before the stop still ends once, and the main thread then reads its cgroup's limits.
         until("no main thread has a timeout", lambda: all(map(waits_without_timeout, cluster.processes.values())))
         self.tell("instrumentation on")
@@ -209,6 +210,10 @@ class Counted:
         for agent in self.agents:
             agent.send(order.encode() + b"\0")
         assert all(agent.recv(1) for agent in self.agents), "a node has ended"
+
+    def step_clocks(self, nanoseconds: int) -> None:
+        self.times_ns = [it + nanoseconds for it in self.times_ns]
+        self.tell("stop " + " ".join(map(str, self.times_ns)))
 
     def core_of(self, key: bytes) -> int:
         return binascii.crc_hqx(key, 0) % RUN_SLOTS * self.cores // RUN_SLOTS
@@ -309,7 +314,10 @@ class Counted:
                     asked[connection] = [next(key for key in keys if client == "Service" or self.core_of(key) == core)]
             self.await_rest()
             self.send(EXCHANGES[verb].prepared_by or verb, rounds)
+            # A read of several keys is repeated unless a shard has seen the time pass since it stored them.
+            self.step_clocks(10**6)
             self.send(verb, rounds[:1])
+            self.step_clocks(10**6)
             return self.count(verb, rounds[1:], profiles)
 
     def count_contended(self, request: bytes, network: Network, profiles: Path) -> Counts:
