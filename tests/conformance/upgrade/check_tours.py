@@ -44,10 +44,9 @@ class Tours(unittest.TestCase):
         for client in clients:
             client.result()
 
-    def tours(self, nodes):
-        """How many tours these nodes have started."""
-        pages = [urllib.request.urlopen(self.cluster.page(it) + "metrics", timeout=GUARD_S).read().decode() for it in nodes]
-        return sum(float(it) for page in pages for it in re.findall(r"^hypercache_dist_tours_started_total\S* (\S+)", page, re.M))
+    def total(self, metric):
+        pages = [urllib.request.urlopen(self.cluster.page(it) + "metrics", timeout=GUARD_S).read().decode() for it in NODES]
+        return sum(float(it) for page in pages for it in re.findall(rf"^hypercache_dist_{metric}\b\S* (\S+)", page, re.M))
 
     def replace(self, node, binary):
         self.step = f"{'upgrade' if binary == NODE else 'rollback'} of n{node}"
@@ -61,7 +60,9 @@ class Tours(unittest.TestCase):
         for node in NODES:
             self.replace(node, NODE)
         self.step = "all upgraded"
-        self.contend(NODES, lambda: until("tours start", lambda: self.tours(NODES) > 0))
+        # No tour starts beside a node that is behind, and on a busy machine it would not catch up.
+        until("no node is behind", lambda: self.total("behind") == 0)
+        self.contend(NODES, lambda: until("tours start", lambda: self.total("tours_started_total") > 0))
         for node in NODES:
             self.replace(node, RELEASE)
             self.contend(NODES, lambda: None)
