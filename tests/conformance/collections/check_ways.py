@@ -12,7 +12,7 @@ from nodes import REDIS, Cluster, claim_network, redis_server
 
 REFERENCE = Path(__file__).parents[3] / "docs/reference/redis-commands.md"
 # These have no keys, or replies that describe the server.
-LEFT_OUT = {"MEMORY", "PING", "ECHO", "TIME", "PUBLISH", "SPUBLISH", "SCAN", "KEYS"}
+LEFT_OUT = {"MEMORY", "PING", "ECHO", "TIME", "PUBLISH", "SPUBLISH", "SCAN", "KEYS", "SELECT"}
 LATER = 4_000_000_000
 
 # Each key's first command and the read of all its contents. A word that begins with @ is a key.

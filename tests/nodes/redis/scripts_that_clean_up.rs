@@ -116,11 +116,18 @@ fn a_scan_deletes_100_000_keys_in_constant_memory() {
         // The names have 40 MB in all.
         let prefix = "p".repeat(400);
         fill(&mut client, &prefix, 100_000);
+        // It is incremental from the start. Otherwise it would first list as much as a transaction may.
+        assert_eq!(client.ask("SET x 1"), "OK");
+        let start =
+            "for i = 1, 17 do if #redis.call('keys', 'x' .. ('*'):rep(i)) == 0 then return end end";
         let before = peak_bytes(&node);
-        assert_eq!(flush(&mut client, BY_SCAN, "p*"), "100000");
+        assert_eq!(
+            flush(&mut client, &format!("{start} {BY_SCAN}"), "p*"),
+            "100000"
+        );
         let grown = peak_bytes(&node) - before;
         assert!(grown < 20 << 20, "{grown}");
-        assert_eq!(client.ask("DBSIZE"), "0");
+        assert_eq!(client.ask("KEYS *"), "[x]");
     }
 }
 
