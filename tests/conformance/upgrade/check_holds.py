@@ -36,7 +36,8 @@ class Holds(unittest.TestCase):
                 until("the clients count", lambda: len(replies) > 200)
                 for binary in NODE, RELEASE:
                     cluster.replace(4, binary)
-                    until("they go on", lambda before=len(replies): len(replies) > before + 200)
+                    goal = len(replies) + 200
+                    until("they go on", lambda goal=goal: len(replies) > goal)
             finally:
                 has_ended.set()
         for client in clients:
