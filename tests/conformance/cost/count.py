@@ -85,6 +85,10 @@ def transaction(key: bytes) -> bytes:
     return resp(b"MULTI") + resp(b"INCR", key) + resp(b"EXPIRE", key, b"60") + resp(b"EXEC")
 
 
+def memcached_set(key: bytes) -> bytes:
+    return b"set %b 0 3600 100\r\n%b\r\n" % (key, VALUE)
+
+
 def keys_of_tag(tag: bytes) -> list[bytes]:
     return [b"{%b}%d" % (tag, number) for number in range(MGET_KEYS)]
 
@@ -140,7 +144,14 @@ EXCHANGES = {
     "Go batch get": Exchange(API, lambda key: batch(b"get", key), all_results(b"found"), "Go batch put"),
     "Go batch put": Exchange(API, lambda key: batch(b"put", key), all_results(b"stored")),
     "memcached get": Exchange(MEMCACHED, lambda key: b"get %b\r\n" % key, rb"VALUE .*v{100}\r\nEND\r\n", "memcached set"),
-    "memcached set": Exchange(MEMCACHED, lambda key: b"set %b 0 3600 100\r\n%b\r\n" % (key, VALUE), rb"STORED\r\n"),
+    "memcached get of several": Exchange(
+        MEMCACHED,
+        lambda tag: b"get %b\r\n" % b" ".join(keys_of_tag(tag)),
+        rb"VALUE \S+ 0 100\r\nv{100}\r\n" * MGET_KEYS + rb"END\r\n",
+        "sets",
+    ),
+    "sets": Exchange(MEMCACHED, lambda tag: b"".join(map(memcached_set, keys_of_tag(tag))), rb"STORED\r\n" * MGET_KEYS),
+    "memcached set": Exchange(MEMCACHED, memcached_set, rb"STORED\r\n"),
 }
 # A request, where its key is, and how many are sent at once.
 LONE_CASES = [
@@ -150,7 +161,7 @@ LONE_CASES = [
     *[(verb, "own core", 1) for verb in ("script", "HTTP PUT", "memcached set")],
 ]
 # A request and its client. A cluster client asks a core only for that core's keys.
-BUSY_CASES = [("GET", "cluster"), *[(verb, "Service") for verb in EXCHANGES if verb not in ("SETs", "Go PUT 1 KB")]]
+BUSY_CASES = [("GET", "cluster"), *[(verb, "Service") for verb in EXCHANGES if verb not in ("SETs", "sets", "Go PUT 1 KB")]]
 
 # What all nodes change, and the request that does so.
 TWO_COUNTERS = b"redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])"
@@ -200,7 +211,7 @@ class Counted:
                 os.sched_setaffinity(thread, {min(os.sched_getaffinity(0))})
                 os.sched_setscheduler(thread, os.SCHED_FIFO, os.sched_param(1))
         # For each core, the unused source ports that lead to it.
-        self.sources = [iter(range(24000 + 2 * core, 32000, 2 * self.cores)) for core in range(self.cores)]
+        self.sources = [iter(range(22400 + 2 * core, 32000, 2 * self.cores)) for core in range(self.cores)]
 
     def is_calm(self, number: int) -> bool:
         metrics = fetch(self.cluster.page(number) + "metrics")
