@@ -38,8 +38,8 @@ const CORE: &str =
     "serving peer_service messaging peers other_cores register env observation connection";
 
 /// The modules in `src/protocols/clients/redis/execution`, from the top to the bottom.
-const EXECUTION: &str = "answer eval across by_reference tagged_reads multi_key flush query call session delegated_change transaction script listing
-    array plan dispatch draft procedure delegation combined acknowledged order admission command effect long_reply hash_tag job";
+const EXECUTION: &str = "answer eval incremental across by_reference tagged_reads multi_key flush query call session delegated_change transaction script listing
+    array plan dispatch draft procedure delegation requests ties combined acknowledged order admission command effect long_reply hash_tag job";
 
 pub fn sources(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap();

@@ -60,3 +60,24 @@ impl Combined {
         Ok(())
     }
 }
+
+/// Makes a request's reply of those that it would get for each key alone.
+///
+/// # Errors
+///
+/// The first among those.
+pub fn combine_replies(
+    (command, args): (&Command, Args<'_>),
+    combine: Combine,
+    each: impl Iterator<Item = Result<Vec<u8>, Error>>,
+) -> Result<Vec<u8>, Error> {
+    let mut reply = Vec::new();
+    let mut combined = Combined::begin(combine, command.key_count(args)?, &mut reply);
+    for own in each {
+        let own = own?;
+        combined.add(own == b":1\r\n");
+        reply.extend(own.strip_prefix(b"*1\r\n").unwrap_or_default());
+    }
+    combined.end(command, args, &mut reply)?;
+    Ok(reply)
+}

@@ -19,11 +19,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::listing::Sample;
 use super::script::{
     Invocation, Place, Request, Restart, Source, check_enabled, declared_keys, fetch, fresh_seed,
-    incremental, names_only_declared_keys, no_script, only_computes_keys, parse, publish,
-    publish_job, script_key, store,
+    names_only_declared_keys, no_script, only_computes_keys, parse, publish, publish_job,
+    script_key, store,
 };
 use super::transaction::{WaitingScript, slot};
-use super::{Call, Called, Command as Row, Job, Steps, Table};
+use super::{Call, Called, Command as Row, Job, Steps, Table, incremental};
 
 use crate::clients::keyspace::keys;
 use crate::clients::redis::lua::HASH_DIGITS;

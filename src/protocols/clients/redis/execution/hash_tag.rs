@@ -3,8 +3,11 @@
 use crate::hash::Placement;
 use crate::slot::slot_of;
 
-/// How many keys one transaction may have.
+/// How many keys one record may have.
 pub const KEYS_MAX: usize = 10_000;
+
+/// How many commands or keys a transaction in parts may have.
+pub const UNITS_MAX: usize = 250_000;
 
 /// Whether the keys of a slot are in one partition.
 #[inline]

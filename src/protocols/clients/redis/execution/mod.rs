@@ -5,8 +5,9 @@
 //!
 //! | file | |
 //! |---|---|
-//! | [`mod@answer`] | chooses among the next five |
+//! | [`mod@answer`] | chooses among the next six |
 //! | [`eval`] | a script that comes alone, which may become a transaction |
+//! | [`incremental`] | one that deletes too many keys for that, in steps |
 //! | [`across`] | requests that carry data between keys |
 //! | [`multi_key`] | requests on each of several keys |
 //! | [`flush`] | removes all keys |
@@ -22,6 +23,7 @@
 //! | [`by_reference`] | moves and copies of large items |
 //! | [`procedure`] | what the function of a command across keys gets |
 //! | [`delegation`] | the request for a change that an owner computes |
+//! | [`requests`], `ties` | a list of requests, and the keys that they tie together |
 //! | [`combined`] | one reply for several keys |
 //! | `admission` | the working memory of a large command |
 //! | [`acknowledged`] | how many owners have a connection's writes |
@@ -50,6 +52,7 @@ pub mod effect;
 mod eval;
 pub mod flush;
 pub mod hash_tag;
+mod incremental;
 mod job;
 pub mod listing;
 pub mod long_reply;
@@ -58,8 +61,10 @@ pub mod order;
 pub mod plan;
 pub mod procedure;
 pub mod query;
+pub mod requests;
 pub mod script;
 pub mod session;
+mod ties;
 pub mod transaction;
 
 pub use answer::answer;

@@ -6,8 +6,7 @@
 //! | [`host`] | the commands that it calls, on drafts of its keys |
 //! | [`read_set`] | the keys that a transaction's scripts have found |
 //! | [`trace`] | the commands of scripts that use too many keys for drafts |
-//! | [`incremental`] | runs a script that deletes too many keys for a transaction, in steps |
-//! | [`deletes`] | the deletes of those steps |
+//! | [`deletes`] | the deletes of one that is too large for a transaction |
 //! | [`questions`] | its listings, and how many clients would get its messages |
 //! | [`read_ahead`] | predicts the keys of a script in a slot |
 //! | [`named_keys`] | the keys that a script can use, by its text |
@@ -17,26 +16,25 @@
 //! from SCRIPT LOAD is protected from eviction. Those from EVAL evict each other within a quota, as
 //! in Redis: programs that generate scripts would fill any memory. Both outlive FLUSHALL.
 
-mod deletes;
+pub(super) mod deletes;
 mod host;
-pub(super) mod incremental;
 mod invocation;
 mod named_keys;
-mod questions;
-mod read_ahead;
+pub(super) mod questions;
+pub(super) mod read_ahead;
 mod read_set;
 mod recent;
 mod trace;
 
 use std::sync::Arc;
 
-pub use host::{Effects, Reach, Restart, too_many_keys};
 #[cfg(test)]
-pub use host::{lists_keys, runs_without_key};
+pub use host::runs_without_key;
+pub use host::{Effects, Reach, Restart, lists_keys, too_many_keys};
 pub use invocation::{Invocation, Request, fresh_seed};
 pub use named_keys::only_cleans_up;
 pub use questions::{Answers, Question};
-pub use read_set::{ReadSet, STAND_IN};
+pub use read_set::{Name, ReadSet, STAND_IN};
 pub use recent::Recent;
 pub use trace::{Next, Trace};
 

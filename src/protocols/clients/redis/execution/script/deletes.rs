@@ -1,4 +1,4 @@
-//! Deletes keys for an [incremental](super::incremental) script, and knows which of them exist.
+//! Deletes keys for an incremental script, and knows which of them exist.
 //!
 //! A key that the script has read may be the index of the others. It is deleted after them, and only if it is unchanged.
 

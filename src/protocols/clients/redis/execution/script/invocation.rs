@@ -74,8 +74,10 @@ impl Request {
         Some(self.database?.stored(key))
     }
 
+    /// # Errors
+    ///
     /// As outside a script, a right to some keys is none to learn their names.
-    pub(super) fn check_may_list(&self, database: &Namespace) -> Result<(), Error> {
+    pub fn check_may_list(&self, database: &Namespace) -> Result<(), Error> {
         match self.publisher.restricted() {
             Some(caller) if !caller.may(Scope::Read, database, b"") => {
                 let message = "this identity may not list the keys of the database";

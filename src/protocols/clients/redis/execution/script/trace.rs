@@ -10,10 +10,13 @@ use std::ops::Range;
 
 use super::read_set::Name;
 use crate::clients::keyspace::batch::ITEM_BYTES;
+use crate::clients::redis::execution::combined::combine_replies;
 use crate::clients::redis::execution::command::{Combine, Command, InScripts, Run, Table};
 use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::{Draft, Drafts};
-use crate::clients::redis::execution::transaction::{Requests, Ties, UNITS_MAX, combine_replies};
+use crate::clients::redis::execution::hash_tag::UNITS_MAX;
+use crate::clients::redis::execution::requests::Requests;
+use crate::clients::redis::execution::ties::Ties;
 use crate::clients::redis::parser::{Args, ArgsBuffer};
 use crate::clients::redis::reply::{Error, Resp};
 use crate::clients::redis::time::Moment;

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::Requests;
 use super::flushes::Flushed;
 use super::group::{Aborted, Access, Applied, Common, Group, Part, Progress};
-use super::queue::Requests;
 use super::slot::{Guessed, Slot};
 use crate::bytes::{Malformed, Reader, put_part};
 use crate::clients::lookups::Lookups;

@@ -51,8 +51,8 @@ mod staged;
 mod traced;
 mod waiting_scripts;
 
+use super::requests::Requests;
 pub use exec::{Client, Exec, Turn};
 pub use group::Group;
-pub use queue::{Queue, Requests, Watched};
-pub use split::{Ties, UNITS_MAX, combine_replies};
+pub use queue::{Queue, Watched};
 pub use waiting_scripts::{LastScript, WaitingScript};

@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use super::Requests;
 use super::group::{Aborted, Access, Applied, Common, Group, Part, PartReply, Progress};
-use super::queue::Requests;
 use super::split::Units;
 use super::staged::{self, PART_UNITS};
 use super::traced;

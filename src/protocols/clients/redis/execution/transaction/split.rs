@@ -4,22 +4,19 @@
 //! together. Units on the same or on tied keys stay in one part, in their order.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
 use std::ops::Range;
 
+use super::Requests;
 use super::group::{Applied, Common, PartReply};
-use super::queue::Requests;
 use crate::clients::keyspace::keys;
-use crate::clients::redis::execution::combined::Combined;
-use crate::clients::redis::execution::command::{Combine, Command, Run, Source};
+use crate::clients::redis::execution::combined::combine_replies;
+use crate::clients::redis::execution::command::{Combine, Run, Source};
 use crate::clients::redis::execution::script;
-use crate::clients::redis::parser::{Args, ArgsBuffer};
+use crate::clients::redis::execution::ties::Ties;
+use crate::clients::redis::parser::ArgsBuffer;
 use crate::clients::redis::reply::Error;
 use crate::hash::KeyHash;
 use crate::runtime;
-
-/// How many commands or keys a transaction may have.
-pub const UNITS_MAX: usize = 250_000;
 
 /// Other connections get a turn after so many units.
 const UNITS_PER_TURN: usize = 8_192;
@@ -40,28 +37,6 @@ pub(super) struct Unit {
 /// The units of a group, in the order of their hashes. A PUBLISH has none.
 #[derive(Debug)]
 pub(super) struct Units(pub Vec<Unit>);
-
-/// Which keys are tied together: each leads to one with a lower hash.
-#[derive(Default)]
-pub struct Ties(HashMap<u64, u64>);
-
-impl Ties {
-    pub fn lowest(&mut self, mut hash: u64) -> u64 {
-        while let Some(&next) = self.0.get(&hash) {
-            let after = self.0.get(&next).copied().unwrap_or(next);
-            self.0.insert(hash, after);
-            hash = after;
-        }
-        hash
-    }
-
-    pub fn tie(&mut self, one: u64, other: u64) {
-        let (one, other) = (self.lowest(one), self.lowest(other));
-        if one != other {
-            self.0.insert(one.max(other), one.min(other));
-        }
-    }
-}
 
 impl Units {
     /// The units of some of the `common` requests. `None` if a script among them may use keys that it has not declared.
@@ -209,25 +184,4 @@ impl Replies {
         }
         replies
     }
-}
-
-/// Makes a request's reply of those that it would get for each key alone.
-///
-/// # Errors
-///
-/// The first among those.
-pub fn combine_replies(
-    (command, args): (&Command, Args<'_>),
-    combine: Combine,
-    each: impl Iterator<Item = Result<Vec<u8>, Error>>,
-) -> Result<Vec<u8>, Error> {
-    let mut reply = Vec::new();
-    let mut combined = Combined::begin(combine, command.key_count(args)?, &mut reply);
-    for own in each {
-        let own = own?;
-        combined.add(own == b":1\r\n");
-        reply.extend(own.strip_prefix(b"*1\r\n").unwrap_or_default());
-    }
-    combined.end(command, args, &mut reply)?;
-    Ok(reply)
 }

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::group::{Aborted, Common, Group, PartReply};
-use super::split::{self, Replies, UNITS_MAX, Unit, Units};
+use super::split::{self, Replies, Unit, Units};
 use crate::clients::job::IfOverBudget;
 use crate::clients::lookups::Lookups;
 use crate::clients::redis::execution::Steps;
 use crate::clients::redis::execution::draft::Draft;
+use crate::clients::redis::execution::hash_tag::UNITS_MAX;
 use crate::clients::redis::execution::script::fresh_seed;
 use crate::clients::redis::reply::Error;
 use crate::clients::redis::time::Moment;

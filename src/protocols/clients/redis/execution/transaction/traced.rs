@@ -15,13 +15,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::group::{Applied, Common, Group, PartReply};
-use super::split::{UNITS_MAX, Units};
+use super::split::Units;
 use super::staged::{self, Failure, Staging};
 use crate::budget::ConnectionBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::redis::execution::Steps;
 use crate::clients::redis::execution::command::{Run, Source};
 use crate::clients::redis::execution::draft::Draft;
+use crate::clients::redis::execution::hash_tag::UNITS_MAX;
 use crate::clients::redis::execution::script::{
     Effects, Next, Question, Reach, ReadSet, Restart, Trace,
 };

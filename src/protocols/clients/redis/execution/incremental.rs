@@ -12,17 +12,14 @@
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use super::deletes::{DELETES_AT_ONCE, Deletes};
-use super::host::{Effects, Reach, lists_keys};
-use super::invocation::Invocation;
-use super::questions::{LISTED_BYTES_MAX, PAGE_KEYS, is_scan, listing_options};
-use super::read_set::Name;
-use super::{Place, publish, read_ahead};
+use super::Steps;
+use super::listing::{Listing, push_page};
+use super::script::deletes::{DELETES_AT_ONCE, Deletes};
+use super::script::questions::{LISTED_BYTES_MAX, PAGE_KEYS, is_scan, listing_options};
+use super::script::{Effects, Invocation, Name, Place, Reach, lists_keys, publish, read_ahead};
+use super::transaction::slot;
 use crate::budget::ConnectionBudget;
 use crate::clients::keyspace::batch::ITEM_BYTES;
-use crate::clients::redis::execution::Steps;
-use crate::clients::redis::execution::listing::{Listing, push_page};
-use crate::clients::redis::execution::transaction::slot;
 use crate::clients::redis::lua::{Coroutine, Progress};
 use crate::clients::redis::parser::Args;
 use crate::clients::redis::reply::{Error, Resp, push_array, push_bulk, push_reply};
