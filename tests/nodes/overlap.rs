@@ -360,7 +360,7 @@ fn memcached_and_http_requests_overlap() {
     });
 
     freeze_peers(&cluster);
-    let templates = "set # 0 0 1\r\n1|add # 0 0 1\r\n1|replace # 0 0 1\r\n1|append # 0 0 1\r\n1|\
+    let templates = "set # 0 0 1\r\n1|replace # 0 0 1\r\n1|append # 0 0 1\r\n1|\
         prepend # 0 0 1\r\n1|cas # 0 0 1 7\r\n1|get # #b|gets #|gat 9 #|gats 9 #|touch # 9|incr # 1|\
         decr # 1|mg # v|mg # v T9|ms # 1\r\n1|ma #|ma # v T9";
     // A deletion would wait for the writes before it.
@@ -369,6 +369,9 @@ fn memcached_and_http_requests_overlap() {
         let (requests, last) = (numbered(template, &format!("m{number}")), b"get last\r\n");
         assert_overlap(node, &mut memcached, &requests, last);
     }
+    // A read would wait for these attempts to lock.
+    let requests = numbered("add # 0 0 1\r\n1", "lock");
+    assert_overlap(node, &mut memcached, &requests, b"incr counter 1\r\n");
     let routes = [
         ("GET", "#", ""),
         ("GET", "#?lease=1s&wait=1ms", ""),
