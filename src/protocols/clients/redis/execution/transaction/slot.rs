@@ -331,7 +331,7 @@ impl Group {
         failure
     }
 
-    /// Answers the last run's questions. Returns false if that is too much, for one record.
+    /// Answers the last run's questions. Returns false if that is too much for one record.
     async fn fetch_answers(
         &self,
         memory: &mut ConnectionBudget,
