@@ -173,8 +173,8 @@ fn top_keys(cores: &[Samples], shares: fn(&Samples) -> &Shares, field: &str) -> 
     let mut keys = rates(cores, |it| {
         shares(it).keys.iter().map(|it| (&it.key, it.amount))
     });
-    let of_sample = cores
-        .iter()
+    // The cores of a new node have counted for different times, so those without samples must not set the bar.
+    let of_sample = (cores.iter().filter(|it| !shares(it).keys.is_empty()))
         .map(|it| per_second(it, 1, shares(it).per_sample));
     retain_outstanding(&mut keys, total, of_sample.fold(0.0, f64::max));
     let rows = greatest(keys).map(|(key, rate)| {
