@@ -106,6 +106,8 @@ fn operation(body: &[u8]) {
         | PeerOp::Compare { .. }
         | PeerOp::Behind { .. }
         | PeerOp::Standing { .. }
+        | PeerOp::Waypoints(_)
+        | PeerOp::Passed(_)
         | PeerOp::Vouch(_)
         | PeerOp::RelayedNotice { .. } => {}
     }
@@ -181,6 +183,9 @@ fn cut_up(frame: &[u8], bodies: &[&[u8]], cut: &Split, cores: CoreCount) {
                             .all(|it| it.hash.partition().core(cores) == *core)
                     );
                 }
+                Ok(PeerOp::Waypoints(op)) => {
+                    assert!(op.iter().all(|it| it.hash.partition().core(cores) == *core));
+                }
                 Ok(op) => assert_eq!(op.partition().core(cores), *core),
                 Err(_) => assert_eq!(core.index(), 0),
             }
@@ -205,12 +210,13 @@ fn cut_up(frame: &[u8], bodies: &[&[u8]], cut: &Split, cores: CoreCount) {
     }
 }
 
-/// Whether it says or asks that an owner is behind, which concerns every core.
+/// Whether it concerns every core: it says or asks that an owner is behind, or tells only a watermark.
 fn is_notice(body: &[u8]) -> bool {
-    matches!(
-        PeerOp::decode(body),
-        Ok(PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. } | PeerOp::Standing { .. })
-    )
+    match PeerOp::decode(body) {
+        Ok(PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. } | PeerOp::Standing { .. }) => true,
+        Ok(PeerOp::Waypoints(op)) => op.records.is_empty(),
+        _ => false,
+    }
 }
 
 /// An answer to each operation that says which it was: its own bytes, or its digests.
@@ -221,9 +227,12 @@ fn echo(frame: &[u8]) -> Vec<u8> {
         let body = body.expect("whole");
         match PeerOp::decode(body) {
             _ if is_notice(body) => Answer::Stored { holding: false }.encode(&mut out),
-            Ok(PeerOp::Touch { .. } | PeerOp::Evicted(_) | PeerOp::Chosen(_)) => {
-                Answer::Stored { holding: false }.encode(&mut out)
-            }
+            Ok(
+                PeerOp::Touch { .. }
+                | PeerOp::Evicted(_)
+                | PeerOp::Chosen(_)
+                | PeerOp::Waypoints(_),
+            ) => Answer::Stored { holding: false }.encode(&mut out),
             Ok(PeerOp::CompareMany { digests }) => {
                 let told = digests.iter().map(|(_, digest)| match digest.0 % 3 {
                     0 => hypercache::cluster::message::Verdict::Refused,

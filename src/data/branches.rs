@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 pub enum Branch {
     PutOffForTurn,
     PutOffAfterSlowScript,
-    PutOffOnStub,
     PutOffForMemory,
     PutOffUnfinished,
     PutOffLargeRead,
@@ -18,6 +17,10 @@ pub enum Branch {
     ShareFollowersWrite,
     ShareReadOfTag,
     ReadJointlyAgain,
+    AwaitWaypoint,
+    PutOffForWaypoint,
+    RepeatReadOfRun,
+    ShareInDeepPipeline,
 }
 
 /// With `REPORT_BRANCHES` in its environment, a debug build prints each branch once.

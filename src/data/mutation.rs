@@ -386,12 +386,34 @@ pub enum Mutation {
     StartBehindPutOff,
     /// A script that was put off is judged anew in each decision, by its core's last script.
     ForgetPutOff,
-    /// A script that may release a lock runs ahead of earlier requests.
+    /// A deletion does not wait for the earlier writes of its connection.
     ReleaseAhead,
     /// A write joins the batch before it on its key, and overtakes its leaders.
     JoinPastLeaders,
-    /// A link has its key's turn while requests on other keys have yet to end.
-    TurnOnAnyKey,
+    /// A waypoint does not cover the commands that share its batch.
+    CoverEarlierBatchesOnly,
+    /// A change does not pass on the waypoints of its base.
+    NoInheritance,
+    /// A deletion carries no waypoint.
+    BareTombstone,
+    /// An owner's answer lacks the waypoints of its key.
+    BareAnswer,
+    /// An unmet condition is answered at once.
+    BareRefusal,
+    /// The watermark is the highest waypoint that is passed.
+    HighestWaypoint,
+    /// A reply waits for a watermark that comes by itself.
+    NeverAsk,
+    /// A transaction runs on keys that have open waypoints.
+    RunPastWaypoints,
+    /// Writes start beside an earlier transaction of their connection.
+    WritesPassTransaction,
+    /// Writes with waypoints keep coming while a transaction is put off.
+    NeverStrict,
+    /// An item counts as old while its waypoint is open.
+    AgeBeforeWaypoint,
+    /// The reads behind a young one are not checked.
+    TrustRunOfReads,
     /// A change enters its key's queue just behind the head.
     JumpQueue,
     /// A change joins a group whose ballot is older than an invalidation.
@@ -515,7 +537,7 @@ impl Mutation {
         Self::StartBehindPutOff,
         Self::ReleaseAhead,
         Self::JoinPastLeaders,
-        Self::TurnOnAnyKey,
+        Self::TrustRunOfReads,
         Self::JumpQueue,
         Self::OvertakeRead,
         Self::OvertakeWrite,

@@ -12,7 +12,6 @@ use crate::support::cluster::Cluster;
 use crate::support::node::{self, MEMCACHED, Node};
 use crate::support::until;
 
-const BY_KEY: (&str, &str) = ("HYPERCACHE_SCRIPT_ORDER", "key");
 const SLOTS: (&str, &str) = ("HYPERCACHE_PLACEMENT", "slots");
 const AT_QUORUM: (&str, &str) = ("HYPERCACHE_READ_CONSISTENCY", "QUORUM");
 
@@ -160,7 +159,7 @@ fn first_error(client: &mut Client) -> Option<String> {
 #[test]
 #[ignore = "slow"]
 fn no_redis_command_but_a_barrier_stops_its_connection() {
-    let cluster = Cluster::start(3, &[&PATIENT[..], &[BY_KEY, SLOTS, AT_QUORUM]].concat());
+    let cluster = Cluster::start(3, &[&PATIENT[..], &[SLOTS, AT_QUORUM]].concat());
     let node = cluster.node(0);
     let reader = Client::of(node).ask_words(["SCRIPT", "LOAD", READER]);
     Client::of(node).ask_words(["SCRIPT", "LOAD", LIMITER]);
@@ -203,13 +202,25 @@ fn no_redis_command_but_a_barrier_stops_its_connection() {
     freeze_peers(&cluster);
     for ((name, template), client) in cases.iter().zip(&mut clients) {
         let mut requests = numbered(template, name);
-        // These have no operation, or wait for the write before them.
-        if !template.contains('#') || *name == "delifeq" {
+        let last = format!("INCRBY last.{name} 4711\r\n");
+        // Writes wait for these, and only a read shows that the connection goes on.
+        if ["b#", "c#", "{#}b"].iter().any(|it| template.contains(it))
+            && !matches!(*name, "mset" | "mget" | "tagged" | "discarded")
+        {
+            let before = in_flight(node);
+            client.send(requests.concat());
+            until(template, || in_flight(node) > before);
+            await_all_counts(node);
+            let read = format!("GET last.{name}\r\n{last}");
+            assert_overlap(node, &mut client.0, &[], read.as_bytes());
+            continue;
+        }
+        // These have no operation.
+        if !template.contains('#') {
             let first = [format!("SET first.{name} 1\r\n").into(), requests.concat()].concat();
             assert_overlap(node, &mut client.0, &[], &first);
             requests.clear();
         }
-        let last = format!("INCRBY last.{name} 4711\r\n");
         assert_overlap(node, &mut client.0, &requests, last.as_bytes());
     }
     signal(&cluster, &[1, 2], libc::SIGCONT);
@@ -218,18 +229,29 @@ fn no_redis_command_but_a_barrier_stops_its_connection() {
     assert_eq!(Vec::from_iter(errors), []);
 }
 
-/// Checks which of the `writes` of the key `lock#` wait for each kind of earlier request on other keys.
-fn assert_writes_wait(env: &[(&str, &str)], writes: &[(&str, bool)]) {
-    let cluster = Cluster::start(3, &[&PATIENT, env, &[SLOTS, AT_QUORUM]].concat());
+#[test]
+fn a_write_waits_for_transactions_that_read_and_a_deletion_for_all_writes() {
+    let cluster = Cluster::start(3, &[&PATIENT[..], &[SLOTS, AT_QUORUM]].concat());
     let node = cluster.node(0);
     let script = format!("EVAL \"{LIMITER}\" 1 a#;@");
-    // Each with the number of its operations.
+    // Each with whether it holds up all writes.
     let shapes = [
-        (&*script, 1),
-        ("MSET a# 1 b# 1;@", 1),
-        ("RENAME a# b#;@", 1),
-        ("MULTI;INCR {#}a;INCR {#}b;EXEC;@", 1),
-        ("MULTI;SET a# 1;SET b# 1;EXEC;@", 1),
+        (&*script, false),
+        ("MSET a# 1 b# 1;@", false),
+        ("RENAME a# b#;@", true),
+        ("MULTI;INCR {#}a;INCR {#}b;EXEC;@", true),
+        ("MULTI;SET a# 1;SET b# 1;EXEC;@", false),
+    ];
+    // Each with whether it deletes.
+    let writes = [
+        ("DEL lock#", true),
+        ("UNLINK lock# second#", true),
+        ("GETDEL lock#", true),
+        ("ZREM lock# holder", true),
+        ("EXPIRE lock# 0", true),
+        ("EXPIRE lock# 600", false),
+        ("SET lock# free", false),
+        ("HSET lock# a 1", false),
     ];
     let cases = shapes
         .iter()
@@ -244,7 +266,7 @@ fn assert_writes_wait(env: &[(&str, &str)], writes: &[(&str, bool)]) {
     let mut cases = Vec::from_iter(cases.enumerate().map(prepare));
     freeze_peers(&cluster);
     let mut expected = 0;
-    for (number, ((shape, operations), (write, waits)), client) in &mut cases {
+    for (number, ((shape, holds_up), (write, deletes)), client) in &mut cases {
         // The read waits for nothing, and shows that the node has seen the write.
         let requests = shape.replace('@', write) + ";GET other#;ECHO 4711;";
         client.send(
@@ -252,7 +274,7 @@ fn assert_writes_wait(env: &[(&str, &str)], writes: &[(&str, bool)]) {
                 .replace('#', &number.to_string())
                 .replace(';', "\r\n"),
         );
-        expected += *operations + u64::from(!*waits) + 1;
+        expected += 2 + u64::from(!*holds_up && !*deletes);
     }
     until("the reads are under way", || in_flight(node) >= expected);
     assert_eq!(in_flight(node), expected);
@@ -260,26 +282,6 @@ fn assert_writes_wait(env: &[(&str, &str)], writes: &[(&str, bool)]) {
     for (_, case, client) in &mut cases {
         assert_eq!(first_error(client), None, "{case:?}");
     }
-}
-
-#[test]
-fn a_write_waits_for_scripts_transactions_and_writes_of_several_keys() {
-    let writes = ["DEL lock#", "SET lock# free", "HSET lock# a 1"];
-    assert_writes_wait(&[], &writes.map(|write| (write, true)));
-}
-
-#[test]
-fn by_key_only_a_deletion_waits_for_them() {
-    let writes = [
-        ("DEL lock#", true),
-        ("UNLINK lock# second#", true),
-        ("GETDEL lock#", true),
-        ("ZREM lock# holder", true),
-        ("EXPIRE lock# 0", true),
-        ("EXPIRE lock# 600", false),
-        ("SET lock# free", false),
-    ];
-    assert_writes_wait(&[BY_KEY], &writes);
 }
 
 #[test]
@@ -378,12 +380,13 @@ fn memcached_and_http_requests_overlap() {
         ("DELETE", "#", ""),
         ("PUT", "#", "1"),
         ("POST", "#/add", ""),
-        ("POST", "batch/get", r##"{"keys":["#","#b"]}"##),
         (
             "POST",
             "batch/put",
             r##"{"items":[{"key":"#","value":"v"}]}"##,
         ),
+        // A write would wait for these.
+        ("POST", "batch/get", r##"{"keys":["#","#b"]}"##),
     ];
     for (route, (method, target, body)) in routes.iter().enumerate() {
         let own = |number| {
@@ -421,7 +424,7 @@ fn memcached_and_http_requests_overlap() {
 
 #[test]
 fn a_lone_request_keeps_its_order_and_its_key_when_a_second_one_arrives() {
-    let cluster = Cluster::start(3, &[&PATIENT[..], &[BY_KEY]].concat());
+    let cluster = Cluster::start(3, &PATIENT);
     let node = cluster.node(0);
     let script = format!("EVAL \"{LIMITER}\" 1 #");
     let cases = [
@@ -518,12 +521,12 @@ impl Stuck {
 }
 
 #[test]
-fn a_script_waits_for_earlier_writes_and_holds_up_later_ones() {
+fn a_script_on_two_keys_waits_for_earlier_writes_and_holds_up_later_ones() {
     let stuck = Stuck::prepare(&[]);
     let [mut client, mut observer] = [(); 2].map(|()| Client::of(stuck.cluster.node(0)));
-    let [counted, other] = [0, 1].map(|index| &*stuck.free[index]);
+    let [counted, other, second] = [0, 1, 2].map(|index| &*stuck.free[index]);
     let requests = [
-        vec!["EVAL", LIMITER, "1", counted],
+        vec!["EVAL", LIMITER, "2", counted, second],
         vec!["INCR", counted],
         vec!["INCR", other],
     ];
@@ -560,7 +563,7 @@ fn waiting_scripts_share_a_commit_and_keep_their_order() {
                 values[key] = "-".into();
                 expected.push("OK".to_owned());
             }
-            requests.push(vec!["EVAL", APPENDS, "1", &keys[key], letter]);
+            requests.push(vec!["EVAL", APPENDS, "2", &keys[key], "unused", letter]);
             values[key] += letter.trim_matches('!');
             expected.push(
                 if letter == "!" {
@@ -575,7 +578,7 @@ fn waiting_scripts_share_a_commit_and_keep_their_order() {
         let queued = node.metric("redis_queued_scripts_total");
         stuck.send(&mut client, &requests);
         until("the scripts wait", || {
-            node.metric("redis_queued_scripts_total") >= queued + keys.len() as u64
+            node.metric("redis_queued_scripts_total") > queued
         });
         signal(&stuck.cluster, &stuck.frozen, libc::SIGCONT);
         assert_eq!(client.reply(), "OK");
@@ -590,33 +593,23 @@ fn waiting_scripts_share_a_commit_and_keep_their_order() {
 }
 
 #[test]
-fn by_key_only_a_run_that_may_release_a_lock_waits() {
-    let stuck = Stuck::prepare(&[BY_KEY]);
+fn a_script_on_one_key_waits_only_if_it_may_delete_or_has_published() {
+    let stuck = Stuck::prepare(&[]);
     let [mut client, mut observer, mut subscriber] =
         [(); 3].map(|()| Client::of(stuck.cluster.node(0)));
-    let [deleted, shortened, shrunk, announced, compared, counted] =
-        [0, 1, 2, 3, 4, 5].map(|index| &*stuck.free[index]);
-    for key in [deleted, shortened, compared] {
+    let [deleted, shrunk, announced, compared, counted] =
+        [0, 1, 2, 3, 4].map(|index| &*stuck.free[index]);
+    for key in [deleted, compared] {
         assert_eq!(client.ask_words(["SET", key, "7", "EX", "9000"]), "OK");
     }
     assert_eq!(client.ask_words(["SADD", shrunk, "a", "b"]), "2");
     subscriber.ask("SUBSCRIBE news");
     let announces = "redis.call('publish', 'news', 'first') return redis.call('incr', KEYS[1])";
+    let shrinks = "return redis.call('srem', KEYS[1], 'a')";
     let requests = [
         vec!["EVAL", RELEASE, "1", deleted, "7"],
         vec!["EVAL", LIMITER, "1", deleted],
-        vec![
-            "EVAL",
-            "return redis.call('expire', KEYS[1], 500)",
-            "1",
-            shortened,
-        ],
-        vec![
-            "EVAL",
-            "return redis.call('srem', KEYS[1], 'a')",
-            "1",
-            shrunk,
-        ],
+        vec!["EVAL", shrinks, "1", shrunk],
         vec!["EVAL", announces, "1", announced],
         vec!["DELIFEQ", compared, "7"],
         vec!["PUBLISH", "news", "second"],
@@ -624,21 +617,19 @@ fn by_key_only_a_run_that_may_release_a_lock_waits() {
         vec!["EVAL", LIMITER, "1", counted],
     ];
     stuck.send(&mut client, &requests);
-    until("the limiter has counted", || {
-        observer.ask_words(["GET", counted]) == "2"
+    let mut reader = Client::of(stuck.cluster.node(0));
+    let has_waited = || stuck.cluster.node(0).metric("waypoint_waits_total") > 0;
+    until("a reader waits for the write before the limiter", || {
+        reader.send(request(["GET", counted]));
+        has_waited()
     });
     assert_eq!(observer.ask_words(["MGET", deleted, compared]), "[7 7]");
-    assert!(
-        observer
-            .ask_words(["TTL", shortened])
-            .parse::<u32>()
-            .unwrap()
-            > 500
-    );
     assert_eq!(observer.ask_words(["SCARD", shrunk]), "2");
     assert_eq!(observer.ask_words(["EXISTS", announced]), "0");
     assert_eq!(subscriber.ask("PING"), "[pong ]");
-    assert_eq!(stuck.replies(&mut client, 9), "1 1 1 1 1 1 1 1 2");
+    assert_eq!(stuck.replies(&mut client, 8), "1 1 1 1 1 1 1 2");
+    reader.send(request(["GET", counted]));
+    until("the reader sees the count", || reader.reply() == "2");
     for message in ["first", "second"] {
         assert_eq!(subscriber.reply(), format!("[message news {message}]"));
     }
@@ -760,14 +751,14 @@ fn random_pipelines_run_as_if_one_by_one() {
 
 #[test]
 #[ignore = "slow"]
-fn random_pipelines_run_as_if_one_by_one_by_key() {
-    assert_pipelines_run_as_if_one_by_one(4, &[BY_KEY, SLOTS, AT_QUORUM]);
+fn random_pipelines_run_as_if_one_by_one_on_slots() {
+    assert_pipelines_run_as_if_one_by_one(4, &[SLOTS, AT_QUORUM]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn large_replies_of_overlapping_jobs_wait_for_memory() {
-    let cluster = Cluster::start(3, &[LISTENS, BY_KEY, ("HYPERCACHE_BUFFER_LIMIT", "32MiB")]);
+    let cluster = Cluster::start(3, &[LISTENS, ("HYPERCACHE_BUFFER_LIMIT", "32MiB")]);
     let (mut client, value) = (Client::of(cluster.node(0)), "v".repeat(400_000));
     let keys = Vec::from_iter((0..100).map(|number| format!("k{number}")));
     for key in &keys {
@@ -830,7 +821,7 @@ const CROWDED: [(&str, &str); 2] = [
 
 #[test]
 fn scripts_overlap_while_memory_is_crowded() {
-    let cluster = Cluster::start(3, &[&PATIENT[..], &CROWDED, &[BY_KEY]].concat());
+    let cluster = Cluster::start(3, &[&PATIENT[..], &CROWDED].concat());
     let (node, script) = (cluster.node(0), format!("EVAL \"{LIMITER}\" 1 a#"));
     let _uploads = crowd(node);
     let mut client = pipelining(node, &numbered("DEL #", "warm"));
@@ -843,5 +834,5 @@ fn scripts_overlap_while_memory_is_crowded() {
 #[test]
 #[ignore = "slow"]
 fn random_pipelines_run_as_if_one_by_one_while_crowded() {
-    assert_pipelines_run_as_if_one_by_one(3, &[BY_KEY, SLOTS, CROWDED[0], CROWDED[1]]);
+    assert_pipelines_run_as_if_one_by_one(3, &[SLOTS, CROWDED[0], CROWDED[1]]);
 }

@@ -8,7 +8,7 @@ use crate::client::Client;
 use crate::dice::Dice;
 use crate::kernel::{FileId, MILLISECOND, SECOND};
 use crate::laws::serial::Releases;
-use crate::laws::{self, Scene, Weather, accounts, locks, moments, rivals, serial, tags};
+use crate::laws::{self, Scene, Weather, accounts, locks, moments, order, rivals, serial, tags};
 use crate::shape::{SCARCE_BUFFER_BYTES, Shape};
 use crate::wire::Protocol;
 use crate::world::{Checked, GUARD, World, address};
@@ -183,11 +183,14 @@ impl Run<'_, '_> {
             true => Releases::One,
             false => Releases::Two,
         };
-        match dice.below(if weather.is_fault() { 6 } else { 10 }) {
+        match dice.below(if weather.is_fault() { 6 } else { 11 }) {
             0 if dice.one_in(2) => tags::scene(dice, &name, pods),
             0..4 => rivals::scene(dice, &name, pods),
             8 if matches!(releases, Releases::One) => moments::scene(dice, &name, pods),
             9 => locks::scene(dice, &name, pods),
+            10 if matches!(releases, Releases::One) => {
+                order::scene(dice, &name, pods, self.shape.has_scarce_buffers)
+            }
             _ => serial::scene(dice, &name, pod, single_node, releases),
         }
     }

@@ -14,7 +14,6 @@ pub struct Shape {
     pub weather: Weather,
     /// How many pods it hits. Two leave some keys without a quorum.
     pub victims: usize,
-    pub script_order: &'static str,
     pub placement: &'static str,
     pub has_scarce_buffers: bool,
     pub mailbox_depth: usize,
@@ -34,7 +33,6 @@ impl Shape {
             pods: [6, 3][seed as usize % 2],
             weather,
             victims: 1 + usize::from(weather.is_fault() && seed % 16 < 8),
-            script_order: if seed % 5 < 3 { "key" } else { "connection" },
             placement: if seed % 7 < 3 { "slots" } else { "hash" },
             has_scarce_buffers: seed % 3 == 2,
             mailbox_depth: dice.pick(&[1024, 1024, 1024, 4]),
@@ -59,7 +57,6 @@ impl Shape {
                 "BUFFER_LIMIT",
                 &(SCARCE_BUFFER_BYTES * if self.has_scarce_buffers { 1 } else { 16 }).to_string(),
             ),
-            ("SCRIPT_ORDER", self.script_order),
             ("PLACEMENT", self.placement),
             // The last pod of three is cut off, and would otherwise serve no read.
             (

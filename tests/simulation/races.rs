@@ -12,6 +12,7 @@ mod guards;
 mod healthy;
 mod holds;
 mod lists;
+mod order;
 mod overload;
 mod pipelines;
 mod planned;

@@ -359,11 +359,10 @@ fn judge_zones(case: &str, (mix, style): (Mix, Style), table: &Table, targets: &
     }
 }
 
-/// Judges one connection to the Service with scripts on it. The targets need scripts on different keys to overlap.
+/// Judges one connection to the Service with scripts on it.
 fn judge(case: &str, style: Style, table: &Table, targets: &mut Targets) {
     let [ours, valkey] = [Server::Service, Server::Valkey].map(|server| name_of(&server));
-    let scripts_overlap = std::env::var_os("HYPERCACHE_SCRIPT_ORDER").is_some_and(|it| it == "key");
-    if !(scripts_overlap && table.rows.contains(&ours) && table.rows.contains(&valkey)) {
+    if !(table.rows.contains(&ours) && table.rows.contains(&valkey)) {
         return;
     }
     match style {

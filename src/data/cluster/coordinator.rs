@@ -43,6 +43,7 @@
 //! | `attempts` | the answers that a write's first try expects |
 //! | `repeats` | one answer to several reads of a large value |
 //! | `waiting` | retries, and news of slow owners |
+//! | `waypoints` | the waypoints of batches, and the questions of replies that wait |
 //! | `expiry` | expired items, and the writes that announce them |
 //!
 //! # Invariants
@@ -68,13 +69,14 @@ mod order;
 mod repeats;
 mod transport;
 mod waiting;
+mod waypoints;
 mod work;
 
 use std::io;
 use std::sync::Arc;
 
 use super::activity::{Activities, Activity};
-use super::env::{Call, Continuity, Env, Link, Operations, Peers};
+use super::env::{Call, Continuity, Env, Link, Operations, Peers, Waypoints};
 use super::finishing::{ABANDONED_MS, Finishing};
 use super::hints::Hints;
 use super::key_events::KeyEvents;
@@ -130,6 +132,7 @@ pub struct Coordinator {
     snapshots: Snapshots,
     order: order::KeyOrder,
     expiries: expiry::Expiries,
+    questions: waypoints::Questions,
     /// Copies of other cores' hot items.
     copies: Copies,
     last_event: work::LastEvent,
@@ -147,6 +150,7 @@ impl Coordinator {
             snapshots: Snapshots::default(),
             order: order::KeyOrder::default(),
             expiries: expiry::Expiries::default(),
+            questions: waypoints::Questions::default(),
             copies: Copies::new(config.copies_bytes_max),
             last_event: work::LastEvent::default(),
             env: Env {
@@ -163,6 +167,7 @@ impl Coordinator {
                 events: KeyEvents::default(),
                 read_history: Default::default(),
                 staged: Default::default(),
+                waypoints: Waypoints::new(&view, &config),
                 spans_cores: false,
                 config,
             },
@@ -507,6 +512,7 @@ impl Coordinator {
         self.env.local.shard_mut().arrivals_mut().advance(now);
         self.repair.tick_hints(&mut self.env, now);
         self.env.tick_touches();
+        self.tick_waypoints(now);
         self.env.renew_read_lease();
         self.repair
             .sync_tick(&mut Here::new(&mut self.env, &mut self.replica, now));
@@ -578,6 +584,8 @@ impl Coordinator {
         let shard = env.local.shard();
         let is_quiet = env.operations.is_empty()
             && self.expiries.is_empty()
+            && env.waypoints.is_quiet()
+            && self.questions.is_empty()
             && !replica.has_disputes()
             && !replica.stalls().stays_awake(now)
             && !env.wants_read_lease()
@@ -597,6 +605,7 @@ impl Coordinator {
                     && is_still(&link.bulk)
                     && link.lag.is_prompt()
                     && link.touches.is_empty()
+                    && link.waypoint_sent <= link.waypoint_told
             });
         is_quiet
             .then(|| repair.sync_quiet_ms(env, replica, now))

@@ -16,6 +16,7 @@ mod renewal;
 mod staging;
 mod targets;
 mod touches;
+mod waypoints;
 
 use std::sync::Arc;
 
@@ -39,6 +40,7 @@ pub use operations::{COLLECTED_BYTES_MAX, HeldBatch, Operations, Runner, found};
 pub use owner_set::OwnerSet;
 pub use read_history::ReadHistory;
 pub use targets::Targets;
+pub use waypoints::Waypoints;
 
 /// How many times as long an operation may take while owners answer, but other writes get ahead of it.
 const CONTENDED_PATIENCE: u64 = 4;
@@ -74,6 +76,7 @@ pub struct Env {
     pub events: KeyEvents,
     pub read_history: ReadHistory,
     pub staged: staging::StagedTransactions,
+    pub waypoints: Waypoints,
     /// Whether this core has taken part in a transaction of several cores.
     pub spans_cores: bool,
 }

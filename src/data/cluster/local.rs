@@ -353,7 +353,7 @@ impl LocalStore {
     /// Notes that time for what a read has just found here, or has not found.
     #[inline]
     pub fn note_arrival(&mut self, batch: &mut Batch, index: usize, now: UnixMs) {
-        if batch.wants_arrivals && batch.is_plain_read(index) {
+        if batch.is_plain_read(index) {
             let stored_by = match batch.found_version(index) {
                 Some(version) => self.shard.arrivals_mut().stored_by(version, now),
                 None => self.stored_by(batch.hash(index), batch.command(index).key, now),

@@ -4,19 +4,19 @@
 //! response has the version byte, the receiver's [`Terms`], and one length-prefixed answer per
 //! operation, in order. Each operation concerns one partition, so a node with a different core
 //! count can [`split()`] a frame and [`join`] the answers without interpreting them. The exceptions are
-//! [`PeerOp::CompareMany`], [`PeerOp::Touch`], [`PeerOp::Evicted`] and [`PeerOp::Chosen`], which name many partitions and are themselves split, and
+//! [`PeerOp::CompareMany`], [`PeerOp::Touch`], [`PeerOp::Evicted`], [`PeerOp::Chosen`] and [`PeerOp::Waypoints`], which name many partitions and are themselves split, and
 //! [`PeerOp::Behind`] and its relayed form, which go to every core.
 //!
-//! The answers may be followed by [the receiver's time](put_work). No release reads more answers than it has sent
-//! operations, so one that does not know of that time ignores it.
+//! The answers may be followed by the [waypoints](WaypointsOp) of their keys, and by [the receiver's time](put_work). No release
+//! reads more answers than it has sent operations, so one that does not know of those ignores them.
 //!
 //! Numbers are little endian; lengths are LEB128 (one byte up to 127). A receiver refuses any
 //! version but [`FORMAT`]. Input is untrusted: every length is bounds-checked, and none determines
 //! the size of an allocation.
 //!
 //! **Mixed releases.** A receiver answers unknown operation kinds with [`Refusal::Unknown`] and
-//! ignores unknown flags. A new feature is therefore a kind or a flag, used once all nodes support
-//! it ([`Node::protocol`](super::view::Node::protocol)). An item with attributes uses a separate kind
+//! ignores unknown flags. A new feature is therefore a kind or a flag, relied on once all nodes support
+//! it ([`View::has_older_member`](super::View::has_older_member)). An item with attributes uses a separate kind
 //! ([`codec::WITH_ATTRIBUTES`]), and so does a patch, which an older release would store as it is.
 
 use super::membership::{RosterId, Terms};
@@ -31,6 +31,7 @@ mod split;
 mod testimony;
 mod tour;
 mod vouch;
+mod waypoints;
 
 pub use crate::bytes::Malformed;
 pub use answer::{Answer, Held, HeldBody, Refusal, put_differs, put_work, work_ns};
@@ -46,6 +47,7 @@ pub use split::{Place, Split, join, split};
 pub use testimony::{InquireOp, Testimony, Vote, VoteKind};
 pub use tour::{Lap, Stop, TourOp};
 pub use vouch::VouchOp;
+pub use waypoints::{PassedOp, WaypointsOp};
 
 /// The first byte of every frame.
 pub const FORMAT: u8 = 2;

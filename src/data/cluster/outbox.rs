@@ -24,6 +24,7 @@ use std::sync::Arc;
 use super::message::{FORMAT, Frames, PeerOp, WriteOp};
 use super::rng::Rng;
 use crate::clock::SteadyMs;
+use crate::commands::waypoints::KeyWaypoint;
 use crate::trace_context::Context;
 
 /// Maximum frame size. One operation may overshoot it. Under load a request waits for a window of
@@ -135,6 +136,10 @@ pub struct Frame<C> {
     whole_bytes: usize,
     values: Vec<SharedValue>,
     value_bytes: usize,
+    /// Those of its keys. They become its last operations when it leaves.
+    waypoints: Vec<KeyWaypoint>,
+    /// How many operations those have become.
+    trailers: usize,
     /// Whether a request waits for one of the operations.
     is_awaited: bool,
     spans_cores: bool,
@@ -150,6 +155,8 @@ impl<C> Default for Frame<C> {
             whole_bytes: 0,
             values: Vec::new(),
             value_bytes: 0,
+            waypoints: Vec::new(),
+            trailers: 0,
             is_awaited: false,
             spans_cores: false,
         }
@@ -160,6 +167,11 @@ impl<C> Frame<C> {
     /// How many operations it carries.
     pub fn len(&self) -> usize {
         self.calls.len()
+    }
+
+    /// How many operations it has, without those that only carry waypoints.
+    pub fn requested(&self) -> usize {
+        self.len() - self.trailers
     }
 
     /// Whether it may concern other cores than the sender's, so that the receiver has to split it.
@@ -257,6 +269,8 @@ impl<C> Frame<C> {
         self.whole_bytes = 0;
         self.values.clear();
         self.value_bytes = 0;
+        self.waypoints.clear();
+        self.trailers = 0;
         self.is_awaited = false;
         self.spans_cores = false;
     }
@@ -414,6 +428,36 @@ impl<C> Outbox<C> {
     pub fn span_cores_if(&mut self, is_for_other_cores: impl FnOnce() -> bool) {
         if let Some(frame) = self.queue.back_mut() {
             frame.spans_cores = frame.spans_cores || is_for_other_cores();
+        }
+    }
+
+    /// The waypoints that go with the operation just pushed.
+    #[inline]
+    pub fn waypoints_mut(&mut self) -> Option<&mut Vec<KeyWaypoint>> {
+        Some(&mut self.queue.back_mut()?.waypoints)
+    }
+
+    /// Has `encode` turn the waypoints of the frame that is about to leave into operations, and count those.
+    #[inline]
+    pub fn close_next(
+        &mut self,
+        call: C,
+        encode: impl FnOnce(&mut Vec<KeyWaypoint>, &mut Vec<u8>) -> usize,
+    ) where
+        C: Copy,
+    {
+        if self
+            .queue
+            .front()
+            .is_some_and(|it| !it.waypoints.is_empty())
+            && self.may_send()
+            && let Some(frame) = self.queue.front_mut()
+        {
+            let before = frame.bytes.len();
+            let count = encode(&mut frame.waypoints, &mut frame.bytes);
+            frame.calls.extend(std::iter::repeat_n(call, count));
+            frame.trailers += count;
+            self.queued_bytes += frame.bytes.len() - before;
         }
     }
 

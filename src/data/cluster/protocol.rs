@@ -3,7 +3,7 @@
 //! Consecutive releases run in one cluster, so a node may use what a version adds only with peers that have it.
 
 /// This release's version of the peer protocol.
-pub const PROTOCOL: u8 = 17;
+pub const PROTOCOL: u8 = 18;
 
 /// The version of release 0.12.0, the oldest that can be a member.
 pub(super) const OLDEST_PROTOCOL: u8 = 17;

@@ -16,6 +16,7 @@ use super::membership::{
     Abstention, ClusterPort, Member, Membership, ProcessId, Roster, RosterId, Stage, State, Terms,
 };
 use super::placement::{Partners, Placed, Ring, Table};
+use super::protocol::PROTOCOL;
 use super::read_lease::ReadLease;
 use super::zone::Zone;
 use crate::clock::{NodeHash, Origin, UnixMs, Version};
@@ -193,6 +194,8 @@ impl Views {
             cleared: ledger.cleared(),
             marks: Arc::clone(ledger.marks()),
             outdated: membership.is_outdated(),
+            has_older_member: (membership.members())
+                .any(|it| it.state != State::Left && it.standing.protocol < PROTOCOL),
         });
         view.renew_lease(membership);
         view
@@ -278,6 +281,8 @@ pub struct Parts {
     pub marks: Arc<Marks>,
     /// See [`Membership::is_outdated`].
     pub outdated: bool,
+    /// See [`View::has_older_member`].
+    pub has_older_member: bool,
 }
 
 /// The owners of all partitions in one roster.
@@ -506,6 +511,7 @@ impl View {
             cleared: Version::ZERO,
             marks: Arc::default(),
             outdated: false,
+            has_older_member: false,
         })
     }
 
@@ -578,6 +584,12 @@ impl View {
         self.processes == other.processes
     }
 
+    /// Whether a member runs release 0.12.0, which knows no waypoints.
+    #[inline]
+    pub fn has_older_member(&self) -> bool {
+        self.parts.has_older_member
+    }
+
     /// Whether this view has other marks than `old`, and no other news.
     pub fn differs_only_in_marks(&self, old: &Self) -> bool {
         // Every field is named, so that a new one cannot be overlooked.
@@ -586,6 +598,7 @@ impl View {
             nodes: _,
             contacts_needed: _,
             read_lease: _,
+            has_older_member: _,
             marks,
             me,
             founding,

@@ -21,7 +21,8 @@ use std::sync::Arc;
 
 use super::BatchPool;
 use super::chunks::{Chunk, Chunks, Slice};
-use super::{AnswerQuery, Found};
+use super::waypoints::{Met, RoughKeys, Waypoint};
+use super::{AnswerQuery, Change, Found, Transact};
 use super::{Command, Consistency, KeyAction, LeaseAsk, LeaseToken, Outcome, Via};
 use crate::budget::{Budget, CopyBudget, CopyGrant, OverBudget};
 use crate::clock::{UnixMs, Version};
@@ -41,11 +42,6 @@ const SMALL_ARENA_BYTES_MAX: usize = 4 << 10;
 /// From this length on, a value gets an allocation of its own. The frames to other owners then refer to it, and the
 /// arena stays small enough to be reused.
 const REFERRED_BYTES_MIN: usize = 2 << 10;
-
-#[inline]
-fn key_bit(hash: KeyHash) -> u64 {
-    1 << (hash.for_table() % 64)
-}
 
 /// Keys and values: small ones copied, large ones by reference.
 #[derive(Debug, Default)]
@@ -170,6 +166,15 @@ impl StoredCommand {
     }
 }
 
+/// What a command does, without its values.
+#[derive(Clone, Copy, Debug)]
+pub enum KeyUse<'a> {
+    Read,
+    PlainWrite,
+    Change,
+    Transaction(&'a dyn Transact),
+}
+
 /// The connection that waits for a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplyTo {
@@ -192,16 +197,23 @@ pub struct Batch {
     /// The arena's lengths before any outcome was added.
     asked: (usize, usize),
     pub(super) grant: CopyGrant,
-    /// The keys whose reads can be repeated after a wait for memory, as bits of [`key_bit`].
-    repeatable: u64,
+    /// Whether its sender repeats reads after a wait for memory, except those of the keys that it overwrites.
+    is_repeated: bool,
+    overwritten: RoughKeys,
     /// Which commands belong to traced requests.
     contexts: Vec<(Range<usize>, Context)>,
     /// The reads for which the sender requests a copy permit.
     copies_wanted: Vec<usize>,
     /// The permits granted, by command index.
     permits: Vec<(usize, CopyPermit)>,
-    /// Whether its sender checks [when the items were stored](Batch::stored_by).
-    pub wants_arrivals: bool,
+    /// What its writes carry, if they overtake other requests.
+    pub waypoint: Option<Waypoint>,
+    /// The [connection](Waypoint::connection) whose waypoints its replies need not wait for; 0 for none.
+    pub connection: usize,
+    /// On its way out, waypoints that are known to be passed. On its way back, the open ones that it has met.
+    pub met: Vec<Met>,
+    /// On its way back, the keys that its core wants written without waypoints.
+    pub strict_keys: Option<RoughKeys>,
     /// For measuring only: how long other cores and nodes have worked on it.
     pub worked_ns: u64,
     /// For measuring only: its slot in the coordinator, if it has waited for other nodes.
@@ -228,11 +240,15 @@ impl Batch {
             commands: Vec::with_capacity(1),
             asked: (0, 0),
             grant: CopyGrant::new(Arc::clone(budget)),
-            repeatable: 0,
+            is_repeated: false,
+            overwritten: RoughKeys::NONE,
             contexts: Vec::new(),
             copies_wanted: Vec::new(),
             permits: Vec::new(),
-            wants_arrivals: false,
+            waypoint: None,
+            connection: 0,
+            met: Vec::new(),
+            strict_keys: None,
             worked_ns: 0,
             held_in: 0,
         })
@@ -280,6 +296,31 @@ impl Batch {
     #[inline]
     pub fn is_plain_read(&self, index: usize) -> bool {
         self.commands[index].is_plain_read()
+    }
+
+    /// How a command uses its key.
+    #[inline]
+    pub fn use_of(&self, index: usize) -> KeyUse<'_> {
+        match &self.commands[index].action {
+            KeyAction::Get | KeyAction::Query(_) | KeyAction::Lease(_) => KeyUse::Read,
+            KeyAction::Put { .. } | KeyAction::Delete => KeyUse::PlainWrite,
+            KeyAction::Change(_, Change::Transaction(it)) => KeyUse::Transaction(&**it),
+            KeyAction::Change(..) => KeyUse::Change,
+        }
+    }
+
+    /// The highest version that a command's outcome may show.
+    #[inline]
+    pub fn shown_version(&self, index: usize) -> Version {
+        match &self.commands[index].outcome {
+            Some(Outcome::Found(found) | Outcome::Computed(found)) => found.version,
+            Some(
+                Outcome::Counted { version, .. }
+                | Outcome::Stored(version)
+                | Outcome::Deleted(version),
+            ) => *version,
+            _ => Version::MAX,
+        }
     }
 
     /// Fills `into` with key hashes, starting at `index`. Returns the number copied.
@@ -404,7 +445,7 @@ impl Batch {
 
     /// A snapshot counts as a copy, which it becomes if its key is overwritten.
     fn finish_with_snapshot(&mut self, index: usize, found: Found<ValueView<'_>>, snapshot: Rope) {
-        let can_wait = self.repeatable & key_bit(self.commands[index].hash) != 0;
+        let can_wait = self.is_repeated && !self.overwritten.may_have(self.commands[index].hash);
         let paid = match can_wait && self.grant.is_crowded_for(snapshot.size()) {
             true => Err(OverBudget::Node),
             false => self.grant.ask(snapshot.size()),
@@ -426,7 +467,9 @@ impl Batch {
         }
         let (arena, grant) = (&mut self.arena, &mut self.grant);
         let (command, commands) = (&self.commands[index], self.commands.len());
-        let can_wait = || command.is_plain_read() && self.repeatable & key_bit(command.hash) != 0;
+        let can_wait = || {
+            command.is_plain_read() && self.is_repeated && !self.overwritten.may_have(command.hash)
+        };
         let outcome = outcome.try_map(
             #[inline(always)]
             |value| match value {
@@ -536,14 +579,15 @@ impl Batch {
     #[inline]
     pub(super) fn close(&mut self, repeats: bool) {
         self.asked = self.arena.lengths();
-        let (mut read, mut overwritten) = (0, 0);
+        let (mut read, mut overwritten) = (RoughKeys::NONE, RoughKeys::NONE);
         for command in &self.commands {
-            match command.is_plain_read() {
-                true => read |= key_bit(command.hash),
-                false => overwritten |= read & key_bit(command.hash),
+            if command.is_plain_read() {
+                read = read.with(RoughKeys::of(command.hash));
+            } else if read.may_have(command.hash) {
+                overwritten = overwritten.with(RoughKeys::of(command.hash));
             }
         }
-        self.repeatable = if repeats { !overwritten } else { 0 };
+        (self.is_repeated, self.overwritten) = (repeats, overwritten);
     }
 
     /// The size of the large values that it carries by reference, from number `first` on.
@@ -577,12 +621,6 @@ impl Batch {
     #[inline]
     pub fn is_finished(&self, index: usize) -> bool {
         self.commands[index].outcome.is_some()
-    }
-
-    /// Whether a command has this key, and no outcome yet.
-    #[inline]
-    pub(super) fn is_open_on(&self, index: usize, hash: KeyHash) -> bool {
-        self.commands[index].hash == hash && !self.is_finished(index)
     }
 
     /// The key and the outcome of a command.
@@ -636,7 +674,7 @@ impl Batch {
         let (urgent, later): (Vec<_>, Vec<_>) = (0..commands.len())
             .filter(may_repeat)
             .partition(|&index| is_urgent(commands[index].hash));
-        if !urgent.is_empty() && std::mem::take(&mut self.repeatable) != 0 {
+        if !urgent.is_empty() && std::mem::take(&mut self.is_repeated) {
             for index in urgent {
                 commands[index].outcome = None;
             }
@@ -680,7 +718,8 @@ impl Batch {
 
     #[inline]
     pub(super) fn clear(&mut self) {
-        self.wants_arrivals = false;
+        (self.waypoint, self.connection) = (None, 0);
+        self.met.clear();
         self.commands.clear();
         self.contexts.clear();
         self.copies_wanted.clear();
@@ -746,6 +785,11 @@ pub struct Fanout {
     pub context: Option<Context>,
     /// See [`Fanout::allow_repeats`].
     repeats: bool,
+    /// What the job's writes carry.
+    pub waypoint: Option<Waypoint>,
+    /// The open waypoints that its steps have met, and those that it has waited for since its last step.
+    pub met: Vec<Met>,
+    pub passed: Vec<Met>,
 }
 
 impl Fanout {
@@ -764,6 +808,9 @@ impl Fanout {
             own_budget: None,
             context: None,
             repeats: false,
+            waypoint: None,
+            met: Vec::new(),
+            passed: Vec::new(),
         }
     }
 
@@ -830,12 +877,17 @@ impl Fanout {
     pub fn take(&mut self, slot: usize) -> Option<Box<Batch>> {
         let mut batch = self.batches.get_mut(slot)?.take()?;
         batch.close(self.repeats);
+        if let Some(waypoint) = &self.waypoint {
+            (batch.waypoint, batch.connection) = (Some(waypoint.clone()), waypoint.connection());
+        }
+        batch.met.append(&mut self.passed);
         self.open[batch.target.index()].take_if(|open| *open as usize == slot);
         Some(batch)
     }
 
     /// Takes back a batch that has returned.
-    pub fn put_back(&mut self, batch: Box<Batch>) {
+    pub fn put_back(&mut self, mut batch: Box<Batch>) {
+        self.met.append(&mut batch.met);
         let slot = batch.slot as usize;
         if let Some(place) = self.batches.get_mut(slot) {
             *place = Some(batch);
@@ -887,6 +939,10 @@ impl Fanout {
         self.commands().all(StoredCommand::is_plain_read)
     }
 
+    pub fn has_change(&self) -> bool {
+        (self.commands()).any(|it| matches!(it.action, KeyAction::Change(..)))
+    }
+
     /// The size of the values in the outcomes.
     pub fn found_bytes(&self) -> usize {
         let found = |batch: &Batch| {
@@ -894,11 +950,6 @@ impl Fanout {
                 + batch.shared_bytes(batch.asked.1)
         };
         self.batches.iter().flatten().map(|it| found(it)).sum()
-    }
-
-    /// Comes after the last command, if [`Fanout::stored_by`] will be needed.
-    pub fn want_arrivals(&mut self) {
-        (self.batches.iter_mut().flatten()).for_each(|it| it.wants_arrivals = true);
     }
 
     /// [That time](Batch::stored_by) for all items. Failed reads have none.
@@ -914,7 +965,8 @@ impl Fanout {
     #[must_use]
     pub fn take_commands(&mut self) -> Self {
         let mut empty = Self::within(self.cores, Rc::clone(&self.pool));
-        empty.context = self.context;
+        (empty.context, empty.waypoint) = (self.context, self.waypoint.clone());
+        empty.met = std::mem::take(&mut self.met);
         std::mem::replace(self, empty)
     }
 
@@ -925,7 +977,7 @@ impl Fanout {
     ) {
         for batch in self.batches.iter_mut().flatten() {
             batch.forget_outcomes();
-            batch.repeatable = 0;
+            batch.is_repeated = false;
             for (index, outcome) in (0..batch.len()).zip(&mut outcomes) {
                 batch.finish(index, outcome);
             }

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::Batch;
+use super::waypoints::RoughKeys;
 use crate::budget::{Budget, CopyBudget};
 use crate::hash::CoreId;
 
@@ -23,6 +24,9 @@ pub struct BatchPool {
     batches: RefCell<Vec<(Box<Batch>, usize)>>,
     bytes: Cell<usize>,
     copies: Arc<CopyBudget>,
+    /// The [strict keys](Batch::strict_keys) that each core has last named, and those of all.
+    strict_keys_of: RefCell<Vec<RoughKeys>>,
+    strict_keys: Cell<RoughKeys>,
 }
 
 impl BatchPool {
@@ -32,11 +36,29 @@ impl BatchPool {
             batches: RefCell::default(),
             bytes: Cell::new(0),
             copies: CopyBudget::of(budget),
+            strict_keys_of: RefCell::default(),
+            strict_keys: Cell::default(),
         })
     }
 
     pub(super) fn budget(&self) -> &Arc<Budget> {
         self.copies.budget()
+    }
+
+    #[inline]
+    pub(super) fn strict_keys(&self) -> RoughKeys {
+        self.strict_keys.get()
+    }
+
+    #[cold]
+    fn note_strict_keys(&self, core: CoreId, keys: RoughKeys) {
+        let mut of_cores = self.strict_keys_of.borrow_mut();
+        if of_cores.len() <= core.index() {
+            of_cores.resize(core.index() + 1, RoughKeys::NONE);
+        }
+        of_cores[core.index()] = keys;
+        let all = of_cores.iter().copied().reduce(RoughKeys::with);
+        self.strict_keys.set(all.unwrap_or_default());
     }
 
     /// An empty batch for `target`, which its sender will put back at `slot`.
@@ -51,6 +73,11 @@ impl BatchPool {
 
     /// Takes back a batch whose outcomes are no longer needed.
     pub(super) fn keep(&self, mut batch: Box<Batch>) {
+        if let Some(keys) = batch.strict_keys.take()
+            && keys.with(self.strict_keys()) != RoughKeys::NONE
+        {
+            self.note_strict_keys(batch.target, keys);
+        }
         batch.clear();
         batch.grant.renew(&self.copies);
         let bytes = size_of::<Batch>() + batch.held();

@@ -75,19 +75,6 @@ impl Claims {
         in_bucket.filter(move |(_, claim)| claim.hash == hash)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Claim> {
-        self.log.iter().map(|(claim, _)| claim)
-    }
-
-    /// The oldest claim that has at least this number, with its own.
-    pub(super) fn first_from(&self, number: u64) -> Option<(u64, Claim)> {
-        let position = number.saturating_sub(self.dropped + 1);
-        Some((
-            self.dropped + 1 + position,
-            self.log.get(position as usize)?.0,
-        ))
-    }
-
     pub(super) fn at(&mut self, position: usize) -> &mut Claim {
         &mut self.log[position].0
     }

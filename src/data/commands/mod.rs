@@ -16,12 +16,12 @@ mod consistency;
 mod events;
 pub mod lease;
 pub mod moves;
-pub mod order;
 pub mod queued_read;
 pub mod schedule;
 mod series;
 pub mod staged;
 pub mod transaction;
+pub mod waypoints;
 
 pub use batch::{Batch, CommandId, Fanout, ReplyTo};
 pub use batch_pool::BatchPool;
@@ -181,6 +181,9 @@ pub const WHOLE_AGAIN: &[u8] = &[u8::MAX, 0];
 
 /// The first byte of the request for a value up to a size, which follows as u64.
 pub const UP_TO: u8 = 2;
+
+/// The request for as little of a value as will do, as a [second read](is_second_read). It finds the item's version.
+pub const VERSION_AGAIN: &[u8] = &[UP_TO, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
 /// Whether a query belongs to a command that has read its key before, and so has counted its hit.
 /// Those are [`WHOLE_AGAIN`], and the requests with anything after that size.

@@ -13,36 +13,35 @@
 //!  batch: INCR a, INCR b, PTTL a, GET c ──► job: DEL a b ──► batch: GET a
 //! ```
 //!
-//! A write also waits for its *leaders*: the earlier entries of a lower [rank](super::order). Every
-//! deletion waits for plain writes too, within [a limit](deletions). A read waits for attempts to take [locks].
+//! A write that overtakes requests on other keys gets a [waypoint](super::waypoints). A few kinds of request wait
+//! for those instead ([`fronts`]).
 //!
 //! A job also learns when it has its *turn*, because all earlier entries have ended. It can wait for
 //! that. An entry only ever waits for earlier ones, so no two wait for each other.
 
 mod chains;
 mod checks;
-mod deletions;
-mod leaders;
-mod locks;
+mod fronts;
 mod lone;
 
+pub use fronts::Order;
 pub use lone::Packed;
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::batch::Postponed;
 use super::chunks::Chunk;
 use super::claims::{Claim, Claims};
-use super::order::{Order, Rank, Ranks};
-use super::{Batch, BatchPool, Command, CommandId, Fanout, Outcome, Via};
+use super::waypoints::{Progress, Waypoint};
+use super::{Action, Batch, BatchPool, Command, CommandId, Fanout, Outcome, Via};
 use crate::hash::{CoreCount, CoreId, KeyHash, RoughCores};
+use crate::mutation::{Mutation, planted};
 use crate::store::ValueView;
 use crate::trace_context::Context;
-use deletions::Deletions;
-use leaders::{Leader, Leaders};
-use locks::AWAITED_BY_READS;
+use fronts::{Front, Fronts};
 
 /// An idle schedule keeps room for so many entries.
 const ENTRIES_KEPT: usize = 64;
@@ -52,6 +51,14 @@ const SHARED_JOBS_MAX: usize = 128;
 /// The number of an entry. Later ones have higher numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryId(u64);
+
+impl Batch {
+    /// For a batch of a schedule.
+    #[inline]
+    pub fn entry(&self) -> EntryId {
+        EntryId(self.slot)
+    }
+}
 
 impl CommandId {
     /// For a command of a schedule: its batch, or its [link](chains).
@@ -105,8 +112,6 @@ pub enum Start {
     Batch(Box<Batch>),
     /// To be run, and [ended](Schedule::end_job). A [link](chains) has returned, and may just be [ended](Schedule::end_link).
     Job(EntryId),
-    /// All requests before a link have ended, except those on its key.
-    KeyTurn(EntryId),
     /// A [check](checks) is due. It is [ended](Schedule::end_job) like a job.
     Check(EntryId),
     /// A job that has started has its turn.
@@ -135,12 +140,15 @@ enum Kind {
 struct Entry {
     kind: Kind,
     link: Option<chains::Link>,
-    /// The ranks of its requests that others wait for.
-    ranks: Ranks,
-    /// The key of those requests, if they all have the same.
+    /// The fronts in which it leads, as bits.
+    fronts: u8,
+    /// The key of the requests that lead, if they all have the same.
     leading_key: Option<KeyHash>,
-    /// Whether it has a deletion of one key that waits for plain writes.
-    has_deletion: bool,
+    /// Whether it waits for all earlier entries.
+    follows_all: bool,
+    wave: u32,
+    /// The waypoint of a batch is passed once the entries before this have ended.
+    covers: EntryId,
     /// Whether it is a job that may be [shared](Footprint::Shared).
     is_shared: bool,
     stage: Stage,
@@ -160,14 +168,16 @@ struct Entry {
 /// The requests of one connection that have not been answered yet. See the [module](self).
 #[derive(Debug)]
 pub struct Schedule {
-    /// The order of the commands that are added next.
-    pub order: Order,
-    /// Whether other writes overtake their leaders.
-    pub only_deletions_wait: bool,
-    leaders: Leaders,
-    deletions: Deletions,
-    /// See [`locks`].
-    waiting_locks: Vec<EntryId>,
+    fronts: Fronts,
+    /// The open entry of the last wave, unless that is the first.
+    deepest: Option<EntryId>,
+    /// Follows `oldest_but_messages`, and counts the entries `before_adoption` too.
+    progress: Arc<Progress>,
+    before_adoption: u64,
+    /// The key of the last command, and the first of the entries that were made for that key alone.
+    same_key: Option<(KeyHash, EntryId)>,
+    /// The entries from here on were made after the last write was added.
+    after_last_write: EntryId,
     pool: Rc<BatchPool>,
     entries: VecDeque<Entry>,
     /// The number of the first of `entries`.
@@ -185,13 +195,13 @@ pub struct Schedule {
     oldest: u64,
     /// The entries before this have been told of their turn, or need not be.
     next_turn: u64,
-    /// The same for the claims before this, and their key's turn.
-    next_key_turn: u64,
     links: usize,
     /// The entries before this have ended, or are messages.
     oldest_but_messages: u64,
     /// The entries that the request being added waits for.
     blockers: Vec<EntryId>,
+    /// The least wave of that request.
+    next_wave: u32,
     unanswered: usize,
     postponed: usize,
     batch_bytes: usize,
@@ -204,11 +214,12 @@ impl Schedule {
     /// An empty schedule with the cores and the pool of `fanout`.
     pub fn like(fanout: &Fanout) -> Self {
         Self {
-            order: Order::default(),
-            only_deletions_wait: false,
-            leaders: Leaders::default(),
-            deletions: Deletions::default(),
-            waiting_locks: Vec::new(),
+            fronts: Fronts::default(),
+            deepest: None,
+            progress: Arc::default(),
+            before_adoption: 0,
+            same_key: None,
+            after_last_write: EntryId(0),
             pool: Rc::clone(&fanout.pool),
             entries: VecDeque::new(),
             first: 0,
@@ -219,11 +230,10 @@ impl Schedule {
             ready: VecDeque::new(),
             oldest: 0,
             next_turn: 0,
-            next_key_turn: 0,
             links: 0,
             oldest_but_messages: 0,
             blockers: Vec::new(),
-
+            next_wave: 0,
             unanswered: 0,
             postponed: 0,
             batch_bytes: 0,
@@ -239,14 +249,22 @@ impl Schedule {
         !self.claims.is_empty() && self.is_claimed(hash)
     }
 
-    /// Like [`Schedule::uses`], for a command that may write.
+    /// Whether a write of a key would have to wait.
+    pub fn holds_up_write(&self, hash: KeyHash) -> bool {
+        self.fronts.has(Front::Exclusive)
+            || self.claims.on(hash).any(|it| !self.has_ended(it.1.entry))
+    }
+
+    /// Whether all entries have ended.
     #[inline]
-    pub fn holds_up(&self, command: &Command<'_>) -> bool {
-        let writes = || !command.action.reads();
-        !self.claims.is_empty()
-            && (self.is_claimed(command.hash)
-                || writes() && self.has_leaders(self.awaited(self.order.of(command))))
-            || !self.unclaimed.is_empty() && writes()
+    pub fn is_idle(&self) -> bool {
+        self.oldest == self.end()
+    }
+
+    /// Whether [`Schedule::next_start`] has a batch or a job.
+    #[inline]
+    pub fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
     }
 
     /// Whether two entries on a key have yet to end, and the last of them writes.
@@ -258,28 +276,11 @@ impl Schedule {
         open.next().is_some_and(|it| it.1.access == Access::Write) && open.next().is_some()
     }
 
-    /// The ranks that a write waits for.
-    #[inline]
-    fn awaited(&self, order: Order) -> Ranks {
-        match order.rank {
-            _ if self.only_deletions_wait && !order.deletes => Ranks::NONE,
-            Rank::CompoundDeletion | Rank::DeletionInTransaction => {
-                self.awaited_by_compound(order.rank)
-            }
-            rank => Ranks::below(rank),
-        }
-    }
-
-    #[inline]
-    fn has_leaders(&self, ranks: Ranks) -> bool {
-        self.leaders.ranks().overlaps(ranks)
-    }
-
     #[inline(never)]
     fn is_claimed(&self, hash: KeyHash) -> bool {
         let mut claims = self.claims.on(hash).map(|(_, claim)| claim.entry);
         self.on_any_key.is_some()
-            || self.has_leaders(AWAITED_BY_READS)
+            || self.fronts.has(Front::Locks)
             || claims.any(|id| !self.has_ended(id))
     }
 
@@ -332,131 +333,109 @@ impl Schedule {
         core: CoreId,
         command: &Command<'_>,
         context: Option<Context>,
-        is_tentative: bool,
+        (order, is_tentative): (Order, bool),
     ) -> CommandId {
-        let (order, writes) = (self.order.of(command), !command.action.reads());
+        let mut claim = Claim::of(command);
+        let Claim { hash, access, .. } = claim;
+        let writes = access == Access::Write;
         if writes || is_tentative {
             self.claim_for_checks();
         }
-        if writes && order.rank == Rank::Plain {
-            self.precede_write(command.hash);
+        if self.same_key.is_none_or(|it| it.0 != hash) {
+            self.same_key = Some((hash, EntryId(self.end())));
         }
-        let awaited = match writes {
-            true => self.awaited(order),
-            false => AWAITED_BY_READS,
-        };
-        self.add_ranked(core, command, context, is_tentative, (order.rank, awaited))
-    }
-
-    #[inline(always)]
-    fn add_ranked(
-        &mut self,
-        core: CoreId,
-        command: &Command<'_>,
-        context: Option<Context>,
-        is_tentative: bool,
-        (rank, awaited): (Rank, Ranks),
-    ) -> CommandId {
-        let reads = command.action.reads();
-        let mut claim = Claim::of(command);
         self.blockers.clear();
-        let newest = self.claims.on(claim.hash).next().map(|(at, it)| (at, *it));
+        let newest = self.claims.on(hash).next().map(|(at, it)| (at, *it));
         if newest.is_some() {
-            self.find_blockers(claim.hash, claim.access);
+            self.find_blockers(hash, access);
         }
         let before = newest
             .map(|it| it.1.entry)
             .filter(|&it| self.blockers == [it]);
-        let follows_leaders = self.has_leaders(awaited);
+        let (fronts, is_strict) = (
+            Front::awaited_by(order, access),
+            writes && self.pool.strict_keys().may_have(hash),
+        );
         let joined = before
             .map(|it| self.linked(it).map_or(it, CommandId::entry))
             .filter(|&batch| {
                 self.takes_commands(batch)
                     && Some(batch) > self.on_any_key
-                    && (!follows_leaders || self.is_behind_leaders(batch, claim.hash, awaited))
+                    && match is_strict {
+                        true => self.is_behind_all(batch),
+                        false => fronts.iter().all(|&it| self.is_behind(batch, hash, it)),
+                    }
             });
-        if follows_leaders && joined.is_none() {
-            self.follow_leaders(awaited);
-        }
-        self.blockers.extend(self.on_any_key);
-        claim.entry = match joined {
-            Some(batch) => batch,
-            None if self.blockers.is_empty() => self.open_batch(core),
-            None => self.blocked_batch(core),
-        };
+        claim.entry = joined.unwrap_or_else(|| match is_strict {
+            true => self.strict_batch(core),
+            false => self.batch_behind(core, fronts),
+        });
         let before = joined.and(before).unwrap_or(claim.entry);
-        // As a link, a leader on a busy key can share its batch with the writes that have to follow it. Those wait only
-        // for the last link, so a read that may overtake other reads cannot be one.
-        let follows_reads =
-            |last: Claim| !reads || joined.is_some() || last.access == Access::Write;
-        let leads = newest.is_some_and(|it| follows_reads(it.1)) && rank < Rank::Plain;
-        let is_link = is_tentative || leads || before != claim.entry;
-        let asked = self.push_command(claim.entry, command, context, is_link);
-        self.count_compound(claim.entry, rank, awaited);
+        if writes && !is_strict {
+            self.cover_earlier(claim.entry);
+        }
+        let is_link = is_tentative || before != claim.entry;
+        let mut asked = self.push_command(claim.entry, command, context, is_link);
         if command.action.is_only_if_absent() {
-            self.note_lock(claim.entry, claim.hash);
-        }
-        if follows_leaders && rank == Rank::Deletion && awaited.contains(Rank::Plain) {
-            self.note_deletion(claim.entry);
-        }
-        if is_link {
-            let link = self.push_link(claim.hash, asked, before);
-            self.lead(link.entry(), rank, claim.access, Some(claim.hash));
-            return link;
+            self.join_front(claim.entry, Front::Locks, Some(hash));
         }
         match newest.filter(|(_, newest)| newest.entry == claim.entry) {
+            _ if is_link => asked = self.push_link(hash, asked, before),
             None => self.claims.push(claim),
-            Some((position, _)) => {
-                let merged = self.claims.at(position);
-                merged.access = if reads { merged.access } else { Access::Write };
-            }
+            Some((position, _)) if writes => self.claims.at(position).access = access,
+            Some(_) => {}
         }
-        self.lead(claim.entry, rank, claim.access, Some(claim.hash));
+        self.lead(asked.entry(), order, access, Some(hash));
+        if writes {
+            self.after_last_write = EntryId(self.end());
+        }
         asked
     }
 
-    /// Has later writes of higher ranks wait for the entry of a request. `key` is that of a command.
+    /// Has the waypoint of a batch cover the requests before the write that joins it, except those on its key.
     #[inline]
-    fn lead(&mut self, id: EntryId, rank: Rank, access: Access, key: Option<KeyHash>) {
-        match (rank, access) {
-            (Rank::Deletion, _) | (Rank::Plain, Access::Read) => return,
-            (Rank::Plain, Access::Write) => self.deletions.note_write(),
-            _ => {}
-        }
-        let entry = self.entry_mut(id);
-        if entry.leading_key != key {
-            entry.leading_key = key.filter(|_| entry.ranks == Ranks::NONE);
-        }
-        if !entry.ranks.contains(rank) {
-            entry.ranks = entry.ranks.with(rank);
-            self.leaders.push(Leader::Ranked(rank), id);
+    fn cover_earlier(&mut self, batch: EntryId) {
+        let first_on_key = self.same_key.map(|it| it.1).filter(|&it| it <= batch);
+        let covers = match planted(Mutation::CoverEarlierBatchesOnly) {
+            true => batch,
+            false => first_on_key.unwrap_or(EntryId(self.end())),
+        };
+        self.entry_mut(batch).covers = covers;
+    }
+
+    /// What is passed once the entries before this one have ended. `None` if they have.
+    #[inline]
+    pub fn waypoint_before(&self, id: EntryId) -> Option<Waypoint> {
+        (id.0 > self.oldest_but_messages)
+            .then(|| self.progress.waypoint_at(self.before_adoption + id.0))
+    }
+
+    /// A batch for `core` that waits for the blockers and these fronts.
+    #[inline(always)]
+    fn batch_behind(&mut self, core: CoreId, fronts: &[Front]) -> EntryId {
+        self.add_blockers(fronts);
+        match self.blockers.is_empty() {
+            true => self.open_batch(core),
+            false => self.blocked_batch(core),
         }
     }
 
-    /// Adds the leaders of a write to its blockers, as one entry.
-    #[inline(never)]
-    fn follow_leaders(&mut self, ranks: Ranks) {
-        let on_keys = std::mem::take(&mut self.blockers);
-        for (leader, id) in self.leaders.newest_first() {
-            let open = (!self.has_ended(id)).then_some(id);
-            match leader {
-                Leader::Ranked(its) if ranks.contains(its) => self.blockers.extend(open),
-                Leader::GateFor(its) if its == ranks => {
-                    self.blockers.extend(open);
-                    break;
-                }
-                _ => {}
+    #[inline(always)]
+    fn add_blockers(&mut self, fronts: &[Front]) {
+        for &front in fronts {
+            if self.fronts.has(front) {
+                self.follow(front);
             }
         }
-        let mut awaited = self.blockers.first().copied();
-        if self.blockers.len() > 1 {
-            let gate = self.push_entry(Kind::Gate, None);
-            self.leaders.push(Leader::GateFor(ranks), gate);
-            awaited = Some(gate);
-        }
-        awaited.take_if(|leader| on_keys.iter().any(|&it| self.waits_for(it, *leader)));
-        self.blockers = on_keys;
-        self.blockers.extend(awaited);
+        self.blockers.extend(self.on_any_key);
+    }
+
+    #[cold]
+    fn strict_batch(&mut self, core: CoreId) -> EntryId {
+        self.follow_all();
+        let batch = self.push_batch(core);
+        self.entry_mut(batch).follows_all = true;
+        batch
     }
 
     fn waits_for(&self, id: EntryId, blocker: EntryId) -> bool {
@@ -483,12 +462,13 @@ impl Schedule {
 
     /// A batch for `core` that waits for the blockers.
     fn blocked_batch(&mut self, core: CoreId) -> EntryId {
+        self.blockers.sort_unstable();
         self.blockers.dedup();
         let waits_for_no_other = |&id: &EntryId| {
             let is_for_core = |it: &Entry| it.batch.as_ref().is_some_and(|it| it.target() == core);
             let entry = self
                 .entry(id)
-                .filter(|it| it.blockers == self.blockers.len());
+                .filter(|it| it.blockers == self.blockers.len() && !it.follows_all);
             entry.is_some_and(is_for_core)
                 && self.takes_commands(id)
                 && self.blockers[1..].iter().all(|&it| self.waits_for(id, it))
@@ -497,11 +477,14 @@ impl Schedule {
             .entry(self.blockers[0])
             .map_or(&[][..], |it| &it.dependents);
         let shared = shared.iter().copied().rfind(waits_for_no_other);
-        shared.unwrap_or_else(|| self.push_batch(core))
+        let batch = shared.unwrap_or_else(|| self.push_batch(core));
+        self.next_wave = 0;
+        batch
     }
 
     fn push_batch(&mut self, core: CoreId) -> EntryId {
-        let batch = self.pool.take(core, self.end());
+        let mut batch = self.pool.take(core, self.end());
+        batch.connection = self.progress.id();
         self.push_entry(Kind::Batch, Some(batch))
     }
 
@@ -510,22 +493,28 @@ impl Schedule {
         let id = EntryId(self.end());
         self.blockers.sort_unstable();
         self.blockers.dedup();
+        let first_wave = self.first_wave();
+        let mut wave = std::mem::take(&mut self.next_wave).max(first_wave);
         for blocker in &self.blockers {
             let blocker = &mut self.entries[(blocker.0 - self.first) as usize];
             blocker.dependents.push(id);
+            let is_job = matches!(blocker.kind, Kind::Job | Kind::Check) && blocker.link.is_none();
+            wave = wave.max(blocker.wave + u32::from(is_job && kind != Kind::Gate));
+        }
+        if wave > first_wave && wave >= self.last_wave() {
+            self.deepest = Some(id);
         }
         if self.blockers.is_empty() && kind != Kind::Message {
             self.ready.push_back(id);
         }
-        if matches!(kind, Kind::Job | Kind::Message | Kind::Check) {
-            self.deletions.note_job(id);
-        }
         self.entries.push_back(Entry {
             kind,
             link: None,
-            ranks: Ranks::NONE,
+            fronts: 0,
             leading_key: None,
-            has_deletion: false,
+            follows_all: false,
+            wave,
+            covers: EntryId(0),
             is_shared: false,
             stage: Stage::Waiting,
             blockers: self.blockers.len(),
@@ -536,6 +525,11 @@ impl Schedule {
             value_bytes: 0,
         });
         id
+    }
+
+    fn last_wave(&self) -> u32 {
+        let deepest = self.deepest.and_then(|it| self.entry(it));
+        deepest.map_or_else(|| self.first_wave(), |it| it.wave)
     }
 
     #[inline(always)]
@@ -573,8 +567,8 @@ impl Schedule {
     }
 
     pub fn add_job(&mut self, footprint: &Footprint, order: Order) -> EntryId {
-        let order = order.ranked();
         self.claim_for_checks();
+        self.same_key = None;
         self.blockers.clear();
         let (keys, access) = match footprint {
             Footprint::Chore => return self.push_entry(Kind::Job, None),
@@ -587,21 +581,33 @@ impl Schedule {
         for &hash in keys {
             self.find_blockers(hash, access);
         }
-        let awaited = match access {
-            Access::Write => self.awaited(order),
-            Access::Read => AWAITED_BY_READS,
-        };
-        if self.has_leaders(awaited) {
-            self.follow_leaders(awaited);
+        let (writes, strict) = (access == Access::Write, self.pool.strict_keys());
+        let awaits_turn = writes && order == Order::Exclusive;
+        if awaits_turn {
+            self.add_blockers(&[]);
+        } else if writes && keys.iter().any(|&it| strict.may_have(it)) {
+            self.follow_all();
+        } else {
+            self.add_blockers(Front::awaited_by(order, access));
         }
-        self.blockers.extend(self.on_any_key);
-        let entry = self.push_claiming(Kind::Job, keys, access);
-        self.count_compound(entry, order.rank, awaited);
-        self.lead(entry, order.rank, access, None);
-        self.entry_mut(entry).is_shared = matches!(
+        let is_shared = matches!(
             footprint,
             Footprint::Shared(_) | Footprint::AnyKey { is_shared: true }
         );
+        let has_company = is_shared && self.entries.back().is_some_and(|it| it.is_shared);
+        let wave = self.last_wave() + u32::from(!has_company && !self.is_idle());
+        if awaits_turn {
+            self.next_wave = wave;
+        }
+        let entry = self.push_claiming(Kind::Job, keys, access);
+        if awaits_turn {
+            self.entry_mut(entry).wave = wave;
+        }
+        self.entry_mut(entry).is_shared = is_shared;
+        self.lead(entry, order, access, None);
+        if writes {
+            self.after_last_write = EntryId(self.end());
+        }
         if matches!(footprint, Footprint::AnyKey { .. }) {
             self.on_any_key = Some(entry);
         }
@@ -616,7 +622,7 @@ impl Schedule {
         shared.count().saturating_sub(1)
     }
 
-    /// An entry without keys gets a claim too, so that no later link has its key's turn before it has ended.
+    /// An entry without keys gets a claim too, so that [`Schedule::uses`] looks further.
     fn push_claiming(&mut self, kind: Kind, keys: &[KeyHash], access: Access) -> EntryId {
         let entry = self.push_entry(kind, None);
         for &hash in if keys.is_empty() { &[KeyHash(0)] } else { keys } {
@@ -659,11 +665,6 @@ impl Schedule {
     pub fn next_start(&mut self) -> Option<Start> {
         self.expected = RoughCores::default();
         self.release_messages();
-        if self.links > 0
-            && let Some(link) = self.next_key_turn()
-        {
-            return Some(Start::KeyTurn(link));
-        }
         let Some(id) = self.ready.pop_front() else {
             return self.next_turn().map(Start::Turn);
         };
@@ -675,8 +676,10 @@ impl Schedule {
                 _ => Start::Job(id),
             });
         };
+        let covers = entry.covers;
         if is_new {
             batch.close(true);
+            batch.waypoint = self.waypoint_before(covers);
         }
         if let Some(open) = self.open.get_mut(batch.target().index()) {
             open.take_if(|open| *open == id);
@@ -686,14 +689,18 @@ impl Schedule {
 
     #[inline]
     fn release_messages(&mut self) {
-        self.oldest_but_messages = self.oldest_but_messages.max(self.first);
+        let before = self.oldest_but_messages;
+        self.oldest_but_messages = before.max(self.first);
         while let Some(entry) = self.entry(EntryId(self.oldest_but_messages)) {
             match (entry.kind, entry.stage) {
                 (Kind::Message, _) => self.ready.push_back(EntryId(self.oldest_but_messages)),
                 (_, Stage::Ended) => {}
-                _ => return,
+                _ => break,
             }
             self.oldest_but_messages += 1;
+        }
+        if self.oldest_but_messages > before {
+            (self.progress).advance(self.before_adoption + self.oldest_but_messages);
         }
     }
 
@@ -764,7 +771,8 @@ impl Schedule {
         }
         let oldest = EntryId(self.oldest);
         self.claims.trim(|id| id < oldest);
-        self.leaders.trim(oldest);
+        self.trim_fronts();
+        self.deepest = self.deepest.filter(|&it| !self.has_ended(it));
         self.forget_ended_checks();
     }
 
@@ -784,6 +792,33 @@ impl Schedule {
     #[inline]
     pub fn via(&self, id: CommandId, from: CoreId) -> Via {
         (self.batch(id)).map_or(Via::Forwarded, |it| it.via_of(id.index as usize, from))
+    }
+
+    /// A command whose batch is here.
+    #[inline]
+    pub fn command(&self, id: CommandId) -> Option<Command<'_>> {
+        Some(self.batch(id)?.command(id.index as usize))
+    }
+
+    /// Adds a read once more, and forgets its first outcome. No write may have been added since.
+    pub fn repeat(&mut self, read: CommandId) -> CommandId {
+        let again = self.add_like(read, None);
+        self.answered(read);
+        again
+    }
+
+    /// Adds a read of the same key and at the same level, with another action if there is one.
+    pub fn add_like(&mut self, read: CommandId, action: Option<Action<'_>>) -> CommandId {
+        let Some(batch) = self.entry_mut(read.entry()).batch.take() else {
+            unreachable!("a batch stays until its commands are answered")
+        };
+        let index = read.index as usize;
+        let command = batch.command(index);
+        let action = action.unwrap_or(command.action);
+        let (command, order) = (Command { action, ..command }, (Order::Plain, false));
+        let added = self.add(batch.target(), &command, batch.context(index), order);
+        self.entry_mut(read.entry()).batch = Some(batch);
+        added
     }
 
     /// The command, if it is a read that has found no memory for its value, and has to be repeated.
@@ -827,8 +862,8 @@ impl Schedule {
             debug_assert!(self.claims.is_empty() && self.ready.is_empty() && self.load() == 0);
             self.entries.shrink_to(ENTRIES_KEPT);
             self.unclaimed.shrink_to(ENTRIES_KEPT);
-            self.deletions.clear();
-            self.waiting_locks.clear();
+            self.fronts.shrink();
+            self.same_key = None;
         }
     }
 

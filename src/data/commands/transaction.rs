@@ -40,6 +40,16 @@ pub trait Transact: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Whether it only stores, whatever it finds, and shows nothing of that.
+    fn is_blind(&self) -> bool {
+        false
+    }
+
+    /// Whether it is [put off](super::Outcome::PutOff) while a key has an open [waypoint](super::waypoints).
+    fn heeds_waypoints(&self) -> bool {
+        false
+    }
+
     /// Gives up without a change, if it is not worth a run at the owners of a large value. Returns whether it has.
     fn decline_delegation(&self) -> bool {
         false

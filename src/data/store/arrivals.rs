@@ -58,6 +58,8 @@ pub struct Arrivals {
     now: UnixMs,
     /// The lowest version since then.
     lowest: Version,
+    /// The lowest version that may have an open [waypoint](crate::commands::waypoints). It counts as stored once that is passed.
+    unsettled: Version,
     /// The end of each earlier span, and the lowest version from its beginning on. Both ascend.
     spans: Vec<(UnixMs, Version)>,
 }
@@ -67,6 +69,7 @@ impl Default for Arrivals {
         Self {
             now: UnixMs(0),
             lowest: Version::MAX,
+            unsettled: Version::MAX,
             spans: Vec::with_capacity(SPANS_MAX),
         }
     }
@@ -81,11 +84,24 @@ impl Arrivals {
         }
     }
 
+    #[inline]
+    pub fn add_unsettled(&mut self, version: Version) {
+        self.unsettled = self.unsettled.min(version);
+    }
+
+    #[inline]
+    pub fn set_unsettled(&mut self, version: Version, now: UnixMs) {
+        if version > self.unsettled {
+            self.note(self.unsettled, now);
+        }
+        self.unsettled = version;
+    }
+
     /// The latest time at which an item or a tombstone of this version was stored.
     #[inline]
     pub fn stored_by(&mut self, version: Version, now: UnixMs) -> UnixMs {
         self.advance(now);
-        if version >= self.lowest {
+        if version >= self.lowest.min(self.unsettled) {
             return JUST_NOW;
         }
         let spans = &self.spans[..self.spans.partition_point(|it| it.1 <= version)];

@@ -17,6 +17,7 @@ use super::commit_order::Ticket;
 use super::connected::{ClosedElsewhere, Filter, Query, Selected};
 use super::keyspace::scan::{self, Matches};
 use super::reply_memory::{NoRoom, REPLY_COPIES, ReplyMemory, ReplyMode};
+use crate::branches::{Branch, reached};
 use crate::budget::{ConnectionBudget, CoreBudget, OverBudget, SMALL_BYTES_MAX};
 use crate::clients::redis::cluster::map_reads::{MapRead, MapsGiven};
 use crate::clients::redis::cluster::scope::CensusScope;
@@ -26,9 +27,9 @@ use crate::clock::{UnixMs, Version};
 use crate::cluster::NodeIx;
 use crate::cluster::key_events::Choice;
 use crate::cluster::pubsub::{Census, Counts, Messages, Question};
-use crate::commands::order::Order;
-use crate::commands::schedule::Footprint;
+use crate::commands::schedule::{Footprint, Order};
 use crate::commands::transaction::{self, SHARED_RECORD, Transact};
+use crate::commands::waypoints::Met;
 use crate::commands::{Command, CommandId, Consistency, Fanout, NotCleared, Outcome, Via};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
@@ -103,6 +104,11 @@ pub trait JobService {
     /// Waits until a leased key may have a value, and no longer than `until`. `again` if the job has
     /// waited for it before. Returns false, at once, if the node is stopping.
     fn wait_for_value(&mut self, hash: KeyHash, until: UnixMs, again: bool) -> Boxed<'_, bool>;
+
+    /// Waits until waypoints are passed. If it `makes_strict`, their keys get no further ones for a while.
+    fn await_waypoints(&mut self, _met: Vec<Met>, _makes_strict: bool) -> Boxed<'_, ()> {
+        Box::pin(async {})
+    }
 
     /// Waits for other requests of the connection. That does not count as the job's latency.
     fn wait<'a>(&'a mut self, until: Boxed<'a, ()>) -> Boxed<'a, ()> {
@@ -201,6 +207,27 @@ impl<F: 'static> Job<F> {
         Self { order, ..self }
     }
 
+    /// Makes it [exclusive](Order::Exclusive), and has it begin in its turn.
+    #[must_use]
+    pub fn in_turn(self) -> Self {
+        let function = self.function;
+        Self {
+            function: Box::new(|steps| {
+                Box::pin(async {
+                    steps.wait_for_turn().await;
+                    function(steps).await;
+                })
+            }),
+            order: Order::Exclusive,
+            ..self
+        }
+    }
+
+    /// Runs it as the rest of another job.
+    pub async fn run_within(self, steps: &mut Steps<'_, F>) {
+        (self.function)(steps).await;
+    }
+
     /// Runs the job to its end. Returns its [operation](Steps::operation) and how far it went.
     pub async fn run(
         self,
@@ -217,10 +244,18 @@ impl<F: 'static> Job<F> {
             place,
             weight: self.weight,
             budget,
+            has_been_put_off: false,
         };
         steps.update_room();
         (self.function)(&mut steps).await;
-        steps.pipeline.fanout.reset();
+        let fanout = &mut steps.pipeline.fanout;
+        fanout.reset();
+        (fanout.waypoint, fanout.passed) = Default::default();
+        // No other request of its connection is in progress. Otherwise that has the reply wait.
+        if place.is_none() && !fanout.met.is_empty() {
+            let met = std::mem::take(&mut fanout.met);
+            steps.core.await_waypoints(met, false).await;
+        }
         (steps.operation, steps.via)
     }
 }
@@ -239,6 +274,7 @@ pub struct Steps<'a, F> {
     /// See [`Job::weight`].
     pub weight: usize,
     budget: &'a Rc<CoreBudget>,
+    has_been_put_off: bool,
 }
 
 impl<F> Steps<'_, F> {
@@ -313,24 +349,36 @@ impl<F> Steps<'_, F> {
     pub async fn transact(
         &mut self,
         transaction: Arc<dyn Transact>,
-        level: Consistency,
+        mut level: Consistency,
     ) -> Outcome<ValueView<'_>> {
         let mut first = None;
         transaction.keys(&mut |key, _| _ = first.get_or_insert_with(|| KeyHash::of(key)));
-        let record = first.map_or(SHARED_RECORD, KeyHash::partition);
-        let mut command = match level {
-            Consistency::One => transaction::read_at_one(record, Arc::clone(&transaction)),
-            _ => transaction::command(record, Arc::clone(&transaction)),
-        };
+        let mut record = first.map_or(SHARED_RECORD, KeyHash::partition);
         loop {
+            let command = match level {
+                Consistency::One => transaction::read_at_one(record, Arc::clone(&transaction)),
+                _ => transaction::command(record, Arc::clone(&transaction)),
+            };
             let asked = self.fanout().ask(command);
             self.run(IfOverBudget::Retry).await;
-            if !matches!(self.outcome(asked), Outcome::Unmet { .. }) {
-                return self.outcome(asked);
+            match self.outcome(asked) {
+                // It has met another transaction.
+                Outcome::Unmet { .. } => {
+                    (record, level) = (SHARED_RECORD, Consistency::Linearizable)
+                }
+                Outcome::PutOff => self.await_waypoints().await,
+                _ => return self.outcome(asked),
             }
-            // It has met another transaction.
-            command = transaction::command(SHARED_RECORD, Arc::clone(&transaction));
         }
+    }
+
+    /// Waits for the waypoints that have put off a transaction. If that happens again, their keys become strict.
+    pub async fn await_waypoints(&mut self) {
+        reached(Branch::PutOffForWaypoint);
+        let met = std::mem::take(&mut self.pipeline.fanout.met);
+        self.pipeline.fanout.passed.clone_from(&met);
+        let makes_strict = std::mem::replace(&mut self.has_been_put_off, true);
+        self.core.await_waypoints(met, makes_strict).await;
     }
 
     /// See [`JobService::list`].

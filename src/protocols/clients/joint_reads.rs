@@ -46,7 +46,6 @@ impl Check {
 
     /// Runs a step of reads.
     pub async fn run<F>(&mut self, steps: &mut Steps<'_, F>) {
-        steps.pipeline.fanout.want_arrivals();
         steps.run(IfOverBudget::Retry).await;
         self.has_young_item |= steps.pipeline.fanout.stored_by() >= self.began;
     }
@@ -62,6 +61,7 @@ type Item = Found<Box<[u8]>>;
 struct Snapshot {
     keys: StoredKeys,
     bytes_max: usize,
+    heeds_waypoints: bool,
     /// One for each key that can exist. `None` if they have grown too large.
     items: Shared<Option<Vec<Option<Item>>>>,
 }
@@ -94,6 +94,10 @@ impl Transact for Snapshot {
     fn only_reads(&self) -> bool {
         true
     }
+
+    fn heeds_waypoints(&self) -> bool {
+        self.heeds_waypoints
+    }
 }
 
 /// The items of keys, at one moment.
@@ -107,7 +111,7 @@ impl Items {
     async fn read<F>(
         keys: StoredKeys,
         bytes: usize,
-        level: Consistency,
+        (level, heeds_waypoints): (Consistency, bool),
         steps: &mut Steps<'_, F>,
     ) -> Option<Self> {
         let context = steps.core.context();
@@ -115,6 +119,7 @@ impl Items {
         let snapshot = Arc::new(Snapshot {
             keys,
             bytes_max: bytes_max(&context),
+            heeds_waypoints,
             items: Shared::default(),
         });
         let mut memory = steps.memory();
@@ -147,6 +152,7 @@ pub fn again<F: Format>(formats: [F; 2], level: Consistency) -> ReadAgain<F> {
     ReadAgain {
         formats,
         level,
+        heeds_waypoints: false,
         job,
     }
 }
@@ -159,7 +165,9 @@ fn job<F: Format>(again: ReadAgain<F>, keys: StoredKeys, bytes: usize) -> Box<dy
         weight,
         async move |steps| {
             steps.operation = None;
-            let Some(items) = Items::read(keys, bytes, again.level, steps).await else {
+            let Some(items) =
+                Items::read(keys, bytes, (again.level, again.heeds_waypoints), steps).await
+            else {
                 return;
             };
             // The first responses are the ones that count.
@@ -174,7 +182,8 @@ fn job<F: Format>(again: ReadAgain<F>, keys: StoredKeys, bytes: usize) -> Box<dy
     ))
 }
 
-/// Runs the reads in a job's fanout, and leaves the outcomes of one moment in it.
+/// Runs the reads in a job's fanout, and leaves the outcomes of one moment in it. The job has to be
+/// [exclusive](crate::commands::schedule::Order::Exclusive).
 pub async fn run<F>(level: Consistency, steps: &mut Steps<'_, F>) {
     let mut check = Check::begin(steps);
     check.run(steps).await;
@@ -188,9 +197,9 @@ async fn replace_outcomes<F>(level: Consistency, steps: &mut Steps<'_, F>) {
     let mut fanout = steps.pipeline.fanout.take_commands();
     let mut keys = StoredKeys::default();
     fanout.keys().for_each(|key| keys.push(key));
-    if let Some(items) = Items::read(keys, fanout.found_bytes(), level, steps).await {
+    if let Some(items) = Items::read(keys, fanout.found_bytes(), (level, true), steps).await {
         fanout.replace_outcomes(items.outcomes().map(|(_, outcome)| outcome));
     }
-    steps.fanout();
+    fanout.met = std::mem::take(&mut steps.fanout().met);
     steps.pipeline.fanout = fanout;
 }

@@ -129,7 +129,7 @@ pub fn execute<F: Format>(
         // If a batch goes to the owning core anyway, one more read there is cheaper than a CPU cache
         // miss on the copy.
         (false, _) if pipeline.schedule().asks(owner) => None,
-        _ if pipeline.schedule().holds_up(command) => None,
+        _ if pipeline.holds_up(command) => None,
         (true, Action::Get) => cluster.get_here(hash, key, consistency, now),
         (true, Action::Lease(ask)) => cluster.get_fresh(command, ask, now),
         (true, _) => cluster.write_here(command, now),
@@ -182,7 +182,7 @@ pub fn read<F: Format>(
     pipeline.note_key(hash, key);
     let owner = hash.partition().core(cluster.config().cores);
     let outcome = match owner == cluster.config().core {
-        _ if pipeline.schedule().uses(hash) => None,
+        _ if pipeline.holds_up_read(hash) => None,
         true => cluster.get_here(hash, key, consistency, context.now),
         false if pipeline.schedule().asks(owner) => None,
         false => cluster.get_copy(hash, key, consistency, context.now),

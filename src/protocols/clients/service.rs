@@ -82,6 +82,11 @@ pub trait KeyService: Service {
         false
     }
 
+    /// See [`View::has_older_member`](crate::cluster::View::has_older_member).
+    fn has_older_peer(&self) -> bool {
+        false
+    }
+
     /// How long the node has been running.
     fn uptime(&self) -> Duration;
 

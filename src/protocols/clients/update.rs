@@ -52,7 +52,7 @@ fn write_here<F: Format>(
     context: &Context<'_>,
 ) -> bool {
     if command.hash.partition().core(cluster.config().cores) == cluster.config().core
-        && !pipeline.schedule().holds_up(command)
+        && !pipeline.holds_up(command)
         && let Some(outcome) = cluster.write_here(command, context.now)
         && !matches!(outcome, Outcome::PutOff)
     {

@@ -14,7 +14,9 @@ mod job_place;
 mod joint_reads;
 mod lone;
 mod passes;
+mod read_runs;
 mod tentative;
+mod waits;
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -28,15 +30,16 @@ pub use joint_reads::{JOINT_KEYS_MAX, ReadAgain, StoredKeys};
 use lone::{First, Writer};
 pub use lone::{Lone, LoneAnswer};
 use passes::Passes;
-
+use read_runs::Run;
 pub use tentative::{FollowUp, Tentative};
+use waits::Waits;
 
 use super::Context;
 use crate::budget::CoreBudget;
 use crate::clock::UnixMs;
 use crate::commands::chunks::{Chunk, Chunks, Slice};
-use crate::commands::schedule::EntryId;
-use crate::commands::{Batch, Command, CommandId, Fanout, Outcome, Schedule};
+use crate::commands::schedule::{EntryId, Order};
+use crate::commands::{Action, Batch, Command, CommandId, Fanout, Outcome, Schedule};
 use crate::hash::{CoreId, KeyHash, PartitionId};
 use crate::runtime::{BootNs, Segment};
 use crate::store::ValueView;
@@ -453,6 +456,10 @@ pub struct Pipeline<F> {
     /// The earlier passes.
     passes: Passes<F>,
     open_read: OpenRead,
+    run: Run,
+    waits: Waits,
+    /// Whether the write that is being handled is a deletion, although its action may not show that.
+    pub deletes: bool,
     /// The service takes these after [`Pipeline::next_batch`].
     pub follow_ups: Vec<FollowUp>,
     /// Whether the node has no peers.
@@ -613,6 +620,9 @@ impl<F: Format> Pipeline<F> {
             repliers: VecDeque::new(),
             passes: Passes::new(),
             open_read: OpenRead::default(),
+            run: Run::default(),
+            waits: Waits::default(),
+            deletes: false,
             follow_ups: Vec::new(),
             is_solo: false,
             is_crowded: false,
@@ -648,6 +658,7 @@ impl<F: Format> Pipeline<F> {
     #[inline]
     pub fn begin(&mut self) {
         self.has_postponed = false;
+        self.run.is_open &= self.follows_others();
         self.began = None;
         self.measured.keyed = 0;
         self.measured.draw.begin();
@@ -763,6 +774,36 @@ impl<F: Format> Pipeline<F> {
         !self.passes.is_empty()
     }
 
+    /// Whether a read has to go through the schedule, so as not to overtake another request.
+    #[inline]
+    pub fn holds_up_read(&mut self, hash: KeyHash) -> bool {
+        self.schedule().uses(hash) || self.run.is_open && self.is_waiting()
+    }
+
+    /// The same for any command. A write that overtakes others needs a waypoint.
+    #[inline]
+    pub fn holds_up(&mut self, command: &Command<'_>) -> bool {
+        match command.action.reads() {
+            true => self.holds_up_read(command.hash),
+            false => self.is_waiting(),
+        }
+    }
+
+    /// See [`Schedule::is_deep`]. A node without peers has no round trips to share.
+    #[inline]
+    pub fn is_deep(&self) -> bool {
+        self.schedule.is_deep() && !self.is_solo
+    }
+
+    /// The order of the write that is being handled.
+    #[inline]
+    pub fn order(&self) -> Order {
+        match self.deletes {
+            true => Order::Deletion,
+            false => Order::Plain,
+        }
+    }
+
     /// Leaves a place for the response to a command of the schedule.
     #[inline(always)]
     fn wait_for(&mut self, command: CommandId, job: Option<EntryId>, format: F) {
@@ -786,8 +827,12 @@ impl<F: Format> Pipeline<F> {
         format: F,
         replier: Option<Arc<dyn Replier>>,
     ) {
+        let order = match command.action.deletes() {
+            true => (Order::Deletion, false),
+            false => (self.order(), false),
+        };
         if self.may_be_lone() {
-            let mut packed = self.schedule.pack(to.core, command, false);
+            let mut packed = self.schedule.pack(to.core, command, order);
             if to.wants_copy {
                 packed.0.want_copy(0);
             }
@@ -798,7 +843,7 @@ impl<F: Format> Pipeline<F> {
             );
         }
         let trace = self.fanout.context;
-        let asked = self.schedule().add(to.core, command, trace, false);
+        let asked = self.schedule().add(to.core, command, trace, order);
         if to.wants_copy {
             self.schedule.want_copy(asked);
         }
@@ -806,6 +851,7 @@ impl<F: Format> Pipeline<F> {
             self.repliers.push_back((self.waiting.len(), replier));
         }
         self.wait_for(asked, None, format);
+        self.note_in_run(matches!(command.action, Action::Get | Action::Query(_)));
     }
 }
 

@@ -31,8 +31,7 @@ pub use budgets::PROCESS_BYTES;
 pub use flags::flags;
 pub use table::{Setting, Settings, TABLE, slow_threshold};
 pub use value::{
-    ByteSize, ListenAddr, MemoryLimit, Multi, Pinning, ScriptCpuLimit, ScriptOrder, Scripts,
-    ShedConnections,
+    ByteSize, ListenAddr, MemoryLimit, Multi, Pinning, ScriptCpuLimit, Scripts, ShedConnections,
 };
 
 use crate::cluster::hints::HintLimits;

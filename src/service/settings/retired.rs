@@ -6,7 +6,7 @@ pub(super) struct Retired {
     always: &'static str,
 }
 
-pub(super) const RETIRED: [Retired; 3] = [
+pub(super) const RETIRED: [Retired; 4] = [
     Retired {
         variable: "HYPERCACHE_HTTP_SEMANTICS",
         always: "standard",
@@ -18,6 +18,10 @@ pub(super) const RETIRED: [Retired; 3] = [
     Retired {
         variable: "HYPERCACHE_REFUSE_UNKEPT_LOCKS",
         always: "true, but only for locks of up to a minute",
+    },
+    Retired {
+        variable: "HYPERCACHE_SCRIPT_ORDER",
+        always: "connection",
     },
 ];
 

@@ -237,9 +237,6 @@ settings! {
         pub multi: Multi = "HYPERCACHE_MULTI", "atomic",
             accepts("atomic or per-key", multi),
             "how MULTI and MSET commit several keys; atomic is all at one moment; per-key is each on its own, which saves a round trip and CPU for programs that only batch";
-        pub script_order: ScriptOrder = "HYPERCACHE_SCRIPT_ORDER", "connection",
-            accepts("connection or key", script_order),
-            "which earlier requests of its connection a script waits for; connection is all of them, and scripts that wait together share a commit; key is those on its keys, and all only if it may release a lock; with key, only deletions wait for earlier scripts and transactions on other keys";
         pub redis_key_events: EventFlags = "HYPERCACHE_REDIS_KEY_EVENTS", "",
             accepts("letters among KEAg$lshzxetd, such as Egx", EventFlags::parse),
             "which key events Redis subscribers get, as in notify-keyspace-events; a CONFIG SET overrides it in the whole cluster; none if empty";

@@ -397,19 +397,6 @@ pub(super) fn multi(text: &str) -> Option<Multi> {
     )
 }
 
-/// Which earlier requests of its connection a script waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ScriptOrder {
-    Connection,
-    /// Those on its keys. A run that may release a lock waits for all.
-    Key,
-}
-
-pub(super) fn script_order(text: &str) -> Option<ScriptOrder> {
-    use ScriptOrder::{Connection, Key};
-    word(text, &[("connection", Connection), ("key", Key)])
-}
-
 /// Which connections a crowded node may close for a new member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ShedConnections {

@@ -130,6 +130,7 @@ counters! {
     memory_waits = "buffer_waits": Counter "Large requests and responses that took a turn because over half of the memory budget was in use";
     working_memory_waits: Counter "Large commands that took a turn because they did not fit into the shared working memory";
     pipelines_full: Counter "Times that a connection was not read because too many of its requests were waiting";
+    waypoint_waits: Counter "Times that replies or a transaction waited for the earlier commands of a pipeline whose write they had seen";
     subscriptions = "pubsub_subscriptions": Gauge "Subscriptions to channels and patterns";
     subscription_bytes = "pubsub_subscriptions.size": Gauge "Memory used by subscriptions" in BYTES;
     subscribes_refused = "pubsub_subscribes_refused": Counter "Requests to subscribe refused because the connection or the node had reached its limit for subscriptions";

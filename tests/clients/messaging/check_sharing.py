@@ -15,7 +15,6 @@ from protocols import ask_http
 KEPT = os.environ["KEPT"]
 USERS = 50
 SETTINGS = {
-    "HYPERCACHE_SCRIPT_ORDER": "key",
     "HYPERCACHE_PEER_TIMEOUT": "10m",
     "HYPERCACHE_HEARTBEAT": "1m",
     "HYPERCACHE_IO_DRIVER": "epoll",

@@ -26,6 +26,7 @@ RETIRED_SETTINGS = {
     "HYPERCACHE_HTTP_SEMANTICS": ("legacy", "standard"),
     "HYPERCACHE_DRAIN_WRITES": ("refuse", "serve"),
     "HYPERCACHE_REFUSE_UNKEPT_LOCKS": ("false", "true"),
+    "HYPERCACHE_SCRIPT_ORDER": ("key", "connection"),
 }
 RETIRED_OPTION_OF_COPY = "--source-management"
 

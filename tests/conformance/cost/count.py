@@ -307,7 +307,8 @@ class Counted:
     def count_lone(self, verb: str, place: str, depth: int, profiles: Path) -> Counts:
         keys = self.keys[place][:LONE_REQUESTS]
         with Redis(self.cluster.address(1, REDIS)) as client:
-            stored = client.pipeline([("SET", key, 1 if verb in ("INCR", "script") else VALUE) for key in keys])
+            # The owners would never learn that the waypoints of a pipeline are passed, because no tick comes.
+            stored = [client.pipeline([("SET", key, 1 if verb in ("INCR", "script") else VALUE)])[0] for key in keys]
             assert stored == [b"+OK\r\n"] * LONE_REQUESTS, stored
         with self.connect(verb, 0) as connection:
             rounds = [{connection: keys[first : first + depth]} for first in range(0, LONE_REQUESTS, depth)]
@@ -325,9 +326,11 @@ class Counted:
                     asked[connection] = [next(key for key in keys if client == "Service" or self.core_of(key) == core)]
             self.await_rest()
             self.send(EXCHANGES[verb].prepared_by or verb, rounds)
-            # A read of several keys is repeated unless a shard has seen the time pass since it stored them.
-            self.step_clocks(10**6)
-            self.send(verb, rounds[:1])
+            # A read of several keys is repeated unless a shard has seen the time pass since it stored them, and then since
+            # it saw their waypoints passed.
+            for _ in range(2 if verb in ("MGET", "memcached get of several") else 1):
+                self.step_clocks(10**6)
+                self.send(verb, rounds[:1])
             self.step_clocks(10**6)
             return self.count(verb, rounds[1:], profiles)
 

@@ -1,4 +1,4 @@
-"""The requests that wait on one key share their round trips, and are answered as if each had run alone."""
+"""The requests of a pipeline share their round trips, and are answered as if each had run alone."""
 
 import contextlib
 import difflib
@@ -14,6 +14,7 @@ import tempfile
 import time
 from collections.abc import Callable
 
+import alternations
 import http_pipelines
 import install
 import memcached_pipelines
@@ -29,12 +30,12 @@ ROUND_TRIPS_MAX = 10
 # The first requests of a mix with transactions or scripts take turns, and a non-owner needs up to three round trips for each.
 # So does a command for strings on a large collection, which no owner computes for it.
 MIXED_ROUND_TRIPS_MAX = 20
-# By default, scripts and other requests take turns. These are the round trips of a turn, by whether its node owns the key.
-TURN_ROUND_TRIPS_MAX = {True: 3, False: 5}
+# Well below one for each request, by whether the node owns all keys.
+MANY_KEYS_ROUND_TRIPS_MAX = {True: 25, False: 35}
 FIRST_SEED = int(os.environ.get("SEED", "1"))
 SEEDS = range(FIRST_SEED, FIRST_SEED + int(os.environ.get("SEEDS", "1")))
 PODS = [int(count) for count in os.environ.get("PODS", "3 6").split()]
-KINDS = [*redis_pipelines.KINDS, *memcached_pipelines.KINDS, *http_pipelines.KINDS]
+KINDS = [*redis_pipelines.KINDS, *memcached_pipelines.KINDS, *http_pipelines.KINDS, *alternations.KINDS]
 # On the loopback of this process's own namespace.
 REFERENCES = {port: f"127.0.0.1:{port}" for port in (REDIS, MEMCACHED)}
 VERSION = re.compile(r"(?<=cas=)[1-9]\d*")
@@ -65,22 +66,16 @@ def transcript(kind: Kind, key: str, requests: list[str], sender: Sender, addres
     return [VERSION.sub(lambda it: numbers.setdefault(it[0], f"#{len(numbers)}"), line) for line in lines]
 
 
-def turns(requests: list[str]) -> int:
-    """How often a script follows another kind of request, or the reverse."""
-    return sum(one.startswith("EVAL") != other.startswith("EVAL") for one, other in itertools.pairwise(requests))
-
-
 class Pods:
     """A cluster and the servers that it is compared with, which all end with `stack`."""
 
-    def __init__(self, count: int, script_order: str, stack: contextlib.ExitStack) -> None:
+    def __init__(self, count: int, stack: contextlib.ExitStack) -> None:
         enter = stack.enter_context
-        self.script_order = script_order
         work = enter(tempfile.TemporaryDirectory())
         self.numbers = range(1, count + 1)
         self.network = enter(Network([[number] for number in self.numbers]))
         # TCP must not take a held packet for a lost one.
-        options = install.OPTIONS | {"HYPERCACHE_PEER_RTO_MIN": "0", "HYPERCACHE_SCRIPT_ORDER": script_order}
+        options = install.OPTIONS | {"HYPERCACHE_PEER_RTO_MIN": "0"}
         slow_since = enter(tempfile.NamedTemporaryFile(buffering=0))
         slow_since.write(struct.pack("l", 0))
         options |= {"LD_PRELOAD": os.environ["SLOW_CLOCK"], "SLOW_CLOCK_FILE": slow_since.name}
@@ -171,11 +166,10 @@ class Pods:
             raise
         is_mixed = len({it.startswith(("MULTI", "EVAL")) for it in requests}) > 1 or "wrong types" in kind.name
         limit = MIXED_ROUND_TRIPS_MAX if is_mixed and not through_owner else ROUND_TRIPS_MAX
-        if self.script_order == "connection":
-            limit += TURN_ROUND_TRIPS_MAX[through_owner] * turns(requests)
+        limit = MANY_KEYS_ROUND_TRIPS_MAX[len(self.numbers) == 3] if kind.has_many_keys else limit
         is_slow = self.round_trips > limit and not kind.cannot_share
         verdict = "WRONG" if differences else "SLOW" if is_slow else "ok"
-        print(f"{verdict:5} {self.round_trips:3} round trips  {kind.name} ({way}, {self.script_order} order) {kind.cannot_share}".rstrip(), flush=True)
+        print(f"{verdict:5} {self.round_trips:3} round trips  {kind.name} ({way}) {kind.cannot_share}".rstrip(), flush=True)
         if verdict != "ok":
             print("\n".join(f"    {line[:600]}" for line in details + differences), flush=True)
         return verdict == "ok"
@@ -186,15 +180,15 @@ def main() -> None:
     if not (kinds and SEEDS and PODS):
         sys.exit("no pipeline is chosen")
     passed = []
-    with_scripts = [kind for kind in kinds if re.search("^redis .*(script|everything)", kind.name)]
-    for count, (script_order, chosen) in itertools.product(PODS, [("connection", kinds), ("key", with_scripts)]):
+    for count in PODS:
         with contextlib.ExitStack() as stack:
-            pods = Pods(count, script_order, stack)
+            pods = Pods(count, stack)
             pods.check_the_count()
             if count >= 6:
                 pods.check_racing_writes()
-            ways = (True, False) if count > 3 else (True,)
-            passed += [pods.passes(kind, seed, through_owner) for seed in SEEDS for kind in chosen for through_owner in ways]
+            for seed, kind in itertools.product(SEEDS, kinds):
+                ways = (True, False) if count > 3 and not kind.has_many_keys else (True,)
+                passed += [pods.passes(kind, seed, through_owner) for through_owner in ways]
     print(f"{sum(passed)} of {len(passed)} pipelines pass")
     sys.exit(not all(passed))
 

@@ -39,6 +39,8 @@ class Kind:
     source: Source
     # Why its round trips have no limit.
     cannot_share: str = ""
+    # Whether its keys only begin with <key>, and so have any owners.
+    has_many_keys: bool = False
 
     @property
     def name(self) -> str:

@@ -364,7 +364,7 @@ fn scripts_can_be_turned_off() {
 
 #[test]
 fn evalsha_does_not_find_the_script_of_a_later_eval() {
-    let cluster = Cluster::start(3, &[LISTENS, ("HYPERCACHE_SCRIPT_ORDER", "key")]);
+    let cluster = Cluster::start(3, &[LISTENS]);
     let mut client = Client::of(cluster.node(0));
     for number in 0..12 {
         let hash = client.ask(&format!("SCRIPT LOAD 'return {number}'"));

@@ -4,6 +4,7 @@ pub mod accounts;
 pub mod linearizable;
 pub mod locks;
 pub mod moments;
+pub mod order;
 pub mod rivals;
 pub mod serial;
 pub mod tags;

@@ -9,7 +9,7 @@ use crate::dice::Dice;
 use crate::wire::{Reply, Request, has_error};
 use crate::world::{Checked, World};
 
-const WRITES: usize = 12;
+pub const WRITES: usize = 12;
 const READS: usize = 40;
 
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +28,7 @@ enum Seen {
 /// By client and request.
 struct Moments(Vec<Vec<Seen>>);
 
-fn value(number: usize) -> String {
+pub fn value(number: usize) -> String {
     format!("@{number}@")
 }
 
@@ -99,7 +99,7 @@ pub fn scene(dice: &mut Dice, name: &str, pods: &[usize]) -> Scene {
 }
 
 /// Those of the keys that exist.
-fn numbers(reply: &Reply) -> Vec<usize> {
+pub fn numbers(reply: &Reply) -> Vec<usize> {
     // An HTTP batch encodes its values.
     let decode = |text: String, it: String| text.replace(&BASE64_STANDARD.encode(&it), &it);
     let text = (1..=WRITES).map(value).fold(format!("{reply:?}"), decode);

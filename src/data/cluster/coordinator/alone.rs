@@ -24,6 +24,7 @@ impl Coordinator {
             .replica
             .answers_alone(&self.env, hash, consistency, now)
             || !self.env.view.has_lease(now)
+            || self.env.waypoints.may_have(hash)
         {
             return None;
         }
@@ -127,6 +128,7 @@ impl Coordinator {
         if !self.env.view.solo()
             || !self.env.view.joined()
             || self.replica.key_holds().contains(command.hash)
+            || self.env.waypoints.may_have(command.hash)
         {
             return None;
         }
@@ -143,6 +145,7 @@ impl Coordinator {
         let command = batch.command(index);
         let (hash, consistency) = (command.hash, command.consistency);
         if !command.action.reads()
+            || self.env.waypoints.may_have(hash)
             || !self
                 .replica
                 .answers_alone(&self.env, hash, consistency, now)
@@ -168,7 +171,8 @@ impl Coordinator {
         ask: &LeaseAsk,
         now: UnixMs,
     ) -> Option<Outcome<ValueView<'_>>> {
-        let is_fresh = self.replica.is_fresh(&mut self.env, command, ask, now);
+        let is_fresh = !self.env.waypoints.may_have(command.hash)
+            && self.replica.is_fresh(&mut self.env, command, ask, now);
         is_fresh.then(|| found(self.env.local.get(command.hash, command.key, now)))
     }
 }

@@ -85,6 +85,7 @@ impl Coordinator {
             }
             Call::Repair if matches!(op, PeerOp::Behind { .. }) => here.env.notice_answered(node),
             Call::Repair => {}
+            Call::Passed => self.passed_answered(node, op, Some(answer), now),
             Call::Ping { sent } => here.env.ping_answered(node, sent),
             Call::Standing { gap } => {
                 if *answer == Answer::Refused(Refusal::Behind) {
@@ -204,6 +205,7 @@ impl Coordinator {
             }
             Call::Repair | Call::Ping { .. } | Call::Hold { .. } => {}
             Call::Standing { gap } => here.replica.stalls_mut().call_ended(here.env, gap),
+            Call::Passed => self.passed_answered(node, op, None, now),
             Call::Pull => repair.pull_failed(here.env, here.replica),
             Call::Hint { .. } => repair.hint_done(here.env, node, now),
             Call::Sync { session } => repair.sync_failed(here, node, session),

@@ -21,16 +21,22 @@ impl Coordinator {
 
     /// Starts every operation of a batch. Returns the batch if none needs another node; otherwise
     /// [`Coordinator::take_finished`] returns it later.
-    pub fn run(&mut self, batch: Box<Batch>, reply_to: ReplyTo, now: UnixMs) -> Option<Box<Batch>> {
+    pub fn run(
+        &mut self,
+        mut batch: Box<Batch>,
+        reply_to: ReplyTo,
+        now: UnixMs,
+    ) -> Option<Box<Batch>> {
         // The frames that this batch causes are timed from now.
         self.env.steady.advance(now);
+        self.take_waypoints(&mut batch, now);
         let slot = self.env.operations.batch_slot();
         let all = 0..batch.len();
         let mut held = HeldBatch::new(batch, Some(reply_to), 0);
         self.start_each(&mut held, slot, all, now);
         if held.open == 0 {
             self.env.operations.batches_free.push(slot);
-            self.count_failures(&held.batch);
+            self.send_back(&mut held.batch);
             return Some(held.batch);
         }
         held.batch.held_in = slot;
@@ -224,13 +230,14 @@ impl Coordinator {
         }
         into.append(&mut operations.finished);
         into[known..]
-            .iter()
-            .for_each(|(batch, _)| self.count_failures(batch));
+            .iter_mut()
+            .for_each(|(batch, _)| self.send_back(batch));
     }
 
     /// Every batch of a client passes here on its way back.
     #[inline]
-    fn count_failures(&mut self, batch: &Batch) {
+    fn send_back(&mut self, batch: &mut Batch) {
+        self.report_waypoints(batch);
         batch
             .failures()
             .for_each(|index| self.count_failure(&batch.command(index)));

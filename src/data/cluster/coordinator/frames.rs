@@ -73,6 +73,7 @@ impl Coordinator {
         let mut bodies = Frames::new(frame)?;
         let mut chunk = Chunk::default();
         let mut repeats = Repeats::new(self.env.config.delta_bytes_min);
+        let mut shown = Vec::new();
         loop {
             // The operations before a framing error are executed.
             let has_more = chunk.refill(&mut bodies);
@@ -92,6 +93,7 @@ impl Coordinator {
                             Err(refusal) => refusal.encode(reply),
                         }
                         repeats.note(op, (), reply.len() - before);
+                        self.env.waypoints.show(op, *hash, &mut shown);
                     }
                     Some(_) => Answer::Refused(Refusal::Later).encode(reply),
                     None => Answer::Refused(Refusal::Unknown).encode(reply),
@@ -101,6 +103,7 @@ impl Coordinator {
                 break;
             }
         }
+        self.env.waypoints.encode(&mut shown, reply);
         self.run_ready(now);
         self.env.counters.peer_bytes_received += frame.len() as u64;
         self.env.counters.peer_bytes_sent += (reply.len() - begin) as u64;
@@ -196,6 +199,8 @@ impl Coordinator {
             | PeerOp::Touch { .. }
             | PeerOp::Evicted(_)
             | PeerOp::Chosen(_)
+            | PeerOp::Waypoints(_)
+            | PeerOp::Passed(_)
             | PeerOp::Standing { .. }
             | PeerOp::Behind { .. }
             | PeerOp::RelayedNotice { .. } => None,
@@ -320,6 +325,14 @@ impl Coordinator {
                 (entries.iter()).for_each(|it| replica.confirm(it.hash, (it.version, it.origin)));
                 Answer::Stored { holding: false }.encode(reply);
             }
+            PeerOp::Waypoints(op) => {
+                env.learn_waypoints(&op, now);
+                Answer::Stored { holding: false }.encode(reply);
+            }
+            PeerOp::Passed(op) => match env.answer_passed(&op, now) {
+                true => Answer::Stored { holding: false }.encode(reply),
+                false => Answer::Refused(Refusal::Busy).encode(reply),
+            },
             PeerOp::Standing { owner } => match env.has_left_behind(owner) {
                 true => Answer::Refused(Refusal::Behind).encode(reply),
                 false => Answer::Stored { holding: false }.encode(reply),

@@ -61,7 +61,8 @@ impl Coordinator {
         }
         let now = self.env.steady.now();
         let link = self.env.peers.links.get_mut(node.index())?;
-        let crosses_zones = link.crosses_zones;
+        let (crosses_zones, waypoints) = (link.crosses_zones, &self.env.waypoints);
+        (link.lane(lane)).close_next(Call::Repair, |carried, out| waypoints.encode(carried, out));
         let polled = match lane {
             // The way to this node's other cores tells nothing of the network.
             Lane::Data if node == self.env.view.me() => return link.data.poll(now),
@@ -178,6 +179,14 @@ impl Coordinator {
         }
         let (theirs, bodies) = message::answers(answer).ok().unzip();
         let mut bodies = bodies.into_iter().flatten();
+        // An answer may let a write go on, which then takes the waypoints of its key along.
+        for trailer in bodies.clone().skip(frame.len()).map_while(Result::ok) {
+            match (message::work_ns(trailer), PeerOp::decode(trailer)) {
+                (Some(nanos), _) => self.last_event.peer_ns = nanos,
+                (_, Ok(PeerOp::Waypoints(op))) => self.env.learn_waypoints(&op, now),
+                _ => {}
+            }
+        }
         let agrees = theirs.is_some_and(|theirs| self.env.view.terms().agree(theirs));
         // The owner counts an answer with its length, so this end must not be the stricter one.
         let mut repeats = Repeats::new(self.env.config.delta_bytes_min / 2);
@@ -240,9 +249,6 @@ impl Coordinator {
                     self.call_failed(node, *call, &op, now);
                 }
             }
-        }
-        if let Some(Ok(trailer)) = bodies.next() {
-            self.last_event.peer_ns = message::work_ns(trailer).unwrap_or(0);
         }
         let link = &mut self.env.peers.links[node.index()];
         link.lane(lane).recycle(frame);

@@ -50,6 +50,8 @@ pub enum Call {
     Hold { ballot: Version },
     /// The one request of `repair::pull`.
     Pull,
+    /// Asks whether waypoints are passed.
+    Passed,
 }
 
 /// A peer's answer to one operation.
@@ -82,6 +84,9 @@ pub struct Link {
     /// Whether the peer and this node both have a zone, and not the same.
     pub crosses_zones: bool,
     pub touches: Touches,
+    /// The highest of this core's waypoints that the peer was sent, and the highest that it was told is passed.
+    pub waypoint_sent: u64,
+    pub waypoint_told: u64,
     /// When this core first heard of the peer's present process.
     pub known_since: SteadyMs,
     /// When the last frame was sent that the peer has answered.
@@ -184,6 +189,13 @@ impl Env {
         if !could_send && outbox.may_send() || was_lingering && !outbox.may_linger() {
             self.peers.dirty.push((node, lane));
         }
+        if pushed
+            && !self.waypoints.is_empty()
+            && let Some(carried) = outbox.waypoints_mut()
+        {
+            let sent = self.waypoints.carry(op, carried);
+            link.waypoint_sent = link.waypoint_sent.max(sent);
+        }
         pushed
     }
 
@@ -238,6 +250,7 @@ fn is_for_other_cores(config: &Config, op: &PeerOp<'_>) -> bool {
         PeerOp::Write(_) => false,
         // An owner that is left behind may lack writes on any core.
         PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. } | PeerOp::Standing { .. } => true,
+        PeerOp::Waypoints(_) => true,
         _ => (op.key())
             .is_some_and(|key| KeyHash::of(key).partition().core(config.cores) != config.core),
     }

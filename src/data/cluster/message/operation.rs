@@ -6,7 +6,7 @@ use super::codec::{
 };
 use super::codec::{IN_TRANSACTION, IS_BEHIND, IS_RETRY, RESERVES, TAKES_STUB};
 use super::comparison::{Entries, Hashes, PartitionDigests, read_span, span_bytes};
-use super::{AgainOp, HoldOp, InquireOp, InstallOp, TourOp};
+use super::{AgainOp, HoldOp, InquireOp, InstallOp, PassedOp, TourOp, WaypointsOp};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::membership::ProcessId;
@@ -438,6 +438,10 @@ pub enum PeerOp<'a> {
         /// The highest ballot to finish.
         ballot: Version,
     },
+    /// Answered [`super::Answer::Stored`].
+    Waypoints(WaypointsOp<'a>),
+    /// Answered [`super::Answer::Stored`] if they are, and otherwise refused as busy.
+    Passed(PassedOp),
 }
 
 pub(super) const WRITE: u8 = 1;
@@ -474,6 +478,8 @@ const PREPARE_MORE: u8 = 29;
 const INSTALL: u8 = 30;
 const AGAIN: u8 = 31;
 const FINISH: u8 = 32;
+const WAYPOINTS: u8 = 33;
+const PASSED: u8 = 34;
 /// Those flags.
 const WHOLE: u8 = 1;
 const HOLDS: u8 = 2;
@@ -501,6 +507,8 @@ impl<'a> PeerOp<'a> {
             }
             Self::Fetch { partition, .. } | Self::Overwritten { partition, .. } => *partition,
             Self::Vouch(op) => op.partition,
+            Self::Waypoints(op) => op.first_partition(),
+            Self::Passed(op) => op.source.home,
             _ => self
                 .key()
                 .map_or(PartitionId::FIRST, |key| KeyHash::of(key).partition()),
@@ -541,6 +549,8 @@ impl<'a> PeerOp<'a> {
             Self::Behind { .. }
             | Self::RelayedNotice { .. }
             | Self::Vouch(_)
+            | Self::Waypoints(_)
+            | Self::Passed(_)
             | Self::CompareMany { .. }
             | Self::Touch { .. }
             | Self::Evicted(_)
@@ -598,6 +608,8 @@ impl<'a> PeerOp<'a> {
                 out.extend_from_slice(op.key);
             }
             Self::Tour(op) => op.encode(TOUR, out),
+            Self::Waypoints(op) => op.encode(WAYPOINTS, out),
+            Self::Passed(op) => op.encode(PASSED, out),
             Self::Install(op) => {
                 (op.write).encode_conditional(INSTALL, op.configuration, op.base, 0, out)
             }
@@ -764,6 +776,8 @@ impl<'a> PeerOp<'a> {
                 write: reader.stamp()?,
                 key: reader.key(reader.0.len())?,
             })),
+            WAYPOINTS => WaypointsOp::decode(&mut reader).map(Self::Waypoints),
+            PASSED => PassedOp::decode(&mut reader).map(Self::Passed),
             TOUR => TourOp::decode(&mut reader).map(Self::Tour),
             PULL => Ok(Self::Pull(PullOp {
                 has: reader.stamp()?,

@@ -4,6 +4,7 @@
 use super::codec::put_body;
 use super::comparison::{ENTRY_BYTES, Entries, HASH_BYTES};
 use super::comparison::{Hashes, Verdicts, pack_verdicts};
+use super::waypoints::{WAYPOINT_BYTES, WaypointsOp};
 use super::{
     Answer, FORMAT, Frames, PeerOp, Terms, begin_answers, partition_digests, put_partition_digests,
 };
@@ -66,7 +67,7 @@ impl Split {
     fn spread<const RECORD_BYTES: usize>(
         &mut self,
         records: &[u8],
-        operation: fn(&[u8]) -> PeerOp<'_>,
+        operation: impl Fn(&[u8]) -> PeerOp<'_>,
         cores: CoreCount,
     ) {
         let (mut shares, mut place) = (vec![Vec::new(); cores.get()], Vec::new());
@@ -113,7 +114,20 @@ pub fn split(frame: &[u8], cores: CoreCount) -> Result<Split, Malformed> {
                 split.spread::<ENTRY_BYTES>(entries.0, |it| PeerOp::Chosen(Entries(it)), cores);
                 continue;
             }
-            Ok(PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. } | PeerOp::Standing { .. }) => {
+            Ok(PeerOp::Waypoints(op)) if !op.records.is_empty() => {
+                split.spread::<WAYPOINT_BYTES>(
+                    op.records,
+                    |records| PeerOp::Waypoints(WaypointsOp::new(op.source, op.passed, records)),
+                    cores,
+                );
+                continue;
+            }
+            Ok(
+                PeerOp::Behind { .. }
+                | PeerOp::RelayedNotice { .. }
+                | PeerOp::Standing { .. }
+                | PeerOp::Waypoints(_),
+            ) => {
                 let all: Vec<_> = cores.cores().collect();
                 all.iter()
                     .for_each(|&core| put_body(split.part(core), &[body]));
@@ -166,6 +180,9 @@ pub fn join(order: &[Place], answers: &[(CoreId, Vec<u8>)]) -> Result<Vec<u8>, M
             }
             Place::Cut(cores) => join_compared(cores, &mut next_of, &mut out)?,
         }
+    }
+    for waypoints in readers.into_iter().flat_map(|(_, rest)| rest) {
+        put_body(&mut out, &[waypoints?]);
     }
     Ok(out)
 }

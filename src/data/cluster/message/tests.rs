@@ -276,6 +276,36 @@ proptest! {
 }
 
 #[test]
+fn each_core_gets_the_waypoints_of_its_keys() {
+    use crate::commands::waypoints::{KeyWaypoint, Source};
+
+    let (process, home) = (7, PartitionId::FIRST);
+    let (source, cores) = (Source { process, home }, CoreCount::new(3).unwrap());
+    let waypoints = Vec::from_iter((0..20_u8).map(|it| KeyWaypoint {
+        hash: KeyHash::of(&[it]),
+        source,
+        number: 101 + u64::from(it),
+        version: Version::new(it.into()).unwrap(),
+    }));
+    let (mut records, mut frame) = (Vec::new(), vec![FORMAT]);
+    (waypoints.iter()).for_each(|it| WaypointsOp::put(&mut records, it, 100));
+    PeerOp::Waypoints(WaypointsOp::new(source, 100, &records)).encode(&mut frame);
+
+    let mut arrived = Vec::new();
+    for (core, part) in split(&frame, cores).unwrap().parts {
+        for body in Frames::new(&part).unwrap() {
+            let Ok(PeerOp::Waypoints(op)) = PeerOp::decode(body.unwrap()) else {
+                panic!("a part has another operation")
+            };
+            assert!(op.iter().all(|it| it.hash.partition().core(cores) == core));
+            arrived.extend(op.iter());
+        }
+    }
+    arrived.sort_by_key(|it| it.number);
+    assert_eq!(arrived, waypoints);
+}
+
+#[test]
 fn answers_come_back_as_they_were() {
     let version = Version::new(77).unwrap();
     let origin = Origin(5);

@@ -234,7 +234,7 @@ pub enum RunResult {
     Guessed,
     /// It has keys that the owners have yet to be asked for. They have been added.
     Widened,
-    /// Its writes cannot be stored.
+    /// Its writes cannot be stored, or it is put off.
     Failed(Outcome<ValueView<'static>>),
 }
 
@@ -455,6 +455,15 @@ impl Keys {
         let (positions, has_grown) = self.add_all(transaction);
         if has_grown {
             return RunResult::Widened;
+        }
+        let is_open =
+            |&position: &usize| env.waypoints.is_open(self.keys[position].register.hash());
+        if !env.waypoints.is_empty()
+            && positions.iter().any(is_open)
+            && transaction.heeds_waypoints()
+            && !planted(Mutation::RunPastWaypoints)
+        {
+            return RunResult::Failed(Outcome::PutOff);
         }
         let decided = match reported {
             None => self.decide(env, transaction, &positions, ballot, now),

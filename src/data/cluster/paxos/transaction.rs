@@ -326,6 +326,7 @@ impl Transaction {
                 key.register.note_answer(here, op, peer);
                 if self.proposer.phase() == Phase::Look {
                     self.looks.note_frame(peer);
+                    self.looks.has_met_waypoint |= here.env.waypoints.is_open(key.register.hash());
                 }
                 self.owners.get(peer.node).is_behind |=
                     *peer.answer == Answer::Refused(Refusal::Behind);

@@ -4,12 +4,10 @@
 //! entry that starts when the link before it has ended, or for the first when the batch has returned. Later requests
 //! wait for the links, so nothing can come between those that are sent again.
 
-use super::{Access, Claim, EntryId, Kind, Leader, Schedule, Stage};
+use super::{Access, Claim, EntryId, Kind, Schedule, Stage};
 use crate::branches::{Branch, reached};
-use crate::commands::order::Ranks;
 use crate::commands::{CommandId, Outcome};
 use crate::hash::KeyHash;
-use crate::mutation::{Mutation, planted};
 
 /// A chain that was sent so often will most likely be put off again. Only its next few links are then sent.
 const WHOLE_SENDS_MAX: u8 = 3;
@@ -53,12 +51,9 @@ impl Schedule {
         Some(self.entry(id)?.link?.command)
     }
 
-    /// Whether a command has its outcome. If its ID stood for a link or was advanced, it is now that of the command.
+    /// Whether a command has its outcome. If its ID stood for a link, it is now that of the command.
     #[inline]
     pub fn has_outcome(&mut self, id: &mut CommandId) -> bool {
-        if self.deletions.has_advanced() {
-            self.follow_advanced(id);
-        }
         let has_ended = self.has_ended(id.entry());
         if self.links > 0
             && has_ended
@@ -85,6 +80,7 @@ impl Schedule {
         };
         self.blockers.clear();
         let batch = self.push_batch(core);
+        self.entry_mut(batch).covers = self.entry_mut(first.command.entry()).covers;
         self.entry_mut(batch).dependents.push(id);
         (self.entry_mut(id).stage, self.entry_mut(id).blockers) = (Stage::Waiting, 1);
         let next = |&id: &EntryId| {
@@ -119,45 +115,6 @@ impl Schedule {
             });
             self.entry_mut(old.entry()).batch = Some(batch);
             self.answered(old);
-        }
-    }
-
-    /// Whether a write that joins a batch would take effect after its leaders anyway: each leads only with requests on
-    /// its key, or holds up that batch.
-    pub(super) fn is_behind_leaders(&self, batch: EntryId, hash: KeyHash, ranks: Ranks) -> bool {
-        let is_on_key = |id| {
-            self.entry(id)
-                .is_some_and(|it| it.leading_key == Some(hash))
-        };
-        let is_before = |id| self.has_ended(id) || is_on_key(id) || self.waits_for(batch, id);
-        for (leader, id) in self.leaders.newest_first() {
-            match leader {
-                Leader::Ranked(its) if ranks.contains(its) && !is_before(id) => {
-                    return planted(Mutation::JoinPastLeaders);
-                }
-                Leader::GateFor(its) if its == ranks && is_before(id) => break,
-                _ => {}
-            }
-        }
-        true
-    }
-
-    /// The next link before which only requests on its own key have yet to end.
-    #[inline(never)]
-    pub(super) fn next_key_turn(&mut self) -> Option<EntryId> {
-        let key = self
-            .claims
-            .iter()
-            .find(|it| !self.has_ended(it.entry))?
-            .hash;
-        loop {
-            let (number, Claim { hash, entry, .. }) = self.claims.first_from(self.next_key_turn)?;
-            (hash == key || self.has_ended(entry) || planted(Mutation::TurnOnAnyKey))
-                .then_some(())?;
-            self.next_key_turn = number + 1;
-            if self.linked(entry).is_some() && !self.has_ended(entry) {
-                return Some(entry);
-            }
         }
     }
 }

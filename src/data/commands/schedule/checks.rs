@@ -17,10 +17,10 @@ impl Schedule {
         keys: &[KeyHash],
     ) -> EntryId {
         self.blockers.clear();
+        self.same_key = None;
         for entry in commands.map(CommandId::entry) {
             if !self.blockers.iter().rev().take(16).any(|&it| it == entry) {
                 self.blockers.push(entry);
-                (self.entry_mut(entry).batch.iter_mut()).for_each(|it| it.wants_arrivals = true);
             }
         }
         let check = self.push_entry(Kind::Check, None);

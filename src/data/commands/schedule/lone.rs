@@ -3,7 +3,7 @@
 //! There is no order to keep, so it leaves without an entry or a claim. If a second request comes before it is
 //! answered, a schedule *adopts* it. That need not be the schedule that packed it.
 
-use super::{Claim, Kind, Order, Rank, Schedule, Stage};
+use super::{Claim, EntryId, Front, Kind, Order, Schedule, Stage};
 use crate::commands::{Batch, Command, CommandId, Outcome, Via};
 use crate::hash::CoreId;
 use crate::store::ValueView;
@@ -12,8 +12,9 @@ use crate::store::ValueView;
 #[derive(Clone, Copy, Debug)]
 pub struct Packed {
     claim: Claim,
-    rank: Rank,
+    order: Order,
     may_lock: bool,
+    pub is_plain_read: bool,
     /// Its part of [`Schedule::held`] and of [`Schedule::value_bytes`].
     pub batch_bytes: usize,
     pub value_bytes: usize,
@@ -41,7 +42,7 @@ impl Schedule {
         &self,
         core: CoreId,
         command: &Command<'_>,
-        is_tentative: bool,
+        (order, is_tentative): (Order, bool),
     ) -> (Box<Batch>, Packed) {
         let mut batch = self.pool.take(core, 0);
         batch.push(command, None);
@@ -50,8 +51,9 @@ impl Schedule {
         }
         let packed = Packed {
             claim: Claim::of(command),
-            rank: self.order.of(command).rank,
+            order,
             may_lock: command.action.is_only_if_absent(),
+            is_plain_read: batch.is_plain_read(0),
             batch_bytes: batch.held(),
             value_bytes: batch.shared_bytes(0),
         };
@@ -70,26 +72,25 @@ impl Schedule {
         let id = self.adopt_batch(packed, batch);
         let Claim { hash, access, .. } = packed.claim;
         self.claims.push(packed.claim);
-        self.lead(id.entry(), packed.rank, access, Some(hash));
+        self.lead(id.entry(), packed.order, access, Some(hash));
         id
     }
 
     /// Like [`Schedule::adopt`], for a tentative command.
-    pub fn adopt_tentative(
-        &mut self,
-        packed: Packed,
-        batch: Option<Box<Batch>>,
-        order: Order,
-    ) -> CommandId {
+    pub fn adopt_tentative(&mut self, packed: Packed, batch: Option<Box<Batch>>) -> CommandId {
         let id = self.adopt_batch(packed, batch);
         let Claim { hash, access, .. } = packed.claim;
         let link = self.push_link(hash, id, id.entry());
-        self.lead(link.entry(), order.ranked().rank, access, Some(hash));
+        self.lead(link.entry(), packed.order, access, Some(hash));
         link
     }
 
-    fn adopt_batch(&mut self, packed: Packed, batch: Option<Box<Batch>>) -> CommandId {
+    fn adopt_batch(&mut self, packed: Packed, mut batch: Option<Box<Batch>>) -> CommandId {
         debug_assert!(self.entries.is_empty(), "it would overtake other requests");
+        self.release_messages();
+        self.before_adoption += self.first;
+        (self.after_last_write, self.same_key) =
+            (EntryId(0), Some((packed.claim.hash, EntryId(0))));
         // Its batch carries the number 0.
         (
             self.first,
@@ -99,6 +100,7 @@ impl Schedule {
         ) = (0, 0, 0, 0);
         self.blockers.clear();
         let core = batch.as_ref().map(|it| it.target());
+        (batch.iter_mut()).for_each(|it| it.connection = self.progress.id());
         let id = self.push_entry(Kind::Batch, batch);
         match core {
             Some(core) => self.open[core.index()] = Some(id),
@@ -112,7 +114,7 @@ impl Schedule {
         (entry.unanswered, entry.batch_bytes, entry.value_bytes) = counts;
         (self.unanswered, self.batch_bytes, self.value_bytes) = counts;
         if packed.may_lock {
-            self.note_lock(id, packed.claim.hash);
+            self.join_front(id, Front::Locks, Some(packed.claim.hash));
         }
         CommandId {
             slot: id.0,

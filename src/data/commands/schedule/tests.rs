@@ -1,6 +1,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::commands::waypoints::RoughKeys;
 use crate::commands::{Action, Change, Condition, Consistency};
 use crate::hash::splitmix64;
 
@@ -16,7 +17,14 @@ fn change() -> Action<'static> {
 
 fn add(schedule: &mut Schedule, key: &str, action: Action<'_>) -> CommandId {
     let command = Command::new(key.as_bytes(), action, Consistency::One);
-    schedule.add(CORE, &command, None, false)
+    schedule.add(CORE, &command, None, (order_of(&command), false))
+}
+
+fn order_of(command: &Command<'_>) -> Order {
+    match command.action.deletes() {
+        true => Order::Deletion,
+        false => Order::Plain,
+    }
 }
 
 fn hash(key: &str) -> KeyHash {
@@ -34,7 +42,7 @@ fn waves(schedule: &mut Schedule) -> usize {
             match start {
                 Start::Batch(batch) => schedule.put_back(batch),
                 Start::Job(job) | Start::Check(job) => schedule.end_job(job),
-                Start::Turn(_) | Start::KeyTurn(_) => {}
+                Start::Turn(_) => {}
             }
         }
     }
@@ -79,7 +87,7 @@ fn writes_behind_their_leaders_share_one_wave() {
     let mut schedule = schedule();
     for key in (0..50).map(|number| number.to_string()) {
         let footprint = Footprint::Keys(vec![hash(&key)], Access::Write);
-        schedule.add_job(&footprint, Order::compound(false));
+        schedule.add_job(&footprint, Order::Exclusive);
         add(&mut schedule, &format!("lock{key}"), change());
     }
     (0..50).for_each(|_| _ = add(&mut schedule, "hot", change()));
@@ -98,7 +106,7 @@ fn waves_of(round: &str, count: usize) -> usize {
                 ("?", key) => _ = add(&mut schedule, key, Action::Get),
                 (_, key) => {
                     let footprint = Footprint::Keys(vec![hash(key), hash(request)], Access::Write);
-                    schedule.add_job(&footprint, Order::compound(true));
+                    schedule.add_job(&footprint, Order::Deletion);
                 }
             }
         }
@@ -115,8 +123,8 @@ fn a_deletion_waits_only_for_earlier_writes() {
         ("+data *a *b *c *lock", 2),
         ("+data -lock +lock", 2),
         ("-data +data -lock", 2),
-        ("*data +flag", 2),
-        ("+data *old +flag -lock", 4),
+        ("*data +flag", 1),
+        ("+data *old +flag -lock", 2),
         ("+lock -lock +lock -lock", 1),
         ("-a -b +c", 1),
     ] {
@@ -156,17 +164,24 @@ fn random_mixes_of_a_thousand_commands_take_a_few_waves() {
     }
 }
 
-/// Each command's key is its number, and its hash that of one of a few keys.
+/// Each command's key is its number, and its hash that of one of a few keys. In odd seeds, a third of those are strict.
 #[test]
-fn random_deletions_follow_earlier_writes_unless_their_key_is_written_again() {
-    let mut advanced = 0;
+fn a_random_write_that_overtakes_has_a_waypoint_until_those_requests_have_ended() {
+    let mut overtaken = 0;
     for mut seed in 0..600 {
         let (name, keys) = (format!("seed {seed}"), [3, 12, 60][seed as usize % 3]);
+        let strict = (0..keys * (seed as usize % 2)).step_by(3);
+        let strict = strict.map(|it| RoughKeys::of(hash(&it.to_string())));
+        let strict = strict.fold(RoughKeys::NONE, RoughKeys::with);
         let mut random = |below: usize| {
             seed = splitmix64(seed);
             seed as usize % below
         };
         let (mut schedule, mut running) = (schedule(), Vec::<Box<Batch>>::new());
+        let mut news = schedule.pool.take(CORE, 0);
+        news.strict_keys = Some(strict);
+        schedule.pool.keep(news);
+        let mut waypoints = Vec::<(Waypoint, usize)>::new();
         let (mut requests, mut ids, mut ended) = (Vec::new(), Vec::new(), BTreeSet::new());
         let number_of = |key: &[u8]| usize::from_le_bytes(key.try_into().unwrap());
         while requests.len() < 100 || !running.is_empty() {
@@ -182,7 +197,8 @@ fn random_deletions_follow_earlier_writes_unless_their_key_is_written_again() {
                 };
                 requests.push((hash, action.deletes(), !action.reads() && !action.deletes()));
                 let command = Command::new(&key, action, Consistency::One);
-                ids.push(schedule.add(CORE, &Command { hash, ..command }, None, false));
+                let order = (order_of(&command), false);
+                ids.push(schedule.add(CORE, &Command { hash, ..command }, None, order));
             }
             if !running.is_empty() && random(2) > 0 {
                 let mut batch = running.swap_remove(random(running.len()));
@@ -199,7 +215,6 @@ fn random_deletions_follow_earlier_writes_unless_their_key_is_written_again() {
                 for index in (0..batch.len()).filter(|&it| !batch.is_finished(it)) {
                     let number = number_of(batch.command(index).key);
                     let (hash, deletes, writes) = requests[number];
-                    let is_written_again = requests[number..].iter().any(|it| it.0 == hash && it.2);
                     for open in (0..number).filter(|it| !ended.contains(it)) {
                         let earlier = requests[open];
                         let may_overlap = match earlier.0 == hash {
@@ -207,16 +222,23 @@ fn random_deletions_follow_earlier_writes_unless_their_key_is_written_again() {
                                 before.contains(&open)
                                     || !(deletes || writes || earlier.1 || earlier.2)
                             }
-                            false => !(deletes && earlier.2) || is_written_again,
+                            false if deletes || writes => {
+                                waypoints.extend(batch.waypoint.clone().map(|it| (it, open)));
+                                batch.waypoint.is_some() && !strict.may_have(hash)
+                            }
+                            false => true,
                         };
                         assert!(may_overlap, "{name}: {number} overtakes {open}");
                     }
                     before.push(number);
                 }
-                advanced += batch.len() - before.len();
                 running.push(batch);
             }
+            let is_early = |it: &(Waypoint, usize)| it.0.is_passed() && !ended.contains(&it.1);
+            assert!(!waypoints.iter().any(is_early), "{name}");
         }
+        assert!(waypoints.iter().all(|it| it.0.is_passed()), "{name}");
+        overtaken += waypoints.len();
         for (number, mut id) in ids.into_iter().enumerate() {
             assert!(schedule.has_outcome(&mut id), "{name}");
             let outcome = schedule.outcome(id);
@@ -230,7 +252,7 @@ fn random_deletions_follow_earlier_writes_unless_their_key_is_written_again() {
             "{name}"
         );
     }
-    assert!(advanced > 100, "{advanced}");
+    assert!(overtaken > 1_000, "{overtaken}");
 }
 
 #[test]
@@ -250,7 +272,7 @@ fn changes_of_a_busy_key_share_the_next_batch() {
 fn a_chain_that_was_put_off_is_sent_again_before_later_commands() {
     let mut schedule = schedule();
     let script = Command::new(b"hot", change(), Consistency::Quorum);
-    let mut ids = vec![schedule.add(CORE, &script, None, true)];
+    let mut ids = vec![schedule.add(CORE, &script, None, (Order::Plain, true))];
     ids.extend(["other", "hot"].map(|key| add(&mut schedule, key, Action::Get)));
     let mut batch = take_batch(&mut schedule);
     ids.push(add(&mut schedule, "hot", Action::Delete));
@@ -336,10 +358,7 @@ fn alternating_reads_and_locks_take_few_waves() {
 fn all_later_requests_wait_for_a_job_on_any_key() {
     let mut schedule = schedule();
     add(&mut schedule, "a", change());
-    let job = schedule.add_job(
-        &Footprint::AnyKey { is_shared: true },
-        Order::compound(false),
-    );
+    let job = schedule.add_job(&Footprint::AnyKey { is_shared: true }, Order::Exclusive);
     assert!(schedule.uses(hash("other")));
     add(&mut schedule, "a", change());
     add(&mut schedule, "other", Action::Get);
@@ -394,7 +413,7 @@ struct Request {
     keys: Vec<KeyHash>,
     access: Access,
     is_message: bool,
-    rank: Rank,
+    order: Order,
 }
 
 impl Request {
@@ -414,7 +433,8 @@ impl Request {
         if self.shares_batch_and_key_with(earlier) {
             return true;
         }
-        if self.access != Access::Read && earlier.rank < self.rank && !earlier.is_message {
+        let follows_exclusive = self.access == Access::Write && self.order != Order::Exclusive;
+        if follows_exclusive && earlier.order == Order::Exclusive && !earlier.is_message {
             return false;
         }
         let meets = |one: &Self, other: &Self| one.keys.iter().any(|&key| other.uses(key));
@@ -427,12 +447,7 @@ impl Request {
     }
 }
 
-/// With `usual_rank`, most requests have that one, so that only their keys order them.
-fn add_random(
-    schedule: &mut Schedule,
-    usual_rank: Rank,
-    random: &mut impl FnMut(usize) -> usize,
-) -> Request {
+fn add_random(schedule: &mut Schedule, random: &mut impl FnMut(usize) -> usize) -> Request {
     // Two keys of each of three partitions.
     let key = |number: usize| KeyHash(hash(&(number / 2).to_string()).0 ^ (number as u64 % 2));
     let (first, second, kind) = (key(random(6)), key(random(6)), random(12));
@@ -449,13 +464,12 @@ fn add_random(
         6..=8 => Some(Action::Get),
         _ => Some(change()),
     };
-    let ranks = [Rank::Compound, Rank::Group, Rank::InTransaction];
-    let rank = ranks.get(random(12)).copied().unwrap_or(usual_rank);
-    let order = Order {
-        rank,
-        deletes: false,
+    let order = match random(6) {
+        0..3 if action.is_none() => Order::Exclusive,
+        0 => Order::Deletion,
+        1 => Order::Release,
+        _ => Order::Plain,
     };
-    schedule.order = order;
     let command = action.map(|action| {
         let command = Command::new(b"", action, Consistency::One);
         schedule.add(
@@ -465,7 +479,7 @@ fn add_random(
                 ..command
             },
             None,
-            matches!(kind, 3 | 4),
+            (order, matches!(kind, 3 | 4)),
         )
     });
     let entry = command.map_or_else(
@@ -485,7 +499,7 @@ fn add_random(
         keys,
         access,
         is_message: kind == 0,
-        rank,
+        order,
     }
 }
 
@@ -493,7 +507,6 @@ fn add_random(
 fn random_requests_keep_their_orders_and_all_end() {
     for mut seed in 0..900 {
         let name = format!("seed {seed}");
-        let usual_rank = [Rank::Plain, Rank::InTransaction, Rank::Group][seed as usize % 3];
         let mut random = |below: usize| {
             seed = splitmix64(seed);
             seed as usize % below
@@ -502,7 +515,7 @@ fn random_requests_keep_their_orders_and_all_end() {
         let (mut running, mut ended) = (Vec::new(), BTreeSet::new());
         while requests.len() < 80 || !running.is_empty() {
             for _ in 0..random(6) * usize::from(requests.len() < 80) {
-                requests.push(add_random(&mut schedule, usual_rank, &mut random));
+                requests.push(add_random(&mut schedule, &mut random));
             }
             if !running.is_empty() && random(3) > 0 {
                 let (entry, batch) = running.swap_remove(random(running.len()));
@@ -517,18 +530,6 @@ fn random_requests_keep_their_orders_and_all_end() {
                     Start::Batch(batch) => (EntryId(batch.slot), Some(batch), false),
                     Start::Job(job) | Start::Check(job) => (job, None, false),
                     Start::Turn(job) => (job, None, true),
-                    Start::KeyTurn(job) => {
-                        let index = requests.iter().position(|it| it.entry == job).unwrap();
-                        let mut open = requests[..index]
-                            .iter()
-                            .filter(|it| !ended.contains(&it.entry));
-                        assert!(
-                            open.all(|it| !it.is_message
-                                && it.keys.iter().all(|&key| requests[index].uses(key))),
-                            "{name}"
-                        );
-                        continue;
-                    }
                 };
                 for (index, request) in requests
                     .iter()

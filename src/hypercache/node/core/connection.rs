@@ -12,6 +12,7 @@ use crate::clients::connected::Profile;
 use crate::clients::http::user_agent;
 use crate::commands::ReplyTo;
 use crate::commands::schedule::EntryId;
+use crate::commands::waypoints::Met;
 use crate::hash::CoreId;
 use crate::node::access::Session;
 use crate::node::messages::Task;
@@ -55,13 +56,21 @@ impl Connections {
     }
 }
 
+/// Work of a connection that has run as a task of its own.
+#[derive(Debug)]
+pub(super) enum Ended {
+    /// With the open waypoints that it has met.
+    Job(EntryId, Vec<Met>),
+    /// The wait for those of an entry.
+    Wait(EntryId),
+}
+
 /// Where a connection gets its tasks back.
 #[derive(Debug, Default)]
 pub(super) struct Answers {
     outstanding: Cell<usize>,
     done: RefCell<Vec<Task>>,
-    /// Its jobs that have ended.
-    ended: RefCell<Vec<EntryId>>,
+    ended: RefCell<Vec<Ended>>,
     /// Whether one of its writes has missed its consistency level.
     pub(super) has_failed_write: Cell<bool>,
     is_awaited: Cell<bool>,
@@ -84,11 +93,15 @@ impl Answers {
     }
 
     /// A job of the connection, which had `own` answers, has ended.
-    pub(super) fn job_ended(&self, job: EntryId, own: &Self) {
-        self.ended.borrow_mut().push(job);
+    pub(super) fn job_ended(&self, job: EntryId, met: Vec<Met>, own: &Self) {
         if own.has_failed_write.get() {
             self.has_failed_write.set(true);
         }
+        self.add_ended(Ended::Job(job, met));
+    }
+
+    pub(super) fn add_ended(&self, ended: Ended) {
+        self.ended.borrow_mut().push(ended);
         self.wake();
     }
 
@@ -97,11 +110,11 @@ impl Answers {
         self.done.borrow_mut().pop()
     }
 
-    pub(super) fn take_ended_job(&self) -> Option<EntryId> {
+    pub(super) fn take_ended(&self) -> Option<Ended> {
         self.ended.borrow_mut().pop()
     }
 
-    /// Ready if there is a task or an ended job to take.
+    /// Ready if there is a task or something [`Ended`] to take.
     #[inline]
     pub(super) fn poll_any(&self, context: &Context<'_>) -> Poll<()> {
         if !self.done.borrow().is_empty() || !self.ended.borrow().is_empty() {

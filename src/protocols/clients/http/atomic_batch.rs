@@ -80,6 +80,14 @@ impl Transact for AtomicBatch {
         self.writes.iter().for_each(|it| visit(&it.key, false));
     }
 
+    fn is_blind(&self) -> bool {
+        self.writes.iter().all(|it| it.condition == Condition::Any)
+    }
+
+    fn heeds_waypoints(&self) -> bool {
+        !self.is_blind()
+    }
+
     /// Each condition is judged by what its key has held before the batch.
     fn decide(&self, items: &[Option<Present<'_>>], now: UnixMs) -> Option<Writes> {
         let make = |(index, (write, &item)): (usize, (&Write, &Option<Present<'_>>))| {

@@ -10,8 +10,7 @@ use crate::clients::joint_reads;
 use crate::clients::keyspace::batch::Kind;
 use crate::clients::keyspace::scan::{Matches, Request as ScanRequest};
 use crate::clock::UnixMs;
-use crate::commands::order::Order;
-use crate::commands::schedule::{Access, Footprint};
+use crate::commands::schedule::{Access, Footprint, Order};
 use crate::commands::{Fanout, Outcome, Via};
 use crate::hash::CoreCount;
 use crate::http::Status;
@@ -60,8 +59,9 @@ pub fn batch(
     let items_max = context.settings.batch_limit;
     let (operation, weight) = (request.kind.operation(), request.weight(items_max));
     let order = match request.kind {
-        Kind::Get => Order::default(),
-        kind => Order::compound(kind == Kind::Delete),
+        Kind::Get => Order::Exclusive,
+        Kind::Put => Order::Plain,
+        Kind::Delete => Order::Deletion,
     };
     let (mut parsed, mut footprint) = (None, None);
     if request.body_bytes() <= PARSED_BYTES_MAX {
@@ -74,6 +74,8 @@ pub fn batch(
         };
         footprint = Some(Footprint::Keys(fanout.hashes().collect(), access));
     }
+    let is_conditional = request.is_atomic && pipeline.fanout.has_change();
+    let takes_turn = is_conditional || order != Order::Exclusive && context.view.has_older_member();
     let job = Job::new(operation, weight, async move |steps| {
         let now = steps.core.context().now;
         let ask = || request.ask(steps.fanout(), items_max, now);
@@ -93,7 +95,8 @@ pub fn batch(
             request.respond(&entries, weight, fanout, writer);
         });
     });
-    Ok(job.naming(footprint).ordered(order))
+    let job = job.naming(footprint).ordered(order);
+    Ok(if takes_turn { job.in_turn() } else { job })
 }
 
 async fn atomic_batch(

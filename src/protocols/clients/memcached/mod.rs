@@ -51,7 +51,6 @@ use crate::budget::ConnectionBudget;
 use crate::clients::update::queued::Queued;
 use crate::cluster::Coordinator;
 use crate::commands::Command;
-use crate::commands::order::Order;
 use crate::http::Status;
 use crate::namespace::Namespace;
 use crate::server::connection::{Limits, Next};
@@ -462,11 +461,7 @@ pub fn run(
     // Zero flags need no attributes.
     let attributes = (request.client_flags != 0)
         .then(|| NewAttributes::default().with_client_flags(request.client_flags));
-    let order = Order {
-        deletes: request.exptime.is_some_and(|it| it < 0),
-        ..Order::default()
-    };
-    pipeline.schedule().order = order;
+    pipeline.deletes = request.exptime.is_some_and(|it| it < 0);
     match table::work(request, value, attributes.as_ref(), context) {
         Work::Command(action, format) => {
             let listener = settings.memcached_consistency;
@@ -487,7 +482,7 @@ pub fn run(
             let queued = Queued {
                 key: &key,
                 weight: 0,
-                order,
+                order: pipeline.order(),
                 format: MemcachedFormat {
                     verb: request::Verb::Touch,
                     ..revise.format

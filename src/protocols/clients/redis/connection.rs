@@ -34,7 +34,6 @@ use crate::clients::ClientProtocol;
 use crate::clients::connected::{Profile, ReplyUse};
 use crate::clients::requests::{Handled, KeyProtocol};
 use crate::clients::service::{KeyService, SAMPLED_KEYS_MAX};
-use crate::commands::order::Order;
 
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
@@ -562,10 +561,7 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
         }
         if command.writes() {
             session.acknowledged.note(command, args, context);
-            if session.exec.is_none() {
-                pipeline.schedule().order.deletes =
-                    order::deletes(command, args, Some(&Moment::of(context)));
-            }
+            pipeline.deletes = order::deletes(command, args, &Moment::of(context));
         }
         let call = Call {
             command,
@@ -595,8 +591,7 @@ fn run<S: KeyService<Format = RedisFormat, Job = Job>>(
             if let Some(Ok(key)) = command.routing_key(args).map(|key| session.stored(key)) {
                 pipeline.note_key_of_job(&key);
             }
-            let order = order::of(command, args, None, session.exec.is_some());
-            return Ok(Handled::Job(length, job.ordered(order)));
+            return Ok(Handled::Job(length, job));
         }
         Err(error) => error,
     };
@@ -641,11 +636,17 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
         return Handled::Done(0);
     };
     let count = |command, pipeline: &mut _| count_grouped(service, state, command, pipeline);
+    let may_share = pipeline.is_waiting() && !pipeline.is_solo && !is_tracked;
+    let (schedule, responses) = pipeline.schedule_and_responses();
     let client = Client {
         resp: session.resp,
         is_tracked,
+        may_share,
+        has_older_peer: service.has_older_peer(),
+        schedule,
+        last_waiting: &mut session.last_waiting,
     };
-    match exec.turn(client, &mut pipeline.responses) {
+    match exec.turn(client, responses) {
         Turn::Group(segment) => match group(service, state, segment, session, budget) {
             Ok(None) => {
                 if let Some(exec) = &mut session.exec {
@@ -666,9 +667,7 @@ fn go_on_with_exec<S: KeyService<Format = RedisFormat, Job = Job>>(
                 args,
                 length: 0,
             };
-            pipeline.schedule().order = order::of(command, args, Some(&exec.moment), true);
             let handled = run(service, state, request, session, budget, pipeline);
-            pipeline.schedule().order = Order::default();
             if !matches!(handled, Ok(Handled::Not(_)))
                 && let Some(exec) = &mut session.exec
             {
@@ -726,7 +725,7 @@ fn exec_on_one_key<S: KeyService<Format = RedisFormat, Job = Job>>(
     budget: &ConnectionBudget,
     pipeline: &mut Pipeline<RedisFormat>,
 ) -> Option<Handled<Job>> {
-    let exec = session.exec.as_ref()?;
+    let exec = session.exec.as_ref().filter(|_| !pipeline.is_deep())?;
     let follow_writes = |key: &[u8]| {
         !session.is_tracked()
             && !pipeline.is_solo

@@ -3,14 +3,12 @@
 //! Only its decision shows whether that is allowed. If not, the write is *put off*: it changes nothing,
 //! and a job decides it again in its turn. That happens in these cases:
 //!
-//! - It must follow all earlier requests, like a script that releases a lock ([`RunAhead`]). That script need not wait
-//!   for those on its own key, because it takes effect after them anyway.
+//! - It is a script that has messages to send, which follow all earlier requests.
 //! - It is a script, and its core's last one was slow. Scripts share batches, so other clients would get no turn.
 //! - Its reply is large, and the node has little memory for replies that wait, or
 //!   [none for it even in its turn](crate::clients::reply_memory).
 //! - It is a tentative command, and has more to do to its key than this write.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use super::{Shared, command};
@@ -25,8 +23,8 @@ use crate::mutation::{Mutation, planted};
 
 /// A conditional write that can be tried ahead of its turn.
 pub trait RunAhead: Decide + 'static {
-    /// Whether [`RunAhead::may_overtake`] has to see the items, so that no owner can decide instead.
-    const IS_JUDGED: bool = false;
+    /// Whether a run can be slow.
+    const IS_SCRIPT: bool = false;
 
     /// The size of the reply that the last decision has left.
     fn reply_bytes(&self) -> usize {
@@ -35,11 +33,6 @@ pub trait RunAhead: Decide + 'static {
 
     /// Frees that reply, because it is written or its decision does not count.
     fn drop_reply(&self) {}
-
-    /// Whether what it has just made of an item may take effect before earlier requests on other keys.
-    fn may_overtake(&self, _changed: Option<(Present<'_>, &Made<'_>)>) -> bool {
-        true
-    }
 
     /// Whether that decision is all that the request does to its key.
     fn is_final(&self) -> bool {
@@ -59,8 +52,6 @@ pub(super) struct Attempt<D> {
     /// Whether later commands on its key may be on their way behind it.
     is_tentative: bool,
     is_ahead: bool,
-    /// Whether it is ahead of requests on other keys.
-    pub overtakes: AtomicBool,
     memory: Shared<ReplyMemory>,
     /// The first verdict stands. Decisions that disagreed could send each other into further rounds for ever.
     pub put_off: OnceLock<NoRoom>,
@@ -100,7 +91,6 @@ impl<D: RunAhead> Attempt<D> {
             change,
             is_tentative,
             is_ahead: memory.is_ahead(),
-            overtakes: memory.is_ahead().into(),
             memory: memory.into(),
             put_off: OnceLock::new(),
         })
@@ -116,10 +106,6 @@ impl<D: RunAhead> Attempt<D> {
         self.put_off.get().is_some() && !planted(Mutation::ForgetPutOff)
     }
 
-    fn is_judged_by_item(&self) -> bool {
-        D::IS_JUDGED && self.overtakes.load(Relaxed)
-    }
-
     #[cold]
     fn put_off(&self, reason: Branch, until: NoRoom) -> Unchanged {
         reached(reason);
@@ -129,17 +115,11 @@ impl<D: RunAhead> Attempt<D> {
     }
 
     /// Whether the decision that has just been made may count.
-    fn judge(
-        &self,
-        changed: Option<(Present<'_>, &Made<'_>)>,
-        reply_bytes: usize,
-    ) -> Result<(), Unchanged> {
+    fn judge(&self, reply_bytes: usize) -> Result<(), Unchanged> {
         if self.is_tentative && !self.change.is_final() {
             return Err(self.put_off(Branch::PutOffUnfinished, NoRoom::TURN));
         }
-        let overtakes = self.overtakes.load(Relaxed) && !planted(Mutation::ReleaseAhead);
-        if self.is_ahead && self.change.goes_on() || overtakes && !self.change.may_overtake(changed)
-        {
+        if self.is_ahead && self.change.goes_on() {
             return Err(self.put_off(Branch::PutOffForTurn, NoRoom::TURN));
         }
         let admitted = self.memory.get().admit(reply_bytes);
@@ -156,22 +136,17 @@ impl<D: RunAhead> Decide for Attempt<D> {
         if self.is_put_off() {
             return Err(Unchanged::PutOff);
         }
-        if D::IS_JUDGED && self.is_ahead && present.is_some_and(|it| it.is_stub()) {
-            return Err(self.put_off(Branch::PutOffOnStub, NoRoom::TURN));
-        }
-        if D::IS_JUDGED && self.is_ahead && self.change.was_slow() {
+        if D::IS_SCRIPT && self.is_ahead && self.change.was_slow() {
             return Err(self.put_off(Branch::PutOffAfterSlowScript, NoRoom::TURN));
         }
         let made = self.change.decide(present, now);
-        let reply_bytes = self.change.reply_bytes();
-        self.judge(present.zip(made.as_ref().ok()), reply_bytes)
-            .and(made)
+        self.judge(self.change.reply_bytes()).and(made)
     }
 
     fn inputs(&self) -> Inputs {
         let inputs = self.change.inputs();
         Inputs {
-            elements: inputs.elements && !self.is_judged_by_item() && !self.is_put_off(),
+            elements: inputs.elements && !self.is_put_off(),
             read_level: inputs.read_level.filter(|_| !self.is_put_off()),
             ..inputs
         }
@@ -182,7 +157,7 @@ impl<D: RunAhead> Decide for Attempt<D> {
     }
 
     fn delegate(&self, request: &mut Vec<u8>) -> bool {
-        !self.is_judged_by_item() && self.change.delegate(request)
+        self.change.delegate(request)
     }
 
     fn adopt(&self, report: &[u8]) -> Result<(), Unchanged> {
@@ -190,6 +165,6 @@ impl<D: RunAhead> Decide for Attempt<D> {
             return Err(Unchanged::PutOff);
         }
         let adopted = self.change.adopt(report);
-        self.judge(None, report.len()).and(adopted)
+        self.judge(report.len()).and(adopted)
     }
 }

@@ -3,7 +3,6 @@
 
 use std::any::Any;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use super::ahead::{self, Attempt, RunAhead};
 use super::{command, write_here};
@@ -12,8 +11,7 @@ use crate::clients::job::{self, Job, Steps};
 use crate::clients::reply_memory::{ReplyMemory, ReplyMode};
 use crate::cluster::Coordinator;
 use crate::commands::Outcome;
-use crate::commands::order::Order;
-use crate::commands::schedule::{Access, Footprint};
+use crate::commands::schedule::{Access, Footprint, Order};
 use crate::hash::KeyHash;
 use crate::server::pipeline::{Format, Replier, Tentative};
 use crate::server::{Context, Pipeline, Responses};
@@ -160,10 +158,6 @@ impl<R: Request> Replier for Attempt<R> {
 }
 
 impl<R: Request> Tentative for Attempt<R> {
-    fn note_key_turn(&self) {
-        self.overtakes.store(false, Relaxed);
-    }
-
     fn needs_job(&self, outcome: &Outcome<ValueView<'_>>) -> bool {
         match outcome {
             Outcome::PutOff => self.put_off.get().is_some() || self.change.prefers_job(),

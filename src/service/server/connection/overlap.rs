@@ -99,7 +99,10 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
 
     /// Whether more requests may be handled while others wait.
     fn may_go_on(&self, pipeline: &Pipeline<S::Format>) -> bool {
-        !pipeline.closes && self.is_there() && pipeline.has_room(&self.shared.budget)
+        !pipeline.closes
+            && self.is_there()
+            && !pipeline.repeats_reads()
+            && pipeline.has_room(&self.shared.budget)
     }
 
     /// Starts requests and writes responses until there are more requests to handle. Returns false
@@ -116,6 +119,9 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
                 if !self.complete(pipeline).await {
                     return false;
                 }
+                continue;
+            }
+            if pipeline.has_ready() {
                 continue;
             }
             let may_go_on = self.may_go_on(pipeline);

@@ -14,7 +14,7 @@ use super::{FollowUp, Format, JobPlace, Pipeline, Responses, Waiting};
 use crate::branches::{Branch, reached};
 use crate::bytes::{Reader, put_part};
 use crate::clock::UnixMs;
-use crate::commands::schedule::EntryId;
+use crate::commands::schedule::{EntryId, Footprint, Order};
 use crate::commands::{Consistency, Outcome, Schedule};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
@@ -29,18 +29,20 @@ const UNWRITTEN_BYTES_MAX: usize = 4 << 20;
 const KEYS_KEPT: usize = 128;
 
 /// What it takes to read the keys again.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct ReadAgain<F> {
     /// For all keys but the last, and for that.
     pub formats: [F; 2],
     pub level: Consistency,
+    /// Whether no write follows it, so that it may wait for waypoints.
+    pub heeds_waypoints: bool,
     /// Makes the job, of the service's type. It gets the keys and the size of their values. If its response is empty,
     /// the first one stays.
     pub job: fn(Self, StoredKeys, usize) -> Box<dyn Any>,
 }
 
 /// Keys in stored form. An empty one cannot exist.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct StoredKeys(Vec<u8>);
 
 impl StoredKeys {
@@ -82,16 +84,28 @@ pub(super) struct OpenRead {
 pub(super) struct JointRead<F> {
     pub(super) check: EntryId,
     /// The number of its pass.
-    pass: u64,
+    pub(super) pass: u64,
     pub(super) responses: Range<Mark>,
     began: UnixMs,
-    /// `None` after the check.
-    again: Option<(ReadAgain<F>, StoredKeys)>,
+    again: (ReadAgain<F>, StoredKeys),
+    /// The job that has read it again for the sake of its [run](super::read_runs).
+    pub(super) repeated: Option<Rc<JobPlace>>,
     /// Its memory use.
     pub(super) held: usize,
 }
 
+impl<F> JointRead<F> {
+    pub(super) fn places(&self) -> Range<usize> {
+        self.responses.start.waiting..self.responses.end.waiting
+    }
+}
+
 impl OpenRead {
+    #[inline]
+    pub(super) fn is_open(&self) -> bool {
+        self.start.is_some()
+    }
+
     #[inline]
     pub(super) fn held(&self) -> usize {
         self.keys.0.capacity() + self.hashes.capacity() * size_of::<KeyHash>()
@@ -144,7 +158,8 @@ impl<F: Format> Pipeline<F> {
     #[inline]
     pub fn abandon_joint_read(&mut self) {
         let open = &mut self.open_read;
-        if open.start.take().is_some() {
+        if let Some(start) = open.start.take() {
+            self.run.is_open |= start.waiting < self.waiting.len();
             open.keys.0.clear();
             open.keys.0.shrink_to(64 * KEYS_KEPT);
             open.hashes.clear();
@@ -169,14 +184,15 @@ impl<F: Format> Pipeline<F> {
         let (commands, open) = (waiting.iter().map(|it| it.command), &self.open_read);
         let check = self.schedule.add_check(commands, &open.hashes);
         waiting[0].job = Some(check);
-        let keys = StoredKeys(open.keys.0.clone());
+        let keys = open.keys.clone();
         self.passes.keep_joint_read(JointRead {
             check,
             pass: self.passes.current(),
             responses,
             began,
             held: size_of::<JointRead<F>>() + keys.bytes() + 2 * size_of_val(&open.hashes[..]),
-            again: Some((again, keys)),
+            again: (again, keys),
+            repeated: None,
         });
     }
 
@@ -185,27 +201,67 @@ impl<F: Format> Pipeline<F> {
         let Some(read) = self.passes.joint_read(entry) else {
             unreachable!("a read stays until its check has ended")
         };
-        let (Range { start, end }, pass, began) = (read.responses.clone(), read.pass, read.began);
-        let again = read.again.take();
+        let (places, pass, began) = (read.places(), read.pass, read.began);
         let waiting = self.passes.waiting_of(pass).unwrap_or(&mut self.waiting);
-        let waiting = &mut waiting[start.waiting..end.waiting];
-        let counted_as = waiting[0].counted_as;
-        if has_young_item(waiting, began, &mut self.schedule)
+        if has_young_item(&mut waiting[places], began, &mut self.schedule)
             && !planted(Mutation::TrustYoungItems)
-            && let Some(bytes) = found_bytes(waiting, &self.schedule)
-            && let Some((again, keys)) = again
+            && let Some(bytes) = self.size_of_joint_read(entry)
         {
-            reached(Branch::ReadJointlyAgain);
-            let place = Rc::new(JobPlace::new(entry, None));
+            let heeds_waypoints = self.schedule.make_exclusive(entry);
+            let place = self.follow_up_joint_read(entry, entry, (bytes, heeds_waypoints));
             place.advance(Stage::Ahead);
-            self.passes.insert_job(Rc::clone(&place));
-            return self.follow_ups.push(FollowUp {
-                job: (again.job)(again, keys, bytes + end.len - start.len),
-                place,
-                counted_as,
-            });
+            return self.passes.insert_job(place);
         }
         self.schedule.end_job(entry);
+    }
+
+    /// Reads it again while nothing else is in progress.
+    pub(super) fn read_jointly_again(&mut self, check: EntryId) {
+        if let Some(bytes) = self.size_of_joint_read(check) {
+            let entry = self.schedule.add_job(&Footprint::Chore, Order::Plain);
+            let place = self.follow_up_joint_read(check, entry, (bytes, true));
+            place.advance(Stage::InTurn);
+            if let Some(read) = self.passes.joint_read(check) {
+                read.repeated = Some(place);
+            }
+        }
+    }
+
+    /// The size of its responses. `None` if a read has failed, or waits for memory.
+    fn size_of_joint_read(&mut self, check: EntryId) -> Option<usize> {
+        let read = self.passes.joint_read(check)?;
+        let (places, pass) = (read.places(), read.pass);
+        let written = read.responses.end.len - read.responses.start.len;
+        let waiting = self.passes.waiting_of(pass).unwrap_or(&mut self.waiting);
+        let bytes = |read: &Waiting<F>| match self.schedule.outcome(read.command)?.1 {
+            Outcome::Found(found) => Some(found.size()),
+            Outcome::Missing => Some(0),
+            _ => None,
+        };
+        Some(written + waiting[places].iter().map(bytes).sum::<Option<usize>>()?)
+    }
+
+    /// Has the service spawn the job that reads it again, as `entry`.
+    fn follow_up_joint_read(
+        &mut self,
+        check: EntryId,
+        entry: EntryId,
+        (bytes, heeds_waypoints): (usize, bool),
+    ) -> Rc<JobPlace> {
+        reached(Branch::ReadJointlyAgain);
+        let Some(read) = self.passes.joint_read(check) else {
+            unreachable!("a read stays until it is answered")
+        };
+        let ((mut again, keys), first, pass) = (read.again.clone(), read.places().start, read.pass);
+        again.heeds_waypoints = heeds_waypoints;
+        let waiting = self.passes.waiting_of(pass).unwrap_or(&mut self.waiting);
+        let place = Rc::new(JobPlace::new(entry, None));
+        self.follow_ups.push(FollowUp {
+            job: (again.job)(again, keys, bytes),
+            place: Rc::clone(&place),
+            counted_as: waiting[first].counted_as,
+        });
+        place
     }
 }
 
@@ -219,14 +275,4 @@ fn has_young_item<F>(reads: &mut [Waiting<F>], began: UnixMs, schedule: &mut Sch
     reads
         .iter()
         .any(|it| schedule.stored_by(it.command) >= began)
-}
-
-/// The size of the values. `None` if a read has failed, or waits for memory.
-fn found_bytes<F>(reads: &[Waiting<F>], schedule: &Schedule) -> Option<usize> {
-    let bytes = |read: &Waiting<F>| match schedule.outcome(read.command)?.1 {
-        Outcome::Found(found) => Some(found.size()),
-        Outcome::Missing => Some(0),
-        _ => None,
-    };
-    reads.iter().map(bytes).sum()
 }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use super::tentative::Trial;
 use super::{Format, Pipeline, Replier, Subject};
 use crate::clock::UnixMs;
-use crate::commands::order::Rank;
 use crate::commands::schedule::Packed;
 use crate::commands::{Batch, Outcome, Schedule, Via};
 use crate::hash::CoreId;
@@ -76,6 +75,11 @@ impl<F: Format> Pipeline<F> {
         &mut self.schedule
     }
 
+    pub fn schedule_and_responses(&mut self) -> (&Schedule, &mut super::Responses) {
+        self.schedule();
+        (&self.schedule, &mut self.responses)
+    }
+
     #[inline(never)]
     fn schedule_first(&mut self) {
         if let Some((first, batch)) = self.first.take() {
@@ -86,10 +90,7 @@ impl<F: Format> Pipeline<F> {
     /// Whether the command that is being handled may turn out to be a lone request.
     #[inline]
     pub(super) fn may_be_lone(&self) -> bool {
-        self.measured.keyed == 1
-            && !self.is_waiting()
-            && self.schedule.order.rank == Rank::Plain
-            && self.fanout.context.is_none()
+        self.measured.keyed == 1 && !self.is_waiting() && self.fanout.context.is_none()
     }
 
     /// Keeps such a command out of the schedule for now.
@@ -118,9 +119,7 @@ impl<F: Format> Pipeline<F> {
                 (self.schedule.adopt(first.packed, batch), None)
             }
             Writer::Tentative(trial) => {
-                let link = self
-                    .schedule
-                    .adopt_tentative(first.packed, batch, trial.order);
+                let link = self.schedule.adopt_tentative(first.packed, batch);
                 self.passes.keep_tentative(link.entry(), trial);
                 (link, Some(link.entry()))
             }
@@ -133,6 +132,7 @@ impl<F: Format> Pipeline<F> {
             counted_as: first.counted_as,
             recording: None,
         });
+        self.note_in_run(first.packed.is_plain_read);
     }
 
     /// Whether the current pass is a lone request.

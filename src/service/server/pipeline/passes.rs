@@ -1,6 +1,7 @@
 //! The passes of a [`Pipeline`] whose responses wait, and how those are put together in order.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -14,14 +15,13 @@ use super::{
 use crate::budget::{CoreBudget, SMALL_BYTES_MAX};
 use crate::clock::UnixMs;
 use crate::commands::chunks::Chunks;
-use crate::commands::order::Order;
-use crate::commands::schedule::{EntryId, Footprint, Start};
+use crate::commands::schedule::{EntryId, Footprint, Order, Start};
 use crate::commands::{Batch, Command, Outcome};
 use crate::hash::CoreId;
 use crate::runtime::BootNs;
 use crate::server::Context;
 use crate::server::pushes::Position;
-use crate::store::ValueView;
+use crate::store::{JUST_NOW, ValueView};
 
 /// A connection handles no further request while so many of its passes wait. Each job ends a pass.
 const PASSES_MAX: usize = 256;
@@ -149,6 +149,24 @@ impl<F> Passes<F> {
         self.joint_reads.get_mut(position.ok()?)
     }
 
+    /// The check and the places of each joint read of a pass.
+    pub(super) fn joint_reads_of(
+        &self,
+        pass: u64,
+    ) -> impl Iterator<Item = (EntryId, Range<usize>)> {
+        let first = self.joint_reads.partition_point(|it| it.pass < pass);
+        let reads = self.joint_reads.range(first..);
+        (reads.take_while(move |it| it.pass == pass)).map(|it| (it.check, it.places()))
+    }
+
+    /// The number of the oldest pass, when it began, and its places.
+    #[inline]
+    pub(super) fn oldest(&self) -> Option<(u64, UnixMs, &[Waiting<F>])> {
+        let pass = self.queue.front()?;
+        let began = pass.began.map_or(JUST_NOW, |it| it.1);
+        Some((self.completed, began, &pass.waiting))
+    }
+
     /// The number of the current pass.
     pub(super) fn current(&self) -> u64 {
         self.completed + self.queue.len() as u64
@@ -222,6 +240,10 @@ impl<F: Format> Pipeline<F> {
         self.passes.jobs.push_back(Rc::clone(&place));
         self.passes.job = Some((Rc::clone(&place), weight));
         self.hand_over_request(own);
+        if order != Order::Exclusive && matches!(footprint, Footprint::Keys(..)) {
+            own.fanout.waypoint = self.schedule.waypoint_before(place.entry);
+        }
+        self.end_run((self.passes.current() + 1, 0));
         place
     }
 
@@ -265,6 +287,18 @@ impl<F: Format> Pipeline<F> {
             && !self.is_completing()
     }
 
+    /// Whether it takes no request for now, because it repeats reads.
+    #[inline]
+    pub fn repeats_reads(&self) -> bool {
+        self.run.is_in_doubt()
+    }
+
+    /// Whether [`Pipeline::can_complete`] has added something that has yet to start.
+    #[inline]
+    pub fn has_ready(&self) -> bool {
+        self.schedule.has_ready()
+    }
+
     /// The next batch that may leave. Jobs that may go on are woken meanwhile.
     pub fn next_batch(&mut self) -> Option<Box<Batch>> {
         loop {
@@ -273,10 +307,6 @@ impl<F: Format> Pipeline<F> {
                 Start::Batch(batch) => return Some(batch),
                 Start::Job(entry) => self.start_job(entry),
                 Start::Check(entry) => self.check(entry),
-                Start::KeyTurn(link) => {
-                    let trial = self.passes.job(link).and_then(|it| it.trial.as_ref());
-                    trial.inspect(|it| it.write.note_key_turn());
-                }
                 Start::Turn(entry) => {
                     if let Some(job) = self.passes.job(entry) {
                         job.company.set(self.schedule.company(entry));
@@ -295,15 +325,19 @@ impl<F: Format> Pipeline<F> {
         };
         while let Some(next) = pass.waiting.get_mut(pass.returned) {
             if !self.schedule.has_outcome(&mut next.command)
-                || next.job.is_some_and(|it| !self.schedule.has_ended(it))
+                || self.waits.hold_up(next.command.entry())
+                || (next.job)
+                    .is_some_and(|it| !self.schedule.has_ended(it) || self.waits.hold_up(it))
             {
                 let written = self.passes.completing.map_or(0, |it| it.waiting);
-                return next.job.is_some() && pass.returned > written && !budget.is_roomy();
+                let goes_on = next.job.is_some() && pass.returned > written && !budget.is_roomy();
+                return goes_on && !self.run.is_in_doubt();
             }
             pass.returned += 1;
         }
-        let has_ended = |job: &Rc<JobPlace>| self.schedule.has_ended(job.entry);
-        pass.job.as_ref().is_none_or(has_ended)
+        let is_over = |entry| self.schedule.has_ended(entry) && !self.waits.hold_up(entry);
+        pass.job.as_ref().is_none_or(|it| is_over(it.entry))
+            && (self.is_completing() || self.settle_run())
     }
 
     /// Whether [`Pipeline::complete`] has stopped within a pass.
@@ -382,8 +416,9 @@ impl<F: Format> Pipeline<F> {
             {
                 passes.held -= read.held;
                 let place = passes.jobs.pop_front_if(|it| it.entry == read.check);
-                let again = place.and_then(|it| it.take_response());
-                if let Some(again) = again.filter(|it| !it.is_empty()) {
+                let again = [read.repeated, place].into_iter().flatten();
+                let mut again = again.filter_map(|it| it.take_response());
+                if let Some(again) = again.find(|it| !it.is_empty()) {
                     let (start, end) = (read.responses.start, read.responses.end);
                     responses.append_from(between, cursor.at, start.at, &mut cursor.shared);
                     responses.append(again);

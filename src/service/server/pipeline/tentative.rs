@@ -1,7 +1,7 @@
 //! Writes that travel as commands, and become jobs only if they have to.
 //!
-//! Only the decision of a script shows whether it may run ahead of earlier requests, and whether it has
-//! messages to send. Nearly always it is done with that one write. So it keeps the place of a job, but
+//! Only the decision of a script shows whether it has a large reply, or messages to send.
+//! Nearly always it is done with that one write. So it keeps the place of a job, but
 //! gets no task and ends no pass unless something is left to do.
 
 use std::any::Any;
@@ -11,8 +11,7 @@ use std::sync::Arc;
 use super::job_place::Stage;
 use super::lone::Writer;
 use super::{Format, JobPlace, Pipeline, Replier};
-use crate::commands::order::Order;
-use crate::commands::schedule::EntryId;
+use crate::commands::schedule::{EntryId, Order};
 use crate::commands::{Command, Outcome};
 use crate::store::ValueView;
 use crate::telemetry::commands::CommandIndex;
@@ -22,9 +21,6 @@ const TENTATIVE_BYTES: usize = 4 << 10;
 
 /// A write that may be put off, or leave something to do.
 pub trait Tentative: Replier {
-    /// The earlier requests on other keys have ended.
-    fn note_key_turn(&self);
-
     /// Whether it needs a job after this outcome. Without one, it is answered or sent again.
     fn needs_job(&self, outcome: &Outcome<ValueView<'_>>) -> bool;
 
@@ -36,7 +32,6 @@ pub trait Tentative: Replier {
 #[derive(Debug)]
 pub(super) struct Trial {
     pub(super) write: Arc<dyn Tentative>,
-    pub(super) order: Order,
     pub(super) bytes: usize,
     counted_as: CommandIndex,
 }
@@ -62,19 +57,17 @@ impl<F: Format> Pipeline<F> {
         let (core, trace) = (self.fanout.core_of(command.hash), self.fanout.context);
         let trial = Trial {
             write,
-            order,
             bytes: weight.max(TENTATIVE_BYTES),
             counted_as: self.responses.events.running,
         };
         if self.may_be_lone() {
-            let packed = self.schedule.pack(core, command, true);
+            let packed = self.schedule.pack(core, command, (order, true));
             return self.hold_first(packed, format, Writer::Tentative(trial));
         }
-        let of_others = std::mem::replace(&mut self.schedule().order, order);
-        let link = self.schedule.add(core, command, trace, true);
-        self.schedule.order = of_others;
+        let link = self.schedule().add(core, command, trace, (order, true));
         self.passes.keep_tentative(link.entry(), trial);
         self.wait_for(link, Some(link.entry()), format);
+        self.note_in_run(false);
     }
 
     /// Lets a job begin. For a link that has returned, that is its follow-up, if it needs one.

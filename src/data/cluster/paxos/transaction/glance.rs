@@ -111,6 +111,9 @@ impl Transaction {
             };
         }
         let outcome = match self.run_group(here) {
+            Ok(outcomes) if matches!(outcomes[0], Outcome::PutOff) => {
+                return Step::Done(outcomes[0]);
+            }
             Ok(outcomes) => outcomes[0],
             Err(Some(step @ (Step::Wait | Step::Done(_)))) => return step,
             // It needs a whole value. The next round knows that.

@@ -66,6 +66,7 @@ impl Transaction {
                 .filter(|&it| !self.owners.is(it, |it| it.is_behind));
             key.ask(here, call, record.ballot(), line);
             let register = &key.register;
+            self.looks.has_met_waypoint |= !promises && here.env.waypoints.is_open(register.hash());
             for (_, owner) in register.targets().among(register.votes().open) {
                 self.owners.get(owner).owed += 1;
             }

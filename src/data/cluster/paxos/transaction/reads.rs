@@ -37,6 +37,8 @@ pub(super) struct Looks {
     proven: HashMap<Box<[u8]>, Option<Stamp>>,
     invalidations: u32,
     has_had_turn: bool,
+    /// Whether a key has had an open waypoint. Without holds, a write that it covers may arrive unseen before it is passed.
+    pub has_met_waypoint: bool,
 }
 
 impl Looks {
@@ -97,6 +99,14 @@ impl Transaction {
         }
         if let Some(step) = self.await_proofs(here) {
             return step;
+        }
+        let is_open = |key: &Key| here.env.waypoints.is_open(key.register.hash());
+        if self.looks.has_met_waypoint
+            && !self.keys.iter().any(is_open)
+            && self.members.iter().any(|it| it.heeds_waypoints())
+        {
+            (self.looks.has_met_waypoint, self.looks.proven) = Default::default();
+            return Step::Ask(Phase::Start);
         }
         if self.is_one_moment(here)
             && let Some(step) = self.run_readers(here)

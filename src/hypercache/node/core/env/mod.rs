@@ -5,6 +5,7 @@ mod memory_limit;
 mod output;
 mod room;
 mod slices;
+mod waypoints;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -75,7 +75,7 @@ impl Spans {
             call: PeerCall {
                 peer,
                 lane,
-                operations: frame.len() as u64,
+                operations: frame.requested() as u64,
                 bytes: frame.encoded_len() as u64,
             },
         })

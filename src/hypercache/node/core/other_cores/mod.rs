@@ -51,6 +51,8 @@ const OVER_BUDGET_TRIES: usize = 5;
 const OVER_BUDGET_PAUSE: Duration = Duration::from_millis(10);
 /// How long a listing sleeps until it looks again whether the holds that it has met have ended.
 const HOLD_PAUSE: Duration = Duration::from_millis(1);
+/// A listing waits for waypoints for 1/N of the peer timeout.
+const LISTING_WAIT_SHARE: u32 = 4;
 /// A response may have its values in base64, and exist twice while it is built.
 const RESPONSE_BYTES_PER_BYTE: usize = 3;
 
@@ -328,9 +330,15 @@ impl OtherCores {
             };
             scan.worked_ns += self.env.meter.end_timed(piece);
             if !more {
-                return;
+                break;
             }
             runtime::yield_to_io().await;
+        }
+        // The page may show any write. A peer waits for it, so it does not take the whole timeout.
+        let met = self.env.cluster.borrow_mut().open_waypoints(self.env.now());
+        if !met.is_empty() {
+            let limit = self.env.node.settings.peer_timeout / LISTING_WAIT_SHARE;
+            runtime::timeout(limit, Box::pin(self.env.await_waypoints(met))).await;
         }
     }
 }

@@ -21,6 +21,7 @@ use crate::cluster::NodeIx;
 use crate::cluster::key_events::Choice;
 use crate::cluster::pubsub::{Census, Counts, Messages, Question};
 use crate::commands::schedule::Footprint;
+use crate::commands::waypoints::{Met, Waypoint};
 use crate::commands::{Fanout, NotCleared, Via};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
@@ -85,6 +86,7 @@ pub(super) fn schedule<F: Format + 'static>(
 /// Spawns the job that a tentative write has turned into.
 pub(super) fn follow_up<F: Format + 'static>(
     follow_up: FollowUp,
+    waypoint: Option<Waypoint>,
     service: &Clients<F>,
     state: &ConnectionState,
 ) {
@@ -94,6 +96,7 @@ pub(super) fn follow_up<F: Format + 'static>(
     let mut own = service.shared.take_pipeline(service);
     own.begin();
     own.responses.events.running = follow_up.counted_as;
+    own.fanout.waypoint = waypoint;
     spawn(*job, follow_up.place, own, service, state);
 }
 
@@ -113,9 +116,10 @@ fn spawn<F: Format + 'static>(
         run(&serving, job, &state, &mut own, Some(&place)).await;
         serving.env.sampler.costs.charge(&state, &own);
         let responses = std::mem::take(&mut own.responses);
+        let met = std::mem::take(&mut own.fanout.met);
         shared.keep_pipeline(own);
         place.finish(responses, memory);
-        connection.job_ended(place.entry, &state.answers);
+        connection.job_ended(place.entry, met, &state.answers);
     });
 }
 
@@ -322,6 +326,14 @@ impl JobService for Runner<'_> {
             self.started = BootNs::now();
             true
         })
+    }
+
+    fn await_waypoints(&mut self, met: Vec<Met>, makes_strict: bool) -> Boxed<'_, ()> {
+        let env = self.env;
+        if makes_strict {
+            env.cluster.borrow_mut().make_strict(&met);
+        }
+        Box::pin(self.step(|| env.await_waypoints(met)))
     }
 
     fn wait<'a>(&'a mut self, until: Boxed<'a, ()>) -> Boxed<'a, ()> {

@@ -24,7 +24,6 @@ use crate::server::connection::{self, Next, Service, Shared};
 use crate::server::http::AccessDecision;
 use crate::server::pipeline::{Format, Lone, LongBody};
 use crate::server::{ApiError, Context, Pipeline};
-use crate::settings::ScriptOrder;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::trace;
 
@@ -80,10 +79,7 @@ impl<F: Format + 'static> Service for Clients<F> {
     type Job = Job<F>;
 
     fn pipeline(&self) -> Pipeline<F> {
-        let mut pipeline = Pipeline::new(self.env.fanout());
-        pipeline.schedule().only_deletions_wait =
-            !self.is_http && self.env.node.settings.script_order == ScriptOrder::Key;
-        pipeline
+        Pipeline::new(self.env.fanout())
     }
 
     /// Redis and memcached clients expect a connection to stay open. One that still has to log in
@@ -130,7 +126,8 @@ impl<F: Format + 'static> Service for Clients<F> {
         pipeline.is_solo = self.env.view.borrow().solo();
         self.serving.advance_pipeline(state, pipeline).await;
         while let Some(follow_up) = pipeline.follow_ups.pop() {
-            jobs::follow_up(follow_up, self, state);
+            let waypoint = pipeline.schedule().waypoint_before(follow_up.place.entry);
+            jobs::follow_up(follow_up, waypoint, self, state);
         }
     }
 
@@ -251,6 +248,10 @@ impl<F: Format + 'static> KeyService for Clients<F> {
     #[inline]
     fn is_dismissed(&self) -> bool {
         self.profile.closing.get() == Closing::Now
+    }
+
+    fn has_older_peer(&self) -> bool {
+        self.env.view.borrow().has_older_member()
     }
 
     fn uptime(&self) -> Duration {

@@ -1,10 +1,15 @@
 //! Carries out what a connection's [`Schedule`](crate::commands::Schedule) starts, and puts the responses
 //! together.
 
+use std::rc::Rc;
+
 use super::Serving;
+use crate::commands::schedule::EntryId;
+use crate::commands::waypoints::Met;
 use crate::commands::{Batch, CommandId, Fanout};
-use crate::node::core::connection::ConnectionState;
+use crate::node::core::connection::{ConnectionState, Ended};
 use crate::node::messages::Task;
+use crate::runtime;
 use crate::server::Pipeline;
 use crate::server::memory_queue::{MemoryTurn, wait_for_memory};
 use crate::server::pipeline::{Format, Lone};
@@ -33,6 +38,10 @@ impl Serving {
         let Some(Task::Batch(mut batch)) = state.answers.take_one() else {
             unreachable!("a lone request waits for its batch alone")
         };
+        if !batch.met.is_empty() {
+            pipeline.resume(lone);
+            return self.put_back(state, pipeline, batch);
+        }
         self.note_returned(state, &mut batch);
         let (began, now) = self.env.meter.now();
         let (view, calendar) = (self.env.view.borrow(), self.env.calendar.get());
@@ -55,8 +64,14 @@ impl Serving {
                 self.put_back(state, pipeline, batch);
             }
         }
-        while let Some(job) = state.answers.take_ended_job() {
-            pipeline.schedule().end_job(job);
+        while let Some(ended) = state.answers.take_ended() {
+            match ended {
+                Ended::Job(job, mut met) => {
+                    self.hold_replies(state, pipeline, job, &mut met);
+                    pipeline.schedule().end_job(job);
+                }
+                Ended::Wait(entry) => pipeline.end_wait(entry),
+            }
         }
         let mut has_started = false;
         while let Some(batch) = pipeline.next_batch() {
@@ -79,7 +94,32 @@ impl Serving {
         mut batch: Box<Batch>,
     ) {
         self.note_returned(state, &mut batch);
+        self.hold_replies(state, pipeline, batch.entry(), &mut batch.met);
         pipeline.schedule().put_back(batch);
+    }
+
+    /// Has the replies of an entry wait for the waypoints that it has met.
+    #[inline]
+    fn hold_replies<F: Format>(
+        &self,
+        state: &ConnectionState,
+        pipeline: &mut Pipeline<F>,
+        entry: EntryId,
+        met: &mut Vec<Met>,
+    ) {
+        if !met.is_empty() {
+            pipeline.begin_wait(entry);
+            self.spawn_wait(state, entry, std::mem::take(met));
+        }
+    }
+
+    #[cold]
+    fn spawn_wait(&self, state: &ConnectionState, entry: EntryId, met: Vec<Met>) {
+        let (env, connection) = (Rc::clone(&self.env), Rc::clone(&state.answers));
+        runtime::spawn(async move {
+            env.await_waypoints(met).await;
+            connection.add_ended(Ended::Wait(entry));
+        });
     }
 
     #[inline]

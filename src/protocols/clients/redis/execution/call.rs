@@ -7,7 +7,9 @@ use super::draft::Draft;
 use super::job::read_level;
 use super::listing::Listing;
 use super::plan::{Plan, Work};
-use super::{Called, Command, Session, Steps, Table, job};
+use super::requests::Requests;
+use super::transaction::{SHARED_BYTES_MAX, Waiting, slot};
+use super::{Called, Command, Job, Session, Steps, Table, job};
 use crate::budget::ConnectionBudget;
 use crate::clients::job::Awaited;
 use crate::clients::keyspace::batch::ITEM_BYTES;
@@ -23,7 +25,7 @@ use crate::clients::service::Usage;
 use crate::clients::update::queued::Queued;
 use crate::clients::{execute, update, write_level};
 use crate::cluster::Coordinator;
-use crate::commands::schedule::{Access, Footprint};
+use crate::commands::schedule::{Access, Footprint, Order};
 use crate::commands::{Action, Command as KeyCommand, Consistency};
 use crate::hash::KeyHash;
 use crate::server::{Context, Pipeline};
@@ -192,7 +194,7 @@ impl Call<'_, '_> {
             context,
             ..
         } = self;
-        if !command.releases_locks && !command.also_reads(self.args) {
+        if !command.also_reads(self.args) {
             update::execute(&key, plan, format, cluster, pipeline, context);
             return Ok(None);
         }
@@ -200,19 +202,10 @@ impl Call<'_, '_> {
             key: &key,
             weight: plan.weight(),
             request: plan,
-            order: pipeline.schedule().order,
+            order: pipeline.order(),
             format,
         };
-        // Behind requests on other keys alone, it would only be put off.
-        Ok(
-            match command.releases_locks
-                && pipeline.is_waiting()
-                && !pipeline.schedule().uses(KeyHash::of(&key))
-            {
-                true => Some(queued.job()),
-                false => queued.enqueue(Some((cluster, context)), self.budget.core(), pipeline),
-            },
-        )
+        Ok(queued.enqueue(Some((cluster, context)), self.budget.core(), pipeline))
     }
 
     /// Checks the key count of a multi-key request.
@@ -238,18 +231,69 @@ impl Call<'_, '_> {
         may_overlap.then(|| keys.filter_map(hash).collect())
     }
 
-    /// Has the request's job name the request's keys.
-    pub(super) fn on_its_keys(&self, called: Called) -> Called {
-        let footprint = self
-            .hashes(self.command.concerns(self.args))
-            .map(|mut keys| {
-                let elsewhere = self.command.concerns_elsewhere(self.args);
-                keys.extend(elsewhere.map(|(database, key)| KeyHash::of(&database.stored(key))));
-                match self.command.writes() {
-                    true => Footprint::Keys(keys, Access::Write),
-                    false => Footprint::Keys(keys, Access::Read),
-                }
-            });
-        Ok(called?.map(|job| job.naming(footprint)))
+    /// The hashes of all its keys.
+    fn all_hashes(&self) -> Option<Vec<KeyHash>> {
+        let mut keys = self.hashes(self.command.concerns(self.args))?;
+        let elsewhere = self.command.concerns_elsewhere(self.args);
+        keys.extend(elsewhere.map(|(database, key)| KeyHash::of(&database.stored(key))));
+        Some(keys)
+    }
+
+    /// Whether the request may share a commit with others that wait.
+    pub(super) fn may_share(&self) -> bool {
+        self.pipeline.is_waiting()
+            && self.session.exec.is_none()
+            && !self.context.view.solo()
+            && self.args.size() <= SHARED_BYTES_MAX
+    }
+
+    /// The request as one that does.
+    pub(super) fn waiting(&self) -> Waiting {
+        let mut requests = Requests::new(self.session.database);
+        requests.push(self.command, self.args);
+        let requests = (Arc::new(requests), vec![0]);
+        Waiting::new(requests, (self.table, self.moment()), self.session.resp)
+    }
+
+    /// Has a job run in its turn, and share its commit if it can.
+    pub(super) fn in_turn(&mut self, job: Job) -> Job {
+        let are_valid =
+            (self.command.named_keys(self.args)).all(|it| self.session.stored(it).is_ok());
+        match self.all_hashes() {
+            Some(keys) if are_valid && self.may_share() => {
+                let waiting = self.waiting().join(&mut self.session.last_waiting);
+                waiting.before(job, keys)
+            }
+            keys => (job.naming(keys.map(|it| Footprint::Keys(it, Access::Write)))).in_turn(),
+        }
+    }
+
+    /// Has the request's job name the request's keys. One that is a transaction has to [heed waypoints](Order::Exclusive).
+    pub(super) fn on_its_keys(&mut self, called: Called, is_transaction: bool) -> Called {
+        let (Some(job), keys) = (called?, self.all_hashes()) else {
+            return Ok(None);
+        };
+        let (access, order) = match self.command.writes() {
+            true => (Access::Write, self.pipeline.order()),
+            false if self.command.has_one_key(self.args) => (Access::Read, Order::Plain),
+            false => (Access::Read, Order::Exclusive),
+        };
+        if access == Access::Write {
+            let waits = keys
+                .iter()
+                .flatten()
+                .any(|&it| self.pipeline.schedule().holds_up_write(it));
+            let is_blind = slot::is_blind(self.command, self.args, &self.moment());
+            if is_transaction && (!is_blind || waits && self.may_share()) {
+                return Ok(Some(self.in_turn(job)));
+            }
+        }
+        let job = job.naming(keys.map(|it| Footprint::Keys(it, access)));
+        Ok(Some(
+            match access == Access::Write && self.context.view.has_older_member() {
+                true => job.in_turn(),
+                false => job.ordered(order),
+            },
+        ))
     }
 }

@@ -66,8 +66,6 @@ pub struct Command {
     pub may_log_in: bool,
     /// Whether it changes how later requests are read: their caller or protocol.
     changes_session: bool,
-    /// Whether clients release locks with it. It must not overtake the writes that a lock guards.
-    pub releases_locks: bool,
     /// Whether its reply or effect depends on all earlier requests of its connection having ended.
     pub drains: bool,
     pub in_scripts: InScripts,
@@ -279,7 +277,6 @@ impl Command {
             is_never_queued: false,
             may_log_in: false,
             changes_session: false,
-            releases_locks: false,
             drains: false,
             in_scripts: InScripts::Reads,
             works_on_parts: false,
@@ -317,11 +314,6 @@ impl Command {
 
     pub const fn changes_session(mut self) -> Self {
         self.changes_session = true;
-        self
-    }
-
-    pub const fn releases_locks(mut self) -> Self {
-        self.releases_locks = true;
         self
     }
 
@@ -508,6 +500,10 @@ impl Command {
     /// Whether the request counts as a hit or a miss. As in Redis, a write does only if it returns the old string.
     pub fn looks_up(&self, args: Args<'_>) -> bool {
         !self.writes() || self.group == Group::Strings && self.also_reads(args)
+    }
+
+    pub fn is_script(&self) -> bool {
+        matches!(self.run, Run::Script(_))
     }
 
     /// Whether the request runs a script that declares no key.

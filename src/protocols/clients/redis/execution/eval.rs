@@ -8,10 +8,8 @@
 //! A script that this core knows, and that names one key, skips these steps and is [queued].
 //! On a busy key, its lookup then runs beside it.
 //!
-//! A script waits for all earlier requests of its connection, and [shares its commit](WaitingScript) with the scripts that
-//! wait beside it. With `HYPERCACHE_SCRIPT_ORDER=key` it instead first
-//! tries to [run ahead](crate::clients::update::ahead) of those on other keys. Later requests wait for it
-//! if they use a key that it may use, or [may release a lock](crate::commands::order).
+//! A script on one key is a write like any other. Any other waits for all earlier requests of its connection, and
+//! [shares its commit](super::transaction::Waiting) with those that wait beside it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,10 +17,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::listing::Sample;
 use super::script::{
     Invocation, Place, Request, Restart, Source, check_enabled, declared_keys, fetch, fresh_seed,
-    names_only_declared_keys, no_script, only_computes_keys, parse, publish, publish_job,
-    script_key, store,
+    may_delete, names_only_declared_keys, no_script, only_computes_keys, parse, publish,
+    publish_job, script_key, store,
 };
-use super::transaction::{WaitingScript, slot};
+use super::transaction::{Waiting, slot};
 use super::{Call, Called, Command as Row, Job, Steps, Table, incremental};
 
 use crate::clients::keyspace::keys;
@@ -37,13 +35,11 @@ use crate::clients::redis::time::Moment;
 use crate::clients::update;
 use crate::clients::update::queued::{self, Queued};
 use crate::commands::Outcome;
-use crate::commands::order::Order;
-use crate::commands::schedule::{Access, Footprint};
+use crate::commands::schedule::{Access, Footprint, Order};
 use crate::hash::KeyHash;
 use crate::namespace::Namespace;
 use crate::server::Context;
 use crate::server::pipeline::{Replier, Responses};
-use crate::settings::ScriptOrder;
 use crate::store::ValueView;
 use crate::telemetry::latency::Operation;
 use crate::telemetry::protocols;
@@ -68,7 +64,6 @@ struct ToRun {
     resp: Resp,
     publisher: Publisher,
     reads: ScriptReads,
-    order: ScriptOrder,
 }
 
 /// Runs a script alone. One that is given as text is also stored.
@@ -235,7 +230,6 @@ impl ToRun {
             resp: call.session.resp,
             publisher: Publisher::of(call.context.caller),
             reads: call.session.script_reads(),
-            order: call.context.settings.script_order,
         })
     }
 
@@ -314,17 +308,32 @@ impl ToRun {
         RedisFormat { reply, resp }
     }
 
-    /// Whether it is a request on one key that need not wait for requests on others.
-    fn may_queue(&self, script: &Script, call: &Call<'_, '_>) -> bool {
+    /// Its place among the requests on other keys.
+    fn order(&self, script: &Script, call: &Call<'_, '_>) -> Order {
         let has_one_key =
             |keys: Args<'_>| keys.len() == 1 && names_only_declared_keys(script, self.table);
-        (self.order == ScriptOrder::Key || !call.pipeline.is_waiting())
+        if !declared_keys(call.args).is_ok_and(has_one_key)
+            || self.key.is_none()
+            || call.context.view.has_older_member()
+            || call.pipeline.is_deep()
+        {
+            Order::Exclusive
+        } else if may_delete(script, self.table) {
+            Order::Release
+        } else {
+            Order::Plain
+        }
+    }
+
+    /// Whether it is a request on one key that need not wait for requests on others.
+    fn may_queue(&self, script: &Script, call: &Call<'_, '_>) -> bool {
+        self.order(script, call) != Order::Exclusive
             && !self.reads.is_enabled()
             && queued::has_room(self.weight(), call.budget.core())
-            && declared_keys(call.args).is_ok_and(has_one_key)
     }
 
     fn enqueue(mut self, script: Arc<Script>, call: &mut Call<'_, '_>) -> Arc<Invocation> {
+        let order = self.order(&script, call);
         let (key, weight, format) = (
             self.key.take().unwrap_or_default(),
             self.weight(),
@@ -335,7 +344,7 @@ impl ToRun {
             key: &key,
             request: Arc::clone(&invocation),
             weight,
-            order: Order::compound(false),
+            order,
             format,
         };
         queued.add(None, call.budget.core(), call.pipeline);
@@ -376,14 +385,12 @@ impl ToRun {
     fn footprint(&self, script: &Script, call: &Call<'_, '_>) -> Option<Footprint> {
         let declared = declared_keys(call.args).ok()?;
         let keys = call.hashes(declared.from(0))?;
-
-        let waits_for_all = self.order == ScriptOrder::Connection && call.session.exec.is_none();
         if self.reads.is_enabled() {
             None
         } else if names_only_declared_keys(script, self.table) {
             Some(Footprint::Keys(keys, Access::Write))
         } else {
-            let computes = waits_for_all && only_computes_keys(script, self.table);
+            let computes = call.session.exec.is_none() && only_computes_keys(script, self.table);
             computes.then_some(Footprint::AnyKey { is_shared: false })
         }
     }
@@ -391,12 +398,9 @@ impl ToRun {
     /// Whether it waits for other requests, and may share a commit with the scripts among them.
     fn may_share(&self, script: &Script, call: &Call<'_, '_>) -> bool {
         let are_valid = |keys: Args<'_>| keys.from(0).all(|it| call.session.stored(it).is_ok());
-        self.order == ScriptOrder::Connection
-            && call.pipeline.is_waiting()
-            && call.session.exec.is_none()
-            && !call.context.view.solo()
+        call.may_share()
             && self.key.is_some()
-            && WaitingScript::may_share(script, call.args)
+            && Waiting::may_run(script)
             && declared_keys(call.args).is_ok_and(are_valid)
     }
 
@@ -408,20 +412,17 @@ impl ToRun {
         find: impl AsyncFnOnce(&mut Steps<'_>) -> Result<Arc<Script>, Error> + 'static,
     ) -> Job {
         let footprint = (known.as_ref()).and_then(|(script, _)| self.footprint(script, call));
+        let order = (known.as_ref()).map_or(Order::Exclusive, |it| self.order(&it.0, call));
         // A shared commit does not check the keys that a script computes.
         let may_share = |it: &(Arc<Script>, bool)| match footprint {
+            _ if order != Order::Exclusive => false,
             Some(Footprint::Keys(..)) => self.may_share(&it.0, call),
             Some(_) => self.may_share(&it.0, call) && self.publisher.restricted().is_none(),
             None => false,
         };
-        let waiting = known.filter(may_share).map(|known| {
-            WaitingScript::join(
-                &mut call.session.last_script,
-                known,
-                (self.command, call.args),
-                (self.table, self.moment),
-                (call.session.database, self.resp),
-            )
+        let waiting = known.filter(may_share).map(|(script, is_stored)| {
+            let waiting = call.waiting().running(script, is_stored);
+            waiting.join(&mut call.session.last_waiting)
         });
         let footprint = footprint.map(|footprint| match footprint {
             _ if waiting.is_none() => footprint,
@@ -434,6 +435,9 @@ impl ToRun {
                 return;
             }
             let found = find(steps).await;
+            if order == Order::Exclusive && steps.is_ahead() {
+                protocols::count_queued_script();
+            }
             if let Some(waiting) = waiting {
                 found.iter().for_each(|_| waiting.note_stored());
                 waiting.share_commit(steps).await;
@@ -441,11 +445,14 @@ impl ToRun {
                     return;
                 }
             }
+            if order == Order::Exclusive {
+                steps.wait_for_turn().await;
+            }
             if let Err(error) = async { self.run(found?, steps).await }.await {
                 error.answer(&mut steps.pipeline.responses);
             }
         });
-        job.naming(footprint)
+        job.naming(footprint).ordered(order)
     }
 
     /// The job for a script that has to be looked up. Its keys are known only if this core has run it before.
@@ -467,12 +474,6 @@ impl ToRun {
 
     async fn run(mut self, script: Arc<Script>, steps: &mut Steps<'_>) -> Result<(), Error> {
         let (key, place, is_in_slot) = (self.key.take(), self.place, self.declares_several_keys());
-        if self.order == ScriptOrder::Connection && steps.is_ahead() {
-            protocols::count_queued_script();
-        }
-        if self.order == ScriptOrder::Connection || key.is_none() || is_in_slot {
-            steps.wait_for_turn().await;
-        }
         let invocation = self.invocation(script);
         let runs_beyond = &invocation.request.script.runs_beyond_first_key;
         let skips_first_run = runs_beyond.load(Relaxed) >= RUNS_BEYOND_FIRST_KEY_MAX

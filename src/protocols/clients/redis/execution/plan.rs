@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use super::Steps;
 use super::command::{Command, Group};
 use super::delegation::{self, Delegated};
 use super::draft::Draft;
@@ -17,7 +16,7 @@ use crate::clients::redis::reply::{Error, OK, Resp, push_reply};
 use crate::clients::redis::time::Moment;
 use crate::clients::update::Shared;
 use crate::clients::update::ahead::RunAhead;
-use crate::clients::update::queued::{self, Request};
+use crate::clients::update::queued::Request;
 use crate::clock::{UnixMs, Version};
 use crate::commands::Outcome;
 use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
@@ -143,10 +142,6 @@ impl RunAhead for Plan {
     fn drop_reply(&self) {
         *self.reply.get() = Vec::new();
     }
-
-    fn may_overtake(&self, _: Option<(Present<'_>, &Made<'_>)>) -> bool {
-        !matches!(self.work, Work::Command(command, _) if command.releases_locks)
-    }
 }
 
 impl Request for Plan {
@@ -160,13 +155,6 @@ impl Request for Plan {
         context: &Context<'_>,
     ) {
         self.reply(key, outcome, responses, context);
-    }
-
-    async fn run(self: Arc<Self>, key: &[u8], steps: &mut Steps<'_>) {
-        if !self.may_overtake(None) {
-            steps.wait_for_turn().await;
-        }
-        queued::write(key, &self, steps).await;
     }
 }
 

@@ -32,7 +32,7 @@ use std::sync::Arc;
 pub use host::runs_without_key;
 pub use host::{Effects, Reach, Restart, lists_keys, too_many_keys};
 pub use invocation::{Invocation, Request, fresh_seed};
-pub use named_keys::only_cleans_up;
+pub use named_keys::{may_delete, only_cleans_up};
 pub use questions::{Answers, Question};
 pub use read_set::{Name, ReadSet, STAND_IN};
 pub use recent::Recent;

@@ -9,7 +9,7 @@ use super::acknowledged::Acknowledged;
 use super::admission::Admission;
 use super::array::ArrayRest;
 use super::script::Recent;
-use super::transaction::{Exec, LastScript, Queue, Watched};
+use super::transaction::{Exec, LastWaiting, Queue, Watched};
 use crate::clients::commit_order::Line;
 use crate::clients::connected::{Activity, Profile};
 use crate::clients::keyspace::batch::ITEM_BYTES;
@@ -60,7 +60,7 @@ pub struct Session {
     pub has_refused_watch: bool,
     /// The scripts that the client has run lately.
     pub scripts: Recent,
-    pub last_script: LastScript,
+    pub last_waiting: LastWaiting,
     /// Only for a client of Sentinel.
     pub primary: Option<Box<KnownPrimary>>,
     /// `HYPERCACHE_SENTINEL_ANONYMOUS`

@@ -37,6 +37,8 @@ pub struct Script {
     pub named_keys: OnceLock<NamedKeys>,
     /// Whether it names a command on parts of a string. Set when it is first needed.
     pub works_on_parts: OnceLock<bool>,
+    /// Whether it calls a command that deletes. Set when it is first needed.
+    pub may_delete: OnceLock<bool>,
     /// Whether its text has the word `publish`. Set when it is first needed.
     may_publish: OnceLock<bool>,
     /// Set when it is first needed.
@@ -87,6 +89,7 @@ impl Script {
             is_read_only: forbids_writes(&String::from_utf8_lossy(shebang))?,
             named_keys: OnceLock::new(),
             works_on_parts: OnceLock::new(),
+            may_delete: OnceLock::new(),
             may_publish: OnceLock::new(),
             counts_receivers: OnceLock::new(),
             takes_turns: AtomicBool::new(false),

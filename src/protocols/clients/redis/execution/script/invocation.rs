@@ -12,7 +12,6 @@ use super::read_set::{ReadSet, STAND_IN};
 use super::{declared_keys, names_command_on_parts};
 use crate::auth::Scope;
 use crate::bytes::{Malformed, Reader, put_part};
-use crate::clients::collections::len_of;
 use crate::clients::commit_order::Ticket;
 use crate::clients::lookups::Lookups;
 use crate::clients::redis::execution::delegation::{self, Delegated};
@@ -34,7 +33,7 @@ use crate::hash::splitmix64;
 use crate::namespace::Namespace;
 use crate::server::pipeline::Replier;
 use crate::server::{Context, Responses};
-use crate::store::{Attributes, ValueView};
+use crate::store::ValueView;
 use crate::telemetry::refusals::Refusal;
 
 /// Room for the usual reply, so that it is allocated once.
@@ -490,9 +489,8 @@ impl Decide for Invocation {
     }
 }
 
-/// A run waits for all earlier requests if it may release a lock, which must follow the writes it guards.
 impl RunAhead for Invocation {
-    const IS_JUDGED: bool = true;
+    const IS_SCRIPT: bool = true;
 
     fn reply_bytes(&self) -> usize {
         match &*self.ended.get() {
@@ -506,19 +504,6 @@ impl RunAhead for Invocation {
         if matches!(*ended, Ended::Replied(..)) {
             *ended = Ended::Replied(Vec::new(), Messages::default(), None);
         }
-    }
-
-    fn may_overtake(&self, changed: Option<(Present<'_>, &Made<'_>)>) -> bool {
-        let takes_away = changed.is_some_and(|(present, made)| {
-            let Some(value) = &made.value else {
-                return true;
-            };
-            let never = UnixMs(u64::MAX);
-            let elements = len_of(Attributes::of(&made.attributes), value);
-            made.expires_at.unwrap_or(never) < present.expires_at.unwrap_or(never)
-                || elements < len_of(present.attributes, present.value)
-        });
-        !takes_away
     }
 
     fn is_final(&self) -> bool {

@@ -6,7 +6,8 @@
 
 use std::collections::HashMap;
 
-use crate::clients::redis::execution::command::{InScripts, Table};
+use crate::clients::redis::execution::command::{Command, InScripts, Table};
+use crate::clients::redis::execution::order;
 use crate::clients::redis::lua::{NamedKeys, Script, tokens};
 
 /// A longer script is not examined.
@@ -29,12 +30,21 @@ pub fn of(script: &Script, table: &Table) -> NamedKeys {
 
 /// Whether a script's text calls no command that stores something. It may still compute the name of one.
 pub fn only_cleans_up(script: &Script, table: &Table) -> bool {
+    !calls_any(script, table, Command::stores)
+}
+
+/// Whether it calls a command that deletes.
+pub fn may_delete(script: &Script, table: &Table) -> bool {
+    *(script.may_delete).get_or_init(|| calls_any(script, table, order::always_deletes))
+}
+
+fn calls_any(script: &Script, table: &Table, is_meant: fn(&Command) -> bool) -> bool {
     let tokens = Vec::from_iter(tokens::of(&script.text).filter(|it| !tokens::is_blank(it)));
-    tokens.windows(3).all(|call| match call {
+    tokens.windows(3).any(|call| match call {
         [b"call" | b"pcall", b"(", [b'"' | b'\'', name @ .., _]] => {
-            (table.find)(name).ok().is_none_or(|it| !it.stores())
+            (table.find)(name).is_ok_and(is_meant)
         }
-        _ => true,
+        _ => false,
     })
 }
 

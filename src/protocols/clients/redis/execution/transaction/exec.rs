@@ -11,7 +11,7 @@ use super::commit::{CalledScript, Commit};
 use super::flushes::Flushed;
 use super::group::{Aborted, Access, Common, Group, Part};
 use super::one_key::{self, OneKey};
-use super::segment::{Segment, Step};
+use super::segment::{Client, Segment, Step};
 use super::slot::{self, WatchedVersion};
 use crate::budget::{ConnectionBudget, CoreBudget, OverBudget};
 use crate::clients::keyspace::batch::ITEM_BYTES;
@@ -70,13 +70,6 @@ enum Stage {
     Replying,
     /// The node has no memory for this segment's groups, so none of its requests runs.
     Refusing(OverBudget),
-}
-
-/// The state of the connection, which the requests of a transaction can change.
-#[derive(Clone, Copy)]
-pub struct Client {
-    pub resp: Resp,
-    pub is_tracked: bool,
 }
 
 /// What the connection does next for a transaction.
@@ -198,7 +191,7 @@ impl Exec {
     }
 
     /// Says what to do next. Replies that are ready go to `responses`.
-    pub fn turn(&mut self, client: Client, responses: &mut Responses) -> Turn {
+    pub fn turn(&mut self, client: Client<'_>, responses: &mut Responses) -> Turn {
         let (count, out) = (self.requests.count(), &mut responses.bytes);
         match (self.stage, &mut self.segment) {
             (Stage::Watching, None) => {
@@ -232,7 +225,7 @@ impl Exec {
         }
         if self.next == self.end {
             (self.segment, self.stage) = (None, Stage::Replying);
-            if let Some(end) = self.slot_segment() {
+            if let Some(end) = self.slot_segment(client.may_share && client.schedule.is_deep()) {
                 return Turn::Group(self.next..end);
             }
             let is_barrier = |index| {
@@ -258,8 +251,8 @@ impl Exec {
         self.reply(client, responses)
     }
 
-    /// The end of the next segment, if that is to be one group on several keys.
-    fn slot_segment(&mut self) -> Option<usize> {
+    /// The end of the next segment, if that is to be one group on several keys. Only such a group `shares` its commit.
+    fn slot_segment(&mut self, shares: bool) -> Option<usize> {
         let is_barrier = |&index: &usize| {
             let (command, args) = self.requests.get(index);
             !slot::may_group(command) && command.is_barrier(args)
@@ -276,7 +269,8 @@ impl Exec {
         let is_alone =
             end == self.next || end == self.next + 1 && self.requests.get(self.next).0.writes();
         self.is_one_group = self.precedes_flush(self.next..end)
-            || !is_alone && self.needs_one_group(self.next..end);
+            || !is_alone && self.needs_one_group(self.next..end)
+            || shares && end > self.next && self.moment.multi == Multi::Atomic;
         self.is_one_group.then_some(end)
     }
 
@@ -319,12 +313,12 @@ impl Exec {
     }
 
     /// Answers the next request from its groups, if it has any.
-    fn reply(&mut self, client: Client, responses: &mut Responses) -> Turn {
+    fn reply(&mut self, client: Client<'_>, responses: &mut Responses) -> Turn {
         let next = self.next;
         let Some(segment) = self.segment.as_mut().filter(|it| it.due(next).is_some()) else {
             return Turn::Request(next);
         };
-        if let Some((job, count)) = segment.take_job(next, client.is_tracked) {
+        if let Some((job, count)) = segment.take_job(next, client) {
             self.next += count;
             return Turn::Job(job, next..self.next);
         }
@@ -528,7 +522,7 @@ fn group_by_key(
             if group.access == Access::Read && command.writes() {
                 group.access = Access::Change;
             }
-            group.is_ordered |= command.releases_locks;
+            group.is_ordered |= command.is_script();
             group.parts.push(part);
             parts.push_back((part, index));
         }

@@ -29,7 +29,7 @@ use crate::clock::{UnixMs, Version};
 use crate::cluster::pubsub::Messages;
 use crate::commands::Consistency;
 use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
-use crate::commands::order::{Order, Rank};
+use crate::commands::schedule::Order;
 use crate::hash::{KeyHash, splitmix64};
 use crate::settings::Multi;
 use crate::telemetry::protocols;
@@ -248,12 +248,11 @@ impl Group {
         progress.no_room.take().map_or(Ok(()), Err)
     }
 
-    /// Whether it waits for all earlier requests of its connection: it has a script, releases a lock or
-    /// publishes.
-    pub fn follows_all(&self) -> bool {
+    /// Whether it has a script or publishes.
+    pub fn has_effects(&self) -> bool {
         self.parts.iter().any(|part| {
             let (command, _) = self.common.requests.get(part.request);
-            command.releases_locks || command.publishes() || matches!(command.run, Run::Script(_))
+            command.publishes() || command.is_script()
         })
     }
 
@@ -261,17 +260,21 @@ impl Group {
     pub fn order(&self) -> Order {
         let mut requests = (self.parts.iter()).map(|part| self.common.requests.get(part.request));
         let last_write = requests.rfind(|(command, _)| command.writes());
-        let deletes = last_write.is_some_and(|(command, args)| {
-            order::deletes(command, args, Some(&self.common.moment))
-        });
-        match (self.follows_all(), deletes || self.slot.is_some()) {
-            (true, _) => Order::compound(false),
-            (false, true) => Order::compound(deletes),
-            (false, false) => Order {
-                rank: Rank::Group,
-                deletes,
-            },
+        match last_write {
+            _ if self.has_effects() || self.slot.as_ref().is_some_and(|it| !it.get().is_blind) => {
+                Order::Exclusive
+            }
+            Some((command, args)) if order::deletes(command, args, &self.common.moment) => {
+                Order::Deletion
+            }
+            _ => Order::Plain,
         }
+    }
+
+    /// Takes the replies that another group has decided for its commands.
+    pub(super) fn end_with(&self, replies: Vec<PartReply>) {
+        self.progress.get().decided = replies;
+        self.end(None);
     }
 
     /// See [`Inputs::parts`].
@@ -585,7 +588,7 @@ impl Decide for Group {
 
     fn was_slow(&self) -> bool {
         // Without a script of its own, the last run is another request's.
-        lua::last_cpu_time().is_some() && self.follows_all()
+        lua::last_cpu_time().is_some() && self.has_effects()
     }
 
     fn delegate(&self, request: &mut Vec<u8>) -> bool {

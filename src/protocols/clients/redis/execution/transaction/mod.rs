@@ -3,8 +3,8 @@
 //! The rest of this describes transactions on one key, and those that commit key by key: under `HYPERCACHE_MULTI=per-key`.
 //!
 //! EXEC answers the queued requests in order. A request whose keys no other one uses runs as if it
-//! had just arrived, so a transaction that is only a batch costs what a pipeline does, except that
-//! its deletions [wait](crate::commands::order) for the other commands before them. All commands
+//! had just arrived, so a transaction that is only a batch costs what a pipeline does.
+//! All commands
 //! on a key that is used repeatedly form a [`group`]. They are applied to one draft and committed
 //! as one write, when the first of them is due. Their replies wait for their turn.
 //!
@@ -35,7 +35,7 @@
 //! | [`split`] | divides its requests, and joins their replies |
 //! | [`delegated`] | a group that an owner runs for this node |
 //! | [`commit`] | the job that runs groups |
-//! | [`waiting_scripts`] | the scripts that wait on one connection, as one group |
+//! | [`waiting`] | the requests that wait on one connection, as one group |
 
 mod commit;
 mod delegated;
@@ -49,10 +49,11 @@ pub mod slot;
 mod split;
 mod staged;
 mod traced;
-mod waiting_scripts;
+mod waiting;
 
 use super::requests::Requests;
-pub use exec::{Client, Exec, Turn};
+pub use exec::{Exec, Turn};
 pub use group::Group;
 pub use queue::{Queue, Watched};
-pub use waiting_scripts::{LastScript, WaitingScript};
+pub use segment::Client;
+pub use waiting::{LastWaiting, SHARED_BYTES_MAX, Waiting};

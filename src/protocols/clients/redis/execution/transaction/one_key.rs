@@ -19,13 +19,12 @@ use crate::commands::{Consistency, Outcome};
 use crate::server::{Context, Pipeline, Responses};
 use crate::store::ValueView;
 
-/// The key of such a transaction, and whether it writes. A script or the release of a lock would have to wait for other keys too.
+/// The key of such a transaction, and whether it writes. A script would have to wait for other keys too.
 pub(super) fn key_of(requests: &Requests) -> Option<(&[u8], bool)> {
     let (mut only, mut writes, mut values) = (None, false, 0);
     for (command, args) in requests.iter() {
         let key = command.key(args);
         if matches!(command.run, Run::Handler(_) | Run::Script(_))
-            || command.releases_locks
             || !command.has_one_key(args)
             || *only.get_or_insert(key) != key
         {

@@ -12,16 +12,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::commit::{CalledScript, Commit};
-use super::group::{Access, Common, Group, Part};
+use super::group::{Common, Group, Part};
+use super::waiting::{LastWaiting, SHARED_BYTES_MAX, Waiting};
 use crate::budget::{ConnectionBudget, CoreBudget};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::redis::execution::combined::Combined;
 use crate::clients::redis::execution::command::Run;
 use crate::clients::redis::execution::script;
 use crate::clients::redis::execution::{Job, Steps};
-use crate::clients::redis::reply::Error;
+use crate::clients::redis::reply::{Error, Resp};
 use crate::cluster::pubsub::Messages;
-use crate::commands::schedule::{self, Footprint};
+use crate::commands::schedule::{self, Footprint, Order};
+use crate::commands::{Schedule, Transact};
 use crate::server::Responses;
 use crate::telemetry::latency::Operation;
 
@@ -50,6 +52,18 @@ pub(super) struct Segment {
     weight: usize,
     /// Set if its requests become jobs. Pays for the replies that wait in groups between those.
     waiting: Option<Rc<RefCell<ConnectionBudget>>>,
+}
+
+/// The state of the connection, which the requests of a transaction can change.
+pub struct Client<'a> {
+    pub resp: Resp,
+    pub is_tracked: bool,
+    /// Whether requests wait before the transaction, with which it may share a commit.
+    pub may_share: bool,
+    /// See [`View::has_older_member`](crate::cluster::View::has_older_member).
+    pub has_older_peer: bool,
+    pub schedule: &'a Schedule,
+    pub last_waiting: &'a mut LastWaiting,
 }
 
 /// How far the reply to a request has come.
@@ -204,7 +218,7 @@ impl Segment {
 
     /// The job for the request that is due, and for those after it that need no other group. Also returns
     /// how many they are. `None` unless the segment [overlaps](Segment::overlap).
-    pub(super) fn take_job(&mut self, first: usize, is_tracked: bool) -> Option<(Job, usize)> {
+    pub(super) fn take_job(&mut self, first: usize, client: Client<'_>) -> Option<(Job, usize)> {
         let waiting = Rc::clone(self.waiting.as_ref()?);
         let (taken, end) = self.parts_of_job(first);
         let (mut groups, mut parts) = (Vec::<Arc<Group>>::new(), VecDeque::new());
@@ -215,33 +229,69 @@ impl Segment {
             groups.extend(known.is_none().then(|| Arc::clone(group)));
         }
         self.last_run = 0..1;
-        let follows_all = groups.iter().any(|group| group.follows_all());
-        let order = groups.iter().map(|it| it.order()).max_by_key(|it| it.rank);
+        let has_effects = groups.iter().any(|group| group.has_effects());
+        let mut order = groups.iter().map(|it| it.order()).max().unwrap_or_default();
         let has_all_parts = groups.iter().map(|it| it.parts.len()).sum::<usize>() == taken;
         // The jobs of one group take its replies in their order.
-        let access = match has_all_parts && groups.iter().all(|it| it.access == Access::Read) {
-            true => schedule::Access::Read,
-            false => schedule::Access::Write,
-        };
-        let keys = groups.iter().flat_map(|group| group.hashes()).collect();
+        let reads = has_all_parts && groups.iter().all(|it| it.only_reads() && !has_effects);
+        let keys = Vec::from_iter(groups.iter().flat_map(|group| group.hashes()));
         let sizes = (first..end).map(|index| self.common.requests.get(index).1.size());
-        let weight = sizes.sum::<usize>() + taken * ITEM_BYTES;
-        let scripts = match follows_all {
+        let bytes: usize = sizes.sum();
+        let may_share = has_all_parts
+            && !has_effects
+            && matches!(&groups[..], [group] if group.slot.is_some())
+            && self.common.flushed.is_empty()
+            && bytes <= SHARED_BYTES_MAX
+            && client.may_share;
+        let waits = || !reads && keys.iter().any(|&it| client.schedule.holds_up_write(it));
+        let shares = may_share
+            && (client.schedule.is_deep() || !reads && order == Order::Exclusive || waits());
+        if shares || !reads && client.has_older_peer {
+            order = Order::Exclusive;
+        }
+        let shared = shares.then(|| {
+            let Common {
+                table,
+                moment,
+                resp,
+                ..
+            } = *self.common;
+            let own = groups[0].parts.iter().map(|it| it.request).collect();
+            let requests = (Arc::clone(&self.common.requests), own);
+            Waiting::new(requests, (table, moment), resp).join(client.last_waiting)
+        });
+        let scripts = match has_effects {
             true => self.scripts.clone(),
             false => Vec::new(),
         };
         let mut own = Self::new(Arc::clone(&self.common), groups, parts, scripts, 0);
         own.waiting = Some(waiting);
-        let job = Job::new(Operation::Put, weight, async move |steps| {
-            if follows_all {
-                steps.wait_for_turn().await;
-            }
-            if !own.reply_to_all(first..end, is_tracked, steps).await {
-                steps.operation = None;
-            }
-        });
-        let job = job.ordered(order.unwrap_or_default());
-        Some((job.naming(Some(Footprint::Keys(keys, access))), end - first))
+        let (takes_turn, is_tracked) = (order == Order::Exclusive && !reads, client.is_tracked);
+        let job = Job::new(
+            Operation::Put,
+            bytes + taken * ITEM_BYTES,
+            async move |steps| {
+                let mut has_run = false;
+                if let Some(shared) = shared {
+                    shared.share_commit(steps).await;
+                    if let Some(replies) = shared.take_replies() {
+                        own.groups[0].end_with(replies);
+                        has_run = true;
+                    }
+                } else if takes_turn {
+                    steps.wait_for_turn().await;
+                }
+                if !own.reply_to_all(first..end, is_tracked, steps).await && !has_run {
+                    steps.operation = None;
+                }
+            },
+        );
+        let footprint = match (shares, reads) {
+            (true, _) => Footprint::Shared(keys),
+            (false, true) => Footprint::Keys(keys, schedule::Access::Read),
+            (false, false) => Footprint::Keys(keys, schedule::Access::Write),
+        };
+        Some((job.ordered(order).naming(Some(footprint)), end - first))
     }
 
     /// How many parts the next job takes, and the end of its requests.

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use super::Requests;
 use super::group::{Aborted, Access, Applied, Common, Group, Part, PartReply, Progress};
+use super::segment::Segment;
 use super::split::Units;
 use super::staged::{self, PART_UNITS};
 use super::traced;
@@ -29,7 +30,7 @@ use crate::clients::redis::execution::procedure::working_bytes;
 use crate::clients::redis::execution::script::{
     self, Invocation, Place, Question, ReadSet, Restart, STAND_IN,
 };
-use crate::clients::redis::execution::{Called, Effect, Steps, Table, job};
+use crate::clients::redis::execution::{Called, Effect, Job, Steps, Table, job};
 use crate::clients::redis::lua;
 use crate::clients::redis::messaging::channels::Publisher;
 use crate::clients::redis::parser::Args;
@@ -92,6 +93,20 @@ fn reads(command: &Command, args: Args<'_>, moment: &Moment) -> bool {
     }
 }
 
+/// Whether a request only stores, whatever its keys hold, and shows nothing of them.
+pub fn is_blind(command: &Command, args: Args<'_>, moment: &Moment) -> bool {
+    match command.run {
+        Run::OnEachKey(_, combine) => combine == Combine::AllOk,
+        Run::OnKey(translate) => {
+            matches!(
+                translate(args, moment),
+                Ok(Effect::Action(Action::Put { .. }, _))
+            )
+        }
+        _ => false,
+    }
+}
+
 /// What a group on several keys has beyond any other.
 #[derive(Debug)]
 pub struct Slot {
@@ -99,6 +114,8 @@ pub struct Slot {
     home: PartitionId,
     /// The positions in `known` of the keys that commands write. `None` if a script may write any.
     written: Option<Vec<bool>>,
+    /// See [`is_blind`].
+    pub(super) is_blind: bool,
     /// The keys on which it has met other transactions.
     contended: Vec<KeyHash>,
     pub(super) watched: Vec<WatchedVersion>,
@@ -129,6 +146,7 @@ impl Slot {
         Self {
             home: PartitionId::FIRST,
             written: None,
+            is_blind: false,
             contended: Vec::new(),
             watched,
             known,
@@ -229,8 +247,12 @@ impl Group {
             .extend(requests.iter().map(|&request| Part { request, key: 0 }));
         // Messages wait in the line of that partition, which the record's key names too.
         group.publishes_for = Some(record.into());
+        let mut commands = requests.iter().map(|&it| common.requests.get(it));
+        let is_blind = watched.is_empty()
+            && commands.all(|(command, args)| is_blind(command, args, &common.moment));
         let slot = Slot {
             home,
+            is_blind,
             written,
             ..Slot::new(watched, known)
         };
@@ -402,21 +424,26 @@ impl Group {
         steps: &mut Steps<'_>,
     ) -> Option<Error> {
         let (own, now) = (self.slot.as_ref()?.get().home, steps.core.context().now);
-        let home = CONTENDED.with_borrow_mut(|it| it.home(&**self, own, now));
-        let is_at_one = level == Consistency::One && self.only_reads();
-        let mut command = match is_at_one {
-            true => transaction::read_at_one(own, Arc::clone(self) as _),
-            false => transaction::command(home, Arc::clone(self) as _),
-        };
+        let mut home = CONTENDED.with_borrow_mut(|it| it.home(&**self, own, now));
+        let mut is_at_one = level == Consistency::One && self.only_reads();
         loop {
-            match steps.ask(command).await {
-                Outcome::Unmet { .. } => {}
+            let command = match is_at_one {
+                true => transaction::read_at_one(own, Arc::clone(self) as _),
+                false => transaction::command(home, Arc::clone(self) as _),
+            };
+            let is_put_off = match steps.ask(command).await {
+                Outcome::Unmet { .. } => false,
+                Outcome::PutOff => true,
                 outcome => return self.settle(&outcome),
-            }
+            };
             self.begin_decision(&mut self.progress.get());
+            if is_put_off {
+                steps.await_waypoints().await;
+                continue;
+            }
             let contended = std::mem::take(&mut self.slot.as_ref()?.get().contended);
             CONTENDED.with_borrow_mut(|it| contended.into_iter().for_each(|key| it.add(key, now)));
-            command = transaction::command(SHARED_RECORD, Arc::clone(self) as _);
+            (home, is_at_one) = (SHARED_RECORD, false);
         }
     }
 
@@ -622,6 +649,15 @@ impl Transact for Group {
             && commands.all(|it| !it.writes() && !matches!(it.run, Run::Script(_)))
     }
 
+    fn is_blind(&self) -> bool {
+        self.slot.as_ref().is_some_and(|it| it.get().is_blind)
+    }
+
+    /// A part would wait while the other parts hold their keys.
+    fn heeds_waypoints(&self) -> bool {
+        !Transact::is_blind(self) && self.part_of.is_none()
+    }
+
     /// The owner would need the whole collections of the other scripts.
     fn decline_delegation(&self) -> bool {
         if self.may_split {
@@ -812,6 +848,42 @@ pub async fn read(
     group.is_counted = true;
     let applied = commit(&Arc::new(group), level, steps).await;
     applied.ok().map(|it| it.reply)
+}
+
+/// The job that runs a request as a group of its own, on its one key or on all.
+pub fn of_one(
+    (command, args): (&'static Command, Args<'_>),
+    (database, resp): (Namespace, Resp),
+    table: &'static Table,
+    moment: Moment,
+) -> Job {
+    let mut requests = Requests::new(database);
+    requests.push(command, args);
+    let weight = requests.held() + command.named_keys(args).count() * ITEM_BYTES;
+    let (operation, access) = match command.writes() {
+        true => (Operation::Put, Access::Change),
+        false => (Operation::Get, Access::Read),
+    };
+    Job::new(operation, weight, async move |steps| {
+        let common = Common::new(
+            Arc::new(requests),
+            table,
+            moment,
+            resp,
+            Publisher::default(),
+        );
+        let common = Arc::new(common);
+        let args = common.requests.get(0).1;
+        let group = match command.has_one_key(args) {
+            true => {
+                let mut group = Group::new(&database.stored(command.key(args)), access, &common);
+                group.parts.push(Part { request: 0, key: 0 });
+                group
+            }
+            false => Group::in_slot(&[0], Vec::new(), &common),
+        };
+        (Segment::of(&Arc::new(group)).reply_to_all(0..1, false, steps)).await;
+    })
 }
 
 /// The job for a write of several keys, if that is a transaction.
