@@ -5,7 +5,7 @@ use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::{
     Action, Change, Condition, Consistency, Found, LeaseAsk, LeaseToken, Outcome, Refresh,
 };
-use hypercache_data::hash::KeyHash;
+use hypercache_data::hash::{KeyHash, PartitionId};
 use hypercache_data::namespace::Namespace;
 use hypercache_data::store::{ValueIn, ValueView};
 
@@ -41,6 +41,8 @@ pub enum Told {
     Written(Version),
     /// Nothing was, for something has happened to the key.
     Unmet,
+    /// A transaction has met one of this record.
+    Met(KeyHash, PartitionId),
     /// Nobody knows, or nothing could be done.
     Failed,
 }
@@ -55,6 +57,7 @@ impl Told {
             Outcome::Stored(version) | Outcome::Deleted(version) => Self::Written(version),
             Outcome::Counted { version, .. } => Self::Written(version),
             Outcome::Unmet { .. } => Self::Unmet,
+            Outcome::Met { key, record } => Self::Met(key, record),
             _ => Self::Failed,
         }
     }

@@ -3,6 +3,7 @@
 //! Each appends its number to some lists, so the final lists tell the order. A history is strictly serializable if every
 //! transaction is in all its lists or in none, has seen what precedes it there, and no cycle contradicts the real time.
 
+mod apart;
 mod moves;
 mod staged;
 
@@ -12,11 +13,10 @@ use std::sync::{Arc, Mutex};
 use hypercache_data::clock::UnixMs;
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::change::{Made, Present};
+use hypercache_data::commands::route::{ContendedKeys, Route};
 use hypercache_data::commands::staged::{STAGED_MS, Staging};
-use hypercache_data::commands::transaction::{
-    self, ContendedKeys, SHARED_RECORD, Transact, Writes,
-};
-use hypercache_data::commands::{Action, Change, Condition, Consistency};
+use hypercache_data::commands::transaction::{Transact, Writes};
+use hypercache_data::commands::{Action, Change, Condition, Consistency, Outcome};
 use hypercache_data::hash::KeyHash;
 use hypercache_data::store::ValueIn;
 
@@ -45,7 +45,6 @@ struct Append {
     keys: Vec<Vec<u8>>,
     written: usize,
     saw: Mutex<Vec<List>>,
-    contended: Mutex<Vec<KeyHash>>,
     /// The key of its verdict, if it is a part.
     part_of: Option<Arc<[u8]>>,
 }
@@ -65,10 +64,6 @@ impl Transact for Append {
 
     fn staging(&self) -> Option<Staging<'_>> {
         self.part_of.as_deref().map(Staging::Part)
-    }
-
-    fn note_contended(&self, key: KeyHash) {
-        self.contended.lock().unwrap().push(key);
     }
 
     fn program(&self) -> Option<u64> {
@@ -92,7 +87,7 @@ struct Operation {
     node: (usize, u32),
     keys: Vec<usize>,
     written: usize,
-    transaction: Option<Arc<Append>>,
+    transaction: Option<(Arc<Append>, Route)>,
     command: usize,
     started: u64,
     /// `None` unless it has succeeded.
@@ -165,20 +160,21 @@ impl Clients {
                 keys: keys.iter().map(|&it| world.keys[it].clone()).collect(),
                 written,
                 saw: Mutex::default(),
-                contended: Mutex::default(),
                 part_of: None,
             })
         });
+        let transaction = transaction.map(|it| {
+            let own = KeyHash::of(&it.keys[0]).partition();
+            let level = match self.read_level {
+                Some(Consistency::One) if it.only_reads() => Consistency::One,
+                _ => Consistency::Linearizable,
+            };
+            let (contended, now) = (self.contended.entry(node).or_default(), world.time_of(node));
+            let route = Route::new(Arc::clone(&it) as _, own, level, contended, now);
+            (it, route)
+        });
         let command = match (&transaction, self.read_level) {
-            (Some(it), _) => {
-                let own = KeyHash::of(&it.keys[0]).partition();
-                let contended = self.contended.entry(node).or_default();
-                let home = contended.home(&**it, own, world.time_of(node));
-                match it.only_reads() && self.read_level == Some(Consistency::One) {
-                    true => world.submit(node, transaction::read_at_one(home, Arc::clone(it) as _)),
-                    false => world.submit(node, transaction::command(home, Arc::clone(it) as _)),
-                }
-            }
+            (Some((_, route)), _) => world.submit(node, route.command()),
             (None, Some(level)) => world.command(node, keys[0], Action::Get, level),
             (None, None) => {
                 let bytes = number.to_le_bytes();
@@ -210,21 +206,20 @@ impl Clients {
             let is_alive = world.nodes[node].up && world.nodes[node].life == life;
             operation.saw = match (
                 world.told[operation.command].clone(),
-                &operation.transaction,
+                &mut operation.transaction,
             ) {
                 (None, _) => return is_alive,
-                (Some(Told::Unmet), Some(it)) if is_alive => {
-                    for key in it.contended.lock().unwrap().drain(..) {
-                        let now = world.time_of(node);
-                        self.contended.entry(node).or_default().add(key, now);
-                    }
-                    operation.command = world.submit(
-                        node,
-                        transaction::command(SHARED_RECORD, Arc::clone(it) as _),
-                    );
+                (Some(told @ (Told::Unmet | Told::Met(..))), Some((_, route))) if is_alive => {
+                    let outcome = match told {
+                        Told::Met(key, record) => Outcome::<()>::Met { key, record },
+                        _ => Outcome::Unmet { present: None },
+                    };
+                    let contended = self.contended.entry(node).or_default();
+                    assert!(route.moves_on(&outcome, contended, world.time_of(node)));
+                    operation.command = world.submit(node, route.command());
                     return true;
                 }
-                (Some(Told::Written(_)), Some(it)) => it.saw.lock().unwrap().clone(),
+                (Some(Told::Written(_)), Some((it, _))) => it.saw.lock().unwrap().clone(),
                 (Some(Told::Written(_)), None) => Vec::new(),
                 (Some(Told::Found(value)), _) => vec![list_of(&value)],
                 _ => {

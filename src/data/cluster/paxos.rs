@@ -872,7 +872,7 @@ impl Paxos {
             Outcome::PutOff => return,
             // It has left a staged record alone.
             Outcome::Unmet { .. } if matches!(purpose, Purpose::Settle(_)) => return,
-            Outcome::Unmet { .. }
+            Outcome::Unmet { .. } | Outcome::Met { .. }
                 if (self.changes[slot].as_ref())
                     .is_some_and(|it| matches!(it.rounds, Rounds::Transaction(_))) =>
             {

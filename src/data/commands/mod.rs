@@ -17,6 +17,7 @@ mod events;
 pub mod lease;
 pub mod moves;
 pub mod queued_read;
+pub mod route;
 pub mod schedule;
 mod series;
 pub mod staged;
@@ -39,7 +40,7 @@ use std::convert::Infallible;
 
 use crate::clock::{Origin, UnixMs, Version};
 use crate::collections::Rope;
-use crate::hash::KeyHash;
+use crate::hash::{KeyHash, PartitionId};
 use crate::store::{Attributes, ItemView, TooLarge, ValueIn, ValueView};
 
 /// An action on a key, and how many owners must carry it out.
@@ -267,6 +268,11 @@ pub enum Outcome<V> {
     Joining,
     /// It has changed nothing and has to run again, like all later commands of its batch on its key. No client sees this.
     PutOff,
+    /// A transaction has done nothing, because one of a lower record has or awaits this key. No client sees this.
+    Met {
+        key: KeyHash,
+        record: PartitionId,
+    },
 }
 
 impl<V> Outcome<V> {
@@ -290,7 +296,8 @@ impl<V> Outcome<V> {
             | Self::OverRequestLimit
             | Self::OverBudget
             | Self::Joining
-            | Self::PutOff => false,
+            | Self::PutOff
+            | Self::Met { .. } => false,
         }
     }
 
@@ -341,6 +348,7 @@ impl<V> Outcome<V> {
             Self::TooFewOwners { reached, needed } => Outcome::TooFewOwners { reached, needed },
             Self::Joining => Outcome::Joining,
             Self::PutOff => Outcome::PutOff,
+            Self::Met { key, record } => Outcome::Met { key, record },
         })
     }
 }

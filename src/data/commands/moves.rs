@@ -13,7 +13,8 @@
 use std::sync::{Arc, Mutex};
 
 use super::change::{Made, Present};
-use super::transaction::{SHARED_RECORD, Transact, Writes, command};
+use super::route::SPARE_RECORD;
+use super::transaction::{Transact, Writes, command};
 use super::{Command, Event};
 use crate::clock::UnixMs;
 use crate::collections::patch::{self, Head};
@@ -54,11 +55,11 @@ fn charge_of(item: Present<'_>) -> usize {
 
 impl Move {
     /// The command for a try. If its outcome is `Unmet`, it has done nothing and needs another. A move occupies its record
-    /// for long, so it takes none that many transactions have in common.
+    /// for long, so it never takes the spare one.
     pub fn command(self: &Arc<Self>, tries: u64) -> Command<'static> {
         let mixed = KeyHash(splitmix64(KeyHash::of(&self.from).0.wrapping_add(tries)));
         match mixed.partition() {
-            SHARED_RECORD => self.command(tries + (1 << 32)),
+            SPARE_RECORD => self.command(tries + (1 << 32)),
             record => command(record, Arc::clone(self) as _),
         }
     }

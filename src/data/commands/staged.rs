@@ -17,7 +17,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::Command;
 use super::change::{Made, Present};
-use super::transaction::{SHARED_RECORD, Transact, Writes, command};
+use super::route::SPARE_RECORD;
+use super::transaction::{Transact, Writes, command};
 use crate::clock::UnixMs;
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
@@ -123,7 +124,7 @@ impl Attempt {
         };
         Self {
             verdict: Arc::new(verdict),
-            tried: [SHARED_RECORD].into(),
+            tried: [SPARE_RECORD].into(),
             staged: BTreeSet::new(),
         }
     }

@@ -1,6 +1,5 @@
 //! Atomic changes of several keys. `cluster::paxos::transaction` commits them.
 
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
@@ -10,13 +9,6 @@ use super::{Action, Change, Command, Condition, Consistency};
 use crate::clock::UnixMs;
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::namespace::{Namespace, RECORD_NAME_BYTES};
-
-/// The record to which transactions move if they meet, so that they share their commits.
-pub const SHARED_RECORD: PartitionId = PartitionId::FIRST;
-/// For so long after a key was found contended, its transactions go there at once.
-const CONTENDED_MS: u64 = 1_000;
-/// A core remembers at most so many of those keys.
-const CONTENDED_MAX: usize = 1_024;
 
 /// A key's new state, after its position among the transaction's keys.
 pub type Writes = Vec<(usize, Made<'static>)>;
@@ -65,9 +57,6 @@ pub trait Transact: fmt::Debug + Send + Sync {
         None
     }
 
-    /// Learns of a key that a transaction of another record holds.
-    fn note_contended(&self, _key: KeyHash) {}
-
     /// A hash of what it runs, without the arguments. `None` if that is meant to write.
     fn program(&self) -> Option<u64> {
         None
@@ -103,47 +92,8 @@ pub trait Transact: fmt::Debug + Send + Sync {
     }
 }
 
-/// The keys on which one core's transactions have lately met others.
-#[derive(Debug, Default)]
-pub struct ContendedKeys(HashMap<KeyHash, UnixMs>);
-
-impl ContendedKeys {
-    pub fn add(&mut self, key: KeyHash, now: UnixMs) {
-        if self.0.len() >= CONTENDED_MAX {
-            self.0.clear();
-        }
-        self.0.insert(key, UnixMs(now.0 + CONTENDED_MS));
-    }
-
-    /// The record that a transaction tries first. `own` is the partition of its first key.
-    pub fn home(
-        &mut self,
-        transaction: &dyn Transact,
-        own: PartitionId,
-        now: UnixMs,
-    ) -> PartitionId {
-        let (mut is_contended, mut is_spread) = (false, false);
-        if !self.0.is_empty() {
-            transaction.keys(&mut |key, _| {
-                let hash = KeyHash::of(key);
-                is_spread |= hash.partition() != own;
-                match self.0.get(&hash) {
-                    Some(&until) if now < until => is_contended = true,
-                    Some(_) => drop(self.0.remove(&hash)),
-                    None => {}
-                }
-            });
-        }
-        // Those of one slot meet on their own record, so they return to it.
-        match is_contended && is_spread {
-            true => SHARED_RECORD,
-            false => own,
-        }
-    }
-}
-
-/// The command that runs a transaction through the record of a partition. If its outcome is
-/// [`Unmet`](super::Outcome::Unmet), it has met another and done nothing. It then has to use [`SHARED_RECORD`].
+/// The command that runs a transaction through the record of a partition. If that is occupied, its outcome is
+/// [`Unmet`](super::Outcome::Unmet). A [`Route`](super::route::Route) chooses the records.
 pub fn command(partition: PartitionId, transaction: Arc<dyn Transact>) -> Command<'static> {
     let action = Action::Change(Condition::Any, Change::Transaction(transaction));
     Command::new(record_key(partition), action, Consistency::Linearizable)

@@ -9,6 +9,7 @@
 //! others. Any other job is a *barrier*: it begins after all earlier requests, and the next one waits for its
 //! end. A job runs to that end even if its client has gone.
 
+use std::cell::RefCell;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,17 +28,22 @@ use crate::clock::{UnixMs, Version};
 use crate::cluster::NodeIx;
 use crate::cluster::key_events::Choice;
 use crate::cluster::pubsub::{Census, Counts, Messages, Question};
+use crate::commands::route::{ContendedKeys, Route, SPARE_RECORD};
 use crate::commands::schedule::{Footprint, Order};
-use crate::commands::transaction::{self, SHARED_RECORD, Transact};
+use crate::commands::transaction::Transact;
 use crate::commands::waypoints::Met;
 use crate::commands::{Command, CommandId, Consistency, Fanout, NotCleared, Outcome, Via};
-use crate::hash::KeyHash;
+use crate::hash::{KeyHash, PartitionId};
 use crate::namespace::Namespace;
 use crate::server::memory_queue::wait_for_memory;
 use crate::server::pipeline::JobPlace;
 use crate::server::{Context, Pipeline};
 use crate::store::{Name, ValueView};
 use crate::telemetry::latency::Operation;
+
+thread_local! {
+    static CONTENDED: RefCell<ContendedKeys> = RefCell::default();
+}
 
 /// A future behind a trait object or a function pointer.
 pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
@@ -349,25 +355,37 @@ impl<F> Steps<'_, F> {
     pub async fn transact(
         &mut self,
         transaction: Arc<dyn Transact>,
-        mut level: Consistency,
+        level: Consistency,
     ) -> Outcome<ValueView<'_>> {
         let mut first = None;
         transaction.keys(&mut |key, _| _ = first.get_or_insert_with(|| KeyHash::of(key)));
-        let mut record = first.map_or(SHARED_RECORD, KeyHash::partition);
+        let own = first.map_or(SPARE_RECORD, KeyHash::partition);
+        self.transact_from(own, transaction, level, || ()).await
+    }
+
+    /// The same with the record of `own` for a start. `start_over` is called before each further try.
+    pub async fn transact_from(
+        &mut self,
+        own: PartitionId,
+        transaction: Arc<dyn Transact>,
+        level: Consistency,
+        start_over: impl Fn(),
+    ) -> Outcome<ValueView<'_>> {
+        let now = self.core.context().now;
+        let mut route =
+            CONTENDED.with_borrow_mut(|it| Route::new(transaction, own, level, it, now));
         loop {
-            let command = match level {
-                Consistency::One => transaction::read_at_one(record, Arc::clone(&transaction)),
-                _ => transaction::command(record, Arc::clone(&transaction)),
-            };
-            let asked = self.fanout().ask(command);
+            let asked = self.fanout().ask(route.command());
             self.run(IfOverBudget::Retry).await;
-            match self.outcome(asked) {
-                // It has met another transaction.
-                Outcome::Unmet { .. } => {
-                    (record, level) = (SHARED_RECORD, Consistency::Linearizable)
-                }
-                Outcome::PutOff => self.await_waypoints().await,
-                _ => return self.outcome(asked),
+            let now = self.core.context().now;
+            let outcome = self.outcome(asked);
+            if matches!(outcome, Outcome::PutOff) {
+                start_over();
+                self.await_waypoints().await;
+            } else if CONTENDED.with_borrow_mut(|it| route.moves_on(&outcome, it, now)) {
+                start_over();
+            } else {
+                return self.outcome(asked);
             }
         }
     }

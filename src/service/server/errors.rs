@@ -263,6 +263,7 @@ impl ApiError {
             // Nobody knows whether a conditional write was made. The others are no failures.
             Outcome::Unknown
             | Outcome::PutOff
+            | Outcome::Met { .. }
             | Outcome::Missing
             | Outcome::Found(_)
             | Outcome::Computed(_)

@@ -12,7 +12,8 @@ use hypercache_data::cluster::message::{FORMAT, PeerOp, WriteOp};
 use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use hypercache_data::collections::{Collection, Editor, Kind, Value};
 use hypercache_data::commands::change::{Decide, Inputs, Made, Present, Unchanged};
-use hypercache_data::commands::transaction::{self, SHARED_RECORD, Transact, Writes, record_key};
+use hypercache_data::commands::route::SPARE_RECORD;
+use hypercache_data::commands::transaction::{self, Transact, Writes, record_key};
 use hypercache_data::commands::{
     Action, Change, Command, CommandId, Condition, Consistency, Fanout, Found, Outcome, ReplyTo,
     WHOLE, WHOLE_AGAIN,
@@ -247,7 +248,7 @@ impl Transact for Job {
 #[derive(Clone, Copy, PartialEq)]
 pub enum Spread {
     InOnePartition,
-    /// In partitions that have the owners of the shared record, so that a node replies before the Install.
+    /// In partitions that have the owners of the spare record, so that a node replies before the Install.
     OverSameOwners,
     Anywhere,
 }
@@ -307,7 +308,7 @@ impl Lists {
         let owners =
             |partition| BTreeSet::from_iter(view.owners(partition).iter().map(|it| it.index()));
         let is_beside_shared =
-            |name: &Vec<u8>| owners(KeyHash::of(name).partition()) == owners(SHARED_RECORD);
+            |name: &Vec<u8>| owners(KeyHash::of(name).partition()) == owners(SPARE_RECORD);
         let spread = self.spread;
         self.race.key = names
             .find(|it| spread != Spread::OverSameOwners || is_beside_shared(it))
@@ -538,8 +539,8 @@ impl Lists {
                 is_transaction,
             } = self.open.remove(&number).unwrap();
             fanout.put_back(batch);
-            if is_transaction && matches!(fanout.outcome(id), Some((_, Outcome::Unmet { .. }))) {
-                let command = transaction::command(SHARED_RECORD, job.clone().unwrap());
+            if is_transaction && let Some(record) = next_record(&fanout.outcome(id).unwrap().1) {
+                let command = transaction::command(record, job.clone().unwrap());
                 self.send(number, command, job, read);
                 self.race.collect();
                 continue;
@@ -881,4 +882,12 @@ fn faults_of_patched_strings_are_found() {
     missed
         .retain(|&fault| !crate::planted::is_found(fault, 40, |seed| race("string", seed, false)));
     assert!(missed.is_empty(), "not found: {missed:?}");
+}
+
+fn next_record<V>(outcome: &Outcome<V>) -> Option<PartitionId> {
+    match *outcome {
+        Outcome::Met { record, .. } => Some(record),
+        Outcome::Unmet { .. } => Some(SPARE_RECORD),
+        _ => None,
+    }
 }

@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex};
 use hypercache_data::clock::UnixMs;
 use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use hypercache_data::commands::change::Present;
+use hypercache_data::commands::route::SPARE_RECORD;
 use hypercache_data::commands::schedule::{Access, EntryId, Footprint, Order, Start};
-use hypercache_data::commands::transaction::{self, SHARED_RECORD, Transact, Writes};
+use hypercache_data::commands::transaction::{self, Transact, Writes};
 use hypercache_data::commands::waypoints::Met;
 use hypercache_data::commands::{
     Batch, Command, CommandId, Consistency, Fanout, Outcome, ReplyTo, Schedule,
@@ -298,8 +299,8 @@ impl Pipelines {
             None => {
                 job.fanout.reset();
                 job.asked = Some(job.fanout.ask(match level {
-                    Consistency::One => transaction::read_at_one(SHARED_RECORD, logs.clone()),
-                    _ => transaction::command(SHARED_RECORD, logs.clone()),
+                    Consistency::One => transaction::read_at_one(SPARE_RECORD, logs.clone()),
+                    _ => transaction::command(SPARE_RECORD, logs.clone()),
                 }));
                 let batch = job.fanout.take(0).unwrap();
                 self.run(number, true, batch);

@@ -9,7 +9,8 @@ use hypercache_data::cluster::message::WriteOp;
 use hypercache_data::collections::{Editor, Kind, Value};
 use hypercache_data::commands::change::Present;
 use hypercache_data::commands::moves::{Move, Moved};
-use hypercache_data::commands::transaction::{self, SHARED_RECORD, Transact, Writes};
+use hypercache_data::commands::route::SPARE_RECORD;
+use hypercache_data::commands::transaction::{self, Transact, Writes};
 use hypercache_data::commands::{Action, Change, Command, Condition, Consistency};
 use hypercache_data::hash::{CoreCount, KeyHash};
 use hypercache_data::mutation::Mutation;
@@ -112,7 +113,7 @@ impl Movers {
             }
         };
         let own = KeyHash::of(&key(first)).partition();
-        let record = if is_shared { SHARED_RECORD } else { own };
+        let record = if is_shared { SPARE_RECORD } else { own };
         world.submit(node, transaction::command(record, transaction))
     }
 
@@ -173,7 +174,9 @@ impl Movers {
                 let is_alive = world.nodes[node].up && world.nodes[node].life == life;
                 match world.told[request.command].clone() {
                     None => self.open[client] = is_alive.then_some(request),
-                    Some(Told::Unmet) if is_alive && !matches!(request.asked, Asked::Create(_)) => {
+                    Some(Told::Unmet | Told::Met(..))
+                        if is_alive && !matches!(request.asked, Asked::Create(_)) =>
+                    {
                         request.command = Self::submit(world, node, &request.asked, true);
                         self.open[client] = Some(request);
                     }

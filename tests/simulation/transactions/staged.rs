@@ -111,7 +111,6 @@ impl Clients {
                 keys: keys.iter().map(|it| it.0.clone()).collect(),
                 written: keys.iter().filter(|it| it.1 < written).count(),
                 saw: Mutex::default(),
-                contended: Mutex::default(),
                 part_of: Some(Arc::clone(attempt.key())),
             })
         };

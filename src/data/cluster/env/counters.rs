@@ -53,7 +53,7 @@ pub struct Counters {
     pub disputes: u64,
     /// Holds that this owner has ended after their records were finished.
     pub holds_finished: u64,
-    /// Transactions that have moved to the shared record.
+    /// Transactions that have moved to another record.
     pub transactions_moved: u64,
     pub hedges: u64,
     pub deltas: u64,

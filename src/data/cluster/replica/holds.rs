@@ -11,8 +11,8 @@
 //!    other owners have lost their data. So the copy carries those from snapshots, and those that have lasted.
 //! 5. An Install is committed, so the owner logs it as accepted, whatever its item, promise or configuration.
 //!
-//! So that nobody starves, a key that has refused a write stays free for it for a moment. So does one that has refused the
-//! [shared record](SHARED_RECORD), a part of a large transaction, or a transaction that *insists*. That needs every owner, where a change needs only a quorum.
+//! So that nobody starves, a key that has refused a write stays free for it for a moment. So does one that has refused a
+//! record that does not [move](crate::commands::route), a part of a large transaction, or a transaction that *insists*. That needs every owner, where a change needs only a quorum.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -26,7 +26,6 @@ use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::cluster::env::{Call, Env, Stamp};
 use crate::cluster::message::{Answer, HoldOp, InstallOp, PrepareOp, Refusal, WriteOp};
 use crate::cluster::view::Configuration;
-use crate::commands::transaction::SHARED_RECORD;
 use crate::hash::{KeyHash, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::store::Resident;
@@ -118,7 +117,8 @@ impl Hold {
 #[derive(Clone, Copy, Debug, Default)]
 struct Wanted {
     by_write: SteadyMs,
-    by_shared_record: SteadyMs,
+    /// Higher records move to that one.
+    by_record: Option<(PartitionId, SteadyMs)>,
     by_insisting: SteadyMs,
     by_part: SteadyMs,
 }
@@ -240,28 +240,43 @@ impl Holds {
         (ballot, op): (Option<Stamp>, HoldOp),
         insists: bool,
     ) -> Option<Answer<'static>> {
-        let refusal = match self.get_mut(hash) {
+        let (refusal, stays) = match self.get_mut(hash) {
             Some(hold) if Some(hold.ballot) == ballot => return None,
-            hold => hold.map(|it| it.refuse(env)),
+            Some(hold) => (
+                Some(hold.refuse(env)),
+                op.home <= hold.home || hold.is_staged,
+            ),
+            None => (None, false),
         };
         if op.is_staged {
             self.want(env, hash, refusal.is_some(), |it| &mut it.by_part);
-        } else if op.home == SHARED_RECORD {
-            self.want(env, hash, refusal.is_some(), |it| &mut it.by_shared_record);
+        } else if self
+            .wanting_record(env, hash)
+            .is_none_or(|it| op.home <= it)
+        {
+            self.want(env, hash, stays, |it| {
+                &mut it.by_record.insert((op.home, SteadyMs::default())).1
+            });
         }
         if refusal.is_some() || self.wanted.is_empty() {
             return refusal;
         }
         let (wanted, now) = (self.wanted.get(&hash)?, env.steady.now());
-        let is_staged = now < wanted.by_part;
-        if is_staged || now < wanted.by_shared_record && !op.is_staged {
+        let (is_staged, home) = (now < wanted.by_part, self.wanting_record(env, hash));
+        if is_staged || home.is_some() && !op.is_staged {
             return Some(Answer::OnHold {
                 ballot: NO_BALLOT,
-                home: SHARED_RECORD,
+                home: home.unwrap_or(op.home),
                 is_staged,
             });
         }
         (now < wanted.by_write && !insists).then_some(Answer::Refused(Refusal::Busy))
+    }
+
+    #[inline]
+    fn wanting_record(&self, env: &Env, hash: KeyHash) -> Option<PartitionId> {
+        let (record, until) = self.wanted.get(&hash)?.by_record?;
+        (env.steady.now() < until).then_some(record)
     }
 
     #[inline]
@@ -369,7 +384,7 @@ impl Holds {
         (self.wanted).retain(|_, it| {
             now < it
                 .by_write
-                .max(it.by_shared_record)
+                .max(it.by_record.map_or(it.by_write, |it| it.1))
                 .max(it.by_insisting)
                 .max(it.by_part)
         });

@@ -220,7 +220,8 @@ impl Error {
             | Outcome::Stored(_)
             | Outcome::Deleted(_)
             | Outcome::Counted { .. }
-            | Outcome::Unmet { .. } => return None,
+            | Outcome::Unmet { .. }
+            | Outcome::Met { .. } => return None,
             Outcome::NotANumber => Self::not_an_integer(),
             Outcome::WrongType => Self::wrong_type(),
             Outcome::Unknown | Outcome::PutOff => Self::coded("UNKNOWN", error().message),

@@ -3,12 +3,11 @@
 //! | in its way is | the group |
 //! |---|---|
 //! | the hold of a large transaction's part, or of a move | lets the others in its record's queue pass, and then asks for that key before any other |
-//! | a hold of another record | moves to the [shared record](SHARED_RECORD), unless it is there, or is a part or a move |
+//! | a hold of a lower record | [moves there](crate::commands::route), unless it is a part or a move |
 //! | any other hold | asks again at once for half a turn, and then gives way |
 //! | a write, or a key that is kept free for one | asks again, and after a few tries insists, which keeps new writes away |
 //!
-//! Only the shared record's group, parts and moves wait for other records while they hold keys. All give
-//! way, so there is no deadlock.
+//! Only parts and moves wait for lower records while they hold keys. All give way, so there is no deadlock.
 
 use super::Transaction;
 use crate::cluster::env::{Env, Wait};
@@ -21,13 +20,11 @@ use crate::cluster::paxos::step::{Phase, Request, Step};
 use crate::cluster::promises::TURN_MS;
 use crate::cluster::replica::Here;
 use crate::commands::Outcome;
-use crate::commands::transaction::SHARED_RECORD;
 use crate::mutation::{Mutation, planted};
+use crate::store::ValueView;
 
 /// How many tries of a group leave its keys to the writes that want them.
 const YIELDS_MAX: u8 = 5;
-/// The members learn of at most so many contended keys.
-const TOLD_KEYS_MAX: usize = 16;
 
 impl Transaction {
     /// Asks all owners to report every key and, in a Prepare, to hold it, also those that have done so before.
@@ -135,8 +132,11 @@ impl Transaction {
 
     /// Has the members take another record, unless they may have committed to this one.
     pub(super) fn leave_record(&mut self) -> Option<Step> {
+        self.leave_with(Outcome::Unmet { present: None })
+    }
+
+    fn leave_with(&mut self, moved: Outcome<ValueView<'static>>) -> Option<Step> {
         self.proposer.unconfirmed().is_none().then(|| {
-            let moved = Outcome::Unmet { present: None };
             (self.proposer.group).replace_outcomes(vec![moved; self.members.len()]);
             Step::Unchanged(moved)
         })
@@ -164,13 +164,11 @@ impl Transaction {
                 Some(_) => Step::Pause,
             });
         }
-        let contended = registers().filter(|it| it.votes().holder.is_some_and(|it| it != home));
-        let contended = Vec::from_iter(contended.map(|it| it.hash()).take(TOLD_KEYS_MAX));
-        for member in &self.members {
-            contended.iter().for_each(|&it| member.note_contended(it));
-        }
-        let may_move = !contended.is_empty() && home != SHARED_RECORD && !self.holds_long();
-        if may_move && let Some(step) = self.leave_record() {
+        let holders = registers().filter_map(|it| Some((it.votes().holder?, it.hash())));
+        if let Some((record, key)) = holders.min_by_key(|it| it.0).filter(|it| it.0 < home)
+            && !self.holds_long()
+            && let Some(step) = self.leave_with(Outcome::Met { key, record })
+        {
             return Some(step);
         }
         let since = *self.blocked_since.get_or_insert(now);

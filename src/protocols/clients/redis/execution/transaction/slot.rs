@@ -4,7 +4,6 @@
 //! such as MSET or a script. A script that turns to a further key guesses it, and the
 //! group runs again with that key.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -43,7 +42,6 @@ use crate::commands::Consistency;
 use crate::commands::change::{Made, Present};
 use crate::commands::staged::Staging;
 use crate::commands::transaction::{self, Transact, Writes};
-use crate::commands::transaction::{ContendedKeys, SHARED_RECORD};
 use crate::commands::{Action, Change, Outcome};
 use crate::hash::{KeyHash, PartitionId, checksum, splitmix64};
 use crate::namespace::{self, Namespace};
@@ -61,10 +59,6 @@ const DECLARED_READ_MAX: usize = 128;
 const UNSTAGED_KEYS_MAX: usize = 2_048;
 const UNSTAGED_COMMANDS_MAX: usize = 4_096;
 const UNSTAGED_SHARE: usize = 4;
-
-thread_local! {
-    static CONTENDED: RefCell<ContendedKeys> = RefCell::default();
-}
 
 /// A watched key in stored form, and the version that WATCH saw.
 pub type WatchedVersion = (Box<[u8]>, Option<Version>);
@@ -116,8 +110,6 @@ pub struct Slot {
     written: Option<Vec<bool>>,
     /// See [`is_blind`].
     pub(super) is_blind: bool,
-    /// The keys on which it has met other transactions.
-    contended: Vec<KeyHash>,
     pub(super) watched: Vec<WatchedVersion>,
     pub(super) known: ReadSet,
     /// How many runs have found further keys.
@@ -147,7 +139,6 @@ impl Slot {
             home: PartitionId::FIRST,
             written: None,
             is_blind: false,
-            contended: Vec::new(),
             watched,
             known,
             runs: 0,
@@ -423,28 +414,14 @@ impl Group {
         level: Consistency,
         steps: &mut Steps<'_>,
     ) -> Option<Error> {
-        let (own, now) = (self.slot.as_ref()?.get().home, steps.core.context().now);
-        let mut home = CONTENDED.with_borrow_mut(|it| it.home(&**self, own, now));
-        let mut is_at_one = level == Consistency::One && self.only_reads();
-        loop {
-            let command = match is_at_one {
-                true => transaction::read_at_one(own, Arc::clone(self) as _),
-                false => transaction::command(home, Arc::clone(self) as _),
-            };
-            let is_put_off = match steps.ask(command).await {
-                Outcome::Unmet { .. } => false,
-                Outcome::PutOff => true,
-                outcome => return self.settle(&outcome),
-            };
-            self.begin_decision(&mut self.progress.get());
-            if is_put_off {
-                steps.await_waypoints().await;
-                continue;
-            }
-            let contended = std::mem::take(&mut self.slot.as_ref()?.get().contended);
-            CONTENDED.with_borrow_mut(|it| contended.into_iter().for_each(|key| it.add(key, now)));
-            (home, is_at_one) = (SHARED_RECORD, false);
-        }
+        let own = self.slot.as_ref()?.get().home;
+        let level = match self.only_reads() {
+            true => level,
+            false => Consistency::Linearizable,
+        };
+        let start_over = || self.begin_decision(&mut self.progress.get());
+        let outcome = steps.transact_from(own, Arc::clone(self) as _, level, start_over);
+        self.settle(&outcome.await)
     }
 
     /// Takes the outcome of its write, and returns the error if that has failed.
@@ -670,14 +647,6 @@ impl Transact for Group {
 
     fn staging(&self) -> Option<Staging<'_>> {
         self.part_of.as_deref().map(Staging::Part)
-    }
-
-    fn note_contended(&self, key: KeyHash) {
-        if let Some(mut slot) = self.slot.as_ref().map(|it| it.get())
-            && !slot.contended.contains(&key)
-        {
-            slot.contended.push(key);
-        }
     }
 
     fn program(&self) -> Option<u64> {
