@@ -866,16 +866,15 @@ pub fn begin(
     if !command.writes() || command.has_one_key(args) {
         return None;
     }
-    let deletes = matches!(command.run, Run::OnEachKey(_, Combine::Count));
-    // A bare DEL of several slots stays per key, because a partial one looks like an eviction.
-    let is_per_key = deletes && !is_in_multi || moment.multi == Multi::PerKey;
-    if is_per_key && !hash_tag::is_enabled() && !command.is_all_or_none(args) {
-        return None;
-    }
     let keys = command.named_keys(args);
     let count = keys.clone().count();
-    let is_apart = || deletes && count > KEYS_MAX || hash_tag::common_slot(keys).is_none();
-    if is_per_key && is_apart() && !command.is_all_or_none(args) {
+    let is_per_key = moment.multi == Multi::PerKey;
+    // Such a deletion may be larger than any transaction.
+    let is_sweep = matches!(command.run, Run::OnEachKey(_, Combine::Count)) && count > KEYS_MAX;
+    let is_apart = || !hash_tag::is_enabled() || hash_tag::common_slot(keys).is_none();
+    if (is_sweep && (!is_in_multi || is_per_key) || is_per_key && is_apart())
+        && !command.is_all_or_none(args)
+    {
         return None;
     }
     // Its requests, and the drafts and the record of all that commits at once.
