@@ -50,6 +50,21 @@ fn status_at_quorum(client: &mut Client, key: usize) -> u16 {
     eventually(read, |&status| status != 503)
 }
 
+/// A node that has served no read has no read lease.
+#[test]
+fn the_first_read_of_a_node_needs_only_one_owner() {
+    let mut cluster = Cluster::start(6, &[]);
+    let owners = cluster.owners("0");
+    let others = (0..6).filter(|it| !owners.contains(it));
+    let others = Vec::from_iter(others);
+    let mut writer = cluster.connect(others[0]);
+    assert_eq!(writer.request("PUT", &path(0), ALL, b"old").status, 200);
+    owners[1..].iter().for_each(|&node| cluster.kill(node));
+    for node in [others[1], owners[0]] {
+        assert_eq!(cluster.connect(node).get(&path(0)).text(), "old");
+    }
+}
+
 #[test]
 fn a_survivor_that_is_set_to_read_at_one_stays_ready_and_serves() {
     let mut cluster = Cluster::start(3, &short_timers(&[("HYPERCACHE_READ_CONSISTENCY", "ONE")]));

@@ -9,6 +9,8 @@ pub enum Consistency {
     One,
     /// More than half of the owners.
     Quorum,
+    /// The default for reads, on a node that lacks its read lease. It needs a quorum, unless that lease returns meanwhile.
+    Unleased,
     /// Every owner.
     All,
     /// A read sees everything that was acknowledged before it began, and everything that an earlier
@@ -23,7 +25,7 @@ impl Consistency {
     pub fn needed(self, owners: usize) -> usize {
         match self {
             Self::One => 1,
-            Self::Quorum | Self::Linearizable => owners / 2 + 1,
+            Self::Quorum | Self::Unleased | Self::Linearizable => owners / 2 + 1,
             Self::All => owners,
         }
     }
@@ -38,7 +40,7 @@ impl Consistency {
     pub fn name(self) -> &'static str {
         match self {
             Self::One => "ONE",
-            Self::Quorum => "QUORUM",
+            Self::Quorum | Self::Unleased => "QUORUM",
             Self::All => "ALL",
             Self::Linearizable => "LINEARIZABLE",
         }

@@ -75,7 +75,7 @@ impl Context<'_> {
             None if !self.settings.is_read_consistency_set
                 && !self.view.may_read_alone(self.now) =>
             {
-                Consistency::Quorum
+                Consistency::Unleased
             }
             None => self.settings.read_consistency,
         }

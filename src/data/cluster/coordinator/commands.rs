@@ -362,7 +362,7 @@ impl Coordinator {
             }
             Consistency::One => quorum.start_forward(env, replica, command, place, now),
             Consistency::Linearizable => paxos.start_change(env, replica, command, place, now),
-            Consistency::Quorum | Consistency::All => {
+            Consistency::Quorum | Consistency::Unleased | Consistency::All => {
                 quorum.start_collect(env, replica, command, place, now)
             }
         }

@@ -177,7 +177,9 @@ fn answers(write: &Command<'_>, level: Consistency) -> bool {
     matches!(write.action, Action::Put { .. } | Action::Delete)
         && match write.consistency {
             Consistency::One => level == Consistency::One,
-            Consistency::Quorum | Consistency::Linearizable => level != Consistency::All,
+            Consistency::Quorum | Consistency::Unleased | Consistency::Linearizable => {
+                level != Consistency::All
+            }
             Consistency::All => true,
         }
 }

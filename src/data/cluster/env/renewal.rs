@@ -61,6 +61,12 @@ impl Env {
         self.view.contacts_needed() > 0 && self.view.read_lease().is_wanted(self.steady.told())
     }
 
+    /// Whether enough peers are within reach to renew it.
+    pub fn expects_read_lease(&self) -> bool {
+        let is_up = |it: &(NodeIx, _)| self.peers.links[it.0.index()].data.is_up();
+        self.contacts().into_iter().filter(is_up).count() >= self.view.contacts_needed()
+    }
+
     /// Call it with each tick.
     pub fn renew_read_lease(&mut self) {
         if !self.wants_read_lease() {

@@ -11,8 +11,8 @@ use std::mem::replace;
 use super::{Quorum, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs};
 use crate::cluster::env::{
-    Best, BestBody, COLLECTED_BYTES_MAX, Call, Env, Lane, Link, PeerAnswer, Stamp, Targets, found,
-    is_ballot,
+    Best, BestBody, COLLECTED_BYTES_MAX, Call, Env, Lane, Link, PeerAnswer, Runner, Stamp, Targets,
+    found, is_ballot,
 };
 use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, QueryOp, Refusal, WriteOp};
 use crate::cluster::replica::{Here, Replica};
@@ -48,6 +48,8 @@ pub(super) struct CollectWork {
     has_kept: bool,
     /// Whether the read is at ONE, so that any answer will do if there is no quorum.
     is_lenient: bool,
+    /// Whether it would be, with the read lease.
+    is_unleased: bool,
     /// Whether enough have answered and only the value is missing.
     fetching: bool,
     /// Whether a fetch has failed. The first may always be repeated, because a timeout uses up all of `patience`.
@@ -76,6 +78,11 @@ impl CollectWork {
         (is_recent && reports() < self.majority || is_overtaken)
             && self.got >= self.majority
             && !planted(Mutation::ReadMinorityBallot)
+    }
+
+    /// Whether it may yet do without a quorum. An idle node has let its lease end.
+    fn awaits_lease(&self, env: &Env) -> bool {
+        self.is_unleased && env.expects_read_lease()
     }
 
     /// Size of the buffered value.
@@ -109,14 +116,19 @@ impl Quorum {
             env.operations.abandon_call();
             return Some(found(env.local.get_for(command, now)));
         }
-        if !work.is_lenient && work.got + work.open < work.needed {
+        let lacks_owners = !work.is_lenient && work.got + work.open < work.needed;
+        if lacks_owners && !work.awaits_lease(env) {
             env.operations.abandon_call();
             return Some(Outcome::TooFewOwners {
                 reached: work.got,
                 needed: work.needed,
             });
         }
-        self.wait(env, place, Work::Collect(work));
+        let slot = env.operations.wait(place, Runner::Quorum);
+        self.put(slot, Work::Collect(work));
+        if lacks_owners {
+            env.operations.wait_for_rosters(slot);
+        }
         None
     }
 
@@ -308,7 +320,9 @@ impl Quorum {
         } else if work.is_lenient && work.open == 0 {
             self.unreached(here, slot, 0, 1);
         } else if !work.is_lenient && work.got + work.open < work.needed {
-            if work.refused && here.env.steady.now() < work.patience {
+            if (work.refused || work.awaits_lease(here.env))
+                && here.env.steady.now() < work.patience
+            {
                 here.env.operations.wait_for_rosters(slot);
                 return;
             }
@@ -433,7 +447,9 @@ fn collect(
     let partition = command.hash.partition();
     let targets = Targets::of(&env.view, partition);
     let (owners, me) = (targets.readers(), env.view.me());
-    let is_lenient = command.consistency == Consistency::One;
+    let is_unleased = command.consistency == Consistency::Unleased;
+    let is_lenient =
+        command.consistency == Consistency::One || is_unleased && env.view.may_read_alone(now);
     let level = match is_lenient {
         true => Consistency::Quorum,
         false => env.view.level_for(command.consistency),
@@ -443,6 +459,7 @@ fn collect(
         majority: Consistency::Quorum.needed(owners.len()),
         spares_holder: owners.len() == 2,
         is_lenient,
+        is_unleased,
         patience,
         ..CollectWork::default()
     };

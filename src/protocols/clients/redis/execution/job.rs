@@ -33,7 +33,7 @@ pub fn job(
 #[inline]
 pub fn read_level(context: &Context<'_>, is_tracked: bool) -> Consistency {
     match context.read_level(context.settings.redis_consistency) {
-        Consistency::One if is_tracked => Consistency::Quorum,
+        Consistency::One | Consistency::Unleased if is_tracked => Consistency::Quorum,
         level => level,
     }
 }
