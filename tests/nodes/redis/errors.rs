@@ -30,7 +30,10 @@ fn no_error_in_a_pipeline_a_transaction_or_a_multi_key_write_invites_a_retry() {
     (0..3).for_each(|_| assert_not_retried(&client.reply()));
     assert_not_retried(&client.transaction(&["INCR a"])[1..]);
     assert_not_retried(&client.transaction(&["INCR a", "INCR a"])[1..]);
-    assert_not_retried(&client.ask("DEL a b"));
+    let keys = (0..10_001).map(|it| it.to_string());
+    assert_not_retried(&client.ask_words(["DEL".to_owned()].into_iter().chain(keys)));
+    // These have done nothing.
+    assert!(client.ask("DEL a b").starts_with("-NOREPLICAS "));
     assert!(client.ask("GETSET b 1").starts_with("-NOREPLICAS "));
 }
 

@@ -3,6 +3,7 @@
 //! | in its way is | the group |
 //! |---|---|
 //! | the hold of a large transaction's part, or of a move | lets the others in its record's queue pass, and then asks for that key before any other |
+//! | a hold whose record has no quorum | gives way at once |
 //! | a hold of a lower record | [moves there](crate::commands::route), unless it is a part or a move |
 //! | any other hold | asks again at once for half a turn, and then gives way |
 //! | a write, or a key that is kept free for one | asks again, and after a few tries insists, which keeps new writes away |
@@ -10,7 +11,7 @@
 //! Only parts and moves wait for lower records while they hold keys. All give way, so there is no deadlock.
 
 use super::Transaction;
-use crate::cluster::env::{Env, Wait};
+use crate::cluster::env::{Env, Targets, Wait};
 use crate::cluster::message::HoldOp;
 use crate::cluster::paxos::contention::Setback;
 use crate::cluster::paxos::keys::Key;
@@ -19,7 +20,7 @@ use crate::cluster::paxos::register::{Ask, Role};
 use crate::cluster::paxos::step::{Phase, Request, Step};
 use crate::cluster::promises::TURN_MS;
 use crate::cluster::replica::Here;
-use crate::commands::Outcome;
+use crate::commands::{Consistency, Outcome};
 use crate::mutation::{Mutation, planted};
 use crate::store::ValueView;
 
@@ -96,7 +97,7 @@ impl Transaction {
     pub(super) fn check_keys(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Option<Step> {
         let needs_all = !planted(Mutation::HoldAtQuorumOnly);
         let mut keys = self.keys.iter_mut();
-        let has_heard_peer = loop {
+        let is_worth_asking = loop {
             let Key { register, .. } = keys.next()?;
             let is_refused = needs_all && register.votes().refused;
             if register.has_quorum() && !is_refused {
@@ -109,7 +110,7 @@ impl Transaction {
             if !is_refused && register.is_worth_waiting(here.env, register.votes().done) {
                 return Some(Step::Wait);
             }
-            break register.votes().heard;
+            break register.votes().heard && is_in_reach(here.env, register.targets());
         };
         drop(keys);
         let contention = &mut self.proposer.contention;
@@ -122,7 +123,7 @@ impl Transaction {
         if let Some(step) = self.give_way(here, first) {
             return Some(step);
         }
-        if !has_heard_peer {
+        if !is_worth_asking {
             return Some(Step::Pause);
         }
         // The withdrawals and the next ballot travel together, so nobody gets in between.
@@ -165,18 +166,28 @@ impl Transaction {
             });
         }
         let holders = registers().filter_map(|it| Some((it.votes().holder?, it.hash())));
-        if let Some((record, key)) = holders.min_by_key(|it| it.0).filter(|it| it.0 < home)
+        let (record, key) = holders.min_by_key(|it| it.0)?;
+        let will_end = (registers().filter_map(|it| it.votes().holder))
+            .all(|it| is_in_reach(here.env, &Targets::of(&here.env.view, it)));
+        if will_end
+            && record < home
             && !self.holds_long()
             && let Some(step) = self.leave_with(Outcome::Met { key, record })
         {
             return Some(step);
         }
         let since = *self.blocked_since.get_or_insert(now);
-        if now.since(since) < TURN_MS / 2 + here.env.late_ms() {
+        if will_end && now.since(since) < TURN_MS / 2 + here.env.late_ms() {
             return None;
         }
         // That hold may need this record's turn in order to end, and the key may be a follower's.
         (self.blocked_since, self.takes_no_followers) = (None, true);
         Some(Step::Pause)
     }
+}
+
+/// Whether a quorum of these owners may answer.
+fn is_in_reach(env: &Env, targets: &Targets) -> bool {
+    let in_reach = env.in_reach(targets);
+    targets.suffice(Consistency::Quorum, in_reach, in_reach)
 }
