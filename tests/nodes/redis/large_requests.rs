@@ -114,7 +114,9 @@ pub fn hold_working_memory(node: &Node, sets: usize) -> Client {
         assert_eq!(other.ask_words(["SET", &key, &"v".repeat(3_000_000)]), "OK");
         requests.push(request(["GET", &key]));
     }
-    paused.send([requests.concat(), request(["EXEC"])].concat());
+    // A listing waits for the replies before it. Otherwise the transaction could end with all of them unsent.
+    requests.extend([request(["KEYS", "none"]), request(["EXEC"])]);
+    paused.send(requests.concat());
     until("the transaction runs", || {
         other.ask(&format!("EXISTS set{}", sets - 1)) == "1"
     });
