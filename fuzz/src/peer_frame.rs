@@ -2,14 +2,14 @@
 //!
 //! * What is decoded, encoded and decoded again is the same.
 //! * A frame that is cut up for several cores gives every core what is its own, all of
-//!   it and nothing else, and takes no more memory than twice the frame. Only notices go to all cores.
+//!   it and nothing else, and takes no more memory than twice the frame. Only notices and the heads of batches are repeated.
 //! * The answers to the parts make one answer, in order.
 //! * A listing of keys comes back as it was.
 
 use hypercache::cluster::membership::Terms;
 use hypercache::cluster::message::{
-    Answer, DeltaOp, FORMAT, Frames, PeerOp, Place, ProposeOp, Split, Verdicts, answers,
-    begin_answers, join, pack_verdicts, split,
+    Answer, DeltaOp, FORMAT, Fingerprints, Frames, PeerOp, Place, ProposeOp, Split, StageOp,
+    Verdicts, answers, begin_answers, join, pack_verdicts, split,
 };
 use hypercache::hash::{CoreCount, KeyHash};
 use hypercache::peers::keys;
@@ -94,7 +94,10 @@ fn operation(body: &[u8]) {
             assert!(!partitions.is_empty() && partitions.is_sorted_by(|a, b| a < b));
             assert!(partitions.len() * 9 <= body.len());
         }
-        PeerOp::Overwritten { .. } => {}
+        PeerOp::Stage(StageOp { batch, .. }) | PeerOp::End(batch, _) => {
+            assert!((1..=body.len() / 2).contains(&batch.partitions().count()))
+        }
+        PeerOp::Overwritten { .. } | PeerOp::Poll { .. } => {}
         PeerOp::Evicted(entries) | PeerOp::Chosen(entries) => {
             assert!(entries.iter().count() * 20 <= body.len())
         }
@@ -148,9 +151,16 @@ fn cut_up(frame: &[u8], bodies: &[&[u8]], cut: &Split, cores: CoreCount) {
     assert_eq!(cut.order.len(), bodies.len());
     let bytes: usize = cut.parts.iter().map(|(_, part)| part.len()).sum();
     let notices = Vec::from_iter(bodies.iter().copied().filter(|body| is_notice(body)));
-    let notice_bytes: usize = notices.iter().map(|body| 1 + body.len()).sum();
+    let is_repeated = |body: &&&[u8]| {
+        is_notice(body) || matches!(PeerOp::decode(body), Ok(PeerOp::Stage(_) | PeerOp::End(..)))
+    };
+    let repeated_bytes: usize = bodies
+        .iter()
+        .filter(is_repeated)
+        .map(|body| 2 + body.len())
+        .sum();
     assert!(
-        bytes <= 2 * frame.len() + cores.get() * (1 + notice_bytes),
+        bytes <= 2 * frame.len() + cores.get() * (1 + repeated_bytes),
         "{bytes}"
     );
     assert!(notices.is_empty() || cut.parts.len() == cores.get());
@@ -186,13 +196,20 @@ fn cut_up(frame: &[u8], bodies: &[&[u8]], cut: &Split, cores: CoreCount) {
                 Ok(PeerOp::Waypoints(op)) => {
                     assert!(op.iter().all(|it| it.hash.partition().core(cores) == *core));
                 }
+                Ok(PeerOp::Stage(op)) => {
+                    let mut keys = op.writes.iter().map(|it| KeyHash::of(it.write.key));
+                    assert!(keys.all(|it| it.partition().core(cores) == *core));
+                }
+                Ok(PeerOp::End(batch, _)) => {
+                    assert!(batch.partitions().any(|it| it.core(cores) == *core));
+                }
                 Ok(op) => assert_eq!(op.partition().core(cores), *core),
                 Err(_) => assert_eq!(core.index(), 0),
             }
         }
     }
     let places = cut.order.iter().map(|place| match place {
-        Place::Whole(_) | Place::Spread(_) => 0,
+        Place::Whole(_) | Place::Spread(_) | Place::Shares(_) => 0,
         Place::Cut(cores) => cores.len(),
     });
     assert_eq!(places.sum::<usize>(), digests);
@@ -231,8 +248,19 @@ fn echo(frame: &[u8]) -> Vec<u8> {
                 PeerOp::Touch { .. }
                 | PeerOp::Evicted(_)
                 | PeerOp::Chosen(_)
-                | PeerOp::Waypoints(_),
+                | PeerOp::Waypoints(_)
+                | PeerOp::End(..),
             ) => Answer::Stored { holding: false }.encode(&mut out),
+            Ok(PeerOp::Stage(op)) => {
+                let writes = [&[FORMAT], op.writes.0].concat();
+                let bodies = Frames::new(&writes).expect("a frame");
+                let hashes = bodies.map_while(|body| match PeerOp::decode(body.ok()?) {
+                    Ok(PeerOp::Install(op)) => Some(KeyHash::of(op.write.key).0.to_le_bytes()),
+                    _ => None,
+                });
+                Answer::Staged(Fingerprints(Vec::from_iter(hashes).as_flattened()))
+                    .encode(&mut out);
+            }
             Ok(PeerOp::CompareMany { digests }) => {
                 let told = digests.iter().map(|(_, digest)| match digest.0 % 3 {
                     0 => hypercache::cluster::message::Verdict::Refused,

@@ -8,6 +8,44 @@
 /// A fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutation {
+    /// An owner stores the writes of a batch as they come.
+    StoreAtOnce,
+    /// An owner stages a write below its item.
+    StageBelowItem,
+    /// An owner stages a write of a key that it has promised.
+    StagePastPromise,
+    /// A batch commits once a quorum of each key has staged it.
+    BatchAtQuorum,
+    /// A deletion counts what one owner has.
+    CountDisputed,
+    /// An overdue batch is committed, whatever its owners have.
+    CommitWithoutPoll,
+    /// An overdue batch commits, and an owner that lacks it goes on serving reads.
+    CommitPastOwner,
+    /// The holds of a batch end with the next commit of a record.
+    RecordEndsBatch,
+    /// A batch is aborted because an owner does not answer.
+    SilenceIsNo,
+    /// An owner stages a share that it has told a poll it lacks.
+    PollWithoutFence,
+    /// Each poll decides alone.
+    DecideWithoutVerdict,
+    /// An owner withdraws a share that a poll has counted.
+    WithdrawPolled,
+    /// A batch is made again although an owner has not withdrawn it.
+    RetryAtOnce,
+    /// An owner forgets a share as soon as it has stored it.
+    ForgetAtCommit,
+    /// Shares are forgotten although an owner has not stored its own.
+    ForgetEarly,
+    /// An owner ends the holds of an aborted batch without asking for their writes.
+    AbortWithoutFetch,
+    /// An owner that is still copying answers a poll.
+    CopierSaysNo,
+    /// A copy does not wait for a share that is stored.
+    CopyPastShares,
+    /// A snapshot has no shares.
+    SnapshotForgetsShares,
     /// An owner acknowledges a plain write of a held key.
     PlainWritePassesHold,
     /// A read of several keys is not repeated, although an item was stored after it began.

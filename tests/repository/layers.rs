@@ -19,7 +19,7 @@ const LAYERS: &[(&str, &str)] = &[
 
 /// The state machines in `src/data/cluster`, from the top to the bottom.
 const PARTS: &str =
-    "coordinator paxos finishing quorum inquiry repair replica env invalidation membership";
+    "coordinator batches paxos finishing quorum inquiry repair replica env invalidation membership";
 
 /// The files of `src/data/cluster/membership` that add methods to `Membership`, and so combine its parts.
 const MEMBERSHIP_METHODS: &str = "beliefs contact granting joining news reach recovery redis_address returning review twins watching";
@@ -31,7 +31,7 @@ const MEMBERSHIP: &str = "actions gossip id_conflicts incompatible lease retenti
 
 /// The modules in `src/data/cluster/paxos`, from the top to the bottom.
 const PAXOS: &str = "attempts failed_reads rounds transaction change tours proposer unconfirmed group delegation alone keys register contention step deltas
-    making protection queues";
+    protection making queues";
 
 /// The parts of `src/hypercache/node/core`, from the top to the bottom.
 const CORE: &str =

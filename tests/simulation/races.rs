@@ -7,6 +7,7 @@
 //! Coordinators and stores are real; only `pods` adds the membership protocol. Each history must be linearizable.
 
 mod attempts;
+mod batches;
 mod full_owners;
 mod guards;
 mod healthy;
@@ -367,8 +368,10 @@ impl Race {
                     .unwrap()
                     .flatten()
                     .flat_map(PeerOp::decode);
-                let writes =
-                    operations.any(|op| op.write().is_some() || matches!(op, PeerOp::Delta(_)));
+                let writes = operations.any(|op| {
+                    op.write().is_some()
+                        || matches!(op, PeerOp::Delta(_) | PeerOp::Stage(_) | PeerOp::End(..))
+                });
                 let is_slow = self.rng.below(if writes { 2 } else { 20 }) == 0;
                 let flight = Flight {
                     slowness: if is_slow { 100 } else { 1 },

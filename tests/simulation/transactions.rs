@@ -4,6 +4,7 @@
 //! transaction is in all its lists or in none, has seen what precedes it there, and no cycle contradicts the real time.
 
 mod apart;
+mod batches;
 mod moves;
 mod staged;
 
@@ -20,6 +21,7 @@ use hypercache_data::commands::{Action, Change, Condition, Consistency, Outcome}
 use hypercache_data::hash::KeyHash;
 use hypercache_data::store::ValueIn;
 
+use self::batches::Batchers;
 use self::moves::Movers;
 use self::staged::Large;
 use crate::history::Broken;
@@ -109,6 +111,7 @@ struct Clients {
     large: Vec<Large>,
     has_had_large: bool,
     movers: Option<Movers>,
+    batchers: Option<Batchers>,
 }
 
 impl Clients {
@@ -135,6 +138,7 @@ impl Clients {
             large: Vec::new(),
             has_had_large: false,
             movers: None,
+            batchers: None,
         })
     }
 
@@ -200,6 +204,7 @@ impl Clients {
         self.go_on_with_large();
         let world = &mut self.world;
         self.movers.iter_mut().for_each(|it| it.go_on(world));
+        self.batchers.iter_mut().for_each(|it| it.go_on(world));
         self.open.retain(|&number| {
             let operation = &mut self.history[number];
             let (node, life) = operation.node;
@@ -325,8 +330,10 @@ impl Clients {
         run(&mut self.world, spared_ms + 10_000);
         for node in self.world.up() {
             for core in &self.world.nodes[node].cores {
-                if core.held_keys() > 0 || !core.local().records().is_empty() {
-                    return Err(format!("node {node} is left with a hold or a record"));
+                if core.held_keys() + core.shares() > 0 || !core.local().records().is_empty() {
+                    return Err(format!(
+                        "node {node} is left with a hold, a share or a record"
+                    ));
                 }
             }
         }

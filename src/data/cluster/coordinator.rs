@@ -34,6 +34,7 @@
 //! | `inquiry` | learns the outcome of a write that only some owners have stored |
 //! | `quorum` | plain reads and writes, leases, and the replies of all that waited |
 //! | `paxos` | conditional writes and LINEARIZABLE reads |
+//! | `batches` | transactions that need no record |
 //!
 //! | module here | routes |
 //! |---|---|
@@ -76,6 +77,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::activity::{Activities, Activity};
+use super::batches::Batches;
 use super::env::{Call, Continuity, Env, Link, Operations, Peers, Waypoints};
 use super::finishing::{ABANDONED_MS, Finishing};
 use super::hints::Hints;
@@ -128,6 +130,7 @@ pub struct Coordinator {
     repair: Repair,
     quorum: Quorum,
     paxos: Paxos,
+    batches: Batches,
     finishing: Finishing,
     snapshots: Snapshots,
     order: order::KeyOrder,
@@ -146,6 +149,7 @@ impl Coordinator {
             repair: Repair::new(),
             quorum: Quorum::default(),
             paxos: Paxos::default(),
+            batches: Batches::default(),
             finishing: Finishing::default(),
             snapshots: Snapshots::default(),
             order: order::KeyOrder::default(),
@@ -285,7 +289,8 @@ impl Coordinator {
             .into_iter()
             .flatten()
             .filter(|it| is_recent(it.renewed));
-        self.waiting() + hints.sum::<usize>() + offers + env.events.queued() + holds.count()
+        let open = self.waiting() + self.batches.len() + holds.count();
+        open + hints.sum::<usize>() + offers + env.events.queued()
     }
 
     /// How full this core is, and never 0. Until it has all its partitions, it must expect to become full.
@@ -448,6 +453,11 @@ impl Coordinator {
         self.replica.key_holds().len()
     }
 
+    /// Of how many batches this core has a share.
+    pub fn shares(&self) -> usize {
+        self.replica.key_holds().shares.len()
+    }
+
     /// How many tours come by this core.
     pub fn tours(&self) -> usize {
         self.replica.tours().len()
@@ -534,7 +544,6 @@ impl Coordinator {
                     .settle(&mut self.env, record_key(partition), version);
             }
         }
-        self.paxos.propose_verdicts(&mut self.env);
         self.finishing
             .tick(&mut Here::new(&mut self.env, &mut self.replica, now));
         self.announce_evictions(now);
@@ -560,6 +569,9 @@ impl Coordinator {
             self.repair.catch_up(&mut self.env, &mut self.replica);
         }
         self.leave_laggards(now);
+        let here = &mut Here::new(&mut self.env, &mut self.replica, now);
+        self.batches.tick(here, &mut self.quorum);
+        self.paxos.propose_verdicts(&mut self.env);
         self.paxos
             .drop_lapsed_tours(&mut Here::new(&mut self.env, &mut self.replica, now));
         self.retry_refused(now);
@@ -591,6 +603,8 @@ impl Coordinator {
             && !env.wants_read_lease()
             && replica.tours().is_empty()
             && replica.key_holds().is_empty()
+            && replica.key_holds().shares.is_empty()
+            && self.batches.is_empty()
             && replica.outdated().is_empty()
             && env.local.records().is_empty()
             && !shard.detached_ropes().has_work()

@@ -7,8 +7,10 @@
 //!
 //! A record is *finished* once a later one is retired. The hold's transaction is then installed at a quorum, or will never
 //! commit. The record's core on this node sees to that. This owner may have missed the Install, so it fetches the key first.
+//!
+//! No record decides a batch. Its holds come here only once it has aborted (`batches::recovery`).
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::env::{Call, Env, Lane, OwnerSet, PeerAnswer, Stamp, Targets};
 use super::message::{Answer, Held, HeldBody, PeerOp, PrepareOp, WriteOp};
@@ -101,7 +103,7 @@ impl Finishing {
         holds.tick(env);
         self.fetches.retain(|_, it| now.since(it.began) < repeat_ms);
         self.late.retain(|_, it| now.since(it.1) < LATE_MS);
-        let (mut homes, mut ended) = (BTreeMap::new(), Vec::new());
+        let (mut overdue, mut ended) = (BTreeSet::new(), Vec::new());
         let mut has_missed_end = false;
         for hold in holds.iter_mut() {
             if !self.is_overdue(env, hold) {
@@ -114,10 +116,12 @@ impl Finishing {
                 ended.push((hold.hash, hold.ballot));
                 has_missed_end |= hold.is_spared(env);
             } else {
-                let highest: &mut Version = homes.entry(hold.home).or_default();
-                *highest = hold.ballot.0.max(*highest);
+                overdue.insert((hold.home, hold.ballot));
             }
         }
+        overdue.retain(|it| !holds.shares.note_overdue(it.1));
+        // The highest ballot of each record comes last.
+        let homes = BTreeMap::from_iter(overdue.into_iter().map(|(home, ballot)| (home, ballot.0)));
         if now >= self.next_review {
             self.next_review = now.later(ABANDONED_MS);
         }
@@ -165,8 +169,12 @@ impl Finishing {
         if holds.unstage(home, highest) {
             self.review_all(here.env, holds);
         }
-        let holds = holds.iter();
-        let finished = holds.filter(|it| it.home == home && it.ballot.0 <= highest);
+        let is_decided =
+            |it: &&Hold| !holds.shares.contains(it.ballot) || planted(Mutation::RecordEndsBatch);
+        let finished = holds
+            .iter()
+            .filter(|it| it.home == home && it.ballot.0 <= highest);
+        let finished = finished.filter(is_decided);
         let new = finished.filter(|it| !self.fetches.contains_key(&it.hash));
         let room = FETCHES_MAX.saturating_sub(self.fetches.len());
         let mut keys = Vec::from_iter(new.map(|it| (it.hash, it.ballot, it.key.clone())));

@@ -4,7 +4,7 @@
 //! response has the version byte, the receiver's [`Terms`], and one length-prefixed answer per
 //! operation, in order. Each operation concerns one partition, so a node with a different core
 //! count can [`split()`] a frame and [`join`] the answers without interpreting them. The exceptions are
-//! [`PeerOp::CompareMany`], [`PeerOp::Touch`], [`PeerOp::Evicted`], [`PeerOp::Chosen`] and [`PeerOp::Waypoints`], which name many partitions and are themselves split, and
+//! [`PeerOp::CompareMany`], [`PeerOp::Touch`], [`PeerOp::Evicted`], [`PeerOp::Chosen`], [`PeerOp::Waypoints`], [`PeerOp::Stage`] and [`PeerOp::End`], which name many partitions and are themselves split, and
 //! [`PeerOp::Behind`] and its relayed form, which go to every core.
 //!
 //! The answers may be followed by the [waypoints](WaypointsOp) of their keys, and by [the receiver's time](put_work). No release
@@ -23,6 +23,7 @@ use super::membership::{RosterId, Terms};
 use crate::bytes::Reader;
 
 mod answer;
+mod batch;
 mod codec;
 mod comparison;
 mod hold;
@@ -35,6 +36,7 @@ mod waypoints;
 
 pub use crate::bytes::Malformed;
 pub use answer::{Answer, Held, HeldBody, Refusal, put_differs, put_work, work_ns};
+pub use batch::{BatchHead, Ending, Fingerprints, ShareState, StageOp};
 pub use comparison::{
     Entries, Entry, Hashes, Items, LEAVES, Leaves, PartitionDigests, Verdict, Verdicts, leaf_of,
     pack_verdicts, partition_digests, put_entry, put_hash, put_partition_digests,

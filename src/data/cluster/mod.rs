@@ -17,6 +17,7 @@
 //! under every fault listed there and asserts those guarantees.
 
 pub mod activity;
+mod batches;
 pub mod coordinator;
 pub mod delta;
 mod env;

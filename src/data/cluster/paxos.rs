@@ -63,6 +63,7 @@ use self::attempts::Attempt;
 use self::contention::Setback;
 use self::group::Outcomes;
 use self::proposer::{Proposer, first_owner};
+pub use self::protection::content_of_batch;
 use self::queues::Queues;
 use self::rounds::{Rounds, Spare};
 use self::step::{Phase, Request, Step};
@@ -75,7 +76,7 @@ use super::replica::tours::Turn;
 use super::replica::{Here, Replica};
 use super::view::NodeIx;
 use crate::clock::{UnixMs, Version};
-use crate::commands::staged::{Staging, Verdict};
+use crate::commands::staged::Staging;
 use crate::commands::transaction::{command as transaction_command, record_key};
 use crate::commands::{Action, Change, Command, Condition, Consistency, Fanout, Outcome};
 use crate::hash::{KeyHash, PartitionId};
@@ -277,11 +278,8 @@ impl Paxos {
                 false => change_alone(env, command, now),
             });
         }
-        let (in_reach, glances) = (
-            env.in_reach(&targets),
-            is_transaction && command.consistency == Consistency::One,
-        );
-        if !glances && !targets.suffice(Consistency::Quorum, in_reach, in_reach) {
+        let glances = is_transaction && command.consistency == Consistency::One;
+        if !glances && !env.has_quorum_in_reach(&targets) {
             env.counters.changes_refused += 1;
 
             return Some(targets.none_reached(Consistency::Quorum));
@@ -347,12 +345,12 @@ impl Paxos {
         true
     }
 
-    /// Proposes to abort the large transactions whose coordinators have gone. Any record of this core will do for that.
+    /// Proposes verdicts on the large transactions and batches whose coordinators have gone. Any record of this core will do for that.
     pub fn propose_verdicts(&mut self, env: &mut Env) {
-        for key in env.take_wanted_verdicts() {
+        for verdict in env.take_wanted_verdicts() {
             let own = Vec::from_iter(PartitionId::all().filter(|&it| env.is_here(it)));
             let record = own[env.rng.below(own.len())];
-            let command = transaction_command(record, Arc::new(Verdict::to_abort(&key)));
+            let command = transaction_command(record, Arc::new(verdict));
             if env.view.joined() && !env.view.fenced() {
                 self.start_own(env, command, Purpose::Command, true);
             }
@@ -363,12 +361,10 @@ impl Paxos {
     pub fn expire(&mut self, env: &mut Env, key: &[u8], now: UnixMs) {
         let delete = Action::Change(Condition::Expired, Change::Delete);
         let command = Command::new(key, delete, Consistency::Quorum);
-        let targets = Targets::of(&env.view, command.hash.partition());
-        let in_reach = env.in_reach(&targets);
         if env.view.joined()
             && env.view.has_lease(now)
             && !env.view.fenced()
-            && targets.suffice(Consistency::Quorum, in_reach, in_reach)
+            && env.reaches_quorum(command.hash.partition())
         {
             self.start_own(env, command, Purpose::Expiry, true);
             self.expiries += 1;

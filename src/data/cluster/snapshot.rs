@@ -1,13 +1,15 @@
 //! The snapshot file format, which preserves a core's items across a restart.
 //!
 //! ```text
-//! file     magic (8 bytes), format version u32, head, piece ×any number, a piece without payload, floors, open
+//! file     magic (8 bytes), format version u32, head, piece ×any number, a piece without payload, floors, open, shares
 //! piece    length u32, partition u16, 0 u16, sum of the payload u64, sum of the 16 bytes before u64, payload
 //! head     a piece: boot id u64, boot clock u64, complete until u64, a membership message ([`Checkpoint`])
 //! payload  a frame ([`super::message`]): each item of one partition as a write to apply
 //! floors   a piece, left out if nothing follows and it is empty: partition u16 and floor u64 for each floor above zero
-//! open     a piece, left out if no key is held: length u32, a frame (only 0.12.0 has live records there); then for each hold
+//! open     a piece, left out if nothing follows and no key is held: length u32, a frame (only 0.12.0 has live records there); then for each hold
 //!          length u32, the key, the ballot's version u64 and origin u32, the record's partition u16, 1 if it may write
+//! shares   a piece, left out if no batch is open: for each key of one 0 u32, length u32, a Stage with its write or with none,
+//!          the key's hash u64, 1 if the batch is committed
 //! ```
 //!
 //! Numbers are little endian. Items use the peer repair encoding, with version, origin, expiry and
@@ -31,7 +33,7 @@
 //! gets a full tombstone TTL again.
 //!
 //! **Open transactions** are saved as their live records and their holds. Releases up to 0.11.0 took no holds, so the keys
-//! of their records are held from the restore on.
+//! of their records are held from the restore on. Release 0.12.0 stops before the shares, and so drops an open batch.
 //!
 //! **Not saved**: other promises of conditional writes, hints and leases. Promises are tied to processes,
 //! which have exited ([`super::promises`]). Like an empty owner, a restored owner counts towards
@@ -285,7 +287,7 @@ impl Snapshots {
         let end = out.len();
         out.extend([0; PIECE_HEAD_BYTES]);
         seal(&mut out[end..], PartitionId::FIRST, seed);
-        let has_open = !holds.is_empty();
+        let has_open = !holds.is_empty() || !holds.shares.is_empty();
         put_floors(env, &mut out, seed, has_open);
         if has_open {
             let piece = out.len();
@@ -294,6 +296,12 @@ impl Snapshots {
             if !planted(Mutation::SnapshotForgetsHolds) {
                 holds.encode(&mut out);
             }
+            seal(&mut out[piece..], PartitionId::FIRST, seed);
+        }
+        if !holds.shares.is_empty() && !planted(Mutation::SnapshotForgetsShares) {
+            let piece = out.len();
+            out.extend([0; PIECE_HEAD_BYTES]);
+            holds.shares.encode(&mut out);
             seal(&mut out[piece..], PartitionId::FIRST, seed);
         }
         write(&out)
@@ -326,7 +334,10 @@ impl Snapshots {
             if piece.length == 0 {
                 at += PIECE_HEAD_BYTES as u64;
                 restore_floors(env, &saved.next_payload(&mut at)?)?;
-                return restore_open((env, holds), &saved.next_payload(&mut at)?, now);
+                restore_open((env, holds), &saved.next_payload(&mut at)?, now)?;
+                let shares = saved.next_payload(&mut at)?;
+                holds.restore(Reader(&shares), Source::Snapshot, |it| env.is_here(it))?;
+                return Ok(());
             }
             let partition = PartitionId::new(piece.partition).ok_or(Malformed)?;
             if env.is_here(partition) {

@@ -2,6 +2,8 @@
 //!
 //! At first that is the record of its first key. Two transactions that meet on a key go on in the lower of their two records,
 //! and so share their commits. Transactions that never meet keep apart.
+//!
+//! A [batch](transaction::batch) first tries to do without a record, unless one of its keys is contended.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,6 +17,8 @@ use crate::hash::{KeyHash, PartitionId};
 pub const SPARE_RECORD: PartitionId = PartitionId::FIRST;
 /// For so long after a transaction has moved for a key, those on that key go there at once.
 const CONTENDED_MS: u64 = 1_000;
+/// How often a batch that meets other requests tries to do without a record.
+const BATCH_TRIES: u8 = 2;
 /// A core remembers at most so many of those keys.
 const CONTENDED_MAX: usize = 1_024;
 
@@ -50,6 +54,8 @@ pub struct Route {
     /// Its own record, until it has returned there.
     own: Option<PartitionId>,
     level: Consistency,
+    /// How many of its next tries are as a batch.
+    batch_tries: u8,
 }
 
 impl Route {
@@ -70,6 +76,7 @@ impl Route {
             });
         }
         Self {
+            batch_tries: BATCH_TRIES * u8::from(lowest.is_none() && transaction.is_batch()),
             transaction,
             // Those of one slot meet on their own record, so they return to it.
             record: lowest.filter(|_| is_spread).unwrap_or(own),
@@ -82,6 +89,7 @@ impl Route {
     pub fn command(&self) -> Command<'static> {
         let transaction = Arc::clone(&self.transaction);
         match self.level {
+            _ if self.batch_tries > 0 => transaction::batch(self.record, transaction),
             Consistency::One => transaction::read_at_one(self.record, transaction),
             _ => transaction::command(self.record, transaction),
         }
@@ -94,7 +102,13 @@ impl Route {
         contended: &mut ContendedKeys,
         now: UnixMs,
     ) -> bool {
+        let batch_tries = std::mem::take(&mut self.batch_tries);
         self.record = match *outcome {
+            Outcome::Met { .. } if batch_tries > 1 => {
+                self.batch_tries = batch_tries - 1;
+                self.record
+            }
+            Outcome::Unmet { .. } if batch_tries > 0 => self.record,
             Outcome::Met { key, record } => {
                 contended.add(key, record, now);
                 record

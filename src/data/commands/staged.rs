@@ -19,7 +19,7 @@ use super::Command;
 use super::change::{Made, Present};
 use super::route::SPARE_RECORD;
 use super::transaction::{Transact, Writes, command};
-use crate::clock::UnixMs;
+use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::{KeyHash, PARTITION_COUNT, PartitionId};
 use crate::mutation::{Mutation, planted};
 use crate::namespace::Namespace;
@@ -31,6 +31,8 @@ pub const STAGED_MS: u64 = 20_000;
 pub const PARTS_MAX: usize = PARTITION_COUNT / 2;
 /// The coordinator deletes its verdict. After a fault it stays for so long, which covers a restart from snapshots.
 const VERDICT_MS: u64 = 30 * 24 * 3_600_000;
+/// The verdict on a batch is needed only until a quorum of each key has heard of it.
+const BATCH_VERDICT_MS: u64 = 3_600_000;
 /// Records that follow each other by this odd step are on different cores.
 const RECORD_STEP: usize = 1_531;
 
@@ -51,6 +53,7 @@ pub struct Verdict {
     key: Arc<[u8]>,
     /// It proposes to commit before this time, and otherwise to abort.
     commits_before: UnixMs,
+    kept_ms: u64,
     commits: AtomicBool,
 }
 
@@ -59,8 +62,23 @@ impl Verdict {
         Self {
             key: key.into(),
             commits_before: UnixMs(0),
+            kept_ms: VERDICT_MS,
             commits: false.into(),
         }
+    }
+
+    /// A proposal on the [batch](super::transaction::batch) with this stamp.
+    pub fn on_batch((version, origin): (Version, Origin), commits: bool) -> Self {
+        let name = [&version.get().to_be_bytes()[..], &origin.0.to_be_bytes()].concat();
+        Self {
+            commits_before: UnixMs(if commits { u64::MAX } else { 0 }),
+            kept_ms: BATCH_VERDICT_MS,
+            ..Self::to_abort(&Namespace::RECORDS.stored(&name))
+        }
+    }
+
+    pub fn key(&self) -> &[u8] {
+        &self.key
     }
 
     /// The verdict, once this transaction has succeeded.
@@ -82,7 +100,7 @@ impl Transact for Verdict {
         let made = Made {
             value: Some(if commits { COMMIT } else { b"abort" }.into()),
             attributes: Attributes::KEPT.bytes().into(),
-            expires_at: Some(UnixMs(now.0 + VERDICT_MS)),
+            expires_at: Some(UnixMs(now.0 + self.kept_ms)),
             ..Made::default()
         };
         Some(vec![(0, made)])

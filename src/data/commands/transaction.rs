@@ -1,4 +1,4 @@
-//! Atomic changes of several keys. `cluster::paxos::transaction` commits them.
+//! Atomic changes of several keys. `cluster::paxos::transaction` commits them, or `cluster::batches`.
 
 use std::fmt;
 use std::sync::{Arc, LazyLock};
@@ -35,6 +35,11 @@ pub trait Transact: fmt::Debug + Send + Sync {
     /// Whether it only stores, whatever it finds, and shows nothing of that.
     fn is_blind(&self) -> bool {
         false
+    }
+
+    /// Whether it writes the same to all its keys, whatever it finds, and shows at most which of them exist.
+    fn is_batch(&self) -> bool {
+        self.is_blind()
     }
 
     /// Whether it is [put off](super::Outcome::PutOff) while a key has an open [waypoint](super::waypoints).
@@ -104,6 +109,16 @@ pub fn read_at_one(partition: PartitionId, transaction: Arc<dyn Transact>) -> Co
     debug_assert!(transaction.only_reads());
     Command {
         consistency: Consistency::One,
+        ..command(partition, transaction)
+    }
+}
+
+/// The same for a transaction that [is a batch](Transact::is_batch). It needs no record if all owners take it at once. If they
+/// do not, it has done nothing, and its outcome is [`Met`](super::Outcome::Met) or [`Unmet`](super::Outcome::Unmet).
+pub fn batch(partition: PartitionId, transaction: Arc<dyn Transact>) -> Command<'static> {
+    debug_assert!(transaction.is_batch());
+    Command {
+        consistency: Consistency::All,
         ..command(partition, transaction)
     }
 }

@@ -197,6 +197,8 @@ const OTHERS: &[Metric] = &[
     counter("dist.denied", "Values dropped because another owner has evicted them or a newer write", Sum(|c| c.cluster.denied)).field("Denied"),
     counter("dist.touches.sent", "Hits reported to the other owners of their keys", Sum(|c| c.cluster.coordinator.touches)).field("TouchesSent"),
     counter("dist.touches.dropped", "Hits not reported because too many were waiting", Sum(|c| c.cluster.touches_dropped)).field("TouchesDropped"),
+    counter("dist.batches.committed", "Transactions such as MSET and DEL that have committed in one round trip", Sum(|c| c.cluster.coordinator.batches)),
+    counter("dist.batches.withdrawn", "Tries to do so that have met a busy key or an absent owner", Sum(|c| c.cluster.coordinator.batches_withdrawn)),
     counter("dist.transactions.moved", "Transactions that have met another on a key, and moved to its record", Sum(|c| c.cluster.coordinator.transactions_moved)),
     counter("dist.holds.finished", "Holds that an owner has ended in place of their transaction's node", Sum(|c| c.cluster.coordinator.holds_finished)),
     counter("dist.locks.disputed", "Rounds started to decide whether a protected item stands that another owner lacks", Sum(|c| c.cluster.coordinator.disputes)).field("LocksDisputed"),

@@ -23,7 +23,11 @@ fn start() -> Lists {
 }
 
 /// Whether the next frame of a link has yet to arrive, and has such an operation.
-fn carries(lists: &Lists, link: (usize, usize), is_meant: impl Fn(&PeerOp<'_>) -> bool) -> bool {
+pub fn carries(
+    lists: &Lists,
+    link: (usize, usize),
+    is_meant: impl Fn(&PeerOp<'_>) -> bool,
+) -> bool {
     let flight = lists.race.flights.get(&link).filter(|it| !it.is_served);
     flight.is_some_and(|it| {
         let bodies = Frames::new(&it.bytes).unwrap().flatten();

@@ -12,7 +12,7 @@ use hypercache_data::cluster::message::{FORMAT, PeerOp, WriteOp};
 use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use hypercache_data::collections::{Collection, Editor, Kind, Value};
 use hypercache_data::commands::change::{Decide, Inputs, Made, Present, Unchanged};
-use hypercache_data::commands::route::SPARE_RECORD;
+use hypercache_data::commands::route::{ContendedKeys, Route, SPARE_RECORD};
 use hypercache_data::commands::transaction::{self, Transact, Writes, record_key};
 use hypercache_data::commands::{
     Action, Change, Command, CommandId, Condition, Consistency, Fanout, Found, Outcome, ReplyTo,
@@ -21,6 +21,7 @@ use hypercache_data::commands::{
 use hypercache_data::hash::{CoreCount, CoreId, KeyHash, PartitionId};
 use hypercache_data::store::{Attributes, ValueIn, ValueView};
 
+use super::batches::Overwrite;
 use super::serial::{KEYS, List, Operation, is_serial};
 use super::{Delivery, NODES, Race, ix};
 use crate::history::Broken;
@@ -270,7 +271,11 @@ pub struct Lists {
     pub kind: &'static str,
     /// Whether plain writes ask for their lists to be kept.
     pub keeps: bool,
+    /// Whether random operations include batches.
+    pub has_batches: bool,
     pub operations: Vec<Operation>,
+    /// The open batches, by their numbers.
+    batches: BTreeMap<usize, (Arc<Overwrite>, Route)>,
     open: BTreeMap<usize, Open>,
     /// The answers on the bulk lane that are still on their way.
     answers: BTreeMap<(usize, usize), (u64, Vec<u8>)>,
@@ -291,6 +296,8 @@ impl Lists {
             keys: Default::default(),
             kind: "list",
             keeps: false,
+            has_batches: false,
+            batches: BTreeMap::new(),
             operations: Vec::new(),
             open: BTreeMap::new(),
             answers: BTreeMap::new(),
@@ -322,6 +329,7 @@ impl Lists {
         self.keys = [(); KEYS].map(|()| names.find(fits).unwrap());
         self.replies += self.operations.len();
         self.operations.clear();
+        self.batches.clear();
     }
 
     pub fn partition(&self) -> PartitionId {
@@ -357,7 +365,12 @@ impl Lists {
             self.race.pass(10);
             self.race.carry_bulk();
             // A copy waits for the holds in its partition.
-            if self.race.nodes.iter().any(|it| it.held_keys() > 0) {
+            if self
+                .race
+                .nodes
+                .iter()
+                .any(|it| it.held_keys() + it.shares() > 0)
+            {
                 self.deliver_all(|_, _| false);
             }
         }
@@ -524,6 +537,38 @@ impl Lists {
         );
     }
 
+    /// Begins a batch that gives some keys a list with `len` elements, or deletes them.
+    pub fn batch(&mut self, node: usize, keys: &[usize], len: usize) {
+        self.race.step += 1;
+        let (number, names) = (
+            self.operations.len(),
+            keys.iter().map(|&it| self.keys[it].clone()),
+        );
+        let list = vec![number as u8; len];
+        let overwrite = Arc::new(Overwrite {
+            keys: names.collect(),
+            made: pushed(&self.keys[0], None, &list),
+            found: Mutex::default(),
+        });
+        let (own, level) = (
+            KeyHash::of(&overwrite.keys[0]).partition(),
+            Consistency::Linearizable,
+        );
+        let (transaction, contended) = (Arc::clone(&overwrite) as _, &mut ContendedKeys::default());
+        let route = Route::new(transaction, own, level, contended, self.race.now);
+        let command = route.command();
+        self.batches.insert(number, (overwrite, route));
+        let operation = Operation {
+            node,
+            batch: keys
+                .iter()
+                .map(|&it| (it, (len > 0).then(|| list.clone())))
+                .collect(),
+            ..Operation::default()
+        };
+        self.begin(operation, command, None, None);
+    }
+
     pub fn collect(&mut self) {
         self.race.collect();
         let waiting_max = self.open.len() + self.race.open.len() + OWN_OPERATIONS_MAX;
@@ -539,6 +584,27 @@ impl Lists {
                 is_transaction,
             } = self.open.remove(&number).unwrap();
             fanout.put_back(batch);
+            if let Some((overwrite, route)) = self.batches.get_mut(&number) {
+                let (outcome, operation) =
+                    (fanout.outcome(id).unwrap().1, &mut self.operations[number]);
+                if route.moves_on(&outcome, &mut ContendedKeys::default(), self.race.now) {
+                    let command = route.command();
+                    self.send(number, command, None, None);
+                    self.race.collect();
+                    continue;
+                }
+                let (keys, found) = (
+                    operation.batch.iter().map(|it| it.0),
+                    overwrite.found.lock().unwrap(),
+                );
+                match outcome {
+                    Outcome::Stored(_) => {
+                        operation.found = keys.zip(found.iter().copied()).collect()
+                    }
+                    Outcome::Unknown => {}
+                    _ => operation.batch.clear(),
+                }
+            }
             if is_transaction && let Some(record) = next_record(&fanout.outcome(id).unwrap().1) {
                 let command = transaction::command(record, job.clone().unwrap());
                 self.send(number, command, job, read);
@@ -705,6 +771,9 @@ impl Lists {
             [0, 2, 7, 30][rng.below(4)],
             count - usize::from(rng.below(4) == 0),
         );
+        if self.has_batches && rng.below(2) == 0 {
+            return self.batch(node, &keys[..count], len);
+        }
         match rng.below(if transacts { 12 } else { 7 }) {
             0..2 if writes_plainly => self.put(node, keys[0], len),
             2 => self.read(node, keys[0], Consistency::Linearizable),
@@ -725,7 +794,7 @@ impl Lists {
     }
 
     /// Runs operations on new keys until all have an outcome, and checks them.
-    fn history(&mut self, number: usize, transacts: bool) -> Result<(), Broken> {
+    pub fn history(&mut self, number: usize, transacts: bool) -> Result<(), Broken> {
         self.choose_keys(number);
         for key in 0..KEYS {
             let len = [0, 6, 20, 60][self.race.rng.below(4)];
@@ -761,6 +830,7 @@ impl Lists {
                     restarts = false;
                 }
                 66..68 if evicts => self.evict(),
+                71..74 if self.has_batches => self.race.deliver(Delivery::Resent),
                 70..74 => self.race.deliver(Delivery::Lost),
                 80..120 => self.move_bulk(),
                 _ => self.race.deliver(Delivery::Arrives),
@@ -785,11 +855,9 @@ impl Lists {
         for _ in 0..100 {
             let [first, second, third] = [0, 1, 2]
                 .map(|rank| [0, 1, 2].map(|key| self.stored(self.owners_of(key)[rank], key)));
-            let has_record = self
-                .race
-                .nodes
-                .iter()
-                .any(|node| !node.local().records().is_empty() || node.held_keys() > 0);
+            let has_record = self.race.nodes.iter().any(|node| {
+                !node.local().records().is_empty() || node.held_keys() + node.shares() > 0
+            });
             if first == second && second == third && !has_record {
                 return Ok(());
             }

@@ -21,6 +21,9 @@ pub struct Operation {
     pub put: Option<(usize, List)>,
     pub is_once: bool,
     pub saw: Vec<(usize, List)>,
+    /// The writes of a batch, and which of its keys it has found.
+    pub batch: Vec<(usize, List)>,
+    pub found: Vec<(usize, bool)>,
 }
 
 struct Search<'a> {
@@ -57,8 +60,13 @@ impl Search<'_> {
         }
         for (at, operation) in next {
             let mut then = lists.clone();
-            if operation.saw.iter().any(|(key, seen)| *seen != then[*key]) {
+            if operation.saw.iter().any(|(key, seen)| *seen != then[*key])
+                || (operation.found.iter()).any(|&(key, is_found)| is_found != then[key].is_some())
+            {
                 continue;
+            }
+            for (key, list) in &operation.batch {
+                then[*key].clone_from(list);
             }
             for &key in &operation.pushes {
                 then[key].get_or_insert_default().push(operation.number);

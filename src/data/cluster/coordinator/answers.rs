@@ -45,6 +45,7 @@ impl Coordinator {
             repair,
             quorum,
             paxos,
+            batches,
             ..
         } = self;
         let here = &mut Here::new(env, replica, now);
@@ -60,6 +61,9 @@ impl Coordinator {
                 }
                 match (runner, op) {
                     (None, _) => {}
+                    (Some(Runner::Batches), _) => {
+                        batches.note_answer((here, quorum), (node, op), Some(peer))
+                    }
                     (Some(Runner::Quorum), PeerOp::Inquire(op)) => {
                         quorum.inquiry_answered(here, slot, node, (op, Some(peer)))
                     }
@@ -93,6 +97,7 @@ impl Coordinator {
                 }
                 here.replica.stalls_mut().call_ended(here.env, gap);
             }
+            Call::Batch => batches.note_answer((here, quorum), (node, op), Some(peer)),
             Call::Hold { ballot } => self.finishing.note_answer(here, ballot, op, peer),
             Call::Pull => {
                 if let PeerOp::Pull(op) = op {
@@ -164,6 +169,7 @@ impl Coordinator {
             repair,
             quorum,
             paxos,
+            batches,
             ..
         } = self;
         let here = &mut Here::new(env, replica, now);
@@ -180,6 +186,9 @@ impl Coordinator {
                 }
                 match (here.env.operations.runner_of_call(slot, generation), op) {
                     (None, _) => {}
+                    (Some(Runner::Batches), _) => {
+                        batches.note_answer((here, quorum), (node, op), None)
+                    }
                     (Some(Runner::Paxos), _) => {
                         paxos.note_failure(here.env, slot, node, op);
                         paxos.advance_change(here, quorum, slot);
@@ -201,11 +210,12 @@ impl Coordinator {
                 }
             }
             Call::Repair if matches!(op, PeerOp::Behind { lost_hints: true }) => {
-                here.env.notice_of_loss_failed(node)
+                here.env.note_lost_writes(node)
             }
             Call::Repair | Call::Ping { .. } | Call::Hold { .. } => {}
             Call::Standing { gap } => here.replica.stalls_mut().call_ended(here.env, gap),
             Call::Passed => self.passed_answered(node, op, None, now),
+            Call::Batch => batches.note_answer((here, quorum), (node, op), None),
             Call::Pull => repair.pull_failed(here.env, here.replica),
             Call::Hint { .. } => repair.hint_done(here.env, node, now),
             Call::Sync { session } => repair.sync_failed(here, node, session),

@@ -39,7 +39,7 @@ impl Coordinator {
             Some(Runner::Paxos) => {
                 (self.paxos).count_stored(here, &mut self.quorum, (slot, node), sent)
             }
-            None => false,
+            Some(Runner::Batches) | None => false,
         };
         if is_counted {
             self.last_event.add_stored(batch, sent.size());
@@ -93,7 +93,7 @@ impl Coordinator {
         match runner {
             Some(Runner::Quorum) => self.quorum.unpack(here.env, slot),
             Some(Runner::Paxos) => self.paxos.unpack(here, slot),
-            None => {}
+            Some(Runner::Batches) | None => {}
         }
     }
 }

@@ -320,6 +320,12 @@ impl Coordinator {
                 self.quorum
                     .start_write(&mut self.env, &mut self.replica, command, place, now)
             }
+            Action::Change(_, Change::Transaction(_))
+                if level == Consistency::All
+                    && self.batches.start(&mut self.env, command, place, now) =>
+            {
+                None
+            }
             Action::Change(..) => {
                 self.paxos
                     .start_change(&mut self.env, &self.replica, command, place, now)

@@ -201,6 +201,8 @@ impl Coordinator {
             | PeerOp::Chosen(_)
             | PeerOp::Waypoints(_)
             | PeerOp::Passed(_)
+            | PeerOp::Stage(_)
+            | PeerOp::End(..)
             | PeerOp::Standing { .. }
             | PeerOp::Behind { .. }
             | PeerOp::RelayedNotice { .. } => None,
@@ -298,6 +300,13 @@ impl Coordinator {
                 replica.install(env, hash, &op, now).encode(reply);
                 paxos.wake(hash);
             }
+            PeerOp::Stage(op) => replica.handle_stage(env, &op, now, reply),
+            PeerOp::End(batch, ending) => replica
+                .handle_ending(env, (batch.stamp, ending), now)
+                .encode(reply),
+            PeerOp::Poll { batch, partition } => replica
+                .handle_poll(env, (batch, partition), now)
+                .encode(reply),
             PeerOp::Again(_) => Answer::Refused(Refusal::Unknown).encode(reply),
             PeerOp::Finish { ballot, .. } => match paxos.finish(env, hash.partition(), ballot) {
                 true => Answer::Stored { holding: false }.encode(reply),

@@ -64,7 +64,7 @@ impl Coordinator {
                     quorum.review_merged(env, slot);
                 }
                 Some(Runner::Paxos) => paxos.review_change(env, slot),
-                None => {}
+                Some(Runner::Batches) | None => {}
             }
         }
     }
@@ -85,7 +85,7 @@ impl Coordinator {
                     self.paxos
                         .pass_over_first_owner(here.env, here.replica, slot)
                 }
-                None => {}
+                Some(Runner::Batches) | None => {}
             }
         }
     }
@@ -96,7 +96,7 @@ impl Coordinator {
             env, quorum, paxos, ..
         } = self;
         let mut waits = Vec::new();
-        if env.operations.is_empty() {
+        if env.operations.is_empty() && self.batches.is_empty() {
             return waits;
         }
         let is_behind = |wait: &Wait| !env.waits_for(wait.node);
@@ -110,6 +110,7 @@ impl Coordinator {
         let awaited = quorum.awaited_owners().chain(paxos.awaited_holders());
         // This node's other cores are never left behind.
         let awaited = awaited
+            .chain(self.batches.awaited_owners(env))
             .chain(first_owners)
             .chain(grantors)
             .filter(|it| it.node != env.view.me());
@@ -163,7 +164,7 @@ impl Coordinator {
         match here.env.operations.runner_of_call(slot, generation) {
             Some(Runner::Quorum) => self.quorum.resume_write(here, slot),
             Some(Runner::Paxos) => self.paxos.resume(here.env, slot),
-            None => {}
+            Some(Runner::Batches) | None => {}
         }
     }
 
@@ -191,7 +192,7 @@ impl Coordinator {
                 self.vote_if_disputed(slot);
             }
             Some(Runner::Paxos) => self.paxos.restart_change(slot, waits),
-            None => return,
+            Some(Runner::Batches) | None => return,
         }
         self.env.counters.roster_retries += 1;
     }
@@ -204,6 +205,7 @@ impl Coordinator {
             let runner = operations.runner(slot);
             self.quorum.runs(slot) == (runner == Some(Runner::Quorum))
                 && self.paxos.runs(slot) == (runner == Some(Runner::Paxos))
+                && (runner != Some(Runner::Batches) || self.batches.runs(slot))
         }));
         debug_assert!(operations.waiting() > 0 || operations.collected_bytes == 0);
     }

@@ -45,6 +45,7 @@ impl LastEvent {
     ) {
         let work = match op {
             PeerOp::Query(_) | PeerOp::Run(_) => COMPUTED,
+            PeerOp::Stage(op) => PLAIN + op.writes.0.len(),
             _ => PLAIN + op.write().and_then(|it| it.value).map_or(0, <[u8]>::len),
         };
         self.add(operations.batch_of(call), work + answer_bytes);

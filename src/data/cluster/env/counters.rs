@@ -55,6 +55,9 @@ pub struct Counters {
     pub holds_finished: u64,
     /// Transactions that have moved to another record.
     pub transactions_moved: u64,
+    /// Transactions that have committed without a record, and the tries to do so that have failed.
+    pub batches: u64,
+    pub batches_withdrawn: u64,
     pub hedges: u64,
     pub deltas: u64,
     pub deltas_refused: u64,

@@ -182,8 +182,8 @@ impl Env {
         }
     }
 
-    /// The peer has to be told again that hints were lost.
-    pub fn notice_of_loss_failed(&mut self, node: NodeIx) {
+    /// Leaves a peer behind, and tells it that no hints will bring some of the writes that it lacks.
+    pub fn note_lost_writes(&mut self, node: NodeIx) {
         self.leave_behind(node);
         self.peers.links[node.index()].lag.note_lost_hints();
     }

@@ -11,11 +11,11 @@ use crate::clock::{SteadyMs, Version};
 use crate::cluster::hints::{HintLimits, Hints};
 use crate::cluster::lag::Lag;
 use crate::cluster::latency::Latency;
-use crate::cluster::message::{Answer, PeerOp, WriteOp};
+use crate::cluster::message::{Answer, PeerOp, StageOp, WriteOp};
 use crate::cluster::outbox::{Backlog, Delivery, Outbox};
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::Consistency;
-use crate::hash::KeyHash;
+use crate::hash::{KeyHash, PartitionId};
 
 /// One of the two connections to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +48,8 @@ pub enum Call {
     Sync { session: u32 },
     /// A step of `cluster::finishing`, for the holds of this ballot.
     Hold { ballot: Version },
+    /// A step of `cluster::batches` that no client waits for.
+    Batch,
     /// The one request of `repair::pull`.
     Pull,
     /// Asks whether waypoints are passed.
@@ -230,6 +232,17 @@ impl Env {
         targets.filter(targets.all(), |owner| self.is_in_reach(owner))
     }
 
+    /// Whether a quorum of these owners may answer.
+    pub fn has_quorum_in_reach(&self, targets: &Targets) -> bool {
+        let in_reach = self.in_reach(targets);
+        targets.suffice(Consistency::Quorum, in_reach, in_reach)
+    }
+
+    /// The same for the present owners of a partition.
+    pub fn reaches_quorum(&self, partition: PartitionId) -> bool {
+        self.has_quorum_in_reach(&Targets::of(&self.view, partition))
+    }
+
     #[inline]
     pub fn is_in_reach(&self, node: NodeIx) -> bool {
         let link = self.peers.links.get(node.index());
@@ -251,6 +264,10 @@ fn is_for_other_cores(config: &Config, op: &PeerOp<'_>) -> bool {
         // An owner that is left behind may lack writes on any core.
         PeerOp::Behind { .. } | PeerOp::RelayedNotice { .. } | PeerOp::Standing { .. } => true,
         PeerOp::Waypoints(_) => true,
+        PeerOp::Stage(StageOp { batch, .. }) | PeerOp::End(batch, _) => {
+            (batch.partitions()).any(|it| it.core(config.cores) != config.core)
+        }
+        PeerOp::Poll { partition, .. } => partition.core(config.cores) != config.core,
         _ => (op.key())
             .is_some_and(|key| KeyHash::of(key).partition().core(config.cores) != config.core),
     }

@@ -111,6 +111,7 @@ impl HeldBatch {
 pub enum Runner {
     Quorum,
     Paxos,
+    Batches,
 }
 
 /// A slot for an operation that waits for other nodes.

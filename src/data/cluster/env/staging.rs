@@ -1,4 +1,4 @@
-//! What a core knows of the transactions that commit [in parts](crate::commands::staged).
+//! What a core knows of the transactions that commit [in parts](crate::commands::staged), and of the verdicts on batches.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use super::Env;
 use crate::clock::{Origin, SteadyMs};
 use crate::cluster::pubsub::Messages;
 use crate::cluster::view::NodeIx;
-use crate::commands::staged::STAGED_MS;
+use crate::commands::staged::{STAGED_MS, Verdict};
 use crate::hash::PartitionId;
 
 /// For so long a core remembers a transaction.
@@ -22,8 +22,8 @@ pub struct StagedTransactions(BTreeMap<Box<[u8]>, Staged>);
 struct Staged {
     since: SteadyMs,
     commits: Option<bool>,
-    /// Whether a record waits for the verdict, and from when this core may propose one.
-    is_wanted: bool,
+    /// The verdict that this core is to propose, and from when it may.
+    wanted: Option<Verdict>,
     next_proposal: SteadyMs,
     /// The key events of the parts that this core has staged.
     events: BTreeMap<PartitionId, Messages>,
@@ -47,18 +47,21 @@ impl Env {
         self.staged_mut(key).commits = Some(commits);
     }
 
-    /// Has this core find out a verdict, by proposing to abort.
-    pub fn want_verdict(&mut self, key: &[u8]) {
-        self.staged_mut(key).is_wanted = true;
+    /// Has this core find out a verdict, by proposing one.
+    pub fn want_verdict(&mut self, proposal: Verdict) {
+        let staged = self.staged_mut(proposal.key());
+        staged.wanted = Some(proposal);
     }
 
-    /// Forgets old transactions, and returns the keys of the verdicts to propose now.
-    pub fn take_wanted_verdicts(&mut self) -> Vec<Box<[u8]>> {
+    /// Forgets old transactions, and returns the verdicts to propose now.
+    pub fn take_wanted_verdicts(&mut self) -> Vec<Verdict> {
         let (now, mut due) = (self.steady.now(), Vec::new());
-        self.staged.0.retain(|key, it| {
-            if it.next_proposal <= now && std::mem::take(&mut it.is_wanted) {
+        self.staged.0.retain(|_, it| {
+            if it.next_proposal <= now
+                && let Some(proposal) = it.wanted.take()
+            {
                 it.next_proposal = now.later(self.rng.below(REPEAT_MS) as u64);
-                due.extend(it.commits.is_none().then(|| key.clone()));
+                due.extend(it.commits.is_none().then_some(proposal));
             }
             now.since(it.since) < KEPT_MS
         });

@@ -17,7 +17,7 @@ use super::links::{Call, Lane};
 use super::{Config, Env};
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::membership::ProcessId;
-use crate::cluster::message::{PassedOp, PeerOp, WaypointsOp};
+use crate::cluster::message::{Installs, PassedOp, PeerOp, WaypointsOp};
 use crate::cluster::outbox::Delivery;
 use crate::cluster::view::{NodeIx, View};
 use crate::commands::waypoints::{KeyWaypoint, Met, RoughKeys, Source, Waypoint};
@@ -317,6 +317,7 @@ impl Waypoints {
             PeerOp::Delta(op) => (&op.write, true),
             PeerOp::Propose(op) => (&op.write, true),
             PeerOp::Accept { write, .. } => (write, true),
+            PeerOp::Stage(op) => return self.carry_all(op.writes, carried),
             op if let Some(write) = op.write() => (write, false),
             _ => return 0,
         };
@@ -334,6 +335,12 @@ impl Waypoints {
             }
         }
         highest
+    }
+
+    #[inline(never)]
+    fn carry_all(&mut self, writes: Installs<'_>, carried: &mut Vec<KeyWaypoint>) -> u64 {
+        let numbers = (writes.iter()).map(|it| self.carry(&PeerOp::Install(it), carried));
+        numbers.max().unwrap_or(0)
     }
 
     /// Has this core's waypoints on a key cover a conditional write. Its ballot may be older than they are.
@@ -371,6 +378,13 @@ impl Waypoints {
             | PeerOp::Prepare(_)
             | PeerOp::Run(_)
             | PeerOp::Pull(_) => shown.extend(self.on(hash).map(|it| self.named(it))),
+            PeerOp::Stage(op) => {
+                let entries = op
+                    .writes
+                    .iter()
+                    .flat_map(|it| self.on(KeyHash::of(it.write.key)));
+                shown.extend(entries.map(|it| self.named(it)));
+            }
             PeerOp::Exchange(_) | PeerOp::Fetch { .. } => self.show_all(op.partition(), shown),
             _ => {}
         }

@@ -6,12 +6,12 @@ use super::codec::{
     put_kind, put_length, put_stamp,
 };
 use super::comparison::{HASH_BYTES, Hashes, Items, LEAVES, Leaves, Verdicts};
-use super::{Testimony, WriteOp};
+use super::{Fingerprints, ShareState, Testimony, WriteOp};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::view::Configuration;
 use crate::commands::lease::LeaseToken;
-use crate::hash::PartitionId;
+use crate::hash::{KeyHash, PartitionId};
 use crate::store::{Age, Attributes, Digest, Resident, Tiers};
 
 /// Why an operation was not carried out. The numbers are sent.
@@ -30,7 +30,7 @@ pub enum Refusal {
     /// The frame's size or work budget is spent: resend in another frame. Never returned for a
     /// frame's first operation.
     Later = 6,
-    /// The receiver lacks the base of a patch, and already has too many keys to pull.
+    /// The receiver has no room for a batch, or lacks the base of a patch and has too many keys to pull.
     Full = 7,
     /// The receiver's configuration differs, or it has no recent promise for this write.
     Reconfigured = 8,
@@ -235,6 +235,16 @@ pub enum Answer<'a> {
         /// Whether it is a part of a large transaction, so that the hold lasts long.
         is_staged: bool,
     },
+    /// The receiver has staged its share of a batch.
+    Staged(Fingerprints<'a>),
+    /// A core has staged nothing, because of this key.
+    Taken {
+        key: KeyHash,
+        /// The highest version of its item and its ballots.
+        newest: Version,
+    },
+    /// The answer to a poll.
+    Polled(ShareState),
 }
 
 const STORED: u8 = 0;
@@ -254,6 +264,9 @@ const REPLY: u8 = 13;
 const TESTIMONY: u8 = 14;
 const ON_HOLD: u8 = 15;
 const COMPARED_WITH_HOLDS: u8 = 16;
+const STAGED: u8 = 17;
+const TAKEN: u8 = 18;
+const POLLED: u8 = 19;
 /// No answer, but what may follow the last.
 const WORK: u8 = 255;
 
@@ -394,6 +407,12 @@ impl<'a> Answer<'a> {
                 put_body(out, &[&head, &done.to_le_bytes(), items.0]);
             }
             Self::Testimony(testimony) => testimony.encode(TESTIMONY, out),
+            Self::Staged(replaced) => put_body(out, &[&[STAGED], replaced.0]),
+            Self::Taken { key, newest } => put_body(
+                out,
+                &[&[TAKEN], &key.0.to_le_bytes(), &newest.get().to_le_bytes()],
+            ),
+            Self::Polled(state) => put_body(out, &[&[POLLED], &state.bytes()]),
             Self::OnHold {
                 ballot,
                 home,
@@ -553,6 +572,12 @@ impl<'a> Answer<'a> {
                 done: reader.u32()?,
                 items: Items(reader.0),
             }),
+            STAGED => Ok(Self::Staged(Fingerprints(reader.0))),
+            TAKEN => Ok(Self::Taken {
+                key: KeyHash(reader.u64()?),
+                newest: reader.version()?,
+            }),
+            POLLED => ShareState::decode(&mut reader).map(Self::Polled),
             TESTIMONY => Testimony::decode(reader).map(Self::Testimony),
             COMPARED | COMPARED_WITH_HOLDS => Ok(Self::Compared {
                 holds: if kind == COMPARED {

@@ -41,11 +41,11 @@ impl<'a> InstallOp<'a> {
     }
 }
 
-/// The value of a commit record.
+/// The value of a commit record, or the writes of a batch.
 ///
 /// That of a [part](crate::commands::staged) also has a Withdraw for each key that it does not write. While it is staged,
 /// it begins with a Finish, which names its verdict.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Installs<'a>(pub &'a [u8]);
 
 impl<'a> Installs<'a> {

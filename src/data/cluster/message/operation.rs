@@ -7,6 +7,7 @@ use super::codec::{
 use super::codec::{IN_TRANSACTION, IS_BEHIND, IS_RETRY, RESERVES, TAKES_STUB};
 use super::comparison::{Entries, Hashes, PartitionDigests, read_span, span_bytes};
 use super::{AgainOp, HoldOp, InquireOp, InstallOp, PassedOp, TourOp, WaypointsOp};
+use super::{BatchHead, Ending, Installs, StageOp};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::membership::ProcessId;
@@ -442,6 +443,15 @@ pub enum PeerOp<'a> {
     Waypoints(WaypointsOp<'a>),
     /// Answered [`super::Answer::Stored`] if they are, and otherwise refused as busy.
     Passed(PassedOp),
+    /// Holds the keys of a batch, and keeps their writes. Answered [`super::Answer::Staged`] or [`super::Answer::Taken`].
+    Stage(StageOp<'a>),
+    /// Ends the receiver's shares of a batch. Answered [`super::Answer::Stored`].
+    End(BatchHead<'a>, Ending),
+    /// Answered [`super::Answer::Polled`].
+    Poll {
+        batch: (Version, Origin),
+        partition: PartitionId,
+    },
 }
 
 pub(super) const WRITE: u8 = 1;
@@ -480,6 +490,9 @@ const AGAIN: u8 = 31;
 const FINISH: u8 = 32;
 const WAYPOINTS: u8 = 33;
 const PASSED: u8 = 34;
+pub(super) const STAGE: u8 = 35;
+const END: u8 = 36;
+const POLL: u8 = 37;
 /// Those flags.
 const WHOLE: u8 = 1;
 const HOLDS: u8 = 2;
@@ -505,7 +518,12 @@ impl<'a> PeerOp<'a> {
                 let first = entries.iter().next();
                 first.map_or(PartitionId::FIRST, |it| it.hash.partition())
             }
-            Self::Fetch { partition, .. } | Self::Overwritten { partition, .. } => *partition,
+            Self::Fetch { partition, .. }
+            | Self::Overwritten { partition, .. }
+            | Self::Poll { partition, .. } => *partition,
+            Self::Stage(StageOp { batch, .. }) | Self::End(batch, _) => {
+                batch.partitions().next().unwrap_or(PartitionId::FIRST)
+            }
             Self::Vouch(op) => op.partition,
             Self::Waypoints(op) => op.first_partition(),
             Self::Passed(op) => op.source.home,
@@ -551,6 +569,9 @@ impl<'a> PeerOp<'a> {
             | Self::Vouch(_)
             | Self::Waypoints(_)
             | Self::Passed(_)
+            | Self::Stage(_)
+            | Self::End(..)
+            | Self::Poll { .. }
             | Self::CompareMany { .. }
             | Self::Touch { .. }
             | Self::Evicted(_)
@@ -610,6 +631,17 @@ impl<'a> PeerOp<'a> {
             Self::Tour(op) => op.encode(TOUR, out),
             Self::Waypoints(op) => op.encode(WAYPOINTS, out),
             Self::Passed(op) => op.encode(PASSED, out),
+            Self::Stage(StageOp { batch, writes }) => {
+                batch.encode(&[STAGE], writes.0.len(), out);
+                out.extend_from_slice(writes.0);
+            }
+            Self::End(batch, ending) => batch.encode(&[END, *ending as u8], 0, out),
+            Self::Poll { batch, partition } => {
+                put_length(out, 3 + STAMP_BYTES);
+                out.push(POLL);
+                put_stamp(out, *batch);
+                out.extend_from_slice(&number(*partition));
+            }
             Self::Install(op) => {
                 (op.write).encode_conditional(INSTALL, op.configuration, op.base, 0, out)
             }
@@ -778,6 +810,21 @@ impl<'a> PeerOp<'a> {
             })),
             WAYPOINTS => WaypointsOp::decode(&mut reader).map(Self::Waypoints),
             PASSED => PassedOp::decode(&mut reader).map(Self::Passed),
+            STAGE => Ok(Self::Stage(StageOp {
+                batch: BatchHead::decode(&mut reader)?,
+                writes: Installs(reader.0),
+            })),
+            END => {
+                let (ending, batch) = (
+                    Ending::decode(&mut reader)?,
+                    BatchHead::decode(&mut reader)?,
+                );
+                reader.end().map(|()| Self::End(batch, ending))
+            }
+            POLL => {
+                let (batch, partition) = (reader.stamp()?, reader.partition()?);
+                reader.end().map(|()| Self::Poll { batch, partition })
+            }
             TOUR => TourOp::decode(&mut reader).map(Self::Tour),
             PULL => Ok(Self::Pull(PullOp {
                 has: reader.stamp()?,

@@ -4,11 +4,13 @@
 use super::codec::put_body;
 use super::comparison::{ENTRY_BYTES, Entries, HASH_BYTES};
 use super::comparison::{Hashes, Verdicts, pack_verdicts};
+use super::operation::STAGE;
 use super::waypoints::{WAYPOINT_BYTES, WaypointsOp};
 use super::{
     Answer, FORMAT, Frames, PeerOp, Terms, begin_answers, partition_digests, put_partition_digests,
 };
-use crate::bytes::Malformed;
+use super::{Fingerprints, StageOp};
+use crate::bytes::{Malformed, Reader};
 use crate::hash::{CoreCount, CoreId};
 
 /// Where an operation of a frame went.
@@ -20,6 +22,8 @@ pub enum Place {
     Cut(Vec<CoreId>),
     /// To each of these cores, whose answers say nothing unless one refuses.
     Spread(Vec<CoreId>),
+    /// To the cores of a Stage's writes: one entry per write, in order.
+    Shares(Vec<CoreId>),
 }
 
 /// A frame split by core.
@@ -61,6 +65,33 @@ impl Split {
             }
         }
         self.order.push(Place::Cut(place));
+    }
+
+    fn cut_stage(&mut self, op: &StageOp<'_>, cores: CoreCount) {
+        let (mut bodies, mut writes) = (Frames(Reader(op.writes.0)), Vec::with_capacity(32));
+        let mut rest = op.writes.0;
+        while let Some(Ok(write @ PeerOp::Install(_))) = bodies.next().map(|it| PeerOp::decode(it?))
+        {
+            let encoded;
+            (encoded, rest) = rest.split_at(rest.len() - bodies.0.0.len());
+            writes.push((write.partition().core(cores), encoded));
+        }
+        for core in cores.cores() {
+            let own = || writes.iter().filter(|it| it.0 == core).map(|it| it.1);
+            let bytes = own().map(<[u8]>::len).sum();
+            if bytes > 0 {
+                let part = self.part(core);
+                op.batch.encode(&[STAGE], bytes, part);
+                own().for_each(|write| part.extend_from_slice(write));
+            }
+        }
+        (self.order).push(Place::Shares(writes.iter().map(|it| it.0).collect()));
+    }
+
+    /// Gives an operation to each of these cores.
+    fn repeat(&mut self, body: &[u8], cores: Vec<CoreId>) {
+        (cores.iter()).for_each(|&core| put_body(self.part(core), &[body]));
+        self.order.push(Place::Spread(cores));
     }
 
     /// Gives each core its `records` of a list. Each begins with the hash of a key.
@@ -128,10 +159,17 @@ pub fn split(frame: &[u8], cores: CoreCount) -> Result<Split, Malformed> {
                 | PeerOp::Standing { .. }
                 | PeerOp::Waypoints(_),
             ) => {
-                let all: Vec<_> = cores.cores().collect();
-                all.iter()
-                    .for_each(|&core| put_body(split.part(core), &[body]));
-                split.order.push(Place::Spread(all));
+                split.repeat(body, cores.cores().collect());
+                continue;
+            }
+            Ok(PeerOp::Stage(op)) => {
+                split.cut_stage(&op, cores);
+                continue;
+            }
+            Ok(PeerOp::End(batch, _)) => {
+                let has_share =
+                    |&core: &CoreId| batch.partitions().any(|it| it.core(cores) == core);
+                split.repeat(body, cores.cores().filter(has_share).collect());
                 continue;
             }
             Ok(op) => op.partition().core(cores),
@@ -179,12 +217,42 @@ pub fn join(order: &[Place], answers: &[(CoreId, Vec<u8>)]) -> Result<Vec<u8>, M
                 joined.encode(&mut out);
             }
             Place::Cut(cores) => join_compared(cores, &mut next_of, &mut out)?,
+            Place::Shares(cores) => join_staged(cores, &mut next_of, &mut out)?,
         }
     }
     for waypoints in readers.into_iter().flat_map(|(_, rest)| rest) {
         put_body(&mut out, &[waypoints?]);
     }
     Ok(out)
+}
+
+/// Merges the fingerprints in each core's next answer back into the order of the writes. If a core has refused, that is the answer.
+fn join_staged<'a>(
+    cores: &[CoreId],
+    mut next_of: impl FnMut(CoreId) -> Result<&'a [u8], Malformed>,
+    out: &mut Vec<u8>,
+) -> Result<(), Malformed> {
+    let (mut shares, mut refusal) = (Vec::<(CoreId, Reader<'a>)>::new(), None);
+    let mut joined = Vec::<[u8; 8]>::with_capacity(cores.len());
+    for &core in cores {
+        let at = match shares.iter().position(|it| it.0 == core) {
+            Some(at) => at,
+            None => {
+                match Answer::decode(next_of(core)?)? {
+                    Answer::Staged(replaced) => shares.push((core, Reader(replaced.0))),
+                    other => {
+                        shares.push((core, Reader(&[])));
+                        refusal = Some(other);
+                    }
+                }
+                shares.len() - 1
+            }
+        };
+        joined.extend(shares[at].1.array().ok());
+    }
+    let staged = Answer::Staged(Fingerprints(joined.as_flattened()));
+    refusal.unwrap_or(staged).encode(out);
+    Ok(())
 }
 
 /// Merges the verdicts in each core's next answer back into request order.

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use super::making::content;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::env::{Best, Env};
 use crate::commands::change::{LOCK_BYTES_MAX, Made};
@@ -91,6 +92,25 @@ pub(super) fn protect(
         made.attributes = Cow::Owned(attributes.with_kept(has_room));
     }
     Ok(())
+}
+
+/// What a batch of so many bytes stores under a key. `None` if that needs its owners' room, or exceeds the key's quota.
+pub fn content_of_batch<'a>(
+    env: &mut Env,
+    key: &[u8],
+    made: &'a mut Made<'_>,
+    bytes: usize,
+    now: UnixMs,
+) -> Option<Content<'a>> {
+    let shard = env.local.shard();
+    let fits = || bytes <= shard.limits().charge_max_of(shard.inventory(), key);
+    if Attributes::of(&made.attributes).is_kept() || made.value.is_some() && !fits() {
+        return None;
+    }
+    if may_be_kept(env, key, made, now) {
+        protect(env, key, made, Replaced::Evictable, Tiers::NONE, now).ok()?;
+    }
+    Some(content(env, key, made, now))
 }
 
 /// Owners report only whether they have room for a small value. This node's shard stands for theirs with a larger one.

@@ -11,13 +11,18 @@
 //!    other owners have lost their data. So the copy carries those from snapshots, and those that have lasted.
 //! 5. An Install is committed, so the owner logs it as accepted, whatever its item, promise or configuration.
 //!
+//! The hold of a batch has its write beside it (`shares`). No record decides it.
+//!
 //! So that nobody starves, a key that has refused a write stays free for it for a moment. So does one that has refused a
 //! record that does not [move](crate::commands::route), a part of a large transaction, or a transaction that *insists*. That needs every owner, where a change needs only a quorum.
+
+pub mod shares;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use hashbrown::HashTable;
 
+use self::shares::Shares;
 use super::Replica;
 use super::lines::{PLACE_MS, in_line};
 use super::promises::{NO_BALLOT, is_configured};
@@ -43,6 +48,18 @@ pub enum Source {
     Snapshot,
     /// The copy of its partition has carried it.
     Copy,
+}
+
+impl Source {
+    /// Whether it was granted before the partition's owners or their processes changed.
+    fn is_earlier(self, env: &Env, partition: PartitionId) -> bool {
+        matches!(self, Self::Granted(it) if it != env.view.configuration(partition))
+    }
+}
+
+/// Whether a copy has waited long enough for what began at this time.
+fn has_lasted(env: &Env, since: SteadyMs) -> bool {
+    env.steady.now().since(since) >= 2 * env.config.patience_ms
 }
 
 /// One held key.
@@ -78,15 +95,13 @@ impl Hold {
         self.is_staged && env.spares(self.ballot.1, env.steady.now().since(self.renewed))
     }
 
-    /// Whether it was granted before the owners or their processes changed.
     fn is_earlier(&self, env: &Env) -> bool {
-        let present = || env.view.configuration(self.hash.partition());
-        matches!(self.source, Source::Granted(it) if it != present())
+        self.source.is_earlier(env, self.hash.partition())
     }
 
     /// Whether a copy of its partition carries it, instead of waiting for its end (rule 4).
     fn is_carried(&self, env: &Env) -> bool {
-        let has_lasted = env.steady.now().since(self.renewed) >= 2 * env.config.patience_ms
+        let has_lasted = has_lasted(env, self.renewed)
             && !self.is_spared(env)
             && !planted(Mutation::CopyAwaitsEveryHold);
         !matches!(self.source, Source::Granted(_)) || has_lasted && self.is_earlier(env)
@@ -123,10 +138,18 @@ struct Wanted {
     by_part: SteadyMs,
 }
 
+impl Wanted {
+    fn until(&self) -> SteadyMs {
+        let by_record = self.by_record.map_or(self.by_write, |it| it.1);
+        (self.by_write.max(by_record)).max(self.by_insisting.max(self.by_part))
+    }
+}
+
 /// One core's holds.
 #[derive(Debug, Default)]
 pub struct Holds {
     table: HashTable<Hold>,
+    pub shares: Shares,
     begun: u64,
     wanted: HashMap<KeyHash, Wanted>,
     /// The keys that were awaited and are free now, and the reads that may go on.
@@ -279,6 +302,13 @@ impl Holds {
         (env.steady.now() < until).then_some(record)
     }
 
+    /// Whether a key stays free for anybody.
+    #[inline]
+    fn is_wanted(&self, env: &Env, hash: KeyHash) -> bool {
+        !self.wanted.is_empty()
+            && (self.wanted.get(&hash)).is_some_and(|it| env.steady.now() < it.until())
+    }
+
     #[inline]
     fn is_insisted_on(&self, env: &Env, hash: KeyHash) -> bool {
         !self.wanted.is_empty()
@@ -381,13 +411,7 @@ impl Holds {
                 self.readers.append(&mut hold.readers);
             }
         }
-        (self.wanted).retain(|_, it| {
-            now < it
-                .by_write
-                .max(it.by_record.map_or(it.by_write, |it| it.1))
-                .max(it.by_insisting)
-                .max(it.by_part)
-        });
+        self.wanted.retain(|_, it| now < it.until());
         if self.is_empty() {
             self.table.shrink_to(CAPACITY_KEPT, order);
         }
@@ -408,12 +432,15 @@ impl Holds {
         self.iter().for_each(|it| it.encode(out));
     }
 
-    /// The encoded holds that the copy of each partition has to carry (rule 4).
+    /// The encoded holds and shares that the copy of each partition has to carry (rule 4).
     pub fn to_carry(&self, env: &Env) -> HashMap<PartitionId, Vec<u8>> {
         let mut carried = HashMap::<_, Vec<u8>>::new();
         if !planted(Mutation::CopyWithoutHolds) {
             for hold in (self.iter()).filter(|it| it.is_carried(env)) {
                 hold.encode(carried.entry(hold.hash.partition()).or_default());
+            }
+            if !env.view.has_older_member() {
+                self.shares.carry(env, &mut carried);
             }
         }
         carried
@@ -437,7 +464,7 @@ impl Holds {
         }
     }
 
-    /// Takes encoded holds of the partitions that `is_meant`. Returns the partitions that lack one of them, because its key
+    /// Takes encoded holds and shares of the partitions that `is_meant`. Returns the partitions that lack one of them, because its key
     /// has another hold. An owner that has that from its own snapshot lacks none.
     ///
     /// # Errors
@@ -452,6 +479,10 @@ impl Holds {
         let mut lacking = HashSet::new();
         while !reader.0.is_empty() {
             let key = reader.part()?;
+            if key.is_empty() {
+                self.shares.restore(&mut reader, source, &is_meant)?;
+                continue;
+            }
             let version = Version::new(reader.u64()?).ok_or(Malformed)?;
             let (hash, ballot) = (KeyHash::of(key), (version, Origin(reader.u32()?)));
             let op = HoldOp {
@@ -585,12 +616,10 @@ impl Replica {
     /// Whether a partition may be copied now (rule 4). An owner that is copying itself counts for no quorum, and the end
     /// of its holds may need its copy.
     pub fn may_be_copied(&self, env: &Env) -> impl Fn(PartitionId) -> bool + use<> {
-        let earlier = self.holds.iter().filter_map(|hold| {
-            let partition = hold.hash.partition();
-            (hold.is_earlier(env) && !hold.is_carried(env) && self.holds(partition))
-                .then_some(partition)
-        });
-        let withheld = HashSet::<PartitionId>::from_iter(earlier);
+        let earlier = (self.holds.iter()).filter(|it| it.is_earlier(env) && !it.is_carried(env));
+        let awaited =
+            (earlier.map(|it| it.hash.partition())).chain(self.holds.shares.withheld(env));
+        let withheld = HashSet::<PartitionId>::from_iter(awaited.filter(|&it| self.holds(it)));
         move |partition| !withheld.contains(&partition) || planted(Mutation::CopyPastHolds)
     }
 }

@@ -313,6 +313,15 @@ impl Promises {
         (ended.map(|it| it.write)).fold(self.above(hash, floor).unwrap_or(floor), Ord::max)
     }
 
+    /// The highest version that was promised on a key whose item is `item`, and whether a write may still come under a promise.
+    #[inline]
+    pub(super) fn last_ballot(&self, hash: KeyHash, item: Option<Stamp>) -> (Version, bool) {
+        self.get(hash).map_or((self.floor, false), |it| {
+            let is_open = it.open_ballot(item, None).is_some() || it.is_adopting();
+            (self.floor.max(it.ballot.0), is_open)
+        })
+    }
+
     /// The ballot that has its turn on a key whose item is `item`.
     pub(super) fn turn(
         &self,

@@ -11,7 +11,7 @@
 //! Only parts and moves wait for lower records while they hold keys. All give way, so there is no deadlock.
 
 use super::Transaction;
-use crate::cluster::env::{Env, Targets, Wait};
+use crate::cluster::env::{Env, Wait};
 use crate::cluster::message::HoldOp;
 use crate::cluster::paxos::contention::Setback;
 use crate::cluster::paxos::keys::Key;
@@ -20,7 +20,7 @@ use crate::cluster::paxos::register::{Ask, Role};
 use crate::cluster::paxos::step::{Phase, Request, Step};
 use crate::cluster::promises::TURN_MS;
 use crate::cluster::replica::Here;
-use crate::commands::{Consistency, Outcome};
+use crate::commands::Outcome;
 use crate::mutation::{Mutation, planted};
 use crate::store::ValueView;
 
@@ -110,7 +110,7 @@ impl Transaction {
             if !is_refused && register.is_worth_waiting(here.env, register.votes().done) {
                 return Some(Step::Wait);
             }
-            break register.votes().heard && is_in_reach(here.env, register.targets());
+            break register.votes().heard && here.env.has_quorum_in_reach(register.targets());
         };
         drop(keys);
         let contention = &mut self.proposer.contention;
@@ -167,8 +167,8 @@ impl Transaction {
         }
         let holders = registers().filter_map(|it| Some((it.votes().holder?, it.hash())));
         let (record, key) = holders.min_by_key(|it| it.0)?;
-        let will_end = (registers().filter_map(|it| it.votes().holder))
-            .all(|it| is_in_reach(here.env, &Targets::of(&here.env.view, it)));
+        let will_end =
+            (registers().filter_map(|it| it.votes().holder)).all(|it| here.env.reaches_quorum(it));
         if will_end
             && record < home
             && !self.holds_long()
@@ -184,10 +184,4 @@ impl Transaction {
         (self.blocked_since, self.takes_no_followers) = (None, true);
         Some(Step::Pause)
     }
-}
-
-/// Whether a quorum of these owners may answer.
-fn is_in_reach(env: &Env, targets: &Targets) -> bool {
-    let in_reach = env.in_reach(targets);
-    targets.suffice(Consistency::Quorum, in_reach, in_reach)
 }

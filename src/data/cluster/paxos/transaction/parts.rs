@@ -6,7 +6,7 @@ use crate::cluster::message::{InstallOp, Installs, PeerOp};
 use crate::cluster::paxos::step::{Request, Step};
 use crate::cluster::replica::Here;
 use crate::commands::Transact;
-use crate::commands::staged::{COMMIT, Staging};
+use crate::commands::staged::{COMMIT, Staging, Verdict};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::namespace::is_of_transaction;
@@ -109,7 +109,7 @@ impl Transaction {
             return self.supersede(here, first, ended(staged, commits));
         }
         if !is_spared {
-            here.env.want_verdict(key);
+            here.env.want_verdict(Verdict::to_abort(key));
         }
         self.leave_record().unwrap_or(Step::Pause)
     }

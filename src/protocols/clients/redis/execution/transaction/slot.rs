@@ -19,7 +19,7 @@ use crate::budget::{ConnectionBudget, working};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
 use crate::clients::redis::execution::admission::JobMemory;
-use crate::clients::redis::execution::command::{Combine, Command, Run, Source};
+use crate::clients::redis::execution::command::{Combine, Command, Group as Kind, Run, Source};
 use crate::clients::redis::execution::dispatch;
 use crate::clients::redis::execution::draft::Draft;
 use crate::clients::redis::execution::draft::Drafts;
@@ -101,6 +101,22 @@ pub fn is_blind(command: &Command, args: Args<'_>, moment: &Moment) -> bool {
     }
 }
 
+/// Whether these requests are a [batch](Transact::is_batch): each stores, deletes, or sets the expiry of the key that was just stored.
+fn is_batch(requests: &[usize], common: &Common) -> bool {
+    let mut stored = None;
+    requests.iter().all(|&request| {
+        let (command, args) = common.requests.get(request);
+        let key = || (common.requests.database(request), command.key(args));
+        if is_blind(command, args, &common.moment) {
+            stored = Some(key());
+            return true;
+        }
+        let is_on_stored = || command.group == Kind::Expiry && stored == Some(key());
+        command.writes()
+            && (matches!(command.run, Run::OnEachKey(_, Combine::Count)) || is_on_stored())
+    })
+}
+
 /// What a group on several keys has beyond any other.
 #[derive(Debug)]
 pub struct Slot {
@@ -110,6 +126,8 @@ pub struct Slot {
     written: Option<Vec<bool>>,
     /// See [`is_blind`].
     pub(super) is_blind: bool,
+    /// See [`is_batch`].
+    is_batch: bool,
     pub(super) watched: Vec<WatchedVersion>,
     pub(super) known: ReadSet,
     /// How many runs have found further keys.
@@ -139,6 +157,7 @@ impl Slot {
             home: PartitionId::FIRST,
             written: None,
             is_blind: false,
+            is_batch: false,
             watched,
             known,
             runs: 0,
@@ -244,6 +263,7 @@ impl Group {
         let slot = Slot {
             home,
             is_blind,
+            is_batch: is_blind || watched.is_empty() && is_batch(requests, common),
             written,
             ..Slot::new(watched, known)
         };
@@ -399,8 +419,8 @@ impl Group {
 
     /// `None` if it cannot be divided.
     async fn transact_in_parts(&self, steps: &mut Steps<'_>) -> Option<Result<(), Error>> {
-        let is_batch = |slot: &Slot| slot.watched.is_empty() && slot.script.is_none();
-        (is_batch(&self.slot.as_ref()?.get()) && !self.may_split).then_some(())?;
+        let is_divisible = |slot: &Slot| slot.watched.is_empty() && slot.script.is_none();
+        (is_divisible(&self.slot.as_ref()?.get()) && !self.may_split).then_some(())?;
         let units = Units::of(&self.common, self.parts.iter().map(|it| it.request)).await?;
         (units.0.first()?.hash != units.0.last()?.hash).then_some(())?;
         let stage = async |staging: &mut staged::Staging<'_>, steps: &mut Steps<'_>| {
@@ -628,6 +648,10 @@ impl Transact for Group {
 
     fn is_blind(&self) -> bool {
         self.slot.as_ref().is_some_and(|it| it.get().is_blind)
+    }
+
+    fn is_batch(&self) -> bool {
+        self.part_of.is_none() && self.slot.as_ref().is_some_and(|it| it.get().is_batch)
     }
 
     /// A part would wait while the other parts hold their keys.
