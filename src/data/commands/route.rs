@@ -54,6 +54,7 @@ pub struct Route {
     /// Its own record, until it has returned there.
     own: Option<PartitionId>,
     level: Consistency,
+    is_contended: bool,
     /// How many of its next tries are as a batch.
     batch_tries: u8,
 }
@@ -77,12 +78,18 @@ impl Route {
         }
         Self {
             batch_tries: BATCH_TRIES * u8::from(lowest.is_none() && transaction.is_batch()),
+            is_contended: lowest.is_some(),
             transaction,
             // Those of one slot meet on their own record, so they return to it.
             record: lowest.filter(|_| is_spread).unwrap_or(own),
             own: Some(own),
             level,
         }
+    }
+
+    /// Whether another transaction has lately met one of its keys.
+    pub fn is_contended(&self) -> bool {
+        self.is_contended
     }
 
     /// The command for its next try.

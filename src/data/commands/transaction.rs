@@ -47,6 +47,17 @@ pub trait Transact: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Whether it ends as [`Met`](super::Outcome::Met) instead of waiting for its record, because another's commit would most
+    /// likely void it.
+    fn gives_up_turn(&self) -> bool {
+        false
+    }
+
+    /// Whether its last run has ended because of one key, whatever the others hold.
+    fn is_void(&self) -> bool {
+        false
+    }
+
     /// Gives up without a change, if it is not worth a run at the owners of a large value. Returns whether it has.
     fn decline_delegation(&self) -> bool {
         false

@@ -360,31 +360,34 @@ impl<F> Steps<'_, F> {
         let mut first = None;
         transaction.keys(&mut |key, _| _ = first.get_or_insert_with(|| KeyHash::of(key)));
         let own = first.map_or(SPARE_RECORD, KeyHash::partition);
-        self.transact_from(own, transaction, level, || ()).await
+        self.transact_from(own, transaction, level, async |_| true)
+            .await
     }
 
-    /// The same with the record of `own` for a start. `start_over` is called before each further try.
+    /// The same with the record of `own` for a start. `goes_on` is asked before each further try, and on contended keys before
+    /// the first. If it says no, the outcome is [`Outcome::Unmet`].
     pub async fn transact_from(
         &mut self,
         own: PartitionId,
         transaction: Arc<dyn Transact>,
         level: Consistency,
-        start_over: impl Fn(),
+        goes_on: impl AsyncFn(&mut Self) -> bool,
     ) -> Outcome<ValueView<'_>> {
         let now = self.core.context().now;
         let mut route =
             CONTENDED.with_borrow_mut(|it| Route::new(transaction, own, level, it, now));
+        let mut has_rivals = route.is_contended();
         loop {
+            if std::mem::replace(&mut has_rivals, true) && !goes_on(self).await {
+                return Outcome::Unmet { present: None };
+            }
             let asked = self.fanout().ask(route.command());
             self.run(IfOverBudget::Retry).await;
             let now = self.core.context().now;
             let outcome = self.outcome(asked);
             if matches!(outcome, Outcome::PutOff) {
-                start_over();
                 self.await_waypoints().await;
-            } else if CONTENDED.with_borrow_mut(|it| route.moves_on(&outcome, it, now)) {
-                start_over();
-            } else {
+            } else if !CONTENDED.with_borrow_mut(|it| route.moves_on(&outcome, it, now)) {
                 return self.outcome(asked);
             }
         }

@@ -148,6 +148,14 @@ impl Rounds {
         }
         // A restart may have interrupted a Prepare round.
         self.give_back(here, request, false);
+        // The other owners have that hold too, and would only be asked again and again.
+        if matches!(self, Self::Change(_))
+            && (here.replica.key_holds_mut()).await_brief_hold(here.env, request.hash)
+        {
+            here.env.operations.renew_call(slot);
+            here.env.operations.pause(slot);
+            return Some(Step::Wait);
+        }
         self.proposer_mut()
             .awaits_room(here.env)
             .then_some(Step::Wait)

@@ -233,7 +233,7 @@ impl Transaction {
             return Step::Wait;
         }
         if let Some(step) = self.proposer.await_promises(here) {
-            return step;
+            return self.give_up_turn(here.env, first, &step).unwrap_or(step);
         }
         loop {
             if self.awaits_owners(here.env) {

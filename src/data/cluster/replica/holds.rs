@@ -255,6 +255,15 @@ impl Holds {
         refusal
     }
 
+    /// Has a change of one key wait for its hold, unless that lasts longer than usual. The key then stays free for the change.
+    #[inline]
+    pub fn await_brief_hold(&mut self, env: &Env, hash: KeyHash) -> bool {
+        let is_brief = |it: &Hold| {
+            !it.is_staged && env.steady.now().since(it.renewed) < PLACE_MS + env.late_ms()
+        };
+        self.get(hash).is_some_and(is_brief) && self.refusal_of_write(env, hash).is_some()
+    }
+
     /// The answer to a request for a hold, if it cannot have the key. One that `insists` leaves no gap for writes.
     fn refusal_of_hold(
         &mut self,

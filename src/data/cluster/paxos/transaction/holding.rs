@@ -10,7 +10,7 @@
 //!
 //! Only parts and moves wait for lower records while they hold keys. All give way, so there is no deadlock.
 
-use super::Transaction;
+use super::{Transaction, queued_transactions};
 use crate::cluster::env::{Env, Wait};
 use crate::cluster::message::HoldOp;
 use crate::cluster::paxos::contention::Setback;
@@ -21,6 +21,7 @@ use crate::cluster::paxos::step::{Phase, Request, Step};
 use crate::cluster::promises::TURN_MS;
 use crate::cluster::replica::Here;
 use crate::commands::Outcome;
+use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::store::ValueView;
 
@@ -141,6 +142,17 @@ impl Transaction {
             (self.proposer.group).replace_outcomes(vec![moved; self.members.len()]);
             Step::Unchanged(moved)
         })
+    }
+
+    /// Ends the first transaction if `step` would have it wait for its record, and it [would rather not](crate::commands::Transact::gives_up_turn).
+    pub(super) fn give_up_turn(&self, env: &Env, first: &Request<'_>, step: &Step) -> Option<Step> {
+        let waits = matches!(step, Step::Ask(Phase::Start) | Step::Pause)
+            && self.proposer.register.votes().refused
+            && self.proposer.unconfirmed().is_none();
+        let own = queued_transactions(env, first, 0).find(|it| waits && it.gives_up_turn())?;
+        let (mut key, record) = (None, first.hash.partition());
+        own.keys(&mut |name, _| _ = key.get_or_insert_with(|| KeyHash::of(name)));
+        Some(Step::Done(Outcome::Met { key: key?, record }))
     }
 
     /// What to do about the holds of others. `None` to ask again.

@@ -208,8 +208,9 @@ impl Transaction {
         // Rule 6 is needless if each owner has granted all holds in one step.
         let is_one_step =
             self.promised_keys == 0 && keys.are_all_in(home) && keys.iter().all(Key::is_unanimous);
+        let is_void = self.members[..outcomes.len()].iter().all(|it| it.is_void());
         let is_one_moment =
-            keys.len() < 2 || is_one_step || matches!(outcomes[..], [Outcome::PutOff]);
+            keys.len() < 2 || is_one_step || is_void || matches!(outcomes[..], [Outcome::PutOff]);
         if !keys.has_writes() && !replaces_any && is_one_moment && !self.is_part() {
             return Some(Step::Unchanged(outcomes[0]));
         }

@@ -36,6 +36,7 @@
 //! | [`delegated`] | a group that an owner runs for this node |
 //! | [`commit`] | the job that runs groups |
 //! | [`waiting`] | the requests that wait on one connection, as one group |
+//! | [`watch`] | aborts a contended transaction before it takes any hold |
 
 mod commit;
 mod delegated;
@@ -50,6 +51,7 @@ mod split;
 mod staged;
 mod traced;
 mod waiting;
+mod watch;
 
 use super::requests::Requests;
 pub use exec::{Exec, Turn};

@@ -15,6 +15,7 @@ use super::segment::Segment;
 use super::split::Units;
 use super::staged::{self, PART_UNITS};
 use super::traced;
+use super::watch::CHECKS_MAX;
 use crate::budget::{ConnectionBudget, working};
 use crate::clients::keyspace::batch::ITEM_BYTES;
 use crate::clients::keyspace::keys;
@@ -129,6 +130,8 @@ pub struct Slot {
     /// See [`is_batch`].
     is_batch: bool,
     pub(super) watched: Vec<WatchedVersion>,
+    /// How often it has [read them again](Group::abort_if_changed).
+    pub(super) checks: u8,
     pub(super) known: ReadSet,
     /// How many runs have found further keys.
     pub(super) runs: usize,
@@ -159,6 +162,7 @@ impl Slot {
             is_blind: false,
             is_batch: false,
             watched,
+            checks: 0,
             known,
             runs: 0,
             guessed: Vec::new(),
@@ -439,9 +443,14 @@ impl Group {
             true => level,
             false => Consistency::Linearizable,
         };
-        let start_over = || self.begin_decision(&mut self.progress.get());
-        let outcome = steps.transact_from(own, Arc::clone(self) as _, level, start_over);
-        self.settle(&outcome.await)
+        let goes_on = async |steps: &mut Steps<'_>| {
+            self.begin_decision(&mut self.progress.get());
+            !self.is_watching() || !Box::pin(self.abort_if_changed(steps)).await
+        };
+        match (steps.transact_from(own, Arc::clone(self) as _, level, goes_on)).await {
+            Outcome::Unmet { .. } if self.is_void() => None,
+            outcome => self.settle(&outcome),
+        }
     }
 
     /// Takes the outcome of its write, and returns the error if that has failed.
@@ -657,6 +666,14 @@ impl Transact for Group {
     /// A part would wait while the other parts hold their keys.
     fn heeds_waypoints(&self) -> bool {
         !Transact::is_blind(self) && self.part_of.is_none()
+    }
+
+    fn gives_up_turn(&self) -> bool {
+        self.is_watching() && (self.slot.as_ref()).is_some_and(|it| it.get().checks < CHECKS_MAX)
+    }
+
+    fn is_void(&self) -> bool {
+        matches!(self.progress.get().aborted, Some(Aborted::KeyChanged))
     }
 
     /// The owner would need the whole collections of the other scripts.
