@@ -46,7 +46,7 @@ use hypercache_data::store::{EvictionPolicy, Shard, ShardConfig};
 use crate::history::Broken;
 use crate::register::{Ask, Attempt, Came, is_linearizable};
 use crate::scenarios::SETTINGS;
-use crate::world::{EPOCH_MS, action, came, core_config, shard_config};
+use crate::world::{ACK_WINDOW_MS, EPOCH_MS, action, came, core_config, shard_config};
 use crate::{seeds, window_of};
 
 /// Three own a key, and two do not.
@@ -88,6 +88,7 @@ struct Race {
     promises_kept: usize,
     turn_ms: u64,
     patience_ms: u64,
+    ack_window_ms: u64,
     eviction: EvictionPolicy,
     /// Whether the nodes are in three zones, in turn.
     has_zones: bool,
@@ -129,6 +130,7 @@ impl Race {
             promises_kept,
             turn_ms,
             patience_ms: 8_000,
+            ack_window_ms: ACK_WINDOW_MS,
             eviction: EvictionPolicy::default(),
             has_zones: seed / 4 % 2 == 1,
             now: UnixMs(EPOCH_MS),
@@ -196,6 +198,7 @@ impl Race {
     fn node_with(&self, node: usize, view: Arc<View>) -> Coordinator {
         let config = Config {
             patience_ms: self.patience_ms,
+            ack_window_ms: self.ack_window_ms,
             promises_kept: self.promises_kept,
             turn_ms: self.turn_ms,
             read_change: lists::read_change,

@@ -1,6 +1,7 @@
 //! Redis clients on real nodes. tests/conformance/redis_replies.rs has the replies of each command.
 
 mod any_keys;
+mod batches;
 pub mod client;
 mod client_list;
 mod cluster_mode;

@@ -2,6 +2,7 @@
 
 use std::net::Shutdown;
 
+use hypercache_perf::in_parallel;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
@@ -43,6 +44,25 @@ fn a_value_that_is_read_and_deleted_goes_to_one_client() {
         let given = ["first", "second"].map(|value| replies.matches(value).count());
         assert_eq!(given, [1, 1], "{replies}");
     }
+}
+
+#[test]
+fn rivals_that_watch_two_keys_lose_no_update() {
+    let cluster = cluster();
+    assert_eq!(Client::of(cluster.node(0)).ask("MSET a 0 b 0"), "OK");
+    in_parallel(0..6, |number| {
+        let (mut client, mut commits) = (Client::of(cluster.node(number % 3)), 0);
+        while commits < 10 {
+            assert_eq!(client.ask("WATCH a b"), "OK");
+            let next = client.ask("GET a").parse::<u32>().unwrap() + 1;
+            let reply = client.transaction(&[format!("SET a {next}"), format!("SET b {next}")]);
+            assert!(reply == "[OK OK]" || reply == "nil", "{reply}");
+            commits += usize::from(reply != "nil");
+        }
+        Ok(())
+    })
+    .unwrap();
+    assert_eq!(Client::of(cluster.node(1)).ask("MGET a b"), "[60 60]");
 }
 
 #[test]

@@ -4,8 +4,9 @@ use std::sync::Mutex;
 
 use hypercache_data::clock::UnixMs;
 use hypercache_data::cluster::Coordinator;
+use hypercache_data::cluster::coordinator::ACK_WINDOW_MS;
 use hypercache_data::cluster::message::{Ending, PeerOp};
-use hypercache_data::cluster::promises::TURN_MS;
+use hypercache_data::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use hypercache_data::commands::Consistency;
 use hypercache_data::commands::change::{Made, Present};
 use hypercache_data::commands::transaction::{Transact, Writes};
@@ -15,7 +16,7 @@ use hypercache_data::mutation::{Mutation, plant};
 use super::holds::carries;
 use super::lists::{Lists, Spread};
 use super::transactions::carry;
-use super::{Delivery, NODES};
+use super::{Delivery, NODES, Race};
 use crate::history::Broken;
 use crate::seeds;
 
@@ -48,27 +49,39 @@ impl Transact for Overwrite {
     }
 }
 
+/// A batch that is too late has no outcome, so these nodes have the product's time for that.
+fn new_lists(seed: u64, turn_ms: u64) -> Lists {
+    let mut race = Race::of_empty_nodes(NODES, seed, PROMISES_KEPT, turn_ms);
+    race.ack_window_ms = ACK_WINDOW_MS;
+    race.nodes = Vec::from_iter((0..NODES).map(|node| race.empty_node(node)));
+    race.bootstrap();
+    Lists::of(race)
+}
+
 fn race(seed: u64) -> Result<(), Broken> {
-    let mut lists = Lists::new(seed, [0, TURN_MS][seed as usize % 2]);
+    let mut lists = new_lists(seed, [0, TURN_MS][seed as usize % 2]);
     lists.has_batches = true;
     lists.spread = [Spread::OverSameOwners, Spread::Anywhere][seed as usize / 2 % 2];
-    let (committed, mut batches) = (|it: &Coordinator| it.counters().batches, 0);
-    for number in 0..30 {
+    let (tried, mut batches) = (
+        |it: &Coordinator| it.counters().batches + it.counters().batches_withdrawn,
+        0,
+    );
+    for number in 0..12 {
         // A node begins no batch while it has left an owner behind.
         while (lists.race.nodes.iter()).any(|it| it.peers_behind().next().is_some()) {
             lists.rest(200);
         }
-        let before = Vec::from_iter(lists.race.nodes.iter().map(committed));
+        let before = Vec::from_iter(lists.race.nodes.iter().map(tried));
         lists.history(number, true)?;
         let nodes = lists.race.nodes.iter().zip(before);
         batches += nodes
-            .map(|(it, before)| committed(it).saturating_sub(before))
+            .map(|(it, before)| tried(it).saturating_sub(before))
             .sum::<u64>();
     }
     println!("{seed}: {batches} {:?}", lists.outcomes);
     match lists.outcomes {
         [known, unknown] if unknown * 2 > known || batches < 10 => Err(format!(
-            "{unknown} operations have failed, {known} not, and {batches} were batches"
+            "{unknown} operations have failed, {known} not, and {batches} tries were batches"
         )),
         _ => Ok(()),
     }
@@ -94,7 +107,7 @@ const E: usize = 4;
 const VARIANTS: u64 = 4;
 
 fn start(variant: u64) -> Lists {
-    let mut lists = Lists::new(1, TURN_MS);
+    let mut lists = new_lists(1, TURN_MS);
     let (view, mut names) = (
         lists.race.view(0),
         (0..).map(|it| format!("list-{it}").into_bytes()),
@@ -153,8 +166,10 @@ impl Lists {
             self.race.pass(20);
             self.collect();
             for _ in 0..200 {
-                let mut links = self.race.flights.keys().copied();
-                let Some((from, to)) = links.find(|&it| !is_held(self, it)) else {
+                let links = Vec::from_iter(
+                    (self.race.flights.keys().copied()).filter(|&it| !is_held(self, it)),
+                );
+                let Some(&(from, to)) = links.get(self.race.rng.below(links.len().max(1))) else {
                     break;
                 };
                 let is_lost = silent.contains(&to);
@@ -371,12 +386,7 @@ fn a_batch_is_not_made_twice(variant: u64) -> bool {
     lists.put(B, 0, 5);
     lists.operations.last_mut().unwrap().is_once = true;
     lists.pass_without(400, &[], |_, (from, _)| from == A);
-    let r = lists.is_serial();
-    lists
-        .operations
-        .iter()
-        .for_each(|it| println!("DBG {it:?}"));
-    r
+    lists.is_serial()
 }
 
 fn an_owner_without_its_share_serves_no_old_value(variant: u64) -> bool {

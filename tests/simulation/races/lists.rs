@@ -807,10 +807,16 @@ impl Lists {
         }
         let mut restarts = number.is_multiple_of(10);
         let (writes_plainly, evicts) = (self.race.rng.below(2) == 0, self.race.rng.below(5) == 0);
+        // Among many rivals hardly any batch does without a record.
+        let clients = if self.has_batches {
+            2 + number % 2
+        } else {
+            CLIENTS
+        };
         while self.operations.len() < KEYS + OPERATIONS || self.is_busy() {
             self.race.step += 1;
             match self.race.rng.below(400) {
-                0..40 if self.open.len() < CLIENTS && self.operations.len() < KEYS + OPERATIONS => {
+                0..40 if self.open.len() < clients && self.operations.len() < KEYS + OPERATIONS => {
                     if is_read_mostly && self.race.rng.below(2) == 0 {
                         let (node, declared) =
                             (self.race.rng.below(NODES), 2 + self.race.rng.below(2));
