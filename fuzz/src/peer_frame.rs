@@ -197,7 +197,7 @@ fn cut_up(frame: &[u8], bodies: &[&[u8]], cut: &Split, cores: CoreCount) {
                     assert!(op.iter().all(|it| it.hash.partition().core(cores) == *core));
                 }
                 Ok(PeerOp::Stage(op)) => {
-                    let mut keys = op.writes.iter().map(|it| KeyHash::of(it.write.key));
+                    let mut keys = op.writes.map(|it| KeyHash::of(it.write.key));
                     assert!(keys.all(|it| it.partition().core(cores) == *core));
                 }
                 Ok(PeerOp::End(batch, _)) => {
@@ -252,12 +252,7 @@ fn echo(frame: &[u8]) -> Vec<u8> {
                 | PeerOp::End(..),
             ) => Answer::Stored { holding: false }.encode(&mut out),
             Ok(PeerOp::Stage(op)) => {
-                let writes = [&[FORMAT], op.writes.0].concat();
-                let bodies = Frames::new(&writes).expect("a frame");
-                let hashes = bodies.map_while(|body| match PeerOp::decode(body.ok()?) {
-                    Ok(PeerOp::Install(op)) => Some(KeyHash::of(op.write.key).0.to_le_bytes()),
-                    _ => None,
-                });
+                let hashes = (op.writes).map(|it| KeyHash::of(it.write.key).0.to_le_bytes());
                 Answer::Staged(Fingerprints(Vec::from_iter(hashes).as_flattened()))
                     .encode(&mut out);
             }

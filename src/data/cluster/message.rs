@@ -36,7 +36,7 @@ mod waypoints;
 
 pub use crate::bytes::Malformed;
 pub use answer::{Answer, Held, HeldBody, Refusal, put_differs, put_work, work_ns};
-pub use batch::{BatchHead, Ending, Fingerprints, ShareState, StageOp};
+pub use batch::{BatchHead, BatchWrites, Ending, Fingerprints, ShareState, StageOp};
 pub use comparison::{
     Entries, Entry, Hashes, Items, LEAVES, Leaves, PartitionDigests, Verdict, Verdicts, leaf_of,
     pack_verdicts, partition_digests, put_entry, put_hash, put_partition_digests,

@@ -119,6 +119,8 @@ pub struct Inputs {
     pub stub: bool,
     /// The level of the read that it stands for, if any. It then counts as no conditional write.
     pub read_level: Option<Consistency>,
+    /// Whether it never writes, so that a promise would only hold up other nodes.
+    pub only_looks: bool,
 }
 
 impl Inputs {
@@ -139,6 +141,7 @@ impl Inputs {
             parts,
             stub: parts,
             read_level: None,
+            only_looks: false,
         }
     }
 }

@@ -61,6 +61,9 @@ impl Invalidations {
 
     /// The lowest version at which the key can be stored.
     pub fn kept_from(&self, key: &[u8]) -> Version {
+        if self.all_kept_from == Version::ZERO {
+            return Version::ZERO;
+        }
         let [from, own] = self.all_marks().map(|marks| marks.kept_from(key));
         self.kept_from.max(from).max(own)
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::{Env, Stamp};
-use crate::cluster::message::{BatchHead, Fingerprints, InstallOp, Installs, PeerOp, WriteOp};
+use crate::cluster::message::{BatchHead, BatchWrites, Fingerprints, InstallOp, PeerOp, WriteOp};
 use crate::cluster::paxos::content_of_batch;
 use crate::cluster::replica::holds::shares::{staged_bytes_max, terms};
 use crate::cluster::view::{Configuration, NodeIx};
@@ -39,7 +39,7 @@ pub struct Writes {
     /// Each with the positions of its keys.
     owners: Vec<(NodeIx, Vec<usize>)>,
     keys: Vec<Key>,
-    /// As [`Installs`].
+    /// As [`BatchWrites`].
     encoded: Vec<u8>,
     /// The transaction, if its reply may depend on which keys exist, and when it has run.
     reader: Option<(Arc<dyn Transact>, UnixMs)>,
@@ -161,17 +161,17 @@ impl Writes {
     }
 
     /// The writes of the owner at this position. They are put into `buffer`, unless it has all.
-    pub fn of_owner<'a>(&'a self, owner: usize, buffer: &'a mut Vec<u8>) -> Installs<'a> {
+    pub fn of_owner<'a>(&'a self, owner: usize, buffer: &'a mut Vec<u8>) -> BatchWrites<'a> {
         let positions = &self.owners[owner].1;
         if positions.len() == self.keys.len() {
-            return Installs(&self.encoded);
+            return BatchWrites(&self.encoded);
         }
         buffer.clear();
         buffer.reserve(self.encoded.len());
         for &position in positions {
             buffer.extend_from_slice(&self.encoded[self.keys[position].write.clone()]);
         }
-        Installs(buffer)
+        BatchWrites(buffer)
     }
 
     /// Takes the answer of the owner at this position. Returns false unless it fits that owner's writes.

@@ -17,7 +17,7 @@ use super::links::{Call, Lane};
 use super::{Config, Env};
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::membership::ProcessId;
-use crate::cluster::message::{Installs, PassedOp, PeerOp, WaypointsOp};
+use crate::cluster::message::{BatchWrites, PassedOp, PeerOp, WaypointsOp};
 use crate::cluster::outbox::Delivery;
 use crate::cluster::view::{NodeIx, View};
 use crate::commands::waypoints::{KeyWaypoint, Met, RoughKeys, Source, Waypoint};
@@ -338,8 +338,8 @@ impl Waypoints {
     }
 
     #[inline(never)]
-    fn carry_all(&mut self, writes: Installs<'_>, carried: &mut Vec<KeyWaypoint>) -> u64 {
-        let numbers = (writes.iter()).map(|it| self.carry(&PeerOp::Install(it), carried));
+    fn carry_all(&mut self, writes: BatchWrites<'_>, carried: &mut Vec<KeyWaypoint>) -> u64 {
+        let numbers = writes.map(|it| self.carry(&PeerOp::Install(it), carried));
         numbers.max().unwrap_or(0)
     }
 
@@ -379,10 +379,7 @@ impl Waypoints {
             | PeerOp::Run(_)
             | PeerOp::Pull(_) => shown.extend(self.on(hash).map(|it| self.named(it))),
             PeerOp::Stage(op) => {
-                let entries = op
-                    .writes
-                    .iter()
-                    .flat_map(|it| self.on(KeyHash::of(it.write.key)));
+                let entries = op.writes.flat_map(|it| self.on(KeyHash::of(it.write.key)));
                 shown.extend(entries.map(|it| self.named(it)));
             }
             PeerOp::Exchange(_) | PeerOp::Fetch { .. } => self.show_all(op.partition(), shown),

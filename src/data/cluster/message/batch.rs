@@ -1,7 +1,8 @@
 //! The operations of a batch (`cluster::batches`).
 
-use super::Installs;
 use super::codec::{STAMP_BYTES, put_length, put_stamp};
+use super::operation::INSTALL;
+use super::{Frames, InstallOp};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, Version};
 use crate::hash::PartitionId;
@@ -44,7 +45,28 @@ impl<'a> BatchHead<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StageOp<'a> {
     pub batch: BatchHead<'a>,
-    pub writes: Installs<'a>,
+    pub writes: BatchWrites<'a>,
+}
+
+/// Encoded Installs, one after the other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BatchWrites<'a>(pub &'a [u8]);
+
+impl<'a> Iterator for BatchWrites<'a> {
+    type Item = InstallOp<'a>;
+
+    /// Ends at anything else.
+    #[inline(always)]
+    fn next(&mut self) -> Option<InstallOp<'a>> {
+        let mut bodies = Frames(Reader(self.0));
+        let mut reader = Reader(bodies.next()?.ok()?);
+        let (INSTALL, attributes) = reader.kind_of_item().ok()? else {
+            return None;
+        };
+        let op = InstallOp::decode(&mut reader, attributes).ok()?;
+        self.0 = bodies.0.0;
+        Some(op)
+    }
 }
 
 /// What an owner is to do with its share of a batch. The numbers are sent.

@@ -5,6 +5,7 @@ use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, Version};
 use crate::cluster::view::Configuration;
 use crate::hash::PartitionId;
+use crate::store::Attributes;
 
 /// What makes the promise of a Prepare a hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +30,18 @@ pub struct InstallOp<'a> {
 }
 
 impl<'a> InstallOp<'a> {
+    #[inline(always)]
+    pub(super) fn decode(
+        reader: &mut Reader<'a>,
+        attributes: Attributes<'a>,
+    ) -> Result<Self, Malformed> {
+        Ok(Self {
+            configuration: Configuration(reader.u64()?),
+            base: reader.stamp()?,
+            write: reader.write(attributes)?.1,
+        })
+    }
+
     /// For a write of an [unheld](Installs::is_unheld) record. Only a patch tells what it was made from.
     fn without_base(write: WriteOp<'a>) -> Self {
         let patch = write.value.and_then(|it| write.attributes.patch(it));
@@ -41,11 +54,11 @@ impl<'a> InstallOp<'a> {
     }
 }
 
-/// The value of a commit record, or the writes of a batch.
+/// The value of a commit record.
 ///
 /// That of a [part](crate::commands::staged) also has a Withdraw for each key that it does not write. While it is staged,
 /// it begins with a Finish, which names its verdict.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub struct Installs<'a>(pub &'a [u8]);
 
 impl<'a> Installs<'a> {

@@ -7,7 +7,7 @@ use super::codec::{
 use super::codec::{IN_TRANSACTION, IS_BEHIND, IS_RETRY, RESERVES, TAKES_STUB};
 use super::comparison::{Entries, Hashes, PartitionDigests, read_span, span_bytes};
 use super::{AgainOp, HoldOp, InquireOp, InstallOp, PassedOp, TourOp, WaypointsOp};
-use super::{BatchHead, Ending, Installs, StageOp};
+use super::{BatchHead, BatchWrites, Ending, StageOp};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::membership::ProcessId;
@@ -485,7 +485,7 @@ const CHOSEN: u8 = 27;
 const STANDING: u8 = 28;
 /// A Prepare with further flags, and the home of its hold.
 const PREPARE_MORE: u8 = 29;
-const INSTALL: u8 = 30;
+pub(super) const INSTALL: u8 = 30;
 const AGAIN: u8 = 31;
 const FINISH: u8 = 32;
 const WAYPOINTS: u8 = 33;
@@ -812,7 +812,7 @@ impl<'a> PeerOp<'a> {
             PASSED => PassedOp::decode(&mut reader).map(Self::Passed),
             STAGE => Ok(Self::Stage(StageOp {
                 batch: BatchHead::decode(&mut reader)?,
-                writes: Installs(reader.0),
+                writes: BatchWrites(reader.0),
             })),
             END => {
                 let (ending, batch) = (
@@ -885,11 +885,7 @@ impl<'a> PeerOp<'a> {
             PREPARE | PREPARE_MORE => {
                 PrepareOp::decode(&mut reader, kind == PREPARE_MORE).map(Self::Prepare)
             }
-            INSTALL => Ok(Self::Install(InstallOp {
-                configuration: Configuration(reader.u64()?),
-                base: reader.stamp()?,
-                write: reader.write(attributes)?.1,
-            })),
+            INSTALL => InstallOp::decode(&mut reader, attributes).map(Self::Install),
             AGAIN => AgainOp::of(reader.stamp()?, reader.0).map(Self::Again),
             FINISH => Ok(Self::Finish {
                 ballot: reader.version()?,

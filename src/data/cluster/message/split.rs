@@ -11,7 +11,7 @@ use super::{
 };
 use super::{Fingerprints, StageOp};
 use crate::bytes::{Malformed, Reader};
-use crate::hash::{CoreCount, CoreId};
+use crate::hash::{CoreCount, CoreId, KeyHash};
 
 /// Where an operation of a frame went.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,13 +68,12 @@ impl Split {
     }
 
     fn cut_stage(&mut self, op: &StageOp<'_>, cores: CoreCount) {
-        let (mut bodies, mut writes) = (Frames(Reader(op.writes.0)), Vec::with_capacity(32));
-        let mut rest = op.writes.0;
-        while let Some(Ok(write @ PeerOp::Install(_))) = bodies.next().map(|it| PeerOp::decode(it?))
+        let (mut rest, mut writes) = (op.writes, Vec::with_capacity(32));
+        while let before = rest.0
+            && let Some(it) = rest.next()
         {
-            let encoded;
-            (encoded, rest) = rest.split_at(rest.len() - bodies.0.0.len());
-            writes.push((write.partition().core(cores), encoded));
+            let core = KeyHash::of(it.write.key).partition().core(cores);
+            writes.push((core, &before[..before.len() - rest.0.len()]));
         }
         for core in cores.cores() {
             let own = || writes.iter().filter(|it| it.0 == core).map(|it| it.1);

@@ -130,9 +130,10 @@ impl KeyChange {
         let is_owner = here.env.view.owns(hash.partition()) && here.replica.holds(hash.partition());
         let is_toured = request.turn != Turn::Open;
         // A condition that is unmet needs no turn, and where one was, the next mostly is too.
-        let looks_first = is_toured
-            && here.replica.tours().was_unmet(hash)
-            && self.proposer.contention.take_look();
+        let looks_first = change.inputs().only_looks
+            || is_toured
+                && here.replica.tours().was_unmet(hash)
+                && self.proposer.contention.take_look();
         if reserves || !looks_first && (is_toured || !is_owner) {
             return Step::Ask(Phase::Prepare);
         }

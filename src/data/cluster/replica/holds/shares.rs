@@ -18,7 +18,7 @@ use crate::bytes::{Malformed, Reader, put_part};
 use crate::clock::{Origin, SteadyMs, UnixMs, Version};
 use crate::cluster::env::{Env, Stamp, is_plain};
 use crate::cluster::message::{
-    Answer, BatchHead, Ending, Fingerprints, Frames, HoldOp, InstallOp, Installs, PeerOp, Refusal,
+    Answer, BatchHead, BatchWrites, Ending, Fingerprints, Frames, HoldOp, PeerOp, Refusal,
     ShareState, StageOp,
 };
 use crate::cluster::replica::Replica;
@@ -65,7 +65,7 @@ struct Key {
 struct Share {
     partitions: Box<[u8]>,
     keys: Vec<Key>,
-    /// As [`Installs`].
+    /// As [`BatchWrites`].
     writes: Vec<u8>,
     standing: Standing,
     since: SteadyMs,
@@ -102,7 +102,7 @@ impl Share {
         is_meant: impl Fn(&Key) -> bool,
         mut put: impl FnMut(PartitionId, &[u8]),
     ) {
-        let mut writes = Installs(&self.writes).iter();
+        let mut writes = BatchWrites(&self.writes);
         for key in &self.keys {
             let pending = key.is_pending.then(|| writes.next()).flatten();
             if !is_meant(key) {
@@ -110,7 +110,7 @@ impl Share {
             }
             let [mut write, mut stage, mut entry] = Default::default();
             (pending.into_iter()).for_each(|it| PeerOp::Install(it).encode(&mut write));
-            let (batch, writes) = (self.head(stamp), Installs(&write));
+            let (batch, writes) = (self.head(stamp), BatchWrites(&write));
             PeerOp::Stage(StageOp { batch, writes }).encode(&mut stage);
             put_part(&mut entry, &[]);
             put_part(&mut entry, &stage);
@@ -296,10 +296,12 @@ impl Replica {
         if shares.bytes + writes.0.len() > staged_bytes_max(env) {
             return Err(Answer::Refused(Refusal::Full));
         }
-        let named = Vec::from_iter(writes.iter().map(|it| (it.write.key, it.configuration)));
+        let mut named = Vec::with_capacity(batch.partitions.len() / 2);
+        named.extend(writes.map(|it| (it.write.key, it.configuration)));
         let hashes = Vec::from_iter(named.iter().map(|(key, _)| KeyHash::of(key)));
-        if let Some(refusal) = (hashes.iter()).find_map(|it| self.refusal(env, it.partition())) {
-            return Err(Answer::Refused(refusal));
+        // Under the same configuration, the sender has chosen the right owners.
+        if !is_serving(env, now) || !hashes.iter().all(|it| env.is_here(it.partition())) {
+            return Err(Answer::Refused(Refusal::NotOwner));
         }
         let mut share = Share::new(batch, Standing::Staged, env.steady.now());
         share.keys.reserve_exact(hashes.len());
@@ -311,19 +313,16 @@ impl Replica {
                 if asked != terms(env, partition, key) || !self.counts(env, partition) {
                     return Err(Answer::Refused(Refusal::Reconfigured));
                 }
-                let item = self.check_free(env, (hash, key), version, now)?;
-                let is_recent = |it: &Stamp| !env.is_late(it.0, now);
-                let lacks_votes =
-                    |it: &Stamp| is_plain(*it) || self.tentative.get(hash) == Some(*it);
-                unproven.extend(
-                    item.filter(is_recent)
-                        .filter(lacks_votes)
-                        .map(|it| (hash, it)),
-                );
-                let value = item.and_then(|_| env.local.shard().peek(hash, key, now));
+                let known = env.local.known(hash, key);
+                let item = known.map(|it| (it.version, it.origin));
+                self.check_free(env, (hash, item), version, now)?;
+                let lacks_votes = |it: Stamp| is_plain(it) || self.tentative.get(hash) == Some(it);
+                let recent = item.filter(|&it| !env.is_late(it.0, now) && lacks_votes(it));
+                unproven.extend(recent.map(|it| (hash, it)));
+                let is_value = known.is_some_and(|it| !it.tombstone && it.is_current(now));
                 share.keys.push(Key {
                     hash,
-                    replaced: value.map_or(0, |it| fingerprint((it.version, it.origin))),
+                    replaced: item.filter(|_| is_value).map_or(0, fingerprint),
                     source: Source::Granted(env.view.configuration(partition)),
                     is_pending: true,
                 });
@@ -352,16 +351,15 @@ impl Replica {
         Ok(())
     }
 
-    /// Rule 1. Returns the stamp of the key's item or denial.
+    /// Rule 1. `item` is the stamp of the key's item or denial.
     #[inline]
     fn check_free(
         &self,
         env: &Env,
-        (hash, key): (KeyHash, &[u8]),
+        (hash, item): (KeyHash, Option<Stamp>),
         version: Version,
         now: UnixMs,
-    ) -> Result<Option<Stamp>, Answer<'static>> {
-        let item = env.local.known(hash, key).map(|it| (it.version, it.origin));
+    ) -> Result<(), Answer<'static>> {
         let hold = self.holds.get(hash).map(|it| it.ballot);
         let (promised, is_promise_open) = match planted(Mutation::StagePastPromise) {
             true => Default::default(),
@@ -378,7 +376,7 @@ impl Replica {
             || item.is_some_and(|it| it.1 == Origin::DOUBT);
         match is_in_use || newest >= version {
             true => Err(Answer::Taken { key: hash, newest }),
-            false => Ok(item),
+            false => Ok(()),
         }
     }
 
@@ -424,7 +422,7 @@ impl Replica {
         (batch, ending): (Stamp, Ending),
         now: UnixMs,
     ) -> Answer<'static> {
-        if !env.view.joined() || !env.view.has_lease(now) {
+        if !is_serving(env, now) {
             return Answer::Refused(Refusal::NotJoined);
         }
         let shares = &mut self.holds.shares;
@@ -457,25 +455,30 @@ impl Replica {
         };
         (share.standing, share.is_overdue) = (Standing::Committed, false);
         let writes = std::mem::take(&mut share.writes);
+        let mut hashes = Vec::with_capacity(share.keys.len());
         let pending = (share.keys.iter_mut())
             .filter_map(|it| std::mem::take(&mut it.is_pending).then_some(it.hash));
-        let hashes = Vec::from_iter(pending);
+        hashes.extend(pending);
         self.holds.shares.bytes -= writes.len();
         if planted(Mutation::ForgetAtCommit) {
             self.holds.shares.open.remove(&batch);
         }
-        for (hash, op) in hashes.into_iter().zip(Installs(&writes).iter()) {
-            self.store_write(env, hash, &op, now);
+        let mut writes = BatchWrites(&writes);
+        for hashes in hashes.chunks(PREFETCHED_MAX) {
+            env.local.shard().prefetch_for_writes(hashes);
+            for (&hash, op) in hashes.iter().zip(&mut writes) {
+                let partition = hash.partition();
+                match self.holds(partition) || self.refusal(env, partition).is_none() {
+                    true => _ = self.install(env, hash, &op, now),
+                    false => self.holds.end(hash, batch),
+                }
+            }
         }
     }
+}
 
-    #[inline]
-    fn store_write(&mut self, env: &mut Env, hash: KeyHash, op: &InstallOp<'_>, now: UnixMs) {
-        match self.refusal(env, hash.partition()) {
-            None => _ = self.install(env, hash, op, now),
-            Some(_) => self.holds.end(hash, (op.write.version, op.write.origin)),
-        }
-    }
+fn is_serving(env: &Env, now: UnixMs) -> bool {
+    env.view.joined() && env.view.has_lease(now)
 }
 
 #[inline]

@@ -56,6 +56,7 @@ impl Decide for Plan {
         match self.work {
             Work::Watch(_) => Inputs {
                 elements: false,
+                only_looks: true,
                 ..Inputs::ALL
             },
             Work::Command(command, _) => Inputs {

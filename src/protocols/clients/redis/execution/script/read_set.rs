@@ -46,6 +46,14 @@ impl ReadSet {
         self.positions.get(name).copied()
     }
 
+    /// The same without a search if the key follows this position, as those of one request do.
+    pub fn position_after(&self, last: usize, name: &[u8]) -> Option<usize> {
+        match self.keys.get(last + 1) {
+            Some(next) if *next.name == *name => Some(last + 1),
+            _ => self.position(name),
+        }
+    }
+
     /// Adds a key, and returns its position.
     pub fn add(&mut self, name: &[u8], is_read: bool) -> usize {
         let position = self.position(name).unwrap_or_else(|| {

@@ -204,7 +204,7 @@ impl SlotDrafts<'_, '_> {
 
 impl<'d> Drafts<'d> for SlotDrafts<'_, 'd> {
     fn draft(&mut self, key: &[u8]) -> Result<&mut Draft<'d>, Error> {
-        let position = self.known.position(&self.database.stored(key));
+        let position = (self.known).position_after(self.current, &self.database.stored(key));
         self.turn_to(position.unwrap_or(STAND_IN));
         let draft = &mut self.drafts[self.current];
         if position.is_none() {
