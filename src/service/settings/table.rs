@@ -236,7 +236,7 @@ settings! {
             "whether clients may run Lua scripts";
         pub multi: Multi = "HYPERCACHE_MULTI", "atomic",
             accepts("atomic or per-key", multi),
-            "how MULTI and MSET commit several keys; atomic is all at one moment; per-key is each on its own, which saves a round trip and CPU for programs that only batch";
+            "how MULTI and MSET commit several keys; atomic is all at one moment; per-key sends a batch as a pipeline, which saves CPU";
         pub redis_key_events: EventFlags = "HYPERCACHE_REDIS_KEY_EVENTS", "",
             accepts("letters among KEAg$lshzxetd, such as Egx", EventFlags::parse),
             "which key events Redis subscribers get, as in notify-keyspace-events; a CONFIG SET overrides it in the whole cluster; none if empty";

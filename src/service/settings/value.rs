@@ -387,6 +387,7 @@ pub enum Scripts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Multi {
     Atomic,
+    /// A batch is sent as a pipeline.
     PerKey,
 }
 

@@ -154,9 +154,8 @@ pub fn stopped_scripts() -> u64 {
 
 static SPLIT_TRANSACTIONS: AtomicU64 = AtomicU64::new(0);
 
-/// Returns how many there have been.
-pub fn count_split_transaction() -> u64 {
-    SPLIT_TRANSACTIONS.fetch_add(1, Ordering::Relaxed) + 1
+pub fn count_split_transaction() {
+    SPLIT_TRANSACTIONS.fetch_add(1, Ordering::Relaxed);
 }
 
 pub fn split_transactions() -> u64 {

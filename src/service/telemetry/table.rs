@@ -82,7 +82,7 @@ const OTHERS: &[Metric] = &[
     counter("scripts_stopped", "Runs of Lua scripts that exceeded their CPU time or memory", Node(|_| protocols::stopped_scripts())),
     counter("redis_refusals", "Redis requests that were refused although Redis would serve them, by reason and by the setting that would allow them, or none", Points(|_| refusals::points())),
     counter("redis_queued_scripts", "Scripts that waited for all earlier requests of their connection, as those on several keys do", Node(|_| protocols::queued_scripts())),
-    counter("redis_split_transactions", "Requests that were split into several steps, and so were not atomic", Node(|_| protocols::split_transactions())),
+    counter("redis_split_transactions", "Transactions that ran as a pipeline under HYPERCACHE_MULTI=per-key, and so were not atomic", Node(|_| protocols::split_transactions())),
     counter("log_lines_lost", "Log lines lost because standard error was read too slowly", Node(|_| logs::lost())),
     gauge("clock_offset", "Clock skew between this machine and most members", Node(|s| s.node.clock_offset_ms)).unit(Unit::MS),
     gauge("draining", "1 while this node drains before it leaves", Node(|s| s.node.draining.into())),

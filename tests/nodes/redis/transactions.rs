@@ -149,33 +149,45 @@ fn scripts_share_the_write_of_their_key_and_fail_alone() {
 
 #[test]
 fn a_transaction_with_more_work_than_one_write_takes_is_refused() {
-    let node = Node::start(&[LISTENS, ("HYPERCACHE_VALUE_LIMIT", "2000")]);
-    let mut client = Client::of(&node);
-    for command in ["INCR n", "GET n"] {
-        let reply = client.transaction(&[command; 9000]);
-        let refusal =
-            "nothing was changed; send smaller transactions, or set HYPERCACHE_MULTI=per-key";
-        assert_eq!(reply.matches(refusal).count(), 9000, "{command}");
+    for multi in [("HYPERCACHE_MULTI", "atomic"), PER_KEY] {
+        let node = Node::start(&[LISTENS, multi, ("HYPERCACHE_VALUE_LIMIT", "2000")]);
+        let mut client = Client::of(&node);
+        for command in ["INCR n", "GET n"] {
+            let reply = client.transaction(&[command; 9000]);
+            let refusal = "nothing was changed; send smaller transactions, or a pipeline";
+            assert_eq!(reply.matches(refusal).count(), 9000, "{command}");
+        }
+        assert_eq!(client.ask("GET n"), "nil");
     }
-    assert_eq!(client.ask("GET n"), "nil");
 }
 
 #[test]
-fn per_key_more_work_than_one_write_takes_goes_on_in_another() {
-    let node = Node::start(&[LISTENS, PER_KEY, ("HYPERCACHE_VALUE_LIMIT", "2000")]);
+fn per_key_sends_only_a_batch_as_a_pipeline() {
+    let node = Node::start(&[LISTENS, PER_KEY]);
     let mut client = Client::of(&node);
-    let counts: Vec<String> = (1..=9000).map(|count| count.to_string()).collect();
-    let reply = client.transaction(&["INCR n"; 9000]);
-    assert_eq!(reply, format!("[{}]", counts.join(" ")));
-    assert_eq!(client.ask("GET n"), "9000");
+    let mut pipelines = 0;
+    for (lines, reply, is_batch) in [
+        (&["INCR a", "INCR b", "GET c"][..], "[1 1 nil]", true),
+        (&["SET a 5", "EXPIRE a 99", "DEL b c"], "[OK 1 1]", true),
+        (&["INCR a", "GET a"], "[6 6]", false),
+        (&["GET a", "DEL a", "INCR b"], "[6 1 1]", false),
+        (&["INCR a", "EVAL 'return 7' 1 b"], "[1 7]", false),
+    ] {
+        assert_eq!(client.transaction(lines), reply);
+        pipelines += u64::from(is_batch);
+        let counted = node.metric("redis_split_transactions_total");
+        assert_eq!(counted, pipelines, "{lines:?}");
+    }
+}
 
-    let too_large = format!("SET n {}", "x".repeat(2001));
-    let reply = client.transaction(&["INCR n", &too_large, "GET n"]);
-    assert!(reply.starts_with("[9001 -ERR 2001 bytes, at most 2000 fit"));
-    assert!(reply.ends_with(" 9001]"), "{reply}");
-
-    assert!(node.has_logged_soon("too large to be atomic"));
-    assert_eq!(node.metric("redis_split_transactions_total"), 1);
+#[test]
+fn a_key_that_cannot_exist_may_be_named_twice() {
+    let node = Node::start(&[LISTENS]);
+    let mut client = Client::of(&node);
+    let reply = client.transaction(&["SET '' 1", "SET '' 2"]);
+    assert_eq!(reply.matches("-ERR").count(), 2, "{reply}");
+    let reply = client.transaction(&["GET ''", "DEL ''", "EXISTS ''"]);
+    assert_eq!(reply, "[nil 0 0]");
 }
 
 #[test]
@@ -187,23 +199,6 @@ fn a_set_is_rebuilt_with_twenty_thousand_commands_in_one_write() {
     assert!(!client.transaction(&lines).contains('-'));
     assert_eq!(client.ask("SCARD allowed"), "20000");
     assert_eq!(node.metric("redis_split_transactions_total"), 0);
-}
-
-#[test]
-fn a_split_transaction_is_not_overtaken_by_the_next_on_its_key() {
-    let cluster = crate::support::cluster::Cluster::start(
-        3,
-        &[LISTENS, PER_KEY, ("HYPERCACHE_VALUE_LIMIT", "1MiB")],
-    );
-    let mut client = Client::of(cluster.node(0));
-    let value = "x".repeat(1_000_000);
-    assert_eq!(client.ask_words(["SET", "k", &value]), "OK");
-    // Few bytes of requests, whose replies are more work than one write takes.
-    let split = format!("MULTI\r\n{}SET k 1\r\nEXEC\r\n", "GET k\r\n".repeat(6));
-    client.send(split + "MULTI\r\nINCR k\r\nINCR k\r\nEXEC\r\n");
-    let replies = [(); 13].map(|()| client.reply().replace(&value, "x"));
-    assert_eq!([&replies[8], &replies[12]], ["[x x x x x x OK]", "[2 3]"]);
-    assert_eq!(cluster.node(0).metric("redis_split_transactions_total"), 1);
 }
 
 #[test]
@@ -219,17 +214,17 @@ fn only_per_key_a_transaction_returns_more_than_the_node_may_buffer() {
         for key in (0..60).map(|key| format!("k{key}")) {
             client.send(request(["SET", &key, &value]));
             assert_eq!(client.reply(), "OK");
-            lines.extend([format!("GET {key}"), format!("DEL {key}")]);
+            lines.push(format!("GETDEL {key}"));
         }
         let reply = client.transaction(&lines).replace(&value, "value");
         (reply, client.ask("DBSIZE"))
     };
-    let whole = format!("[{}]", ["value 1"; 60].join(" "));
+    let whole = format!("[{}]", ["value"; 60].join(" "));
     assert_eq!(read_and_delete(&[LISTENS, PER_KEY]), (whole, "0".into()));
     let (reply, left) = read_and_delete(&[LISTENS]);
     assert_eq!(
         reply.matches("raise HYPERCACHE_BUFFER_LIMIT").count(),
-        120,
+        60,
         "{reply}"
     );
     assert_eq!(left, "60");

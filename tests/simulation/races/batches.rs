@@ -78,7 +78,6 @@ fn race(seed: u64) -> Result<(), Broken> {
             .map(|(it, before)| tried(it).saturating_sub(before))
             .sum::<u64>();
     }
-    println!("{seed}: {batches} {:?}", lists.outcomes);
     match lists.outcomes {
         [known, unknown] if unknown * 2 > known || batches < 10 => Err(format!(
             "{unknown} operations have failed, {known} not, and {batches} tries were batches"

@@ -1,8 +1,8 @@
-//! The job that runs some groups of a transaction, each on the core of its key.
+//! The job that runs a group of a transaction.
 
 use std::sync::Arc;
 
-use super::group::{Access, Common, Group};
+use super::group::{Access, Group};
 use crate::clients::job::IfOverBudget;
 use crate::clients::redis::execution::job::read_level;
 use crate::clients::redis::execution::script::{self, script_key};
@@ -17,16 +17,15 @@ use crate::telemetry::latency::Operation;
 /// A script that a group calls: its SHA-1, and its text if the transaction has that.
 pub type CalledScript = (Vec<u8>, Option<Arc<[u8]>>);
 
-/// Runs groups concurrently. The client waits for the first; the others run ahead.
+/// A run of a group, and the scripts that it needs first.
 #[derive(Debug)]
 pub struct Commit {
-    pub(super) common: Arc<Common>,
-    pub(super) groups: Vec<Arc<Group>>,
+    pub(super) group: Arc<Group>,
     pub(super) scripts: Vec<CalledScript>,
 }
 
 impl Commit {
-    /// The replies go to the groups. `is_tracked` if the client may cache what it reads.
+    /// The replies go to the group. `is_tracked` if the client may cache what it reads.
     pub fn job(self, is_tracked: bool) -> Job {
         Job::new(Operation::Put, 0, async move |steps| {
             self.run(is_tracked, steps).await;
@@ -35,22 +34,14 @@ impl Commit {
 
     pub(super) async fn run(&self, is_tracked: bool, steps: &mut Steps<'_>) {
         self.fetch_scripts(steps).await;
-        let level = read_level(&steps.core.context(), is_tracked);
-        let (mut groups, first) = (&self.groups[..], &self.groups[0]);
-        for group in &groups[1..] {
-            group.begin(ReplyMemory::new(steps.budget().budget(), ReplyMode::Ahead));
-        }
-        let decided = steps.decide(self.common.requests.held(), async |steps, memory| {
-            first.begin(memory);
-            read_and_change(groups, level, steps).await;
-            groups = &groups[..1];
-            first.release()
+        let (group, level) = (&self.group, read_level(&steps.core.context(), is_tracked));
+        let decided = steps.decide(group.common.requests.held(), async |steps, memory| {
+            group.begin(memory);
+            read_or_change(group, level, steps).await;
+            group.release()
         });
         if let Err(over) = decided.await {
-            first.end(Some(over.into()));
-        }
-        for group in &self.groups[1..] {
-            let _runs_again_in_its_turn = group.release();
+            group.end(Some(over.into()));
         }
     }
 
@@ -72,81 +63,59 @@ impl Commit {
                 (None, Outcome::Found(found)) => Ok(found.value.bytes().into()),
                 (None, failed) => Err(Error::of(&failed, false).unwrap_or_else(script::no_script)),
             };
-            self.common.scripts.get().insert(hash, text);
+            self.group.common.scripts.get().insert(hash, text);
         }
     }
 }
 
-/// Reads and changes do not share a step: one whose reads find no memory is run again.
-async fn read_and_change(groups: &[Arc<Group>], level: Consistency, steps: &mut Steps<'_>) {
-    if let [group] = groups
-        && group.slot.is_some()
-    {
+async fn read_or_change(group: &Arc<Group>, level: Consistency, steps: &mut Steps<'_>) {
+    if group.slot.is_some() {
         // Under slot placement, the reads of one hash tag are linearizable.
         let level = match group.is_in_one_slot() {
             true => Consistency::Linearizable,
             false => level,
         };
         let failure = group.transact(level, steps).await;
-        if failure.is_none() {
-            group.publish(steps).await;
-        }
-        return group.end(failure);
+        return finish(group, failure, steps).await;
     }
-    for group in groups.iter().filter(|it| it.access == Access::None) {
-        end_read(group, None);
+    let read = || Command::new(&group.key, Action::Get, level);
+    match group.access {
+        Access::None => end_read(group, None),
+        Access::Read if ask(group, read(), steps).await => {}
+        _ => _ = ask(group, update::command(&group.key, group.clone()), steps).await,
     }
-    let large = run_groups(groups, steps, |_, group| {
-        (group.access == Access::Read).then(|| Command::new(&group.key, Action::Get, level))
-    })
-    .await;
-    run_groups(groups, steps, |index, group| {
-        let changes =
-            matches!(group.access, Access::Change | Access::Watched(_)) || large.contains(&index);
-        changes.then(|| update::command(&group.key, Arc::clone(group) as _))
-    })
-    .await;
 }
 
-/// Runs the groups for which there is a `command`, and ends them. Returns those that have read only
-/// the stub of a collection: they have to run where it is, like changes.
-async fn run_groups(
-    groups: &[Arc<Group>],
-    steps: &mut Steps<'_>,
-    command: impl Fn(usize, &Arc<Group>) -> Option<Command<'_>>,
-) -> Vec<usize> {
-    let fanout = steps.fanout();
-    let ask = |(index, group)| Some((index, fanout.ask(command(index, group)?)));
-    let asked: Vec<_> = groups.iter().enumerate().filter_map(ask).collect();
-    if !asked.is_empty() {
-        steps.run(IfOverBudget::Retry).await;
-    }
-    let mut large = Vec::new();
-    for (index, asked) in asked {
-        let group = &groups[index];
-        match steps.outcome(asked) {
-            Outcome::Found(found) if found.present().is_stub() => large.push(index),
-            Outcome::Found(found) => {
-                if index == 0 && !steps.is_ahead() {
-                    // The read has waited for the memory of the reply.
-                    let mode = ReplyMode::Reserved(steps.pipeline.responses.room);
-                    group.begin(ReplyMemory::new(steps.budget().budget(), mode));
-                }
-                end_read(group, Some(found.present()));
+/// Runs the `command` of a group on one key, and ends the group. Returns false if it has read only
+/// the stub of a collection: then it has to run where that is, like a change.
+async fn ask(group: &Group, command: Command<'_>, steps: &mut Steps<'_>) -> bool {
+    let asked = steps.fanout().ask(command);
+    steps.run(IfOverBudget::Retry).await;
+    match steps.outcome(asked) {
+        Outcome::Found(found) if found.present().is_stub() => return false,
+        Outcome::Found(found) => {
+            if !steps.is_ahead() {
+                // The read has waited for the memory of the reply.
+                let mode = ReplyMode::Reserved(steps.pipeline.responses.room);
+                group.begin(ReplyMemory::new(steps.budget().budget(), mode));
             }
-            Outcome::Missing => end_read(group, None),
-            // It ran ahead, and reads again in its turn.
-            Outcome::OverBudget if index > 0 => {}
-            outcome => {
-                let failure = group.settle(&outcome);
-                if failure.is_none() {
-                    group.publish(steps).await;
-                }
-                group.end(failure);
-            }
+            end_read(group, Some(found.present()));
+        }
+        Outcome::Missing => end_read(group, None),
+        outcome => {
+            let failure = group.settle(&outcome);
+            finish(group, failure, steps).await;
         }
     }
-    large
+    true
+}
+
+/// Ends a group's run, after it has sent the messages of a commit.
+async fn finish(group: &Group, failure: Option<Error>, steps: &mut Steps<'_>) {
+    if failure.is_none() {
+        group.publish(steps).await;
+    }
+    group.end(failure);
 }
 
 /// Answers a group that changes nothing.

@@ -1,7 +1,7 @@
 //! Finds the segments of a transaction and their groups, and says what its connection does next.
 
 use std::borrow::Cow;
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -30,9 +30,9 @@ use crate::commands::Consistency;
 use crate::namespace;
 use crate::server::Responses;
 use crate::settings::Multi;
+use crate::telemetry::protocols;
 
 use crate::cluster::pubsub::Messages;
-use crate::hash::checksum;
 use crate::namespace::Namespace;
 
 /// A transaction that is running.
@@ -49,14 +49,13 @@ pub struct Exec {
     table: &'static Table,
     /// The watched keys, until their group is made.
     watched: Vec<WatchedVersion>,
-    /// Whether the segment is one group, on several keys.
-    is_one_group: bool,
+    span: Span,
     stage: Stage,
     /// The request that is answered next.
     next: usize,
     /// The end of the segment that has been grouped.
     end: usize,
-    /// Up to here, the requests were looked at for one such group.
+    /// Up to here, the requests have that span.
     mixed_end: usize,
     segment: Option<Segment>,
 }
@@ -68,8 +67,19 @@ enum Stage {
     /// It has run, and decides between replies and none.
     Checking,
     Replying,
-    /// The node has no memory for this segment's groups, so none of its requests runs.
+    /// The node has no memory for this segment's group, so none of its requests runs.
     Refusing(OverBudget),
+}
+
+/// Which keys of a segment commit together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Span {
+    /// It has at most one key.
+    OneKey,
+    /// It is one group on several keys.
+    AllKeys,
+    /// It is a batch that is sent as a pipeline.
+    Pipeline,
 }
 
 /// What the connection does next for a transaction.
@@ -78,7 +88,7 @@ pub enum Turn {
     Group(Range<usize>),
     /// Run this request as if it had just arrived, then call [`Exec::advance`].
     Request(usize),
-    /// Run these groups as a barrier.
+    /// Run this group as a barrier.
     Run(Commit),
     /// This job answers these requests.
     Job(Job, Range<usize>),
@@ -130,7 +140,7 @@ impl Exec {
             sample: None,
             table,
             watched,
-            is_one_group: false,
+            span: Span::OneKey,
             stage,
             next: 0,
             end: 0,
@@ -195,15 +205,15 @@ impl Exec {
         let (count, out) = (self.requests.count(), &mut responses.bytes);
         match (self.stage, &mut self.segment) {
             (Stage::Watching, None) => {
-                self.is_one_group = self.needs_one_group(0..count);
+                self.span = self.span_of(0..count);
                 return Turn::Group(0..count);
             }
             (Stage::Watching, Some(segment)) => {
                 self.stage = Stage::Checking;
-                return Turn::Run(segment.run(0));
+                return Turn::Run(segment.run());
             }
             (Stage::Checking, Some(segment)) => {
-                match segment.groups[0].take_aborted() {
+                match segment.group.take_aborted() {
                     None => push_array(out, count),
                     Some(aborted) => {
                         match aborted {
@@ -225,17 +235,23 @@ impl Exec {
         }
         if self.next == self.end {
             (self.segment, self.stage) = (None, Stage::Replying);
-            if let Some(end) = self.slot_segment(client.may_share && client.schedule.is_deep()) {
-                return Turn::Group(self.next..end);
+            if self.next >= self.mixed_end {
+                self.find_span(client.may_share && client.schedule.is_deep());
             }
             let is_barrier = |index| {
                 let (command, args) = self.requests.get(index);
                 command.is_barrier(args)
             };
-            let end = (self.next..count).find(|&index| is_barrier(index));
-            match end.unwrap_or(count) {
-                end if end > self.next + 1 => return Turn::Group(self.next..end),
-                _ => self.end += 1,
+            match self.span {
+                Span::AllKeys => return Turn::Group(self.next..self.mixed_end),
+                Span::Pipeline => self.end = self.mixed_end,
+                Span::OneKey => match (self.next..count)
+                    .find(|&it| is_barrier(it))
+                    .unwrap_or(count)
+                {
+                    end if end > self.next + 1 => return Turn::Group(self.next..end),
+                    _ => self.end += 1,
+                },
             }
         }
         // Later segments count on every SELECT.
@@ -251,27 +267,27 @@ impl Exec {
         self.reply(client, responses)
     }
 
-    /// The end of the next segment, if that is to be one group on several keys. Only such a group `shares` its commit.
-    fn slot_segment(&mut self, shares: bool) -> Option<usize> {
+    /// Finds the end of the next requests that could commit together, and their span. Only a group on several
+    /// keys `shares` its commit.
+    fn find_span(&mut self, shares: bool) {
         let is_barrier = |&index: &usize| {
             let (command, args) = self.requests.get(index);
             !slot::may_group(command) && command.is_barrier(args)
         };
-        self.is_one_group = false;
-        // Otherwise it is grouped key by key, and those segments are shorter.
-        if self.next < self.mixed_end {
-            return None;
-        }
-        let count = self.requests.count();
-        let end = (self.next..count).find(is_barrier).unwrap_or(count);
-        self.mixed_end = end;
+        let (next, count) = (self.next, self.requests.count());
+        let end = (next..count).find(is_barrier).unwrap_or(count);
+        let shares = shares && end > next && self.moment.multi == Multi::Atomic;
         // A write that is alone makes its own group.
-        let is_alone =
-            end == self.next || end == self.next + 1 && self.requests.get(self.next).0.writes();
-        self.is_one_group = self.precedes_flush(self.next..end)
-            || !is_alone && self.needs_one_group(self.next..end)
-            || shares && end > self.next && self.moment.multi == Multi::Atomic;
-        self.is_one_group.then_some(end)
+        let is_alone = end == next || end == next + 1 && self.requests.get(next).0.writes();
+        self.mixed_end = end;
+        self.span = match is_alone {
+            _ if shares || self.precedes_flush(next..end) => Span::AllKeys,
+            true => Span::OneKey,
+            false => self.span_of(next..end),
+        };
+        if self.span == Span::Pipeline {
+            protocols::count_split_transaction();
+        }
     }
 
     /// Whether a segment has writes, and ends at a flush.
@@ -281,12 +297,13 @@ impl Exec {
             && segment.any(|index| self.requests.get(index).0.writes())
     }
 
-    /// Whether a segment's keys and the watched ones need a group on several keys.
-    fn needs_one_group(&self, segment: Range<usize>) -> bool {
+    /// The span of a segment's keys and the watched ones.
+    fn span_of(&self, segment: Range<usize>) -> Span {
         let (moment, is_watched) = (&self.moment, !self.watched.is_empty());
         let requests = segment.clone().map(|index| self.requests.get(index));
         let is_grouped = |&index: &usize| slot::may_group(self.requests.get(index).0);
-        let named = (segment.filter(is_grouped)).flat_map(|index| self.requests.stored_keys(index));
+        let grouped = segment.filter(is_grouped);
+        let named = (grouped.clone()).flat_map(|index| self.requests.stored_keys(index));
         let watched = self.watched.iter().map(|(key, _)| Cow::from(&**key));
         let keys = Vec::from_iter(watched.chain(named));
         let may_find_keys = requests.clone().any(|(command, args)| match command.run {
@@ -294,14 +311,23 @@ impl Exec {
             _ => false,
         });
         if keys.iter().all(|key| *key == keys[0]) && self.watched.len() < 2 && !may_find_keys {
-            return false;
+            return Span::OneKey;
+        }
+        if moment.multi == Multi::Atomic || is_watched {
+            return Span::AllKeys;
         }
         let has_script = requests
             .clone()
             .any(|(it, _)| matches!(it.run, Run::Script(_)));
         let is_in_slot =
             || hash_tag::common_slot(keys.iter().map(|it| namespace::split(it).1)).is_some();
-        moment.multi == Multi::Atomic || is_watched || has_script || is_in_slot()
+        // No command depends on what another has read.
+        let is_batch = slot::is_batch(grouped, &self.requests, moment)
+            || HashSet::<_>::from_iter(&keys).len() == keys.len();
+        match is_batch && !has_script && !is_in_slot() {
+            true => Span::Pipeline,
+            false => Span::AllKeys,
+        }
     }
 
     /// Has the requests of the segment that was just grouped become jobs, if they can. After WATCH, the
@@ -312,10 +338,10 @@ impl Exec {
         }
     }
 
-    /// Answers the next request from its groups, if it has any.
+    /// Answers the next request from the group, if it is a part of that.
     fn reply(&mut self, client: Client<'_>, responses: &mut Responses) -> Turn {
         let next = self.next;
-        let Some(segment) = self.segment.as_mut().filter(|it| it.due(next).is_some()) else {
+        let Some(segment) = self.segment.as_mut().filter(|it| it.is_due(next)) else {
             return Turn::Request(next);
         };
         if let Some((job, count)) = segment.take_job(next, client) {
@@ -369,10 +395,10 @@ impl Exec {
             && !requests.any(|(command, args)| command.is_script_without_keys(args))
     }
 
-    /// The requests of a segment that must be part of groups: those with a key that is used twice, or
-    /// all that [one key publishes for](Self::publishes_for).
+    /// The requests of a segment that must be part of its group: none if it uses its key once and
+    /// [publishes nothing for it](Self::publishes_for).
     pub fn to_group(&self, segment: Range<usize>) -> Vec<usize> {
-        if self.is_one_group {
+        if self.span == Span::AllKeys {
             let publishes = self.may_publish_at_once(segment.clone());
             let requests = segment.map(|index| (index, self.requests.get(index)));
             let has_keys = |command: &Command, args| {
@@ -385,27 +411,16 @@ impl Exec {
             });
             return parts.map(|(index, _)| index).collect();
         }
-        let hashes = |index| {
+        let uses = |index| {
             let (command, args) = self.requests.get(index);
-            keys_of(command, args).map(checksum)
+            keys_of(command, args).count()
         };
         let publishes = self.publishes_for(segment.clone()).is_some();
-        if publishes || self.stage == Stage::Watching {
-            let is_message = |index| publishes && self.requests.get(index).0.publishes();
-            return segment
-                .filter(|&index| hashes(index).next().is_some() || is_message(index))
-                .collect();
-        }
-        // Keys that merely share a hash get a group each, which does no harm.
-        let mut all: Vec<u64> = segment.clone().flat_map(hashes).collect();
-        all.sort_unstable();
-        let twice = all.chunk_by(u64::eq).filter(|same| same.len() > 1);
-        let twice: Vec<u64> = twice.map(|same| same[0]).collect();
-        if twice.is_empty() {
+        if !publishes && !self.is_watching() && segment.clone().map(uses).sum::<usize>() < 2 {
             return Vec::new();
         }
-        let repeats = |&index: &usize| hashes(index).any(|hash| twice.binary_search(&hash).is_ok());
-        segment.filter(repeats).collect()
+        let is_message = |index| publishes && self.requests.get(index).0.publishes();
+        (segment.filter(|&index| uses(index) > 0 || is_message(index))).collect()
     }
 
     /// Whether the transaction must not run at all if one of its requests is refused now.
@@ -413,7 +428,7 @@ impl Exec {
         self.stage == Stage::Watching
     }
 
-    /// Makes the groups of `segment` from those of [`Exec::to_group`] that are authorized.
+    /// Makes the group of `segment` from those of [`Exec::to_group`] that are authorized.
     ///
     /// # Errors
     ///
@@ -448,25 +463,21 @@ impl Exec {
             ..self.common(resp)
         });
         let mut watched = std::mem::take(&mut self.watched);
-        let (mut groups, mut parts) = match self.is_one_group {
-            true => {
-                let mut group = Group::in_slot(grouped, watched, &common);
-                if !self.may_publish_at_once(segment.clone()) {
-                    group.publishes_for = None;
-                }
-                let parts = group.parts.iter().map(|&part| (part, 0)).collect();
-                (vec![group], parts)
-            }
-            false => {
-                let watched = watched
-                    .pop()
-                    .map(|(key, seen)| Group::new(&key, Access::Watched(seen), &common));
-                group_by_key(&common, watched, grouped)
-            }
+        let mut group = if self.span == Span::AllKeys {
+            Group::in_slot(grouped, watched, &common)
+        } else {
+            let watched = watched
+                .pop()
+                .map(|(key, seen)| Group::new(&key, Access::Watched(seen), &common));
+            let Some(group) = group_on_key(&common, watched, grouped) else {
+                return Ok(());
+            };
+            group
         };
+        if group.slot.is_some() {
+            (group.publishes_for).take_if(|_| !self.may_publish_at_once(segment.clone()));
         // Without a write that is valid and authorized, each PUBLISH runs alone.
-        if !self.is_one_group
-            && let (Some(key), [group]) = (self.publishes_for(segment.clone()), &mut groups[..])
+        } else if let Some(key) = self.publishes_for(segment.clone())
             && matches!(group.access, Access::Change | Access::Watched(_))
         {
             let messages =
@@ -476,58 +487,39 @@ impl Exec {
                 .extend(messages.map(|&request| Part { request, key: 0 }));
             group.parts.sort_by_key(|part| part.request);
             group.publishes_for = Some(key.into());
-            parts = group.parts.iter().map(|&part| (part, 0)).collect();
         }
         let scripts = scripts_of(&common, segment, grouped);
-        let groups = groups.into_iter().map(Arc::new).collect();
-        self.segment = Some(Segment::new(common, groups, parts, scripts, weight));
+        self.segment = Some(Segment::new(Arc::new(group), scripts, weight));
         Ok(())
     }
 }
 
-/// Sorts requests into groups. Also returns all their parts in order, each with its group.
-fn group_by_key(
-    common: &Arc<Common>,
-    watched: Option<Group>,
-    requests: &[usize],
-) -> (Vec<Group>, VecDeque<(Part, usize)>) {
-    let is_watched = watched.is_some();
-    let (mut groups, mut parts) = (Vec::from_iter(watched), VecDeque::new());
-    let mut known: HashMap<(&[u8], &[u8]), usize> = HashMap::new();
+/// The group of `requests`, which all use one key. It goes on from that of the `watched` key.
+fn group_on_key(common: &Arc<Common>, watched: Option<Group>, requests: &[usize]) -> Option<Group> {
+    let mut found = watched;
     for &request in requests {
         let (command, args) = common.requests.get(request);
         let database = common.requests.database(request);
-        let is_valid = |key| keys::check(database, key).is_ok();
         let only_looks = matches!(
             command.run,
             Run::OnEachKey(_, Combine::Array | Combine::Count)
         );
-        if !only_looks && !keys_of(command, args).all(is_valid) {
-            // It fails or misses when it runs alone.
-            continue;
-        }
         for (key, name) in keys_of(command, args).enumerate() {
-            let index = *known.entry((database.as_bytes(), name)).or_insert_with(|| {
-                if !is_watched {
-                    let access = if is_valid(name) {
-                        Access::Read
-                    } else {
-                        Access::None
-                    };
-                    groups.push(Group::new(&database.stored(name), access, common));
-                }
-                groups.len() - 1
-            });
-            let (group, part) = (&mut groups[index], Part { request, key });
+            let access = match keys::check(database, name) {
+                Ok(_) => Access::Read,
+                Err(_) if only_looks => Access::None,
+                // It fails or misses when it runs alone.
+                Err(_) => break,
+            };
+            let group =
+                found.get_or_insert_with(|| Group::new(&database.stored(name), access, common));
             if group.access == Access::Read && command.writes() {
                 group.access = Access::Change;
             }
-            group.is_ordered |= command.is_script();
-            group.parts.push(part);
-            parts.push_back((part, index));
+            group.parts.push(Part { request, key });
         }
     }
-    (groups, parts)
+    found
 }
 
 /// The scripts that the `grouped` requests run, each once.

@@ -31,20 +31,18 @@ use crate::commands::Consistency;
 use crate::commands::change::{Decide, Inputs, Made, Present, Unchanged};
 use crate::commands::schedule::Order;
 use crate::hash::{KeyHash, splitmix64};
-use crate::settings::Multi;
-use crate::telemetry::protocols;
 
 /// Scripts that expect no common commit hold a core together for at most about so long.
 const SHARED_CPU_MAX: Duration = Duration::from_millis(10);
 
-/// What the groups of one segment have in common.
+/// What a group shares with its parts, if it commits [in parts](staged).
 #[derive(Debug)]
 pub struct Common {
     pub requests: Arc<Requests>,
     pub table: &'static Table,
     pub moment: Moment,
     pub resp: Resp,
-    /// The scripts that the groups call by SHA-1, in lowercase.
+    /// The scripts that the group calls by SHA-1, in lowercase.
     pub scripts: Shared<Scripts>,
     /// For the random numbers of those scripts.
     pub seed: u64,
@@ -112,8 +110,6 @@ pub struct Group {
     pub key: Box<[u8]>,
     pub parts: Vec<Part>,
     pub access: Access,
-    /// Whether it must wait until the requests before it are answered.
-    pub is_ordered: bool,
     /// If it sends the segment's messages itself: its key as the client names it.
     pub publishes_for: Option<Box<[u8]>>,
     /// Set if it is on several keys. `key` is then that of their record.
@@ -189,27 +185,12 @@ fn size_of_reply(reply: &PartReply) -> usize {
     size_of::<PartReply>() + reply.as_ref().map_or(0, |it| it.reply.len())
 }
 
-/// Tells the operator of a transaction that is not atomic. The log gets the 1st, 2nd, 4th, 8th…
-#[cold]
-fn note_split(commands: usize, in_first_write: usize) {
-    let so_far = protocols::count_split_transaction();
-    if so_far.is_power_of_two() {
-        tracing::warn!(
-            commands,
-            in_first_write,
-            so_far,
-            "a transaction is too large to be atomic, and was split into several writes"
-        );
-    }
-}
-
 impl Group {
     pub fn new(key: &[u8], access: Access, common: &Arc<Common>) -> Self {
         Self {
             key: key.into(),
             parts: Vec::new(),
             access,
-            is_ordered: false,
             publishes_for: None,
             slot: None,
             part_of: None,
@@ -225,11 +206,6 @@ impl Group {
     /// The time of the EXEC.
     pub fn moment(&self) -> Moment {
         self.common.moment
-    }
-
-    /// Whether none of its commands has run.
-    pub fn is_new(&self) -> bool {
-        self.progress.get().done == 0
     }
 
     /// Prepares a run, which changes nothing unless `memory` admits its replies.
@@ -358,10 +334,6 @@ impl Group {
         }
         let bytes = replies.iter().map(size_of_reply).sum();
         self.common.waiting_bytes.fetch_add(bytes, Relaxed);
-        let is_split = progress.done == 0 && (1..self.parts.len()).contains(&replies.len());
-        if is_split && self.access != Access::None && !self.may_split {
-            note_split(self.parts.len(), replies.len());
-        }
         progress.done += replies.len();
         match progress.replies.is_empty() {
             true => progress.replies = replies.into(),
@@ -521,8 +493,7 @@ impl Group {
                     if matches!(self.access, Access::Watched(_)) {
                         return Err(error);
                     }
-                    let is_atomic = self.common.moment.multi == Multi::Atomic && !self.may_split;
-                    if is_atomic && self.access != Access::None && self.parts.len() > 1 {
+                    if !self.may_split && self.access != Access::None && self.parts.len() > 1 {
                         let why = "the transaction runs too many commands on a key, or copies too much data";
                         return Err(staged::refusal(why));
                     }

@@ -1,32 +1,28 @@
-//! MULTI and EXEC. The commands on several keys form one group, which commits them together ([`slot`]).
+//! MULTI and EXEC.
 //!
-//! The rest of this describes transactions on one key, and those that commit key by key: under `HYPERCACHE_MULTI=per-key`.
-//!
-//! EXEC answers the queued requests in order. A request whose keys no other one uses runs as if it
-//! had just arrived, so a transaction that is only a batch costs what a pipeline does.
-//! All commands
-//! on a key that is used repeatedly form a [`group`]. They are applied to one draft and committed
-//! as one write, when the first of them is due. Their replies wait for their turn.
+//! EXEC answers the queued requests in order. The commands of a segment form one [`group`], which commits when
+//! the first of them is due. Their replies wait for their turn. A group on one key is one conditional write,
+//! and a group on several is a transaction of the cluster ([`slot`]).
 //!
 //! ```text
 //!  MULTI   GET a   SET b   DEL a   KEYS *   GET a   EXEC
 //!          └─── one group ───┘     barrier  next segment
 //! ```
 //!
-//! A [barrier](super::Command::is_barrier) ends a segment, and groups do not reach across it.
+//! A [barrier](super::Command::is_barrier) ends a segment. After WATCH there is one segment, whose group commits
+//! only if the keys are unchanged.
 //!
-//! If a segment changes only one key, its PUBLISH requests join that key's group, which sends all
-//! messages right after its write, in [the order of commits](crate::clients::commit_order). Otherwise
-//! each message is sent in its request's turn.
+//! A segment's PUBLISH requests join its group, which sends all messages right after its write, in
+//! [the order of commits](crate::clients::commit_order).
 //!
-//! After WATCH there is one segment and one group, which commits only if the keys are unchanged.
+//! Under `HYPERCACHE_MULTI=per-key` a batch has no group: each of its requests runs as if it had just arrived.
 //!
 //! | file | |
 //! |---|---|
 //! | [`queue`] | the requests between MULTI and EXEC |
 //! | [`exec`] | finds the segments and their groups |
 //! | [`flushes`] | the writes that a flush is about to remove |
-//! | [`segment`] | writes the replies of groups in order |
+//! | [`segment`] | writes a group's replies in order |
 //! | [`group`] | the commands on one key, as one conditional write |
 //! | [`one_key`] | a transaction that is one such group |
 //! | [`slot`] | the commands on several keys, as one group |
@@ -34,7 +30,7 @@
 //! | [`traced`] | does so for one whose scripts find their keys as they run |
 //! | [`split`] | divides its requests, and joins their replies |
 //! | [`delegated`] | a group that an owner runs for this node |
-//! | [`commit`] | the job that runs groups |
+//! | [`commit`] | the job that runs a group |
 //! | [`waiting`] | the requests that wait on one connection, as one group |
 //! | [`watch`] | aborts a contended transaction before it takes any hold |
 

@@ -1,18 +1,16 @@
-//! The groups of one segment of a transaction, and their replies in the order of the requests.
+//! The group of one segment of a transaction, and its replies in the order of the requests.
 //!
-//! Each run of requests on the same groups becomes a job on their keys, which
-//! commits the groups and replies. For a segment that is too large for that, or after WATCH, the connection
-//! waits for a [`Commit`] of many groups at once.
+//! Each run of its requests becomes a job on its keys, which commits the group and replies. For a segment
+//! that is too large for that, or after WATCH, the connection waits for a [`Commit`].
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::commit::{CalledScript, Commit};
-use super::group::{Common, Group, Part};
+use super::group::{Group, Part};
 use super::waiting::{LastWaiting, SHARED_BYTES_MAX, Waiting};
 use crate::budget::{ConnectionBudget, CoreBudget};
 use crate::clients::keyspace::batch::ITEM_BYTES;
@@ -27,30 +25,27 @@ use crate::commands::{Schedule, Transact};
 use crate::server::Responses;
 use crate::telemetry::latency::Operation;
 
-/// How many groups run at once.
-const GROUPS_AT_ONCE: usize = 256;
-
 /// The heaviest group on several keys that later requests may overlap.
-const OVERLAPPED_BYTES_MAX: usize = GROUPS_AT_ONCE * ITEM_BYTES;
+const OVERLAPPED_BYTES_MAX: usize = 256 * ITEM_BYTES;
+/// The most parts of a group whose requests become jobs. Each job looks at all of them.
+const OVERLAPPED_PARTS_MAX: usize = 4096;
 /// How many values one job may return. Its response is written only as a whole.
 pub(super) const VALUES_MAX: usize = 16;
 
-/// A segment that has groups.
+/// A segment that has a group.
 #[derive(Debug)]
 pub(super) struct Segment {
-    common: Arc<Common>,
-    /// In the order of their first requests.
-    pub(super) groups: Vec<Arc<Group>>,
-    /// The parts that are not answered yet, in order, each with its group.
-    parts: VecDeque<(Part, usize)>,
-    /// The scripts to store or fetch before the first group runs.
+    pub(super) group: Arc<Group>,
+    /// The group's parts that are not answered yet.
+    parts: Range<usize>,
+    /// The scripts to store or fetch before the group runs.
     scripts: Vec<CalledScript>,
-    /// The groups that the last job took.
-    last_run: Range<usize>,
+    /// Whether a job has taken the group.
+    has_begun: bool,
     /// What the keys of the next request have replied so far, if it has several.
     combined: Option<Combined>,
     weight: usize,
-    /// Set if its requests become jobs. Pays for the replies that wait in groups between those.
+    /// Set if its requests become jobs. Pays for the replies that wait in the group between those.
     waiting: Option<Rc<RefCell<ConnectionBudget>>>,
 }
 
@@ -70,78 +65,66 @@ pub struct Client<'a> {
 pub(super) enum Step {
     /// It is written. If it is a script's, that may have messages to send.
     Replied(Option<Messages>),
-    /// These groups have to run first.
+    /// The group has to run first.
     Run(Commit),
 }
 
 impl Segment {
-    pub(super) fn new(
-        common: Arc<Common>,
-        groups: Vec<Arc<Group>>,
-        parts: VecDeque<(Part, usize)>,
-        scripts: Vec<CalledScript>,
-        weight: usize,
-    ) -> Self {
+    pub(super) fn new(group: Arc<Group>, scripts: Vec<CalledScript>, weight: usize) -> Self {
         Self {
-            common,
-            groups,
-            parts,
+            parts: 0..group.parts.len(),
+            group,
             scripts,
-            last_run: 0..0,
+            has_begun: false,
             combined: None,
             weight,
             waiting: None,
         }
     }
 
-    /// The segment that consists of one group without scripts.
+    /// The segment of a group without scripts.
     pub(super) fn of(group: &Arc<Group>) -> Self {
-        let parts = group.parts.iter().map(|&part| (part, 0)).collect();
-        Self::new(
-            Arc::clone(&group.common),
-            vec![Arc::clone(group)],
-            parts,
-            Vec::new(),
-            0,
-        )
+        Self::new(Arc::clone(group), Vec::new(), 0)
     }
 
     /// Memory use in bytes.
     pub(super) fn held(&self) -> usize {
         match self.waiting {
             Some(_) => self.weight,
-            None => self.weight + self.common.waiting_bytes.load(Relaxed),
+            None => self.weight + self.group.common.waiting_bytes.load(Relaxed),
         }
     }
 
     /// Whether commands may have run whose replies are not due yet.
     pub(super) fn has_run_ahead(&self) -> bool {
-        !self.last_run.is_empty() && !self.parts.is_empty()
+        self.has_begun && !self.parts.is_empty()
     }
 
-    /// The group of the next part, if that belongs to `request`.
-    pub(super) fn due(&self, request: usize) -> Option<usize> {
-        let (part, group) = self.parts.front()?;
-        (part.request == request).then_some(*group)
+    fn unanswered(&self) -> &[Part] {
+        &self.group.parts[self.parts.clone()]
     }
 
-    /// Goes on with the reply to the request that is [due](Segment::due).
+    /// Whether the next part belongs to `request`.
+    pub(super) fn is_due(&self, request: usize) -> bool {
+        (self.unanswered().first()).is_some_and(|part| part.request == request)
+    }
+
+    /// Goes on with the reply to the request that [is due](Segment::is_due).
     pub(super) fn reply(&mut self, request: usize, responses: &mut Responses) -> Step {
-        let out = &mut responses.bytes;
-        let (command, args) = self.common.requests.get(request);
-        let is_in_slot = self.groups[0].slot.is_some();
-        if let (Run::OnEachKey(_, combine), None, false) = (command.run, &self.combined, is_in_slot)
+        let (out, group) = (&mut responses.bytes, &self.group);
+        let (command, args) = group.common.requests.get(request);
+        if let (Run::OnEachKey(_, combine), None, None) = (command.run, &self.combined, &group.slot)
         {
             let keys = command.key_count(args).unwrap_or(0);
             self.combined = Some(Combined::begin(combine, keys, out));
         }
         let (mut messages, mut failure) = (None, None);
-        while let Some(group) = self.due(request) {
-            let Some(reply) = self.groups[group].take_reply() else {
-                return Step::Run(self.run(group));
+        while self.is_due(request) {
+            let Some(reply) = group.take_reply() else {
+                return Step::Run(self.run());
             };
-            self.parts.pop_front();
-            messages = self.groups[group].take_messages(request);
+            self.parts.start += 1;
+            messages = group.take_messages(request);
             if let Ok(applied) = &reply {
                 out.extend_from_slice(&applied.reply);
             }
@@ -161,25 +144,11 @@ impl Segment {
         Step::Replied(messages)
     }
 
-    /// The commit of the group `due`, and of the groups after it that may run ahead.
-    pub(super) fn run(&mut self, due: usize) -> Commit {
-        let at_once = match self.last_run.contains(&due) && self.groups[due].is_new() {
-            // The last job had no room for this group's replies, so take only as many as fitted.
-            true => (due - self.last_run.start).max(1),
-            false => GROUPS_AT_ONCE,
-        };
-        let later = self.groups[due + 1..].iter().take(at_once - 1);
-        let later = later.take_while(|group| !group.is_ordered);
-        self.last_run = due..due + 1 + later.clone().count();
-        let later = later.filter(|group| group.is_new());
-        let groups = [&self.groups[due]]
-            .into_iter()
-            .chain(later)
-            .cloned()
-            .collect();
+    /// The commit of the group.
+    pub(super) fn run(&mut self) -> Commit {
+        self.has_begun = true;
         Commit {
-            common: Arc::clone(&self.common),
-            groups,
+            group: Arc::clone(&self.group),
             scripts: std::mem::take(&mut self.scripts),
         }
     }
@@ -187,60 +156,45 @@ impl Segment {
     /// Has its requests become jobs, unless it is so large that they would fill the connection's pipeline
     /// anyway, or a script may need keys that are not known.
     pub(super) fn overlap(&mut self, budget: &Rc<CoreBudget>) {
-        let Common {
-            requests, reads, ..
-        } = &*self.common;
-        let mut parts = self.parts.iter().map(|(part, _)| part);
+        let Group { common, parts, .. } = &*self.group;
+        let has_several_keys = self.group.slot.is_some();
         let is_too_much = |part: &Part| {
-            let (command, args) = requests.get(part.request);
+            let (command, args) = common.requests.get(part.request);
             match command.run {
                 Run::Script(source) => {
-                    let stays = || {
-                        script::uses_declared_keys(
-                            source(args),
-                            &self.common.moment,
-                            self.common.table,
-                        )
-                    };
-                    reads.is_enabled() || self.groups[0].slot.is_some() && !stays()
+                    let stays =
+                        || script::uses_declared_keys(source(args), &common.moment, common.table);
+                    common.reads.is_enabled() || has_several_keys && !stays()
                 }
                 _ => part.key >= VALUES_MAX && command.returns_values(args),
             }
         };
-        let is_large = self.groups[0].slot.is_some() && self.weight > OVERLAPPED_BYTES_MAX;
-        // Each job looks at all parts of its groups.
-        let is_long = (self.groups.iter()).any(|it| it.parts.len() > GROUPS_AT_ONCE * VALUES_MAX);
-        if self.groups.len() <= GROUPS_AT_ONCE && !is_large && !is_long && !parts.any(is_too_much) {
+        let is_large = has_several_keys && self.weight > OVERLAPPED_BYTES_MAX;
+        if !is_large && parts.len() <= OVERLAPPED_PARTS_MAX && !parts.iter().any(is_too_much) {
             let memory = ConnectionBudget::new(Rc::clone(budget));
             self.waiting = Some(Rc::new(memory.into()));
         }
     }
 
-    /// The job for the request that is due, and for those after it that need no other group. Also returns
+    /// The job for the request that is due, and for those of the group that follow it directly. Also returns
     /// how many they are. `None` unless the segment [overlaps](Segment::overlap).
     pub(super) fn take_job(&mut self, first: usize, client: Client<'_>) -> Option<(Job, usize)> {
         let waiting = Rc::clone(self.waiting.as_ref()?);
         let (taken, end) = self.parts_of_job(first);
-        let (mut groups, mut parts) = (Vec::<Arc<Group>>::new(), VecDeque::new());
-        for (part, group) in self.parts.drain(..taken) {
-            let group = &self.groups[group];
-            let known = groups.iter().position(|it| Arc::ptr_eq(it, group));
-            parts.push_back((part, known.unwrap_or(groups.len())));
-            groups.extend(known.is_none().then(|| Arc::clone(group)));
-        }
-        self.last_run = 0..1;
-        let has_effects = groups.iter().any(|group| group.has_effects());
-        let mut order = groups.iter().map(|it| it.order()).max().unwrap_or_default();
-        let has_all_parts = groups.iter().map(|it| it.parts.len()).sum::<usize>() == taken;
+        let parts = self.parts.start..self.parts.start + taken;
+        (self.parts.start, self.has_begun) = (parts.end, true);
+        let (group, common) = (&self.group, &*self.group.common);
+        let (has_effects, mut order) = (group.has_effects(), group.order());
+        let has_all_parts = group.parts.len() == taken;
         // The jobs of one group take its replies in their order.
-        let reads = has_all_parts && groups.iter().all(|it| it.only_reads() && !has_effects);
-        let keys = Vec::from_iter(groups.iter().flat_map(|group| group.hashes()));
-        let sizes = (first..end).map(|index| self.common.requests.get(index).1.size());
+        let reads = has_all_parts && group.only_reads() && !has_effects;
+        let keys = group.hashes();
+        let sizes = (first..end).map(|index| common.requests.get(index).1.size());
         let bytes: usize = sizes.sum();
         let may_share = has_all_parts
             && !has_effects
-            && matches!(&groups[..], [group] if group.slot.is_some())
-            && self.common.flushed.is_empty()
+            && group.slot.is_some()
+            && common.flushed.is_empty()
             && bytes <= SHARED_BYTES_MAX
             && client.may_share;
         let waits = || !reads && keys.iter().any(|&it| client.schedule.holds_up_write(it));
@@ -250,22 +204,17 @@ impl Segment {
             order = Order::Exclusive;
         }
         let shared = shares.then(|| {
-            let Common {
-                table,
-                moment,
-                resp,
-                ..
-            } = *self.common;
-            let own = groups[0].parts.iter().map(|it| it.request).collect();
-            let requests = (Arc::clone(&self.common.requests), own);
-            Waiting::new(requests, (table, moment), resp).join(client.last_waiting)
+            let own = group.parts.iter().map(|it| it.request).collect();
+            let requests = (Arc::clone(&common.requests), own);
+            Waiting::new(requests, (common.table, common.moment), common.resp)
+                .join(client.last_waiting)
         });
         let scripts = match has_effects {
             true => self.scripts.clone(),
             false => Vec::new(),
         };
-        let mut own = Self::new(Arc::clone(&self.common), groups, parts, scripts, 0);
-        own.waiting = Some(waiting);
+        let mut own = Self::new(Arc::clone(group), scripts, 0);
+        (own.parts, own.waiting) = (parts, Some(waiting));
         let (takes_turn, is_tracked) = (order == Order::Exclusive && !reads, client.is_tracked);
         let job = Job::new(
             Operation::Put,
@@ -275,7 +224,7 @@ impl Segment {
                 if let Some(shared) = shared {
                     shared.share_commit(steps).await;
                     if let Some(replies) = shared.take_replies() {
-                        own.groups[0].end_with(replies);
+                        own.group.end_with(replies);
                         has_run = true;
                     }
                 } else if takes_turn {
@@ -295,19 +244,17 @@ impl Segment {
     }
 
     /// How many parts the next job takes, and the end of its requests.
-    fn parts_of_job(&mut self, first: usize) -> (usize, usize) {
-        let parts = &*self.parts.make_contiguous();
-        let mut requests = parts.chunk_by(|one, next| one.0.request == next.0.request);
+    fn parts_of_job(&self, first: usize) -> (usize, usize) {
+        let mut requests = (self.unanswered()).chunk_by(|one, next| one.request == next.request);
         let of_first = requests.next().unwrap_or_default();
-        let values = |parts: &[(Part, usize)]| {
-            let (command, args) = self.common.requests.get(parts[0].0.request);
+        let values = |parts: &[Part]| {
+            let (command, args) = self.group.common.requests.get(parts[0].request);
             parts.len() * usize::from(command.returns_values(args))
         };
         let (mut taken, mut end, mut returned) = (of_first.len(), first + 1, values(of_first));
         for parts in requests {
-            let is_known = |(_, group): &(Part, usize)| of_first.iter().any(|it| it.1 == *group);
             returned += values(parts);
-            if parts[0].0.request != end || returned > VALUES_MAX || !parts.iter().all(is_known) {
+            if parts[0].request != end || returned > VALUES_MAX {
                 break;
             }
             (taken, end) = (taken + parts.len(), end + 1);
@@ -315,7 +262,7 @@ impl Segment {
         (taken, end)
     }
 
-    /// Returns whether a group had to run.
+    /// Returns whether the group had to run.
     pub(super) async fn reply_to_all(
         &mut self,
         requests: Range<usize>,
@@ -328,7 +275,7 @@ impl Segment {
                 match self.reply(request, &mut steps.pipeline.responses) {
                     Step::Replied(messages) => break messages,
                     Step::Run(commit) => {
-                        // A group had no room to run ahead, or needs several writes.
+                        // The group had no room to run ahead, or needs several writes.
                         if std::mem::replace(&mut has_run, true) {
                             steps.wait_for_turn().await;
                         }
@@ -340,7 +287,7 @@ impl Segment {
         }
 
         if let Some(memory) = &self.waiting {
-            (memory.borrow_mut()).hold(self.common.waiting_bytes.load(Relaxed));
+            (memory.borrow_mut()).hold(self.group.common.waiting_bytes.load(Relaxed));
         }
         has_run
     }

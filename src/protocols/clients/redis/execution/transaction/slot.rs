@@ -103,12 +103,16 @@ pub fn is_blind(command: &Command, args: Args<'_>, moment: &Moment) -> bool {
 }
 
 /// Whether these requests are a [batch](Transact::is_batch): each stores, deletes, or sets the expiry of the key that was just stored.
-fn is_batch(requests: &[usize], common: &Common) -> bool {
+pub(super) fn is_batch(
+    mut own: impl Iterator<Item = usize>,
+    requests: &Requests,
+    moment: &Moment,
+) -> bool {
     let mut stored = None;
-    requests.iter().all(|&request| {
-        let (command, args) = common.requests.get(request);
-        let key = || (common.requests.database(request), command.key(args));
-        if is_blind(command, args, &common.moment) {
+    own.all(|request| {
+        let (command, args) = requests.get(request);
+        let key = || (requests.database(request), command.key(args));
+        if is_blind(command, args, moment) {
             stored = Some(key());
             return true;
         }
@@ -267,7 +271,9 @@ impl Group {
         let slot = Slot {
             home,
             is_blind,
-            is_batch: is_blind || watched.is_empty() && is_batch(requests, common),
+            is_batch: is_blind
+                || watched.is_empty()
+                    && is_batch(requests.iter().copied(), &common.requests, &common.moment),
             written,
             ..Slot::new(watched, known)
         };

@@ -39,7 +39,7 @@ const TRIES_MAX: usize = 4;
 /// The error of a transaction that is beyond a limit.
 pub(super) fn refusal(why: &str) -> Error {
     Error::new(format!(
-        "{why}; nothing was changed; send smaller transactions, or set HYPERCACHE_MULTI=per-key"
+        "{why}; nothing was changed; send smaller transactions, or a pipeline without MULTI"
     ))
     .refused(Refusal::WorkLimit)
 }

@@ -161,8 +161,7 @@ impl Waiting {
         }
         let group = Arc::new(self.group_of(&members));
         let commit = Commit {
-            common: Arc::clone(&group.common),
-            groups: vec![Arc::clone(&group)],
+            group: Arc::clone(&group),
             scripts: Vec::new(),
         };
         Box::pin(commit.run(false, steps)).await;
