@@ -16,8 +16,8 @@ use std::borrow::Cow;
 use std::error::Error;
 use std::sync::Arc;
 
+use hypercache::api::{HttpFormat, Request, handle, router};
 use hypercache::budget::{Budget, CoreBudget};
-use hypercache::clients::http::{HttpFormat, Request, handle, router};
 use hypercache::clock::Origin;
 use hypercache::cluster::coordinator::Config;
 use hypercache::cluster::{Coordinator, LocalStore, View};

@@ -4,9 +4,9 @@ use std::error::Error;
 use std::rc::Rc;
 
 use hypercache::budget::{Budget, ConnectionBudget, CoreBudget};
-use hypercache::clients::redis::{Connection, RedisFormat};
-use hypercache::clients::requests::{Handled, KeyProtocol};
 use hypercache::hash::{CoreCount, CoreId};
+use hypercache::redis::{Connection, RedisFormat};
+use hypercache::requests::{Handled, KeyProtocol};
 use hypercache::server::Pipeline;
 use hypercache::server::connection::{Limits, Service};
 use hypercache::server::hosts::Hosts;

@@ -6,12 +6,12 @@
 //! * Each item has a place in the answer, and only keys of an allowed length are asked
 //!   for.
 
-use hypercache::clients::http::batch::Request;
-use hypercache::clients::keyspace::batch::Kind;
+use hypercache::api::batch::Request;
 use hypercache::clock::UnixMs;
 use hypercache::commands::{Action, Consistency, Fanout};
 use hypercache::hash::CoreCount;
 use hypercache::http::Status;
+use hypercache::keyspace::batch::Kind;
 use hypercache::namespace::Namespace;
 use hypercache::server::ApiError;
 use hypercache::store::KEY_BYTES_MAX;

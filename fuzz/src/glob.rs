@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 
-use hypercache::clients::keyspace::glob::{KeyFilter, Pattern};
+use hypercache::keyspace::glob::{KeyFilter, Pattern};
 
 /// See the module's comment.
 pub fn law(bytes: &[u8]) {

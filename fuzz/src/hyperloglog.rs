@@ -3,7 +3,7 @@
 //! * What is accepted can be counted, and means the same once it is written again.
 //! * An element that was added is known, with and without parsing.
 
-use hypercache::clients::redis::hyperloglog::HyperLogLog;
+use hypercache::redis::hyperloglog::HyperLogLog;
 
 const DENSE_BYTES: usize = 12_288;
 

@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use hypercache::auth::Scope;
-use hypercache::clients::requests::{KeyProtocol, Requests};
 use hypercache::clock::{Origin, UnixMs};
 use hypercache::cluster::{Coordinator, LocalStore, View};
 use hypercache::commands::Schedule;
 use hypercache::hash::{CoreCount, CoreId};
+use hypercache::requests::{KeyProtocol, Requests};
 use hypercache::runtime::Transport;
 use hypercache::server::ApiError;
 use hypercache::server::connection::{Limits, Next};

@@ -6,9 +6,9 @@
 
 use std::collections::HashMap;
 
-use hypercache::clients::memcached::binary::REQUEST_MAGIC;
-use hypercache::clients::memcached::{Connection, MemcachedFormat};
 use hypercache::clock::Version;
+use hypercache::memcached::binary::REQUEST_MAGIC;
+use hypercache::memcached::{Connection, MemcachedFormat};
 use hypercache::server::connection::Limits;
 
 use super::cuts::Cuts;

@@ -9,7 +9,7 @@
 
 use std::ops::Range;
 
-use hypercache::clients::memcached::binary::{HEADER_BYTES, REQUEST_MAGIC, RESPONSE_MAGIC};
+use hypercache::memcached::binary::{HEADER_BYTES, REQUEST_MAGIC, RESPONSE_MAGIC};
 
 use super::cuts::Cuts;
 use super::memcached::{CasRanks, responses};

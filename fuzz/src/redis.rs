@@ -7,7 +7,7 @@
 //!
 //! The token `no` is denied, those that begin with `v` have to be verified, and any others are good.
 
-use hypercache::clients::redis::{Connection, RedisFormat};
+use hypercache::redis::{Connection, RedisFormat};
 use hypercache::server::connection::Limits;
 
 use super::cuts::Cuts;

@@ -8,10 +8,10 @@
 
 use std::borrow::Cow;
 
-use hypercache::clients::http::router::{Route, route};
-use hypercache::clients::http::{key_requests, list};
-use hypercache::clients::keyspace::keys;
+use hypercache::api::router::{Route, route};
+use hypercache::api::{key_requests, list};
 use hypercache::http::{Method, Query, percent_decode};
+use hypercache::keyspace::keys;
 use hypercache::namespace::Namespace;
 use hypercache::store::KEY_BYTES_MAX;
 

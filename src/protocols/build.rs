@@ -3,14 +3,14 @@
 
 use std::env;
 
-/// How Luau prints numbers, reads positions and raises errors. See clients/redis/lua/stack.rs.
+/// How Luau prints numbers, reads positions and raises errors. See redis/lua/stack.rs.
 const REPLACED: [&str; 3] = [
     "_Z12luai_num2strPcd",
     "lua_tointegerx",
     "_Z10luaD_throwP9lua_Statei",
 ];
 
-/// See clients/redis/lua/allocations.rs.
+/// See redis/lua/allocations.rs.
 const ALLOCATIONS: [&str; 4] = [
     "_Z9luaM_new_P9lua_Statemh",
     "_Z12luaM_trynew_P9lua_Statemh",

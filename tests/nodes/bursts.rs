@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use hypercache::clients::keyspace::record::{self, Record};
 use hypercache::clock::UnixMs;
+use hypercache::keyspace::record::{self, Record};
 use hypercache::namespace::Namespace;
 use hypercache_perf::in_parallel;
 use hypercache_perf::resp::{Value, request};

@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hypercache::admin::routes;
-use hypercache::clients::http::router;
+use hypercache::api::router;
 
 use crate::support::node::{Answer, Client, Node};
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use hypercache::api::OPENAPI_YAML;
+use hypercache::api::router::ENDPOINTS;
 use hypercache::auth::Scope;
-use hypercache::clients::http::OPENAPI_YAML;
-use hypercache::clients::http::router::ENDPOINTS;
-use hypercache::clients::keyspace::record::{self, Record};
 use hypercache::clock::UnixMs;
+use hypercache::keyspace::record::{self, Record};
 use hypercache::namespace::Namespace;
 use serde_json::{Value, json};
 

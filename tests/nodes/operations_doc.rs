@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use hypercache::admin::routes::ENDPOINTS;
-use hypercache::clients::http::router;
+use hypercache::api::router;
 use hypercache::telemetry::metric::Kind;
 use hypercache::telemetry::table::METRICS;
 

@@ -4,8 +4,8 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use hypercache::clients::redis::command_syntaxes;
 use hypercache::cluster::rng::Rng;
+use hypercache::redis::command_syntaxes;
 
 use crate::redis::client::{Client, LISTENS, request};
 use crate::support::cluster::Cluster;

@@ -1,7 +1,7 @@
 //! `/v1/scan`, `/v1/export` and `/v1/import`, in what `hypercache copy` does not show.
 
-use hypercache::clients::keyspace::record::{self, Record};
 use hypercache::clock::UnixMs;
+use hypercache::keyspace::record::{self, Record};
 use hypercache::namespace::Namespace;
 use serde_json::json;
 

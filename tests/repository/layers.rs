@@ -37,7 +37,7 @@ const PAXOS: &str = "attempts failed_reads rounds transaction change tours propo
 const CORE: &str =
     "serving peer_service messaging peers other_cores register env observation connection";
 
-/// The modules in `src/protocols/clients/redis/execution`, from the top to the bottom.
+/// The modules in `src/protocols/redis/execution`, from the top to the bottom.
 const EXECUTION: &str = "answer eval incremental across by_reference tagged_reads multi_key flush query call session delegated_change transaction script listing
     array plan dispatch draft procedure delegation requests ties combined acknowledged order admission command effect long_reply hash_tag job";
 
@@ -187,7 +187,7 @@ fn the_parts_of_paxos_form_no_cycle() {
 
 #[test]
 fn the_modules_that_run_redis_commands_form_no_cycle() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/protocols/clients/redis/execution");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/protocols/redis/execution");
     let layers: Vec<&str> = EXECUTION.split_whitespace().collect();
     let place = |module: &str| layers.iter().position(|layer| *layer == module);
     let mut upwards = BTreeSet::new();
@@ -201,7 +201,7 @@ fn the_modules_that_run_redis_commands_form_no_cycle() {
         let is_in_root = source.parent() == Some(&root);
         let text = fs::read_to_string(&source).unwrap();
         for (_, statement) in text.split(';').filter_map(|it| it.split_once("\nuse ")) {
-            let path = statement.strip_prefix("crate::clients::redis::execution::");
+            let path = statement.strip_prefix("crate::redis::execution::");
             let Some(path) = path.or(statement.strip_prefix("super::").filter(|_| is_in_root))
             else {
                 continue;

@@ -9,7 +9,7 @@ use std::process::Command;
 use hypercache::server::routes::Endpoint;
 use hypercache::settings::TABLE;
 use hypercache::telemetry::table::METRICS;
-use hypercache::{admin, clients};
+use hypercache::{admin, api};
 
 use crate::layers::sources;
 
@@ -97,7 +97,7 @@ fn assert_lists<O>(section: &str, endpoints: &[Endpoint<O>]) {
 fn routes_are_listed_with_scopes_and_parameters() {
     let page = include_str!("../../docs/reference/routes.md");
     let (of_clients, of_management) = page.split_once("## Management").unwrap();
-    assert_lists(of_clients, &clients::http::router::ENDPOINTS);
+    assert_lists(of_clients, &api::router::ENDPOINTS);
     assert_lists(of_management, &admin::routes::ENDPOINTS);
 }
 

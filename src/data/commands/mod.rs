@@ -1,6 +1,6 @@
 //! Commands and outcomes: the protocol-independent interface between clients and the cluster.
 //!
-//! Each protocol (`clients`) turns a request on a key into a [`Command`] and encodes its
+//! Each protocol turns a request on a key into a [`Command`] and encodes its
 //! [`Outcome`]. The [`Coordinator`] of the core that owns the key executes the command. Commands
 //! for other cores of the node travel in [`batch`]es, which a connection's [`schedule`] starts.
 //!

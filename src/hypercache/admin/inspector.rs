@@ -7,10 +7,10 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use crate::auth::Scope;
-use crate::clients::keyspace::keys;
 use crate::cluster::View;
 use crate::hash::KeyHash;
 use crate::http::Query;
+use crate::keyspace::keys;
 use crate::namespace::Namespace;
 use crate::node::access::{ListenerKind, Session};
 use crate::node::core::inspect::{Content, Element, Inspected};

@@ -37,10 +37,10 @@ use serde_json::{Value, json};
 
 use crate::auth::Scope;
 use crate::budget::{Budget, CoreBudget};
-use crate::clients::keyspace::keys;
 use crate::commands::Fanout;
 use crate::hash::{CoreCount, PartitionId};
 use crate::http::{Head, Method, Query, Status};
+use crate::keyspace::keys;
 use crate::namespace::Namespace;
 use crate::node::access::{ListenerKind, Session};
 use crate::node::control::Control;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::clients::keyspace::keys;
 use crate::hash::{PARTITION_COUNT, PartitionId, Placement};
 use crate::http::Query;
+use crate::keyspace::keys;
 use crate::namespace::{self, Namespace};
 use crate::node::LocalNode;
 use crate::node::core::Samples;

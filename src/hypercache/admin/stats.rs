@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::live_settings;
 use super::usage::named;
-use crate::clients::counted::command_of;
 use crate::cluster::View;
+use crate::counted::command_of;
 use crate::hash::{PARTITION_COUNT, PartitionId};
 use crate::namespace;
 use crate::server::response::as_text;

@@ -13,7 +13,7 @@ use super::listing::{self, Filter, Key, Observer};
 use super::local::{self, Listener};
 use super::output;
 use super::server::{Api, Response, Server, encoded, key_path, namespaced_key_path};
-use crate::clients::http::TAG_BYTES_MAX;
+use crate::api::TAG_BYTES_MAX;
 use crate::namespace::Namespace;
 use crate::store::CONTENT_TYPE_BYTES_MAX;
 

@@ -237,7 +237,7 @@ impl AccessControl {
         self.verify_certificates(session)
     }
 
-    /// See [`KeyService::refuse_lapsed_login`](crate::clients::service::KeyService::refuse_lapsed_login).
+    /// See [`KeyService::refuse_lapsed_login`](crate::service::KeyService::refuse_lapsed_login).
     #[cold]
     pub fn refuse_lapsed_login(&self, session: &Session) -> bool {
         let now_ms = wall_time().0;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use crate::budget::Budget;
-use crate::clients::keyspace::batch::COPIES_BYTES_MAX;
 use crate::hash::{CoreCount, CoreId};
 use crate::http;
+use crate::keyspace::batch::COPIES_BYTES_MAX;
 use crate::peers::BODY_BYTES_MAX;
 use crate::runtime::Timeouts;
 use crate::server::connection::Limits;

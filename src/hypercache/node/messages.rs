@@ -15,12 +15,12 @@ use super::core::admin::AdminRequest;
 use super::core::{ClientPort, Exchange, Shed, Visit};
 use super::figures::Topic;
 use super::security::Security;
-use crate::clients::keyspace::scan::KeyScan;
 use crate::clock::Version;
 use crate::cluster::pubsub::Messages;
 use crate::cluster::{Forget, View};
 use crate::commands::{Batch, ReplyTo};
 use crate::hash::CoreId;
+use crate::keyspace::scan::KeyScan;
 use crate::runtime::{self, oneshot};
 use crate::store::TagMarks;
 

@@ -35,9 +35,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
 
 use crate::budget::Budget;
-use crate::clients::redis::cluster::map_reads::MapReads;
 use crate::cluster::membership::{Checkpoint, ClusterPort};
 use crate::hash::CoreCount;
+use crate::redis::cluster::map_reads::MapReads;
 use crate::runtime::{self, ClusterClock, Receiver, Sender};
 use crate::settings::Settings;
 use crate::store::ChangeLog;

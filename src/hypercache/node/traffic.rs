@@ -5,7 +5,7 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 
 use super::LocalNode;
-use crate::clients::counted::command_names;
+use crate::counted::command_names;
 use crate::telemetry::commands;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::histogram::Counts;

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::LocalNode;
-use crate::clients::counted::command_names;
+use crate::counted::command_names;
 use crate::store::CURVE_FACTORS;
 use crate::telemetry::commands::{self, CommandUsage};
 use crate::telemetry::refusals::{self, RefusalUsage};

@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::StartError;
 use super::memory::Memory;
 use super::sockets::Addresses;
-use crate::clients::redis::{ANSWER_QUERY, READ_CHANGE};
 use crate::clock::{Origin, UnixMs};
 use crate::cluster::coordinator::{
     ACK_WINDOW_MS, Config, DELTA_BYTES_MIN, LARGE_WRITE_BYTES_MIN, STALL_MS,
@@ -18,6 +17,7 @@ use crate::cluster::promises::{PROMISES_KEPT, TURN_MS};
 use crate::cluster::{Coordinator, LocalStore, View};
 use crate::hash::{CoreCount, CoreId, Placement};
 use crate::node::limits;
+use crate::redis::{ANSWER_QUERY, READ_CHANGE};
 use crate::runtime::{self, CorePlan};
 use crate::settings::{ListenAddr, Pinning, Settings};
 use crate::store::{SHARD_BYTES_MAX, Shard, ShardConfig};

@@ -28,9 +28,9 @@ mod threads;
 use std::process::ExitCode;
 use std::sync::{Arc, mpsc};
 
-use crate::clients::counted::command_names;
 use crate::cluster::invalidation::Ledger;
 use crate::cluster::view::{Placements, Views};
+use crate::counted::command_names;
 use crate::hash::CoreCount;
 use crate::node::LocalNode;
 use crate::node::security::{Loader, Watcher};

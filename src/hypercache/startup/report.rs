@@ -43,7 +43,7 @@ pub(super) fn sources(
         cores: node.counters.clone(),
         cluster: node.cluster_counts.clone(),
         peers: Arc::clone(&node.peer_counts),
-        command_names: crate::clients::counted::command_names(),
+        command_names: crate::counted::command_names(),
         mailbox_depths: Box::new(move || mailboxes.iter().map(Sender::len).collect()),
         security: Arc::clone(&node.security_counters),
         export,

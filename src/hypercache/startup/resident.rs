@@ -17,9 +17,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::memory::Memory;
-use crate::clients::redis::between_large_scripts;
 use crate::node::LocalNode;
 use crate::node::messages::CoreMessage;
+use crate::redis::between_large_scripts;
 use crate::runtime::{self, SOCKET_BYTES_FREE, SocketMemory};
 
 /// How often the watcher looks while memory is large, and while sockets could take all that is left.

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use super::StartError;
 use crate::admin;
-use crate::clients::redis::cluster::Port;
 use crate::cluster::coordinator::Lane;
 use crate::cluster::membership::MEMBERS_MAX;
 use crate::hash::{CoreCount, Placement};
 use crate::node::core::{ClientPort, OVER_LIMIT_MAX, SCANS_MAX, peer_service};
+use crate::redis::cluster::Port;
 use crate::runtime::{self, Steered};
 use crate::settings::{ListenAddr, Settings};
 

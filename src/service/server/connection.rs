@@ -13,7 +13,7 @@
 //! ```
 //!
 //! The loop is generic over the wire format and the handler: a [`Protocol`] parses requests from
-//! the [`Input`], and a [`Service`] handles them. To add a protocol, see `clients`.
+//! the [`Input`], and a [`Service`] handles them. To add a protocol, see `hypercache_protocols`.
 //!
 //! A connection owns its [`Input`]. It borrows a [`Pipeline`] from its listener's pool only while
 //! it handles requests, or several of them wait. Responses are flushed after at most [`Limits::pipeline_depth`]

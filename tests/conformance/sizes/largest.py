@@ -5,7 +5,7 @@ import re
 from collections import namedtuple
 from pathlib import Path
 
-TABLE = Path(__file__).resolve().parents[3] / "src/protocols/clients/redis/table.rs"
+TABLE = Path(__file__).resolve().parents[3] / "src/protocols/redis/table.rs"
 # What the keys of each group hold.
 KINDS = {"Strings": "string", "Bitmaps": "string", "HyperLogLogs": "none", "Keys": "hash",
          "Hashes": "hash", "Lists": "list", "Sets": "set", "SortedSets": "zset"}

@@ -8,7 +8,7 @@ use super::report::{Reason, Report};
 use crate::cli::failure::Failure;
 use crate::cli::listing::Key;
 use crate::cli::server::Server;
-use crate::clients::keyspace::record::{self, Record};
+use crate::keyspace::record::{self, Record};
 use crate::runtime::wall_time;
 
 /// Few, because the size of the values is not known yet.

@@ -24,7 +24,7 @@ use super::feed::{BATCH_BYTES_MAX, Feed};
 use crate::cli::failure::Failure;
 use crate::cli::listing::Filter;
 use crate::cli::retry::check_interrupt;
-use crate::clients::keyspace::record;
+use crate::keyspace::record;
 
 const MAGIC: &[u8; 8] = b"HCBACKUP";
 const VERSION: u32 = 1;
@@ -428,8 +428,8 @@ fn unwritable(name: &str, error: &io::Error) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clients::keyspace::record::Record;
     use crate::clock::UnixMs;
+    use crate::keyspace::record::Record;
     use crate::namespace::Namespace;
 
     /// The example of docs/reference/backup-format.md. Files of version 1 must stay readable.

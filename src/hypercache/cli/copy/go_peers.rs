@@ -14,7 +14,7 @@ use crate::cli::failure::Failure;
 use crate::cli::go_server;
 use crate::cli::listing::Key;
 use crate::cli::server::{Server, encoded};
-use crate::clients::keyspace::record::Record;
+use crate::keyspace::record::Record;
 
 /// Applications may have deleted so many of the keys that the Go server has listed.
 const DELETED_PERCENT_MAX: usize = 10;

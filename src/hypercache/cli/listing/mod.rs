@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 use super::failure::Failure;
 use super::go_server;
-use crate::clients::keyspace::glob::KeyFilter;
+use crate::keyspace::glob::KeyFilter;
 use crate::namespace::Namespace;
 pub use pages::{Page, escaped};
 

@@ -171,7 +171,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::clients::keyspace::glob::KeyFilter;
+    use crate::keyspace::glob::KeyFilter;
 
     fn selects(part: &Part, key: &[u8]) -> bool {
         KeyFilter::parse(&part.query()).unwrap().matches(key)

@@ -6,13 +6,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
+use crate::ClientProtocol;
+use crate::api::user_agent;
 use crate::bytes::Excerpt;
-use crate::clients::ClientProtocol;
-use crate::clients::connected::Profile;
-use crate::clients::http::user_agent;
 use crate::commands::ReplyTo;
 use crate::commands::schedule::EntryId;
 use crate::commands::waypoints::Met;
+use crate::connected::Profile;
 use crate::hash::CoreId;
 use crate::node::access::Session;
 use crate::node::messages::Task;

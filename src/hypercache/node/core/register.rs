@@ -1,4 +1,4 @@
-//! The client connections of this core, for the queries in [`clients::connected`](crate::clients::connected).
+//! The client connections of this core, for the queries in [`connected`](crate::connected).
 //!
 //! A connection pays for its entry when it opens. Addresses, traffic and idle time are read from
 //! its socket and its [`Watch`] only when somebody asks.
@@ -15,9 +15,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use super::env::Env;
+use crate::ClientProtocol;
 use crate::auth::Scope;
-use crate::clients::ClientProtocol;
-use crate::clients::connected::{Action, Client, Profile, Query, Selected};
+use crate::connected::{Action, Client, Profile, Query, Selected};
 use crate::node::access::Session;
 use crate::node::limits;
 use crate::runtime::{self, Aborter, Deadlines, Watch};

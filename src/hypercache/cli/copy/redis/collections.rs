@@ -3,8 +3,8 @@
 
 use redis::{Cmd, Value};
 
-use crate::clients::collections::{self, Editor, Entry, Kind, score};
-use crate::clients::keyspace::record::STRING;
+use crate::collections::{self, Editor, Entry, Kind, score};
+use crate::keyspace::record::STRING;
 
 pub fn count(key: &[u8], kind: Kind) -> Cmd {
     let mut count = redis::cmd(match kind {

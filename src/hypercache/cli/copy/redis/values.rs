@@ -14,9 +14,9 @@ use crate::cli::copy::Item;
 use crate::cli::copy::feed::{BATCH_BYTES_MAX, Feed};
 use crate::cli::copy::report::Reason;
 use crate::cli::failure::Failure;
-use crate::clients::collections::Kind;
-use crate::clients::keyspace::record::{Record, STRING};
 use crate::clock::UnixMs;
+use crate::collections::Kind;
+use crate::keyspace::record::{Record, STRING};
 use crate::namespace::Namespace;
 use crate::runtime::wall_time;
 

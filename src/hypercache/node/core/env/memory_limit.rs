@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use super::Env;
-use crate::clients::redis::set_script_room;
 use crate::cluster::Coordinator;
 use crate::node::limits;
+use crate::redis::set_script_room;
 use crate::runtime;
 use crate::settings::PROCESS_BYTES;
 use crate::store::Allocator;

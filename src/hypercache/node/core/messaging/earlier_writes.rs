@@ -5,10 +5,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::Messaging;
-use crate::clients::commit_order::{Ticket, unsent};
 use crate::clock::Version;
 use crate::cluster::NodeIx;
 use crate::cluster::pubsub::{Inquiry, Oldest};
+use crate::commit_order::{Ticket, unsent};
 use crate::node::core::peers::Replies;
 use crate::peers::UNSENT_PATH;
 use crate::runtime;

@@ -60,7 +60,7 @@ impl Messaging {
         }
     }
 
-    /// See [`JobService::listen`](crate::clients::job::JobService::listen).
+    /// See [`JobService::listen`](crate::job::JobService::listen).
     pub async fn listen(self: &Rc<Self>, choice: Choice) -> Choice {
         self.renew_notice(choice);
         let listeners = &self.announcing.listeners;

@@ -13,9 +13,6 @@ use std::time::Duration;
 
 use super::Messaging;
 use crate::budget::ConnectionBudget;
-use crate::clients::commit_order::Ticket;
-use crate::clients::redis::cluster::scope::CensusScope;
-use crate::clients::redis::messaging::Broker;
 use crate::cluster::coordinator::Lane;
 use crate::cluster::key_events::Notice;
 use crate::cluster::membership::State;
@@ -26,6 +23,7 @@ use crate::cluster::pubsub::{
 use crate::cluster::tracking::Relay;
 use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
+use crate::commit_order::Ticket;
 use crate::hash::CoreId;
 use crate::node::access::{ListenerKind, Session};
 use crate::node::core::connection::ConnectionState;
@@ -33,6 +31,8 @@ use crate::node::core::env::Env;
 use crate::node::core::peers::PeerTasks;
 use crate::node::messages::Task;
 use crate::peers::{LISTENERS_PATH, MESSAGES_PATH, RELAYS_PATH, SUBSCRIPTIONS_PATH};
+use crate::redis::cluster::scope::CensusScope;
+use crate::redis::messaging::Broker;
 use crate::runtime::{self, BootNs, Credits};
 
 /// A publisher waits for a node for 1/N of the peer timeout.

@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 
 use super::Messaging;
 use super::pubsub::Request;
-use crate::clients::redis::messaging::{Link, LinkState, WRITE_MS_MAX, receive_redirected};
 use crate::cluster::NodeIx;
 use crate::cluster::pubsub::StreamId;
 use crate::cluster::tracking::Relay;
 use crate::node::core::peers::Replies;
+use crate::redis::messaging::{Link, LinkState, WRITE_MS_MAX, receive_redirected};
 use crate::runtime;
 use crate::server::pushes::NotQueued;
 
@@ -43,7 +43,7 @@ impl Messaging {
         self.env.node.settings.peer_timeout + LEASE_MARGIN
     }
 
-    /// See [`JobService::open_link`](crate::clients::job::JobService::open_link).
+    /// See [`JobService::open_link`](crate::job::JobService::open_link).
     pub async fn open_link(self: &Rc<Self>, link: &Rc<Link>) {
         if link.state.get() == LinkState::New {
             link.state.set(LinkState::Searching);

@@ -6,13 +6,13 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::Messaging;
-use crate::clients::redis::messaging::{Home, Invalidator};
 use crate::cluster::NodeIx;
 use crate::cluster::coordinator::Lane;
 use crate::cluster::tracking::{Changes, POLL_MS, Poll};
 use crate::node::core::env::Env;
 use crate::node::core::peers::PeerTasks;
 use crate::peers::CHANGES_PATH;
+use crate::redis::messaging::{Home, Invalidator};
 use crate::runtime;
 use crate::telemetry::work::Work;
 

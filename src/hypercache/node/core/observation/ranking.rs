@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 
-use crate::clients::ClientProtocol;
+use crate::ClientProtocol;
 use crate::hash::KeyHash;
 use crate::node::core::connection::ConnectionState;
 use crate::store::HotKeys;

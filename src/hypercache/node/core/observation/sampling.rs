@@ -137,7 +137,7 @@ impl Sampler {
         self.requests.borrow_mut().add_client(state, amount);
     }
 
-    /// See [`KeyService::samples_keys`](crate::clients::service::KeyService::samples_keys). A key counts where its
+    /// See [`KeyService::samples_keys`](crate::service::KeyService::samples_keys). A key counts where its
     /// request arrives, and so once, however many owners it has.
     #[inline]
     pub fn samples_keys(&self) -> Option<u64> {

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use crate::clients::http::router::Operation as Asked;
-use crate::clients::http::{Request, Route};
+use crate::api::router::Operation as Asked;
+use crate::api::{Request, Route};
 use crate::cluster::activity::{Activity, Done};
 use crate::cluster::coordinator::{Lane, Travelling};
 use crate::cluster::{Coordinator, NodeIx, View};

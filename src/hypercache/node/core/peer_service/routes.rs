@@ -1,10 +1,9 @@
 //! The routes of the peer listener.
 
-use crate::clients::commit_order::unsent;
-use crate::clients::redis::cluster::map_reads::MapRead;
 use crate::cluster::key_events::Notice;
 use crate::cluster::pubsub::{Frame, Inquiry, Question};
 use crate::cluster::tracking::{Changes, Cursor, Relay};
+use crate::commit_order::unsent;
 use crate::hash::{CoreCount, CoreId};
 use crate::http::Method;
 use crate::node::core::env::Env;
@@ -14,6 +13,7 @@ use crate::peers::{
     CHANGES_PATH, CLOSE_CLIENTS_PATH, DRAIN_PATH, KEYS_PATH, LISTENERS_PATH, MAP_READS_PATH,
     MEMBERSHIP_PATH, MESSAGES_PATH, OPERATIONS_PATH, RELAYS_PATH, SUBSCRIPTIONS_PATH, UNSENT_PATH,
 };
+use crate::redis::cluster::map_reads::MapRead;
 
 /// Kubelets ask for it, without credentials.
 const HEALTH_PATH: &[u8] = b"/health";

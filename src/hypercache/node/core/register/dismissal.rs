@@ -16,8 +16,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::{Entry, Register, VISITS_PER_TURN};
-use crate::clients::ClientProtocol;
-use crate::clients::connected::{Closing, Profile};
+use crate::ClientProtocol;
+use crate::connected::{Closing, Profile};
 use crate::runtime::{self, Aborter};
 
 /// Each of these pauses is looked for during an equal share of the time.

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use super::dismissal::{Candidate, PAUSES_MS, look_at_all};
 use super::{Entry, Register};
-use crate::clients::ClientProtocol;
-use crate::clients::connected::Closing;
-use crate::clients::redis::cluster::Library;
+use crate::ClientProtocol;
+use crate::connected::Closing;
+use crate::redis::cluster::Library;
 use crate::runtime::{self, oneshot};
 use crate::settings::ShedConnections;
 

@@ -7,19 +7,19 @@ use std::time::{Duration, Instant};
 
 use super::Serving;
 use super::key_service::Clients;
-use crate::clients::redis::cluster::{Port, Routing};
-use crate::clients::{ClientProtocol, memcached, redis};
 use crate::hash::CoreId;
 use crate::node::access::{ListenerKind, Session};
 use crate::node::core::connection::Source;
 use crate::node::limits;
 use crate::node::messages::CoreMessage;
+use crate::redis::cluster::{Port, Routing};
 use crate::runtime::{
     self, CHOSEN_PORTS, Deadlines, Listener, Party, Stream, Timeouts, Transport, Watch,
 };
 use crate::server::http::Http;
 use crate::server::{self, connection};
 use crate::tls;
+use crate::{ClientProtocol, memcached, redis};
 
 /// How many connections above the limit a core accepts for liveness probes. Kubelets send these to
 /// the client port, and would otherwise restart one node after the other because it has too many

@@ -7,11 +7,11 @@
 //! ```
 
 use super::key_service::Clients;
+use crate::api::{self, HttpFormat, Job, Request, Route, prefetch, router, user_agent};
 use crate::auth::Scope;
-use crate::clients::connected::Closing;
-use crate::clients::counted;
-use crate::clients::http::{self, HttpFormat, Job, Request, Route, prefetch, router, user_agent};
 use crate::commands::Via;
+use crate::connected::Closing;
+use crate::counted;
 use crate::hash::RoughCores;
 use crate::http::{Head, Method};
 use crate::node::core::connection::ConnectionState;
@@ -33,7 +33,7 @@ impl HttpService for Clients<HttpFormat> {
     #[inline]
     fn admit(&self, state: &ConnectionState, head: &Head<'_>, route: Route<'_>) -> AccessDecision {
         self.env.note_activity();
-        if state.is_over_limit && !http::is_liveness(route) {
+        if state.is_over_limit && !api::is_liveness(route) {
             return AccessDecision::DeniedAndClose(ApiError::too_many_connections());
         }
         let checks_keys =
@@ -44,7 +44,7 @@ impl HttpService for Clients<HttpFormat> {
             // For which keys is seen when these are decoded.
             access.admit_to_keys(&state.session, shown, scope, |_, _| checks_keys)
         };
-        if http::takes_lease(head, route) {
+        if api::takes_lease(head, route) {
             match admit(Some(Scope::Write)) {
                 AccessDecision::Granted => {}
                 refused => return refused,
@@ -130,20 +130,20 @@ impl Clients<HttpFormat> {
         pipeline: &mut Pipeline<HttpFormat>,
     ) -> Option<Job> {
         if self.env.node.readiness.bootstrapping()
-            && let Some(error) = http::proxy::refusal_while_starting(&request)
+            && let Some(error) = api::proxy::refusal_while_starting(&request)
         {
             self.respond_error(&error, request.form, pipeline);
             return None;
         }
         if let Some(uses) = self.env.sampler.samples_keys()
-            && let Some(key) = http::stored_key(&request)
+            && let Some(key) = api::stored_key(&request)
         {
             self.env.sampler.count_key(state, &key, uses);
         }
         let is_large = request.body.len() >= SHARED_VALUE_BYTES;
         let writes = request.head.method != Method::Get;
         let job = self.handle_counted(state, pipeline, |cluster, pipeline, context| {
-            http::handle(request, cluster, pipeline, context)
+            api::handle(request, cluster, pipeline, context)
         });
         if is_large {
             self.env.count_lent();

@@ -1,21 +1,12 @@
-//! Runs the jobs of clients: the core's side of [`clients::job`](crate::clients::job).
+//! Runs the jobs of clients: the core's side of [`job`](crate::job).
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use super::Serving;
 use super::key_service::Clients;
+use crate::ClientProtocol;
 use crate::budget::ConnectionBudget;
-use crate::clients::ClientProtocol;
-use crate::clients::commit_order::Ticket;
-use crate::clients::connected::{ClosedElsewhere, Filter, Query, Selected};
-use crate::clients::job::{Awaited, Boxed, IfOverBudget, Job, JobService};
-use crate::clients::keyspace::scan::{self, Matches};
-use crate::clients::redis::cluster::map_reads::{MapRead, MapsGiven};
-use crate::clients::redis::cluster::scope::CensusScope;
-use crate::clients::redis::cluster::sentinels::Probe;
-use crate::clients::redis::messaging::Link;
-use crate::clients::service::SAMPLED_KEYS_MAX;
 use crate::clock::{UnixMs, Version};
 use crate::cluster::NodeIx;
 use crate::cluster::key_events::Choice;
@@ -23,14 +14,23 @@ use crate::cluster::pubsub::{Census, Counts, Messages, Question};
 use crate::commands::schedule::Footprint;
 use crate::commands::waypoints::{Met, Waypoint};
 use crate::commands::{Fanout, NotCleared, Via};
+use crate::commit_order::Ticket;
+use crate::connected::{ClosedElsewhere, Filter, Query, Selected};
 use crate::hash::KeyHash;
+use crate::job::{Awaited, Boxed, IfOverBudget, Job, JobService};
+use crate::keyspace::scan::{self, Matches};
 use crate::namespace::Namespace;
 use crate::node::core::connection::ConnectionState;
 use crate::node::core::env::{Env, LocalView};
 use crate::node::core::observation::meter::Piece;
+use crate::redis::cluster::map_reads::{MapRead, MapsGiven};
+use crate::redis::cluster::scope::CensusScope;
+use crate::redis::cluster::sentinels::Probe;
+use crate::redis::messaging::Link;
 use crate::runtime::{self, BootNs};
 use crate::server::pipeline::{FollowUp, Format, JobPlace};
 use crate::server::{Calendar, Context, Pipeline};
+use crate::service::SAMPLED_KEYS_MAX;
 use crate::store::Name;
 use crate::telemetry::latency::Operation;
 use crate::telemetry::work::Work;

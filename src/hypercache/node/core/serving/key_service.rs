@@ -1,4 +1,4 @@
-//! Serves the connection of a client: the core's side of [`clients::service`](crate::clients::service).
+//! Serves the connection of a client: the core's side of [`service`](crate::service).
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -6,24 +6,24 @@ use std::task::{self, Poll};
 use std::time::Duration;
 
 use super::{Serving, jobs};
+use crate::ClientProtocol;
 use crate::auth::{Identity, Scope};
-use crate::clients::ClientProtocol;
-use crate::clients::connected::{Closing, Profile};
-use crate::clients::job::Job;
-use crate::clients::redis::messaging::Endpoint;
-use crate::clients::requests::{KeyProtocol, Requests};
-use crate::clients::service::{KeyService, Usage};
 use crate::cluster::Coordinator;
 use crate::commands::{Batch, Via};
+use crate::connected::{Closing, Profile};
+use crate::job::Job;
 use crate::node::access::Session;
 use crate::node::core::connection::{ConnectionState, Source};
 use crate::node::core::env::Env;
 use crate::node::core::observation::spans;
+use crate::redis::messaging::Endpoint;
+use crate::requests::{KeyProtocol, Requests};
 use crate::runtime::{self, Aborter, Transport, Watch};
 use crate::server::connection::{self, Next, Service, Shared};
 use crate::server::http::AccessDecision;
 use crate::server::pipeline::{Format, Lone, LongBody};
 use crate::server::{ApiError, Context, Pipeline};
+use crate::service::{KeyService, Usage};
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::trace;
 

@@ -12,15 +12,15 @@ use std::time::{Duration, Instant};
 
 use super::Serving;
 use crate::budget::ConnectionBudget;
-use crate::clients::job::Awaited;
-use crate::clients::keyspace::partition_set::PartitionSet;
-use crate::clients::keyspace::scan::{KeyScan, Matches, Request};
 use crate::clock::NodeHash;
 use crate::cluster::coordinator::Lane;
 use crate::cluster::membership::State;
 use crate::cluster::{NodeIx, View};
 use crate::commands::Consistency;
 use crate::hash::PartitionId;
+use crate::job::Awaited;
+use crate::keyspace::partition_set::PartitionSet;
+use crate::keyspace::scan::{KeyScan, Matches, Request};
 use crate::node::core::connection::ConnectionState;
 use crate::peers::calls::Call;
 use crate::peers::{KEYS_NAME, KEYS_PATH, KEYS_RECEIVER};

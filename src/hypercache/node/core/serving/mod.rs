@@ -29,17 +29,17 @@ use super::messaging::Messaging;
 use super::other_cores::{OtherCores, SCANS_MAX};
 use super::peers::{Peers, Replies};
 use super::register::Register;
-use crate::clients::connected::{ClosedElsewhere, Filter};
-use crate::clients::http::HttpFormat;
-use crate::clients::memcached::MemcachedFormat;
-use crate::clients::redis::RedisFormat;
-use crate::clients::redis::cluster::{CurrentMap, SlotMap};
+use crate::api::HttpFormat;
 use crate::clock::UnixMs;
 use crate::cluster::coordinator::Lane;
+use crate::connected::{ClosedElsewhere, Filter};
 use crate::hash::KeyHash;
+use crate::memcached::MemcachedFormat;
 use crate::node::limits;
 use crate::node::messages::Event;
 use crate::peers::CLOSE_CLIENTS_PATH;
+use crate::redis::RedisFormat;
+use crate::redis::cluster::{CurrentMap, SlotMap};
 use crate::runtime::{Credits, Deadlines};
 use crate::server::connection::Shared;
 use crate::server::pipeline::Format;
@@ -119,7 +119,7 @@ impl Serving {
         self.http.stale.get() + self.redis.stale.get() + self.memcached.stale.get()
     }
 
-    /// See [`JobService::close_elsewhere`](crate::clients::job::JobService::close_elsewhere).
+    /// See [`JobService::close_elsewhere`](crate::job::JobService::close_elsewhere).
     pub(super) async fn close_elsewhere(&self, filter: &Filter) -> ClosedElsewhere {
         let (view, mut replies) = (self.env.view(), Replies::new());
         let body = Rc::<[u8]>::from(serde_json::json!(filter).to_string().into_bytes());

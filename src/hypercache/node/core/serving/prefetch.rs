@@ -35,7 +35,6 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use super::Serving;
-use crate::clients;
 use crate::commands::Schedule;
 use crate::hash::KeyHash;
 use crate::server::pipeline::Format;
@@ -144,7 +143,7 @@ impl Serving {
         keys: impl Iterator<Item = &'k [u8]>,
         schedule: &mut Schedule,
     ) {
-        clients::expect_keys(keys, &self.env.cluster.borrow(), schedule);
+        crate::expect_keys(keys, &self.env.cluster.borrow(), schedule);
     }
 }
 

@@ -3,15 +3,15 @@
 use std::rc::Rc;
 
 use super::Serving;
-use crate::clients::redis::cluster::SlotMap;
-use crate::clients::redis::cluster::map_reads::{MapRead, MapsGiven};
-use crate::clients::redis::cluster::sentinels::{Probe, Sentinels};
 use crate::cluster::coordinator::Lane;
 use crate::cluster::membership::State;
 use crate::cluster::pubsub::{Question, Selection, Topic};
 use crate::cluster::{NodeIx, View};
 use crate::node::core::peers::Replies;
 use crate::peers::{MAP_READS_PATH, SUBSCRIPTIONS_PATH};
+use crate::redis::cluster::SlotMap;
+use crate::redis::cluster::map_reads::{MapRead, MapsGiven};
+use crate::redis::cluster::sentinels::{Probe, Sentinels};
 use crate::runtime;
 
 /// A listing waits for the records of other nodes for 1/N of the peer timeout.
