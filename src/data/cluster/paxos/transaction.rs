@@ -43,6 +43,7 @@ use std::sync::Arc;
 use self::glance::Glances;
 use self::owners::Owners;
 use self::reads::Looks;
+use self::record::Purpose;
 use super::group::Outcomes;
 use super::keys::Keys;
 use super::proposer::Proposer;
@@ -106,12 +107,7 @@ pub struct Transaction {
     finished_writes: Option<Version>,
     /// The record's value, from the Accept round on.
     record: Vec<u8>,
-    /// Whether that only clears the way, so that the members have yet to run.
-    renews: bool,
-    /// Whether it is an earlier group's or empty, and is retired like a new one.
-    finishes: bool,
-    /// Set if it is an earlier transaction's, or empty: the items to rewrite beside it.
-    renewals: Option<Vec<u8>>,
+    purpose: Purpose,
     /// Whether the members have changed nothing. The record only rewrites keys, and can be made again.
     only_reads: bool,
     /// The ballots of the records that may hold the last decisions, and the members' outcomes.
@@ -156,7 +152,7 @@ impl Transaction {
         self.keys.clear(here.env);
         self.owners.begin_round();
         (self.members, self.is_mid_answer, self.promised_keys) = Default::default();
-        (self.record, self.renewals, self.only_reads, self.finishes) = Default::default();
+        (self.record, self.purpose, self.only_reads) = Default::default();
         if self.proposer.phase() == Phase::Prepare {
             return self.proposer.prepare(here, first, Role::Record, None);
         }
@@ -270,11 +266,11 @@ impl Transaction {
         }
         // An owner may have the record, so the keys must go on awaiting it. If it only repeats an earlier
         // record, they await that one.
-        if self.renewals.is_none() && !planted(Mutation::WithdrawLostProposal) {
+        if !self.purpose.repeats() && !planted(Mutation::WithdrawLostProposal) {
             self.keys.set_promised(OwnerSet::NONE);
         }
         // A record without keys is simply made again. If it inquired, each request to finish it would start one more.
-        let has_effect = !self.renews && self.keys.len() > 0;
+        let has_effect = self.purpose.is_own() && self.keys.len() > 0;
         // A transaction that only rewrites its keys has yet to tell the owners their bases.
         let changes = has_effect && (self.proposer.may_inquire(env) || !self.only_reads);
         self.proposer.after_split(env, changes)

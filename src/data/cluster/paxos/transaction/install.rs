@@ -1,7 +1,7 @@
 //! Writes the keys of a committed record, and retires it once a quorum has each.
 
-use super::Transaction;
 use super::parts::release;
+use super::{Purpose, Transaction};
 use crate::clock::Origin;
 use crate::cluster::env::{Env, Lane, OwnerSet, PeerAnswer, Targets};
 use crate::cluster::message::{Answer, InstallOp, Installs, Items, PeerOp, WriteOp};
@@ -39,8 +39,7 @@ impl Transaction {
         };
         !self.members.is_empty()
             && !self.record.is_empty()
-            && !self.renews
-            && self.renewals.is_none()
+            && self.purpose == Purpose::Commit
             && self.moving_until.is_none()
             && owners.len > 1
             && (self.keys.iter()).all(|it| it.is_unanimous() && is_beside(it.register.targets()))
@@ -53,6 +52,7 @@ impl Transaction {
 
     /// Begins the Install round.
     pub(super) fn install(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
+        debug_assert_ne!(self.purpose, Purpose::Undecided, "a record is committed");
         self.proposer.begin_round(here.env, Phase::Install);
         // Only the keys have to spread.
         self.proposer.register.take_unasked();
@@ -76,8 +76,11 @@ impl Transaction {
                 _ => unreachable!("a staged record waits for its verdict"),
             }
         }
-        let renewals = self.renewals.as_mut().map(std::mem::take);
-        for write in Items(&renewals.unwrap_or_default()).iter() {
+        let bases = match &mut self.purpose {
+            Purpose::ProveBases(bases) => std::mem::take(bases),
+            _ => Vec::new(),
+        };
+        for write in Items(&bases).iter() {
             if let Some(key) = self.keys.get_mut(write.key) {
                 key.register.set_promised(OwnerSet::NONE);
                 let (targets, op) = (*key.register.targets(), key.register.successor(write));
@@ -182,14 +185,14 @@ impl Transaction {
         if !is_installed && written.iter().any(is_open) {
             return Step::Wait;
         }
-        if is_installed && (self.finishes || !self.renews && self.renewals.is_none()) {
+        if is_installed && self.purpose.retires() {
             self.retire(here, first);
         }
-        if !self.renews {
+        if self.purpose.is_own() {
             return Step::Committed(self.outcome());
         }
         self.proposer.contention.note(Setback::Interrupted);
-        match is_installed && self.finishes {
+        match is_installed && self.purpose == Purpose::Supersede {
             true => {
                 self.finished_writes = Some(self.written_version);
                 Step::Ask(Phase::Start)

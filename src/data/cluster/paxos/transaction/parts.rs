@@ -48,7 +48,7 @@ impl Transaction {
 
     /// Whether the record of the Accept round is this part's own.
     pub(super) fn is_staging(&self) -> bool {
-        self.is_part() && !self.renews
+        self.is_part() && self.purpose.is_own()
     }
 
     /// The beginning of the record. If the holds last long, it also ends those of the keys that it does not write.

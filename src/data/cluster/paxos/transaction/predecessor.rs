@@ -1,6 +1,6 @@
 //! Finishes what an earlier transaction has left in the record, before that is replaced.
 
-use super::Transaction;
+use super::{Purpose, Transaction};
 use crate::clock::Version;
 use crate::cluster::env::{Best, Env};
 use crate::cluster::message::{InstallOp, Installs, PeerOp, WriteOp};
@@ -99,17 +99,14 @@ impl Transaction {
         first: &Request<'_>,
         record: Vec<u8>,
     ) -> Step {
-        (self.renews, self.finishes, self.renewals) = (true, true, Some(Vec::new()));
-        self.commit_record(here, first, record)
+        self.commit_record(here, first, Purpose::Supersede, record)
     }
 
     /// Commits the group's own record once more.
     fn commit_again(&mut self, here: &mut Here<'_>, first: &Request<'_>, record: Vec<u8>) -> Step {
         self.decided.0.push(self.proposer.register.ballot());
         self.proposer.group.replace_outcomes(self.decided.1.clone());
-        (self.renews, self.finishes) = (false, true);
-        self.renewals = Some(Vec::new());
-        self.commit_record(here, first, record)
+        self.commit_record(here, first, Purpose::CommitAgain, record)
     }
 
     /// Replaces an undecidable record that has nothing left to install with an empty one. The group then starts over.
@@ -120,8 +117,7 @@ impl Transaction {
         }
         // An owner takes a write over the record itself as proof that it was committed.
         self.proposer.register.follow_denial(here.env);
-        self.renews = true;
-        self.commit_record(here, first, Vec::new())
+        self.commit_record(here, first, Purpose::ReplaceUndecidable, Vec::new())
     }
 
     /// Replaces an undecidable record with one that evicts its writes. That is right whether or not it was committed

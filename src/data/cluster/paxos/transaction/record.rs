@@ -8,7 +8,7 @@ use crate::cluster::paxos::delegation::REQUEST_BYTES_MAX;
 use crate::cluster::paxos::deltas::delta_of;
 use crate::cluster::paxos::group::Outcomes;
 use crate::cluster::paxos::keys::{Key, RunResult, Site};
-use crate::cluster::paxos::step::{Request, Step};
+use crate::cluster::paxos::step::{Phase, Request, Step};
 use crate::cluster::replica::Here;
 use crate::cluster::replica::runs::read_writes;
 use crate::commands::Outcome;
@@ -18,6 +18,43 @@ use crate::store::{Attributes, Heat, Tiers};
 /// Transactions follow their indexes side by side, so many steps deep. One that guesses more often most likely depends on
 /// those before it.
 const SHARED_GUESSES_MAX: usize = 4;
+
+/// Why a group commits its record. Each Prepare begins without a purpose, and sets one for its Accept.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) enum Purpose {
+    #[default]
+    Undecided,
+    /// It has the members' writes.
+    Commit,
+    /// It has them once more, because the fate of the last Accept is unknown.
+    CommitAgain,
+    /// It is an earlier group's, or empty, and takes the place of all earlier records.
+    Supersede,
+    /// It is the record that was found, and these items are rewritten beside it (rule 5).
+    ProveBases(Vec<u8>),
+    /// It is empty, and replaces a record that nobody can decide.
+    ReplaceUndecidable,
+}
+
+impl Purpose {
+    /// Whether it decides for the members. Any other only clears the way, and they have yet to run.
+    pub(super) fn is_own(&self) -> bool {
+        matches!(self, Self::Commit | Self::CommitAgain)
+    }
+
+    /// Whether the owners may have its value already.
+    pub(super) fn repeats(&self) -> bool {
+        matches!(
+            self,
+            Self::CommitAgain | Self::Supersede | Self::ProveBases(_)
+        )
+    }
+
+    /// Whether it is retired once it is installed.
+    pub(super) fn retires(&self) -> bool {
+        self.is_own() || *self == Self::Supersede
+    }
+}
 
 impl Transaction {
     /// Computes the record, and sends it. `None` if the owners have to be asked again first.
@@ -194,10 +231,10 @@ impl Transaction {
             let doubted = keys.iter_mut().filter(|it| it.is_doubted());
             doubted.for_each(|key| key.rewrite(here));
         }
-        self.renews = keys.rewrite_unproven_bases(here);
-        if self.renews {
-            self.renewals = Some(keys.encode(here, ballot, false, Vec::new()));
-            return Some(self.commit_record(here, first, live.unwrap_or_default().to_vec()));
+        if keys.rewrite_unproven_bases(here) {
+            let purpose = Purpose::ProveBases(keys.encode(here, ballot, false, Vec::new()));
+            let found = live.unwrap_or_default().to_vec();
+            return Some(self.commit_record(here, first, purpose, found));
         }
         self.proposer.group.replace_outcomes(outcomes.clone());
         let home = first.hash.partition();
@@ -218,7 +255,7 @@ impl Transaction {
         let record = self.keys.encode(here, ballot, true, beginning);
         self.proposer.group.set_events(self.keys.take_events());
         self.decided = (vec![ballot], outcomes);
-        Some(self.commit_record(here, first, record))
+        Some(self.commit_record(here, first, Purpose::Commit, record))
     }
 
     /// Begins the Accept round.
@@ -226,10 +263,13 @@ impl Transaction {
         &mut self,
         here: &mut Here<'_>,
         first: &Request<'_>,
+        purpose: Purpose,
         record: Vec<u8>,
     ) -> Step {
+        debug_assert_eq!(self.proposer.phase(), Phase::Prepare);
+        debug_assert_eq!(self.purpose, Purpose::Undecided, "one record for a ballot");
         self.moving_until = moving::deadline(here.env, Installs(&record));
-        self.record = record;
+        (self.purpose, self.record) = (purpose, record);
         if planted(Mutation::NoRecord) {
             return self.install(here, first);
         }
@@ -246,7 +286,7 @@ impl Transaction {
             heat: Heat::UNKNOWN,
         });
         // A record that is committed once more is not sent to the owners that have it.
-        let base = register.newest().filter(|_| self.renewals.is_some());
+        let base = register.newest().filter(|_| self.purpose.repeats());
         let delta = delta_of(here, first, base, &op);
         register.send_record(here, call, &op, delta.as_ref());
         Step::Sent
