@@ -208,7 +208,7 @@ fn cluster_config(
         piece_bytes: crate::cluster::repair::PIECE_BYTES,
         turn_ms: TURN_MS,
         stall_ms: STALL_MS,
-        starts_tours: settings.tours,
+        starts_tours: true,
         transfer_rate: settings.transfer_rate.0.div_ceil(cores.get() as u64),
         span_keys_max: crate::cluster::repair::SPAN_KEYS_MAX,
         drop_grace_ms: ms(settings.drop_grace),

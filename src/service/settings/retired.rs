@@ -6,7 +6,7 @@ pub(super) struct Retired {
     always: &'static str,
 }
 
-pub(super) const RETIRED: [Retired; 4] = [
+pub(super) const RETIRED: [Retired; 5] = [
     Retired {
         variable: "HYPERCACHE_HTTP_SEMANTICS",
         always: "standard",
@@ -22,6 +22,10 @@ pub(super) const RETIRED: [Retired; 4] = [
     Retired {
         variable: "HYPERCACHE_SCRIPT_ORDER",
         always: "connection",
+    },
+    Retired {
+        variable: "HYPERCACHE_TOURS",
+        always: "true",
     },
 ];
 

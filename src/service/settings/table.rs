@@ -168,8 +168,6 @@ settings! {
             "replicas per key; a change takes effect once every node has it";
         pub one_copy_failover: bool = "HYPERCACHE_ONE_COPY_FAILOVER", "true", BOOLEAN,
             "with one copy, let other nodes stand in for a dead one within seconds; with false its keys wait for the grace period, so a pause loses nothing, and a node serves without the others";
-        pub tours: bool = "HYPERCACHE_TOURS", "true", BOOLEAN,
-            "let nodes that change one key pass the turn on with their writes; with false on every node, they poll its first owner";
         pub placement: Placement = "HYPERCACHE_PLACEMENT", "hash",
             accepts("hash or slots", |v| word(v, &[("hash", Placement::Hash), ("slots", Placement::Slots)])),
             "how keys are assigned to nodes and cores; slots lets clients of Redis Cluster go straight there; fixed for the life of a cluster";

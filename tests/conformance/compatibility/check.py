@@ -27,6 +27,7 @@ RETIRED_SETTINGS = {
     "HYPERCACHE_DRAIN_WRITES": ("refuse", "serve"),
     "HYPERCACHE_REFUSE_UNKEPT_LOCKS": ("false", "true"),
     "HYPERCACHE_SCRIPT_ORDER": ("key", "connection"),
+    "HYPERCACHE_TOURS": ("false", "true"),
 }
 RETIRED_OPTION_OF_COPY = "--source-management"
 

@@ -41,7 +41,7 @@ pub struct Config {
     /// After a longer gap between two ticks, the core asks its peers before it reads alone. Nodes use
     /// [`STALL_MS`](crate::cluster::coordinator::STALL_MS).
     pub stall_ms: u64,
-    /// Whether this core starts tours of contended keys. It takes part in those of others anyway.
+    /// Whether this core starts tours of contended keys. Only simulations turn that off, to compare tours with lines.
     pub starts_tours: bool,
     /// Values from this size on are not sent whole if a delta, the reply to a query or a shared answer will do.
     /// Nodes use `DELTA_BYTES_MIN`; the simulation 0.
