@@ -1,4 +1,4 @@
-//! Real nodes that all change one key pass the turn on in tours, unless those are turned off.
+//! Real nodes that all change one key pass the turn on in tours.
 
 use std::path::Path;
 
@@ -14,13 +14,12 @@ const CLIENTS: usize = 2 * NODES;
 const REQUESTS: usize = 200;
 const PAIR: &str = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])";
 
-fn start(tours: &str) -> Cluster {
+fn start() -> Cluster {
     let settings = [
         ("PIN_CORES", "false"),
         ("CORES", "2"),
         ("IO_DRIVER", CONTAINER_DRIVER),
         ("PLACEMENT", "slots"),
-        ("TOURS", tours),
     ];
     let mut cluster = Cluster::new(NODES, EVERY_CPU, &settings).unwrap();
     cluster.all_protocols = true;
@@ -44,18 +43,11 @@ fn count_once(cluster: &Cluster, words: &[&str]) -> f64 {
     turns() - before
 }
 
-fn turns_of_key_and_tag(tours: &str) -> [f64; 2] {
-    let cluster = start(tours);
-    let script = ["EVAL", PAIR, "2", "{tag}a", "{tag}b"];
-    [&["INCR", "counter"][..], &script].map(|words| count_once(&cluster, words))
-}
-
 #[test]
 fn tours_count_each_change_once() {
-    assert!(turns_of_key_and_tag("true").iter().all(|&it| it > 0.0));
-}
-
-#[test]
-fn a_setting_turns_tours_off() {
-    assert_eq!(turns_of_key_and_tag("false"), [0.0; 2]);
+    let cluster = start();
+    let script = ["EVAL", PAIR, "2", "{tag}a", "{tag}b"];
+    for words in [&["INCR", "counter"][..], &script] {
+        assert!(count_once(&cluster, words) > 0.0, "{words:?}");
+    }
 }

@@ -198,7 +198,7 @@ impl Batches {
                         outcome => outcome,
                     }
                 }
-                Phase::Committing => unreachable!("its client has the outcome"),
+                Phase::Committing => Some(Outcome::Stored(version)),
             };
             if let Some(outcome) = outcome {
                 batch.slot = None;
@@ -339,8 +339,13 @@ impl Batch {
             None if !self.writes.meets_waypoint(env) && self.writes.make_reply() => {
                 debug_assert!(self.is_unanimous() || planted(Mutation::BatchAtQuorum));
                 self.phase = Phase::Committing;
-                self.end(env, Ending::Commit, Call::Batch);
                 self.writes.release();
+                // As in Redis, a lone node invalidates tracked keys before it replies.
+                if env.view.solo() {
+                    self.end(env, Ending::Commit, env.operations.call(self.slot?));
+                    return None;
+                }
+                self.end(env, Ending::Commit, Call::Batch);
                 return Some(Outcome::Stored(self.writes.stamp.0));
             }
             Some(Setback::Busy(_)) if round < STAGES_MAX => {

@@ -186,6 +186,16 @@ pub const UP_TO: u8 = 2;
 /// The request for as little of a value as will do, as a [second read](is_second_read). It finds the item's version.
 pub const VERSION_AGAIN: &[u8] = &[UP_TO, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
+/// The query for a whole value. A rope above `bytes_max` replies with its stub and first elements.
+pub fn up_to(bytes_max: usize) -> Vec<u8> {
+    [&[UP_TO][..], &(bytes_max as u64).to_le_bytes()].concat()
+}
+
+/// The same as a [second read](is_second_read).
+pub fn again_up_to(bytes_max: usize) -> Vec<u8> {
+    [up_to(bytes_max), vec![0]].concat()
+}
+
 /// Whether a query belongs to a command that has read its key before, and so has counted its hit.
 /// Those are [`WHOLE_AGAIN`], and the requests with anything after that size.
 #[inline]

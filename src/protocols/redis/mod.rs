@@ -55,7 +55,5 @@ pub const ANSWER_QUERY: crate::commands::AnswerQuery = |request, key, item, snap
 pub const READ_CHANGE: crate::commands::ReadChange =
     |request| execution::delegated_change::read_change(&table::TABLE, request).ok();
 
-pub use execution::query::up_to;
-
 /// The response to a connection over the node's limit.
 pub const TOO_MANY_CONNECTIONS: &[u8] = b"-ERR max number of clients reached\r\n";

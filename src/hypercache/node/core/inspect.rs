@@ -6,9 +6,9 @@ use super::Core;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::collections::patch::HEAD_BYTES;
 use crate::collections::{Collection, Kind, score, type_name};
+use crate::commands::up_to;
 use crate::commands::{Action, Command, Outcome};
 use crate::node::access::{ListenerKind, Session};
-use crate::redis::up_to;
 use crate::server::ApiError;
 use crate::store::{Attributes, ValueIn};
 

@@ -10,7 +10,7 @@ use super::transaction::slot;
 use super::{Call, Called, Steps, by_reference, job, query};
 use crate::budget::ConnectionBudget;
 use crate::budget::working::{self, COUNTED_BYTES_MIN};
-use crate::commands::{Action, Command, Consistency, Outcome};
+use crate::commands::{self, Action, Command, Consistency, Outcome};
 use crate::job::Boxed;
 use crate::joint_reads::{self, Check};
 use crate::keyspace::batch::ITEM_BYTES;
@@ -184,8 +184,8 @@ impl Keyspace for OnCluster<'_, '_> {
             let request = match extent {
                 Extent::Type | Extent::Stub => None,
                 Extent::Members(names) => Some(query::members(names, self.read_bytes_max)),
-                Extent::WholeAgain => Some(query::again_up_to(self.read_bytes_max)),
-                Extent::Whole => Some(query::up_to(self.read_bytes_max)),
+                Extent::WholeAgain => Some(commands::again_up_to(self.read_bytes_max)),
+                Extent::Whole => Some(commands::up_to(self.read_bytes_max)),
             };
             // A key that is named again is fetched only once.
             let (fanout, mut known) = (self.steps.fanout(), HashMap::new());

@@ -24,7 +24,7 @@ use crate::budget::working::WorkingGrant;
 use crate::bytes::{Reader, put_part};
 use crate::collections::Rope;
 use crate::commands::change::Present;
-use crate::commands::{Action, Command, Found, Outcome, UP_TO};
+use crate::commands::{Action, Command, Found, Outcome, UP_TO, up_to};
 use crate::redis::parser::{Args, OwnedArgs};
 use crate::redis::render::{RedisFormat, Reply, computed, over_budget};
 use crate::redis::reply::{Error, Resp};
@@ -119,16 +119,6 @@ fn encode(args: Args<'_>, resp: Resp, seed: u64, context: &Context<'_>, out: &mu
     };
     out.extend(limit.to_le_bytes());
     put_args(out, args);
-}
-
-/// The request for a whole value. A rope above `bytes_max` replies with its stub and first elements.
-pub fn up_to(bytes_max: usize) -> Vec<u8> {
-    [&[UP_TO][..], &(bytes_max as u64).to_le_bytes()].concat()
-}
-
-/// The same as a [second read](crate::commands::is_second_read).
-pub fn again_up_to(bytes_max: usize) -> Vec<u8> {
-    [up_to(bytes_max), vec![0]].concat()
 }
 
 /// The request for an [`excerpt`] of a rope. The reply is its value, and then the number that it omits, u32.

@@ -4,9 +4,9 @@
 //! next commit would wait for all of them. So a transaction that meets another reads its watched keys again before each try.
 
 use super::group::{Aborted, Group};
-use crate::commands::{Action, Command, Consistency, Outcome};
+use crate::commands::{Action, Command, Consistency, Outcome, again_up_to};
 use crate::job::IfOverBudget;
-use crate::redis::execution::{Steps, query};
+use crate::redis::execution::Steps;
 use crate::store::ValueIn;
 
 /// After so many of those reads, a transaction waits for its turn like any other.
@@ -23,7 +23,7 @@ impl Group {
         let Some(slot) = &self.slot else {
             return false;
         };
-        let (fanout, request) = (steps.fanout(), query::again_up_to(0));
+        let (fanout, request) = (steps.fanout(), again_up_to(0));
         let asked = {
             let mut slot = slot.get();
             slot.checks = slot.checks.saturating_add(1);
