@@ -364,8 +364,8 @@ impl<F> Steps<'_, F> {
             .await
     }
 
-    /// The same with the record of `own` for a start. `goes_on` is asked before each further try, and on contended keys before
-    /// the first. If it says no, the outcome is [`Outcome::Unmet`].
+    /// The same with the record of `own` for a start. `goes_on` is asked before each try that follows
+    /// a rival's. If it says no, the outcome is [`Outcome::Unmet`].
     pub async fn transact_from(
         &mut self,
         own: PartitionId,
@@ -387,6 +387,8 @@ impl<F> Steps<'_, F> {
             let outcome = self.outcome(asked);
             if matches!(outcome, Outcome::PutOff) {
                 self.await_waypoints().await;
+                // The next step takes the news to its core, so that must be the transaction.
+                has_rivals = false;
             } else if !CONTENDED.with_borrow_mut(|it| route.moves_on(&outcome, it, now)) {
                 return self.outcome(asked);
             }

@@ -336,7 +336,7 @@ impl Batch {
             self.setback = None;
         }
         match self.setback {
-            None if !self.writes.meets_waypoint(env) && self.writes.make_reply() => {
+            None if self.writes.make_reply() => {
                 debug_assert!(self.is_unanimous() || planted(Mutation::BatchAtQuorum));
                 self.phase = Phase::Committing;
                 self.writes.release();

@@ -43,6 +43,7 @@ pub trait Transact: fmt::Debug + Send + Sync {
     }
 
     /// Whether it is [put off](super::Outcome::PutOff) while a key has an open [waypoint](super::waypoints).
+    /// A batch is not, because only its reply depends on what it has read.
     fn heeds_waypoints(&self) -> bool {
         false
     }

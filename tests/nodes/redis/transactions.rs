@@ -287,3 +287,24 @@ fn a_list_rebuilt_by_two_clients_is_one_writers() {
         );
     }
 }
+
+/// It is put off for the pipeline's waypoints. If its core is not told that they have passed, it waits for the peer timeout.
+#[test]
+fn a_watched_transaction_goes_on_after_a_pipeline_on_its_keys() {
+    let settings = [
+        LISTENS,
+        ("HYPERCACHE_CORES", "2"),
+        ("HYPERCACHE_PEER_TIMEOUT", "10m"),
+    ];
+    let cluster = crate::support::cluster::Cluster::start(3, &settings);
+    let mut clients = [0, 1, 2].map(|node| Client::of(cluster.node(node)));
+    for round in 0..150 {
+        let client = &mut clients[round % 3];
+        let named = |line: &str| line.replace('#', &round.to_string());
+        client.send(named("SET a# 1\r\nDEL a#\r\nRPUSH b# 1\r\n"));
+        assert_eq!([(); 3].map(|()| client.reply()), ["OK", "1", "1"]);
+        assert_eq!(client.ask(&named("WATCH a# b#")), "OK");
+        let lines = ["SET a# 2", "EXISTS b#"].map(named);
+        assert_eq!(client.transaction(&lines), "[OK 1]");
+    }
+}

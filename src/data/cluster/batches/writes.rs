@@ -201,16 +201,6 @@ impl Writes {
         self.keys.iter().all(|it| it.reports >= needed(it))
     }
 
-    /// Whether the transaction would be [put off](Transact::heeds_waypoints).
-    pub fn meets_waypoint(&self, env: &Env) -> bool {
-        !env.waypoints.is_empty()
-            && self
-                .reader
-                .as_ref()
-                .is_some_and(|it| it.0.heeds_waypoints())
-            && self.keys.iter().any(|it| env.waypoints.is_open(it.hash))
-    }
-
     /// Lets the transaction see which of its keys exist. Returns whether it keeps to its writes.
     pub fn make_reply(&self) -> bool {
         let Some((reader, now)) = &self.reader else {

@@ -671,7 +671,7 @@ impl Transact for Group {
 
     /// A part would wait while the other parts hold their keys.
     fn heeds_waypoints(&self) -> bool {
-        !Transact::is_blind(self) && self.part_of.is_none()
+        !self.is_batch() && self.part_of.is_none()
     }
 
     fn gives_up_turn(&self) -> bool {
