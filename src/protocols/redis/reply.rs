@@ -194,6 +194,11 @@ impl Error {
         self.code == "UNKNOWN"
     }
 
+    /// Whether a request has changed nothing, because too few owners have granted it in time.
+    pub fn lacks_replicas(&self) -> bool {
+        self.code == "NOREPLICAS"
+    }
+
     /// Whether the client lacks a valid login.
     pub fn is_unauthorized(&self) -> bool {
         self.code == "NOAUTH"

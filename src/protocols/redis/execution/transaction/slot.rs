@@ -334,9 +334,13 @@ impl Group {
             return false;
         };
         let mut commands = (self.parts.iter()).map(|it| self.common.requests.get(it.request).0);
-        let is_too_large = error.is_beyond_work_limit()
-            && (slot.known.count() > PART_UNITS || slot.known.answers.has_listing())
-            && commands.any(|it| matches!(it.run, Run::Script(_)));
+        let keys = slot.known.count();
+        let exceeds_limit =
+            error.is_beyond_work_limit() && (keys > PART_UNITS || slot.known.answers.has_listing());
+        // Small writers of its keys interrupt each try of such a record, while parts keep their holds.
+        let is_outrun = error.lacks_replicas() && keys > UNSTAGED_KEYS_MAX;
+        let is_too_large =
+            (exceeds_limit || is_outrun) && commands.any(|it| matches!(it.run, Run::Script(_)));
         (is_too_large || slot.restart == Some(Restart::InParts))
             && slot.watched.is_empty()
             && !self.may_split
