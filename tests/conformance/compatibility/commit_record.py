@@ -16,14 +16,16 @@ from snapshot import NODES, stop
 
 KEYS = ["{order}a", "{order}b", "{order}c"]
 ATTEMPTS = 200
+# A script commits through a record, while a bare MSET is a batch.
+SCRIPTED_MSET = ("EVAL", "return redis.call('MSET', unpack(ARGV))", len(KEYS), *KEYS)
 
 
-def write(binary, folder):
+def write(binary, folder, mset=SCRIPTED_MSET):
     """Crashes coordinators until one dies between the commit and the writes to the keys. Returns the committed values."""
     for _ in range(ATTEMPTS):
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir()
-        crash_during_transactions(binary, folder)
+        crash_during_transactions(binary, folder, mset)
         # Both survivors have each key's old value, and its new one in the record.
         values = Counter(value for file in folder.iterdir() for value in re.findall(rb"value-\d{6}", file.read_bytes()))
         if list(values.values()) == [(NODES - 1) * len(KEYS)] * 2:
@@ -31,7 +33,7 @@ def write(binary, folder):
     raise AssertionError("no crash has left a live commit record")
 
 
-def crash_during_transactions(binary, folder):
+def crash_during_transactions(binary, folder, mset):
     # The survivors must stop before they finish the transaction, which they do after a second.
     settings = {"HYPERCACHE_PLACEMENT": "slots", "HYPERCACHE_SHUTDOWN_TIMEOUT": "500ms"}
     with cluster(binary, NODES, HYPERCACHE_SNAPSHOT_DIR=str(folder), **settings) as nodes:
@@ -41,7 +43,7 @@ def crash_during_transactions(binary, folder):
         with contextlib.suppress(ConnectionError, AssertionError), Text(coordinator.listeners["redis"]) as client:
             threading.Timer(random.uniform(0.2, 0.3), coordinator.process.kill).start()
             for number in itertools.count():
-                client("MSET", *(word for key in KEYS for word in (key, f"value-{number:06}")))
+                client(*mset, *(word for key in KEYS for word in (key, f"value-{number:06}")))
         stop(nodes)
 
 

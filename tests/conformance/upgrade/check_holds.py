@@ -63,3 +63,10 @@ class Holds(unittest.TestCase):
         committed = commit_record.write(NODE, folder)
         self.assertEqual(commit_record.read(NODE, folder), committed)
         self.assertEqual(commit_record.read(RELEASE, folder), committed)
+
+    def test_an_open_batch_opens_whole_and_the_last_release_drops_it_whole(self):
+        folder = Path(self.work, "snapshots")
+        committed = commit_record.write(NODE, folder, ["MSET"])
+        self.assertEqual(commit_record.read(NODE, folder), committed)
+        before = [f"value-{int(it.removeprefix('value-')) - 1:06}" for it in committed]
+        self.assertEqual(commit_record.read(RELEASE, folder), before)
