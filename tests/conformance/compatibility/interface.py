@@ -179,7 +179,7 @@ def cluster_mode(binary):
 
 def memcached(node, tree):
     """memcached's protocol cannot list its commands: try every word of the sources' strings."""
-    sources = "".join(file.read_text() for file in tree.glob("src/**/clients/memcached/**/*.rs"))
+    sources = "".join(file.read_text() for file in tree.glob("src/protocols/memcached/**/*.rs"))
     for line in node.memcached("stats")[:-1]:
         yield f"field memcached stats {line.split()[1]}"
     for word in sorted(set(re.findall(r'"([a-z_]+)"', sources))):
