@@ -35,7 +35,7 @@ use crate::update::Shared;
 /// Scripts that expect no common commit hold a core together for at most about so long.
 const SHARED_CPU_MAX: Duration = Duration::from_millis(10);
 
-/// What a group shares with its parts, if it commits [in parts](staged).
+/// The requests of a group, and what they run with.
 #[derive(Debug)]
 pub struct Common {
     pub requests: Arc<Requests>,
