@@ -56,7 +56,7 @@ pub struct Exec {
     /// The end of the segment that has been grouped.
     end: usize,
     /// Up to here, the requests have that span.
-    mixed_end: usize,
+    span_end: usize,
     segment: Option<Segment>,
 }
 
@@ -144,7 +144,7 @@ impl Exec {
             stage,
             next: 0,
             end: 0,
-            mixed_end: 0,
+            span_end: 0,
             segment: None,
         }
     }
@@ -235,7 +235,7 @@ impl Exec {
         }
         if self.next == self.end {
             (self.segment, self.stage) = (None, Stage::Replying);
-            if self.next >= self.mixed_end {
+            if self.next >= self.span_end {
                 self.find_span(client.may_share && client.schedule.is_deep());
             }
             let is_barrier = |index| {
@@ -243,8 +243,8 @@ impl Exec {
                 command.is_barrier(args)
             };
             match self.span {
-                Span::AllKeys => return Turn::Group(self.next..self.mixed_end),
-                Span::Pipeline => self.end = self.mixed_end,
+                Span::AllKeys => return Turn::Group(self.next..self.span_end),
+                Span::Pipeline => self.end = self.span_end,
                 Span::OneKey => match (self.next..count)
                     .find(|&it| is_barrier(it))
                     .unwrap_or(count)
@@ -279,7 +279,7 @@ impl Exec {
         let shares = shares && end > next && self.moment.multi == Multi::Atomic;
         // A write that is alone makes its own group.
         let is_alone = end == next || end == next + 1 && self.requests.get(next).0.writes();
-        self.mixed_end = end;
+        self.span_end = end;
         self.span = match is_alone {
             _ if shares || self.precedes_flush(next..end) => Span::AllKeys,
             true => Span::OneKey,

@@ -130,7 +130,7 @@ impl Request for Group {
                 Err(over) => Some(over.into()),
             });
         }
-        // A transaction that was too large for one write goes on in its turn.
+        // One that only reads has yet to run, and does so in its turn.
         if !self.is_final() {
             steps.wait_for_turn().await;
         }
