@@ -1,4 +1,4 @@
-//! The node's allocator: large blocks in whole pages, everything else from malloc.
+//! The node's allocator: large blocks in whole pages, everything else from malloc. A thread reuses its [`small`] ones.
 //!
 //! Large values cannot live in the [pool](super::pool), because a response may hold one for longer than its shard. In
 //! malloc they share a heap with the buffers that carry them, and the holes that both leave stay resident: a third of
@@ -25,6 +25,7 @@
 //! Pages here are 4 KiB. Where the system's are larger, slots share them instead ([`packed`]).
 
 mod packed;
+mod small;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -47,6 +48,10 @@ const SLOT_SIZES: usize = LARGE_PAGES_MAX.ilog2() as usize + 1;
 /// For each byte that a thread may cache itself, the shared cache may have so many.
 const SHARED_PARTS: usize = 3;
 
+/// A thread keeps small blocks in 1/N of its bound, up to this size.
+const SMALL_SHARE: usize = 16;
+const SMALL_BYTES_MAX: usize = 512 << 10;
+
 /// A cache that has got no block for so long shrinks, in steps that hold up no request.
 const IDLE_MS: u64 = 30_000;
 const IDLE_STEP_BYTES: usize = 1 << 20;
@@ -58,7 +63,9 @@ impl Allocator {
     /// Lets this thread keep up to `bytes` of freed blocks for reuse. Threads start with 0. A thread that ends
     /// leaks what it keeps.
     pub fn cache_on_this_thread(bytes: usize) {
-        let own = bytes / (1 + SHARED_PARTS);
+        let small_bytes = (bytes / SMALL_SHARE).min(SMALL_BYTES_MAX);
+        small::resize(small_bytes);
+        let own = (bytes - small_bytes) / (1 + SHARED_PARTS);
         let before = CACHE.with(|cache| cache.resize(own));
         OWN_BYTES_MAX.fetch_add(own.wrapping_sub(before), Ordering::Relaxed);
     }
@@ -78,41 +85,73 @@ pub(super) fn large_charge(size: usize) -> Option<usize> {
     Class::of(size, 1).map(Class::bytes)
 }
 
+/// Where the blocks of a layout come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Small(small::Class),
+    Slot(Class),
+    Malloc,
+}
+
+impl Source {
+    #[inline]
+    fn of(size: usize, align: usize) -> Self {
+        match small::Class::of(size, align) {
+            Some(class) => Self::Small(class),
+            None => Class::of(size, align).map_or(Self::Malloc, Self::Slot),
+        }
+    }
+}
+
 // SAFETY: a slot is aligned to a page, holds its class, and is in exactly one of the three states. Callers free a
 // block with the layout it was allocated with, so it returns to where it came from.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        match Class::of(layout.size(), layout.align()) {
-            Some(class) => allocate(class, 0),
+        match Source::of(layout.size(), layout.align()) {
+            Source::Small(class) => small::allocate(class),
+            Source::Slot(class) => allocate(class, 0),
             // SAFETY: the caller's promise is the one that `System` needs.
-            None => unsafe { System.alloc(layout) },
+            Source::Malloc => unsafe { System.alloc(layout) },
         }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        match Class::of(layout.size(), layout.align()) {
-            Some(class) => allocate(class, layout.size()),
+        match Source::of(layout.size(), layout.align()) {
+            Source::Small(class) => {
+                let start = small::allocate(class);
+                if !start.is_null() {
+                    // SAFETY: the block holds its class.
+                    unsafe { start.write_bytes(0, layout.size()) };
+                }
+                start
+            }
+            Source::Slot(class) => allocate(class, layout.size()),
             // SAFETY: as in `alloc`.
-            None => unsafe { System.alloc_zeroed(layout) },
+            Source::Malloc => unsafe { System.alloc_zeroed(layout) },
         }
     }
 
     #[inline]
     unsafe fn dealloc(&self, start: *mut u8, layout: Layout) {
-        match Class::of(layout.size(), layout.align()).zip(NonNull::new(start)) {
-            Some((class, start)) => free(FreeBlock { start, class }),
+        match (
+            Source::of(layout.size(), layout.align()),
+            NonNull::new(start),
+        ) {
+            // SAFETY: a block with this layout was allocated for this class.
+            (Source::Small(class), _) => unsafe { small::free(start, class) },
+            (Source::Slot(class), Some(start)) => free(FreeBlock { start, class }),
             // SAFETY: a block with this layout came from `System`.
-            None => unsafe { System.dealloc(start, layout) },
+            _ => unsafe { System.dealloc(start, layout) },
         }
     }
 
     #[inline]
     unsafe fn realloc(&self, old: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        match [layout.size(), size].map(|size| Class::of(size, layout.align())) {
+        match [layout.size(), size].map(|size| Source::of(size, layout.align())) {
             // SAFETY: the block came from `System` and stays there.
-            [None, None] => unsafe { System.realloc(old, layout, size) },
+            [Source::Malloc, Source::Malloc] => unsafe { System.realloc(old, layout, size) },
             [from, to] if from == to => old,
             // SAFETY: the caller promises that `size` makes a layout. The blocks are distinct, and both hold the bytes copied.
             _ => unsafe {
@@ -191,7 +230,6 @@ struct Class(usize);
 impl Class {
     #[inline]
     fn of(size: usize, align: usize) -> Option<Self> {
-        // Nearly every allocation ends at this comparison.
         if size <= SMALL_PAGES_MAX * PAGE_BYTES_MIN {
             return None;
         }
@@ -457,8 +495,8 @@ mod tests {
             Allocator::cache_on_this_thread(cache_bytes);
             for step in 0..STEPS {
                 let random = crate::hash::splitmix64(cache_bytes as u64 + step) as usize;
-                // Sizes on both sides of the limit of malloc.
-                let len = 1 + (random >> 16) % (8 * PAGE_BYTES_MIN);
+                // Sizes of all three sources.
+                let len = 1 + (random >> 16) % (PAGE_BYTES_MIN << (step % 4));
                 let mut block = blocks[random % blocks.len()].lock().unwrap();
                 block.check(usize::MAX);
                 if step.is_multiple_of(3) {
