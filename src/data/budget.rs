@@ -132,6 +132,7 @@ pub struct Budget {
     /// The parts of `taken` that connections hold which have passed the queue, or paused.
     passing: Shares<AtomicUsize>,
     progress: AtomicUsize,
+    large_jobs: AtomicUsize,
     refused: AtomicUsize,
     working: working::WorkingMemory,
 }
@@ -203,6 +204,16 @@ impl Budget {
     /// Whether a command runs in the node's turn for that.
     pub fn is_working(&self) -> bool {
         self.working.in_turn.load(Ordering::Relaxed) > 0
+    }
+
+    /// Notes a job that will return much memory when it ends, until the result is dropped.
+    pub fn begin_large_job(&self) -> LargeJob<'_> {
+        self.large_jobs.fetch_add(1, Ordering::Relaxed);
+        LargeJob(self)
+    }
+
+    pub fn has_large_job(&self) -> bool {
+        self.large_jobs.load(Ordering::Relaxed) > 0
     }
 
     /// Changes whenever a request with a reservation gets on, which [`Budget::taken`] does not show.
@@ -289,6 +300,15 @@ impl Budget {
             self.refused.fetch_add(1, Ordering::Relaxed);
         }
         granted
+    }
+}
+
+/// See [`Budget::begin_large_job`].
+pub struct LargeJob<'a>(&'a Budget);
+
+impl Drop for LargeJob<'_> {
+    fn drop(&mut self) {
+        self.0.large_jobs.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -514,6 +534,7 @@ impl WriteBacklog {
 pub struct CoreBudget {
     queue: RefCell<MemoryQueue>,
     working_queue: RefCell<MemoryQueue>,
+    job_queue: RefCell<MemoryQueue>,
     backlog: RefCell<WriteBacklog>,
     budget: Arc<Budget>,
     granted: Cell<usize>,
@@ -531,6 +552,7 @@ impl CoreBudget {
             budget,
             queue: RefCell::default(),
             working_queue: RefCell::default(),
+            job_queue: RefCell::default(),
             backlog: RefCell::default(),
             granted: Cell::new(0),
             held: Cell::new(0),
@@ -633,6 +655,11 @@ impl CoreBudget {
     /// Those that wait for [`working`] memory.
     pub fn working_queue(&self) -> RefMut<'_, MemoryQueue> {
         self.working_queue.borrow_mut()
+    }
+
+    /// The requests that have arrived, and wait for the memory of their many small items.
+    pub fn job_queue(&self) -> RefMut<'_, MemoryQueue> {
+        self.job_queue.borrow_mut()
     }
 
     #[inline]

@@ -19,7 +19,9 @@ use super::connected::{ClosedElsewhere, Filter, Query, Selected};
 use super::keyspace::scan::{self, Matches};
 use super::reply_memory::{NoRoom, REPLY_COPIES, ReplyMemory, ReplyMode};
 use crate::branches::{Branch, reached};
-use crate::budget::{ConnectionBudget, CoreBudget, OverBudget, SMALL_BYTES_MAX};
+use crate::budget::{
+    ConnectionBudget, CoreBudget, OverBudget, RESPONSES_BYTES_MAX, SMALL_BYTES_MAX,
+};
 use crate::clock::{UnixMs, Version};
 use crate::cluster::NodeIx;
 use crate::cluster::key_events::Choice;
@@ -40,6 +42,9 @@ use crate::server::pipeline::JobPlace;
 use crate::server::{Context, Pipeline};
 use crate::store::{Name, ValueView};
 use crate::telemetry::latency::Operation;
+
+/// Requests that wait for memory go on waiting while a job of this weight runs.
+const LARGE_WEIGHT_MIN: usize = 64 << 10;
 
 thread_local! {
     static CONTENDED: RefCell<ContendedKeys> = RefCell::default();
@@ -242,6 +247,7 @@ impl<F: 'static> Job<F> {
         pipeline: &mut Pipeline<F>,
         place: Option<&JobPlace>,
     ) -> (Option<Operation>, Via) {
+        let _large = (self.weight >= LARGE_WEIGHT_MIN).then(|| budget.budget().begin_large_job());
         let mut steps = Steps {
             core,
             pipeline,
@@ -256,7 +262,7 @@ impl<F: 'static> Job<F> {
         (self.function)(&mut steps).await;
         let fanout = &mut steps.pipeline.fanout;
         fanout.reset();
-        (fanout.waypoint, fanout.passed) = Default::default();
+        fanout.waypoint = None;
         // No other request of its connection is in progress. Otherwise that has the reply wait.
         if place.is_none() && !fanout.met.is_empty() {
             let met = std::mem::take(&mut fanout.met);
@@ -376,32 +382,31 @@ impl<F> Steps<'_, F> {
         let now = self.core.context().now;
         let mut route =
             CONTENDED.with_borrow_mut(|it| Route::new(transaction, own, level, it, now));
-        let mut has_rivals = route.is_contended();
+        let (mut has_rivals, mut passed) = (route.is_contended(), Vec::new());
         loop {
             if std::mem::replace(&mut has_rivals, true) && !goes_on(self).await {
                 return Outcome::Unmet { present: None };
             }
             let asked = self.fanout().ask(route.command());
+            self.pipeline.fanout.passed = std::mem::take(&mut passed);
             self.run(IfOverBudget::Retry).await;
             let now = self.core.context().now;
             let outcome = self.outcome(asked);
             if matches!(outcome, Outcome::PutOff) {
-                self.await_waypoints().await;
-                // The next step takes the news to its core, so that must be the transaction.
-                has_rivals = false;
+                passed = self.await_waypoints().await;
             } else if !CONTENDED.with_borrow_mut(|it| route.moves_on(&outcome, it, now)) {
                 return self.outcome(asked);
             }
         }
     }
 
-    /// Waits for the waypoints that have put off a transaction. If that happens again, their keys become strict.
-    pub async fn await_waypoints(&mut self) {
+    /// Waits for the waypoints that have put off a transaction, and returns them. If that happens again, their keys become strict.
+    async fn await_waypoints(&mut self) -> Vec<Met> {
         reached(Branch::PutOffForWaypoint);
         let met = std::mem::take(&mut self.pipeline.fanout.met);
-        self.pipeline.fanout.passed.clone_from(&met);
         let makes_strict = std::mem::replace(&mut self.has_been_put_off, true);
-        self.core.await_waypoints(met, makes_strict).await;
+        self.core.await_waypoints(met.clone(), makes_strict).await;
+        met
     }
 
     /// See [`JobService::list`].
@@ -472,9 +477,10 @@ impl<F> Steps<'_, F> {
             .ok_or(OverBudget::Node)
     }
 
-    /// Other connections take and return memory while the job waits.
+    /// Other connections take and return memory while the job waits. Its response may always take the place of its weight.
     fn update_room(&mut self) {
-        self.pipeline.responses.room = self.budget.response_room();
+        let own = self.weight.min(RESPONSES_BYTES_MAX);
+        self.pipeline.responses.room = self.budget.response_room().max(own);
     }
 }
 

@@ -172,6 +172,31 @@ fn a_burst_of_transactions_waits_beside_slow_clients() {
 
 #[test]
 #[ignore = "slow"]
+fn a_burst_of_batches_of_small_items_waits_for_memory() {
+    let items = (0..4_000).map(|key| json!({"key": key.to_string(), "value": "v"}));
+    let body = json!({"items": Vec::from_iter(items)}).to_string();
+    burst(&start(24 * MIB, &[]), "api", |client| {
+        let answer = client.post("/v1/cache/batch/put", &body);
+        assert_eq!(answer.status, 200, "{}", answer.text());
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_burst_of_msets_of_small_values_waits_for_memory() {
+    burst(&start(24 * MIB, &[]), "redis", |client| {
+        let port = client.stream.local_addr()?.port();
+        let pairs = (0..2_000).flat_map(|key| [format!("{port}.{key}"), "v".into()]);
+        let mset = request(["MSET".into()].into_iter().chain(pairs));
+        client.stream.write_all(&mset)?;
+        assert_eq!(client.reply()?, ok());
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_burst_of_chunked_bodies_waits_for_memory() {
     burst_of_uploads(&node());
 }

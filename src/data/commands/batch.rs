@@ -787,8 +787,9 @@ pub struct Fanout {
     repeats: bool,
     /// What the job's writes carry.
     pub waypoint: Option<Waypoint>,
-    /// The open waypoints that its steps have met, and those that it has waited for since its last step.
+    /// The open waypoints that its steps have met.
     pub met: Vec<Met>,
+    /// Those that have put off the transaction of this step, and are passed by now.
     pub passed: Vec<Met>,
 }
 
