@@ -27,6 +27,11 @@ pub trait Transact: fmt::Debug + Send + Sync {
         true
     }
 
+    /// The size of the requests that it runs, with their values.
+    fn request_bytes(&self) -> usize {
+        0
+    }
+
     /// Whether it writes no key, whatever it finds.
     fn only_reads(&self) -> bool {
         false

@@ -80,6 +80,14 @@ impl Transact for AtomicBatch {
         self.writes.iter().for_each(|it| visit(&it.key, false));
     }
 
+    fn request_bytes(&self) -> usize {
+        let bytes = |write: &Write| match &write.change {
+            Change::Put { value, .. } => write.key.len() + value.bytes().len(),
+            _ => write.key.len(),
+        };
+        self.writes.iter().map(bytes).sum()
+    }
+
     fn is_blind(&self) -> bool {
         self.writes.iter().all(|it| it.condition == Condition::Any)
     }

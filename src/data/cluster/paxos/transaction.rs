@@ -41,7 +41,10 @@ mod record;
 use std::sync::Arc;
 
 use self::glance::Glances;
+use self::holding::Obstacles;
+use self::moving::Moving;
 use self::owners::Owners;
+use self::predecessor::Predecessors;
 use self::reads::Looks;
 use self::record::Purpose;
 use super::group::Outcomes;
@@ -62,8 +65,10 @@ use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
 
-/// No follower joins a group that has so many keys.
+/// No follower joins a group that has so many keys, or requests of this size. A group that outlasts its turn loses its
+/// holds to the next node, and a node whose groups do so again and again starves.
 const SHARED_KEYS_MAX: usize = 1024;
+const SHARED_BYTES_MAX: usize = 512 << 10;
 
 /// A transaction that only takes its turn on a key, or on none.
 #[derive(Debug)]
@@ -89,22 +94,10 @@ pub struct Transaction {
     owners: Owners,
     /// When they were last asked for the keys, by the `WaitClock`.
     asked_at: SteadyMs,
-    /// Set by an answer that more of the same owner follow: there is nothing to look at yet.
-    is_mid_answer: bool,
     /// How many keys a quorum had promised when the owners were last asked.
     promised_keys: usize,
-    /// How often an owner has refused a key for a write, and since when one does for a hold.
-    refusals: u8,
-    blocked_since: Option<SteadyMs>,
-    takes_no_followers: bool,
-    /// A key that a large transaction holds. To take the others meanwhile, again and again, could keep its next part from them.
-    awaited_key: Option<Box<[u8]>>,
-    /// Whether it waits twice as long for that key. Two parts that have each got some of the holds would otherwise try again
-    /// in step, for ever.
-    pauses_again: bool,
-    has_awaited_retirement: bool,
-    /// The version of the writes that it has last installed for an earlier group.
-    finished_writes: Option<Version>,
+    obstacles: Obstacles,
+    predecessors: Predecessors,
     /// The record's value, from the Accept round on.
     record: Vec<u8>,
     purpose: Purpose,
@@ -117,17 +110,16 @@ pub struct Transaction {
     /// The owners of the keys in the Install round, and the version of their writes.
     written: Vec<Targets>,
     written_version: Version,
-    /// Set until the item of a move has arrived: for how long to ask for that.
-    moving_until: Option<SteadyMs>,
-    asked_to_move_at: SteadyMs,
+    /// Set until the item of a move has arrived.
+    moving: Option<Moving>,
 }
 
 impl Transaction {
     /// Weighs the responses to the present round.
     pub fn step(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
-        match self.proposer.phase() {
-            Phase::Start if std::mem::take(&mut self.pauses_again) => Step::Pause,
-            Phase::Start if !first.is_queued && self.awaited_key.is_some() => Step::Queue,
+        let phase = self.proposer.phase();
+        let step = match phase {
+            Phase::Start if let Some(step) = self.obstacles.before_start(first) => step,
             Phase::Start if !first.is_queued && first.consistency == Consistency::One => {
                 self.begin_glancing()
             }
@@ -141,7 +133,12 @@ impl Transaction {
             Phase::Inquire => self.await_inquiry(here, first),
             Phase::Install => self.after_installing(here, first),
             Phase::Confirm => unreachable!("a record is rewritten, not written back"),
-        }
+        };
+        debug_assert!(
+            !matches!(step, Step::Ask(next) if !may_follow(next, phase)),
+            "{step:?} in {phase:?}"
+        );
+        step
     }
 
     /// Sends the requests of a Glance, or those of a Look or a Prepare for the record. Those for the keys then follow.
@@ -151,7 +148,7 @@ impl Transaction {
         }
         self.keys.clear(here.env);
         self.owners.begin_round();
-        (self.members, self.is_mid_answer, self.promised_keys) = Default::default();
+        (self.members, self.promised_keys) = Default::default();
         (self.record, self.purpose, self.only_reads) = Default::default();
         if self.proposer.phase() == Phase::Prepare {
             return self.proposer.prepare(here, first, Role::Record, None);
@@ -182,7 +179,7 @@ impl Transaction {
     }
 
     pub fn is_moving(&self) -> bool {
-        self.moving_until.is_some()
+        self.moving.is_some()
     }
 
     pub fn only_reads(&self) -> bool {
@@ -201,20 +198,23 @@ impl Transaction {
 
     /// Asks for the keys once all owners are asked for the record. Returns false while an answer is incomplete.
     fn ask_for_keys(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> bool {
-        if std::mem::take(&mut self.is_mid_answer) {
+        if self.owners.take_mid_answer() {
             return false;
         }
         let record = &self.proposer.register;
         if self.members.is_empty()
             && (record.survey().unasked.is_empty() || record.votes().done.any())
         {
+            let mut bytes = 0;
             for member in queued_transactions(here.env, first, self.proposer.group.followers()) {
-                match self.awaited_key.take() {
+                match self.obstacles.take_awaited_key() {
                     Some(key) => drop(self.keys.add(&key, false)),
                     None => drop(self.keys.add_all(&*member)),
                 }
+                bytes += member.request_bytes();
                 self.members.push(member);
-                if self.keys.len() >= SHARED_KEYS_MAX || self.takes_no_followers {
+                let is_full = self.keys.len() >= SHARED_KEYS_MAX || bytes >= SHARED_BYTES_MAX;
+                if is_full || !self.obstacles.allow_followers() {
                     break;
                 }
             }
@@ -329,7 +329,7 @@ impl Transaction {
             }
             _ => {}
         }
-        self.count_answer(peer.node);
+        self.owners.count_answer(peer.node);
     }
 
     pub fn note_failure_of_key(&mut self, env: &mut Env, node: NodeIx, op: &PeerOp<'_>) {
@@ -342,13 +342,21 @@ impl Transaction {
         } else if let Some(key) = op.key().and_then(|key| self.keys.get_mut(key)) {
             key.register.note_heard(key.register.targets().bit(node));
         }
-        self.count_answer(node);
+        self.owners.count_answer(node);
     }
+}
 
-    fn count_answer(&mut self, node: NodeIx) {
-        let owner = self.owners.get(node);
-        owner.owed -= 1;
-        self.is_mid_answer = owner.owed > 0;
+/// Whether a transaction may ask for a round during another. `commit_record` and `install` begin the others, and check that.
+fn may_follow(next: Phase, during: Phase) -> bool {
+    use Phase::{Accept, Confirm, Glance, Inquire, Install, Look, Prepare, Start, Turn};
+    match next {
+        Start => true,
+        Glance => matches!(during, Start | Glance),
+        Turn => during == Start,
+        Look => matches!(during, Start | Turn),
+        Prepare => matches!(during, Start | Turn | Look | Prepare),
+        Inquire => during == Accept,
+        Accept | Install | Confirm => false,
     }
 }
 

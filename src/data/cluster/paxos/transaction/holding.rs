@@ -11,6 +11,7 @@
 //! Only parts and moves wait for lower records while they hold keys. All give way, so there is no deadlock.
 
 use super::{Transaction, queued_transactions};
+use crate::clock::SteadyMs;
 use crate::cluster::env::{Env, Wait};
 use crate::cluster::message::HoldOp;
 use crate::cluster::paxos::contention::Setback;
@@ -27,6 +28,44 @@ use crate::store::ValueView;
 
 /// How many tries of a group leave its keys to the writes that want them.
 const YIELDS_MAX: u8 = 5;
+
+/// What has been in the way of a group's holds.
+#[derive(Debug, Default)]
+pub(super) struct Obstacles {
+    /// How often an owner has refused a key for a write, and since when one does for a hold.
+    refusals: u8,
+    blocked_since: Option<SteadyMs>,
+    /// Whether it has given way for a key, which may be a follower's.
+    has_given_way: bool,
+    awaited: Option<AwaitedKey>,
+}
+
+/// A key that a large transaction holds. To take the others meanwhile, again and again, could keep its next part from them.
+#[derive(Debug)]
+struct AwaitedKey {
+    name: Box<[u8]>,
+    /// Whether it waits twice as long. Two parts that have each got some of the holds would otherwise try again in step,
+    /// for ever.
+    pauses_again: bool,
+}
+
+impl Obstacles {
+    /// `None` if the group may start over now.
+    pub fn before_start(&mut self, first: &Request<'_>) -> Option<Step> {
+        match std::mem::take(&mut self.awaited.as_mut()?.pauses_again) {
+            true => Some(Step::Pause),
+            false => (!first.is_queued).then_some(Step::Queue),
+        }
+    }
+
+    pub fn take_awaited_key(&mut self) -> Option<Box<[u8]>> {
+        Some(self.awaited.take()?.name)
+    }
+
+    pub fn allow_followers(&self) -> bool {
+        !self.has_given_way
+    }
+}
 
 impl Transaction {
     /// Asks all owners to report every key and, in a Prepare, to hold it, also those that have done so before.
@@ -117,8 +156,9 @@ impl Transaction {
         let contention = &mut self.proposer.contention;
         (self.keys.iter_mut()).for_each(|it| it.register.end_round(contention));
         let has_met_hold = (self.keys.iter()).any(|it| it.register.votes().holder.is_some());
-        self.refusals = self.refusals.saturating_add(u8::from(!has_met_hold));
-        if self.refusals == YIELDS_MAX {
+        let refusals = &mut self.obstacles.refusals;
+        *refusals = refusals.saturating_add(u8::from(!has_met_hold));
+        if *refusals == YIELDS_MAX {
             contention.note(Setback::Outrun);
         }
         if let Some(step) = self.give_way(here, first) {
@@ -164,13 +204,14 @@ impl Transaction {
             return Some(self.supersede(here, first, Vec::new()));
         }
         if let Some(key) = self.keys.iter().find(|it| it.register.votes().met_part) {
-            // The key may be a follower's.
-            self.takes_no_followers = true;
+            self.obstacles.has_given_way = true;
             if self.members.len() > 1 {
                 return None;
             }
-            self.awaited_key = Some(key.name.clone());
-            self.pauses_again = self.holds_long() && here.env.rng.below(2) == 0;
+            self.obstacles.awaited = Some(AwaitedKey {
+                name: key.name.clone(),
+                pauses_again: self.holds_long() && here.env.rng.below(2) == 0,
+            });
             // The next part may need this record.
             return Some(match self.proposer.unconfirmed() {
                 None => Step::StandAside,
@@ -188,12 +229,12 @@ impl Transaction {
         {
             return Some(step);
         }
-        let since = *self.blocked_since.get_or_insert(now);
+        let since = *self.obstacles.blocked_since.get_or_insert(now);
         if will_end && now.since(since) < TURN_MS / 2 + here.env.late_ms() {
             return None;
         }
-        // That hold may need this record's turn in order to end, and the key may be a follower's.
-        (self.blocked_since, self.takes_no_followers) = (None, true);
+        // That hold may need this record's turn in order to end.
+        (self.obstacles.blocked_since, self.obstacles.has_given_way) = (None, true);
         Some(Step::Pause)
     }
 }

@@ -40,7 +40,7 @@ impl Transaction {
         !self.members.is_empty()
             && !self.record.is_empty()
             && self.purpose == Purpose::Commit
-            && self.moving_until.is_none()
+            && !self.is_moving()
             && owners.len > 1
             && (self.keys.iter()).all(|it| it.is_unanimous() && is_beside(it.register.targets()))
     }
@@ -53,6 +53,12 @@ impl Transaction {
     /// Begins the Install round.
     pub(super) fn install(&mut self, here: &mut Here<'_>, first: &Request<'_>) -> Step {
         debug_assert_ne!(self.purpose, Purpose::Undecided, "a record is committed");
+        debug_assert!(
+            matches!(
+                self.proposer.phase(),
+                Phase::Accept | Phase::Inquire | Phase::Install
+            ) || planted(Mutation::NoRecord)
+        );
         self.proposer.begin_round(here.env, Phase::Install);
         // Only the keys have to spread.
         self.proposer.register.take_unasked();
@@ -64,7 +70,7 @@ impl Transaction {
         self.written.clear();
         self.written_version = self.proposer.register.ballot();
         let record = std::mem::take(&mut self.record);
-        if self.moving_until.is_some() {
+        if self.is_moving() {
             self.ask_to_move(here, Installs(&record));
             self.record = record;
             return self.after_installing(here, first);
@@ -172,7 +178,7 @@ impl Transaction {
             self.proposer.unconfirmed().is_none(),
             "the record is committed"
         );
-        if std::mem::take(&mut self.is_mid_answer) {
+        if self.owners.take_mid_answer() {
             return Step::Wait;
         }
         let is_installed = self.written.iter().all(|it| self.owners.have_stored(it));
@@ -194,7 +200,7 @@ impl Transaction {
         self.proposer.contention.note(Setback::Interrupted);
         match is_installed && self.purpose == Purpose::Supersede {
             true => {
-                self.finished_writes = Some(self.written_version);
+                self.predecessors.installed = Some(self.written_version);
                 Step::Ask(Phase::Start)
             }
             false => self.proposer.await_base(),

@@ -16,10 +16,24 @@ use crate::commands::staged::STAGED_MS;
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 
-/// Until when to ask, if the record is a move's. After that its finishers go on.
-pub(super) fn deadline(env: &Env, record: Installs<'_>) -> Option<SteadyMs> {
-    record.iter().next()?.write.source()?;
-    (!planted(Mutation::InstallSourceFirst)).then(|| env.steady.now().later(STAGED_MS))
+/// The wait for the item of a move.
+#[derive(Debug)]
+pub(super) struct Moving {
+    /// Until when to ask. After that its finishers go on.
+    until: SteadyMs,
+    asked_at: SteadyMs,
+}
+
+impl Moving {
+    /// `None` unless the record is a move's.
+    pub fn of(env: &Env, record: Installs<'_>) -> Option<Self> {
+        record.iter().next()?.write.source()?;
+        let now = env.steady.now();
+        (!planted(Mutation::InstallSourceFirst)).then(|| Self {
+            until: now.later(STAGED_MS),
+            asked_at: now,
+        })
+    }
 }
 
 impl Transaction {
@@ -40,7 +54,9 @@ impl Transaction {
             }
         }
         self.withdraw_keys(here);
-        self.asked_to_move_at = here.env.steady.now();
+        if let Some(moving) = &mut self.moving {
+            moving.asked_at = here.env.steady.now();
+        }
         let partition = KeyHash::of(write.key).partition();
         here.env.spans_cores |= !here.env.is_here(partition);
         let targets = Targets::of(&here.env.view, partition);
@@ -79,7 +95,7 @@ impl Transaction {
         first: &Request<'_>,
         has_quorum: bool,
     ) -> Option<Step> {
-        let (now, until) = (here.env.steady.now(), self.moving_until.as_mut()?);
+        let (now, Moving { until, asked_at }) = (here.env.steady.now(), self.moving.as_mut()?);
         if has_quorum {
             // The last owner would start over if the source went just before it is done.
             *until = now.later(TURN_MS).min(*until);
@@ -88,13 +104,13 @@ impl Transaction {
             it.is_pulling || it.owed > 0 && !(has_quorum && here.env.is_slow(node))
         };
         if now >= *until || !self.owners.any(is_awaited) {
-            self.moving_until.take_if(|_| has_quorum)?;
+            self.moving.take_if(|_| has_quorum)?;
             return Some(self.install(here, first));
         }
         // This node's own answers take no time, so it would spin on them.
         let me = here.env.view.me();
-        if now > self.asked_to_move_at || self.owners.any(|node, it| node != me && it.is_pulling) {
-            self.asked_to_move_at = now;
+        if now > *asked_at || self.owners.any(|node, it| node != me && it.is_pulling) {
+            *asked_at = now;
             self.ask_again(here);
         }
         here.env.operations.pause(self.proposer.slot());

@@ -6,7 +6,10 @@ use crate::cluster::view::NodeIx;
 use crate::commands::Consistency;
 
 #[derive(Debug, Default)]
-pub(super) struct Owners(Vec<Owner>);
+pub(super) struct Owners {
+    all: Vec<Owner>,
+    is_mid_answer: bool,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Owner {
@@ -25,19 +28,31 @@ pub(super) struct Owner {
 
 impl Owners {
     pub fn get(&mut self, node: NodeIx) -> &mut Owner {
-        let known = self.0.iter().position(|it| it.node == node);
+        let known = self.all.iter().position(|it| it.node == node);
         let position = known.unwrap_or_else(|| {
-            self.0.push(Owner {
+            self.all.push(Owner {
                 node,
                 ..Owner::default()
             });
-            self.0.len() - 1
+            self.all.len() - 1
         });
-        &mut self.0[position]
+        &mut self.all[position]
+    }
+
+    pub fn count_answer(&mut self, node: NodeIx) {
+        let owner = self.get(node);
+        owner.owed -= 1;
+        self.is_mid_answer = owner.owed > 0;
+    }
+
+    /// Whether more answers of the same owner follow the one just counted. There is then nothing to look at yet.
+    pub fn take_mid_answer(&mut self) -> bool {
+        std::mem::take(&mut self.is_mid_answer)
     }
 
     pub fn begin_round(&mut self) {
-        for owner in &mut self.0 {
+        self.is_mid_answer = false;
+        for owner in &mut self.all {
             *owner = Owner {
                 node: owner.node,
                 is_behind: owner.is_behind,
@@ -48,7 +63,7 @@ impl Owners {
 
     /// The owners that owe answers, each with their number.
     pub fn open(&self) -> impl Iterator<Item = (NodeIx, u32)> {
-        let open = self.0.iter().filter(|it| it.owed > 0);
+        let open = self.all.iter().filter(|it| it.owed > 0);
         open.map(|it| (it.node, it.owed))
     }
 
@@ -57,7 +72,7 @@ impl Owners {
     }
 
     pub fn any(&self, is_so: impl Fn(NodeIx, &Owner) -> bool) -> bool {
-        self.0.iter().any(|it| is_so(it.node, it))
+        self.all.iter().any(|it| is_so(it.node, it))
     }
 
     /// Whether a quorum of these owners has stored all writes.
@@ -67,7 +82,7 @@ impl Owners {
 
     /// Whether that is worth waiting for. A slow owner is not, if another try could reach the one that has failed.
     pub fn may_store(&self, env: &Env, targets: &Targets) -> bool {
-        let has_failure = (self.0.iter()).any(|it| it.has_failed && env.is_in_reach(it.node));
+        let has_failure = (self.all.iter()).any(|it| it.has_failed && env.is_in_reach(it.node));
         self.suffice(targets, |it| {
             it.has_failed || has_failure && it.owed > 0 && env.is_slow(it.node)
         })

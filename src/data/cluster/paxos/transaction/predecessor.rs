@@ -13,6 +13,14 @@ use crate::commands::Outcome;
 use crate::mutation::{Mutation, planted};
 use crate::store::Resident;
 
+/// What a group has done about earlier records.
+#[derive(Debug, Default)]
+pub(super) struct Predecessors {
+    has_awaited_retirement: bool,
+    /// The version of the writes that it has last installed for one.
+    pub installed: Option<Version>,
+}
+
 impl Transaction {
     /// Whether the newest record is this group's own, which it has sent without learning its fate.
     fn has_decided(&self, env: &Env) -> bool {
@@ -68,7 +76,8 @@ impl Transaction {
             return Some(self.evict_writes(here, first, Installs(&live)));
         }
         // A tour moves on together with the Install, so the retirement is most likely on its way.
-        if first.turn == Turn::Held && !std::mem::replace(&mut self.has_awaited_retirement, true) {
+        let has_awaited = &mut self.predecessors.has_awaited_retirement;
+        if first.turn == Turn::Held && !std::mem::replace(has_awaited, true) {
             self.proposer.contention.note(Setback::Interrupted);
             return Some(Step::Ask(Phase::Prepare));
         }
@@ -80,7 +89,7 @@ impl Transaction {
         let is_stored = |InstallOp { write, .. }: InstallOp<'_>| {
             let register = self.keys.get(write.key).map(|it| &it.register);
             // Finishers that each commit the record again before the other retires it would go on for ever.
-            self.finished_writes == Some(write.version)
+            self.predecessors.installed == Some(write.version)
                 || register.is_some_and(|it| {
                     it.stamp() >= Some((write.version, write.origin))
                         && it.suffices(it.survey().have)

@@ -1,6 +1,7 @@
 //! Runs a group of transactions on what the owners have reported, and makes their commit record.
 
-use super::{Transaction, moving};
+use super::Transaction;
+use super::moving::Moving;
 use crate::bytes::Reader;
 use crate::cluster::env::Best;
 use crate::cluster::message::{Installs, WriteOp};
@@ -268,7 +269,7 @@ impl Transaction {
     ) -> Step {
         debug_assert_eq!(self.proposer.phase(), Phase::Prepare);
         debug_assert_eq!(self.purpose, Purpose::Undecided, "one record for a ballot");
-        self.moving_until = moving::deadline(here.env, Installs(&record));
+        self.moving = Moving::of(here.env, Installs(&record));
         (self.purpose, self.record) = (purpose, record);
         if planted(Mutation::NoRecord) {
             return self.install(here, first);

@@ -420,15 +420,10 @@ impl Group {
     /// Whether it would hold a core for long as one record. Reads hold no keys that way, so they keep to it while they can.
     fn is_large(&self) -> bool {
         let keys = self.key_count();
-        let requests = self
-            .parts
-            .iter()
-            .map(|it| self.common.requests.get(it.request));
-        let bytes: usize = requests.map(|(_, args)| args.size()).sum();
         let is_long = keys > UNSTAGED_KEYS_MAX || self.parts.len() > UNSTAGED_COMMANDS_MAX;
         keys > KEYS_MAX
             || is_long && !self.only_reads()
-            || bytes > self.common.moment.work_bytes_max() / UNSTAGED_SHARE
+            || self.request_bytes() > self.common.moment.work_bytes_max() / UNSTAGED_SHARE
     }
 
     /// `None` if it cannot be divided.
@@ -654,6 +649,11 @@ impl Transact for Group {
                 .is_none_or(|it| it.get(at) == Some(&true))
         };
         (position.checked_sub(slot.watched.len())).is_some_and(|at| is_written(at + STAND_IN + 1))
+    }
+
+    fn request_bytes(&self) -> usize {
+        let size = |part: &Part| self.common.requests.get(part.request).1.size();
+        self.parts.iter().map(size).sum()
     }
 
     fn only_reads(&self) -> bool {
