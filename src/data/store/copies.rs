@@ -417,7 +417,7 @@ impl Copies {
         any_level: bool,
         now: UnixMs,
     ) -> Option<ItemView<'_>> {
-        let table = self.table.as_mut()?;
+        let table = self.table.as_mut().filter(|it| it.len > 0)?;
         let (set, way, cell) = table.find(hash, key)?;
         if table.cells[cell].good_permit(now).is_none() {
             table.remove(set, way);
@@ -450,6 +450,10 @@ impl Copies {
         let Some(table) = &self.table else {
             return asked;
         };
+        if table.len == 0 {
+            (hashes.iter()).for_each(|hash| asked.add(hash.partition().core(cores)));
+            return asked;
+        }
         let mut cells = [None; PREFETCHED_MAX];
         for (cell, hash) in cells.iter_mut().zip(hashes) {
             let core = hash.partition().core(cores);
