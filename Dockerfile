@@ -8,9 +8,9 @@
 # time zones.
 
 FROM rust:1.100-slim AS build
-# Luau, which runs the scripts of Redis clients, is C++. Python trains the guided build.
+# Luau, which runs the scripts of Redis clients, is C++. Python and openssl train the guided build.
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends g++ python3 \
+    && apt-get install --yes --no-install-recommends g++ openssl python3 \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /build
 # RUSTFLAGS replaces the flags of .cargo/config.toml, so it repeats them.
