@@ -32,6 +32,8 @@ pub enum Install {
     ThreePods,
     /// Five pods of two cores, as the chart has by default
     FivePods,
+    /// Three pods of one core in three zones, which have as many threads as Valkey
+    SmallPods,
     /// One node of one core, beside a Valkey without replicas
     OneNode,
 }
@@ -40,7 +42,7 @@ impl Install {
     /// How many replicas give Valkey as many copies.
     pub fn replicas(self) -> usize {
         match self {
-            Self::ThreePods | Self::FivePods => 2,
+            Self::ThreePods | Self::FivePods | Self::SmallPods => 2,
             Self::OneNode => 0,
         }
     }
@@ -71,12 +73,13 @@ impl Servers {
         let (nodes, cores) = match options.install {
             Install::ThreePods => (3, 4),
             Install::FivePods => (5, 2),
+            Install::SmallPods => (3, 1),
             Install::OneNode => (1, 1),
         };
         let settings = Vec::from_iter(tls.into_iter().flat_map(Tls::settings));
         let mut cluster = Cluster::new(nodes, &[0], &settings)?;
         cluster.cluster_mode = options.cluster_mode;
-        if options.install == Install::ThreePods {
+        if nodes == 3 {
             cluster.zones = 3;
         }
         let cluster = Launcher::of(build.into()).pods(cluster, cores)?;

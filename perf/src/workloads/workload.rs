@@ -153,13 +153,23 @@ impl Workload {
         }
     }
 
-    /// The keys are dealt out to the connections, which share some only if there are too few. Each connection makes
-    /// its draws twice with different numbers, because a write that changes nothing is not replicated.
+    /// The keys of writes are dealt out to the connections, which share some only if there are too few. Each connection
+    /// makes its draws twice with different numbers, because a write that changes nothing is not replicated.
+    ///
+    /// Reads use any key. If each core read only its own few keys, it would answer them all from hot copies.
     fn draws(&self, connection: usize) -> Vec<Draw> {
         let own = (connection % self.keys..self.keys).step_by(self.connections);
         let count = self.per_connection().next_multiple_of(own.len());
         let mut random = Random::new(connection as u64);
-        let lap = Vec::from_iter((own.cycle().take(count)).map(|it| (it, random.below(1 << 30))));
+        let lap = Vec::from_iter(own.cycle().take(count).map(|own| {
+            let any = random.below(1 << 30);
+            let key = if self.writes {
+                own
+            } else {
+                random.below(self.keys)
+            };
+            (key, any)
+        }));
         let numbers = (connection..).step_by(self.connections);
         let draws = lap.iter().chain(&lap).zip(numbers);
         Vec::from_iter(draws.map(|(&(key, random), number)| self.draw(key, random, number)))
@@ -181,13 +191,25 @@ mod tests {
     use super::super::table::all;
 
     #[test]
-    fn the_connections_use_every_key_and_share_none_unless_they_must() {
-        for workload in all() {
+    fn writers_use_every_key_and_share_none_unless_they_must() {
+        for workload in all().into_iter().filter(|it| it.writes) {
             let keys_of = |it| BTreeSet::from_iter(workload.draws(it).into_iter().map(|it| it.key));
             let dealt = Vec::from_iter((0..workload.connections).flat_map(keys_of));
             assert_eq!(dealt.len(), workload.keys.max(workload.connections));
             assert_eq!(BTreeSet::from_iter(dealt).len(), workload.keys);
         }
+    }
+
+    #[test]
+    fn a_quarter_of_the_readers_use_most_keys() {
+        let mget = all()
+            .into_iter()
+            .find(|it| it.name == "mget20-100")
+            .unwrap();
+        let draws = (0..mget.connections)
+            .step_by(4)
+            .flat_map(|it| mget.draws(it));
+        assert!(BTreeSet::from_iter(draws.map(|it| it.key)).len() > mget.keys * 3 / 4);
     }
 
     #[test]
