@@ -23,8 +23,9 @@ use std::time::{Duration, Instant};
 
 use opentelemetry_proto::tonic::metrics::v1::Metric;
 
-use super::client::{Answer, Client, Payload, Pems};
+use super::client::Client;
 use super::config::{Config, Target};
+use super::export::{Answer, Payload, Pems};
 use super::{metrics, resource, spans};
 use crate::runtime::process_usage;
 use crate::telemetry::counters::ExportCounters;

@@ -17,8 +17,8 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt;
 
-use super::client::{Answer, Payload, Pems, RETRY_AFTER_MAX, user_agent};
 use super::config::Target;
+use super::export::{Answer, Payload, Pems, RETRY_AFTER_MAX, user_agent};
 use super::exporter::{BACKOFF_MAX, BACKOFF_MIN, TRIES};
 
 pub(super) struct Connection {

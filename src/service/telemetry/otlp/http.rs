@@ -19,8 +19,8 @@ use ureq::http::HeaderMap;
 use ureq::http::header::{CONTENT_ENCODING, CONTENT_TYPE, RETRY_AFTER};
 use ureq::{Agent, Error};
 
-use super::client::{Answer, Payload, Pems, RETRY_AFTER_MAX, user_agent};
 use super::config::Target;
+use super::export::{Answer, Payload, Pems, RETRY_AFTER_MAX, user_agent};
 use crate::http_client;
 
 /// The largest response that is read. It only says how much was rejected.

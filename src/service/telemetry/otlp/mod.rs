@@ -4,7 +4,8 @@
 //! * [`spans`]: spans as the SDK has them; `opentelemetry-otlp` encodes and exports them.
 //! * [`metrics`]: metrics as OTLP's messages. The SDK only aggregates single measurements, so it
 //!   cannot carry the histograms that the cores have counted.
-//! * [`client`]: one export and its outcome, over [`http`] or [`grpc`].
+//! * [`export`]: one export and its outcome.
+//! * [`client`]: sends it, over [`http`] or [`grpc`].
 //! * [`exporter`]: the thread that decides when to export.
 //!
 //! Nothing here runs on a core, and no core waits for it: cores leave spans in a bounded queue
@@ -12,6 +13,7 @@
 
 pub mod client;
 pub mod config;
+pub mod export;
 pub mod exporter;
 mod grpc;
 mod http;
