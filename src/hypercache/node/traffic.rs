@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::LocalNode;
 use crate::counted::command_names;
-use crate::telemetry::commands;
 use crate::telemetry::counters::CoreCounters;
 use crate::telemetry::histogram::Counts;
 use crate::telemetry::latency::{Operation, Via};
+use crate::telemetry::usage;
 
 #[derive(Clone, Debug)]
 pub struct Traffic {
@@ -61,7 +61,7 @@ impl Traffic {
             let operations = [Operation::Get, Operation::Put, Operation::Delete];
             operations.map(|operation| Via::ALL.map(|via| core.latencies.of(operation, via)))
         });
-        let commands = commands::requested(&node.counters, command_names());
+        let commands = usage::requested(&node.counters, command_names());
         Self {
             at: Instant::now(),
             requests: sum(|core| core.requests.get()),

@@ -5,9 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::LocalNode;
 use crate::counted::command_names;
 use crate::store::CURVE_FACTORS;
-use crate::telemetry::commands::{self, CommandUsage};
 use crate::telemetry::refusals::{self, RefusalUsage};
-use crate::telemetry::usage::{StoreUsage, name_of};
+use crate::telemetry::usage::{CommandUsage, StoreUsage, name_of, requested};
 
 #[derive(Debug, Serialize)]
 pub struct Report {
@@ -95,7 +94,7 @@ impl Report {
             node: node.settings.node_id.clone(),
             keys: CountedKeys::of(&usage),
             namespaces: namespaces.collect(),
-            commands: commands::requested(&node.counters, command_names()),
+            commands: requested(&node.counters, command_names()),
             refusals: refusals::occurred(false),
             hit_ratio_curve: Curve {
                 reads: usage.curve.reads as u64,

@@ -8,7 +8,8 @@ use crate::commands::Outcome;
 use crate::server::{Context, Responses};
 use crate::service::KeyService;
 use crate::store::ValueView;
-use crate::telemetry::counters::{CoreCounters, LocalCounter};
+use crate::telemetry::counters::CoreCounters;
+use crate::telemetry::local_counter::LocalCounter;
 use crate::telemetry::protocols::{Event, MemcachedResult};
 
 /// The memcached release whose protocol is implemented. Clients use it to detect features.

@@ -25,8 +25,7 @@ use super::reply::Error;
 use super::unsupported;
 use crate::auth::Scope::{Admin, Read, Write};
 use crate::commands::Event;
-use crate::telemetry::commands::CommandIndex;
-use crate::telemetry::protocols::REDIS_COMMANDS_MAX;
+use crate::telemetry::commands::{CommandIndex, REDIS_COMMANDS_MAX};
 
 /// The table, as execution sees it.
 pub static TABLE: Table = Table {

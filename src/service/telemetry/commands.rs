@@ -3,15 +3,11 @@
 //! Each protocol has a block of counters. Commands are known by their position in it, so what
 //! clients send can never add a label.
 
-use std::sync::Arc;
-
-use serde::Serialize;
-
-use super::counters::{CoreCounters, LocalCounter};
-use super::protocols::{CommandCounters, REDIS_COMMANDS_MAX};
-
 /// The name of whatever has none of its own.
 pub const OTHER: &str = "_other";
+
+/// The most commands that the Redis table may have.
+pub const REDIS_COMMANDS_MAX: usize = 256;
 
 /// How many names of commands that this server lacks are counted apart.
 pub const REDIS_UNSUPPORTED_MAX: usize = 256;
@@ -73,7 +69,7 @@ impl CommandIndex {
         self.0.into()
     }
 
-    fn protocol(self) -> &'static str {
+    pub(super) fn protocol(self) -> &'static str {
         match self.get() {
             ..HTTP => "redis",
             HTTP..MEMCACHED => "http",
@@ -84,36 +80,3 @@ impl CommandIndex {
 
 /// The name of each command that is counted.
 pub type CommandNames = [(CommandIndex, &'static str)];
-
-/// The requests of one command on all cores.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub struct CommandUsage {
-    pub protocol: &'static str,
-    pub command: &'static str,
-    pub requests: u64,
-    /// Requests that were refused or failed.
-    pub errors: u64,
-    /// Requests that never ran.
-    pub refused: u64,
-}
-
-/// The commands that were requested, the most frequent first.
-pub fn requested(cores: &[Arc<CoreCounters>], names: &CommandNames) -> Vec<CommandUsage> {
-    let usage = |&(index, command): &(CommandIndex, &'static str)| {
-        let of_cores = cores.iter().map(|it| &it.protocols.commands[index.get()]);
-        let sum = |cell: fn(&CommandCounters) -> &LocalCounter| -> u64 {
-            of_cores.clone().map(|it| cell(it).get()).sum()
-        };
-        let refused = sum(|it| &it.refused);
-        CommandUsage {
-            protocol: index.protocol(),
-            command,
-            errors: refused + sum(|it| &it.failed),
-            requests: refused + sum(|it| &it.calls),
-            refused,
-        }
-    };
-    let mut all = Vec::from_iter(names.iter().map(usage).filter(|it| it.requests > 0));
-    all.sort_by_key(|it| std::cmp::Reverse(it.requests));
-    all
-}

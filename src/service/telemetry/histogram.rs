@@ -5,7 +5,7 @@
 //! whatever the duration. Recording is three additions to plain cells; any number of
 //! equal durations is recorded at the cost of one.
 
-use super::counters::LocalCounter;
+use super::local_counter::LocalCounter;
 
 /// Into how many buckets a power of two is cut.
 const STEPS: usize = 1 << STEP_BITS;

@@ -38,6 +38,7 @@ pub mod histogram;
 pub mod hung_cores;
 pub mod latency;
 pub mod live;
+pub mod local_counter;
 pub mod logs;
 pub mod metric;
 pub mod otlp;

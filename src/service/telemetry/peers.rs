@@ -5,9 +5,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-use super::metric::{Point, label};
-use super::snapshot::Snapshot;
-
 /// Of one core, or of all. Nodes exchange this as JSON, so fields can be added.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
@@ -72,16 +69,4 @@ fn merged(parts: impl Iterator<Item = (Arc<str>, PeerCounts)>) -> BTreeMap<Strin
         *all = all.with(counts);
     }
     peers
-}
-
-/// A series for each peer that has this number.
-pub(super) fn by_peer(snapshot: &Snapshot, read: fn(PeerCounts) -> Option<u64>) -> Vec<Point> {
-    let point = |(id, counts)| Some(Point::number(vec![label("peer", id)], read(counts)?));
-    snapshot
-        .sources
-        .peers
-        .read()
-        .into_iter()
-        .filter_map(point)
-        .collect()
 }

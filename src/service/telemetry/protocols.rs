@@ -3,10 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::commands::{COMMANDS_MAX, CommandIndex};
-use super::counters::LocalCounter;
-
-/// The most commands that the Redis table may have.
-pub const REDIS_COMMANDS_MAX: usize = 256;
+use super::local_counter::LocalCounter;
 
 /// The codes of Redis errors that are counted apart. Any other counts as the first.
 pub const REDIS_ERROR_CODES: [&str; 14] = [

@@ -10,12 +10,14 @@ use super::latency::Operation;
 use super::logs;
 use super::metric::Read::{Max, Node, PerCore, Points, Sum};
 use super::metric::{Kind, Labels, Metric, Point, Read, Unit, Value, label};
-use super::peers::by_peer;
+use super::peers::PeerCounts;
 use super::protocols::{self, Route};
 use super::refusals;
 use super::snapshot::Snapshot;
+use super::usage::{self, CommandUsage, name_of};
 use super::work::{LONG, Work, WorkCells};
 use crate::cluster::membership::State;
+use crate::store::{CURVE_FACTORS, NamespaceUsage};
 
 const fn counter(name: &'static str, help: &'static str, read: Read) -> Metric {
     Metric::new(Kind::Counter, name, help, read)
@@ -34,7 +36,7 @@ const NS_PER_MS: u64 = 1_000_000;
 const GROUPS: [&[Metric]; 6] = [
     OTHERS,
     CoreCounters::METRICS,
-    super::usage::METRICS,
+    USAGE,
     SecurityCounters::METRICS,
     ExportCounters::METRICS,
     SnapshotCounters::METRICS,
@@ -296,6 +298,75 @@ pub const ZERO_FIELDS: &[&str] = &[
     "MigrationHintLastAgeNanos",
     "RebalanceReplicaDiffThrottle",
 ];
+
+/// The metrics by namespace and by command, and the curve.
+#[rustfmt::skip]
+const USAGE: &[Metric] = &[
+    gauge("namespace_items", "Items stored, by namespace", Points(|s| by_namespace(s, |it| Some(it.items)))),
+    gauge("namespace_expiring_items", "Items stored with a TTL, by namespace", Points(|s| by_namespace(s, |it| Some(it.expiring)))),
+    gauge("namespace_size", "Memory used by items with their keys and headers, by namespace", Points(|s| by_namespace(s, |it| Some(it.bytes)))).unit(Unit::BYTES),
+    gauge("namespace_quota", "Memory quota of a namespace; absent if it has none", Points(|s| by_namespace(s, |it| it.quota_bytes))).unit(Unit::BYTES),
+    counter("namespace_hits", "Reads of keys that found a value, by namespace", Points(|s| by_namespace(s, |it| Some(it.hits)))),
+    counter("namespace_misses", "Reads of keys that found no value, by namespace", Points(|s| by_namespace(s, |it| Some(it.misses)))),
+    counter("namespace_evicted_items", "Items evicted for any reason, by namespace", Points(|s| by_namespace(s, |it| Some(it.evictions)))),
+    counter("namespace_quota_evicted_items", "Items evicted because their namespace was at its quota", Points(|s| by_namespace(s, |it| it.quota_bytes.and(Some(it.quota_evictions))))),
+    counter("command_requests", "Client requests by protocol and command, including refused ones", Points(|s| by_command(s, |it| it.requests))),
+    counter("command_errors", "Client requests that were refused or failed, by protocol and command", Points(|s| by_command(s, |it| it.errors))),
+    counter("command_refused", "Client requests that never ran because they were unsupported, malformed or not allowed, by protocol and command", Points(|s| by_command(s, |it| it.refused))),
+    gauge("estimated_hit", "Hit ratio of the last minutes if the memory limit were multiplied by the factor label; absent after too few reads", Points(curve)).unit(Unit::PPM),
+];
+
+fn by_namespace(snapshot: &Snapshot, read: fn(&NamespaceUsage) -> Option<u64>) -> Vec<Point> {
+    let point = |usage: &NamespaceUsage| {
+        // Prometheus gives the label `namespace` to the Kubernetes namespace of the pod.
+        let labels = vec![label("cache_namespace", name_of(usage))];
+        Some(Point::number(labels, read(usage)?))
+    };
+    snapshot
+        .usage()
+        .namespaces
+        .iter()
+        .filter_map(point)
+        .collect()
+}
+
+fn by_command(snapshot: &Snapshot, read: fn(&CommandUsage) -> u64) -> Vec<Point> {
+    let sources = &snapshot.sources;
+    let point = |usage: CommandUsage| {
+        let protocol = label("protocol", usage.protocol);
+        Point::number(
+            vec![protocol, label("command", usage.command)],
+            read(&usage),
+        )
+    };
+    let commands = usage::requested(&sources.cores, sources.command_names);
+    commands.into_iter().map(point).collect()
+}
+
+fn curve(snapshot: &Snapshot) -> Vec<Point> {
+    let point = |(factor, ratio): (f64, Option<f64>)| {
+        let parts = (ratio? * Unit::PPM.per_base).round() as u64;
+        Some(Point::number(vec![label("factor", factor)], parts))
+    };
+    let ratios = snapshot.usage().curve.hit_ratios();
+    CURVE_FACTORS
+        .into_iter()
+        .zip(ratios)
+        .filter_map(point)
+        .collect()
+}
+
+/// A series for each peer that has this number.
+fn by_peer(snapshot: &Snapshot, read: fn(PeerCounts) -> Option<u64>) -> Vec<Point> {
+    let point = |(id, counts)| Some(Point::number(vec![label("peer", id)], read(counts)?));
+    snapshot
+        .sources
+        .peers
+        .read()
+        .into_iter()
+        .filter_map(point)
+        .collect()
+}
 
 #[cfg(test)]
 mod tests {

@@ -1,15 +1,16 @@
-//! What cores publish of their namespaces and hit ratio curves, and the node's totals.
+//! What cores publish of their namespaces, commands and hit ratio curves, and the node's totals.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock, TryLockError};
 
-use super::commands::{self, CommandUsage, OTHER};
+use serde::Serialize;
+
+use super::commands::{CommandIndex, CommandNames, OTHER};
 use super::counters::CoreCounters;
-use super::metric::Read::Points;
-use super::metric::{Kind, Metric, Point, Read, Unit, label};
-use super::snapshot::Snapshot;
+use super::local_counter::LocalCounter;
+use super::protocols::CommandCounters;
 use crate::namespace::Namespace;
-use crate::store::{ACCOUNTS_MAX, CURVE_FACTORS, CurveCounts, Keys, NamespaceUsage};
+use crate::store::{ACCOUNTS_MAX, CurveCounts, Keys, NamespaceUsage};
 
 /// The figures of one core, or of all.
 #[derive(Clone, Debug, Default)]
@@ -93,67 +94,35 @@ impl SharedUsage {
     }
 }
 
-const fn counter(name: &'static str, help: &'static str, read: Read) -> Metric {
-    Metric::new(Kind::Counter, name, help, read)
+/// The requests of one command on all cores.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct CommandUsage {
+    pub protocol: &'static str,
+    pub command: &'static str,
+    pub requests: u64,
+    /// Requests that were refused or failed.
+    pub errors: u64,
+    /// Requests that never ran.
+    pub refused: u64,
 }
 
-const fn gauge(name: &'static str, help: &'static str, read: Read) -> Metric {
-    Metric::new(Kind::Gauge, name, help, read)
-}
-
-/// The metrics by namespace and by command, and the curve.
-#[rustfmt::skip]
-pub(super) const METRICS: &[Metric] = &[
-    gauge("namespace_items", "Items stored, by namespace", Points(|s| by_namespace(s, |it| Some(it.items)))),
-    gauge("namespace_expiring_items", "Items stored with a TTL, by namespace", Points(|s| by_namespace(s, |it| Some(it.expiring)))),
-    gauge("namespace_size", "Memory used by items with their keys and headers, by namespace", Points(|s| by_namespace(s, |it| Some(it.bytes)))).unit(Unit::BYTES),
-    gauge("namespace_quota", "Memory quota of a namespace; absent if it has none", Points(|s| by_namespace(s, |it| it.quota_bytes))).unit(Unit::BYTES),
-    counter("namespace_hits", "Reads of keys that found a value, by namespace", Points(|s| by_namespace(s, |it| Some(it.hits)))),
-    counter("namespace_misses", "Reads of keys that found no value, by namespace", Points(|s| by_namespace(s, |it| Some(it.misses)))),
-    counter("namespace_evicted_items", "Items evicted for any reason, by namespace", Points(|s| by_namespace(s, |it| Some(it.evictions)))),
-    counter("namespace_quota_evicted_items", "Items evicted because their namespace was at its quota", Points(|s| by_namespace(s, |it| it.quota_bytes.and(Some(it.quota_evictions))))),
-    counter("command_requests", "Client requests by protocol and command, including refused ones", Points(|s| by_command(s, |it| it.requests))),
-    counter("command_errors", "Client requests that were refused or failed, by protocol and command", Points(|s| by_command(s, |it| it.errors))),
-    counter("command_refused", "Client requests that never ran because they were unsupported, malformed or not allowed, by protocol and command", Points(|s| by_command(s, |it| it.refused))),
-    gauge("estimated_hit", "Hit ratio of the last minutes if the memory limit were multiplied by the factor label; absent after too few reads", Points(curve)).unit(Unit::PPM),
-];
-
-fn by_namespace(snapshot: &Snapshot, read: fn(&NamespaceUsage) -> Option<u64>) -> Vec<Point> {
-    let point = |usage: &NamespaceUsage| {
-        // Prometheus gives the label `namespace` to the Kubernetes namespace of the pod.
-        let labels = vec![label("cache_namespace", name_of(usage))];
-        Some(Point::number(labels, read(usage)?))
+/// The commands that were requested, the most frequent first.
+pub fn requested(cores: &[Arc<CoreCounters>], names: &CommandNames) -> Vec<CommandUsage> {
+    let usage = |&(index, command): &(CommandIndex, &'static str)| {
+        let of_cores = cores.iter().map(|it| &it.protocols.commands[index.get()]);
+        let sum = |cell: fn(&CommandCounters) -> &LocalCounter| -> u64 {
+            of_cores.clone().map(|it| cell(it).get()).sum()
+        };
+        let refused = sum(|it| &it.refused);
+        CommandUsage {
+            protocol: index.protocol(),
+            command,
+            errors: refused + sum(|it| &it.failed),
+            requests: refused + sum(|it| &it.calls),
+            refused,
+        }
     };
-    snapshot
-        .usage()
-        .namespaces
-        .iter()
-        .filter_map(point)
-        .collect()
-}
-
-fn by_command(snapshot: &Snapshot, read: fn(&CommandUsage) -> u64) -> Vec<Point> {
-    let sources = &snapshot.sources;
-    let point = |usage: CommandUsage| {
-        let protocol = label("protocol", usage.protocol);
-        Point::number(
-            vec![protocol, label("command", usage.command)],
-            read(&usage),
-        )
-    };
-    let commands = commands::requested(&sources.cores, sources.command_names);
-    commands.into_iter().map(point).collect()
-}
-
-fn curve(snapshot: &Snapshot) -> Vec<Point> {
-    let point = |(factor, ratio): (f64, Option<f64>)| {
-        let parts = (ratio? * Unit::PPM.per_base).round() as u64;
-        Some(Point::number(vec![label("factor", factor)], parts))
-    };
-    let ratios = snapshot.usage().curve.hit_ratios();
-    CURVE_FACTORS
-        .into_iter()
-        .zip(ratios)
-        .filter_map(point)
-        .collect()
+    let mut all = Vec::from_iter(names.iter().map(usage).filter(|it| it.requests > 0));
+    all.sort_by_key(|it| std::cmp::Reverse(it.requests));
+    all
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::counters::LocalCounter;
+use super::local_counter::LocalCounter;
 
 named_enum! {
     /// What a core works at in one piece.
