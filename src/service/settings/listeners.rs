@@ -9,14 +9,6 @@ use super::security::{AuthMode, ListenerTls};
 use super::{ListenAddr, Settings};
 use crate::tls::ClientAuth;
 
-/// Which addresses the user has set.
-#[derive(Clone, Copy, Debug)]
-pub struct SetAddresses {
-    pub(super) api: bool,
-    pub(super) mgmt: bool,
-    pub(super) dist: bool,
-}
-
 impl Settings {
     pub fn api_listener(&self) -> ListenAddr {
         loopback_unless(self.is_api_open(), &self.api_addr)

@@ -10,7 +10,6 @@ use tracing::Level;
 
 use super::SettingsError;
 use super::given::{Given, Part};
-use super::listeners::SetAddresses;
 use super::security::{AuthMode, ListenerTls, PeerMode, Secret, Security};
 use super::value::*;
 use crate::auth::oidc::{self, Issuer, Scheme};
@@ -44,6 +43,14 @@ impl Setting {
     pub fn flag(&self) -> String {
         flag_of(self.variable)
     }
+}
+
+/// Which addresses the user has set.
+#[derive(Clone, Copy, Debug)]
+pub struct SetAddresses {
+    pub(super) api: bool,
+    pub(super) mgmt: bool,
+    pub(super) dist: bool,
 }
 
 pub(super) fn flag_of(variable: &str) -> String {
